@@ -2,14 +2,12 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"os"
-	"os/exec"
 	"syscall"
 	"time"
+
+	"github.com/peercache/peercache/bench/internal/program"
 )
 
 // A child is this program, run again as a node of the cluster. Its parent sends
@@ -17,11 +15,6 @@ import (
 // sends reports in between. They exchange JSON over the child's standard input
 // and output. The child ends when its input does, so no child remains, however
 // the parent ends. After SIGTERM it first leaves the cluster.
-
-// This environment variable marks a child.
-const childVariable = "PEERCACHE_BENCH_CHILD"
-
-func isChild() bool { return os.Getenv(childVariable) != "" }
 
 // A job is the first message to a child.
 type job struct {
@@ -70,44 +63,27 @@ const reporting = 100 * time.Millisecond
 // filling the cache some seconds.
 const starting = 2 * time.Minute
 
+// lingering is how long a child may take to end, in addition to the time for
+// leaving, before it is killed. It normally takes milliseconds.
+const lingering = 5 * time.Second
+
 // A child is the parent's side of a child process.
 type child struct {
-	command  *exec.Cmd
-	input    io.WriteCloser
-	requests *json.Encoder
-	answers  chan answer // closed after the process has ended or sent invalid data
+	*program.Child
+	answers chan answer // closed after the process has ended or sent invalid data
 }
-
-// lingering is how long a child may take to end before it is killed, in
-// addition to the time for leaving. It normally takes milliseconds.
-const lingering = 5 * time.Second
 
 // startChild starts a child and sends it its job. It returns when the child has
 // answered that it is ready. The child's reports go to rec. The child ends with
 // ctx, or through one of its methods.
 func startChild(ctx context.Context, j job, rec *recorder) (*child, error) {
-	self, err := os.Executable()
+	started, err := program.Start(ctx, j)
 	if err != nil {
 		return nil, err
 	}
-	c := &child{command: exec.CommandContext(ctx, self), answers: make(chan answer)}
-	c.command.Env = append(os.Environ(), childVariable+"=1")
-	c.command.Stderr = os.Stderr
-	c.command.WaitDelay = lingering
-	if c.input, err = c.command.StdinPipe(); err != nil {
-		return nil, err
-	}
-	c.requests = json.NewEncoder(c.input)
-	c.command.Cancel = c.input.Close
-	output, err := c.command.StdoutPipe()
-	if err != nil {
-		return nil, err
-	}
-	if err := c.command.Start(); err != nil {
-		return nil, err
-	}
-	go c.listen(ctx, json.NewDecoder(output), rec)
-	if _, err := c.answer(c.requests.Encode(j)); err != nil {
+	c := &child{started, make(chan answer)}
+	go c.listen(ctx, rec)
+	if _, err := c.answer(); err != nil {
 		c.kill()
 		return nil, err
 	}
@@ -115,11 +91,11 @@ func startChild(ctx context.Context, j job, rec *recorder) (*child, error) {
 }
 
 // listen forwards the child's messages.
-func (c *child) listen(ctx context.Context, from *json.Decoder, rec *recorder) {
+func (c *child) listen(ctx context.Context, rec *recorder) {
 	defer close(c.answers)
 	for {
 		var m message
-		if from.Decode(&m) != nil { // the end, or a truncated message of a killed child
+		if c.Answers.Decode(&m) != nil { // the end, or a truncated message of a killed child
 			return
 		}
 		switch {
@@ -136,16 +112,16 @@ func (c *child) listen(ctx context.Context, from *json.Decoder, rec *recorder) {
 
 // do sends a command to the child and returns its answer.
 func (c *child) do(order command) (answer, error) {
-	return c.answer(c.requests.Encode(order))
+	if err := c.Send(order); err != nil {
+		return answer{}, err
+	}
+	return c.answer()
 }
 
-// answer waits for the answer to a message. sent is the error of sending it.
-func (c *child) answer(sent error) (answer, error) {
+// answer waits for the child's next answer.
+func (c *child) answer() (answer, error) {
 	late := time.NewTimer(starting)
 	defer late.Stop()
-	if sent != nil {
-		return answer{}, sent
-	}
 	select {
 	case a, ok := <-c.answers:
 		if !ok {
@@ -162,13 +138,13 @@ func (c *child) answer(sent error) (answer, error) {
 
 // stop ends the child without telling its peers.
 func (c *child) stop() error {
-	_ = c.input.Close() // if the child has already ended, wait returns its error
+	c.EndInput()
 	return c.wait(lingering)
 }
 
 // leave makes the child leave the cluster and end.
 func (c *child) leave() error {
-	if err := c.command.Process.Signal(syscall.SIGTERM); err != nil {
+	if err := c.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
 	return c.wait(starting)
@@ -176,17 +152,14 @@ func (c *child) leave() error {
 
 // kill ends the child as kill -9 does.
 func (c *child) kill() {
-	_ = c.command.Process.Kill() // fails if the child has already ended
-	for range c.answers {        // unread
-	}
-	_ = c.command.Wait() // the expected error: killed
+	c.Kill()
+	_ = c.wait(lingering) // the expected error: killed
 }
 
 // wait waits for the child to end, and kills it after a timeout.
-func (c *child) wait(within time.Duration) error {
-	late := time.AfterFunc(within, func() { _ = c.command.Process.Kill() })
-	defer late.Stop()
-	for range c.answers { // read its last reports first: Wait closes their pipe
+func (c *child) wait(timeout time.Duration) error {
+	defer time.AfterFunc(timeout, c.Kill).Stop()
+	for range c.answers { // read its last reports first
 	}
-	return c.command.Wait()
+	return c.Wait()
 }

@@ -14,22 +14,13 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+
+	"github.com/peercache/peercache/bench/internal/program"
 )
 
 // TestMain runs the test binary as a child if the program under test has started it as one.
 func TestMain(m *testing.M) {
-	if isChild() {
-		if err := work(os.Stdin, os.Stdout); err != nil {
-			fmt.Fprintln(os.Stderr, "child:", err)
-			os.Exit(1)
-		}
-		return
-	}
-	// The race detector delays the end of each process by a second, to catch
-	// late races. Turn that off for the many children.
-	if err := os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0"); err != nil {
-		panic(err)
-	}
+	program.BeChild(work)
 	os.Exit(m.Run())
 }
 

@@ -7,22 +7,15 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"os/signal"
 	"runtime"
 	"slices"
-	"time"
 )
 
 // A child is this program, run again as the server or the client of an
 // alternative. Its parent sends it a job and, if it is a client, bursts. They
 // exchange JSON over the child's standard input and output. The child ends when
 // its input does, so no child remains, however the parent ends.
-
-// This environment variable marks a child.
-const childVariable = "PEERCACHE_BENCH_CHILD"
-
-func isChild() bool { return os.Getenv(childVariable) != "" }
 
 // A job is the first message to a child.
 type job struct {
@@ -130,68 +123,4 @@ func (a alternative) ask(ctx context.Context, j job, bursts <-chan burst, answer
 			return ctx.Err()
 		}
 	}
-}
-
-// A child is the parent's side of a child process.
-type child struct {
-	command  *exec.Cmd
-	input    io.WriteCloser
-	requests *json.Encoder
-	answers  *json.Decoder
-}
-
-// lingering is how long a child may take to end before it is killed. It
-// normally takes milliseconds.
-const lingering = 5 * time.Second
-
-// startChild starts a child and sends it its job. The child ends with ctx, or
-// through stop.
-func startChild(ctx context.Context, j job) (*child, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	command := exec.CommandContext(ctx, self)
-	command.Env = append(os.Environ(), childVariable+"=1")
-	command.Stderr = os.Stderr
-	command.WaitDelay = lingering
-	input, err := command.StdinPipe()
-	if err != nil {
-		return nil, err
-	}
-	command.Cancel = input.Close // do not kill it: a server may have to stop another process
-	output, err := command.StdoutPipe()
-	if err != nil {
-		return nil, err
-	}
-	if err := command.Start(); err != nil {
-		return nil, err
-	}
-	c := &child{command: command, input: input, requests: json.NewEncoder(input), answers: json.NewDecoder(output)}
-	if err := c.requests.Encode(j); err != nil {
-		_ = c.stop() // the first error says more
-		return nil, fmt.Errorf("%s: %w", j.Alternative, err)
-	}
-	return c, nil
-}
-
-// answer reads the child's next answer. It kills the child after a timeout.
-func (c *child) answer(within time.Duration, v any) error {
-	late := time.AfterFunc(within, func() { _ = c.command.Process.Kill() })
-	err := c.answers.Decode(v)
-	if !late.Stop() {
-		return fmt.Errorf("no answer within %v", within)
-	}
-	if errors.Is(err, io.EOF) {
-		return errors.New("the process ended; see its output for the reason")
-	}
-	return err
-}
-
-// stop ends the child and waits for it.
-func (c *child) stop() error {
-	_ = c.input.Close() // if the child has already ended, Wait returns its error
-	late := time.AfterFunc(lingering, func() { _ = c.command.Process.Kill() })
-	defer late.Stop()
-	return c.command.Wait()
 }

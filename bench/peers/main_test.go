@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"os"
 	"slices"
@@ -13,22 +12,13 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/peercache/peercache/bench/internal/program"
 )
 
 // TestMain runs the test binary as a child if the program under test has started it as one.
 func TestMain(m *testing.M) {
-	if isChild() {
-		if err := work(os.Stdin, os.Stdout); err != nil {
-			fmt.Fprintln(os.Stderr, "child:", err)
-			os.Exit(1)
-		}
-		return
-	}
-	// The race detector delays the end of each process by a second, to catch late
-	// races. Turn that off: these tests end twenty children one after the other.
-	if err := os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0"); err != nil {
-		panic(err)
-	}
+	program.BeChild(work)
 	os.Exit(m.Run())
 }
 
@@ -130,7 +120,7 @@ func TestExternalServerEndsWithItsChild(t *testing.T) {
 	if err := dial(t, at.Address); err != nil {
 		t.Errorf("redis-server at %s: %v", at.Address, err)
 	}
-	if err := c.stop(); err != nil {
+	if err := c.Stop(); err != nil {
 		t.Errorf("stop = %v", err)
 	}
 	if err := dial(t, at.Address); err == nil {
@@ -201,7 +191,7 @@ func TestChildrenEndWithTheContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	c, at := startServer(ctx, t, job{Alternative: echo, Size: 100, Callers: 1, Keys: 1})
 	cancel()
-	if err := c.stop(); err == nil {
+	if err := c.Stop(); err == nil {
 		t.Error("a child whose context has ended stops without an error")
 	}
 	if err := dial(t, at.Address); err == nil {
@@ -228,21 +218,21 @@ func TestClientEndsAfterServerIsGone(t *testing.T) {
 	j := job{Alternative: rueidisName, Size: 100, Callers: 4, Keys: 4}
 	serving, at := startServer(t.Context(), t, j)
 	j.Server = at.Address
-	c, err := startChild(t.Context(), j)
+	c, err := program.Start(t.Context(), j)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var ready bool
-	if err := c.answer(starting, &ready); err != nil {
+	if err := c.Answer(starting, &ready); err != nil {
 		t.Fatal(err)
 	}
-	if err := serving.stop(); err != nil {
+	if err := serving.Stop(); err != nil {
 		t.Errorf("stop = %v", err)
 	}
-	if err := c.requests.Encode(burst{Time: time.Millisecond}); err != nil {
+	if err := c.Send(burst{Time: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.stop(); err != nil { // not killed
+	if err := c.Stop(); err != nil { // not killed
 		t.Errorf("stop = %v", err)
 	}
 }
@@ -250,39 +240,39 @@ func TestClientEndsAfterServerIsGone(t *testing.T) {
 func TestChildWithoutAnswerIsKilled(t *testing.T) {
 	c, _ := startServer(t.Context(), t, job{Alternative: echo, Size: 100, Callers: 1, Keys: 1})
 	var v any
-	if err := c.answer(time.Millisecond, &v); err == nil || !strings.Contains(err.Error(), "no answer within 1ms") {
+	if err := c.Answer(time.Millisecond, &v); err == nil || !strings.Contains(err.Error(), "no answer within 1ms") {
 		t.Errorf("answer = %v, want that there was none", err)
 	}
-	if err := c.stop(); err == nil {
+	if err := c.Stop(); err == nil {
 		t.Error("a child that was killed stops without an error")
 	}
 }
 
 func TestFailedClientReturnsError(t *testing.T) {
 	// The server's address has no listener.
-	c, err := startChild(t.Context(), job{Alternative: echo, Size: 100, Callers: 1, Keys: 1, Server: "127.0.0.1:1"})
+	c, err := program.Start(t.Context(), job{Alternative: echo, Size: 100, Callers: 1, Keys: 1, Server: "127.0.0.1:1"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var ready bool
-	if err := c.answer(starting, &ready); err == nil || !strings.Contains(err.Error(), "ended") {
+	if err := c.Answer(starting, &ready); err == nil || !strings.Contains(err.Error(), "ended") {
 		t.Errorf("answer = %v, want that the process ended", err)
 	}
-	if err := c.stop(); err == nil {
+	if err := c.Stop(); err == nil {
 		t.Error("a child that failed stops without an error")
 	}
 }
 
 // startServer starts the server of a job.
-func startServer(ctx context.Context, t *testing.T, j job) (*child, place) {
+func startServer(ctx context.Context, t *testing.T, j job) (*program.Child, place) {
 	t.Helper()
-	c, err := startChild(ctx, j)
+	c, err := program.Start(ctx, j)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = c.stop() })
+	t.Cleanup(func() { _ = c.Stop() })
 	var at place
-	if err := c.answer(starting, &at); err != nil {
+	if err := c.Answer(starting, &at); err != nil {
 		t.Fatal(err)
 	}
 	return c, at

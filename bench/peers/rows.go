@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strconv"
 	"time"
+
+	"github.com/peercache/peercache/bench/internal/program"
 )
 
 // A row is a size of values and a number of concurrent callers.
@@ -64,7 +66,7 @@ func (r row) keys() int {
 // A pair is the server and the client of an alternative.
 type pair struct {
 	name           string
-	server, client *child
+	server, client *program.Child
 	pids           []int // of the processes that do the work
 }
 
@@ -122,21 +124,21 @@ func (p *plan) job(a alternative, r row) job {
 func (p *pair) start(ctx context.Context, j job) error {
 	var at place
 	var err error
-	if p.server, err = startChild(ctx, j); err != nil {
+	if p.server, err = program.Start(ctx, j); err != nil {
 		return err
 	}
-	if err := p.server.answer(starting, &at); err != nil {
+	if err := p.server.Answer(starting, &at); err != nil {
 		return fmt.Errorf("%s: the server: %w", p.name, err)
 	}
 	j.Server = at.Address
-	if p.client, err = startChild(ctx, j); err != nil {
+	if p.client, err = program.Start(ctx, j); err != nil {
 		return err
 	}
 	var ready bool
-	if err := p.client.answer(starting, &ready); err != nil {
+	if err := p.client.Answer(starting, &ready); err != nil {
 		return fmt.Errorf("%s: the client: %w", p.name, err)
 	}
-	p.pids = []int{at.Pid, p.client.command.Process.Pid}
+	p.pids = []int{at.Pid, p.client.PID()}
 	return nil
 }
 
@@ -144,10 +146,10 @@ func (p *pair) start(ctx context.Context, j job) error {
 func (p *pair) burst(d time.Duration) (sample, error) {
 	var s sample
 	before := cpuSeconds(p.pids...)
-	if err := p.client.requests.Encode(burst{Time: d}); err != nil {
+	if err := p.client.Send(burst{Time: d}); err != nil {
 		return s, fmt.Errorf("%s: %w", p.name, err)
 	}
-	if err := p.client.answer(d+starting, &s); err != nil {
+	if err := p.client.Answer(d+starting, &s); err != nil {
 		return s, fmt.Errorf("%s: %w", p.name, err)
 	}
 	if s.Gets == 0 {
@@ -160,11 +162,11 @@ func (p *pair) burst(d time.Duration) (sample, error) {
 // stop ends both processes, the client first.
 func (p *pair) stop() error {
 	var errs []error
-	for _, c := range []*child{p.client, p.server} {
+	for _, c := range []*program.Child{p.client, p.server} {
 		if c == nil {
 			continue
 		}
-		if err := c.stop(); err != nil {
+		if err := c.Stop(); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", p.name, err))
 		}
 	}

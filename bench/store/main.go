@@ -29,34 +29,16 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/stores"
 )
 
-func main() {
-	if isChild() {
-		if err := serve(os.Stdin, os.Stdout); err != nil {
-			fmt.Fprintln(os.Stderr, "store:", err)
-			os.Exit(1)
-		}
-		return
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	err := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
-	stop()
-	if err != nil {
-		if !errors.Is(err, flag.ErrHelp) {
-			fmt.Fprintln(os.Stderr, "store:", err)
-		}
-		os.Exit(1)
-	}
-}
+func main() { program.Main("store", serve, run) }
 
 // A plan holds the settings of the command line.
 type plan struct {

@@ -3,31 +3,19 @@ package main
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/table"
 )
 
 // TestMain runs the test binary as a child if the program under test has started it as one.
 func TestMain(m *testing.M) {
-	if isChild() {
-		if err := serve(os.Stdin, os.Stdout); err != nil {
-			fmt.Fprintln(os.Stderr, "child:", err)
-			os.Exit(1)
-		}
-		return
-	}
-	// The race detector delays the end of each process by a second, to catch
-	// late races. Turn that off: these tests end fifty children one after the
-	// other.
-	if err := os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0"); err != nil {
-		panic(err)
-	}
+	program.BeChild(serve)
 	os.Exit(m.Run())
 }
 
@@ -162,15 +150,15 @@ func TestImpossibleJobReturnsError(t *testing.T) {
 
 func TestChildrenEndWithTheContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	c, err := start(ctx, job{Library: "map", Speed: &speedJob{Keys: 10, Filled: 10, Capacity: 10, Asked: 10, Operations: 16}})
+	c, err := program.Start(ctx, job{Library: "map", Speed: &speedJob{Keys: 10, Filled: 10, Capacity: 10, Asked: 10, Operations: 16}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.burst(burst{Procs: 1, Time: time.Millisecond}); err != nil {
+	if _, err := (burst{Procs: 1, Time: time.Millisecond}).run(c); err != nil {
 		t.Errorf("burst = %v", err)
 	}
 	cancel()
-	if err := c.stop(); err == nil {
+	if err := c.Stop(); err == nil {
 		t.Error("a child whose context has ended stops without an error")
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"strconv"
 
+	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/stores"
 	"github.com/peercache/peercache/bench/internal/table"
 )
@@ -159,13 +160,13 @@ func ratio(samples, base []sample) float64 {
 // turns runs a job with all libraries in turns. It returns the samples by
 // number of processors, library and round.
 func (p *plan) turns(ctx context.Context, libs []stores.Library, j speedJob) (samples [][][]sample, err error) {
-	children := make([]*child, len(libs))
+	children := make([]*program.Child, len(libs))
 	defer func() {
 		for i, c := range children {
 			if c == nil {
 				continue
 			}
-			if stopped := c.stop(); stopped != nil {
+			if stopped := c.Stop(); stopped != nil {
 				err = errors.Join(err, fmt.Errorf("%s: %w", libs[i].Name, stopped))
 			}
 		}
@@ -178,11 +179,11 @@ func (p *plan) turns(ctx context.Context, libs []stores.Library, j speedJob) (sa
 		for k, procs := range p.procs {
 			for i, lib := range libs {
 				if children[i] == nil {
-					if children[i], err = start(ctx, job{Library: lib.Name, Speed: &j}); err != nil {
+					if children[i], err = program.Start(ctx, job{Library: lib.Name, Speed: &j}); err != nil {
 						return nil, err
 					}
 				}
-				s, err := children[i].burst(burst{Procs: procs, Time: p.burst})
+				s, err := burst{Procs: procs, Time: p.burst}.run(children[i])
 				if err != nil {
 					return nil, fmt.Errorf("%s: %w", lib.Name, err)
 				}
@@ -195,13 +196,12 @@ func (p *plan) turns(ctx context.Context, libs []stores.Library, j speedJob) (sa
 	return samples, nil
 }
 
-// burst makes a child run one burst.
-func (c *child) burst(b burst) (sample, error) {
-	var s sample
-	if err := c.requests.Encode(b); err != nil {
+// run makes a child run the burst.
+func (b burst) run(c *program.Child) (s sample, err error) {
+	if err := c.Send(b); err != nil {
 		return s, err
 	}
-	return s, c.answers.Decode(&s)
+	return s, c.Answers.Decode(&s)
 }
 
 func printMemory(ctx context.Context, p *plan) error {
