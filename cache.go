@@ -112,9 +112,9 @@ type Options struct {
 	// say. Default 0: not at all.
 	NotFoundTTL time.Duration
 
-	// ErrorTTL is how long the owner of a key remembers another error of the loader, so that callers
-	// do not ask an origin that is down again and again: all callers on all nodes get the same error.
-	// Set, Remove, RemovePrefix and Clear end it. ErrOverloaded and panics are not
+	// ErrorTTL is how long the owner of a key remembers another error of the loader, or a LoadTimeout.
+	// Callers then do not ask an origin that is down again and again: all callers on all nodes get the
+	// same error. Set, Remove, RemovePrefix and Clear end it. ErrOverloaded and panics are not
 	// remembered. If there is a stale value, callers get that, and ErrorTTL has no part in it: see
 	// StaleFor. Default 0: each Get after a failure calls the loader again. A second is enough to
 	// protect an origin.

@@ -305,6 +305,23 @@ func ExampleCache_Remove_groups() {
 	// rendering /cart
 }
 
+// An origin that is down gets one request for each key and ErrorTTL.
+func ExampleOptions_errorTTL() {
+	load := func(context.Context, string) (string, error) {
+		fmt.Println("asking the database")
+		return "", errors.New("connection refused")
+	}
+	users := peercache.New("users", peercache.TTL(time.Hour, load), &peercache.Options{ErrorTTL: 10 * time.Second})
+	for range 2 {
+		_, err := users.Get(context.Background(), "gopher")
+		fmt.Println(err)
+	}
+	// Output:
+	// asking the database
+	// connection refused
+	// connection refused
+}
+
 // A service that keeps a map of its own beside the cache.
 func ExampleOptions_onInvalidate() {
 	var rendered sync.Map // by user

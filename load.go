@@ -91,7 +91,7 @@ func (e *engine) call(c *call) {
 	overdue := time.AfterFunc(e.opts.LoadTimeout, func() { // when ctx ends; context.AfterFunc costs five allocations
 		err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", e.opts.LoadTimeout, context.DeadlineExceeded)
 		for _, f := range c.flights {
-			end(f, outcome{err: err})
+			end(f, outcome{err: err, remembered: true})
 		}
 	})
 	start := clock.Now()

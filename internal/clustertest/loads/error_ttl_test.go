@@ -1,6 +1,7 @@
 package loads_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -72,6 +73,23 @@ func TestErrorTTLEndsWithInvalidation(t *testing.T) {
 			if _, err := cache.Get(t.Context(), "k"); err != nil {
 				t.Errorf("after %s, Get: %v", name, err)
 			}
+		}
+	})
+}
+
+// An origin that is down often hangs, and returns no error.
+func TestErrorTTLRemembersTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := clustertest.Origin{Delay: 2 * time.Second}
+		cache := peercache.New("c", o.Load, &peercache.Options{ErrorTTL: time.Minute, LoadTimeout: time.Second})
+		for range 3 {
+			if _, err := cache.Get(t.Context(), "k"); !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("Get: %v, want a timeout", err)
+			}
+			time.Sleep(o.Delay)
+		}
+		if n := o.Total(); n != 1 {
+			t.Errorf("%d loads, want 1", n)
 		}
 	})
 }
