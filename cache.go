@@ -157,8 +157,11 @@ type Options struct {
 	// It is called with what every Set, Remove, RemovePrefix and Clear of any process drops, before that
 	// call returns nil, and when the cache drops everything for safety. Calls may overlap, come twice, or
 	// tell of keys that were never cached. The call waits for it, 2 seconds at most, so it should return
-	// soon; it may use the cache. Unlike the cache's own entries, the maps may be stale while a process
-	// is paused or cut off, and for a second after. Default none.
+	// soon. Unlike the cache's own entries, the maps may be stale while a process is paused or cut off,
+	// for a second after, and after Leave. Default none.
+	//
+	// It may read from any cache. To remove keys from another cache, it should pass a context that has
+	// ended: two processes that wait here for each other's acknowledgements would both time out.
 	OnInvalidate func(Invalidation)
 
 	// Codec converts values to bytes and back. By default []byte, string and ByteView are stored as

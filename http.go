@@ -152,19 +152,16 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 			r.Respond(&wire.Response{Status: status})
 			return
 		}
-		r.Respond(e.serveEntries(req, s.horizon, s.peer.GetUrl()))
+		horizon := s.horizon // the next request may replace it
+		respond(r, req.GetSet() != nil && e.opts.OnInvalidate != nil, func() *wire.Response { return e.serveEntries(req, horizon, s.peer.GetUrl()) })
 	case *wire.Request_Invalidate, *wire.Request_Sync:
 		if s.node.yieldsURL() {
 			r.Respond(&wire.Response{Status: wire.Status_BUSY})
 			return
 		}
-		serve := func(r transport.Reply) { r.Respond(s.node.invalidations.Serve(req, s.peer.GetUrl())) }
 		byPrefix := func(i *wire.Invalidation) bool { return len(i.GetPrefix()) > 0 }
-		if slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || s.node.tellsOfInvalidations() { // either may take time
-			r.Go(func(_ context.Context, r transport.Reply) { serve(r) })
-			return
-		}
-		serve(r)
+		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || s.node.tellsOfInvalidations()
+		respond(r, slow, func() *wire.Response { return s.node.invalidations.Serve(req, s.peer.GetUrl()) })
 	case *wire.Request_Members:
 		r.Respond(s.node.listMembers())
 	case *wire.Request_Announce:
@@ -189,6 +186,16 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 	default:
 		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: "this node does not know the operation"})
 	}
+}
+
+// respond answers with the result of serve. If that may be slow, because it calls the user's code or
+// looks at all keys, it runs on a goroutine of its own: the peer's other requests must not wait.
+func respond(r transport.Reply, slow bool, serve func() *wire.Response) {
+	if slow {
+		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(serve()) })
+		return
+	}
+	r.Respond(serve())
 }
 
 // isAuthor reports whether the IDs of a Set or Invalidate are the peer's own.

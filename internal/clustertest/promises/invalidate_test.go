@@ -282,3 +282,64 @@ func TestOnInvalidateHearsThatCacheIsEmptied(t *testing.T) {
 		}
 	})
 }
+
+func TestSlowOnInvalidateDelaysNoGet(t *testing.T) {
+	for name, call := range map[string]func(c *peercache.Cache[string], key string) error{
+		"Remove": func(c *peercache.Cache[string], key string) error { return c.Remove(context.Background(), key) },
+		"Set":    func(c *peercache.Cache[string], key string) error { return c.Set(context.Background(), key, "v", 0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := cachetest.NewCluster(t, 2)
+				asker := peercache.New("c", clustertest.ValueOf, &peercache.Options{Node: c.Node(0)})
+				peercache.New("c", clustertest.ValueOf, &peercache.Options{Node: c.Node(1), OnInvalidate: func(i peercache.Invalidation) {
+					time.Sleep(time.Duration(len(i.Keys)) * 400 * time.Millisecond)
+				}})
+				changed, other := clustertest.OwnedBy(t, c, asker, "changed", 1), clustertest.OwnedBy(t, c, asker, "other", 1)
+				done := make(chan error, 1)
+				go func() { done <- call(asker, changed) }()
+				synctest.Wait()
+				start := time.Now()
+				if _, err := asker.Get(t.Context(), other); err != nil || time.Since(start) > 0 {
+					t.Errorf("a Get of another key took %v: %v", time.Since(start), err)
+				}
+				if err := <-done; err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
+}
+
+// Each process sends a peer its invalidations in order. So two hooks that wait for acknowledgements may wait for
+// each other, and the documentation asks for a context that has ended.
+func TestOnInvalidateRemovesFromAnotherCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 3)
+		pages := cachetest.Caches(c, "pages", clustertest.ValueOf, nil)
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		var users []*peercache.Cache[string]
+		for i := range pages {
+			c.Delay(i, time.Millisecond)
+			users = append(users, peercache.New("users", clustertest.ValueOf, &peercache.Options{Node: c.Node(i), OnInvalidate: func(inv peercache.Invalidation) {
+				_ = pages[i].Remove(ended, inv.Keys...)
+			}}))
+			_, _ = pages[i].GetMany(t.Context(), []string{"0", "1", "2"})
+		}
+		var wg sync.WaitGroup
+		for i, cache := range users {
+			wg.Go(func() {
+				if err := cache.Remove(t.Context(), fmt.Sprint(i)); err != nil {
+					t.Error(err)
+				}
+				for node := range pages {
+					if _, held := pages[node].Peek(fmt.Sprint(i)); held {
+						t.Errorf("node %d still has page %d", node, i)
+					}
+				}
+			})
+		}
+		wg.Wait()
+	})
+}
