@@ -520,12 +520,27 @@ func (c *Cache[V]) Name() string { return c.engine.name }
 // without a node.
 func (c *Cache[V]) Owner(key string) string { return c.engine.owner(key) }
 
-// Keys iterates, in no order, over the keys whose values this process holds, copies included. It
-// does not count as a use of the entries, and the loop's body may call the cache.
+// sortedKeys is how many keys Keys sorts by their use. It copies them first, which takes about 2 MB.
+const sortedKeys = 10_000
+
+// Keys iterates over the keys whose values this process holds, copies included. The 10,000 entries
+// that are used most come first, roughly in that order, copies after others. The rest is in no order.
+// Keys does not count as a use of the entries, and the loop's body may call the cache.
 func (c *Cache[V]) Keys() iter.Seq[string] {
 	return func(yield func(string) bool) {
+		offer := func(key string) bool {
+			it, ok := c.engine.held(key)
+			return !ok || it.notFound || yield(key)
+		}
+		offered := make(map[string]bool)
+		for _, e := range c.store.items.Hottest(sortedKeys, clock.Now()) {
+			offered[e.Key] = true
+			if !offer(e.Key) {
+				return
+			}
+		}
 		for key := range c.store.items.All(clock.Now()) {
-			if it, ok := c.engine.held(key); ok && !it.notFound && !yield(key) {
+			if !offered[key] && !offer(key) {
 				return
 			}
 		}

@@ -342,7 +342,7 @@ func ExampleOptions_onInvalidate() {
 	// Output: false
 }
 
-// A process that saves the keys of its entries at the end, and loads them at the start, before it is asked
+// A process that saves its hottest keys at the end, and loads them at the start, before it is asked
 // for them. MaxLoads still holds.
 func ExampleCache_GetMany_warmStart() {
 	ctx := context.Background()
@@ -352,7 +352,7 @@ func ExampleCache_GetMany_warmStart() {
 	_, _ = users.Get(ctx, "gopher")
 
 	keys := slices.Collect(users.Keys()) // keys and not values: these may change while the process is down
-	saved, _ := json.Marshal(keys[:min(len(keys), 10_000)])
+	saved, _ := json.Marshal(keys[:min(len(keys), 1000)])
 	_ = os.WriteFile(file, saved, 0o600)
 
 	restarted := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)

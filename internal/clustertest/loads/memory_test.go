@@ -234,3 +234,24 @@ func TestInvalidatedKeyDoesNotRetainLargerText(t *testing.T) {
 	}
 	runtime.KeepAlive(cache)
 }
+
+func TestKeysBeginWithTheHottest(t *testing.T) {
+	const all = 12_000 // more than Keys sorts
+	cache := peercache.New("c", clustertest.ValueOf, nil)
+	for i := range all {
+		_ = cache.Set(t.Context(), fmt.Sprint(i), "v", 0)
+	}
+	hot := []string{"1", "11111", "5000"}
+	for range 10 {
+		_, _ = cache.GetMany(t.Context(), hot)
+	}
+	keys := slices.Collect(cache.Keys())
+	for _, key := range hot {
+		if i := slices.Index(keys, key); i > all/20 { // the counts are estimates
+			t.Errorf("hot key %s is number %d of %d", key, i, all)
+		}
+	}
+	if distinct := slices.Compact(slices.Sorted(slices.Values(keys))); len(keys) != all || len(distinct) != all {
+		t.Errorf("%d keys, %d distinct, want %d", len(keys), len(distinct), all)
+	}
+}
