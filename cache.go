@@ -127,12 +127,14 @@ type Options struct {
 	CopyTTL time.Duration
 
 	// StaleFor is how long after its expiry an entry may still be served while it is reloaded in the
-	// background, or while loads fail (stale-while-revalidate, stale-if-error). So no caller waits for
-	// a key that is requested often, as with refresh-ahead in other caches, and a key that is not
-	// requested is not loaded. Failed reloads are repeated after 100 ms, doubling up to 5 seconds. Only
-	// the key's first three owners (four with two Replicas) keep stale entries, and answer other nodes
-	// with them. Removed entries, local copies and "not found" are never served stale. Default 0: not
-	// at all.
+	// background, or while loads fail (stale-while-revalidate, stale-if-error). Failed reloads are
+	// repeated after 100 ms, doubling up to 5 seconds. Only the key's first three owners (four with two
+	// Replicas) keep stale entries, and answer other nodes with them. Removed entries, local copies and
+	// "not found" are never served stale. Default 0: not at all.
+	//
+	// StaleFor also turns on refresh-ahead. If an entry is requested twice in the last tenth of its TTL,
+	// the owner that loaded it reloads it once, so that it does not become stale. It does not if the last
+	// load took longer than that tenth, or if the TTL is 100 ms or less.
 	StaleFor time.Duration
 
 	// Replicas is how many additional nodes store each entry, in other zones where possible.
@@ -549,51 +551,3 @@ func (c *Cache[V]) Keys() iter.Seq[string] {
 
 // Stats returns the cache's statistics.
 func (c *Cache[V]) Stats() Stats { return c.engine.stats() }
-
-// packed returns the result of a loader, with the value as an item.
-func (c *Cache[V]) packed(v V, ttl time.Duration, err error) loaded {
-	if err != nil {
-		return loaded{ttl: ttl, err: err}
-	}
-	it, err := c.pack(v)
-	return loaded{item: it, ttl: ttl, err: err}
-}
-
-// pack returns an item with a value.
-func (c *Cache[V]) pack(v V) (item, error) {
-	bytes, err := c.form.encode(v)
-	if err != nil {
-		return item{}, err
-	}
-	if err := wire.CheckValue(len(bytes)); err != nil {
-		return item{}, err
-	}
-	it := item{bytes: bytes, size: uint32(len(bytes))}
-	switch {
-	case c.form.view != nil:
-	case c.engine.node == nil:
-		it.bytes, it.decoded = "", madeOf(v)
-	default:
-		it.decoded = new(decoded)
-	}
-	return it, nil
-}
-
-// unpack returns the value of an item. The first reader of an item in this process decodes it for
-// all.
-func (c *Cache[V]) unpack(key string, it item) (V, error) {
-	if c.form.view != nil {
-		return c.form.view(it.bytes), nil
-	}
-	decoded, err := it.decoded.get(it.bytes, c.engine.decode)
-	if err != nil {
-		c.store.forgetDecoded(key, it.decoded) // the next Get may get a value that can be decoded
-		var zero V
-		return zero, err
-	}
-	if it.bytes != "" && !it.inflated && !it.noStore {
-		c.store.inflate(key, it)
-	}
-	v, _ := decoded.(V) // only a nil of an interface type is not a V
-	return v, nil
-}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/fingerprint"
+	"github.com/peercache/peercache/internal/wire"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -179,6 +180,54 @@ func formOf[V any](c Codec) (form[V], error) {
 	return f, nil
 }
 
+// packed returns the result of a loader, with the value as an item.
+func (c *Cache[V]) packed(v V, ttl time.Duration, err error) loaded {
+	if err != nil {
+		return loaded{ttl: ttl, err: err}
+	}
+	it, err := c.pack(v)
+	return loaded{item: it, ttl: ttl, err: err}
+}
+
+// pack returns an item with a value.
+func (c *Cache[V]) pack(v V) (item, error) {
+	bytes, err := c.form.encode(v)
+	if err != nil {
+		return item{}, err
+	}
+	if err := wire.CheckValue(len(bytes)); err != nil {
+		return item{}, err
+	}
+	it := item{bytes: bytes, size: uint32(len(bytes))}
+	switch {
+	case c.form.view != nil:
+	case c.engine.node == nil:
+		it.bytes, it.decoded = "", madeOf(v)
+	default:
+		it.decoded = new(decoded)
+	}
+	return it, nil
+}
+
+// unpack returns the value of an item. The first reader of an item in this process decodes it for
+// all.
+func (c *Cache[V]) unpack(key string, it item) (V, error) {
+	if c.form.view != nil {
+		return c.form.view(it.bytes), nil
+	}
+	decoded, err := it.decoded.get(it.bytes, c.engine.decode)
+	if err != nil {
+		c.store.forgetDecoded(key, it.decoded) // the next Get may get a value that can be decoded
+		var zero V
+		return zero, err
+	}
+	if it.bytes != "" && !it.inflated && !it.noStore {
+		c.store.inflate(key, it)
+	}
+	v, _ := decoded.(V) // only a nil of an interface type is not a V
+	return v, nil
+}
+
 // A decoded is the Go value of an entry. It is decoded at most once and shared by all readers of
 // the entry. It is nil for types that are bytes.
 type decoded struct {
@@ -242,6 +291,10 @@ type item struct {
 	// served meanwhile.
 	spare int64
 
+	// Of an item that may be reloaded before it expires: see store.reloadEarly.
+	ahead  uint32 // how long before, in units of retryUnit; 0 if it may not, and once the reload has begun
+	wanted bool   // it was requested within that time
+
 	// Of a stale item.
 	failures uint8  // loads in a row that failed to replace it
 	retry    uint32 // after a failure, when the next load may start: see retryTick
@@ -249,11 +302,14 @@ type item struct {
 
 // asCopy turns an item into a copy that expires at a given time or earlier.
 func (it *item) asCopy(until int64) {
-	it.copied = true
+	it.copied, it.ahead = true, 0
 	end := it.expires + it.spare
 	it.expires = min(it.expires, until)
 	it.spare = end - it.expires
 }
+
+// reloadAt returns the time from which requests make the owner load the item again.
+func (it *item) reloadAt() int64 { return it.expires - int64(it.ahead)*int64(retryUnit) }
 
 // A record is an item as the LRU stores it: half the size, and a single pointer for the garbage
 // collector if the value is bytes. Its expiry follows from the time at which the LRU drops it.
@@ -280,18 +336,30 @@ const (
 	notFoundRecord
 	inflatedRecord
 	bareRecord // the value has size bytes, which are not stored
+	wantedRecord
 
-	owedShift = 4 // the upper half is item.owed
+	owedShift = 5 // the remaining bits are item.owed
 )
 
 func (rec record) size() uint32              { return uint32(rec.sizeRing) }
 func (rec record) ring() uint32              { return uint32(rec.sizeRing >> 32) }
-func (rec record) retry() uint32             { return uint32(rec.rest) } // of a copy: item.spare, in units of retryUnit
+func (rec record) retry() uint32             { return uint32(rec.rest) }
 func (rec record) flags() recordFlags        { return recordFlags(rec.rest >> flagsShift) }
 func (rec record) has(flag recordFlags) bool { return rec.flags()&flag != 0 }
 
+// lead returns how much earlier than others a record needs a closer look. A copy has item.spare in the
+// place of retry, and an item without failures item.ahead. After a failure the result means nothing, but
+// a closer look does no harm.
+func (rec record) lead() int64 { return int64(rec.retry()) * int64(retryUnit) }
+
 func (s *store) recordOf(it item) record {
 	retry, flags := it.retry, recordFlags(it.owed)<<owedShift
+	if it.failures == 0 {
+		retry = it.ahead
+	}
+	if it.wanted {
+		flags |= wantedRecord
+	}
 	if it.copied {
 		flags |= copiedRecord
 		retry = s.spareTicks(it)
@@ -329,10 +397,14 @@ func (s *store) itemOf(rec record, expires int64) item {
 		copied:   rec.has(copiedRecord),
 		notFound: rec.has(notFoundRecord),
 		inflated: rec.has(inflatedRecord),
+		wanted:   rec.has(wantedRecord),
 	}
-	if it.copied {
-		it.spare, it.retry = int64(rec.retry())*int64(retryUnit), 0
+	switch {
+	case it.copied:
+		it.spare, it.retry = rec.lead(), 0
 		it.expires -= it.spare
+	case it.failures == 0:
+		it.ahead, it.retry = it.retry, 0
 	}
 	if it.canBeStale() {
 		it.expires -= int64(s.staleFor)

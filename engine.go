@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"math/rand/v2"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -192,7 +193,7 @@ func (e *engine) get(ctx context.Context, key string, rec record, expires int64,
 
 // hit returns the item of a record that the store has found, if it may be served. If the
 // item is stale, a flight to replace it is added to begun, unless one is running or the
-// last one failed a moment ago.
+// last one failed a moment ago. An item that is about to expire may get one too.
 func (e *engine) hit(key string, rec record, expires int64, seen lookup, begun *started) (item, bool) {
 	switch {
 	case seen == missing:
@@ -203,17 +204,34 @@ func (e *engine) hit(key string, rec record, expires int64, seen lookup, begun *
 	case seen == plain:
 		return e.store.itemOf(rec, expires), true
 	}
-	it, stale, ok := e.store.judge(key, rec, expires, clock.Now())
-	if !ok {
+	at := clock.Now()
+	it, stale, ok := e.store.judge(key, rec, expires, at)
+	switch {
+	case !ok:
 		e.store.shard(key).uncount(rec)
-	}
-	if stale {
+	case stale:
 		e.store.shard(key).staleHits.Add(1)
 		if e.store.due(it) {
 			_, _, _ = e.join(context.Background(), key, begun) // no caller waits for it
 		}
+	case it.reloadAt() <= at:
+		e.refreshAhead(key, &it, at, begun)
 	}
 	return it, ok
+}
+
+// refreshAhead is called for each request of an item in the last tenth of its TTL, and may add a load to
+// begun. Only the key's owner reloads, so that there is one load in the cluster. Afterwards it.ahead is 0
+// if the owner needs no further request. key may be part of a buffer.
+func (e *engine) refreshAhead(key string, it *item, at int64, begun *started) {
+	if e.owner(key) != e.self() {
+		it.ahead = 0
+		return
+	}
+	if f := e.store.reloadEarly(strings.Clone(key), at); f != nil {
+		it.ahead = 0
+		begun.loads = append(begun.loads, f)
+	}
 }
 
 // isClient reports whether this process serves nothing from memory to its own callers: see ring.client.

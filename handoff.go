@@ -444,6 +444,9 @@ func (e *engine) peekFirst(ctx context.Context, loads []*flight) []*flight {
 	byHolder := make(map[string][]*flight)
 	var asked []*flight
 	rest := slices.DeleteFunc(slices.Clone(loads), func(f *flight) bool {
+		if f.early {
+			return false // others have the value that it is to replace
+		}
 		holders := e.previousHolders(r, f.key, at)
 		for _, peer := range holders {
 			byHolder[peer] = append(byHolder[peer], f)

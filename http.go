@@ -317,7 +317,7 @@ func (n *Node) serveGet(e *engine, q *transport.Get, r transport.Reply) {
 		r.Answer(i, a)
 	}
 	if len(loads) == 0 {
-		if begun != nil && len(begun.loads) > 0 { // of stale values
+		if begun != nil && len(begun.loads) > 0 { // that replace values
 			e.run(ctx, *begun)
 		}
 		if endSpan != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"runtime/debug"
 	"slices"
@@ -132,7 +133,7 @@ func (e *engine) call(c *call) {
 		}()
 	}
 	for i, l := range e.loader(ctx, keys) {
-		results[i] = e.loadOutcome(l) // which calls methods of the loader's errors
+		results[i] = e.loadOutcome(l, start) // which calls methods of the loader's errors
 		if l.err != nil && !results[i].item.notFound && errors.Is(ctx.Err(), context.Canceled) {
 			results[i].err = ErrClosed // it was closed, which ended the call for another key
 		}
@@ -150,8 +151,12 @@ func (e *engine) panicked(v any) error {
 	return err
 }
 
-// loadOutcome returns the outcome of a load, with how long it is kept.
-func (e *engine) loadOutcome(l loaded) outcome {
+// earlyShare is the last part of its TTL in which a hot item is reloaded. The origin then gets at most
+// a ninth more loads.
+const earlyShare = 10 // one tenth
+
+// loadOutcome returns the outcome of a load that began at start, with how long it is kept.
+func (e *engine) loadOutcome(l loaded, start int64) outcome {
 	at := clock.Now()
 	copyTTL := e.opts.CopyTTL
 	if copyTTL < 0 {
@@ -171,7 +176,11 @@ func (e *engine) loadOutcome(l loaded) outcome {
 	} else {
 		out.item.noStore = l.ttl < 0
 	}
-	out.item.expires = clock.After(at, e.jitteredTTL(l.ttl))
+	ttl := e.jitteredTTL(l.ttl)
+	out.item.expires = clock.After(at, ttl)
+	if ahead := ttl / earlyShare; e.opts.StaleFor > 0 && l.err == nil && time.Duration(at-start) < ahead {
+		out.item.ahead = uint32(min(ahead/retryUnit, math.MaxUint32))
+	}
 	return out
 }
 

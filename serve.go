@@ -49,8 +49,11 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 	switch {
 	case q.CachedOnly && (!ok || stale && !q.Stale):
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil
-	case q.CachedOnly && stale:
+	case q.CachedOnly && q.Stale: // a Lookup, which learns the whole TTL and starts no load
+		it.ahead = 0
 		return answerOf(outcome{item: it}, at), nil
+	case ok && !stale && it.reloadAt() <= at && begun != nil:
+		e.refreshAhead(key, &it, at, begun)
 	}
 	if e.guest != nil && (!ok || stale && e.store.due(it)) {
 		a := transport.Answer{Status: wire.Status_OTHER_TYPE}
@@ -100,11 +103,12 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 	return transport.Answer{}, f
 }
 
-// answerOf returns an outcome as it travels to a peer at a time.
+// answerOf returns an outcome as it travels to a peer at a time. The peer's copy expires when the item
+// may be reloaded. Otherwise the owner would not notice that a key is hot in other processes.
 func answerOf(out outcome, at int64) transport.Answer {
 	a := transport.Answer{Value: out.item.bytes}
 	if !out.item.noStore {
-		a.TTL = time.Duration(max(out.item.expires-at, 0)).Truncate(time.Millisecond)
+		a.TTL = time.Duration(max(out.item.reloadAt()-at, 0)).Truncate(time.Millisecond)
 	}
 	err := out.err
 	if err == nil {

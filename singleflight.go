@@ -54,6 +54,7 @@ type flight struct {
 	shard      *shard        // with the tables that it is in
 	done       chan struct{} // closed at the end; if it is not shared, it has room for one, which is sent
 	kind       flightKind
+	early      bool                       // a load that replaces an item before it expires
 	pauses     uint16                     // the number that the fence had found when the flight began
 	minVersion invalidation.VersionVector // of the key when it began: a peer must have applied it to answer
 	within     []uint64                   // the loads that wait for it, as wire.Get has them; of the caller that runs it
@@ -174,4 +175,28 @@ func (s *store) share(f *flight) {
 	if !f.shared { // otherwise it may have ended, and release reads this without the mutex
 		f.shared = true
 	}
+}
+
+// reloadEarly notes a request for an item that is about to expire. The second one gets a new load,
+// which the caller has to run; all others get nil. So a key that is rarely requested just expires, and a
+// load that fails is not repeated before the item is stale.
+func (s *store) reloadEarly(key string, at int64) *flight {
+	sh := s.shard(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	begins := false
+	kept := s.update(key, at, func(it *item) {
+		due := it.ahead > 0 && it.reloadAt() <= at // another item may have replaced it
+		if begins = due && it.wanted; begins {
+			it.ahead = 0
+		}
+		it.wanted = due
+	})
+	if !kept || !begins || sh.closed || sh.flights[loadFlight][key] != nil {
+		return nil
+	}
+	f := s.newFlightLocked(sh, loadFlight, key)
+	f.own, f.early = true, true
+	sh.flights[loadFlight][key] = f
+	return f
 }

@@ -114,7 +114,7 @@ func (s *store) get(key string) (rec record, expires int64, seen lookup) {
 	if !ok {
 		return rec, 0, missing
 	}
-	if s.coarse != nil && expires-s.coarse.Now() > s.margin {
+	if s.coarse != nil && expires-rec.lead()-s.coarse.Now() > s.margin {
 		return rec, expires, plain // without a node, only the time matters; written out here, it takes no calls
 	}
 	at := s.now()
@@ -149,10 +149,7 @@ func (s *store) getAt(key string, at int64) (rec record, expires int64, seen loo
 
 // classify reports whether a record that was found at a time has to be judged.
 func (s *store) classify(rec record, expires, at int64) lookup {
-	if rec.has(copiedRecord) {
-		expires -= int64(rec.retry()) * int64(retryUnit)
-	}
-	if expires-at <= s.margin || s.view != nil && (rec.ring() != s.view().version || !s.fence.Passes(at)) {
+	if expires-rec.lead()-at <= s.margin || s.view != nil && (rec.ring() != s.view().version || !s.fence.Passes(at)) {
 		return doubtful
 	}
 	return plain
@@ -437,8 +434,8 @@ func (s *store) remembersLocked(f *flight, out outcome) bool {
 	return true
 }
 
-// settleLocked changes memory as an outcome requires. The key can only have a stale item, since
-// a fresh one starts no flight, or an item that came meanwhile: see hasBetterLocked.
+// settleLocked changes memory as an outcome requires. The key can only have an item that the flight
+// is to replace, or one that came meanwhile: see hasBetterLocked.
 func (s *store) settleLocked(f *flight, out outcome) {
 	answered := out.err == nil || out.item.notFound
 	stores := answered && !out.item.noStore

@@ -105,7 +105,7 @@ func TestSeenClearHidesOlderValues(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for n := uint64(1); n <= rounds; n++ {
-			s.set(key, item{bytes: "v", size: 1, retry: uint32(n), expires: clock.Never})
+			s.set(key, item{bytes: "v", size: 1, ring: uint32(n), expires: clock.Never})
 			for i := range 200 {
 				_, _, _, _ = s.join(loadFlight, fmt.Sprint("other-", n, "-", i), 0, true, anyJoiner)
 			}
@@ -116,8 +116,8 @@ func TestSeenClearHidesOlderValues(t *testing.T) {
 	for cleared.Load() < rounds && !t.Failed() {
 		version := s.version(key)
 		it, _, ok := s.look(key)
-		if seen := version.Of(1); ok && uint64(it.retry) <= seen {
-			t.Errorf("after Clear %[2]d, an item from before Clear %[1]d is there", it.retry, seen)
+		if seen := version.Of(1); ok && uint64(it.ring) <= seen {
+			t.Errorf("after Clear %[2]d, an item from before Clear %[1]d is there", it.ring, seen)
 		}
 	}
 	wg.Wait()
