@@ -3,6 +3,8 @@ package main
 import (
 	"bytes"
 	"context"
+	"io"
+	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -25,6 +27,8 @@ func TestCommands(t *testing.T) {
 	defer page.Close()
 	readOnly := httptest.NewServer(status.Handler(node, nil))
 	defer readOnly.Close()
+	moved := httptest.NewServer(http.RedirectHandler(page.URL, http.StatusMovedPermanently))
+	defer moved.Close()
 
 	for _, test := range []struct {
 		args string // URL stands for the page
@@ -37,6 +41,9 @@ func TestCommands(t *testing.T) {
 		{"key URL users", exitUsage, "usage:", "a1 a2 b"},
 		{"remove URL users", exitUsage, "usage:", "a1 a2 b"},
 		{"remove -prefix URL users a b", exitUsage, "usage:", "a1 a2 b"},
+		{"remove URL users -prefix b", exitUsage, "usage:", "a1 a2 b"},
+		{"status MOVED", exitNotWell, "in no cluster", "a1 a2 b"},
+		{"remove MOVED users b", exitFailed, "nothing was removed", "a1 a2 b"},
 		{"destroy URL users", exitUsage, "usage:", "a1 a2 b"},
 		{"status ftp://x", exitFailed, "no http or https URL", "a1 a2 b"},
 		{"status 10.0.0.5:6060/", exitFailed, "no http or https URL", "a1 a2 b"},
@@ -55,7 +62,7 @@ func TestCommands(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		args := strings.Fields(strings.NewReplacer("URL", page.URL, "READONLY", readOnly.URL).Replace(test.args))
+		args := strings.Fields(strings.NewReplacer("URL", page.URL, "READONLY", readOnly.URL, "MOVED", moved.URL).Replace(test.args))
 		var out bytes.Buffer
 		if code := run(t.Context(), args, &out, &out); code != test.code || !strings.Contains(out.String(), test.text) {
 			t.Errorf("%s: exit status %d, want %d and %q:\n%s", test.args, code, test.code, test.text, &out)
@@ -69,5 +76,24 @@ func TestCommands(t *testing.T) {
 		if got := strings.Join(left, " "); got != test.left {
 			t.Errorf("%s: %q is left, want %q", test.args, got, test.left)
 		}
+	}
+}
+
+func TestAnswersOfClusterAreShown(t *testing.T) {
+	for _, test := range []struct {
+		command, answer string
+		code            int
+		text            string
+	}{
+		{"remove", `{"Unacknowledged": {"http://b": "no answer"}}`, exitNotWell, "http://b: no answer"},
+		{"remove", `{"message": "please log in"}`, exitFailed, "not the page"},
+		{"key", `{"Processes": [{"Found": true}, {"Found": true, "Copy": true, "Differs": true}]}`, exitOK, "a copy, with another value"},
+	} {
+		page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, test.answer) }))
+		var out bytes.Buffer
+		if code := run(t.Context(), []string{test.command, page.URL, "users", "42"}, &out, &out); code != test.code || !strings.Contains(out.String(), test.text) {
+			t.Errorf("%s: exit status %d, want %d and %q:\n%s", test.answer, code, test.code, test.text, &out)
+		}
+		page.Close()
 	}
 }
