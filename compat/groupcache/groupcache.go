@@ -80,6 +80,9 @@ const (
 	maxValue = 16 << 20
 )
 
+// maxRemoved bounds Group.removed (arbitrary). If there are more keys, the peers drop the whole group.
+const maxRemoved = 1024
+
 // loadTimeout is as good as none: the original has none, and callers have their own contexts.
 const loadTimeout = 24 * time.Hour
 
@@ -196,6 +199,9 @@ type Group struct {
 	shared atomic.Pointer[peercache.Cache[peercache.ByteView]]
 
 	repeats atomic.Int64 // Gets that went to both
+
+	// Keys that were removed before the pool had a node, for the peers; guarded by the registry's mutex.
+	removed []string
 }
 
 func (g *Group) newCache(node *peercache.Node) *peercache.Cache[peercache.ByteView] {
@@ -218,7 +224,15 @@ func (g *Group) share(node *peercache.Node) {
 	if node == nil || g.shared.Load() != nil {
 		return
 	}
-	g.shared.Store(g.newCache(node))
+	shared := g.newCache(node)
+	// If keys were removed, the node has no peers yet. It tells them at the first contact.
+	if len(g.removed) > maxRemoved {
+		_ = shared.Clear(context.Background())
+	} else {
+		_ = shared.Remove(context.Background(), g.removed...) // Remove has returned the errors of bad keys
+	}
+	g.removed = nil
+	g.shared.Store(shared)
 	g.alone.Resize(-1)
 }
 
@@ -316,7 +330,12 @@ func (v *largeValueError) Error() string {
 // Remove deletes keys from the group in all processes. Change the data first, and then call Remove: when it
 // returns nil, a later Get in any process returns a value whose load began after the call. A
 // [*peercache.PartialError] names the processes that have not acknowledged within 2 seconds. The rest is as
-// for Remove of a [peercache.Cache].
+// for Remove of a [peercache.Cache]. Before the pool has peers, Remove returns nil and tells them later.
 func (g *Group) Remove(ctx context.Context, keys ...string) error {
+	g.registry.mu.Lock()
+	if g.shared.Load() == nil && len(g.removed) <= maxRemoved {
+		g.removed = append(g.removed, keys...)
+	}
+	g.registry.mu.Unlock()
 	return g.cache().Remove(ctx, keys...)
 }

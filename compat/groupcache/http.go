@@ -40,9 +40,10 @@ type HTTPPool struct {
 	basePath string
 	url      string // of the node
 
-	making sync.Mutex // held while the node is made
-	node   atomic.Pointer[peercache.Node]
-	mux    atomic.Pointer[http.ServeMux]
+	checked sync.Once  // the options of a process without peers
+	making  sync.Mutex // held while the node is made
+	node    atomic.Pointer[peercache.Node]
+	mux     atomic.Pointer[http.ServeMux]
 }
 
 // HTTPPoolOptions configure an [HTTPPool].
@@ -112,6 +113,11 @@ func (p *HTTPPool) Set(peers ...string) {
 		return
 	}
 	if p.node.Load() == nil && !slices.ContainsFunc(peers, func(url string) bool { return url != p.self }) {
+		p.checked.Do(func() {
+			if _, err := peercache.NewNode(p.url, &p.NodeOptions); err != nil {
+				p.logger().Warn("groupcache: HTTPPool.Set will panic when this process gets a peer", "err", err)
+			}
+		})
 		return // there is nothing to share, and no secret is needed
 	}
 	urls := []string{p.Node().Self().URL}

@@ -293,7 +293,13 @@ func TestLoopbackNeedsNoSecret(t *testing.T) {
 
 func TestOtherMachinesNeedSecret(t *testing.T) {
 	pool := new(registry).newPool("http://10.0.0.5:8080", nil)
+	var log strings.Builder
+	pool.NodeOptions.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	pool.Set("http://10.0.0.5:8080") // alone
+	pool.Set("http://10.0.0.5:8080")
+	if n := strings.Count(log.String(), "set NodeOptions.Secret"); n != 1 {
+		t.Errorf("%d warnings with the cure, want 1: %s", n, &log)
+	}
 	if pool.node.Load() != nil {
 		t.Error("a process that is alone has a node")
 	}
@@ -347,5 +353,29 @@ func TestRequestsOfGroupcacheAreRefused(t *testing.T) {
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusNotFound {
 		t.Errorf("a node answers %s, want 404", res.Status)
+	}
+}
+
+func TestRemoveBeforeSetReachesPeers(t *testing.T) {
+	for _, others := range []int{0, 2000} { // more keys than a group remembers
+		running := startServers(t, 2, func(int) GetterFunc { return echo }, withSecret)
+		get(t, running[0].group, "k")
+		late := newServer(t)
+		withSecret(late.pool)
+		late.group = late.newGroup("g", 64<<20, echo)
+		for i := range others {
+			_ = late.group.Remove(t.Context(), fmt.Sprint(i))
+		}
+		if err := late.group.Remove(t.Context(), "k"); err != nil {
+			t.Fatal(err)
+		}
+		for _, s := range append(running, late) {
+			s.pool.Set(running[0].http.URL, running[1].http.URL, late.http.URL)
+		}
+		for end := time.Now().Add(time.Minute); running[0].group.cache().Stats().Entries > 0; <-time.After(time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatalf("after %d other Removes, a peer keeps the removed value", others)
+			}
+		}
 	}
 }
