@@ -101,12 +101,14 @@ type row struct {
 
 // Rows returns the table of processes.
 func (v view) Rows() []row {
-	rings, answers := make(map[uint64]int), 0
+	rings, answers, active := make(map[uint64]int), 0, 0
 	for _, n := range v.Nodes {
-		if n.Error == "" {
-			answers++
+		if n.Error != "" {
+			continue
 		}
+		answers++
 		if n.State == report.Active {
+			active++
 			rings[n.Stats.RingDigest]++
 		}
 	}
@@ -127,7 +129,7 @@ func (v view) Rows() []row {
 		switch {
 		case n.Error != "" || n.State != report.Active:
 			r.Agrees = "–"
-		case 2*rings[n.Stats.RingDigest] <= len(v.Nodes) && len(rings) > 1:
+		case 2*rings[n.Stats.RingDigest] <= active:
 			r.Agrees = "no"
 		}
 		r.Trouble = n.Error != "" || r.Agrees == "no" || r.Avoided != ""
@@ -303,4 +305,9 @@ func (v view) Lags() (late []node) {
 		}
 	}
 	return late
+}
+
+// Silent returns the processes that cannot say whether they have missed invalidations.
+func (v view) Silent() []node {
+	return slices.DeleteFunc(slices.Clone(v.Nodes), func(n node) bool { return !n.isSilent() })
 }

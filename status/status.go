@@ -220,6 +220,7 @@ type key struct {
 	Cache     string
 	Key       string
 	Processes []holder
+	types     int // of the values that are held
 }
 
 // A holder is a process that is asked for a key.
@@ -227,7 +228,7 @@ type holder struct {
 	URL     string
 	Role    string // "owner", "replica", or "" if it holds copies only
 	Error   string `json:",omitempty"` // why it did not answer
-	Differs bool   // it holds another value than the first process that holds one
+	Differs bool   // it holds another value than the first process that holds one of its type
 	report.Held
 }
 
@@ -273,20 +274,20 @@ func (h *handler) lookUp(ctx context.Context, cache, name string) (*key, error) 
 	return k, nil
 }
 
-// compare finds the processes that hold another value than the first holder. Values of another type cannot
-// be compared: during a deploy, both versions of a program encode the same value differently.
+// compare finds the processes that hold another value than the first holder of their type. Other types
+// cannot be compared: during a deploy, both versions of a program encode the same value differently.
 func (k *key) compare() {
-	var first *report.Held
+	firsts := make(map[uint64]report.Held)
 	for i := range k.Processes {
 		p := &k.Processes[i]
-		if p.Found && first == nil {
-			first = new(p.Held)
+		first, seen := firsts[p.Type]
+		if p.Found && !seen {
+			firsts[p.Type] = p.Held
 		}
-		p.Differs = p.Found && p.Type == first.Type && (p.Digest != first.Digest || p.NotFound != first.NotFound)
+		p.Differs = p.Found && seen && (p.Digest != first.Digest || p.NotFound != first.NotFound)
+		p.Type, p.Digest = 0, 0 // a digest would tell which of a few values it is
 	}
-	for i := range k.Processes {
-		k.Processes[i].Type, k.Processes[i].Digest = 0, 0 // a digest would tell which of a few values it is
-	}
+	k.types = len(firsts)
 }
 
 // Summary says in a sentence or two what the table means.
@@ -311,6 +312,8 @@ func (k *key) Summary() string {
 		text = "No process holds it: the next Get loads it."
 	case len(holders) == 1:
 		text = "One process holds it."
+	case k.types > 1:
+		text = fmt.Sprintf("%d processes hold it, with the same value in each of %d types, as during a deploy.", len(holders), k.types)
 	default:
 		text = fmt.Sprintf("%d processes hold it, all with the same value.", len(holders))
 	}

@@ -94,7 +94,7 @@ func (c *cluster) judgeNodes() {
 				problem += ", and warned: " + clip(e.Text)
 			}
 			joining = append(joining, problem)
-		case n.Error != "" && n.State != report.Leaving && n.FailedFor < failedFor:
+		case n.isSilent():
 			silent = append(silent, n.URL)
 		case n.State == report.Alone:
 			c.problem("This process is in no cluster: call Node.Join or Node.SetPeers.")
@@ -131,6 +131,11 @@ func (c *cluster) judgeNodes() {
 			return // most others find the same
 		}
 	}
+}
+
+// isSilent reports whether a process should answer, and does not.
+func (n *node) isSilent() bool {
+	return n.Error != "" && n.State != report.Leaving && n.FailedFor < failedFor
 }
 
 // avoidedBy returns the URLs of the processes that do not ask a peer for keys.

@@ -83,3 +83,30 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 		}
 	}
 }
+
+func TestSilentProcessTurnsNoOtherRowRed(t *testing.T) {
+	c := &cluster{Nodes: []node{{Member: report.Member{State: report.Active}}, {Member: report.Member{State: report.Active}}}}
+	c.Nodes[0].Stats.RingDigest, c.Nodes[1].Error = 7, "no answer"
+	if rows := (view{cluster: c}).Rows(); rows[0].Trouble || !rows[1].Trouble {
+		t.Errorf("trouble: %t and %t, want only the silent one", rows[0].Trouble, rows[1].Trouble)
+	}
+}
+
+func TestSilentProcessMayServeOldValues(t *testing.T) {
+	if page := show(t, newNode(t), "no report"); strings.Contains(page, "All processes have acknowledged") || !strings.Contains(page, "may serve old values") {
+		t.Error("the page vouches for a process that has sent no report")
+	}
+}
+
+func TestValuesAreComparedWithinEachType(t *testing.T) {
+	for last, want := range map[uint64]string{2: "the same value in each of 2 types", 3: "c holds another value"} {
+		k := key{Processes: []holder{
+			{URL: "http://a", Held: report.Held{Found: true, Type: 1, Digest: 1}},
+			{URL: "http://b", Held: report.Held{Found: true, Type: 2, Digest: 2}},
+			{URL: "http://c", Held: report.Held{Found: true, Type: 2, Digest: last}},
+		}}
+		if k.compare(); !strings.Contains(k.Summary(), want) {
+			t.Errorf("%q, want %q", k.Summary(), want)
+		}
+	}
+}
