@@ -68,6 +68,10 @@ func (i *inside) Accept(peer *wire.Hello) (transport.Session, wire.Status, strin
 	case peer.GetConstants() != membership.Constants():
 		return nil, wire.Status_WRONG_VERSION, "the constants of the protocol differ: run the same version of peercache on all nodes"
 	case (*Node)(i).yieldsURL() || !(*Node)(i).acceptsToken(peer.GetToken()):
+		// A wrong token shows no stranger: it may be that of an earlier process with this URL.
+		if i.secrets == nil && peer.GetToken() == 0 && i.wasActive.Load() && !i.Alive(peer.GetBoot()) {
+			i.Refused(wire.Clip(peer.GetUrl()))
+		}
 		return nil, wire.Status_BUSY, "the hello is not for this process: connect again"
 	case i.ctx.Err() != nil:
 		return nil, wire.Status_DRAINING, "this node has left"

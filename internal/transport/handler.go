@@ -4,12 +4,19 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"net"
 	"net/http"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/peercache/peercache/internal/wire"
 )
+
+// maxHandshakes bounds the upgraded connections whose hello has not been accepted yet. Strangers can open
+// these, and the http.Server no longer watches them. There is room for both connections of 200 peers at once.
+const maxHandshakes = 512
 
 // ServeHTTP answers a request of a peer: it upgrades the connection, which then carries all
 // requests of that peer, or answers a single POST.
@@ -126,7 +133,41 @@ func (t *Transport) upgrade(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+	if oldest, full := t.handshakes.begin(s, conn); full {
+		t.config.Server.Refused(oldest.server.addr)
+		_ = oldest.conn.Close()
+	}
 	if !t.config.Go(s.run) { // a goroutine of its own frees the memory of the HTTP request
 		s.refuse()
 	}
+}
+
+// handshakes are the upgraded connections whose hello has not been accepted yet.
+type handshakes struct {
+	mu   sync.Mutex // guards open
+	open []unproven // the oldest first
+}
+
+type unproven struct {
+	server *serverConn
+	conn   net.Conn // below its TLS
+}
+
+// begin adds a connection. If there is no room, the caller has to close the oldest. To refuse the new one
+// would let strangers keep all peers out.
+func (h *handshakes) begin(s *serverConn, conn net.Conn) (oldest unproven, full bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if full = len(h.open) == maxHandshakes; full {
+		oldest = h.open[0]
+		h.open = slices.Delete(h.open, 0, 1)
+	}
+	h.open = append(h.open, unproven{s, conn})
+	return oldest, full
+}
+
+func (h *handshakes) end(s *serverConn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.open = slices.DeleteFunc(h.open, func(other unproven) bool { return other.server == s })
 }

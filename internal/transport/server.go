@@ -69,10 +69,7 @@ func (s *serverConn) run() {
 	defer cancel()
 	s.ended = ctx
 	defer context.AfterFunc(s.transport.config.Context, s.drain)()
-	err := s.shake()
-	if err == nil {
-		err = s.introduce()
-	}
+	err := s.admit()
 	for err == nil {
 		err = s.serveNext()
 	}
@@ -84,10 +81,17 @@ func (s *serverConn) run() {
 // the process itself may say so, because invalidations then count as acknowledged.
 func (s *serverConn) refuse() {
 	s.ended = context.WithoutCancel(s.ended) // the handshakes have time limits
-	if err := s.shake(); err == nil {
-		_ = s.introduce() // which the Server does not accept
-	}
+	_ = s.admit()                            // the Server does not accept the hello
 	s.close()
+}
+
+// admit does the TLS handshake, and exchanges hellos.
+func (s *serverConn) admit() error {
+	defer s.transport.handshakes.end(s)
+	if err := s.shake(); err != nil {
+		return err
+	}
+	return s.introduce()
 }
 
 // introduce reads the peer's hello, and answers whether it is accepted.

@@ -71,10 +71,11 @@ type Config struct {
 // A Transport sends requests to peers and serves theirs. All its methods are safe for
 // concurrent use.
 type Transport struct {
-	config   Config
-	host     string // of the URL, with its port
-	breakers breakers
-	peers    atomic.Pointer[map[string]*peer] // by URL; the map never changes, it is replaced
+	config     Config
+	host       string // of the URL, with its port
+	breakers   breakers
+	handshakes handshakes
+	peers      atomic.Pointer[map[string]*peer] // by URL; the map never changes, it is replaced
 
 	timeouts, protocolErrors                     atomic.Int64
 	protocolLog, secretLog, upgradeLog, panicLog clock.Limiter

@@ -53,8 +53,12 @@ func TestStrangerBehindReverseProxyIsRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			front := publish(t, backend)
 			s := &target{node: node.Node, url: "http://" + front + "/_peercache/v1"}
+			before := node.Stats().Strangers
 			for _, host := range []string{"www.example.com", backend.Host} {
 				attackAsPeer(t, s, host)
+			}
+			if node.Stats().Strangers == before {
+				t.Error("the stranger is not counted")
 			}
 			if v, err := node.Cache.Get(t.Context(), "k"); err != nil || v != "value of k" {
 				t.Errorf("then the node has %q, %v for a key that the stranger has tried to set", v, err)
@@ -66,7 +70,7 @@ func TestStrangerBehindReverseProxyIsRefused(t *testing.T) {
 // attackAsPeer sends all requests of peers, with a hello that anybody can make.
 func attackAsPeer(t *testing.T, s *target, host string) {
 	t.Helper()
-	hello := &wire.Hello{Protocol: wire.Protocol, Cluster: "peercache", Url: "http://127.0.0.1:1", Boot: 1, Constants: membership.Constants()}
+	hello := &wire.Hello{Protocol: wire.Protocol, Cluster: s.node.Cluster(), Url: "http://127.0.0.1:1", Boot: 1, Constants: membership.Constants()}
 	for _, req := range []*wire.Request{
 		get("k"),
 		{Cache: "c", Op: &wire.Request_Set{Set: &wire.Set{Boot: 1, Seq: 1, Key: []byte("k"), Value: []byte("forged"), TtlMs: 1 << 20}}},
