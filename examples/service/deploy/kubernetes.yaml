@@ -21,6 +21,18 @@ spec:
   selector: {app: users}
   ports: [{name: gossip, port: 7946}]
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy # the status page has no login, shows keys and removes them: other pods must not reach it
+metadata: {name: users}
+spec:
+  podSelector: {matchLabels: {app: users}}
+  policyTypes: [Ingress]
+  ingress:
+    - from: [{podSelector: {matchLabels: {app: users}}}]
+    - ports: [{port: http}]
+    - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
+      ports: [{port: ops}]
+---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: users}

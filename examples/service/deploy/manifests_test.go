@@ -66,7 +66,7 @@ func TestKubernetesAcceptsManifests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if kinds := strings.Join(check("kubernetes.yaml", string(text)), " "); kinds != "Service Service PersistentVolumeClaim Deployment" {
+	if kinds := strings.Join(check("kubernetes.yaml", string(text)), " "); kinds != "Service Service NetworkPolicy PersistentVolumeClaim Deployment" {
 		t.Errorf("kubernetes.yaml has %s", kinds)
 	}
 	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```")
