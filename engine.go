@@ -3,6 +3,7 @@ package peercache
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"strings"
 	"sync/atomic"
@@ -168,7 +169,7 @@ func (e *engine) get(ctx context.Context, key string, rec record, expires int64,
 	if f != nil && e.tracer != nil {
 		var end func(error)
 		ctx, end = e.traced(ctx, map[string]*flight{key: f}, &begun)
-		defer func() { end(err) }()
+		defer func() { end(outcome{item: it, err: err}.failure()) }()
 	}
 	begun.waits = true
 	e.run(ctx, begun)
@@ -287,7 +288,7 @@ func (e *engine) getMany(ctx context.Context, keys []string) map[string]outcome 
 	if len(flights) > 0 && e.tracer != nil {
 		var end func(error)
 		ctx, end = e.traced(ctx, flights, &begun)
-		defer end(nil)
+		defer func() { end(firstFailure(maps.Values(outs))) }()
 	}
 	e.run(ctx, begun)
 	awaitAll(ctx, flights, outs)

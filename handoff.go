@@ -576,20 +576,16 @@ func (e *engine) take(flights []*flight, answers []*wire.Answer) {
 			continue
 		}
 		copyUntil := clock.After(clock.Now(), max(e.opts.CopyTTL, 0))
+		counter := &f.shard.handoffHits
 		if !f.kind.isLoad() {
+			counter = &f.shard.hedgeWins
 			it.asCopy(copyUntil)
 			it.noStore = e.opts.CopyTTL < 0
 		}
-		out := outcome{item: it, copyUntil: copyUntil, err: notFoundError(it)}
+		out := outcome{item: it, copyUntil: copyUntil, err: notFoundError(it), counter: counter}
 		version := invalidation.ParseVersionVector(a.GetVersion())
-		if !e.node.protocol().AppliedAll(version) || !e.store.endPeeked(f, version, out) {
-			continue
+		if e.node.protocol().AppliedAll(version) && e.store.endPeeked(f, version, out) && f.kind.isLoad() {
+			e.replicate(f.key)
 		}
-		if !f.kind.isLoad() {
-			f.shard.hedgeWins.Add(1)
-			continue
-		}
-		f.shard.handoffHits.Add(1)
-		e.replicate(f.key)
 	}
 }

@@ -81,11 +81,11 @@ func (e *engine) call(c *call) {
 	counters := &c.flights[0].shard.counters
 	counters.loads.Add(int64(len(keys)))
 	end := func(f *flight, out outcome) {
-		ended := e.store.end(f, out)
-		switch {
-		case ended && out.err != nil && !out.item.notFound:
-			counters.loadErrors.Add(1)
-		case ended && !out.item.noStore:
+		failed := out.failure() != nil
+		if failed {
+			out.counter = &counters.loadErrors
+		}
+		if e.store.end(f, out) && !failed && !out.item.noStore {
 			e.replicate(f.key)
 		}
 	}
@@ -116,18 +116,13 @@ func (e *engine) call(c *call) {
 		}
 	}()
 	results := make([]outcome, len(keys))
-	if e.tracer != nil {
+	if e.tracer != nil && ctx.Value(untracedKey{}) == nil {
 		var endSpan func(error)
 		ctx, endSpan = e.tracer.Start(ctx, Span{Operation: SpanLoad, Cache: e.name, Keys: keys})
 		defer func() {
-			var err error
+			err := firstFailure(slices.Values(outs))
 			if outs == nil {
 				err = errPanicked
-			}
-			for _, out := range outs {
-				if out.err != nil && !out.item.notFound {
-					err = out.err
-				}
 			}
 			endSpan(err)
 		}()

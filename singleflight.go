@@ -2,6 +2,7 @@ package peercache
 
 import (
 	"context"
+	"iter"
 	"sync/atomic"
 
 	"github.com/peercache/peercache/internal/invalidation"
@@ -88,8 +89,30 @@ type outcome struct {
 	// remembered says that later callers get the error too, for Options.ErrorTTL.
 	remembered bool
 
+	// counter, if there is one, counts the flight if it ends with this outcome. That happens before its
+	// callers wake: they may read the statistics next.
+	counter *atomic.Int64
+
 	// settled says that the load that a fetch led to has already stored the item.
 	settled bool
+}
+
+// failure returns the error, unless it only says that the key has no value.
+func (o outcome) failure() error {
+	if o.item.notFound {
+		return nil
+	}
+	return o.err
+}
+
+// firstFailure returns the failure of one of the outcomes, nil if none has failed.
+func firstFailure(outs iter.Seq[outcome]) error {
+	for out := range outs {
+		if err := out.failure(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // A watcher is told when flights end, on the goroutine that ended them. It must not wait or run

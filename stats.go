@@ -304,10 +304,17 @@ func (p *peerFetch) trace(t Tracer) {
 	p.endSpan = end
 }
 
+// An untracedKey marks the context of a peer's request that has no span. Its loads get none either: each
+// would be a trace of its own, however few Gets are sampled.
+type untracedKey struct{}
+
 // traceServe begins the span of a peer's request, if the peer records one. Otherwise end is nil.
 func (e *engine) traceServe(ctx context.Context, q *transport.Get) (_ context.Context, end func(error)) {
-	if e.tracer == nil || len(q.Trace) == 0 || len(q.Trace) > MaxTrace {
+	if e.tracer == nil {
 		return ctx, nil
+	}
+	if len(q.Trace) == 0 || len(q.Trace) > MaxTrace {
+		return context.WithValue(ctx, untracedKey{}, true), nil
 	}
 	keys := make([]string, len(q.Keys))
 	for i, key := range q.Keys {

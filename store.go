@@ -388,6 +388,10 @@ func (s *store) endLocked(f *flight, out outcome) bool {
 		return false
 	}
 	f.ended = true
+	if out.counter != nil {
+		out.counter.Add(1)
+		out.counter = nil // a fetch that waits for this load ends with the same outcome
+	}
 	out.item.ring, out.item.pauses = f.ring, f.pauses
 	if f.kind.isLoad() && !f.own {
 		out.item.asCopy(out.copyUntil)

@@ -26,7 +26,8 @@ import (
 
 // Options configures a tracer. Nil and the zero value mean the defaults.
 type Options struct {
-	// Keys adds the keys to the spans, ten at most. They may be personal data. Default off.
+	// Keys adds the keys to the spans, ten at most, and the texts of errors, which often quote a key. They may
+	// be personal data. Default off: a span that fails has only the type of its error.
 	Keys bool
 }
 
@@ -80,7 +81,11 @@ func (t *tracer) Start(ctx context.Context, s peercache.Span) (context.Context, 
 	ctx, span := t.tracer.Start(ctx, is.name, options...)
 	return ctx, func(err error) {
 		if err != nil {
-			span.SetStatus(codes.Error, err.Error())
+			text := ""
+			if t.keys {
+				text = err.Error()
+			}
+			span.SetStatus(codes.Error, text)
 			span.SetAttributes(attribute.String("error.type", fmt.Sprintf("%T", err)))
 		}
 		span.End()

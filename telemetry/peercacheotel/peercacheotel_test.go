@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache"
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
@@ -53,8 +54,9 @@ func ExampleMetrics() {
 func loadUser(_ context.Context, id string) (string, error) { return "the " + id, nil }
 
 type pair struct {
-	caches [2]*peercache.Cache[string]
-	second string // URL of the second node
+	caches  [2]*peercache.Cache[string]
+	second  string // URL of the second node
+	started func() []sdktrace.ReadWriteSpan
 }
 
 // startPair returns the caches of two nodes that know each other, and the spans that both record.
@@ -91,7 +93,7 @@ func startPair(t *testing.T, load peercache.Loader[string], opts *peercacheotel.
 			t.Fatal(err)
 		}
 	}
-	p.second = nodes[1].Self().URL
+	p.second, p.started = nodes[1].Self().URL, recorder.Started
 	return p, recorder.Ended
 }
 
@@ -174,7 +176,9 @@ func TestWaitingGetIsLinkedToTheLoadItShares(t *testing.T) {
 	get()
 	<-loading
 	get()
-	<-time.After(50 * time.Millisecond) // until it waits
+	for end := time.Now().Add(time.Minute); len(p.started()) < 5 && time.Now().Before(end); { // until it waits
+		<-time.After(time.Millisecond)
+	}
 	close(release)
 	gets.Wait()
 	await(t, 5, spans)
@@ -190,5 +194,44 @@ func TestWaitingGetIsLinkedToTheLoadItShares(t *testing.T) {
 	}
 	if first == nil || second == nil || second.Links()[0].SpanContext.SpanID() != first.SpanContext().SpanID() {
 		t.Errorf("the Gets are %v and %v, want the second linked to the first", first, second)
+	}
+}
+
+func TestErrorsOfSpansHaveNoKeysByDefault(t *testing.T) {
+	p, spans := startPair(t, func(_ context.Context, key string) (string, time.Duration, error) {
+		return "", 0, errors.New("no row for " + key)
+	}, nil)
+	_, _ = p.caches[0].Get(t.Context(), p.remoteKey("ada@example.com"))
+	for name, s := range await(t, 4, spans) {
+		if text := fmt.Sprint(s.Status(), s.Attributes()); strings.Contains(text, "ada@") {
+			t.Errorf("%s has the key: %s", name, text)
+		}
+	}
+}
+
+func TestSpanFailsOnlyIfItsGetFails(t *testing.T) {
+	for loaded, want := range map[error]codes.Code{peercache.ErrNotFound: codes.Unset, errors.New("no such table"): codes.Error} {
+		for _, many := range []bool{false, true} {
+			p, spans := startPair(t, func(context.Context, string) (string, time.Duration, error) { return "", 0, loaded }, nil)
+			if key := p.remoteKey("k"); many {
+				_, _ = p.caches[1].GetMany(t.Context(), []string{key})
+			} else {
+				_, _ = p.caches[1].Get(t.Context(), key)
+			}
+			if got := await(t, 2, spans)["cache.get"].Status().Code; got != want {
+				t.Errorf("%v, GetMany %t: status %v, want %v", loaded, many, got, want)
+			}
+		}
+	}
+}
+
+func TestUnsampledGetHasNoSpanAtTheOwner(t *testing.T) {
+	p, _ := startPair(t, peercache.TTL(time.Minute, loadUser), nil)
+	unsampled := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{1}})
+	if _, err := p.caches[0].Get(trace.ContextWithSpanContext(t.Context(), unsampled), p.remoteKey("k")); err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range p.started() {
+		t.Errorf("%s is recorded", s.Name())
 	}
 }
