@@ -55,3 +55,6 @@ jobs:
           cache-dependency-path: go.sum
       - run: go vet ./...
       - run: go test ./...
+      - name: build the modules that users import
+        shell: bash
+        run: for dir in discovery/*/ invalidation/*/ telemetry/*/; do go build -C "$dir" ./...; done
