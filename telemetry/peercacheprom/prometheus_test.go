@@ -27,8 +27,8 @@ import (
 	"github.com/peercache/peercache/telemetry/peercacheprom"
 )
 
-// A real Prometheus scrapes three real nodes. First all is well and no alert fires. Then the test forgets to
-// tell one node of the others, and the origin hangs until callers are turned away.
+// A real Prometheus scrapes real nodes. First all is well and no alert fires. Then the test causes the
+// situation of each alert.
 func TestPrometheusRaisesAlerts(t *testing.T) {
 	program, err := exec.LookPath("prometheus")
 	if err != nil {
@@ -58,7 +58,8 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 		setPeers(node, peers...)
 	}
 	users := peercache.New("users", hang, &peercache.Options{Node: nodes[2], MaxLoads: 1})
-	p := startPrometheus(t, program, targets)
+	gossiping, addr := startNode(t)
+	p := startPrometheus(t, program, append(targets, addr))
 
 	p.await(t, "all targets are scraped", func() bool { return p.query(t, `count(peercache_peers == 3)`) == "3" })
 	if firing := p.firing(t); len(firing) > 0 {
@@ -66,12 +67,46 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 	}
 
 	setPeers(nodes[2], peers[2])
-	for i := range 100 {
-		go func() { _, _ = users.Get(t.Context(), fmt.Sprint(i)) }()
-	}
 	defer close(release)
+	keys := make([]string, 100)
+	for i := range keys {
+		keys[i] = fmt.Sprint(i)
+	}
 	want := []string{"PeercacheOverloaded", "PeercacheProcessesDisagree"}
-	p.await(t, fmt.Sprint("exactly these alerts fire: ", want), func() bool { return slices.Equal(p.firing(t), want) })
+	p.await(t, fmt.Sprint("exactly these alerts fire: ", want), func() bool {
+		go func() { _, _ = users.GetMany(t.Context(), keys) }()
+		return slices.Equal(p.firing(t), want)
+	})
+
+	stale := peercache.New("stale", hang, &peercache.Options{Node: nodes[2], StaleFor: time.Hour})
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	_ = stale.Set(ended, "k", "old", time.Millisecond)
+	p.provoke(t, "PeercacheServesStale", func() { _, _ = stale.Get(t.Context(), "k") })
+
+	setPeers(nodes[0], peers[0], peercache.Peer{URL: "http://127.0.0.1:1"}) // nothing listens there
+	echo := peercache.New("echo", func(_ context.Context, key string) (string, time.Duration, error) { return key, -1, nil }, &peercache.Options{Node: nodes[0]})
+	p.provoke(t, "PeercachePeerNotAsked", func() { _, _ = echo.GetMany(t.Context(), keys) })
+	p.provoke(t, "PeercacheInvalidationsLate", func() { _ = echo.Remove(ended, "k") })
+
+	if err := gossiping.Join(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := nodeAt(t, gossiping.Self().URL).Join(t.Context(), gossiping.GossipAddr()); err != nil {
+		t.Fatal(err)
+	}
+	p.provoke(t, "PeercacheAddressShared", func() {})
+}
+
+// nodeAt returns a node that leaves when the test ends.
+func nodeAt(t *testing.T, url string) *peercache.Node {
+	t.Helper()
+	node, err := peercache.NewNode(url, &peercache.NodeOptions{Insecure: true, Gossip: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = node.Leave(t.Context()) }) // at once: the context has ended
+	return node
 }
 
 // startNode starts a node with its metrics, and returns its host:port.
@@ -80,11 +115,7 @@ func startNode(t *testing.T) (node *peercache.Node, addr string) {
 	mux := http.NewServeMux()
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)
-	node, err := peercache.NewNode(server.URL, &peercache.NodeOptions{Insecure: true, Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = node.Leave(t.Context()) }) // at once: the context has ended
+	node = nodeAt(t, server.URL)
 	r := prometheus.NewRegistry()
 	r.MustRegister(peercacheprom.New(node))
 	mux.Handle(node.Handler())
@@ -139,6 +170,15 @@ func (s server) await(t *testing.T, what string, ok func() bool) {
 			t.Fatalf("after 30 s it is not true that %s; firing: %v", what, s.firing(t))
 		}
 	}
+}
+
+// provoke repeats cause until an alert fires.
+func (s server) provoke(t *testing.T, alert string, cause func()) {
+	t.Helper()
+	s.await(t, alert+" fires", func() bool {
+		cause()
+		return slices.Contains(s.firing(t), alert)
+	})
 }
 
 // query returns the first value of an expression, "" if there is none.
