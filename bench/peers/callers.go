@@ -120,7 +120,7 @@ func (c *caller) run(ctx context.Context, j job, from *client, keys []string, i 
 	// Reading the clock takes up to 70 ns, a tenth of the fastest Get. With
 	// many callers, timing one Get in eight is enough.
 	timed := int64(min(j.Callers, 8))
-	for at := i; !over.Load(); at += j.Callers {
+	for at := i; !over.Load() || c.gets+c.failed == 0; at += j.Callers { // a busy machine may start this caller late
 		if at >= len(keys) {
 			at = i
 		}

@@ -157,7 +157,7 @@ func (s *script) run(store stores.Store, b burst) sample {
 		wg.Go(func() {
 			const chunk = 1024 // reading the clock takes 70 ns: 0.07 ns for each operation
 			done, missed := 0, 0
-			for time.Since(begin) < b.Time {
+			for done < 16*chunk || time.Since(begin) < b.Time { // a busy machine may start this goroutine late
 				missed += s.do(store, int(s.next.Add(chunk)), chunk)
 				done += chunk
 			}

@@ -153,7 +153,7 @@ func TestCallerGetsErrorOfItsOwnGetter(t *testing.T) {
 	}, withSecret)
 	for i, s := range servers {
 		elsewhere := 0
-		for k := range 10 {
+		for k := range 40 {
 			var v string
 			if err := s.group.Get(t.Context(), fmt.Sprint(k), StringSink(&v)); err != errs[i] {
 				t.Errorf("process %d, key %d: error %v, want its own", i, k, err)
@@ -261,7 +261,7 @@ func TestTransportCarriesRequestsToPeers(t *testing.T) {
 			})
 		}
 	})
-	for i := range 10 {
+	for i := range 40 {
 		get(t, servers[0].group, fmt.Sprint(i))
 	}
 	if requests.Load() == 0 || servers[0].group.Stats.PeerLoads.Get() == 0 {
@@ -279,7 +279,7 @@ func TestLoopbackNeedsNoSecret(t *testing.T) {
 		t.Setenv(name, dir)
 	}
 	servers := startServers(t, 3, func(int) GetterFunc { return echo }, func(*HTTPPool) {})
-	for i := range 10 {
+	for i := range 40 {
 		get(t, servers[0].group, fmt.Sprint(i))
 	}
 	if servers[0].group.Stats.PeerLoads.Get() == 0 {

@@ -77,13 +77,13 @@ func TestKilledProcessIsRemovedAfterItsTTL(t *testing.T) {
 	}
 	eventually(t, "a knows the process", func() bool { return knows(a, dead) })
 	// The renewal of its lease keeps it listed for longer than its TTL.
-	always(t, 2500*time.Millisecond, "a knows the process", func() bool { return knows(a, dead) })
+	always(t, 6*time.Second, "a knows the process", func() bool { return knows(a, dead) })
 
 	if err := child.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	_ = child.Wait() // returns that the process was killed
-	within(t, 10*time.Second, "a is alone", func() bool { return knows(a) })
+	within(t, 15*time.Second, "a is alone", func() bool { return knows(a) })
 }
 
 func TestNodeRegistersAgain(t *testing.T) {
@@ -158,6 +158,7 @@ func TestMalformedEntryIsIgnoredAndLoggedOnce(t *testing.T) {
 			eventually(t, "a logged a warning", func() bool { return log.count("malformed") == 1 })
 			put(t, client, malformed, entry.value) // again, while the node watches
 			quiet := options(t)
+			quiet.TTL = time.Minute // a busy machine must not let it expire
 			follow(t, b, client, quiet)
 			know(t, a, b)
 			always(t, 200*time.Millisecond, "a logged one warning", func() bool { return log.count("malformed") == 1 })

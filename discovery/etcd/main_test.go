@@ -66,7 +66,7 @@ func runChild(url string) error {
 	}
 	return etcd.Follow(context.Background(), node, client, &etcd.Options{
 		Prefix: os.Getenv(childPrefix),
-		TTL:    time.Second,
+		TTL:    4 * time.Second,
 		Logger: slog.New(slog.DiscardHandler),
 	})
 }

@@ -99,9 +99,15 @@ func TestKeysOfServe(t *testing.T) {
 	press("x", `"x" is none of`)
 	paused := press("p", "paused node 3, http://")
 	client := http.Client{Timeout: 200 * time.Millisecond}
-	if resp, err := client.Get(paused); err == nil { //nolint:noctx // has a timeout
+	for end := time.Now().Add(time.Second); ; { // a signal takes a moment
+		resp, err := client.Get(paused) //nolint:noctx // has a timeout
+		if err != nil {
+			break
+		}
 		resp.Body.Close()
-		t.Error("the paused process answers")
+		if time.Now().After(end) {
+			t.Fatal("the paused process answers")
+		}
 	}
 
 	// The paused process leaves like the others.

@@ -26,6 +26,17 @@ import (
 // childKind is the environment variable that makes a test binary run one of its children.
 const childKind = "PEERCACHE_TEST_CHILD"
 
+// childCluster is the environment variable with the name of a child's cluster.
+const childCluster = "PEERCACHE_TEST_CLUSTER"
+
+// clusterOf returns a name for the cluster of a test and its subtests. Nodes go on trying the ports of failed
+// members, and another test may have got one of these. With one name, the two clusters would merge.
+func clusterOf(t testing.TB) string {
+	t.Helper()
+	test, _, _ := strings.Cut(t.Name(), "/")
+	return fmt.Sprintf("%d-%.50s", os.Getpid(), test)
+}
+
 // MainWithChildren is Main for tests that start other processes. Such a process is the
 // same test binary: it runs one of these functions instead of the tests. See Command.
 func MainWithChildren(m *testing.M, children map[string]func()) {
@@ -44,7 +55,7 @@ func MainWithChildren(m *testing.M, children map[string]func()) {
 func Command(t testing.TB, child string, env ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0])
-	cmd.Env = append(append(os.Environ(), childKind+"="+child), env...)
+	cmd.Env = append(append(os.Environ(), childKind+"="+child, childCluster+"="+clusterOf(t)), env...)
 	return cmd
 }
 
@@ -72,6 +83,7 @@ func StartNode(ctx context.Context, serve string, opts peercache.NodeOptions, lo
 	if err != nil {
 		return nil, err
 	}
+	opts.Cluster = cmp.Or(opts.Cluster, os.Getenv(childCluster))
 	opts.Gossip = cmp.Or(opts.Gossip, Anywhere)
 	opts.Logger = cmp.Or(opts.Logger, DiscardLogger())
 	opts.Insecure = true // for tests that use SetPeers
@@ -93,6 +105,7 @@ func StartNode(ctx context.Context, serve string, opts peercache.NodeOptions, lo
 // NewUnjoined starts a node that has not joined. It leaves at once when the test ends.
 func NewUnjoined(t *testing.T, serve string, opts peercache.NodeOptions, load peercache.Loader[string]) *RealNode {
 	t.Helper()
+	opts.Cluster = cmp.Or(opts.Cluster, clusterOf(t))
 	n, err := StartNode(t.Context(), serve, opts, load)
 	if err != nil {
 		t.Fatal(err)

@@ -49,10 +49,10 @@ func (s *sockets) acceptStreams() {
 // admit hands a stream over to memberlist if a process of this cluster has opened it.
 func (s *sockets) admit(st *stream) {
 	if err := s.check(st); err != nil {
-		_ = st.Close()
 		if s.ctx.Err() == nil && !errors.Is(err, errSilent) {
-			s.refused(st.RemoteAddr().String())
+			s.refused(st.RemoteAddr().String()) // first: after the close, the statistics must show it
 		}
+		_ = st.Close()
 		return
 	}
 	select {

@@ -90,6 +90,9 @@ func TestSilentStreamsKeepNoMemberOut(t *testing.T) {
 			t.Errorf("stream %d of a stranger: %v, want it closed", i, err)
 		}
 	}
+	for end := time.Now().Add(time.Minute); refused.Load() < extra && time.Now().Before(end); { // silent ones are closed first
+		<-time.After(time.Millisecond)
+	}
 	if n := refused.Load(); n < extra {
 		t.Errorf("%d strangers were counted, want at least %d", n, extra)
 	}
@@ -112,9 +115,6 @@ func TestHealthCheckIsNoStranger(t *testing.T) {
 		_ = conn.(*net.TCPConn).CloseWrite()
 		_, _ = io.ReadAll(conn) // until the check has ended
 		_ = conn.Close()
-		for end := time.Now().Add(5 * time.Second); hello != "" && refused.Load() == 0 && time.Now().Before(end); {
-			<-time.After(time.Millisecond)
-		}
 		s.close()
 		if got, want := refused.Load() != 0, hello != ""; got != want {
 			t.Errorf("a stream with %q was counted: %t, want %t", hello, got, want)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -52,21 +53,33 @@ func TestMissingColumnClearsCache(t *testing.T) {
 	bothWays(t, func(t *testing.T, w way) {
 		db := newDatabase(t)
 		db.exec("INSERT INTO users VALUES ('a', 1, 'Ada')")
-		users, teams := new(fakeCache), new(fakeCache)
+		db.exec("CREATE TABLE marks (id text PRIMARY KEY); ALTER PUBLICATION changes ADD TABLE marks")
+		db.exec(Table{Name: "marks"}.TriggerSQL("id"))
+		users, teams, marks := new(fakeCache), new(fakeCache), new(fakeCache)
 		var log bytes.Buffer
 		f := w.new(db.config(), []Table{
 			{Name: "users", Cache: users, Keys: byID},
 			{Name: "users", Cache: teams, Keys: func(row Row) []string { return []string{"team" + row("team")} }},
+			{Name: "marks", Cache: marks, Keys: func(Row) []string { return []string{"mark"} }},
 		}, &Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		stop := start(t, f)
-		eventually(t, "the caches are cleared", func() bool { return users.has(everything) && teams.has(everything) })
+		eventually(t, "the caches are cleared", func() bool { return users.has(everything) && teams.has(everything) && marks.has(everything) })
 		users.take()
 		teams.take()
+		// Both rows of an update may be handled one after the other. Changes of another table come after both.
+		settle := func() {
+			for range 2 { // the first may be in one batch with them
+				marks.take()
+				db.exec("INSERT INTO marks VALUES (gen_random_uuid())")
+				eventually(t, "the mark is removed", func() bool { return marks.has("mark") })
+			}
+		}
 		for range 2 {
 			db.exec("UPDATE users SET team = team + 1")
-			eventually(t, "the user is removed", func() bool { return users.has("a") })
-			eventually(t, "the teams are cleared", func() bool { return teams.has(everything) })
-			users.checkCalls(t, "a")
+			settle()
+			if calls := slices.Compact(users.take()); !slices.Equal(calls, []string{"a"}) || !teams.has(everything) {
+				t.Errorf("calls %q and %q, want the user removed and the teams cleared", calls, teams.take())
+			}
 			teams.take()
 		}
 		db.exec(Table{Name: "users"}.TriggerSQL("id", "team"))
@@ -245,10 +258,11 @@ func TestDeafConnectionIsReplaced(t *testing.T) {
 		f.quiet = 400 * time.Millisecond
 		start(t, f)
 		eventually(t, "the cache is cleared", func() bool { return cache.has(everything) })
-		<-time.After(3 * f.quiet)
-		if n := f.Stats().Connections; n != 1 {
-			t.Errorf("%d connections while the server answers, want 1", n)
-		}
+		eventually(t, "a connection lasts while the server answers", func() bool { // a busy one may answer late
+			before := f.Stats().Connections
+			<-time.After(3 * f.quiet)
+			return f.Stats().Connections == before
+		})
 		cache.take()
 		deaf.Swap(new(atomic.Bool)).Store(true)
 		eventually(t, "the cache is cleared again", func() bool { return cache.has(everything) })

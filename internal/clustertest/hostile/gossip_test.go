@@ -32,7 +32,7 @@ func TestStrangersPacketsFillNoLog(t *testing.T) {
 	defer conn.Close()
 	for i := int64(0); i < 100; i += 2 {
 		_, _ = conn.Write(labeled(fmt.Sprint("cluster ", i), "\x00ping"))
-		_, _ = conn.Write(labeled("peercache", fmt.Sprint("\x01without the key ", i)))
+		_, _ = conn.Write(labeled(n.Cluster(), fmt.Sprint("\x01without the key ", i)))
 		clustertest.Eventually(t, "both are counted", func() bool { return n.Stats().Strangers == i+2 })
 	}
 	clustertest.Eventually(t, "the log names the address", func() bool { return log.Count("strangers", conn.LocalAddr().String()) == 1 })
@@ -54,7 +54,7 @@ func TestStrangersStreamsTakeNoMemory(t *testing.T) {
 		return m.HeapInuse
 	}
 	const streams, size = 20, 2 << 20
-	states := append(labeled("peercache", "\x0a\x01\x3f\xff\xff"), make([]byte, size)...)
+	states := append(labeled(n.Cluster(), "\x0a\x01\x3f\xff\xff"), make([]byte, size)...)
 	before := heap()
 	var strangers sync.WaitGroup
 	for range streams {

@@ -132,7 +132,8 @@ func joinFor(t *testing.T, peer, node *clustertest.RealNode, secret []byte) {
 	}
 	<-node.Ready()
 	gossip, err := peercache.NewNode(peer.Self().URL, &peercache.NodeOptions{
-		Secret: secret, Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger(),
+		Cluster: peer.Cluster(),
+		Secret:  secret, Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger(),
 	})
 	if err != nil {
 		t.Fatal(err)

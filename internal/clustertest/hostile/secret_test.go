@@ -130,10 +130,8 @@ func TestNodeWithOtherSecretGetsNothing(t *testing.T) {
 		resp.Body.Close()
 		return resp.StatusCode
 	}
+	clustertest.Eventually(t, "the strangers are counted", func() bool { return owner.Stats().Strangers > 0 })
 	strangers := owner.Stats().Strangers
-	if strangers == 0 {
-		t.Error("the strangers are not counted")
-	}
 	plain := http.Header{"Content-Type": {"application/x-peercache"}}
 	if status := post(strings.NewReader("\x00"), plain); status != http.StatusUpgradeRequired {
 		t.Errorf("plain POST to a node with a secret: %d, want 426", status)
@@ -193,9 +191,9 @@ func TestLogQuotesProxyThatRefusesUpgrades(t *testing.T) {
 	if v, err := n.Cache.Get(t.Context(), key); err != nil || v != "value of "+key {
 		t.Errorf("Get = %q, %v", v, err)
 	}
-	if asked.Load() == 0 || !logged.contains("proxy") || !logged.contains("no upgrades here") {
-		t.Errorf("asked %d times, logged %q, want the response of the proxy", asked.Load(), logged.all.String())
-	}
+	clustertest.Eventually(t, "the log has the response of the proxy", func() bool { // the node syncs each second
+		return asked.Load() > 0 && logged.contains("proxy") && logged.contains("no upgrades here")
+	})
 }
 
 func TestNewNodeRefusesUnsafeSecretOptions(t *testing.T) {

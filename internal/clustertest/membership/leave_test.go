@@ -22,7 +22,7 @@ func TestJoinDoesNotUndoLeave(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger()})
+	n, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Cluster: first.Cluster(), Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +76,7 @@ func TestLeaveDuringJoinTellsOthers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger()})
+	n, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Cluster: a.Cluster(), Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger()})
 	if err != nil {
 		t.Fatal(err)
 	}

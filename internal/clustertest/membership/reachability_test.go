@@ -43,7 +43,7 @@ func TestUnreachableNodeStaysOutOfRing(t *testing.T) {
 				go func() { _ = first.Serve(l) }()
 			}
 			var log clustertest.Warnings
-			b, err := peercache.NewNode("http://"+addr, &peercache.NodeOptions{Gossip: clustertest.Anywhere, Logger: slog.New(&log)})
+			b, err := peercache.NewNode("http://"+addr, &peercache.NodeOptions{Cluster: a.Cluster(), Gossip: clustertest.Anywhere, Logger: slog.New(&log)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -112,7 +112,7 @@ func TestNodeWithURLOfAnotherStaysOutOfRing(t *testing.T) {
 	version := a.Stats().RingVersion
 
 	var log clustertest.Warnings
-	twin, err := peercache.NewNode(b.Self().URL, &peercache.NodeOptions{Gossip: clustertest.Anywhere, Logger: slog.New(&log)})
+	twin, err := peercache.NewNode(b.Self().URL, &peercache.NodeOptions{Cluster: a.Cluster(), Gossip: clustertest.Anywhere, Logger: slog.New(&log)})
 	if err != nil {
 		t.Fatal(err)
 	}

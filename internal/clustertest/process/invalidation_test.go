@@ -172,6 +172,7 @@ func TestHangingPeerIsNamedAndDelaysNoOther(t *testing.T) {
 		}
 	}
 	m.signal(syscall.SIGSTOP)
+	_, _ = syscall.Wait4(m.Pid, nil, syscall.WUNTRACED, nil) // until all its threads have stopped
 	stopped := time.Now()
 
 	var wg sync.WaitGroup

@@ -290,8 +290,7 @@ func TestPageInBrowser(t *testing.T) {
 	}
 
 	// The page says when its own process is gone.
-	server.CloseClientConnections()
-	server.Config.Handler = http.NotFoundHandler()
+	mux.Handle("GET /any/where/{$}", http.NotFoundHandler())
 	b.await("!document.querySelector('#old').hidden")
 	b.shoot("gone")
 }
