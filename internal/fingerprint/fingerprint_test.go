@@ -124,6 +124,7 @@ func TestTypesThatJSONDamages(t *testing.T) {
 		{sql.Null[time.Time]{}, ""},
 		{&date{}, ""},
 		{pair{}, ""},
+		{lenient[int]{}, ""},
 		{map[pair]pair{}, ""},
 		{map[netip.Addr]int{}, ""},
 		{map[int8]int{}, ""},
@@ -143,6 +144,8 @@ func TestTypesThatJSONDamages(t *testing.T) {
 		{halfOwn{}, "halfOwn.hidden is unexported"},
 		{meeting{}, "meeting has the marshaler of an embedded type"},
 		{endpoint{}, "endpoint has the marshaler of an embedded type"},
+		{nestedMeeting{}, "nestedMeeting has the marshaler of an embedded type"},
+		{embedsLenient{}, "embedsLenient has the marshaler of an embedded type"},
 		{func() {}, "func() is a func"},
 		{struct{ C chan int }{}, "struct.C is a chan"},
 		{struct{ C []complex128 }{}, "struct.C is a complex128"},
@@ -156,6 +159,17 @@ func TestTypesThatJSONDamages(t *testing.T) {
 		}
 	}
 }
+
+type (
+	nestedMeeting  struct{ meeting }
+	lenient[T any] struct{ A, B T } // has an unmarshaler only
+	embedsLenient  struct {
+		lenient[int]
+		C int
+	}
+)
+
+func (*lenient[T]) UnmarshalJSON([]byte) error { return nil }
 
 func fingerprintOf[V any](t *testing.T) uint64 {
 	t.Helper()
