@@ -31,8 +31,9 @@ const (
 	// one).
 	refreshPeers = 3
 
-	// refreshTimeout is how long a Get waits for them. After that it uses the old view.
-	refreshTimeout = 500 * time.Millisecond
+	// refreshTimeout is how long a Get waits for them. After that it uses the old view. A request on a new
+	// connection takes five round trips, of up to 200 ms.
+	refreshTimeout = 1250 * time.Millisecond
 )
 
 // A client sends the requests of a process that has left. It has no goroutine and no connection while

@@ -59,3 +59,23 @@ func TestFarNodeSharesItsKeys(t *testing.T) {
 		get("when a node has joined")
 	})
 }
+
+func TestFarClientLearnsOfNewMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 3)
+		cachetest.Caches(c, "c", clustertest.ValueOf, nil)
+		if err := c.Node(0).Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		added := c.Add()
+		c.Converge()
+		caches := cachetest.Caches(c, "c", clustertest.ValueOf, nil)
+		c.Delay(0, 100*time.Millisecond)
+		time.Sleep(2 * time.Second)
+		key := clustertest.OwnedBy(t, c, caches[1], "k", added)
+		clustertest.WantValue(t, caches[0], key)
+		if got, want := caches[0].Owner(key), caches[1].Owner(key); got != want {
+			t.Errorf("the process that has left asks %s, want %s", got, want)
+		}
+	})
+}
