@@ -448,8 +448,10 @@ func (e *engine) lookUp(ctx context.Context, key string) (it item, ok bool, err 
 		return it, ok, nil
 	}
 	theirs, found, err := e.lookUpAt(ctx, owner, key)
-	if err != nil && ok && ctx.Err() == nil {
-		return it, true, nil
+	if !found && ctx.Err() == nil {
+		if it, ok := e.held(key); ok { // again: it may have expired meanwhile
+			return it, true, nil
+		}
 	}
 	return theirs, found, err
 }

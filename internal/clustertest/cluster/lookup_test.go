@@ -88,3 +88,21 @@ func TestLookupWithoutOwnerReturnsCopyOrError(t *testing.T) {
 		}
 	})
 }
+
+func TestLookupReturnsCopyOnlyWhileGetWould(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 2)
+		caches := cachetest.Caches(c, "c", clustertest.ValueOf, &peercache.Options{CopyTTL: time.Second})
+		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
+		clustertest.WantValue(t, caches[1], key)
+		caches[0].Resize(-1)
+		if _, ok, err := caches[1].Lookup(t.Context(), key); !ok || err != nil {
+			t.Errorf("after the owner has evicted it, Lookup returns %t, %v, want the copy", ok, err)
+		}
+		time.Sleep(850 * time.Millisecond)
+		c.Pause(0)
+		if e, ok, _ := caches[1].Lookup(t.Context(), key); ok {
+			t.Errorf("Lookup returns %v, which has expired while it waited for the owner", e)
+		}
+	})
+}
