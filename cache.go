@@ -72,7 +72,8 @@ type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration
 // is also an error, the keys in vs count as loaded, and the others have failed with it. The rest is
 // as for a [Loader]. Neither keys nor vs may be changed after it returns.
 //
-// A key that a loader gets from the cache of a BatchLoader may be loaded although a load of it runs.
+// Once a BatchLoader has waited for keys itself, of any cache, loaders no longer wait for its running
+// calls: these may wait for them. So a key that loaders get from its cache may be loaded once for each.
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
 // TTL returns a Loader that serves the values of load for ttl. A key that is not found is remembered
@@ -134,7 +135,8 @@ type Options struct {
 	//
 	// StaleFor also turns on refresh-ahead. If an entry is requested twice in the last tenth of its TTL,
 	// the owner that loaded it reloads it once, so that it does not become stale. It does not if the last
-	// load took longer than that tenth, or if the TTL is 100 ms or less.
+	// load took longer than that tenth, or if the TTL is 100 ms or less. Requests that a replica
+	// answers do not count.
 	StaleFor time.Duration
 
 	// Replicas is how many additional nodes store each entry, in other zones where possible.
@@ -158,9 +160,10 @@ type Options struct {
 	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages.
 	// It is called with what every Set, Remove, RemovePrefix and Clear of any process drops, before that
 	// call returns nil, and when the cache drops everything for safety. Calls may overlap, come twice, or
-	// tell of keys that were never cached. The call waits for it, 2 seconds at most, so it should return
-	// soon. Unlike the cache's own entries, the maps may be stale while a process is paused or cut off,
-	// for a second after, and after Leave. Default none.
+	// tell of keys that were never cached. It should return within milliseconds: its time, here and
+	// at peers, counts towards the 2 seconds after which the call returns a PartialError. Unlike the
+	// cache's own entries, the maps may be stale while a process is paused or cut off, for a second
+	// after, and after Leave. Default none.
 	//
 	// It may read from any cache. To remove keys from another cache, it should pass a context that has
 	// ended: two processes that wait here for each other's acknowledgements would both time out.
@@ -233,7 +236,7 @@ func (o *Options) withDefaults() Options {
 // value, to find out its size, but keeps the loader's own value.
 //
 // Entries expire up to 5 % early at random, so that entries that were loaded together do not expire
-// together. They never expire late.
+// together. They never expire late, except that a copy counts its TTL from its arrival.
 type Cache[V any] struct {
 	engine *engine
 	store  *store // the engine's
@@ -418,8 +421,10 @@ type Entry[V any] struct {
 // no value, errors.Is finds [ErrNotFound] in the error.
 //
 // A copy in this process does not know its remaining time, so Lookup asks the owner then too. If the
-// owner does not respond, Lookup returns the copy with the time for which this process keeps it, or
-// without one a [*PeerError]. Lookup changes none of this process's statistics, and stores nothing.
+// owner has no entry or does not respond, Lookup returns the copy with the time for which this process
+// keeps it. Without a copy, an owner that does not respond is a [*PeerError].
+//
+// Lookup changes none of this process's statistics, and stores nothing.
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	it, ok, err := c.engine.lookUp(ctx, key)
 	if err == nil && ok {

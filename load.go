@@ -41,6 +41,7 @@ type call struct {
 
 	engine   *engine     // set before the loader runs
 	returned atomic.Bool // the loader has returned
+	waited   atomic.Bool // the loader has waited for other keys
 	placed   bool        // it counts against MaxLoads; guarded by the admission's mutex
 }
 
@@ -488,6 +489,9 @@ type resumption struct {
 func (c *call) lendPlace() {
 	if c == nil {
 		return
+	}
+	if c.engine.batch && !c.waited.Swap(true) {
+		c.releaseFollowers()
 	}
 	a := &c.engine.admission
 	a.mu.Lock()

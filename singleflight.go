@@ -24,7 +24,11 @@ import (
 //
 // Caches of batch loaders have two more, for keys that loaders get. A loader does not wait for a call
 // that it did not start and that may have several keys: another one of these may wait for the loader
-// (TestBatchLoadersDoNotWaitForEachOther). So such a key may be loaded twice at the same time.
+// (TestBatchLoadersDoNotWaitForEachOther). So such a key may be loaded several times at once.
+//
+// Most batch loaders never get keys, and so wait for no other loader. Until one does, loaders follow its
+// calls, and each key is loaded once. If a call then waits after all, its followers become loads of their
+// own (TestBatchLoaderReleasesLoadersThatItNeeds).
 type flightKind uint8
 
 const (
@@ -68,6 +72,7 @@ type flight struct {
 	ring       uint32 // the oldest ring by which a caller joined: under a newer one the item is judged again
 	cancel     func() // ends the call's context; nil until it has one
 	watchers   []watch
+	followers  []*flight // of loaders: they end with this one, unless its call releases them
 
 	trace atomic.Pointer[[]byte] // the span of the Get that started it; nil if it is not recorded
 
@@ -197,6 +202,29 @@ func (s *store) share(f *flight) {
 	defer f.shard.mu.Unlock()
 	if !f.shared { // otherwise it may have ended, and release reads this without the mutex
 		f.shared = true
+	}
+}
+
+// followLocked returns a new flight that ends with a load, and stores nothing.
+func (s *store) followLocked(load *flight) *flight {
+	f := s.newFlightLocked(load.shard, loadFlight, load.key)
+	f.superseded, f.own = true, true // the load decides whether the item is a copy
+	f.within = []uint64{0}           // some loader waits for it
+	load.followers = append(load.followers, f)
+	return f
+}
+
+// releaseFollowers starts a load for each follower of a call, because its batch loader is about to wait for keys.
+func (c *call) releaseFollowers() {
+	c.engine.store.nests.Store(true) // first, so that no more follow
+	for _, f := range c.flights {
+		f.shard.mu.Lock()
+		followers := f.followers
+		f.followers = nil
+		f.shard.mu.Unlock()
+		for _, follower := range followers {
+			c.engine.admission.enter(&call{ctx: c.ctx, flights: []*flight{follower}})
+		}
 	}
 }
 

@@ -39,6 +39,8 @@ type store struct {
 	spare     *sync.Pool // of flights that can be used again; nil in a cache with replicas, whose hedger keeps them
 	margin    int64      // a record that the LRU keeps for longer than this has not expired, by either clock
 
+	nests atomic.Bool // its batch loader has waited for other keys: see flightKind
+
 	// In a cache on a node.
 	fence     *invalidation.Fence
 	pruned    func(invalidation.VersionVector)           // called with pruned tombstones, before a fetch can miss them
@@ -254,7 +256,7 @@ func (s *store) update(key string, at int64, f func(it *item)) bool {
 	})
 }
 
-// adopt makes the copy of a key an entry of this process, for the rest of the value's TTL: the owner is dead.
+// adopt makes the copy of a key an entry of this process, for the TTL that its dead owner has named.
 func (s *store) adopt(key string) {
 	s.update(key, clock.Now(), func(it *item) {
 		if it.copied {
@@ -294,7 +296,7 @@ func (s *store) settle(key, value string) {
 // preference list in the ring of this version.
 //
 // A nestedGetMany joins only flights of the nested kind. If there is another one, it gets a flight that
-// no other caller finds, and whose value is not stored.
+// no other caller finds, and whose value is not stored. A loader gets such a flight also to follow a load.
 //
 // Looking again under the mutex makes sure that one load is enough: a flight that ended after
 // the caller's miss had stored its value before it freed the key.
@@ -308,7 +310,8 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	if it, ok := s.fresh(key); ok {
 		return it, nil, false, nil
 	}
-	if by == nestedGet || by == nestedGetMany && sh.flights[kind.nested()][key] != nil {
+	follows := by != anyJoiner && kind == loadFlight && !s.nests.Load()
+	if !follows && (by == nestedGet || by == nestedGetMany && sh.flights[kind.nested()][key] != nil) {
 		kind, by = kind.nested(), anyJoiner
 	}
 	f = sh.flights[kind][key]
@@ -318,7 +321,8 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 		s.unlinkLocked(sh, f)
 		f = nil
 	}
-	hidden := f != nil && by == nestedGetMany
+	running := f != nil && !f.ended // otherwise it has a remembered error
+	hidden := running && by == nestedGetMany && !follows
 	if f == nil || hidden {
 		f = s.newFlightLocked(sh, kind, key)
 		f.ring, f.superseded = version, hidden
@@ -331,6 +335,9 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	}
 	f.own = f.own || own
 	f.ring = min(f.ring, version)
+	if running && follows {
+		f = s.followLocked(f)
+	}
 	return item{}, f, isNew, nil
 }
 
@@ -403,7 +410,8 @@ func (s *store) endLocked(f *flight, out outcome) bool {
 		}
 	}
 	f.outcome = out
-	shared, watchers := f.shared, f.watchers // no more are added once it has ended
+	shared, watchers, followers := f.shared, f.watchers, f.followers // no more are added once it has ended
+	f.followers = nil
 	sh.mu.Unlock()
 	if !shared {
 		f.done <- struct{}{} // it may be in use again at once
@@ -412,6 +420,9 @@ func (s *store) endLocked(f *flight, out outcome) bool {
 	close(f.done)
 	for _, w := range watchers {
 		w.by.flightEnded(f, w.i)
+	}
+	for _, follower := range followers {
+		s.end(follower, out)
 	}
 	return true
 }

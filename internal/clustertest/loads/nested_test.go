@@ -430,3 +430,71 @@ func wantGet(t *testing.T, cache *peercache.Cache[string], key, want string) {
 		t.Errorf("Get(%s) = %q, %v, want %q", key, v, err, want)
 	}
 }
+
+// Pages are made of the same users, whose batch loader needs no other keys.
+func TestLoadersShareLoadsOfBatchLoader(t *testing.T) {
+	for _, failure := range []error{nil, clustertest.ErrDown} {
+		synctest.Test(t, func(t *testing.T) {
+			var loads atomic.Int64
+			c := cachetest.NewCluster(t, 3)
+			keys := []string{"a", "b", "c", "d", "e", "f"}
+			users := cachetest.CachesBatch(c, "users", func(_ context.Context, keys []string) (map[string]string, time.Duration, error) {
+				loads.Add(int64(len(keys)))
+				time.Sleep(10 * time.Millisecond)
+				vs := make(map[string]string)
+				for _, key := range keys {
+					if failure == nil {
+						vs[key] = key
+					}
+				}
+				return vs, 0, failure
+			}, &peercache.Options{ErrorTTL: time.Minute})
+			var wg sync.WaitGroup
+			for _, users := range users {
+				pages := peercache.New("pages", func(ctx context.Context, _ string) (int, time.Duration, error) {
+					vs, err := users.GetMany(ctx, keys)
+					return len(vs), 0, err
+				}, nil)
+				for i := range 30 {
+					wg.Go(func() {
+						time.Sleep(time.Duration(i) * time.Millisecond) // during the loads, and after them
+						if n, err := pages.Get(t.Context(), fmt.Sprint(i)); (err == nil) != (failure == nil) || err == nil && n != len(keys) {
+							t.Errorf("Get = %d, %v", n, err)
+						}
+					})
+				}
+			}
+			wg.Wait()
+			if n := loads.Load(); n != int64(len(keys)) {
+				t.Errorf("with the error %v, %d keys were loaded %d times", failure, len(keys), n)
+			}
+		})
+	}
+}
+
+// A page waits for a call of two users. Only then does that call turn out to need the page, for its other key.
+func TestBatchLoaderReleasesLoadersThatItNeeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var pages *peercache.Cache[string]
+		users := peercache.NewBatch("users", func(ctx context.Context, keys []string) (_ map[string]string, _ time.Duration, err error) {
+			time.Sleep(5 * time.Millisecond)
+			if len(keys) == 2 {
+				_, err = pages.Get(ctx, "a")
+			}
+			return map[string]string{"a": "v", "b": "v"}, 0, err
+		}, nil)
+		pages = peercache.New("pages", peercache.TTL(time.Minute, users.Get), nil)
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			if _, err := users.GetMany(t.Context(), []string{"a", "b"}); err != nil {
+				t.Error(err)
+			}
+		})
+		synctest.Wait()
+		start := time.Now()
+		wantGet(t, pages, "a", "v")
+		if wg.Wait(); time.Since(start) > 100*time.Millisecond {
+			t.Errorf("the loaders waited for %v", time.Since(start))
+		}
+	})
+}
