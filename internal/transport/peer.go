@@ -45,6 +45,7 @@ type peer struct {
 
 	queries   atomic.Int32          // under way
 	failing   atomic.Bool           // the circuit breaker knows of a failure
+	wasLarge  atomic.Bool           // the last value on the connection for large ones was large
 	dead      atomic.Bool           // it has refused the last connection
 	postUntil atomic.Int64          // until then requests go by plain HTTP
 	refusal   atomic.Pointer[error] // the error of the last upgrade that was refused
@@ -98,9 +99,15 @@ func (p *peer) usesPost() bool { return p.postUntil.Load() > clock.Now() }
 // ask sends a query.
 func (p *peer) ask(q *Query) {
 	q.begin()
-	if p.queries.Add(1) > maxInFlight && !q.large {
+	switch n := p.queries.Add(1); {
+	case q.large:
+	case n > maxInFlight:
 		p.refuse(q)
 		return
+	case n == 1 && len(q.Keys) == 1 && p.wasLarge.Load():
+		// If this value is large too, that saves a round trip. If not, nothing is ahead of it.
+		c := p.connector(true).live.Load()
+		q.large = c != nil && c.isIdle()
 	}
 	p.connector(q.large).ask(q)
 }

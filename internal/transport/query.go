@@ -38,7 +38,7 @@ type Query struct {
 	StandIn     bool // the peer loads the keys also if it does not own them
 	Reads       bool // the caller will call Receive
 
-	large    bool         // for a value that needs the connection for large ones
+	large    bool         // it goes by the connection for large values
 	first    bool         // the only key is answered
 	open     atomic.Int32 // requests under way: this one, and those for large values
 	answered []bool       // by key; nil if there is only one
@@ -100,6 +100,9 @@ func (q *Query) answer(p *peer, i int, a Answer) {
 	case a.Status == wire.Status_LARGE && !q.large:
 		q.askLarge(p, i)
 	case a.Status != wire.Status_LARGE: // otherwise the key stays unanswered
+		if q.large {
+			p.wasLarge.Store(len(a.Value) > wire.LargeValue)
+		}
 		q.Asker.Answer(i, a)
 	}
 	*seen = true

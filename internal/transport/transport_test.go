@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -90,6 +91,24 @@ func TestLargeValueTravelsApart(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestNextLargeValueTakesOneRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		var apart []bool // for each request: it came by the connection for large values
+		b.get = func(q *Get, r Reply) {
+			apart = append(apart, r.Fits(1<<20))
+			fromMemory(q, r)
+		}
+		for _, key := range []string{"large1", "large2", "small1", "small2"} {
+			a.ask(b, time.Minute, key).wantValues(t)
+		}
+		if want := []bool{false, true, true, true, false}; !slices.Equal(apart, want) {
+			t.Errorf("requests by the connection for large values: %v, want %v", apart, want)
+		}
+	})
 }
 
 // An idle connection would otherwise hold up to 16 MiB that no cache counts.
