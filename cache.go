@@ -335,8 +335,14 @@ func newCache[V any](name string, opts *Options, batch bool, load func(*Cache[V]
 // that has no value, errors.Is finds [ErrNotFound] in the error.
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	rec, expires, seen := c.store.get(key)
-	if seen == plain && c.form.view != nil && !rec.has(notFoundRecord) {
-		return c.form.view(rec.bytes()), nil // most Gets end here
+	if seen == plain && !rec.has(notFoundRecord) { // most Gets end here
+		if c.form.view != nil {
+			return c.form.view(rec.bytes()), nil
+		}
+		if rec.has(bareRecord | inflatedRecord) { // either has its decoded value
+			v, _ := rec.decoded.value.(V)
+			return v, nil
+		}
 	}
 	it, err := c.engine.get(ctx, key, rec, expires, seen)
 	if err != nil {

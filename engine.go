@@ -28,8 +28,8 @@ const fallbackTTL = time.Second
 // A cluster is all that a cache knows of other processes. *Node is the real one; tests put
 // a deterministic one in its place.
 type cluster interface {
-	// view returns the current view of the cluster.
-	view() *ring
+	// views returns where the current view of the cluster is. A hit reads it without a call.
+	views() *atomic.Pointer[ring]
 
 	// refresh returns a view that is at most a second old, for a client: gossip does not tell
 	// it of changes.
@@ -134,7 +134,7 @@ func (e *engine) ring() *ring {
 	if e.node == nil {
 		return nil
 	}
-	return e.node.view()
+	return e.store.view.Load()
 }
 
 func (e *engine) hash(key string) uint64 { return consistenthash.Hash(e.seed, key) }

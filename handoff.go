@@ -125,7 +125,7 @@ func (r *rebalancer) follow() {
 		from := r.from
 		r.from = nil
 		r.mu.Unlock()
-		if view := r.node.view(); from != nil && !view.left {
+		if view := r.node.views().Load(); from != nil && !view.left {
 			r.move(from, view.table, false)
 		}
 	})
@@ -144,7 +144,7 @@ func (r *rebalancer) stop() {
 // move queues the entries that other processes should get when the table to follows from, and
 // returns how many. leaving says that this process leaves, and so is not in to.
 func (r *rebalancer) move(from, to *consistenthash.Table, leaving bool) (queued int) {
-	p := newPlan(from, to, r.node.view().url, leaving)
+	p := newPlan(from, to, r.node.views().Load().url, leaving)
 	if p.noTargets() {
 		return 0
 	}
@@ -174,7 +174,7 @@ func (r *rebalancer) move(from, to *consistenthash.Table, leaving bool) (queued 
 // Copies become entries, which live longer. So all this happens only if the peer is known to be dead. If it
 // may be cut off, it may go on invalidating its keys. And this process must be in contact with the others.
 func (r *rebalancer) rescue(dead string) {
-	view, isDead := r.node.view(), func(n consistenthash.Node) bool { return n.ID == dead }
+	view, isDead := r.node.views().Load(), func(n consistenthash.Node) bool { return n.ID == dead }
 	from := view.table
 	owner := slices.IndexFunc(from.Nodes(), isDead)
 	if owner < 0 && len(view.recent) > 0 && view.recent[0].until > clock.After(clock.Now(), graceWindow-rescueTime) {

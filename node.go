@@ -445,6 +445,7 @@ func (n *Node) sender() *transport.Transport {
 // The node as its caches see it: see cluster.
 
 func (n *Node) view() *ring                         { return n.current.Load() }
+func (n *Node) views() *atomic.Pointer[ring]        { return &n.current }
 func (n *Node) protocol() *invalidation.Protocol    { return n.invalidations }
 func (n *Node) mover() *rebalancer                  { return n.moves }
 func (n *Node) log() *slog.Logger                   { return n.logger }

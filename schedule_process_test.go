@@ -113,6 +113,7 @@ func (p *process) see(set slots) {
 }
 
 func (p *process) view() *ring                      { return p.ring.Load() }
+func (p *process) views() *atomic.Pointer[ring]     { return &p.ring }
 func (p *process) refresh(context.Context) *ring    { return p.view() }
 func (p *process) protocol() *invalidation.Protocol { return p.inv }
 func (p *process) lifetime() context.Context        { return p.life }

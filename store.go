@@ -30,9 +30,9 @@ type store struct {
 	born   int64         // when the cache was made
 	coarse *clock.Coarse // nil in a cache on a node, which reads the exact time
 
-	view      func() *ring // nil for a cache without a node
-	hash      uint64       // seed of the hash that finds owners
-	preferred int          // length of a key's preference list
+	view      *atomic.Pointer[ring] // nil for a cache without a node
+	hash      uint64                // seed of the hash that finds owners
+	preferred int                   // length of a key's preference list
 	copyTTL   time.Duration
 	staleFor  time.Duration
 	errorTTL  time.Duration
@@ -78,7 +78,7 @@ func newStore(hash uint64, opts Options, node cluster) *store {
 		if opts.Replicas == 0 {
 			s.spare = new(sync.Pool) // its own: channels belong to a bubble of synctest
 		}
-		s.view = node.view
+		s.view = node.views()
 		s.fence = node.protocol().Fence()
 		s.pruned = node.protocol().Pruned
 		s.arrived = node.protocol().Applied
@@ -116,10 +116,12 @@ func (s *store) get(key string) (rec record, expires int64, seen lookup) {
 	if !ok {
 		return rec, 0, missing
 	}
-	if s.coarse != nil && expires-rec.lead()-s.coarse.Now() > s.margin {
-		return rec, expires, plain // without a node, only the time matters; written out here, it takes no calls
+	var at int64
+	if s.coarse != nil {
+		at = s.coarse.Now() // at most clock.MaxLag ago
+	} else {
+		at = clock.Now()
 	}
-	at := s.now()
 	seen = s.classify(rec, expires, at)
 	if seen == doubtful && expires <= at {
 		// Only a look-up with the time makes the LRU drop an expired record. The LRU counts it as
@@ -132,14 +134,6 @@ func (s *store) get(key string) (rec record, expires int64, seen lookup) {
 	return rec, expires, seen
 }
 
-// now returns the time for a look-up, at most clock.MaxLag ago.
-func (s *store) now() int64 {
-	if s.coarse != nil {
-		return s.coarse.Now()
-	}
-	return clock.Now()
-}
-
 // getAt is get at a time.
 func (s *store) getAt(key string, at int64) (rec record, expires int64, seen lookup) {
 	rec, expires, ok := s.items.GetTerms(key, at)
@@ -149,9 +143,10 @@ func (s *store) getAt(key string, at int64) (rec record, expires int64, seen loo
 	return rec, expires, s.classify(rec, expires, at)
 }
 
-// classify reports whether a record that was found at a time has to be judged.
+// classify reports whether a record that was found at a time has to be judged. It is small enough to be
+// inlined into the path of a hit.
 func (s *store) classify(rec record, expires, at int64) lookup {
-	if expires-rec.lead()-at <= s.margin || s.view != nil && (rec.ring() != s.view().version || !s.fence.Passes(at)) {
+	if expires-rec.lead()-at <= s.margin || s.view != nil && (rec.ring() != s.view.Load().version || !s.fence.Passes(at)) {
 		return doubtful
 	}
 	return plain
@@ -197,7 +192,7 @@ func (s *store) judge(key string, rec record, expires, at int64) (it item, stale
 	if !s.fence.Open(at) && !s.fence.Admits(it.pauses, at) {
 		return it, false, false
 	}
-	r := s.view()
+	r := s.view.Load()
 	if it.ring != r.version {
 		if it, ok = s.reconsider(key, it, r, at); !ok {
 			return it, false, false
