@@ -74,16 +74,23 @@ func (d *deploy) run() {
 	use()
 	var leaving sync.WaitGroup
 	members := d.cluster.Len()
+	joined := make(map[int]time.Time)
 	for range 6 {
 		time.Sleep(time.Duration(d.rng.IntN(4000)) * time.Millisecond)
 		if d.rng.IntN(2) == 0 || members < 2 {
-			d.cluster.Add()
+			node := d.cluster.Add()
+			joined[node] = time.Now()
 			members++
 			use()
 			continue
 		}
 		node := d.cluster.Len() - members // the oldest
 		members--
+		if node > 0 {
+			// Nodes that have left ask for the members once a second. If all that they know leave within that
+			// time, they have lost the cluster, and their calls are rightly partial.
+			time.Sleep(time.Until(joined[node+1].Add(2 * time.Second)))
+		}
 		leaving.Go(func() {
 			if err := d.cluster.Node(node).Leave(d.t.Context()); err != nil {
 				d.t.Errorf("Leave of node %d: %v", node, err)
