@@ -182,10 +182,15 @@ func (a *antiEntropy) syncEach(peers []string) {
 	wg.Wait()
 }
 
-// syncRandom syncs with a random peer.
+// syncRandom syncs with a random peer, and with a second one if that fails. Otherwise a process could pick
+// the one peer that it does not reach for seconds in a row.
 func (a *antiEntropy) syncRandom() {
-	if peers := a.protocol.Recipients().Peers; len(peers) > 0 {
-		_ = a.sync(peers[rand.N(len(peers))]) // the next second brings another
+	peers := a.protocol.Recipients().Peers
+	if len(peers) == 0 {
+		return
+	}
+	if i := rand.N(len(peers)); a.sync(peers[i]) != nil && len(peers) > 1 {
+		_ = a.sync(peers[(i+1)%len(peers)]) // the next second brings others
 	}
 }
 

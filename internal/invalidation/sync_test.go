@@ -207,3 +207,22 @@ func TestLargestSyncResponseIsAccepted(t *testing.T) {
 	}
 	t.Logf("%d responses", responses)
 }
+
+func TestUnreachablePeerCostsNoRoundOfSyncs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{t: t}
+		a, b, away := c.start(), c.start(), c.start()
+		meet(a, b, away)
+		if err := a.remove(t.Context(), "k"); err != nil {
+			t.Fatal(err)
+		}
+		c.split(a.url, away.url)
+		for range 100 {
+			away.store("k")
+			_ = a.remove(t.Context(), "k") // waits for 2 s, which is more than a round
+			if away.holds("k") {
+				t.Fatal("a process has not learned of a Remove from the one peer that it reaches")
+			}
+		}
+	})
+}
