@@ -42,11 +42,14 @@ test: ## run the tests
 race: ## run the tests in random order under the race detector
 	$(call race,$(PKG))
 
+# These tests compute on one goroutine. The race detector would take a minute for them, and find nothing.
+sequential := ^Test(Policy|HeapMatches|ChargesMatch|LoopLarger)
+
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	bubbles=$$(echo "$$packages" | sed -n '/testing.synctest/s/ .*//p'); \
 	others=$$(echo "$$packages" | sed '/testing.synctest/d; s/ .*//'); \
 	{ [ -z "$$bubbles" ] || go test -race -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
-	{ [ -z "$$others" ] || go test -race -shuffle=on -p 1 -cpu 2 $$others; }
+	{ [ -z "$$others" ] || go test -race -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
 
 lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.yml
 	$< run $(PKG)
