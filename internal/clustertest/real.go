@@ -126,9 +126,6 @@ func NewJoined(t *testing.T, load peercache.Loader[string], seeds ...string) *Re
 		t.Fatal(err)
 	}
 	<-n.Ready()
-	// Nodes that join through this one must find an active member. Gossip tells the new
-	// state from a goroutine of its own, within microseconds, and nothing shows when.
-	time.Sleep(20 * time.Millisecond)
 	return n
 }
 

@@ -45,7 +45,7 @@ func (g *Gossip) announceSoon() {
 	notify(g.wake)
 }
 
-// announceChanges runs on the one goroutine that tells memberlist of a new state. Callers
+// announceChanges runs on the goroutine that tells memberlist of a new state. Callers
 // of setState must not call UpdateNode themselves: it takes the lock that memberlist holds
 // during our callbacks.
 //

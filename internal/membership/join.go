@@ -46,6 +46,9 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 	g.run(func() { g.reconnect(seeds) })
 	select {
 	case <-a.active:
+		// Gossip must have the state now. Otherwise a process that joins through this one next would find no
+		// active member, and enter unchecked (TestNodeWithOtherTLSStaysOutOfRing).
+		g.announce(true)
 	case <-a.refused:
 	case <-time.After(admissionPatience + ringLatest):
 	case <-ctx.Done():
