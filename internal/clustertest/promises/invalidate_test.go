@@ -284,9 +284,11 @@ func TestOnInvalidateHearsThatCacheIsEmptied(t *testing.T) {
 }
 
 func TestSlowOnInvalidateDelaysNoGet(t *testing.T) {
-	for name, call := range map[string]func(c *peercache.Cache[string], key string) error{
-		"Remove": func(c *peercache.Cache[string], key string) error { return c.Remove(context.Background(), key) },
-		"Set":    func(c *peercache.Cache[string], key string) error { return c.Set(context.Background(), key, "v", 0) },
+	for name, call := range map[string]func(ctx context.Context, c *peercache.Cache[string], key string) error{
+		"Remove": func(ctx context.Context, c *peercache.Cache[string], key string) error { return c.Remove(ctx, key) },
+		"Set": func(ctx context.Context, c *peercache.Cache[string], key string) error {
+			return c.Set(ctx, key, "v", 0)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -297,7 +299,7 @@ func TestSlowOnInvalidateDelaysNoGet(t *testing.T) {
 				}})
 				changed, other := clustertest.OwnedBy(t, c, asker, "changed", 1), clustertest.OwnedBy(t, c, asker, "other", 1)
 				done := make(chan error, 1)
-				go func() { done <- call(asker, changed) }()
+				go func() { done <- call(t.Context(), asker, changed) }()
 				synctest.Wait()
 				start := time.Now()
 				if _, err := asker.Get(t.Context(), other); err != nil || time.Since(start) > 0 {
