@@ -176,7 +176,7 @@ func TestDeployAtSameURLs(t *testing.T) {
 		tr.start(i, p)
 	}
 	for i := range nodes {
-		serve(i, clustertest.Anywhere)
+		serve(i, clustertest.Reusable(t))
 		join(i, oldProgram(o.oldCache(nodes[i].Node, peercache.Options{})))
 	}
 	clustertest.Eventually(t, "three nodes", clustertest.HavePeers(3, nodes...))

@@ -214,12 +214,7 @@ func startProxy(t *testing.T, program string, args []string, config func(at stri
 	if err != nil {
 		t.Skip(program + " is not installed")
 	}
-	free, err := new(net.ListenConfig).Listen(t.Context(), "tcp", clustertest.Anywhere)
-	if err != nil {
-		t.Fatal(err)
-	}
-	host = free.Addr().String()
-	free.Close()
+	host = clustertest.Reusable(t)
 	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), path, args...)
 	cmd.Dir = t.TempDir()
 	if err := os.WriteFile(filepath.Join(cmd.Dir, "config"), []byte(config(host)), 0o600); err != nil {

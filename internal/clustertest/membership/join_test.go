@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"testing"
@@ -68,18 +67,7 @@ func TestNodeURLsMayHaveHostNames(t *testing.T) {
 }
 
 func TestAllNodesMayStartAtOnce(t *testing.T) {
-	var seeds []string
-	for len(seeds) < 3 {
-		// Systems pick free ports above these, so that no other process gets this one before
-		// the node listens.
-		addr := fmt.Sprint("127.0.0.1:", 10_000+rand.N(20_000))
-		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", addr)
-		if err != nil {
-			continue
-		}
-		l.Close()
-		seeds = append(seeds, addr)
-	}
+	seeds := []string{clustertest.Reusable(t), clustertest.Reusable(t), clustertest.Reusable(t)}
 	nodes := make([]*clustertest.RealNode, 3)
 	var wg sync.WaitGroup
 	for i, gossip := range seeds {

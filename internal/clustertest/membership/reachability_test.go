@@ -31,7 +31,7 @@ func TestUnreachableNodeStaysOutOfRing(t *testing.T) {
 			a := clustertest.NewJoined(t, clustertest.ValueOf)
 			witness := clustertest.NewJoined(t, clustertest.ValueOf, a.GossipAddr())
 			clustertest.Eventually(t, "gossip tells that both are active", clustertest.HavePeers(2, a, witness))
-			l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", clustertest.Anywhere)
+			l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", clustertest.Reusable(t))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -143,9 +143,12 @@ func TestOtherClusterOnReusedAddressIsLeftAlone(t *testing.T) {
 	t.Parallel()
 	var log clustertest.Warnings
 	a := clustertest.NewJoined(t, clustertest.ValueOf)
-	b := clustertest.NewJoined(t, clustertest.ValueOf, a.GossipAddr())
+	serve, gossip := clustertest.Reusable(t), clustertest.Reusable(t)
+	b := clustertest.NewUnjoined(t, serve, peercache.NodeOptions{Gossip: gossip}, clustertest.ValueOf)
+	if err := b.Join(t.Context(), a.GossipAddr()); err != nil {
+		t.Fatal(err)
+	}
 	clustertest.Eventually(t, "two nodes", clustertest.HavePeers(2, a, b))
-	serve, gossip := strings.TrimPrefix(b.Self().URL, "http://"), b.GossipAddr()
 	b.Kill()
 	other := clustertest.NewUnjoined(t, serve, peercache.NodeOptions{Gossip: gossip, Cluster: "other", Logger: slog.New(&log)}, clustertest.ValueOf)
 	if err := other.Join(t.Context(), a.GossipAddr()); err != nil {

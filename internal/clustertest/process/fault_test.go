@@ -260,7 +260,7 @@ func TestRestartedProcessAnswersWithinASecond(t *testing.T) {
 	}
 	a := clustertest.NewJoined(t, clustertest.ValueOf)
 	b := clustertest.NewJoined(t, clustertest.ValueOf, a.GossipAddr())
-	old := startChild(t, a.GossipAddr())
+	old := startChildAt(t, clustertest.Reusable(t), clustertest.Reusable(t), a.GossipAddr())
 	clustertest.Eventually(t, "three nodes", clustertest.HavePeers(3, a, b))
 	key := clustertest.KeyOwnedBy(t, a.PID, old.url)
 	answeredBy := func(pid int) func() bool {
