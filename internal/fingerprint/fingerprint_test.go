@@ -282,17 +282,24 @@ func TestTypesWithEqualFingerprintsDecodeEachOther(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		received := reflect.New(b)
-		if err := json.Unmarshal(sent, received.Interface()); err != nil {
-			t.Fatalf("%v as %v: %v", a, b, err)
-		}
-		again, err := json.Marshal(received.Interface())
-		if err != nil {
-			t.Fatal(err)
-		}
-		var before, after any
-		if err := errors.Join(json.Unmarshal(sent, &before), json.Unmarshal(again, &after)); err != nil || !reflect.DeepEqual(before, after) {
-			t.Fatalf("%v as %v: %s became %s, %v", a, b, sent, again, err)
+		// JSON changes some values even within one type: a pointer to a nil pointer
+		// becomes nil. So b has to decode what a itself decodes.
+		if got, want := decodeAs(t, b, sent), decodeAs(t, a, sent); !reflect.DeepEqual(got, want) {
+			t.Fatalf("%s is %v as %v, and %v as %v", sent, got, b, want, a)
 		}
 	})
+}
+
+// decodeAs decodes data as typ, and returns the result in a form that does not depend on typ.
+func decodeAs(t *rapid.T, typ reflect.Type, data []byte) any {
+	value := reflect.New(typ).Interface()
+	if err := json.Unmarshal(data, value); err != nil {
+		t.Fatalf("%s as %v: %v", data, typ, err)
+	}
+	var result any
+	encoded, err := json.Marshal(value)
+	if err := errors.Join(err, json.Unmarshal(encoded, &result)); err != nil {
+		t.Fatal(err)
+	}
+	return result
 }
