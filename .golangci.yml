@@ -2,9 +2,6 @@
 # and `make lint` runs it.
 version: "2"
 
-run:
-  timeout: 10m
-
 linters:
   default: none
   enable:

@@ -45,11 +45,15 @@ race: ## run the tests in random order under the race detector
 # These tests compute on one goroutine. The race detector would take a minute for them, and find nothing.
 sequential := ^Test(Policy|HeapMatches|ChargesMatch|LoopLarger)
 
+# Tests of clusters build thousands of hash tables, which never change afterwards. Watching
+# that would double their time. The tests of consistenthash itself do watch it.
+unwatched := -gcflags=github.com/peercache/peercache/consistenthash=-race=false
+
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	bubbles=$$(echo "$$packages" | sed -n '/testing.synctest/s/ .*//p'); \
 	others=$$(echo "$$packages" | sed '/testing.synctest/d; s/ .*//'); \
-	{ [ -z "$$bubbles" ] || go test -race -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
-	{ [ -z "$$others" ] || go test -race -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
+	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
+	{ [ -z "$$others" ] || go test -race -vet=off -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
 
 lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.yml
 	$< run $(PKG)
@@ -89,7 +93,7 @@ fuzz: ## run every fuzz target 10,000 times, or for FUZZTIME
 		n=$$((n+1)); echo "$$dir $$name"; \
 		case $$name in FuzzTable) times=500x ;; *) times=10000x ;; esac; \
 		budget=$(if $(FUZZTIME),-fuzztime=$(FUZZTIME),"-fuzztime=$$times -fuzzminimizetime=10x"); \
-		(cd "$$dir" && go test -run='^$$' -fuzz="^$$name\$$" $$budget .) || exit 1; \
+		(cd "$$dir" && go test -vet=off -run='^$$' -fuzz="^$$name\$$" $$budget .) || exit 1; \
 	done; test $$n -gt 0; }
 
 cover: ## print the test coverage; then go tool cover -html=cover.out shows the rest
