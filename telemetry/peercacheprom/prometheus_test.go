@@ -59,9 +59,10 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 	}
 	users := peercache.New("users", hang, &peercache.Options{Node: nodes[2], MaxLoads: 1})
 	gossiping, addr := startNode(t)
-	p := startPrometheus(t, program, append(targets, addr))
+	p := startPrometheus(t, program, targets, []string{addr})
 
-	p.await(t, "all targets are scraped", func() bool { return p.query(t, `count(peercache_peers == 3)`) == "3" })
+	p.await(t, "all targets are scraped", func() bool { return p.query(t, `count(peercache_peers)`) == "4" })
+	p.awaitEvaluation(t)
 	if firing := p.firing(t); len(firing) > 0 {
 		t.Errorf("in a healthy cluster, these alerts fire: %v", firing)
 	}
@@ -127,14 +128,18 @@ func startNode(t *testing.T) (node *peercache.Node, addr string) {
 type server struct{ url string }
 
 // startPrometheus starts a Prometheus with alerts.yml, whose alerts fire at once and look back for seconds
-// only.
-func startPrometheus(t *testing.T, program string, targets []string) server {
+// only. The targets of each cluster are a job, because the alerts take all processes of a job for one cluster.
+func startPrometheus(t *testing.T, program string, clusters ...[]string) server {
 	t.Helper()
 	dir := t.TempDir()
 	alerts := regexp.MustCompile(`for: \d+m`).ReplaceAllString(read(t, "alerts.yml"), "for: 0s")
 	alerts = regexp.MustCompile(`\[\d+m\]`).ReplaceAllString(alerts, "[5s]")
+	var jobs []string
+	for i, targets := range clusters {
+		jobs = append(jobs, fmt.Sprintf(`{"job_name": "cluster%d", "static_configs": [{"targets": ["%s"]}]}`, i, strings.Join(targets, `", "`)))
+	}
 	config := fmt.Sprintf(`{"global": {"scrape_interval": "200ms", "scrape_timeout": "200ms", "evaluation_interval": "200ms"}, "rule_files": ["alerts.yml"],
-		"scrape_configs": [{"job_name": "test", "static_configs": [{"targets": ["%s"]}]}]}`, strings.Join(targets, `", "`))
+		"scrape_configs": [%s]}`, strings.Join(jobs, ", "))
 	for name, text := range map[string]string{"alerts.yml": alerts, "prometheus.yml": config} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -170,6 +175,21 @@ func (s server) await(t *testing.T, what string, ok func() bool) {
 			t.Fatalf("after 30 s it is not true that %s; firing: %v", what, s.firing(t))
 		}
 	}
+}
+
+// awaitEvaluation waits until Prometheus has evaluated all rules with what it has scraped so far.
+func (s server) awaitEvaluation(t *testing.T) {
+	t.Helper()
+	now := time.Now()
+	s.await(t, "the rules are evaluated", func() bool {
+		var resp struct {
+			Data struct {
+				Groups []struct{ LastEvaluation time.Time }
+			}
+		}
+		s.get(t, "/api/v1/rules", &resp)
+		return len(resp.Data.Groups) == 1 && resp.Data.Groups[0].LastEvaluation.After(now)
+	})
 }
 
 // provoke repeats cause until an alert fires.
