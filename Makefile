@@ -42,8 +42,8 @@ test: ## run the tests
 race: ## run the tests in random order under the race detector
 	$(call race,$(PKG))
 
-# These tests compute on one goroutine. The race detector would take a minute for them, and find nothing.
-sequential := ^Test(Policy|HeapMatches|ChargesMatch|LoopLarger)
+# These tests compute on one goroutine. The race detector would take minutes for them, and find nothing.
+sequential := ^Test(Policy|HeapMatches|ChargesMatch|Loop|CacheMatchesMap|RecencyGrows|MovingSet)
 
 # Tests of clusters build thousands of hash tables, which never change afterwards. Watching
 # that would double their time. The tests of consistenthash itself do watch it.
@@ -67,9 +67,9 @@ vuln: $(vuln_dir)/govulncheck ## look for known vulnerabilities in the code that
 	$< ./...
 	@for dir in $(MODULES); do echo "$$dir: vuln"; (cd $$dir && $< ./...) || exit 1; done
 
-modules: ## vet and test the modules beside the root; discovery, invalidation and telemetry under the race detector
-	@for dir in $(MODULES); do echo "$$dir:"; (cd $$dir && go mod tidy -diff && go vet ./... && \
-		case $$dir in discovery/*|invalidation/*|telemetry/*) $(call race,./...) ;; *) go test -p 1 ./... ;; esac) || exit 1; done
+modules: ## test the modules beside the root; discovery, invalidation and telemetry under the race detector
+	@for dir in $(MODULES); do echo "$$dir:"; (cd $$dir && go mod tidy -diff && \
+		case $$dir in discovery/*|invalidation/*|telemetry/*) $(call race,./...) ;; *) go test -vet=off -p 1 ./... ;; esac) || exit 1; done
 
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)

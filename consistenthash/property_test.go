@@ -14,7 +14,7 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 )
 
-var runFull = flag.Bool("full", false, "run longer forms of slow tests, as CI does")
+var runFull = flag.Bool("full", false, "run longer forms of slow tests")
 
 func TestMain(m *testing.M) {
 	flag.Parse()

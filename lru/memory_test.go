@@ -14,7 +14,7 @@ import (
 	"github.com/peercache/peercache/lru"
 )
 
-var full = flag.Bool("full", false, "run longer forms of slow tests, as CI does")
+var full = flag.Bool("full", false, "run longer forms of slow tests")
 
 // A record is a typical value: 32 bytes, including a pointer to the rest.
 type record struct {

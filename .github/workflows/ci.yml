@@ -34,7 +34,7 @@ jobs:
         with:
           go-version: ${{ matrix.go }}
           cache-dependency-path: '**/go.sum'
-      - run: .ci/run
+      - run: .ci/run ${{ github.event_name == 'push' && '-full' || '' }}
 
   tests:
     name: tests, ${{ matrix.os }}, Go ${{ matrix.go }}

@@ -28,7 +28,7 @@ import (
 
 // Flags of every test binary that imports this package.
 var (
-	Full  = flag.Bool("full", false, "run longer forms of slow tests, as CI does")
+	Full  = flag.Bool("full", false, "run longer forms of slow tests")
 	Long  = flag.Bool("long", false, "run the tests of faults for as long as the promises are stated for: minutes each")
 	Seeds = flag.Int("seeds", 0, "random schedules to run; 0 runs as many as each test does by default")
 	Seed  = flag.Uint64("seed", 0, "the first schedule's seed; 0 picks one")

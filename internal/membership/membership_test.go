@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	full = flag.Bool("full", false, "run longer forms of slow tests, as CI does")
+	full = flag.Bool("full", false, "run longer forms of slow tests")
 	long = flag.Bool("long", false, "run the tests of faults and of large clusters for as long as the promises are stated for")
 )
 
