@@ -47,6 +47,9 @@ func (c *clientConn) receive(q *Query) (rests bool, err error) {
 		if err := c.resp.parse(frame); err != nil {
 			return false, err
 		}
+		if c.resp.id == 0 {
+			continue // a heartbeat, which frameReader has counted
+		}
 		if promised > 0 || c.promise() {
 			promised++
 		}
@@ -97,9 +100,6 @@ func (c *clientConn) writePromised() {
 // it. If this was the last one that was pending, this goroutine may stop reading: rests is true then.
 func (c *clientConn) dispatch(frame []byte, owned, mayRest bool) (ended *Query, rests bool, err error) {
 	resp := c.resp
-	if resp.id == 0 {
-		return nil, false, nil // a heartbeat, which frameReader has counted
-	}
 	c.mu.Lock()
 	r := c.findLocked(resp.id)
 	if r == nil {
@@ -128,7 +128,8 @@ func (c *clientConn) dispatch(frame []byte, owned, mayRest bool) (ended *Query, 
 	if !last && len(resp.answers) == 0 {
 		err = errMismatch // it must answer a key, or end the request
 	}
-	for _, a := range resp.answers {
+	for i := range resp.answers {
+		a := &resp.answers[i]
 		if a.i >= len(query.Keys) {
 			err = errMismatch
 			break

@@ -243,14 +243,13 @@ func (r *response) parse(b []byte) error {
 			if n < 0 || len(r.answers) == wire.MaxKeys {
 				return wire.ErrMalformed
 			}
-			var a keyAnswer
-			if err := a.parse(field); err != nil {
-				return err
-			}
 			if len(r.answers) == cap(r.answers) {
 				r.answers = slices.Grow(r.answers, countFields(b, tagResponseAnswers))
 			}
-			r.answers = append(r.answers, a)
+			r.answers = append(r.answers, keyAnswer{})
+			if err := r.answers[len(r.answers)-1].parse(field); err != nil {
+				return err
+			}
 			n++
 		default:
 			n = skipField(b)

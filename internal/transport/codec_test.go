@@ -84,7 +84,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		if buf.Len() != out.size {
 			t.Errorf("%d bytes were written, and %d counted", buf.Len(), out.size)
 		}
-		b := unframe(t, buf.Bytes())
+		b := unframe(t, bytes.TrimLeft(buf.Bytes(), string(wire.Heartbeat)))
 		var got wire.Response
 		if err := wire.Unmarshal(b, &got); err != nil {
 			t.Fatal(err)

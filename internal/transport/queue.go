@@ -3,6 +3,7 @@ package transport
 import (
 	"io"
 	"net"
+	"slices"
 	"sync"
 
 	"github.com/peercache/peercache/internal/wire"
@@ -12,6 +13,12 @@ const (
 	// copiedValue is the size up to which a value is copied into the queue. A larger one is
 	// only referred to, and is a piece of its own in the system call that writes.
 	copiedValue = 8 << 10
+
+	// leadBytes is how many bytes of a write precede such a value at least; heartbeats fill up. The value
+	// and the kernel's buffer often both begin a page. AMD's Zen 3 copies several times more slowly if the
+	// destination is a few bytes further into its page than the source (glibc bug 30994). That would cost
+	// a fetch of 1 MiB a third of its speed.
+	leadBytes = 64
 
 	// maxQueued bounds the bytes that wait for a peer to take them. Two of the largest
 	// values fit.
@@ -64,6 +71,10 @@ func (q *queue) answer(id uint64, index int, a Answer) {
 	before := len(q.buf)
 	q.buf = appendAnswer(q.buf, id, index, a)
 	if len(a.Value) > copiedValue {
+		if len(q.buf) < leadBytes {
+			var heartbeats [leadBytes]byte
+			q.buf = slices.Insert(q.buf, before, heartbeats[len(q.buf):]...)
+		}
 		q.values = append(q.values, value{len(q.buf), wire.Bytes(a.Value)})
 		q.size += len(a.Value)
 	} else {
