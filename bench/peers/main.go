@@ -1,7 +1,7 @@
 // Peers compares a fetch from a peer in peercache with fetches from the servers
 // of other libraries. It prints the results as Markdown tables:
 //
-//	go run ./peers          # all rows, in about six minutes
+//	go run ./peers          # all rows, in about seven minutes
 //	go run ./peers -short   # a smoke test, some seconds
 //	go run ./peers -rows 100Bx256,100Bx64 -stores peercache,rueidis
 //
@@ -54,11 +54,11 @@ type plan struct {
 }
 
 const (
-	// The median of seven rounds tolerates one or two bad ones. A turn of 0.3 s
-	// is many times longer than any pause of the scheduler or the garbage
-	// collector.
-	defaultRounds = 7
-	defaultBurst  = 300 * time.Millisecond
+	// On a shared machine the ratio within a round varies by a fifth, so that a
+	// median needs many. A turn of 0.15 s is many times longer than any pause of
+	// the scheduler or the garbage collector.
+	defaultRounds = 25
+	defaultBurst  = 150 * time.Millisecond
 
 	// defaultHeap is additional memory in each process: the default of
 	// Options.MaxBytes. Without it, the runtime would collect garbage after

@@ -77,8 +77,8 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	only := flags.String("only", strings.Join(tableNames(), ","), "`tables` to measure, separated by commas")
 	names := flags.String("stores", "", "`libraries` to measure, separated by commas; default all")
 	procs := flags.String("procs", "1,2", "`values` of GOMAXPROCS, each with as many goroutines, separated by commas")
-	flags.IntVar(&p.rounds, "rounds", 11, "`number` of rounds; many short rounds tolerate more noise than a few long ones")
-	flags.DurationVar(&p.burst, "time", 120*time.Millisecond, "how long each library runs in a round")
+	flags.IntVar(&p.rounds, "rounds", 25, "`number` of rounds; many short rounds tolerate more noise than a few long ones")
+	flags.DurationVar(&p.burst, "time", 60*time.Millisecond, "how long each library runs in a round")
 	flags.BoolVar(&p.short, "short", false, "run a smoke test: everything once, small and for a moment")
 	if err := flags.Parse(args); err != nil {
 		return err
