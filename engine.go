@@ -155,41 +155,48 @@ func (e *engine) owner(key string) string {
 
 // get returns the item of a key: the record that memory has, if it may be served, or the
 // outcome of the key's in-flight call.
-func (e *engine) get(ctx context.Context, key string, rec record, expires int64, seen lookup) (item, error) {
+func (e *engine) get(ctx context.Context, key string, rec record, expires int64, seen lookup) (it item, err error) {
 	var begun started
-	it, ok := e.hit(key, rec, expires, seen, &begun)
-	if !ok && e.waitForFence(ctx) {
-		it, ok = e.store.fresh(key)
+	if seen != missing {
+		if it, ok := e.hit(key, rec, expires, seen, &begun); ok {
+			e.run(ctx, &begun)
+			return it, notFoundError(it)
+		}
 	}
-	if ok {
-		e.run(ctx, begun)
-		return it, notFoundError(it)
+	if e.waitForFence(ctx) {
+		if it, ok := e.store.fresh(key); ok {
+			return it, notFoundError(it)
+		}
 	}
-	it, f, err := e.join(ctx, key, &begun)
-	if f != nil && e.tracer != nil {
+	f, err := e.join(ctx, key, &begun)
+	if err != nil {
+		return item{}, err
+	}
+	if e.tracer != nil {
 		var end func(error)
 		ctx, end = e.traced(ctx, map[string]*flight{key: f}, &begun)
 		defer func() { end(outcome{item: it, err: err}.failure()) }()
 	}
 	begun.waits = true
-	e.run(ctx, begun)
-	if f != nil {
-		c := callOf(ctx)
-		c.lendPlace()
-		if f == begun.fetch.flight && f.request != nil {
-			f.request.Receive(ctx)
-		}
-		out, ended := f.wait(ctx)
-		c.takePlace(ctx)
-		it, err = out.item, out.err
-		if ended && f == begun.fetch.flight {
-			e.store.release(f)
-		}
+	e.run(ctx, &begun)
+	c := callOf(ctx)
+	c.lendPlace()
+	if f == begun.fetch.flight && f.request != nil {
+		f.request.Receive(ctx)
 	}
-	if err != nil {
-		return item{}, err
+	ended := f.wait(ctx)
+	c.takePlace(ctx)
+	if !ended {
+		return item{}, ctx.Err()
 	}
-	return it, notFoundError(it)
+	it, err = f.outcome.item, f.outcome.err
+	if f == begun.fetch.flight {
+		e.store.release(f)
+	}
+	if err == nil && it.notFound {
+		err = ErrNotFound
+	}
+	return it, err
 }
 
 // hit returns the item of a record that the store has found, if it may be served. If the
@@ -213,7 +220,7 @@ func (e *engine) hit(key string, rec record, expires int64, seen lookup, begun *
 	case stale:
 		e.store.shard(key).staleHits.Add(1)
 		if e.store.due(it) {
-			_, _, _ = e.join(context.Background(), key, begun) // no caller waits for it
+			_, _ = e.join(context.Background(), key, begun) // no caller waits for it
 		}
 	case it.reloadAt() <= at:
 		e.refreshAhead(key, &it, at, begun)
@@ -274,23 +281,22 @@ func (e *engine) getMany(ctx context.Context, keys []string) map[string]outcome 
 			continue
 		}
 		rec, expires, seen := e.store.get(key)
-		it, ok := e.hit(key, rec, expires, seen, &begun)
-		var err error
-		if !ok {
-			var f *flight
-			it, f, err = e.join(ctx, key, &begun)
-			if f != nil {
-				flights[key] = f
-			}
+		if it, ok := e.hit(key, rec, expires, seen, &begun); ok {
+			outs[key] = outcome{item: it}
+			continue
 		}
-		outs[key] = outcome{item: it, err: err}
+		f, err := e.join(ctx, key, &begun)
+		outs[key] = outcome{err: err}
+		if f != nil {
+			flights[key] = f
+		}
 	}
 	if len(flights) > 0 && e.tracer != nil {
 		var end func(error)
 		ctx, end = e.traced(ctx, flights, &begun)
 		defer func() { end(firstFailure(maps.Values(outs))) }()
 	}
-	e.run(ctx, begun)
+	e.run(ctx, &begun)
 	awaitAll(ctx, flights, outs)
 	return outs
 }
@@ -309,8 +315,8 @@ func (e *engine) loadHere(ctx context.Context, keys []string, cause error) map[s
 	r := e.ring()
 	for _, key := range keys {
 		own := !r.left && r.isSelf(r.owner(e.hash(key)))
-		it, f, err := e.joinFallback(key, r.version, own, &begun)
-		outs[key] = outcome{item: it, err: err}
+		f, err := e.joinFallback(key, r.version, own, &begun)
+		outs[key] = outcome{err: err}
 		if f != nil {
 			flights[key] = f
 		}
@@ -330,7 +336,11 @@ func awaitAll(ctx context.Context, flights map[string]*flight, outs map[string]o
 		defer c.takePlace(ctx)
 	}
 	for key, f := range flights {
-		outs[key], _ = f.wait(ctx)
+		if f.wait(ctx) {
+			outs[key] = f.outcome
+		} else {
+			outs[key] = outcome{err: ctx.Err()}
+		}
 	}
 	for key, out := range outs {
 		if out.err == nil && out.item.notFound {
@@ -379,7 +389,7 @@ func (s *started) add(f startedFetch) {
 }
 
 // run runs new flights and does not wait. They get the values of ctx, but not its end.
-func (e *engine) run(ctx context.Context, begun started) {
+func (e *engine) run(ctx context.Context, begun *started) {
 	if len(begun.loads) > 0 {
 		e.load(ctx, begun.loads)
 	}
@@ -418,17 +428,17 @@ func (e *engine) fetchAll(ctx context.Context, fetches []startedFetch) {
 }
 
 // join joins the flight of a key, or adds a new one to begun: a load if this process owns
-// the key, otherwise a fetch. If memory has the item by now, join returns that and no flight.
-func (e *engine) join(ctx context.Context, key string, begun *started) (item, *flight, error) {
+// the key, otherwise a fetch. If memory has the item by now, the flight has ended with it.
+func (e *engine) join(ctx context.Context, key string, begun *started) (*flight, error) {
 	if err := wire.CheckKey(key); err != nil {
-		return item{}, nil, err
+		return nil, err
 	}
 	if err := ctx.Err(); err != nil {
-		return item{}, nil, err
+		return nil, err
 	}
 	begun.within = callOf(ctx).within()
 	if err := e.checkNested(begun.within, key); err != nil {
-		return item{}, nil, err
+		return nil, err
 	}
 	r := e.ring()
 	if r == nil {
@@ -441,17 +451,17 @@ func (e *engine) join(ctx context.Context, key string, begun *started) (item, *f
 	if owner == r.url {
 		return e.joinLoad(key, r.version, !r.left, begun)
 	}
-	it, f, isNew, err := e.store.join(fetchFlight, key, r.version, false, begun.joiner(e))
+	f, isNew, err := e.store.join(fetchFlight, key, r.version, false, begun.joiner(e))
 	if isNew {
 		f.within = begun.within
 		begun.add(startedFetch{f, owner})
 	}
-	return it, f, err
+	return f, err
 }
 
 // joinNone is join for a client. Each Get has a flight of its own: one that is running may have begun
 // before an invalidation of which the client does not hear.
-func (e *engine) joinNone(ctx context.Context, key string, begun *started) (item, *flight, error) {
+func (e *engine) joinNone(ctx context.Context, key string, begun *started) (*flight, error) {
 	owner := e.node.refresh(ctx).owner(e.hash(key))
 	if owner == noOwner {
 		return e.joinFallback(key, 0, false, begun)
@@ -461,26 +471,25 @@ func (e *engine) joinNone(ctx context.Context, key string, begun *started) (item
 		f.within = begun.within
 		begun.add(startedFetch{f, owner})
 	}
-	return item{}, f, err
+	return f, err
 }
 
 // joinLoad joins the load of a key, or adds a new one to begun. own says that this process
 // is in the key's preference list in the ring of this version, and keeps the value for its
 // full TTL.
-func (e *engine) joinLoad(key string, version uint32, own bool, begun *started) (item, *flight, error) {
-	it, f, isNew, err := e.store.join(loadFlight, key, version, own, begun.joiner(e))
+func (e *engine) joinLoad(key string, version uint32, own bool, begun *started) (*flight, error) {
+	f, isNew, err := e.store.join(loadFlight, key, version, own, begun.joiner(e))
 	if isNew {
 		f.within = begun.within
 		begun.loads = append(begun.loads, f)
 	}
-	return it, f, err
+	return f, err
 }
 
 // joinFallback is joinLoad for a key whose owners could not provide its value. It counts the load if
 // it is new and own is false.
-func (e *engine) joinFallback(key string, version uint32, own bool, begun *started) (item, *flight, error) {
+func (e *engine) joinFallback(key string, version uint32, own bool, begun *started) (*flight, error) {
 	before := len(begun.loads)
-	var it item
 	var f *flight
 	var err error
 	if e.isClient() {
@@ -489,12 +498,12 @@ func (e *engine) joinFallback(key string, version uint32, own bool, begun *start
 			begun.loads = append(begun.loads, f)
 		}
 	} else {
-		it, f, err = e.joinLoad(key, version, own, begun)
+		f, err = e.joinLoad(key, version, own, begun)
 	}
 	if !own && len(begun.loads) > before {
 		e.store.shard(key).fallbackLoads.Add(1)
 	}
-	return it, f, err
+	return f, err
 }
 
 // jitter is the part of its TTL by which an entry may expire early. Otherwise entries that

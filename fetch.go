@@ -98,12 +98,12 @@ func (p *peerFetch) Answer(i int, a transport.Answer) {
 		p.one.answer, p.one.answered = a, true
 		return
 	}
-	p.take(i, a)
+	p.take(i, &a)
 }
 
 // take ends the i-th flight with an answer, and reports whether the answer can do that. Then it does not
 // use p any more.
-func (p *peerFetch) take(i int, a transport.Answer) bool {
+func (p *peerFetch) take(i int, a *transport.Answer) bool {
 	e, f := p.engine, p.flights[i]
 	if a.Hot {
 		e.hot.learn(f.key)
@@ -115,8 +115,8 @@ func (p *peerFetch) take(i int, a transport.Answer) bool {
 			a.Status = wire.Status_OK
 		}
 	}
-	out, final := e.outcomeOf(f.key, p.peer, a)
-	if !final {
+	out := outcome{peer: p.peer}
+	if !e.readAnswer(&out, f.key, a) {
 		return false
 	}
 	p.served[i] = true
@@ -139,7 +139,7 @@ func (p *peerFetch) End(err error) {
 		p.err = nil
 	}
 	done := p.done
-	if p.one.answered && p.take(0, p.one.answer) && done == nil {
+	if p.one.answered && p.take(0, &p.one.answer) && done == nil {
 		return
 	}
 	if done != nil {
@@ -178,7 +178,7 @@ func (e *engine) reload(ctx context.Context, owner, key string) {
 	if r.client {
 		return // it would not keep the value
 	}
-	if _, f, isNew, _ := e.store.join(fetchFlight, key, r.version, false, anyJoiner); isNew {
+	if f, isNew, _ := e.store.join(fetchFlight, key, r.version, false, anyJoiner); isNew {
 		e.startFetch(ctx, owner, true, []*flight{f})
 	}
 }
@@ -200,11 +200,10 @@ func (p *peerFetch) unserved() (left []*flight) {
 	return left
 }
 
-// outcomeOf returns the outcome of a flight with a peer's answer, and whether it can end with that.
+// readAnswer puts the answer of out.peer into out, and reports whether a flight can end with that.
 // The caller reads the answers to all other requests too, so that no code of the user may run
 // here: the first reader of a value decodes it.
-func (e *engine) outcomeOf(key, peer string, a transport.Answer) (out outcome, final bool) {
-	out.peer = peer
+func (e *engine) readAnswer(out *outcome, key string, a *transport.Answer) (final bool) {
 	out.item.expires = clock.After(a.Came, min(a.TTL, e.opts.MaxTTL))
 	out.item.noStore = a.TTL <= 0 || e.opts.CopyTTL < 0
 	out.item.asCopy(clock.After(a.Came, max(e.opts.CopyTTL, 0)))
@@ -213,18 +212,18 @@ func (e *engine) outcomeOf(key, peer string, a transport.Answer) (out outcome, f
 		if e.decode != nil {
 			out.item.decoded = new(decoded)
 		}
-		return out, true
+		return true
 	}
 	final, err := errorOf(a.Status, a.Text)
 	if !final {
-		return out, false
+		return false
 	}
 	out.err = err
 	out.item.notFound = errors.Is(err, ErrNotFound)
 	if !out.item.notFound {
-		out.err = &PeerError{Peer: peer, Key: key, Err: err}
+		out.err = &PeerError{Peer: out.peer, Key: key, Err: err}
 	}
-	return out, true
+	return true
 }
 
 // A failover is a fetch on its way along the owners of its key.
@@ -400,13 +399,13 @@ func (e *engine) loadFor(ctx context.Context, r *ring, all []*failover, own bool
 	loads := make([]*flight, len(all))
 	for i, o := range all {
 		begun.within = o.flight.within
-		it, load, err := e.joinFallback(o.flight.key, r.version, own, &begun)
-		if load == nil {
-			e.store.end(o.flight, outcome{item: it, err: err, settled: true}) // from memory, or the cache was closed
+		load, err := e.joinFallback(o.flight.key, r.version, own, &begun)
+		if err != nil {
+			e.store.end(o.flight, outcome{err: err, settled: true}) // the cache was closed
 		}
 		loads[i] = load
 	}
-	e.run(ctx, begun)
+	e.run(ctx, &begun)
 	ended := make(endings, len(loads))
 	waiting := 0
 	for i, load := range loads {

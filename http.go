@@ -322,7 +322,7 @@ func (n *Node) serveGet(e *engine, q *transport.Get, r transport.Reply) {
 	}
 	if len(loads) == 0 {
 		if begun != nil && len(begun.loads) > 0 { // that replace values
-			e.run(ctx, *begun)
+			e.run(ctx, begun)
 		}
 		if endSpan != nil {
 			endSpan(nil)
@@ -332,7 +332,7 @@ func (n *Node) serveGet(e *engine, q *transport.Get, r transport.Reply) {
 	n.waiting.Add(1)
 	p := &pendingGet{node: n, engine: e, answers: r.Later(len(loads)), endSpan: endSpan}
 	p.left.Store(int64(len(loads)))
-	e.run(ctx, *begun) // the loads go on if the peer is gone
+	e.run(ctx, begun) // the loads go on if the peer is gone
 	for _, l := range loads {
 		l.flight.watch(p, l.index)
 	}
@@ -353,7 +353,7 @@ func (p *pendingGet) flightEnded(f *flight, i int) {
 		go p.answerError(f, i)
 		return
 	}
-	p.answer(f.key, i, answerOf(f.outcome, clock.Now()))
+	p.answer(f.key, i, answerOf(&f.outcome, clock.Now()))
 }
 
 // answerError answers a key whose load failed. The error's text comes from the user's code, which
@@ -366,7 +366,7 @@ func (p *pendingGet) answerError(f *flight, i int) {
 		}
 		p.answer(f.key, i, a)
 	}()
-	a = answerOf(f.outcome, clock.Now())
+	a = answerOf(&f.outcome, clock.Now())
 }
 
 func (p *pendingGet) answer(key string, i int, a transport.Answer) {

@@ -97,8 +97,11 @@ func (e *engine) set(ctx context.Context, key string, it item, ttl time.Duration
 	}
 	p := e.shared(ctx)
 	if p == nil {
-		e.store.set(key, e.setItem(it, ttl))
-		e.tell(Invalidation{Keys: []string{key}})
+		at := clock.Now()
+		e.store.set(key, e.setItem(it, ttl, at), at)
+		if e.opts.OnInvalidate != nil { // otherwise a Set allocates nothing
+			e.tell(Invalidation{Keys: []string{key}})
+		}
 		return nil
 	}
 	known, deadline := p.Recipients(), clock.After(clock.Now(), invalidation.AckTimeout)
@@ -107,7 +110,7 @@ func (e *engine) set(ctx context.Context, key string, it item, ttl time.Duration
 	first := p.Draw(e.name, []string{key})
 	key = first.Keys[0] // a copy: the tombstone keeps it
 	if r.isSelf(r.owner(e.hash(key))) {
-		e.store.put(key, first.ID, e.setItem(it, ttl))
+		e.store.put(key, first.ID, e.setItem(it, ttl, clock.Now()))
 		p.Apply(first)
 		e.replicate(key)
 		return partialError(p.Publish(ctx, known, []*invalidation.Invalidation{first}, deadline))
@@ -159,7 +162,7 @@ func (e *engine) place(p *invalidation.Protocol, r *ring, next *invalidation.Inv
 	for _, owner := range r.owners(e.hash(key), maxAttempts) {
 		list = append(list, next)
 		if r.isSelf(owner) {
-			e.store.put(key, next.ID, e.setItem(it, ttl))
+			e.store.put(key, next.ID, e.setItem(it, ttl, clock.Now()))
 			e.replicate(key)
 			return list, tried
 		}
@@ -214,8 +217,7 @@ func (e *engine) callPeer(peer string, req *wire.Request, timeout time.Duration)
 // setItem returns the item of a Set at a node in the key's preference list. Perhaps only an older
 // table has the node there. So the item has ring version 0, which makes the next hit check. A node
 // that has left keeps the item no longer than a copy.
-func (e *engine) setItem(it item, ttl time.Duration) item {
-	at := clock.Now()
+func (e *engine) setItem(it item, ttl time.Duration, at int64) item {
 	it.expires = clock.After(at, e.jitteredTTL(ttl))
 	if r := e.ring(); r != nil && r.left {
 		it.ring = r.version

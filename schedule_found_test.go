@@ -166,11 +166,11 @@ func TestPeekedValueSupersedesOlderFetches(t *testing.T) {
 	directed(t, 3, func(t *testing.T, s *schedule, key string) {
 		e := s.processes[2].engine
 		var b started
-		_, fetch, err := e.join(t.Context(), key, &b)
+		fetch, err := e.join(t.Context(), key, &b)
 		if err != nil || fetch == nil || fetch.kind != fetchFlight {
 			t.Fatalf("join = %v, %v, want a fetch", fetch, err)
 		}
-		_, load, err := e.joinLoad(key, 0, true, &started{})
+		load, err := e.joinLoad(key, 0, true, &started{})
 		if err != nil || load == nil {
 			t.Fatalf("joinLoad = %v, %v, want a load", load, err)
 		}
@@ -382,17 +382,18 @@ func (s *simulation) harm() {
 	switch s.fault {
 	case keepsFlights:
 		s.eachShard(func(p *process, sh *shard, key string) {
+			_, hash := p.engine.store.locate(key)
 			for kind := range sh.flights {
-				if f := sh.flights[kind][key]; f != nil {
+				if f := sh.flights[kind].find(hash, key); f != nil {
 					s.held[f], f.shared = p, true
 				}
 			}
 		})
 		for f, p := range s.held {
 			f.shard.mu.Lock()
-			if f.superseded && !f.ended && !p.dead.Load() && f.shard.flights[f.kind][f.key] == nil {
+			if f.superseded && !f.ended && !p.dead.Load() && f.shard.flights[f.kind].find(f.hash, f.key) == nil {
 				f.superseded = false
-				f.shard.flights[f.kind][f.key] = f
+				f.shard.flights[f.kind].add(f)
 			}
 			f.shard.mu.Unlock()
 		}

@@ -286,7 +286,7 @@ func (p *process) serveGet(x *exchange, get *wire.Get, horizon invalidation.Vers
 	versions := minVersionsOf(len(get.GetKeys()), get.GetMinVersions())
 	var b started
 	watching := replying(func(f *flight, i int) {
-		a := answerOf(f.outcome, clock.Now())
+		a := answerOf(&f.outcome, clock.Now())
 		reply(i, func() { x.answer(i, a) })
 	})
 	for i, key := range get.GetKeys() {
@@ -301,7 +301,7 @@ func (p *process) serveGet(x *exchange, get *wire.Get, horizon invalidation.Vers
 		}
 		reply(i, func() { x.answer(i, a) })
 	}
-	p.engine.run(p.life, b)
+	p.engine.run(p.life, &b)
 }
 
 type replying func(f *flight, i int)

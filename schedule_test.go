@@ -404,7 +404,7 @@ func (s *schedule) checkQuiet() {
 		for i := range p.engine.store.shards {
 			sh := &p.engine.store.shards[i]
 			for kind := range sh.flights {
-				flights += len(sh.flights[kind])
+				flights += sh.flights[kind].len
 			}
 		}
 		if flights > 0 {

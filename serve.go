@@ -51,7 +51,7 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil
 	case q.CachedOnly && q.Stale: // a Lookup, which learns the whole TTL and starts no load
 		it.ahead = 0
-		return answerOf(outcome{item: it}, at), nil
+		return answerOf(&outcome{item: it}, at), nil
 	case ok && !stale && it.reloadAt() <= at && begun != nil:
 		e.refreshAhead(key, &it, at, begun)
 	}
@@ -70,11 +70,11 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 		// other's fetches with their stale values.
 		within := begun.within
 		begun.within = nil // the peer does not wait for it
-		_, _, _ = e.joinLoad(strings.Clone(key), 0, !r.left, begun)
+		_, _ = e.joinLoad(strings.Clone(key), 0, !r.left, begun)
 		begun.within = within
 	}
 	if ok {
-		a := answerOf(outcome{item: it}, at)
+		a := answerOf(&outcome{item: it}, at)
 		a.Hot = e.meter != nil && e.meter.count(e.hash(key))
 		return a, nil
 	}
@@ -94,18 +94,18 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 		return transport.Answer{Status: wire.Status_BUSY, Text: "too many requests wait for loads"}, nil
 	}
 	if err := e.checkNested(begun.within, key); err != nil {
-		return answerOf(outcome{err: err}, at), nil
+		return answerOf(&outcome{err: err}, at), nil
 	}
-	it, f, err := e.joinLoad(strings.Clone(key), version, !r.left, begun)
-	if f == nil {
-		return answerOf(outcome{item: it, err: err}, clock.Now()), nil
+	f, err := e.joinLoad(strings.Clone(key), version, !r.left, begun)
+	if err != nil {
+		return answerOf(&outcome{err: err}, at), nil
 	}
 	return transport.Answer{}, f
 }
 
 // answerOf returns an outcome as it travels to a peer at a time. The peer's copy expires when the item
 // may be reloaded. Otherwise the owner would not notice that a key is hot in other processes.
-func answerOf(out outcome, at int64) transport.Answer {
+func answerOf(out *outcome, at int64) transport.Answer {
 	a := transport.Answer{Value: out.item.bytes}
 	if !out.item.noStore {
 		a.TTL = time.Duration(max(out.item.reloadAt()-at, 0)).Truncate(time.Millisecond)
@@ -208,7 +208,7 @@ func (e *engine) acceptSet(set *wire.Set, peer string) wire.Status {
 		if e.decode != nil {
 			it.decoded = new(decoded)
 		}
-		e.store.put(key, id, e.setItem(it, wire.Duration(set.GetTtlMs())))
+		e.store.put(key, id, e.setItem(it, wire.Duration(set.GetTtlMs()), clock.Now()))
 		// This keeps the value: the key's tombstone already has the ID.
 		p.Apply(invalidation.NewInvalidation(id, e.name, []string{key}))
 		e.replicate(key)

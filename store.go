@@ -55,7 +55,7 @@ type shard struct {
 	counters
 
 	mu         sync.Mutex // guards the fields below
-	flights    [flightKinds]map[string]*flight
+	flights    [flightKinds]flightTable
 	tombstones tombstones
 	closed     bool
 
@@ -86,16 +86,18 @@ func newStore(hash uint64, opts Options, node cluster) *store {
 		s.coarse = clock.NewCoarse()
 		s.margin += int64(clock.MaxLag)
 	}
-	for i := range s.shards {
-		for kind := range s.shards[i].flights {
-			s.shards[i].flights[kind] = make(map[string]*flight)
-		}
-	}
 	return s
 }
 
 func (s *store) shard(key string) *shard {
-	return &s.shards[maphash.String(s.seed, key)%shardCount]
+	sh, _ := s.locate(key)
+	return sh
+}
+
+// locate returns the shard of a key, and the key's hash for the tables of flights.
+func (s *store) locate(key string) (sh *shard, hash uint64) {
+	hash = maphash.String(s.seed, key)
+	return &s.shards[hash%shardCount], hash
 }
 
 // A lookup is the result of looking for a record in memory.
@@ -286,7 +288,7 @@ func (s *store) settle(key, value string) {
 	})
 }
 
-// join returns the item of a key if it is fresh by now, or the key's flight of this kind. If
+// join returns the key's flight of this kind, or one that has ended if the item is fresh by now. If
 // isNew is true, the caller has to run the flight. own says that the process is in the key's
 // preference list in the ring of this version.
 //
@@ -295,21 +297,23 @@ func (s *store) settle(key, value string) {
 //
 // Looking again under the mutex makes sure that one load is enough: a flight that ended after
 // the caller's miss had stored its value before it freed the key.
-func (s *store) join(kind flightKind, key string, version uint32, own bool, by joiner) (it item, f *flight, isNew bool, err error) {
-	sh := s.shard(key)
+func (s *store) join(kind flightKind, key string, version uint32, own bool, by joiner) (f *flight, isNew bool, err error) {
+	sh, hash := s.locate(key)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	if sh.closed {
-		return item{}, nil, false, ErrClosed
+		return nil, false, ErrClosed
 	}
-	if it, ok := s.fresh(key); ok {
-		return it, nil, false, nil
+	if rec, expires, ok := s.items.PeekTerms(key, clock.Past); ok {
+		if it, stale, ok := s.judge(key, rec, expires, clock.Now()); ok && !stale {
+			return endedFlight(sh, key, it), false, nil
+		}
 	}
 	follows := by != anyJoiner && kind == loadFlight && !s.nests.Load()
-	if !follows && (by == nestedGet || by == nestedGetMany && sh.flights[kind.nested()][key] != nil) {
+	if !follows && (by == nestedGet || by == nestedGetMany && sh.flights[kind.nested()].find(hash, key) != nil) {
 		kind, by = kind.nested(), anyJoiner
 	}
-	f = sh.flights[kind][key]
+	f = sh.flights[kind].find(hash, key)
 	if f != nil && s.fence != nil && !s.fence.Open(clock.Now()) && f.pauses != s.fence.Pauses() {
 		// It began before the process was paused: its result may be as old as the entries in
 		// memory (TestGetAfterPauseJoinsNoOlderFlight).
@@ -319,10 +323,10 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	running := f != nil && !f.ended // otherwise it has a remembered error
 	hidden := running && by == nestedGetMany && !follows
 	if f == nil || hidden {
-		f = s.newFlightLocked(sh, kind, key)
+		f = s.newFlightLocked(sh, kind, hash, key)
 		f.ring, f.superseded = version, hidden
 		if !hidden {
-			sh.flights[kind][key] = f
+			sh.flights[kind].add(f)
 		}
 		isNew = true
 	} else {
@@ -333,17 +337,17 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	if running && follows {
 		f = s.followLocked(f)
 	}
-	return item{}, f, isNew, nil
+	return f, isNew, nil
 }
 
-func (s *store) newFlightLocked(sh *shard, kind flightKind, key string) *flight {
+func (s *store) newFlightLocked(sh *shard, kind flightKind, hash uint64, key string) *flight {
 	var f *flight
 	if kind == fetchFlight && s.spare != nil {
 		f = s.spareFlight()
 	} else {
 		f = &flight{done: make(chan struct{}), shared: true}
 	}
-	f.key, f.kind, f.shard, f.minVersion = key, kind, sh, s.versionLocked(sh, key)
+	f.key, f.hash, f.kind, f.shard, f.minVersion = key, hash, kind, sh, s.versionLocked(sh, key)
 	if s.fence != nil {
 		f.pauses = s.fence.Pauses()
 	}
@@ -353,13 +357,13 @@ func (s *store) newFlightLocked(sh *shard, kind flightKind, key string) *flight 
 // unlisted returns a new flight that no other caller joins, and whose item is not stored: as if an
 // invalidation had superseded it. The caller has to run it.
 func (s *store) unlisted(kind flightKind, key string) (*flight, error) {
-	sh := s.shard(key)
+	sh, hash := s.locate(key)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	if sh.closed {
 		return nil, ErrClosed
 	}
-	f := s.newFlightLocked(sh, kind, key)
+	f := s.newFlightLocked(sh, kind, hash, key)
 	f.superseded = true
 	return f, nil
 }
@@ -379,11 +383,11 @@ func (s *store) begin(f *flight, cancel func()) bool {
 // too, or it would load again.
 func (s *store) end(f *flight, out outcome) bool {
 	f.shard.mu.Lock()
-	return s.endLocked(f, out)
+	return s.endLocked(f, &out)
 }
 
 // endLocked is end for a caller that holds the shard's mutex, and unlocks it.
-func (s *store) endLocked(f *flight, out outcome) bool {
+func (s *store) endLocked(f *flight, out *outcome) bool {
 	sh := f.shard
 	if f.ended {
 		sh.mu.Unlock()
@@ -401,10 +405,10 @@ func (s *store) endLocked(f *flight, out outcome) bool {
 	if !f.superseded {
 		s.settleLocked(f, out)
 		if !s.remembersLocked(f, out) {
-			delete(sh.flights[f.kind], f.key)
+			sh.flights[f.kind].remove(f)
 		}
 	}
-	f.outcome = out
+	f.outcome = *out
 	shared, watchers, followers := f.shared, f.watchers, f.followers // no more are added once it has ended
 	f.followers = nil
 	sh.mu.Unlock()
@@ -417,7 +421,7 @@ func (s *store) endLocked(f *flight, out outcome) bool {
 		w.by.flightEnded(f, w.i)
 	}
 	for _, follower := range followers {
-		s.end(follower, out)
+		s.end(follower, *out)
 	}
 	return true
 }
@@ -427,8 +431,8 @@ const maxErrors = 1 << 10
 
 // remembersLocked reports whether a load that has failed stays in its place for ErrorTTL, so that
 // later callers join it, and get its error. An invalidation removes it as any other flight.
-func (s *store) remembersLocked(f *flight, out outcome) bool {
-	if s.errorTTL <= 0 || !out.remembered || len(f.shard.flights[f.kind]) > maxErrors {
+func (s *store) remembersLocked(f *flight, out *outcome) bool {
+	if s.errorTTL <= 0 || !out.remembered || f.shard.flights[f.kind].len > maxErrors {
 		return false
 	}
 	if _, _, ok := s.look(f.key); ok { // a stale value, whose loads have pauses of their own
@@ -437,16 +441,14 @@ func (s *store) remembersLocked(f *flight, out outcome) bool {
 	time.AfterFunc(s.errorTTL, func() {
 		f.shard.mu.Lock()
 		defer f.shard.mu.Unlock()
-		if f.shard.flights[f.kind][f.key] == f {
-			delete(f.shard.flights[f.kind], f.key)
-		}
+		f.shard.flights[f.kind].remove(f)
 	})
 	return true
 }
 
 // settleLocked changes memory as an outcome requires. The key can only have an item that the flight
 // is to replace, or one that came meanwhile: see hasBetterLocked.
-func (s *store) settleLocked(f *flight, out outcome) {
+func (s *store) settleLocked(f *flight, out *outcome) {
 	answered := out.err == nil || out.item.notFound
 	stores := answered && !out.item.noStore
 	switch {
@@ -454,7 +456,7 @@ func (s *store) settleLocked(f *flight, out outcome) {
 	case !stores && s.staleFor == 0: // there can be no stale item
 	case answered && out.item.copied && s.hasBetterLocked(f):
 	case stores:
-		s.keepLocked(f.key, out.item)
+		s.keepLocked(f.key, out.item, clock.Now())
 	case answered && out.item.copied && s.hasValueLocked(f.key, out.item):
 	case answered:
 		s.forget(f.key) // the stale item is outdated, and the new one is not stored
@@ -525,12 +527,12 @@ func (s *store) abort(f *flight, err error) {
 
 // keepLocked puts an item into the LRU. The shard's mutex is held, or a concurrent invalidation
 // would be undone.
-func (s *store) keepLocked(key string, it item) {
+func (s *store) keepLocked(key string, it item, at int64) {
 	if s.isDropping(key) {
 		s.items.Remove(key)
 		return
 	}
-	s.items.Set(key, clock.Now(), s.recordOf(it), s.terms(it))
+	s.items.Set(key, at, s.recordOf(it), s.terms(it))
 }
 
 // inflate charges the decoded form of an item that was stored without it. If there is no room
@@ -566,8 +568,8 @@ func (s *store) close() {
 		sh.mu.Lock()
 		sh.closed = true
 		for kind := range sh.flights {
-			for key, f := range sh.flights[kind] {
-				delete(sh.flights[kind], key)
+			for f := range sh.flights[kind].all {
+				sh.flights[kind].remove(f)
 				f.superseded, f.shared = true, true
 				flights = append(flights, f)
 			}

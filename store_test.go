@@ -3,6 +3,7 @@ package peercache
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,7 +25,7 @@ func TestLateClockDelaysNoExpiry(t *testing.T) {
 		for _, staleFor := range []time.Duration{0, time.Second} {
 			opts := &Options{StaleFor: staleFor}
 			s := newStore(0, opts.withDefaults(), nil)
-			s.set("key", item{bytes: "v", size: 1, expires: clock.Now() + int64(late)})
+			s.set("key", item{bytes: "v", size: 1, expires: clock.Now() + int64(late)}, clock.Now())
 			if _, _, seen := s.get("key"); seen != doubtful {
 				t.Errorf("get %v before the expiry sees %d, want %d", late, seen, doubtful)
 			}
@@ -51,7 +52,7 @@ func TestCopyDoesNotReplacePushedEntry(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			opts := (&Options{StaleFor: time.Second}).withDefaults()
 			s := newStore(0, opts, nil)
-			_, f, started, err := s.join(fetchFlight, "k", 0, false, anyJoiner)
+			f, started, err := s.join(fetchFlight, "k", 0, false, anyJoiner)
 			if !started || err != nil {
 				t.Fatalf("join = %t, %v, want a new flight", started, err)
 			}
@@ -79,7 +80,7 @@ func TestPrunedTombstoneStillRejectsOldValue(t *testing.T) {
 	s := newStore(0, (&Options{}).withDefaults(), nil)
 	s.pruned = func(invalidation.VersionVector) {}
 	s.invalidate("k", invalidation.VersionVector{{Boot: 1, Seq: 1}})
-	_, f, _, err := s.join(fetchFlight, "k", 0, false, anyJoiner)
+	f, _, err := s.join(fetchFlight, "k", 0, false, anyJoiner)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +97,7 @@ func TestSeenClearHidesOlderValues(t *testing.T) {
 	s := newStore(0, (&Options{}).withDefaults(), nil)
 	s.pruned = func(invalidation.VersionVector) {}
 	for i := range 2000 { // a Clear takes some time to supersede these flights
-		if _, _, started, err := s.join(loadFlight, fmt.Sprint("other-", i), 0, true, anyJoiner); !started || err != nil {
+		if _, started, err := s.join(loadFlight, fmt.Sprint("other-", i), 0, true, anyJoiner); !started || err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -105,9 +106,9 @@ func TestSeenClearHidesOlderValues(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for n := uint64(1); n <= rounds; n++ {
-			s.set(key, item{bytes: "v", size: 1, ring: uint32(n), expires: clock.Never})
+			s.set(key, item{bytes: "v", size: 1, ring: uint32(n), expires: clock.Never}, clock.Now())
 			for i := range 200 {
-				_, _, _, _ = s.join(loadFlight, fmt.Sprint("other-", n, "-", i), 0, true, anyJoiner)
+				_, _, _ = s.join(loadFlight, fmt.Sprint("other-", n, "-", i), 0, true, anyJoiner)
 			}
 			s.clear(invalidation.VersionVector{{Boot: 1, Seq: n}})
 			cleared.Store(n)
@@ -121,6 +122,53 @@ func TestSeenClearHidesOlderValues(t *testing.T) {
 		}
 	}
 	wg.Wait()
+}
+
+func TestFlightTableMatchesMap(t *testing.T) {
+	var table flightTable
+	model := make(map[string]*flight)
+	random := rand.New(rand.NewPCG(1, 2))
+	for step := range 10_000 {
+		n := random.Uint64N(200)
+		key, hash := fmt.Sprint(n), n/4*shardCount // four keys have the same hash
+		f := table.find(hash, key)
+		if f != model[key] || table.len != len(model) {
+			t.Fatalf("step %d: key %s has flight %p of %d, want %p of %d", step, key, f, table.len, model[key], len(model))
+		}
+		switch {
+		case step%1000 == 999:
+			for f := range table.all {
+				table.remove(f)
+			}
+			clear(model)
+		case f == nil:
+			model[key] = &flight{key: key, hash: hash}
+			table.add(model[key])
+		case step%2 == 0:
+			table.remove(&flight{key: key, hash: hash}) // an earlier one of the key, which is gone
+		default:
+			table.remove(f)
+			delete(model, key)
+		}
+	}
+}
+
+// The item has arrived between a caller's miss and its join.
+func TestJoinOfFreshItemStartsNothing(t *testing.T) {
+	s := newStore(0, (&Options{}).withDefaults(), nil)
+	s.set("k", item{bytes: "v", size: 1, expires: clock.After(clock.Now(), time.Hour)}, clock.Now())
+	f, isNew, err := s.join(loadFlight, "k", 0, true, anyJoiner)
+	if err != nil || isNew || !f.isDone() || f.outcome.item.bytes != "v" {
+		t.Errorf("join = %+v, %t, %v, want a flight that has ended with the item", f, isNew, err)
+	}
+}
+
+func TestSetWithoutNodeAllocatesNothing(t *testing.T) {
+	c := New("c", func(context.Context, string) (string, time.Duration, error) { return "", 0, nil }, nil)
+	defer c.Close()
+	if n := testing.AllocsPerRun(1000, func() { _ = c.Set(t.Context(), "k", "v", 0) }); n != 0 {
+		t.Errorf("a Set allocates %v times, want 0", n)
+	}
 }
 
 // A flight around a function that returns at once, compared with x/sync/singleflight. Do runs the
@@ -162,13 +210,13 @@ func benchmarkFlight(b *testing.B, run func(*store, *flight, outcome) bool) {
 	ctx := b.Context()
 	b.ReportAllocs()
 	for b.Loop() {
-		_, f, started, err := s.join(loadFlight, "key", 0, true, anyJoiner)
+		f, started, err := s.join(loadFlight, "key", 0, true, anyJoiner)
 		if err != nil || !started {
 			b.Fatal("the flight was not new")
 		}
 		run(s, f, outcome{item: item{noStore: true}})
-		if out, _ := f.wait(ctx); out.err != nil {
-			b.Fatal(out.err)
+		if !f.wait(ctx) {
+			b.Fatal(ctx.Err())
 		}
 	}
 }
@@ -236,7 +284,7 @@ func TestUndecodableValueDropsNoNewerOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, loads := newTypedCache(t)
 		late := badItem()
-		c.store.set("k", late)
+		c.store.set("k", late, clock.Now())
 		if v, err := c.Get(t.Context(), "k"); err != nil || v != 1 {
 			t.Fatalf("Get = %d, %v, want 1 from the loader", v, err)
 		}
@@ -261,11 +309,11 @@ func TestUndecodableValueFromJoinedLoadIsReplaced(t *testing.T) {
 				return vs[key], err
 			},
 		} {
-			_, f, _, err := c.store.join(loadFlight, key, 1, true, anyJoiner)
+			f, _, err := c.store.join(loadFlight, key, 1, true, anyJoiner)
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.store.keepLocked(key, badItem())
+			c.store.keepLocked(key, badItem(), clock.Now())
 			go func() {
 				synctest.Wait() // until the caller has joined
 				c.store.end(f, outcome{item: badItem()})
@@ -283,7 +331,7 @@ func TestLeftNodeKeepsReloadedValueLikeACopy(t *testing.T) {
 		if err := c.engine.opts.Node.Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		c.store.set("k", badItem())
+		c.store.set("k", badItem(), clock.Now())
 		if v, err := c.Get(t.Context(), "k"); err != nil || v != 1 {
 			t.Fatalf("Get = %d, %v, want 1 from the loader", v, err)
 		}

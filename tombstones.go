@@ -79,7 +79,7 @@ func (s *store) put(key string, id invalidation.ID, it item) {
 		return
 	}
 	s.supersedeLocked(sh, key)
-	s.keepLocked(key, it) // the old item is dropped even if there is no room for this one
+	s.keepLocked(key, it, clock.Now()) // the old item is dropped even if there is no room for this one
 	s.addTombstoneLocked(sh, key, one)
 }
 
@@ -106,11 +106,11 @@ func (s *store) endPeeked(f *flight, version invalidation.VersionVector, out out
 	if !known.Covers(version) { // an invalidation, but not of this flight
 		s.supersedeLocked(sh, f.key)
 		f.superseded = false
-		sh.flights[f.kind][f.key] = f
+		sh.flights[f.kind].add(f)
 		s.items.Remove(f.key)
 		s.addTombstoneLocked(sh, f.key, version)
 	}
-	return s.endLocked(f, out)
+	return s.endLocked(f, &out)
 }
 
 // receive stores an item of this version from another process. It returns false for one that is
@@ -131,7 +131,7 @@ func (s *store) receive(key string, version invalidation.VersionVector, it item)
 		return false
 	}
 	if held, stale, ok := s.look(key); !ok || stale || held.copied || held.expires < it.expires {
-		s.keepLocked(key, it)
+		s.keepLocked(key, it, clock.Now())
 	}
 	return true
 }
@@ -167,8 +167,8 @@ func (s *store) dropLocked(clears *invalidation.VersionVector) {
 	for i := range s.shards {
 		sh := &s.shards[i]
 		for kind := range sh.flights {
-			for key := range sh.flights[kind] {
-				s.supersedeLocked(sh, key)
+			for f := range sh.flights[kind].all {
+				s.unlinkLocked(sh, f)
 			}
 		}
 	}
@@ -189,7 +189,7 @@ func (s *store) remove(key string) {
 }
 
 // set replaces the item of a key in a cache that no other process shares.
-func (s *store) set(key string, it item) {
+func (s *store) set(key string, it item, at int64) {
 	sh := s.shard(key)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -197,15 +197,16 @@ func (s *store) set(key string, it item) {
 		return
 	}
 	s.supersedeLocked(sh, key)
-	s.keepLocked(key, it)
+	s.keepLocked(key, it, at)
 }
 
 // supersedeLocked supersedes the flights of a key: they began before the invalidation and may end
 // with the old value. Their waiters get it, because they came before the invalidation too. Later
 // callers start a new flight.
 func (s *store) supersedeLocked(sh *shard, key string) {
+	_, hash := s.locate(key)
 	for kind := range sh.flights {
-		if f := sh.flights[kind][key]; f != nil {
+		if f := sh.flights[kind].find(hash, key); f != nil {
 			s.unlinkLocked(sh, f)
 		}
 	}
@@ -213,7 +214,7 @@ func (s *store) supersedeLocked(sh *shard, key string) {
 
 func (s *store) unlinkLocked(sh *shard, f *flight) {
 	f.superseded = true
-	delete(sh.flights[f.kind], f.key)
+	sh.flights[f.kind].remove(f)
 	sh.superseded.Add(1)
 }
 
@@ -385,9 +386,9 @@ func (s *store) setPrefixesLocked(prefix string, next *prefixTombstones) {
 	for i := range s.shards {
 		sh := &s.shards[i]
 		for kind := range sh.flights {
-			for key := range sh.flights[kind] {
-				if strings.HasPrefix(key, prefix) {
-					s.supersedeLocked(sh, key)
+			for f := range sh.flights[kind].all {
+				if strings.HasPrefix(f.key, prefix) {
+					s.unlinkLocked(sh, f)
 				}
 			}
 		}
