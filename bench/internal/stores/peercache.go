@@ -3,6 +3,7 @@ package stores
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -73,7 +74,7 @@ func openCache[V any, K kind[V]](c Config, k K, onNode bool, maxBytes int64) (*c
 	opts := &peercache.Options{MaxBytes: maxBytes, MaxTTL: 24 * time.Hour}
 	if onNode {
 		const self = "http://127.0.0.1:1" // never receives a request
-		node, err := peercache.NewNode(self, &peercache.NodeOptions{Insecure: true})
+		node, err := peercache.NewNode(self, &peercache.NodeOptions{Insecure: true, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			return nil, err
 		}
