@@ -34,6 +34,7 @@ func TestNodeWorksAloneUntilEtcdAnswers(t *testing.T) {
 	if !knows(a) {
 		t.Errorf("Peers() = %v, want the node alone", a.Peers())
 	}
+	eventually(t, "the log reports the outage", func() bool { return log.count("level=WARN") > 0 })
 	if n := log.count("level=WARN"); n != 1 {
 		t.Errorf("%d warnings, want 1", n)
 	}
@@ -129,10 +130,11 @@ func TestCompactedWatchIsFollowedByList(t *testing.T) {
 	p := newProxy(t, s.endpoint)
 	a, b, gone := newNode(t, nil), newNode(t, nil), newNode(t, nil)
 	direct := s.client(t)
-	put(t, direct, keyOf(opts.Prefix, gone), fmt.Sprintf(`{"url":%q}`, gone.Self().URL))
 	follow(t, a, newClient(t, p.endpoint), opts)
-	eventually(t, "a knows the node that will leave", func() bool { return knows(a, gone) })
 	eventually(t, "a has registered", func() bool { return leaseOf(t, direct, opts.Prefix, a) != 0 })
+	// This comes after the first list, so that a learns of it only once its watch runs.
+	put(t, direct, keyOf(opts.Prefix, gone), fmt.Sprintf(`{"url":%q}`, gone.Self().URL))
+	eventually(t, "a knows the node that will leave", func() bool { return knows(a, gone) })
 	lease := leaseOf(t, direct, opts.Prefix, a)
 
 	p.cut()

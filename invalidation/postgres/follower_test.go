@@ -224,6 +224,7 @@ func (db *database) awaitStandby(name string) {
 		var now string
 		return db.conn.QueryRow(db.t.Context(), "SHOW synchronous_standby_names").Scan(&now) == nil && now == name
 	})
+	db.exec("CHECKPOINT") // commits go by the setting only once the checkpointer has read it too
 }
 
 // beginCommit runs a statement on another connection, and returns when its commit waits

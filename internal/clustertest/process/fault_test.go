@@ -246,7 +246,8 @@ func TestValueExpiresWhileProcessIsStopped(t *testing.T) {
 		}
 	}
 	m.signal(syscall.SIGSTOP)
-	<-time.After(time.Second)
+	clustertest.Eventually(t, "the load ends", func() bool { return loads.Load() > 0 })
+	<-time.After(800 * time.Millisecond)
 	m.signal(syscall.SIGCONT)
 	<-got
 	if _, v, _ := m.do("get", key, ""); v == "load 1" {

@@ -9,8 +9,8 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -111,6 +111,7 @@ func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
 	before := askMember()
 	<-time.After(200 * time.Millisecond)
 	before()
+	_, earlier, _ := m.do("stats", "", "") // a busy machine may have paused it already
 	m.signal(syscall.SIGSTOP)
 	<-time.After(stopFor(4*time.Second, 4*time.Second))
 	floors := make(map[string]int)
@@ -147,8 +148,9 @@ func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
 	if n := f.unseen.Load(); n > 0 {
 		t.Errorf("%d Gets of the resumed process returned values removed before gossip had it back, want none", n)
 	}
-	if partial.Load() == 0 || !strings.Contains(stats, "Pauses:1") {
-		t.Errorf("%d Removes were partial, Stats = %s: want some and one pause, or the test proves nothing", partial.Load(), stats)
+	pauses := regexp.MustCompile(`Pauses:\d+`).FindString
+	if partial.Load() == 0 || pauses(stats) == pauses(earlier) {
+		t.Errorf("%d Removes were partial, Stats = %s: want some and a new pause, or the test proves nothing", partial.Load(), stats)
 	}
 	bound(t, "served from memory again after", took, time.Second)
 }

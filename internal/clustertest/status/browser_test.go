@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -38,6 +39,8 @@ type browser struct {
 	session string
 	calls   int
 	errors  []string // of scripts, and of what the page's policy forbids
+
+	awaiting bool // await is running, and will ask again
 }
 
 // openBrowser starts a browser, or skips the test if there is none.
@@ -116,6 +119,8 @@ func (b *browser) call(method string, params map[string]any, result any) {
 		case answer.Method == "Runtime.exceptionThrown", answer.Method == "Log.entryAdded":
 			b.errors = append(b.errors, string(answer.Params))
 		case answer.ID != b.calls:
+		case b.awaiting && pageChanged.Match(answer.Error):
+			return
 		case answer.Error != nil:
 			b.t.Fatalf("%s: %s", method, answer.Error)
 		case result == nil:
@@ -143,11 +148,16 @@ func (b *browser) eval(expression string) string {
 	return fmt.Sprint(answer.Result.Value)
 }
 
-// await waits until an expression is true.
+// pageChanged matches the errors of an evaluation during which the browser goes to the next page.
+var pageChanged = regexp.MustCompile(`target navigated|context was destroyed|Cannot find .*context`)
+
+// await waits until the page has loaded and an expression is true.
 func (b *browser) await(expression string) {
 	b.t.Helper()
+	b.awaiting = true
+	defer func() { b.awaiting = false }()
 	deadline := time.After(time.Minute) // the machine may be busy
-	for b.eval("Boolean("+expression+")") != "true" {
+	for b.eval("document.readyState === 'complete' && Boolean("+expression+")") != "true" {
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-deadline:
@@ -159,7 +169,7 @@ func (b *browser) await(expression string) {
 func (b *browser) open(url string) {
 	b.t.Helper()
 	b.call("Page.navigate", map[string]any{"url": url}, nil)
-	b.await("location.href === " + fmt.Sprintf("%q", url) + " && document.readyState === 'complete'")
+	b.await("location.href === " + fmt.Sprintf("%q", url))
 }
 
 // resize sets the width of the page, and its colors.
@@ -226,8 +236,8 @@ func TestPageInBrowser(t *testing.T) {
 	c := cachetest.NewCluster(t, 5)
 	origin := &clustertest.Origin{Delay: 3 * time.Millisecond}
 	users := cachetest.Caches(c, "users", origin.Load, &peercache.Options{MaxBytes: 192 << 10})
-	demand(t, users, cachetest.Caches(c, "sessions", origin.Load, &peercache.Options{MaxBytes: 128 << 10}),
-		cachetest.Caches(c, "prices", origin.Load, &peercache.Options{MaxBytes: 64 << 10, CopyTTL: -1}))
+	sessions := cachetest.Caches(c, "sessions", origin.Load, &peercache.Options{MaxBytes: 128 << 10})
+	prices := cachetest.Caches(c, "prices", origin.Load, &peercache.Options{MaxBytes: 64 << 10, CopyTTL: -1})
 	mux := http.NewServeMux()
 	mux.Handle("/any/where/", status.Handler(c.Node(0), &status.Options{Actions: true, ShowKeys: true}))
 	server := httptest.NewServer(mux)
@@ -240,6 +250,7 @@ func TestPageInBrowser(t *testing.T) {
 	if verdict := b.eval("document.querySelector('#verdict h2').innerText"); !strings.Contains(verdict, "5 processes") {
 		t.Errorf("verdict: %s", verdict)
 	}
+	demand(t, users, sessions, prices)
 	b.await("document.querySelector('#origin .plot polyline')")
 	if *screenshots != "" {
 		<-time.After(time.Minute) // for the plots
