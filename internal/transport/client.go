@@ -15,7 +15,7 @@ import (
 
 const (
 	// directBytes is how many bytes of requests may be unanswered for a caller to write its
-	// request itself. So many fit the buffers of any connection, even if the peer has stopped
+	// request itself. So many fit the buffers of a TCP connection, even if the peer has stopped
 	// reading, so that the caller does not block. That saves the switch to another goroutine, a
 	// third of the time of a lone request. Beyond directBytes, one goroutine sends requests in
 	// large writes.
@@ -47,6 +47,7 @@ type clientConn struct {
 	done    chan struct{} // closed with the connection
 
 	roundTrip time.Duration // of the hellos
+	buffered  bool          // it is TCP; a write to a net.Pipe, for example, waits until the peer reads
 
 	// The fields below are guarded by the writer's mutex.
 
@@ -109,8 +110,15 @@ func newClientConn(p *peer, body io.ReadWriteCloser, conn net.Conn) *clientConn 
 		rested:  -1,
 	}
 	c.in.r = c
+	if conn != nil {
+		_, c.buffered = conn.LocalAddr().(*net.TCPAddr)
+	}
 	return c
 }
+
+// mayBlockLocked reports whether a write could wait for the peer. Then only the writing goroutine
+// writes (TestConnectionWithoutBufferDoesNotStall).
+func (c *clientConn) mayBlockLocked() bool { return !c.buffered || c.unanswered > directBytes }
 
 // start starts the connection's goroutines and its timer. It reports false, and closes the
 // connection, if this process has left.
@@ -178,7 +186,7 @@ func (c *clientConn) sendLocked() {
 	switch {
 	case c.writing:
 		c.mu.Unlock()
-	case c.unanswered > directBytes:
+	case c.mayBlockLocked():
 		c.writing = true
 		c.mu.Unlock()
 		c.wake <- struct{}{} // there is room: only the goroutine that set writing sends

@@ -87,7 +87,7 @@ func (c *clientConn) writePromised() {
 	case c.broken != nil || c.out.empty():
 		c.writing = false
 		c.mu.Unlock()
-	case c.unanswered > directBytes: // this goroutine must not block: the peer may wait for it to read
+	case c.mayBlockLocked(): // this goroutine must not block: the peer may wait for it to read
 		c.mu.Unlock()
 		c.wake <- struct{}{}
 	default:

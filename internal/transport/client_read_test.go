@@ -20,6 +20,7 @@ func TestRequestsOfWokenCallersShareAWrite(t *testing.T) {
 	p := newCluster(t).start("10.0.0.1:80", nil, nil)
 	sent := new(writeLog)
 	c := newClientConn(newPeer(p.Transport, "http://10.0.0.2:80"), sent, nil)
+	c.buffered = true
 	c.ask(&newAsked("key").Query)
 	c.ask(&newAsked("key").Query)
 	sent.writes = 0

@@ -8,6 +8,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -77,6 +78,44 @@ func (h hosts) network() *peercache.Network {
 		Listen:       func(string, string) (net.Listener, error) { return nil, net.ErrClosed },
 		ListenPacket: func(string, string) (net.PacketConn, error) { return nil, net.ErrClosed },
 	}
+}
+
+// A net.Pipe has no buffer. If the goroutines that read its two ends both write, they wait for each other
+// until the peer counts as silent.
+func TestConnectionWithoutBufferDoesNotStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, o := make(hosts), &clustertest.Origin{}
+		var nodes []*peercache.Node
+		var cache *peercache.Cache[string]
+		for _, at := range []string{"127.0.0.1:8001", "127.0.0.1:8002"} {
+			node, err := peercache.NewNode("http://"+at, &peercache.NodeOptions{Insecure: true, Network: h.network(), Logger: clustertest.DiscardLogger()})
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, handler := node.Handler()
+			h.serve(t, at, handler)
+			t.Cleanup(func() { _ = node.Leave(t.Context()) })
+			nodes = append(nodes, node)
+			cache = peercache.New("c", o.Load, &peercache.Options{Node: node, CopyTTL: -1})
+		}
+		for _, node := range nodes {
+			if err := node.SetPeers(nodes[0].Self(), nodes[1].Self()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var wg sync.WaitGroup
+		for caller := range 200 {
+			wg.Go(func() {
+				for i := range 50 {
+					clustertest.WantValue(t, cache, fmt.Sprint(caller, "-", i%10))
+				}
+			})
+		}
+		wg.Wait()
+		if n := cache.Stats().PeerErrors; n != 0 {
+			t.Errorf("%d fetches failed, want none", n)
+		}
+	})
 }
 
 // proxy returns a reverse proxy to a server. It applies upgrade to each request to upgrade,
