@@ -1,5 +1,5 @@
-# The tasks of this repository: `make help` lists them. .ci/run runs all checks on a
-# machine that has only Go.
+# The tasks of this repository: `make help` lists them. .ci/run -full runs all checks
+# on a machine that has only Go.
 
 # Versions of the tools. A changed version is built at its next use.
 GOLANGCI_LINT := v2.15.0

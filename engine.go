@@ -157,7 +157,7 @@ func (e *engine) owner(key string) string {
 // outcome of the key's in-flight call.
 func (e *engine) get(ctx context.Context, key string, rec record, expires int64, seen lookup) (it item, err error) {
 	var begun started
-	if seen != missing {
+	if seen != missing { // hit checks that too, but this keeps the stack of a fetch small
 		if it, ok := e.hit(key, rec, expires, seen, &begun); ok {
 			e.run(ctx, &begun)
 			return it, notFoundError(it)

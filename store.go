@@ -304,7 +304,7 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	if sh.closed {
 		return nil, false, ErrClosed
 	}
-	if rec, expires, ok := s.items.PeekTerms(key, clock.Past); ok {
+	if rec, expires, ok := s.items.PeekTerms(key, clock.Past); ok { // as fresh, but a miss copies no item
 		if it, stale, ok := s.judge(key, rec, expires, clock.Now()); ok && !stale {
 			return endedFlight(sh, key, it), false, nil
 		}

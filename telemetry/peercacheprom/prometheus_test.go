@@ -62,6 +62,7 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 	p := startPrometheus(t, program, targets, []string{addr})
 
 	p.await(t, "all targets are scraped", func() bool { return p.query(t, `count(peercache_peers)`) == "4" })
+	p.await(t, "three nodes know each other", func() bool { return p.query(t, `count(peercache_peers == 3)`) == "3" })
 	p.awaitEvaluation(t)
 	if firing := p.firing(t); len(firing) > 0 {
 		t.Errorf("in a healthy cluster, these alerts fire: %v", firing)
