@@ -20,6 +20,9 @@ MODULES := bench discovery/consul discovery/etcd examples/postgres examples/serv
 # The directory of the access traces for bench-store. Without it, only artificial traces are replayed.
 TRACES :=
 
+# A commit whose peercache bench-store and bench-peers measure beside this one, in the same run.
+WITH :=
+
 # The directory for the diagrams and series of bench-deploys. Without it, only tables are printed.
 SVG :=
 
@@ -74,12 +77,18 @@ modules: ## test the modules beside the root; discovery, invalidation and teleme
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)
 
-bench-store: ## compare the store with other libraries: hit ratios (TRACES=dir), speed, memory
+bench-store: ## compare the store with other libraries: hit ratios (TRACES=dir), speed (WITH=commit), memory
 	cd bench && go run ./hitratio -synthetic $(if $(TRACES),-traces $(abspath $(TRACES)))
-	cd bench && go run ./store
+	$(call compare,store)
 
 bench-peers: ## compare a fetch from a peer with Redis, memcached and others; apt-get install redis-server memcached
-	cd bench && go run ./peers
+	$(call compare,peers)
+
+# The other build has the library of WITH, and the benchmarks as they are now.
+compare = $(if $(WITH),other=$$(mktemp -d) && trap 'rm -rf "$$other"' EXIT && \
+	git archive -o "$$other/tar" '$(WITH)' && tar -xf "$$other/tar" -C "$$other" --exclude=bench && cp -R bench "$$other" && \
+	go build -C "$$other/bench" -mod=mod -o '../bin/$(WITH)' ./$(1) &&) \
+	cd bench && go run ./$(1) $(if $(WITH),-with "$$other"/'bin/$(WITH)')
 
 bench-deploys: ## measure the cost of restarts, failures and joins for a shared cache (SVG=dir for diagrams)
 	cd bench && go run ./deploys $(if $(SVG),-svg $(abspath $(SVG)))

@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"strings"
+
+	"github.com/peercache/peercache/bench/internal/program"
 )
 
 // An alternative is a way to fetch a value from another process. It is used as
@@ -26,9 +28,11 @@ type alternative struct {
 	// missing returns an error if this machine cannot run the alternative. Nil
 	// means that every machine can.
 	missing func() error
+
+	build program.Build // runs the server and the client
 }
 
-func (a alternative) label() string { return a.name }
+func (a alternative) label() string { return a.build.Label(a.name) }
 
 func (a alternative) available() error {
 	if a.missing == nil {

@@ -48,7 +48,8 @@ type plan struct {
 	out, warn io.Writer
 	rows      []row
 	stores    []alternative
-	rounds    int
+	starts    int
+	rounds    int // after each start
 	burst     time.Duration
 	heap      int // MiB
 }
@@ -57,7 +58,7 @@ const (
 	// On a shared machine the ratio within a round varies by a fifth, so that a
 	// median needs many. A turn of 0.15 s is many times longer than any pause of
 	// the scheduler or the garbage collector.
-	defaultRounds = 25
+	defaultRounds = 7
 	defaultBurst  = 150 * time.Millisecond
 
 	// defaultHeap is additional memory in each process: the default of
@@ -73,9 +74,12 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	flags.SetOutput(warn)
 	rowNames := flags.String("rows", "", "`rows` to measure, separated by commas: "+strings.Join(names(rows), ", ")+"; default all")
 	storeNames := flags.String("stores", "", "`alternatives` to measure, separated by commas: "+strings.Join(names(alternatives), ", ")+"; default all")
+	flags.IntVar(&p.starts, "starts", program.Starts, "how often the processes are started; each start has its own rounds")
 	flags.IntVar(&p.rounds, "rounds", defaultRounds, "`number` of rounds")
 	flags.DurationVar(&p.burst, "time", defaultBurst, "how long each alternative runs in a round")
 	flags.IntVar(&p.heap, "heap", defaultHeap, "additional `MiB` in the memory of each process")
+	var builds []program.Build
+	program.BuildsFlag(flags, &builds)
 	short := flags.Bool("short", false, "run a smoke test: everything once and for a moment")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -84,10 +88,10 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
 	if *short {
-		p.rounds, p.burst = 1, 20*time.Millisecond
+		p.starts, p.rounds, p.burst = 1, 1, 20*time.Millisecond
 	}
-	if p.rounds < 1 || p.burst <= 0 {
-		return errors.New("-rounds and -time must be positive")
+	if p.starts < 1 || p.rounds < 1 || p.burst <= 0 {
+		return errors.New("-starts, -rounds and -time must be positive")
 	}
 	if p.heap < 0 {
 		return errors.New("-heap must not be negative")
@@ -98,6 +102,13 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	}
 	if p.stores, err = named(alternatives, *storeNames); err != nil {
 		return fmt.Errorf("-stores: %w", err)
+	}
+	for _, a := range p.stores { // not those that the loop adds
+		if a.name == ours || a.name == oursTLS {
+			for _, a.build = range builds {
+				p.stores = append(p.stores, a)
+			}
+		}
 	}
 	return p.measure(ctx)
 }
@@ -117,9 +128,16 @@ func (p *plan) measure(ctx context.Context) error {
 	}
 	results := make(results)
 	for _, r := range p.rows {
-		samples, err := p.turns(ctx, r)
-		if err != nil {
-			return fmt.Errorf("%s: %w", r.name(), err)
+		var samples []series
+		for range p.starts {
+			more, err := p.turns(ctx, r)
+			if err != nil {
+				return fmt.Errorf("%s: %w", r.name(), err)
+			}
+			for i := range samples {
+				more[i].samples = append(samples[i].samples, more[i].samples...)
+			}
+			samples = more
 		}
 		results[r.name()] = samples
 		p.print(r, samples)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"os"
 	"slices"
@@ -69,6 +70,20 @@ func TestShortRunMeasuresAlternatives(t *testing.T) {
 	}
 	if strings.Contains(out, "Goals for peercache") {
 		t.Errorf("goals are printed although rueidis was not measured:\n%s", out)
+	}
+}
+
+func TestOtherBuildIsMeasuredBeside(t *testing.T) {
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := output(t, "-starts", "2", "-rounds", "1", "-time", "10ms", "-rows", "100Bx16", "-stores", ours, "-with", self)
+	if row := cells(t, out, program.Build(self).Label(ours)); row[1] == "0" {
+		t.Errorf("row of the other build: %q, want Gets", row)
+	}
+	if err := run(t.Context(), []string{"-with", "missing"}, io.Discard, io.Discard); err == nil {
+		t.Error("a build that does not exist is no error")
 	}
 }
 

@@ -92,10 +92,10 @@ func (p *plan) turns(ctx context.Context, r row) (samples []series, err error) {
 				continue
 			}
 			if round == 0 {
-				pair := &pair{name: a.name}
+				pair := &pair{name: a.label()}
 				pairs = append(pairs, pair)
-				samples = append(samples, series{name: a.name})
-				if err := pair.start(ctx, p.job(a, r)); err != nil {
+				samples = append(samples, series{name: a.label()})
+				if err := pair.start(ctx, a.build, p.job(a, r)); err != nil {
 					return nil, err
 				}
 			}
@@ -104,7 +104,7 @@ func (p *plan) turns(ctx context.Context, r row) (samples []series, err error) {
 				return nil, err
 			}
 			if s.Failed > 0 {
-				fmt.Fprintf(p.warn, "peers: %s, %s: %d of %d Gets failed: %s\n", r.title(), a.name, s.Failed, s.Gets+s.Failed, s.Error)
+				fmt.Fprintf(p.warn, "peers: %s, %s: %d of %d Gets failed: %s\n", r.title(), a.label(), s.Failed, s.Gets+s.Failed, s.Error)
 			}
 			if round > 0 { // the first round only warms up
 				samples[i].samples = append(samples[i].samples, s)
@@ -121,17 +121,17 @@ func (p *plan) job(a alternative, r row) job {
 }
 
 // start starts both processes. The caller must call stop even if start fails.
-func (p *pair) start(ctx context.Context, j job) error {
+func (p *pair) start(ctx context.Context, build program.Build, j job) error {
 	var at place
 	var err error
-	if p.server, err = program.Start(ctx, j); err != nil {
+	if p.server, err = build.Start(ctx, j); err != nil {
 		return err
 	}
 	if err := p.server.Answer(starting, &at); err != nil {
 		return fmt.Errorf("%s: the server: %w", p.name, err)
 	}
 	j.Server = at.Address
-	if p.client, err = program.Start(ctx, j); err != nil {
+	if p.client, err = build.Start(ctx, j); err != nil {
 		return err
 	}
 	var ready bool

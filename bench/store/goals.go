@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/peercache/peercache/bench/internal/stores"
 	"github.com/peercache/peercache/bench/internal/table"
@@ -32,12 +33,12 @@ func (p *plan) printGoals(goals []goal) {
 
 // hitGoals compares the time of a hit with otter's, for each number of
 // processors. The samples are by number of processors, library and round.
-func (p *plan) hitGoals(libs []stores.Library, samples [][][]sample) []goal {
+func (p *plan) hitGoals(libs []contender, samples [][][]sample) []goal {
 	var goals []goal
 	for k, procs := range p.procs {
 		byName := make(map[string][]sample)
 		for i, lib := range libs {
-			byName[lib.Name] = samples[k][i]
+			byName[lib.name()] = samples[k][i]
 		}
 		for _, g := range []struct {
 			mine, other string
@@ -53,6 +54,22 @@ func (p *plan) hitGoals(libs []stores.Library, samples [][][]sample) []goal {
 			}
 			name := fmt.Sprintf("time of a hit: %s / %s, GOMAXPROCS=%d", g.mine, g.other, procs)
 			goals = append(goals, goal{name, g.bound, ratio(mine, other)})
+		}
+	}
+	return goals
+}
+
+// setGoals compares the time of an operation, half of which are Sets, with that
+// of other builds. The samples are as for hitGoals.
+func (p *plan) setGoals(libs []contender, samples [][][]sample) []goal {
+	mine := slices.Index(libs, contender{library: stores.Cache})
+	var goals []goal
+	for k, procs := range p.procs {
+		for i, lib := range libs {
+			if mine >= 0 && lib.build != "" {
+				name := fmt.Sprintf("time with 50 %% Sets: %s / %s, GOMAXPROCS=%d", stores.Cache, lib.name(), procs)
+				goals = append(goals, goal{name, 1.05, ratio(samples[k][mine], samples[k][i])})
+			}
 		}
 	}
 	return goals

@@ -44,10 +44,12 @@ func main() { program.Main("store", serve, run) }
 type plan struct {
 	out    io.Writer
 	stores []string // empty: all
-	rounds int
+	starts int
+	rounds int // after each start
 	burst  time.Duration
 	procs  []int // values of GOMAXPROCS
 	short  bool
+	builds []program.Build // with other versions of peercache
 }
 
 // pick returns a for a measurement and b for a smoke test.
@@ -70,6 +72,28 @@ func (p *plan) libraries(names ...string) ([]stores.Library, error) {
 	return stores.Named(names...)
 }
 
+// A contender is a library in a build of this program.
+type contender struct {
+	library string
+	build   program.Build
+}
+
+func (c contender) name() string { return c.build.Label(c.library) }
+
+// contenders returns the libraries with these names that the command line
+// includes, and the peercache of other builds.
+func (p *plan) contenders(names ...string) ([]contender, error) {
+	libs, err := p.libraries(names...)
+	all := make([]contender, 0, len(libs)+len(p.builds))
+	for _, lib := range libs {
+		all = append(all, contender{library: lib.Name})
+	}
+	for _, build := range p.builds {
+		all = append(all, contender{stores.Cache, build})
+	}
+	return all, err
+}
+
 func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	p := &plan{out: out}
 	flags := flag.NewFlagSet("store", flag.ContinueOnError)
@@ -77,8 +101,10 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	only := flags.String("only", strings.Join(tableNames(), ","), "`tables` to measure, separated by commas")
 	names := flags.String("stores", "", "`libraries` to measure, separated by commas; default all")
 	procs := flags.String("procs", "1,2", "`values` of GOMAXPROCS, each with as many goroutines, separated by commas")
-	flags.IntVar(&p.rounds, "rounds", 25, "`number` of rounds; many short rounds tolerate more noise than a few long ones")
+	flags.IntVar(&p.starts, "starts", program.Starts, "how often the processes are started; each start has its own rounds")
+	flags.IntVar(&p.rounds, "rounds", 7, "`number` of rounds; many short rounds tolerate more noise than a few long ones")
 	flags.DurationVar(&p.burst, "time", 60*time.Millisecond, "how long each library runs in a round")
+	program.BuildsFlag(flags, &p.builds)
 	flags.BoolVar(&p.short, "short", false, "run a smoke test: everything once, small and for a moment")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -87,10 +113,10 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
 	if p.short {
-		p.rounds, p.burst = 1, 10*time.Millisecond
+		p.starts, p.rounds, p.burst = 1, 1, 10*time.Millisecond
 	}
-	if p.rounds < 1 || p.burst <= 0 {
-		return errors.New("-rounds and -time must be positive")
+	if p.starts < 1 || p.rounds < 1 || p.burst <= 0 {
+		return errors.New("-starts, -rounds and -time must be positive")
 	}
 	if *names != "" {
 		p.stores = strings.Split(*names, ",")

@@ -77,6 +77,18 @@ func TestGoalsStandBesideMeasurements(t *testing.T) {
 	}
 }
 
+func TestSetsAreComparedWithOtherBuild(t *testing.T) {
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := output(t, "-short", "-only", "mixed", "-procs", "1", "-stores", "peercache", "-with", self)
+	name := "time with 50 % Sets: peercache / " + program.Build(self).Label("peercache") + ", GOMAXPROCS=1"
+	if row := cells(t, out, name); len(row) != 4 || row[1] != "1.05" || row[2] == "" {
+		t.Errorf("goal: %q, want at most 1.05 and what was measured", row)
+	}
+}
+
 func TestMixedMeasuresBothKindsOfCache(t *testing.T) {
 	out := output(t, "-short", "-only", "mixed", "-procs", "1,2", "-stores", "peercache,otter,golang-lru")
 	roomy, full, ok := strings.Cut(out, "room for a tenth")

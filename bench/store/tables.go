@@ -38,7 +38,7 @@ type column struct {
 }
 
 func printHit(ctx context.Context, p *plan) error {
-	libs, err := p.libraries(stores.Cache, "peercache-string", "peercache-struct", "peercache-node", "peercache-node-struct",
+	libs, err := p.contenders(stores.Cache, "peercache-string", "peercache-struct", "peercache-node", "peercache-node-struct",
 		stores.LRU, "otter", "otter-ttl", "ristretto", stores.Classic, "sturdyc", "theine", "bigcache", "freecache",
 		"groupcache-view", "groupcache-bytes")
 	if err != nil {
@@ -61,7 +61,7 @@ func printHit(ctx context.Context, p *plan) error {
 }
 
 func printMixed(ctx context.Context, p *plan) error {
-	libs, err := p.libraries(stores.Cache, stores.LRU, "otter", "otter-ttl", "theine", "ristretto", stores.Classic, "sturdyc")
+	libs, err := p.contenders(stores.Cache, stores.LRU, "otter", "otter-ttl", "theine", "ristretto", stores.Classic, "sturdyc")
 	if err != nil {
 		return err
 	}
@@ -83,8 +83,12 @@ func printMixed(ctx context.Context, p *plan) error {
 		few, many := t.job, t.job
 		few.WritePercent, many.WritePercent = 5, 50
 		fmt.Fprintf(p.out, "\n## Gets by Zipf, Sets evenly, over %d keys %s\n", t.job.Asked, t.title)
-		if _, err := p.speeds(ctx, libs, []column{{"5 % Sets", few}, {"50 % Sets", many}}); err != nil {
+		samples, err := p.speeds(ctx, libs, []column{{"5 % Sets", few}, {"50 % Sets", many}})
+		if err != nil {
 			return err
+		}
+		if len(samples) > 0 {
+			p.printGoals(p.setGoals(libs, samples[1]))
 		}
 	}
 	return nil
@@ -92,7 +96,7 @@ func printMixed(ctx context.Context, p *plan) error {
 
 // speeds measures all libraries in all columns and prints the table. It returns
 // the samples by column, number of processors, library and round.
-func (p *plan) speeds(ctx context.Context, libs []stores.Library, columns []column) ([][][][]sample, error) {
+func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) ([][][][]sample, error) {
 	if len(libs) == 0 {
 		fmt.Fprintln(p.out, "\n(none of the libraries)")
 		return nil, nil
@@ -101,12 +105,17 @@ func (p *plan) speeds(ctx context.Context, libs []stores.Library, columns []colu
 	all := make([][][][]sample, 0, len(columns))
 	rows := make([][]string, len(libs))
 	for i, lib := range libs {
-		rows[i] = []string{lib.Name}
+		rows[i] = []string{lib.name()}
 	}
 	for _, c := range columns {
-		samples, err := p.turns(ctx, libs, c.job)
-		if err != nil {
-			return nil, err
+		samples := make([][][]sample, len(p.procs))
+		for k := range samples {
+			samples[k] = make([][]sample, len(libs))
+		}
+		for range p.starts {
+			if err := p.turns(ctx, libs, c.job, samples); err != nil {
+				return nil, err
+			}
 		}
 		all = append(all, samples)
 		for k, procs := range p.procs {
@@ -129,7 +138,7 @@ func (p *plan) speeds(ctx context.Context, libs []stores.Library, columns []colu
 			case c.job.Evicting:
 				rows[i] = append(rows[i], fmt.Sprintf("%.1f", misses))
 			case misses > 0:
-				rows[i][0] = fmt.Sprintf("%s (misses %.2g %%)", libs[i].Name, misses)
+				rows[i][0] = fmt.Sprintf("%s (misses %.2g %%)", libs[i].name(), misses)
 			}
 		}
 	}
@@ -157,9 +166,9 @@ func ratio(samples, base []sample) float64 {
 	return table.Median(ratios, func(x float64) float64 { return x })
 }
 
-// turns runs a job with all libraries in turns. It returns the samples by
-// number of processors, library and round.
-func (p *plan) turns(ctx context.Context, libs []stores.Library, j speedJob) (samples [][][]sample, err error) {
+// turns starts a process for each library, and runs a job with all in turns. It
+// adds to the samples, which are by number of processors, library and round.
+func (p *plan) turns(ctx context.Context, libs []contender, j speedJob, samples [][][]sample) (err error) {
 	children := make([]*program.Child, len(libs))
 	defer func() {
 		for i, c := range children {
@@ -167,25 +176,21 @@ func (p *plan) turns(ctx context.Context, libs []stores.Library, j speedJob) (sa
 				continue
 			}
 			if stopped := c.Stop(); stopped != nil {
-				err = errors.Join(err, fmt.Errorf("%s: %w", libs[i].Name, stopped))
+				err = errors.Join(err, fmt.Errorf("%s: %w", libs[i].name(), stopped))
 			}
 		}
 	}()
-	samples = make([][][]sample, len(p.procs))
-	for k := range samples {
-		samples[k] = make([][]sample, len(libs))
-	}
 	for round := range p.rounds + 1 {
 		for k, procs := range p.procs {
 			for i, lib := range libs {
 				if children[i] == nil {
-					if children[i], err = program.Start(ctx, job{Library: lib.Name, Speed: &j}); err != nil {
-						return nil, err
+					if children[i], err = lib.build.Start(ctx, job{Library: lib.library, Speed: &j}); err != nil {
+						return err
 					}
 				}
 				s, err := burst{Procs: procs, Time: p.burst}.run(children[i])
 				if err != nil {
-					return nil, fmt.Errorf("%s: %w", lib.Name, err)
+					return fmt.Errorf("%s: %w", lib.name(), err)
 				}
 				if round > 0 { // the first round only warms up
 					samples[k][i] = append(samples[k][i], s)
@@ -193,7 +198,7 @@ func (p *plan) turns(ctx context.Context, libs []stores.Library, j speedJob) (sa
 			}
 		}
 	}
-	return samples, nil
+	return nil
 }
 
 // run makes a child run the burst.

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"syscall"
 	"time"
 )
@@ -63,12 +64,48 @@ type Child struct {
 
 // Start runs this program again as a child, and sends it its job. The child's
 // input ends with ctx, or through Stop.
-func Start(ctx context.Context, job any) (*Child, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
+func Start(ctx context.Context, job any) (*Child, error) { return Build("").Start(ctx, job) }
+
+// Starts is how often a comparison starts its children. Two processes of the
+// same program differ by up to a tenth for as long as they run, however many
+// rounds are measured: each has its own hash seeds and pages of memory.
+const Starts = 5
+
+// A Build is the path of this program, built with another version of peercache.
+// The empty Build is the one that runs.
+type Build string
+
+// BuildsFlag defines the flag -with, which adds to builds.
+func BuildsFlag(flags *flag.FlagSet, builds *[]Build) {
+	flags.Func("with", "`path` of this program, built with another version of peercache, to measure that too; may be repeated",
+		func(path string) error {
+			path, err := filepath.Abs(path) // otherwise a bare name would be looked up in PATH
+			if err != nil {
+				return err
+			}
+			*builds = append(*builds, Build(path))
+			_, err = exec.LookPath(path)
+			return err
+		})
+}
+
+// Label returns what the tables call a library of this build.
+func (b Build) Label(library string) string {
+	if b == "" {
+		return library
 	}
-	c := &Child{command: exec.CommandContext(ctx, self)}
+	return library + "@" + filepath.Base(string(b))
+}
+
+// Start is like the function [Start] for this build.
+func (b Build) Start(ctx context.Context, job any) (c *Child, err error) {
+	path := string(b)
+	if path == "" {
+		if path, err = os.Executable(); err != nil {
+			return nil, err
+		}
+	}
+	c = &Child{command: exec.CommandContext(ctx, path)}
 	// The race detector delays the end of each process by a second, to catch
 	// late races. Some tests end fifty children one after the other.
 	c.command.Env = append(os.Environ(), childVariable+"=1", "GORACE="+os.Getenv("GORACE")+" atexit_sleep_ms=0")
