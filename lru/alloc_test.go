@@ -21,6 +21,7 @@ func TestHitDoesNotAllocate(t *testing.T) {
 			"Get":                   func() { c.Get("42", 0) },
 			"GetTerms":              func() { c.GetTerms("42", 0) },
 			"Get of a missing key":  func() { c.Get("nothing", 0) },
+			"Use":                   func() { c.Use("42", 0) },
 			"Peek":                  func() { c.Peek("42", 0) },
 			"Peek of a missing key": func() { c.Peek("nothing", 0) },
 			"Update":                func() { c.Update("42", 0, update) },

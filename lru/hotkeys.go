@@ -81,7 +81,7 @@ func (c *Cache[V]) keyOf(shard int, hash uint32) (key string, ok bool) {
 	s := &c.shards[shard]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r := s.index.first(hash); r != 0 {
+	if r := first(s.index.slots(), hash); r != 0 {
 		return s.slab.key(r), true
 	}
 	return "", false

@@ -43,17 +43,15 @@ func next(i, slots int) int {
 
 // first returns a node with this hash, or 0 if there is none. Another key has the same hash once in
 // four billion entries.
-func (x *index) first(hash uint32) ref {
-	slots := x.slots()
+func first(slots []uint64, hash uint32) ref {
 	if len(slots) == 0 {
 		return 0
 	}
-	for i := home(hash, len(slots)); slots[i] != 0; i = next(i, len(slots)) {
-		if uint32(slots[i]>>32) == hash {
-			return ref(slots[i])
+	for i := home(hash, len(slots)); ; i = next(i, len(slots)) {
+		if word := atomic.LoadUint64(&slots[i]); word == 0 || uint32(word>>32) == hash {
+			return ref(word)
 		}
 	}
-	return 0
 }
 
 // add inserts the node at r under this hash. The node must not be in the table yet.

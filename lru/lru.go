@@ -3,6 +3,7 @@ package lru
 import (
 	"hash/maphash"
 	"math/bits"
+	"math/rand/v2"
 	"runtime"
 	"sync"
 )
@@ -201,6 +202,27 @@ func (c *Cache[V]) GetTerms(key string, now int64) (v V, expires int64, ok bool)
 		c.expire(s, hash, key, now)
 	}
 	return v, 0, false
+}
+
+// Use is like [Cache.GetTerms], but [Stats] counts neither a hit nor a miss. It is for look-ups
+// that the caller counts itself.
+func (c *Cache[V]) Use(key string, now int64) (v V, expires int64, ok bool) {
+	at, hash := c.locate(key)
+	s := &c.shards[at]
+	var found cell[V]
+	expires, n, st := c.read(s, hash, key, &found)
+	if n == nil {
+		return v, 0, false
+	}
+	if expires <= now {
+		c.expire(s, hash, key, now)
+		return v, 0, false
+	}
+	n.use(st)
+	if rand.Uint64()>>sampleShift == 0 {
+		c.sampler.add(at, hash)
+	}
+	return found.v, expires, true
 }
 
 // expire removes the entry of key if it has expired.

@@ -200,3 +200,25 @@ func TestCacheWorksAfterClear(t *testing.T) {
 		}
 	}
 }
+
+func TestUseIsAGetThatStatsDoesNotCount(t *testing.T) {
+	c := lru.New[int](lru.Options[int]{MaxBytes: 1 << 20})
+	fill(t, c, 100)
+	c.Set("used", 0, 7, major(8, 10))
+	for range 2000 {
+		if v, expires, ok := c.Use("used", 9); v != 7 || expires != 10 || !ok {
+			t.Fatalf("Use = %d, %d, %t, want 7, 10, true", v, expires, ok)
+		}
+	}
+	if hottest, hot := c.Hottest(1, 0), c.HotKeys(1); hottest[0].Key != "used" || len(hot) != 1 || hot[0].Key != "used" {
+		t.Errorf("Hottest = %v and HotKeys = %v, want the key that was used", hottest, hot)
+	}
+	for _, key := range []string{"used", "missing"} {
+		if _, _, ok := c.Use(key, 10); ok {
+			t.Errorf("Use(%q) finds an entry that is expired or missing", key)
+		}
+	}
+	if got, want := c.Stats(), (lru.Stats{Expirations: 1}); got != want {
+		t.Errorf("Stats = %+v, want %+v", got, want)
+	}
+}

@@ -131,8 +131,14 @@ type slab[V any] struct {
 	pointers  []bool                 // see pointerWords
 }
 
+// node returns the node at r. The compiler's own check for nil would read the first node of the
+// page, which is seldom in the processor's cache.
 func (s *slab[V]) node(r ref) *node[V] {
-	return &s.pages[r>>pageShift].nodes.Load()[r&slotMask]
+	nodes := s.pages[r>>pageShift].nodes.Load()
+	if nodes == nil {
+		return nil
+	}
+	return &nodes[r&slotMask]
 }
 
 // keys has the keys of a page. It begins with the words of the first key, as keyWord returns

@@ -82,6 +82,7 @@ func TestGetIsNeitherTornNorLate(t *testing.T) {
 			for !done.Load() {
 				i := rand.IntN(keys) >> rand.IntN(8) // the first ones most often
 				key, least := name(i), oldest[i].Load()
+				c.Prefetch([]string{key})
 				v, ok := c.Get(key, 0)
 				if !ok {
 					continue
