@@ -6,8 +6,8 @@ package consistenthash
 import "github.com/zeebo/xxh3"
 
 // Slots is the number of slots of a [Table]. A slot is a small part of a node's share even in
-// a large cluster: 256 nodes have 256 slots each. The owners of all slots fit in a
-// processor's cache (512 KiB).
+// a large cluster: 256 nodes have 256 slots each. Their first owners take 64 KiB, and
+// so fit in a processor's cache.
 const Slots = 1 << slotBits
 
 const (

@@ -47,6 +47,12 @@ type Table struct {
 	// Both are nil if there are no nodes.
 	candidates *[Slots]candidates
 	owners     *[Slots]owners
+
+	// firsts has the first owner of each slot again, in 1<<width bits: as few as the number of
+	// nodes allows. For up to 16 nodes that is 32 KiB at most, where owners has 512. So Owner
+	// seldom waits for main memory.
+	firsts []uint16
+	width  uint
 }
 
 // New returns the table for the given nodes. It does not depend on their order or on the
@@ -118,7 +124,20 @@ func (t *Table) fill(rank func(slot int, key uint64)) {
 	for _, p := range moved {
 		t.owners[p.slot] = t.chooseOwners(p.node, &t.candidates[p.slot], slotKey(p.slot))
 	}
+	t.packFirsts()
 	t.digest = t.computeDigest()
+}
+
+// packFirsts sets firsts and width.
+func (t *Table) packFirsts() {
+	for len(t.nodes) > 1<<(1<<t.width) {
+		t.width++
+	}
+	t.firsts = make([]uint16, Slots<<t.width/16)
+	for slot := range uint(Slots) {
+		bit := slot << t.width
+		t.firsts[bit/16] |= t.owners[slot][0] << (bit % 16)
+	}
 }
 
 // eachSlot calls run for ranges that cover all slots, on as many goroutines as there are
@@ -156,7 +175,8 @@ func (t *Table) Owner(slot int) int {
 	if t.owners == nil {
 		return -1
 	}
-	return int(t.owners[slot][0])
+	bit := uint(slot) << t.width
+	return int(t.firsts[bit/16]>>(bit%16)) & (1<<(1<<t.width) - 1)
 }
 
 // Share returns the fraction of all slots, from 0 to 1, whose first owner is the node with

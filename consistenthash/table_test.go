@@ -116,6 +116,19 @@ func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
 	}
 }
 
+// Owner reads a table of its own, whose width changes after 2, 4, 16 and 256 nodes.
+func TestOwnerIsTheFirstOfTheOwners(t *testing.T) {
+	for _, n := range []int{1, 2, 3, 4, 5, 16, 17, 256, 257} {
+		table := consistenthash.New(members(n))
+		var room [1]int
+		for slot := range consistenthash.Slots {
+			if got, want := table.Owner(slot), table.AppendOwners(room[:0], slot, 1)[0]; got != want {
+				t.Fatalf("of %d nodes, Owner(%d) = %d, want %d", n, slot, got, want)
+			}
+		}
+	}
+}
+
 func TestSharesFollowWeights(t *testing.T) {
 	for _, test := range []struct {
 		name   string
