@@ -344,12 +344,20 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 			return v, nil
 		}
 	}
-	it, err := c.engine.get(ctx, key, rec, expires, seen)
-	if err != nil {
+	var it item
+	if err := c.engine.get(ctx, key, rec, expires, seen, &it); err != nil {
 		var zero V
 		return zero, err
 	}
-	v, err := c.unpack(key, it)
+	if c.form.view != nil {
+		return c.form.view(it.bytes), nil
+	}
+	return c.decode(ctx, key, &it)
+}
+
+// decode returns the value of an item, or of a load in this process if the item cannot be decoded.
+func (c *Cache[V]) decode(ctx context.Context, key string, it *item) (V, error) {
+	v, err := c.unpack(key, *it)
 	for n := 0; err != nil && c.canReload(n); n++ {
 		out := c.engine.loadHere(ctx, []string{key}, err)[key]
 		if out.err != nil {
@@ -434,7 +442,7 @@ type Entry[V any] struct {
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	it, ok, err := c.engine.lookUp(ctx, key)
 	if err == nil && ok {
-		err = notFoundError(it)
+		err = notFoundError(&it)
 	}
 	if err != nil || !ok {
 		return e, false, err

@@ -153,50 +153,66 @@ func (e *engine) owner(key string) string {
 	return ""
 }
 
-// get returns the item of a key: the record that memory has, if it may be served, or the
+// get sets it to the item of a key: the record that memory has, if it may be served, or the
 // outcome of the key's in-flight call.
-func (e *engine) get(ctx context.Context, key string, rec record, expires int64, seen lookup) (it item, err error) {
-	var begun started
-	if seen != missing { // hit checks that too, but this keeps the stack of a fetch small
-		if it, ok := e.hit(key, rec, expires, seen, &begun); ok {
-			e.run(ctx, &begun)
-			return it, notFoundError(it)
-		}
+//
+// Hundreds of callers may wait here, and the processor's cache cannot hold all their stacks. So the
+// functions on the path of a fetch pass items by pointer, and leave rare cases to others.
+func (e *engine) get(ctx context.Context, key string, rec record, expires int64, seen lookup, it *item) error {
+	if (seen != missing || e.isFenced()) && e.getHeld(ctx, key, rec, expires, seen, it) {
+		return notFoundError(it)
 	}
-	if e.waitForFence(ctx) {
-		if it, ok := e.store.fresh(key); ok {
-			return it, notFoundError(it)
-		}
-	}
+	begun := started{waits: true}
 	f, err := e.join(ctx, key, &begun)
-	if err != nil {
-		return item{}, err
+	switch {
+	case err != nil:
+		return err
+	case e.tracer != nil:
+		return e.awaitTraced(ctx, f, &begun, it)
+	default:
+		return e.await(ctx, f, &begun, it)
 	}
-	if e.tracer != nil {
-		var end func(error)
-		ctx, end = e.traced(ctx, map[string]*flight{key: f}, &begun)
-		defer func() { end(outcome{item: it, err: err}.failure()) }()
+}
+
+// getHeld sets it to the item that memory has, at once or when the fence is down, and reports whether there is one.
+func (e *engine) getHeld(ctx context.Context, key string, rec record, expires int64, seen lookup, it *item) (ok bool) {
+	var begun started
+	if *it, ok = e.hit(key, rec, expires, seen, &begun); ok {
+		e.run(ctx, &begun)
+	} else if e.waitForFence(ctx) {
+		*it, ok = e.store.fresh(key)
 	}
-	begun.waits = true
-	e.run(ctx, &begun)
-	c := callOf(ctx)
-	c.lendPlace()
+	return ok
+}
+
+// await runs the flight of a Get if it is new, waits for it, and sets it to its item.
+func (e *engine) await(ctx context.Context, f *flight, begun *started, it *item) error {
+	e.run(ctx, begun)
+	begun.caller.lendPlace()
 	if f == begun.fetch.flight && f.request != nil {
 		f.request.Receive(ctx)
 	}
 	ended := f.wait(ctx)
-	c.takePlace(ctx)
+	begun.caller.takePlace(ctx)
 	if !ended {
-		return item{}, ctx.Err()
+		return ctx.Err()
 	}
-	it, err = f.outcome.item, f.outcome.err
+	*it = f.outcome.item
+	err := f.outcome.err
 	if f == begun.fetch.flight {
 		e.store.release(f)
 	}
-	if err == nil && it.notFound {
-		err = ErrNotFound
+	if err == nil {
+		err = notFoundError(it)
 	}
-	return it, err
+	return err
+}
+
+// awaitTraced is await within a span.
+func (e *engine) awaitTraced(ctx context.Context, f *flight, begun *started, it *item) (err error) {
+	ctx, end := e.traced(ctx, map[string]*flight{f.key: f}, begun)
+	defer func() { end(outcome{item: *it, err: err}.failure()) }()
+	return e.await(ctx, f, begun, it)
 }
 
 // hit returns the item of a record that the store has found, if it may be served. If the
@@ -258,11 +274,13 @@ func (e *engine) held(key string) (item, bool) {
 
 // waitForFence waits if the fence is up, and reports whether it was and is down now.
 func (e *engine) waitForFence(ctx context.Context) bool {
-	return e.node != nil && e.store.fence.IsUp() && !e.isClient() && e.store.fence.Wait(ctx)
+	return e.isFenced() && !e.isClient() && e.store.fence.Wait(ctx)
 }
 
+func (e *engine) isFenced() bool { return e.node != nil && e.store.fence.IsUp() }
+
 // notFoundError returns ErrNotFound for an item that remembers that the key has no value.
-func notFoundError(it item) error {
+func notFoundError(it *item) error {
 	if it.notFound {
 		return ErrNotFound
 	}
@@ -357,6 +375,7 @@ type started struct {
 	loads   []*flight
 
 	// Of the caller that the next one is for.
+	caller *call    // whose loader it is, nil if none
 	within []uint64 // the loads that wait for it, as wire.Get has them
 	many   bool     // it gets several keys
 	waits  bool     // it waits for the only fetch
@@ -436,7 +455,8 @@ func (e *engine) join(ctx context.Context, key string, begun *started) (*flight,
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	begun.within = callOf(ctx).within()
+	begun.caller = callOf(ctx)
+	begun.within = begun.caller.within()
 	if err := e.checkNested(begun.within, key); err != nil {
 		return nil, err
 	}

@@ -35,26 +35,24 @@ type peerFetch struct {
 	transport.Query
 	engine  *engine
 	peer    string
-	flights []*flight     // by the index of the key
-	served  []bool        // by the same index: the answer has ended the flight
+	flights []*flight     // by the index of the key; nil where the answer has ended the flight
 	done    chan struct{} // closed at the end, for a goroutine that fails over; otherwise nil
-	err     error         // with which it ended
 	endSpan func(error)   // nil if nothing is traced
 
 	// Of a request for a single key. The slices are here so that it is one allocation. The answer waits
 	// for End: when the flight ends, its caller may use all this again.
 	one struct {
-		key      [1]string
 		flight   [1]*flight
-		served   [1]bool
+		key      [1]string
 		answer   transport.Answer
 		answered bool
 	}
+	err error // with which it ended
 }
 
-// newPeerFetch returns a request for the keys of flights, which it keeps.
+// newPeerFetch returns a request for the keys of flights.
 func (e *engine) newPeerFetch(ctx context.Context, peer string, flights []*flight) *peerFetch {
-	p := &peerFetch{flights: flights, served: make([]bool, len(flights))}
+	p := &peerFetch{flights: slices.Clone(flights)}
 	p.Keys = make([]string, len(flights))
 	return e.prepare(ctx, p, peer)
 }
@@ -66,7 +64,7 @@ func (e *engine) newSingleFetch(ctx context.Context, peer string, f *flight) *pe
 	}
 	p := f.request
 	p.one.flight[0] = f
-	p.Keys, p.flights, p.served = p.one.key[:], p.one.flight[:], p.one.served[:]
+	p.Keys, p.flights = p.one.key[:], p.one.flight[:]
 	return e.prepare(ctx, p, peer)
 }
 
@@ -77,10 +75,11 @@ func (e *engine) prepare(ctx context.Context, p *peerFetch, peer string) *peerFe
 	for i, f := range p.flights {
 		p.Keys[i] = f.key
 		if len(f.within) > 0 {
-			p.Within = f.within // the same for all but stale ones, which have none
+			p.Extra().Within = f.within // the same for all but stale ones, which have none
 		}
 		if len(f.minVersion) > 0 { // for a minute after an invalidation
-			p.MinVersions = append(p.MinVersions, &wire.MinVersion{Index: uint32(i), Version: f.minVersion.ToWire()})
+			x := p.Extra()
+			x.MinVersions = append(x.MinVersions, &wire.MinVersion{Index: uint32(i), Version: f.minVersion.ToWire()})
 		}
 		if n := f.shard.peerGets.Add(1); i == 0 && n%timedShare == 1 {
 			p.Asker = &timedFetch{p, clock.Now()}
@@ -93,12 +92,12 @@ func (e *engine) prepare(ctx context.Context, p *peerFetch, peer string) *peerFe
 }
 
 // Answer implements [transport.Asker].
-func (p *peerFetch) Answer(i int, a transport.Answer) {
+func (p *peerFetch) Answer(i int, a *transport.Answer) {
 	if len(p.flights) == 1 {
-		p.one.answer, p.one.answered = a, true
+		p.one.answer, p.one.answered = *a, true
 		return
 	}
-	p.take(i, &a)
+	p.take(i, a)
 }
 
 // take ends the i-th flight with an answer, and reports whether the answer can do that. Then it does not
@@ -119,9 +118,10 @@ func (p *peerFetch) take(i int, a *transport.Answer) bool {
 	if !e.readAnswer(&out, f.key, a) {
 		return false
 	}
-	p.served[i] = true
+	p.flights[i] = nil
 	ctx, peer, key := p.Context, p.peer, f.key
-	e.store.end(f, out)
+	f.shard.mu.Lock()
+	e.store.endLocked(f, &out)
 	if unable { // it was a stale value, which the peer cannot replace
 		e.reload(ctx, peer, key)
 	}
@@ -133,10 +133,12 @@ func (p *peerFetch) End(err error) {
 	if p.endSpan != nil {
 		go p.endSpan(err) // the user's code
 	}
-	p.err = err
-	if d := unableFor(err); d > 0 {
-		p.engine.unable.add(p.peer, d)
-		p.err = nil
+	if err != nil {
+		if d := unableFor(err); d > 0 {
+			p.engine.unable.add(p.peer, d)
+		} else {
+			p.err = err
+		}
 	}
 	done := p.done
 	if p.one.answered && p.take(0, &p.one.answer) && done == nil {
@@ -186,8 +188,8 @@ func (e *engine) reload(ctx context.Context, owner, key string) {
 // unserved returns the flights for which the next owner has to be asked. It ends those that
 // the peer has worked on for too long: another node's loader would be no faster.
 func (p *peerFetch) unserved() (left []*flight) {
-	for i, f := range p.flights {
-		if p.served[i] {
+	for _, f := range p.flights {
+		if f == nil {
 			continue
 		}
 		f.shard.peerErrors.Add(1)
@@ -463,7 +465,7 @@ type ownerLookup struct {
 	done   chan struct{}
 }
 
-func (l *ownerLookup) Answer(_ int, a transport.Answer) { l.answer = a }
+func (l *ownerLookup) Answer(_ int, a *transport.Answer) { l.answer = *a }
 
 func (l *ownerLookup) End(err error) {
 	l.err = err
@@ -483,7 +485,7 @@ func (e *engine) lookUpAt(ctx context.Context, owner, key string) (it item, ok b
 		Timeout: fetchMargin, Context: ctx, Asker: l,
 	}
 	if version := e.store.version(key); len(version) > 0 { // for a minute after an invalidation
-		l.MinVersions = []*wire.MinVersion{{Version: version.ToWire()}}
+		l.Extra().MinVersions = []*wire.MinVersion{{Version: version.ToWire()}}
 	}
 	e.node.ask(owner, &l.Query)
 	select {

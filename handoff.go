@@ -582,7 +582,7 @@ func (e *engine) take(flights []*flight, answers []*wire.Answer) {
 			it.asCopy(copyUntil)
 			it.noStore = e.opts.CopyTTL < 0
 		}
-		out := outcome{item: it, copyUntil: copyUntil, err: notFoundError(it), counter: counter}
+		out := outcome{item: it, copyUntil: copyUntil, err: notFoundError(&it), counter: counter}
 		version := invalidation.ParseVersionVector(a.GetVersion())
 		if e.node.protocol().AppliedAll(version) && e.store.endPeeked(f, version, out) && f.kind.isLoad() {
 			e.replicate(f.key)

@@ -232,14 +232,26 @@ func (s *session) engine(cache string, fingerprint uint64, admit bool) (*engine,
 	return e, wire.Status_OK
 }
 
+// use makes last the part of a cache that has the entries of a type. If there is none, the status says why.
+func (s *session) use(cache string, fingerprint uint64) (status wire.Status) {
+	if e := s.last; e == nil || e.name != cache || e.fingerprint != fingerprint || e.guest != nil || e.closed.Load() {
+		s.last, status = s.engine(cache, fingerprint, false)
+	}
+	return status
+}
+
+// Hits implements [transport.Session]. It leaves all to Get if that might not answer from memory.
+func (s *session) Hits(cache string, fingerprint uint64, keys []string, answers []transport.Answer) {
+	if !s.behind && s.node.client.Load() == nil && s.use(cache, fingerprint) == wire.Status_OK {
+		s.last.answerHits(keys, answers)
+	}
+}
+
 // Get implements [transport.Session].
 func (s *session) Get(q *transport.Get, r transport.Reply) {
-	if s.last == nil || s.last.name != string(q.Cache) || s.last.fingerprint != q.Fingerprint || s.last.guest != nil || s.last.closed.Load() {
-		var status wire.Status
-		if s.last, status = s.engine(string(q.Cache), q.Fingerprint, false); s.last == nil {
-			r.Respond(&wire.Response{Status: status})
-			return
-		}
+	if status := s.use(wire.String(q.Cache), q.Fingerprint); status != wire.Status_OK {
+		r.Respond(&wire.Response{Status: status})
+		return
 	}
 	if s.behind { // once it is not, it stays so until the peer requires more
 		s.behind = !s.node.invalidations.Covers(s.horizon)

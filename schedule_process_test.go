@@ -225,7 +225,7 @@ func (x *exchange) answer(i int, a transport.Answer) {
 	}
 	x.seen[i] = true
 	a.Came = clock.Now()
-	x.q.Asker.Answer(i, a)
+	x.q.Asker.Answer(i, &a)
 	if x.left--; x.left == 0 {
 		x.end(nil)
 	}
@@ -234,7 +234,7 @@ func (x *exchange) answer(i int, a transport.Answer) {
 func (p *process) ask(peer string, q *transport.Query) {
 	s := p.sim
 	horizon, _ := p.inv.Horizon(0)
-	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: q.MinVersions, CachedOnly: q.CachedOnly}
+	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: q.Extra().MinVersions, CachedOnly: q.CachedOnly}
 	for i, key := range q.Keys {
 		get.Keys[i] = []byte(key)
 	}
@@ -293,6 +293,12 @@ func (p *process) serveGet(x *exchange, get *wire.Get, horizon invalidation.Vers
 		var minVersion invalidation.VersionVector
 		if versions != nil {
 			minVersion = versions[i]
+		}
+		if hit := make([]transport.Answer, 1); len(minVersion) == 0 && x.number%2 == 0 { // as if it was in a group
+			if p.engine.answerHits([]string{string(key)}, hit); hit[0].TTL > 0 {
+				reply(i, func() { x.answer(i, hit[0]) })
+				continue
+			}
 		}
 		a, load := p.engine.answer(wire.String(key), minVersion, &transport.Get{CachedOnly: get.GetCachedOnly()}, &b)
 		if load != nil {

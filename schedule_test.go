@@ -177,7 +177,8 @@ func (s *schedule) get(p *process, key string) {
 	s.note("Get %d of %s at %d", number, key, p.slot)
 	go func() {
 		rec, expires, seen := p.engine.store.get(key)
-		it, err := p.engine.get(p.life, key, rec, expires, seen)
+		var it item
+		err := p.engine.get(p.life, key, rec, expires, seen, &it)
 		s.mu.Lock()
 		floor := max(floor, min(fence, s.fences[p.slot][key])) // the Get may have waited behind the fence: see unfence
 		if p.inv.Fence().IsUp() {

@@ -103,16 +103,41 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 	return transport.Answer{}, f
 }
 
-// answerOf returns an outcome as it travels to a peer at a time. The peer's copy expires when the item
-// may be reloaded. Otherwise the owner would not notice that a key is hot in other processes.
+// answerHits is answer for the keys whose records need no closer look: see [transport.Session].
+func (e *engine) answerHits(keys []string, answers []transport.Answer) {
+	s := e.store
+	s.items.Prefetch(keys)
+	at := clock.Now()
+	var served int64
+	for i, key := range keys {
+		rec, expires, ok := s.items.Use(key, at)
+		if !ok || rec.has(notFoundRecord) || rec.size() > wire.LargeValue || s.classify(rec, expires, at) != plain {
+			continue
+		}
+		it, a := s.itemOf(rec, expires), &answers[i]
+		if a.TTL = it.ttlAt(at); a.TTL > 0 {
+			a.Value, a.Hot = it.bytes, e.meter != nil && e.meter.count(e.hash(key))
+			served++
+		}
+	}
+	s.shard(keys[0]).served.Add(served)
+}
+
+// ttlAt returns for how long after a time a peer may keep the item. Its copy expires when the item may be
+// reloaded. Otherwise the owner would not notice that a key is hot in other processes.
+func (it *item) ttlAt(at int64) time.Duration {
+	return time.Duration(max(it.reloadAt()-at, 0)).Truncate(time.Millisecond)
+}
+
+// answerOf returns an outcome as it travels to a peer at a time.
 func answerOf(out *outcome, at int64) transport.Answer {
 	a := transport.Answer{Value: out.item.bytes}
 	if !out.item.noStore {
-		a.TTL = time.Duration(max(out.item.reloadAt()-at, 0)).Truncate(time.Millisecond)
+		a.TTL = out.item.ttlAt(at)
 	}
 	err := out.err
 	if err == nil {
-		err = notFoundError(out.item)
+		err = notFoundError(&out.item)
 	}
 	if err != nil {
 		a.Value = ""

@@ -55,32 +55,32 @@ const (
 
 // A flight is one in-flight call for one key.
 type flight struct {
-	key        string
-	hash       uint64        // of the key: see store.locate
-	shard      *shard        // with the tables that it is in
-	done       chan struct{} // closed at the end; if it is not shared, it has room for one, which is sent
-	kind       flightKind
-	early      bool                       // a load that replaces an item before it expires
-	pauses     uint16                     // the number that the fence had found when the flight began
-	minVersion invalidation.VersionVector // of the key when it began: a peer must have applied it to answer
-	within     []uint64                   // the loads that wait for it, as wire.Get has them; of the caller that runs it
+	key    string
+	hash   uint64        // of the key: see store.locate
+	shard  *shard        // with the tables that it is in
+	done   chan struct{} // closed at the end; if it is not shared, it has room for one, which is sent
+	kind   flightKind
+	early  bool   // a load that replaces an item before it expires
+	pauses uint16 // the number that the fence had found when the flight began
 
 	// Guarded by the shard's mutex.
+	ring       uint32  // the oldest ring by which a caller joined: under a newer one the item is judged again
 	next       *flight // in the same bucket of its table
 	shared     bool    // others than its first caller and its request may have it: it is not used again
 	superseded bool    // an invalidation came after its start: its value is for its waiters, and not stored
 	ended      bool    // it has its outcome
 	own        bool    // a load by a node in the key's preference list, which keeps the value for its full TTL
-	ring       uint32  // the oldest ring by which a caller joined: under a newer one the item is judged again
-	cancel     func()  // ends the call's context; nil until it has one
-	watchers   []watch
-	followers  []*flight // of loaders: they end with this one, unless its call releases them
 
-	trace atomic.Pointer[[]byte] // the span of the Get that started it; nil if it is not recorded
+	request    *peerFetch                 // to the first owner, if it asks for no other key; nil until it is made
+	minVersion invalidation.VersionVector // of the key when it began: a peer must have applied it to answer
+	within     []uint64                   // the loads that wait for it, as wire.Get has them; of the caller that runs it
+	trace      atomic.Pointer[[]byte]     // the span of the Get that started it; nil if it is not recorded
 
 	outcome outcome // set before done is closed, then constant
 
-	request *peerFetch // to the first owner, if it asks for no other key; nil until it is made
+	cancel    func() // ends the call's context; nil until it has one
+	watchers  []watch
+	followers []*flight // of loaders: they end with this one, unless its call releases them
 }
 
 // A flightTable is a hash table with chaining. Unlike a map, it uses the hash that chose the shard, and
@@ -234,8 +234,12 @@ func (f *flight) wait(ctx context.Context) bool {
 	}
 }
 
-// endedFlight returns a flight that has ended with an item from memory.
-func endedFlight(sh *shard, key string, it item) *flight {
+// endedFlight returns a flight that has ended with the key's item, or nil if memory has no fresh one.
+func (s *store) endedFlight(sh *shard, key string) *flight {
+	it, ok := s.fresh(key)
+	if !ok {
+		return nil
+	}
 	f := &flight{key: key, shard: sh, done: make(chan struct{}), shared: true, ended: true, outcome: outcome{item: it}}
 	close(f.done)
 	return f

@@ -60,14 +60,15 @@ type counters struct {
 	staleHits                      atomic.Int64
 	loads, loadErrors              atomic.Int64
 	overloads, fallbackLoads       atomic.Int64
-	peerGets, peerErrors, served   atomic.Int64
+	peerErrors, served             atomic.Int64
 	superseded, lateInvalidations  atomic.Int64
 	handoffHits, hedges, hedgeWins atomic.Int64
 	handedOff, staleRejected       atomic.Int64
 
-	// Only the LRU counts look-ups and hits. These are subtracted: look-ups that were not Gets of
-	// local callers, and hits that were for peers or could not be served.
-	notGets, notHits, notCopyHits atomic.Int64
+	// Only the LRU counts Gets and hits. These are subtracted: hits that could not be served.
+	notHits, notCopyHits atomic.Int64
+
+	peerGets atomic.Int64 // the last one: a fetch needs the shard's mutex too
 }
 
 // uncount takes back a hit of the LRU.
@@ -79,7 +80,6 @@ func (c *counters) uncount(rec record) {
 }
 
 func (s *Stats) add(c *counters) {
-	s.Gets -= c.notGets.Load()
 	s.Hits -= c.notHits.Load()
 	s.CopyHits -= c.notCopyHits.Load()
 	s.StaleHits += c.staleHits.Load()
@@ -300,7 +300,9 @@ func (s *started) has(f *flight) bool {
 // trace begins the span of a request to a peer.
 func (p *peerFetch) trace(t Tracer) {
 	ctx, end := t.Start(p.Context, Span{Operation: SpanFetch, Cache: p.Cache, Peer: p.peer, Keys: slices.Clone(p.Keys)})
-	p.Trace = t.Inject(ctx)
+	if trace := t.Inject(ctx); len(trace) > 0 {
+		p.Extra().Trace = trace
+	}
 	p.endSpan = end
 }
 

@@ -55,9 +55,9 @@ type shard struct {
 	counters
 
 	mu         sync.Mutex // guards the fields below
+	closed     bool
 	flights    [flightKinds]flightTable
 	tombstones tombstones
-	closed     bool
 
 	_ [64]byte // keeps neighbours off this shard's last cache line
 }
@@ -126,23 +126,13 @@ func (s *store) get(key string) (rec record, expires int64, seen lookup) {
 	}
 	seen = s.classify(rec, expires, at)
 	if seen == doubtful && expires <= at {
-		// Only a look-up with the time makes the LRU drop an expired record. The LRU counts it as
-		// another Get, so the first one is taken back.
-		sh := s.shard(key)
-		sh.uncount(rec)
-		sh.notGets.Add(1)
-		return s.getAt(key, at)
+		// Only a look-up with the time makes the LRU drop an expired record. The Get is a miss, also
+		// if another record has come meanwhile: store.join finds that.
+		s.items.Use(key, at)
+		s.shard(key).uncount(rec)
+		return record{}, 0, missing
 	}
 	return rec, expires, seen
-}
-
-// getAt is get at a time.
-func (s *store) getAt(key string, at int64) (rec record, expires int64, seen lookup) {
-	rec, expires, ok := s.items.GetTerms(key, at)
-	if !ok {
-		return rec, 0, missing
-	}
-	return rec, expires, s.classify(rec, expires, at)
 }
 
 // classify reports whether a record that was found at a time has to be judged. It is small enough to be
@@ -157,16 +147,10 @@ func (s *store) classify(rec record, expires, at int64) lookup {
 // getForPeer returns the item of a key for a peer that asks at a time. It counts as a use, but
 // not as a Get.
 func (s *store) getForPeer(key string, at int64) (it item, stale, ok bool) {
-	sh := s.shard(key)
-	sh.served.Add(1)
-	rec, expires, seen := s.getAt(key, at)
-	sh.notGets.Add(1)
-	if seen == missing {
+	s.shard(key).served.Add(1)
+	rec, expires, ok := s.items.Use(key, at)
+	if !ok {
 		return it, false, false
-	}
-	sh.uncount(rec)
-	if seen == plain {
-		return s.itemOf(rec, expires), false, true
 	}
 	return s.judge(key, rec, expires, at)
 }
@@ -304,9 +288,9 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	if sh.closed {
 		return nil, false, ErrClosed
 	}
-	if rec, expires, ok := s.items.PeekTerms(key, clock.Past); ok { // as fresh, but a miss copies no item
-		if it, stale, ok := s.judge(key, rec, expires, clock.Now()); ok && !stale {
-			return endedFlight(sh, key, it), false, nil
+	if _, ok := s.items.Peek(key, clock.Past); ok { // a miss needs no room for an item on the stack
+		if f := s.endedFlight(sh, key); f != nil {
+			return f, false, nil
 		}
 	}
 	follows := by != anyJoiner && kind == loadFlight && !s.nests.Load()

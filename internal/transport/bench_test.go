@@ -15,8 +15,8 @@ type waiter struct {
 	done   chan struct{}
 }
 
-func (w *waiter) Answer(_ int, a Answer) { w.answer = a }
-func (w *waiter) End(error)              { w.done <- struct{}{} }
+func (w *waiter) Answer(_ int, a *Answer) { w.answer = *a }
+func (w *waiter) End(error)               { w.done <- struct{}{} }
 
 // BenchmarkAsk is a query for a small value from a peer's memory, over loopback. The allocations
 // are those of both ends, and one is the query's own.

@@ -140,7 +140,7 @@ func (c *clientConn) dispatch(frame []byte, owned, mayRest bool) (ended *Query, 
 			a.Value = strings.Clone(a.Value)
 		}
 		a.Came = came
-		query.answer(c.peer, a.i, a.Answer)
+		query.answer(c.peer, a.i, &a.Answer)
 	}
 	clear(resp.answers) // the next response may come in a minute
 	c.count(err)

@@ -46,7 +46,7 @@ func sizeField(n int) int { return 1 + protowire.SizeBytes(n) }
 
 // appendGet appends the frame of the request that a query makes.
 func appendGet(dst []byte, id uint64, q *Query) []byte {
-	if len(q.MinVersions) > 0 || len(q.Within) > 0 || q.StandIn || q.Stale || len(q.Trace) > 0 { // for a minute after an invalidation, for loaders, during a deploy, for a Lookup, and if it is traced
+	if q.Extras != nil || q.StandIn || q.Stale { // for a minute after an invalidation, for loaders, if it is traced, during a deploy, and for a Lookup
 		req := q.request()
 		req.Id = id
 		frame, err := wire.AppendFrame(dst, req)

@@ -218,12 +218,14 @@ func TestInboxGrowsOnlyWhileReadsFillIt(t *testing.T) {
 	all := bytes.Repeat(frame, frames)
 	for name, c := range map[string]struct {
 		r            io.Reader
+		limit        int
 		reads, bytes int // at most
 	}{
-		"at once":   {bytes.NewReader(all), len(all)/maxBuffer + 6, maxBuffer},
-		"in frames": {&cutReader{bytes.NewReader(all), len(frame)}, frames, firstBuffer},
+		"at once":   {bytes.NewReader(all), 0, len(all)/maxBuffer + 6, maxBuffer},
+		"answers":   {bytes.NewReader(all), maxBatch, len(all)/maxBatch + 8, maxBatch},
+		"in frames": {&cutReader{bytes.NewReader(all), len(frame)}, maxBatch, frames, firstBuffer},
 	} {
-		in := frameReader{r: c.r}
+		in := frameReader{r: c.r, inbox: inbox{limit: c.limit}}
 		for range frames {
 			if _, _, err := in.next(); err != nil {
 				t.Fatal(err)

@@ -83,6 +83,7 @@ type process struct {
 	url   string
 	leave func() // ends its context
 	get   func(q *Get, r Reply)
+	hits  func(cache string, fingerprint uint64, keys []string, answers []Answer) // may be nil
 	do    func(req *wire.Request, r Reply)
 	left  atomic.Bool // it answers every hello that it has left
 
@@ -190,6 +191,12 @@ func (p *process) Require(horizon *wire.VersionVector) error {
 	return nil
 }
 
+func (p *process) Hits(cache string, fingerprint uint64, keys []string, answers []Answer) {
+	if p.hits != nil {
+		p.hits(cache, fingerprint, keys, answers)
+	}
+}
+
 func (p *process) Get(q *Get, r Reply)           { p.get(q, r) }
 func (p *process) Do(req *wire.Request, r Reply) { p.do(req, r) }
 func (p *process) wantRequired(t *testing.T, want ...uint64) {
@@ -227,10 +234,10 @@ func (p *process) ask(peer *process, timeout time.Duration, keys ...string) *ask
 	return a
 }
 
-func (a *asked) Answer(i int, answer Answer) {
+func (a *asked) Answer(i int, answer *Answer) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.answers[i] = answer
+	a.answers[i] = *answer
 	a.times[i]++
 }
 

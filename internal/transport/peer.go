@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
@@ -49,6 +50,10 @@ type peer struct {
 	dead      atomic.Bool           // it has refused the last connection
 	postUntil atomic.Int64          // until then requests go by plain HTTP
 	refusal   atomic.Pointer[error] // the error of the last upgrade that was refused
+
+	// largeKeys has the hashes of keys whose last value was large. One may replace another (the number
+	// is arbitrary: as many values of 256 KiB fill a cache of the default size).
+	largeKeys [256]atomic.Uint32
 }
 
 func newPeer(t *Transport, url string) *peer {
@@ -104,12 +109,38 @@ func (p *peer) ask(q *Query) {
 	case n > maxInFlight:
 		p.refuse(q)
 		return
-	case n == 1 && len(q.Keys) == 1 && p.wasLarge.Load():
-		// If this value is large too, that saves a round trip. If not, nothing is ahead of it.
-		c := p.connector(true).live.Load()
-		q.large = c != nil && c.isIdle()
+	case len(q.Keys) == 1:
+		q.large = p.expectsLarge(q, n == 1)
 	}
 	p.connector(q.large).ask(q)
+}
+
+// expectsLarge reports whether a query for one key should take the connection for large values at once,
+// which saves a round trip. It does if the key's last value was large. It also does if another key's
+// was, and the query is alone: then nothing is ahead of a small value.
+func (p *peer) expectsLarge(q *Query, alone bool) bool {
+	c := p.connector(true).live.Load()
+	if c == nil {
+		return false
+	}
+	place, hash := p.largeKey(q)
+	return place.Load() == hash || alone && p.wasLarge.Load() && c.isIdle()
+}
+
+// noteSize notes the size of a value that came by the connection for large ones.
+func (p *peer) noteSize(q *Query, size int) {
+	p.wasLarge.Store(size > wire.LargeValue)
+	if place, hash := p.largeKey(q); size > wire.LargeValue {
+		place.Store(hash)
+	} else {
+		place.CompareAndSwap(hash, 0)
+	}
+}
+
+// largeKey returns the place of a query's only key in largeKeys, and its hash, which is not 0.
+func (p *peer) largeKey(q *Query) (*atomic.Uint32, uint32) {
+	hash := consistenthash.Hash(consistenthash.Seed(q.Cache), q.Keys[0])
+	return &p.largeKeys[hash%uint64(len(p.largeKeys))], uint32(hash>>32) | 1
 }
 
 // refuse answers all keys of a query that too many requests are under way.
@@ -117,7 +148,7 @@ func (p *peer) refuse(q *Query) {
 	p.abandoned()
 	p.queries.Add(-1)
 	for i := range q.Keys {
-		q.answer(p, i, Answer{Status: wire.Status_BUSY, Text: crowded})
+		q.answer(p, i, &Answer{Status: wire.Status_BUSY, Text: crowded})
 	}
 	q.end(nil)
 }
@@ -324,6 +355,9 @@ func (k *connector) dial() {
 	c, _, err := k.peer.dial(k.peer.hello(), k.large)
 	for n := 1; n < mistakenDials && isBusy(err); n++ {
 		c, _, err = k.peer.dial(k.peer.hello(), k.large)
+	}
+	if err == nil && !k.large { // large values are read into memory of their own
+		c.in.limit = maxBatch
 	}
 	if err == nil && !c.start() {
 		c, err = nil, context.Cause(t.config.Context)

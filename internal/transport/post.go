@@ -27,7 +27,7 @@ func (p *peer) askByPost(q *Query) {
 			if int64(a.GetIndex()) >= int64(len(q.Keys)) || len(a.GetValue()) > wire.MaxValue {
 				return errMismatch
 			}
-			q.answer(p, int(a.GetIndex()), Answer{
+			q.answer(p, int(a.GetIndex()), &Answer{
 				Status: a.GetStatus(),
 				Hot:    a.GetHot(),
 				Value:  wire.String(a.GetValue()),

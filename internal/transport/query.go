@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,34 +25,55 @@ var (
 // embed it in their own state of the request, so that both are one allocation. It must not be
 // changed or copied between [Transport.Ask] and the end, nor used again before it is zeroed.
 type Query struct {
+	// The goroutine that reads answers needs only these fields, which fit one cache line.
+
+	Asker      Asker
+	Keys       []string
+	CachedOnly bool // ask for values in memory only
+	Stale      bool // with CachedOnly: also for stale ones, whose answers have no TTL
+	StandIn    bool // the peer loads the keys also if it does not own them
+	Reads      bool // the caller will call Receive
+
+	large bool        // it goes by the connection for large values
+	first bool        // the only key is answered
+	parts *parts      // nil while there is one key and one request
+	conn  *clientConn // that the caller has to read; otherwise nil
+
 	Cache       string
-	Fingerprint uint64 // of the type of the values
-	Keys        []string
+	Fingerprint uint64          // of the type of the values
+	Timeout     time.Duration   // for the request, if the peer is heard from all the time
+	Context     context.Context // a POST gets its values; its end is ignored
+	Extras      *Extras         // nil if there are none
+}
+
+// Extras are the parts of a [Query] that most do not have.
+type Extras struct {
 	MinVersions []*wire.MinVersion // invalidations that the peer must have applied to some of the keys
 	Within      []uint64           // the loads that wait for the values: see wire.Get
 	Trace       []byte             // the span that the request belongs to, nil if none is recorded
-	Timeout     time.Duration      // for the request, if the peer is heard from all the time
-	Context     context.Context    // a POST gets its values; its end is ignored
-	Asker       Asker
-	CachedOnly  bool // ask for values in memory only
-	Stale       bool // with CachedOnly: also for stale ones, whose answers have no TTL
-	StandIn     bool // the peer loads the keys also if it does not own them
-	Reads       bool // the caller will call Receive
+}
 
-	large    bool         // it goes by the connection for large values
-	first    bool         // the only key is answered
-	open     atomic.Int32 // requests under way: this one, and those for large values
+// Extra returns q.Extras, new ones if there are none.
+func (q *Query) Extra() *Extras {
+	if q.Extras == nil {
+		q.Extras = new(Extras)
+	}
+	return q.Extras
+}
+
+// parts is the progress of a query with several keys or several requests.
+type parts struct {
 	answered []bool       // by key; nil if there is only one
-	err      error        // with which this one has ended
-	conn     *clientConn  // that the caller has to read; otherwise nil
+	open     atomic.Int32 // requests under way, less one: the first, and those for large values
+	err      error        // with which the first one has ended
 }
 
 // An Asker takes the answers to a [Query]. Its methods must not block, nor run code of the
 // library's users: the goroutine that calls them reads the answers to all other requests too.
 type Asker interface {
 	// Answer takes the answer to the i-th key, at most once for each. Answers to different
-	// keys may come at the same time.
-	Answer(i int, a Answer)
+	// keys may come at the same time. a is valid until Answer returns, and may be changed.
+	Answer(i int, a *Answer)
 
 	// End is called once, after the last Answer, and the query is not used any more. Keys may be
 	// without an answer then. The error is nil if the peer has finished, [ErrOverdue], or why the
@@ -72,27 +94,27 @@ type Answer struct {
 
 // begin prepares the query to be sent.
 func (q *Query) begin() {
-	q.open.Store(1)
 	if len(q.Keys) > 1 {
-		q.answered = make([]bool, len(q.Keys))
+		q.parts = &parts{answered: make([]bool, len(q.Keys))}
 	}
 }
 
 // request returns the query as a message.
 func (q *Query) request() *wire.Request {
-	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: q.MinVersions, CachedOnly: q.CachedOnly, Stale: q.Stale, Within: q.Within, StandIn: q.StandIn}
+	x := cmp.Or(q.Extras, new(Extras))
+	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: x.MinVersions, CachedOnly: q.CachedOnly, Stale: q.Stale, Within: x.Within, StandIn: q.StandIn}
 	for i, key := range q.Keys {
 		get.Keys[i] = wire.Bytes(key)
 	}
-	return &wire.Request{Cache: q.Cache, Fingerprint: q.Fingerprint, Trace: q.Trace, Op: &wire.Request_Get{Get: get}}
+	return &wire.Request{Cache: q.Cache, Fingerprint: q.Fingerprint, Trace: x.Trace, Op: &wire.Request_Get{Get: get}}
 }
 
 // answer passes on a peer's answer to the i-th key, unless that is answered already. It asks
 // again for a large value. For each query, the transport calls answer and end one at a time.
-func (q *Query) answer(p *peer, i int, a Answer) {
+func (q *Query) answer(p *peer, i int, a *Answer) {
 	seen := &q.first
-	if q.answered != nil {
-		seen = &q.answered[i]
+	if len(q.Keys) > 1 {
+		seen = &q.parts.answered[i]
 	}
 	switch {
 	case *seen:
@@ -101,7 +123,7 @@ func (q *Query) answer(p *peer, i int, a Answer) {
 		q.askLarge(p, i)
 	case a.Status != wire.Status_LARGE: // otherwise the key stays unanswered
 		if q.large {
-			p.wasLarge.Store(len(a.Value) > wire.LargeValue)
+			p.noteSize(q, len(a.Value))
 		}
 		q.Asker.Answer(i, a)
 	}
@@ -110,13 +132,17 @@ func (q *Query) answer(p *peer, i int, a Answer) {
 
 // end tells the asker that no more answers come, once all requests have ended.
 func (q *Query) end(err error) {
-	q.err = err
+	if q.parts == nil {
+		q.Asker.End(err)
+		return
+	}
+	q.parts.err = err
 	q.release()
 }
 
 func (q *Query) release() {
-	if q.open.Add(-1) == 0 {
-		q.Asker.End(q.err)
+	if q.parts.open.Add(-1) < 0 {
+		q.Asker.End(q.parts.err)
 	}
 }
 
@@ -131,17 +157,22 @@ func (q *Query) askLarge(p *peer, i int) {
 		CachedOnly:  q.CachedOnly,
 		Stale:       q.Stale,
 		StandIn:     q.StandIn,
-		Within:      q.Within,
 		Timeout:     q.Timeout,
 		Context:     q.Context,
 		Asker:       again,
 		large:       true,
 	}
-	at := func(v *wire.MinVersion) bool { return int64(v.GetIndex()) == int64(i) }
-	if j := slices.IndexFunc(q.MinVersions, at); j >= 0 {
-		again.MinVersions = []*wire.MinVersion{{Version: q.MinVersions[j].GetVersion()}}
+	if x := q.Extras; x != nil {
+		again.Extra().Within = x.Within
+		at := func(v *wire.MinVersion) bool { return int64(v.GetIndex()) == int64(i) }
+		if j := slices.IndexFunc(x.MinVersions, at); j >= 0 {
+			again.Extras.MinVersions = []*wire.MinVersion{{Version: x.MinVersions[j].GetVersion()}}
+		}
 	}
-	q.open.Add(1)
+	if q.parts == nil {
+		q.parts = new(parts)
+	}
+	q.parts.open.Add(1)
 	p.ask(&again.Query)
 }
 
@@ -153,5 +184,5 @@ type largeQuery struct {
 	i  int
 }
 
-func (l *largeQuery) Answer(_ int, a Answer) { l.of.Asker.Answer(l.i, a) }
-func (l *largeQuery) End(error)              { l.of.release() }
+func (l *largeQuery) Answer(_ int, a *Answer) { l.of.Asker.Answer(l.i, a) }
+func (l *largeQuery) End(error)               { l.of.release() }

@@ -91,6 +91,10 @@ func (q *queue) append(frame []byte) {
 
 func (q *queue) empty() bool { return q.size == 0 }
 
+// full reports whether the queue should be written before more is added. Values that are only
+// referred to take none of its memory, so it may have more of them.
+func (q *queue) full() bool { return len(q.buf) >= maxBuffer || q.size > maxBatch-maxBuffer }
+
 // writeTo writes the whole queue.
 func (q *queue) writeTo(w io.Writer) error {
 	if len(q.values) == 0 {

@@ -40,3 +40,16 @@ func TestHeartbeatsMoveLargeValueFromStartOfWrite(t *testing.T) {
 		}
 	}
 }
+
+func TestQueueHoldsFourValuesOf64KiB(t *testing.T) {
+	for size, want := range map[int]int{wire.LargeValue: 4, copiedValue: maxBuffer / copiedValue, 1 << 20: 1} {
+		var q queue
+		n := 0
+		for ; !q.full(); n++ {
+			q.answer(1, 0, Answer{Value: strings.Repeat("v", size)})
+		}
+		if n != want {
+			t.Errorf("%d values of %d bytes fill the queue, want %d", n, size, want)
+		}
+	}
+}

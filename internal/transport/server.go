@@ -36,6 +36,7 @@ type serverConn struct {
 
 	session Session // nil before the hello was accepted
 	get     getRequest
+	group   group
 	reply   connReply
 	inFrame bool  // the read deadline is that of a request that has begun to arrive
 	readSet int64 // when the read deadline was last set for an idle connection
@@ -143,6 +144,7 @@ func (s *serverConn) idleDeadline(now int64) {
 // serveNext serves the next request.
 func (s *serverConn) serveNext() error {
 	if !s.in.ready() {
+		s.serveGroup() // the next read overwrites its keys
 		s.flush()
 	}
 	frame, _, err := s.in.next()
@@ -153,10 +155,10 @@ func (s *serverConn) serveNext() error {
 		return err
 	}
 	if s.get.parse(frame) {
-		s.reply.id = s.get.id
-		s.session.Get(&s.get.Get, &s.reply)
+		s.serveGet()
 		return nil
 	}
+	s.serveGroup()
 	var req wire.Request
 	if err := wire.Unmarshal(frame, &req); err != nil {
 		return malformed(err)
@@ -191,7 +193,7 @@ func (s *serverConn) queueLocked(resp *wire.Response) {
 func (s *serverConn) flush() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.writing && s.out.size >= maxBuffer && s.broken == nil {
+	for s.writing && s.out.full() && s.broken == nil {
 		s.awaitRoomLocked()
 	}
 	if !s.writing {

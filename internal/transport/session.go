@@ -35,11 +35,17 @@ type Server interface {
 }
 
 // A Session serves the requests of one peer. The transport calls its methods one at a time, in
-// the order of the requests. They must not block: see [Reply] for requests that take longer.
+// the order of the requests, except that Hits looks ahead among Gets in a row. They must not block: see [Reply] for requests that take longer.
 type Session interface {
 	// Require says which invalidations this process must have applied before it answers
 	// the requests that follow. An error is the peer's fault, and ends its connection.
 	Require(horizon *wire.VersionVector) error
+
+	// Hits looks up the keys of several requests at once, which is faster than a Get for each.
+	// It may set answers[i] to the value of the i-th key, with a TTL above 0, if that has at most
+	// [wire.LargeValue] bytes. The other requests are passed to Get next. There is at least one
+	// key. The arguments are valid until Hits returns.
+	Hits(cache string, fingerprint uint64, keys []string, answers []Answer)
 
 	// Get answers a request for values. q is valid until Get returns.
 	Get(q *Get, r Reply)
@@ -129,7 +135,7 @@ func (r *connReply) Answer(i int, a Answer) {
 	s := r.conn
 	s.mu.Lock()
 	s.out.answer(r.id, i, a)
-	full := s.out.size >= maxBuffer
+	full := s.out.full()
 	s.mu.Unlock()
 	if full {
 		s.flush()

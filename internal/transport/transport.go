@@ -16,7 +16,8 @@
 //     under way. codec.go encodes it, and queue.go collects requests for one write.
 //   - server.go: at the peer, the goroutine that reads the connection gives the request to the
 //     session. session.go takes the answers: at once if they are in memory, otherwise from the
-//     goroutine that has loaded them. The asker gets heartbeats meanwhile.
+//     goroutine that has loaded them. The asker gets heartbeats meanwhile. Gets that arrive
+//     together are looked up together (group.go).
 //   - client_read.go: the goroutine that reads the answers gives them to the Asker. A lone
 //     caller reads its answer itself (lone.go).
 //

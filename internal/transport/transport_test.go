@@ -111,6 +111,45 @@ func TestNextLargeValueTakesOneRequest(t *testing.T) {
 	})
 }
 
+func TestKnownLargeKeyTakesOneRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		b.get = afterLoad(time.Minute)
+		slow := newAsked("slow") // so that no other query is alone
+		slow.Timeout = time.Hour
+		a.Ask(b.url, &slow.Query)
+		synctest.Wait()
+		var apart []bool
+		var value string
+		b.get = func(_ *Get, r Reply) {
+			apart = append(apart, r.Fits(1<<20))
+			r.Answer(0, answerFor(value, r))
+		}
+		for _, step := range []struct {
+			cache, key, value string
+			apart             []bool // for each request: it came by the connection for large values
+		}{
+			{"c", "k", "large", []bool{false, true}},
+			{"c", "k", "large", []bool{true}},
+			{"c", "other", "small", []bool{false}},
+			{"other", "k", "small", []bool{false}},
+			{"c", "k", "small", []bool{true}},
+			{"c", "k", "small", []bool{false}},
+		} {
+			apart, value = nil, step.value
+			q := newAsked(step.key)
+			q.Cache = step.cache
+			a.Ask(b.url, &q.Query)
+			<-q.done
+			if !slices.Equal(apart, step.apart) || q.answers[0].Value != valueOf(value) {
+				t.Errorf("%+v: the requests went %v, and the value has %d bytes", step, apart, len(q.answers[0].Value))
+			}
+		}
+		<-slow.done
+	})
+}
+
 // An idle connection would otherwise hold up to 16 MiB that no cache counts.
 func TestConnectionKeepsNoValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -141,7 +180,7 @@ func TestMinVersionsTravelWithTheirKeys(t *testing.T) {
 					fromMemory(q, r)
 				}
 				q := newAsked("small", "large")
-				q.MinVersions = []*wire.MinVersion{{Index: 1, Version: &wire.VersionVector{Boots: []uint64{7}, Seqs: []uint64{5}}}}
+				q.Extra().MinVersions = []*wire.MinVersion{{Index: 1, Version: &wire.VersionVector{Boots: []uint64{7}, Seqs: []uint64{5}}}}
 				q.CachedOnly = true
 				a.Ask(b.url, &q.Query)
 				<-q.done

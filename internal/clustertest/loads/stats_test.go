@@ -3,12 +3,14 @@ package loads_test
 import (
 	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 func TestStatsTellOfLoadsAndFetches(t *testing.T) {
@@ -83,6 +85,34 @@ func TestRingDigestIsEqualWhereNodesAgree(t *testing.T) {
 		}
 		if d := digest(2); d != 0 {
 			t.Errorf("after Leave, the digest is %x, want 0", d)
+		}
+	})
+}
+
+// If a request counted as a Get for a moment, the counters would fall afterwards. Prometheus takes that
+// for a restart, and adds the whole counter to its rate.
+func TestRequestsOfPeersNeverCountAsGets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const callers, rounds = 40, 100
+		c := cachetest.NewCluster(t, 2)
+		caches := cachetest.Caches(c, "c", new(clustertest.Origin).Load, &peercache.Options{CopyTTL: -1})
+		owner, asker := caches[0], caches[1]
+		var wg sync.WaitGroup
+		for i := range callers {
+			key := clustertest.OwnedBy(t, c, asker, fmt.Sprint(i, "-"), 0)
+			wg.Go(func() {
+				for range rounds {
+					clustertest.WantValue(t, asker, key)
+					if s := owner.Stats(); s.Gets != 0 || s.Hits != 0 {
+						t.Errorf("the owner counts %d Gets and %d hits, want none", s.Gets, s.Hits)
+						return
+					}
+				}
+			})
+		}
+		wg.Wait()
+		if served := owner.Stats().Served; served != callers*rounds && !t.Failed() {
+			t.Errorf("the owner has served %d keys, want %d", served, callers*rounds)
 		}
 	})
 }

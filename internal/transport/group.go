@@ -1,0 +1,58 @@
+package transport
+
+import (
+	"bytes"
+
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A busy peer sends dozens of Gets in one write, most of them for one key of the same cache. The session
+// looks up their keys together.
+
+// maxGroup bounds the Gets of a group (arbitrary: more were no faster).
+const maxGroup = 32
+
+// A group is Gets that have arrived in a row, and differ only in their key. The name and the keys are parts
+// of the frames.
+type group struct {
+	like    Get // without keys
+	ids     []uint64
+	keys    []string
+	answers []Answer
+}
+
+// serveGet serves the Get that was just read, or adds it to the group.
+func (s *serverConn) serveGet() {
+	g, q := &s.group, &s.get
+	if len(g.ids) == maxGroup || len(q.Keys) != 1 ||
+		q.Fingerprint != g.like.Fingerprint || q.CachedOnly != g.like.CachedOnly || !bytes.Equal(q.Cache, g.like.Cache) {
+		s.serveGroup()
+	}
+	if len(q.Keys) != 1 || len(g.ids) == 0 && !s.in.ready() {
+		s.reply.id = q.id
+		s.session.Get(&q.Get, &s.reply)
+		return
+	}
+	g.like.Cache, g.like.Fingerprint, g.like.CachedOnly = q.Cache, q.Fingerprint, q.CachedOnly
+	g.ids, g.keys, g.answers = append(g.ids, q.id), append(g.keys, wire.String(q.Keys[0])), append(g.answers, Answer{})
+}
+
+// serveGroup serves the Gets of the group, and empties it.
+func (s *serverConn) serveGroup() {
+	g := &s.group
+	if len(g.ids) == 0 {
+		return
+	}
+	s.session.Hits(wire.String(g.like.Cache), g.like.Fingerprint, g.keys, g.answers)
+	for i, id := range g.ids {
+		s.reply.id = id
+		if a := &g.answers[i]; a.TTL > 0 {
+			s.reply.Answer(0, *a)
+			continue
+		}
+		g.like.Keys = append(g.like.Keys[:0], wire.Bytes(g.keys[i]))
+		s.session.Get(&g.like, &s.reply)
+	}
+	clear(g.answers) // the next group may come in a minute
+	g.ids, g.keys, g.answers = g.ids[:0], g.keys[:0], g.answers[:0]
+}
