@@ -153,14 +153,14 @@ func (e *engine) owner(key string) string {
 	return ""
 }
 
-// get sets it to the item of a key: the record that memory has, if it may be served, or the
+// get sets dst to the item of a key: the record that memory has, if it may be served, or the
 // outcome of the key's in-flight call.
 //
 // Hundreds of callers may wait here, and the processor's cache cannot hold all their stacks. So the
 // functions on the path of a fetch pass items by pointer, and leave rare cases to others.
-func (e *engine) get(ctx context.Context, key string, rec record, expires int64, seen lookup, it *item) error {
-	if (seen != missing || e.isFenced()) && e.getHeld(ctx, key, rec, expires, seen, it) {
-		return notFoundError(it)
+func (e *engine) get(ctx context.Context, key string, rec record, expires int64, seen lookup, dst *item) error {
+	if (seen != missing || e.isFenced()) && e.getHeld(ctx, key, rec, expires, seen, dst) {
+		return notFoundError(dst)
 	}
 	begun := started{waits: true}
 	f, err := e.join(ctx, key, &begun)
@@ -168,25 +168,30 @@ func (e *engine) get(ctx context.Context, key string, rec record, expires int64,
 	case err != nil:
 		return err
 	case e.tracer != nil:
-		return e.awaitTraced(ctx, f, &begun, it)
+		return e.awaitTraced(ctx, f, &begun, dst)
 	default:
-		return e.await(ctx, f, &begun, it)
+		return e.await(ctx, f, &begun, dst)
 	}
 }
 
-// getHeld sets it to the item that memory has, at once or when the fence is down, and reports whether there is one.
-func (e *engine) getHeld(ctx context.Context, key string, rec record, expires int64, seen lookup, it *item) (ok bool) {
+// getHeld sets dst to the item that memory has, at once or when the fence is down. It reports whether
+// there is one.
+func (e *engine) getHeld(ctx context.Context, key string, rec record, expires int64, seen lookup, dst *item) bool {
 	var begun started
-	if *it, ok = e.hit(key, rec, expires, seen, &begun); ok {
+	it, ok := e.hit(key, rec, expires, seen, &begun)
+	if ok {
 		e.run(ctx, &begun)
 	} else if e.waitForFence(ctx) {
-		*it, ok = e.store.fresh(key)
+		it, ok = e.store.fresh(key)
+	}
+	if ok {
+		*dst = it
 	}
 	return ok
 }
 
-// await runs the flight of a Get if it is new, waits for it, and sets it to its item.
-func (e *engine) await(ctx context.Context, f *flight, begun *started, it *item) error {
+// await runs the flight of a Get if it is new, waits for it, and sets dst to its item.
+func (e *engine) await(ctx context.Context, f *flight, begun *started, dst *item) error {
 	e.run(ctx, begun)
 	begun.caller.lendPlace()
 	if f == begun.fetch.flight && f.request != nil {
@@ -197,22 +202,22 @@ func (e *engine) await(ctx context.Context, f *flight, begun *started, it *item)
 	if !ended {
 		return ctx.Err()
 	}
-	*it = f.outcome.item
+	*dst = f.outcome.item
 	err := f.outcome.err
 	if f == begun.fetch.flight {
 		e.store.release(f)
 	}
 	if err == nil {
-		err = notFoundError(it)
+		err = notFoundError(dst)
 	}
 	return err
 }
 
 // awaitTraced is await within a span.
-func (e *engine) awaitTraced(ctx context.Context, f *flight, begun *started, it *item) (err error) {
+func (e *engine) awaitTraced(ctx context.Context, f *flight, begun *started, dst *item) (err error) {
 	ctx, end := e.traced(ctx, map[string]*flight{f.key: f}, begun)
-	defer func() { end(outcome{item: *it, err: err}.failure()) }()
-	return e.await(ctx, f, begun, it)
+	defer func() { end(outcome{item: *dst, err: err}.failure()) }()
+	return e.await(ctx, f, begun, dst)
 }
 
 // hit returns the item of a record that the store has found, if it may be served. If the

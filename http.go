@@ -240,7 +240,7 @@ func (s *session) use(cache string, fingerprint uint64) (status wire.Status) {
 	return status
 }
 
-// Hits implements [transport.Session]. It leaves all to Get if that might not answer from memory.
+// Hits implements [transport.Session]. It answers nothing in a state in which Get may refuse a request.
 func (s *session) Hits(cache string, fingerprint uint64, keys []string, answers []transport.Answer) {
 	if !s.behind && s.node.client.Load() == nil && s.use(cache, fingerprint) == wire.Status_OK {
 		s.last.answerHits(keys, answers)

@@ -103,20 +103,28 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 	return transport.Answer{}, f
 }
 
+// maxHitBytes bounds the values whose TTLs answerHits counts from one time. They fit one write: after
+// a write that waits for the peer, the TTLs of further ones would be too long.
+const maxHitBytes = 4 * wire.LargeValue
+
 // answerHits is answer for the keys whose records need no closer look: see [transport.Session].
 func (e *engine) answerHits(keys []string, answers []transport.Answer) {
 	s := e.store
 	s.items.Prefetch(keys)
 	at := clock.Now()
-	var served int64
+	var served, bytes int64
 	for i, key := range keys {
-		rec, expires, ok := s.items.Use(key, at)
+		rec, expires, ok := s.items.PeekTerms(key, at) // not a use yet: answer may count one
 		if !ok || rec.has(notFoundRecord) || rec.size() > wire.LargeValue || s.classify(rec, expires, at) != plain {
 			continue
+		}
+		if bytes += int64(rec.size()); bytes > maxHitBytes {
+			break
 		}
 		it, a := s.itemOf(rec, expires), &answers[i]
 		if a.TTL = it.ttlAt(at); a.TTL > 0 {
 			a.Value, a.Hot = it.bytes, e.meter != nil && e.meter.count(e.hash(key))
+			s.items.Use(key, at)
 			served++
 		}
 	}

@@ -3,6 +3,8 @@ package peercache
 import (
 	"context"
 	"log/slog"
+	"net"
+	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -13,16 +15,18 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// newSession returns a peer's session with a node that is alone, and the node's cache "c".
+// newSession returns a peer's session with a node, and the node's cache "c". The node reaches no peer, so
+// that its fence stays up after a pause.
 func newSession(t *testing.T, opts Options) (*session, *engine) {
 	t.Helper()
 	const self = "http://127.0.0.1:1"
-	n, err := NewNode(self, &NodeOptions{Insecure: true, Logger: slog.New(slog.DiscardHandler)})
+	dial := func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
+	n, err := NewNode(self, &NodeOptions{Insecure: true, Transport: &http.Transport{DialContext: dial}, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = n.Leave(context.WithoutCancel(t.Context())) })
-	if err := n.SetPeers(Peer{URL: self}); err != nil {
+	if err := n.SetPeers(Peer{URL: self}, Peer{URL: "http://127.0.0.1:2"}); err != nil {
 		t.Fatal(err)
 	}
 	synctest.Wait()
@@ -78,6 +82,23 @@ func TestHitsAnswersOnlyPlainValues(t *testing.T) {
 	})
 }
 
+// A record that Hits leaves to Get must not be used twice: two uses let an entry into the main queue.
+func TestHitsUsesOnlyWhatItAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, e := newSession(t, Options{})
+		it := item{expires: clock.After(clock.Now(), time.Hour), ring: e.ring().version}
+		e.store.keepLocked("value", it, clock.Now())
+		it.notFound = true
+		e.store.keepLocked("not found", it, clock.Now())
+		for range 2000 {
+			s.Hits("c", e.fingerprint, []string{"value", "not found"}, make([]transport.Answer, 2))
+		}
+		if hot := e.store.items.HotKeys(2); len(hot) != 1 || hot[0].Key != "value" {
+			t.Errorf("the keys that were used are %v, want only the value's", hot)
+		}
+	})
+}
+
 func TestHitsLeavesDoubtfulSessionsToGet(t *testing.T) {
 	for name, change := range map[string]func(*session, *engine){
 		"":               func(*session, *engine) {},
@@ -91,7 +112,9 @@ func TestHitsLeavesDoubtfulSessionsToGet(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, e := newSession(t, Options{})
 				fingerprint, answers := e.fingerprint, make([]transport.Answer, 1)
+				s.Hits("c", fingerprint, []string{"k"}, answers) // the session remembers the cache
 				change(s, e)
+				synctest.Wait()
 				e.store.keepLocked("k", item{expires: clock.After(clock.Now(), time.Hour), ring: e.ring().version}, clock.Now())
 				s.Hits("c", fingerprint, []string{"k"}, answers)
 				if got, want := answers[0].TTL > 0, name == ""; got != want {

@@ -78,6 +78,7 @@ type flight struct {
 
 	outcome outcome // set before done is closed, then constant
 
+	// Guarded by the shard's mutex too. They come last because most fetches do not need them.
 	cancel    func() // ends the call's context; nil until it has one
 	watchers  []watch
 	followers []*flight // of loaders: they end with this one, unless its call releases them

@@ -68,7 +68,7 @@ type counters struct {
 	// Only the LRU counts Gets and hits. These are subtracted: hits that could not be served.
 	notHits, notCopyHits atomic.Int64
 
-	peerGets atomic.Int64 // the last one: a fetch needs the shard's mutex too
+	peerGets atomic.Int64 // next to the shard's mutex, which a fetch locks too
 }
 
 // uncount takes back a hit of the LRU.

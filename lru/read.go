@@ -99,7 +99,7 @@ func (s *shard[V]) find(version uint64, hash uint32, key string) (ref, *node[V])
 		}
 		p := &pages[r>>pageShift]
 		nodes, keys := p.nodes.Load(), p.keys.Load()
-		if nodes == nil || s.mu.version.Load() != version { // see slab.node for the first
+		if nodes == nil || s.mu.version.Load() != version { // slab.node says why nil is checked here
 			return 0, nil
 		}
 		if n := &nodes[r&slotMask]; n.load().keyLen() == min(len(key), longKey) && keys.has(r&slotMask, key) {

@@ -138,9 +138,12 @@ func (c *clientConn) start() bool {
 }
 
 // ask sends a query. It reports false if the connection is closed.
-func (c *clientConn) ask(q *Query) bool {
+func (c *clientConn) ask(q *Query) bool { return c.askAmong(q, math.MaxInt) }
+
+// askAmong is ask, but also reports false if more than most requests would be pending.
+func (c *clientConn) askAmong(q *Query, most int) bool {
 	c.mu.Lock()
-	if c.closed {
+	if c.closed || c.used >= most {
 		c.mu.Unlock()
 		return false
 	}

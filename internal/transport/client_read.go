@@ -215,13 +215,6 @@ func (c *clientConn) isClosed() bool {
 	return c.closed
 }
 
-// isIdle reports whether no request is pending.
-func (c *clientConn) isIdle() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.used == 0
-}
-
 // endAll ends all pending requests, with the error that broke the connection first.
 func (c *clientConn) endAll(err error) {
 	c.mu.Lock()

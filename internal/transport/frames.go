@@ -15,8 +15,8 @@ const (
 	maxBuffer   = 72 << 10 // room for a value of wire.LargeValue; larger frames get memory of their own
 	largeStep   = 16 << 10 // least memory to add for one of those
 
-	// maxBatch is room for four values of wire.LargeValue. So many are written at once, and read at
-	// once as answers. That makes their fetches a fifth faster than one at a time.
+	// maxBatch is room for four values of wire.LargeValue. One write sends that many, and one read takes
+	// them. That makes their fetches a fifth faster than one at a time.
 	maxBatch = 4 * maxBuffer
 )
 

@@ -18,6 +18,11 @@ const (
 	// maxInFlight bounds the queries that are under way to one peer.
 	maxInFlight = 4096
 
+	// maxExpected bounds the requests on the connection for large values up to which a key that was large
+	// is asked for there at once. Their values must fit the peer's queue if it loads all at the same time:
+	// so only keys of up to a quarter of wire.MaxValue count (TestLargeValuesLoadedAgainAtOnceArrive).
+	maxExpected = 4
+
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.
 	// Then the upgrade is tried again: the proxy in the way may be gone.
 	postTime = time.Minute
@@ -109,28 +114,39 @@ func (p *peer) ask(q *Query) {
 	case n > maxInFlight:
 		p.refuse(q)
 		return
-	case len(q.Keys) == 1:
-		q.large = p.expectsLarge(q, n == 1)
+	case len(q.Keys) == 1 && p.askAsLarge(q, n == 1):
+		return
 	}
 	p.connector(q.large).ask(q)
 }
 
-// expectsLarge reports whether a query for one key should take the connection for large values at once,
-// which saves a round trip. It does if the key's last value was large. It also does if another key's
-// was, and the query is alone: then nothing is ahead of a small value.
-func (p *peer) expectsLarge(q *Query, alone bool) bool {
+// askAsLarge sends a query for one key by the connection for large values if its value is probably large,
+// and reports whether it did. That saves a round trip. It does if the key's last value was large, and few
+// requests are ahead. It also does if another key's was, and the query is alone: then nothing is ahead of
+// a small value.
+func (p *peer) askAsLarge(q *Query, alone bool) bool {
 	c := p.connector(true).live.Load()
 	if c == nil {
 		return false
 	}
-	place, hash := p.largeKey(q)
-	return place.Load() == hash || alone && p.wasLarge.Load() && c.isIdle()
+	most := 1
+	if place, hash := p.largeKey(q); place.Load() == hash {
+		most = maxExpected
+	} else if !alone || !p.wasLarge.Load() {
+		return false
+	}
+	q.large = true
+	if c.askAmong(q, most) {
+		return true
+	}
+	q.large = false
+	return false
 }
 
 // noteSize notes the size of a value that came by the connection for large ones.
 func (p *peer) noteSize(q *Query, size int) {
 	p.wasLarge.Store(size > wire.LargeValue)
-	if place, hash := p.largeKey(q); size > wire.LargeValue {
+	if place, hash := p.largeKey(q); size > wire.LargeValue && size <= wire.MaxValue/maxExpected {
 		place.Store(hash)
 	} else {
 		place.CompareAndSwap(hash, 0)

@@ -25,7 +25,7 @@ var (
 // embed it in their own state of the request, so that both are one allocation. It must not be
 // changed or copied between [Transport.Ask] and the end, nor used again before it is zeroed.
 type Query struct {
-	// The goroutine that reads answers needs only these fields, which fit one cache line.
+	// The fields that are used for each answer come first, so that they share a cache line.
 
 	Asker      Asker
 	Keys       []string
@@ -64,8 +64,8 @@ func (q *Query) Extra() *Extras {
 // parts is the progress of a query with several keys or several requests.
 type parts struct {
 	answered []bool       // by key; nil if there is only one
-	open     atomic.Int32 // requests under way, less one: the first, and those for large values
-	err      error        // with which the first one has ended
+	open     atomic.Int32 // plus one for each request for a large value, minus one for each request that has ended
+	err      error        // with which the first request has ended
 }
 
 // An Asker takes the answers to a [Query]. Its methods must not block, nor run code of the

@@ -35,7 +35,8 @@ type Server interface {
 }
 
 // A Session serves the requests of one peer. The transport calls its methods one at a time, in
-// the order of the requests, except that Hits looks ahead among Gets in a row. They must not block: see [Reply] for requests that take longer.
+// the order of the requests, except that Hits takes several Gets in a row first. They must not
+// block: see [Reply] for requests that take longer.
 type Session interface {
 	// Require says which invalidations this process must have applied before it answers
 	// the requests that follow. An error is the peer's fault, and ends its connection.
@@ -232,7 +233,7 @@ func (s *serverConn) beat() {
 		return
 	}
 	time.AfterFunc(beatInterval, s.beat)
-	if s.out.size > maxBuffer {
+	if s.out.full() {
 		return // the queue itself shows that this process is alive, once the peer accepts it
 	}
 	s.out.append(wire.Heartbeat)

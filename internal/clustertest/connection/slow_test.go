@@ -140,6 +140,37 @@ func TestManyValuesLoadedAtOnceArrive(t *testing.T) {
 	})
 }
 
+// The asker knows that the values are large. If it asked for all on the connection for large values, the
+// owner would have to queue more than it may when the loads end.
+func TestLargeValuesLoadedAgainAtOnceArrive(t *testing.T) {
+	for size, n := range map[int]int{1 << 20: 60, wire.MaxValue: 4} {
+		synctest.Test(t, func(t *testing.T) {
+			c := cachetest.NewCluster(t, 2)
+			value := strings.Repeat("v", size)
+			cache := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
+				time.Sleep(10 * time.Millisecond)
+				return value, time.Minute, nil
+			}, &peercache.Options{MaxBytes: 1 << 30, CopyTTL: -1})[0]
+			c.Delay(1, time.Millisecond)
+			for round := range 2 {
+				var wg sync.WaitGroup
+				for i := range n {
+					key := clustertest.OwnedBy(t, c, cache, fmt.Sprint(i, "-"), 1)
+					wg.Go(func() {
+						if got, err := cache.Get(t.Context(), key); err != nil || len(got) != size {
+							t.Errorf("round %d: Get of %d bytes: %d bytes, %v", round, size, len(got), err)
+						}
+					})
+				}
+				wg.Wait()
+				if err := cache.Clear(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+			}
+		})
+	}
+}
+
 func TestGetWaitsForLargeSets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := cachetest.NewCluster(t, 2)
