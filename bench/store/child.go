@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 
@@ -11,7 +12,7 @@ import (
 )
 
 // A child is this program, run again to hold one store. Its parent sends it a
-// job and, for a speed job, bursts. The child answers each with its
+// job and, for speed and memory, bursts. The child answers each with its
 // measurements. They exchange JSON over the child's standard input and output.
 // The child ends when its input does.
 
@@ -40,11 +41,7 @@ func serve(in io.Reader, out io.Writer) error {
 	case j.Speed != nil:
 		return j.Speed.serve(libs[0], requests, answers)
 	case j.Memory != nil:
-		use, err := j.Memory.measure(libs[0])
-		if err != nil {
-			return err
-		}
-		return answers.Encode(use)
+		return j.Memory.serve(libs[0], requests, answers)
 	case j.Bound != nil:
 		peak, err := j.Bound.measure(libs[0])
 		if err != nil {
@@ -53,6 +50,23 @@ func serve(in io.Reader, out io.Writer) error {
 		return answers.Encode(peak)
 	}
 	return fmt.Errorf("job for %s without Speed, Memory or Bound", j.Library)
+}
+
+// answerBursts answers each burst with a sample, until the requests end.
+func answerBursts(requests *json.Decoder, answers *json.Encoder, run func(burst) sample) error {
+	for {
+		var b burst
+		err := requests.Decode(&b)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := answers.Encode(run(b)); err != nil {
+			return err
+		}
+	}
 }
 
 // once starts a child for a job with a single answer.

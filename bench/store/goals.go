@@ -76,14 +76,14 @@ func (p *plan) setGoals(libs []contender, samples [][][]sample) []goal {
 }
 
 // memoryGoals has the cost of an entry, and of marking it compared with otter.
-func memoryGoals(uses map[string]memoryUse) []goal {
-	mine, ok := uses[stores.Cache]
+func memoryGoals(byName map[string][]sample) []goal {
+	mine, ok := byName[stores.Cache]
 	if !ok {
 		return nil
 	}
-	goals := []goal{{"heap bytes per entry", 220, mine.Bytes}}
-	if other, ok := uses["otter"]; ok && other.MarkMs > 0 {
-		goals = append(goals, goal{"CPU of one GC mark: peercache / otter", 1, mine.MarkMs / other.MarkMs})
+	goals := []goal{{"heap bytes per entry", 220, mine[0].Memory.Bytes}}
+	if other, ok := byName["otter"]; ok {
+		goals = append(goals, goal{"CPU of one GC mark: peercache / otter", 1, ratio(mine, other)})
 	}
 	return goals
 }

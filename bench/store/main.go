@@ -1,7 +1,7 @@
 // Store compares peercache within one process with other libraries, and prints
 // the results as Markdown tables:
 //
-//	go run ./store                    # all tables, in about six minutes
+//	go run ./store                    # all tables, in about ten minutes
 //	go run ./store -only hit,memory   # some of them
 //	go run ./store -short             # a smoke test, a few seconds for each table
 //
@@ -60,6 +60,15 @@ func (p *plan) pick(a, b int) int {
 	return a
 }
 
+// withOneStart returns a plan with as many rounds, all after one start. It is for
+// stores of a million entries, which take seconds to fill and to reach a steady
+// state.
+func (p *plan) withOneStart() *plan {
+	one := *p
+	one.starts, one.rounds = 1, p.starts*p.rounds
+	return &one
+}
+
 // operations returns the length of a speedJob's sequence.
 func (p *plan) operations() int { return p.pick(1<<21, 1<<14) }
 
@@ -101,7 +110,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	only := flags.String("only", strings.Join(tableNames(), ","), "`tables` to measure, separated by commas")
 	names := flags.String("stores", "", "`libraries` to measure, separated by commas; default all")
 	procs := flags.String("procs", "1,2", "`values` of GOMAXPROCS, each with as many goroutines, separated by commas")
-	flags.IntVar(&p.starts, "starts", program.Starts, "how often the processes are started; each start has its own rounds")
+	flags.IntVar(&p.starts, "starts", program.Starts, "how often the processes for hits are started; each start has its own rounds")
 	flags.IntVar(&p.rounds, "rounds", 7, "`number` of rounds; many short rounds tolerate more noise than a few long ones")
 	flags.DurationVar(&p.burst, "time", 60*time.Millisecond, "how long each library runs in a round")
 	program.BuildsFlag(flags, &p.builds)

@@ -1,8 +1,9 @@
 package main
 
 import (
-	"math"
+	"encoding/json"
 	"runtime"
+	"runtime/debug"
 	"runtime/metrics"
 	"strings"
 
@@ -19,14 +20,10 @@ type memoryUse struct {
 	Bytes   float64 // live heap for each held entry
 	Objects float64 // heap objects for each held entry
 	Charged float64 // bytes by the store's own count for each held entry; 0 if it has none
-	MarkMs  float64 // CPU time of marking the heap once, in milliseconds
 }
 
-// collections is the number of forced collections, of which the shortest
-// counts. Arbitrary.
-const collections = 9
-
-func (j *memoryJob) measure(lib stores.Library) (memoryUse, error) {
+// serve fills a store, and answers each burst with the CPU time of one mark.
+func (j *memoryJob) serve(lib stores.Library, requests *json.Decoder, answers *json.Encoder) error {
 	before := liveHeap()
 	blob := strings.Repeat("v", j.ValueSize)
 	loads := 0
@@ -38,7 +35,7 @@ func (j *memoryJob) measure(lib stores.Library) (memoryUse, error) {
 		},
 	})
 	if err != nil {
-		return memoryUse{}, err
+		return err
 	}
 	defer store.Close()
 	for i := range j.Entries {
@@ -68,17 +65,12 @@ func (j *memoryJob) measure(lib stores.Library) (memoryUse, error) {
 		Objects: float64(after.objects-before.objects) / n,
 		Charged: float64(charged) / n,
 	}
-	use.MarkMs = math.Inf(1)
-	for range collections {
-		// The runtime measures elapsed time, including time in which the
-		// operating system runs other programs. That can only add to the
-		// result, so the lowest one is the best.
+	debug.FreeOSMemory() // the processes of all libraries run at the same time
+	return answerBursts(requests, answers, func(burst) sample {
 		begin := markSeconds()
 		runtime.GC()
-		use.MarkMs = min(use.MarkMs, 1e3*(markSeconds()-begin))
-	}
-	runtime.KeepAlive(store)
-	return use, nil
+		return sample{Nanos: 1e9 * (markSeconds() - begin), Memory: use}
+	})
 }
 
 // A heap holds the size of the live heap.

@@ -2,9 +2,7 @@ package main
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"runtime"
 	"strings"
@@ -52,6 +50,8 @@ type sample struct {
 	Allocs float64
 	Bytes  float64 // allocated
 	Misses float64 // includes loads of read-through stores
+
+	Memory memoryUse // of a memoryJob, whose operation is a mark of the garbage collector
 }
 
 // keySize is the length of all keys, in bytes.
@@ -128,19 +128,7 @@ func (j *speedJob) serve(lib stores.Library, requests *json.Decoder, answers *js
 			store.Get(s.ask[i])
 		}
 	}
-	for {
-		var b burst
-		err := requests.Decode(&b)
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if err := answers.Encode(s.run(store, b)); err != nil {
-			return err
-		}
-	}
+	return answerBursts(requests, answers, func(b burst) sample { return s.run(store, b) })
 }
 
 // run runs one burst.

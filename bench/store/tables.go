@@ -83,7 +83,7 @@ func printMixed(ctx context.Context, p *plan) error {
 		few, many := t.job, t.job
 		few.WritePercent, many.WritePercent = 5, 50
 		fmt.Fprintf(p.out, "\n## Gets by Zipf, Sets evenly, over %d keys %s\n", t.job.Asked, t.title)
-		samples, err := p.speeds(ctx, libs, []column{{"5 % Sets", few}, {"50 % Sets", many}})
+		samples, err := p.withOneStart().speeds(ctx, libs, []column{{"5 % Sets", few}, {"50 % Sets", many}})
 		if err != nil {
 			return err
 		}
@@ -108,14 +108,9 @@ func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) (
 		rows[i] = []string{lib.name()}
 	}
 	for _, c := range columns {
-		samples := make([][][]sample, len(p.procs))
-		for k := range samples {
-			samples[k] = make([][]sample, len(libs))
-		}
-		for range p.starts {
-			if err := p.turns(ctx, libs, c.job, samples); err != nil {
-				return nil, err
-			}
+		samples, err := p.measure(ctx, libs, job{Speed: &c.job})
+		if err != nil {
+			return nil, err
 		}
 		all = append(all, samples)
 		for k, procs := range p.procs {
@@ -166,9 +161,24 @@ func ratio(samples, base []sample) float64 {
 	return table.Median(ratios, func(x float64) float64 { return x })
 }
 
+// measure runs a job with all libraries. It returns the samples by number of
+// processors, library and round.
+func (p *plan) measure(ctx context.Context, libs []contender, j job) ([][][]sample, error) {
+	samples := make([][][]sample, len(p.procs))
+	for k := range samples {
+		samples[k] = make([][]sample, len(libs))
+	}
+	for range p.starts {
+		if err := p.turns(ctx, libs, j, samples); err != nil {
+			return nil, err
+		}
+	}
+	return samples, nil
+}
+
 // turns starts a process for each library, and runs a job with all in turns. It
-// adds to the samples, which are by number of processors, library and round.
-func (p *plan) turns(ctx context.Context, libs []contender, j speedJob, samples [][][]sample) (err error) {
+// adds to the samples.
+func (p *plan) turns(ctx context.Context, libs []contender, j job, samples [][][]sample) (err error) {
 	children := make([]*program.Child, len(libs))
 	defer func() {
 		for i, c := range children {
@@ -184,7 +194,8 @@ func (p *plan) turns(ctx context.Context, libs []contender, j speedJob, samples 
 		for k, procs := range p.procs {
 			for i, lib := range libs {
 				if children[i] == nil {
-					if children[i], err = lib.build.Start(ctx, job{Library: lib.library, Speed: &j}); err != nil {
+					j.Library = lib.library
+					if children[i], err = lib.build.Start(ctx, j); err != nil {
 						return err
 					}
 				}
@@ -210,7 +221,7 @@ func (b burst) run(c *program.Child) (s sample, err error) {
 }
 
 func printMemory(ctx context.Context, p *plan) error {
-	libs, err := p.libraries(stores.Cache, "peercache-struct", "peercache-node", "peercache-node-struct", stores.LRU,
+	libs, err := p.contenders(stores.Cache, "peercache-struct", "peercache-node", "peercache-node-struct", stores.LRU,
 		"otter", "otter-ttl", "theine", "ristretto", stores.Classic, "sturdyc", "bigcache", "freecache",
 		"groupcache-view", "groupcache/lru", "map")
 	if err != nil {
@@ -219,17 +230,21 @@ func printMemory(ctx context.Context, p *plan) error {
 	j := memoryJob{Entries: p.pick(1_000_000, 20_000), ValueSize: 100}
 	fmt.Fprintf(p.out, "\n## Memory: %d entries of %d-byte keys and %d-byte values\n\n", j.Entries, keySize, j.ValueSize)
 	table.Head(p.out, "", "heap bytes per entry", "of which charged", "heap objects per entry", "CPU of one GC mark, ms", "entries held, %")
-	uses := make(map[string]memoryUse)
-	for _, lib := range libs {
-		var use memoryUse
-		if err := once(ctx, job{Library: lib.Name, Memory: &j}, &use); err != nil {
-			return err
-		}
-		uses[lib.Name] = use
-		table.Row(p.out, lib.Name, fmt.Sprintf("%.0f", use.Bytes), known(use.Charged, 0), fmt.Sprintf("%.2f", use.Objects),
-			fmt.Sprintf("%.1f", use.MarkMs), strconv.FormatFloat(100*use.Held, 'f', 1, 64))
+	marks := p.withOneStart()
+	marks.procs = []int{runtime.GOMAXPROCS(0)}
+	samples, err := marks.measure(ctx, libs, job{Memory: &j})
+	if err != nil {
+		return err
 	}
-	p.printGoals(memoryGoals(uses))
+	byName := make(map[string][]sample)
+	for i, lib := range libs {
+		rounds := samples[0][i]
+		byName[lib.name()] = rounds
+		use, mark := rounds[0].Memory, table.Median(rounds, func(s sample) float64 { return s.Nanos / 1e6 })
+		table.Row(p.out, lib.name(), fmt.Sprintf("%.0f", use.Bytes), known(use.Charged, 0), fmt.Sprintf("%.2f", use.Objects),
+			fmt.Sprintf("%.1f", mark), strconv.FormatFloat(100*use.Held, 'f', 1, 64))
+	}
+	p.printGoals(memoryGoals(byName))
 	return nil
 }
 
