@@ -52,6 +52,7 @@ func work(in io.Reader, out io.Writer) error {
 	}
 	heap := make([]byte, j.Heap<<20)
 	defer runtime.KeepAlive(heap)
+	useOnce(len(heap))
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
 	if j.Server != "" {
@@ -78,6 +79,17 @@ func work(in io.Reader, out io.Writer) error {
 	}
 	_, err = io.Copy(io.Discard, in)
 	return err
+}
+
+// useOnce writes to as much memory as garbage will take, and frees it. Otherwise
+// the first seconds would measure page faults, which a service has long behind
+// it.
+func useOnce(bytes int) {
+	garbage := make([]byte, bytes)
+	for i := 0; i < len(garbage); i += os.Getpagesize() {
+		garbage[i] = 1
+	}
+	runtime.GC()
 }
 
 // receive forwards bursts and returns the reason when they end. This must also
