@@ -9,13 +9,13 @@ import (
 // A busy peer sends dozens of Gets in one write, most of them for one key of the same cache. The session
 // looks up their keys together.
 
-// maxGroup bounds the Gets of a group (arbitrary: more were no faster).
+// maxGroup bounds the Gets of a group (arbitrary).
 const maxGroup = 32
 
 // A group is Gets that have arrived in a row, and differ only in their key. The name and the keys are parts
 // of the frames.
 type group struct {
-	like    Get // without keys
+	like    Get // what they have in common; its Keys are room for the one that is passed to Get
 	ids     []uint64
 	keys    []string
 	answers []Answer

@@ -20,7 +20,7 @@ const (
 
 	// maxExpected bounds the requests on the connection for large values up to which a key that was large
 	// is asked for there at once. Their values must fit the peer's queue if it loads all at the same time:
-	// so only keys of up to a quarter of wire.MaxValue count (TestLargeValuesLoadedAgainAtOnceArrive).
+	// so only values of up to a quarter of wire.MaxValue count (TestLargeValuesLoadedAgainAtOnceArrive).
 	maxExpected = 4
 
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.
