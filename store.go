@@ -546,9 +546,9 @@ func (s *store) forget(key string) { s.items.Remove(key) }
 // close drops everything and ends the flights with ErrClosed. Superseded ones continue for their
 // waiters, unless they share a context with one that is ended.
 func (s *store) close() {
+	var flights []*flight
 	for i := range s.shards {
 		sh := &s.shards[i]
-		var flights []*flight
 		sh.mu.Lock()
 		sh.closed = true
 		for kind := range sh.flights {
@@ -559,9 +559,14 @@ func (s *store) close() {
 			}
 		}
 		sh.mu.Unlock()
-		for _, f := range flights {
-			s.abort(f, ErrClosed)
-		}
+	}
+	// All end before any context does: a loader that returns gives its place to a queued load
+	// (TestCloseDropsQueuedLoads).
+	for _, f := range flights {
+		s.end(f, outcome{err: ErrClosed})
+	}
+	for _, f := range flights {
+		s.abort(f, ErrClosed)
 	}
 	s.items.Clear()
 }
