@@ -1,7 +1,8 @@
 // Package cachetest runs a cluster of peercache nodes inside a test. The nodes,
 // their gossip and their HTTP servers are real. The network between them is in
 // memory, and the test controls it: [Cluster.Kill], [Cluster.Pause],
-// [Cluster.Partition] and [Cluster.Delay] inject faults.
+// [Cluster.Partition], [Cluster.Delay], [Cluster.Jitter] and [Cluster.Lose]
+// inject faults.
 //
 // It works best in a bubble of testing/synctest. There, the seconds that gossip
 // needs to detect a failure pass in milliseconds, and a test can measure time

@@ -277,14 +277,14 @@ func (h *direction) sendLocked(now time.Time, seg segment) {
 	h.size += len(seg.data)
 	seg.departed = !h.path.senderPaused
 	if seg.departed && !h.path.cut {
-		seg.arrival = now.Add(h.path.delay)
+		seg.arrival = now.Add(h.path.transfer())
 		if i := len(h.inFlight); i > 0 && seg.arrival.Before(h.inFlight[i-1].arrival) {
 			seg.arrival = h.inFlight[i-1].arrival // the delay was longer then: keep the order
 		}
 	}
 	last := len(h.inFlight) - 1
 	switch {
-	case last < 0 && seg.departed && !h.path.cut && h.path.delay == 0:
+	case last < 0 && seg.departed && !h.path.cut && seg.arrival.Equal(now):
 		h.received.Write(seg.data)
 		h.end = max(h.end, seg.end)
 	case last >= 0 && seg.end == endNone && h.inFlight[last].end == endNone &&
@@ -321,7 +321,7 @@ func (h *direction) arriveLocked(now time.Time) (next time.Time) {
 func (h *direction) applyLocked(now time.Time, p path) {
 	h.arriveLocked(now)
 	h.path = p
-	earliest := now.Add(p.delay)
+	earliest := now.Add(p.transfer())
 	for i := range h.inFlight {
 		seg := &h.inFlight[i]
 		seg.departed = seg.departed || !p.senderPaused

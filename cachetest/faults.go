@@ -2,11 +2,17 @@ package cachetest
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 )
+
+// All is an index for [Cluster.Delay], [Cluster.Jitter] and [Cluster.Lose]. It
+// stands for every node, including nodes that are added later. A later call
+// for one node replaces the value for that node.
+const All = math.MinInt32 // not -1, which a failed search returns
 
 const (
 	convergeTimeout = time.Minute
@@ -67,13 +73,51 @@ func (c *Cluster) Heal() {
 
 // Delay adds the latency d to everything that the i-th node sends or receives
 // from now on, in each direction. Between two nodes, their delays add up. Data
-// that a node sends to itself is not delayed. The default is 0.
+// that a node sends to itself is not delayed. The default is 0. i may be [All].
 func (c *Cluster) Delay(i int, d time.Duration) {
 	c.tb.Helper()
 	if d < 0 {
 		c.tb.Fatalf("cachetest: a delay of %v is negative", d)
 	}
-	c.net.delay(c.member(i).host, d)
+	c.changeLink(i, func(l *link) { l.delay = d })
+}
+
+// Jitter adds a random latency from 0 to d to each packet and each write that
+// the i-th node sends or receives from now on, on top of Delay. A connection
+// keeps the order of its data. Packets, and data on different connections, may
+// overtake each other. This shows races that a network without delay hides.
+// The default is 0. i may be [All].
+func (c *Cluster) Jitter(i int, d time.Duration) {
+	c.tb.Helper()
+	if d < 0 {
+		c.tb.Fatalf("cachetest: a jitter of %v is negative", d)
+	}
+	c.changeLink(i, func(l *link) { l.jitter = d })
+}
+
+// Lose drops a random share, from 0 to 1, of the packets that the i-th node
+// sends or receives from now on. The default is 0. i may be [All].
+//
+// Gossip's UDP packets are lost for good. Connections lose no data, as with
+// TCP: a lost write arrives 200 ms later, and a lost dial takes a second
+// longer. The wait doubles with each further loss, up to six in a row. With a
+// share of 1, writes and dials wait until the share is lowered.
+func (c *Cluster) Lose(i int, share float64) {
+	c.tb.Helper()
+	if !(share >= 0 && share <= 1) { // also refuses NaN
+		c.tb.Fatalf("cachetest: a loss of %v is not a share from 0 to 1", share)
+	}
+	c.changeLink(i, func(l *link) { l.loss = share })
+}
+
+// changeLink applies set to the link of the i-th node, or of All.
+func (c *Cluster) changeLink(i int, set func(*link)) {
+	c.tb.Helper()
+	var h *host
+	if i != All {
+		h = c.member(i).host
+	}
+	c.net.changeLink(h, set)
 }
 
 // Converge waits until the nodes that can reach each other agree: each is

@@ -85,7 +85,7 @@ func TestKillIsSeenAfterTheDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, hosts := newHosts(t, 2)
 		a, _ := connect(t, hosts[0], hosts[1])
-		n.delay(hosts[1], time.Second)
+		setDelay(hosts[1], time.Second)
 		start := time.Now()
 		n.kill(hosts[1])
 		wantReadError(t, a, syscall.ECONNRESET)
@@ -101,7 +101,7 @@ func TestPartitionHoldsBytesUntilHeal(t *testing.T) {
 		a, b := connect(t, hosts[0], hosts[1])
 		c, d := connect(t, hosts[0], hosts[0])
 		write(t, a, "arrived, ")
-		n.delay(hosts[0], time.Second)
+		setDelay(hosts[0], time.Second)
 		write(t, a, "in flight, ")
 		n.partition(apart)
 		write(t, a, "during")
@@ -125,7 +125,7 @@ func TestPartitionHoldsDialsUntilHeal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, hosts := newHosts(t, 3)
 		l := listen(t, hosts[1])
-		n.delay(hosts[1], time.Second)
+		setDelay(hosts[1], time.Second)
 		connected := false
 		ended := inBackground(func() {
 			_, err := hosts[0].dial(t.Context(), "tcp", l.Addr().String())
@@ -151,7 +151,7 @@ func TestPartitionDropsPackets(t *testing.T) {
 		n, hosts := newHosts(t, 2)
 		a, b := listenPacket(t, hosts[0]), listenPacket(t, hosts[1])
 		send(t, a, b, "arrived")
-		n.delay(hosts[0], time.Second)
+		setDelay(hosts[0], time.Second)
 		send(t, a, b, "in flight")
 		n.partition(apart)
 		send(t, a, b, "during")
@@ -217,7 +217,7 @@ func TestPausedHostSendsNothingUntilResume(t *testing.T) {
 		a, b := connect(t, hosts[0], hosts[1])
 		s, from := listenPacket(t, hosts[0]), listenPacket(t, hosts[1])
 		l := listen(t, hosts[0])
-		n.delay(hosts[1], time.Second)
+		setDelay(hosts[1], time.Second)
 		write(t, b, "before")
 		n.pause(hosts[1], true)
 		write(t, b, " during")

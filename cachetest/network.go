@@ -31,6 +31,7 @@ type network struct {
 	mu          sync.Mutex // guards the fields below, and those of hosts, listeners and sockets; locked before a connection's mutex, never after it
 	hosts       map[netip.Addr]*host
 	connections map[*connection]struct{}
+	newLink     link // of hosts that are added later
 	closed      bool
 	changed     signal // the rules changed or a full backlog has room again: waiting dials retry
 }
@@ -44,8 +45,8 @@ type host struct {
 
 	killed bool
 	paused bool
-	group  int           // hosts of different groups cannot reach each other
-	delay  time.Duration // added to all that it sends or receives
+	group  int // hosts of different groups cannot reach each other
+	link   link
 
 	listeners   map[uint16]*listener
 	sockets     map[uint16]*socket
@@ -55,7 +56,7 @@ type host struct {
 
 // A path holds the rules for one direction between two hosts.
 type path struct {
-	delay          time.Duration
+	route
 	cut            bool // nothing arrives
 	senderPaused   bool // nothing leaves the sender
 	receiverPaused bool // the receiver reads nothing
@@ -76,6 +77,7 @@ func (n *network) host(ip netip.Addr) *host {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	h.link = n.newLink
 	n.hosts[ip] = h
 	return h
 }
@@ -88,8 +90,8 @@ func (h *host) network() *peercache.Network {
 func (n *network) pathLocked(from, to *host) path {
 	p := path{senderPaused: from.paused, receiverPaused: to.paused}
 	if from != to { // a host reaches itself without the network
-		p.cut = from.group != to.group
-		p.delay = from.delay + to.delay
+		p.route = route{from.link, to.link}
+		p.cut = from.group != to.group || p.losesAll()
 	}
 	return p
 }
@@ -147,8 +149,19 @@ func (n *network) pause(h *host, paused bool) {
 	n.change(func() { h.paused = paused && !h.killed })
 }
 
-func (n *network) delay(h *host, d time.Duration) {
-	n.change(func() { h.delay = d })
+// changeLink applies set to the link of a host. If h is nil, it applies set to
+// the links of all hosts, including those that are added later.
+func (n *network) changeLink(h *host, set func(*link)) {
+	n.change(func() {
+		if h != nil {
+			set(&h.link)
+			return
+		}
+		set(&n.newLink)
+		for _, h := range n.hosts {
+			set(&h.link)
+		}
+	})
 }
 
 // partition puts each host in the group that groupOf returns.
@@ -164,7 +177,7 @@ func (n *network) partition(groupOf func(*host) int) {
 func (n *network) restore() {
 	n.change(func() {
 		for _, h := range n.hosts {
-			h.paused, h.group, h.delay = false, 0, 0
+			h.paused, h.group, h.link = false, 0, link{}
 		}
 	})
 }
@@ -246,10 +259,10 @@ func (h *host) dial(ctx context.Context, network, addr string) (net.Conn, error)
 			case <-changed:
 			case <-ctx.Done():
 			}
-		case !reached && p.delay > 0:
+		case !reached && p.route != route{}:
 			n.mu.Unlock()
 			reached = true
-			timer := time.NewTimer(2 * p.delay)
+			timer := time.NewTimer(p.handshake())
 			select {
 			case <-timer.C:
 			case <-ctx.Done():

@@ -327,9 +327,9 @@ func TestConcurrentWritesAreNotMixed(t *testing.T) {
 
 func TestDelaysOfBothEndsAddUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, hosts := newHosts(t, 3)
-		n.delay(hosts[0], 10*time.Millisecond)
-		n.delay(hosts[1], 5*time.Millisecond)
+		_, hosts := newHosts(t, 3)
+		setDelay(hosts[0], 10*time.Millisecond)
+		setDelay(hosts[1], 5*time.Millisecond)
 		start := time.Now()
 		took := func(what string, want time.Duration) {
 			t.Helper()
@@ -357,12 +357,12 @@ func TestDelaysOfBothEndsAddUp(t *testing.T) {
 
 func TestShorterDelayKeepsOrderOfBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, hosts := newHosts(t, 2)
+		_, hosts := newHosts(t, 2)
 		a, b := connect(t, hosts[0], hosts[1])
-		n.delay(hosts[0], time.Second)
+		setDelay(hosts[0], time.Second)
 		start := time.Now()
 		write(t, a, "first ")
-		n.delay(hosts[0], 0)
+		setDelay(hosts[0], 0)
 		write(t, a, "second")
 		wantRead(t, b, "first second")
 		if got := time.Since(start); got != time.Second {
@@ -394,7 +394,7 @@ func TestDialEndsWithItsContext(t *testing.T) {
 		n, hosts := newHosts(t, 2)
 		l := listen(t, hosts[1])
 		for name, fault := range map[string]func(){
-			"slow":        func() { n.delay(hosts[0], time.Hour) },
+			"slow":        func() { setDelay(hosts[0], time.Hour) },
 			"partitioned": func() { n.partition(func(h *host) int { return int(h.ip.As4()[3]) }) },
 			"paused self": func() { n.pause(hosts[0], true) },
 			"paused peer": func() { n.pause(hosts[1], true); _ = l.Close() },
@@ -510,4 +510,8 @@ func TestListenerCloseWakesWaitingDial(t *testing.T) {
 		_ = l.Close()
 		ended()
 	})
+}
+
+func setDelay(h *host, d time.Duration) {
+	h.net.changeLink(h, func(l *link) { l.delay = d })
 }

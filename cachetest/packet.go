@@ -59,12 +59,12 @@ func (n *network) deliverLocked(now time.Time, p packet) {
 		return
 	}
 	s, path := to.sockets[p.to.Port()], n.pathLocked(p.from.host, to)
-	if s == nil || path.cut || len(s.queue) >= maxQueue {
+	if s == nil || path.cut || path.loses() || len(s.queue) >= maxQueue {
 		return
 	}
-	p.arrival = now.Add(path.delay)
+	p.arrival = now.Add(path.latency())
 	// After packets with the same arrival time: packets of one sender keep
-	// their order as long as no delay changes.
+	// their order as long as the delay does not vary.
 	i, _ := slices.BinarySearchFunc(s.queue, p, func(q, p packet) int {
 		if q.arrival.After(p.arrival) {
 			return 1

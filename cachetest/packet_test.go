@@ -121,9 +121,9 @@ func TestCloseWakesReadFrom(t *testing.T) {
 
 func TestSlowHostDoesNotDelayOthersPackets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, hosts := newHosts(t, 3)
+		_, hosts := newHosts(t, 3)
 		slow, fast, to := listenPacket(t, hosts[0]), listenPacket(t, hosts[1]), listenPacket(t, hosts[2])
-		n.delay(hosts[0], time.Second)
+		setDelay(hosts[0], time.Second)
 		start := time.Now()
 		send(t, slow, to, "slow 1")
 		send(t, slow, to, "slow 2")

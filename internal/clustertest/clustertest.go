@@ -72,6 +72,19 @@ func leaks() error {
 	return err
 }
 
+// Jitter is the largest delay of a node in a cluster of NewCluster. A message passes two
+// nodes, so it takes up to twice as long: about as long as within a data center.
+const Jitter = 300 * time.Microsecond
+
+// NewCluster is cachetest.NewCluster with delays that vary, also for nodes that are added
+// later. A network without delay hides races between messages.
+func NewCluster(tb testing.TB, n int) *cachetest.Cluster {
+	tb.Helper()
+	c := cachetest.NewCluster(tb, n)
+	c.Jitter(cachetest.All, Jitter)
+	return c
+}
+
 // ErrDown is the error of loaders whose origin is down.
 var ErrDown = errors.New("origin down")
 
