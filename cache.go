@@ -173,6 +173,8 @@ type Options struct {
 	// they are, protocol buffer messages use Proto, and all other types JSON. Only with these defaults
 	// may a new version of the program change the type of the values: see New.
 	Codec Codec
+
+	HotTTL time.Duration // Deprecated: Use CopyTTL. HotTTL applies only if CopyTTL is 0.
 }
 
 // An Invalidation tells [Options].OnInvalidate what to drop.
@@ -198,7 +200,7 @@ const (
 func (o *Options) withDefaults() Options {
 	var opts Options
 	if o != nil {
-		opts = *o
+		opts = o.fromDeprecated()
 	}
 	checkCodec(opts.Codec)
 	if opts.Replicas < 0 || opts.Replicas > maxReplicas {
@@ -569,4 +571,4 @@ func (c *Cache[V]) Keys() iter.Seq[string] {
 }
 
 // Stats returns the cache's statistics.
-func (c *Cache[V]) Stats() Stats { return c.engine.stats() }
+func (c *Cache[V]) Stats() Stats { return c.engine.stats().withDeprecated() }

@@ -52,6 +52,16 @@ type Stats struct {
 
 	LoadDurations  Histogram // of the LoadCalls
 	FetchDurations Histogram // of about one in 16 requests for values to peers, with the loads that these wait for
+
+	HotHits   int64 `json:"-"` // Deprecated: Use CopyHits.
+	LoadNanos int64 `json:"-"` // Deprecated: Use LoadTime.
+	Orphans   int64 `json:"-"` // Deprecated: Use FallbackLoads.
+	Peeked    int64 `json:"-"` // Deprecated: Use HandoffHits.
+	Hedged    int64 `json:"-"` // Deprecated: Use HedgeWins.
+	Handed    int64 `json:"-"` // Deprecated: Use HandedOff.
+	Refused   int64 `json:"-"` // Deprecated: Use StaleRejected.
+	Detached  int64 `json:"-"` // Deprecated: Use Superseded.
+	Needed    int64 `json:"-"` // Deprecated: Use LateInvalidations.
 }
 
 // counters are the statistics of one shard of a store. Each shard has its own, so that cores that
@@ -137,6 +147,20 @@ type NodeStats struct {
 	Strangers      int64         // packets, connections and requests refused because they came from outside the cluster
 	FailedPeers    int64         // members that died or were cut off; the node goes on trying to reach them
 	RingDigest     uint64        // identifies the members and the owner of each key; all members that agree have the same; 0 on a node that is no member
+
+	Tripped     int64 `json:"-"` // Deprecated: Use BreakerTrips.
+	Silences    int64 `json:"-"` // Deprecated: Use Timeouts.
+	Streams     int64 `json:"-"` // Deprecated: Use Connections.
+	Rubbish     int64 `json:"-"` // Deprecated: Use ProtocolErrors.
+	Twins       int64 `json:"-"` // Deprecated: Use URLConflicts.
+	Partials    int64 `json:"-"` // Deprecated: Use PartialErrors.
+	Pulled      int64 `json:"-"` // Deprecated: Use Recovered.
+	Passed      int64 `json:"-"` // Deprecated: Use Skipped.
+	Fences      int64 `json:"-"` // Deprecated: Use Pauses.
+	Records     int64 `json:"-"` // Deprecated: Use LogEntries.
+	RecordBytes int64 `json:"-"` // Deprecated: Use LogBytes.
+	Remembered  int64 `json:"-"` // Deprecated: Use Tombstones.
+	Lost        int64 `json:"-"` // Deprecated: Use FailedPeers.
 }
 
 // Stats returns the node's statistics.
@@ -171,7 +195,7 @@ func (n *Node) Stats() NodeStats {
 		gossip := g.Stats()
 		s.Health, s.Rejected, s.FailedPeers, s.URLConflicts = gossip.Health, gossip.Rejected, gossip.FailedPeers, gossip.URLConflicts
 	}
-	return s
+	return s.withDeprecated()
 }
 
 // histogramBounds cover a fetch on a fast network and a load that takes as long as LoadTimeout. Each is
