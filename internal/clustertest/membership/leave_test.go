@@ -2,150 +2,290 @@ package membership_test
 
 import (
 	"context"
-	"log/slog"
+	"errors"
+	"fmt"
+	"io"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-func TestJoinDoesNotUndoLeave(t *testing.T) {
-	t.Parallel()
-	first := clustertest.NewJoined(t, clustertest.ValueOf)
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", clustertest.Anywhere)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Cluster: first.Cluster(), Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	dialed, left := make(chan struct{}), make(chan struct{})
-	var again atomic.Bool
-	_, handler := n.Handler()
-	server := &http.Server{ReadHeaderTimeout: time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !again.Swap(true) { // the first request comes from the peer that dials back
-			close(dialed)
-			<-left
+// slowKeys returns a loader that needs this delay for keys that begin with "slow".
+func slowKeys(delay time.Duration) peercache.Loader[string] {
+	return func(_ context.Context, key string) (string, time.Duration, error) {
+		if strings.HasPrefix(key, "slow") {
+			time.Sleep(delay)
 		}
-		handler.ServeHTTP(w, r)
-	})}
-	go func() { _ = server.Serve(l) }()
-	defer server.Close()
-	joined := make(chan error, 1)
-	go func() { joined <- n.Join(t.Context(), first.GossipAddr()) }()
-	<-dialed
-	clustertest.Eventually(t, "the node knows its peer", func() bool {
-		return slices.ContainsFunc(n.Peers(), func(p peercache.Peer) bool { return p.URL == first.Self().URL })
-	})
-	leaving := make(chan error, 1)
-	go func() { leaving <- n.Leave(t.Context()) }()
-	clustertest.Eventually(t, "Leave has begun", func() bool {
-		err := n.Join(t.Context())
-		return err != nil && strings.Contains(err.Error(), "has left")
-	})
-	early := clustertest.IsReady(n)
-	close(left)
-	joinErr, leaveErr := <-joined, <-leaving
-	if early {
-		t.Skip("the machine is too slow: after a second the node entered the ring unchecked, before it could leave")
-	}
-	if joinErr == nil {
-		t.Error("Join returned nil after Leave had begun")
-	}
-	if leaveErr != nil {
-		t.Errorf("Leave: %v", leaveErr)
-	}
-	if clustertest.IsReady(n) {
-		t.Error("the node became active after Leave had begun")
+		return "value of " + key, time.Hour, nil
 	}
 }
 
-// Peers know a node some tens of milliseconds before it is in their ring. If it leaves in
-// this time without telling them, they take it for dead.
-func TestLeaveDuringJoinTellsOthers(t *testing.T) {
-	t.Parallel()
-	a := clustertest.NewJoined(t, clustertest.ValueOf)
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", clustertest.Anywhere)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Cluster: a.Cluster(), Gossip: clustertest.Anywhere, Logger: clustertest.DiscardLogger()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	took := make(chan time.Duration, 1)
-	var again atomic.Bool
-	server := &http.Server{ReadHeaderTimeout: time.Second, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		if again.Swap(true) {
-			return
+func TestLeaveLosesNoAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 3)
+		caches := cachetest.Caches(c, "c", slowKeys(200*time.Millisecond), &peercache.Options{CopyTTL: -1})
+		stop := make(chan struct{})
+		var wg sync.WaitGroup
+		for g := range clustertest.FullOr(20, 4) {
+			wg.Go(func() {
+				for i := 0; ; i++ {
+					select {
+					case <-stop:
+						return
+					case <-time.After(time.Millisecond):
+					}
+					prefix := []string{"slow", "fast"}[g%2]
+					clustertest.WantValue(t, caches[g%2*2], fmt.Sprint(prefix, "-", g, "-", i))
+				}
+			})
 		}
-		go func() { // a knows this node now, and dials it back
-			start := time.Now()
-			if err := n.Leave(t.Context()); err != nil {
-				t.Errorf("Leave: %v", err)
+		time.Sleep(time.Second)
+		if err := c.Node(1).Leave(t.Context()); err != nil {
+			t.Errorf("Leave: %v", err)
+		}
+		time.Sleep(time.Second)
+		close(stop)
+		wg.Wait()
+		for _, i := range []int{0, 2} {
+			if s := caches[i].Stats(); s.PeerGets == 0 || s.PeerErrors != 0 {
+				t.Errorf("node %d: %d fetches, %d without an answer, want some and none", i, s.PeerGets, s.PeerErrors)
 			}
-			took <- time.Since(start)
-		}()
-	})}
-	go func() { _ = server.Serve(l) }()
-	defer server.Close()
-	err = n.Join(t.Context(), a.GossipAddr())
-	if !again.Load() {
-		_ = n.Leave(t.Context())
-		t.Skip("the machine is too slow: after a second the node entered the ring unchecked, before it could leave")
-	}
-	if err == nil {
-		t.Error("Join returned nil after Leave had begun")
-	}
-	if d := <-took; d > 4*time.Second {
-		t.Errorf("Leave took %v, want at most a moment", d)
-	}
-	wait := 3500 * time.Millisecond // a death would be noticed by then
-	if *clustertest.Full {
-		wait = 5 * time.Second
-	}
-	<-time.After(wait)
-	if lost := a.Stats().FailedPeers; lost != 0 {
-		t.Errorf("the other node counts %d failed members, want none", lost)
-	}
+		}
+	})
 }
 
-func TestLeaveDuringJoinLogsNoWarning(t *testing.T) {
-	var log clustertest.Warnings
-	dialling := make(chan struct{}, 10)
-	n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Gossip: clustertest.Anywhere, Logger: slog.New(&log), Network: &peercache.Network{
-		Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			dialling <- struct{}{}
-			<-ctx.Done()
-			return nil, ctx.Err()
-		},
-		Listen: func(network, addr string) (net.Listener, error) {
-			return new(net.ListenConfig).Listen(t.Context(), network, addr)
-		},
-		ListenPacket: func(network, addr string) (net.PacketConn, error) {
-			return new(net.ListenConfig).ListenPacket(t.Context(), network, addr)
-		},
-	}})
+func TestLeaveIsBoundedWhenPeersHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 4)
+		for _, i := range []int{0, 1, 2} {
+			c.Pause(i)
+		}
+		start := time.Now()
+		if err := c.Node(3).Leave(t.Context()); err != nil {
+			t.Errorf("Leave: %v", err)
+		}
+		if took := time.Since(start); took > 7*time.Second {
+			t.Errorf("Leave took %v, want at most 5s to tell and 2s to answer", took)
+		}
+	})
+}
+
+func TestLeaveWithEndedContextReturnsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 3)
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		start := time.Now()
+		if err := c.Node(0).Leave(ended); !errors.Is(err, context.Canceled) {
+			t.Errorf("Leave: %v, want context.Canceled", err)
+		}
+		if d := time.Since(start); d > 50*time.Millisecond {
+			t.Errorf("Leave took %v, want it to stop at once", d)
+		}
+		if err := c.Node(0).Leave(t.Context()); err != nil {
+			t.Errorf("Leave again: %v", err)
+		}
+		c.Converge()
+	})
+}
+
+func TestSecondLeaveCanCutTheFirstShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 2)
+		first := make(chan error, 1)
+		go func() { first <- c.Node(1).Leave(t.Context()) }()
+		synctest.Wait()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		start := time.Now()
+		if err := c.Node(1).Leave(ended); !errors.Is(err, context.Canceled) {
+			t.Errorf("the second Leave: %v, want context.Canceled", err)
+		}
+		if err := <-first; !errors.Is(err, context.Canceled) {
+			t.Errorf("the first Leave: %v, want context.Canceled: it was cut short", err)
+		}
+		if d := time.Since(start); d > 50*time.Millisecond {
+			t.Errorf("they took %v, want the node to stop at once", d)
+		}
+	})
+}
+
+func TestLeaveAfterLeaveReturnsNil(t *testing.T) {
+	n, err := peercache.NewNode("http://127.0.0.1:8080", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	joined := make(chan error, 1)
-	go func() { joined <- n.Join(t.Context(), "127.0.0.2") }()
-	<-dialling
 	if err := n.Leave(t.Context()); err != nil {
-		t.Errorf("Leave: %v", err)
+		t.Fatal(err)
 	}
-	if err := <-joined; err == nil {
-		t.Error("Join returned nil after Leave had begun")
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	for range 100 {
+		if err := n.Leave(ended); err != nil {
+			t.Fatalf("Leave of a node that has left: %v, want nil", err)
+		}
 	}
-	if len(log.Lines()) != 0 {
-		t.Errorf("a node that has left logged warnings: %q", log.Lines())
+}
+
+func TestLeaveWaitsForJoinThatOpensSockets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		listening, release := make(chan struct{}), make(chan struct{})
+		n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Logger: clustertest.DiscardLogger(), Network: &peercache.Network{
+			Dial: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
+			Listen: func(string, string) (net.Listener, error) {
+				close(listening)
+				<-release
+				return nil, errors.New("taken")
+			},
+			ListenPacket: func(string, string) (net.PacketConn, error) { return nil, net.ErrClosed },
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		joined := make(chan error, 1)
+		go func() { joined <- n.Join(t.Context()) }()
+		<-listening
+		left := make(chan error, 1)
+		go func() { left <- n.Leave(t.Context()) }()
+		synctest.Wait()
+		select {
+		case err := <-left:
+			t.Error("Leave has returned while Join opens sockets")
+			left <- err
+		default:
+		}
+		close(release)
+		if err := <-joined; err == nil {
+			t.Error("Join that could not bind: no error")
+		}
+		if err := <-left; err != nil {
+			t.Errorf("Leave: %v", err)
+		}
+	})
+}
+
+func TestAbruptLeaveEndsRequestsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 3)
+		caches := cachetest.Caches(c, "c", slowKeys(5*time.Second), nil)
+		key := clustertest.OwnedBy(t, c, caches[0], "slow", 1)
+		got := make(chan time.Duration)
+		var left time.Time
+		go func() {
+			clustertest.WantValue(t, caches[0], key)
+			got <- time.Since(left)
+		}()
+		time.Sleep(time.Second)
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		left = time.Now()
+		_ = c.Node(1).Leave(ended)
+		if d := time.Since(left); d > 50*time.Millisecond {
+			t.Errorf("Leave with an ended context took %v", d)
+		}
+		if d := <-got; d > 5*time.Second+50*time.Millisecond {
+			t.Errorf("the value came %v after its owner ended, want the time of one load", d)
+		}
+	})
+}
+
+func TestLeaveClosesAllConnections(t *testing.T) {
+	bad, runs := 0, clustertest.FullOr(50, 10)
+	for range runs {
+		synctest.Test(t, func(t *testing.T) {
+			var open atomic.Int32
+			listeners := map[string]*clustertest.PipeListener{}
+			var node *peercache.Node
+			var err error
+			node, err = peercache.NewNode("http://127.0.0.1:8001", &peercache.NodeOptions{Insecure: true, Logger: clustertest.DiscardLogger(), Network: &peercache.Network{
+				Dial: func(ctx context.Context, _, addr string) (net.Conn, error) {
+					time.Sleep(10 * time.Millisecond)
+					conn, err := listeners[addr].Dial(context.WithoutCancel(ctx))
+					if err != nil {
+						return nil, err
+					}
+					open.Add(1)
+					return &openConn{Conn: conn, open: &open}, nil
+				},
+				Listen:       func(string, string) (net.Listener, error) { return nil, net.ErrClosed },
+				ListenPacket: func(string, string) (net.PacketConn, error) { return nil, net.ErrClosed },
+			}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			peers := []peercache.Peer{node.Self()}
+			for _, addr := range []string{"127.0.0.1:8002", "127.0.0.1:8003"} {
+				l := clustertest.NewPipeListener()
+				listeners[addr] = l
+				server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+					fallSilent(r)
+				})}
+				go func() { _ = server.Serve(l) }()
+				defer server.Close()
+				peers = append(peers, peercache.Peer{URL: "http://" + addr})
+			}
+			if err := node.SetPeers(peers...); err != nil {
+				t.Fatal(err)
+			}
+			o := &clustertest.Origin{}
+			cache := peercache.New("c", o.Load, &peercache.Options{Node: node})
+			ownersOf, key := clustertest.Owners(peers, "c"), ""
+			for i := 0; ; i++ {
+				key = fmt.Sprint("k", i)
+				if own := ownersOf(key, 2); own[0] != node.Self().URL && own[1] != node.Self().URL {
+					break
+				}
+			}
+			got := make(chan struct{})
+			go func() {
+				defer close(got)
+				clustertest.WantValue(t, cache, key)
+			}()
+			time.Sleep(100 * time.Millisecond)
+			ended, cancel := context.WithCancel(t.Context())
+			cancel()
+			if err := node.Leave(ended); !errors.Is(err, context.Canceled) {
+				t.Error(err)
+			}
+			<-got
+			time.Sleep(time.Second)
+			if open.Load() != 0 {
+				bad++
+				time.Sleep(2 * time.Minute)
+			}
+		})
 	}
+	if bad > 0 {
+		t.Errorf("a connection was left open for a minute in %d of %d runs", bad, runs)
+	}
+}
+
+// An openConn is a connection that is counted while it is open.
+type openConn struct {
+	net.Conn
+	open *atomic.Int32
+	done atomic.Bool
+}
+
+func (c *openConn) Close() error {
+	if !c.done.Swap(true) {
+		c.open.Add(-1)
+	}
+	return c.Conn.Close()
+}
+
+// fallSilent returns when the client has gone. The server notices that only after it has
+// read the body.
+func fallSilent(r *http.Request) {
+	_, _ = io.Copy(io.Discard, r.Body)
+	<-r.Context().Done()
 }

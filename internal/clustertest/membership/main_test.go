@@ -2,9 +2,21 @@
 package membership_test
 
 import (
+	"context"
+	"net"
 	"testing"
 
+	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
 func TestMain(m *testing.M) { clustertest.MainWithChildren(m, nil) }
+
+// noNetwork returns a network in which a node can neither listen nor connect.
+func noNetwork() *peercache.Network {
+	return &peercache.Network{
+		Dial:         func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
+		Listen:       func(string, string) (net.Listener, error) { return nil, net.ErrClosed },
+		ListenPacket: func(string, string) (net.PacketConn, error) { return nil, net.ErrClosed },
+	}
+}

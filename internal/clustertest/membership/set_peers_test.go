@@ -1,4 +1,4 @@
-package cluster_test
+package membership_test
 
 import (
 	"context"
@@ -7,92 +7,12 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
-
-func TestJoinFailsOnPermanentErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 1)
-		if err := c.Node(0).Join(t.Context()); err == nil {
-			t.Error("a second Join: no error")
-		}
-		if err := c.Node(0).SetPeers(c.Node(0).Self()); err == nil {
-			t.Error("SetPeers after Join: no error")
-		}
-	})
-	for _, seed := range []string{"", ":7946", "a b:1", "http://10.0.0.1:7946", "10.0.0.1:port", "10.0.0.1:99999", "fe80:::1"} {
-		n, err := peercache.NewNode("http://127.0.0.1:8080", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := n.Join(t.Context(), seed); err == nil || !strings.Contains(err.Error(), "seed") {
-			t.Errorf("Join(%q): %v, want an error about the seed", seed, err)
-		}
-	}
-	n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Insecure: true, Gossip: "192.0.2.1:0"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := n.Join(t.Context()); err == nil || !strings.Contains(err.Error(), "192.0.2.1") {
-		t.Errorf("Join with a gossip address of another machine: %v, want an error that names it", err)
-	}
-}
-
-func TestJoinRefusesSeedsWithoutPort(t *testing.T) {
-	for _, seed := range []string{"127.0.0.1:https", "127.0.0.1:0", "127.0.0.1:"} {
-		n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Insecure: true, Gossip: "127.0.0.1:0", Logger: clustertest.DiscardLogger()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := n.Join(t.Context(), seed); err == nil {
-			t.Errorf("Join(%q): no error", seed)
-		}
-		_ = n.Leave(t.Context())
-	}
-}
-
-func TestJoinRefusesGossipOnAnotherHost(t *testing.T) {
-	n, err := peercache.NewNode("http://192.0.2.1:8080", &peercache.NodeOptions{Insecure: true, Gossip: "127.0.0.1:0"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = n.Join(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "192.0.2.1") || !strings.Contains(err.Error(), "127.0.0.1") {
-		t.Errorf("Join: %v, want an error that names both addresses", err)
-	}
-	_ = n.Leave(t.Context())
-}
-
-func TestGossipMayListenOnAllAddresses(t *testing.T) {
-	n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Gossip: ":0", Insecure: true, Logger: clustertest.DiscardLogger()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := n.Join(t.Context()); err != nil {
-		t.Errorf("Join with gossip on :0: %v", err)
-	}
-	_ = n.Leave(t.Context())
-}
-
-func TestJoinKeepsTryingUnreachableSeeds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
-		c.Partition([]int{0}, []int{1})
-		late := c.Add() // it reaches no other node: it is in neither group
-		if got := c.Node(late).Peers(); len(got) != 1 {
-			t.Errorf("Peers of a node that reaches no other = %v, want itself", got)
-		}
-		time.Sleep(5 * time.Minute)
-		c.Heal()
-		c.Converge()
-	})
-}
 
 func TestSetPeersNeedsSecretOrInsecure(t *testing.T) {
 	for name, opts := range map[string]peercache.NodeOptions{
@@ -115,7 +35,7 @@ func TestSetPeersNeedsSecretOrInsecure(t *testing.T) {
 }
 
 func TestSetPeersKeepsLastValidList(t *testing.T) {
-	n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Insecure: true})
+	n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Insecure: true, Network: noNetwork(), Logger: clustertest.DiscardLogger()})
 	if err != nil {
 		t.Fatal(err)
 	}
