@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unsafe"
 
@@ -24,12 +25,13 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // Flags of every test binary that imports this package.
 var (
-	Full  = flag.Bool("full", false, "run longer forms of slow tests")
-	Long  = flag.Bool("long", false, "run the tests of faults for as long as the promises are stated for: minutes each")
+	Full  = testflag.Full
+	Long  = testflag.Long
 	Seeds = flag.Int("seeds", 0, "random schedules to run; 0 runs as many as each test does by default")
 	Seed  = flag.Uint64("seed", 0, "the first schedule's seed; 0 picks one")
 )
@@ -83,6 +85,13 @@ func NewCluster(tb testing.TB, n int) *cachetest.Cluster {
 	c := cachetest.NewCluster(tb, n)
 	c.Jitter(cachetest.All, Jitter)
 	return c
+}
+
+// Settle is synctest.Wait for a cluster of NewCluster: it lets messages in flight arrive, and
+// the answers to them. synctest.Wait alone returns while they are still on their way.
+func Settle() {
+	time.Sleep(40 * Jitter) // ten round trips: more than a dial, an upgrade and a chain of requests take
+	synctest.Wait()
 }
 
 // ErrDown is the error of loaders whose origin is down.

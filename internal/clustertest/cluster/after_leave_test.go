@@ -20,7 +20,7 @@ import (
 
 func TestNodeRemainsClientAfterLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
@@ -89,7 +89,7 @@ func TestClientOfRegistryDoesNotAskItself(t *testing.T) {
 
 func TestClientReachesMembersThatJoinedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var row atomic.Int64
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (int64, time.Duration, error) {
 			return row.Load(), time.Hour, nil
@@ -124,7 +124,7 @@ func TestClientReachesMembersThatJoinedLater(t *testing.T) {
 
 func TestClientRestsBetweenCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
 		if err := c.Node(0).Leave(t.Context()); err != nil {
 			t.Fatal(err)
@@ -144,7 +144,7 @@ func TestClientRestsBetweenCalls(t *testing.T) {
 
 func TestLeaveWithEndedContextStopsClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		if err := c.Node(0).Leave(t.Context()); err != nil {
@@ -153,8 +153,8 @@ func TestLeaveWithEndedContextStopsClient(t *testing.T) {
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		_ = c.Node(0).Leave(ended)
-		start := time.Now()
 		clustertest.WantValue(t, caches[1], "k")
+		start := time.Now()
 		clustertest.WantValue(t, caches[0], "k")
 		if got := o.Of("k"); got != 2 {
 			t.Errorf("%d loads, want one here and one by the others", got)
@@ -176,7 +176,7 @@ func TestLeaveWithEndedContextStopsClient(t *testing.T) {
 
 func TestRemoveIsPartialIfClientFindsNoMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
 		if err := c.Node(0).Leave(t.Context()); err != nil {
 			t.Fatal(err)
@@ -191,7 +191,7 @@ func TestRemoveIsPartialIfClientFindsNoMember(t *testing.T) {
 
 func TestLastNodeKeepsItsCacheAfterLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		for i := range 2 {
@@ -213,7 +213,7 @@ func TestLastNodeKeepsItsCacheAfterLeave(t *testing.T) {
 
 func TestNodesThatLeaveTogetherCanStillBeUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
 		var wg sync.WaitGroup
 		for i := range 4 {
@@ -270,7 +270,7 @@ func TestNothingRemovedIsServedAfterRandomLeaves(t *testing.T) {
 // leaveAndRemove makes a node leave at each of these times, and meanwhile and later calls Remove at all nodes
 // in turn. Messages take the delay.
 func leaveAndRemove(t *testing.T, delay time.Duration, leaves []time.Duration) {
-	c := cachetest.NewCluster(t, len(leaves))
+	c := clustertest.NewCluster(t, len(leaves))
 	var row atomic.Int64
 	caches := cachetest.Caches(c, "c", func(context.Context, string) (int64, time.Duration, error) {
 		return row.Load(), time.Hour, nil
@@ -296,7 +296,7 @@ func leaveAndRemove(t *testing.T, delay time.Duration, leaves []time.Duration) {
 
 func TestCacheWorksWithoutNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		c.Kill(0)
@@ -368,7 +368,7 @@ func TestLeavingNodeServesNothingRemoved(t *testing.T) {
 			i, err := strconv.Atoi(key)
 			return rows[i].Load(), time.Minute, err
 		}
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "rows", load, nil)
 		left := make(chan error, 1)
 		go func() { left <- c.Node(0).Leave(t.Context()) }()
@@ -394,7 +394,7 @@ func TestLeavingNodeServesNothingRemoved(t *testing.T) {
 
 func TestFetchInterruptedByLeaveIsStoredAsCopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", slowKeys(time.Second), nil)
 		key := clustertest.OwnedBy(t, c, caches[0], "slow", 1)
 		got := make(chan error, 1)
@@ -418,7 +418,7 @@ func TestFetchInterruptedByLeaveIsStoredAsCopy(t *testing.T) {
 
 func TestLeaveBehindFenceServesNothingOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		var row atomic.Int64
 		cache := cachetest.Caches(c, "c", func(context.Context, string) (int64, time.Duration, error) {
 			return row.Load(), time.Hour, nil
@@ -486,7 +486,7 @@ func TestRemoveOfLeavingNodeReachesNewMembers(t *testing.T) {
 	for _, after := range []time.Duration{400 * time.Millisecond, 600 * time.Millisecond, 1500 * time.Millisecond} {
 		t.Run(after.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, 2)
+				c := clustertest.NewCluster(t, 2)
 				caches := cachetest.Caches(c, "c", clustertest.ValueOf, nil)
 				var leaving sync.WaitGroup
 				leaving.Go(func() {

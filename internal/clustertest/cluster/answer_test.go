@@ -35,7 +35,7 @@ func TestPeersAgreeOnEveryKey(t *testing.T) {
 	for _, nodes := range []int{1, 2, 4} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, nodes)
+				c := clustertest.NewCluster(t, nodes)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(c, "c", o.Load, nil)
 				var all []string
@@ -81,7 +81,7 @@ func TestPeersAgreeOnEveryKey(t *testing.T) {
 
 func TestNotFoundIsCachedOnAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		var calls atomic.Int32
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
 			calls.Add(1)
@@ -115,7 +115,7 @@ func TestNotFoundIsCachedOnAllNodes(t *testing.T) {
 
 func TestLoaderErrorReachesCallersWithoutRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		for name, failure := range map[string]error{
 			"text":       errors.New("row locked"),
 			"overloaded": fmt.Errorf("too many queries: %w", peercache.ErrOverloaded),
@@ -169,7 +169,7 @@ func TestLoaderMayReturnErrorsOfThisPackage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster := cachetest.NewCluster(t, 3)
+				cluster := clustertest.NewCluster(t, 3)
 				var calls atomic.Int32
 				caches := cachetest.Caches(cluster, "c", func(context.Context, string) (string, time.Duration, error) {
 					calls.Add(1)
@@ -195,7 +195,7 @@ func TestLoaderMayReturnErrorsOfThisPackage(t *testing.T) {
 
 func TestFailingLoadAffectsOnlyItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		failure := errors.New("the disk is on fire")
 		stop := make(chan struct{})
 		caches := cachetest.Caches(c, "c", func(ctx context.Context, key string) (string, time.Duration, error) {
@@ -263,7 +263,7 @@ func TestFailingLoadAffectsOnlyItsKey(t *testing.T) {
 
 func TestPanicWithErrNotFoundIsPanicError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
 			panic(fmt.Errorf("bug: %w", peercache.ErrNotFound))
 		}, nil)
@@ -288,7 +288,7 @@ func (e *textlessError) Error() string { return e.text }
 
 func TestErrorThatPanicsOnOwnerIsItsAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var loads atomic.Int32
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
 			loads.Add(1)

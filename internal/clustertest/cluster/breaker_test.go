@@ -26,7 +26,7 @@ func TestBreakerOpensAfterOneRefusalOrThreeTimeouts(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster := cachetest.NewCluster(t, 4)
+				cluster := clustertest.NewCluster(t, 4)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(cluster, "c", o.Load, &peercache.Options{CopyTTL: -1})
 				time.Sleep(2 * time.Minute) // nodes no longer ask previous owners, which a silent peer would delay
@@ -54,7 +54,7 @@ func TestBreakerOpensAfterOneRefusalOrThreeTimeouts(t *testing.T) {
 func TestShortSilenceCostsOnlyRequestsUnderWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const callers = 16
-		cluster := cachetest.NewCluster(t, 4)
+		cluster := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(cluster, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		var keys []string
@@ -122,7 +122,7 @@ func TestBreakerClosesWhenProbeIsAnswered(t *testing.T) {
 
 func TestLoaderErrorsDoNotOpenBreaker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", func(_ context.Context, key string) (string, time.Duration, error) {
 			time.Sleep(time.Second)
 			if key[0] == 'n' {
@@ -148,7 +148,7 @@ func TestLoaderErrorsDoNotOpenBreaker(t *testing.T) {
 
 func TestBreakerClosesWhenPeerReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		c.Pause(1)
@@ -173,7 +173,7 @@ func TestBreakerClosesWhenPeerReturns(t *testing.T) {
 // For 10 s a peer accepts requests and does not answer.
 func TestPausedPeerDelaysFewGets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 5 * time.Millisecond}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		const keys = 5000

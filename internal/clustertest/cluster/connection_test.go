@@ -30,7 +30,7 @@ func otherKeys(c *cachetest.Cluster, cache *peercache.Cache[string], prefix stri
 
 func TestFastAnswersDoNotWaitForSlowLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := cachetest.NewCluster(t, 2) // without delay: the fast keys must take no time at all
 		caches := cachetest.Caches(c, "c", slowKeys(3*time.Second), &peercache.Options{CopyTTL: -1})
 		hit := otherKeys(c, caches[0], "hit", 1)[0]
 		clustertest.WantValue(t, caches[0], hit)
@@ -58,7 +58,7 @@ func TestFastAnswersDoNotWaitForSlowLoad(t *testing.T) {
 
 func TestSmallValuesDoNotWaitForLargeOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		large := strings.Repeat("v", 16<<20)
 		caches := cachetest.Caches(c, "c", func(_ context.Context, key string) (string, time.Duration, error) {
 			if strings.HasPrefix(key, "large") {
@@ -100,7 +100,7 @@ func TestSmallValuesDoNotWaitForLargeOne(t *testing.T) {
 
 func TestLargeUnstoredValueIsLoadedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		var calls atomic.Int32
 		large := strings.Repeat("v", 1<<20)
 		caches := cachetest.Caches(c, "c", clustertest.Constant(&calls, large, -1), nil)
@@ -115,7 +115,7 @@ func TestLargeUnstoredValueIsLoadedOnce(t *testing.T) {
 
 func TestLargestValueCanBeSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: -1})
 		key := otherKeys(c, caches[0], "k", 1)[0]
 		for _, size := range []int{100, 64 << 10, 64<<10 + 1, 1 << 20, 16 << 20} {
@@ -135,7 +135,7 @@ func TestLargestValueCanBeSet(t *testing.T) {
 
 func TestLargeRequestGetsMoreTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", slowKeys(0), &peercache.Options{CopyTTL: -1})
 		clustertest.WantValue(t, caches[0], otherKeys(c, caches[0], "k", 1)[0])
 		c.Delay(1, 20*time.Millisecond) // for every 256 KiB: a connection in memory carries no more at once
@@ -160,7 +160,7 @@ func TestLargeRequestGetsMoreTime(t *testing.T) {
 // gets time to arrive. This must not restart the timeout of earlier requests.
 func TestNewRequestsDoNotPostponeTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", slowKeys(0), &peercache.Options{CopyTTL: -1})
 		keys := otherKeys(c, caches[0], "k", 2)
 		long := otherKeys(c, caches[0], strings.Repeat("k", 100), 100)
@@ -190,7 +190,7 @@ func TestNewRequestsDoNotPostponeTimeout(t *testing.T) {
 
 func TestIdleConnectionClosesAndReopens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: -1})
 		key := otherKeys(c, caches[0], "k", 1)[0]
 		clustertest.WantValue(t, caches[0], key)
@@ -219,7 +219,7 @@ func TestIdleConnectionClosesAndReopens(t *testing.T) {
 // A request that begins and ends between two checks of the connection counts as use.
 func TestConnectionInUseStaysOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: -1})
 		key := otherKeys(c, caches[0], "k", 1)[0]
 		for _, pause := range []time.Duration{10 * time.Millisecond, time.Second, 30 * time.Second, 59 * time.Second} {
@@ -238,7 +238,7 @@ func TestConnectionInUseStaysOpen(t *testing.T) {
 func TestWaitingPeerRequestsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const bound, more = 1024, 76
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", slowKeys(time.Second), &peercache.Options{MaxLoads: -1})
 		hit := otherKeys(c, caches[0], "hit", 1)[0]
 		clustertest.WantValue(t, caches[1], hit)
@@ -256,7 +256,7 @@ func TestWaitingPeerRequestsAreBounded(t *testing.T) {
 				}
 			})
 		}
-		synctest.Wait()
+		clustertest.Settle()
 		clustertest.WantValue(t, caches[0], hit) // hits are still answered
 		wg.Wait()
 		if values.Load() != bound || busy.Load() != more {
@@ -274,7 +274,7 @@ func TestWaitingPeerRequestsAreBounded(t *testing.T) {
 
 func TestWaitingFetchesHoldNoGoroutines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		release := make(chan struct{})
 		var calls atomic.Int32
 		var caches []*peercache.Cache[string]
@@ -290,7 +290,7 @@ func TestWaitingFetchesHoldNoGoroutines(t *testing.T) {
 			}, &peercache.Options{Node: c.Node(i), MaxLoads: 1000, LoadTimeout: time.Minute}))
 		}
 		keys := otherKeys(c, caches[0], "k", 1000)
-		synctest.Wait()
+		clustertest.Settle()
 		before := runtime.NumGoroutine()
 		var wg sync.WaitGroup
 		for _, key := range keys {

@@ -27,7 +27,7 @@ func TestCopyExpiresWithItsEntry(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster := cachetest.NewCluster(t, 2)
+				cluster := cachetest.NewCluster(t, 2) // without delay: the instants of expiry are exact
 				caches := cachetest.Caches(cluster, "c", func(context.Context, string) (string, time.Duration, error) {
 					return "v", c.ttl, nil
 				}, &peercache.Options{CopyTTL: c.hot, MaxTTL: c.max})
@@ -56,7 +56,7 @@ func TestCopyExpiresWithItsEntry(t *testing.T) {
 
 func TestNegativeCopyTTLDisablesCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 1)
@@ -90,7 +90,7 @@ func TestMaxTTLAppliesToCopies(t *testing.T) {
 
 func TestUnstoredValueIsNotStoredByPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		var calls atomic.Int32
 		caches := cachetest.Caches(c, "c", clustertest.Constant(&calls, "v", -1), nil)
 		for range 2 {
@@ -123,7 +123,7 @@ func TestFallbackLoadIsStoredAsCopy(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster := cachetest.NewCluster(t, 6)
+				cluster := clustertest.NewCluster(t, 6)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(cluster, "c", o.Load, &peercache.Options{CopyTTL: c.copyTTL})
 				// Node 0 is not in the key's preference list. It asks two owners, and both hang.
@@ -169,7 +169,7 @@ func keyOf(t *testing.T, c *cachetest.Cluster) (string, []int) {
 // joinedByFive returns a cluster of six. Node 0 was alone when it loaded these keys.
 func joinedByFive(t *testing.T) (*cachetest.Cluster, []*peercache.Cache[string], []string) {
 	t.Helper()
-	c := cachetest.NewCluster(t, 1)
+	c := clustertest.NewCluster(t, 1)
 	caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
 	keys := make([]string, 200)
 	for i := range keys {

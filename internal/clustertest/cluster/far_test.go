@@ -16,7 +16,7 @@ import (
 // silent.
 func TestFarPeerAcknowledgesAgainAfterPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
 		c.Delay(2, 50*time.Millisecond)
 		for range 3 {
@@ -37,7 +37,7 @@ func TestFarPeerAcknowledgesAgainAfterPause(t *testing.T) {
 // A round trip to one of the nodes takes 200 ms.
 func TestFarNodeSharesItsKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		c.Delay(2, 100*time.Millisecond)
 		o := &clustertest.Origin{}
 		const keys = 200
@@ -62,7 +62,7 @@ func TestFarNodeSharesItsKeys(t *testing.T) {
 
 func TestFarClientLearnsOfNewMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		cachetest.Caches(c, "c", clustertest.ValueOf, nil)
 		if err := c.Node(0).Leave(t.Context()); err != nil {
 			t.Fatal(err)

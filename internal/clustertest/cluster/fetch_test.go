@@ -28,7 +28,7 @@ func slowKeys(delay time.Duration) peercache.Loader[string] {
 
 func TestColdKeyIsLoadedOnceInWholeCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 200 * time.Millisecond}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		callers := clustertest.FullOr(2000, 500)
@@ -56,7 +56,7 @@ func TestColdKeyIsLoadedOnceInWholeCluster(t *testing.T) {
 func TestCanceledCallerDoesNotAffectOthers(t *testing.T) {
 	for _, owner := range []int{0, 1} { // the load runs on the caller's node, or on a peer
 		synctest.Test(t, func(t *testing.T) {
-			c := cachetest.NewCluster(t, 2)
+			c := clustertest.NewCluster(t, 2)
 			o := &clustertest.Origin{Delay: time.Second}
 			caches := cachetest.Caches(c, "c", o.Load, nil)
 			key := clustertest.OwnedBy(t, c, caches[0], "k", owner)
@@ -95,7 +95,7 @@ func TestCanceledCallerDoesNotAffectOthers(t *testing.T) {
 
 func TestFailoverDoesNotWaitForSlowOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", slowKeys(5*time.Second), nil)
 		slow := clustertest.OwnedBy(t, c, caches[0], "slow", 1)
 		fast := clustertest.OwnedBy(t, c, caches[0], "fast", 2)
@@ -113,7 +113,7 @@ func TestFailoverDoesNotWaitForSlowOwner(t *testing.T) {
 
 func TestFallbackLoadsDoNotWaitForEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", slowKeys(5*time.Second), nil)
 		ownersOf := clustertest.Owners(c.Node(0).Peers(), "c")
 		keyWithoutSelf := func(prefix string) string {
@@ -139,7 +139,7 @@ func TestFallbackLoadsDoNotWaitForEachOther(t *testing.T) {
 
 func TestNextOwnerLoadsOnceWhenOwnerIsDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 100 * time.Millisecond}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		key := clustertest.OwnedBy(t, c, caches[1], "k", 0)
@@ -170,7 +170,7 @@ func TestNextOwnerLoadsOnceWhenOwnerIsDead(t *testing.T) {
 
 func TestSilentOwnerTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 100 * time.Millisecond}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		key := clustertest.OwnedBy(t, c, caches[1], "k", 0)
@@ -193,7 +193,7 @@ func TestSilentOwnerTimesOut(t *testing.T) {
 
 func TestSlowLoadDoesNotTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{Delay: 8 * time.Second}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		key := clustertest.OwnedBy(t, c, caches[1], "k", 0)
@@ -207,7 +207,7 @@ func TestSlowLoadDoesNotTimeOut(t *testing.T) {
 
 func TestNextOwnerGetsFullLoadTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", slowKeys(8*time.Second), nil)
 		key := clustertest.OwnedBy(t, c, caches[0], "slow", 1)
 		go func() {
@@ -223,7 +223,7 @@ func TestNextOwnerGetsFullLoadTimeout(t *testing.T) {
 
 func TestOwnerThatDiesWhileLoadingIsReplacedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var first atomic.Bool
 		caches := cachetest.Caches(c, "c", func(_ context.Context, key string) (string, time.Duration, error) {
 			if first.CompareAndSwap(false, true) {

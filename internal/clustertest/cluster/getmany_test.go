@@ -72,7 +72,7 @@ func TestGetManySplitsLongRequests(t *testing.T) {
 
 func TestGetManySharesInFlightCallsWithGet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{Delay: 100 * time.Millisecond}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := []string{"a", "b", "c", "d", "e", "f", "g", "h"}
@@ -100,7 +100,7 @@ func TestGetManySharesInFlightCallsWithGet(t *testing.T) {
 
 func TestGetManySurvivesDeadOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		c.Kill(2)
@@ -127,7 +127,7 @@ func TestGetManySurvivesDeadOwner(t *testing.T) {
 
 func TestGetManyErrorNamesKeyAndPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := new(clustertest.Origin)
 		o.Fail(errors.New("no"))
 		caches := cachetest.Caches(c, "c", o.Load, nil)
@@ -153,7 +153,7 @@ func TestGetManyErrorNamesKeyAndPeer(t *testing.T) {
 
 func TestEachRequestOfLongGetManyHasOwnTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", slowKeys(6*time.Second), &peercache.Options{MaxLoads: -1})
 		var keys []string
 		for i := 0; len(keys) < 2100; i++ {
@@ -171,7 +171,7 @@ func TestEachRequestOfLongGetManyHasOwnTimeout(t *testing.T) {
 
 func TestSlowKeyDoesNotDelayNextRequestOfGetMany(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", slowKeys(8*time.Second), nil)
 		keys := []string{clustertest.OwnedBy(t, c, caches[0], "slow", 1)}
 		for i := 0; len(keys) < 1500; i++ {
@@ -180,7 +180,7 @@ func TestSlowKeyDoesNotDelayNextRequestOfGetMany(t *testing.T) {
 			}
 		}
 		go func() { _, _ = caches[0].GetMany(t.Context(), keys) }()
-		synctest.Wait()
+		clustertest.Settle()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		for _, key := range keys[1:] {
@@ -194,7 +194,7 @@ func TestSlowKeyDoesNotDelayNextRequestOfGetMany(t *testing.T) {
 
 func TestWaitingGetManyHoldsFewGoroutines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		release := make(chan struct{})
 		var caches []*peercache.Cache[string]
 		for i := range 2 {
@@ -214,7 +214,7 @@ func TestWaitingGetManyHoldsFewGoroutines(t *testing.T) {
 			}
 			wg.Go(func() { _, _ = caches[0].GetMany(t.Context(), keys) })
 		}
-		synctest.Wait()
+		clustertest.Settle()
 		if n := runtime.NumGoroutine() - before; n > 200 {
 			t.Errorf("10 requests of 1,000 keys that wait hold %d goroutines", n)
 		}
@@ -227,7 +227,7 @@ func TestWaitingGetManyHoldsFewGoroutines(t *testing.T) {
 // then supersedes the fetch of one key, so that Close no longer finds it.
 func TestCloseEndsSupersededFetches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", func(ctx context.Context, _ string) (string, time.Duration, error) {
 			<-ctx.Done()
 			return "", 0, ctx.Err()

@@ -25,7 +25,7 @@ func TestLookupFindsOwnersEntryWithoutLoad(t *testing.T) {
 			}
 			return key + large, time.Minute, nil
 		}
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", load, &peercache.Options{StaleFor: time.Hour})
 		key, nobody := clustertest.OwnedBy(t, c, caches[0], "k", 0), clustertest.OwnedBy(t, c, caches[0], "nobody", 0)
 		lookup := func(node int, key string, want bool) time.Duration {
@@ -74,7 +74,7 @@ func TestLookupFindsOwnersEntryWithoutLoad(t *testing.T) {
 
 func TestLookupWithoutOwnerReturnsCopyOrError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", clustertest.ValueOf, nil)
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
 		clustertest.WantValue(t, caches[1], key)
@@ -91,7 +91,7 @@ func TestLookupWithoutOwnerReturnsCopyOrError(t *testing.T) {
 
 func TestLookupReturnsCopyOnlyWhileGetWould(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", clustertest.ValueOf, &peercache.Options{CopyTTL: time.Second})
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
 		clustertest.WantValue(t, caches[1], key)

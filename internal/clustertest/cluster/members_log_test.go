@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // A loggingT keeps what a cluster logs.
@@ -47,7 +47,7 @@ func TestNodeLogsMembersThatComeAndGo(t *testing.T) {
 		}
 		defer func() { _ = verbose.Set(before) }()
 		log := &loggingT{TB: t}
-		c := cachetest.NewCluster(log, 3)
+		c := clustertest.NewCluster(log, 3)
 		time.Sleep(2 * time.Second)
 		log.take(0)
 		wantOne := func(what, url string) {

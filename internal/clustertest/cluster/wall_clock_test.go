@@ -94,7 +94,7 @@ func TestWrongWallClockMovesNoExpiry(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := &dated{t: t, last: make(map[string]time.Time)}
-				cluster := cachetest.NewCluster(t, 5)
+				cluster := clustertest.NewCluster(t, 5)
 				caches := cachetest.Caches(cluster, "c", d.load, &peercache.Options{CopyTTL: wallCopyTTL})
 				for i := range caches {
 					cluster.Delay(i, wallDelay)

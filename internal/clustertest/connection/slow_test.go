@@ -82,7 +82,7 @@ func TestLargeValueOfPeerCausesNoTimeout(t *testing.T) {
 
 func TestTimeToDecodeCausesNoTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		codec := peercache.Codec{
 			Marshal: json.Marshal,
 			Unmarshal: func(b []byte, v any) error {
@@ -114,7 +114,7 @@ func TestTimeToDecodeCausesNoTimeout(t *testing.T) {
 // The owner has loaded all values before the first one has arrived.
 func TestManyValuesLoadedAtOnceArrive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		value := strings.Repeat("v", 48<<10)
 		loads := 0
 		load := func(_ context.Context, keys []string) (map[string]string, time.Duration, error) {
@@ -145,7 +145,7 @@ func TestManyValuesLoadedAtOnceArrive(t *testing.T) {
 func TestLargeValuesLoadedAgainAtOnceArrive(t *testing.T) {
 	for size, n := range map[int]int{1 << 20: 60, wire.MaxValue: 4} {
 		synctest.Test(t, func(t *testing.T) {
-			c := cachetest.NewCluster(t, 2)
+			c := clustertest.NewCluster(t, 2)
 			value := strings.Repeat("v", size)
 			cache := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
 				time.Sleep(10 * time.Millisecond)
@@ -173,7 +173,7 @@ func TestLargeValuesLoadedAgainAtOnceArrive(t *testing.T) {
 
 func TestGetWaitsForLargeSets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		value, largest := strings.Repeat("v", wire.LargeValue+1), strings.Repeat("v", wire.MaxValue)
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
 			return value, time.Hour, nil

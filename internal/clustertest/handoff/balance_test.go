@@ -97,7 +97,7 @@ func timesItsShare(t *testing.T, caches []*peercache.Cache[string], weights []in
 // equalCaches returns caches on a cluster.
 func equalCaches(t *testing.T, weights []int, load peercache.Loader[string], opts *peercache.Options) []*peercache.Cache[string] {
 	t.Helper()
-	return cachetest.Caches(cachetest.NewCluster(t, len(weights)), "c", load, opts)
+	return cachetest.Caches(clustertest.NewCluster(t, len(weights)), "c", load, opts)
 }
 
 // weightedCaches returns caches on bare nodes with these weights. The nodes of a cluster in

@@ -47,7 +47,7 @@ func reload(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Orig
 
 func TestLeaveCausesNoLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, 2000)
@@ -71,7 +71,7 @@ func TestLeaveCausesNoLoads(t *testing.T) {
 // A peer that is dead, and does not answer, delays a leave by a few seconds.
 func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		dead, peers := c.Node(2).Self().URL, c.Node(0).Peers()
@@ -97,7 +97,7 @@ func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
 // None of them sends its entries to another one.
 func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 8)
+		c := clustertest.NewCluster(t, 8)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, 1000)
@@ -121,7 +121,7 @@ func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
 func TestAllLeaveWithinASecond(t *testing.T) {
 	for nodes := range 6 {
 		synctest.Test(t, func(t *testing.T) {
-			c := cachetest.NewCluster(t, nodes+1)
+			c := clustertest.NewCluster(t, nodes+1)
 			var leaves sync.WaitGroup
 			for i := range nodes + 1 {
 				leaves.Go(func() {
@@ -141,7 +141,7 @@ func TestAllLeaveWithinASecond(t *testing.T) {
 // A node may hear too late that another one leaves, and hand off entries to it.
 func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, 1000)
@@ -169,7 +169,7 @@ func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
 // peers that have applied the Remove.
 func TestOldRemoveStopsNoHandoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		opts := &peercache.Options{CopyTTL: -1, Replicas: 1}
 		caches := cachetest.Caches(c, "c", o.Load, opts)
@@ -257,7 +257,7 @@ func TestJoinCausesNoLoads(t *testing.T) {
 	for name, wait := range map[string]time.Duration{"at once": 0, "when entries have followed": 2 * time.Minute} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, 3)
+				c := clustertest.NewCluster(t, 3)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 				keys := warm(t, caches, o, 2000)
@@ -313,7 +313,7 @@ func TestManyJoinsInARowCauseNoLoads(t *testing.T) {
 
 func TestRollingRestartCausesNoLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, 1000)
@@ -335,7 +335,7 @@ func TestRollingRestartCausesNoLoads(t *testing.T) {
 // The node leaves before its entries have moved to the owners of the last ring.
 func TestLeaveRightAfterJoinCausesNoLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, 2000)
@@ -416,7 +416,7 @@ func TestRestartWithoutGossipCausesNoLoads(t *testing.T) {
 // While a node leaves, peers get each of its keys once.
 func TestGetsDuringLeaveCauseNoLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		var keys []string
@@ -449,7 +449,7 @@ func TestNewOwnerAsksPreviousOwnersAtOnce(t *testing.T) {
 	step := clustertest.FullOr(time.Millisecond, 4*time.Millisecond)
 	for after := 15 * time.Millisecond; after <= 25*time.Millisecond; after += step {
 		synctest.Test(t, func(t *testing.T) {
-			c := cachetest.NewCluster(t, 4)
+			c := clustertest.NewCluster(t, 4)
 			o := &clustertest.Origin{}
 			caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 			keys := warm(t, caches, o, 400)
@@ -471,7 +471,7 @@ func TestNewOwnerAsksPreviousOwnersAtOnce(t *testing.T) {
 
 func TestHandoffRestoresNoRemovedEntry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: 1})
 		keys := warm(t, caches, o, 500)
@@ -498,7 +498,7 @@ func TestHandoffRestoresNoRemovedEntry(t *testing.T) {
 
 func TestCodecThatExitsGoroutineDelaysNoLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 1)
+		c := clustertest.NewCluster(t, 1)
 		load := func(context.Context, string) (int, time.Duration, error) { return 1, 0, nil }
 		before := peercache.New("c", load, &peercache.Options{Node: c.Node(0)})
 		var keys []string
@@ -531,7 +531,7 @@ func TestCodecThatExitsGoroutineDelaysNoLeave(t *testing.T) {
 // The leaving node has a cache that the others lack, as in a deploy that removes one.
 func TestUnknownCacheStopsNoHandoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, 300)
@@ -555,7 +555,7 @@ func TestLargeCacheDisplacesNoOtherFromHandoff(t *testing.T) {
 		t.Skip("takes 3 s: use -full")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 1)
+		c := clustertest.NewCluster(t, 1)
 		var loads atomic.Int32
 		large := cachetest.Caches(c, "large", clustertest.Constant(&loads, "v", 0), &peercache.Options{MaxBytes: 1 << 30})
 		for i := range 270_000 {

@@ -151,7 +151,7 @@ func TestLoadsPerKeyAfterClusterChanges(t *testing.T) {
 	} {
 		t.Run(scenario.change, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				scenario.happens(&scene{t: t, cluster: cachetest.NewCluster(t, sceneNodes), table: &table})
+				scenario.happens(&scene{t: t, cluster: clustertest.NewCluster(t, sceneNodes), table: &table})
 			})
 		})
 	}

@@ -17,7 +17,7 @@ func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, 5)
+				c := clustertest.NewCluster(t, 5)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: replicas})
 				keys := warm(t, caches, o, clustertest.FullOr(2000, 500))
@@ -47,7 +47,7 @@ func TestDeathCausesNoLoadsOfCopiedKeys(t *testing.T) {
 
 func testDeathOfCopiedKeys(t *testing.T, asked bool) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		dead := c.Node(4).Self().URL
@@ -82,7 +82,7 @@ func testDeathOfCopiedKeys(t *testing.T, asked bool) {
 // A peer that may be cut off goes on changing its keys: copies of them end with CopyTTL.
 func TestPartitionExtendsNoCopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var version atomic.Int64
 		load := func(context.Context, string) (string, time.Duration, error) {
 			return fmt.Sprint(version.Load()), time.Hour, nil
@@ -110,7 +110,7 @@ func TestPartitionExtendsNoCopy(t *testing.T) {
 
 func TestSetValuesAreReplicated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: 1})
 		for i := range 200 {
@@ -134,7 +134,7 @@ func TestSetValuesAreReplicated(t *testing.T) {
 // 0 has got 800 keys, most of them from peers, so that it may send hedged requests.
 func replicated(t *testing.T, o *clustertest.Origin) (*cachetest.Cluster, []*peercache.Cache[string]) {
 	t.Helper()
-	c := cachetest.NewCluster(t, 4)
+	c := clustertest.NewCluster(t, 4)
 	caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: 1})
 	for i := range 800 {
 		clustertest.WantValue(t, caches[0], fmt.Sprint("warm-", i))

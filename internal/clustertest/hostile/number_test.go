@@ -82,7 +82,7 @@ type numberTrial struct {
 }
 
 func newNumberTrial(t *testing.T) *numberTrial {
-	n := &numberTrial{T: t, cluster: cachetest.NewCluster(t, 4)}
+	n := &numberTrial{T: t, cluster: clustertest.NewCluster(t, 4)}
 	n.caches = cachetest.Caches(n.cluster, "c", func(context.Context, string) ([]byte, time.Duration, error) {
 		return fmt.Append(nil, n.origin.Load()), time.Hour, nil
 	}, nil)

@@ -115,7 +115,7 @@ func TestGetBehindFullQueueIsRefused(t *testing.T) {
 
 func TestOverloadedOwnerIsNotBypassed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		var running, most, loads atomic.Int32
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
 			loads.Add(1)
@@ -186,7 +186,7 @@ func TestCloseDropsQueuedLoads(t *testing.T) {
 
 func TestHugeLoadTimeoutDoesNotOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{LoadTimeout: math.MaxInt64})
 		clustertest.WantValue(t, caches[0], clustertest.OwnedBy(t, c, caches[0], "k", 0))

@@ -16,7 +16,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -99,7 +98,7 @@ func TestGetManyCallsBatchLoaderOnce(t *testing.T) {
 
 func TestEachOwnerCallsBatchLoaderOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		perNode := make([]calls, 3)
 		caches := make([]*peercache.Cache[string], 3)
 		for i := range caches {

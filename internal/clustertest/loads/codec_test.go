@@ -39,7 +39,7 @@ func countingJSON(marshals, unmarshals *atomic.Int32) peercache.Codec {
 
 func TestValueIsDecodedOnceInEachProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var marshals, unmarshals atomic.Int32
 		caches := cachetest.Caches(c, "c", func(_ context.Context, key string) (*user, time.Duration, error) {
 			return &user{Name: key, Tags: []string{"x"}, lost: 7}, time.Hour, nil
@@ -129,7 +129,7 @@ func TestUndecodableValueCausesFallbackLoad(t *testing.T) {
 // from the owner again. The last of these fetches ends after the load.
 func TestFetchDoesNotReplaceLoadedValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		numbers := peercache.New("c", func(context.Context, string) (int, time.Duration, error) {
 			time.Sleep(100 * time.Millisecond)
 			return 1, time.Hour, nil
@@ -206,7 +206,7 @@ func TestUnencodableValueIsLoadError(t *testing.T) {
 
 func TestCodecThatExitsGoroutineBlocksNoGet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		codec := peercache.Codec{
 			Marshal:   peercache.JSON.Marshal,
 			Unmarshal: func([]byte, any) error { runtime.Goexit(); return nil },

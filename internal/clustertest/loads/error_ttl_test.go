@@ -17,7 +17,7 @@ func TestErrorTTLProtectsOriginThatIsDown(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var o clustertest.Origin
-				c := cachetest.NewCluster(t, 3)
+				c := clustertest.NewCluster(t, 3)
 				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{MaxTTL: time.Minute, ErrorTTL: time.Second, StaleFor: staleFor})
 				clustertest.WantValue(t, caches[0], "k")
 				o.Fail(clustertest.ErrDown)

@@ -175,7 +175,7 @@ func TestEntriesLoadedTogetherExpireApart(t *testing.T) {
 func TestCopiesAreBoundedAndEvictedFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 256 << 10
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		value := strings.Repeat("x", 1000)
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (string, time.Duration, error) {
 			return value, time.Hour, nil

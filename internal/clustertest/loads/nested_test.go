@@ -96,7 +96,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 				all := make([]*folders, max(c.nodes, 1))
 				var cluster *cachetest.Cluster
 				if c.nodes > 0 {
-					cluster = cachetest.NewCluster(t, c.nodes)
+					cluster = clustertest.NewCluster(t, c.nodes)
 				}
 				const maxLoads = 32
 				for i := range all {
@@ -140,7 +140,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 func TestNestedRequestsAreLetIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const requests = 1024
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		var caches []*peercache.Cache[string]
 		for i := range 2 {
 			caches = append(caches, peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
@@ -215,7 +215,7 @@ func TestKeyThatNeedsItselfFails(t *testing.T) {
 
 func TestKeyThatNeedsItselfThroughPeerFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		all := []*needs{{}, {}}
 		for i, n := range all {
 			n.cache = peercache.New("c", n.load, &peercache.Options{Node: c.Node(i)})
@@ -436,7 +436,7 @@ func TestLoadersShareLoadsOfBatchLoader(t *testing.T) {
 	for _, failure := range []error{nil, clustertest.ErrDown} {
 		synctest.Test(t, func(t *testing.T) {
 			var loads atomic.Int64
-			c := cachetest.NewCluster(t, 3)
+			c := clustertest.NewCluster(t, 3)
 			keys := []string{"a", "b", "c", "d", "e", "f"}
 			users := cachetest.CachesBatch(c, "users", func(_ context.Context, keys []string) (map[string]string, time.Duration, error) {
 				loads.Add(int64(len(keys)))

@@ -36,7 +36,7 @@ func TestHotKeyIsReloadedWithoutWaits(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const ttl, expiries, took = 5 * time.Second, 100, 250 * time.Millisecond
 				var loads atomic.Int32
-				c := cachetest.NewCluster(t, 3)
+				c := cachetest.NewCluster(t, 3) // without delay: a Get must take no time at all
 				caches := cachetest.Caches(c, "c", numbered(&loads, took, ttl), &peercache.Options{StaleFor: time.Minute, Replicas: tt.replicas})
 				key := clustertest.OwnedBy(t, c, caches[0], "hot", 0)
 				_, _ = caches[0].Get(t.Context(), key)
@@ -121,7 +121,7 @@ func TestFailedEarlyReloadIsNotRepeated(t *testing.T) {
 func TestRemoveSupersedesEarlyReload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var loads atomic.Int32
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", numbered(&loads, time.Second, 100*time.Second), &peercache.Options{StaleFor: time.Hour})
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
 		_, _ = caches[1].Get(t.Context(), key)
@@ -131,7 +131,7 @@ func TestRemoveSupersedesEarlyReload(t *testing.T) {
 		time.Sleep(91 * time.Second)
 		_, _ = caches[1].Get(t.Context(), key)
 		_, _ = caches[1].Get(t.Context(), key)
-		synctest.Wait()
+		clustertest.Settle()
 		if err := caches[1].Remove(t.Context(), key); err != nil {
 			t.Fatal(err)
 		}

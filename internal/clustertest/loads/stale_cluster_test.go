@@ -16,7 +16,7 @@ import (
 
 func TestOwnerServesStaleValuesToPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		o := &versions{}
 		caches := cachetest.Caches(c, "c", o.load, &peercache.Options{StaleFor: time.Hour})
 		owner := -1
@@ -41,11 +41,11 @@ func TestOwnerServesStaleValuesToPeers(t *testing.T) {
 				t.Errorf("node %d served an expired copy", i)
 			}
 		}
-		synctest.Wait() // the load in the background fails
+		clustertest.Settle() // the load in the background fails
 		o.failing.Store(false)
 		time.Sleep(6 * time.Second)
 		wantVersion(t, caches[(owner+1)%5], 1) // a peer's Get also starts a reload
-		synctest.Wait()
+		clustertest.Settle()
 		for _, cache := range caches {
 			wantVersion(t, cache, o.loads.Load())
 		}
@@ -56,7 +56,7 @@ func TestOwnerServesStaleValuesToPeers(t *testing.T) {
 func TestStaleValuesHideOriginOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const keys, maxLoads = 500, 8
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var down, slow atomic.Bool
 		var running [3]atomic.Int32
 		var tooMany atomic.Int32
@@ -251,7 +251,7 @@ func TestFormerOwnerDoesNotReloadStaleValue(t *testing.T) {
 // The replicas have got the owner's stale value, which they do not store, while loads failed.
 func TestReplicaKeepsStaleValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		o := &versions{}
 		caches := cachetest.Caches(c, "c", o.load, &peercache.Options{StaleFor: time.Hour, Replicas: 2})
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)

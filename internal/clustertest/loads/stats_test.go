@@ -16,7 +16,7 @@ import (
 func TestStatsTellOfLoadsAndFetches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const loadTime = 3 * time.Millisecond
-		c := cachetest.NewCluster(t, 2)
+		c := cachetest.NewCluster(t, 2) // without delay: both loads must begin at one instant
 		load := func(context.Context, string) (string, time.Duration, error) {
 			time.Sleep(loadTime)
 			return "v", time.Hour, nil
@@ -69,7 +69,7 @@ func TestStatsTellOfLoadsAndFetches(t *testing.T) {
 
 func TestRingDigestIsEqualWhereNodesAgree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		digest := func(i int) uint64 { return c.Node(i).Stats().RingDigest }
 		all := digest(0)
 		if all == 0 || digest(1) != all || digest(2) != all {
@@ -94,7 +94,7 @@ func TestRingDigestIsEqualWhereNodesAgree(t *testing.T) {
 func TestRequestsOfPeersNeverCountAsGets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const callers, rounds = 40, 100
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", new(clustertest.Origin).Load, &peercache.Options{CopyTTL: -1})
 		owner, asker := caches[0], caches[1]
 		var wg sync.WaitGroup

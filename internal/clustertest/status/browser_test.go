@@ -233,7 +233,7 @@ func TestPageInBrowser(t *testing.T) {
 		t.Skip("takes ten seconds: use -full")
 	}
 	b := openBrowser(t)
-	c := cachetest.NewCluster(t, 5)
+	c := clustertest.NewCluster(t, 5)
 	origin := &clustertest.Origin{Delay: 3 * time.Millisecond}
 	users := cachetest.Caches(c, "users", origin.Load, &peercache.Options{MaxBytes: 192 << 10})
 	sessions := cachetest.Caches(c, "sessions", origin.Load, &peercache.Options{MaxBytes: 128 << 10})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/status"
 )
 
@@ -28,7 +29,7 @@ func TestHotKeysAreThoseOfAllProcesses(t *testing.T) {
 	for name, copyTTL := range map[string]time.Duration{"copies": 0, "no copies": -1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, 3)
+				c := clustertest.NewCluster(t, 3)
 				load := func(_ context.Context, key string) (string, time.Duration, error) { return key, time.Hour, nil }
 				users := cachetest.Caches(c, "users", load, &peercache.Options{CopyTTL: copyTTL})
 				const hot, local = "<b>&?#", "\xff"
@@ -82,7 +83,7 @@ func TestHotKeysAreThoseOfAllProcesses(t *testing.T) {
 // The owner has evicted its entry and loaded it again, and another process has a copy of the older one.
 func TestLookUpFindsOtherValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		value := "old"
 		load := func(context.Context, string) (string, time.Duration, error) { return value, time.Hour, nil }
 		users := cachetest.Caches(c, "users", load, nil)

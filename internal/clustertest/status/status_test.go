@@ -74,7 +74,7 @@ func decode[T any](t *testing.T, w *httptest.ResponseRecorder) (v T) {
 func inCluster(t *testing.T, f func(t *testing.T, c *cachetest.Cluster, users []*peercache.Cache[string])) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		f(t, c, cachetest.Caches(c, "users", new(clustertest.Origin).Load, nil))
 	})
 }
