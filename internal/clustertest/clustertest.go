@@ -25,6 +25,7 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/tables"
 	"github.com/peercache/peercache/internal/testflag"
 )
 
@@ -47,6 +48,7 @@ func FullOr[T any](full, short T) T {
 // Main runs a package's tests, and then looks for goroutines that they left behind.
 func Main(m *testing.M) {
 	flag.Parse()
+	tables.Share()
 	chosen := false
 	flag.Visit(func(f *flag.Flag) { chosen = chosen || f.Name == "test.parallel" })
 	if !chosen { // tests that run in parallel mostly wait
