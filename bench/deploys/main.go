@@ -60,8 +60,7 @@
 //   - child.go, process.go, load.go: a process as its parent sees it, the work
 //     of the process, and its Gets.
 //   - library.go, peercache.go, groupcache.go: the libraries.
-//   - record.go, report.go, goals.go, series.go: count, print, and write the
-//     files of -svg.
+//   - record.go, report.go, series.go: count, print, and write the files of -svg.
 package main
 
 import (
@@ -175,7 +174,6 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 // measure runs all scenarios and prints each result.
 func (p *plan) measure(ctx context.Context) error {
 	usual := make(map[string]float64) // repeated loads per second without an event, by library
-	ours := make(map[string]*result)  // of peercache, by scenario
 	for _, s := range p.scenarios {
 		libs := slices.DeleteFunc(slices.Clone(p.libraries), func(lib library) bool { return !lib.has(s) })
 		replicas := s.with(p.replicas)
@@ -194,9 +192,6 @@ func (p *plan) measure(ctx context.Context) error {
 				usual[r.library] = r.rest().rateOfRepeats()
 			}
 			r.extra = extraLoads(r.rest().repeated, r.rest().span, r.before.rateOfRepeats(), usual[r.library])
-			if r.library == libraries[0].name {
-				ours[s.name] = r
-			}
 		}
 		p.print(s, results)
 		if p.directory != "" {
@@ -205,7 +200,6 @@ func (p *plan) measure(ctx context.Context) error {
 			}
 		}
 	}
-	p.printGoals(ours)
 	return nil
 }
 

@@ -8,6 +8,9 @@ import (
 	"github.com/peercache/peercache/bench/internal/table"
 )
 
+// shortestLeave is the shortest time that two decimals of a second show.
+const shortestLeave = 5 * time.Millisecond
+
 // print prints the table of a scenario.
 func (p *plan) print(s scenario, results []result) {
 	fmt.Fprintf(p.out, "\n## %s\n\n", s.heading(p.replicas))
@@ -17,6 +20,11 @@ func (p *plan) print(s scenario, results []result) {
 		table.Row(p.out, r.cells()...)
 		if r.failure != "" {
 			fmt.Fprintf(p.warn, "deploys: %s, %s: a Get failed: %s\n", s.name, r.library, r.failure)
+		}
+	}
+	for _, r := range results {
+		if r.left >= shortestLeave {
+			fmt.Fprintf(p.out, "\nThe slowest node of %s left in %.2f s.\n", r.library, r.left.Seconds())
 		}
 	}
 }

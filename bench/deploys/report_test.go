@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"io"
 	"strings"
 	"testing"
 	"time"
@@ -33,6 +34,17 @@ func TestRowCountsFromEventOn(t *testing.T) {
 	want = append(want[:7], "", "", "1", "")
 	if d := cmp.Diff(want, r.cells()); d != "" {
 		t.Errorf("cells without affected entries (-want +got):\n%s", d)
+	}
+}
+
+func TestTimeOfLeaveStandsBelowTable(t *testing.T) {
+	var out bytes.Buffer
+	left := measured()
+	left.library, left.left = "other", 1500*time.Millisecond
+	(&plan{out: &out, warn: io.Discard}).print(scenarios[0], []result{measured(), left})
+	_, got, _ := strings.Cut(out.String(), "|\n\n")
+	if want := "The slowest node of other left in 1.50 s.\n"; got != want {
+		t.Errorf("below the table: %q, want %q", got, want)
 	}
 }
 

@@ -14,8 +14,8 @@
 // The last columns are the difference between peercache and that one, in
 // percentage points.
 //
-// sets.go has the default traces, replay.go replays them, report.go prints the
-// results, and goals.go the goals for peercache.
+// sets.go has the default traces, replay.go replays them, and report.go prints
+// the results.
 package main
 
 import (
@@ -62,10 +62,7 @@ func run(args []string, out, warn io.Writer) error {
 		return err
 	}
 	r := &report{out: out, libs: libs}
-	defer func() {
-		r.summarize()
-		r.printGoals()
-	}()
+	defer r.summarize()
 
 	if flags.NArg() > 0 {
 		sizes, err := parseCapacities(*capacities)

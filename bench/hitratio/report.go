@@ -13,14 +13,12 @@ import (
 	"github.com/peercache/peercache/bench/internal/trace"
 )
 
-// A report prints a table for each trace and, at the end, their averages and the
-// goals.
+// A report prints a table for each trace and, at the end, their averages.
 type report struct {
 	out  io.Writer
 	libs []stores.Library
 
 	sections []section // only of traces with capacities in entries
-	cells    []cell    // of all traces
 }
 
 // A section holds the averages over the capacities of one trace.
@@ -90,7 +88,6 @@ func (r *report) replay(t trace.Trace, capacities []int64, bytes bool) error {
 			store.Close()
 		}
 		c.row(r.out, capacityName(capacity, bytes), one)
-		r.addCell(t.Name+" at "+capacityName(capacity, bytes), libs, one)
 		rows = append(rows, one)
 	}
 	mean := average(rows)
@@ -99,14 +96,6 @@ func (r *report) replay(t trace.Trace, capacities []int64, bytes bool) error {
 		r.sections = append(r.sections, section{t.Name, mean})
 	}
 	return nil
-}
-
-func (r *report) addCell(name string, libs []stores.Library, one row) {
-	c := cell{name, make(map[string]float64, len(libs))}
-	for i, l := range libs {
-		c.ratios[l.Name] = one.ratios[i].objects
-	}
-	r.cells = append(r.cells, c)
 }
 
 // summarize prints the averages of all traces with capacities in entries.

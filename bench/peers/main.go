@@ -13,8 +13,8 @@
 //
 // The tables show medians over the rounds, and the ratio to rueidis as the
 // median of the ratios within rounds. On a machine with other work, the ratios
-// vary much less than the times. The last table compares peercache with its
-// goals, by ratios of medians.
+// vary much less than the times. With -with, a line below each table has the
+// ratio of this build to the other one.
 //
 // The program starts redis-server and memcached from PATH. If one is missing,
 // the program says so and leaves out the alternatives that need it.
@@ -25,7 +25,7 @@
 //   - child.go: a process that serves or requests, and its parent's side.
 //   - callers.go, histogram.go, cpu.go: the Gets of a client, and their
 //     measurement.
-//   - rows.go, report.go, goals.go: the rows, their tables, and the goals.
+//   - rows.go, report.go: the rows and their tables.
 package main
 
 import (
@@ -126,7 +126,6 @@ func (p *plan) measure(ctx context.Context) error {
 	if len(p.stores) == 0 {
 		return errors.New("none of the alternatives is available")
 	}
-	results := make(results)
 	for _, r := range p.rows {
 		var samples []series
 		for range p.starts {
@@ -139,10 +138,8 @@ func (p *plan) measure(ctx context.Context) error {
 			}
 			samples = more
 		}
-		results[r.name()] = samples
 		p.print(r, samples)
 	}
-	p.printGoals(results)
 	return nil
 }
 

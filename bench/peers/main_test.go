@@ -68,9 +68,6 @@ func TestShortRunMeasuresAlternatives(t *testing.T) {
 			t.Errorf("row of %s: %q, want a name, Gets, no ratio, and times", name, row)
 		}
 	}
-	if strings.Contains(out, "Goals for peercache") {
-		t.Errorf("goals are printed although rueidis was not measured:\n%s", out)
-	}
 }
 
 func TestOtherBuildIsMeasuredBeside(t *testing.T) {
@@ -81,6 +78,9 @@ func TestOtherBuildIsMeasuredBeside(t *testing.T) {
 	out := output(t, "-starts", "2", "-rounds", "1", "-time", "10ms", "-rows", "100Bx16", "-stores", ours, "-with", self)
 	if row := cells(t, out, program.Build(self).Label(ours)); row[1] == "0" {
 		t.Errorf("row of the other build: %q, want Gets", row)
+	}
+	if want := ours + " / " + program.Build(self).Label(ours) + ": "; !strings.Contains(out, want) {
+		t.Errorf("no ratio %q in\n%s", want, out)
 	}
 	if err := run(t.Context(), []string{"-with", "missing"}, io.Discard, io.Discard); err == nil {
 		t.Error("a build that does not exist is no error")
@@ -121,9 +121,6 @@ func TestExternalServersAreMeasured(t *testing.T) {
 		if row := cells(t, out, name); row[1] == "0" || row[2] == "" {
 			t.Errorf("row of %s: %q, want Gets and a ratio", name, row)
 		}
-	}
-	if row := cells(t, out, "1MiBx1: Gets per second of peercache to go-redis"); row[1] != "≥ 1" || row[2] == "" {
-		t.Errorf("goal: %q, want one that was measured", row)
 	}
 }
 

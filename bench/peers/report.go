@@ -11,12 +11,10 @@ import (
 
 // A series holds the samples of an alternative, by round.
 type series struct {
-	name    string
-	samples []sample
+	name        string
+	alternative string // the name without the label of another build
+	samples     []sample
 }
-
-// results holds all series by row.
-type results map[string][]series
 
 // find returns the samples of an alternative, or nil if it was not measured.
 func find(all []series, name string) []sample {
@@ -36,6 +34,11 @@ func (p *plan) print(r row, all []series) {
 	table.Head(p.out, "", "Gets per second", "ratio to "+base, "p50, µs", "p99, µs", "CPU seconds per million Gets")
 	for _, s := range all {
 		table.Row(p.out, s.cells(find(all, base))...)
+	}
+	for _, other := range all {
+		if mine := find(all, other.alternative); mine != nil && other.name != other.alternative {
+			fmt.Fprintf(p.out, "\nGets per second, %s / %s: %.2f\n", other.alternative, other.name, ratios(mine, other.samples, sample.rate))
+		}
 	}
 }
 

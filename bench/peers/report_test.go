@@ -40,62 +40,15 @@ func TestRowShowsMediansAndRatio(t *testing.T) {
 	}
 }
 
-func TestGoalComparesMedians(t *testing.T) {
-	mine := []sample{sampleOf(300, 1), sampleOf(100, 1), sampleOf(400, 1)}
-	other := []sample{sampleOf(100, 1), sampleOf(200, 1), sampleOf(900, 1)}
-	g := goal{row: "64KiBx64", mine: ours, other: goRedis, bound: 1.5}
-	want := []string{"64KiBx64: Gets per second of peercache to go-redis", "≥ 1.5", "1.50", "yes", "7.5e+03", "5e+03"}
-	if d := cmp.Diff(want, g.cells(mine, other)); d != "" {
-		t.Errorf("cells (-want +got):\n%s", d)
-	}
-	g.bound = 1.6
-	if got := g.cells(mine, other)[3]; got != "no" {
-		t.Errorf("met = %q below the goal, want no", got)
-	}
-}
-
-func TestLatencyGoalIsAnUpperLimit(t *testing.T) {
-	mine, other := []sample{sampleOf(1, 60*time.Nanosecond)}, []sample{sampleOf(9, 50*time.Nanosecond)}
-	g := goal{row: "100Bx1", mine: ours, other: rueidisName, bound: 1.25, latency: true}
-	want := []string{"100Bx1: p50 of peercache to rueidis", "≤ 1.25", "1.20", "yes"}
-	if d := cmp.Diff(want, g.cells(mine, other)[:4]); d != "" {
-		t.Errorf("cells (-want +got):\n%s", d)
-	}
-	g.bound = 1.1
-	if got := g.cells(mine, other)[3]; got != "no" {
-		t.Errorf("met = %q above the limit, want no", got)
-	}
-}
-
-func TestGoalsUseExistingNames(t *testing.T) {
-	for _, g := range goals {
-		rs, err := named(rows, g.row)
-		if err != nil {
-			t.Errorf("%+v: %v", g, err)
-			continue
-		}
-		as, err := named(alternatives, g.mine+","+g.other)
-		if err != nil {
-			t.Errorf("%+v: %v", g, err)
-		}
-		for _, a := range as {
-			if a.sealed && !rs[0].sealed {
-				t.Errorf("%+v: %s is not in that row", g, a.name)
-			}
-		}
-	}
-}
-
-func TestOnlyMeasuredGoalsArePrinted(t *testing.T) {
+func TestOtherBuildGetsRatioWithinRounds(t *testing.T) {
 	var out bytes.Buffer
-	p := &plan{out: &out}
-	p.printGoals(results{})
-	if out.Len() > 0 {
-		t.Errorf("without measurements it prints %q", out.String())
-	}
-	p.printGoals(results{"1MiBx1": {{name: ours, samples: []sample{sampleOf(4, 1)}}, {name: goRedis, samples: []sample{sampleOf(2, 1)}}}})
-	if row := cells(t, out.String(), "1MiBx1: Gets per second of peercache to go-redis"); row[2] != "2.00" || row[3] != "yes" {
-		t.Errorf("goal: %q, want 2.00 and yes", row)
+	(&plan{out: &out}).print(rows[0], []series{
+		{name: ours, alternative: ours, samples: []sample{sampleOf(300, 1), sampleOf(100, 1), sampleOf(400, 1)}},
+		{name: ours + "@old", alternative: ours, samples: []sample{sampleOf(100, 1), sampleOf(200, 1), sampleOf(200, 1)}},
+	})
+	_, got, _ := strings.Cut(out.String(), "|\n\n")
+	if want := "Gets per second, peercache / peercache@old: 2.00\n"; got != want {
+		t.Errorf("below the table: %q, want %q", got, want)
 	}
 }
 

@@ -94,7 +94,7 @@ func (p *plan) turns(ctx context.Context, r row) (samples []series, err error) {
 			if round == 0 {
 				pair := &pair{name: a.label()}
 				pairs = append(pairs, pair)
-				samples = append(samples, series{name: a.label()})
+				samples = append(samples, series{name: a.label(), alternative: a.name})
 				if err := pair.start(ctx, a.build, p.job(a, r)); err != nil {
 					return nil, err
 				}

@@ -14,13 +14,14 @@
 // runs for a moment while the others wait. The tables show medians over the
 // rounds. In brackets is the ratio to the first row, as the median of the
 // ratios within rounds. On a machine with other work, the ratios vary much less
-// than the times.
+// than the times. With -with, a last row has the ratio of the times of this build
+// to those of the other one.
 //
 // The files:
 //
 //   - child.go: the process that holds a store, and its parent's side.
 //   - speed.go, memory.go, bound.go: the measurements.
-//   - tables.go, goals.go: the tables, and the goals for peercache.
+//   - tables.go: the tables.
 package main
 
 import (

@@ -5,6 +5,7 @@ import (
 	"context"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -61,31 +62,21 @@ func TestHitMeasuresEveryLibrary(t *testing.T) {
 	}
 }
 
-func TestGoalsStandBesideMeasurements(t *testing.T) {
-	out := output(t, "-short", "-only", "hit,memory", "-procs", "1", "-stores", "peercache,otter")
-	for name, bound := range map[string]string{
-		"time of a hit: peercache / otter, GOMAXPROCS=1": "1.2",
-		"heap bytes per entry":                           "220",
-		"CPU of one GC mark: peercache / otter":          "1",
-	} {
-		if row := cells(t, out, name); len(row) != 4 || row[1] != bound || row[2] == "" {
-			t.Errorf("goal: %q, want at most %s and what was measured", row, bound)
-		}
-	}
-	if strings.Contains(out, "otter-ttl") {
-		t.Errorf("a goal is printed that was not measured:\n%s", out)
-	}
-}
-
-func TestSetsAreComparedWithOtherBuild(t *testing.T) {
+func TestTimesAreComparedWithOtherBuild(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 	out := output(t, "-short", "-only", "mixed", "-procs", "1", "-stores", "peercache", "-with", self)
-	name := "time with 50 % Sets: peercache / " + program.Build(self).Label("peercache") + ", GOMAXPROCS=1"
-	if row := cells(t, out, name); len(row) != 4 || row[1] != "1.05" || row[2] == "" {
-		t.Errorf("goal: %q, want at most 1.05 and what was measured", row)
+	row := cells(t, out, "peercache / "+program.Build(self).Label("peercache"))
+	if len(row) != 7 {
+		t.Fatalf("row: %q, want 7 cells like the others", row)
+	}
+	for i, text := range row[1:] {
+		ratio, _ := strconv.ParseFloat(text, 64)
+		if isTime := i%3 == 0; isTime != (ratio > 0) {
+			t.Errorf("row: %q, want ratios below the times, and only there", row)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"strconv"
 
 	"github.com/peercache/peercache/bench/internal/program"
@@ -52,12 +53,7 @@ func printHit(ctx context.Context, p *plan) error {
 		columns = append(columns, c)
 	}
 	fmt.Fprintf(p.out, "\n## A hit: Get of a cached key, Zipf over %d keys\n", keys)
-	samples, err := p.speeds(ctx, libs, columns)
-	if err != nil || len(samples) == 0 {
-		return err
-	}
-	p.printGoals(p.hitGoals(libs, samples[0]))
-	return nil
+	return p.speeds(ctx, libs, columns)
 }
 
 func printMixed(ctx context.Context, p *plan) error {
@@ -83,40 +79,43 @@ func printMixed(ctx context.Context, p *plan) error {
 		few, many := t.job, t.job
 		few.WritePercent, many.WritePercent = 5, 50
 		fmt.Fprintf(p.out, "\n## Gets by Zipf, Sets evenly, over %d keys %s\n", t.job.Asked, t.title)
-		samples, err := p.withOneStart().speeds(ctx, libs, []column{{"5 % Sets", few}, {"50 % Sets", many}})
-		if err != nil {
+		if err := p.withOneStart().speeds(ctx, libs, []column{{"5 % Sets", few}, {"50 % Sets", many}}); err != nil {
 			return err
-		}
-		if len(samples) > 0 {
-			p.printGoals(p.setGoals(libs, samples[1]))
 		}
 	}
 	return nil
 }
 
-// speeds measures all libraries in all columns and prints the table. It returns
-// the samples by column, number of processors, library and round.
-func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) ([][][][]sample, error) {
+// speeds measures all libraries in all columns and prints the table.
+func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) error {
 	if len(libs) == 0 {
 		fmt.Fprintln(p.out, "\n(none of the libraries)")
-		return nil, nil
+		return nil
 	}
 	head := []string{"ns per operation, and ratio to the first row"}
-	all := make([][][][]sample, 0, len(columns))
 	rows := make([][]string, len(libs))
 	for i, lib := range libs {
 		rows[i] = []string{lib.name()}
 	}
+	mine := slices.Index(libs, contender{library: stores.Cache})
+	var changes []change
+	for i, lib := range libs {
+		if mine >= 0 && lib.build != "" {
+			changes = append(changes, change{other: i, row: []string{stores.Cache + " / " + lib.name()}})
+		}
+	}
 	for _, c := range columns {
 		samples, err := p.measure(ctx, libs, job{Speed: &c.job})
 		if err != nil {
-			return nil, err
+			return err
 		}
-		all = append(all, samples)
 		for k, procs := range p.procs {
 			head = append(head, fmt.Sprintf("%s, GOMAXPROCS=%d", c.name, procs))
 			for i := range libs {
 				rows[i] = append(rows[i], cell(samples[k][i], samples[k][0]))
+			}
+			for i, ch := range changes {
+				changes[i].add(len(head), ratio(samples[k][mine], samples[k][ch.other]))
 			}
 		}
 		head = append(head, c.name+": allocations", "bytes")
@@ -142,8 +141,25 @@ func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) (
 	for _, row := range rows {
 		table.Row(p.out, row...)
 	}
-	return all, nil
+	for _, ch := range changes {
+		table.Row(p.out, padded(ch.row, len(head))...)
+	}
+	return nil
 }
+
+// A change is the row of a table that compares peercache with another build.
+type change struct {
+	other int // index of the other build among the contenders
+	row   []string
+}
+
+// add puts a ratio into the nth cell.
+func (c *change) add(n int, ratio float64) {
+	c.row = append(padded(c.row, n-1), strconv.FormatFloat(ratio, 'f', 2, 64))
+}
+
+// padded appends empty cells to a row until it has n.
+func padded(row []string, n int) []string { return append(row, make([]string, n-len(row))...) }
 
 // cell returns the median of the samples, and the median of their ratios to
 // base within rounds.
@@ -236,15 +252,12 @@ func printMemory(ctx context.Context, p *plan) error {
 	if err != nil {
 		return err
 	}
-	byName := make(map[string][]sample)
 	for i, lib := range libs {
 		rounds := samples[0][i]
-		byName[lib.name()] = rounds
 		use, mark := rounds[0].Memory, table.Median(rounds, func(s sample) float64 { return s.Nanos / 1e6 })
 		table.Row(p.out, lib.name(), fmt.Sprintf("%.0f", use.Bytes), known(use.Charged, 0), fmt.Sprintf("%.2f", use.Objects),
 			fmt.Sprintf("%.1f", mark), strconv.FormatFloat(100*use.Held, 'f', 1, 64))
 	}
-	p.printGoals(memoryGoals(byName))
 	return nil
 }
 
