@@ -1,6 +1,6 @@
-// Package plot draws quantities over time as SVG. A figure has panels one above
-// the other with a common time axis, a line for each series, and marks for
-// events.
+// Package plot draws SVG pictures. A [Figure] shows quantities over time: panels
+// one above the other with a common time axis, a line for each series, and marks
+// for events. A [Grid] shows bar charts.
 package plot
 
 import (
@@ -74,27 +74,37 @@ func (f Figure) Write(w io.Writer) error {
 	d.height = d.top + float64(len(f.Panels))*(panelSize+panelGap) + 24
 	d.x = f.timeScale()
 
-	fmt.Fprintf(&d.out, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %s" width="%d" height="%s" font-family="sans-serif" font-size="12">`+"\n",
-		width, number(d.height), width, number(d.height))
-	fmt.Fprintf(&d.out, `<rect width="%d" height="%s" fill="#ffffff"/>`+"\n", width, number(d.height))
-	d.text(left, 22, `font-size="15" font-weight="bold"`, f.Title)
+	d.begin(left, f.Title)
 	d.legend()
 	for i, p := range f.Panels {
 		d.panel(p, d.top+float64(i)*(panelSize+panelGap))
 	}
 	d.text((left+right)/2, d.height-10, `text-anchor="middle"`, f.XLabel)
 	d.events()
-	d.out.WriteString("</svg>\n")
-	_, err := io.WriteString(w, d.out.String())
-	return err
+	return d.end(w)
 }
 
-// A drawing is the state while a figure is written.
+// A drawing is the state while a picture is written.
 type drawing struct {
 	figure      Figure
 	x           scale
 	top, height float64 // top of the first panel, and height of the figure
 	out         strings.Builder
+}
+
+// begin opens the document, and writes its title at x.
+func (d *drawing) begin(x float64, title string) {
+	fmt.Fprintf(&d.out, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %s" width="%d" height="%s" font-family="sans-serif" font-size="12">`+"\n",
+		width, number(d.height), width, number(d.height))
+	fmt.Fprintf(&d.out, `<rect width="%d" height="%s" fill="#ffffff"/>`+"\n", width, number(d.height))
+	d.text(x, 22, `font-size="15" font-weight="bold"`, title)
+}
+
+// end closes the document and writes it to w.
+func (d *drawing) end(w io.Writer) error {
+	d.out.WriteString("</svg>\n")
+	_, err := io.WriteString(w, d.out.String())
+	return err
 }
 
 // timeScale returns a scale that spans all points and events, without margins.
