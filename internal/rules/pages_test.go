@@ -87,6 +87,54 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	}
 }
 
+// headlines are the figures of the README. The groups of the two patterns must match the same text.
+// The patterns see each run of white space as one blank.
+var headlines = []struct{ readme, page, there string }{
+	{`with (\S+) entries \[cost`, "deploys.md", `hold (\S+) entries`},
+	{`\[cost (\S+) loads\]\S+ and (\S+) with groupcache`, "deploys.md", `all five restart, one by one \| peercache \|(?:[^|]+\|){4} (\S+) \| \| \| groupcache \|(?:[^|]+\|){4} (\S+) \|`},
+	{`(\S+) Gets failed`, "deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
+	{`the kill cost (\S+) loads`, "deploys.md", `kill-replica.svg\) \|(?:[^|]+\|){4} (\S+) \|`},
+	{`A hit takes (\S+ \S+)`, "benchmarks.md", `It takes (\S+ \S+) on one core`},
+	{`A hit takes (\S+) ns`, "benchmarks/speed.svg", `A hit, one core<.*?>peercache</text>.*?>(\d+)</text>`},
+	{`\[(\S+) times as many\]`, "benchmarks.md", `answers (\S+) times as many Gets per second as rueidis`},
+	{`up to (\S+) processes`, "operations.md", `made for up to (\S+) processes`},
+}
+
+func TestFiguresOfReadmeEqualThoseOfPages(t *testing.T) {
+	read := func(name string) string {
+		text, err := os.ReadFile(path.Join("../..", name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.Join(strings.Fields(string(text)), " ")
+	}
+	readme := read("README.md")
+	unchecked := []byte(readme)
+	for _, h := range headlines {
+		pattern := regexp.MustCompile(h.readme)
+		got, want := pattern.FindStringSubmatch(readme), regexp.MustCompile(h.there).FindStringSubmatch(read("docs/"+h.page))
+		if got == nil || want == nil {
+			t.Errorf("README.md has %q for %#q, and docs/%s has %q for %#q: want a match in both", got, h.readme, h.page, want, h.there)
+			continue
+		}
+		if !slices.Equal(got[1:], want[1:]) {
+			t.Errorf("README.md says %q, want %q as in docs/%s", got[0], want[1:], h.page)
+		}
+		at := pattern.FindStringIndex(readme)
+		clear(unchecked[at[0]:at[1]])
+	}
+
+	_, section, ok := strings.Cut(string(unchecked), "## What you get")
+	if !ok {
+		t.Fatal("README.md has no section of headlines: the test proves nothing")
+	}
+	section, _, _ = strings.Cut(section, "## ")
+	section = regexp.MustCompile("`[^`]*`").ReplaceAllString(section, "")
+	for _, figure := range regexp.MustCompile(`\d[\d,.]*`).FindAllString(section, -1) {
+		t.Errorf("README.md has the figure %s, which has no row in headlines", figure)
+	}
+}
+
 func TestExplainedLogLinesAreLogged(t *testing.T) {
 	page, err := os.ReadFile("../../docs/troubleshooting.md")
 	if err != nil {
