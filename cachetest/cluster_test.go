@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"runtime"
 	"slices"
 	"strings"
@@ -377,6 +378,11 @@ func TestMisuseFailsTheTest(t *testing.T) {
 			"no node -1":             func(tb testing.TB) { cachetest.NewCluster(tb, 2).Node(-1) },
 			"cluster of -1":          func(tb testing.TB) { cachetest.NewCluster(tb, -1) },
 			"delay of -1s":           func(tb testing.TB) { cachetest.NewCluster(tb, 1).Delay(0, -time.Second) },
+			"jitter of -1s":          func(tb testing.TB) { cachetest.NewCluster(tb, 0).Jitter(cachetest.All, -time.Second) },
+			"loss of 30":             func(tb testing.TB) { cachetest.NewCluster(tb, 0).Lose(cachetest.All, 30) },
+			"loss of -0.1":           func(tb testing.TB) { cachetest.NewCluster(tb, 0).Lose(cachetest.All, -0.1) },
+			"loss of NaN":            func(tb testing.TB) { cachetest.NewCluster(tb, 0).Lose(cachetest.All, math.NaN()) },
+			"no node 0: there are 0": func(tb testing.TB) { cachetest.NewCluster(tb, 0).Lose(0, 0.1) },
 			"node 0 is in two":       func(tb testing.TB) { cachetest.NewCluster(tb, 1).Partition([]int{0}, []int{0}) },
 			`"users" needs a loader`: func(tb testing.TB) {
 				cachetest.Caches[string](cachetest.NewCluster(tb, 1), "users", nil, nil)

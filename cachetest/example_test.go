@@ -85,3 +85,32 @@ func ExampleCluster_Kill() {
 	}
 	_ = TestOthersTakeOver // go test calls it
 }
+
+// A test on a network that is not perfect. Delays that vary change the order of
+// messages from run to run, so run such a test many times.
+func ExampleCluster_Jitter() {
+	TestRemoveReachesAllNodes := func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			cluster := cachetest.NewCluster(t, 3)
+			cluster.Jitter(cachetest.All, time.Millisecond)
+			cluster.Lose(2, 0.01)
+			var version atomic.Int32
+			load := func(context.Context, string) (int32, time.Duration, error) {
+				return version.Load(), time.Minute, nil
+			}
+			rows := cachetest.Caches(cluster, "rows", load, nil)
+			for range 10 {
+				want := version.Add(1)
+				if err := rows[0].Remove(t.Context(), "42"); err != nil {
+					continue // a peer has not acknowledged in time
+				}
+				for _, cache := range rows {
+					if got, err := cache.Get(t.Context(), "42"); err != nil || got != want {
+						t.Errorf("Get(42) = %d, %v, want %d", got, err, want)
+					}
+				}
+			}
+		})
+	}
+	_ = TestRemoveReachesAllNodes // go test calls it
+}

@@ -29,7 +29,7 @@ func wantPacket(t *testing.T, at, from net.PacketConn, want string) {
 
 func wantNoPacket(t *testing.T, at net.PacketConn) {
 	t.Helper()
-	_ = at.SetReadDeadline(time.Now())
+	_ = at.SetReadDeadline(time.Now().Add(time.Microsecond)) // a deadline that has passed would hide a packet
 	if n, addr, err := at.ReadFrom(make([]byte, 100)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("ReadFrom = %d bytes from %v, %v, want a timeout", n, addr, err)
 	}
