@@ -38,8 +38,8 @@ func victimValue(_ context.Context, key string) (string, time.Duration, error) {
 	return "value " + victim + " " + key, time.Hour, nil
 }
 
-// runAttacked is the child. It prints its URL, and then its number of goroutines for each
-// line that it reads.
+// runAttacked is the child. It prints its URL, and then its numbers of goroutines and of
+// connections to peers for each line that it reads.
 func runAttacked() {
 	if err := serveAttacked(context.Background()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -54,6 +54,7 @@ func serveAttacked(ctx context.Context) error {
 	}
 	mux := http.NewServeMux()
 	url := "http://" + l.Addr().String()
+	connections := func() int64 { return 0 }
 	if mode := os.Getenv(childMode); mode != "bare" {
 		opts := &peercache.NodeOptions{Insecure: true, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
 		if mode == "secret" {
@@ -68,12 +69,13 @@ func serveAttacked(ctx context.Context) error {
 			return err
 		}
 		mux.Handle(node.Handler())
+		connections = func() int64 { return node.Stats().Connections }
 	}
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 	go func() { _ = server.Serve(l) }()
 	fmt.Println(url)
 	for questions := bufio.NewScanner(os.Stdin); questions.Scan(); {
-		fmt.Println(runtime.NumGoroutine())
+		fmt.Println(runtime.NumGoroutine(), connections())
 	}
 	return nil // the parent has ended
 }
@@ -82,7 +84,7 @@ func serveAttacked(ctx context.Context) error {
 type attacked struct {
 	pid    int
 	url    string
-	ask    func() int // returns its number of goroutines
+	ask    func() (goroutines, connections int)
 	stderr *recorder
 }
 
@@ -115,16 +117,20 @@ func startAttacked(t *testing.T, mode, asker string) *attacked {
 		return lines.Text()
 	}
 	p.pid, p.url = cmd.Process.Pid, next()
-	p.ask = func() int {
+	p.ask = func() (goroutines, connections int) {
 		t.Helper()
 		fmt.Fprintln(in)
-		n, err := strconv.Atoi(next())
-		if err != nil {
+		if _, err := fmt.Sscan(next(), &goroutines, &connections); err != nil {
 			t.Fatal(err)
 		}
-		return n
+		return goroutines, connections
 	}
 	return p
+}
+
+func (p *attacked) goroutines() int {
+	n, _ := p.ask()
+	return n
 }
 
 func (p *attacked) descriptors(t *testing.T) int {
@@ -220,7 +226,7 @@ func (k attack) on(t *testing.T, p *attacked, a *attacker, load *loaded) (grown 
 	}
 	<-time.After(k.pause)
 	p99("before")
-	memory, goroutines, descriptors := p.memory(t), p.ask(), p.descriptors(t)
+	memory, goroutines, descriptors := p.memory(t), p.goroutines(), p.descriptors(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var all, flood sync.WaitGroup
@@ -242,9 +248,9 @@ func (k attack) on(t *testing.T, p *attacked, a *attacker, load *loaded) (grown 
 		case <-ended:
 			open = false
 		case <-time.After(20 * time.Millisecond):
-			grown = max(grown, p.memory(t)-memory)
-			most = max(most, p.descriptors(t))
 		}
+		grown = max(grown, p.memory(t)-memory)
+		most = max(most, p.descriptors(t))
 	}
 	p99("during")
 	t.Logf("%d requests and %d slow connections, %d descriptors, in %v: %d KiB more, %d bytes received",
@@ -255,9 +261,9 @@ func (k attack) on(t *testing.T, p *attacked, a *attacker, load *loaded) (grown 
 	cancel()
 	all.Wait()
 	over := time.Now()
-	for p.ask() > goroutines || p.descriptors(t) > descriptors {
+	for p.goroutines() > goroutines || p.descriptors(t) > descriptors {
 		if time.Since(over) > 5*time.Second {
-			t.Errorf("%d goroutines and %d descriptors 5s after the attack, want at most %d and %d, as before", p.ask(), p.descriptors(t), goroutines, descriptors)
+			t.Errorf("%d goroutines and %d descriptors 5s after the attack, want at most %d and %d, as before", p.goroutines(), p.descriptors(t), goroutines, descriptors)
 			break
 		}
 		<-time.After(20 * time.Millisecond)
@@ -302,7 +308,10 @@ func TestAttackersLearnNothingAndCostLittle(t *testing.T) {
 			load := loadOf(t, asker)
 			defer load.stop()
 			clustertest.Eventually(t, "the node is connected", func() bool { return asker.Stats().Connections == 1 })
-			<-time.After(1500 * time.Millisecond) // until the attacked node has connected too, for anti-entropy
+			clustertest.Eventually(t, "the attacked node has connected too, for anti-entropy", func() bool {
+				_, connections := p.ask()
+				return connections == 1
+			})
 			ids := recorded.secrets()
 			if (ids == "") != (secret == nil) {
 				t.Fatalf("the recorded IDs of the secrets are %q", ids)

@@ -65,36 +65,29 @@ func runBusy() {
 // TestBusyProcessDoesNotTakePeerForSilent shows the same in simulated time.
 func TestBusyProcessLeavesLoadsToItsPeer(t *testing.T) {
 	if !*clustertest.Long {
-		t.Parallel()
+		t.Skip("takes a minute, and its peer needs a processor in time: needs -long")
 	}
 	peer := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Weight: 100}, clustertest.ValueOf)
 	if err := peer.Join(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	<-peer.Ready()
-	busy, attempts := time.Second, 3
-	if *clustertest.Long {
-		busy, attempts = time.Minute, 1
-	}
+	const busy = time.Minute
 	var gets, timeouts, loads int
-	punctual := false
-	for range attempts {
-		delay := clustertest.WatchDelays()
-		out, err := clustertest.Command(t, "busy", childPlace+"="+busy.String(), childSeeds+"="+peer.GossipAddr()).Output()
-		if err == nil {
-			_, err = fmt.Fscan(strings.NewReader(string(out)), &gets, &timeouts, &loads)
-		}
-		if err != nil {
-			t.Fatalf("the busy process said %q, %v", out, err)
-		}
-		late := delay()
-		t.Logf("%d Gets within %v, %d timeouts, %d loads; the peer was up to %v late", gets, busy, timeouts, loads, late)
-		if gets > 0 && timeouts == 0 && loads == 0 {
-			return
-		}
-		punctual = punctual || late < 50*time.Millisecond // a peer is silent after 300 ms
+	delay := clustertest.WatchDelays()
+	out, err := clustertest.Command(t, "busy", childPlace+"="+busy.String(), childSeeds+"="+peer.GossipAddr()).Output()
+	late := delay()
+	if err == nil {
+		_, err = fmt.Fscan(strings.NewReader(string(out)), &gets, &timeouts, &loads)
 	}
-	if !punctual {
+	if err != nil {
+		t.Fatalf("the busy process said %q, %v", out, err)
+	}
+	t.Logf("%d Gets within %v, %d timeouts, %d loads; the peer was up to %v late", gets, busy, timeouts, loads, late)
+	if gets > 0 && timeouts == 0 && loads == 0 {
+		return
+	}
+	if late >= 50*time.Millisecond { // a peer is silent after 300 ms
 		t.Skip("this machine has no time: the peer may really have been silent")
 	}
 	t.Errorf("a busy process took its peer for silent %d times in %d Gets, and loaded %d keys itself, want 0", timeouts, gets, loads)
@@ -102,6 +95,9 @@ func TestBusyProcessLeavesLoadsToItsPeer(t *testing.T) {
 
 // A tenth of a processor, in slices of 10 ms, is what Linux gives a container with such a limit.
 func TestThrottledProcessKeepsItsKeys(t *testing.T) {
+	if !*clustertest.Full && !*clustertest.Long {
+		t.Skip("keeps the processors busy for seconds: needs -full or -long")
+	}
 	during := 15 * time.Second
 	if !*clustertest.Long {
 		t.Parallel()

@@ -166,12 +166,11 @@ func TestStoppedProcessFailsNoGet(t *testing.T) {
 }
 
 // A pause of up to a second does not change the ring. A longer one does, until the process
-// resumes.
+// resumes. A busy machine makes pauses longer, so this test runs alone.
+// TestOnlyLongPauseChangesRing shows the same in simulated time.
 func TestPauseOfASecondKeepsRing(t *testing.T) {
-	t.Parallel()
-	longest := 3 * time.Second
-	if *clustertest.Full {
-		longest = 5 * time.Second
+	if !*clustertest.Long {
+		t.Skip("needs a processor in time: needs -long")
 	}
 	for _, c := range []struct {
 		pause time.Duration
@@ -179,10 +178,9 @@ func TestPauseOfASecondKeepsRing(t *testing.T) {
 	}{
 		{300 * time.Millisecond, false},
 		{time.Second, false},
-		{longest, true}, // or until the process has left the ring
+		{5 * time.Second, true}, // or until the process has left the ring
 	} {
 		t.Run(c.pause.String(), func(t *testing.T) {
-			t.Parallel()
 			a := clustertest.NewJoined(t, clustertest.ValueOf)
 			b := clustertest.NewJoined(t, clustertest.ValueOf, a.GossipAddr())
 			child := startChild(t, a.GossipAddr())
