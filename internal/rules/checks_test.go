@@ -90,6 +90,7 @@ func checkImports(sources []source) (findings []string) {
 			if hasRow {
 				allowed = slices.Contains(strings.Fields(row), imported) || s.isTest() && imported == dir
 			}
+			allowed = allowed || s.isTest() && imported == "internal/testflag"
 			if ours && !allowed {
 				findings = append(findings, s.at(spec)+dir+" must not import "+imported)
 			}

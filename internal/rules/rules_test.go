@@ -16,7 +16,7 @@ import (
 const module = "github.com/peercache/peercache"
 
 // mayImport lists, for a package, the packages of ours that it may import. Its tests may also
-// import the package itself. Packages without a row:
+// import the package itself. All tests may import internal/testflag. Packages without a row:
 //   - The root and the others below internal may import everything.
 //   - All others use the public API only: cachetest, compat, examples, and the modules beside this one.
 var mayImport = map[string]string{
@@ -144,6 +144,8 @@ func TestRulesFindViolations(t *testing.T) {
 		{"imports", "internal/transport/a.go", `import "` + module + `/internal/wire"`, ""},
 		{"imports", "lru/a.go", `import "` + module + `/internal/clock"`, "lru must not import internal/clock"},
 		{"imports", "lru/a_test.go", `import "` + module + `/lru"`, ""},
+		{"imports", "lru/a_test.go", `import "` + module + `/internal/testflag"`, ""},
+		{"imports", "lru/a.go", `import "` + module + `/internal/testflag"`, "lru must not import internal/testflag"},
 		{"imports", "examples/x/a.go", `import "` + module + `/internal/wire"`, "examples/x must not import internal/wire"},
 		{"imports", "examples/x/a.go", `import "` + module + `/cachetest"`, ""},
 		{"imports", "internal/clustertest/x/a_test.go", `import "` + module + `/internal/wire"`, ""},
