@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // Checks that no slot and node would both prefer each other to their current partners.
@@ -16,6 +17,9 @@ func TestMatchingIsStable(t *testing.T) {
 		extreme[i].Weight = 1 + i%2*99 // the fair share of half of them is less than two slots
 	}
 	for name, nodes := range map[string][]consistenthash.Node{"1000": members(1000), "extreme": extreme} {
+		if name == "1000" && !*testflag.Full {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			table := consistenthash.New(nodes)
 			requireCaps(t, table)
@@ -39,12 +43,13 @@ func TestMatchingIsStable(t *testing.T) {
 }
 
 func TestCapsHoldForExtremeWeights(t *testing.T) {
+	many := fullOr(999, 199)
 	for _, test := range []struct {
 		name         string
 		light, heavy int // nodes of weight 1 and 100
 	}{
-		{"oneLight", 1, 999},
-		{"oneHeavy", 999, 1},
+		{"oneLight", 1, many},
+		{"oneHeavy", many, 1},
 		{"twoOfAKind", 1, 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {

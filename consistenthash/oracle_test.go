@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // limit returns the maximum number of slots of node i.
@@ -79,8 +80,8 @@ func TestTableMatchesNaiveImplementation(t *testing.T) {
 	for range 4 {
 		sets = append(sets, randomNodes(rnd, 2+rnd.IntN(40)))
 	}
-	if !*runFull || underRace {
-		sets = slices.Delete(sets, 2, 5) // sorting all nodes for every slot takes long
+	if !*testflag.Full || underRace {
+		sets = slices.Delete(sets, 2, 6) // sorting all nodes for every slot takes long
 	}
 	for i, nodes := range sets {
 		t.Run(fmt.Sprintf("set%dof%d", i, len(nodes)), func(t *testing.T) {

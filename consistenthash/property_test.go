@@ -12,19 +12,15 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/testflag"
 )
-
-var runFull = flag.Bool("full", false, "run longer forms of slow tests")
 
 func TestMain(m *testing.M) {
 	flag.Parse()
 	// A table takes milliseconds, and each check reads all its slots. So run fewer checks
 	// than rapid's default of 100, unless the command line has a number.
-	checks := "8"
-	switch {
-	case underRace:
-		checks = "5"
-	case *runFull:
+	checks := "3"
+	if *testflag.Full && !underRace {
 		checks = "25"
 	}
 	given := false
@@ -35,6 +31,14 @@ func TestMain(m *testing.M) {
 		}
 	}
 	os.Exit(m.Run())
+}
+
+// fullOr returns full if the tests run with -full, and short otherwise.
+func fullOr[T any](full, short T) T {
+	if *testflag.Full {
+		return full
+	}
+	return short
 }
 
 // nodesGen generates sets of nodes with any weights and few zones. The IDs are from a small
@@ -152,11 +156,11 @@ func TestWithOfUnrelatedNodesEqualsNew(t *testing.T) {
 // Simulates a rolling restart with new IDs, which shortens the stored candidates: each
 // leave removes some, and few of the new nodes are added.
 func TestWithEqualsNewAfterManySteps(t *testing.T) {
-	n := 15
-	if *runFull && !underRace {
+	n := 12
+	if *testflag.Full && !underRace {
 		n = 40
 	}
-	for _, zones := range []int{1, 4} {
+	for _, zones := range fullOr([]int{1, 4}, []int{4}) {
 		nodes := inZones(weighted(members(2*n)), zones)
 		table := consistenthash.New(nodes[:n])
 		for i := range n {

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 func TestEmptyTableHasNoOwners(t *testing.T) {
@@ -79,6 +80,9 @@ func TestWithDoesNotChangeTheOldTable(t *testing.T) {
 }
 
 func TestNodesBeyondMaxNodesAreIgnored(t *testing.T) {
+	if !*testflag.Full {
+		t.Skip("builds the largest table: needs -full")
+	}
 	nodes := members(consistenthash.MaxNodes + 100)
 	rand.New(rand.NewPCG(1, 1)).Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	table := consistenthash.New(nodes)
@@ -93,16 +97,13 @@ func TestNodesBeyondMaxNodesAreIgnored(t *testing.T) {
 }
 
 func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
-	step := 97
-	if *runFull {
-		step = 29
-	}
+	n, step := fullOr(400, 50), fullOr(29, 97)
 	rare := members(600)
 	for i := range rare[:20] {
 		rare[i].Zone = fmt.Sprint("rare-", i%2) // rarely among the candidates
 	}
 	for name, nodes := range map[string][]consistenthash.Node{
-		"1Zone": members(400), "3Zones": inZones(members(400), 3), "rareZones": rare,
+		"1Zone": members(n), "3Zones": inZones(members(n), 3), "rareZones": rare,
 	} {
 		t.Run(name, func(t *testing.T) {
 			table := consistenthash.New(nodes)
@@ -169,6 +170,9 @@ func TestBusiestNodeIsNearTheMean(t *testing.T) {
 		nodes int
 		peak  float64
 	}{{3, 1.03}, {10, 1.05}, {100, 1.05}, {256, 1.05}, {257, 1.15}, {1000, 1.15}} {
+		if test.nodes == 1000 && !*testflag.Full {
+			continue
+		}
 		table := consistenthash.New(members(test.nodes))
 		peak := 0.0
 		for _, n := range table.Nodes() {
@@ -182,14 +186,14 @@ func TestBusiestNodeIsNearTheMean(t *testing.T) {
 
 func TestJoinsAndLeavesMoveFewExtraSlots(t *testing.T) {
 	changes := 20
-	if *runFull {
+	if *testflag.Full {
 		changes = 50
 	}
 	for _, test := range []struct {
 		nodes int
 		most  float64 // slots moved, relative to the minimum; mean of all changes
 	}{{5, 1.02}, {30, 1.02}, {100, 1.1}, {200, 1.2}, {850, 1.3}} {
-		if underRace && test.nodes > 5 || !*runFull && test.nodes > 100 {
+		if underRace && test.nodes > 5 || !*testflag.Full && test.nodes > 5 {
 			continue // large tables take long, and the race detector adds nothing here
 		}
 		all := members(test.nodes + changes)
@@ -238,7 +242,7 @@ func TestSecondOwnerTakesSlotsOfFailedNode(t *testing.T) {
 
 func TestKeysOfAnyFormSpreadEvenly(t *testing.T) {
 	keys := 20_000
-	if *runFull && !underRace {
+	if *testflag.Full && !underRace {
 		keys = 100_000
 	}
 	rnd := rand.New(rand.NewPCG(5, 6))

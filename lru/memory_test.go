@@ -1,7 +1,6 @@
 package lru_test
 
 import (
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"runtime"
@@ -11,10 +10,9 @@ import (
 	"testing"
 	"unsafe"
 
+	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/lru"
 )
-
-var full = flag.Bool("full", false, "run longer forms of slow tests")
 
 // A record is a typical value: 32 bytes, including a pointer to the rest.
 type record struct {
@@ -72,7 +70,7 @@ func underRace() bool {
 // cache holds.
 func TestHeapMatchesCharges(t *testing.T) {
 	n := 100_000
-	if *full && !underRace() { // the race detector needs half a minute for two million entries
+	if *testflag.Full && !underRace() { // the race detector needs half a minute for two million entries
 		n = 1_000_000
 	}
 	base := liveHeap()
@@ -91,7 +89,11 @@ func TestHeapMatchesCharges(t *testing.T) {
 // The cost of a table depends on its size since it last grew. So these numbers of entries
 // cover more than one growth. Keys and values have many lengths.
 func TestHeapMatchesChargesForAnyCount(t *testing.T) {
-	for _, n := range []int{50_000, 60_000, 70_000, 80_000, 90_000} {
+	counts := []int{50_000, 80_000}
+	if *testflag.Full {
+		counts = append(counts, 60_000, 70_000, 90_000)
+	}
+	for _, n := range counts {
 		t.Run(strconv.Itoa(n), func(t *testing.T) {
 			base := liveHeap()
 			r := rand.New(rand.NewPCG(uint64(n), 0))
@@ -107,7 +109,11 @@ func TestHeapMatchesChargesForAnyCount(t *testing.T) {
 // Stores few large entries after many small ones. A page with a single entry is as large as
 // a full one. So the heap exceeds the charges then, but not without limit.
 func TestHeapMatchesChargesAfterSizesChange(t *testing.T) {
-	for _, maxBytes := range []int64{13 << 20, 16 << 20, 19 << 20} {
+	bounds := []int64{13 << 20}
+	if *testflag.Full {
+		bounds = append(bounds, 16<<20, 19<<20)
+	}
+	for _, maxBytes := range bounds {
 		t.Run(strconv.FormatInt(maxBytes, 10), func(t *testing.T) {
 			base := liveHeap()
 			c := lru.New[record](lru.Options[record]{MaxBytes: maxBytes, Shards: 4})

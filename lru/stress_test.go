@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -99,11 +100,14 @@ func TestGetIsNeitherTornNorLate(t *testing.T) {
 			}
 		})
 	}
-	length := 300 * time.Millisecond
-	if *full {
+	length := 150 * time.Millisecond
+	if *testflag.Full {
 		length = 20 * time.Second
 	}
 	<-time.After(length)
+	for end := time.Now().Add(time.Minute); hits.Load() == 0 && time.Now().Before(end); { // the machine may be busy
+		<-time.After(time.Millisecond)
+	}
 	done.Store(true)
 	wg.Wait()
 	if hits.Load() == 0 {

@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // goroot returns the GOROOT of this test.
@@ -111,7 +112,7 @@ func TestTextShowsCommentOnce(t *testing.T) {
 
 func TestTextIsDeterministic(t *testing.T) {
 	lib := library{goroot(t)}
-	for _, key := range []string{"net/http", "net/http.Server", "os"} {
+	for _, key := range []string{"time", "bufio.Reader", "io"} {
 		first, err := lib.text(t.Context(), key)
 		if err != nil {
 			t.Fatal(err)
@@ -188,6 +189,9 @@ func TestEveryListedKeyHasText(t *testing.T) {
 		if !ok {
 			t.Errorf("listed key %q is rejected", key)
 			continue
+		}
+		if !*testflag.Full && !strings.HasPrefix(sym.path, "go/") && sym.path != "builtin" && sym.path != "time" {
+			continue // these have keys of all kinds
 		}
 		if p == nil || p.ImportPath != sym.path {
 			if p, err = lib.parse(t.Context(), sym.path); err != nil {

@@ -5,7 +5,6 @@ package main
 import (
 	"bufio"
 	"encoding/json"
-	"flag"
 	"io"
 	"net/http"
 	"os"
@@ -14,9 +13,9 @@ import (
 	"strings"
 	"testing"
 	"time"
-)
 
-var full = flag.Bool("full", false, "run the test of -serve, which takes eight seconds")
+	"github.com/peercache/peercache/internal/testflag"
+)
 
 // asProgram in the environment makes the test binary run the program, and the
 // nodes that it starts.
@@ -33,7 +32,7 @@ func TestMain(m *testing.M) {
 // The keys of -serve are pressed in the real program, and its page shows what
 // happens.
 func TestKeysOfServe(t *testing.T) {
-	if !*full {
+	if !*testflag.Full {
 		t.Skip("takes eight seconds: use -full")
 	}
 	t.Parallel()

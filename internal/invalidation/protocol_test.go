@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -276,6 +277,9 @@ func TestMissedInvalidationsAreRecoveredOrFlushed(t *testing.T) {
 // After thousands of restarts, a new process retires some that its peer still tells apart. The peer's
 // response must not be full of their old invalidations.
 func TestSyncSkipsRetiredProcesses(t *testing.T) {
+	if !*testflag.Full {
+		t.Skip("syncs thousands of processes for minutes: needs -full")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c, a, b := newCluster(t)
 		for boot := range uint64(MaxBoots - 10) {

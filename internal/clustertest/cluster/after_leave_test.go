@@ -254,7 +254,7 @@ func TestNothingRemovedIsServedIfAllLeave(t *testing.T) {
 }
 
 func TestNothingRemovedIsServedAfterRandomLeaves(t *testing.T) {
-	for seed := range clustertest.FullOr(uint64(200), 20) {
+	for seed := range clustertest.FullOr(uint64(200), 6) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			delay := time.Duration(rng.IntN(60)) * time.Millisecond

@@ -58,7 +58,7 @@ func TestFastAnswersDoNotWaitForSlowLoad(t *testing.T) {
 
 func TestSmallValuesDoNotWaitForLargeOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 2)
+		c := cachetest.NewCluster(t, 2) // without jitter: a small value must take exactly one round trip
 		large := strings.Repeat("v", 16<<20)
 		caches := cachetest.Caches(c, "c", func(_ context.Context, key string) (string, time.Duration, error) {
 			if strings.HasPrefix(key, "large") {
@@ -222,7 +222,7 @@ func TestConnectionInUseStaysOpen(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: -1})
 		key := otherKeys(c, caches[0], "k", 1)[0]
-		for _, pause := range []time.Duration{10 * time.Millisecond, time.Second, 30 * time.Second, 59 * time.Second} {
+		for _, pause := range []time.Duration{clustertest.FullOr(10*time.Millisecond, 100*time.Millisecond), time.Second, 30 * time.Second, 59 * time.Second} {
 			for range 3 * time.Minute / pause {
 				clustertest.WantValue(t, caches[0], key)
 				time.Sleep(pause)

@@ -91,6 +91,9 @@ func TestWrongWallClockMovesNoExpiry(t *testing.T) {
 		}, 29},
 		"drifting": {func(since time.Duration) time.Duration { return since / 10 }, 0},
 	} {
+		if c.jumps == 1 && !*clustertest.Full {
+			continue // "jumping" has both jumps
+		}
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := &dated{t: t, last: make(map[string]time.Time)}
@@ -101,7 +104,7 @@ func TestWrongWallClockMovesNoExpiry(t *testing.T) {
 				}
 				var keys []string
 				for owner := range caches {
-					for i := range 3 {
+					for i := range clustertest.FullOr(3, 1) {
 						keys = append(keys, clustertest.OwnedBy(t, cluster, caches[0], fmt.Sprint("k", owner, "-", i, "-"), owner))
 					}
 				}

@@ -52,7 +52,7 @@ func testDeathOfCopiedKeys(t *testing.T, asked bool) {
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		dead := c.Node(4).Self().URL
 		var keys []string
-		for i, key := range warm(t, caches, o, 2000) {
+		for i, key := range warm(t, caches, o, clustertest.FullOr(2000, 500)) {
 			if i%len(caches) != 4 && caches[0].Owner(key) == dead {
 				keys = append(keys, key)
 			}
