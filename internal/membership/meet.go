@@ -2,7 +2,13 @@ package membership
 
 import (
 	"errors"
+	"maps"
+	"net"
+	"net/netip"
 	"time"
+
+	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/clock"
 )
 
 // A member counts only after this process has met it: the member was at the other end of a stream,
@@ -69,4 +75,73 @@ func (g *Gossip) awaitMeetings() {
 			return
 		}
 	}
+}
+
+// An answer shows that a process was alive.
+type answer struct {
+	from netip.Addr // invalid if that is unknown
+	at   int64      // by package clock
+}
+
+// noteAnswer notes that the process with this boot ID is at the other end of a stream.
+func (l *memberList) noteAnswer(boot uint64, from net.Addr) {
+	a := answer{at: clock.Now()}
+	if tcp, ok := from.(*net.TCPAddr); ok {
+		a.from = tcp.AddrPort().Addr().Unmap()
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.mu.answers, func(_ uint64, old answer) bool { return time.Duration(a.at-old.at) > answerTTL })
+	if len(l.mu.answers) < consistenthash.MaxNodes {
+		l.mu.answers[boot] = a
+	}
+	for name, p := range l.mu.peers {
+		if p.Boot == boot && errors.Is(p.err, errNotMet) && l.isFrom(a, p) && !l.mu.frozen {
+			l.meetLocked(&p)
+			l.mu.peers[name] = p
+			notify(l.changed)
+		}
+	}
+}
+
+// isFrom reports whether an answer with the boot ID of p is from p. Without a secret, any process can say
+// that it is p: so it must be where p is.
+func (l *memberList) isFrom(a answer, p peerRecord) bool {
+	at, err := netip.ParseAddrPort(p.addr)
+	return l.authenticated || err == nil && at.Addr().Unmap() == a.from
+}
+
+func (l *memberList) meetLocked(p *peerRecord) {
+	p.met, p.err = true, nil
+	l.mu.justMet = append(l.mu.justMet, p.URL)
+	l.mu.failed.remove(p.URL, p.addr)
+	delete(l.mu.departed, p.URL)
+}
+
+// takeMet returns the URLs of the members that were met since the last call.
+func (l *memberList) takeMet() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	urls := l.mu.justMet
+	l.mu.justMet = nil
+	return urls
+}
+
+// isUnmet reports whether the process with this name is still to be met.
+func (l *memberList) isUnmet(name string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return errors.Is(l.mu.peers[name].err, errNotMet)
+}
+
+// awaitsAny reports whether any member is still to be met.
+func (l *memberList) awaitsAny() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, p := range l.mu.peers {
+		if errors.Is(p.err, errNotMet) {
+			return true
+		}
+	}
+	return false
 }
