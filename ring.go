@@ -252,7 +252,7 @@ func (i *inside) Install(members []membership.Member) {
 		}
 	}
 	switch {
-	case yields, joining && !n.wasActive.Load(): // another call may have had later members
+	case yields, joining:
 		n.becomeClient()
 	default:
 		n.wasActive.Store(n.wasActive.Load() || active)

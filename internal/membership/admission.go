@@ -201,7 +201,7 @@ func (a *admission) activate() bool {
 	if !g.host.UnlessLeaving(func() { g.members.setState(Active) }) {
 		return false
 	}
-	g.host.Install(g.members.all())
+	g.install()
 	g.announceSoon()
 	g.run(func() { g.tell(Active, leavingTime) }) // while they do not know, they load keys that this process owns
 	close(a.active)
@@ -211,7 +211,7 @@ func (a *admission) activate() bool {
 // Vouch answers the probe of a peer. If the peer is joining, Vouch first connects back to its
 // URL, which takes up to a few seconds. It does so only for processes that gossip knows:
 // otherwise a stranger could have this process send requests anywhere. A nil *Gossip knows
-// none.
+// none. A joining peer that is answered OK is sent all invalidations from then on.
 func (g *Gossip) Vouch(ctx context.Context, hello *wire.Hello) (wire.Status, string) {
 	if State(hello.GetState()) != Joining {
 		return wire.Status_OK, ""
@@ -230,5 +230,6 @@ func (g *Gossip) Vouch(ctx context.Context, hello *wire.Hello) (wire.Status, str
 	case boot != hello.GetBoot():
 		return wire.Status_UNREACHABLE, errOtherProcess.Error()
 	}
+	g.introduce(hello.GetUrl())
 	return wire.Status_OK, ""
 }

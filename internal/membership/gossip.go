@@ -48,6 +48,9 @@ type Gossip struct {
 	calls chan struct{}
 	left  bool // tellLeave was called; guarded by calls
 
+	// viewing is held from when members are read until the host has them: see install. A channel, as calls is.
+	viewing chan struct{}
+
 	vouching atomic.Int64 // joining processes that are probed now
 
 	wg sync.WaitGroup // all goroutines but memberlist's, the sockets' and two in leave.go
@@ -171,6 +174,7 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.Addr) (*Gossip, e
 		alone:      make(chan struct{}, 1),
 		stopped:    make(chan struct{}),
 		calls:      make(chan struct{}, 1),
+		viewing:    make(chan struct{}, 1),
 	}
 	config, err := g.profile(c.Keys)
 	if err != nil {

@@ -29,7 +29,7 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 			g.yieldURL()
 			first = false
 		}
-		g.host.Install(g.members.all()) // at once: the members must get this process's invalidations
+		g.install() // at once: the members must get this process's invalidations
 		a.setContact(addr)
 	})
 	leaving := !g.host.UnlessLeaving(func() {})

@@ -92,10 +92,10 @@ type Config struct {
 // A Host is the node around a [Gossip]. Its methods are called from several goroutines,
 // never from memberlist's callbacks.
 type Host interface {
-	// Install makes members, sorted by URL, the process's view of the cluster. Calls may
-	// overlap; another one follows then, with the latest members. If the member with this
-	// process's URL has another boot ID, this process yields to it: requests to the URL are for
-	// the other one.
+	// Install makes members, sorted by URL, the process's view of the cluster. Calls of Install
+	// and Meet do not overlap, and none has older members than the one before. If the member with
+	// this process's URL has another boot ID, this process yields to it: requests to the URL are
+	// for the other one.
 	Install(members []Member)
 
 	// Meet makes this process send its invalidations to members that are new, before Install

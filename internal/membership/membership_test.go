@@ -137,7 +137,7 @@ func withoutMemberlist(t *testing.T, host Host, log slog.Handler) *Gossip {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &Gossip{host: host, logger: slog.New(log), members: members}
+	g := &Gossip{host: host, logger: slog.New(log), members: members, viewing: make(chan struct{}, 1)}
 	g.ctx, g.end = context.WithCancel(t.Context())
 	t.Cleanup(g.end)
 	return g

@@ -24,6 +24,8 @@ type memoryNet struct {
 	down    map[string]bool
 	group   map[string]int
 	sent    traffic
+
+	configure func(*Config) // if set, it changes the configuration of each process that starts
 }
 
 // traffic counts what all hosts together have sent.
@@ -191,6 +193,9 @@ func bubble(t *testing.T, f func(t *testing.T, start startFunc, network *memoryN
 			c.Bind = fmt.Sprintf("10.0.0.%d:7946", host)
 			c.Network = network.network(c.Bind)
 			c.Host = &fakeHost{heed: func(ctx context.Context, url string, s State) bool { return network.heed(ctx, &c, all, url, s) }}
+			if network.configure != nil {
+				network.configure(&c)
+			}
 			g := startTest(t, c)
 			network.mu.Lock()
 			defer network.mu.Unlock()

@@ -41,8 +41,7 @@ func (u *ringUpdater) run() {
 		}
 		u.conflicts.resolve()
 		heeding := g.members.takeHeeding()
-		members := g.members.all()
-		g.host.Install(members)
+		members := g.install()
 		for _, done := range heeding {
 			close(done)
 		}
@@ -61,7 +60,7 @@ func (u *ringUpdater) run() {
 func (u *ringUpdater) awaitQuiet() bool {
 	latest := time.After(ringLatest)
 	for {
-		u.gossip.host.Meet(u.gossip.members.takeMet())
+		u.gossip.introduce(u.gossip.members.takeMet()...)
 		select {
 		case <-u.gossip.members.changed:
 		case <-time.After(ringQuiet):
@@ -72,6 +71,28 @@ func (u *ringUpdater) awaitQuiet() bool {
 			return false
 		}
 	}
+}
+
+// install gives the host the members of now, and returns them. Calls of install and introduce take turns.
+// Otherwise an older list could replace a newer one:
+//
+//  1. one goroutine reads the members;
+//  2. a process joins, is introduced to the host, and becomes active;
+//  3. the host gets the list of step 1, and sends that process no invalidations until the next ring
+//     (TestOlderMembersDoNotUndoAdmission).
+func (g *Gossip) install() []Member {
+	g.viewing <- struct{}{}
+	defer func() { <-g.viewing }()
+	members := g.members.all()
+	g.host.Install(members)
+	return members
+}
+
+// introduce has the host send its invalidations to members that its ring may not have yet.
+func (g *Gossip) introduce(urls ...string) {
+	g.viewing <- struct{}{}
+	defer func() { <-g.viewing }()
+	g.host.Meet(urls)
 }
 
 // A failureAlarm counts the failures of the last seconds, to report mass failures. The zero

@@ -1,8 +1,13 @@
 package membership
 
 import (
+	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/peercache/peercache/internal/wire"
 )
 
 func TestMassFailureIsReportedOnce(t *testing.T) {
@@ -32,4 +37,60 @@ func TestMassFailureIsReportedOnce(t *testing.T) {
 			t.Errorf("second %d: note = %d of %d, %t, want %d of %d, %t", c.at, n, of, many, c.n, c.of, c.many)
 		}
 	}
+}
+
+// A slowHost takes a while for one call of Install, like a goroutine that waits for a processor.
+type slowHost struct {
+	fakeHost
+	slow       atomic.Bool // the next call of Install is slow
+	recipients []string    // guarded by the mutex
+}
+
+func (h *slowHost) Install(members []Member) {
+	if h.slow.Swap(false) {
+		time.Sleep(5 * ringQuiet)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.recipients = nil
+	for _, m := range members {
+		h.recipients = append(h.recipients, m.URL)
+	}
+}
+
+func (h *slowHost) Meet(urls []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.recipients = append(h.recipients, urls...)
+}
+
+func (h *slowHost) sendsTo(url string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Contains(h.recipients, url)
+}
+
+// A process that was let in may hold values. A list of members from before must not end its invalidations.
+func TestOlderMembersDoNotUndoAdmission(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		young := start("young", 2)
+		self := young.members.self()
+		host := &slowHost{fakeHost: fakeHost{probe: func(string, State) (uint64, error) { return self.Boot, nil }}}
+		network.configure = func(c *Config) { c.Host = host }
+		g := start("old", 1)
+		host.slow.Store(true) // the call by which it becomes active
+		go func() { _ = g.Enter(t.Context(), nil) }()
+		time.Sleep(time.Millisecond)
+		mustJoin(t, young, g.Addr())
+		synctest.Wait()
+		if status, text := g.Vouch(t.Context(), &wire.Hello{Url: self.URL, Boot: self.Boot, State: wire.State_JOINING}); status != wire.Status_OK {
+			t.Fatalf("Vouch = %v %q, want OK", status, text)
+		}
+		for after := time.Duration(0); after < ringLatest; after += time.Millisecond {
+			if !host.sendsTo(self.URL) {
+				t.Fatalf("%v after its admission, the process is sent no invalidations", after)
+			}
+			time.Sleep(time.Millisecond)
+		}
+	})
 }
