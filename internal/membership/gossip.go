@@ -37,6 +37,7 @@ type Gossip struct {
 	meetings  chan struct{} // room for maxMeetings: has a value for each that takes place
 	leaveSeen chan struct{} // room for one: memberlist has marked this process as left
 	alone     chan struct{} // room for one: the last other member is gone
+	revived   chan string   // room for one: the address of a failed member from which a packet came
 
 	ctx     context.Context // ends when Stop begins, and all background work with it
 	end     context.CancelFunc
@@ -172,10 +173,12 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.Addr) (*Gossip, e
 		meetings:   make(chan struct{}, maxMeetings),
 		leaveSeen:  make(chan struct{}, 1),
 		alone:      make(chan struct{}, 1),
+		revived:    make(chan string, 1),
 		stopped:    make(chan struct{}),
 		calls:      make(chan struct{}, 1),
 		viewing:    make(chan struct{}, 1),
 	}
+	s.received = g.notePacket
 	config, err := g.profile(c.Keys)
 	if err != nil {
 		return nil, err
@@ -187,6 +190,7 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.Addr) (*Gossip, e
 	}
 	s.serve() // not before: a process that joined this one during Create would not learn of it
 	g.wg.Go(g.announceChanges)
+	g.wg.Go(g.rejoinRevived)
 	g.wg.Go(func() { g.log.run(c.Logger, g.ctx.Done()) })
 	return g, nil
 }

@@ -461,6 +461,18 @@ func (l *memberList) dueForReconnect(ago time.Duration) []string {
 	return l.mu.failed.due(clock.Now(), 1+len(l.mu.peers), ago)
 }
 
+// hasFailed reports whether a failed member has gossiped at an address.
+func (l *memberList) hasFailed(addr string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, m := range l.mu.failed.byURL {
+		if m.addr == addr {
+			return true
+		}
+	}
+	return false
+}
+
 // newFailures returns how many members have failed since the last call.
 func (l *memberList) newFailures() int {
 	l.mu.Lock()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"time"
 )
@@ -28,6 +29,10 @@ const (
 	// seedsExpected is how long a process may be the first of its cluster before that is a warning: its
 	// seeds may have a wrong port (arbitrary: the others usually start within seconds).
 	seedsExpected = 7 * time.Second
+
+	// rejoinPause is the least time between two attempts that packets cause. Attempts overlap, because one whose
+	// first segment is lost waits for a second. At most 16 run at once: each ends within twice streamTimeout.
+	rejoinPause = 250 * time.Millisecond
 )
 
 // reconnect tries seeds and failed members until gossip stops. Seeds are looked up each time,
@@ -73,6 +78,40 @@ func (g *Gossip) reconnect(seeds []Seed) {
 		met = met || !g.Alone()
 		if !met && silent != nil && (!isAbsent(silent) || time.Since(began) > seedsExpected) && g.ctx.Err() == nil {
 			g.warnOfSeeds(seeds, silent)
+		}
+	}
+}
+
+// notePacket has a failed member tried soon if a packet has come from its address.
+func (g *Gossip) notePacket(from net.Addr) {
+	udp, ok := from.(*net.UDPAddr)
+	if !ok {
+		return
+	}
+	if addr := udp.String(); g.members.hasFailed(addr) {
+		select {
+		case g.revived <- addr:
+		default: // a live process sends more
+		}
+	}
+}
+
+// rejoinRevived exchanges member lists with failed members that send packets, until gossip stops. Gossip alone
+// may never bring such a member back, and reconnect tries it only by chance:
+//
+//  1. the member denies a suspicion with incarnation 8, and the packets to this process are lost;
+//  2. this process declares incarnation 7 dead;
+//  3. the member ignores that as old news, and does not deny it (TestPacketLossKeepsNoMemberOutForLong).
+func (g *Gossip) rejoinRevived() {
+	for {
+		select {
+		case addr := <-g.revived:
+			if g.members.hasFailed(addr) { // the last attempt may have brought it back
+				g.run(func() { _, _ = g.join([]string{addr}) }) // the next packet repeats it
+				g.pause(rejoinPause)
+			}
+		case <-g.ctx.Done():
+			return
 		}
 	}
 }

@@ -1,8 +1,11 @@
 package membership
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -87,5 +90,44 @@ func TestFailedMemberIsForgottenWhenBack(t *testing.T) {
 		if got, want := f.due(0, 1, 0), []string{"10.0.0.2:7946"}; !slices.Equal(got, want) {
 			t.Errorf("%s: failed members are %v, want %v", name, got, want)
 		}
+	}
+}
+
+// No seed and no round of reconnect helps here.
+func TestPacketOfFailedMemberBringsItBack(t *testing.T) {
+	for _, lostDials := range []int32{0, 3} {
+		t.Run(fmt.Sprint(lostDials, " dials are lost"), func(t *testing.T) {
+			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+				var lose, dials atomic.Int32
+				network.configure = func(c *Config) {
+					dial := c.Network.Dial
+					c.Network.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+						if dials.Add(1) <= lose.Load() {
+							<-ctx.Done()
+							return nil, ctx.Err()
+						}
+						return dial(ctx, network, addr)
+					}
+				}
+				all := startJoined(t, 2, start)
+				time.Sleep(time.Second)
+				a, b := all[0], all[1]
+				b.Stop()
+				awaitStates(t, a, time.Minute, "http://n0 joining")
+				time.Sleep(2 * gossipToTheDead)
+				b = start("n1", 1) // it knows no other, and only its packets tell of it
+				dials.Store(0)
+				lose.Store(lostDials)
+				for begin := time.Now(); time.Since(begin) < time.Second; time.Sleep(time.Millisecond) {
+					_, _ = b.sockets.WriteTo([]byte{nackMessage, 0x80}, a.Addr())
+				}
+				if got, want := states(a), "http://n0 joining, http://n1 joining"; got != want {
+					t.Errorf("after a second the members are %s, want %s", got, want)
+				}
+				if n := dials.Load(); n != lostDials+1 {
+					t.Errorf("%d dials for 1,000 packets, want %d", n, lostDials+1)
+				}
+			})
+		})
 	}
 }

@@ -35,6 +35,7 @@ type sockets struct {
 	credentials *credentials
 	refused     func(from string)
 	answered    func(boot uint64, at net.Addr) // notes which process is at the other end of a stream
+	received    func(from net.Addr)            // notes a packet of this cluster; must not block
 
 	streams chan net.Conn           // accepted ones; unbuffered: memberlist always reads it
 	packets chan *memberlist.Packet // never closed: memberlist would take nil for a packet
@@ -146,6 +147,7 @@ func (s *sockets) readPackets() {
 			s.refused(from.String())
 			continue
 		}
+		s.received(from)
 		select {
 		case s.packets <- &memberlist.Packet{Buf: bytes.Clone(content), From: from, Timestamp: at}: // memberlist keeps Buf
 		default: // memberlist is too slow: if this waited, the socket's buffer would drop packets instead, only later
