@@ -37,7 +37,7 @@ const (
 )
 
 // A client sends the requests of a process that has left. It has no goroutine and no connection while
-// no call runs.
+// no call runs, but for a request for the members, which may outlive its caller by refreshTimeout.
 type client struct {
 	node      *Node
 	requests  *transport.Transport
@@ -77,16 +77,7 @@ func newClient(n *Node) *client {
 // Call, Context and Go implement [invalidation.Carrier].
 
 func (c *client) Call(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
-	if c.lacksToken(peer) { // another member has named it
-		select {
-		case c.asking <- struct{}{}:
-			if c.lacksToken(peer) {
-				c.refresh(ctx)
-			}
-			<-c.asking
-		case <-ctx.Done():
-		}
-	}
+	c.refreshIf(ctx, func() bool { return c.lacksToken(peer) }) // another member has named it
 	return c.requests.Call(ctx, peer, req)
 }
 
@@ -159,27 +150,49 @@ func (n *Node) becomeMember() {
 
 // refresh implements [cluster].
 func (n *Node) refresh(ctx context.Context) *ring {
-	c := n.client.Load()
-	if c == nil || n.ctx.Err() == nil || time.Duration(clock.Now()-c.refreshed.Load()) < refreshInterval {
-		return n.view() // until Leave has ended, gossip keeps it up to date
-	}
-	select {
-	case c.asking <- struct{}{}:
-		if time.Duration(clock.Now()-c.refreshed.Load()) >= refreshInterval {
-			c.refresh(ctx)
-			c.refreshed.Store(clock.Now())
-		}
-		<-c.asking
-	case <-ctx.Done():
+	if c := n.client.Load(); c != nil && n.ctx.Err() != nil { // until Leave has ended, gossip keeps the view up to date
+		c.refreshIf(ctx, c.isOutdated)
 	}
 	return n.view()
 }
 
+func (c *client) isOutdated() bool {
+	return time.Duration(clock.Now()-c.refreshed.Load()) >= refreshInterval
+}
+
+// refreshIf requests the members if that is needed, and waits for them until ctx ends. The request does not end with
+// ctx, because other callers rely on it (TestCallerThatGivesUpLeavesNoOldMembers).
+func (c *client) refreshIf(ctx context.Context, needed func() bool) {
+	if !needed() || ctx.Err() != nil {
+		return
+	}
+	select {
+	case c.asking <- struct{}{}:
+	case <-ctx.Done():
+		return
+	}
+	done := make(chan struct{})
+	started := needed() && c.Go(func() { // the caller before may have got them
+		c.refresh()
+		c.refreshed.Store(clock.Now())
+		<-c.asking
+		close(done)
+	})
+	if !started {
+		<-c.asking
+		return
+	}
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+}
+
 // refresh asks members for all members, until one answers.
-func (c *client) refresh(ctx context.Context) {
+func (c *client) refresh() {
 	peers := slices.Clone(c.node.invalidations.Members())
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
-	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, refreshTimeout)
 	defer cancel()
 	for group := range slices.Chunk(peers, refreshPeers) {
 		answers := make(chan *wire.Response, len(group))
