@@ -1,6 +1,7 @@
 package peercache
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -293,11 +294,19 @@ func (n *Node) swapRing(members []membership.Member, others []string) *ring {
 	return r
 }
 
-// findOut connects to a member that gossip has lost, unless it has left: if it refuses the connection, it is
-// dead, and rescue follows. This process may not have sent it any request since its death.
-func (n *Node) findOut(url string) {
-	if _, left := (*inside)(n).Departed(url); !left {
-		_, _ = n.requests.Call(n.ctx, url, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
+// findOut connects to a member that gossip has lost, unless it has left. If it refuses the connection, it is dead,
+// and rescue follows: this process may not have sent it any request since its death. If it says that it is leaving or
+// has left, this process has missed the announcement (TestNodeThatSaysItHasLeftIsNoFailure).
+func (n *Node) findOut(url string, boot uint64) {
+	if _, left := (*inside)(n).Departed(url); left {
+		return
+	}
+	resp, err := n.requests.Call(n.ctx, url, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
+	refused, ok := errors.AsType[*wire.RefusedError](err)
+	hasLeft := ok && refused.Status == wire.Status_DRAINING && (refused.Boot == boot || refused.Boot == 0)
+	isLeaving := func(m *wire.Member) bool { return m.GetBoot() == boot && m.GetState() == wire.State_LEAVING }
+	if g := n.gossiping(); g != nil && (hasLeft || slices.ContainsFunc(resp.GetList(), isLeaving)) {
+		g.NoteDeparture(url, boot)
 	}
 }
 
@@ -334,9 +343,9 @@ func (n *Node) noteMembersLocked(members []membership.Member) {
 			}
 		}
 	}
-	for url := range n.boots {
+	for url, boot := range n.boots {
 		if _, stays := boots[url]; !stays && !n.requests.IsDead(url) {
-			n.asMember(func() { n.findOut(url) })
+			n.asMember(func() { n.findOut(url, boot) })
 		}
 	}
 	n.members, n.boots = members, boots

@@ -29,7 +29,7 @@ func (s *sockets) acceptStreams() {
 	for {
 		conn, err := s.listener.Accept()
 		if err != nil {
-			if !s.retry("accepting a stream", err, &pause) {
+			if s.withdrawn.Load() || !s.retry("accepting a stream", err, &pause) {
 				return
 			}
 			continue
@@ -49,7 +49,7 @@ func (s *sockets) acceptStreams() {
 // admit hands a stream over to memberlist if a process of this cluster has opened it.
 func (s *sockets) admit(st *stream) {
 	if err := s.check(st); err != nil {
-		if s.ctx.Err() == nil && !errors.Is(err, errSilent) {
+		if s.ctx.Err() == nil && !errors.Is(err, errSilent) && !errors.Is(err, errWithdrawn) {
 			s.refused(st.RemoteAddr().String()) // first: after the close, the statistics must show it
 		}
 		_ = st.Close()
@@ -73,11 +73,7 @@ func (s *sockets) check(st *stream) error {
 	s.mu.Lock()
 	st.heard = true
 	s.mu.Unlock()
-	boot, err := s.credentials.verify(st.Conn, challenge)
-	if err == nil {
-		s.answered(boot, st.RemoteAddr())
-	}
-	return err
+	return s.credentials.verify(st.Conn, challenge, func(boot uint64) error { return s.answered(boot, st.RemoteAddr()) })
 }
 
 // awaitRoom returns when fewer than maxAccepted accepted streams are open. Until then it closes those that

@@ -112,9 +112,18 @@ const tellRetry = 25 * time.Millisecond
 func (g *Gossip) tell(s State, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(g.ctx, limit)
 	defer cancel()
+	return g.tellRest(ctx, s, make(map[string]bool))
+}
+
+// tellRest is tell for the others that are not in told. It adds their names.
+func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bool {
 	var requests sync.WaitGroup
 	others, reachable := g.members.others()
 	for _, m := range others {
+		if told[m.name()] {
+			continue
+		}
+		told[m.name()] = true
 		requests.Go(func() {
 			for g.host.Announce(ctx, m.URL, s) != nil && !g.members.isGone(m) && pause(ctx, tellRetry) {
 			}

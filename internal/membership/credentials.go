@@ -168,26 +168,31 @@ func (c *credentials) hear(conn io.Reader) (challenge []byte, err error) {
 	return hello[len(c.label):][:challengeSize], nil
 }
 
-// verify returns the boot ID of the process that has opened a stream, if that proves that it has a key of
-// this one. Others learn nothing with which they could try passwords.
-func (c *credentials) verify(conn io.ReadWriter, theirs []byte) (boot uint64, err error) {
+// verify returns nil if the process that has opened a stream proves that it has a key of this one. Others learn
+// nothing with which they could try passwords. meet gets the boot ID of that process before this one says who it is,
+// and may refuse.
+func (c *credentials) verify(conn io.ReadWriter, theirs []byte, meet func(boot uint64) error) error {
 	mine := newChallenge()
 	if _, err := conn.Write(slices.Concat(c.label, mine)); err != nil {
-		return 0, errStranger
+		return errStranger
 	}
 	proof := make([]byte, proofSize)
 	if _, err := io.ReadFull(conn, proof); err != nil {
-		return 0, errStranger
+		return errStranger
 	}
 	id := proof[:bootSize]
 	for _, key := range c.keys {
-		if hmac.Equal(proof, c.prove(key, "client", theirs, mine, id)) {
-			_, err := conn.Write(c.prove(key, "server", theirs, mine, c.boot))
-			return binary.BigEndian.Uint64(id), err
+		if !hmac.Equal(proof, c.prove(key, "client", theirs, mine, id)) {
+			continue
 		}
+		if err := meet(binary.BigEndian.Uint64(id)); err != nil {
+			return err
+		}
+		_, err := conn.Write(c.prove(key, "server", theirs, mine, c.boot))
+		return err
 	}
 	_, _ = conn.Write(make([]byte, proofSize)) // proves nothing: a peer with another secret sees that it has one
-	return 0, errStranger
+	return errStranger
 }
 
 func newChallenge() []byte {

@@ -57,7 +57,7 @@ func TestStreamBeginsWithProofs(t *testing.T) {
 			server.Go(func() {
 				challenge, err := test.server.hear(there)
 				if err == nil {
-					_, err = test.server.verify(there, challenge)
+					err = test.server.verify(there, challenge, func(uint64) error { return nil })
 				}
 				if checked = err; err != nil {
 					_ = there.Close()

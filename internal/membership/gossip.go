@@ -206,6 +206,10 @@ func (g *Gossip) Alone() bool { return len(g.members.addrs()) == 0 }
 // returns false if another process with the URL has joined since.
 func (g *Gossip) Departed(url string) (at int64, left bool) { return g.members.departed(url) }
 
+// NoteDeparture notes that a failed member has said since that it has left. It has no effect if the process with
+// this boot ID is not the last one that failed at the URL.
+func (g *Gossip) NoteDeparture(url string, boot uint64) { g.members.noteDeparture(url, boot) }
+
 // Failed returns the members that died or were cut off, and are not back, with the time since then.
 func (g *Gossip) Failed() map[string]time.Duration { return g.members.failedPeers() }
 

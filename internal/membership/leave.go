@@ -22,8 +22,12 @@ const (
 	goneTime = 500 * time.Millisecond
 
 	// lastRound is how long gossip still tells that this process has left if all members have answered:
-	// one round, so that memberlist does not probe it, and for processes that have just joined.
+	// one round, so that memberlist does not probe it, and for processes that have heard of it and not met it.
 	lastRound = gossipInterval * 3 / 2
+
+	// latecomerPause is how often this process looks whether gossip has named a process that has met it
+	// (arbitrary: a round of gossip takes 20 times as long).
+	latecomerPause = 5 * time.Millisecond
 
 	// leavingTries is how often this process announces that it is leaving, if a suspicion
 	// undoes the announcement each time, see announce. (Arbitrary: under a load that makes all
@@ -99,7 +103,7 @@ func (g *Gossip) tellLeave(timeout time.Duration, meanwhile func()) (heeded bool
 		return false, errStopped
 	}
 	meanwhile()
-	if heeded = heeded && g.tell(Gone, goneTime); heeded {
+	if heeded = heeded && g.tellGone(); heeded {
 		timeout = min(timeout, spent+lastRound)
 	}
 	done := make(chan error, 1)
@@ -148,6 +152,28 @@ func (g *Gossip) tellLeaving(limit time.Duration) (spent time.Duration, heeded, 
 		}
 	}
 	return spent, false, true
+}
+
+// tellGone tells all processes that have met this one that it has left, also those that meet it meanwhile. Then it
+// withdraws, so that no other meets it. It returns false if some have not answered within goneTime. It does not
+// withdraw then: these name this process in acknowledgements, so that processes that join have to meet it.
+//
+// To tell the members of one moment is not enough, because requests overtake gossip:
+//
+//  1. A tells B that it has left. B's memberlist still has A as active.
+//  2. C joins by B and meets A. Then memberlist drops A, and C takes that for a death.
+//  3. A has synced with C, so C names A in acknowledgements for 3 seconds. D joins, cannot meet A, and its Removes
+//     are partial (TestLeaveIsNoFailureToNodesThatJoin).
+func (g *Gossip) tellGone() bool {
+	ctx, cancel := context.WithTimeout(g.ctx, goneTime)
+	defer cancel()
+	for told := make(map[string]bool); g.tellRest(ctx, Gone, told); pause(ctx, latecomerPause) {
+		if g.members.withdraw(told) {
+			g.sockets.withdraw()
+			return true
+		}
+	}
+	return false
 }
 
 // interruptible runs f, which may outlive a Stop as memberlist's waits do, and reports

@@ -3,6 +3,7 @@ package membership
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -163,4 +164,58 @@ func TestLeaveEndsWithContext(t *testing.T) {
 			t.Errorf("Leave = %v after %v, want %v after a second", err, took, context.DeadlineExceeded)
 		}
 	})
+}
+
+// The seed knows of the leave by a request, and passes on what its memberlist has: that the process is active.
+func TestLatecomerIsToldOfLeaveOrMeetsNobody(t *testing.T) {
+	for name, keys := range map[string][][]byte{"no secret": nil, "secret": {make([]byte, 32)}} {
+		for _, after := range []time.Duration{0, 10 * time.Millisecond, 30 * time.Millisecond} {
+			t.Run(fmt.Sprint(name, ", ", after), func(t *testing.T) {
+				bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+					network.configure = func(c *Config) { c.Keys = keys }
+					all := startJoined(t, 2, start)
+					leaver, seed, late := all[0], all[1], start("late", 2)
+					for _, g := range []*Gossip{seed, late} {
+						g.run(newRingUpdater(g).run) // it answers ringQuiet after a request
+					}
+					leaver.setState(Active)
+					time.Sleep(10*time.Second + time.Millisecond) // just after a round of gossip
+					var joins sync.WaitGroup
+					heeded, err := leaver.Leave(t.Context(), func() {
+						joins.Go(func() {
+							time.Sleep(after)
+							_, _ = late.join([]string{seed.Addr()})
+						})
+					})
+					if !heeded || err != nil {
+						t.Errorf("Leave = %t, %v, want true, nil", heeded, err)
+					}
+					joins.Wait()
+					if got, want := states(late), "http://late joining, http://n1 joining"; got != want {
+						t.Errorf("when Leave returns, the latecomer's members are %s, want %s", got, want)
+					}
+					leaver.Stop()
+					time.Sleep(10 * time.Second)
+					if failed := late.Failed(); len(failed) != 0 {
+						t.Errorf("to the latecomer %v have failed, want none", failed)
+					}
+				})
+			})
+		}
+	}
+}
+
+// A process that has not answered has never counted. So a process that leaves does not keep it, and waits for no
+// answer.
+func TestLeaveDoesNotWaitForUnmetProcess(t *testing.T) {
+	l := sampleList(t)
+	m := Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 1, State: Active}
+	if _, err := l.put(m.name(), "10.0.0.2:7946", m.encode(), true); err != nil {
+		t.Fatal(err)
+	}
+	l.setState(Leaving)
+	l.drop(m.name())
+	if !l.isGone(m) {
+		t.Error("the process is kept")
+	}
 }

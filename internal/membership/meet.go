@@ -79,29 +79,59 @@ func (g *Gossip) awaitMeetings() {
 
 // An answer shows that a process was alive.
 type answer struct {
-	from netip.Addr // invalid if that is unknown
-	at   int64      // by package clock
+	from  netip.Addr // invalid if that is unknown
+	at    int64      // by package clock
+	named bool       // gossip has named the process
 }
 
-// noteAnswer notes that the process with this boot ID is at the other end of a stream.
-func (l *memberList) noteAnswer(boot uint64, from net.Addr) {
+// noteAnswer notes that the process with this boot ID is at the other end of a stream. It fails
+// if this process has withdrawn.
+func (l *memberList) noteAnswer(boot uint64, from net.Addr) error {
 	a := answer{at: clock.Now()}
 	if tcp, ok := from.(*net.TCPAddr); ok {
 		a.from = tcp.AddrPort().Addr().Unmap()
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.mu.answers, func(_ uint64, old answer) bool { return time.Duration(a.at-old.at) > answerTTL })
-	if len(l.mu.answers) < consistenthash.MaxNodes {
-		l.mu.answers[boot] = a
+	if l.mu.withdrawn {
+		return errWithdrawn
 	}
 	for name, p := range l.mu.peers {
+		a.named = a.named || p.Boot == boot
 		if p.Boot == boot && errors.Is(p.err, errNotMet) && l.isFrom(a, p) && !l.mu.frozen {
 			l.meetLocked(&p)
 			l.mu.peers[name] = p
 			notify(l.changed)
 		}
 	}
+	maps.DeleteFunc(l.mu.answers, func(_ uint64, old answer) bool { return time.Duration(a.at-old.at) > answerTTL })
+	if len(l.mu.answers) < consistenthash.MaxNodes {
+		l.mu.answers[boot] = a
+	}
+	return nil
+}
+
+// errWithdrawn refuses a stream.
+var errWithdrawn = errors.New("this process has left")
+
+// withdraw makes this process meet no more others, if all that have met it are among told, by name. It reports
+// whether they are. A process that has answered and that gossip has not named yet is waited for, for leavingTime. By
+// then gossip has told it that this process is leaving.
+func (l *memberList) withdraw(told map[string]bool) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for name, p := range l.mu.peers {
+		if !told[name] && !errors.Is(p.err, errGone) {
+			return false
+		}
+	}
+	for _, a := range l.mu.answers {
+		if !a.named && time.Duration(clock.Now()-a.at) < leavingTime {
+			return false
+		}
+	}
+	l.mu.withdrawn = true
+	return true
 }
 
 // isFrom reports whether an answer with the boot ID of p is from p. Without a secret, any process can say

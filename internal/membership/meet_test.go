@@ -186,7 +186,7 @@ func TestForgedPacketMakesNoMember(t *testing.T) {
 			if s := states(g); strings.Contains(s, "8500") {
 				t.Errorf("the members are %s", s)
 			}
-			g.members.noteAnswer(m.Boot, net.TCPAddrFromAddrPort(netip.MustParseAddrPort(from)))
+			_ = g.members.noteAnswer(m.Boot, net.TCPAddrFromAddrPort(netip.MustParseAddrPort(from)))
 		}
 		if s := states(g); !strings.Contains(s, "8500") {
 			t.Errorf("after a stream from its address, the members are %s", s)

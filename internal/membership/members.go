@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 )
@@ -40,6 +41,8 @@ type memberList struct {
 		answers   map[uint64]answer // the latest of processes that are not among the peers yet, by boot ID
 		yieldsTo  string            // the name of the process that has this one's URL, "" if that is this one
 		heeding   []chan struct{}   // closed when the host has the members of now: see note
+		gone      Departures        // by name: processes that said that they have left before gossip named them
+		withdrawn bool              // this process meets no more others
 		frozen    bool              // nothing changes any more
 	}
 }
@@ -309,11 +312,15 @@ func (l *memberList) put(name, addr string, meta []byte, joined bool) (meet bool
 			p = peerRecord{joined: l.mu.joins}
 		}
 		begun := errors.Is(p.err, errNotMet)
-		if errors.Is(p.err, errGone) {
+		if _, gone := l.mu.gone[name]; gone || errors.Is(p.err, errGone) {
 			err = errGone
 		}
 		m.State = max(m.State, p.told)
 		last, answered := l.mu.answers[m.Boot]
+		if answered {
+			last.named = true
+			l.mu.answers[m.Boot] = last
+		}
 		p.Member, p.addr, p.err = m, addr, err
 		switch {
 		case err != nil || p.met:
@@ -338,12 +345,12 @@ func (l *memberList) put(name, addr string, meta []byte, joined bool) (meet bool
 // drop notes that the process with this name has left or is dead. memberlist does not tell
 // the two apart; a process that leaves has said so before, in its state.
 //
-// A process that is leaving keeps the dead. The other may be the last to leave: that one tells nobody, and
-// its caches go on. A Remove that does not reach it has to name it.
+// A process that is leaving keeps the dead that it has met. The other may be the last to leave: that one
+// tells nobody, and its caches go on. A Remove that does not reach it has to name it.
 func (l *memberList) drop(name string) {
 	l.mu.Lock()
 	p, known := l.mu.peers[name]
-	known = known && !l.mu.frozen && (p.State == Leaving || l.mu.self.State != Leaving)
+	known = known && !l.mu.frozen && (p.State == Leaving || l.mu.self.State != Leaving || !p.met)
 	if known {
 		delete(l.mu.peers, name)
 		if l.mu.answering[p.URL] == p.Boot {
@@ -364,7 +371,7 @@ func (l *memberList) noteEndLocked(p peerRecord) {
 	case p.State == Leaving:
 		l.mu.departed.Add(p.URL, clock.Now())
 	default:
-		l.mu.failed.add(p.URL, p.addr, clock.Now())
+		l.mu.failed.add(p.URL, failedMember{addr: p.addr, boot: p.Boot, since: clock.Now()})
 	}
 }
 
@@ -389,6 +396,11 @@ func (l *memberList) note(name string, s State) <-chan struct{} {
 			p.err = errGone
 		}
 		l.mu.peers[name] = p
+	} else if len(name) <= maxName {
+		if len(l.mu.gone) >= consistenthash.MaxNodes { // only a peer with a bug says so much
+			clear(l.mu.gone)
+		}
+		l.mu.gone.Add(name, clock.Now())
 	}
 	done := make(chan struct{})
 	l.mu.heeding = append(l.mu.heeding, done)
@@ -451,6 +463,16 @@ func (l *memberList) departed(url string) (at int64, left bool) {
 	defer l.mu.Unlock()
 	at, left = l.mu.departed[url]
 	return at, left
+}
+
+// noteDeparture is [Gossip.NoteDeparture].
+func (l *memberList) noteDeparture(url string, boot uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if m, failed := l.mu.failed.byURL[url]; failed && m.boot == boot && !l.mu.frozen {
+		delete(l.mu.failed.byURL, url)
+		l.mu.departed.Add(url, clock.Now())
+	}
 }
 
 // dueForReconnect returns the addresses of failed members that this process should try now.

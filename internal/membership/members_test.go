@@ -244,3 +244,18 @@ func TestMemberThatHasLeftStaysOut(t *testing.T) {
 		t.Errorf("%d members failed, want one", len(g.Failed()))
 	}
 }
+
+// The request in which a process says that it has left may overtake the first packet that tells of it.
+func TestUnknownProcessThatHasLeftStaysOut(t *testing.T) {
+	l := sampleList(t)
+	m := Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 1, State: Active}
+	l.note(m.name(), Gone)
+	name := mustPut(t, l, m, "10.0.0.2:7946", true)
+	if n := len(l.all()); n != 1 {
+		t.Errorf("%d members, want only this process", n)
+	}
+	l.drop(name)
+	if failed := l.failedPeers(); len(failed) != 0 {
+		t.Errorf("%v have failed, want none", failed)
+	}
+}

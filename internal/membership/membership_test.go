@@ -150,7 +150,9 @@ func mustPut(t *testing.T, l *memberList, m Member, addr string, joined bool) st
 		t.Fatal(err)
 	}
 	at := net.TCPAddrFromAddrPort(netip.MustParseAddrPort(addr))
-	l.noteAnswer(m.Boot, at)
+	if err := l.noteAnswer(m.Boot, at); err != nil {
+		t.Fatal(err)
+	}
 	return m.name()
 }
 

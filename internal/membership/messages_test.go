@@ -93,7 +93,7 @@ func FuzzStrangers(f *testing.F) {
 			io.Writer
 		}{bytes.NewReader(packet), io.Discard}
 		if challenge, err := secret.hear(stream); err == nil {
-			if _, err := secret.verify(stream, challenge); err == nil {
+			if err := secret.verify(stream, challenge, func(uint64) error { return nil }); err == nil {
 				t.Error("a stream without the key was taken")
 			}
 		}

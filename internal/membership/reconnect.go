@@ -135,7 +135,8 @@ type failedMembers struct {
 
 type failedMember struct {
 	addr  string // of its gossip
-	since int64  // when it failed, by package clock
+	boot  uint64
+	since int64 // when it failed, by package clock
 }
 
 const (
@@ -147,13 +148,13 @@ const (
 	maxFailed = 256
 )
 
-// add notes a member that failed at a time.
-func (f *failedMembers) add(url, addr string, at int64) {
+// add notes a member that has failed.
+func (f *failedMembers) add(url string, m failedMember) {
 	f.recent++
 	if f.byURL == nil {
 		f.byURL = make(map[string]failedMember)
 	}
-	f.byURL[url] = failedMember{addr, at}
+	f.byURL[url] = m
 	if len(f.byURL) <= maxFailed {
 		return
 	}

@@ -13,7 +13,7 @@ import (
 func TestFailedMemberIsTriedOnceAnInterval(t *testing.T) {
 	for _, n := range []int{2, 20, 200} {
 		var f failedMembers
-		f.add("http://a", "10.0.0.1:7946", 0)
+		f.add("http://a", failedMember{addr: "10.0.0.1:7946"})
 		tries := func(from, to time.Duration) (count int) {
 			for at := from; at < to; at += reconnectOften {
 				for range n {
@@ -36,7 +36,7 @@ func TestFailedMemberIsTriedOnceAnInterval(t *testing.T) {
 func TestLoneMemberTriesAllFailedOnes(t *testing.T) {
 	var f failedMembers
 	for i := range 5 {
-		f.add(fmt.Sprint("http://", i), fmt.Sprint("10.0.0.", i, ":7946"), 0)
+		f.add(fmt.Sprint("http://", i), failedMember{addr: fmt.Sprint("10.0.0.", i, ":7946")})
 	}
 	if got := f.due(int64(1000*time.Hour), 1, time.Millisecond); len(got) != 5 {
 		t.Errorf("due of a lone member = %v, want all 5", got)
@@ -48,10 +48,10 @@ func TestLoneMemberTriesAllFailedOnes(t *testing.T) {
 func TestLoneMemberTriesLatestFailuresFirst(t *testing.T) {
 	var f failedMembers
 	for i := range 100 {
-		f.add(fmt.Sprint("http://", i), fmt.Sprint("10.0.0.", i, ":7946"), 0)
+		f.add(fmt.Sprint("http://", i), failedMember{addr: fmt.Sprint("10.0.0.", i, ":7946")})
 	}
 	now := 24 * time.Hour
-	f.add("http://a", "10.0.1.1:7946", int64(now-time.Minute))
+	f.add("http://a", failedMember{addr: "10.0.1.1:7946", since: int64(now-time.Minute)})
 	tried := 0
 	for range 100 {
 		if slices.Contains(f.due(int64(now), 1, time.Second)[:reconnectAtOnce], "10.0.1.1:7946") {
@@ -66,7 +66,7 @@ func TestLoneMemberTriesLatestFailuresFirst(t *testing.T) {
 func TestFailedMembersAreBounded(t *testing.T) {
 	var f failedMembers
 	for i := range maxFailed + 10 {
-		f.add(fmt.Sprint("http://", i), fmt.Sprint("10.0.0.1:", i), int64(i))
+		f.add(fmt.Sprint("http://", i), failedMember{addr: fmt.Sprint("10.0.0.1:", i), since: int64(i)})
 	}
 	if got := len(f.byURL); got != maxFailed {
 		t.Errorf("%d are remembered, want %d", got, maxFailed)
@@ -84,8 +84,8 @@ func TestFailedMemberIsForgottenWhenBack(t *testing.T) {
 		"its address is another's":  func(f *failedMembers) { f.remove("http://z", "10.0.0.1:7946") },
 	} {
 		var f failedMembers
-		f.add("http://a", "10.0.0.1:7946", 0)
-		f.add("http://b", "10.0.0.2:7946", 0)
+		f.add("http://a", failedMember{addr: "10.0.0.1:7946"})
+		f.add("http://b", failedMember{addr: "10.0.0.2:7946"})
 		forget(&f)
 		if got, want := f.due(0, 1, 0), []string{"10.0.0.2:7946"}; !slices.Equal(got, want) {
 			t.Errorf("%s: failed members are %v, want %v", name, got, want)
@@ -98,11 +98,11 @@ func TestPacketOfFailedMemberBringsItBack(t *testing.T) {
 	for _, lostDials := range []int32{0, 3} {
 		t.Run(fmt.Sprint(lostDials, " dials are lost"), func(t *testing.T) {
 			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
-				var lose, dials atomic.Int32
+				var lose, dials atomic.Int32 // of the first process
 				network.configure = func(c *Config) {
 					dial := c.Network.Dial
 					c.Network.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-						if dials.Add(1) <= lose.Load() {
+						if c.Self.URL == "http://n0" && dials.Add(1) <= lose.Load() {
 							<-ctx.Done()
 							return nil, ctx.Err()
 						}
@@ -124,8 +124,8 @@ func TestPacketOfFailedMemberBringsItBack(t *testing.T) {
 				if got, want := states(a), "http://n0 joining, http://n1 joining"; got != want {
 					t.Errorf("after a second the members are %s, want %s", got, want)
 				}
-				if n := dials.Load(); n != lostDials+1 {
-					t.Errorf("%d dials for 1,000 packets, want %d", n, lostDials+1)
+				if n := dials.Load(); n > lostDials+2 { // memberlist may have begun its periodic exchange too
+					t.Errorf("%d dials for 1,000 packets, want %d at most", n, lostDials+2)
 				}
 			})
 		})

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -34,8 +35,8 @@ type sockets struct {
 	advertised  netip.AddrPort
 	credentials *credentials
 	refused     func(from string)
-	answered    func(boot uint64, at net.Addr) // notes which process is at the other end of a stream
-	received    func(from net.Addr)            // notes a packet of this cluster; must not block
+	answered    func(boot uint64, at net.Addr) error // notes which process is at the other end of a stream, or refuses it
+	received    func(from net.Addr)                  // notes a packet of this cluster; must not block
 
 	streams chan net.Conn           // accepted ones; unbuffered: memberlist always reads it
 	packets chan *memberlist.Packet // never closed: memberlist would take nil for a packet
@@ -44,6 +45,8 @@ type sockets struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the two readers, and the checks of accepted streams
 	freed  chan struct{}  // room for one: an accepted stream was closed
+
+	withdrawn atomic.Bool // the listener is closed, and no stream is opened
 
 	mu struct {
 		sync.Mutex
@@ -221,6 +224,9 @@ func (s *sockets) DialAddressTimeout(a memberlist.Address, timeout time.Duration
 // passed, and longer if the caller sets another deadline.
 func (s *sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	to, err := parseAddr(addr)
+	if s.withdrawn.Load() {
+		err = errWithdrawn
+	}
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}
 	}
@@ -242,11 +248,13 @@ func (s *sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, err
 	if err = conn.SetDeadline(deadline); err == nil {
 		boot, err = s.credentials.greet(conn)
 	}
+	if err == nil {
+		err = s.answered(boot, net.TCPAddrFromAddrPort(to))
+	}
 	if err != nil {
 		_ = st.Close()
 		return nil, err
 	}
-	s.answered(boot, net.TCPAddrFromAddrPort(to))
 	return st, nil
 }
 
@@ -267,6 +275,13 @@ func (s *sockets) keep(conn net.Conn, accepted time.Time) (*stream, error) {
 	return st, nil
 }
 
+// withdraw ends the accepting and opening of streams. Packets still travel.
+func (s *sockets) withdraw() {
+	if !s.withdrawn.Swap(true) {
+		_ = s.listener.Close()
+	}
+}
+
 // Shutdown is close.
 func (s *sockets) Shutdown() error {
 	s.close()
@@ -284,7 +299,7 @@ func (s *sockets) close() {
 	s.mu.Unlock()
 	if !again {
 		s.cancel()
-		_ = s.listener.Close()
+		s.withdraw()
 		_ = s.conn.Close()
 		for st := range streams {
 			_ = st.Conn.Close()

@@ -82,7 +82,7 @@ func listenTest(t *testing.T) *sockets {
 	if s.credentials, err = newCredentials("test", 1, nil); err != nil {
 		t.Fatal(err)
 	}
-	s.refused, s.answered, s.received = func(string) {}, func(uint64, net.Addr) {}, func(net.Addr) {}
+	s.refused, s.answered, s.received = func(string) {}, func(uint64, net.Addr) error { return nil }, func(net.Addr) {}
 	t.Cleanup(s.close)
 	return s
 }

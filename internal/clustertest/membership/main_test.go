@@ -20,3 +20,11 @@ func noNetwork() *peercache.Network {
 		ListenPacket: func(string, string) (net.PacketConn, error) { return nil, net.ErrClosed },
 	}
 }
+
+// ended returns a context that has ended.
+func ended(t *testing.T) context.Context {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	return ctx
+}
