@@ -38,6 +38,7 @@ import (
 	"math"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -53,12 +54,14 @@ import (
 // 0. Other errors go to the callers that wait, on every node, and are remembered for Options.ErrorTTL.
 //
 // ctx ends at Options.LoadTimeout and when the cache is closed, but not when callers leave: the
-// value will be wanted again. It has the values of the context of the local call that started the
-// load, if there was one. These do not travel between nodes, and may outlive their request, so a
-// transaction has no place there.
+// value will be wanted again. If one Get or GetMany in this process has started the load and waits
+// for it, ctx has the values of that call's context. Otherwise it has none but the trace: in a load for a
+// peer, in a reload in the background, and in a call of a [BatchLoader] for several callers. So all that
+// decides the value, such as a tenant, belongs in the key.
 //
 // A loader may get other keys, also of the same cache. If it passes its ctx, or one made from it, it
-// does not count against Options.MaxLoads while it waits, and a key that needs itself is an error. With
+// does not count against Options.MaxLoads while it waits, and a key that needs itself is an error. Such a
+// Get returns only when the loader has its place again, or when the loader's own ctx has ended. With
 // another context, a loader keeps its place while it waits for one that the other load needs.
 //
 // If a loader panics or calls runtime.Goexit, its callers get a [*PanicError].
@@ -69,7 +72,8 @@ type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration
 // with one key.
 //
 // A key that is missing in vs is not found, which is remembered for Options.NotFoundTTL. If there
-// is also an error, the keys in vs count as loaded, and the others have failed with it. The rest is
+// is also an error, the keys in vs count as loaded, and the others have failed with it. An error that
+// wraps several means "not found" only if each of them does. The rest is
 // as for a [Loader]. Neither keys nor vs may be changed after it returns.
 //
 // Once a BatchLoader has waited for keys itself, of any cache, loaders no longer wait for its running
@@ -117,8 +121,8 @@ type Options struct {
 	// Callers then do not ask an origin that is down again and again: all callers on all nodes get the
 	// same error. Set, Remove, RemovePrefix and Clear end it. ErrOverloaded and panics are not
 	// remembered. If there is a stale value, callers get that, and ErrorTTL has no part in it: see
-	// StaleFor. Default 0: each Get after a failure calls the loader again. A second is enough to
-	// protect an origin.
+	// StaleFor. A remembered error counts against MaxBytes with its key and its text. Default 0: each
+	// Get after a failure calls the loader again. A second is enough to protect an origin.
 	ErrorTTL time.Duration
 
 	// CopyTTL is the longest TTL of local copies of entries that other nodes own (the near cache).
@@ -148,13 +152,16 @@ type Options struct {
 	Replicas int
 
 	// MaxLoads is how many calls of the loader may run at once in this process. Four times as many
-	// keys may be queued, each for at most a second; beyond that, callers get ErrOverloaded. A
-	// GetMany that finds the queue empty may queue more. Loaders that wait for other keys do not
-	// count: see Loader. During a deploy that changes the type of the values, more keys may be queued,
-	// and for 10 seconds. Default 256; a negative number means no limit.
+	// callers may be queued, and take turns. A GetMany counts as one, and loads one key in each turn, or
+	// all with a BatchLoader. A caller gets ErrOverloaded if the queue is full, after a second without a
+	// turn, and for the keys that are still queued after LoadTimeout. Loaders that wait for other keys
+	// do not count: see Loader. During a deploy that changes the type of the values, more callers may be
+	// queued, and for 10 seconds. Default 256; a negative number means no limit.
 	MaxLoads int
 
-	// LoadTimeout is how long a call of the loader may take. Default 10 seconds, also if negative.
+	// LoadTimeout is how long a call of the loader may take. A loader that ignores its context counts
+	// against MaxLoads until it returns. While two such loads of a key are running, Gets of that key fail at
+	// once with context.DeadlineExceeded. Default 10 seconds, also if negative.
 	LoadTimeout time.Duration
 
 	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages.
@@ -230,7 +237,8 @@ func (o *Options) withDefaults() Options {
 }
 
 // A Cache holds values of type V by key. All its methods are safe for concurrent use. Keys have 1
-// to 1,024 bytes, any bytes. Encoded values have up to 16 MiB.
+// to 1,024 bytes, any bytes. The cache copies the keys that it keeps, so that a key may be part of a
+// buffer that changes after the call. Encoded values have up to 16 MiB.
 //
 // Values of type []byte are copied on their way in and out; ByteView and string are not. Any other
 // V is encoded once, when it is loaded or set, and decoded once in each process that reads it. All
@@ -249,6 +257,9 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
 // New returns a cache whose values come from load. The name identifies the cache among those of a
 // node, and must be the same on all nodes: 1 to 64 of A-Z a-z 0-9 . _ and -.
+//
+// On a node that has peers, load may be called for them before New has returned. Make a cache before Join if
+// its loader reads the variable that New's result is assigned to.
 //
 // While a deploy replaces the program by a version with another V, both share the cache. Neither gets
 // a value that the other has encoded, each loads a key once, and Set, Remove, RemovePrefix and Clear
@@ -286,6 +297,7 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 				return again
 			})
 			vs, ttl, err := load(ctx, distinct)
+			err = batchError(err)
 			all := make([]loaded, len(keys))
 			for i, key := range keys {
 				v, ok := vs[key]
@@ -324,9 +336,6 @@ func newCache[V any](name string, opts *Options, batch bool, load func(*Cache[V]
 	if o.Node != nil && !o.Node.register(c.engine, c) {
 		panic(fmt.Sprintf("peercache: the node has a cache named %q already", name))
 	}
-	if o.Node != nil {
-		c.engine.applyRecent()
-	}
 	return c
 }
 
@@ -337,7 +346,7 @@ func newCache[V any](name string, opts *Options, batch bool, load func(*Cache[V]
 // that has no value, errors.Is finds [ErrNotFound] in the error.
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	rec, expires, seen := c.store.get(key)
-	if seen == plain && !rec.has(notFoundRecord) { // most Gets end here
+	if seen == plain { // most Gets end here
 		if c.form.view != nil {
 			return c.form.view(rec.bytes()), nil
 		}
@@ -398,7 +407,7 @@ func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, er
 				continue
 			}
 			if out.peer == "" {
-				out.err = &PeerError{Peer: c.engine.self(), Key: key, Err: out.err}
+				out.err = &PeerError{Peer: c.engine.self(), Key: strings.Clone(key), Err: out.err}
 			}
 			errs = append(errs, out.err)
 		}
@@ -409,7 +418,7 @@ func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, er
 		undecoded, err = collect(c.engine.loadHere(ctx, undecoded, err))
 	}
 	for _, key := range undecoded {
-		errs = append(errs, &PeerError{Peer: c.engine.self(), Key: key, Err: err})
+		errs = append(errs, &PeerError{Peer: c.engine.self(), Key: strings.Clone(key), Err: err})
 	}
 	return values, errors.Join(errs...)
 }
@@ -463,7 +472,9 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // When Set returns nil, no process of the cluster serves the old value: a later Get, anywhere,
 // returns v or the value of a later load or Set. If the key's owner does not accept v, because it
 // fails or does not consider itself the owner, the next owner is tried. If that fails too, Set acts
-// as a Remove. It may also do so if ctx ends before the owner has v. The rest is as for
+// as a Remove. It may also do so if ctx ends before the owner has v, or if v does not fit MaxBytes.
+// If v cannot be encoded, or is too large for any cache, Set acts as a Remove and returns that error.
+// Once Set has returned, v replaces nothing that a later call has set or removed. The rest is as for
 // [Cache.Remove].
 //
 // Prefer Remove if several writers change the same data: the value of a writer that was overtaken
@@ -476,7 +487,10 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 		return err
 	}
 	it, err := c.pack(v)
-	if err != nil {
+	if err != nil { // the origin has changed all the same
+		if removed := c.Remove(ctx, key); removed != nil {
+			return errors.Join(err, removed)
+		}
 		return err
 	}
 	return c.engine.set(ctx, key, it, ttl)
@@ -531,9 +545,8 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 }
 
 // Close drops all entries of this process, ends the contexts of its loads, and frees the cache's
-// name on the node. Callers that wait, and later calls, get [ErrClosed]. A load that a Set or Remove
-// has overtaken may still finish for the callers that wait for it. Closing is optional, and closing
-// again does nothing.
+// name on the node. Callers that wait, and later calls, get [ErrClosed]. Closing is optional, and
+// closing again does nothing.
 func (c *Cache[V]) Close() { c.engine.close() }
 
 // Name returns the name given to New.

@@ -117,11 +117,11 @@ func (n *Node) becomeClient() {
 	if prev.client {
 		return
 	}
-	if n.asClient == nil {
-		n.asClient = newClient(n)
+	if n.asClient.Load() == nil {
+		n.asClient.Store(newClient(n))
 	}
-	n.client.Store(n.asClient)
-	n.invalidations.BecomeClient(n.asClient)
+	n.client.Store(n.asClient.Load())
+	n.invalidations.BecomeClient(n.asClient.Load())
 	n.invalidations.SetMembers(n.invalidations.Members())
 	prev.client = true
 	var others []membership.Member

@@ -300,6 +300,14 @@ type item struct {
 	retry    uint32 // after a failure, when the next load may start: see retryTick
 }
 
+// failureOf returns an item that remembers the error of a load. It is stored, charged and invalidated like any
+// other, but never served: only a load of its key finds it.
+func failureOf(err error, size uint32, expires int64, pauses uint16) item {
+	return item{decoded: &decoded{err: err}, notFound: true, size: size, expires: expires, pauses: pauses}
+}
+
+func (it *item) isFailure() bool { return it.notFound && it.decoded != nil }
+
 // asCopy turns an item into a copy that expires at a given time or earlier.
 func (it *item) asCopy(until int64) {
 	it.copied, it.ahead = true, 0

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -86,6 +85,7 @@ type engine struct {
 	batch     bool // the loader takes many keys at once
 	loader    loader
 	admission admission
+	keyLimit  keyLimit
 	decode    func(bytes string) (any, error) // nil for values that are bytes
 	node      cluster                         // nil for a cache of one process
 	store     *store
@@ -113,7 +113,7 @@ type engine struct {
 func newEngine(name string, opts Options, batch bool) *engine {
 	e := &engine{name: name, seed: consistenthash.Seed(name), identity: newIdentity(name, opts.Node), opts: opts, batch: batch, limit: opts.MaxBytes}
 	e.guests.maxBytes = opts.MaxBytes
-	e.admission = admission{max: opts.MaxLoads, batch: batch, start: func(c *call) { go e.call(c) }, overload: e.overload, standsIn: e.isStandIn}
+	e.admission = admission{max: opts.MaxLoads, batch: batch, longest: opts.LoadTimeout, start: func(c *call) { go e.call(c) }, overload: e.overload, standsIn: e.isStandIn}
 	if opts.Node != nil {
 		e.node, e.tracer = opts.Node, opts.Node.opts.Tracer
 	}
@@ -177,10 +177,10 @@ func (e *engine) get(ctx context.Context, key string, rec record, expires int64,
 // getHeld sets dst to the item that memory has, at once or when the fence is down. It reports whether
 // there is one.
 func (e *engine) getHeld(ctx context.Context, key string, rec record, expires int64, seen lookup, dst *item) bool {
-	var begun started
-	it, ok := e.hit(key, rec, expires, seen, &begun)
+	var reloads started
+	it, ok := e.hit(key, rec, expires, seen, &reloads)
 	if ok {
-		e.run(ctx, &begun)
+		e.runReloads(ctx, &reloads)
 	} else if e.waitForFence(ctx) {
 		it, ok = e.store.fresh(key)
 	}
@@ -198,7 +198,9 @@ func (e *engine) await(ctx context.Context, f *flight, begun *started, dst *item
 		f.request.Receive(ctx)
 	}
 	ended := f.wait(ctx)
-	begun.caller.takePlace(ctx)
+	if err := begun.caller.takePlace(); err != nil {
+		return err
+	}
 	if !ended {
 		return ctx.Err()
 	}
@@ -221,43 +223,51 @@ func (e *engine) awaitTraced(ctx context.Context, f *flight, begun *started, dst
 }
 
 // hit returns the item of a record that the store has found, if it may be served. If the
-// item is stale, a flight to replace it is added to begun, unless one is running or the
+// item is stale, a flight to replace it is added to reloads, unless one is running or the
 // last one failed a moment ago. An item that is about to expire may get one too.
-func (e *engine) hit(key string, rec record, expires int64, seen lookup, begun *started) (item, bool) {
-	switch {
-	case seen == missing:
+func (e *engine) hit(key string, rec record, expires int64, seen lookup, reloads *started) (item, bool) {
+	switch seen {
+	case missing:
 		return item{}, false
-	case e.isClient():
-		e.store.shard(key).uncount(rec)
-		return item{}, false
-	case seen == plain:
+	case plain:
 		return e.store.itemOf(rec, expires), true
 	}
 	at := clock.Now()
 	it, stale, ok := e.store.judge(key, rec, expires, at)
+	if !ok || e.isClient() {
+		e.store.gets.miss()
+		return item{}, false
+	}
+	e.store.gets.hit(rec.has(copiedRecord))
 	switch {
-	case !ok:
-		e.store.shard(key).uncount(rec)
 	case stale:
 		e.store.shard(key).staleHits.Add(1)
-		if e.store.due(it) {
-			_, _ = e.join(context.Background(), key, begun) // no caller waits for it
+		if e.store.due(it, at) {
+			_, _ = e.join(context.Background(), key, reloads) // no caller waits for it
 		}
 	case it.reloadAt() <= at:
-		e.refreshAhead(key, &it, at, begun)
+		e.refreshAhead(key, &it, at, reloads)
 	}
-	return it, ok
+	return it, true
+}
+
+// runReloads runs flights that no caller waits for. They get none of the values of ctx but the trace: the
+// request that has found the old value is over, and its tenant or token is not that of later readers.
+func (e *engine) runReloads(ctx context.Context, reloads *started) {
+	if len(reloads.loads) > 0 || reloads.fetch.flight != nil {
+		e.run(e.traceOnly(ctx), reloads)
+	}
 }
 
 // refreshAhead is called for each request of an item in the last tenth of its TTL, and may add a load to
 // begun. Only the key's owner reloads, so that there is one load in the cluster. Afterwards it.ahead is 0
-// if the owner needs no further request. key may be part of a buffer.
+// if the owner needs no further request.
 func (e *engine) refreshAhead(key string, it *item, at int64, begun *started) {
 	if e.owner(key) != e.self() {
 		it.ahead = 0
 		return
 	}
-	if f := e.store.reloadEarly(strings.Clone(key), at); f != nil {
+	if f := e.store.reloadEarly(key, at); f != nil {
 		it.ahead = 0
 		begun.loads = append(begun.loads, f)
 	}
@@ -297,14 +307,14 @@ func notFoundError(it *item) error {
 func (e *engine) getMany(ctx context.Context, keys []string) map[string]outcome {
 	outs := make(map[string]outcome, len(keys))
 	flights := make(map[string]*flight)
-	begun := started{many: true}
+	begun, reloads := started{many: true}, started{}
 	e.waitForFence(ctx)
 	for _, key := range keys {
 		if _, seen := outs[key]; seen {
 			continue
 		}
 		rec, expires, seen := e.store.get(key)
-		if it, ok := e.hit(key, rec, expires, seen, &begun); ok {
+		if it, ok := e.hit(key, rec, expires, seen, &reloads); ok {
 			outs[key] = outcome{item: it}
 			continue
 		}
@@ -314,6 +324,7 @@ func (e *engine) getMany(ctx context.Context, keys []string) map[string]outcome 
 			flights[key] = f
 		}
 	}
+	e.runReloads(ctx, &reloads)
 	if len(flights) > 0 && e.tracer != nil {
 		var end func(error)
 		ctx, end = e.traced(ctx, flights, &begun)
@@ -345,7 +356,7 @@ func (e *engine) loadHere(ctx context.Context, keys []string, cause error) map[s
 		}
 	}
 	if len(begun.loads) > 0 {
-		e.admission.enter(&call{ctx: context.WithoutCancel(ctx), flights: begun.loads})
+		e.admit(&call{ctx: context.WithoutCancel(ctx), flights: begun.loads})
 	}
 	awaitAll(ctx, flights, outs)
 	return outs
@@ -353,16 +364,21 @@ func (e *engine) loadHere(ctx context.Context, keys []string, cause error) map[s
 
 // awaitAll adds the outcomes of flights to outs.
 func awaitAll(ctx context.Context, flights map[string]*flight, outs map[string]outcome) {
+	var caller *call
 	if len(flights) > 0 {
-		c := callOf(ctx)
-		c.lendPlace()
-		defer c.takePlace(ctx)
+		caller = callOf(ctx)
 	}
+	caller.lendPlace()
 	for key, f := range flights {
 		if f.wait(ctx) {
 			outs[key] = f.outcome
 		} else {
 			outs[key] = outcome{err: ctx.Err()}
+		}
+	}
+	if err := caller.takePlace(); err != nil {
+		for key := range flights {
+			outs[key] = outcome{err: err}
 		}
 	}
 	for key, out := range outs {
@@ -567,7 +583,7 @@ func (e *engine) stats() Stats {
 	for i := range e.store.shards {
 		s.add(&e.store.shards[i].counters)
 	}
-	s.count(e.store.items)
+	s.count(e.store.gets, e.store.items)
 	s.LoadDurations, s.FetchDurations = e.loadTimer.histogram(), e.fetchTimer.histogram()
 	s.LoadCalls, s.LoadTime = s.LoadDurations.Count(), s.LoadDurations.Sum
 	running, queued := e.admission.busy()

@@ -108,6 +108,36 @@ func (e *PanicError) Unwrap() error {
 // errGoexit is the Value of the PanicError of a loader that ended its goroutine.
 var errGoexit = errors.New("runtime.Goexit called")
 
+// batchError returns the error of a batch loader as that of each key without a value. It means "not found"
+// only if all its leaves do: the loader may have joined the ErrNotFound of one key and the timeout of another.
+func batchError(err error) error {
+	if errors.Is(err, ErrNotFound) && !isOnlyNotFound(err) {
+		return &mixedError{err}
+	}
+	return err
+}
+
+func isOnlyNotFound(err error) bool {
+	if own, ok := err.(interface{ Is(error) bool }); ok && own.Is(ErrNotFound) {
+		return true
+	}
+	switch err := err.(type) { //nolint:errorlint // it walks the tree itself
+	case interface{ Unwrap() error }:
+		return isOnlyNotFound(err.Unwrap())
+	case interface{ Unwrap() []error }:
+		parts := err.Unwrap()
+		return len(parts) > 0 && !slices.ContainsFunc(parts, func(part error) bool { return !isOnlyNotFound(part) })
+	}
+	return err == ErrNotFound //nolint:errorlint // a leaf
+}
+
+// A mixedError is an error in which errors.Is and errors.As find everything but ErrNotFound.
+type mixedError struct{ err error }
+
+func (e *mixedError) Error() string        { return e.err.Error() }
+func (e *mixedError) Is(target error) bool { return target != ErrNotFound && errors.Is(e.err, target) }
+func (e *mixedError) As(target any) bool   { return errors.As(e.err, target) }
+
 // A remoteError is a loader's error that came from a peer: its text there, and the sentinel that
 // its status stands for.
 type remoteError struct {

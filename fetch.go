@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -181,7 +182,8 @@ func (e *engine) reload(ctx context.Context, owner, key string) {
 		return // it would not keep the value
 	}
 	if f, isNew, _ := e.store.join(fetchFlight, key, r.version, false, anyJoiner); isNew {
-		e.startFetch(ctx, owner, true, []*flight{f})
+		e.store.share(f)
+		go func() { e.fetch(e.traceOnly(ctx), owner, true, []*flight{f}) }() // the tracer is the user's code
 	}
 }
 
@@ -377,10 +379,7 @@ func (e *engine) ask(ctx context.Context, r *ring, peer string, all []*failover)
 	e.node.ask(peer, &p.Query)
 	select {
 	case <-p.done:
-	case <-ctx.Done(): // the cache was closed, which has ended all flights but superseded ones
-		for _, f := range flights {
-			e.store.end(f, outcome{err: ErrClosed})
-		}
+	case <-ctx.Done(): // the cache was closed, which has ended all flights
 		return nil
 	}
 	left := p.unserved()
@@ -475,6 +474,7 @@ func (l *ownerLookup) End(err error) {
 var errNotAsked = errors.New("it has failed to answer, and is asked again in some seconds")
 
 func (e *engine) lookUpAt(ctx context.Context, owner, key string) (it item, ok bool, err error) {
+	key = strings.Clone(key) // the request may outlive the call
 	fail := func(err error) (item, bool, error) { return item{}, false, &PeerError{Peer: owner, Key: key, Err: err} }
 	if !e.node.admit(owner) {
 		return fail(errNotAsked)

@@ -92,9 +92,10 @@ type entryOutbox struct {
 
 // A queuedEntry is an entry to be sent, if it still exists then.
 type queuedEntry struct {
-	engine *engine
-	key    string
-	copied bool // send a copy too: its owner is dead
+	engine   *engine
+	key      string
+	copied   bool // send a copy too: its owner is dead
+	outdates bool // if there is none, tell the peer to drop its own
 }
 
 func newRebalancer(node cluster, engines func() []*engine) *rebalancer {
@@ -353,7 +354,11 @@ func (o *entryOutbox) push(batch []queuedEntry) (n, size int, err error) {
 	start := clock.Now()
 	var settled []*wire.Entry // if the peer accepts them
 	for n < len(batch) && size < batchBytes {
-		if entry, owed := e.entryFor(batch[n].key, batch[n].copied); entry != nil {
+		entry, owed := e.entryFor(batch[n].key, batch[n].copied)
+		if entry == nil && batch[n].outdates && !e.store.has(batch[n].key) {
+			entry = &wire.Entry{Key: wire.Bytes(batch[n].key)}
+		}
+		if entry != nil {
 			push.Entries = append(push.Entries, entry)
 			size += len(entry.GetKey()) + len(entry.GetValue())
 			if owed {
@@ -392,6 +397,9 @@ func (o *entryOutbox) call(e *engine, push *wire.Push, timeout time.Duration, at
 // unless copied is set. owed says that a stand-in has to send it.
 func (e *engine) entryFor(key string, copied bool) (entry *wire.Entry, owed bool) {
 	version := e.store.version(key) // first: a later invalidation would have removed the item
+	if !e.node.protocol().AppliedAll(version) {
+		return nil, false // a hint: the item may be made of another key that the same invalidation removes
+	}
 	it, stale, ok := e.store.look(key)
 	if it.copied {
 		ok = copied && e.store.fence.Open(clock.Now())
@@ -461,7 +469,7 @@ func (e *engine) peekFirst(ctx context.Context, loads []*flight) []*flight {
 		go func() { // which peekTimeout bounds
 			e.peekAll(byHolder)
 			if left := slices.DeleteFunc(asked, (*flight).isDone); len(left) > 0 {
-				e.admission.enter(&call{ctx: ctx, flights: left})
+				e.admit(&call{ctx: ctx, flights: left})
 			}
 		}()
 	}
@@ -585,7 +593,7 @@ func (e *engine) take(flights []*flight, answers []*wire.Answer) {
 		out := outcome{item: it, copyUntil: copyUntil, err: notFoundError(&it), counter: counter}
 		version := invalidation.ParseVersionVector(a.GetVersion())
 		if e.node.protocol().AppliedAll(version) && e.store.endPeeked(f, version, out) && f.kind.isLoad() {
-			e.replicate(f.key)
+			e.replicate(f.key, false)
 		}
 	}
 }

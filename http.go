@@ -182,9 +182,6 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 	case *wire.Request_Probe:
 		r.Go(func(ctx context.Context, r transport.Reply) { // it may have to connect back
 			status, text := s.node.gossiping().Vouch(ctx, s.peer)
-			if status == wire.Status_OK && s.peer.GetState() == wire.State_JOINING {
-				(*inside)(s.node).Meet([]string{s.peer.GetUrl()})
-			}
 			r.Respond(&wire.Response{Status: status, Text: text})
 		})
 	default:
@@ -262,21 +259,27 @@ func (s *session) Get(q *transport.Get, r transport.Reply) {
 	case s.peer.GetState() == wire.State_LEAVING && s.node.client.Load() != nil:
 		// Neither of the two receives invalidations. (A member names those that this node lacks.)
 		r.Respond(&wire.Response{Status: wire.Status_NOT_OWNER})
+	case s.last.takeHints(q):
+		s.getLater(s.last, q, r, true)
 	case s.node.invalidations.Fence().IsUp():
-		s.getBehindFence(s.last, q, r)
+		s.getLater(s.last, q, r, false)
 	case s.last.tracer != nil && len(q.Trace) > 0:
 		e, later := s.last, keep(q)
-		r.Go(func(_ context.Context, r transport.Reply) { s.node.serveGet(e, later, r) }) // it calls the user's code
+		r.Go(func(_ context.Context, r transport.Reply) { s.node.serveGet(e, later, r, false) }) // it calls the user's code
 	default:
-		s.node.serveGet(s.last, q, r)
+		s.node.serveGet(s.last, q, r, false)
 	}
 }
 
-// getBehindFence answers a Get when the fence is down, if that is soon. If the node replied at once
+// getLater answers a Get when this node has the invalidations that the request has hinted at, and when the fence
+// is down, if that is soon. If the node replied at once
 // that it is behind, another one would load the values that are in memory here, each time that a wall
 // clock is set (TestWrongWallClockMovesNoExpiry).
-func (s *session) getBehindFence(e *engine, q *transport.Get, r transport.Reply) {
-	n := s.node
+//
+// The peer may not have the invalidations either: its Set is still on its way, or it has only a hint itself. Then
+// it must not store the answers.
+func (s *session) getLater(e *engine, q *transport.Get, r transport.Reply, hinted bool) {
+	n, p := s.node, s.node.invalidations
 	if n.waiting.Load() >= maxWaiting {
 		r.Respond(&wire.Response{Status: wire.Status_BEHIND})
 		return
@@ -284,10 +287,15 @@ func (s *session) getBehindFence(e *engine, q *transport.Get, r transport.Reply)
 	later := keep(q)
 	n.waiting.Add(1)
 	r.Go(func(ctx context.Context, r transport.Reply) {
-		down := n.invalidations.Fence().Wait(ctx)
+		var err error
+		if hinted && s.peer.GetState() != wire.State_LEAVING && slices.Contains(p.Recipients().Peers, s.peer.GetUrl()) {
+			err = p.CatchUp(s.peer.GetUrl())
+		}
+		hinted = hinted && e.takeHints(later)
+		ready := (!hinted || err == nil) && (!p.Fence().IsUp() || p.Fence().Wait(ctx))
 		n.waiting.Add(-1)
-		if down {
-			n.serveGet(e, later, r)
+		if ready {
+			n.serveGet(e, later, r, hinted)
 		} else {
 			r.Respond(&wire.Response{Status: wire.Status_BEHIND})
 		}
@@ -304,8 +312,9 @@ func keep(q *transport.Get) *transport.Get {
 	return &kept
 }
 
-// serveGet answers with the values in memory at once, and with the others when their loads end.
-func (n *Node) serveGet(e *engine, q *transport.Get, r transport.Reply) {
+// serveGet answers with the values in memory at once, and with the others when their loads end. If
+// hinted is set, the answers have no TTL.
+func (n *Node) serveGet(e *engine, q *transport.Get, r transport.Reply, hinted bool) {
 	ctx, endSpan := e.traceServe(n.ctx, q)
 	begun := &started{within: q.Within, many: len(q.Keys) > 1}
 	if waiting := n.waiting.Load(); waiting >= maxNestedWaiting || waiting >= maxWaiting && len(q.Within) == 0 {
@@ -316,19 +325,17 @@ func (n *Node) serveGet(e *engine, q *transport.Get, r transport.Reply) {
 		index  int // of the key
 	}
 	var loads []pendingLoad
-	versions := minVersionsOf(len(q.Keys), q.MinVersions)
 	for i, key := range q.Keys {
-		var minVersion invalidation.VersionVector
-		if versions != nil {
-			minVersion = versions[i]
-		}
-		a, load := e.answer(wire.String(key), minVersion, q, begun)
+		a, load := e.answer(wire.String(key), q, begun)
 		if load != nil {
 			loads = append(loads, pendingLoad{load, i})
 			continue
 		}
 		if !r.Fits(len(a.Value)) {
 			a = transport.Answer{Status: wire.Status_LARGE}
+		}
+		if hinted {
+			a.TTL = 0
 		}
 		r.Answer(i, a)
 	}
@@ -342,7 +349,7 @@ func (n *Node) serveGet(e *engine, q *transport.Get, r transport.Reply) {
 		return
 	}
 	n.waiting.Add(1)
-	p := &pendingGet{node: n, engine: e, answers: r.Later(len(loads)), endSpan: endSpan}
+	p := &pendingGet{node: n, engine: e, answers: r.Later(len(loads)), endSpan: endSpan, hinted: hinted}
 	p.left.Store(int64(len(loads)))
 	e.run(ctx, begun) // the loads go on if the peer is gone
 	for _, l := range loads {
@@ -356,6 +363,7 @@ type pendingGet struct {
 	engine  *engine
 	answers transport.Answers
 	endSpan func(error) // nil if the request is not traced
+	hinted  bool
 	left    atomic.Int64
 }
 
@@ -392,6 +400,9 @@ func (p *pendingGet) answer(key string, i int, a transport.Answer) {
 		if p.endSpan != nil {
 			go p.endSpan(nil) // the user's code
 		}
+	}
+	if p.hinted {
+		a.TTL = 0
 	}
 	p.answers.Answer(i, a)
 }

@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -47,8 +48,8 @@ func (e *engine) remove(ctx context.Context, keys []string) error {
 	}
 	p := e.shared(ctx)
 	if p == nil {
-		for _, key := range keys {
-			e.store.remove(key)
+		for chunk := range slices.Chunk(keys, wire.MaxKeys) { // so that other calls wait for no more
+			e.store.remove(chunk, nil)
 		}
 		e.tell(Invalidation{Keys: keys})
 		return errors.Join(bad...)
@@ -107,27 +108,32 @@ func (e *engine) set(ctx context.Context, key string, it item, ttl time.Duration
 	known, deadline := p.Recipients(), clock.After(clock.Now(), invalidation.AckTimeout)
 	r := e.ring()
 	it.pauses = p.Fence().Pauses()
-	first := p.Draw(e.name, []string{key})
-	key = first.Keys[0] // a copy: the tombstone keeps it
+	s := &placement{Invalidation: p.Draw(e.name, []string{key}), item: it, ttl: ttl}
+	key = s.Keys[0] // a copy: the tombstone keeps it
 	if r.isSelf(r.owner(e.hash(key))) {
-		e.store.put(key, first.ID, e.setItem(it, ttl, clock.Now()))
-		p.Apply(first)
-		e.replicate(key)
-		return partialError(p.Publish(ctx, known, []*invalidation.Invalidation{first}, deadline))
+		e.keepSet(s.Invalidation, it, ttl, nil)
+		return partialError(p.Publish(ctx, known, []*invalidation.Invalidation{s.Invalidation}, deadline))
 	}
+	defer s.returned.Store(true)
+	begun := s.begun(p.Begun())
 	result := make(chan error, 1)
 	placing := e.node.background(func() {
-		list, tried := e.place(p, r, first, it, ttl)
-		for _, i := range list {
-			p.Apply(i) // not earlier: the owner must not learn of it before the Set reaches it
+		list := []*invalidation.Invalidation{s.Invalidation}
+		tried, placed := e.place(r, s, begun)
+		if !placed { // the value may still arrive somewhere: this one drops it
+			list = append(list, p.Draw(e.name, s.Keys))
 		}
-		// The value may still arrive at a peer that was tried. So the peer must get the invalidation
-		// that covers the Set, even if it is in the ring r and no longer a member.
+		for _, i := range list {
+			if !p.Applied(i.ID) {
+				p.Apply(i) // not earlier: the owner must not learn of it before the Set reaches it
+			}
+		}
+		// A peer that was tried must get the invalidation, even if it is in the ring r and no longer a member.
 		result <- partialError(p.Publish(e.node.lifetime(), known.With(tried), list, deadline))
 	})
 	if !placing { // the node has stopped: the Set acts as a Remove here, and names the peers
-		p.Apply(first)
-		return partialError(p.Publish(ctx, known, []*invalidation.Invalidation{first}, deadline))
+		p.Apply(s.Invalidation)
+		return partialError(p.Publish(ctx, known, []*invalidation.Invalidation{s.Invalidation}, deadline))
 	}
 	select {
 	case err := <-result:
@@ -141,7 +147,7 @@ func (e *engine) set(ctx context.Context, key string, it item, ttl time.Duration
 		// The Set takes effect in this process now. A Get that asks the owner before the value is
 		// there turns the Set into a Remove: the owner applies the invalidation, and rejects the
 		// value when it arrives.
-		e.store.invalidate(key, invalidation.VersionVector{first.ID})
+		e.store.invalidate(key, invalidation.VersionVector{s.ID})
 		errs := make(map[string]error)
 		for _, peer := range known.Peers {
 			errs[peer] = ctx.Err()
@@ -153,33 +159,92 @@ func (e *engine) set(ctx context.Context, key string, it item, ttl time.Duration
 	}
 }
 
-// place gives a value to the first owner of the key that accepts it. It returns the invalidations
-// to publish next, and the peers that were tried. Each attempt has an invalidation of its own. It
-// covers those of the attempts before it, whose values may still arrive somewhere. After the last
-// attempt has failed, one more invalidation turns all of them into a Remove.
-func (e *engine) place(p *invalidation.Protocol, r *ring, next *invalidation.Invalidation, it item, ttl time.Duration) (list []*invalidation.Invalidation, tried []string) {
-	key := next.Keys[0]
-	for _, owner := range r.owners(e.hash(key), maxAttempts) {
-		list = append(list, next)
-		if r.isSelf(owner) {
-			e.store.put(key, next.ID, e.setItem(it, ttl, clock.Now()))
-			e.replicate(key)
-			return list, tried
-		}
-		tried = append(tried, owner)
-		_, err := e.callPeer(owner, &wire.Request{Op: &wire.Request_Set{Set: &wire.Set{
-			Boot:  next.Boot,
-			Seq:   next.Seq,
-			Key:   wire.Bytes(key),
-			Value: wire.Bytes(it.bytes),
-			TtlMs: uint64(max(e.cappedTTL(ttl)/time.Millisecond, 1)),
-		}}}, transport.AnswerTimeout+transport.TransferTime(len(it.bytes)))
-		if err == nil {
-			return list, tried
-		}
-		next = p.Draw(e.name, next.Keys)
+// maxOffers is how often a Set sends its value to an owner that has applied other invalidations of the key
+// meanwhile (arbitrary). After that it acts as a Remove.
+const maxOffers = 4
+
+// A placement is a Set on its way to the key's owner.
+//
+// The value may arrive long after Set has returned, because its context has ended or the request has timed
+// out. It must not undo a Remove that was called since. So it names the invalidations that had begun before Set
+// returned, and the owner refuses it if it has applied another one to the key
+// (TestSetThatHasReturnedUndoesNoLaterChange). While the caller waits, all that the owner has applied has begun
+// before the return too, and the Set is repeated with that.
+type placement struct {
+	*invalidation.Invalidation
+	item     item
+	ttl      time.Duration
+	returned atomic.Bool
+}
+
+// begun adds the Set itself to invalidations that are known to have begun. It returns nil if Set has returned.
+func (s *placement) begun(others invalidation.VersionVector) invalidation.VersionVector {
+	if s.returned.Load() {
+		return nil
 	}
-	return append(list, next), tried
+	return others.Merge(invalidation.VersionVector{s.ID})
+}
+
+// place gives a value to the first owner of the key that accepts it. It returns the peers that were tried.
+func (e *engine) place(r *ring, s *placement, begun invalidation.VersionVector) (tried []string, placed bool) {
+	for _, owner := range r.owners(e.hash(s.Keys[0]), maxAttempts) {
+		if !r.isSelf(owner) {
+			tried = append(tried, owner)
+		}
+		for offers := 1; ; offers++ {
+			theirs, err := e.offer(r, owner, s, begun)
+			if err == nil {
+				return tried, true
+			}
+			if theirs == nil {
+				break
+			}
+			if begun = s.begun(theirs); begun == nil || offers == maxOffers {
+				return tried, false
+			}
+		}
+	}
+	return tried, false
+}
+
+// offer sends an owner the value of a Set. If the owner has applied an invalidation that is not among begun, it
+// returns those that the owner knows to have begun.
+func (e *engine) offer(r *ring, owner string, s *placement, begun invalidation.VersionVector) (theirs invalidation.VersionVector, err error) {
+	if r.isSelf(owner) {
+		if theirs = e.keepSet(s.Invalidation, s.item, s.ttl, begun); theirs != nil {
+			err = wire.StatusError(wire.Status_BEHIND, "")
+		}
+		return theirs, err
+	}
+	resp, err := e.callPeer(owner, &wire.Request{Op: &wire.Request_Set{Set: &wire.Set{
+		Boot:  s.Boot,
+		Seq:   s.Seq,
+		Key:   wire.Bytes(s.Keys[0]),
+		Value: wire.Bytes(s.item.bytes),
+		TtlMs: uint64(max(e.cappedTTL(s.ttl)/time.Millisecond, 1)),
+		Begun: begun.ToWire(),
+	}}}, transport.AnswerTimeout+transport.TransferTime(len(s.item.bytes)))
+	theirs, _ = invalidation.ParseBegun(resp.GetSync().GetApplied())
+	return theirs, err
+}
+
+// keepSet stores the value of a Set at an owner, applies its invalidation, and replicates it. If begun is not nil,
+// it must have all invalidations that are applied to the key. Otherwise keepSet does nothing, and returns those
+// that this process knows to have begun.
+func (e *engine) keepSet(i *invalidation.Invalidation, it item, ttl time.Duration, begun invalidation.VersionVector) (ours invalidation.VersionVector) {
+	p, key := e.node.protocol(), i.Keys[0]
+	var precedes func(invalidation.VersionVector) bool
+	if begun != nil {
+		// First the tombstone, then the horizon, to which pruning moves it.
+		precedes = func(known invalidation.VersionVector) bool { return begun.Covers(known) && p.CoveredBy(begun) }
+	}
+	if !e.store.put(key, i.ID, e.setItem(it, ttl, clock.Now()), precedes) {
+		known := e.store.version(key)
+		return p.Begun().Merge(known).Merge(invalidation.VersionVector{i.ID})
+	}
+	p.Apply(i) // this keeps the value: the key's tombstone already has the ID
+	e.replicate(key, false)
+	return nil
 }
 
 // tell tells the user's code of an invalidation. On a node, that may be on a goroutine of the library,
@@ -187,6 +252,10 @@ func (e *engine) place(p *invalidation.Protocol, r *ring, next *invalidation.Inv
 func (e *engine) tell(i Invalidation) {
 	if e.opts.OnInvalidate == nil {
 		return
+	}
+	i = Invalidation{slices.Clone(i.Keys), strings.Clone(i.Prefix)} // the user's code may keep them
+	for n, key := range i.Keys {
+		i.Keys[n] = strings.Clone(key)
 	}
 	if e.node != nil {
 		defer func() {

@@ -152,6 +152,7 @@ type Node struct {
 
 	requests      *transport.Transport   // see sender
 	client        atomic.Pointer[client] // nil while the node is a member
+	asClient      atomic.Pointer[client] // the same, but it stays when the node becomes a member
 	ownTransport  *http.Transport        // nil if the options have one
 	invalidations *invalidation.Protocol
 	moves         *rebalancer
@@ -171,7 +172,6 @@ type Node struct {
 	watch sync.Once // starts watchStatic
 
 	building sync.Mutex            // held while a ring is built and swapped in
-	asClient *client               // nil if the node never was one; guarded by building
 	members  []membership.Member   // of the last ring; guarded by building
 	boots    map[string]uint64     // of the members, by URL; 0 if SetPeers named them; guarded by building
 	tokens   map[string]uint64     // of members and former members, by URL; guarded by building
@@ -375,6 +375,7 @@ func (n *Node) register(e *engine, public AnyCache) bool {
 	if n.caches[e.name] != nil {
 		return false
 	}
+	e.applyRecent() // under the mutex: a later invalidation finds the cache, and no push finds it without them
 	e.public = public
 	n.caches[e.name] = e
 	n.tells = n.tells || e.opts.OnInvalidate != nil

@@ -385,13 +385,8 @@ func (n *Node) Leave(ctx context.Context) error {
 	} else {
 		err = n.awaitLeave(ctx, cutFirst)
 	}
-	if stops {
-		n.building.Lock()
-		c := n.asClient
-		n.building.Unlock()
-		if c != nil {
-			c.stop()
-		}
+	if c := n.asClient.Load(); stops && c != nil {
+		c.stop()
 	}
 	return err
 }

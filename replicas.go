@@ -18,20 +18,33 @@ import (
 // that it burdens the owner (hot keys).
 
 // replicate sends the entry of a key to the key's other holders. A stand-in is none of them, and sends
-// it to all.
-func (e *engine) replicate(key string) {
-	if e.node == nil || e.opts.Replicas == 0 && !e.isStandIn() {
+// it to all. replaced says that the entry replaces an older one.
+//
+// A load may leave no entry: the key was not found, or its value is not stored. Holders that may have a stale
+// value hear of that too, or they would go on serving it.
+func (e *engine) replicate(key string, replaced bool) {
+	if e.node == nil {
+		return
+	}
+	standsIn := e.isStandIn()
+	if e.opts.Replicas == 0 && !standsIn {
 		return
 	}
 	r := e.ring()
 	holders := r.owners(e.hash(key), 1+e.opts.Replicas)
-	isHolder := slices.Contains(holders, r.url)
+	standsIn = standsIn && !slices.Contains(holders, r.url)
 	holders = slices.DeleteFunc(holders, func(peer string) bool { return r.isSelf(peer) || !e.node.healthy(peer) })
-	if !isHolder && e.isStandIn() && !e.store.owe(key, len(holders)) {
-		return // it is a copy: this process has loaded it because no owner answered
+	outdates := e.opts.StaleFor > 0 && (replaced || standsIn)
+	switch it, _, held := e.store.look(key); {
+	case !held && !outdates:
+		return
+	case held && it.copied:
+		return // this process has loaded it because no owner answered
+	case standsIn:
+		e.store.owe(key, len(holders))
 	}
 	for _, peer := range holders {
-		e.node.mover().send(peer, queuedEntry{engine: e, key: key})
+		e.node.mover().send(peer, queuedEntry{engine: e, key: key, outdates: outdates})
 	}
 }
 

@@ -393,6 +393,7 @@ func (s *simulation) harm() {
 			f.shard.mu.Lock()
 			if f.superseded && !f.ended && !p.dead.Load() && f.shard.flights[f.kind].find(f.hash, f.key) == nil {
 				f.superseded = false
+				delete(f.shard.unlisted, f)
 				f.shard.flights[f.kind].add(f)
 			}
 			f.shard.mu.Unlock()

@@ -83,7 +83,7 @@ func newProcess(s *simulation, i int, boot uint64) *process {
 	}
 	p.see(only(i))
 	e := &engine{name: "c", seed: consistenthash.Seed("c"), opts: s.opts, node: p}
-	e.admission = admission{max: e.opts.MaxLoads, start: func(c *call) { go e.call(c) }, overload: e.overload}
+	e.admission = admission{max: e.opts.MaxLoads, start: func(c *call) { go e.call(c) }, overload: e.overload, standsIn: e.isStandIn}
 	e.loader = func(_ context.Context, keys []string) []loaded { return []loaded{p.load(keys[0])} }
 	if s.decodes {
 		e.decode = func(bytes string) (any, error) { return bytes, nil }
@@ -283,24 +283,21 @@ func (p *process) serveGet(x *exchange, get *wire.Get, horizon invalidation.Vers
 		reply(0, func() { x.end(wire.StatusError(wire.Status_BEHIND, "")) })
 		return
 	}
-	versions := minVersionsOf(len(get.GetKeys()), get.GetMinVersions())
+	q := &transport.Get{Keys: get.GetKeys(), MinVersions: get.GetMinVersions(), CachedOnly: get.GetCachedOnly()}
+	p.engine.takeHints(q)
 	var b started
 	watching := replying(func(f *flight, i int) {
 		a := answerOf(&f.outcome, clock.Now())
 		reply(i, func() { x.answer(i, a) })
 	})
 	for i, key := range get.GetKeys() {
-		var minVersion invalidation.VersionVector
-		if versions != nil {
-			minVersion = versions[i]
-		}
-		if hit := make([]transport.Answer, 1); len(minVersion) == 0 && x.number%2 == 0 { // as if it was in a group
+		if hit := make([]transport.Answer, 1); len(q.MinVersions) == 0 && x.number%2 == 0 { // as if it was in a group
 			if p.engine.answerHits([]string{string(key)}, hit); hit[0].TTL > 0 {
 				reply(i, func() { x.answer(i, hit[0]) })
 				continue
 			}
 		}
-		a, load := p.engine.answer(wire.String(key), minVersion, &transport.Get{CachedOnly: get.GetCachedOnly()}, &b)
+		a, load := p.engine.answer(wire.String(key), q, &b)
 		if load != nil {
 			load.watch(watching, i)
 			continue

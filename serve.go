@@ -16,32 +16,36 @@ import (
 // or replies that it does not own the key. So a request takes one hop, however much the views of
 // the cluster differ.
 
-// minVersionsOf returns the minimum versions of n keys by their index, nil if there are none.
-func minVersionsOf(n int, list []*wire.MinVersion) []invalidation.VersionVector {
-	if len(list) == 0 {
-		return nil
-	}
-	versions := make([]invalidation.VersionVector, n)
-	for _, m := range list {
-		if i := m.GetIndex(); int64(i) < int64(n) && len(m.GetVersion().GetBoots()) <= invalidation.MaxVersions {
-			versions[i] = invalidation.ParseVersionVector(m.GetVersion())
+// takeHints applies the minimum versions of a request to their keys. It reports whether one of them names an
+// invalidation that has not arrived here.
+//
+// That is only a hint. The invalidation may remove other keys too, of whose old values the loader would make the
+// new value (TestRemoveLeavesNothingMadeOfRemovedKey). So the caller has to catch up with the peer first.
+func (e *engine) takeHints(q *transport.Get) (missed bool) {
+	for _, m := range q.MinVersions {
+		if int64(m.GetIndex()) >= int64(len(q.Keys)) || len(m.GetVersion().GetBoots()) > invalidation.MaxVersions {
+			continue
+		}
+		key, version := wire.String(q.Keys[m.GetIndex()]), invalidation.ParseVersionVector(m.GetVersion())
+		if wire.CheckKey(key) != nil || e.node.protocol().AppliedAll(version) {
+			continue
+		}
+		missed = true
+		if e.store.invalidate(strings.Clone(key), version) {
+			e.store.shard(key).lateInvalidations.Add(1)
 		}
 	}
-	return versions
+	return missed
 }
 
 // answer answers a peer that asks for a key, or returns the load whose outcome will be the answer.
 // If the load is new, it is added to begun. A nil begun means that maxWaiting requests of peers wait
-// already (http.go): then this node answers from memory and starts nothing. The invalidations in
-// minVersion are applied first. A stale value has no TTL: the peer uses it and does not store it. key
+// already (http.go): then this node answers from memory and starts nothing.
+// A stale value has no TTL: the peer uses it and does not store it. key
 // may be part of a buffer that is overwritten next; a load keeps a copy. q is the whole request.
-func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *transport.Get, begun *started) (transport.Answer, *flight) {
+func (e *engine) answer(key string, q *transport.Get, begun *started) (transport.Answer, *flight) {
 	if err := wire.CheckKey(key); err != nil {
 		return transport.Answer{Status: wire.Status_BAD_REQUEST, Text: err.Error()}, nil
-	}
-	if len(minVersion) > 0 && !e.store.hasApplied(key, minVersion) &&
-		!e.node.protocol().AppliedAll(minVersion) && e.store.invalidate(strings.Clone(key), minVersion) {
-		e.store.shard(key).lateInvalidations.Add(1)
 	}
 	r := e.ring()
 	at := clock.Now() // once, because it costs as much as all the rest
@@ -55,7 +59,8 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 	case ok && !stale && it.reloadAt() <= at && begun != nil:
 		e.refreshAhead(key, &it, at, begun)
 	}
-	if e.guest != nil && (!ok || stale && e.store.due(it)) {
+	due := stale && e.store.due(it, at)
+	if e.guest != nil && (!ok || due) {
 		a := transport.Answer{Status: wire.Status_OTHER_TYPE}
 		if stale { // this peer has it replaced, and the others get it until then
 			e.store.postpone(key)
@@ -65,12 +70,12 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 		}
 		return a, nil
 	}
-	if stale && begun != nil && e.store.due(it) {
+	if due && begun != nil {
 		// A load and not a fetch: two nodes that take each other for the owner would answer each
 		// other's fetches with their stale values.
 		within := begun.within
 		begun.within = nil // the peer does not wait for it
-		_, _ = e.joinLoad(strings.Clone(key), 0, !r.left, begun)
+		_, _ = e.joinLoad(key, 0, !r.left, begun)
 		begun.within = within
 	}
 	if ok {
@@ -96,7 +101,7 @@ func (e *engine) answer(key string, minVersion invalidation.VersionVector, q *tr
 	if err := e.checkNested(begun.within, key); err != nil {
 		return answerOf(&outcome{err: err}, at), nil
 	}
-	f, err := e.joinLoad(strings.Clone(key), version, !r.left, begun)
+	f, err := e.joinLoad(key, version, !r.left, begun)
 	if err != nil {
 		return answerOf(&outcome{err: err}, at), nil
 	}
@@ -115,7 +120,7 @@ func (e *engine) answerHits(keys []string, answers []transport.Answer) {
 	var served, bytes int64
 	for i, key := range keys {
 		rec, expires, ok := s.items.PeekTerms(key, at) // not a use yet: answer may count one
-		if !ok || rec.has(notFoundRecord) || rec.size() > wire.LargeValue || s.classify(rec, expires, at) != plain {
+		if !ok || rec.size() > wire.LargeValue || s.classify(rec, expires, at) != plain {
 			continue
 		}
 		if bytes += int64(rec.size()); bytes > maxHitBytes {
@@ -175,7 +180,7 @@ func (e *engine) serveEntries(req *wire.Request, horizon invalidation.VersionVec
 			resp.Status = wire.Status_BEHIND
 			return resp
 		}
-		resp.Status = e.acceptSet(op.Set, peer)
+		return e.acceptSet(op.Set, peer)
 	case *wire.Request_Peek:
 		switch {
 		case len(op.Peek.GetKeys()) > wire.MaxKeys:
@@ -224,29 +229,30 @@ func chargeOf(req *wire.Request) (bytes int64) {
 
 // acceptSet stores the value of a peer's Set, if this node is in the key's preference list and has
 // not applied the Set's invalidation, or a later one, before.
-func (e *engine) acceptSet(set *wire.Set, peer string) wire.Status {
+func (e *engine) acceptSet(set *wire.Set, peer string) *wire.Response {
 	key := wire.String(set.GetKey())
-	if wire.CheckKey(key) != nil || wire.CheckValue(len(set.GetValue())) != nil || set.GetSeq() == 0 {
-		return wire.Status_BAD_REQUEST
+	begun, err := invalidation.ParseBegun(set.GetBegun())
+	if err != nil || wire.CheckKey(key) != nil || wire.CheckValue(len(set.GetValue())) != nil || set.GetSeq() == 0 {
+		return &wire.Response{Status: wire.Status_BAD_REQUEST}
 	}
 	if !e.isPreferred(key) {
-		return wire.Status_NOT_OWNER
+		return &wire.Response{Status: wire.Status_NOT_OWNER}
 	}
 	id, p := invalidation.ID{Boot: set.GetBoot(), Seq: set.GetSeq()}, e.node.protocol()
 	if !p.Believes(id, peer) {
-		return wire.Status_BEHIND
+		return &wire.Response{Status: wire.Status_BEHIND}
 	}
-	if !p.Applied(id) {
-		it := item{bytes: wire.String(set.GetValue()), size: uint32(len(set.GetValue()))}
-		if e.decode != nil {
-			it.decoded = new(decoded)
-		}
-		e.store.put(key, id, e.setItem(it, wire.Duration(set.GetTtlMs()), clock.Now()))
-		// This keeps the value: the key's tombstone already has the ID.
-		p.Apply(invalidation.NewInvalidation(id, e.name, []string{key}))
-		e.replicate(key)
+	if p.Applied(id) {
+		return new(wire.Response)
 	}
-	return wire.Status_OK
+	it := item{bytes: wire.String(set.GetValue()), size: uint32(len(set.GetValue()))}
+	if e.decode != nil {
+		it.decoded = new(decoded)
+	}
+	if ours := e.keepSet(invalidation.NewInvalidation(id, e.name, []string{key}), it, wire.Duration(set.GetTtlMs()), begun); ours != nil {
+		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: ours.ToWire()}}
+	}
+	return new(wire.Response)
 }
 
 func (e *engine) isPreferred(key string) bool {
@@ -287,9 +293,14 @@ func (e *engine) servePush(push *wire.Push, known []invalidation.VersionVector) 
 			len(entry.GetVersion().GetBoots()) > invalidation.MaxVersions || !e.isPreferred(key) {
 			continue
 		}
+		if entry.GetTtlMs() == 0 {
+			e.store.forget(key) // the sender's last load has left no entry
+			continue
+		}
 		it, ok := e.itemFrom(entry.GetValue(), entry.GetTtlMs()-min(entry.GetTtlMs(), uint64(late)), entry.GetNotFound())
 		version := invalidation.ParseVersionVector(entry.GetVersion())
-		if ok && (!version.Covers(known[i]) || !e.node.protocol().AppliedAll(version) || !e.store.receive(key, version, it)) {
+		// The invalidation of a Set takes two hops, and its entry one. So the version may be news here.
+		if ok && (!version.Covers(known[i]) || !e.store.receive(key, version, it)) {
 			e.store.shard(key).staleRejected.Add(1)
 		}
 	}

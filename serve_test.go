@@ -73,7 +73,7 @@ func TestHitsAnswersOnlyPlainValues(t *testing.T) {
 		for i, c := range cases {
 			var want transport.Answer
 			if c.hit {
-				want, _ = e.answer(c.key, nil, new(transport.Get), nil)
+				want, _ = e.answer(c.key, new(transport.Get), nil)
 			}
 			if answers[i] != want || c.hit != (want.TTL > 0) {
 				t.Errorf("%s: the answer is %.40v, want %.40v", c.key, answers[i], want)
@@ -122,5 +122,29 @@ func TestHitsLeavesDoubtfulSessionsToGet(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// The clock moves between two readings, which it does not in a bubble. Each round waits for the moment at which a
+// reload becomes due.
+func TestGuestStartsNoLoad(t *testing.T) {
+	n, err := NewNode("http://127.0.0.1:1", &NodeOptions{Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	load := func(context.Context, string) (string, time.Duration, error) { return "", 0, ErrNotFound }
+	host := New("c", load, &Options{Node: n, StaleFor: time.Hour}).engine
+	g := host.admitGuest(1)
+	host.makeRoom(g, 1000)
+	for range 30 {
+		at := clock.Now()
+		g.store.set("k", item{expires: at - 1, failures: 1, retry: g.store.retryTick(at) + 1}, at)
+		for due := false; !due; {
+			var begun started
+			a, _ := g.answer("k", new(transport.Get), &begun)
+			if due = a.Status == wire.Status_OTHER_TYPE; len(begun.loads) > 0 {
+				t.Fatal("a guest has started a load")
+			}
+		}
 	}
 }

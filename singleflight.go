@@ -3,6 +3,7 @@ package peercache
 import (
 	"context"
 	"iter"
+	"strings"
 	"sync/atomic"
 
 	"github.com/peercache/peercache/internal/invalidation"
@@ -55,13 +56,14 @@ const (
 
 // A flight is one in-flight call for one key.
 type flight struct {
-	key    string
-	hash   uint64        // of the key: see store.locate
-	shard  *shard        // with the tables that it is in
-	done   chan struct{} // closed at the end; if it is not shared, it has room for one, which is sent
-	kind   flightKind
-	early  bool   // a load that replaces an item before it expires
-	pauses uint16 // the number that the fence had found when the flight began
+	key      string
+	hash     uint64        // of the key: see store.locate
+	shard    *shard        // with the tables that it is in
+	done     chan struct{} // closed at the end; if it is not shared, it has room for one, which is sent
+	kind     flightKind
+	early    bool   // a load that replaces an item before it expires
+	replaces bool   // memory had a record of the key when it began
+	pauses   uint16 // the number that the fence had found when the flight began
 
 	// Guarded by the shard's mutex.
 	ring       uint32  // the oldest ring by which a caller joined: under a newer one the item is judged again
@@ -81,7 +83,7 @@ type flight struct {
 	// Guarded by the shard's mutex too. They come last because most fetches do not need them.
 	cancel    func() // ends the call's context; nil until it has one
 	watchers  []watch
-	followers []*flight // of loaders: they end with this one, unless its call releases them
+	followers []*flight // other loads of the key: they end with this one, unless its call releases them
 }
 
 // A flightTable is a hash table with chaining. Unlike a map, it uses the hash that chose the shard, and
@@ -155,8 +157,8 @@ type outcome struct {
 	// false. That is known only at the end: a caller that joins late may set own.
 	copyUntil int64
 
-	// remembered says that later callers get the error too, for Options.ErrorTTL.
-	remembered bool
+	// errorSize is what the error is charged, if later callers get it too for Options.ErrorTTL. Otherwise it is 0.
+	errorSize uint32
 
 	// counter, if there is one, counts the flight if it ends with this outcome. That happens before its
 	// callers wake: they may read the statistics next.
@@ -235,13 +237,17 @@ func (f *flight) wait(ctx context.Context) bool {
 	}
 }
 
-// endedFlight returns a flight that has ended with the key's item, or nil if memory has no fresh one.
-func (s *store) endedFlight(sh *shard, key string) *flight {
-	it, ok := s.fresh(key)
-	if !ok {
-		return nil
+// endedFlight returns a flight that has ended with the key's item, or nil if memory has no fresh one. A
+// load also ends with an error that memory has. A fetch does not: the owner may be back.
+func (s *store) endedFlight(sh *shard, key string, kind flightKind) *flight {
+	var out outcome
+	var ok bool
+	if out.item, ok = s.fresh(key); !ok {
+		if out = (outcome{err: s.failure(key)}); out.err == nil || !kind.isLoad() {
+			return nil
+		}
 	}
-	f := &flight{key: key, shard: sh, done: make(chan struct{}), shared: true, ended: true, outcome: outcome{item: it}}
+	f := &flight{key: strings.Clone(key), shard: sh, done: make(chan struct{}), shared: true, ended: true, outcome: out}
 	close(f.done)
 	return f
 }
@@ -279,10 +285,18 @@ func (s *store) share(f *flight) {
 // followLocked returns a new flight that ends with a load, and stores nothing.
 func (s *store) followLocked(load *flight) *flight {
 	f := s.newFlightLocked(load.shard, loadFlight, load.hash, load.key)
-	f.superseded, f.own = true, true // the load decides whether the item is a copy
-	f.within = []uint64{0}           // some loader waits for it
+	load.shard.hideLocked(f)
+	f.own = true           // the load decides whether the item is a copy
+	f.within = []uint64{0} // some loader waits for it
 	load.followers = append(load.followers, f)
 	return f
+}
+
+// lead makes another load of the same key end with this one, which has not begun.
+func (f *flight) lead(follower *flight) {
+	f.shard.mu.Lock()
+	defer f.shard.mu.Unlock()
+	f.followers = append(f.followers, follower) // if f has ended, Close has ended both
 }
 
 // releaseFollowers starts a load for each follower of a call, because its batch loader is about to wait for keys.
@@ -294,7 +308,7 @@ func (c *call) releaseFollowers() {
 		f.followers = nil
 		f.shard.mu.Unlock()
 		for _, follower := range followers {
-			c.engine.admission.enter(&call{ctx: c.ctx, flights: []*flight{follower}})
+			c.engine.admit(&call{ctx: c.ctx, flights: []*flight{follower}, foreign: true})
 		}
 	}
 }
@@ -318,7 +332,7 @@ func (s *store) reloadEarly(key string, at int64) *flight {
 		return nil
 	}
 	f := s.newFlightLocked(sh, loadFlight, hash, key)
-	f.own, f.early = true, true
+	f.own, f.early, f.replaces = true, true, true
 	sh.flights[loadFlight].add(f)
 	return f
 }

@@ -3,16 +3,19 @@ package peercache
 import (
 	"context"
 	"errors"
+	"math/bits"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/lru"
 )
 
 // Stats are the statistics of a cache since it was made. The fields are read one after the other,
-// not at one instant.
+// not at one instant. Counters never fall.
 //
 // Each process counts its own. The hit ratio of the whole cluster, which is the share of Gets that did not
 // reach the origin, is 1 - (sum of Loads) / (sum of Gets) over all processes. Hits / Gets is the share that
@@ -26,7 +29,7 @@ type Stats struct {
 	LoadErrors    int64         // of these, failed; "not found" is no failure
 	LoadCalls     int64         // calls of the loader that have returned; a batch loader gets many keys in each
 	LoadTime      time.Duration // time spent in these calls
-	Overloads     int64         // keys rejected because MaxLoads was reached and the queue was full or slow
+	Overloads     int64         // keys rejected because MaxLoads was reached and the queue was full or slow, or because their loads hang
 	FallbackLoads int64         // keys loaded here because no owner could answer, or its value could not be decoded
 	PeerGets      int64         // keys requested from peers
 	PeerErrors    int64         // of these, not answered: the peer failed, timed out or refused
@@ -42,7 +45,7 @@ type Stats struct {
 
 	Evictions   int64 // entries evicted to make room for others
 	Expirations int64 // entries dropped because they had expired
-	Entries     int64 // entries held now, copies and remembered "not found" included
+	Entries     int64 // entries held now, copies, remembered "not found" and remembered errors included
 	Bytes       int64 // keys, values and bookkeeping held now, at most MaxBytes
 	MaxBytes    int64 // the limit now, as Resize may have changed it
 
@@ -75,47 +78,73 @@ type counters struct {
 	handoffHits, hedges, hedgeWins atomic.Int64
 	handedOff, staleRejected       atomic.Int64
 
-	// Only the LRU counts Gets and hits. These are subtracted: hits that could not be served.
-	notHits, notCopyHits atomic.Int64
-
 	peerGets atomic.Int64 // next to the shard's mutex, which a fetch locks too
 }
 
-// uncount takes back a hit of the LRU.
-func (c *counters) uncount(rec record) {
-	c.notHits.Add(1)
-	if rec.has(copiedRecord) {
-		c.notCopyHits.Add(1)
-	}
+// getCounters count Gets. Each goroutine uses one of several stripes, so that processors seldom write to
+// the same cache line. A Get is counted once, when its result is known: no counter ever falls.
+type getCounters []getStripe
+
+type getStripe struct {
+	entryHits, copyHits, misses atomic.Int64
+
+	_ [104]byte // two lines, because processors fetch them in pairs
 }
 
+// stripesPerProc makes it unlikely that two running goroutines share a stripe.
+const stripesPerProc = 16
+
+func newGetCounters() getCounters {
+	return make(getCounters, 1<<bits.Len(uint(stripesPerProc*runtime.GOMAXPROCS(0)-1)))
+}
+
+// stripe returns that of the calling goroutine. The address of its stack tells it from other goroutines.
+// The smallest stacks have 2 KiB.
+func (g getCounters) stripe() *getStripe {
+	var here byte
+	x := uint64(uintptr(unsafe.Pointer(&here))>>11) * 0x9e3779b97f4a7c15
+	return &g[x>>32&uint64(len(g)-1)]
+}
+
+func (g getCounters) hit(copied bool) {
+	if copied {
+		g.stripe().copyHits.Add(1)
+		return
+	}
+	g.stripe().entryHits.Add(1)
+}
+
+func (g getCounters) miss() { g.stripe().misses.Add(1) }
+
 func (s *Stats) add(c *counters) {
-	s.Hits -= c.notHits.Load()
-	s.CopyHits -= c.notCopyHits.Load()
 	s.StaleHits += c.staleHits.Load()
+	s.LoadErrors += c.loadErrors.Load() // a part before its whole, so that it is never the greater
 	s.Loads += c.loads.Load()
-	s.LoadErrors += c.loadErrors.Load()
 	s.Overloads += c.overloads.Load()
 	s.FallbackLoads += c.fallbackLoads.Load()
-	s.PeerGets += c.peerGets.Load()
 	s.PeerErrors += c.peerErrors.Load()
+	s.PeerGets += c.peerGets.Load()
 	s.Served += c.served.Load()
 	s.HandoffHits += c.handoffHits.Load()
-	s.Hedges += c.hedges.Load()
 	s.HedgeWins += c.hedgeWins.Load()
+	s.Hedges += c.hedges.Load()
 	s.HandedOff += c.handedOff.Load()
 	s.StaleRejected += c.staleRejected.Load()
 	s.Superseded += c.superseded.Load()
 	s.LateInvalidations += c.lateInvalidations.Load()
 }
 
-// count adds the LRU's counters. It is called after add, so that they include all that add
-// corrects.
-func (s *Stats) count(items *lru.Cache[record]) {
+// count adds the Gets and the state of the LRU. It is called after add, so that Hits includes all
+// StaleHits.
+func (s *Stats) count(gets getCounters, items *lru.Cache[record]) {
+	for i := range gets {
+		s.Hits += gets[i].entryHits.Load()
+		s.CopyHits += gets[i].copyHits.Load()
+		s.Gets += gets[i].misses.Load()
+	}
+	s.Hits += s.CopyHits
+	s.Gets += s.Hits
 	st := items.Stats()
-	s.Gets += st.Hits + st.Misses
-	s.Hits += st.Hits
-	s.CopyHits += st.MinorHits
 	s.Evictions, s.Expirations = st.Evictions, st.Expirations
 	s.Entries, s.Bytes = int64(items.Len()), items.Bytes()
 }
@@ -165,14 +194,21 @@ type NodeStats struct {
 
 // Stats returns the node's statistics.
 func (n *Node) Stats() NodeStats {
-	r, requests, inv := n.view(), n.sender().Stats(), n.invalidations.Stats()
+	r, requests, inv := n.view(), n.requests.Stats(), n.invalidations.Stats()
+	if c := n.asClient.Load(); c != nil {
+		more := c.requests.Stats()
+		requests.BreakerTrips += more.BreakerTrips
+		requests.Timeouts += more.Timeouts
+		requests.Connections += more.Connections
+		requests.ProtocolErrors += more.ProtocolErrors
+	}
 	s := NodeStats{
 		Peers:          int64(len(n.Peers())),
 		RingVersion:    int64(r.version),
 		RingDigest:     r.digest(),
 		Failovers:      n.failovers.Load(),
 		Skips:          n.skips.Load(),
-		Breakers:       requests.Breakers,
+		Breakers:       int64(len(n.sender().Avoided())),
 		BreakerTrips:   requests.BreakerTrips,
 		Timeouts:       requests.Timeouts,
 		Connections:    requests.Connections,
@@ -297,8 +333,8 @@ const MaxTrace = 256
 func (e *engine) traced(ctx context.Context, flights map[string]*flight, begun *started) (context.Context, func(error)) {
 	s := Span{Operation: SpanGet, Cache: e.name}
 	var own []*flight
-	for key, f := range flights {
-		s.Keys = append(s.Keys, key)
+	for _, f := range flights {
+		s.Keys = append(s.Keys, f.key) // not the caller's string: a span outlives the Get
 		if begun.has(f) {
 			own = append(own, f)
 		} else if other := f.trace.Load(); other != nil && s.Shared == nil {
@@ -333,6 +369,17 @@ func (p *peerFetch) trace(t Tracer) {
 // An untracedKey marks the context of a peer's request that has no span. Its loads get none either: each
 // would be a trace of its own, however few Gets are sampled.
 type untracedKey struct{}
+
+// traceOnly returns a context that has the span of ctx, and none of its other values.
+func (e *engine) traceOnly(ctx context.Context) context.Context {
+	if e.tracer == nil {
+		return context.Background()
+	}
+	if span := e.tracer.Inject(ctx); len(span) > 0 {
+		return e.tracer.Extract(context.Background(), span)
+	}
+	return context.WithValue(context.Background(), untracedKey{}, true)
+}
 
 // traceServe begins the span of a peer's request, if the peer records one. Otherwise end is nil.
 func (e *engine) traceServe(ctx context.Context, q *transport.Get) (_ context.Context, end func(error)) {

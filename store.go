@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"hash/maphash"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,8 +28,8 @@ type store struct {
 	seed   maphash.Seed
 	shards [shardCount]shard
 	items  *lru.Cache[record]
-	born   int64         // when the cache was made
-	coarse *clock.Coarse // nil in a cache on a node, which reads the exact time
+	born   int64 // when the cache was made
+	gets   getCounters
 
 	view      *atomic.Pointer[ring] // nil for a cache without a node
 	hash      uint64                // seed of the hash that finds owners
@@ -37,7 +38,6 @@ type store struct {
 	staleFor  time.Duration
 	errorTTL  time.Duration
 	spare     *sync.Pool // of flights that can be used again; nil in a cache with replicas, whose hedger keeps them
-	margin    int64      // a record that the LRU keeps for longer than this has not expired, by either clock
 
 	nests atomic.Bool // its batch loader has waited for other keys: see flightKind
 
@@ -57,6 +57,7 @@ type shard struct {
 	mu         sync.Mutex // guards the fields below
 	closed     bool
 	flights    [flightKinds]flightTable
+	unlisted   map[*flight]struct{} // the superseded flights that have not ended: Close must find them
 	tombstones tombstones
 
 	_ [64]byte // keeps neighbours off this shard's last cache line
@@ -67,12 +68,12 @@ func newStore(hash uint64, opts Options, node cluster) *store {
 		seed:      maphash.MakeSeed(),
 		items:     lru.New[record](lru.Options[record]{MaxBytes: opts.MaxBytes}),
 		born:      clock.Now(),
+		gets:      newGetCounters(),
 		hash:      hash,
 		preferred: max(preferenceSize, 2+opts.Replicas),
 		copyTTL:   max(opts.CopyTTL, 0),
 		staleFor:  opts.StaleFor,
 		errorTTL:  opts.ErrorTTL,
-		margin:    int64(opts.StaleFor),
 	}
 	if node != nil {
 		if opts.Replicas == 0 {
@@ -82,9 +83,6 @@ func newStore(hash uint64, opts Options, node cluster) *store {
 		s.fence = node.protocol().Fence()
 		s.pruned = node.protocol().Pruned
 		s.arrived = node.protocol().Applied
-	} else {
-		s.coarse = clock.NewCoarse()
-		s.margin += int64(clock.MaxLag)
 	}
 	return s
 }
@@ -105,40 +103,41 @@ type lookup uint8
 
 const (
 	missing  lookup = iota
-	plain           // may be served: not expired, stored under the current ring, and no pause since
+	plain           // a value that may be served: not expired, stored under the current ring, and no pause since
 	doubtful        // judge decides whether it may be served
 )
 
 // get returns the record of a key for a caller in this process, and when the LRU drops it. Most
-// hits do no more than this: no allocation, no lock, and without a node no system call. The LRU
-// counts the hit.
+// hits do no more than this: no allocation and no lock. It counts the Get, unless the record is doubtful.
+//
+// It reads the exact clock. A time that a timer updates would be cheaper, but is old after the process
+// was stopped, until the timer has run (TestNoExpiredValueAfterProcessWasStopped).
 func (s *store) get(key string) (rec record, expires int64, seen lookup) {
 	// Look the key up without a time first: a miss then does not read the clock.
-	rec, expires, ok := s.items.GetTerms(key, clock.Past)
+	rec, expires, ok := s.items.Use(key, clock.Past)
 	if !ok {
+		s.gets.miss()
 		return rec, 0, missing
 	}
-	var at int64
-	if s.coarse != nil {
-		at = s.coarse.Now() // at most clock.MaxLag ago
-	} else {
-		at = clock.Now()
-	}
+	at := clock.Now()
 	seen = s.classify(rec, expires, at)
-	if seen == doubtful && expires <= at {
+	switch {
+	case seen == plain:
+		s.gets.hit(rec.has(copiedRecord))
+	case expires <= at:
 		// Only a look-up with the time makes the LRU drop an expired record. The Get is a miss, also
 		// if another record has come meanwhile: store.join finds that.
 		s.items.Use(key, at)
-		s.shard(key).uncount(rec)
+		s.gets.miss()
 		return record{}, 0, missing
 	}
 	return rec, expires, seen
 }
 
-// classify reports whether a record that was found at a time has to be judged. It is small enough to be
-// inlined into the path of a hit.
+// classify reports whether a record that was found at a time has to be judged.
 func (s *store) classify(rec record, expires, at int64) lookup {
-	if expires-rec.lead()-at <= s.margin || s.view != nil && (rec.ring() != s.view.Load().version || !s.fence.Passes(at)) {
+	if expires-rec.lead()-at <= int64(s.staleFor) || rec.has(notFoundRecord) ||
+		s.view != nil && (rec.ring() != s.view.Load().version || !s.fence.Passes(at)) {
 		return doubtful
 	}
 	return plain
@@ -165,17 +164,16 @@ func (s *store) look(key string) (it item, stale, ok bool) {
 }
 
 // judge decides whether a record of the LRU may be served by this process at a time. It is stale
-// if only StaleFor allows that. The time must be exact: the coarse clock cannot tell whether a
-// record near its expiry has expired.
+// if only StaleFor allows that.
 func (s *store) judge(key string, rec record, expires, at int64) (it item, stale, ok bool) {
 	it = s.itemOf(rec, expires)
-	if expires <= at || it.copied && it.expires <= at {
+	if expires <= at || it.copied && it.expires <= at || it.isFailure() {
 		return it, false, false
 	}
 	if s.view == nil {
 		return it, it.expires <= at, true
 	}
-	if !s.fence.Open(at) && !s.fence.Admits(it.pauses, at) {
+	if s.isFencedOff(&it, at) {
 		return it, false, false
 	}
 	r := s.view.Load()
@@ -189,6 +187,21 @@ func (s *store) judge(key string, rec record, expires, at int64) (it item, stale
 	}
 	stale = r.prefers(consistenthash.Hash(s.hash, key), s.preferred, at)
 	return it, stale, stale
+}
+
+// isFencedOff reports whether an item may be from before a pause of the process.
+func (s *store) isFencedOff(it *item, at int64) bool {
+	return s.fence != nil && !s.fence.Open(at) && !s.fence.Admits(it.pauses, at)
+}
+
+// failure returns the error of the key's last load, for ErrorTTL after it.
+func (s *store) failure(key string) error {
+	at := clock.Now()
+	rec, expires, ok := s.items.PeekTerms(key, at)
+	if it := s.itemOf(rec, expires); ok && it.isFailure() && !s.isFencedOff(&it, at) {
+		return it.decoded.err
+	}
+	return nil
 }
 
 // fresh returns the item of a key if it has not expired. It counts nothing.
@@ -247,16 +260,13 @@ func (s *store) adopt(key string) {
 	})
 }
 
-// owe notes that a stand-in has to send the item of a key to so many owners. It reports false if the
-// item is a copy, or gone.
-func (s *store) owe(key string, owners int) bool {
-	owed := false
+// owe notes that a stand-in has to send the item of a key to so many owners.
+func (s *store) owe(key string, owners int) {
 	s.update(key, clock.Now(), func(it *item) {
-		if owed = !it.copied && owners > 0; owed {
+		if !it.copied {
 			it.owed = uint8(owners)
 		}
 	})
-	return owed
 }
 
 // settle notes that an owner has this value of a key. Once all have it, the item becomes a copy. It is
@@ -288,8 +298,9 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	if sh.closed {
 		return nil, false, ErrClosed
 	}
-	if _, ok := s.items.Peek(key, clock.Past); ok { // a miss needs no room for an item on the stack
-		if f := s.endedFlight(sh, key); f != nil {
+	_, held := s.items.Peek(key, clock.Past)
+	if held { // a miss needs no room for an item on the stack
+		if f := s.endedFlight(sh, key, kind); f != nil {
 			return f, false, nil
 		}
 	}
@@ -304,12 +315,14 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 		s.unlinkLocked(sh, f)
 		f = nil
 	}
-	running := f != nil && !f.ended // otherwise it has a remembered error
+	running := f != nil
 	hidden := running && by == nestedGetMany && !follows
 	if f == nil || hidden {
 		f = s.newFlightLocked(sh, kind, hash, key)
-		f.ring, f.superseded = version, hidden
-		if !hidden {
+		f.ring, f.replaces = version, held
+		if hidden {
+			sh.hideLocked(f)
+		} else {
 			sh.flights[kind].add(f)
 		}
 		isNew = true
@@ -324,6 +337,8 @@ func (s *store) join(kind flightKind, key string, version uint32, own bool, by j
 	return f, isNew, nil
 }
 
+// newFlightLocked returns a flight with a copy of the key. The caller's string may be part of a buffer that
+// its web framework fills with the next request (TestCallerMayReuseItsKey).
 func (s *store) newFlightLocked(sh *shard, kind flightKind, hash uint64, key string) *flight {
 	var f *flight
 	if kind == fetchFlight && s.spare != nil {
@@ -331,7 +346,7 @@ func (s *store) newFlightLocked(sh *shard, kind flightKind, hash uint64, key str
 	} else {
 		f = &flight{done: make(chan struct{}), shared: true}
 	}
-	f.key, f.hash, f.kind, f.shard, f.minVersion = key, hash, kind, sh, s.versionLocked(sh, key)
+	f.key, f.hash, f.kind, f.shard, f.minVersion = strings.Clone(key), hash, kind, sh, s.versionLocked(sh, key)
 	if s.fence != nil {
 		f.pauses = s.fence.Pauses()
 	}
@@ -348,8 +363,16 @@ func (s *store) unlisted(kind flightKind, key string) (*flight, error) {
 		return nil, ErrClosed
 	}
 	f := s.newFlightLocked(sh, kind, hash, key)
-	f.superseded = true
+	sh.hideLocked(f)
 	return f, nil
+}
+
+// hideLocked makes a flight that is in no table a superseded one.
+func (sh *shard) hideLocked(f *flight) {
+	if sh.unlisted == nil {
+		sh.unlisted = make(map[*flight]struct{})
+	}
+	f.superseded, sh.unlisted[f] = true, struct{}{}
 }
 
 // begin gives a flight the function that ends its context. It returns false if the flight has
@@ -386,11 +409,11 @@ func (s *store) endLocked(f *flight, out *outcome) bool {
 	if f.kind.isLoad() && !f.own {
 		out.item.asCopy(out.copyUntil)
 	}
-	if !f.superseded {
+	if f.superseded {
+		delete(sh.unlisted, f)
+	} else {
 		s.settleLocked(f, out)
-		if !s.remembersLocked(f, out) {
-			sh.flights[f.kind].remove(f)
-		}
+		sh.flights[f.kind].remove(f)
 	}
 	f.outcome = *out
 	shared, watchers, followers := f.shared, f.watchers, f.followers // no more are added once it has ended
@@ -410,26 +433,6 @@ func (s *store) endLocked(f *flight, out *outcome) bool {
 	return true
 }
 
-// maxErrors bounds how many errors each shard remembers: some 65,000 in a cache (arbitrary).
-const maxErrors = 1 << 10
-
-// remembersLocked reports whether a load that has failed stays in its place for ErrorTTL, so that
-// later callers join it, and get its error. An invalidation removes it as any other flight.
-func (s *store) remembersLocked(f *flight, out *outcome) bool {
-	if s.errorTTL <= 0 || !out.remembered || f.shard.flights[f.kind].len > maxErrors {
-		return false
-	}
-	if _, _, ok := s.look(f.key); ok { // a stale value, whose loads have pauses of their own
-		return false
-	}
-	time.AfterFunc(s.errorTTL, func() {
-		f.shard.mu.Lock()
-		defer f.shard.mu.Unlock()
-		f.shard.flights[f.kind].remove(f)
-	})
-	return true
-}
-
 // settleLocked changes memory as an outcome requires. The key can only have an item that the flight
 // is to replace, or one that came meanwhile: see hasBetterLocked.
 func (s *store) settleLocked(f *flight, out *outcome) {
@@ -437,6 +440,9 @@ func (s *store) settleLocked(f *flight, out *outcome) {
 	stores := answered && !out.item.noStore
 	switch {
 	case out.settled:
+	case out.errorSize > 0 && !s.has(f.key): // the loads of a stale value have pauses of their own
+		at := clock.Now()
+		s.keepLocked(f.key, failureOf(out.err, out.errorSize, clock.After(at, s.errorTTL), f.pauses), at)
 	case !stores && s.staleFor == 0: // there can be no stale item
 	case answered && out.item.copied && s.hasBetterLocked(f):
 	case stores:
@@ -447,6 +453,12 @@ func (s *store) settleLocked(f *flight, out *outcome) {
 	default:
 		s.postpone(f.key)
 	}
+}
+
+// has reports whether a key has an item that may be served, fresh or stale.
+func (s *store) has(key string) bool {
+	_, _, ok := s.look(key)
+	return ok
 }
 
 // hasBetterLocked reports whether memory has a fresh item that the copy with which a flight ends must
@@ -484,9 +496,9 @@ func (s *store) postpone(key string) {
 	})
 }
 
-// due reports whether a load may replace a stale item now.
-func (s *store) due(it item) bool {
-	left := int32(it.retry - s.retryTick(clock.Now()))
+// due reports whether a load may replace a stale item at a time.
+func (s *store) due(it item, at int64) bool {
+	left := int32(it.retry - s.retryTick(at))
 	return it.failures == 0 || left <= 0 || left > int32(retryLongest/retryUnit)
 }
 
@@ -543,8 +555,7 @@ func (s *store) forgetDecoded(key string, d *decoded) {
 // forget drops the item of a key. Its flights continue: their results are at least as new.
 func (s *store) forget(key string) { s.items.Remove(key) }
 
-// close drops everything and ends the flights with ErrClosed. Superseded ones continue for their
-// waiters, unless they share a context with one that is ended.
+// close drops everything and ends the flights with ErrClosed.
 func (s *store) close() {
 	var flights []*flight
 	for i := range s.shards {
@@ -554,9 +565,12 @@ func (s *store) close() {
 		for kind := range sh.flights {
 			for f := range sh.flights[kind].all {
 				sh.flights[kind].remove(f)
-				f.superseded, f.shared = true, true
-				flights = append(flights, f)
+				sh.hideLocked(f)
 			}
+		}
+		for f := range sh.unlisted {
+			f.shared = true
+			flights = append(flights, f)
 		}
 		sh.mu.Unlock()
 	}

@@ -23,13 +23,16 @@ func (s *store) apply(i *invalidation.Invalidation) {
 	switch {
 	case i.Prefix != "":
 		s.removePrefix(i.Prefix, i.ID)
-		return
 	case len(i.Keys) == 0:
 		s.clear(one)
-		return
-	}
-	for _, key := range i.Keys {
-		s.invalidate(key, one)
+	case len(i.Keys) > 1 && !s.arrived(i.ID):
+		// A tombstone with the ID proves nothing yet. It is from a hint, after which the key may have been
+		// loaded from the old value of another of the keys.
+		s.remove(i.Keys, one)
+	default:
+		for _, key := range i.Keys {
+			s.invalidate(key, one)
+		}
 	}
 }
 
@@ -48,20 +51,13 @@ func (s *store) invalidate(key string, news invalidation.VersionVector) bool {
 	return true
 }
 
-// hasApplied reports whether the tombstone of a key shows that all of these invalidations are applied.
-func (s *store) hasApplied(key string, version invalidation.VersionVector) bool {
-	sh := s.shard(key)
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	return s.hasAppliedLocked(sh, key, version)
-}
-
 // hasAppliedLocked reports whether all of these invalidations are applied to a key. A later one of the
-// same process is no proof: a minimum version may have named it, and it may not exist.
+// same process is proof only if it has arrived: a minimum version may have named it, and it may not exist.
 func (s *store) hasAppliedLocked(sh *shard, key string, news invalidation.VersionVector) bool {
 	known := s.versionLocked(sh, key)
 	for _, id := range news {
-		if seq := known.Of(id.Boot); seq < id.Seq || seq > id.Seq && !s.arrived(id) {
+		last := invalidation.ID{Boot: id.Boot, Seq: known.Of(id.Boot)}
+		if last.Seq < id.Seq || last.Seq > id.Seq && !s.arrived(id) && !s.arrived(last) {
 			return false
 		}
 	}
@@ -69,18 +65,24 @@ func (s *store) hasAppliedLocked(sh *shard, key string, news invalidation.Versio
 }
 
 // put stores the item of a Set with this ID, unless the Set, or a later invalidation of its process,
-// is applied to the key already.
-func (s *store) put(key string, id invalidation.ID, it item) {
+// is applied to the key already. If precedes is not nil, it must accept the key's tombstone. put reports whether
+// it did.
+func (s *store) put(key string, id invalidation.ID, it item, precedes func(invalidation.VersionVector) bool) bool {
 	one := invalidation.VersionVector{id}
 	sh := s.shard(key)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	if sh.closed || s.versionLocked(sh, key).Covers(one) {
-		return
+	known := s.versionLocked(sh, key)
+	if sh.closed || known.Covers(one) {
+		return true
+	}
+	if precedes != nil && !precedes(known) {
+		return false
 	}
 	s.supersedeLocked(sh, key)
 	s.keepLocked(key, it, clock.Now()) // the old item is dropped even if there is no room for this one
 	s.addTombstoneLocked(sh, key, one)
+	return true
 }
 
 // version returns the tombstone of a key, merged with those of Clears and of prefixes.
@@ -106,6 +108,7 @@ func (s *store) endPeeked(f *flight, version invalidation.VersionVector, out out
 	if !known.Covers(version) { // an invalidation, but not of this flight
 		s.supersedeLocked(sh, f.key)
 		f.superseded = false
+		delete(sh.unlisted, f)
 		sh.flights[f.kind].add(f)
 		s.items.Remove(f.key)
 		s.addTombstoneLocked(sh, f.key, version)
@@ -179,13 +182,32 @@ func (s *store) dropLocked(clears *invalidation.VersionVector) {
 	}
 }
 
-// remove drops a key of a cache that no other process shares.
-func (s *store) remove(key string) {
-	sh := s.shard(key)
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	s.supersedeLocked(sh, key)
-	s.items.Remove(key)
+// remove drops keys in one step: no load of one of them begins while memory still has another
+// (TestRemoveOfSeveralKeysIsOneStep). In a cache that no other process shares, news is nil.
+func (s *store) remove(keys []string, news invalidation.VersionVector) {
+	var involved [shardCount]bool
+	for _, key := range keys {
+		_, hash := s.locate(key)
+		involved[hash%shardCount] = true
+	}
+	for i, is := range involved {
+		if is {
+			s.shards[i].mu.Lock()
+		}
+	}
+	for _, key := range keys {
+		sh := s.shard(key)
+		s.supersedeLocked(sh, key)
+		s.items.Remove(key)
+		if news != nil {
+			s.addTombstoneLocked(sh, key, news)
+		}
+	}
+	for i, is := range involved {
+		if is {
+			s.shards[i].mu.Unlock()
+		}
+	}
 }
 
 // set replaces the item of a key in a cache that no other process shares.
@@ -213,8 +235,8 @@ func (s *store) supersedeLocked(sh *shard, key string) {
 }
 
 func (s *store) unlinkLocked(sh *shard, f *flight) {
-	f.superseded = true
 	sh.flights[f.kind].remove(f)
+	sh.hideLocked(f)
 	sh.superseded.Add(1)
 }
 

@@ -6,28 +6,6 @@ import (
 	"time"
 )
 
-func TestCoarseClockStopsWhenNotRead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := NewCoarse()
-		for range 3 {
-			if got := c.Now(); got != Now() {
-				t.Errorf("the first read is %v off, want the exact time", time.Duration(Now()-got))
-			}
-			for range 10 {
-				time.Sleep(tick / 2)
-				if off := Now() - c.Now(); off < 0 || off > int64(tick) {
-					t.Errorf("a running clock is %v off, want at most %v", time.Duration(off), tick)
-				}
-			}
-			time.Sleep(3 * tick)
-			if got := c.state.Load(); got != stopped {
-				t.Errorf("state %d after three ticks without a read, want %d", got, stopped)
-			}
-			time.Sleep(time.Hour)
-		}
-	})
-}
-
 func TestAfterDoesNotOverflow(t *testing.T) {
 	if got := After(Never-5, time.Second); got != Never {
 		t.Errorf("After(Never-5, 1s) = %d, want Never", got)

@@ -54,17 +54,18 @@ type log struct {
 	mu           sync.Mutex // guards the fields below; a leaf: stores call raiseHorizon under theirs
 	seq          uint64     // of the last ID that was drawn here
 	boots        map[uint64]*progress
-	said         map[string]ID     // by URL: the last ID that a peer has drawn, as it says itself (bounds.go)
-	retired      map[uint64]uint64 // watermarks of processes that are not in boots
-	retiredOrder []uint64          // the oldest first
-	entries      []*Invalidation   // the oldest first, from start on
+	said         map[string]ID              // by URL: the last ID that a peer has drawn, as it says itself (bounds.go)
+	retired      map[uint64]uint64          // watermarks of processes that are not in boots
+	retiredOrder []uint64                   // the oldest first
+	entries      []*Invalidation            // the oldest first, from start on
+	applying     map[*Invalidation]struct{} // those that caches may have applied, and that are not marked yet
 	start        int
 	bytes        int  // of the entries
 	bootstrapped bool // it has learned from a peer where to begin, or was the first
 }
 
 func newLog(boot uint64, toCache func(*Invalidation)) *log {
-	return &log{boot: boot, toCache: toCache, maxEntries: maxLogEntries, boots: make(map[uint64]*progress)}
+	return &log{boot: boot, toCache: toCache, maxEntries: maxLogEntries, boots: make(map[uint64]*progress), applying: make(map[*Invalidation]struct{})}
 }
 
 // draw returns an invalidation with a new ID of this process. The caller must apply it, or
@@ -86,10 +87,12 @@ func (l *log) draw(cache string, keys []string) *Invalidation {
 func (l *log) apply(i *Invalidation) {
 	l.mu.Lock()
 	l.addLocked(i) // first: a cache that is created meanwhile reads the log
+	l.applying[i] = struct{}{}
 	l.mu.Unlock()
 	l.toCache(i)
 	l.mu.Lock()
 	l.markLocked(i.ID) // last: a reader of the watermark must find the invalidation applied
+	delete(l.applying, i)
 	l.mu.Unlock()
 }
 
@@ -198,6 +201,19 @@ func (l *log) watermarksLocked() VersionVector {
 	for boot, p := range l.boots {
 		if p.watermark > 0 {
 			all = append(all, ID{boot, p.watermark})
+		}
+	}
+	return all
+}
+
+// begun returns the highest ID that is known of each process that is not retired.
+func (l *log) begun() VersionVector {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all := make(VersionVector, 0, len(l.boots))
+	for boot, p := range l.boots {
+		if seq := max(p.received, p.watermark, p.horizon); seq > 0 {
+			all = append(all, ID{boot, seq})
 		}
 	}
 	return all

@@ -350,6 +350,18 @@ func (p *Protocol) Watermarks() VersionVector { return p.log.watermarks() }
 // includes processes that only the peer still tells apart.
 func (p *Protocol) WatermarksFor(peer VersionVector) VersionVector { return p.log.watermarksFor(peer) }
 
+// Begun returns for each process the last invalidation of which this one has heard. It and all before it
+// have begun, whether or not they are applied here.
+func (p *Protocol) Begun() VersionVector { return p.log.begun() }
+
+// ParseBegun returns the result of a peer's Begun, to which it may have added a key's minimum version and an ID.
+func ParseBegun(w *wire.VersionVector) (VersionVector, error) {
+	if len(w.GetBoots()) > MaxBoots+MaxVersions+1 {
+		return nil, fmt.Errorf("%w: more than %d processes", wire.ErrMalformed, MaxBoots)
+	}
+	return ParseVersionVector(w), nil
+}
+
 // Covers reports whether all invalidations up to a peer's horizon are applied. If not, this
 // process must not answer the peer from memory, and should call SyncSoon.
 func (p *Protocol) Covers(horizon VersionVector) bool { return p.log.covers(horizon) }

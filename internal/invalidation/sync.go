@@ -98,6 +98,12 @@ func (l *log) respond(theirs VersionVector, beyond []seqRange, bootstrap bool) *
 			}
 		}
 	}
+	// A fetch may have named one that is being applied, and the peer syncs to get it.
+	for i := range l.applying {
+		if i.Seq > has[i.Boot] && !applied[i.Boot].has(i.Seq) {
+			add(i)
+		}
+	}
 	s.Through = through.ToWire()
 	return s
 }

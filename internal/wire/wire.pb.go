@@ -451,7 +451,7 @@ type Response struct {
 	Text          string                 `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`                                    // for people, at most 1 KiB
 	Answers       []*Answer              `protobuf:"bytes,5,rep,name=answers,proto3" json:"answers,omitempty"`
 	Members       []string               `protobuf:"bytes,8,rep,name=members,proto3" json:"members,omitempty"` // URLs of all members that the sender knows: in the answer to an Invalidate if their hash differs, and to a Sync of an unknown process
-	Sync          *SyncResponse          `protobuf:"bytes,9,opt,name=sync,proto3" json:"sync,omitempty"`       // the answer to a Sync; with only the watermarks, to a Push that is refused as BEHIND
+	Sync          *SyncResponse          `protobuf:"bytes,9,opt,name=sync,proto3" json:"sync,omitempty"`       // the answer to a Sync; with only the watermarks, to a Push or Set that is refused as BEHIND
 	Mark          uint64                 `protobuf:"fixed64,10,opt,name=mark,proto3" json:"mark,omitempty"`    // the sender's clock, in the answer to a Push; the next Push returns it
 	List          []*Member              `protobuf:"bytes,11,rep,name=list,proto3" json:"list,omitempty"`      // all members that the sender knows: the answer to a Members
 	Report        [][]byte               `protobuf:"bytes,12,rep,name=report,proto3" json:"report,omitempty"`  // the answer to a Report: JSON, as package report has it
@@ -941,12 +941,15 @@ func (x *Answer) GetHot() bool {
 
 // A Set gives the owner a value.
 type Set struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Boot          uint64                 `protobuf:"fixed64,1,opt,name=boot,proto3" json:"boot,omitempty"`
-	Seq           uint64                 `protobuf:"fixed64,2,opt,name=seq,proto3" json:"seq,omitempty"`
-	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
-	TtlMs         uint64                 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Boot  uint64                 `protobuf:"fixed64,1,opt,name=boot,proto3" json:"boot,omitempty"`
+	Seq   uint64                 `protobuf:"fixed64,2,opt,name=seq,proto3" json:"seq,omitempty"`
+	Key   []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Value []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
+	TtlMs uint64                 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// Invalidations that began before the Set returned to its caller. If the receiver has applied another one
+	// to the key, it answers BEHIND, with its own such list in sync.applied. Absent: the value is accepted.
+	Begun         *VersionVector `protobuf:"bytes,6,opt,name=begun,proto3" json:"begun,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1014,6 +1017,13 @@ func (x *Set) GetTtlMs() uint64 {
 		return x.TtlMs
 	}
 	return 0
+}
+
+func (x *Set) GetBegun() *VersionVector {
+	if x != nil {
+		return x.Begun
+	}
+	return nil
 }
 
 // An Invalidate makes the peer apply invalidations.
@@ -1283,7 +1293,7 @@ type Entry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	TtlMs         uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs         uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // 0: the sender has loaded the key and kept nothing, so the receiver's entry is outdated
 	NotFound      bool                   `protobuf:"varint,4,opt,name=not_found,json=notFound,proto3" json:"not_found,omitempty"`
 	Version       *VersionVector         `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1910,13 +1920,14 @@ const file_wire_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12\x12\n" +
 	"\x04text\x18\x05 \x01(\tR\x04text\x12:\n" +
 	"\aversion\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\x12\x10\n" +
-	"\x03hot\x18\a \x01(\bR\x03hot\"j\n" +
+	"\x03hot\x18\a \x01(\bR\x03hot\"\xa2\x01\n" +
 	"\x03Set\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x15\n" +
-	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\"m\n" +
+	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\x126\n" +
+	"\x05begun\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\x05begun\"m\n" +
 	"\n" +
 	"Invalidate\x12E\n" +
 	"\rinvalidations\x18\x01 \x03(\v2\x1f.peercache.wire.v1.InvalidationR\rinvalidations\x12\x18\n" +
@@ -2069,24 +2080,25 @@ var file_wire_proto_depIdxs = []int32{
 	5,  // 19: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
 	0,  // 20: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
 	5,  // 21: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
-	11, // 22: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	14, // 23: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 24: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	5,  // 25: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 26: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	17, // 27: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 28: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	11, // 29: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	17, // 30: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 31: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 32: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	1,  // 33: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 34: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	35, // [35:35] is the sub-list for method output_type
-	35, // [35:35] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	5,  // 22: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	11, // 23: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	14, // 24: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 25: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	5,  // 26: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 27: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	17, // 28: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 29: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	11, // 30: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	17, // 31: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 32: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 33: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	1,  // 34: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 35: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }

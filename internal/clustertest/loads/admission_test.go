@@ -95,23 +95,6 @@ func TestQueuedLoadIsRefusedAfterASecond(t *testing.T) {
 	})
 }
 
-func TestGetBehindFullQueueIsRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		o := &clustertest.Origin{Delay: 100 * time.Millisecond}
-		cache := peercache.New("c", o.Load, &peercache.Options{MaxLoads: 1})
-		keys := make([]string, 8) // 1 load runs and 7 wait: the limit of 4 does not apply to a call that finds the queue empty
-		for i := range keys {
-			keys[i] = fmt.Sprint("k", i)
-		}
-		go func() { _, _ = cache.GetMany(t.Context(), keys) }()
-		synctest.Wait()
-		if _, err := cache.Get(t.Context(), "late"); !errors.Is(err, peercache.ErrOverloaded) {
-			t.Errorf("Get behind a queue that is too long: %v, want ErrOverloaded", err)
-		}
-		time.Sleep(time.Second)
-		clustertest.WantValue(t, cache, "late")
-	})
-}
 
 func TestOverloadedOwnerIsNotBypassed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -1,0 +1,108 @@
+package answers_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// A site has users, and a page for each that is made of the user, in one cache.
+type site struct {
+	version atomic.Int64
+	renders time.Duration
+}
+
+func (s *site) open(node *peercache.Node) (cache *peercache.Cache[int64]) {
+	cache = peercache.New("site", func(ctx context.Context, key string) (int64, time.Duration, error) {
+		user, isPage := strings.CutSuffix(key, "/page")
+		if !isPage {
+			return s.version.Load(), time.Hour, nil
+		}
+		v, err := cache.Get(ctx, user)
+		<-time.After(s.renders)
+		return v, time.Hour, err
+	}, &peercache.Options{Node: node})
+	return cache
+}
+
+// A fetch of the page reaches its owner before the invalidation does.
+func TestRemoveLeavesNothingMadeOfRemovedKey(t *testing.T) {
+	type cache = *peercache.Cache[int64]
+	for name, remove := range map[string]func(context.Context, cache, string) error{
+		"Remove":       func(ctx context.Context, c cache, user string) error { return c.Remove(ctx, user, user+"/page") },
+		"RemovePrefix": func(ctx context.Context, c cache, user string) error { return c.RemovePrefix(ctx, user) },
+		"Clear":        func(ctx context.Context, c cache, _ string) error { return c.Clear(ctx) },
+	} {
+		for _, renders := range []time.Duration{0, time.Second} { // the load ends before the call, or after it
+			t.Run(fmt.Sprint(name, "/", renders), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := site{renders: renders}
+					c := clustertest.NewCluster(t, 3)
+					caches := []cache{s.open(c.Node(0)), s.open(c.Node(1)), s.open(c.Node(2))}
+					user := "user"
+					for i := 0; caches[0].Owner(user+"/page") != c.Node(2).Self().URL; i++ {
+						user = fmt.Sprint("user", i)
+					}
+					want(t, caches[1], user+"/page", 0)
+
+					s.version.Store(1)
+					c.Partition([]int{2})
+					var calls sync.WaitGroup
+					defer calls.Wait()
+					removed := make(chan error)
+					go func() { removed <- remove(t.Context(), caches[0], user) }()
+					time.Sleep(10 * time.Millisecond)
+					c.Partition([]int{0})
+					calls.Go(func() { _, _ = caches[1].Get(t.Context(), user+"/page") })
+					time.Sleep(20 * time.Millisecond)
+					c.Heal()
+					if err := <-removed; err != nil {
+						t.Fatal(err)
+					}
+					for _, i := range []int{1, 0, 2} {
+						want(t, caches[i], user+"/page", 1)
+					}
+				})
+			})
+		}
+	}
+}
+
+// A reader asks for the page between the removal of the page and that of the user. The keys between them give it
+// the time.
+func TestRemoveOfSeveralKeysIsOneStep(t *testing.T) {
+	node, err := peercache.NewNode("http://127.0.0.1:1", &peercache.NodeOptions{Logger: clustertest.DiscardLogger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	keys := append(append([]string{"user/page"}, numbered("other", 1000)...), "user")
+	for _, node := range []*peercache.Node{nil, node} {
+		var s site
+		cache := s.open(node)
+		ctx, stop := context.WithCancel(t.Context())
+		var reader sync.WaitGroup
+		reader.Go(func() {
+			for ctx.Err() == nil {
+				_, _ = cache.Get(ctx, "user/page")
+			}
+		})
+		for i := 0; i < 100 && !t.Failed(); i++ {
+			version := s.version.Add(1)
+			if err := cache.Remove(t.Context(), keys...); err != nil {
+				t.Error(err)
+			}
+			want(t, cache, "user/page", version)
+		}
+		stop()
+		reader.Wait()
+		cache.Close()
+	}
+}
