@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/tables"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -501,7 +502,7 @@ func (n *Node) correctHandoff() int {
 // it.
 func (n *Node) tableOfOthers() *consistenthash.Table {
 	t := n.view().table
-	return t.With(slices.DeleteFunc(slices.Clone(t.Nodes()), func(node consistenthash.Node) bool { return node.ID == n.self.URL }))
+	return tables.With(t, slices.DeleteFunc(slices.Clone(t.Nodes()), func(node consistenthash.Node) bool { return node.ID == n.self.URL }))
 }
 
 // isAlone reports whether there is no other member.

@@ -8,6 +8,7 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/tables"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -77,10 +78,10 @@ func newRing(prev *ring, self membership.Member, members []membership.Member, at
 		nodes = append(nodes, ringNode(self))
 	}
 	if prev == nil {
-		r.table = consistenthash.New(nodes)
+		r.table = tables.With(new(consistenthash.Table), nodes)
 	} else {
 		r.version = prev.version + 1
-		r.table = prev.table.With(nodes)
+		r.table = tables.With(prev.table, nodes)
 		r.recent = append(r.recent, recentTable{prev.table, prev.self, clock.After(at, graceWindow)})
 		for _, old := range prev.recent {
 			if old.until > at {
@@ -97,7 +98,7 @@ func newRing(prev *ring, self membership.Member, members []membership.Member, at
 	r.self = slices.IndexFunc(r.table.Nodes(), isSelf)
 	if prev != nil && prev.alone() && r.self >= 0 && r.table.Len() > 1 {
 		// A node that joins never had the ring without it, in which the others owned its keys.
-		before := r.table.With(slices.DeleteFunc(slices.Clone(nodes), isSelf))
+		before := tables.With(r.table, slices.DeleteFunc(slices.Clone(nodes), isSelf))
 		r.recent = append([]recentTable{{before, -1, clock.After(at, graceWindow)}}, r.recent...)
 	}
 	return r
