@@ -36,7 +36,7 @@ func keysOf[V any](t *testing.T, c *cachetest.Cluster, cache *peercache.Cache[V]
 // slowly returns a loader that takes d, and returns the key.
 func slowly(d time.Duration) peercache.Loader[string] {
 	return func(_ context.Context, key string) (string, time.Duration, error) {
-		time.Sleep(d)
+		<-time.After(d)
 		return key, time.Minute, nil
 	}
 }
