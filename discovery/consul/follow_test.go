@@ -81,6 +81,8 @@ func TestSilentProcessIsRemovedAfterItsTTL(t *testing.T) {
 	})
 }
 
+// Released versions write and read this registration, and share a Consul with this one during a
+// rollout. So the expected values must not change. TestForeignInstancesAreIgnored reads such metadata.
 func TestRegistrationDescribesNode(t *testing.T) {
 	inBubble(t, func(t *testing.T, a *agent) {
 		p, client := newProcess(t, a, "https://[2001:db8::5]:8443/app", &peercache.NodeOptions{Insecure: true, Zone: "eu-1a", Weight: 3})

@@ -1,0 +1,50 @@
+package etcd_test
+
+import (
+	"log/slog"
+	"slices"
+	"testing"
+
+	"github.com/peercache/peercache"
+
+	"github.com/peercache/peercache/discovery/etcd"
+)
+
+// Released versions write and read these entries, and share an etcd with this one during a rollout. So
+// the keys and values must not change.
+func TestEntriesAreThoseOfTheRelease(t *testing.T) {
+	t.Parallel()
+	entries := []struct {
+		peer       peercache.Peer
+		key, value string
+	}{
+		{
+			peercache.Peer{URL: "http://127.0.0.1:9", Weight: 1},
+			"/peercache/http:%2F%2F127.0.0.1:9", `{"url":"http://127.0.0.1:9","weight":1}`,
+		},
+		{
+			peercache.Peer{URL: "https://[::1]:9/app", Zone: "eu-1a", Weight: 3},
+			"/peercache/https:%2F%2F%5B::1%5D:9%2Fapp", `{"url":"https://[::1]:9/app","zone":"eu-1a","weight":3}`,
+		},
+	}
+	client, quiet := shared.client(t), slog.New(slog.DiscardHandler)
+	for i, own := range entries {
+		t.Run(own.peer.URL, func(t *testing.T) {
+			other := entries[1-i]
+			if _, err := client.Delete(t.Context(), own.key); err != nil {
+				t.Fatal(err)
+			}
+			put(t, client, other.key, other.value)
+			node, err := peercache.NewNode(own.peer.URL, &peercache.NodeOptions{Zone: own.peer.Zone, Weight: own.peer.Weight, Insecure: true, Logger: quiet})
+			if err != nil {
+				t.Fatal(err)
+			}
+			follow(t, node, client, &etcd.Options{Logger: quiet})
+			eventually(t, "the node has read "+other.value, func() bool { return slices.Contains(node.Peers(), other.peer) })
+			eventually(t, "the node has written "+own.value+" at "+own.key, func() bool {
+				got, err := client.Get(t.Context(), own.key)
+				return err == nil && len(got.Kvs) == 1 && string(got.Kvs[0].Value) == own.value
+			})
+		})
+	}
+}

@@ -1,0 +1,56 @@
+//go:build unix
+
+package postgres
+
+import (
+	_ "embed"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// Triggers stay in a database when the program is upgraded, and Followers of two versions meet there.
+
+//go:embed testdata/released.sql
+var releasedSQL string
+
+func TestTriggersOfTheReleaseAreFollowed(t *testing.T) {
+	db := newDatabase(t)
+	db.exec("CREATE TABLE accounts (id text PRIMARY KEY)")
+	db.exec(releasedSQL)
+	cache := new(fakeCache)
+	start(t, Notifications(db.config(), []Table{{Name: "accounts", Cache: cache, Keys: byID}}, testLog(t)))
+	eventually(t, "the cache is cleared", func() bool { return cache.has(everything) })
+	cache.take()
+	for _, c := range []struct {
+		sql  string
+		want []string
+	}{
+		{"INSERT INTO accounts VALUES ('a')", []string{"a"}},
+		{"UPDATE accounts SET id = 'b'", []string{"a", "b"}},
+		{"DELETE FROM accounts", []string{"b"}},
+		{"TRUNCATE accounts", []string{everything}},
+	} {
+		db.exec(c.sql)
+		for _, key := range c.want {
+			eventually(t, c.sql+" removes "+key, func() bool { return cache.has(key) })
+		}
+		if got := strings.Fields(strings.Join(cache.take(), " ")); !slices.Equal(got, c.want) { // in one call or several
+			t.Errorf("%s removed %q, want %q", c.sql, got, c.want)
+		}
+	}
+}
+
+func TestGroupTakesTheLockOfTheRelease(t *testing.T) {
+	db := newDatabase(t)
+	opts := testLog(t)
+	opts.Group = "shop"
+	f := Notifications(db.config(), []Table{{Name: "users", Cache: new(fakeCache), Keys: byID}}, opts)
+	start(t, f)
+	eventually(t, "the Follower is connected", func() bool { return f.Stats().Connected })
+	var free bool
+	err := db.conn.QueryRow(t.Context(), "SELECT pg_try_advisory_lock(hashtextextended('peercache shop', 0))").Scan(&free)
+	if err != nil || free {
+		t.Errorf("the lock of a released Follower is free: %t, %v, want it taken", free, err)
+	}
+}
