@@ -5,6 +5,9 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/clustertest/release/node"
 )
 
-func TestMain(m *testing.M) { clustertest.Main(m) }
+func TestMain(m *testing.M) {
+	clustertest.MainWithChildren(m, map[string]func(){"node": node.Main})
+}

@@ -1,0 +1,172 @@
+// Package node is the program that the tests of releases run in each process of a cluster. It is
+// compiled with the current library and with the released one. So it is one file, and uses only the
+// standard library and the released API.
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// The environment variables with the node's options.
+const (
+	EnvCluster = "PEERCACHE_TEST_RELEASE_CLUSTER"
+	EnvSecret  = "PEERCACHE_TEST_RELEASE_SECRET"
+)
+
+// The names of the caches. Their loader never returns the same value twice, so each load shows.
+const (
+	NoCopies = "no-copies" // only owners hold entries
+	Copies   = "copies"    // each process holds all values that it has read
+)
+
+// An Op names the method of the node or the cache that a Request calls.
+type Op string
+
+// The operations. Report calls nothing: each Reply has the state of the node.
+const (
+	Report       Op = "Report"
+	Join         Op = "Join"
+	Leave        Op = "Leave"
+	Owner        Op = "Owner"
+	Peek         Op = "Peek"
+	Get          Op = "Get"
+	GetMany      Op = "GetMany"
+	Set          Op = "Set"
+	Remove       Op = "Remove"
+	RemovePrefix Op = "RemovePrefix"
+	Clear        Op = "Clear"
+)
+
+// A Request is a line of JSON on the standard input.
+type Request struct {
+	Op     Op
+	Seeds  []string // of Join
+	Cache  string
+	Keys   []string
+	Value  string // of Set
+	Prefix string // of RemovePrefix
+}
+
+// A Reply is a line of JSON on the standard output.
+type Reply struct {
+	Err     string
+	Results map[string]string // by key: of Owner, Peek, Get and GetMany
+
+	URL, Gossip string
+	Peers       []string
+	Loads       int64
+	Stats       peercache.NodeStats
+}
+
+// Main answers requests until the standard input ends. The node logs to the standard error.
+func Main() {
+	if err := run(context.Background()); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+type program struct {
+	node   *peercache.Node
+	caches map[string]*peercache.Cache[string]
+	loads  atomic.Int64
+}
+
+func run(ctx context.Context) error {
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	opts := &peercache.NodeOptions{Cluster: os.Getenv(EnvCluster), Gossip: "127.0.0.1:0"}
+	if secret := os.Getenv(EnvSecret); secret != "" {
+		opts.Secret = []byte(secret)
+	}
+	p := new(program)
+	if p.node, err = peercache.NewNode("http://"+l.Addr().String(), opts); err != nil {
+		return err
+	}
+	p.caches = map[string]*peercache.Cache[string]{
+		NoCopies: peercache.New(NoCopies, p.load, &peercache.Options{Node: p.node, CopyTTL: -1}),
+		Copies:   peercache.New(Copies, p.load, &peercache.Options{Node: p.node, CopyTTL: time.Hour}),
+	}
+	mux := http.NewServeMux()
+	mux.Handle(p.node.Handler())
+	go func() { _ = http.Serve(l, mux) }() // until the process ends
+
+	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); in.More(); {
+		var req Request
+		if err := in.Decode(&req); err != nil {
+			return err
+		}
+		if err := out.Encode(p.answer(ctx, req)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *program) load(_ context.Context, key string) (string, time.Duration, error) {
+	return fmt.Sprintf("%s, load %d of %s", key, p.loads.Add(1), p.node.Self().URL), time.Hour, nil
+}
+
+func (p *program) answer(ctx context.Context, req Request) Reply {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute) // so that no test hangs
+	defer cancel()
+	results, err := p.call(ctx, req)
+	reply := Reply{Results: results, URL: p.node.Self().URL, Gossip: p.node.GossipAddr(), Loads: p.loads.Load(), Stats: p.node.Stats()}
+	if err != nil {
+		reply.Err = err.Error()
+	}
+	for _, peer := range p.node.Peers() {
+		reply.Peers = append(reply.Peers, peer.URL)
+	}
+	return reply
+}
+
+func (p *program) call(ctx context.Context, req Request) (results map[string]string, err error) {
+	cache := p.caches[req.Cache]
+	switch req.Op {
+	case Report:
+		return nil, nil
+	case Join:
+		return nil, p.node.Join(ctx, req.Seeds...)
+	case Leave:
+		return nil, p.node.Leave(ctx)
+	case GetMany:
+		return cache.GetMany(ctx, req.Keys)
+	case Remove:
+		return nil, cache.Remove(ctx, req.Keys...)
+	case RemovePrefix:
+		return nil, cache.RemovePrefix(ctx, req.Prefix)
+	case Clear:
+		return nil, cache.Clear(ctx)
+	}
+	results = make(map[string]string)
+	for _, key := range req.Keys {
+		switch req.Op {
+		case Owner:
+			results[key] = cache.Owner(key)
+		case Peek:
+			results[key], _ = cache.Peek(key)
+		case Get:
+			results[key], err = cache.Get(ctx, key)
+		case Set:
+			err = cache.Set(ctx, key, req.Value, time.Hour)
+		default:
+			err = fmt.Errorf("unknown operation %q", req.Op)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return results, nil
+}
