@@ -6,6 +6,10 @@ GOLANGCI_LINT := v2.15.0
 PROTOC_GEN_GO := v1.36.12
 PROTOC        := 3.21.12
 GOVULNCHECK   := v1.11.0
+APIDIFF       := v0.0.0-20261121134650-e1094eeca1b5
+
+# The newer of the two supported releases of Go. go.mod names the older one.
+GO_NEWER := go1.27.5
 
 # Variables for the command line: make bench BENCH=Get COUNT=10.
 BENCH    := .
@@ -16,6 +20,9 @@ VERSION  :=
 
 # Modules of their own, so that users of the library do not download their dependencies.
 MODULES := bench discovery/consul discovery/etcd examples/postgres examples/service examples/service/deploy invalidation/postgres telemetry/peercacheprom telemetry/peercacheotel
+
+# The commit whose programs must still compile. The test of rollouts reads the same file.
+RELEASED := $(shell cat .ci/released)
 
 # The directory of the access traces for bench-store. Without it, only artificial traces are replayed.
 TRACES :=
@@ -30,13 +37,17 @@ SVG :=
 lint_dir := $(CURDIR)/.bin/golangci-lint-$(GOLANGCI_LINT)
 gen_dir  := $(CURDIR)/.bin/protoc-gen-go-$(PROTOC_GEN_GO)
 vuln_dir := $(CURDIR)/.bin/govulncheck-$(GOVULNCHECK)
+api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
-.PHONY: all test race lint fmt vuln modules bench bench-store bench-peers bench-deploys fuzz cover gen protoc release clean help
+.PHONY: all test test-newer race lint fmt vuln api modules bench bench-store bench-peers bench-deploys fuzz cover gen protoc release clean help
 
 all: lint test ## lint and test: the default
 
 test: ## run the tests
 	go test $(PKG)
+
+test-newer: ## run the tests with the newer supported Go, which go downloads
+	GOTOOLCHAIN=$(GO_NEWER) go test $(PKG)
 
 # Packages with synctest bubbles run on one processor: the timers of a bubble share one
 # context of the race detector, which two processors at a time corrupt (go.dev/issue/78156).
@@ -69,6 +80,9 @@ fmt: $(lint_dir)/golangci-lint ## format the sources as lint requires
 vuln: $(vuln_dir)/govulncheck ## look for known vulnerabilities in the code that is used; needs vuln.go.dev
 	$< ./...
 	@for dir in $(MODULES); do echo "$$dir: vuln"; (cd $$dir && $< ./...) || exit 1; done
+
+api: $(api_dir)/apidiff ## check that the API of all modules is compatible with the commit RELEASED
+	@.ci/api $< '$(RELEASED)'
 
 modules: ## test the modules beside the root; discovery, invalidation and telemetry under the race detector
 	@for dir in $(MODULES); do echo "$$dir:"; (cd $$dir && go mod tidy -diff && \
@@ -131,3 +145,6 @@ $(gen_dir)/protoc-gen-go:
 
 $(vuln_dir)/govulncheck:
 	GOBIN=$(vuln_dir) go install golang.org/x/vuln/cmd/govulncheck@$(GOVULNCHECK)
+
+$(api_dir)/apidiff:
+	GOBIN=$(api_dir) go install golang.org/x/exp/cmd/apidiff@$(APIDIFF)
