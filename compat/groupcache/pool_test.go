@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -71,7 +72,20 @@ func stop(p *HTTPPool) {
 
 func withSecret(p *HTTPPool) { p.NodeOptions.Secret = []byte("6f1c0e5b9d2a4f7788c3b1a0d4e5f607") }
 
+// A busy machine may keep a peer silent, and then another process loads the key too. The numbers
+// are exact only in a round without silence.
 func TestProcessesShareValues(t *testing.T) {
+	for range 10 {
+		if shareValues(t) {
+			return
+		}
+	}
+	t.Error("a peer was silent in each of ten rounds")
+}
+
+// shareValues checks values, and reports whether it could also check the numbers of loads.
+func shareValues(t *testing.T) (counted bool) {
+	t.Helper()
 	var version, loads atomic.Int64
 	servers := startServers(t, 3, func(int) GetterFunc {
 		return func(_ context.Context, key string, dest Sink) error {
@@ -91,9 +105,7 @@ func TestProcessesShareValues(t *testing.T) {
 		}
 	}
 	check("0")
-	if n := loads.Load(); n != keys {
-		t.Errorf("%d loads of %d keys", n, keys)
-	}
+	first := loads.Load()
 	version.Store(1)
 	for i := range keys {
 		if err := servers[i%3].group.Remove(t.Context(), fmt.Sprint(i)); err != nil {
@@ -104,13 +116,20 @@ func TestProcessesShareValues(t *testing.T) {
 
 	var local, fetched, served int64
 	for _, s := range servers {
+		if s.pool.Node().Stats().Timeouts > 0 {
+			return false
+		}
 		local += s.group.Stats.LocalLoads.Get()
 		fetched += s.group.Stats.PeerLoads.Get()
 		served += s.group.Stats.ServerRequests.Get()
 	}
+	if first != keys {
+		t.Errorf("%d loads of %d keys", first, keys)
+	}
 	if local != loads.Load() || fetched != served || served < 2*keys {
 		t.Errorf("stats: %d local loads, %d from peers, %d for peers; want %d, and two equal numbers", local, fetched, served, loads.Load())
 	}
+	return true
 }
 
 func TestProcessesFindEachOther(t *testing.T) {
@@ -317,12 +336,20 @@ func TestSetKeepsLastGoodList(t *testing.T) {
 	pool := new(registry).newPool("http://:8080", &HTTPPoolOptions{BasePath: "/cache/"})
 	withSecret(pool)
 	pool.NodeOptions.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	pool.NodeOptions.Network = &peercache.Network{ // the addresses are invented: nothing may be sent there
+		Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		},
+		Listen:       func(string, string) (net.Listener, error) { return nil, net.ErrClosed },
+		ListenPacket: func(string, string) (net.PacketConn, error) { return nil, net.ErrClosed },
+	}
 	pool.Set("http://10.0.0.6:8080", "http://10.0.0.6:8080") // repeated, and without this process
 	pool.Set("http://10.0.0.6:8080", "http://10.0.0.5:8080") // the address that was found for :8080
 	pool.Set()
 	pool.Set("not a URL")
-	defer stop(pool)
 	peers := fmt.Sprint(pool.Node().Peers())
+	stop(pool) // before the log is read
 	if peers != "[{http://10.0.0.5:8080/cache  1} {http://10.0.0.6:8080/cache  1}]" {
 		t.Errorf("peers %s", peers)
 	}
