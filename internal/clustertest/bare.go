@@ -46,9 +46,7 @@ func NewBareNodes(t *testing.T, n int, clusters ...string) *BareNodes {
 		}
 		b.Serve(node)
 		b.Nodes = append(b.Nodes, node)
-		t.Cleanup(func() {
-			_ = node.Leave(t.Context()) // which has ended when this runs
-		})
+		LeaveAtEnd(t, node)
 	}
 	return b
 }

@@ -134,6 +134,15 @@ func NewUnjoined(t *testing.T, serve string, opts peercache.NodeOptions, load pe
 	return n
 }
 
+// LeaveAtEnd makes a node leave at once when the test ends. A node that is left running
+// starts goroutines whenever the machine stalls, and the search for leaks would find them.
+func LeaveAtEnd(t *testing.T, node *peercache.Node) {
+	t.Helper()
+	t.Cleanup(func() {
+		_ = node.Leave(t.Context()) // which has ended when this runs
+	})
+}
+
 // NewJoined starts a node that has joined through seeds, and leaves at once when the test
 // ends.
 func NewJoined(t *testing.T, load peercache.Loader[string], seeds ...string) *RealNode {

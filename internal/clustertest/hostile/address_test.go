@@ -65,6 +65,7 @@ func TestProxyFromEnvironmentIsNotUsed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	clustertest.LeaveAtEnd(t, node)
 	if err := node.SetPeers(node.Self(), peercache.Peer{URL: "http://192.0.2.7"}); err != nil {
 		t.Fatal(err)
 	}
@@ -92,9 +93,7 @@ func TestRedirectFromPeerIsNotFollowed(t *testing.T) {
 		clustertest.WantValue(t, cache, key)
 		_ = cache.Set(shortly(t), key, "v", 0)
 		_ = cache.Remove(shortly(t), key)
-		if asked.Load() < 3 {
-			t.Errorf("%d: the peer was asked %d times: the test proves nothing", status, asked.Load())
-		}
+		clustertest.Eventually(t, fmt.Sprint("the peer has answered ", status, " three times"), func() bool { return asked.Load() >= 3 })
 	}
 	if n := elsewhere.Load(); n != 0 {
 		t.Errorf("%d requests followed a redirect, want none", n)

@@ -167,6 +167,7 @@ func TestProtocolErrorClosesConnection(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	clustertest.LeaveAtEnd(t, node)
 	mux.Handle(node.Handler())
 	s := &target{node: node, url: server.URL + "/_peercache/v1"}
 	for i, malformed := range [][]byte{

@@ -37,6 +37,7 @@ func startTarget(t *testing.T, load peercache.Loader[string]) *target {
 	if err != nil {
 		t.Fatal(err)
 	}
+	clustertest.LeaveAtEnd(t, node)
 	mux.Handle(node.Handler())
 	return &target{node, peercache.New("c", load, &peercache.Options{Node: node}), server.URL + "/_peercache/v1"}
 }
