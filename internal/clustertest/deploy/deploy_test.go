@@ -10,14 +10,13 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
 func TestFirstNewProcessAmongTenOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const nodes, n = 11, 330
-		c := cachetest.NewCluster(t, nodes)
+		c := clustertest.NewCluster(t, nodes)
 		o, keys := newOrigin(func() { time.Sleep(10 * time.Millisecond) }), keysOf(n)
 		var before []*peercache.Cache[product]
 		for i := range nodes - 1 {
@@ -62,7 +61,7 @@ func TestFirstNewProcessAmongTenOld(t *testing.T) {
 func TestRollingDeployLoadsOnceForEachVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const nodes, n = 4, 200
-		c := cachetest.NewCluster(t, nodes)
+		c := clustertest.NewCluster(t, nodes)
 		o, keys := newOrigin(func() { time.Sleep(time.Millisecond) }), keysOf(n)
 		opts := peercache.Options{CopyTTL: -1}
 		before, after := make(map[int]*peercache.Cache[product]), make(map[int]*peercache.Cache[stockProduct])
@@ -109,7 +108,7 @@ func TestRollingDeployLoadsOnceForEachVersion(t *testing.T) {
 // The owner holds a stale value that it cannot load, and the origin is down.
 func TestStaleValueIsServedToOtherVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var down atomic.Bool
 		var loads atomic.Int32
 		opts := peercache.Options{StaleFor: time.Hour, CopyTTL: -1}
@@ -148,7 +147,7 @@ func TestStaleValueIsServedToOtherVersion(t *testing.T) {
 // Each value has a replica. One of the processes of the other version dies.
 func TestReplicasHelpBothVersions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		o, keys := newOrigin(func() {}), keysOf(200)
 		opts := peercache.Options{Replicas: 1, CopyTTL: -1}
 		var before []*peercache.Cache[product]

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -20,7 +19,7 @@ func TestRandomDeploysLoadOnce(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			pick := func(ds ...time.Duration) time.Duration { return ds[rng.IntN(len(ds))] }
 			old, fresh := 1+rng.IntN(7), 1+rng.IntN(4)
-			c := cachetest.NewCluster(t, old+fresh)
+			c := clustertest.NewCluster(t, old+fresh)
 			time.Sleep(pick(0, 2*time.Minute)) // after a minute, the last ring is forgotten
 			work := pick(0, time.Millisecond, 300*time.Millisecond, 3*time.Second)
 			o, keys := newOrigin(func() { time.Sleep(work) }), keysOf(100)

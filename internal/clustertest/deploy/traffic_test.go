@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -121,7 +120,7 @@ func (tr *traffic) run(ctx context.Context, t *testing.T) {
 func TestNothingIsStaleDuringDeploy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const nodes = 4
-		c := cachetest.NewCluster(t, nodes)
+		c := clustertest.NewCluster(t, nodes)
 		o := newOrigin(func() { time.Sleep(time.Millisecond) })
 		tr := newTraffic(o)
 		for i := range nodes {

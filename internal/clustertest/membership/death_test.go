@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -28,7 +27,7 @@ func TestDeathIsDetectedInThreeSeconds(t *testing.T) {
 	for _, n := range sizes {
 		t.Run(fmt.Sprint(n, " nodes"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, n)
+				c := clustertest.NewCluster(t, n)
 				var took []time.Duration
 				for range kills {
 					// Wait until gossip has forgotten the previous death: memberlist would

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -85,7 +84,7 @@ func TestAllNodesMayStartAtOnce(t *testing.T) {
 
 func TestJoinTakesHalfASecondAtMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 1)
+		c := clustertest.NewCluster(t, 1)
 		for range 10 {
 			start := time.Now()
 			i := c.Add()
@@ -99,7 +98,7 @@ func TestJoinTakesHalfASecondAtMost(t *testing.T) {
 
 func TestStalledMemberDelaysNoJoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		c.Pause(1) // the others still take it for active
 		start := time.Now()
 		i := c.Add()
@@ -137,7 +136,7 @@ func TestJoinWarnsOfLoopbackURLWithRemoteSeeds(t *testing.T) {
 
 func TestJoinFailsOnPermanentErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 1)
+		c := clustertest.NewCluster(t, 1)
 		if err := c.Node(0).Join(t.Context()); err == nil {
 			t.Error("a second Join: no error")
 		}
@@ -189,7 +188,7 @@ func TestGossipMayListenOnAllAddresses(t *testing.T) {
 
 func TestJoinKeepsTryingUnreachableSeeds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		c.Partition([]int{0}, []int{1})
 		late := c.Add() // it reaches no other node: it is in neither group
 		if got := c.Node(late).Peers(); len(got) != 1 {

@@ -31,7 +31,7 @@ func slowKeys(delay time.Duration) peercache.Loader[string] {
 
 func TestLeaveLosesNoAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", slowKeys(200*time.Millisecond), &peercache.Options{CopyTTL: -1})
 		stop := make(chan struct{})
 		var wg sync.WaitGroup
@@ -65,7 +65,7 @@ func TestLeaveLosesNoAnswer(t *testing.T) {
 
 func TestLeaveIsBoundedWhenPeersHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		for _, i := range []int{0, 1, 2} {
 			c.Pause(i)
 		}
@@ -81,7 +81,7 @@ func TestLeaveIsBoundedWhenPeersHang(t *testing.T) {
 
 func TestLeaveWithEndedContextReturnsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		start := time.Now()
@@ -100,7 +100,7 @@ func TestLeaveWithEndedContextReturnsAtOnce(t *testing.T) {
 
 func TestSecondLeaveCanCutTheFirstShort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		first := make(chan error, 1)
 		go func() { first <- c.Node(1).Leave(t.Context()) }()
 		synctest.Wait()
@@ -175,7 +175,7 @@ func TestLeaveWaitsForJoinThatOpensSockets(t *testing.T) {
 
 func TestAbruptLeaveEndsRequestsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", slowKeys(5*time.Second), nil)
 		key := clustertest.OwnedBy(t, c, caches[0], "slow", 1)
 		got := make(chan time.Duration)

@@ -15,7 +15,7 @@ const forgotten = 5 * time.Minute
 
 func TestPartitionHealsWithoutItsSeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		c.Kill(0) // the seed of all the others
 		c.Converge()
 		c.Partition([]int{1, 2}, []int{3, 4})
@@ -35,7 +35,7 @@ func TestPartitionHealsWithoutItsSeed(t *testing.T) {
 
 func TestLoneMembersReconnectInFiveSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		c.Kill(0)
 		c.Converge()
 		c.Partition([]int{1}, []int{2}, []int{3})
@@ -53,7 +53,7 @@ func TestLoneMembersReconnectInFiveSeconds(t *testing.T) {
 
 func TestReturnedMembersAreNotCountedAsFailed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		lost := func(i int) int64 { return c.Node(i).Stats().FailedPeers }
 		c.Partition([]int{0, 1, 2}, []int{3})
 		c.Converge()
@@ -93,7 +93,7 @@ func TestPartitionHealsWithinFifteenSeconds(t *testing.T) {
 	var longest time.Duration
 	for range runs {
 		synctest.Test(t, func(t *testing.T) {
-			c := cachetest.NewCluster(t, 5)
+			c := clustertest.NewCluster(t, 5)
 			caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
 			c.Partition([]int{0, 1}, []int{2, 3, 4})
 			for i := range 60 {
