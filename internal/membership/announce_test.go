@@ -8,17 +8,6 @@ import (
 	"time"
 )
 
-func TestNewStateReachesOthers(t *testing.T) {
-	a, b, c := startThree(t)
-	a.setState(Active)
-	if got, want := states(a), "http://a active, http://b joining, http://c joining"; got != want {
-		t.Errorf("at once the members at a are %s, want %s", got, want)
-	}
-	for _, g := range []*Gossip{b, c} {
-		t.Logf("%s saw it after %v", g.members.name, awaitStates(t, g, 10*time.Second, "http://a active, http://b joining, http://c joining"))
-	}
-}
-
 func TestLastOfManyStatesWins(t *testing.T) {
 	a, b, c := startThree(t)
 	for range 50 {
@@ -26,7 +15,10 @@ func TestLastOfManyStatesWins(t *testing.T) {
 		a.setState(Joining)
 	}
 	a.setState(Active)
-	for _, g := range []*Gossip{a, b, c} {
+	if got, want := states(a), "http://a active, http://b joining, http://c joining"; got != want {
+		t.Errorf("at once the members at a are %s, want %s", got, want)
+	}
+	for _, g := range []*Gossip{b, c} {
 		awaitStates(t, g, 10*time.Second, "http://a active, http://b joining, http://c joining")
 	}
 }
@@ -92,7 +84,7 @@ func TestChangeArrivesThoughMemberlistLosesIt(t *testing.T) {
 	for range rounds {
 		bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 			all := startJoined(t, 4, start)
-			time.Sleep(time.Minute)
+			time.Sleep(settled)
 			for i := range 10 {
 				next := [...]State{Active, Leaving}[i%2]
 				all[0].setState(Joining)

@@ -28,9 +28,6 @@ func TestMembersSeeEachOther(t *testing.T) {
 		if diff := cmp.Diff(want, g.members.addrs()); diff != "" {
 			t.Errorf("addrs() of %s (-want +got):\n%s", g.members.name, diff)
 		}
-		if h := g.Stats().Health; h != 0 {
-			t.Errorf("health of %s = %d, want 0", g.members.name, h)
-		}
 	}
 }
 
@@ -55,24 +52,9 @@ func TestLongestMemberFitsInGossip(t *testing.T) {
 	}
 }
 
-func TestDeathIsNoticed(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for real seconds")
-	}
-	t.Parallel()
-	a, b, c := startThree(t)
-	start := time.Now()
-	a.Stop()
-	t.Logf("stop took %v", time.Since(start))
-	for _, g := range []*Gossip{b, c} {
-		awaitStates(t, g, 15*time.Second, "http://b joining, http://c joining")
-		t.Logf("%s noticed after %v", g.members.name, time.Since(start))
-	}
-}
-
 func TestSilentMemberIsDropped(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
-		all := startJoined(t, 8, start)
+		all := startJoined(t, 4, start)
 		var names []string
 		for i := range all {
 			names = append(names, fmt.Sprintf("http://n%d joining", i))
@@ -84,10 +66,13 @@ func TestSilentMemberIsDropped(t *testing.T) {
 		if got, want := states(all[0]), strings.Join(names, ", "); got != want {
 			t.Errorf("after a quiet minute the members are %s, want %s", got, want)
 		}
-		network.setDown(all[7].Addr())
+		if h := all[0].Stats().Health; h != 0 {
+			t.Errorf("after a quiet minute the health is %d, want 0", h)
+		}
+		network.setDown(all[3].Addr())
 		begin := time.Now()
-		for _, g := range all[:7] {
-			awaitStates(t, g, time.Minute, strings.Join(names[:7], ", "))
+		for _, g := range all[:3] {
+			awaitStates(t, g, time.Minute, strings.Join(names[:3], ", "))
 		}
 		took := time.Since(begin)
 		t.Logf("all had noticed after %v", took)

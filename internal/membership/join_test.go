@@ -2,15 +2,18 @@ package membership
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -132,31 +135,25 @@ func TestJoinNamesSeedThatIsNotGossip(t *testing.T) {
 }
 
 func TestJoinTriesAllAndNamesCauses(t *testing.T) {
-	a, b := startTest(t, testConfig("a")), startTest(t, testConfig("b"))
-	free, err := SystemNetwork().Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	refused := free.Addr().String()
-	if err := free.Close(); err != nil {
-		t.Fatal(err)
-	}
-	bad := []string{refused, "cache.example.com:7946", "10.0.0.1", "169.254.169.254:80", "0.0.0.0:7946", "224.0.0.1:7946", "127.0.0.1:0"}
-	n, err := b.join(bad)
-	if n != 0 || err == nil {
-		t.Fatalf("join(%q) = %d, %v, want 0 and an error", bad, n, err)
-	}
-	for _, addr := range bad {
-		if !strings.Contains(err.Error(), addr) {
-			t.Errorf("join(%q) = %v, want it to name %s", bad, err, addr)
+	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
+		a, b := start("a", 1), start("b", 2)
+		bad := []string{"10.0.0.99:7946", "cache.example.com:7946", "10.0.0.1", "169.254.169.254:80", "0.0.0.0:7946", "224.0.0.1:7946", "127.0.0.1:0"}
+		n, err := b.join(bad)
+		if n != 0 || err == nil {
+			t.Fatalf("join(%q) = %d, %v, want 0 and an error", bad, n, err)
 		}
-	}
-	if n, err := b.join(append(bad, a.Addr(), b.Addr())); n != 1 || err != nil {
-		t.Errorf("join with one that answers = %d, %v, want 1, nil", n, err)
-	}
-	if n, err := b.join([]string{b.Addr()}); n != 0 || err != nil {
-		t.Errorf("join of itself = %d, %v, want 0, nil", n, err)
-	}
+		for _, addr := range bad {
+			if !strings.Contains(err.Error(), addr) {
+				t.Errorf("join(%q) = %v, want it to name %s", bad, err, addr)
+			}
+		}
+		if n, err := b.join(append(bad, a.Addr(), b.Addr())); n != 1 || err != nil {
+			t.Errorf("join with one that answers = %d, %v, want 1, nil", n, err)
+		}
+		if n, err := b.join([]string{b.Addr()}); n != 0 || err != nil {
+			t.Errorf("join of itself = %d, %v, want 0, nil", n, err)
+		}
+	})
 }
 
 func TestDeadSeedsAreTriedAtTheSameTime(t *testing.T) {
@@ -200,6 +197,22 @@ func TestJoinEndsIfPeerReadsNothing(t *testing.T) {
 		}
 		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 			t.Errorf("the stream after that: %v, want %v: it stays open", err, io.EOF)
+		}
+	})
+}
+
+func TestFirstProcessStartsAloneWithoutWarning(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		log := &recordedLog{least: slog.LevelInfo}
+		network.configure = func(c *Config) {
+			c.Logger = slog.New(log)
+			c.Network.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED }
+		}
+		if err := start("a", 1).Enter(t.Context(), []Seed{{"10.0.0.2", DefaultPort}}); err != nil {
+			t.Fatal(err)
+		}
+		if len(log.with("no seed is there yet")) != 1 || len(log.with("WARN")) != 0 {
+			t.Errorf("logged %q, want that no seed is there yet, and no warning", log.with(""))
 		}
 	})
 }

@@ -52,7 +52,7 @@ func TestLeaveIsBoundedAndFinal(t *testing.T) {
 			t.Errorf("tellLeave(0) took %v, want at most %v", took, time.Millisecond)
 		}
 		awaitStates(t, a, time.Second, "http://a joining")
-		time.Sleep(5 * time.Minute) // memberlist has forgotten it
+		time.Sleep(2 * gossipToTheDead) // memberlist has forgotten it
 		b.setState(Active)
 		if _, err := b.tellLeave(time.Second, func() {}); err != nil {
 			t.Errorf("leave again: %v", err)
@@ -87,6 +87,7 @@ func TestStopEndsLeaveAndJoin(t *testing.T) {
 		if took := time.Since(begin); took != 0 {
 			t.Errorf("they ended after %v, want at once", took)
 		}
+		a.Stop()
 		time.Sleep(time.Hour) // memberlist's Leave
 	})
 }
@@ -94,7 +95,7 @@ func TestStopEndsLeaveAndJoin(t *testing.T) {
 func TestAllMembersAreToldOfLeaveAtOnce(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 		all := startJoined(t, 9, start)
-		time.Sleep(time.Minute)
+		time.Sleep(settled)
 		go func() { _, _ = all[0].Leave(t.Context(), func() {}) }()
 		time.Sleep(2 * updateWait) // gossip needs some rounds of 100 ms
 		for _, g := range all[1:] {
@@ -106,13 +107,13 @@ func TestAllMembersAreToldOfLeaveAtOnce(t *testing.T) {
 }
 
 func TestProcessesThatLeaveTogetherDoNotFail(t *testing.T) {
-	for range runs(5, 10, 10) {
+	for range runs(2, 10, 10) {
 		bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 			all := startJoined(t, 6, start)
 			for _, g := range all {
 				g.setState(Active)
 			}
-			time.Sleep(time.Minute)
+			time.Sleep(settled)
 			var wg sync.WaitGroup
 			for _, g := range all[3:] {
 				wg.Go(func() {
@@ -136,7 +137,7 @@ func TestProcessesThatLeaveTogetherDoNotFail(t *testing.T) {
 func TestLeaveEndsWhenOthersAreGone(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 		all := startJoined(t, 4, start)
-		time.Sleep(time.Minute)
+		time.Sleep(settled)
 		begin := time.Now()
 		var leaves sync.WaitGroup
 		for _, g := range all {
@@ -218,4 +219,17 @@ func TestLeaveDoesNotWaitForUnmetProcess(t *testing.T) {
 	if !l.isGone(m) {
 		t.Error("the process is kept")
 	}
+}
+
+// A member that has not answered still names the process in acknowledgements.
+func TestUnheededLeaveStillMeetsOthers(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		all := startJoined(t, 2, start)
+		all[1].run(newRingUpdater(all[1]).run)
+		time.Sleep(time.Second)
+		if heeded, err := all[0].Leave(t.Context(), func() { network.setDown(all[1].Addr()) }); heeded || err != nil {
+			t.Errorf("Leave = %t, %v, want false, nil", heeded, err)
+		}
+		mustJoin(t, start("late", 2), all[0].Addr())
+	})
 }

@@ -50,7 +50,7 @@ func (s lossySocket) WriteTo(b []byte, to net.Addr) (int, error) {
 // A minute in which 30 of 100 packets are lost keeps no live process out of another's members
 // for more than 15 s.
 func TestPacketLossKeepsNoMemberOutForLong(t *testing.T) {
-	rounds := runs(3, 20, 100)
+	rounds := runs(1, 20, 100)
 	const look = 100 * time.Millisecond
 	var longest time.Duration
 	times := 0

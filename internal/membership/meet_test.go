@@ -68,7 +68,7 @@ func TestRecordedPacketsBringNobodyBack(t *testing.T) {
 					}
 					g.Stop()
 				}
-				time.Sleep(10 * time.Minute) // until the survivor has forgotten them
+				time.Sleep(3 * gossipToTheDead) // until the survivor has forgotten them
 				stranger, err := network.network("10.0.0.9:1").ListenPacket("udp", "10.0.0.9:1")
 				if err != nil {
 					t.Fatal(err)
@@ -142,7 +142,7 @@ func TestRecordedMessagesInLiveStreamBringNobodyBack(t *testing.T) {
 		awaitStates(t, survivor, 10*time.Second, "http://n0 joining, http://n1 joining")
 		messages := bytes.Clone(recorded.Bytes())
 		dead.Stop()
-		time.Sleep(10 * time.Minute) // until the survivor has forgotten it
+		time.Sleep(3 * gossipToTheDead) // until the survivor has forgotten it
 		live := start(2, func(c net.Conn) net.Conn { return &splicedConn{Conn: c, instead: messages} })
 		mustJoin(t, live, survivor.Addr())
 		synctest.Wait()

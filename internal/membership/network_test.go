@@ -205,6 +205,10 @@ func bubble(t *testing.T, f func(t *testing.T, start startFunc, network *memoryN
 	})
 }
 
+// settled is how long after their start processes surely know each other: if packets have missed one, it has had a
+// full exchange since, and gossip is quiet again.
+const settled = 2*pushPullInterval + 5*time.Second
+
 // startJoined starts n processes, called n0, n1, and so on, that join the first.
 func startJoined(t *testing.T, n int, start startFunc) (all []*Gossip) {
 	t.Helper()

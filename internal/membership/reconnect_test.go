@@ -51,7 +51,7 @@ func TestLoneMemberTriesLatestFailuresFirst(t *testing.T) {
 		f.add(fmt.Sprint("http://", i), failedMember{addr: fmt.Sprint("10.0.0.", i, ":7946")})
 	}
 	now := 24 * time.Hour
-	f.add("http://a", failedMember{addr: "10.0.1.1:7946", since: int64(now-time.Minute)})
+	f.add("http://a", failedMember{addr: "10.0.1.1:7946", since: int64(now - time.Minute)})
 	tried := 0
 	for range 100 {
 		if slices.Contains(f.due(int64(now), 1, time.Second)[:reconnectAtOnce], "10.0.1.1:7946") {

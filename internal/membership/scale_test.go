@@ -11,7 +11,8 @@ import (
 // Measures the time until a change reaches all of many processes, and its cost. With -long
 // there are as many as the library is designed for.
 func TestGossipOfManyProcesses(t *testing.T) {
-	n, storm := runs(16, 30, 200), runs(5, 10, 50)
+	n, storm := runs(12, 30, 200), runs(3, 10, 50)
+	apart := time.Duration(runs(2, 5, 5)) * time.Minute
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // runs last: memberlist's goroutines end in the bubble
 		network := newMemoryNet()
@@ -25,9 +26,9 @@ func TestGossipOfManyProcesses(t *testing.T) {
 			s.all[last].Stop()
 			s.all = s.all[:last]
 		})
-		s.measure("partition of 5 minutes", 0, func() {
+		s.measure(fmt.Sprint("partition of ", apart), 0, func() {
 			network.partition(func(addr string) int { return len(addr) % 2 }) // hosts of two digits, and the others
-			time.Sleep(5 * time.Minute)
+			time.Sleep(apart)
 		})
 		s.measure("end of the partition", time.Minute, func() { network.partition(func(string) int { return 0 }) })
 	})

@@ -143,8 +143,8 @@ func TestStreamAcceptedAfterCloseIsClosed(t *testing.T) {
 	if _, err := there.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 		t.Errorf("the other end: %v, want %v", err, io.EOF)
 	}
-	if _, err := s.DialTimeout("127.0.0.1:1", time.Second); err == nil {
-		t.Error("dial after close succeeded")
+	if _, err := s.DialTimeout(listenTest(t).bound.String(), time.Second); !errors.Is(err, errWithdrawn) {
+		t.Errorf("dial after close = %v, want %v", err, errWithdrawn)
 	}
 }
 

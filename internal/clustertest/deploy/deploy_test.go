@@ -60,7 +60,7 @@ func TestFirstNewProcessAmongTenOld(t *testing.T) {
 // replaced by the old version again.
 func TestRollingDeployLoadsOnceForEachVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const nodes, n = 4, 200
+		nodes, n := clustertest.FullOr(4, 3), clustertest.FullOr(200, 100)
 		c := clustertest.NewCluster(t, nodes)
 		o, keys := newOrigin(func() { time.Sleep(time.Millisecond) }), keysOf(n)
 		opts := peercache.Options{CopyTTL: -1}

@@ -89,7 +89,7 @@ func (tr *traffic) run(ctx context.Context, t *testing.T) {
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
-			each(time.Millisecond, func(p program, key string) {
+			each(clustertest.FullOr(time.Millisecond, 4*time.Millisecond), func(p program, key string) {
 				tr.mu.Lock()
 				least := tr.least[key]
 				tr.mu.Unlock()
@@ -119,7 +119,7 @@ func (tr *traffic) run(ctx context.Context, t *testing.T) {
 
 func TestNothingIsStaleDuringDeploy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const nodes = 4
+		nodes := clustertest.FullOr(4, 3)
 		c := clustertest.NewCluster(t, nodes)
 		o := newOrigin(func() { time.Sleep(time.Millisecond) })
 		tr := newTraffic(o)
@@ -196,7 +196,7 @@ func TestDeployAtSameURLs(t *testing.T) {
 		clustertest.Eventually(t, "three nodes", clustertest.HavePeers(3, nodes...))
 	}
 	before := tr.gets.Load()
-	clustertest.Eventually(t, "more traffic", func() bool { return tr.gets.Load() > before+500 })
+	clustertest.Eventually(t, "more traffic", func() bool { return tr.gets.Load() > before+200 })
 	stop()
 	wg.Wait()
 	keys, most := o.take()

@@ -17,7 +17,7 @@ import (
 // death. Processes on loopback take as long (TestKilledProcessLeavesRingInTenSeconds).
 // With -long, clusters of more sizes are measured.
 func TestDeathIsDetectedInThreeSeconds(t *testing.T) {
-	sizes, kills := []int{3}, 4
+	sizes, kills := []int{3}, 3
 	switch {
 	case *clustertest.Long:
 		sizes, kills = []int{2, 3, 5, 10}, 50

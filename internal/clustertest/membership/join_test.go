@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -66,26 +65,10 @@ func TestNodeURLsMayHaveHostNames(t *testing.T) {
 	}
 }
 
-func TestAllNodesMayStartAtOnce(t *testing.T) {
-	seeds := []string{clustertest.Reusable(t), clustertest.Reusable(t), clustertest.Reusable(t)}
-	nodes := make([]*clustertest.RealNode, 3)
-	var wg sync.WaitGroup
-	for i, gossip := range seeds {
-		nodes[i] = clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Gossip: gossip}, clustertest.ValueOf)
-		wg.Go(func() {
-			if err := nodes[i].Join(t.Context(), seeds...); err != nil {
-				t.Errorf("Join: %v", err)
-			}
-		})
-	}
-	wg.Wait()
-	clustertest.Eventually(t, "three nodes find each other", func() bool { return clustertest.Converged(nodes...) })
-}
-
 func TestJoinTakesHalfASecondAtMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 1)
-		for range 10 {
+		for range clustertest.FullOr(10, 3) {
 			start := time.Now()
 			i := c.Add()
 			if took := time.Since(start); !clustertest.IsReady(c.Node(i)) || took > time.Second/2 {
@@ -144,8 +127,10 @@ func TestJoinFailsOnPermanentErrors(t *testing.T) {
 			t.Error("SetPeers after Join: no error")
 		}
 	})
-	for _, seed := range []string{"", ":7946", "a b:1", "http://10.0.0.1:7946", "10.0.0.1:port", "10.0.0.1:99999", "fe80:::1",
-		"127.0.0.1:https", "127.0.0.1:0", "127.0.0.1:"} {
+	for _, seed := range []string{
+		"", ":7946", "a b:1", "http://10.0.0.1:7946", "10.0.0.1:port", "10.0.0.1:99999", "fe80:::1",
+		"127.0.0.1:https", "127.0.0.1:0", "127.0.0.1:",
+	} {
 		n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Network: noNetwork()})
 		if err != nil {
 			t.Fatal(err)
@@ -194,7 +179,7 @@ func TestJoinKeepsTryingUnreachableSeeds(t *testing.T) {
 		if got := c.Node(late).Peers(); len(got) != 1 {
 			t.Errorf("Peers of a node that reaches no other = %v, want itself", got)
 		}
-		time.Sleep(5 * time.Minute)
+		time.Sleep(forgotten())
 		c.Heal()
 		c.Converge()
 	})

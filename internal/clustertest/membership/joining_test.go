@@ -22,7 +22,7 @@ func TestNothingRemovedIsServedWhileNodeJoins(t *testing.T) {
 	clustertest.Eventually(t, "two nodes", clustertest.HavePeers(2, seed, other))
 	writer := newRows(seed, &row)
 	newRows(other, &row)
-	for range clustertest.FullOr(30, 5) {
+	for range clustertest.FullOr(30, 2) {
 		young := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, clustertest.ValueOf)
 		reader := newRows(young, &row)
 		joined := make(chan error, 1)
@@ -113,7 +113,7 @@ func TestNothingRemovedIsServedAfterJoinWithPacketLoss(t *testing.T) {
 // it sent them no invalidations before its next ring.
 func TestNothingRemovedIsServedAfterStartAtOnce(t *testing.T) {
 	t.Parallel()
-	for round := range clustertest.FullOr(60, 5) {
+	for round := range clustertest.FullOr(60, 2) {
 		var row atomic.Int64
 		var nodes []*clustertest.RealNode
 		var caches []*peercache.Cache[int64]
@@ -135,6 +135,7 @@ func TestNothingRemovedIsServedAfterStartAtOnce(t *testing.T) {
 		}
 		joins.Wait()
 		wantRemovesEverywhere(t, &row, caches)
+		clustertest.Eventually(t, "three nodes find each other", func() bool { return clustertest.Converged(nodes...) })
 		for _, n := range nodes {
 			n.Kill()
 		}

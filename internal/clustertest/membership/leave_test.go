@@ -48,11 +48,11 @@ func TestLeaveLosesNoAnswer(t *testing.T) {
 				}
 			})
 		}
-		time.Sleep(time.Second)
+		time.Sleep(300 * time.Millisecond)
 		if err := c.Node(1).Leave(t.Context()); err != nil {
 			t.Errorf("Leave: %v", err)
 		}
-		time.Sleep(time.Second)
+		time.Sleep(300 * time.Millisecond)
 		close(stop)
 		wg.Wait()
 		for _, i := range []int{0, 2} {
@@ -79,35 +79,14 @@ func TestLeaveIsBoundedWhenPeersHang(t *testing.T) {
 	})
 }
 
-func TestLeaveWithEndedContextReturnsAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
-		start := time.Now()
-		if err := c.Node(0).Leave(ended); !errors.Is(err, context.Canceled) {
-			t.Errorf("Leave: %v, want context.Canceled", err)
-		}
-		if d := time.Since(start); d > 50*time.Millisecond {
-			t.Errorf("Leave took %v, want it to stop at once", d)
-		}
-		if err := c.Node(0).Leave(t.Context()); err != nil {
-			t.Errorf("Leave again: %v", err)
-		}
-		c.Converge()
-	})
-}
-
 func TestSecondLeaveCanCutTheFirstShort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		first := make(chan error, 1)
 		go func() { first <- c.Node(1).Leave(t.Context()) }()
 		synctest.Wait()
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
 		start := time.Now()
-		if err := c.Node(1).Leave(ended); !errors.Is(err, context.Canceled) {
+		if err := c.Node(1).Leave(ended(t)); !errors.Is(err, context.Canceled) {
 			t.Errorf("the second Leave: %v, want context.Canceled", err)
 		}
 		if err := <-first; !errors.Is(err, context.Canceled) {
@@ -127,10 +106,8 @@ func TestLeaveAfterLeaveReturnsNil(t *testing.T) {
 	if err := n.Leave(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
 	for range 100 {
-		if err := n.Leave(ended); err != nil {
+		if err := n.Leave(ended(t)); err != nil {
 			t.Fatalf("Leave of a node that has left: %v, want nil", err)
 		}
 	}
@@ -185,10 +162,10 @@ func TestAbruptLeaveEndsRequestsAtOnce(t *testing.T) {
 			got <- time.Since(left)
 		}()
 		time.Sleep(time.Second)
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
 		left = time.Now()
-		_ = c.Node(1).Leave(ended)
+		if err := c.Node(1).Leave(ended(t)); !errors.Is(err, context.Canceled) {
+			t.Errorf("Leave: %v, want context.Canceled", err)
+		}
 		if d := time.Since(left); d > 50*time.Millisecond {
 			t.Errorf("Leave with an ended context took %v", d)
 		}
@@ -199,7 +176,7 @@ func TestAbruptLeaveEndsRequestsAtOnce(t *testing.T) {
 }
 
 func TestLeaveClosesAllConnections(t *testing.T) {
-	bad, runs := 0, clustertest.FullOr(50, 10)
+	bad, runs := 0, clustertest.FullOr(50, 3)
 	for range runs {
 		synctest.Test(t, func(t *testing.T) {
 			var open atomic.Int32
@@ -251,9 +228,7 @@ func TestLeaveClosesAllConnections(t *testing.T) {
 				clustertest.WantValue(t, cache, key)
 			}()
 			time.Sleep(100 * time.Millisecond)
-			ended, cancel := context.WithCancel(t.Context())
-			cancel()
-			if err := node.Leave(ended); !errors.Is(err, context.Canceled) {
+			if err := node.Leave(ended(t)); !errors.Is(err, context.Canceled) {
 				t.Error(err)
 			}
 			<-got

@@ -1,7 +1,6 @@
 package membership_test
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"net"
@@ -48,9 +47,7 @@ func TestUnreachableNodeStaysOutOfRing(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() {
-				ended, cancel := context.WithCancel(t.Context())
-				cancel()
-				_ = b.Leave(ended)
+				_ = b.Leave(ended(t))
 			}()
 			if err := b.Join(t.Context(), a.GossipAddr()); err != nil {
 				t.Errorf("Join: %v, want nil: the server may start later", err)
@@ -117,9 +114,7 @@ func TestNodeWithURLOfAnotherStaysOutOfRing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() {
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
-		_ = twin.Leave(ended)
+		_ = twin.Leave(ended(t))
 	}()
 	if err := twin.Join(t.Context(), a.GossipAddr()); err != nil {
 		t.Fatal(err)

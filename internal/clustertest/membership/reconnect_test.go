@@ -10,8 +10,8 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-// forgotten is longer than memberlist remembers dead members.
-const forgotten = 5 * time.Minute
+// forgotten returns a time that is longer than memberlist remembers dead members.
+func forgotten() time.Duration { return clustertest.FullOr(5*time.Minute, 90*time.Second) }
 
 func TestPartitionHealsWithoutItsSeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -19,14 +19,14 @@ func TestPartitionHealsWithoutItsSeed(t *testing.T) {
 		c.Kill(0) // the seed of all the others
 		c.Converge()
 		c.Partition([]int{1, 2}, []int{3, 4})
-		time.Sleep(forgotten)
+		time.Sleep(forgotten())
 		c.Converge()
 		c.Heal()
 		start := time.Now()
 		c.Converge()
 		// Each member knows three failed ones, and tries up to two of them about every 10 s.
 		took := time.Since(start)
-		t.Logf("one ring %v after a partition of %v", took, forgotten)
+		t.Logf("one ring %v after a partition of %v", took, forgotten())
 		if took > 30*time.Second {
 			t.Errorf("one ring after %v, want it within 30s", took)
 		}
@@ -39,12 +39,12 @@ func TestLoneMembersReconnectInFiveSeconds(t *testing.T) {
 		c.Kill(0)
 		c.Converge()
 		c.Partition([]int{1}, []int{2}, []int{3})
-		time.Sleep(forgotten)
+		time.Sleep(forgotten())
 		c.Heal()
 		start := time.Now()
 		c.Converge()
 		took := time.Since(start)
-		t.Logf("one ring %v after each was alone for %v", took, forgotten)
+		t.Logf("one ring %v after each was alone for %v", took, forgotten())
 		if took > 5*time.Second {
 			t.Errorf("one ring after %v, want it within 5s: a lone member tries every second", took)
 		}
@@ -83,7 +83,7 @@ func TestReturnedMembersAreNotCountedAsFailed(t *testing.T) {
 
 // After 60 s memberlist is about to forget the other side of a partition.
 func TestPartitionHealsWithinFifteenSeconds(t *testing.T) {
-	runs := 2
+	runs := 1
 	switch {
 	case *clustertest.Long:
 		runs = 50

@@ -71,9 +71,7 @@ func TestRunIsOrderlyIfContextEndsDuringJoin(t *testing.T) {
 
 func TestRunReturnsErrorOfJoin(t *testing.T) {
 	n := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, clustertest.ValueOf)
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	for _, ctx := range []context.Context{t.Context(), ended} {
+	for _, ctx := range []context.Context{t.Context(), ended(t)} {
 		if err := n.Run(ctx, "a:b:c"); err == nil {
 			t.Errorf("Run with a malformed seed = nil, want an error (the context's error: %v)", ctx.Err())
 		}

@@ -75,9 +75,7 @@ func TestSetPeersKeepsLastValidList(t *testing.T) {
 	if got := n.Peers(); len(got) != 1 {
 		t.Errorf("Peers = %v, want this node alone", got)
 	}
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := n.Leave(ended); !errors.Is(err, context.Canceled) {
+	if err := n.Leave(ended(t)); !errors.Is(err, context.Canceled) {
 		t.Errorf("Leave with an ended context: %v, want context.Canceled", err)
 	}
 }
