@@ -181,7 +181,7 @@ func Owners(peers []peercache.Peer, cache string) func(key string, n int) []stri
 	for i, p := range peers {
 		nodes[i] = consistenthash.Node{ID: p.URL, Zone: p.Zone, Weight: max(p.Weight, 1)}
 	}
-	table, seed := consistenthash.New(nodes), consistenthash.Seed(cache)
+	table, seed := tables.With(new(consistenthash.Table), nodes), consistenthash.Seed(cache)
 	return func(key string, n int) []string {
 		var urls []string
 		for _, i := range table.AppendOwners(nil, consistenthash.Slot(consistenthash.Hash(seed, key)), n) {

@@ -22,6 +22,9 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
+// manyKeys returns a number of keys that gives each of eight nodes dozens.
+func manyKeys() int { return clustertest.FullOr(2000, 400) }
+
 // warm gets n keys, each on the next node in turn, and returns them.
 func warm(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Origin, n int) (keys []string) {
 	t.Helper()
@@ -50,7 +53,7 @@ func TestLeaveCausesNoLoads(t *testing.T) {
 		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
-		keys := warm(t, caches, o, 2000)
+		keys := warm(t, caches, o, manyKeys())
 		start := time.Now()
 		if err := c.Node(3).Leave(t.Context()); err != nil {
 			t.Fatal(err)
@@ -62,8 +65,8 @@ func TestLeaveCausesNoLoads(t *testing.T) {
 		if n := reload(t, caches[:3], o, keys); n != 0 {
 			t.Errorf("%d loads after a node has left, want none", n)
 		}
-		if s := caches[3].Stats(); s.HandedOff < 400 {
-			t.Errorf("%d entries handed off by one of four nodes, want about 500 of 2,000", s.HandedOff)
+		if s := caches[3].Stats(); int(s.HandedOff) < len(keys)/5 {
+			t.Errorf("%d entries handed off by one of four nodes, want about a quarter of %d", s.HandedOff, len(keys))
 		}
 	})
 }
@@ -76,7 +79,7 @@ func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		dead, peers := c.Node(2).Self().URL, c.Node(0).Peers()
 		owners := clustertest.Owners(slices.DeleteFunc(peers, func(p peercache.Peer) bool { return p.URL == c.Node(3).Self().URL }), "c")
-		keys := slices.DeleteFunc(warm(t, caches, o, 1000), func(key string) bool {
+		keys := slices.DeleteFunc(warm(t, caches, o, manyKeys()), func(key string) bool {
 			return caches[0].Owner(key) == dead || owners(key, 1)[0] == dead
 		})
 		c.Kill(2)
@@ -100,7 +103,7 @@ func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
 		c := clustertest.NewCluster(t, 8)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
-		keys := warm(t, caches, o, 1000)
+		keys := warm(t, caches, o, manyKeys())
 		var leaves sync.WaitGroup
 		for i := range 5 {
 			leaves.Go(func() {
@@ -144,7 +147,7 @@ func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
 		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
-		keys := warm(t, caches, o, 1000)
+		keys := warm(t, caches, o, manyKeys())
 		c.Partition([]int{0}, []int{1, 2, 3})
 		var leaves sync.WaitGroup
 		for i, delay := range []time.Duration{50 * time.Millisecond, 0} {
@@ -260,7 +263,7 @@ func TestJoinCausesNoLoads(t *testing.T) {
 				c := clustertest.NewCluster(t, 3)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
-				keys := warm(t, caches, o, 2000)
+				keys := warm(t, caches, o, manyKeys())
 				c.Add()
 				c.Converge()
 				time.Sleep(wait)
@@ -269,8 +272,8 @@ func TestJoinCausesNoLoads(t *testing.T) {
 					t.Errorf("%d loads after a node has joined, want none", n)
 				}
 				s := caches[3].Stats()
-				if wait > 0 && s.Entries < 400 {
-					t.Errorf("the new node holds %d entries, want a quarter of 2,000", s.Entries)
+				if wait > 0 && int(s.Entries) < len(keys)/5 {
+					t.Errorf("the new node holds %d entries, want a quarter of %d", s.Entries, len(keys))
 				}
 			})
 		})
@@ -316,7 +319,7 @@ func TestRollingRestartCausesNoLoads(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
-		keys := warm(t, caches, o, 1000)
+		keys := warm(t, caches, o, manyKeys())
 		for i := range 3 {
 			if err := c.Node(i).Leave(t.Context()); err != nil {
 				t.Fatal(err)
@@ -338,7 +341,7 @@ func TestLeaveRightAfterJoinCausesNoLoads(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
-		keys := warm(t, caches, o, 2000)
+		keys := warm(t, caches, o, manyKeys())
 		c.Add()
 		c.Converge()
 		if err := c.Node(0).Leave(t.Context()); err != nil {

@@ -27,7 +27,7 @@ const (
 
 // batchKeys returns the number of keys in a batch. One node may own them all. It lets at most
 // 1,024 requests of peers wait for loads, and gets three for each key.
-func batchKeys() int { return clustertest.FullOr(200, 50) }
+func batchKeys() int { return clustertest.FullOr(200, 20) }
 
 // A price is the range of loads that one key needs.
 type price struct{ least, most int }

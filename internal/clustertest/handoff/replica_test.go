@@ -20,7 +20,7 @@ func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
 				c := clustertest.NewCluster(t, 5)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: replicas})
-				keys := warm(t, caches, o, clustertest.FullOr(2000, 500))
+				keys := warm(t, caches, o, manyKeys())
 				time.Sleep(time.Second)
 				for dead := range 2 { // between the deaths the remaining nodes restore the replicas
 					c.Kill(dead)
@@ -52,7 +52,7 @@ func testDeathOfCopiedKeys(t *testing.T, asked bool) {
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		dead := c.Node(4).Self().URL
 		var keys []string
-		for i, key := range warm(t, caches, o, clustertest.FullOr(2000, 500)) {
+		for i, key := range warm(t, caches, o, manyKeys()) {
 			if i%len(caches) != 4 && caches[0].Owner(key) == dead {
 				keys = append(keys, key)
 			}

@@ -32,6 +32,9 @@ func TestHotKeyIsReloadedWithoutWaits(t *testing.T) {
 		"everywhere":    {askers: []int{0, 1, 2}},
 		"with replicas": {askers: []int{0, 1, 2}, replicas: 1},
 	} {
+		if name == "everywhere" && !*clustertest.Full {
+			continue // it combines the two cases before it
+		}
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const ttl, expiries, took = 5 * time.Second, 100, 250 * time.Millisecond
