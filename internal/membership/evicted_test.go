@@ -44,7 +44,11 @@ func TestEvictedProcessReturns(t *testing.T) {
 		if n := everywhere(); n != 7 {
 			t.Errorf("after the packet, three processes know %d members in all, want 7: one is evicted", n)
 		}
+		before := network.traffic().streams
 		time.Sleep(gossipToTheDead + 20*time.Second)
+		if n := network.traffic().streams - before; n > 200 { // periodic exchanges and reconnect open some tens
+			t.Errorf("%d streams in 80 s, want no exchange for each packet of the evicted process", n)
+		}
 		if n := everywhere(); n != 9 {
 			t.Errorf("80 s later, three processes know %d members in all, want 9", n)
 		}

@@ -33,6 +33,11 @@ const (
 	// rejoinPause is the least time between two attempts that packets cause. Attempts overlap, because one whose
 	// first segment is lost waits for a second. At most 16 run at once: each ends within twice streamTimeout.
 	rejoinPause = 250 * time.Millisecond
+
+	// maxRejoins is how many of these attempts may succeed without bringing the member back. Two are enough for a
+	// live one: it hears of its death, and then denies it. One that a stranger has evicted cannot deny it, and has to
+	// be forgotten first (TestEvictedProcessReturns).
+	maxRejoins = 8
 )
 
 // reconnect tries seeds and failed members until gossip stops. Seeds are looked up each time,
@@ -88,7 +93,7 @@ func (g *Gossip) notePacket(from net.Addr) {
 	if !ok {
 		return
 	}
-	if addr := udp.String(); g.members.hasFailed(addr) {
+	if addr := udp.String(); g.members.mayRejoin(addr) {
 		select {
 		case g.revived <- addr:
 		default: // a live process sends more
@@ -106,8 +111,12 @@ func (g *Gossip) rejoinRevived() {
 	for {
 		select {
 		case addr := <-g.revived:
-			if g.members.hasFailed(addr) { // the last attempt may have brought it back
-				g.run(func() { _, _ = g.join([]string{addr}) }) // the next packet repeats it
+			if g.members.mayRejoin(addr) { // the last attempt may have brought it back
+				g.run(func() {
+					if n, _ := g.join([]string{addr}); n > 0 { // otherwise the next packet repeats it
+						g.members.noteRejoin(addr)
+					}
+				})
 				g.pause(rejoinPause)
 			}
 		case <-g.ctx.Done():
@@ -137,6 +146,8 @@ type failedMember struct {
 	addr  string // of its gossip
 	boot  uint64
 	since int64 // when it failed, by package clock
+
+	rejoins int // exchanges of member lists that its packets have caused since
 }
 
 const (

@@ -124,8 +124,8 @@ func TestPacketOfFailedMemberBringsItBack(t *testing.T) {
 				if got, want := states(a), "http://n0 joining, http://n1 joining"; got != want {
 					t.Errorf("after a second the members are %s, want %s", got, want)
 				}
-				if n := dials.Load(); n > lostDials+2 { // memberlist may have begun its periodic exchange too
-					t.Errorf("%d dials for 1,000 packets, want %d at most", n, lostDials+2)
+				if n := dials.Load(); n > lostDials+3 { // the one that succeeds, a meeting, and memberlist's periodic exchange
+					t.Errorf("%d dials for 1,000 packets, want %d at most", n, lostDials+3)
 				}
 			})
 		})
