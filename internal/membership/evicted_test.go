@@ -5,9 +5,11 @@ import (
 	"math"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+	"github.com/hashicorp/memberlist"
 )
 
 func TestEvictedProcessReturns(t *testing.T) {
@@ -52,5 +54,31 @@ func TestEvictedProcessReturns(t *testing.T) {
 		if n := everywhere(); n != 9 {
 			t.Errorf("80 s later, three processes know %d members in all, want 9", n)
 		}
+	})
+}
+
+// Members forget an evicted process at different times. One that still remembers it would evict it again.
+func TestEvictedProcessWaitsUntilAllForget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withoutMemberlist(t, new(fakeHost), new(recordedLog))
+		m, addr := Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "10.0.0.2:7946"
+		g.members.drop(mustPut(t, g.members, m, addr, true))
+		check := func(when string, want bool) {
+			t.Helper()
+			if err := (events{g}).NotifyAlive(&memberlist.Node{Name: m.name()}); (err == nil) != want {
+				t.Errorf("%s: NotifyAlive = %v, want it taken back: %t", when, err, want)
+			}
+		}
+		for range maxRejoins {
+			g.members.noteRejoin(addr, 0)
+		}
+		check("after exchanges at the same time", true)
+		for i := range maxRejoins {
+			g.members.noteRejoin(addr, i)
+		}
+		time.Sleep(gossipToTheDead + probeInterval)
+		check("when the first member forgets it", false)
+		time.Sleep(10 * time.Second)
+		check("when all have forgotten it", true)
 	})
 }

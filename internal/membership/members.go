@@ -483,30 +483,6 @@ func (l *memberList) dueForReconnect(ago time.Duration) []string {
 	return l.mu.failed.due(clock.Now(), 1+len(l.mu.peers), ago)
 }
 
-// mayRejoin reports whether a failed member has gossiped at an address, and an exchange may bring it back.
-func (l *memberList) mayRejoin(addr string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, m := range l.mu.failed.byURL {
-		if m.addr == addr && m.rejoins < maxRejoins {
-			return true
-		}
-	}
-	return false
-}
-
-// noteRejoin counts an exchange with the failed member at an address.
-func (l *memberList) noteRejoin(addr string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for url, m := range l.mu.failed.byURL {
-		if m.addr == addr {
-			m.rejoins++
-			l.mu.failed.byURL[url] = m
-		}
-	}
-}
-
 // newFailures returns how many members have failed since the last call.
 func (l *memberList) newFailures() int {
 	l.mu.Lock()

@@ -22,6 +22,7 @@
 //	announce.go  tells the others of its new state
 //	reach.go     logs what keeps it and its peers from reaching each other
 //	reconnect.go tries seeds and failed members for as long as the process runs
+//	rejoin.go    tries a failed member at once if it sends a packet
 //	leave.go     tells the others that this process leaves, and stops
 //
 // Below these, profile.go has memberlist's configuration, sockets.go its connections, log.go

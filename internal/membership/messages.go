@@ -130,7 +130,7 @@ const nameWindow = 10 * time.Minute
 
 var _ memberlist.AliveDelegate = events{}
 
-// NotifyAlive returns an error if memberlist should not add the member, because there are too many.
+// NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted.
 func (e events) NotifyAlive(n *memberlist.Node) error {
 	if len(n.Name) > maxName || len(n.Meta) > memberlist.MetaMaxSize {
 		return errLong
@@ -138,6 +138,9 @@ func (e events) NotifyAlive(n *memberlist.Node) error {
 	known, others := e.members.find(n.Name)
 	if known {
 		return nil
+	}
+	if e.members.isEvicted(n.Name) {
+		return errEvicted
 	}
 	l := &e.names
 	if now := time.Now(); l.recent == nil || now.After(l.end) {
@@ -152,5 +155,6 @@ func (e events) NotifyAlive(n *memberlist.Node) error {
 
 var (
 	errLong    = errors.New("its name or its meta data are too long")
+	errEvicted = errors.New("it cannot deny its death, and not all members have forgotten that yet")
 	errTooMany = fmt.Errorf("there are %d others", consistenthash.MaxNodes)
 )

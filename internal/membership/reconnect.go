@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"time"
 )
@@ -29,15 +28,6 @@ const (
 	// seedsExpected is how long a process may be the first of its cluster before that is a warning: its
 	// seeds may have a wrong port (arbitrary: the others usually start within seconds).
 	seedsExpected = 7 * time.Second
-
-	// rejoinPause is the least time between two attempts that packets cause. Attempts overlap, because one whose
-	// first segment is lost waits for a second. At most 16 run at once: each ends within twice streamTimeout.
-	rejoinPause = 250 * time.Millisecond
-
-	// maxRejoins is how many of these attempts may succeed without bringing the member back. Two are enough for a
-	// live one: it hears of its death, and then denies it. One that a stranger has evicted cannot deny it, and has to
-	// be forgotten first (TestEvictedProcessReturns).
-	maxRejoins = 8
 )
 
 // reconnect tries seeds and failed members until gossip stops. Seeds are looked up each time,
@@ -87,44 +77,6 @@ func (g *Gossip) reconnect(seeds []Seed) {
 	}
 }
 
-// notePacket has a failed member tried soon if a packet has come from its address.
-func (g *Gossip) notePacket(from net.Addr) {
-	udp, ok := from.(*net.UDPAddr)
-	if !ok {
-		return
-	}
-	if addr := udp.String(); g.members.mayRejoin(addr) {
-		select {
-		case g.revived <- addr:
-		default: // a live process sends more
-		}
-	}
-}
-
-// rejoinRevived exchanges member lists with failed members that send packets, until gossip stops. Gossip alone
-// may never bring such a member back, and reconnect tries it only by chance:
-//
-//  1. the member denies a suspicion with incarnation 8, and the packets to this process are lost;
-//  2. this process declares incarnation 7 dead;
-//  3. the member ignores that as old news, and does not deny it (TestPacketLossKeepsNoMemberOutForLong).
-func (g *Gossip) rejoinRevived() {
-	for {
-		select {
-		case addr := <-g.revived:
-			if g.members.mayRejoin(addr) { // the last attempt may have brought it back
-				g.run(func() {
-					if n, _ := g.join([]string{addr}); n > 0 { // otherwise the next packet repeats it
-						g.members.noteRejoin(addr)
-					}
-				})
-				g.pause(rejoinPause)
-			}
-		case <-g.ctx.Done():
-			return
-		}
-	}
-}
-
 // failedMembers are the members that died or were cut off, by URL, without those that said
 // that they leave.
 //
@@ -147,7 +99,7 @@ type failedMember struct {
 	boot  uint64
 	since int64 // when it failed, by package clock
 
-	rejoins int // exchanges of member lists that its packets have caused since
+	rejoins int // exchanges of member lists, one after the other, that have not brought it back: see rejoin.go
 }
 
 const (
