@@ -552,3 +552,23 @@ func TestStoreMatchesPlainMap(t *testing.T) {
 		}
 	})
 }
+
+func TestSetWithoutNodeAllocatesNothing(t *testing.T) {
+	c := peercache.New("c", func(context.Context, string) (string, time.Duration, error) { return "", 0, nil }, nil)
+	defer c.Close()
+	if n := testing.AllocsPerRun(1000, func() { _ = c.Set(t.Context(), "k", "v", 0) }); n != 0 {
+		t.Errorf("a Set allocates %v times, want 0", n)
+	}
+}
+
+// A whole load in a cache without a node: flight, admission, context, loader.
+func BenchmarkLoad(b *testing.B) {
+	c := peercache.New("c", func(context.Context, string) (string, time.Duration, error) { return "v", -1, nil }, nil)
+	ctx := b.Context()
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := c.Get(ctx, "key"); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

@@ -1,6 +1,8 @@
 package peercache
 
 import (
+	"github.com/peercache/peercache/internal/engine"
+
 	"context"
 	"math/rand/v2"
 	"net/http"
@@ -63,7 +65,7 @@ func newClient(n *Node) *client {
 	}
 	c.requests = transport.New(transport.Config{
 		URL:          n.self.URL,
-		Server:       (*inside)(n),
+		Server:       n.greeter,
 		Secrets:      n.secrets,
 		RoundTripper: roundTripper,
 		Logger:       n.logger,
@@ -97,7 +99,7 @@ func (c *client) Go(f func()) bool {
 // new members.
 func (c *client) lacksToken(peer string) bool {
 	n := c.node
-	return n.secrets == nil && !n.isJoined() && n.gossiping() != nil && (*inside)(n).Token(peer) == 0
+	return n.secrets == nil && !n.isJoined() && n.gossiping() != nil && n.greeter.Token(peer) == 0
 }
 
 // stop ends all calls. From then on they fail at once.
@@ -105,55 +107,8 @@ func (c *client) stop() {
 	c.mu.Lock()
 	c.ended = true
 	c.mu.Unlock()
-	c.end(errLeft)
+	c.end(engine.ErrLeft)
 	c.work.Wait()
-}
-
-// becomeClient makes this process a client, unless it is one.
-func (n *Node) becomeClient() {
-	n.building.Lock()
-	defer n.building.Unlock()
-	prev := *n.view()
-	if prev.client {
-		return
-	}
-	if n.asClient.Load() == nil {
-		n.asClient.Store(newClient(n))
-	}
-	n.client.Store(n.asClient.Load())
-	n.invalidations.BecomeClient(n.asClient.Load())
-	n.invalidations.SetMembers(n.invalidations.Members())
-	prev.client = true
-	var others []membership.Member
-	for _, node := range n.tableOfOthers().Nodes() {
-		others = append(others, membership.Member{URL: node.ID, Zone: node.Zone, Weight: node.Weight, State: membership.Active})
-	}
-	n.current.Store(newRing(&prev, n.self, others, clock.Now()))
-}
-
-// becomeMember makes a client a member: the process to which it yielded its URL is gone. It begins with
-// empty caches.
-func (n *Node) becomeMember() {
-	n.building.Lock()
-	defer n.building.Unlock()
-	if !n.view().client || !n.isJoined() {
-		return
-	}
-	(*inside)(n).DropAll()
-	n.client.Store(nil)
-	n.invalidations.BecomeMember()
-	r := *n.view()
-	r.client = false
-	r.version++
-	n.current.Store(&r)
-}
-
-// refresh implements [cluster].
-func (n *Node) refresh(ctx context.Context) *ring {
-	if c := n.client.Load(); c != nil && n.ctx.Err() != nil { // until Leave has ended, gossip keeps the view up to date
-		c.refreshIf(ctx, c.isOutdated)
-	}
-	return n.view()
 }
 
 func (c *client) isOutdated() bool {
@@ -207,7 +162,7 @@ func (c *client) refresh() {
 		}
 		for range waiting {
 			if resp := <-answers; len(resp.GetList()) > 0 {
-				c.node.installFrom(resp.GetList())
+				c.install(resp.GetList())
 				return
 			}
 		}
@@ -217,9 +172,10 @@ func (c *client) refresh() {
 	}
 }
 
-// installFrom makes the members that a peer has named the view of this process, unless they make no
+// install makes the members that a peer has named the view of this process, unless they make no
 // sense.
-func (n *Node) installFrom(list []*wire.Member) {
+func (c *client) install(list []*wire.Member) {
+	n := c.node
 	if len(list) == 0 || len(list) > consistenthash.MaxNodes {
 		return
 	}
@@ -235,16 +191,5 @@ func (n *Node) installFrom(list []*wire.Member) {
 		}
 		members, urls = append(members, m), append(urls, m.URL)
 	}
-	n.swapRing(members, urls)
-}
-
-// listMembers answers a client.
-func (n *Node) listMembers() *wire.Response {
-	n.building.Lock()
-	defer n.building.Unlock()
-	resp := new(wire.Response)
-	for _, m := range n.members {
-		resp.List = append(resp.List, &wire.Member{Url: m.URL, Zone: m.Zone, Weight: uint32(m.Weight), Boot: m.Boot, Token: m.Token, State: wire.State(m.State)})
-	}
-	return resp
+	n.rings.swap(members, urls)
 }

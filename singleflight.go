@@ -2,337 +2,134 @@ package peercache
 
 import (
 	"context"
-	"iter"
-	"strings"
-	"sync/atomic"
+	"errors"
+	"slices"
+	"time"
 
-	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/engine"
 )
 
-// In-flight calls: at most one runs for each key, and any number of callers wait for it. No
-// caller owns a flight: each waits on its own context and leaves when that ends. The flight
-// goes on, because the value will be wanted again.
+// Loaders, and what the callers that share a load can rely on:
 //
-// golang.org/x/sync/singleflight does not fit. Callers of Do cannot leave. DoChan needs a
-// goroutine for each key, even if one request fetches many. And after a Forget, the old call may
-// still store its value. Here an invalidation supersedes a flight under the same lock under which
-// the flight's value is stored.
-
-// A flightKind is one of the two tables of flights. There are two because a fetch can end in a
-// load of the same key: in this process, or at a peer that by its own ring would fetch it from
-// this process. With one table, two nodes that take each other for the owner would wait for
-// each other forever (TestDisagreeingRingsDoNotDeadlock).
+//   - Concurrent Gets of a key, in any process, wait for one call of the loader, and all get its result.
+//   - No caller owns the load. Each leaves when its own context ends, and the load goes on.
+//   - A Get that starts after a Set or Remove never shares a load that began before it.
 //
-// Caches of batch loaders have two more, for keys that loaders get. A loader does not wait for a call
-// that it did not start and that may have several keys: another one of these may wait for the loader
-// (TestBatchLoadersDoNotWaitForEachOther). So such a key may be loaded several times at once.
+// Package internal/engine keeps these in-flight calls.
+
+// A Loader returns the value of a key. It runs on the node that owns the key, once however many
+// callers wait. It is called concurrently for different keys.
 //
-// Most batch loaders never get keys, and so wait for no other loader. Until one does, loaders follow its
-// calls, and each key is loaded once. If a call then waits after all, its followers become loads of their
-// own (TestBatchLoaderReleasesLoadersThatItNeeds).
-type flightKind uint8
+// The value is served for ttl. 0 means [Options].MaxTTL. With a negative ttl the value goes to the
+// callers that wait, and is not stored. An error that is or wraps [ErrNotFound] says that the key
+// has no value. It is remembered for ttl if that is above 0, and for Options.NotFoundTTL if ttl is
+// 0. Other errors go to the callers that wait, on every node, and are remembered for Options.ErrorTTL.
+//
+// ctx ends at Options.LoadTimeout and when the cache is closed, but not when callers leave: the
+// value will be wanted again. If one Get or GetMany in this process has started the load and waits
+// for it, ctx has the values of that call's context. Otherwise it has none but the trace: in a load for a
+// peer, in a reload in the background, and in a call of a [BatchLoader] for several callers. So all that
+// decides the value, such as a tenant, belongs in the key.
+//
+// A loader may get other keys, also of the same cache. If it passes its ctx, or one made from it, it
+// does not count against Options.MaxLoads while it waits, and a key that needs itself is an error. Such a
+// Get returns only when the loader has its place again, or when the loader's own ctx has ended. With
+// another context, a loader keeps its place while it waits for one that the other load needs.
+//
+// If a loader panics or calls runtime.Goexit, its callers get a [*PanicError].
+type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration, err error)
 
-const (
-	fetchFlight flightKind = iota // asks the key's owners
-	loadFlight                    // runs the loader here
-	nestedFetch                   // the same for the Get of a loader, in the cache of a batch loader
-	nestedLoad
-	flightKinds
-)
+// A BatchLoader loads many keys in one call: one query, one request. The keys are those that this
+// node owns of one GetMany, or of several callers whose loads were queued. A single Get calls it
+// with one key.
+//
+// A key that is missing in vs is not found, which is remembered for Options.NotFoundTTL. If there
+// is also an error, the keys in vs count as loaded, and the others have failed with it. An error that
+// wraps several means "not found" only if each of them does. The rest is
+// as for a [Loader]. Neither keys nor vs may be changed after it returns.
+//
+// Once a BatchLoader has waited for keys itself, of any cache, loaders no longer wait for its running
+// calls: these may wait for them. So a key that loaders get from its cache may be loaded once for each.
+type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
-func (k flightKind) isLoad() bool { return k == loadFlight || k == nestedLoad }
-
-// nested returns the kind for the Get of a loader in the cache of a batch loader.
-func (k flightKind) nested() flightKind { return k | nestedFetch }
-
-// A joiner is the kind of caller that joins a flight.
-type joiner uint8
-
-const (
-	anyJoiner     joiner = iota
-	nestedGet            // the Get of a loader, in the cache of a batch loader
-	nestedGetMany        // its GetMany: the new flights become one call
-)
-
-// A flight is one in-flight call for one key.
-type flight struct {
-	key      string
-	hash     uint64        // of the key: see store.locate
-	shard    *shard        // with the tables that it is in
-	done     chan struct{} // closed at the end; if it is not shared, it has room for one, which is sent
-	kind     flightKind
-	early    bool   // a load that replaces an item before it expires
-	replaces bool   // memory had a record of the key when it began
-	pauses   uint16 // the number that the fence had found when the flight began
-
-	// Guarded by the shard's mutex.
-	ring       uint32  // the oldest ring by which a caller joined: under a newer one the item is judged again
-	next       *flight // in the same bucket of its table
-	shared     bool    // others than its first caller and its request may have it: it is not used again
-	superseded bool    // an invalidation came after its start: its value is for its waiters, and not stored
-	ended      bool    // it has its outcome
-	own        bool    // a load by a node in the key's preference list, which keeps the value for its full TTL
-
-	request    *peerFetch                 // to the first owner, if it asks for no other key; nil until it is made
-	minVersion invalidation.VersionVector // of the key when it began: a peer must have applied it to answer
-	within     []uint64                   // the loads that wait for it, as wire.Get has them; of the caller that runs it
-	trace      atomic.Pointer[[]byte]     // the span of the Get that started it; nil if it is not recorded
-
-	outcome outcome // set before done is closed, then constant
-
-	// Guarded by the shard's mutex too. They come last because most fetches do not need them.
-	cancel    func() // ends the call's context; nil until it has one
-	watchers  []watch
-	followers []*flight // other loads of the key: they end with this one, unless its call releases them
-}
-
-// A flightTable is a hash table with chaining. Unlike a map, it uses the hash that chose the shard, and
-// removes a flight without reading its key. That makes fetches 6 % faster. The zero value is empty.
-type flightTable struct {
-	buckets []*flight // their number is 0 or a power of two
-	len     int
-}
-
-func (t *flightTable) bucket(hash uint64) **flight {
-	return &t.buckets[hash/shardCount&uint64(len(t.buckets)-1)]
-}
-
-// find returns the flight of a key, or nil.
-func (t *flightTable) find(hash uint64, key string) *flight {
-	if t.len == 0 {
-		return nil
+// TTL returns a Loader that serves the values of load for ttl. A key that is not found is remembered
+// for [Options].NotFoundTTL.
+func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V, error)) Loader[V] {
+	if load == nil {
+		panic("peercache: TTL needs a load function")
 	}
-	f := *t.bucket(hash)
-	for f != nil && (f.hash != hash || f.key != key) {
-		f = f.next
-	}
-	return f
-}
-
-// add adds a flight whose key has none.
-func (t *flightTable) add(f *flight) {
-	if 2*t.len >= len(t.buckets) {
-		old := *t
-		*t = flightTable{buckets: make([]*flight, max(2*len(old.buckets), 8))}
-		for other := range old.all {
-			t.add(other)
+	return func(ctx context.Context, key string) (V, time.Duration, error) {
+		v, err := load(ctx, key)
+		if err != nil {
+			return v, 0, err
 		}
+		return v, ttl, nil
 	}
-	b := t.bucket(f.hash)
-	f.next, *b = *b, f
-	t.len++
 }
 
-// remove removes a flight that was added, unless it is gone already.
-func (t *flightTable) remove(f *flight) {
-	for link := t.bucket(f.hash); *link != nil; link = &(*link).next {
-		if *link == f {
-			*link, f.next = f.next, nil
-			t.len--
-			return
+// A loadFunc is either kind of loader as the engine calls it: it returns a result for each key.
+type loadFunc = func(ctx context.Context, keys []string) []engine.Loaded
+
+// each returns the loader for the engine, which calls it with one key.
+func (load Loader[V]) each(f form[V]) loadFunc {
+	return func(ctx context.Context, keys []string) []engine.Loaded {
+		v, ttl, err := load(ctx, keys[0])
+		return []engine.Loaded{f.loaded(v, ttl, err)}
+	}
+}
+
+// each returns the loader for the engine.
+func (load BatchLoader[V]) each(f form[V]) loadFunc {
+	return func(ctx context.Context, keys []string) []engine.Loaded {
+		// A Remove may have come between two loads of a key that waited in the queue.
+		seen := make(map[string]bool, len(keys))
+		distinct := slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
+			again := seen[key]
+			seen[key] = true
+			return again
+		})
+		vs, ttl, err := load(ctx, distinct)
+		if err = batchError(err); err == nil {
+			err = ErrNotFound
 		}
-	}
-}
-
-// all iterates over the flights. The loop may remove the current one.
-func (t *flightTable) all(yield func(*flight) bool) {
-	for _, f := range t.buckets {
-		for f != nil {
-			next := f.next
-			if !yield(f) {
-				return
+		all := make([]engine.Loaded, len(keys))
+		for i, key := range keys {
+			if v, ok := vs[key]; ok {
+				all[i] = f.loaded(v, ttl, nil)
+			} else {
+				all[i].Err = err
 			}
-			f = next
 		}
+		return all
 	}
 }
 
-// An outcome is how a flight ended.
-type outcome struct {
-	item item
-	peer string // that answered; "" for this process
-	err  error
-
-	// copyUntil is the expiry of a loaded item that is kept as a copy, because the flight's own is
-	// false. That is known only at the end: a caller that joins late may set own.
-	copyUntil int64
-
-	// errorSize is what the error is charged, if later callers get it too for Options.ErrorTTL. Otherwise it is 0.
-	errorSize uint32
-
-	// counter, if there is one, counts the flight if it ends with this outcome. That happens before its
-	// callers wake: they may read the statistics next.
-	counter *atomic.Int64
-
-	// settled says that the load that a fetch led to has already stored the item.
-	settled bool
-}
-
-// failure returns the error, unless it only says that the key has no value.
-func (o outcome) failure() error {
-	if o.item.notFound {
-		return nil
+// batchError returns the error of a batch loader as that of each key without a value. It means "not found"
+// only if all its leaves do: the loader may have joined the ErrNotFound of one key and the timeout of another.
+func batchError(err error) error {
+	if errors.Is(err, ErrNotFound) && !isOnlyNotFound(err) {
+		return &mixedError{err}
 	}
-	return o.err
+	return err
 }
 
-// firstFailure returns the failure of one of the outcomes, nil if none has failed.
-func firstFailure(outs iter.Seq[outcome]) error {
-	for out := range outs {
-		if err := out.failure(); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// A watcher is told when flights end, on the goroutine that ended them. It must not wait or run
-// the user's code. So a caller that waits for many flights needs no goroutine for each.
-type watcher interface {
-	flightEnded(f *flight, i int) // i is the number that the watcher gave the flight
-}
-
-type watch struct {
-	by watcher
-	i  int
-}
-
-// endings is a watcher that is a channel, with room for all the flights that it watches.
-type endings chan int
-
-func (e endings) flightEnded(_ *flight, i int) { e <- i }
-
-// watch tells w of the flight's end, at once if it has ended.
-func (f *flight) watch(w watcher, i int) {
-	f.shard.mu.Lock()
-	ended := f.ended
-	if !ended {
-		f.watchers = append(f.watchers, watch{w, i})
-	}
-	f.shard.mu.Unlock()
-	if ended {
-		<-f.done // a moment: it is closed next
-		w.flightEnded(f, i)
-	}
-}
-
-// isDone reports whether a flight has its outcome. It may return false for a moment longer. For a flight
-// that is not shared, it returns true only once.
-func (f *flight) isDone() bool {
-	select {
-	case <-f.done:
+func isOnlyNotFound(err error) bool {
+	if own, ok := err.(interface{ Is(error) bool }); ok && own.Is(ErrNotFound) {
 		return true
-	default:
-		return false
 	}
+	switch err := err.(type) { //nolint:errorlint // it walks the tree itself
+	case interface{ Unwrap() error }:
+		return isOnlyNotFound(err.Unwrap())
+	case interface{ Unwrap() []error }:
+		parts := err.Unwrap()
+		return len(parts) > 0 && !slices.ContainsFunc(parts, func(part error) bool { return !isOnlyNotFound(part) })
+	}
+	return err == ErrNotFound //nolint:errorlint // a leaf
 }
 
-// wait waits until the flight or ctx ends, and reports whether the flight has its outcome.
-func (f *flight) wait(ctx context.Context) bool {
-	select {
-	case <-f.done:
-		return true
-	case <-ctx.Done():
-		return f.isDone()
-	}
-}
+// A mixedError is an error in which errors.Is and errors.As find everything but ErrNotFound.
+type mixedError struct{ err error }
 
-// endedFlight returns a flight that has ended with the key's item, or nil if memory has no fresh one. A
-// load also ends with an error that memory has. A fetch does not: the owner may be back.
-func (s *store) endedFlight(sh *shard, key string, kind flightKind) *flight {
-	var out outcome
-	var ok bool
-	if out.item, ok = s.fresh(key); !ok {
-		if out = (outcome{err: s.failure(key)}); out.err == nil || !kind.isLoad() {
-			return nil
-		}
-	}
-	f := &flight{key: strings.Clone(key), shard: sh, done: make(chan struct{}), shared: true, ended: true, outcome: out}
-	close(f.done)
-	return f
-}
-
-// spareFlight returns a flight that can be used again. A Get from a peer then allocates nothing but the
-// value, and uses memory that is in the processor's cache: that saves a fifth of its time.
-func (s *store) spareFlight() *flight {
-	if f, ok := s.spare.Get().(*flight); ok {
-		return f
-	}
-	return &flight{done: make(chan struct{}, 1)}
-}
-
-// release takes back a flight that has ended, from the caller that started it.
-func (s *store) release(f *flight) {
-	if f.shared { // this cannot change any more
-		return
-	}
-	if f.request != nil {
-		*f.request = peerFetch{}
-	}
-	*f = flight{done: f.done, request: f.request}
-	s.spare.Put(f)
-}
-
-// share notes that a flight has another user, and must not be used again.
-func (s *store) share(f *flight) {
-	f.shard.mu.Lock()
-	defer f.shard.mu.Unlock()
-	if !f.shared { // otherwise it may have ended, and release reads this without the mutex
-		f.shared = true
-	}
-}
-
-// followLocked returns a new flight that ends with a load, and stores nothing.
-func (s *store) followLocked(load *flight) *flight {
-	f := s.newFlightLocked(load.shard, loadFlight, load.hash, load.key)
-	load.shard.hideLocked(f)
-	f.own = true           // the load decides whether the item is a copy
-	f.within = []uint64{0} // some loader waits for it
-	load.followers = append(load.followers, f)
-	return f
-}
-
-// lead makes another load of the same key end with this one, which has not begun.
-func (f *flight) lead(follower *flight) {
-	f.shard.mu.Lock()
-	defer f.shard.mu.Unlock()
-	f.followers = append(f.followers, follower) // if f has ended, Close has ended both
-}
-
-// releaseFollowers starts a load for each follower of a call, because its batch loader is about to wait for keys.
-func (c *call) releaseFollowers() {
-	c.engine.store.nests.Store(true) // first, so that no more follow
-	for _, f := range c.flights {
-		f.shard.mu.Lock()
-		followers := f.followers
-		f.followers = nil
-		f.shard.mu.Unlock()
-		for _, follower := range followers {
-			c.engine.admit(&call{ctx: c.ctx, flights: []*flight{follower}, foreign: true})
-		}
-	}
-}
-
-// reloadEarly notes a request for an item that is about to expire. The second one gets a new load,
-// which the caller has to run; all others get nil. So a key that is rarely requested just expires, and a
-// load that fails is not repeated before the item is stale.
-func (s *store) reloadEarly(key string, at int64) *flight {
-	sh, hash := s.locate(key)
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	begins := false
-	kept := s.update(key, at, func(it *item) {
-		due := it.ahead > 0 && it.reloadAt() <= at // another item may have replaced it
-		if begins = due && it.wanted; begins {
-			it.ahead = 0
-		}
-		it.wanted = due
-	})
-	if !kept || !begins || sh.closed || sh.flights[loadFlight].find(hash, key) != nil {
-		return nil
-	}
-	f := s.newFlightLocked(sh, loadFlight, hash, key)
-	f.own, f.early, f.replaces = true, true, true
-	sh.flights[loadFlight].add(f)
-	return f
-}
+func (e *mixedError) Error() string        { return e.err.Error() }
+func (e *mixedError) Is(target error) bool { return target != ErrNotFound && errors.Is(e.err, target) }
+func (e *mixedError) As(target any) bool   { return errors.As(e.err, target) }

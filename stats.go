@@ -1,17 +1,9 @@
 package peercache
 
 import (
-	"context"
-	"errors"
-	"math/bits"
-	"runtime"
-	"slices"
-	"sync/atomic"
-	"time"
-	"unsafe"
+	"github.com/peercache/peercache/internal/engine"
 
-	"github.com/peercache/peercache/internal/transport"
-	"github.com/peercache/peercache/lru"
+	"time"
 )
 
 // Stats are the statistics of a cache since it was made. The fields are read one after the other,
@@ -67,86 +59,20 @@ type Stats struct {
 	Needed    int64 `json:"-"` // Deprecated: Use LateInvalidations.
 }
 
-// counters are the statistics of one shard of a store. Each shard has its own, so that cores that
-// work on different keys do not write to the same cache line.
-type counters struct {
-	staleHits                      atomic.Int64
-	loads, loadErrors              atomic.Int64
-	overloads, fallbackLoads       atomic.Int64
-	peerErrors, served             atomic.Int64
-	superseded, lateInvalidations  atomic.Int64
-	handoffHits, hedges, hedgeWins atomic.Int64
-	handedOff, staleRejected       atomic.Int64
-
-	peerGets atomic.Int64 // next to the shard's mutex, which a fetch locks too
-}
-
-// getCounters count Gets. Each goroutine uses one of several stripes, so that processors seldom write to
-// the same cache line. A Get is counted once, when its result is known: no counter ever falls.
-type getCounters []getStripe
-
-type getStripe struct {
-	entryHits, copyHits, misses atomic.Int64
-
-	_ [104]byte // two lines, because processors fetch them in pairs
-}
-
-// stripesPerProc makes it unlikely that two running goroutines share a stripe.
-const stripesPerProc = 16
-
-func newGetCounters() getCounters {
-	return make(getCounters, 1<<bits.Len(uint(stripesPerProc*runtime.GOMAXPROCS(0)-1)))
-}
-
-// stripe returns that of the calling goroutine. The address of its stack tells it from other goroutines.
-// The smallest stacks have 2 KiB.
-func (g getCounters) stripe() *getStripe {
-	var here byte
-	x := uint64(uintptr(unsafe.Pointer(&here))>>11) * 0x9e3779b97f4a7c15
-	return &g[x>>32&uint64(len(g)-1)]
-}
-
-func (g getCounters) hit(copied bool) {
-	if copied {
-		g.stripe().copyHits.Add(1)
-		return
-	}
-	g.stripe().entryHits.Add(1)
-}
-
-func (g getCounters) miss() { g.stripe().misses.Add(1) }
-
-func (s *Stats) add(c *counters) {
-	s.StaleHits += c.staleHits.Load()
-	s.LoadErrors += c.loadErrors.Load() // a part before its whole, so that it is never the greater
-	s.Loads += c.loads.Load()
-	s.Overloads += c.overloads.Load()
-	s.FallbackLoads += c.fallbackLoads.Load()
-	s.PeerErrors += c.peerErrors.Load()
-	s.PeerGets += c.peerGets.Load()
-	s.Served += c.served.Load()
-	s.HandoffHits += c.handoffHits.Load()
-	s.HedgeWins += c.hedgeWins.Load()
-	s.Hedges += c.hedges.Load()
-	s.HandedOff += c.handedOff.Load()
-	s.StaleRejected += c.staleRejected.Load()
-	s.Superseded += c.superseded.Load()
-	s.LateInvalidations += c.lateInvalidations.Load()
-}
-
-// count adds the Gets and the state of the LRU. It is called after add, so that Hits includes all
-// StaleHits.
-func (s *Stats) count(gets getCounters, items *lru.Cache[record]) {
-	for i := range gets {
-		s.Hits += gets[i].entryHits.Load()
-		s.CopyHits += gets[i].copyHits.Load()
-		s.Gets += gets[i].misses.Load()
-	}
-	s.Hits += s.CopyHits
-	s.Gets += s.Hits
-	st := items.Stats()
-	s.Evictions, s.Expirations = st.Evictions, st.Expirations
-	s.Entries, s.Bytes = int64(items.Len()), items.Bytes()
+// statsOf returns the statistics of an engine under their public names.
+func statsOf(s engine.Stats) Stats {
+	loads := Histogram(s.LoadDurations)
+	return Stats{
+		Gets: s.Gets, Hits: s.Hits, CopyHits: s.CopyHits, StaleHits: s.StaleHits,
+		Loads: s.Loads, LoadErrors: s.LoadErrors, LoadCalls: loads.Count(), LoadTime: loads.Sum,
+		Overloads: s.Overloads, FallbackLoads: s.FallbackLoads,
+		PeerGets: s.PeerGets, PeerErrors: s.PeerErrors, Served: s.Served,
+		HandoffHits: s.HandoffHits, Hedges: s.Hedges, HedgeWins: s.HedgeWins, HandedOff: s.HandedOff,
+		StaleRejected: s.StaleRejected, Superseded: s.Superseded, LateInvalidations: s.LateInvalidations,
+		Evictions: s.Evictions, Expirations: s.Expirations, Entries: s.Entries, Bytes: s.Bytes, MaxBytes: s.MaxBytes,
+		RunningLoads: s.RunningLoads, QueuedLoads: s.QueuedLoads, MaxLoads: s.MaxLoads,
+		LoadDurations: loads, FetchDurations: Histogram(s.FetchDurations),
+	}.withDeprecated()
 }
 
 // NodeStats are the statistics of a node since it was made, and its current state.
@@ -194,7 +120,7 @@ type NodeStats struct {
 
 // Stats returns the node's statistics.
 func (n *Node) Stats() NodeStats {
-	r, requests, inv := n.view(), n.requests.Stats(), n.invalidations.Stats()
+	r, requests, inv, caches := n.view(), n.requests.Stats(), n.invalidations.Stats(), n.caches.Stats()
 	if c := n.asClient.Load(); c != nil {
 		more := c.requests.Stats()
 		requests.BreakerTrips += more.BreakerTrips
@@ -204,16 +130,17 @@ func (n *Node) Stats() NodeStats {
 	}
 	s := NodeStats{
 		Peers:          int64(len(n.Peers())),
-		RingVersion:    int64(r.version),
-		RingDigest:     r.digest(),
-		Failovers:      n.failovers.Load(),
-		Skips:          n.skips.Load(),
+		RingVersion:    int64(r.Version),
+		RingDigest:     r.Digest(),
+		Failovers:      caches.Failovers,
+		Skips:          caches.Skips,
+		Tombstones:     caches.Tombstones,
 		Breakers:       int64(len(n.sender().Avoided())),
 		BreakerTrips:   requests.BreakerTrips,
 		Timeouts:       requests.Timeouts,
 		Connections:    requests.Connections,
 		ProtocolErrors: requests.ProtocolErrors,
-		Strangers:      n.refusals.Load(),
+		Strangers:      n.greeter.strangers.Load(),
 		PartialErrors:  inv.PartialErrors,
 		Pending:        inv.Pending,
 		Recovered:      inv.Recovered,
@@ -224,9 +151,6 @@ func (n *Node) Stats() NodeStats {
 		LogEntries:     inv.LogEntries,
 		LogBytes:       inv.LogBytes,
 	}
-	for _, e := range n.engines() {
-		s.Tombstones += e.store.countTombstones()
-	}
 	if g := n.gossiping(); g != nil {
 		gossip := g.Stats()
 		s.Health, s.Rejected, s.FailedPeers, s.URLConflicts = gossip.Health, gossip.Rejected, gossip.FailedPeers, gossip.URLConflicts
@@ -234,30 +158,19 @@ func (n *Node) Stats() NodeStats {
 	return s.withDeprecated()
 }
 
-// histogramBounds cover a fetch on a fast network and a load that takes as long as LoadTimeout. Each is
-// two to two and a half times the one before, so that an estimated percentile is as close as that.
-var histogramBounds = [...]time.Duration{
-	100 * time.Microsecond, 250 * time.Microsecond, 500 * time.Microsecond,
-	time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond,
-	10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond,
-	100 * time.Millisecond, 250 * time.Millisecond, 500 * time.Millisecond,
-	time.Second, 2500 * time.Millisecond, 5 * time.Second,
-	10 * time.Second,
-}
-
 // A Histogram counts durations by their length. The difference of two histograms, count by count, has
 // the durations between them.
 type Histogram struct {
 	// Counts has a count for each of the Bounds: of the durations up to it that are longer than the bound
 	// before. The last count is of those that are longer than all bounds.
-	Counts [len(histogramBounds) + 1]int64
+	Counts [len(engine.DurationBounds) + 1]int64
 
 	Sum time.Duration // of all durations
 }
 
 // Bounds returns the upper bounds of all Counts but the last: 100 µs, 250 µs, 500 µs, 1 ms and so on, up
 // to 10 s. They are the same in all histograms.
-func (Histogram) Bounds() [len(histogramBounds)]time.Duration { return histogramBounds }
+func (Histogram) Bounds() [len(engine.DurationBounds)]time.Duration { return engine.DurationBounds }
 
 // Count returns the number of all durations.
 func (h Histogram) Count() int64 {
@@ -266,132 +179,4 @@ func (h Histogram) Count() int64 {
 		n += c
 	}
 	return n
-}
-
-// A timer is a Histogram that counts. It is for calls that take microseconds at least: all processors
-// write to the same cache lines.
-type timer struct {
-	counts [len(histogramBounds) + 1]atomic.Int64
-	sum    atomic.Int64
-}
-
-func (t *timer) add(d time.Duration) {
-	i, _ := slices.BinarySearch(histogramBounds[:], d)
-	t.sum.Add(int64(d))
-	t.counts[i].Add(1)
-}
-
-func (t *timer) histogram() Histogram {
-	var h Histogram
-	for i := range t.counts {
-		h.Counts[i] = t.counts[i].Load()
-	}
-	h.Sum = time.Duration(t.sum.Load())
-	return h
-}
-
-// A Tracer follows the Gets that memory does not answer, through this process and others. Module
-// telemetry/peercacheotel has one for OpenTelemetry. The node calls its methods on any goroutine, several
-// at a time. They must not use the cache.
-type Tracer interface {
-	// Start begins a span. It belongs to the span that ctx has, and the returned context has the new
-	// one. The returned function ends it, with the error if there was one.
-	Start(ctx context.Context, s Span) (context.Context, func(err error))
-
-	// Inject returns the span that ctx has, as it travels to a peer, in MaxTrace bytes at most. It returns nil
-	// if the span is not recorded: then the peer records none either.
-	Inject(ctx context.Context) []byte
-
-	// Extract returns a context with a peer's span. A peer may send anything.
-	Extract(ctx context.Context, span []byte) context.Context
-}
-
-// A Span is a part of the way of a Get.
-type Span struct {
-	Operation string   // one of the constants below
-	Cache     string   // its name
-	Peer      string   // of a Fetch: the URL of the node that is asked
-	Keys      []string // not to be changed; they may be personal data
-	Shared    []byte   // of a Get that waits for the loads or fetches of another one: that one's span, or nil
-}
-
-// The operations of a [Span].
-const (
-	SpanGet   = "get"   // a Get or GetMany waits, because memory did not answer
-	SpanFetch = "fetch" // this node asks a peer for values
-	SpanServe = "serve" // this node answers a peer
-	SpanLoad  = "load"  // the loader runs; its context has the span
-)
-
-// errPanicked is the error of the span of a loader that panicked. The callers get a PanicError.
-var errPanicked = errors.New("peercache: loader panicked")
-
-// MaxTrace is how many bytes a span may have that travels to a peer.
-const MaxTrace = 256
-
-// traced begins the span of a Get that waits for flights. begun are those that it starts itself.
-func (e *engine) traced(ctx context.Context, flights map[string]*flight, begun *started) (context.Context, func(error)) {
-	s := Span{Operation: SpanGet, Cache: e.name}
-	var own []*flight
-	for _, f := range flights {
-		s.Keys = append(s.Keys, f.key) // not the caller's string: a span outlives the Get
-		if begun.has(f) {
-			own = append(own, f)
-		} else if other := f.trace.Load(); other != nil && s.Shared == nil {
-			s.Shared = *other
-		}
-	}
-	slices.Sort(s.Keys)
-	ctx, end := e.tracer.Start(ctx, s)
-	if trace := e.tracer.Inject(ctx); trace != nil {
-		for _, f := range own {
-			f.trace.Store(&trace)
-		}
-	}
-	return ctx, end
-}
-
-// has reports whether a flight is among the new ones.
-func (s *started) has(f *flight) bool {
-	return s.fetch.flight == f || slices.Contains(s.loads, f) ||
-		slices.ContainsFunc(s.fetches, func(other startedFetch) bool { return other.flight == f })
-}
-
-// trace begins the span of a request to a peer.
-func (p *peerFetch) trace(t Tracer) {
-	ctx, end := t.Start(p.Context, Span{Operation: SpanFetch, Cache: p.Cache, Peer: p.peer, Keys: slices.Clone(p.Keys)})
-	if trace := t.Inject(ctx); len(trace) > 0 {
-		p.Extra().Trace = trace
-	}
-	p.endSpan = end
-}
-
-// An untracedKey marks the context of a peer's request that has no span. Its loads get none either: each
-// would be a trace of its own, however few Gets are sampled.
-type untracedKey struct{}
-
-// traceOnly returns a context that has the span of ctx, and none of its other values.
-func (e *engine) traceOnly(ctx context.Context) context.Context {
-	if e.tracer == nil {
-		return context.Background()
-	}
-	if span := e.tracer.Inject(ctx); len(span) > 0 {
-		return e.tracer.Extract(context.Background(), span)
-	}
-	return context.WithValue(context.Background(), untracedKey{}, true)
-}
-
-// traceServe begins the span of a peer's request, if the peer records one. Otherwise end is nil.
-func (e *engine) traceServe(ctx context.Context, q *transport.Get) (_ context.Context, end func(error)) {
-	if e.tracer == nil {
-		return ctx, nil
-	}
-	if len(q.Trace) == 0 || len(q.Trace) > MaxTrace {
-		return context.WithValue(ctx, untracedKey{}, true), nil
-	}
-	keys := make([]string, len(q.Keys))
-	for i, key := range q.Keys {
-		keys[i] = string(key)
-	}
-	return e.tracer.Start(e.tracer.Extract(ctx, q.Trace), Span{Operation: SpanServe, Cache: e.name, Keys: keys})
 }

@@ -26,7 +26,6 @@ const (
 	tagRequestFingerprint = 6<<3 | byte(fixed64)
 	tagRequestGet         = 8<<3 | byte(delimited)
 	tagGetKeys            = 1<<3 | byte(delimited)
-	tagGetCachedOnly      = 3<<3 | byte(varint)
 
 	tagResponseID      = 1<<3 | byte(varint)
 	tagResponseStatus  = 3<<3 | byte(varint)
@@ -38,7 +37,6 @@ const (
 	tagAnswerValue  = 3<<3 | byte(delimited)
 	tagAnswerTTL    = 4<<3 | byte(varint)
 	tagAnswerText   = 5<<3 | byte(delimited)
-	tagAnswerHot    = 7<<3 | byte(varint)
 )
 
 // sizeField returns the size of a field of n bytes whose tag takes one byte.
@@ -46,7 +44,7 @@ func sizeField(n int) int { return 1 + protowire.SizeBytes(n) }
 
 // appendGet appends the frame of the request that a query makes.
 func appendGet(dst []byte, id uint64, q *Query) []byte {
-	if q.Extras != nil || q.StandIn || q.Stale { // for a minute after an invalidation, for loaders, if it is traced, during a deploy, and for a Lookup
+	if q.Extras != nil || q.StandIn { // for a minute after an invalidation, for loaders, if it is traced, and during a deploy
 		req := q.request()
 		req.Id = id
 		frame, err := wire.AppendFrame(dst, req)
@@ -57,9 +55,6 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 	keys := 0
 	for _, key := range q.Keys {
 		keys += sizeField(len(key))
-	}
-	if q.CachedOnly {
-		keys += 2
 	}
 	size := 1 + protowire.SizeVarint(id) + sizeField(len(q.Cache)) + sizeField(keys)
 	if q.Fingerprint != 0 {
@@ -79,9 +74,6 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 	for _, key := range q.Keys {
 		dst = append(dst, tagGetKeys)
 		dst = protowire.AppendString(dst, key)
-	}
-	if q.CachedOnly {
-		dst = append(dst, tagGetCachedOnly, 1)
 	}
 	return dst
 }
@@ -129,11 +121,6 @@ func (g *getRequest) parse(b []byte) bool {
 
 func (g *getRequest) parseKeys(b []byte) bool {
 	for len(b) > 0 {
-		if b[0] == tagGetCachedOnly && len(b) > 1 && b[1] == 1 {
-			g.CachedOnly = true
-			b = b[2:]
-			continue
-		}
 		if b[0] != tagGetKeys || len(g.Keys) == wire.MaxKeys {
 			return false
 		}
@@ -167,9 +154,6 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.Text != "" {
 		size += sizeField(len(a.Text))
 	}
-	if a.Hot {
-		size += 2
-	}
 	if a.Value != "" {
 		size += sizeField(len(a.Value))
 	}
@@ -193,9 +177,6 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.Text != "" {
 		dst = append(dst, tagAnswerText)
 		dst = protowire.AppendString(dst, a.Text)
-	}
-	if a.Hot {
-		dst = append(dst, tagAnswerHot, 1)
 	}
 	if a.Value != "" {
 		dst = append(dst, tagAnswerValue)
@@ -287,10 +268,6 @@ func (a *keyAnswer) parse(b []byte) error {
 		case tagAnswerText:
 			field, n = protowire.ConsumeBytes(b[1:])
 			a.Text = textOf(field)
-			n++
-		case tagAnswerHot:
-			v, n = binary.Uvarint(b[1:])
-			a.Hot = v != 0
 			n++
 		default:
 			n = skipField(b)

@@ -37,7 +37,6 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 	for _, keys := range [][]string{{"k"}, {"a", strings.Repeat("b", 200), "\x00\xff"}, {""}} {
 		for _, id := range []uint64{1, 127, 128, 1<<64 - 1} {
 			q := &Query{Cache: "users.v2", Keys: keys}
-			q.CachedOnly = id == 127
 			if id > 127 {
 				q.Fingerprint = id << 1
 			}
@@ -46,7 +45,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 			if err := wire.Unmarshal(b, &got); err != nil {
 				t.Fatal(err)
 			}
-			get := &wire.Get{CachedOnly: q.CachedOnly}
+			get := &wire.Get{}
 			for _, key := range keys {
 				get.Keys = append(get.Keys, []byte(key))
 			}
@@ -61,7 +60,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 			for _, b := range [][]byte{b, unframe(t, generated)} {
 				var g getRequest
 				if !g.parse(b) || g.id != id || string(g.Cache) != "users.v2" || !cmp.Equal(g.Keys, get.GetKeys()) ||
-					g.CachedOnly != q.CachedOnly || g.Fingerprint != q.Fingerprint {
+					g.Fingerprint != q.Fingerprint {
 					t.Errorf("a Get is read as %d %s %q, want %v", g.id, g.Cache, g.Keys, want)
 				}
 			}
@@ -71,7 +70,6 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		{},
 		{1023, Answer{Value: "v", TTL: time.Hour}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "no"}},
-		{1, Answer{Value: "v", TTL: time.Hour, Hot: true}},
 		{0, Answer{Status: wire.Status_NOT_FOUND, Text: "gone", TTL: time.Second}},
 		{200, Answer{Value: strings.Repeat("v", 100_000), TTL: time.Millisecond}},
 	} {
@@ -90,7 +88,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := &wire.Response{Id: 300, Answers: []*wire.Answer{{
-			Index: uint32(a.i), Status: a.Status, Value: []byte(a.Value), TtlMs: uint64(a.TTL / time.Millisecond), Text: a.Text, Hot: a.Hot,
+			Index: uint32(a.i), Status: a.Status, Value: []byte(a.Value), TtlMs: uint64(a.TTL / time.Millisecond), Text: a.Text,
 		}}}
 		if d := cmp.Diff(want, &got, protocmp.Transform()); d != "" {
 			t.Errorf("an answer, as the generated code reads it (-want +got):\n%s", d)
@@ -140,6 +138,18 @@ func FuzzResponse(f *testing.F) {
 			}
 		}
 	})
+}
+
+// Earlier releases mark the answers for hot keys.
+func TestMarkOfHotKeyIsSkipped(t *testing.T) {
+	frame, err := wire.AppendFrame(nil, &wire.Response{Id: 1, Answers: []*wire.Answer{{Value: []byte("v"), Hot: true}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var r response
+	if err := r.parse(unframe(t, frame)); err != nil || len(r.answers) != 1 || r.answers[0].Value != "v" {
+		t.Errorf("the answers are %v, %v, want the value", r.answers, err)
+	}
 }
 
 func FuzzGetRequest(f *testing.F) {

@@ -24,8 +24,7 @@ type group struct {
 // serveGet serves the Get that was just read, or adds it to the group.
 func (s *serverConn) serveGet() {
 	g, q := &s.group, &s.get
-	if len(g.ids) == maxGroup || len(q.Keys) != 1 ||
-		q.Fingerprint != g.like.Fingerprint || q.CachedOnly != g.like.CachedOnly || !bytes.Equal(q.Cache, g.like.Cache) {
+	if len(g.ids) == maxGroup || len(q.Keys) != 1 || q.Fingerprint != g.like.Fingerprint || !bytes.Equal(q.Cache, g.like.Cache) {
 		s.serveGroup()
 	}
 	if len(q.Keys) != 1 || len(g.ids) == 0 && !s.in.ready() {
@@ -33,7 +32,7 @@ func (s *serverConn) serveGet() {
 		s.session.Get(&q.Get, &s.reply)
 		return
 	}
-	g.like.Cache, g.like.Fingerprint, g.like.CachedOnly = q.Cache, q.Fingerprint, q.CachedOnly
+	g.like.Cache, g.like.Fingerprint = q.Cache, q.Fingerprint
 	g.ids, g.keys, g.answers = append(g.ids, q.id), append(g.keys, wire.String(q.Keys[0])), append(g.answers, Answer{})
 }
 

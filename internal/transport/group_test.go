@@ -69,7 +69,10 @@ func TestOnlyEqualGetsInARowFormAGroup(t *testing.T) {
 		add(&Query{Cache: "a"}, "hit2")
 		add(&Query{Cache: "b"}, "hit3")
 		add(&Query{Cache: "b", Fingerprint: 7}, "miss2")
-		add(&Query{Cache: "b", Fingerprint: 7, CachedOnly: true}, "miss3")
+		want[6] = valueOf("miss3") // as an earlier release asks for it
+		requests, _ = wire.AppendFrame(requests, &wire.Request{Id: 6, Cache: "b", Fingerprint: 7, Op: &wire.Request_Get{
+			Get: &wire.Get{Keys: [][]byte{[]byte("miss3")}, CachedOnly: true},
+		}})
 		add(&Query{Cache: "a"}, "hit4", "hit5")
 		add(&Query{Cache: "a"}, "miss4")
 		requests, _ = wire.AppendFrame(requests, &wire.Request{Horizon: &wire.VersionVector{Boots: []uint64{7}, Seqs: []uint64{9}}})
@@ -81,7 +84,7 @@ func TestOnlyEqualGetsInARowFormAGroup(t *testing.T) {
 			"Hits a/0 [hit1 miss1 hit2]", "Get a/0 [miss1] false, horizons []",
 			"Hits b/0 [hit3]",
 			"Hits b/7 [miss2]", "Get b/7 [miss2] false, horizons []",
-			"Hits b/7 [miss3]", "Get b/7 [miss3] true, horizons []",
+			"Get b/7 [miss3] true, horizons []",
 			"Get a/0 [hit4 hit5] false, horizons []",
 			"Hits a/0 [miss4]", "Get a/0 [miss4] false, horizons []",
 			"Get a/0 [hit6] false, horizons [9]",

@@ -29,7 +29,6 @@ func (p *peer) askByPost(q *Query) {
 			}
 			q.answer(p, int(a.GetIndex()), &Answer{
 				Status: a.GetStatus(),
-				Hot:    a.GetHot(),
 				Value:  wire.String(a.GetValue()),
 				TTL:    wire.Duration(a.GetTtlMs()),
 				Text:   wire.Clip(a.GetText()),

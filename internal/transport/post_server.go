@@ -145,7 +145,6 @@ func (p *postReply) Answer(i int, a Answer) {
 		Value:  wire.Bytes(a.Value),
 		TtlMs:  uint64(a.TTL / time.Millisecond),
 		Text:   a.Text,
-		Hot:    a.Hot,
 	})
 }
 

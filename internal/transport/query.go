@@ -27,12 +27,10 @@ var (
 type Query struct {
 	// The fields that are used for each answer come first, so that they share a cache line.
 
-	Asker      Asker
-	Keys       []string
-	CachedOnly bool // ask for values in memory only
-	Stale      bool // with CachedOnly: also for stale ones, whose answers have no TTL
-	StandIn    bool // the peer loads the keys also if it does not own them
-	Reads      bool // the caller will call Receive
+	Asker   Asker
+	Keys    []string
+	StandIn bool // the peer loads the keys also if it does not own them
+	Reads   bool // the caller will call Receive
 
 	large bool        // it goes by the connection for large values
 	first bool        // the only key is answered
@@ -85,7 +83,6 @@ type Asker interface {
 // their size in memory matters.
 type Answer struct {
 	Status wire.Status
-	Hot    bool // many peers ask for the key: ask its replicas too
 	Value  string
 	TTL    time.Duration // remaining, in whole milliseconds; 0: do not store the value
 	Text   string        // of an error, at most wire.MaxText bytes
@@ -102,7 +99,7 @@ func (q *Query) begin() {
 // request returns the query as a message.
 func (q *Query) request() *wire.Request {
 	x := cmp.Or(q.Extras, new(Extras))
-	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: x.MinVersions, CachedOnly: q.CachedOnly, Stale: q.Stale, Within: x.Within, StandIn: q.StandIn}
+	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: x.MinVersions, Within: x.Within, StandIn: q.StandIn}
 	for i, key := range q.Keys {
 		get.Keys[i] = wire.Bytes(key)
 	}
@@ -154,8 +151,6 @@ func (q *Query) askLarge(p *peer, i int) {
 		Cache:       q.Cache,
 		Fingerprint: q.Fingerprint,
 		Keys:        q.Keys[i : i+1],
-		CachedOnly:  q.CachedOnly,
-		Stale:       q.Stale,
 		StandIn:     q.StandIn,
 		Timeout:     q.Timeout,
 		Context:     q.Context,

@@ -192,9 +192,6 @@ func (t *Transport) RoundTrip(peer string) time.Duration {
 	return AnswerTimeout
 }
 
-// Pending returns how many queries wait for a peer.
-func (t *Transport) Pending(peer string) int32 { return t.peer(peer).queries.Load() }
-
 // Renew forgets all failures of a peer, because another process answers at its URL now.
 func (t *Transport) Renew(peer string) {
 	if p := (*t.peers.Load())[peer]; p != nil {

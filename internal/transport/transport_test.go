@@ -60,7 +60,7 @@ func TestValuesArrive(t *testing.T) {
 							t.Errorf("%d keys took %v, want %v", len(keys), q.took(), c.took)
 						}
 					}
-					if n := a.Pending(b.url); n != 0 {
+					if n := a.peer(b.url).queries.Load(); n != 0 {
 						t.Errorf("%d queries are pending after all have ended", n)
 					}
 					if s := a.Stats(); wrap == nil && s.Connections != 1 || s.Timeouts != 0 {
@@ -172,8 +172,8 @@ func TestMinVersionsTravelWithTheirKeys(t *testing.T) {
 				cluster := newCluster(t)
 				a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, wrap)
 				b.get = func(q *Get, r Reply) {
-					if len(q.MinVersions) != 1 || !q.CachedOnly {
-						t.Errorf("%d minimum versions, cached only: %t, want one and true", len(q.MinVersions), q.CachedOnly)
+					if len(q.MinVersions) != 1 || !q.StandIn {
+						t.Errorf("%d minimum versions, stand-in: %t, want one and true", len(q.MinVersions), q.StandIn)
 					} else if key := q.Keys[q.MinVersions[0].GetIndex()]; string(key) != "large" || q.MinVersions[0].GetVersion().GetSeqs()[0] != 5 {
 						t.Errorf("the minimum version is %v of %q, want 5 of the large key", q.MinVersions[0], key)
 					}
@@ -181,7 +181,7 @@ func TestMinVersionsTravelWithTheirKeys(t *testing.T) {
 				}
 				q := newAsked("small", "large")
 				q.Extra().MinVersions = []*wire.MinVersion{{Index: 1, Version: &wire.VersionVector{Boots: []uint64{7}, Seqs: []uint64{5}}}}
-				q.CachedOnly = true
+				q.StandIn = true
 				a.Ask(b.url, &q.Query)
 				<-q.done
 				q.wantValues(t)

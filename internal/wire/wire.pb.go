@@ -711,7 +711,7 @@ type Get struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Keys        [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
 	MinVersions []*MinVersion          `protobuf:"bytes,2,rep,name=min_versions,json=minVersions,proto3" json:"min_versions,omitempty"`
-	CachedOnly  bool                   `protobuf:"varint,3,opt,name=cached_only,json=cachedOnly,proto3" json:"cached_only,omitempty"` // answer from memory only: load nothing
+	CachedOnly  bool                   `protobuf:"varint,3,opt,name=cached_only,json=cachedOnly,proto3" json:"cached_only,omitempty"` // answer from memory only: load nothing. Only earlier releases send it; now a Peek asks for that
 	Stale       bool                   `protobuf:"varint,6,opt,name=stale,proto3" json:"stale,omitempty"`                             // with cached_only: answer stale values too, without a TTL
 	StandIn     bool                   `protobuf:"varint,5,opt,name=stand_in,json=standIn,proto3" json:"stand_in,omitempty"`          // load the keys also if this node does not own them: their owners cannot
 	// For a Get that a loader calls: hashes of the keys whose loads wait for the answer, the
@@ -855,7 +855,7 @@ type Answer struct {
 	TtlMs         uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // remaining; 0: use the value and do not store it
 	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`                 // of an error, at most 1 KiB
 	Version       *VersionVector         `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`           // of the value: the invalidations that had been applied to the key when it was loaded or set
-	Hot           bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                  // many peers ask for the key: ask its replicas too
+	Hot           bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                  // earlier releases set it; it is ignored
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1168,7 +1168,9 @@ func (x *Invalidation) GetPrefix() []byte {
 type Peek struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keys          [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	Large         bool                   `protobuf:"varint,2,opt,name=large,proto3" json:"large,omitempty"` // answer large values too: this is a connection for them
+	Large         bool                   `protobuf:"varint,2,opt,name=large,proto3" json:"large,omitempty"`    // answer large values too: this is a connection for them
+	Stale         bool                   `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`    // answer stale values too, without a TTL
+	Applied       *VersionVector         `protobuf:"bytes,4,opt,name=applied,proto3" json:"applied,omitempty"` // if the receiver has applied all of it, that is the version of its answers
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1215,6 +1217,20 @@ func (x *Peek) GetLarge() bool {
 		return x.Large
 	}
 	return false
+}
+
+func (x *Peek) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+func (x *Peek) GetApplied() *VersionVector {
+	if x != nil {
+		return x.Applied
+	}
+	return nil
 }
 
 // A Push hands entries to a node in their keys' preference lists. The receiver finds out
@@ -1938,10 +1954,12 @@ const file_wire_proto_rawDesc = "" +
 	"\x05cache\x18\x03 \x01(\tR\x05cache\x12\x12\n" +
 	"\x04keys\x18\x04 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05clear\x18\x05 \x01(\bR\x05clear\x12\x16\n" +
-	"\x06prefix\x18\x06 \x01(\fR\x06prefix\"0\n" +
+	"\x06prefix\x18\x06 \x01(\fR\x06prefix\"\x82\x01\n" +
 	"\x04Peek\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x14\n" +
-	"\x05large\x18\x02 \x01(\bR\x05large\"\xaa\x01\n" +
+	"\x05large\x18\x02 \x01(\bR\x05large\x12\x14\n" +
+	"\x05stale\x18\x03 \x01(\bR\x05stale\x12:\n" +
+	"\aapplied\x18\x04 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\"\xaa\x01\n" +
 	"\x04Push\x122\n" +
 	"\aentries\x18\x01 \x03(\v2\x18.peercache.wire.v1.EntryR\aentries\x12:\n" +
 	"\aapplied\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x12\n" +
@@ -2082,23 +2100,24 @@ var file_wire_proto_depIdxs = []int32{
 	5,  // 21: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
 	5,  // 22: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
 	11, // 23: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	14, // 24: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 25: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	5,  // 26: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 27: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	17, // 28: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 29: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	11, // 30: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	17, // 31: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 32: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 33: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	1,  // 34: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 35: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	5,  // 24: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	14, // 25: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 26: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	5,  // 27: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 28: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	17, // 29: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 30: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	11, // 31: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	17, // 32: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 33: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 34: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	1,  // 35: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 36: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -42,15 +43,24 @@ func TestCallerMayReuseItsKey(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				opts := &peercache.Options{StaleFor: time.Hour}
-				caches := cachetest.Caches(clustertest.NewCluster(t, 2), "pages", slowly(20*time.Millisecond), opts)
-				for i, cache := range append(caches, peercache.New("pages", slowly(20*time.Millisecond), opts)) {
+				load := func(ctx context.Context, key string) (string, time.Duration, error) {
+					if c.stale {
+						key = strings.Clone(key) // the value is made while the buffer still has the key
+					}
+					return slowly(20*time.Millisecond)(ctx, key)
+				}
+				caches := cachetest.Caches(clustertest.NewCluster(t, 2), "pages", load, opts)
+				for i, cache := range append(caches, peercache.New("pages", load, opts)) {
 					for n := range 6 {
 						key, next := fmt.Sprint("alice", i, n), fmt.Sprint("bobby", i, n)
 						if c.stale {
 							want(t, cache, key, key)
 							time.Sleep(61 * time.Second)
 						}
-						inBuffer(key, next, func(key string) { c.call(within(t, 10*time.Millisecond), cache, key) })
+						inBuffer(key, next, func(key string) {
+							c.call(within(t, 10*time.Millisecond), cache, key)
+							synctest.Wait()
+						})
 						time.Sleep(100 * time.Millisecond)
 						want(t, cache, next, next)
 						want(t, cache, key, key)

@@ -1,0 +1,34 @@
+package peercache
+
+import (
+	"io"
+	"strings"
+)
+
+// A ByteView is an immutable sequence of bytes. It is as cheap to pass as a string, comparable with
+// ==, and its zero value is empty. A cache of ByteViews does not copy values.
+type ByteView struct{ s string }
+
+// View returns a ByteView of b. A []byte is copied, a string is not.
+func View[B ~string | ~[]byte](b B) ByteView { return ByteView{string(b)} }
+
+// Len returns the number of bytes.
+func (v ByteView) Len() int { return len(v.s) }
+
+// String returns the bytes as a string, without a copy.
+func (v ByteView) String() string { return v.s }
+
+// AppendTo appends the bytes to dst and returns the extended slice.
+func (v ByteView) AppendTo(dst []byte) []byte { return append(dst, v.s...) }
+
+// Reader returns a reader of the bytes, without a copy.
+func (v ByteView) Reader() *strings.Reader { return strings.NewReader(v.s) }
+
+// WriteTo writes the bytes to w; it implements [io.WriterTo].
+func (v ByteView) WriteTo(w io.Writer) (int64, error) {
+	n, err := io.WriteString(w, v.s)
+	if n < len(v.s) && err == nil {
+		err = io.ErrShortWrite
+	}
+	return int64(n), err
+}

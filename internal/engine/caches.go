@@ -1,0 +1,144 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/peercache/peercache/internal/handoff"
+	"github.com/peercache/peercache/internal/invalidation"
+)
+
+// Caches are the caches of one node, by name. Peers and invalidations find a cache here. Its methods are safe for
+// concurrent use.
+type Caches struct {
+	cluster Cluster
+	mover   *handoff.Mover
+
+	waiting          atomic.Int64 // requests of peers that wait for loads, for invalidations or for the fence
+	failovers, skips atomic.Int64 // see NodeStats
+	notifies         atomic.Bool  // a cache has had an OnInvalidate
+
+	mu     sync.Mutex // guards byName
+	byName map[string]*Cache
+}
+
+// NewCaches returns no caches. It does not use the cluster before the first call of a method.
+func NewCaches(cluster Cluster) *Caches {
+	cs := &Caches{cluster: cluster, byName: make(map[string]*Cache)}
+	cs.mover = handoff.New(cluster, func() (all []handoff.Cache) {
+		for _, p := range cs.parts() {
+			all = append(all, p)
+		}
+		return all
+	})
+	return cs
+}
+
+// Mover returns what sends the entries of these caches to other processes.
+func (cs *Caches) Mover() *handoff.Mover { return cs.mover }
+
+// add makes a cache available under its name. It returns false if the name is taken.
+func (cs *Caches) add(c *Cache) bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.byName[c.cfg.Name] != nil {
+		return false
+	}
+	c.responder.applyRecent() // under the mutex: a later invalidation finds the cache, and no push finds it without them
+	cs.byName[c.cfg.Name] = c
+	if c.cfg.OnInvalidate != nil {
+		cs.notifies.Store(true)
+	}
+	return true
+}
+
+func (cs *Caches) remove(c *Cache) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.byName[c.cfg.Name] == c {
+		delete(cs.byName, c.cfg.Name)
+	}
+}
+
+// Find returns the cache with a name, or nil.
+func (cs *Caches) Find(name string) *Cache {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.byName[name]
+}
+
+func (cs *Caches) all() []*Cache {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return slices.Collect(maps.Values(cs.byName))
+}
+
+// parts returns those of all caches.
+func (cs *Caches) parts() (all []*part) {
+	for _, c := range cs.all() {
+		all = append(all, c.parts()...)
+	}
+	return all
+}
+
+// Apply applies an invalidation to the cache of that name, if there is one, and to its guests.
+func (cs *Caches) Apply(i *invalidation.Invalidation) {
+	c := cs.Find(i.Cache)
+	if c == nil {
+		return
+	}
+	c.store.apply(i)
+	for _, g := range c.guests.all() {
+		g.store.apply(i)
+	}
+	c.Invalidator.notify(i.Keys, i.Prefix)
+}
+
+// DropAll drops everything in all caches. The caller may hold locks: the user's code hears of it on a goroutine.
+func (cs *Caches) DropAll() {
+	for _, c := range cs.all() {
+		for _, p := range c.parts() {
+			p.store.removePrefix("", invalidation.ID{})
+		}
+		if notify := func() { c.Invalidator.notify(nil, "") }; c.cfg.OnInvalidate != nil && !cs.cluster.Go(notify) {
+			go notify()
+		}
+	}
+}
+
+// Prune prunes the tombstones from before a time, and drops the guests that no living process uses.
+func (cs *Caches) Prune(before int64, alive func(boot uint64) bool) {
+	for _, c := range cs.all() {
+		for _, p := range c.parts() {
+			p.store.tombstones.prune(before)
+		}
+		c.guests.dismiss(func(g *guest) bool { return !g.hasUser(alive) && g.unusedFor(guestIdle) })
+	}
+}
+
+// Renew notes that another process may be at a URL, with other caches.
+func (cs *Caches) Renew(url string) {
+	for _, c := range cs.all() {
+		c.fetcher.unable.remove(url)
+	}
+}
+
+// Notifies reports whether the user's code may run for each invalidation.
+func (cs *Caches) Notifies() bool { return cs.notifies.Load() }
+
+// Waiting returns how many requests of peers wait for their answers.
+func (cs *Caches) Waiting() int64 { return cs.waiting.Load() }
+
+// NodeStats are the share of the caches in peercache.NodeStats, which documents the fields.
+type NodeStats struct{ Failovers, Skips, Tombstones int64 }
+
+// Stats returns the current statistics.
+func (cs *Caches) Stats() NodeStats {
+	s := NodeStats{Failovers: cs.failovers.Load(), Skips: cs.skips.Load()}
+	for _, p := range cs.parts() {
+		s.Tombstones += p.store.tombstones.count()
+	}
+	return s
+}

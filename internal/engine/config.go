@@ -1,0 +1,140 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"time"
+
+	"github.com/peercache/peercache/internal/handoff"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// The errors that callers branch on. Package peercache exports and documents them.
+var (
+	ErrNotFound   = errors.New("peercache: not found")
+	ErrOverloaded = errors.New("peercache: overloaded")
+	ErrClosed     = errors.New("peercache: cache closed")
+)
+
+// ErrLeft is the cause with which the lifetime of a [Cluster] ends.
+var ErrLeft = errors.New("peercache: the node has left: make a new one to join again")
+
+// A Config describes a cache. It does not change once the cache is made.
+type Config struct {
+	Name        string
+	Fingerprint uint64 // of the type of the values
+
+	// Identity is equal in the processes that share the cache. It differs between caches that may load from each
+	// other though they have the same name: those of two clusters, and those without a node.
+	Identity uint64
+
+	// Load calls the user's loader, and returns a result for each key, in their order. Unless Batch is set, it
+	// gets one key.
+	Load  func(ctx context.Context, keys []string) []Loaded
+	Batch bool
+
+	// Decode returns the Go value of bytes. It is nil if the values are bytes.
+	Decode func(bytes string) (any, error)
+
+	// As in peercache.Options, with the defaults filled in.
+	MaxBytes                                         int64
+	MaxTTL, NotFoundTTL, ErrorTTL, CopyTTL, StaleFor time.Duration
+	LoadTimeout                                      time.Duration
+	Replicas, MaxLoads                               int
+
+	OnInvalidate func(keys []string, prefix string) // nil if there is none; it must copy what it keeps
+	Errors       Errors
+	Tracer       Tracer // nil if nothing is traced
+}
+
+// A Value is a value on its way into or out of a cache.
+type Value struct {
+	Bytes   string // the encoding; empty in a cache of Go values without a node
+	Decoded any    // the Go value; nil if the values are bytes. On the way in, only a cache without a node reads it
+	Size    int    // on the way in: what Decoded is charged
+}
+
+// A Loaded is the user's loader's result for one key.
+type Loaded struct {
+	Value Value
+	TTL   time.Duration
+	Err   error
+}
+
+// Errors makes the errors whose types are public, and converts errors for their way to a peer.
+type Errors interface {
+	// Peer returns the error of a key whose load has failed at a node.
+	Peer(url, key string, err error) error
+
+	// Panic returns the error of user code that has panicked.
+	Panic(value any, stack []byte) error
+
+	// Encode sets the status and the text of an answer. It may call the user's code.
+	Encode(err error, a *transport.Answer)
+
+	// Decode is the inverse of Encode. It returns nil if the status is no result of a load, so that the next owner
+	// has to be asked. It must not call the user's code.
+	Decode(a *transport.Answer) error
+}
+
+// A Cluster is all that caches know of other processes. Tests put a deterministic one in the place of the node.
+type Cluster interface {
+	handoff.Cluster
+
+	// Refresh returns a view that is at most a second old, for a client: gossip does not tell
+	// it of changes.
+	Refresh(ctx context.Context) *ring.Ring
+
+	// ExpectJoin notes that a cache is used, so that the process should have peers soon.
+	ExpectJoin()
+
+	// Admit reports whether a peer's circuit breaker lets a query through. If it does, Ask
+	// must follow.
+	Admit(peer string) bool
+
+	// Ask sends a peer a query and does not wait.
+	Ask(peer string, q *transport.Query)
+
+	// Request sends a peer any other request and returns its response. An answer other than OK
+	// is a *wire.RefusedError. Circuit breakers do not stop it.
+	Request(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error)
+
+	// RoundTrip returns how long a message to a peer and its answer take on their way.
+	RoundTrip(peer string) time.Duration
+
+	Logger() *slog.Logger
+}
+
+// jitter is the part of its TTL by which an entry may expire early. Otherwise entries that
+// were loaded together would expire together, and the origin would get all loads at once.
+const jitter = 20 // one twentieth
+
+// jitteredTTL returns how long a value with this TTL is kept here.
+func (c *Config) jitteredTTL(ttl time.Duration) time.Duration {
+	ttl = c.cappedTTL(ttl)
+	return ttl - rand.N(ttl/jitter+1)
+}
+
+// cappedTTL returns ttl, or MaxTTL if ttl is longer or 0.
+func (c *Config) cappedTTL(ttl time.Duration) time.Duration {
+	if ttl <= 0 || ttl > c.MaxTTL {
+		return c.MaxTTL
+	}
+	return ttl
+}
+
+// copyTTL returns how long a copy is served, 0 if none are kept.
+func (c *Config) copyTTL() time.Duration { return max(c.CopyTTL, 0) }
+
+// fallbackTTL returns how long a value is served that was loaded here for another owner. It is a second in a cache
+// that keeps no copies. Otherwise every Get would be a load until the cluster has recovered.
+func (c *Config) fallbackTTL() time.Duration {
+	if c.CopyTTL < 0 {
+		return time.Second
+	}
+	return c.CopyTTL
+}

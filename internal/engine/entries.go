@@ -1,0 +1,277 @@
+package engine
+
+import (
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/lru"
+)
+
+// Entries are the values of one cache in this process's memory. They decide whether an item may be served.
+//
+// Reading takes no lock, unless another call is changing the same shard of the LRU. A caller that stores or drops
+// the item of a key holds the mutex of the key's shard, or it could undo an invalidation.
+type Entries struct {
+	lru      *lru.Cache[record]
+	gets     getCounters
+	staleFor int64
+
+	// In a cache on a node, otherwise nil.
+	rings *atomic.Pointer[ring.Ring]
+	fence *invalidation.Fence
+
+	cfg  *Config
+	seed uint64 // of the hash that finds owners
+
+	// dropping is the prefix whose entries are being dropped, nil if there is none. Nothing is stored
+	// under it: an entry without the tombstone would look like a newer one afterwards.
+	dropping atomic.Pointer[string]
+}
+
+// newEntries returns empty entries. cluster is nil in a cache without a node.
+func newEntries(cfg *Config, cluster Cluster) *Entries {
+	m := &Entries{
+		lru:      lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes}),
+		gets:     newGetCounters(),
+		staleFor: int64(cfg.StaleFor),
+		cfg:      cfg,
+		seed:     consistenthash.Seed(cfg.Name),
+	}
+	if cluster != nil {
+		m.rings, m.fence = cluster.Rings(), cluster.Protocol().Fence()
+	}
+	return m
+}
+
+// A Sight is the result of [Entries.Find].
+type Sight uint8
+
+// The sights.
+const (
+	Miss  Sight = iota
+	Hit         // a value that needs no closer look
+	Doubt       // [Engine.Get] decides whether the item may be served
+)
+
+// Find returns the value of a key for a caller in this process. Most Gets do no more than this: no allocation and no
+// lock. It counts the Get, unless it is in doubt.
+//
+// It reads the exact clock. A time that a timer updates would be cheaper, but is old after the process
+// was stopped, until the timer has run (TestNoExpiredValueAfterProcessWasStopped).
+func (m *Entries) Find(key string) (bytes string, decoded any, seen Sight) {
+	// Look the key up without a time first: a miss then does not read the clock.
+	rec, dropAt, ok := m.lru.Use(key, clock.Past)
+	if !ok {
+		m.gets.miss()
+		return "", nil, Miss
+	}
+	at := clock.Now()
+	switch {
+	case dropAt <= at:
+		m.lru.Use(key, at) // which drops it
+		m.gets.miss()
+		return "", nil, Miss
+	case !m.isPlain(rec, dropAt, at):
+		return "", nil, Doubt
+	case rec.decoded == nil:
+		bytes = rec.bytes()
+	case rec.has(bareRecord | inflatedRecord): // either has its decoded value
+		decoded = rec.decoded.value
+	default:
+		return "", nil, Doubt
+	}
+	m.gets.hit(rec.has(copiedRecord))
+	return bytes, decoded, Hit
+}
+
+// isPlain reports whether a record is a value that needs no renewal, was stored under the current ring, and has
+// seen no pause since.
+func (m *Entries) isPlain(rec record, dropAt, at int64) bool {
+	return dropAt-int64(max(rec.lead(), 0))-at > m.staleFor && !rec.has(notFoundRecord) &&
+		(m.rings == nil || rec.ring() == m.rings.Load().Version && m.fence.Passes(at))
+}
+
+// use is lookAt for a peer that asks: it counts as a use of the entry.
+func (m *Entries) use(key string, at int64) (it item, stale, ok bool) {
+	rec, dropAt, ok := m.lru.Use(key, at)
+	if !ok {
+		return it, false, false
+	}
+	return m.judge(key, rec, dropAt, at)
+}
+
+// lookAt returns the item of a key if it may be served at a time. It counts nothing.
+func (m *Entries) lookAt(key string, at int64) (it item, stale, ok bool) {
+	rec, dropAt, ok := m.lru.PeekTerms(key, at)
+	if !ok {
+		return it, false, false
+	}
+	return m.judge(key, rec, dropAt, at)
+}
+
+func (m *Entries) look(key string) (it item, stale, ok bool) { return m.lookAt(key, clock.Now()) }
+
+// fresh returns the item of a key if it has not expired.
+func (m *Entries) fresh(key string) (item, bool) {
+	it, stale, ok := m.look(key)
+	return it, ok && !stale
+}
+
+// has reports whether a key has an item that may be served, fresh or stale.
+func (m *Entries) has(key string) bool {
+	_, _, ok := m.look(key)
+	return ok
+}
+
+// failure returns the error of the key's last load, for ErrorTTL after it.
+func (m *Entries) failure(key string) error {
+	at := clock.Now()
+	rec, dropAt, ok := m.lru.PeekTerms(key, at)
+	if it := rec.item(dropAt, m.cfg); ok && it.isFailure() && !m.isFencedOff(&it, at) {
+		return it.decoded.err
+	}
+	return nil
+}
+
+// judge decides whether a record that the LRU has at a time may be served. It is stale if only StaleFor allows that.
+func (m *Entries) judge(key string, rec record, dropAt, at int64) (it item, stale, ok bool) {
+	it = rec.item(dropAt, m.cfg)
+	if it.copied && it.freshUntil() <= at || it.isFailure() || m.isFencedOff(&it, at) {
+		return it, false, false
+	}
+	if m.rings == nil {
+		return it, it.expires <= at, true
+	}
+	r := m.rings.Load()
+	if it.ring != r.Version {
+		if it, ok = m.reconsider(key, it, r, at); !ok {
+			return it, false, false
+		}
+	}
+	if fresh := it.freshUntil() > at; fresh || !it.canBeStale() {
+		return it, false, fresh
+	}
+	stale = r.Prefers(m.hash(key), ring.Preferred(m.cfg.Replicas), at)
+	return it, stale, stale
+}
+
+// isFencedOff reports whether an item may be from before a pause of the process.
+func (m *Entries) isFencedOff(it *item, at int64) bool {
+	return m.fence != nil && !m.fence.Open(at) && !m.fence.Admits(it.pauses, at)
+}
+
+// reconsider judges an item under a newer ring than the one it was stored under. If this process
+// is no longer in the key's preference list, the item becomes a copy. Usually one call for each
+// ring is enough. But while a recent table still has the process in the list, the item keeps its
+// full TTL, also for a handoff to the new owner. Meanwhile every hit calls reconsider. The same holds
+// while a stand-in has not sent the item to the key's owners yet.
+func (m *Entries) reconsider(key string, it item, r *ring.Ring, at int64) (item, bool) {
+	if r.Client {
+		return it, true // for a peer, which says what must have been applied
+	}
+	until := r.PreferredUntil(m.hash(key), ring.Preferred(m.cfg.Replicas), at)
+	if !r.Left && !it.copied && (it.owed > 0 || until > at && until != clock.Never) {
+		return it, true
+	}
+	var seen item
+	ok := m.update(key, at, func(it *item) {
+		switch {
+		case it.isFailure(): // it has replaced the item meanwhile
+		case r.Left:
+			it.ring = r.Version
+			it.asCopy(clock.After(r.LeftAt, m.cfg.copyTTL()))
+		case it.copied || until == clock.Never:
+			it.ring = r.Version
+		case until <= at:
+			it.ring = r.Version
+			it.asCopy(clock.After(at, m.cfg.copyTTL()))
+		}
+		seen = *it
+	})
+	return seen, ok && !seen.isFailure()
+}
+
+func (m *Entries) hash(key string) uint64 { return consistenthash.Hash(m.seed, key) }
+
+// newItem returns an item of an encoded value, or of "not found". Its first reader decodes it for all.
+func (m *Entries) newItem(bytes string, notFound bool, expires int64) item {
+	if notFound {
+		return item{notFound: true, expires: expires}
+	}
+	it := item{bytes: bytes, size: uint32(len(bytes)), expires: expires}
+	if m.cfg.Decode != nil {
+		it.decoded = new(decoded)
+	}
+	return it
+}
+
+// itemOf returns an item of a value that was loaded or set here. A cache without a node keeps the Go value itself.
+func (m *Entries) itemOf(v Value, expires int64) item {
+	if m.cfg.Decode != nil && m.rings == nil {
+		return item{decoded: madeOf(v.Decoded), size: uint32(v.Size), expires: expires}
+	}
+	return m.newItem(v.Bytes, false, expires)
+}
+
+// keepLocked stores an item.
+func (m *Entries) keepLocked(key string, it *item, at int64) {
+	if prefix := m.dropping.Load(); prefix != nil && strings.HasPrefix(key, *prefix) {
+		m.lru.Remove(key)
+		return
+	}
+	rec, terms := recordOf(it, m.cfg)
+	m.lru.Set(key, at, rec, terms)
+}
+
+// forget drops the item of a key. Its flights continue: their results are at least as new.
+func (m *Entries) forget(key string) { m.lru.Remove(key) }
+
+// update makes f change the item of a key in one step, if the LRU still has it, and reports
+// whether it did. f may run twice and must not call the entries.
+func (m *Entries) update(key string, at int64, f func(it *item)) bool {
+	return m.lru.Update(key, at, func(rec record, t lru.Terms) (record, lru.Terms) {
+		it := rec.item(t.Expires, m.cfg)
+		f(&it)
+		return recordOf(&it, m.cfg)
+	})
+}
+
+// wantEarly notes a request for an entry that is about to expire, and reports whether it is the second. Then the
+// entry is to be reloaded, once. So a key that is rarely requested just expires.
+func (m *Entries) wantEarly(key string, at int64) (reload bool) {
+	kept := m.update(key, at, func(it *item) {
+		due := !it.copied && it.lead > 0 && it.renewAt() <= at // another item may have replaced it
+		if reload = due && it.wanted; reload {
+			it.lead = 0
+		}
+		it.wanted = due
+	})
+	return kept && reload
+}
+
+// The pause between failed loads that are to replace a stale item.
+const (
+	retryFirst   = 100 * time.Millisecond
+	retryLongest = 5 * time.Second
+)
+
+// postpone delays the next load that is to replace a stale item: by twice the last pause, less up
+// to a fifth at random, so that loads that failed together are not repeated together. A fresh item is
+// not reloaded before it is stale.
+func (m *Entries) postpone(key string) {
+	at := clock.Now()
+	m.update(key, at, func(it *item) {
+		if !it.canBeStale() {
+			return
+		}
+		pause := min(retryFirst<<min(it.failures, 10), retryLongest)
+		it.failures = min(it.failures, 100) + 1
+		it.lead = min(time.Duration(it.expires-at)-(pause-rand.N(pause/5)), 0)
+	})
+}

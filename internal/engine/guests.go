@@ -1,0 +1,165 @@
+package engine
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+const (
+	// maxGuests bounds the guests of a cache. A deploy needs one, and a second one if it begins before
+	// the last has finished. A member with a bug must not create thousands.
+	maxGuests = 3
+
+	// guestIdle is how long a guest is kept after its last user has gone. A leaving process may have
+	// handed off entries that other processes of its type ask for later.
+	guestIdle = time.Minute
+)
+
+// guests are the parts of a cache that hold values of other types than its own.
+//
+// During a deploy, the old and the new program may have different types of values in the same cache.
+// Neither decodes the values of the other, but all processes go on sharing their memory:
+//
+//   - Each request about entries names the fingerprint of the type. Invalidations do not, and apply to the values of
+//     all types.
+//   - The owner of a key keeps the values of another type in a guest. On a miss it replies OTHER_TYPE.
+//   - The asker then turns to the key's stand-in: of the processes with its own type, the first in the
+//     key's order of owners. That order is the same in all processes, so that the key is loaded once.
+//   - The stand-in sends the value to the key's owners, and keeps a copy.
+//
+// The cache and its guests share MaxBytes. The limit of each guest grows with its entries, and the
+// cache has the rest, at least half.
+type guests struct {
+	host *store
+	list atomic.Pointer[[]*guest] // nil in nearly all caches; replaced and never changed
+
+	mu        sync.Mutex // guards the fields below, and the limits of the guests
+	maxBytes  int64      // of all together
+	hostLimit int64
+}
+
+func newGuests(host *store, maxBytes int64) *guests {
+	return &guests{host: host, maxBytes: maxBytes, hostLimit: maxBytes}
+}
+
+func (gs *guests) all() []*guest {
+	if list := gs.list.Load(); list != nil {
+		return *list
+	}
+	return nil
+}
+
+// find returns the guest for the values of a type, nil if there is none.
+func (gs *guests) find(fingerprint uint64) *guest {
+	for _, g := range gs.all() {
+		if g.cfg.Fingerprint == fingerprint {
+			return g
+		}
+	}
+	return nil
+}
+
+// admit is find, but makes the guest if there is room for one more.
+func (gs *guests) admit(host *part, fingerprint uint64) *guest {
+	g, isNew := gs.add(host, fingerprint)
+	if isNew {
+		host.cluster.Logger().Info("peercache: a peer has another type of values: keeping them apart, as in each deploy that changes the type", "cache", host.cfg.Name)
+	}
+	return g
+}
+
+func (gs *guests) add(host *part, fingerprint uint64) (g *guest, isNew bool) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	if g := gs.find(fingerprint); g != nil || gs.host.shards.closed.Load() {
+		return g, false
+	}
+	if len(gs.all()) >= maxGuests {
+		gs.dismissLocked(func(g *guest) bool { return g.unusedFor(guestIdle) })
+	}
+	if len(gs.all()) >= maxGuests {
+		return nil, false
+	}
+	g = newGuest(host, fingerprint, gs.makeRoom)
+	list := append(slices.Clip(gs.all()), g)
+	gs.list.Store(&list) // first: later invalidations find the guest
+	g.applyRecent()      // it stores nothing meanwhile, because makeRoom needs the mutex
+	return g, true
+}
+
+// dismiss drops the guests for which unused is true.
+func (gs *guests) dismiss(unused func(g *guest) bool) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	gs.dismissLocked(unused)
+}
+
+func (gs *guests) dismissLocked(unused func(g *guest) bool) {
+	var stay []*guest
+	for _, g := range gs.all() {
+		if unused(g) {
+			g.store.close()
+		} else {
+			stay = append(stay, g)
+		}
+	}
+	if len(stay) < len(gs.all()) {
+		gs.list.Store(&stay)
+		gs.limitLocked()
+	}
+}
+
+// resize changes MaxBytes.
+func (gs *guests) resize(maxBytes int64) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	gs.maxBytes = maxBytes
+	gs.limitLocked()
+}
+
+// usage returns MaxBytes, and the entries and bytes that the cache and its guests hold. No limit moves meanwhile,
+// so that the sum is within MaxBytes.
+func (gs *guests) usage() (maxBytes, entries, bytes int64) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	entries, bytes = int64(gs.host.entries.lru.Len()), gs.host.entries.lru.Bytes()
+	for _, g := range gs.all() {
+		entries += int64(g.Len())
+		bytes += g.store.entries.lru.Bytes()
+	}
+	return gs.maxBytes, entries, bytes
+}
+
+// makeRoom gives a guest room for entries of so many bytes.
+func (gs *guests) makeRoom(g *guest, bytes int) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	if need := g.store.entries.lru.Bytes() + int64(bytes); need > g.limit {
+		g.wanted = need + gs.maxBytes/32 // so that few requests change the limits (arbitrary)
+		gs.limitLocked()
+	}
+}
+
+// limitLocked sets the limits of all stores. Those that shrink come first, so that all together never
+// exceed MaxBytes.
+func (gs *guests) limitLocked() {
+	for _, grows := range []bool{false, true} {
+		set := func(s *store, old *int64, limit int64) {
+			if limit != *old && limit > *old == grows {
+				*old = limit
+				s.entries.lru.Resize(limit, clock.Now())
+			}
+		}
+		rest, all := gs.maxBytes, gs.all()
+		for _, g := range all {
+			limit := min(g.wanted, gs.maxBytes/2/int64(len(all)))
+			rest -= limit
+			set(g.store, &g.limit, limit)
+		}
+		set(gs.host, &gs.hostLimit, rest)
+	}
+}

@@ -1,0 +1,90 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// testConfig returns the Config of a cache "c" with the defaults of package peercache, and without a loader.
+func testConfig() *Config {
+	return &Config{
+		Name: "c", MaxBytes: 64 << 20, MaxTTL: time.Hour, CopyTTL: 10 * time.Second, LoadTimeout: 10 * time.Second, MaxLoads: 256,
+		Errors: plainErrors{},
+	}
+}
+
+// plainErrors travel as their text.
+type plainErrors struct{}
+
+func (plainErrors) Peer(url, key string, err error) error {
+	return fmt.Errorf("%s at %s: %w", key, url, err)
+}
+func (plainErrors) Panic(value any, _ []byte) error { return fmt.Errorf("panic: %v", value) }
+
+func (plainErrors) Encode(err error, a *transport.Answer) {
+	a.Status, a.Text = wire.Status_LOAD_FAILED, err.Error()
+	if errors.Is(err, ErrClosed) {
+		a.Status = wire.Status_CLOSED
+	}
+}
+
+func (plainErrors) Decode(a *transport.Answer) error {
+	if a.Status != wire.Status_LOAD_FAILED {
+		return nil
+	}
+	return errors.New(a.Text)
+}
+
+// getString is Get for a cache whose values are strings, decoded or not.
+func getString(ctx context.Context, c *Cache, key string) (_ string, err error) {
+	var v Value
+	var seen Sight
+	if v.Bytes, v.Decoded, seen = c.Entries.Find(key); seen != Hit {
+		v, err = c.Engine.Get(ctx, key, seen)
+	}
+	if decoded, ok := v.Decoded.(string); ok {
+		return decoded, err
+	}
+	return v.Bytes, err
+}
+
+// A recordedReply keeps the answer to a request that needs no goroutine.
+type recordedReply struct {
+	transport.Reply
+	response *wire.Response
+	answers  []transport.Answer
+}
+
+func (r *recordedReply) Fits(int) bool                    { return true }
+func (r *recordedReply) Respond(resp *wire.Response)      { r.response = resp }
+func (r *recordedReply) Answer(_ int, a transport.Answer) { r.answers = append(r.answers, a) }
+
+// newLoneProcess returns a process whose messages go nowhere. It owns all keys.
+func newLoneProcess(t *testing.T, change func(*Config)) *process {
+	t.Helper()
+	s := newSimulation(0, sound)
+	s.cfg = *testConfig()
+	change(&s.cfg)
+	p := newProcess(s, 0, 1)
+	p.inv.BootstrapAlone()
+	t.Cleanup(func() {
+		s.kill(p)
+		p.work.Wait()
+	})
+	return p
+}
+
+// plant stores an item of its bytes.
+func plant(c *Cache, key string, it item) {
+	it.size = uint32(len(it.bytes))
+	c.store.set(key, &it, clock.Now())
+}
+
+func in(d time.Duration) int64 { return clock.After(clock.Now(), d) }

@@ -1,0 +1,127 @@
+package engine
+
+import (
+	"errors"
+	"runtime/debug"
+	"sync"
+	"time"
+	"unsafe"
+)
+
+// An item is one key's value and its state, as code works with it. In memory it is a record.
+type item struct {
+	bytes   string   // the encoded value; empty in a cache of Go values without a node
+	decoded *decoded // the Go value; nil for types that are bytes
+	expires int64    // by package clock; of a copy, the expiry at the key's owner
+
+	// lead is how long before the expiry requests begin to ask for a new value: see renewAt.
+	lead time.Duration
+
+	size uint32 // bytes of the encoded value
+	ring uint32 // version of the ring under which copied was decided
+
+	copied   bool // a copy of another node's entry, or a value loaded because no owner could be asked
+	notFound bool // the loader said that the key has no value
+	noStore  bool // for the callers that wait, and not stored
+	inflated bool // the decoded value exists beside bytes, and is charged
+	wanted   bool // it was requested since renewAt, before its expiry
+
+	// pauses is the number of pauses that the fence had found when the item's load began, or its Set.
+	// It is 0 for an item from a peer, which the fence keeps out while it is up.
+	pauses   uint16
+	owed     uint8 // how many owners a stand-in has to send it to, before it becomes a copy
+	failures uint8 // loads in a row that failed to replace it
+}
+
+// renewAt returns the time from which requests ask for a new value. For most items that is the expiry.
+//
+//   - It is earlier for an entry that is to be reloaded before it expires.
+//   - It is earlier for a copy, which is no longer served then. It stays in memory in case its owner dies.
+//   - It is later for a stale entry whose last reload has failed.
+func (it *item) renewAt() int64 { return it.expires - int64(it.lead) }
+
+// freshUntil returns the time from which the item is not served, or only as a stale one.
+func (it *item) freshUntil() int64 {
+	if it.copied {
+		return it.renewAt()
+	}
+	return it.expires
+}
+
+// ttlAt returns for how long after a time a peer may keep the item. Its copy expires when the item may be
+// reloaded. Otherwise the owner would not notice that a key is hot in other processes.
+func (it *item) ttlAt(at int64) time.Duration {
+	return time.Duration(max(min(it.renewAt(), it.expires)-at, 0)).Truncate(time.Millisecond)
+}
+
+// asCopy turns an item into a copy that is served until a given time at most.
+func (it *item) asCopy(until int64) {
+	it.lead = time.Duration(it.expires - min(it.freshUntil(), until))
+	it.copied = true
+}
+
+// canBeStale reports whether the item may be served after its expiry, if its cache has a StaleFor.
+func (it *item) canBeStale() bool { return !it.copied && !it.notFound }
+
+// err returns ErrNotFound for an item that remembers that the key has no value.
+func (it *item) err() error {
+	if it.notFound {
+		return ErrNotFound
+	}
+	return nil
+}
+
+// failureOf returns an item that remembers the error of a load. It is stored, charged and invalidated like any
+// other, but never served: only a load of its key finds it.
+func failureOf(err error, size uint32, expires int64, pauses uint16) item {
+	return item{decoded: &decoded{err: err}, notFound: true, size: size, expires: expires, pauses: pauses}
+}
+
+func (it *item) isFailure() bool { return it.notFound && it.decoded != nil }
+
+// charge returns how much an item counts against MaxBytes, beside its key and lru.Overhead. A
+// decoded value is assumed to be as large as its encoding.
+func (it *item) charge() int64 {
+	n := int64(unsafe.Sizeof(record{})) + int64(it.size)
+	if it.decoded != nil {
+		n += int64(unsafe.Sizeof(*it.decoded))
+	}
+	if it.inflated {
+		n += int64(it.size)
+	}
+	return n
+}
+
+// A decoded is the Go value of an entry. It is decoded at most once and shared by all readers of
+// the entry.
+type decoded struct {
+	once  sync.Once
+	value any
+	err   error
+}
+
+// madeOf returns the decoded form of a value that is there already.
+func madeOf(v any) *decoded {
+	d := &decoded{value: v}
+	d.once.Do(func() {})
+	return d
+}
+
+// errGoexit stands for the value of the panic, if user code has ended its goroutine.
+var errGoexit = errors.New("runtime.Goexit called")
+
+// get decodes bytes the first time. A panic becomes an error, because the codec is the user's code
+// and the bytes may be a peer's: otherwise it would end a process that only reads. The codec runs
+// under the Once, because a second reader of the entry has to wait for the same result anyway.
+func (d *decoded) get(bytes string, cfg *Config) (any, error) {
+	d.once.Do(func() {
+		defer func() {
+			if v := recover(); v != nil {
+				d.err = cfg.Errors.Panic(v, debug.Stack())
+			}
+		}()
+		d.err = errGoexit // stays if Decode ends the goroutine
+		d.value, d.err = cfg.Decode(bytes)
+	})
+	return d.value, d.err
+}

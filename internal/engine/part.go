@@ -1,0 +1,139 @@
+package engine
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/handoff"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A part is the store of a cache on a node, or that of one of its guests, with its name in the cluster. It implements
+// [handoff.Cache].
+type part struct {
+	cfg     *Config // of a guest, a copy with its fingerprint and without functions of the user's
+	store   *store
+	cluster Cluster
+	caches  *Caches
+}
+
+func newPart(cfg *Config, caches *Caches) *part {
+	return &part{cfg: cfg, store: newStore(cfg, caches.cluster), cluster: caches.cluster, caches: caches}
+}
+
+// applyRecent applies recent invalidations to a new store: entries that peers hand off may be older.
+func (p *part) applyRecent() {
+	for _, i := range p.cluster.Protocol().Recent(p.cfg.Name) {
+		p.store.apply(i)
+	}
+}
+
+func (p *part) ring() *ring.Ring       { return p.store.entries.rings.Load() }
+func (p *part) Hash(key string) uint64 { return p.store.entries.hash(key) }
+func (p *part) Replicas() int          { return p.cfg.Replicas }
+func (p *part) Len() int               { return p.store.entries.lru.Len() }
+
+// isPreferred reports whether this process is in the preference list of a key.
+func (p *part) isPreferred(r *ring.Ring, key string, at int64) bool {
+	return r.Prefers(p.Hash(key), ring.Preferred(p.cfg.Replicas), at)
+}
+
+// holders returns the owner of a key and its replicas.
+func (p *part) holders(r *ring.Ring, key string) []string {
+	return r.Owners(p.Hash(key), 1+p.cfg.Replicas)
+}
+
+// otherHolders returns those of them that are healthy peers.
+func (p *part) otherHolders(r *ring.Ring, key string) []string {
+	return slices.DeleteFunc(p.holders(r, key), func(peer string) bool { return r.IsSelf(peer) || !p.cluster.Healthy(peer) })
+}
+
+func (p *part) Request(peer string, req *wire.Request, timeout time.Duration) (*wire.Response, error) {
+	return p.requestWithin(p.cluster.Lifetime(), peer, req, timeout)
+}
+
+func (p *part) requestWithin(ctx context.Context, peer string, req *wire.Request, timeout time.Duration) (*wire.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	req.Cache, req.Fingerprint = p.cfg.Name, p.cfg.Fingerprint
+	return p.cluster.Request(ctx, peer, req)
+}
+
+func (p *part) Hottest(n int, copies bool, wanted func(key string) bool) (keys []string) {
+	for _, found := range p.store.entries.lru.HottestOf(n, clock.Now(), func(key string, rec record) bool {
+		return rec.has(copiedRecord) == copies && wanted(key)
+	}) {
+		keys = append(keys, found.Key)
+	}
+	return keys
+}
+
+func (p *part) Export(key string, why handoff.Reason) *wire.Entry {
+	entry, it, stale := p.entry(key)
+	switch {
+	case entry == nil && why == handoff.Replaced && !p.store.entries.has(key):
+		return &wire.Entry{Key: wire.Bytes(key)}
+	case entry == nil, stale, entry.GetTtlMs() == 0:
+		return nil
+	case it.copied && (why != handoff.Rescued || !p.store.entries.fence.Open(clock.Now())):
+		return nil
+	}
+	return entry
+}
+
+// entry returns the item of a key, and how it travels. That is nil if there is none. A copy counts until the expiry
+// at its owner.
+func (p *part) entry(key string) (_ *wire.Entry, it item, stale bool) {
+	version := p.store.tombstones.version(key) // first: a later invalidation would have removed the item
+	if !p.cluster.Protocol().AppliedAll(version) {
+		return nil, it, false // a hint: the item may be made of another key that the same invalidation removes
+	}
+	at := clock.Now()
+	it, stale, ok := p.store.entries.lookAt(key, at)
+	if !ok && !it.copied {
+		return nil, it, false
+	}
+	return &wire.Entry{
+		Key: wire.Bytes(key), Value: wire.Bytes(it.bytes), TtlMs: uint64(max(it.expires-at, 0) / int64(time.Millisecond)),
+		NotFound: it.notFound, Version: version.ToWire(),
+	}, it, stale
+}
+
+// itemFrom returns an item of a value from another process's memory, for the rest of its TTL.
+func (p *part) itemFrom(value []byte, ttlMs uint64, notFound bool) item {
+	return p.store.entries.newItem(wire.String(value), notFound, clock.After(clock.Now(), min(wire.Duration(ttlMs), p.cfg.MaxTTL)))
+}
+
+// Delivered makes the entries of a stand-in copies, once all their owners have them. These are kept for a moment even
+// if CopyTTL keeps no copies: a peer may have asked the owner just before.
+func (p *part) Delivered(entries []*wire.Entry) {
+	m, at := p.store.entries, clock.Now()
+	for _, entry := range entries {
+		key := wire.String(entry.GetKey())
+		if rec, dropAt, ok := m.lru.PeekTerms(key, at); !ok || rec.item(dropAt, p.cfg).owed == 0 {
+			continue
+		}
+		m.update(key, at, func(it *item) {
+			if it.owed == 0 || it.bytes != wire.String(entry.GetValue()) {
+				return // another value has replaced it
+			}
+			if it.owed--; it.owed == 0 {
+				it.asCopy(clock.After(at, p.cfg.fallbackTTL()))
+			}
+		})
+	}
+	p.store.shards.all[0].handedOff.Add(int64(len(entries)))
+}
+
+// Adopt makes a copy an entry, for the TTL that its dead owner has named.
+func (p *part) Adopt(key string) {
+	p.store.entries.update(key, clock.Now(), func(it *item) {
+		if it.copied {
+			it.copied, it.lead = false, 0
+			it.ring = 0 // the next hit checks whether this process is to keep it
+		}
+	})
+}

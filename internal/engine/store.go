@@ -1,0 +1,205 @@
+package engine
+
+import (
+	"hash/maphash"
+	"sync"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+)
+
+// A store is what one cache holds in one process: entries, flights and tombstones. Its methods are the changes that
+// touch all three.
+//
+// An invalidation drops a key, supersedes the key's flights, and leaves a tombstone, in one step under the shard's
+// mutex. So no caller finds the old value, joins a flight that began before, or fetches from a peer that has not
+// applied the invalidation. A cache that no other process shares needs no tombstones: there, IDs are zero.
+type store struct {
+	entries    *Entries
+	flights    flights
+	tombstones tombstones
+	shards     shards
+}
+
+// newStore returns an empty store. cluster is nil in a cache without a node.
+func newStore(cfg *Config, cluster Cluster) *store {
+	s := &store{entries: newEntries(cfg, cluster)}
+	s.shards.seed = maphash.MakeSeed()
+	s.tombstones.shards = &s.shards
+	s.flights.shards, s.flights.entries, s.flights.tombstones = &s.shards, s.entries, &s.tombstones
+	if cluster != nil {
+		s.tombstones.pruned, s.tombstones.arrived = cluster.Protocol().Pruned, cluster.Protocol().Applied
+		if cfg.Replicas == 0 {
+			s.flights.spare = new(sync.Pool) // its own: channels belong to a bubble of synctest
+		}
+	}
+	return s
+}
+
+// apply applies an invalidation.
+func (s *store) apply(i *invalidation.Invalidation) {
+	one := invalidation.VersionVector{i.ID}
+	switch {
+	case len(i.Keys) == 0:
+		s.removePrefix(i.Prefix, i.ID)
+	case len(i.Keys) > 1 && !s.tombstones.arrived(i.ID):
+		// A tombstone with the ID proves nothing yet. It is from a hint, after which the key may have been
+		// loaded from the old value of another of the keys.
+		s.remove(i.Keys, one)
+	default:
+		for _, key := range i.Keys {
+			s.invalidate(key, one)
+		}
+	}
+}
+
+// invalidate drops a key, unless all of these invalidations are applied to it already. It reports
+// whether it did. The tombstone then refers to the memory of the key's string.
+func (s *store) invalidate(key string, news invalidation.VersionVector) bool {
+	sh := s.shards.of(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if s.tombstones.hasLocked(sh, key, news) {
+		return false
+	}
+	s.dropLocked(key, news)
+	return true
+}
+
+// remove drops keys in one step: no load of one of them begins while memory still has another
+// (TestRemoveOfSeveralKeysIsOneStep).
+func (s *store) remove(keys []string, news invalidation.VersionVector) {
+	involved := s.shards.setOf(keys)
+	s.shards.lock(involved)
+	defer s.shards.unlock(involved)
+	for _, key := range keys {
+		s.dropLocked(key, news)
+	}
+}
+
+func (s *store) dropLocked(key string, news invalidation.VersionVector) {
+	sh, hash := s.shards.locate(key)
+	sh.flights.supersedeKey(hash, key)
+	s.entries.forget(key)
+	if news != nil {
+		s.tombstones.addLocked(sh, key, news)
+	}
+}
+
+// removePrefix drops all keys that begin with prefix, or everything if that is "". Only finding the entries of a
+// prefix takes time that grows with the cache. Gets go on meanwhile.
+func (s *store) removePrefix(prefix string, id invalidation.ID) {
+	s.tombstones.wide.Lock()
+	defer s.tombstones.wide.Unlock()
+	if id.Seq > 0 && s.tombstones.wideVersion(prefix).Covers(invalidation.VersionVector{id}) {
+		return
+	}
+	if prefix != "" {
+		s.supersedePrefix(prefix, func() { s.entries.dropping.Store(&prefix) })
+		s.entries.lru.RemovePrefix(prefix)
+	}
+	s.supersedePrefix(prefix, func() {
+		if prefix == "" {
+			s.entries.lru.Clear()
+		}
+		if id.Seq > 0 {
+			s.tombstones.addWideLocked(prefix, id)
+		}
+		s.entries.dropping.Store(nil)
+	})
+}
+
+// supersedePrefix supersedes the flights of all keys that begin with prefix, and calls f. It holds the locks of all
+// shards: a caller that sees a new tombstone must not find an old item or flight.
+func (s *store) supersedePrefix(prefix string, f func()) {
+	s.shards.lock(allShards)
+	defer s.shards.unlock(allShards)
+	for i := range s.shards.all {
+		s.shards.all[i].flights.supersedePrefix(prefix)
+	}
+	f()
+}
+
+// set replaces the item of a key in a cache that no other process shares.
+func (s *store) set(key string, it *item, at int64) {
+	sh, hash := s.shards.locate(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if !s.shards.closed.Load() {
+		sh.flights.supersedeKey(hash, key)
+		s.entries.keepLocked(key, it, at)
+	}
+}
+
+// put stores the item of a Set with this ID, unless the Set, or a later invalidation of its process,
+// is applied to the key already. If precedes is not nil, it must accept the key's tombstone. put reports whether
+// it did.
+func (s *store) put(key string, id invalidation.ID, it *item, precedes func(invalidation.VersionVector) bool) bool {
+	one := invalidation.VersionVector{id}
+	sh, hash := s.shards.locate(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	known := s.tombstones.versionLocked(sh, key)
+	if s.shards.closed.Load() || known.Covers(one) {
+		return true
+	}
+	if precedes != nil && !precedes(known) {
+		return false
+	}
+	sh.flights.supersedeKey(hash, key)
+	s.entries.keepLocked(key, it, clock.Now()) // the old item is dropped even if there is no room for this one
+	s.tombstones.addLocked(sh, key, one)
+	return true
+}
+
+// receive stores an item of this version from another process. It returns false for one that is
+// older than an invalidation applied here. An item in memory stays if it is fresh, no copy, and lives
+// at least as long. Invalidations that only the other process has applied to the key are applied here
+// too.
+func (s *store) receive(key string, version invalidation.VersionVector, it *item) bool {
+	sh := s.shards.of(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	known := s.tombstones.versionLocked(sh, key)
+	if !known.Covers(version) {
+		s.dropLocked(key, version)
+	}
+	if s.shards.closed.Load() || !version.Covers(known) {
+		return false
+	}
+	at := clock.Now()
+	if held, stale, ok := s.entries.lookAt(key, at); !ok || stale || held.copied || held.expires < it.expires {
+		s.entries.keepLocked(key, it, at)
+	}
+	return true
+}
+
+// decode returns the value of an item. The first reader of an item in this process decodes it for all. If there is
+// no room for both forms, or the item cannot be decoded, it is dropped.
+func (s *store) decode(key string, it *item) (Value, error) {
+	if it.decoded == nil {
+		return Value{Bytes: it.bytes}, nil
+	}
+	d := it.decoded
+	v, err := d.get(it.bytes, s.entries.cfg)
+	keeps := err == nil
+	if keeps && int(it.size) == len(it.bytes) && !it.inflated && !it.noStore {
+		keeps = s.entries.update(key, clock.Now(), func(kept *item) { kept.inflated = kept.inflated || kept.decoded == d })
+	}
+	if !keeps {
+		sh := s.shards.of(key)
+		sh.mu.Lock()
+		defer sh.mu.Unlock()
+		if rec, ok := s.entries.lru.Peek(key, clock.Past); ok && rec.decoded == d { // and no newer one
+			s.entries.forget(key)
+		}
+	}
+	return Value{Decoded: v}, err
+}
+
+// close drops everything and ends the flights with ErrClosed.
+func (s *store) close() {
+	s.shards.closed.Store(true)
+	s.flights.close()
+	s.entries.lru.Clear()
+}

@@ -1,0 +1,222 @@
+// Package ring tells which node owns which key. A [Ring] is one view of the cluster, and never changes. The node
+// builds the next one when its members change, and swaps it in. Caches read it without a lock.
+//
+// The first owners of a key are its preference list. These nodes answer peers that ask for the key,
+// load it, and accept a Set. A node also counts as preferred for 60 seconds after a change of the
+// ring has taken it off the list: each ring remembers the tables that it has replaced.
+package ring
+
+import (
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/tables"
+)
+
+const (
+	// MaxPreferred is the longest preference list: a table knows four owners.
+	MaxPreferred = 4
+
+	// minPreferred is the shortest. Askers try two owners, and while the cluster changes, views of it differ by
+	// a node or two.
+	minPreferred = 3
+
+	// Grace is how long a replaced table still counts: members learn of a change within
+	// seconds of each other, not at once.
+	Grace = 60 * time.Second
+
+	// MaxRecent bounds the replaced tables that are kept; each takes 1.5 MiB.
+	MaxRecent = 8
+
+	// NoOwner stands for the owner of a key that no owner can serve.
+	NoOwner = ""
+)
+
+// Preferred returns the length of the preference lists in a cache with so many replicas.
+func Preferred(replicas int) int { return max(minPreferred, 2+replicas) }
+
+// A Ring is one view of the cluster. It never changes.
+type Ring struct {
+	Version uint32 // counts the views of this process
+	Table   *consistenthash.Table
+	Self    int      // index of this process among the table's nodes, -1 if it is not one
+	URL     string   // of this process
+	Recent  []Recent // the latest first
+
+	// Client is set once the process has left others behind, or is about to. It receives no
+	// invalidations, and so serves nothing from memory to its own callers: it asks the owners.
+	Client bool
+
+	// Left is set once the process has left and there was no other member. LeftAt is when it began
+	// to. It keeps its entries for no longer than copies: another process may have joined meanwhile.
+	Left   bool
+	LeftAt int64
+}
+
+// A Recent is a table that was replaced recently.
+type Recent struct {
+	Table *consistenthash.Table
+	Self  int
+	Until int64 // end of its grace
+}
+
+// First returns the view of a process that knows no other.
+func First(self consistenthash.Node) *Ring {
+	return &Ring{Version: 1, URL: self.ID, Table: tables.With(new(consistenthash.Table), []consistenthash.Node{self})}
+}
+
+// Next returns the view in which these nodes are active. If there are none, this process owns all keys, unless it
+// is a client.
+func (r *Ring) Next(self consistenthash.Node, nodes []consistenthash.Node, at int64) *Ring {
+	if len(nodes) == 0 && !r.Client {
+		nodes = []consistenthash.Node{self}
+	}
+	next := &Ring{Version: r.Version + 1, URL: r.URL, Client: r.Client, Table: tables.With(r.Table, nodes)}
+	next.Recent = []Recent{{r.Table, r.Self, clock.After(at, Grace)}}
+	for _, old := range r.Recent {
+		if old.Until > at {
+			next.Recent = append(next.Recent, old)
+		}
+	}
+	if n := len(next.Recent); n > MaxRecent {
+		// The two oldest stay: after many changes in a row, most entries are still where they
+		// say. Two, because the oldest of a node that has just joined is from when it was alone.
+		next.Recent = slices.Delete(next.Recent, MaxRecent-2, n-2)
+	}
+	next.Self = slices.IndexFunc(next.Table.Nodes(), func(n consistenthash.Node) bool { return next.IsSelf(n.ID) })
+	if r.Alone() && next.Self >= 0 && next.Table.Len() > 1 {
+		// A node that joins never had the ring without it, in which the others owned its keys.
+		next.Recent = slices.Insert(next.Recent, 0, Recent{next.Others(), -1, clock.After(at, Grace)})
+	}
+	return next
+}
+
+// AsClient returns the view of a process that has become a client: the others own all keys.
+func (r *Ring) AsClient(at int64) *Ring {
+	client := *r
+	client.Client = true
+	return client.Next(consistenthash.Node{}, r.otherNodes(), at)
+}
+
+// AsMember undoes AsClient. The process owns keys from the next view on.
+func (r *Ring) AsMember() *Ring {
+	next := *r
+	next.Version++
+	next.Client = false
+	return &next
+}
+
+// AsLast returns the view of a process that began to leave at a time, and was the last member.
+func (r *Ring) AsLast(at int64) *Ring {
+	next := *r
+	next.Version++
+	next.Left, next.LeftAt, next.Recent = true, at, nil
+	return &next
+}
+
+// Others returns the table without this process.
+func (r *Ring) Others() *consistenthash.Table { return tables.With(r.Table, r.otherNodes()) }
+
+func (r *Ring) otherNodes() []consistenthash.Node {
+	return slices.DeleteFunc(slices.Clone(r.Table.Nodes()), func(n consistenthash.Node) bool { return n.ID == r.URL })
+}
+
+// Alone reports whether this process shares keys with no other, and owns all of them.
+func (r *Ring) Alone() bool { return r.Left || r.Table.Len() == 1 && r.Self == 0 }
+
+// Digest returns the digest of the table, 0 if this process is not in it.
+func (r *Ring) Digest() uint64 {
+	if r.Self < 0 || r.Client || r.Left {
+		return 0
+	}
+	return r.Table.Digest()
+}
+
+// IsSelf reports whether this process is the member with a URL. Another one may have the URL of a
+// client.
+func (r *Ring) IsSelf(url string) bool { return url == r.URL && !r.Client }
+
+// Owner returns the URL of the first owner of the key with this hash, or NoOwner if a client knows no
+// active member.
+func (r *Ring) Owner(hash uint64) string {
+	switch {
+	case r.Alone():
+		return r.URL
+	case r.Table.Len() == 0:
+		return NoOwner
+	}
+	return r.Table.Nodes()[r.Table.Owner(consistenthash.Slot(hash))].ID
+}
+
+// Owners returns the URLs of the first n owners of the key with this hash.
+func (r *Ring) Owners(hash uint64, n int) []string {
+	if r.Alone() {
+		return []string{r.URL}
+	}
+	if r.Table.Len() == 0 {
+		return nil
+	}
+	var room [MaxPreferred]int
+	urls := make([]string, 0, n)
+	for _, i := range r.Table.AppendOwners(room[:0], consistenthash.Slot(hash), n) {
+		urls = append(urls, r.Table.Nodes()[i].ID)
+	}
+	return urls
+}
+
+// PreviousOwners returns the other processes that may still have the entry of the key with this hash, the latest
+// first: those of the first n owners in each recent table that came before this process. One may be named twice.
+func (r *Ring) PreviousOwners(hash uint64, n int, at int64) (urls []string) {
+	var room [MaxPreferred]int
+	changed := false
+	for _, old := range r.Recent {
+		if old.Until <= at {
+			continue
+		}
+		changed = true
+		for _, i := range old.Table.AppendOwners(room[:0], consistenthash.Slot(hash), n) {
+			url := old.Table.Nodes()[i].ID
+			if url == r.URL {
+				break // the rest owned the key before this process did, if ever: see older tables
+			}
+			urls = append(urls, url)
+		}
+	}
+	if !changed {
+		return nil
+	}
+	// The next owner may have been the first in a ring that this process never had, because two changes came
+	// together (TestNothingIsStaleDuringDeploy).
+	return append(urls, slices.DeleteFunc(r.Owners(hash, n), func(url string) bool { return url == r.URL })...)
+}
+
+// Prefers reports whether this process is among the first n owners of the key with this hash, by
+// the current table or by a recent one that peers may still use.
+func (r *Ring) Prefers(hash uint64, n int, at int64) bool {
+	return r.PreferredUntil(hash, n, at) > at
+}
+
+// PreferredUntil returns until when this process is preferred: forever by the current table, until
+// the end of its grace by a recent one, and until at if it is not preferred.
+func (r *Ring) PreferredUntil(hash uint64, n int, at int64) int64 {
+	slot := consistenthash.Slot(hash)
+	if r.Alone() || amongOwners(r.Table, r.Self, slot, n) {
+		return clock.Never
+	}
+	for _, old := range r.Recent { // the latest first
+		if old.Until > at && amongOwners(old.Table, old.Self, slot, n) {
+			return old.Until
+		}
+	}
+	return at
+}
+
+func amongOwners(t *consistenthash.Table, self, slot, n int) bool {
+	if self < 0 {
+		return false
+	}
+	var room [MaxPreferred]int
+	return slices.Contains(t.AppendOwners(room[:0], slot, n), self)
+}
