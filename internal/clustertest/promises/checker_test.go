@@ -12,21 +12,25 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// The checker of the promises of Set, Remove and Clear. It reads the history of calls on many
-// nodes, and finds each Get that returned a value which it must not return. trial_test.go
-// makes the calls.
+// The checker of the promises of Set, Remove, RemovePrefix and Clear. It reads the history of
+// calls on many nodes, and finds each Get that returned a value which it must not return.
+// calls_test.go makes the calls.
 //
 // Every key has a version at its origin. A writer raises the version first, and then calls
 // Remove, Set or Clear. The version when that call began is the call's floor. Once the call
 // binds a node, a Get that starts there returns no older version. The exception is the value
-// of a Set that had not finished when the call began. A call binds
+// of a Set that had not returned when the call began. A call binds
 //
 //   - the calling process as soon as it returns, whatever it returns,
 //   - the processes in the caller's view, and in the views of those, that a
 //     *PartialError does not name, as soon as it returns,
 //   - each other process a while after it has contact with one that is bound.
 //
-// A call binds no process if its own process is killed before it returns.
+// A call that returns nil without faults binds all processes at once. A call binds no process
+// if its own process is killed before it returns.
+//
+// A page is made of a user, so a process that a *PartialError names may make it of an old one.
+// Such a call binds the readers of a page once it binds all processes.
 
 const (
 	// syncTime is how long after contact a process may still serve values whose invalidation
@@ -38,8 +42,8 @@ const (
 	// next sync: each does so once a second, with a random peer.
 	indirectSyncTime = 10 * time.Second
 
-	// callLimit is how long after its start a Set may still run if its caller's context has ended.
-	callLimit = 2100 * time.Millisecond
+	// fetchTime is how long a Get may join a fetch that was answered before its owner was bound.
+	fetchTime = 4 * time.Second
 
 	unbound = time.Duration(math.MaxInt64)
 )
@@ -51,7 +55,7 @@ type stamp struct {
 	at    time.Duration // since the history began
 }
 
-// A change is one call of Set, Remove or Clear.
+// A change is one call of Set, Remove, RemovePrefix or Clear.
 type change struct {
 	kind       string
 	node       int
@@ -59,15 +63,10 @@ type change struct {
 	start, end stamp          // end.order is 0 while it runs
 	sights     [4]sight       // just before and after it began, and just before and after it returned
 	unfinished []int          // the nodes that its *PartialError names
+	gone       []int          // other nodes that were killed, or had begun to leave, when it returned
 	partial    bool
-	impatient  bool // its context ended before it returned
-	lost       bool // its process was killed before it returned, or it returned an unexpected error
-}
-
-// endsAfter reports whether a Set may still run at this moment. It continues after its
-// caller's context has ended.
-func (c *change) endsAfter(s stamp) bool {
-	return c.end.order == 0 || c.end.order > s.order || c.impatient && c.start.at+callLimit >= s.at
+	everywhere bool // it returned nil, and all nodes could reach each other
+	lost       bool // its process was killed before it returned, or its cache was closed
 }
 
 // confirmed returns the nodes that have acknowledged a change which has returned. These are
@@ -96,27 +95,19 @@ func (c *change) confirmed() []int {
 	return all
 }
 
-// promise returns the number of the promise by which a change binds a node:
+// promise returns the number, in docs/guarantees.md, of the promise by which a change binds a node:
 //
-//   - 4: a Remove that returns nil binds all nodes that the caller can know,
-//   - 5: so does a Set or Clear,
-//   - 7: a call that returns a *PartialError binds its own node,
-//   - 8: it also binds the nodes that have acknowledged, and those that it names a while after
-//     contact,
-//   - 9: nodes that the caller could not know are bound a while after contact.
+//   - 7: a call that returns nil binds all nodes that the caller can know,
+//   - 9: a call that returns a *PartialError binds its own node and those that have acknowledged,
+//   - 10: other nodes are bound a while after contact.
 func (c *change) promise(node int) int {
 	switch {
-	case node == c.node && c.partial:
-		return 7
-	case node == c.node || !c.partial && slices.Contains(c.confirmed(), node):
-		if c.kind == "Remove" {
-			return 4
-		}
-		return 5
-	case c.partial && (slices.Contains(c.unfinished, node) || slices.Contains(c.confirmed(), node)):
-		return 8
+	case !c.everywhere && node != c.node && !slices.Contains(c.confirmed(), node):
+		return 10
+	case c.partial:
+		return 9
 	}
-	return 9
+	return 7
 }
 
 func (c *change) String() string {
@@ -125,7 +116,7 @@ func (c *change) String() string {
 	case c.end.order == 0:
 		result = "running"
 	case c.lost:
-		result = "killed"
+		result = "killed or closed"
 	case c.partial:
 		result = fmt.Sprint("unconfirmed by ", c.unfinished)
 	}
@@ -199,7 +190,10 @@ func (r *record) check() []violation {
 			if c.end.order == 0 || c.end.order > got.start.order || got.start.at < due[c][got.node] || got.version >= c.floors[got.key] {
 				continue
 			}
-			if s := got.set; s != nil && (s.endsAfter(c.start) || got.start.at < due[s][got.node]) {
+			if s := got.set; s != nil && (s.end.order == 0 || s.end.order > c.start.order) {
+				continue
+			}
+			if c.partial && isPage(got.key) && got.start.at < c.pagesDue(due[c]) {
 				continue
 			}
 			found = append(found, violation{c.promise(got.node), got, c})
@@ -215,6 +209,9 @@ func (r *record) due(c *change) []time.Duration {
 	due := slices.Repeat([]time.Duration{unbound}, r.nodes)
 	if c.end.order == 0 || c.lost {
 		return due
+	}
+	if c.everywhere {
+		return slices.Repeat([]time.Duration{c.end.at}, r.nodes)
 	}
 	due[c.node] = c.end.at
 	for _, n := range c.confirmed() {
@@ -239,6 +236,18 @@ func (r *record) due(c *change) []time.Duration {
 		}
 	}
 	return due
+}
+
+// pagesDue returns the time from which a partial change binds the readers of pages. due is that
+// of each node.
+func (c *change) pagesDue(due []time.Duration) time.Duration {
+	last := c.end.at
+	for n := range c.sights[2] {
+		if !slices.Contains(c.gone, n) {
+			last = max(last, due[n])
+		}
+	}
+	return last + min(fetchTime, unbound-last)
 }
 
 // A violation is a read that a change forbids.
@@ -269,8 +278,12 @@ func TestCheckerKnowsThePromises(t *testing.T) {
 	remove := call("Remove", 10, 11, all)
 	lost := call("Remove", 10, 11, all)
 	lost.lost = true
-	impatient := set(1, 8.5, 8.5, 2)
-	impatient.impatient = true
+	everywhere := call("Remove", 10, 11, alone)
+	everywhere.everywhere = true
+	ofPage := func(c *change) *change {
+		c.floors = map[string]int{steady.page(): 5}
+		return c
+	}
 	contact := func(i, j int, from, to float64, met bool) map[[2]int][]span {
 		return map[[2]int][]span{{i, j}: {{second(from), second(to), met}}}
 	}
@@ -283,33 +296,35 @@ func TestCheckerKnowsThePromises(t *testing.T) {
 		spans  map[[2]int][]span
 		want   int // the broken promise, 0 for none
 	}{
-		"stale after Remove":                     {remove, 1, 12, 4, nil, nil, 4},
-		"stale after Clear":                      {call("Clear", 10, 11, all), 2, 12, 4, nil, nil, 5},
+		"stale after Remove":                     {remove, 1, 12, 4, nil, nil, 7},
+		"stale after Clear":                      {call("Clear", 10, 11, all), 2, 12, 4, nil, nil, 7},
 		"stale during Remove":                    {remove, 1, 10.5, 4, nil, nil, 0},
 		"fresh":                                  {remove, 1, 12, 5, nil, nil, 0},
 		"caller is killed":                       {lost, 0, 12, 4, nil, nil, 0},
-		"own after partial":                      {call("Remove", 10, 12, all, 1), 0, 13, 4, nil, nil, 7},
-		"unnamed after partial":                  {call("Remove", 10, 12, all, 1), 2, 13, 4, nil, nil, 8},
+		"own after partial":                      {call("Remove", 10, 12, all, 1), 0, 13, 4, nil, nil, 9},
+		"unnamed after partial":                  {call("Remove", 10, 12, all, 1), 2, 13, 4, nil, nil, 9},
 		"named after partial":                    {call("Remove", 10, 12, all, 1), 1, 60, 4, nil, nil, 0},
-		"named in contact":                       {call("Remove", 10, 12, all, 1), 1, 15, 4, nil, contact(0, 1, 0, 20, false), 8},
+		"named in contact":                       {call("Remove", 10, 12, all, 1), 1, 15, 4, nil, contact(0, 1, 0, 20, false), 10},
 		"named in contact for less than 3 s":     {call("Remove", 10, 12, all, 1), 1, 30, 4, nil, contact(0, 1, 0, 14, false), 0},
 		"named and not yet due":                  {call("Remove", 10, 12, all, 1), 1, 14, 4, nil, contact(0, 1, 0, 20, false), 0},
 		"behind one that was not seen":           {call("Remove", 10, 12, line, 1), 2, 13, 4, nil, nil, 0},
-		"seen by one that confirmed":             {call("Remove", 10, 11, line), 2, 12, 4, nil, nil, 4},
+		"seen by one that confirmed":             {call("Remove", 10, 11, line), 2, 12, 4, nil, nil, 7},
 		"unseen":                                 {call("Remove", 10, 11, alone), 1, 60, 4, nil, nil, 0},
-		"unseen, met again":                      {call("Remove", 10, 11, alone), 1, 33, 4, nil, contact(0, 1, 30, 40, true), 9},
+		"unseen, met again":                      {call("Remove", 10, 11, alone), 1, 33, 4, nil, contact(0, 1, 30, 40, true), 10},
 		"unseen, met again just now":             {call("Remove", 10, 11, alone), 1, 32, 4, nil, contact(0, 1, 30, 40, true), 0},
-		"heard of from another":                  {call("Remove", 10, 12, all, 2), 2, 33, 4, nil, contact(1, 2, 30, 40, true), 8},
+		"heard of from another":                  {call("Remove", 10, 12, all, 2), 2, 33, 4, nil, contact(1, 2, 30, 40, true), 10},
 		"heard of from another, seen throughout": {call("Remove", 10, 12, all, 2), 2, 21, 4, nil, contact(1, 2, 0, 40, false), 0},
-		"heard of from another for long":         {call("Remove", 10, 12, all, 2), 2, 22, 4, nil, contact(1, 2, 0, 40, false), 8},
+		"heard of from another for long":         {call("Remove", 10, 12, all, 2), 2, 22, 4, nil, contact(1, 2, 0, 40, false), 10},
 		"value of a Set that was unfinished":     {remove, 1, 12, 4, set(1, 8, 10.5), nil, 0},
-		"value of a Set that had finished":       {remove, 1, 12, 4, set(1, 8, 9), nil, 4},
-		"Set unconfirmed there":                  {remove, 2, 12, 4, set(1, 7, 9, 2), nil, 0},
-		"Set unconfirmed elsewhere":              {remove, 1, 12, 4, set(1, 7, 9, 2), nil, 4},
-		"Set that goes on without its caller":    {remove, 1, 12, 4, impatient, nil, 0},
+		"value of a Set that had finished":       {remove, 1, 12, 4, set(1, 8, 9), nil, 7},
+		"Set unconfirmed there":                  {remove, 2, 12, 4, set(1, 7, 9, 2), nil, 7},
+		"unseen, without faults":                 {everywhere, 1, 12, 4, nil, nil, 7},
+		"page after Remove":                      {ofPage(call("Remove", 10, 11, all)), 1, 12, 4, nil, nil, 7},
+		"page while a node is not bound":         {ofPage(call("Remove", 10, 12, all, 1)), 2, 60, 4, nil, nil, 0},
+		"page when all are bound":                {ofPage(call("Remove", 10, 12, all, 1)), 2, 19, 4, nil, contact(0, 1, 0, 20, false), 9},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := &read{node: c.node, key: "k", start: at(c.at), version: c.old, set: c.set}
+			got := &read{node: c.node, key: slices.Collect(maps.Keys(c.change.floors))[0], start: at(c.at), version: c.old, set: c.set}
 			r := record{nodes: 3, changes: []*change{c.change}, reads: []*read{got}, spans: c.spans}
 			if c.set != nil {
 				r.changes = append(r.changes, c.set)

@@ -12,13 +12,14 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // The example of Cache.Remove for groups, in a cluster: an entry's key has the generation of each of its
 // groups. After a group was removed, no process gets an entry from before.
 func TestRemovedGroupIsGoneEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		generations := cachetest.Caches(c, "generations", func(context.Context, string) (string, time.Duration, error) {
 			time.Sleep(3 * time.Millisecond)
 			return rand.Text(), time.Hour, nil

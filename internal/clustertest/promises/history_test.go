@@ -10,22 +10,76 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/cachetest"
 )
 
 // A history writes the record of a running cluster, and is the origin of its keys.
 type history struct {
-	cluster *cachetest.Cluster
-	began   time.Time
+	began time.Time
 
 	mu       sync.Mutex // guards the fields below
 	order    int
 	record   record
-	versions map[string]int
-	values   map[string]*change // all values so far, each with the Set that supplied it
-	network  []plight           // of each node
-	apart    map[[2]int]bool    // pairs that did not know each other at the last look
-	events   []event            // faults
+	nodes    []*peercache.Node
+	network  []plight // of each node
+	versions map[row]int
+	values   []source                 // all so far, by their serial numbers from 1 on
+	missing  map[string]source        // by key: the highest version and the last time that it was not found
+	failed   map[string]time.Duration // by key: when a load last failed
+	cleared  bool                     // a Clear has begun
+	apart    map[[2]int]bool          // pairs that did not know each other at the last look
+	events   []event
+}
+
+// A source says where a value or a "not found" comes from.
+type source struct {
+	key     string
+	serial  int // of a value
+	version int // of the key's row
+	absent  bool
+	isNew   bool    // a process with the new type has made it
+	set     *change // the Set that supplied the value, or the user of a page; nil if there is none
+	caller  *caller // whose context the loader had
+	made    stamp
+	until   time.Duration // when it expires, StaleFor included
+}
+
+func (s source) String() string {
+	return fmt.Sprintf("value %d of %s@%d, made at %v (not found: %v, by a Set: %v)", s.serial, s.key, s.version, s.made.at, s.absent, s.set != nil)
+}
+
+// A plight is the state of a node's network and process.
+type plight struct {
+	gone, killed bool
+	slow         bool // it is paused, loses packets, or is not near
+	cutOff       bool // with the others that are
+}
+
+// nearness is the longest delay of a node that counts as in contact. Twice that is well below
+// every timeout.
+const nearness = 25 * time.Millisecond
+
+type event struct {
+	stamp
+	text string
+}
+
+func newHistory() *history {
+	return &history{
+		began:    time.Now(),
+		record:   record{spans: make(map[[2]int][]span)},
+		versions: make(map[row]int),
+		missing:  make(map[string]source),
+		failed:   make(map[string]time.Duration),
+		apart:    make(map[[2]int]bool),
+	}
+}
+
+// add adds the next node.
+func (h *history) add(n *peercache.Node) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.nodes, h.network = append(h.nodes, n), append(h.network, plight{})
+	h.record.nodes++
 }
 
 func (h *history) nowLocked() stamp {
@@ -42,50 +96,131 @@ func (h *history) now() stamp {
 func (h *history) String() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return fmt.Sprintf("%d nodes, %d changes, %d Gets of %d keys, %d values",
-		h.record.nodes, len(h.record.changes), len(h.record.reads), len(h.versions), len(h.values))
+	return fmt.Sprintf("%d nodes, %d events, %d changes, %d Gets, %d values",
+		h.record.nodes, len(h.events), len(h.record.changes), len(h.record.reads), len(h.values))
 }
 
-// commit raises the version of a key, and returns the new one.
-func (h *history) commit(key string) int {
+// commit raises the versions of rows.
+func (h *history) commit(rows ...row) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.versions[key]++
-	return h.versions[key]
+	for _, r := range rows {
+		h.versions[r]++
+	}
 }
 
-func (h *history) version(key string) int {
+func (h *history) version(r row) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.versions[key]
+	return h.versions[r]
 }
 
-// value returns a new, unique value of a key.
-func (h *history) value(key string, version int, by *change) string {
+// absentVersion reports whether a row with this version is deleted.
+func absentVersion(version int) bool { return version%5 == 4 }
+
+// value records a new value, and returns its serial number.
+func (h *history) value(from source, lifetime time.Duration) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	v := fmt.Sprint(key, "@", version, "#", len(h.values))
-	h.values[v] = by
-	return v
+	from.serial, from.made = len(h.values)+1, h.nowLocked()
+	from.until = from.made.at + min(lifetime, unbound-from.made.at)
+	h.values = append(h.values, from)
+	return from.serial
+}
+
+// limit records that the lifetime of a value has begun by now.
+func (h *history) limit(serial int, lifetime time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.values[serial-1].until = h.nowLocked().at + lifetime
+}
+
+// miss records that a loader has not found a key.
+func (h *history) miss(from source, lifetime time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	from.version, from.made = max(from.version, h.missing[from.key].version), h.nowLocked()
+	from.until = from.made.at + lifetime
+	h.missing[from.key] = from
+}
+
+// fail records that the load of some keys has failed.
+func (h *history) fail(keys []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, key := range keys {
+		h.failed[key] = h.nowLocked().at
+	}
+}
+
+func (h *history) hasFailed(key string, since time.Duration) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	at, failed := h.failed[key]
+	return failed && at >= since
+}
+
+func (h *history) countValues(key string) (n int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, v := range h.values {
+		if v.key == key {
+			n++
+		}
+	}
+	return n
+}
+
+// source returns the source of a Get's result, or an error if it has none. A "not found" does
+// not say which load it comes from, and is taken for the most recent.
+func (h *history) source(key string, serial int, found bool) (source, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	from, missed := h.missing[key]
+	switch {
+	case !found && missed:
+		return from, nil
+	case !found:
+		return source{}, fmt.Errorf("Get(%s): not found, which no loader has said", key)
+	case serial < 1 || serial > len(h.values):
+		return source{}, fmt.Errorf("Get(%s) returns a value that no load or Set has supplied", key)
+	case h.values[serial-1].key != key:
+		return source{}, fmt.Errorf("Get(%s) returns a value of %s", key, h.values[serial-1].key)
+	}
+	return h.values[serial-1], nil
+}
+
+// read records the result of a Get that began at start.
+func (h *history) read(node int, start stamp, from source) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.record.reads = append(h.record.reads, &read{
+		node: node, key: from.key, start: start, end: h.nowLocked(), version: from.version, absent: from.absent, set: from.set,
+	})
 }
 
 // sees returns the members that each node knows.
 func (h *history) sees() sight {
-	n := h.cluster.Len()
-	index := make(map[string]int, n)
-	for i := range n {
-		index[h.cluster.Node(i).Self().URL] = i
-	}
-	s := make(sight, n)
-	for i := range n {
-		for _, p := range h.cluster.Node(i).Peers() {
-			s[i] = append(s[i], index[p.URL])
+	h.mu.Lock()
+	nodes := h.nodes
+	h.mu.Unlock()
+	s := make(sight, len(nodes))
+	for i, n := range nodes {
+		for _, p := range n.Peers() {
+			if j := indexOf(nodes, p.URL); j >= 0 {
+				s[i] = append(s[i], j)
+			}
 		}
 	}
 	return s
 }
 
-// begin records that a node is about to call Set, Remove or Clear.
+func indexOf(nodes []*peercache.Node, url string) int {
+	return slices.IndexFunc(nodes, func(n *peercache.Node) bool { return n.Self().URL == url })
+}
+
+// begin records that a node is about to call Set, Remove, RemovePrefix or Clear. A page must
+// come with its user: otherwise it may be made of the old user again.
 func (h *history) begin(kind string, node int, keys []string) *change {
 	c := &change{kind: kind, node: node, floors: make(map[string]int)}
 	c.sights[0] = h.sees()
@@ -93,93 +228,78 @@ func (h *history) begin(kind string, node int, keys []string) *change {
 	defer h.mu.Unlock()
 	c.start = h.nowLocked()
 	for _, key := range keys {
-		c.floors[key] = h.versions[key]
+		c.floors[key] = h.versions[rowOf(key)]
 	}
 	h.record.changes = append(h.record.changes, c)
+	h.cleared = h.cleared || kind == "Clear"
 	// The call reads its list of members in the instant in which it begins, and the list may
 	// change in that instant.
 	h.lookAgain(&c.sights[1])
 	return c
 }
 
+func (h *history) hasCleared() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.cleared
+}
+
 // lookAgain records the members that each node knows when this instant is over.
 func (h *history) lookAgain(at *sight) {
-	go func() {
-		<-time.After(time.Nanosecond)
+	time.AfterFunc(time.Nanosecond, func() {
 		s := h.sees()
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		*at = s
-	}()
+	})
 }
 
-// finish records the result of a change. It returns the error if a change must not return it.
-func (h *history) finish(c *change, err error, impatient bool) error {
+// finish records the result of a change. reachable says that all nodes can reach each other.
+func (h *history) finish(c *change, err error, reachable bool) {
 	s := h.sees()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	c.end, c.sights[2] = h.nowLocked(), s
 	h.lookAgain(&c.sights[3]) // a peer may name a member before its ring has it
-	c.lost, c.impatient = h.plightLocked(c.node).killed, impatient && err != nil
-	if err == nil {
-		return nil
-	}
 	var partial *peercache.PartialError
-	if partial, c.partial = errors.AsType[*peercache.PartialError](err); !c.partial {
-		c.lost = true
-		return err
-	}
-	for i := range h.cluster.Len() {
-		if partial.Peers[h.cluster.Node(i).Self().URL] != nil {
+	partial, c.partial = errors.AsType[*peercache.PartialError](err)
+	c.lost = h.network[c.node].killed || err != nil && !c.partial
+	c.everywhere = reachable && err == nil
+	for i, n := range h.nodes {
+		switch {
+		case c.partial && partial.Peers[n.Self().URL] != nil:
 			c.unfinished = append(c.unfinished, i)
+		case h.network[i].gone:
+			c.gone = append(c.gone, i)
 		}
 	}
-	return nil
 }
 
-// read records the result of a Get that began at start. It returns an error if no origin can
-// have supplied that result. If the key was not found, its version is the last one for which
-// absentVersion is true.
-func (h *history) read(node int, key string, start stamp, value string, found bool) error {
+// event records an event, and how it changes some nodes. Call it before a change that breaks
+// contact, and after a change that restores it.
+func (h *history) event(text string, nodes []int, change func(*plight)) {
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	got := &read{node: node, key: key, start: start, end: h.nowLocked()}
-	if found {
-		set, known := h.values[value]
-		rest, ours := strings.CutPrefix(value, key+"@")
-		if !known || !ours {
-			return fmt.Errorf("node %d: Get(%s) = %q, which is no value of the key", node, key, value)
-		}
-		_, _ = fmt.Sscanf(rest, "%d#", &got.version)
-		got.set = set
-	} else {
-		got.absent = true
-		for got.version = h.versions[key]; !absentVersion(got.version); got.version-- {
-			if got.version < 0 {
-				return fmt.Errorf("node %d: Get(%s): not found, and there always was a value", node, key)
-			}
-		}
+	for _, i := range nodes {
+		change(&h.network[i])
 	}
-	h.record.reads = append(h.record.reads, got)
-	return nil
-}
-
-func (h *history) plightLocked(i int) *plight {
-	for len(h.network) <= i {
-		h.network = append(h.network, plight{})
-	}
-	return &h.network[i]
-}
-
-// fault records a change of the network. Call it before a change that breaks contact, and
-// after a change that restores it.
-func (h *history) fault(text string, change func(of func(i int) *plight)) {
-	h.mu.Lock()
-	change(h.plightLocked)
 	now := h.nowLocked()
 	h.events = append(h.events, event{now, fmt.Sprintf("%v: %s", now.at, text)})
 	h.mu.Unlock()
-	h.look()
+	if len(nodes) > 0 {
+		h.look()
+	}
+}
+
+func (h *history) isKilled(node int) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.network[node].killed
+}
+
+func (h *history) hasKilled() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(h.network, func(p plight) bool { return p.killed })
 }
 
 // look updates the spans of contact.
@@ -188,13 +308,12 @@ func (h *history) look() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	at := time.Since(h.began)
-	h.record.nodes = len(s)
 	for j := range s {
 		for i := range j {
-			a, b, pair := *h.plightLocked(i), *h.plightLocked(j), [2]int{i, j}
+			a, b, pair := h.network[i], h.network[j], [2]int{i, j}
 			spans := h.record.spans[pair]
 			apart := !slices.Contains(s[i], j) || !slices.Contains(s[j], i)
-			near := !apart && !a.gone && !b.gone && !a.paused && !b.paused && a.group == b.group && a.delay+b.delay <= nearness
+			near := !apart && !a.gone && !b.gone && !a.slow && !b.slow && a.cutOff == b.cutOff
 			open := len(spans) > 0 && spans[len(spans)-1].to == unbound
 			switch {
 			case near && !open:
@@ -210,7 +329,6 @@ func (h *history) look() {
 // verdict checks the record. It returns the number of reads that break a promise, and the
 // story of the first one.
 func (h *history) verdict() (broken int, text string) {
-	h.look()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	found := h.record.check()
@@ -251,63 +369,26 @@ func (h *history) storyLocked(of *read) string {
 	return text.String()
 }
 
-// A plight is the state of a node's network and process.
-type plight struct {
-	gone, killed, paused bool
-	group                int
-	delay                time.Duration
-}
-
-type event struct {
-	stamp
-	text string
-}
-
-// nearness is the longest delay between two nodes that count as in contact. It is well below
-// every timeout.
-const nearness = 50 * time.Millisecond
-
-func newHistory(c *cachetest.Cluster) *history {
-	h := &history{
-		cluster:  c,
-		began:    time.Now(),
-		versions: make(map[string]int),
-		values:   make(map[string]*change),
-		apart:    make(map[[2]int]bool),
-	}
-	h.record.spans = make(map[[2]int][]span)
-	return h
-}
-
-// absentVersion reports whether the loader returns ErrNotFound for this version of a key.
-func absentVersion(version int) bool { return version%8 == 7 }
-
 func TestHistoryRejectsUnknownValues(t *testing.T) {
-	h := newHistory(nil)
-	h.commit("a")
-	value := h.value("a", 1, nil)
-	if err := h.read(0, "a", h.now(), value, true); err != nil {
-		t.Error(err)
-	}
-	if err := h.read(0, "b", h.now(), value, true); err == nil {
-		t.Error("another key's value: no error")
-	}
-	if err := h.read(0, "a", h.now(), value+"0", true); err == nil {
-		t.Error("an unknown value: no error")
-	}
-	if err := h.read(0, "a", h.now(), "", false); err == nil {
-		t.Error("not found, where there always was a value: no error")
-	}
-	for h.commit("a") < 10 {
-	}
-	if err := h.read(0, "a", h.now(), "", false); err != nil {
-		t.Error(err)
-	}
-	var versions []int
-	for _, r := range h.record.reads {
-		versions = append(versions, r.version)
-	}
-	if !slices.Equal(versions, []int{1, 7}) {
-		t.Errorf("recorded reads of versions %d, want 1, and 7, the last that was not found", versions)
+	h := newHistory()
+	serial := h.value(source{key: "a", version: 1}, time.Hour)
+	h.miss(source{key: "b", version: 9, absent: true}, 0)
+	h.miss(source{key: "b", version: 4, absent: true}, 0) // a slow load
+	for name, c := range map[string]struct {
+		key    string
+		serial int
+		found  bool
+		want   int // the version, 0 for an error
+	}{
+		"the key's value":       {"a", serial, true, 1},
+		"another key's value":   {"b", serial, true, 0},
+		"an unknown value":      {"a", serial + 1, true, 0},
+		"a value of a new type": {"a", 0, true, 0},
+		"always found":          {"a", 0, false, 0},
+		"not found twice":       {"b", 0, false, 9},
+	} {
+		if got, err := h.source(c.key, c.serial, c.found); got.version != c.want || (err != nil) != (c.want == 0) {
+			t.Errorf("%s: version %d, %v, want %d", name, got.version, err, c.want)
+		}
 	}
 }

@@ -17,51 +17,6 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-func TestRemoveAndSetReachAllProcesses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 4)
-		o := &clustertest.Origin{}
-		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: time.Hour})
-		for owner := range caches {
-			key := clustertest.OwnedBy(t, c, caches[0], fmt.Sprint("k", owner, "-"), owner)
-			for from := range caches {
-				for _, cache := range caches {
-					clustertest.WantValue(t, cache, key)
-				}
-				before := o.Of(key)
-				if err := caches[from].Remove(t.Context(), key); err != nil {
-					t.Fatalf("Remove at %d of a key of %d: %v", from, owner, err)
-				}
-				for i, cache := range caches {
-					if v, ok := cache.Peek(key); ok {
-						t.Errorf("node %d holds %q after Remove at %d", i, v, from)
-					}
-				}
-				clustertest.WantValue(t, caches[(from+1)%4], key)
-				if n := o.Of(key) - before; n != 1 {
-					t.Errorf("%d loads after Remove, want 1", n)
-				}
-
-				set := fmt.Sprint("set at ", from)
-				if err := caches[from].Set(t.Context(), key, set, time.Hour); err != nil {
-					t.Fatalf("Set at %d of a key of %d: %v", from, owner, err)
-				}
-				for i, cache := range caches {
-					if v, err := cache.Get(t.Context(), key); err != nil || v != set {
-						t.Errorf("node %d: Get after Set = %q, %v, want %q", i, v, err, set)
-					}
-				}
-				if n := o.Of(key) - before; n != 1 {
-					t.Errorf("%d loads after Set, want none more", n-1)
-				}
-				if err := caches[from].Remove(t.Context(), key); err != nil {
-					t.Fatal(err)
-				}
-			}
-		}
-	})
-}
-
 func TestRemoveSupersedesRunningLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int32
@@ -129,7 +84,7 @@ func TestSetSupersedesRunningLoad(t *testing.T) {
 
 func TestRemoveDuringLoadCausesOneMoreLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		var calls atomic.Int32
 		caches := cachetest.Caches(c, "c", func(context.Context, string) (int32, time.Duration, error) {
 			n := calls.Add(1)
@@ -174,7 +129,7 @@ func TestPartialErrorNamesSilentPeers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, 4)
+				c := clustertest.NewCluster(t, 4)
 				caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
 				key := clustertest.OwnedBy(t, c, caches[0], "k", 1)
 				for _, cache := range caches {
@@ -224,7 +179,7 @@ func TestPartialErrorNamesSilentPeers(t *testing.T) {
 
 func TestOnInvalidateHearsOfAllBeforeCallReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		var mu sync.Mutex
 		heard := make(map[string]int)
 		caches := cachetest.Caches(c, "c", clustertest.ValueOf, &peercache.Options{OnInvalidate: func(i peercache.Invalidation) {
@@ -265,7 +220,7 @@ func TestOnInvalidateHearsOfAllBeforeCallReturns(t *testing.T) {
 
 func TestOnInvalidateHearsThatCacheIsEmptied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		var emptied atomic.Int32
 		cachetest.Caches(c, "c", clustertest.ValueOf, &peercache.Options{OnInvalidate: func(i peercache.Invalidation) {
 			if len(i.Keys) == 0 && i.Prefix == "" {
@@ -292,7 +247,7 @@ func TestSlowOnInvalidateDelaysNoGet(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := cachetest.NewCluster(t, 2)
+				c := cachetest.NewCluster(t, 2) // without delays, so that a Get takes no time
 				asker := peercache.New("c", clustertest.ValueOf, &peercache.Options{Node: c.Node(0)})
 				peercache.New("c", clustertest.ValueOf, &peercache.Options{Node: c.Node(1), OnInvalidate: func(i peercache.Invalidation) {
 					time.Sleep(time.Duration(len(i.Keys)) * 400 * time.Millisecond)
@@ -317,7 +272,7 @@ func TestSlowOnInvalidateDelaysNoGet(t *testing.T) {
 // each other, and the documentation asks for a context that has ended.
 func TestOnInvalidateRemovesFromAnotherCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		pages := cachetest.Caches(c, "pages", clustertest.ValueOf, nil)
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()

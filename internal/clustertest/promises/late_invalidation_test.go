@@ -73,7 +73,7 @@ func TestValueOutlivesTombstoneThatOnlyPeerHas(t *testing.T) {
 
 func TestSetWithEndedContextTakesEffectHere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
+		c := clustertest.NewCluster(t, 2)
 		c.Delay(0, 10*time.Millisecond) // the caller reads before the owner has the value
 		var loads atomic.Int32
 		caches := cachetest.Caches(c, "c", numbered(&loads), &peercache.Options{CopyTTL: time.Hour})
@@ -206,32 +206,6 @@ func TestPausedProcessWithoutPeersCachesNewLoads(t *testing.T) {
 		}
 		if v := mustGet(t, cache, keys[0]); v != old {
 			t.Errorf("Get after a sync = %d, want %d", v, old)
-		}
-	})
-}
-
-func TestNodeThatHasJustJoinedServesNothingRemoved(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 2)
-		var row atomic.Int64
-		load := func(context.Context, string) (int64, time.Duration, error) { return row.Load(), time.Hour, nil }
-		cachetest.Caches(c, "rows", load, nil)
-		for range 5 {
-			young := c.Add()
-			caches := cachetest.Caches(c, "rows", load, nil)
-			for i := range 20 { // others hear of the node meanwhile
-				key, writer := fmt.Sprint(i), i%young
-				if _, err := caches[young].Get(t.Context(), key); err != nil {
-					t.Error(err)
-				}
-				want := row.Add(1)
-				if err := caches[writer].Remove(t.Context(), key); err != nil {
-					t.Errorf("Remove at node %d: %v", writer, err)
-				}
-				if got, err := caches[young].Get(t.Context(), key); got < want || err != nil {
-					t.Errorf("node %d gets %d, %v after a Remove at node %d, want %d", young, got, err, writer, want)
-				}
-			}
 		}
 	})
 }

@@ -11,14 +11,15 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := cachetest.NewCluster(t, 5)
+		c := clustertest.NewCluster(t, 5)
 		l := new(versionedOrigin)
 		caches := cachetest.Caches(c, "c", l.load, &peercache.Options{CopyTTL: time.Hour})
-		keys := slices.Concat(keysOfEach(t, c, caches[0], "k", 20)...)
+		keys := slices.Concat(keysOfEach(t, c, caches[0], 20)...)
 		readAll := func() {
 			for i, cache := range caches {
 				wantAny(t, i, cache, keys...)
@@ -98,10 +99,10 @@ func TestHungPeerDelaysOnlyRemove(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const hung = 2
-				c := cachetest.NewCluster(t, 5)
+				c := clustertest.NewCluster(t, 5)
 				l := new(versionedOrigin)
 				caches := cachetest.Caches(c, "c", l.load, &peercache.Options{CopyTTL: time.Hour})
-				keys := slices.Concat(keysOfEach(t, c, caches[0], "k", hang.removes)...)
+				keys := slices.Concat(keysOfEach(t, c, caches[0], hang.removes)...)
 				for i, cache := range caches {
 					l.wantLatest(t, i, cache, keys...)
 				}
@@ -163,11 +164,11 @@ func TestHungPeerDelaysOnlyRemove(t *testing.T) {
 func TestLongPartitionedNodeServesNothingOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const away = 3
-		c := cachetest.NewCluster(t, 4)
+		c := clustertest.NewCluster(t, 4)
 		l := new(versionedOrigin)
 		opts := &peercache.Options{CopyTTL: time.Hour}
 		caches := cachetest.Caches(c, "c", l.load, opts)
-		owned := keysOfEach(t, c, caches[0], "k", 30)
+		owned := keysOfEach(t, c, caches[0], 30)
 		keys := slices.Concat(owned...)
 		for i, cache := range caches {
 			l.wantLatest(t, i, cache, keys...)
@@ -241,13 +242,13 @@ func awaitSight(t *testing.T, c *cachetest.Cluster, pairs ...[2]int) {
 func TestNewCacheGetsNoValueRemovedEarlier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const away = 2
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		for i := range 3 {
 			c.Delay(i, 5*time.Millisecond)
 		}
 		l := new(versionedOrigin)
 		caches := cachetest.Caches(c, "c", l.load, nil)
-		keys := keysOfEach(t, c, caches[0], "k", 30)[away]
+		keys := keysOfEach(t, c, caches[0], 30)[away]
 		l.wantLatest(t, away, caches[away], keys...)
 		caches[1].Close()
 		c.Partition([]int{away})

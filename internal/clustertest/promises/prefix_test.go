@@ -15,7 +15,7 @@ import (
 func TestRemovePrefixRemovesGroupEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var o clustertest.Origin
-		c := cachetest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{Replicas: 1})
 		alone := peercache.New("alone", o.Load, nil)
 		var keys []string

@@ -2,61 +2,183 @@ package promises_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 )
 
-// A scenario has the faults of a trial, and its length. A node that is cut off for more than a
+// A scenario has the events of a trial, and its length. A node that is cut off for more than a
 // few seconds is declared dead. After more than a minute, its peers may have dropped the
 // tombstones of the keys whose invalidation it missed.
 type scenario struct {
 	name   string
-	faults []string
+	events []string
 	length time.Duration
+	weight int // how often it is chosen; long ones cost more
 }
 
 var scenarios = []scenario{
-	{"calm", nil, 20 * time.Second},
-	{"delays", []string{"delay", "slow"}, 25 * time.Second},
-	{"stalls", []string{"stall", "stall", "delay"}, 25 * time.Second},
-	{"stops", []string{"stop", "stall"}, 40 * time.Second},
-	{"splits", []string{"blip", "blip", "split"}, 40 * time.Second},
-	{"long splits", []string{"long split"}, 100 * time.Second},
-	{"churn", []string{"add", "add", "leave", "kill", "delay"}, 30 * time.Second},
-	{"everything", []string{"delay", "slow", "stall", "stop", "blip", "split", "add", "leave", "kill"}, 50 * time.Second},
-	{"everything, long splits", []string{"long split", "delay", "stall", "stop", "add", "leave", "kill"}, 100 * time.Second},
+	{"calm", []string{"close"}, 2 * time.Second, 4},
+	{"deploys", []string{"add", "add", "leave", "leave", "close"}, 8 * time.Second, 4},
+	{"delays", []string{"delay", "slow", "loss", "close"}, 6 * time.Second, 3},
+	{"stalls", []string{"stall", "blip", "delay", "loss"}, 6 * time.Second, 3},
+	{"stops", []string{"stop", "stall", "close"}, 15 * time.Second, 1},
+	{"splits", []string{"blip", "blip", "split"}, 20 * time.Second, 2},
+	{"churn", []string{"add", "add", "leave", "kill", "delay", "close"}, 10 * time.Second, 3},
+	{"everything", []string{"delay", "slow", "loss", "stall", "stop", "blip", "split", "add", "leave", "kill", "close"}, 20 * time.Second, 3},
+	{"long splits", []string{"long split", "long split", "long split", "stall", "add", "leave", "kill"}, 90 * time.Second, 1},
 }
 
-// watch updates the history's spans of contact until the trial is over.
-func (s *trial) watch(over <-chan struct{}) {
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
+func randomScenario(rng *rand.Rand) scenario {
+	var weighted []scenario
+	for _, s := range scenarios {
+		weighted = append(weighted, slices.Repeat([]scenario{s}, s.weight)...)
+	}
+	return oneOf(rng, weighted...)
+}
+
+// isFaulty reports whether a node may fail to reach another. If none does, each invalidation
+// must reach all processes, also those that join, leave or have left.
+func (s *trial) isFaulty() bool {
+	return s.realTime || s.history.hasKilled() ||
+		slices.ContainsFunc(s.events, func(e string) bool { return e != "add" && e != "leave" && e != "close" })
+}
+
+// A trouble is an event that has an end.
+type trouble struct {
+	at     []*process
+	length time.Duration
+	stop   func()
+}
+
+// disturb makes the scenario's events, at most two at a time, and ends them all.
+func (s *trial) disturb(end time.Time) {
+	var now []*trouble
 	for {
-		select {
-		case <-tick.C:
-			s.history.look()
-		case <-over:
+		wait := upTo(s.rng, min(s.length/8, 600*time.Millisecond))
+		time.Sleep(wait)
+		over := !time.Now().Before(end)
+		now = slices.DeleteFunc(now, func(f *trouble) bool {
+			f.length -= wait
+			done := over || f.length <= 0
+			if done {
+				f.stop()
+			}
+			return done
+		})
+		if over {
 			return
 		}
+		if len(now) == 2 || s.rng.IntN(3) > 0 {
+			continue
+		}
+		healthy := slices.DeleteFunc(s.living(), func(p *process) bool {
+			return slices.ContainsFunc(now, func(f *trouble) bool { return slices.Contains(f.at, p) })
+		})
+		s.rng.Shuffle(len(healthy), func(i, j int) { healthy[i], healthy[j] = healthy[j], healthy[i] })
+		if f := s.begin(oneOf(s.rng, s.events...), healthy); f != nil {
+			now = append(now, f)
+		}
 	}
 }
 
-// living returns the nodes that were not killed and do not leave.
-func (s *trial) living() []int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var nodes []int
-	for i, gone := range s.gone {
-		if !gone {
-			nodes = append(nodes, i)
-		}
+// begin begins an event at some of the healthy processes. It returns nil if the event has no
+// end, or did not begin.
+func (s *trial) begin(kind string, healthy []*process) *trouble {
+	switch {
+	case kind == "add" || kind == "leave" || kind == "kill":
+		s.changeMembers(kind, healthy)
+		return nil
+	case len(healthy) < 2:
+		return nil
 	}
-	return nodes
+	ms := func(from, to int) time.Duration {
+		return time.Duration(from+s.rng.IntN(to-from)) * time.Millisecond
+	}
+	p, i := healthy[0], healthy[0].index
+	switch kind {
+	case "close":
+		if all := s.all(); all[0].gone.Load() && s.rng.IntN(2) == 0 {
+			p = all[0] // a service closes its caches after Leave
+		}
+		s.note(fmt.Sprintf("node %d closes its cache", p.index), nil, nil)
+		p.cache().close(s.history)
+		if s.rng.IntN(2) == 0 {
+			time.Sleep(upTo(s.rng, 2*s.pace))
+		}
+		s.open(p)
+		return nil
+	case "delay", "slow":
+		d := map[string]time.Duration{"delay": ms(1, 20), "slow": ms(100, 600)}[kind]
+		return s.fault(fmt.Sprint("a delay of ", d), healthy[:1], ms(500, 4000), plight{slow: d+s.delay+s.jitter > nearness},
+			func() { s.cluster.Delay(i, d) }, func() { s.cluster.Delay(i, s.delay) })
+	case "loss":
+		share := oneOf(s.rng, 0.02, 0.1, 0.3)
+		return s.fault(fmt.Sprint("a loss of ", share), healthy[:1], ms(500, 4000), plight{slow: true},
+			func() { s.cluster.Lose(i, share) }, func() { s.cluster.Lose(i, 0) })
+	case "stall", "stop":
+		length := map[string]time.Duration{"stall": ms(100, 1200), "stop": 10 * time.Second}[kind]
+		return s.fault("a pause", healthy[:1], length, plight{slow: true}, func() { s.cluster.Pause(i) }, func() { s.cluster.Resume(i) })
+	}
+	if len(healthy) < len(s.living()) { // a partition begins only while no node has a fault
+		return nil
+	}
+	length := map[string]time.Duration{"blip": ms(10, 2000), "split": ms(5000, 12000), "long split": ms(30000, 90000)}[kind]
+	camp := healthy[:1+s.rng.IntN(len(healthy)/2)]
+	return s.fault("a partition", camp, length, plight{cutOff: true}, func() { s.cluster.Partition(indexes(camp)) }, s.cluster.Heal)
+}
+
+// fault begins a fault of the network.
+func (s *trial) fault(name string, at []*process, length time.Duration, state plight, begin, end func()) *trouble {
+	s.note(fmt.Sprintf("nodes %d: %s begins", indexes(at), name), at, func(p *plight) { *p = state })
+	begin()
+	return &trouble{at, length, func() {
+		end()
+		s.note(fmt.Sprintf("nodes %d: %s ends", indexes(at), name), at, func(p *plight) { *p = plight{} })
+	}}
+}
+
+// changeMembers adds a node, or ends the first of the healthy ones, if the cluster allows that.
+func (s *trial) changeMembers(kind string, healthy []*process) {
+	if s.isFaulty() && !s.agreed() {
+		return // otherwise the only member that knows a cut-off node could go
+	}
+	if kind == "add" {
+		if len(s.all()) < s.nodes+2 { // larger rings make the test slower and find nothing more
+			s.note(fmt.Sprintf("node %d joins", s.cluster.Add()), nil, nil)
+			s.use(s.grow())
+		}
+		return
+	}
+	// Nodes that have left ask for the members once a second. If all that they know leave within
+	// that time, they have lost the cluster, and their calls are rightly partial.
+	isKnown := func(p *process) bool { return p.index < s.nodes || time.Since(p.started) > 2*time.Second+s.pace }
+	if len(healthy) < 2 || !slices.ContainsFunc(healthy[1:], isKnown) {
+		return
+	}
+	p := healthy[0]
+	if kind == "kill" {
+		s.kill(p)
+		return
+	}
+	p.gone.Store(true)
+	s.note(fmt.Sprintf("node %d leaves", p.index), healthy[:1], func(p *plight) { p.gone = true })
+	s.calls.Go(func() {
+		if err := p.node.Leave(s.t.Context()); err != nil {
+			s.errorf("Leave of node %d: %v", p.index, err)
+		}
+	})
+}
+
+func (s *trial) kill(p *process) {
+	p.gone.Store(true)
+	s.note(fmt.Sprintf("node %d is killed", p.index), []*process{p}, func(p *plight) { p.gone, p.killed = true, true })
+	s.cluster.Kill(p.index)
 }
 
 // agreed reports whether the living nodes know each other.
 func (s *trial) agreed() bool {
-	sees, living := s.history.sees(), s.living()
+	sees, living := s.history.sees(), indexes(s.living())
 	for _, i := range living {
 		for _, j := range living {
 			if !slices.Contains(sees[i], j) {
@@ -67,135 +189,18 @@ func (s *trial) agreed() bool {
 	return true
 }
 
-// disturb makes the scenario's faults, at most two at a time, and ends them all.
-func (s *trial) disturb(end time.Time) {
-	type trouble struct {
-		until time.Time
-		stop  func()
-		nodes []int
-	}
-	var now []trouble
-	for {
-		over := !time.Now().Before(end)
-		now = slices.DeleteFunc(now, func(f trouble) bool {
-			done := over || !time.Now().Before(f.until)
-			if done {
-				f.stop()
-			}
-			return done
-		})
-		if over {
-			return
-		}
-		if faults := s.scenario.faults; len(faults) > 0 && len(now) < 2 && s.rng.IntN(3) == 0 {
-			var healthy []int
-			for _, node := range s.living() {
-				if !slices.ContainsFunc(now, func(f trouble) bool { return slices.Contains(f.nodes, node) }) {
-					healthy = append(healthy, node)
-				}
-			}
-			s.rng.Shuffle(len(healthy), func(i, j int) { healthy[i], healthy[j] = healthy[j], healthy[i] })
-			if stop, nodes, length := s.begin(faults[s.rng.IntN(len(faults))], healthy); stop != nil {
-				now = append(now, trouble{time.Now().Add(length), stop, nodes})
-			}
-		}
-		time.Sleep(time.Duration(100+s.rng.IntN(500)) * time.Millisecond)
-	}
-}
-
-// begin begins a fault at some of the nodes. It returns a function that ends the fault, the
-// nodes that have it, and its length. The function is nil if the fault has no end, or did not
-// begin.
-func (s *trial) begin(kind string, nodes []int) (stop func(), about []int, length time.Duration) {
-	ms := func(from, to int) time.Duration {
-		return time.Duration(from+s.rng.IntN(to-from)) * time.Millisecond
-	}
-	if slices.Contains([]string{"add", "leave", "kill"}, kind) && !s.agreed() {
-		return nil, nil, 0 // otherwise the only member that knows a cut-off node could go
-	}
-	if kind == "add" {
-		if s.adds < 2 { // larger rings make the test slower and find nothing more
-			s.adds++
-			i := s.cluster.Add()
-			s.fault(fmt.Sprintf("node %d joins", i), func(func(int) *plight) {})
-			s.grow()
-		}
-		return nil, nil, 0
-	}
-	if len(nodes) < 2 {
-		return nil, nil, 0
-	}
-	i := nodes[0]
-	switch kind {
-	case "delay", "slow":
-		d := ms(1, 20)
-		if kind == "slow" {
-			d = ms(100, 600)
-		}
-		s.fault(fmt.Sprintf("node %d: a delay of %v", i, d), func(of func(int) *plight) { of(i).delay = d })
-		s.cluster.Delay(i, d)
-		return func() {
-			s.cluster.Delay(i, s.transit)
-			s.fault(fmt.Sprintf("node %d: a delay of %v", i, s.transit), func(of func(int) *plight) { of(i).delay = s.transit })
-		}, nodes[:1], ms(500, 4000)
-	case "stall", "stop":
-		length = ms(100, 1200)
-		if kind == "stop" {
-			length = 10 * time.Second
-		}
-		s.fault(fmt.Sprintf("node %d pauses", i), func(of func(int) *plight) { of(i).paused = true })
-		s.cluster.Pause(i)
-		return func() {
-			s.cluster.Resume(i)
-			s.fault(fmt.Sprintf("node %d resumes", i), func(of func(int) *plight) { of(i).paused = false })
-		}, nodes[:1], length
-	case "blip", "split", "long split":
-		if len(nodes) < len(s.living()) { // a partition begins only while no node has a fault
-			return nil, nil, 0
-		}
-		length = map[string]time.Duration{"blip": ms(300, 2000), "split": ms(5000, 12000), "long split": ms(30000, 90000)}[kind]
-		camp := slices.Clone(nodes[:1+s.rng.IntN(len(nodes)/2)])
-		s.fault(fmt.Sprintf("nodes %d are cut off", camp), func(of func(int) *plight) {
-			for _, i := range camp {
-				of(i).group = 1
-			}
-		})
-		s.cluster.Partition(camp)
-		return func() {
-			s.cluster.Heal()
-			s.fault("the partition heals", func(of func(int) *plight) {
-				for _, i := range camp {
-					of(i).group = 0
-				}
-			})
-		}, camp, length
-	case "leave", "kill":
-		if len(s.living()) < 4 {
-			return nil, nil, 0
-		}
-		s.mu.Lock()
-		s.gone[i] = true
-		s.mu.Unlock()
-		s.fault(fmt.Sprintf("node %d: %s", i, kind), func(of func(int) *plight) {
-			of(i).gone, of(i).killed = true, kind == "kill"
-		})
-		if kind == "kill" {
-			s.cluster.Kill(i)
-			return nil, nil, 0
-		}
-		s.calls.Go(func() {
-			if err := s.cluster.Node(i).Leave(s.t.Context()); err != nil {
-				s.t.Errorf("Leave of node %d: %v", i, err)
-			}
-		})
-	}
-	return nil, nil, 0
-}
-
-// fault records a fault in the history. Readers and writers hurry after it.
-func (s *trial) fault(text string, change func(of func(i int) *plight)) {
+// note records an event in the history. Readers and writers hurry after it, because lists of
+// members and tombstones change then.
+func (s *trial) note(text string, at []*process, change func(*plight)) {
 	s.mu.Lock()
-	s.rush = time.Now().Add(300 * time.Millisecond)
+	s.rush = time.Now().Add(s.pace / 2)
 	s.mu.Unlock()
-	s.history.fault(text, change)
+	s.history.event(text, indexes(at), change)
+}
+
+func indexes(processes []*process) (all []int) {
+	for _, p := range processes {
+		all = append(all, p.index)
+	}
+	return all
 }

@@ -1,0 +1,245 @@
+package promises_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// A row of the origin has a version, and two keys in the cache: a user, and a page whose loader
+// gets the user from the cache. The row is the prefix of both.
+type row string
+
+func (r row) user() string { return string(r) + "user" }
+func (r row) page() string { return string(r) + "page" }
+
+func rowOf(key string) row   { return row(key[:strings.LastIndexByte(key, '/')+1]) }
+func isPage(key string) bool { return strings.HasSuffix(key, "/page") }
+
+// Only Clear invalidates the users of these rows, and no loader gets them.
+const (
+	steady row = "t8/u0/"
+	hung   row = "t9/u0/" // its loads ignore LoadTimeout
+)
+
+// hangs is how many LoadTimeouts a load of the hung row takes: a third load could begin meanwhile.
+const hangs = 4
+
+// A mood says how loaders behave.
+type mood struct {
+	calm bool          // no load fails; otherwise all is random
+	work time.Duration // of each calm load, unless its context ends
+	ttl  time.Duration // of each calm load
+}
+
+// A load is one call of a loader.
+type load struct {
+	keys          []string
+	deadline      time.Time
+	before, after time.Duration // how long it works before and after it reads the origin
+	deaf          bool          // it ignores its context
+	fault         func() error  // nil if it succeeds
+	ttl           time.Duration
+	padding       int
+	placed        bool // it counts against MaxLoads; guarded by the cache's mutex
+}
+
+// load is the loader of all caches. Keys that are not found are left out.
+func (s *trial) load(ctx context.Context, c *cache, keys []string) (values map[string]value, _ time.Duration, _ error) {
+	<-c.made
+	l := s.newLoad(ctx, keys)
+	s.enter(c, l)
+	defer s.leave(c, l)
+	by, _ := ctx.Value(callerKey{}).(*caller)
+	defer s.checkCaller(c, l, by)
+	var missing []error
+	failed := keys
+	defer func() { s.history.fail(failed) }() // also if it panics
+
+	if err := l.sleep(ctx, l.before); err != nil {
+		return nil, 0, err
+	}
+	sources, err := s.readOrigin(ctx, c, l)
+	if err = cmp.Or(err, l.sleep(ctx, l.after)); err != nil {
+		return nil, 0, err
+	}
+	succeed := keys
+	if l.fault != nil {
+		err, succeed = l.fault(), keys[:len(keys)/2]
+	}
+	values = make(map[string]value, len(keys))
+	for _, key := range succeed {
+		from := sources[key]
+		from.key, from.isNew, from.caller = key, c.process.isNew, by
+		if from.absent {
+			s.history.miss(from, s.options.NotFoundTTL)
+			missing = append(missing, fmt.Errorf("%s: %w", key, peercache.ErrNotFound))
+			continue
+		}
+		values[key] = value{Serial: s.history.value(from, s.lifetime(l.ttl)), Padding: strings.Repeat(".", l.padding)}
+	}
+	if err == nil {
+		failed = nil
+		return values, l.ttl, nil
+	}
+	return values, l.ttl, errors.Join(append(missing, err)...) // only some of its leaves mean "not found"
+}
+
+func (s *trial) newLoad(ctx context.Context, keys []string) *load {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l := &load{keys: keys, after: s.mood.work, ttl: s.mood.ttl}
+	l.deadline, _ = ctx.Deadline()
+	if s.mood.calm {
+		return l
+	}
+	rng, timeout := s.rand, s.options.LoadTimeout
+	l.deaf, l.ttl, l.padding = rng.IntN(2) == 0, oneOf(rng, s.ttls...), padding(rng, 200)
+	switch n := rng.IntN(100); {
+	case slices.Contains(keys, hung.user()):
+		l.after, l.deaf = hangs*timeout, true
+	case n < 30:
+	case n < 36: // a Remove has time to overtake it
+		l.after = upTo(rng, timeout*5/4)
+	case n < 38:
+		l.before = upTo(rng, timeout*5/4)
+	default:
+		l.before, l.after = upTo(rng, s.work/2), upTo(rng, s.work/2)
+	}
+	switch n := rng.IntN(100); {
+	case n < 8:
+		l.fault = func() error { return clustertest.ErrDown }
+	case n < 9:
+		l.fault = func() error { panic(clustertest.ErrDown) }
+	case n < 10:
+		l.fault = func() error { runtime.Goexit(); return nil }
+	}
+	s.overdue = s.overdue || l.before+l.after >= timeout || slices.ContainsFunc(keys, isPage)
+	return l
+}
+
+// padding returns the length of a value. One in so many takes the connection for large values.
+func padding(rng *rand.Rand, largeIn int) int {
+	if rng.IntN(largeIn) == 0 {
+		return 65 << 10
+	}
+	return rng.IntN(100)
+}
+
+func (l *load) sleep(ctx context.Context, d time.Duration) error {
+	if l.deaf || d == 0 {
+		time.Sleep(d)
+		return nil
+	}
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// readOrigin returns what the keys of a load are made of. A user is made of its row, and a page
+// of its user as the cache has it.
+func (s *trial) readOrigin(ctx context.Context, c *cache, l *load) (map[string]source, error) {
+	sources := make(map[string]source, len(l.keys))
+	var users []string
+	for _, key := range l.keys {
+		if isPage(key) {
+			users = append(users, rowOf(key).user())
+			continue
+		}
+		version := s.history.version(rowOf(key))
+		sources[key] = source{version: version, absent: absentVersion(version)}
+	}
+	if len(users) == 0 {
+		return sources, nil
+	}
+	s.place(c, l, false)
+	began := time.Now()
+	got := s.read(ctx, c, users...)
+	if len(got) < len(users) || ctx.Err() != nil {
+		return nil, clustertest.ErrDown
+	}
+	// If no call has got or given up a place for a second, a loader may go on without one.
+	s.place(c, l, time.Since(began) < time.Second)
+	for user, from := range got {
+		sources[rowOf(user).page()] = from
+	}
+	return sources, nil
+}
+
+// lifetime returns how long a value with this TTL may be served.
+func (s *trial) lifetime(ttl time.Duration) time.Duration {
+	if ttl < 0 {
+		return 0
+	}
+	return min(cmp.Or(ttl, time.Hour), cmp.Or(s.options.MaxTTL, time.Hour)) + s.options.StaleFor
+}
+
+// enter checks that a load may begin. A key has one load at a time, beside at most one that is
+// past LoadTimeout. Invalidations and clients start more, so this is checked where there are none.
+func (s *trial) enter(c *cache, l *load) {
+	s.place(c, l, true)
+	single := !s.realTime && !s.history.hasCleared() && c.process.index < s.nodes && !c.process.gone.Load()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, key := range l.keys {
+		others := c.running[key]
+		c.running[key] = append(others, l)
+		if !single || key != steady.user() && key != hung.user() {
+			continue
+		}
+		if len(others) > 1 || len(others) == 1 && time.Now().Before(others[0].deadline) {
+			s.errorf("node %d loads %s beside %d other loads of it", c.process.index, key, len(others))
+		}
+	}
+}
+
+func (s *trial) leave(c *cache, l *load) {
+	s.place(c, l, false)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, key := range l.keys {
+		c.running[key] = slices.DeleteFunc(c.running[key], func(other *load) bool { return other == l })
+	}
+}
+
+// place notes whether a load counts against MaxLoads, and checks that limit.
+func (s *trial) place(c *cache, l *load, placed bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if l.placed {
+		c.working--
+	}
+	if l.placed = placed; !placed {
+		return
+	}
+	if c.working++; c.working > s.options.MaxLoads {
+		s.errorf("node %d runs %d loaders at once, want at most %d", c.process.index, c.working, s.options.MaxLoads)
+	}
+}
+
+// checkCaller checks that a load has seen a caller's values only if it was for that caller alone.
+func (s *trial) checkCaller(c *cache, l *load, by *caller) {
+	if by == nil {
+		return
+	}
+	for _, key := range l.keys {
+		switch {
+		case by.cache != c || !slices.Contains(by.keys, key):
+			s.errorf("node %d loads %s with the context of a Get of %q", c.process.index, key, by.keys)
+		case by.hadHit(key):
+			s.errorf("node %d reloads %s in the background with the context of a Get", c.process.index, key)
+		}
+	}
+}

@@ -1,0 +1,156 @@
+package promises_test
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// A process is a node of a trial with its cache.
+type process struct {
+	index   int
+	node    *peercache.Node
+	isNew   bool // it has the new type of values
+	started time.Time
+	gone    atomic.Bool // it was killed, or has begun to leave
+	current atomic.Pointer[cache]
+	stats   peercache.NodeStats // the last ones that were checked
+}
+
+func (p *process) cache() *cache { return p.current.Load() }
+
+// grow makes a process of the next node. The first two have different types, if any do.
+func (s *trial) grow() *process {
+	i := len(s.all())
+	p := &process{index: i, node: s.cluster.Node(i), started: time.Now()}
+	p.isNew = i == 1 && s.newShare > 0 || i > 1 && s.rng.Float64() < s.newShare
+	s.history.add(p.node)
+	s.open(p)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.processes = append(s.processes, p)
+	return p
+}
+
+// open gives a process a new cache.
+func (s *trial) open(p *process) {
+	c := &cache{process: p, made: make(chan struct{}), running: make(map[string][]*load)}
+	if p.isNew {
+		c.untyped = newTyped[newValue](s, c)
+	} else {
+		c.untyped = newTyped[oldValue](s, c)
+	}
+	close(c.made)
+	p.current.Store(c)
+}
+
+// A cache is that of a process, from New to Close.
+type cache struct {
+	untyped
+
+	process *process
+	made    chan struct{}         // closed when New has returned: a peer may start a load earlier
+	closing atomic.Pointer[stamp] // just before Close was called
+	closed  atomic.Pointer[stamp] // just after it returned
+
+	mu      sync.Mutex         // guards the fields below
+	working int                // loaders that count against MaxLoads
+	running map[string][]*load // by key
+	stats   peercache.Stats    // the last ones that were checked
+}
+
+func (c *cache) close(h *history) {
+	c.closing.CompareAndSwap(nil, new(h.now()))
+	c.Close()
+	c.closed.CompareAndSwap(nil, new(h.now()))
+}
+
+// A value is that of a load or a Set.
+type value struct {
+	Serial  int // see history.value
+	Padding string
+	Score   float64 // JSON cannot encode NaN
+}
+
+// Two versions of a program have these types. Each would decode the other's Serial as 0.
+type (
+	oldValue value
+	newValue struct {
+		Serial  int `json:"id"`
+		Padding string
+		Score   float64
+	}
+)
+
+// untyped is a peercache.Cache of either type.
+type untyped interface {
+	get(ctx context.Context, key string) (value, error)
+	getMany(ctx context.Context, keys []string) (map[string]value, error)
+	lookUp(ctx context.Context, key string) (value, bool, error)
+	peek(key string) (value, bool)
+	set(ctx context.Context, key string, v value, ttl time.Duration) error
+
+	Remove(ctx context.Context, keys ...string) error
+	RemovePrefix(ctx context.Context, prefix string) error
+	Clear(ctx context.Context) error
+	Owner(key string) string
+	Resize(maxBytes int64)
+	Stats() peercache.Stats
+	Close()
+}
+
+type typed[V oldValue | newValue] struct{ *peercache.Cache[V] }
+
+func newTyped[V oldValue | newValue](s *trial, c *cache) typed[V] {
+	opts := s.options
+	opts.Node = c.process.node
+	if !s.batch {
+		return typed[V]{peercache.New("c", func(ctx context.Context, key string) (V, time.Duration, error) {
+			values, ttl, err := s.load(ctx, c, []string{key})
+			v, found := values[key]
+			if !found && err == nil {
+				return V(v), 0, peercache.ErrNotFound
+			}
+			return V(v), ttl, err
+		}, &opts)}
+	}
+	return typed[V]{peercache.NewBatch("c", func(ctx context.Context, keys []string) (map[string]V, time.Duration, error) {
+		values, ttl, err := s.load(ctx, c, keys)
+		converted := make(map[string]V, len(values))
+		for key, v := range values {
+			converted[key] = V(v)
+		}
+		return converted, ttl, err
+	}, &opts)}
+}
+
+func (c typed[V]) get(ctx context.Context, key string) (value, error) {
+	v, err := c.Get(ctx, key)
+	return value(v), err
+}
+
+func (c typed[V]) getMany(ctx context.Context, keys []string) (map[string]value, error) {
+	values, err := c.GetMany(ctx, keys)
+	converted := make(map[string]value, len(values))
+	for key, v := range values {
+		converted[key] = value(v)
+	}
+	return converted, err
+}
+
+func (c typed[V]) lookUp(ctx context.Context, key string) (value, bool, error) {
+	e, ok, err := c.Lookup(ctx, key)
+	return value(e.Value), ok, err
+}
+
+func (c typed[V]) peek(key string) (value, bool) {
+	v, ok := c.Peek(key)
+	return value(v), ok
+}
+
+func (c typed[V]) set(ctx context.Context, key string, v value, ttl time.Duration) error {
+	return c.Set(ctx, key, V(v), ttl)
+}
