@@ -97,14 +97,14 @@ func (a *acceptor) acceptPush(push *wire.Push) *wire.Response {
 	// The milliseconds that the push was on its way, by this process's clock: see wire.Push.
 	late := max(clock.Now()-int64(push.GetMark())-int64(wire.Duration(push.GetMarkAgeMs())), 0) / int64(time.Millisecond)
 	for i, entry := range push.GetEntries() {
-		a.acceptEntry(entry, known[i], uint64(late))
+		a.acceptEntry(entry, known[i], applied, uint64(late))
 	}
 	return &wire.Response{Mark: uint64(clock.Now())}
 }
 
 // acceptEntry stores an entry that was on its way for some milliseconds. known is the key's tombstone from before the
-// horizon was looked at.
-func (a *acceptor) acceptEntry(entry *wire.Entry, known invalidation.VersionVector, late uint64) {
+// horizon was looked at, and applied are the sender's watermarks from before it read the entry.
+func (a *acceptor) acceptEntry(entry *wire.Entry, known, applied invalidation.VersionVector, late uint64) {
 	key := wire.String(entry.GetKey())
 	switch {
 	case wire.CheckKey(key) != nil || wire.CheckValue(len(entry.GetValue())) != nil ||
@@ -115,6 +115,13 @@ func (a *acceptor) acceptEntry(entry *wire.Entry, known invalidation.VersionVect
 		// The invalidation of a Set takes two hops, and its entry one. So the version may be news here.
 		version := invalidation.ParseVersionVector(entry.GetVersion())
 		it := a.itemFrom(entry.GetValue(), entry.GetTtlMs()-late, entry.GetNotFound())
+		// The sender may have pruned a tombstone that this process still has, because it learned of it later
+		// (TestReplicaThatLearnedLateAcceptsEntries). Its watermarks show that the entry is newer.
+		for _, id := range known {
+			if applied.Of(id.Boot) >= id.Seq {
+				version = version.Merge(invalidation.VersionVector{id})
+			}
+		}
 		if !version.Covers(known) || !a.store.receive(key, version, &it) {
 			a.store.shards.of(key).staleRejected.Add(1)
 		}

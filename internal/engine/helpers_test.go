@@ -87,4 +87,4 @@ func plant(c *Cache, key string, it item) {
 	c.store.set(key, &it, clock.Now())
 }
 
-func in(d time.Duration) int64 { return clock.After(clock.Now(), d) }
+func in(d time.Duration) int64 { return clock.Now() + int64(d) }

@@ -458,11 +458,11 @@ func (x *search) order() string {
 }
 
 func TestSearchTriesEveryDistinctOrder(t *testing.T) {
-	late := step{name: name{"invalidate", 1, 0, 1}, verb: "late"}
+	late := step{name: name{"invalidate", 0, 2, 1}, verb: "late"}
 	for _, c := range []scope{
 		{starts: []start{{"Remove", 0}, {"Get", 2}}},
 		{starts: []start{{"Set", 1}, {"Get", 2}}, warm: 7},
-		{starts: []start{{"Remove", 1}, {"Get", 1}}, warm: 7, spoiled: late},
+		{starts: []start{{"Remove", 0}, {"Get", 2}}, warm: 7, spoiled: late}, // at the owner: a hint adds a sync, and too many orders
 	} {
 		t.Run(c.String(), func(t *testing.T) {
 			returned := make(map[string]string) // by order

@@ -187,3 +187,18 @@ func TestSetThatIsOlderThanHorizonIsRefused(t *testing.T) {
 		set.Begun = resp.GetSync().GetApplied() // as a Set does whose caller still waits
 	}
 }
+
+// The sender has applied a Remove so long ago that its entries no longer name it.
+func TestReplicaThatLearnedLateAcceptsEntries(t *testing.T) {
+	p := newLoneProcess(t, func(*Config) {})
+	p.inv.Apply(invalidation.NewInvalidation(invalidation.ID{Boot: 7, Seq: 2}, "c", []string{"k"}))
+	for applied, want := range []bool{false, false, true} {
+		p.cache.responder.acceptor.acceptPush(&wire.Push{
+			Applied: invalidation.VersionVector{{Boot: 7, Seq: uint64(applied)}}.ToWire(), Mark: uint64(clock.Now()),
+			Entries: []*wire.Entry{{Key: []byte("k"), TtlMs: 3_600_000}},
+		})
+		if _, held := p.cache.Peek("k"); held != want {
+			t.Errorf("the sender has applied %d of 2 invalidations, and its entry is held: %t, want %t", applied, held, want)
+		}
+	}
+}
