@@ -31,8 +31,6 @@
 package peercache
 
 import (
-	"github.com/peercache/peercache/internal/engine"
-
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +39,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/wire"
 )
 

@@ -1,8 +1,6 @@
 package peercache
 
 import (
-	"github.com/peercache/peercache/internal/engine"
-
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +10,7 @@ import (
 	"github.com/golang/protobuf/proto"
 	"google.golang.org/protobuf/protoadapt"
 
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/fingerprint"
 	"github.com/peercache/peercache/internal/wire"
 )

@@ -1,14 +1,13 @@
 package peercache
 
 import (
-	"github.com/peercache/peercache/internal/engine"
-
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/wire"
 )

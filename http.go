@@ -1,12 +1,11 @@
 package peercache
 
 import (
-	"github.com/peercache/peercache/internal/engine"
-
 	"context"
 	"net/http"
 	"slices"
 
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"

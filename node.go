@@ -2,10 +2,6 @@ package peercache
 
 import (
 	"cmp"
-
-	"github.com/peercache/peercache/internal/engine"
-	"github.com/peercache/peercache/internal/ring"
-
 	"context"
 	cryptorand "crypto/rand"
 	"encoding/binary"
@@ -20,9 +16,11 @@ import (
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/transport"
 )
 

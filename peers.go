@@ -1,8 +1,6 @@
 package peercache
 
 import (
-	"github.com/peercache/peercache/internal/engine"
-
 	"context"
 	"crypto/fips140"
 	"errors"
@@ -14,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/membership"
 )
 

@@ -1,9 +1,9 @@
 package peercache
 
 import (
-	"github.com/peercache/peercache/internal/engine"
-
 	"time"
+
+	"github.com/peercache/peercache/internal/engine"
 )
 
 // Stats are the statistics of a cache since it was made. The fields are read one after the other,

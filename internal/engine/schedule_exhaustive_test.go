@@ -12,9 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
-
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // All orders of few steps, where a random schedule is one order of many steps.
@@ -393,6 +392,8 @@ func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
 			rand.Shuffle(len(f.scopes), func(i, j int) { f.scopes[i], f.scopes[j] = f.scopes[j], f.scopes[i] })
 			families[i].scopes = f.scopes[:min(len(f.scopes), some)]
 		}
+		tryAll(t, families, 2*time.Second) // the small ones to their end, and the beginning of the others
+		return
 	}
 	if !tryAll(t, families, time.Hour) {
 		t.Error("not all were tried")

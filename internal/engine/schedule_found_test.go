@@ -6,10 +6,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
-
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/internal/wire"
 )
 

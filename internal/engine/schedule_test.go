@@ -16,10 +16,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
-
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // Random schedules of simulated processes. In each, a Get must not return a value that is older

@@ -10,9 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/peercache/peercache/internal/handoff"
-
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 )
 

@@ -95,7 +95,6 @@ func TestQueuedLoadIsRefusedAfterASecond(t *testing.T) {
 	})
 }
 
-
 func TestOverloadedOwnerIsNotBypassed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 4)
