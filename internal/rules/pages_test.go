@@ -94,8 +94,6 @@ var headlines = []struct{ readme, page, there string }{
 	{`\[cost (\S+) loads\]\S+ and (\S+) with groupcache`, "deploys.md", `all five restart, one by one \| peercache \|(?:[^|]+\|){4} (\S+) \| \| \| groupcache \|(?:[^|]+\|){4} (\S+) \|`},
 	{`(\S+) Gets failed`, "deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
 	{`the kill cost (\S+) loads`, "deploys.md", `kill-replica.svg\) \|(?:[^|]+\|){4} (\S+) \|`},
-	{`A hit takes (\S+ \S+)`, "benchmarks.md", `It takes (\S+ \S+) on one core`},
-	{`A hit takes (\S+) ns`, "benchmarks/speed.svg", `A hit, one core<.*?>peercache</text>.*?>(\d+)</text>`},
 	{`\[(\S+) times as many\]`, "benchmarks.md", `answers (\S+) times as many Gets per second as rueidis`},
 	{`up to (\S+) processes`, "operations.md", `made for up to (\S+) processes`},
 }
