@@ -34,7 +34,7 @@ func TestGetLoadsOnceUntilTheTTLEnds(t *testing.T) {
 		{"no ttl means MaxTTL", 0, 3 * time.Second, 2850*time.Millisecond - 1, 3 * time.Second},
 		{"default MaxTTL", 0, 0, 57*time.Minute - 1, time.Hour},
 		{"MaxTTL caps", time.Hour, time.Second, 950*time.Millisecond - 1, time.Second},
-		{"shorter than the coarse clock's tick", time.Millisecond, 0, 950*time.Microsecond - 1, time.Millisecond},
+		{"of a millisecond", time.Millisecond, 0, 950*time.Microsecond - 1, time.Millisecond},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

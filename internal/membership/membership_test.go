@@ -16,19 +16,16 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-)
 
-var (
-	full = flag.Bool("full", false, "run longer forms of slow tests")
-	long = flag.Bool("long", false, "run the tests of faults and of large clusters for as long as the promises are stated for")
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // runs returns how often a test repeats by default, with -full and with -long.
 func runs(byDefault, withFull, withLong int) int {
 	switch {
-	case *long:
+	case *testflag.Long:
 		return withLong
-	case *full:
+	case *testflag.Full:
 		return withFull
 	}
 	return byDefault

@@ -25,6 +25,12 @@ func (g *gauge) work(d time.Duration) {
 	time.Sleep(d)
 }
 
+func (g *gauge) most() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.peak
+}
+
 func (g *gauge) add(n int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -62,8 +68,8 @@ func TestLoadersThatGoOnRespectMaxLoads(t *testing.T) {
 				}
 				callers.Wait()
 				time.Sleep(time.Minute)
-				if queries.peak != c.peak || users.Stats().RunningLoads != 0 {
-					t.Errorf("%d queries ran at once, and %d still do, want %d and 0", queries.peak, users.Stats().RunningLoads, c.peak)
+				if queries.most() != c.peak || users.Stats().RunningLoads != 0 {
+					t.Errorf("%d queries ran at once, and %d still do, want %d and 0", queries.most(), users.Stats().RunningLoads, c.peak)
 				}
 			})
 		})
@@ -159,8 +165,8 @@ func TestLoadsAfterManyRemovesAreFreshAndFew(t *testing.T) {
 			time.Sleep(70 * time.Millisecond)
 		}
 		callers.Wait()
-		if v, ok := cache.Peek("k"); !ok || v != 100 || queries.peak != 2 {
-			t.Errorf("Peek = %d, %t after %d loads at once, want 100 after 2", v, ok, queries.peak)
+		if v, ok := cache.Peek("k"); !ok || v != 100 || queries.most() != 2 {
+			t.Errorf("Peek = %d, %t after %d loads at once, want 100 after 2", v, ok, queries.most())
 		}
 	})
 }

@@ -1,0 +1,61 @@
+package ring
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache/consistenthash"
+)
+
+func nodes(ids ...string) (all []consistenthash.Node) {
+	for _, id := range ids {
+		all = append(all, consistenthash.Node{ID: id, Weight: 1})
+	}
+	return all
+}
+
+// hashWhere returns the hash of a key for which ok is true.
+func hashWhere(t *testing.T, ok func(hash uint64) bool) uint64 {
+	t.Helper()
+	for seed := range uint64(1000) {
+		if hash := consistenthash.Hash(seed, "key"); ok(hash) {
+			return hash
+		}
+	}
+	t.Fatal("none of 1,000 keys fits")
+	return 0
+}
+
+func TestFormerOwnerStaysPreferredForItsGrace(t *testing.T) {
+	self := nodes("a")[0]
+	r := First(self).Next(self, nodes("a", "b"), 0)
+	hash := hashWhere(t, func(hash uint64) bool { return r.Owner(hash) == "b" })
+	for at, want := range map[time.Duration]bool{0: true, Grace - 1: true, Grace: false} {
+		if got := r.Prefers(hash, 1, int64(at)); got != want {
+			t.Errorf("%v after the change, the former owner is preferred: %t, want %t", at, got, want)
+		}
+	}
+}
+
+func TestNodeThatJoinsKnowsPreviousOwners(t *testing.T) {
+	self := nodes("a")[0]
+	r := First(self).Next(self, nodes("a", "b", "c"), 0)
+	hash := hashWhere(t, func(hash uint64) bool { return slices.Equal(r.Owners(hash, 2), []string{"a", "c"}) })
+	if got := r.PreviousOwners(hash, 1, 0); !slices.Equal(got, []string{"c"}) {
+		t.Errorf("the previous owners are %q, want c", got)
+	}
+	if got := r.PreviousOwners(hash, 1, int64(Grace)); got != nil {
+		t.Errorf("after the grace, the previous owners are %q, want none", got)
+	}
+}
+
+func TestClientOwnsNoKey(t *testing.T) {
+	self := nodes("a")[0]
+	for want, r := range map[string]*Ring{"b": First(self).Next(self, nodes("a", "b"), 0), NoOwner: First(self)} {
+		client := r.AsClient(0)
+		if got := client.Owner(hashWhere(t, func(hash uint64) bool { return r.Owner(hash) == "a" })); got != want || client.IsSelf("a") {
+			t.Errorf("the owner of a client's former key is %q, want %q", got, want)
+		}
+	}
+}
