@@ -37,8 +37,9 @@ const _ = uint64(wire.MaxLeaveTime - handoffTimeout - drainTime - 5*time.Second)
 // The node's caches can still be used until the process ends: the node is a client of the cluster now.
 // Its Gets ask the owners, and keep nothing in memory. Its Sets, Removes and Clears reach all members,
 // also those that have joined since, and a [*PartialError] names those that do not acknowledge within
-// 2 seconds. Between calls the node has no goroutine and no connection. If there were no other members,
-// its caches continue alone, and keep values for CopyTTL at most.
+// 2 seconds. Between calls the node has no goroutine and no connection, but a request for the members may
+// outlive its caller by 1.25 seconds. If there were no other members, its caches continue alone, and
+// keep values for CopyTTL at most.
 //
 // If ctx ends, Leave skips the rest of the waits and returns ctx's error. With a ctx that has ended it
 // stops the node at once: then Gets call the loader, and Sets, Removes and Clears return a
