@@ -49,27 +49,6 @@ var (
 	seeds []string        // none: the first process
 )
 
-func resize(ctx context.Context, image string, width, height int) ([]byte, error) {
-	return fmt.Appendf(nil, "%s at %dx%d", image, width, height), ctx.Err()
-}
-
-// For groupcache.md.
-func Example_groupcache() {
-	ctx := context.Background()
-	type Thumbnail struct {
-		Image         string
-		Width, Height int
-	}
-	thumbnails := peercache.NewKeyed("thumbnails", func(ctx context.Context, t Thumbnail) ([]byte, time.Duration, error) {
-		image, err := resize(ctx, t.Image, t.Width, t.Height)
-		return image, time.Hour, err
-	}, &peercache.Options{Node: node}) // pool.Node()
-
-	image, err := thumbnails.Get(ctx, Thumbnail{"gopher.png", 64, 48})
-	fmt.Println(string(image), err)
-	// Output: gopher.png at 64x48 <nil>
-}
-
 // For mailgun.md.
 func Example_mailgun() {
 	ctx := context.Background()
