@@ -7,304 +7,162 @@ import (
 	"go/ast"
 	"go/build"
 	"go/doc"
+	"go/format"
 	"go/parser"
-	"go/printer"
 	"go/token"
 	"io/fs"
-	"iter"
+	"maps"
 	"os"
+	"os/exec"
+	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/peercache/peercache"
+	"sync"
 )
 
-// A symbol is the target of a key: a package, something that it exports, or a
-// method of an exported type.
-type symbol struct {
-	path   string // import path, such as net/http
-	name   string // "" for the package itself
-	method string // "" unless the key names a method of the type name
+// docs is the documentation of Go's standard library. It has a page for each
+// key such as net/http, net/http.Client or net/http.Client.Do.
+type docs struct {
+	src string // the directory below GOROOT
+
+	mu       sync.Mutex                   // guards the field below
+	packages map[string]map[string]string // the pages of those read so far
 }
 
-// parseKey splits a key such as net/http.Client.Do at the dots after the last
-// slash. It rejects a key that cannot be in the standard library, so that no
-// key can read other files.
-func parseKey(key string) (symbol, bool) {
-	if len(key) > maxKeyLen || !fs.ValidPath(key) {
-		return symbol{}, false
-	}
-	slash := strings.LastIndexByte(key, '/') + 1
-	last, rest, dotted := strings.Cut(key[slash:], ".")
-	name, method, twice := strings.Cut(rest, ".")
-	sym := symbol{path: key[:slash] + last, name: name, method: method}
-	switch {
-	case !public(sym.path):
-		return symbol{}, false
-	case dotted && !token.IsIdentifier(name):
-		return symbol{}, false
-	case twice && !token.IsIdentifier(method):
-		return symbol{}, false
-	}
-	return sym, true
-}
-
-// maxKeyLen is well above the longest existing key (about 70 bytes), and well
-// below the limit of the cache.
-const maxKeyLen = 256
-
-// public reports whether an import path may belong to a documented package of
-// the standard library.
-func public(path string) bool {
-	for i, elem := range strings.Split(path, "/") {
-		switch {
-		case elem == "" || elem[0] == '.' || elem[0] == '_':
-			return false
-		case elem == "internal" || elem == "vendor" || elem == "testdata":
-			return false
-		case i == 0 && elem == "cmd":
-			return false
-		case strings.ContainsFunc(elem, func(r rune) bool {
-			return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '_' && r != '-'
-		}):
-			return false
-		}
-	}
-	return true
-}
-
-// A library renders the documentation of the packages below one GOROOT. It
-// parses the package again for each text: this is the slow work that the
-// cluster shares.
-type library struct {
-	goroot string
-}
-
-// text returns the documentation for a key. It returns peercache.ErrNotFound
-// for a package or symbol that does not exist.
-func (l library) text(ctx context.Context, key string) (string, error) {
-	sym, ok := parseKey(key)
-	if !ok {
-		return "", peercache.ErrNotFound
-	}
-	p, err := l.parse(ctx, sym.path)
-	if err != nil {
-		return "", err
-	}
-	write := p.find(sym)
-	if write == nil {
-		return "", peercache.ErrNotFound
-	}
-	var b strings.Builder
-	fmt.Fprintf(&b, "package %s // import %q\n\n", p.Name, p.ImportPath)
-	write(&b)
-	return b.String(), nil
-}
-
-// A page is a parsed package and the position data that printing it needs.
-type page struct {
-	*doc.Package
-	fset *token.FileSet
-}
-
-// parse reads the files of a package that belong to the build for this
-// operating system and architecture.
-func (l library) parse(ctx context.Context, path string) (*page, error) {
-	env := build.Default
-	env.GOROOT = l.goroot
-	env.CgoEnabled = false // selects the documented files of net and os/user, on every machine
-	dir := filepath.Join(l.goroot, "src", filepath.FromSlash(path))
-	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return nil, peercache.ErrNotFound
-	}
-	pkg, err := env.ImportDir(dir, 0)
-	if _, noGo := errors.AsType[*build.NoGoError](err); noGo {
-		return nil, peercache.ErrNotFound
-	}
-	if err != nil {
-		return nil, fmt.Errorf("package %s: %w", path, err)
-	}
-
-	p := &page{fset: token.NewFileSet()}
-	var files []*ast.File
-	for _, name := range pkg.GoFiles {
-		if err := ctx.Err(); err != nil {
-			return nil, err
-		}
-		f, err := parser.ParseFile(p.fset, filepath.Join(dir, name), nil, parser.ParseComments)
+// openDocs returns the documentation in goroot, or in Go's own if that is "".
+func openDocs(ctx context.Context, goroot string) (*docs, error) {
+	if goroot == "" {
+		out, err := exec.CommandContext(ctx, "go", "env", "GOROOT").Output()
 		if err != nil {
-			return nil, fmt.Errorf("package %s: %w", path, err)
+			return nil, fmt.Errorf("go env GOROOT: %w: set -goroot", err)
 		}
-		files = append(files, f)
+		goroot = strings.TrimSpace(string(out))
 	}
-	var mode doc.Mode
-	if path == "builtin" {
-		mode = doc.AllDecls // its names are lower case
-	}
-	if p.Package, err = doc.NewFromFiles(p.fset, files, path, mode); err != nil {
-		return nil, fmt.Errorf("package %s: %w", path, err)
-	}
-	return p, nil
+	return &docs{src: filepath.Join(goroot, "src"), packages: make(map[string]map[string]string)}, nil
 }
 
-// find returns the function that writes the text of sym, or nil if sym does not
-// exist.
-func (p *page) find(sym symbol) func(*strings.Builder) {
-	if sym.name == "" {
-		return p.writeIndex
-	}
-	for _, t := range p.Types {
-		if t.Name == sym.name && sym.method == "" {
-			return func(b *strings.Builder) { p.writeType(b, t) }
+// keys returns the keys of the first packages, n at most.
+func (d *docs) keys(n int) ([]string, error) {
+	var keys []string
+	err := fs.WalkDir(os.DirFS(d.src), ".", func(dir string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil || !entry.IsDir() || dir == ".":
+			return err
+		case len(keys) >= n:
+			return fs.SkipAll
+		case !isPublic(dir):
+			return fs.SkipDir
 		}
-		if t.Name != sym.name {
+		pages, err := d.pagesOf(dir)
+		keys = append(keys, slices.Sorted(maps.Keys(pages))...)
+		return err
+	})
+	if err == nil && len(keys) == 0 {
+		err = errors.New("no packages")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("reading %s: %w: set -goroot to a Go installation", d.src, err)
+	}
+	return keys[:min(n, len(keys))], nil
+}
+
+// page returns the page of a key. The error is fs.ErrNotExist if there is none.
+func (d *docs) page(key string) (string, error) {
+	dir, last := path.Split(key)
+	name, _, _ := strings.Cut(last, ".")
+	if !isPublic(dir + name) {
+		return "", fs.ErrNotExist
+	}
+	pages, err := d.pagesOf(dir + name)
+	page, ok := pages[key]
+	if err == nil && !ok {
+		err = fs.ErrNotExist
+	}
+	return page, err
+}
+
+var (
+	importPath = regexp.MustCompile(`^[a-z]\w*(/[a-z]\w*)*$`) // cannot lead out of GOROOT
+	private    = regexp.MustCompile(`\b(cmd|internal|testdata|vendor)\b`)
+)
+
+func isPublic(pkg string) bool { return importPath.MatchString(pkg) && !private.MatchString(pkg) }
+
+func (d *docs) pagesOf(pkg string) (map[string]string, error) {
+	d.mu.Lock()
+	pages, ok := d.packages[pkg]
+	d.mu.Unlock()
+	if ok {
+		return pages, nil
+	}
+	pages, err := readPackage(filepath.Join(d.src, pkg), pkg)
+	if err == nil {
+		d.mu.Lock()
+		d.packages[pkg] = pages
+		d.mu.Unlock()
+	}
+	return pages, err
+}
+
+// readPackage returns the pages of the package in dir, by their keys.
+func readPackage(dir, pkg string) (map[string]string, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	fset := token.NewFileSet()
+	var files []*ast.File
+	for _, entry := range entries {
+		name := entry.Name()
+		if !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
 			continue
 		}
-		for _, m := range t.Methods {
-			if m.Name == sym.method {
-				return func(b *strings.Builder) { p.writeDecl(b, m.Decl, m.Doc) }
+		if isBuilt, _ := build.Default.MatchFile(dir, name); isBuilt {
+			file, err := parser.ParseFile(fset, filepath.Join(dir, name), nil, parser.ParseComments|parser.SkipObjectResolution)
+			if err != nil {
+				return nil, err
 			}
+			files = append(files, file)
 		}
 	}
-	if sym.method != "" {
-		return nil
+	pages := make(map[string]string)
+	if len(files) == 0 {
+		return pages, nil
 	}
-	for f := range p.funcs() {
-		if f.Name == sym.name {
-			return func(b *strings.Builder) { p.writeDecl(b, f.Decl, f.Doc) }
-		}
+	var mode doc.Mode
+	if pkg == "builtin" {
+		mode = doc.AllDecls // its names are in lower case
 	}
-	for v := range p.values() {
-		if slices.Contains(v.Names, sym.name) {
-			return func(b *strings.Builder) { p.writeDecl(b, v.Decl, v.Doc) }
-		}
+	p, err := doc.NewFromFiles(fset, files, pkg, mode)
+	if err != nil {
+		return nil, err
 	}
-	return nil
-}
 
-// funcs yields the package's functions, including those that return a type of
-// the package.
-func (p *page) funcs() iter.Seq[*doc.Func] {
-	return func(yield func(*doc.Func) bool) {
-		for _, f := range p.Funcs {
-			if !yield(f) {
-				return
-			}
-		}
-		for _, t := range p.Types {
-			for _, f := range t.Funcs {
-				if !yield(f) {
-					return
-				}
-			}
+	head := fmt.Sprintf("package %s // import %q\n\n", p.Name, pkg)
+	pages[pkg] = head + string(p.Text(p.Doc))
+	add := func(decl ast.Decl, comment string, names ...string) {
+		var code strings.Builder
+		_ = format.Node(&code, fset, decl) // cannot fail: the parser has made decl
+		page := head + code.String() + "\n\n" + string(p.Text(comment))
+		for _, name := range names {
+			pages[pkg+"."+name] = page
 		}
 	}
-}
-
-// values yields the groups of constants and variables, including those of a
-// type.
-func (p *page) values() iter.Seq[*doc.Value] {
-	return func(yield func(*doc.Value) bool) {
-		groups := [][]*doc.Value{p.Consts, p.Vars}
-		for _, t := range p.Types {
-			groups = append(groups, t.Consts, t.Vars)
-		}
-		for _, group := range groups {
-			for _, v := range group {
-				if !yield(v) {
-					return
-				}
-			}
-		}
-	}
-}
-
-// writeIndex writes the package's documentation and one line for each exported
-// name.
-func (p *page) writeIndex(b *strings.Builder) {
-	b.Write(p.Text(p.Doc))
-	b.WriteByte('\n')
-	for _, v := range p.Consts {
-		writeNames(b, "const", v)
-	}
-	for _, v := range p.Vars {
-		writeNames(b, "var", v)
-	}
-	for _, f := range p.Funcs {
-		fmt.Fprintln(b, p.signature(f))
-	}
+	funcs, values := p.Funcs, slices.Concat(p.Consts, p.Vars)
 	for _, t := range p.Types {
-		fmt.Fprintf(b, "type %s\n", t.Name)
-		for _, v := range t.Consts {
-			writeNames(b, "    const", v)
+		add(t.Decl, t.Doc, t.Name)
+		for _, m := range t.Methods {
+			add(m.Decl, m.Doc, t.Name+"."+m.Name)
 		}
-		for _, v := range t.Vars {
-			writeNames(b, "    var", v)
-		}
-		for _, f := range slices.Concat(t.Funcs, t.Methods) {
-			fmt.Fprintf(b, "    %s\n", p.signature(f))
-		}
+		funcs, values = append(funcs, t.Funcs...), slices.Concat(values, t.Consts, t.Vars)
 	}
-}
-
-// writeType writes a type's declaration and documentation, and its constants,
-// variables, functions and methods.
-func (p *page) writeType(b *strings.Builder, t *doc.Type) {
-	p.writeDecl(b, t.Decl, t.Doc)
-	for _, v := range slices.Concat(t.Consts, t.Vars) {
-		b.WriteByte('\n')
-		p.writeDecl(b, v.Decl, v.Doc)
+	for _, f := range funcs {
+		add(f.Decl, f.Doc, f.Name)
 	}
-	if len(t.Funcs)+len(t.Methods) > 0 {
-		b.WriteByte('\n')
+	for _, v := range values {
+		add(v.Decl, v.Doc, v.Names...)
 	}
-	for _, f := range slices.Concat(t.Funcs, t.Methods) {
-		fmt.Fprintln(b, p.signature(f))
-	}
-}
-
-// writeDecl writes a declaration in its original layout, followed by its
-// documentation, indented.
-func (p *page) writeDecl(b *strings.Builder, decl ast.Decl, text string) {
-	p.print(b, decl)
-	b.WriteByte('\n')
-	pr := p.Printer()
-	pr.TextPrefix = "    "
-	pr.TextCodePrefix = "        "
-	b.Write(pr.Text(p.Parser().Parse(text)))
-}
-
-// signature returns the declaration of a function in one line.
-func (p *page) signature(f *doc.Func) string {
-	var b strings.Builder
-	p.print(&b, f.Decl)
-	return strings.Join(strings.Fields(b.String()), " ")
-}
-
-func (p *page) print(b *strings.Builder, decl ast.Decl) {
-	// go/doc returns the comments separately but also leaves them in the
-	// declarations. Remove them there, so that they are not printed twice.
-	switch d := decl.(type) {
-	case *ast.FuncDecl:
-		d.Doc, d.Body = nil, nil
-	case *ast.GenDecl:
-		d.Doc = nil
-	}
-	layout := printer.Config{Mode: printer.UseSpaces | printer.TabIndent, Tabwidth: 8}
-	if err := layout.Fprint(b, p.fset, decl); err != nil {
-		// Cannot happen: a strings.Builder accepts all writes, and the parser
-		// made the tree.
-		fmt.Fprintf(b, "(unprintable: %v)", err)
-	}
-}
-
-// writeNames writes one line for a group of constants or variables.
-func writeNames(b *strings.Builder, keyword string, v *doc.Value) {
-	const most = 4 // arbitrary: keeps the line short
-	names := v.Names
-	if len(names) > most {
-		names = append(slices.Clone(names[:most]), fmt.Sprintf("and %d more", len(v.Names)-most))
-	}
-	fmt.Fprintf(b, "%s %s\n", keyword, strings.Join(names, ", "))
+	return pages, nil
 }

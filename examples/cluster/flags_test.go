@@ -10,19 +10,26 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestFlagsHaveDefaults(t *testing.T) {
-	var out strings.Builder
-	got, err := parseFlags(nil, &out)
-	if err != nil || out.Len() > 0 {
-		t.Fatalf("parseFlags() = %v, %s", err, out.String())
-	}
-	want := config{nodes: 5, duration: 48 * time.Second, inFlight: 4, parallel: 1, zipf: 1.1, seed: 1}
-	if diff := cmp.Diff(want, got, cmp.AllowUnexported(config{})); diff != "" {
-		t.Errorf("config (-want +got):\n%s", diff)
+func TestFlagsChooseStepsAndServing(t *testing.T) {
+	const rest = "-nodes 3 -replicas 2 -inflight 8 -parallel 2 -zipf 2 -seed 7 -goroot /go -v"
+	for args, want := range map[string]config{
+		"":                     {nodes: 5, duration: 12 * time.Second, inFlight: 4, zipf: 1.1, seed: 1, keys: stepKeys},
+		"-serve":               {nodes: 5, inFlight: 4, zipf: 1.1, seed: 1, serve: true, keys: serveKeys},
+		"-serve -duration 0":   {nodes: 5, inFlight: 4, zipf: 1.1, seed: 1, serve: true, keys: serveKeys},
+		"-serve -duration 12s": {nodes: 5, duration: 12 * time.Second, inFlight: 4, zipf: 1.1, seed: 1, serve: true, keys: stepKeys},
+		rest:                   {nodes: 3, duration: 12 * time.Second, replicas: 2, inFlight: 8, zipf: 2, seed: 7, goroot: "/go", verbose: true, keys: stepKeys},
+	} {
+		got, err := parseFlags(strings.Fields(args), t.Output())
+		if err != nil {
+			t.Errorf("parseFlags(%s): %v", args, err)
+		}
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(config{})); diff != "" {
+			t.Errorf("parseFlags(%s) (-want +got):\n%s", args, diff)
+		}
 	}
 }
 
-func TestInvalidFlagPrintsOneLine(t *testing.T) {
+func TestInvalidFlagIsExplained(t *testing.T) {
 	for args, want := range map[string]string{
 		"-nodes 2":      "-nodes is 2, want 3 to 16",
 		"-nodes 17":     "-nodes is 17, want 3 to 16",
@@ -35,8 +42,6 @@ func TestInvalidFlagPrintsOneLine(t *testing.T) {
 		"-duration 24":  `invalid value "24" for flag -duration`,
 		"-inflight 0":   "-inflight is 0, want 1 to 64",
 		"-inflight 65":  "-inflight is 65, want 1 to 64",
-		"-parallel 0":   "-parallel is 0, want 1 to 16",
-		"-parallel 17":  "-parallel is 17, want 1 to 16",
 		"-zipf 1":       "-zipf is 1, want more than 1, at most 4",
 		"-zipf NaN":     "-zipf is NaN, want more than 1, at most 4",
 		"-zipf +Inf":    "-zipf is +Inf, want more than 1, at most 4",
@@ -44,12 +49,8 @@ func TestInvalidFlagPrintsOneLine(t *testing.T) {
 		"-nosuch":       "flag provided but not defined: -nosuch",
 		"-serve please": `unexpected argument "please"`,
 	} {
-		var out strings.Builder
-		if _, err := parseFlags(strings.Fields(args), &out); !errors.Is(err, errUsage) {
-			t.Errorf("parseFlags(%s) = %v, want errUsage", args, err)
-		}
-		if got := out.String(); !strings.HasPrefix(got, want) || strings.Count(got, "\n") != 1 {
-			t.Errorf("parseFlags(%s) wrote %q, want a line that begins with %q", args, got, want)
+		if _, err := parseFlags(strings.Fields(args), t.Output()); err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("parseFlags(%s) = %v, want %s", args, err, want)
 		}
 	}
 }
@@ -64,4 +65,5 @@ func TestHelpExplainsEveryFlag(t *testing.T) {
 			t.Errorf("-h does not explain -%s:\n%s", name, out.String())
 		}
 	}
+	checkWidth(t, out.String())
 }

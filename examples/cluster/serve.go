@@ -3,148 +3,97 @@ package main
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"net/http"
 	"strings"
 	"time"
 )
 
 const (
-	// serveInterval is the time between two requests after the run: enough of
-	// them for the page to show something.
-	serveInterval = 10 * time.Millisecond
-
-	// pauseTime is how long a paused process stands still. Gossip takes it for
-	// dead after some seconds.
-	pauseTime = 10 * time.Second
-
-	// slowLoad is how long a load from the slow origin takes.
-	slowLoad = 2 * time.Second
+	serveInterval = 10 * time.Millisecond // between requests: enough for the page to show something
+	pauseTime     = 10 * time.Second      // gossip takes the process for dead after a few
+	slowLoad      = 2 * time.Second       // the page calls that slow
 )
 
-// serve keeps the processes running, and a few requests, until ctx ends. Lines
-// of in are commands.
-func (t *trial) serve(ctx context.Context, in io.Reader) {
-	procs := t.cluster.live()
-	if len(procs) == 0 {
-		return
-	}
-	fmt.Printf(`
-The processes keep running until Ctrl-C. This page of the first one shows all:
+const serveHelp = `
+%d processes share one cache until Ctrl-C. One status page shows them all:
 
-  %s%s
+  %[2]s%[3]s
 
-Press Enter after one of these keys, and watch the page:
+They cache Go's documentation, such as %[2]s/doc/io.Reader
+
+Type one of these letters and Enter, and watch the status page:
 
   k   kill a process (SIGKILL)
-  p   pause a process for %v
+  p   pause a process for %[4]v
   a   add a process
-  s   make the origin slow, or fast again: each load takes %v more
+  s   make the origin slow, or fast again
   e   edit all texts in the origin, without telling the cache
-`, procs[0].snapshot().url, statusPath, pauseTime, slowLoad)
 
-	go func() { // ends with the program if nothing can be read
-		var from origin
-		for lines := bufio.NewScanner(in); ctx.Err() == nil && lines.Scan(); {
-			if err := t.command(ctx, strings.TrimSpace(lines.Text()), &from); err != nil && ctx.Err() == nil {
-				fmt.Println(err)
+`
+
+// serve sends requests until ctx ends, and runs the commands in the lines of in.
+func (d *demo) serve(ctx context.Context, in io.Reader) {
+	serving := d.cluster.serving()
+	fmt.Fprintf(d.out, serveHelp, len(serving), serving[0].url, statusPath, pauseTime)
+
+	go func() {
+		for sleep(ctx, serveInterval) {
+			go d.users.browse(ctx) // a slow answer delays no other request
+		}
+	}()
+	commands := make(chan string)
+	go func() { // ends with the program: a read cannot be interrupted
+		for lines := bufio.NewScanner(in); lines.Scan(); {
+			commands <- strings.TrimSpace(lines.Text())
+		}
+	}()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case letter := <-commands:
+			if err := d.command(ctx, letter); err != nil && ctx.Err() == nil {
+				fmt.Fprintln(d.out, err)
 			}
 		}
-	}()
-	rng := rand.New(rand.NewPCG(t.seed, 0))
-	next := rand.NewZipf(rng, t.zipf, 1, uint64(len(t.keys)-1))
-	for wait(ctx, serveInterval) == nil {
-		if p := t.cluster.pick(rng); p != nil {
-			go func(key string) { _, _ = t.get(ctx, p, key) }(t.keys[next.Uint64()]) // one that is killed meanwhile does not answer
-		}
 	}
 }
 
-// command runs one command of the user. from is the state of the origin.
-func (t *trial) command(ctx context.Context, key string, from *origin) error {
-	switch key {
+func (d *demo) command(ctx context.Context, letter string) error {
+	serving := d.cluster.serving()
+	last := serving[len(serving)-1]
+	if len(serving) == 1 && (letter == "k" || letter == "p") {
+		return errors.New("only the process with the status page is left: a adds one")
+	}
+	switch letter {
+	case "":
 	case "k":
-		p, err := t.victim()
-		if err != nil {
-			return err
-		}
-		fmt.Printf("killed node %d, %s\n", p.id, p.snapshot().url)
-		return p.kill()
+		last.kill()
+		fmt.Fprintf(d.out, "killed node %d, %s\n", last.id, last.url)
 	case "p":
-		p, err := t.victim()
-		if err != nil {
+		if err := last.pause(pauseTime); err != nil {
 			return err
 		}
-		fmt.Printf("paused node %d, %s\n", p.id, p.snapshot().url)
-		return p.pause(ctx)
+		fmt.Fprintf(d.out, "paused node %d, %s\n", last.id, last.url)
 	case "a":
-		p, err := t.cluster.start(t.cluster.seeds())
+		p, err := d.cluster.start(ctx, serving)
 		if err != nil {
 			return err
 		}
-		if err := p.wait(ctx, p.ready); err != nil {
-			return err
-		}
-		fmt.Printf("added node %d, %s\n", p.id, p.snapshot().url)
+		fmt.Fprintf(d.out, "added node %d, %s\n", p.id, p.url)
 	case "s":
-		from.Delay = slowLoad - from.Delay
-		fmt.Printf("each load takes %v more\n", from.Delay)
-	case "e":
-		from.Edition++
-		fmt.Printf("the origin has edition %d of all texts, and the cache may have others\n", from.Edition)
-	default:
-		return fmt.Errorf("%q is none of k, p, a, s and e", key)
-	}
-	return t.setOrigin(ctx, *from)
-}
-
-// victim returns the last process. The first one stays, because it has the page.
-func (t *trial) victim() (*process, error) {
-	procs := t.cluster.live()
-	if len(procs) < 2 {
-		return nil, errors.New("only one process is left: a adds one")
-	}
-	return procs[len(procs)-1], nil
-}
-
-// pause suspends p for pauseTime, or until ctx ends.
-func (p *process) pause(ctx context.Context) error {
-	p.stopNewRequests()
-	if err := suspend(p.cmd.Process); err != nil {
-		p.takeRequests()
-		return err
-	}
-	go func() {
-		_ = wait(ctx, pauseTime)
-		_ = resume(p.cmd.Process) // fails if it has ended
-		p.takeRequests()
-	}()
-	return nil
-}
-
-// setOrigin tells all processes how to load.
-func (t *trial) setOrigin(ctx context.Context, from origin) error {
-	body, err := json.Marshal(from)
-	if err != nil {
-		return err
-	}
-	for _, p := range t.cluster.live() {
-		if _, err := t.fetch(ctx, p, http.MethodPost, "/origin", body); err != nil {
-			return err
+		more := slowLoad
+		if d.origin.delay.Load() > int64(loadTime) {
+			more = 0
 		}
+		d.origin.delay.Store(int64(loadTime + more))
+		fmt.Fprintf(d.out, "each load takes %v more than at the start\n", more)
+	case "e":
+		fmt.Fprintf(d.out, "the origin has edition %d of all texts: verify a hot key on the page\n", d.origin.edition.Add(1))
+	default:
+		return fmt.Errorf("%q is none of k, p, a, s and e", letter)
 	}
 	return nil
-}
-
-// takeRequests undoes stopNewRequests, unless p has ended.
-func (p *process) takeRequests() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.state == leaving {
-		p.mu.state = live
-	}
 }

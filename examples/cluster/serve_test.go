@@ -1,145 +1,170 @@
-//go:build linux || darwin || freebsd
+//go:build unix
 
 package main
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
-
-	"github.com/peercache/peercache/internal/testflag"
 )
 
-// asProgram in the environment makes the test binary run the program, and the
-// nodes that it starts.
-const asProgram = "PEERCACHE_EXAMPLE_CLUSTER"
-
-func TestMain(m *testing.M) {
-	if os.Getenv(asProgram) != "" {
-		main()
-		return
-	}
-	os.Exit(m.Run())
+// A program is the real driver, in a process group of its own.
+type program struct {
+	*exec.Cmd
+	t      *testing.T
+	stdin  io.Writer
+	lines  *bufio.Scanner
+	stderr strings.Builder // the nodes inherit it, so Wait waits for them too
 }
 
-// The keys of -serve are pressed in the real program, and its page shows what
-// happens.
-func TestKeysOfServe(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("takes eight seconds: use -full")
-	}
-	t.Parallel()
-	goroot := t.TempDir()
-	for _, name := range []string{"builtin", "one", "two"} {
-		dir := filepath.Join(goroot, "src", name)
-		if err := os.MkdirAll(dir, 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join(dir, name+".go"), []byte("package "+name+"\n\n// F is a function.\nfunc F() {}\n"), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.CommandContext(t.Context(), exe, "-serve", "-duration", "0", "-nodes", "3", "-goroot", goroot)
-	cmd.Env = append(os.Environ(), asProgram+"=1", "TERM=dumb")
-	cmd.Stderr = t.Output()
-	keys, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	lines := bufio.NewScanner(io.TeeReader(out, t.Output()))
-	line := func(with string) string {
-		t.Helper()
-		for lines.Scan() {
-			if strings.Contains(lines.Text(), with) {
-				return lines.Text()
-			}
-		}
-		t.Fatalf("the program has ended without a line with %q", with)
-		return ""
-	}
-	press := func(key, want string) (url string) {
-		t.Helper()
-		if _, err := io.WriteString(keys, key+"\n"); err != nil {
-			t.Fatal(err)
-		}
-		said := line(want)
-		return said[strings.LastIndexByte(said, ' ')+1:]
-	}
-
-	page := strings.TrimSpace(line(statusPath))
-	line("edit all texts")
-	added := press("a", "added node 4, http://")
-	awaitNode(t, page, added, true)
-	if killed := press("k", "killed node 4, http://"); killed != added {
-		t.Errorf("killed %s, want the last one, %s", killed, added)
-	}
-	awaitNode(t, page, added, false)
-	press("s", "each load takes 2s more")
-	press("s", "each load takes 0s more")
-	press("e", "edition 1 of all texts")
-	press("x", `"x" is none of`)
-	paused := press("p", "paused node 3, http://")
-	client := http.Client{Timeout: 200 * time.Millisecond}
-	for end := time.Now().Add(time.Second); ; { // a signal takes a moment
-		resp, err := client.Get(paused) //nolint:noctx // has a timeout
-		if err != nil {
-			break
-		}
-		resp.Body.Close()
-		if time.Now().After(end) {
-			t.Fatal("the paused process answers")
-		}
-	}
-
-	// The paused process leaves like the others.
-	if err := cmd.Process.Signal(os.Interrupt); err != nil {
-		t.Fatal(err)
-	}
-	for lines.Scan() {
-	}
-	if err := cmd.Wait(); err != nil {
-		t.Errorf("after Ctrl-C: %v", err)
-	}
-}
-
-// awaitNode waits until the page says that a process answers, or that it does
-// not.
-func awaitNode(t *testing.T, page, url string, answers bool) {
+func startProgram(t *testing.T, args ...string) *program {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); <-time.After(50 * time.Millisecond) {
-		resp, err := http.Get(page + "?format=json") //nolint:noctx // the test ends the program
-		if err != nil {
-			t.Fatal(err)
-		}
-		var cluster struct{ Nodes []struct{ URL, Error string } }
-		err = json.NewDecoder(resp.Body).Decode(&cluster)
-		resp.Body.Close()
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, n := range cluster.Nodes {
-			if n.URL == url && (n.Error == "") == answers {
-				return
-			}
+	onlyFull(t)
+	t.Parallel()
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &program{Cmd: exec.CommandContext(t.Context(), self, append(args, "-nodes", "3")...), t: t}
+	p.Env = append(os.Environ(), asProgram+"=1")
+	p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	p.Stderr, p.WaitDelay = &p.stderr, patience
+	if p.stdin, err = p.StdinPipe(); err != nil {
+		t.Fatal(err)
+	}
+	stdout, err := p.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.lines = bufio.NewScanner(stdout)
+	if err := p.Start(); err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+// await returns the last word of the next line that contains a text.
+func (p *program) await(text string) string {
+	p.t.Helper()
+	for p.lines.Scan() {
+		line := p.lines.Text()
+		checkWidth(p.t, line)
+		if strings.Contains(line, text) {
+			return line[strings.LastIndexByte(line, ' ')+1:]
 		}
 	}
-	t.Fatalf("the page does not say that %s answers: %t", url, answers)
+	p.t.Fatalf("the program has ended without a line with %q", text)
+	return ""
+}
+
+func (p *program) press(letter, want string) string {
+	p.t.Helper()
+	if _, err := io.WriteString(p.stdin, letter+"\n"); err != nil {
+		p.t.Fatal(err)
+	}
+	return p.await(want)
+}
+
+// interrupt presses Ctrl-C, and checks that no process of the group remains.
+func (p *program) interrupt(wantStatus int) {
+	p.t.Helper()
+	if err := syscall.Kill(-p.Process.Pid, syscall.SIGINT); err != nil {
+		p.t.Fatal(err)
+	}
+	if err := p.Wait(); p.ProcessState.ExitCode() != wantStatus {
+		p.t.Errorf("after Ctrl-C: %v, want status %d\n%s", err, wantStatus, &p.stderr)
+	}
+	if err := syscall.Kill(-p.Process.Pid, 0); !errors.Is(err, syscall.ESRCH) {
+		p.t.Errorf("a process is left: signal 0 to the group returns %v", err)
+	}
+}
+
+type statusPage struct {
+	OK      bool
+	Verdict string
+	Nodes   []statusNode
+}
+
+type statusNode struct{ URL, Error string }
+
+func (s statusPage) answers(url string) bool { return slices.Contains(s.Nodes, statusNode{URL: url}) }
+
+func awaitPage(t *testing.T, url, what string, holds func(statusPage) bool) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	var page statusPage
+	for sleep(ctx, 50*time.Millisecond) {
+		body, _, err := httpGet(ctx, http.DefaultClient, url+"?format=json")
+		if page = (statusPage{}); err == nil && json.Unmarshal([]byte(body), &page) == nil && holds(page) {
+			return
+		}
+	}
+	t.Fatalf("the page does not show %s: %+v", what, page)
+}
+
+func TestCommandsOfServe(t *testing.T) {
+	p := startProgram(t, "-serve", "-v")
+	page := p.await(statusPath)
+	awaitPage(t, page, "a healthy cluster", func(s statusPage) bool { return s.OK && len(s.Nodes) == 3 })
+	added := p.press("a", "added node 4, http://")
+	awaitPage(t, page, "the new process", func(s statusPage) bool { return s.answers(added) })
+	p.press("k", "killed node 4, "+added)
+	awaitPage(t, page, "the kill", func(s statusPage) bool { return !s.answers(added) })
+	p.press("s", "each load takes 2s more")
+	p.press("s", "each load takes 0s more")
+	p.press("e", "edition 1 of all texts")
+	p.press("x", `"x" is none of`)
+	paused := p.press("p", "paused node 3, http://")
+	awaitPage(t, page, "the pause", func(s statusPage) bool { return !s.answers(paused) })
+	awaitPage(t, page, "the end of the pause", func(s statusPage) bool { return s.answers(paused) })
+	p.press("p", "paused node")
+	p.interrupt(0)
+	if log := p.stderr.String(); !strings.Contains(log, "node=3") || strings.Contains(log, "strangers") {
+		t.Errorf("want the log of node 3, and no word of strangers:\n%s", log)
+	}
+}
+
+func TestInterruptedStepsLeaveNoProcess(t *testing.T) {
+	p := startProgram(t)
+	p.await("Restart all")
+	p.interrupt(exitInterrupted)
+}
+
+func TestNodesEndWithAKilledDriver(t *testing.T) {
+	p := startProgram(t, "-serve")
+	p.await(statusPath)
+	began := time.Now()
+	if err := p.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	if _ = p.Wait(); time.Since(began) >= p.WaitDelay {
+		t.Error("the nodes are still running")
+	}
+}
+
+func TestStalledProcessSaysSo(t *testing.T) {
+	onlyFull(t)
+	d := smallDemo(t, 0)
+	p, err := d.cluster.start(t.Context(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	began := time.Now()
+	for !d.cluster.stalledSince(began) { // a signal may arrive late
+		if err := p.pause(2 * stallTime); err != nil || time.Since(began) > patience {
+			t.Fatalf("no stall is reported; pause returns %v", err)
+		}
+		sleep(t.Context(), 3*stallTime)
+	}
 }

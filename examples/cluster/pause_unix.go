@@ -1,0 +1,15 @@
+//go:build unix
+
+package main
+
+import (
+	"syscall"
+	"time"
+)
+
+// pause stops p, and lets it continue after d. It does not wait.
+func (p *process) pause(d time.Duration) error {
+	p.serving.Store(false)
+	time.AfterFunc(d, func() { p.serving.Store(p.cmd.Process.Signal(syscall.SIGCONT) == nil) })
+	return p.cmd.Process.Signal(syscall.SIGSTOP)
+}

@@ -1,0 +1,163 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// A step is an event that happens while users send requests. Afterwards they
+// request every key, and the loads at the origin are the step's cost.
+type step struct {
+	title string
+	event func(context.Context) error
+
+	// limit returns how many extra loads may happen, and a figure to compare
+	// them with. moved is the number of keys whose owner has changed.
+	limit func(moved int) (most int, beside string)
+}
+
+// A limit is a fifth of the loads that a broken cache would cause. The usual
+// cost is 0; the margin is for keys that are requested while they move.
+const margin = 5
+
+func (d *demo) runSteps(ctx context.Context) error {
+	steps := []step{d.fillStep(), d.restartStep(), d.killStep(), d.addStep()}
+	r := report{out: d.out}
+	r.introduce(d.config.nodes, len(d.users.keys))
+	for i, s := range steps {
+		if i > 0 {
+			r.announce(s.title)
+		}
+		c, err := d.measure(ctx, s, d.config.duration/time.Duration(len(steps)))
+		if err != nil {
+			return err
+		}
+		if i == 0 { // the gain comes before all checks
+			r.gain(d.users.requests, int(d.origin.loads.Load()), median(d.users.cached), median(d.users.loaded))
+			r.announce(s.title)
+		}
+		r.add(c)
+		if err := d.cluster.awaitAgreement(ctx); err != nil {
+			return err
+		}
+	}
+	r.announce("Compare all answers with the origin")
+	r.add(d.checkAnswers())
+	return r.conclude(d.users.requests, int(d.origin.loads.Load()))
+}
+
+func (d *demo) fillStep() step {
+	return step{
+		title: "Request every key from every process: each is loaded once",
+		event: func(context.Context) error { return nil },
+		limit: func(int) (int, string) {
+			return 0, count(len(d.users.keys)*(d.config.nodes-1)) + " if processes shared nothing"
+		},
+	}
+}
+
+func (d *demo) restartStep() step {
+	return step{
+		title: "Restart all processes, one by one: each hands its entries off",
+		event: func(ctx context.Context) error {
+			for _, p := range d.cluster.serving() {
+				if err := p.terminate(ctx); err != nil {
+					return err
+				}
+				if err := d.add(ctx); err != nil {
+					return err
+				}
+			}
+			return nil
+		},
+		limit: withHandoff,
+	}
+}
+
+func (d *demo) killStep() step {
+	s := step{
+		title: "Kill a process: only its entries are lost (try -replicas 1)",
+		event: func(context.Context) error {
+			d.cluster.serving()[0].kill()
+			return nil
+		},
+		limit: func(moved int) (int, string) {
+			return moved + moved/margin, "it owned " + plural(moved, "key")
+		},
+	}
+	if d.config.replicas > 0 {
+		s.title = "Kill a process: replicas have its entries"
+		s.limit = func(moved int) (int, string) { return moved / margin, count(moved) + " without replicas" }
+	}
+	return s
+}
+
+func (d *demo) addStep() step {
+	return step{title: "Add a process: it gets the entries that it owns", event: d.add, limit: withHandoff}
+}
+
+func withHandoff(moved int) (most int, beside string) {
+	return moved / margin, count(moved) + " without handoff"
+}
+
+// stallEffect is about how long peers may avoid a process after it has stalled.
+const stallEffect = 2 * time.Second
+
+// measure runs a step for at least some time, and checks its cost. No request
+// is in flight before or after it.
+func (d *demo) measure(ctx context.Context, s step, least time.Duration) (check, error) {
+	began, loads, owners := time.Now(), d.origin.loads.Load(), maps.Clone(d.users.owners)
+	if err := d.users.browseDuring(ctx, least, s.event); err != nil {
+		return check{}, err
+	}
+	if err := d.users.requestAll(ctx); err != nil {
+		return check{}, err
+	}
+
+	moved, serving := 0, d.cluster.serving()
+	for key, owner := range owners {
+		// Answers name a killed owner until gossip has noticed its death.
+		if owner != d.users.owners[key] || !slices.ContainsFunc(serving, func(p *process) bool { return p.url == owner }) {
+			moved++
+		}
+	}
+	firstLoads := len(d.users.owners) - len(owners)
+	extra := int(d.origin.loads.Load()-loads) - firstLoads
+	most, beside := s.limit(moved)
+	return check{
+		verdict: judge(extra, most, d.cluster.stalledSince(began.Add(-stallEffect))),
+		text:    fmt.Sprintf("%s (limit %s; %s)", plural(extra, "extra load"), count(most), beside),
+	}, nil
+}
+
+// judge compares extra loads with their limit. Peers cannot tell a stalled
+// process from a dead one, so the loads that follow are no fault of the cache.
+func judge(extra, most int, stalled bool) verdict {
+	switch {
+	case extra <= most:
+		return passed
+	case stalled:
+		return unclear
+	}
+	return failed
+}
+
+func (d *demo) checkAnswers() check {
+	u := d.users
+	c := check{passed, fmt.Sprintf("%s, %s failed or wrong", plural(u.requests, "request"), count(u.bad))}
+	if u.bad > 0 {
+		c = check{failed, fmt.Sprintf("%s; the first:\n%v", c.text, u.firstBad)}
+	}
+	return c
+}
+
+// median returns 0 if there are no times.
+func median(times []time.Duration) time.Duration {
+	if len(times) == 0 {
+		return 0
+	}
+	return slices.Sorted(slices.Values(times))[len(times)/2]
+}
