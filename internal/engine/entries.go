@@ -66,7 +66,7 @@ const (
 func (m *Entries) Find(key string) (bytes string, decoded any, seen Sight) {
 	// Look the key up without a time first: a miss then does not read the clock.
 	m.lru.dropRemoved(key) // as memory.Use does, which would be one more call
-	rec, dropAt, ok := m.lru.Cache.Use(key, clock.Past)
+	rec, dropAt, ok := lruOf(&m.lru).Use(key, clock.Past)
 	if !ok {
 		m.gets.miss()
 		return "", nil, Miss

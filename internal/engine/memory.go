@@ -2,6 +2,7 @@ package engine
 
 import (
 	"hash/maphash"
+	"iter"
 	"maps"
 	"strings"
 	"sync"
@@ -42,7 +43,7 @@ const (
 //
 // An index of the keys would need no sweep, but every entry and every load would pay for it.
 type memory struct {
-	*lru.Cache[record]
+	records
 	pending atomic.Pointer[prefixes] // nil in nearly all caches at nearly all times
 	seed    maphash.Seed
 	renewed *[shardCount]renewedKeys // nil until the first prefix is pending
@@ -55,6 +56,28 @@ type memory struct {
 	timer    *time.Timer // starts it; nil if none is set
 }
 
+// records is always a *lru.Cache[record]. No field or method of this package may name that type: the compiler would
+// compile the LRU again in each package that imports peercache, in half a second. Calls for one key go through lruOf,
+// which lets their arguments stay on the stack.
+type records interface {
+	All(now int64) iter.Seq2[string, record]
+	Bytes() int64
+	Clear()
+	Hot(minHeat int, now int64) iter.Seq2[lru.Entry[record], int]
+	HotKeys(n int) []lru.HotKey
+	Hottest(n int, now int64) []lru.Entry[record]
+	HottestOf(n int, now int64, wanted func(key string, rec record) bool) []lru.Entry[record]
+	KeysFunc(match func(key []byte) bool) iter.Seq[string]
+	Len() int
+	MajorLen() int
+	MakeRoom(key string, size int64, heat int, now int64) bool
+	Resize(maxBytes, now int64)
+	Stats() lru.Stats
+	Warm(key string, heat int)
+}
+
+func lruOf(m *memory) *lru.Cache[record] { return m.records.(*lru.Cache[record]) }
+
 // renewedKeys are keys of one shard that were stored under a pending prefix.
 type renewedKeys struct {
 	mu    sync.Mutex        // guards after, and is held while a record is dropped
@@ -62,36 +85,39 @@ type renewedKeys struct {
 }
 
 func newMemory(records *lru.Cache[record]) memory {
-	return memory{Cache: records, seed: maphash.MakeSeed(), due: clock.Past}
+	return memory{records: records, seed: maphash.MakeSeed(), due: clock.Past}
 }
 
 // The methods of the LRU for one key.
 
 func (m *memory) Use(key string, at int64) (rec record, dropAt int64, ok bool) {
 	m.dropRemoved(key)
-	return m.Cache.Use(key, at)
+	return lruOf(m).Use(key, at)
 }
 
 func (m *memory) Peek(key string, at int64) (record, bool) {
 	m.dropRemoved(key)
-	return m.Cache.Peek(key, at)
+	return lruOf(m).Peek(key, at)
 }
 
 func (m *memory) PeekTerms(key string, at int64) (rec record, dropAt int64, ok bool) {
 	m.dropRemoved(key)
-	return m.Cache.PeekTerms(key, at)
+	return lruOf(m).PeekTerms(key, at)
 }
 
 func (m *memory) Update(key string, at int64, f func(record, lru.Terms) (record, lru.Terms)) bool {
 	m.dropRemoved(key)
-	return m.Cache.Update(key, at, f)
+	return lruOf(m).Update(key, at, f)
 }
 
 // Set needs the mutex of the key's shard.
 func (m *memory) Set(key string, at int64, rec record, terms lru.Terms) bool {
 	m.renewLocked(key)
-	return m.Cache.Set(key, at, rec, terms)
+	return lruOf(m).Set(key, at, rec, terms)
 }
+
+func (m *memory) Remove(key string)      { lruOf(m).Remove(key) }
+func (m *memory) Prefetch(keys []string) { lruOf(m).Prefetch(keys) }
 
 // dropRemoved drops the record of a key if it is from before a pending prefix. It is inlined into the path of a hit.
 func (m *memory) dropRemoved(key string) {
