@@ -27,7 +27,7 @@ type Gossip struct {
 	logger     *slog.Logger
 	members    *memberList
 	advertised netip.AddrPort
-	memberlist *memberlist.Memberlist
+	memberlist memberlistAPI
 	sockets    *sockets
 	log        *lineLog // memberlist's
 	names      nameLimit
@@ -67,6 +67,16 @@ type Gossip struct {
 		sync.Mutex
 		closed bool
 	}
+}
+
+// memberlistAPI is a *memberlist.Memberlist. With a field of that type, the compiler would compile its generic B-tree
+// again in each package that imports peercache.
+type memberlistAPI interface {
+	GetHealthScore() int
+	Join(existing []string) (int, error)
+	Leave(timeout time.Duration) error
+	Shutdown() error
+	UpdateNode(timeout time.Duration) error
 }
 
 var errStopped = errors.New("peercache: gossip has stopped")
