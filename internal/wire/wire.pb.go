@@ -1481,13 +1481,16 @@ func (x *Receipt) GetDropped() uint32 {
 
 // An Entry is a value on its way from one process's memory to another's.
 type Entry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	TtlMs         uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // 0: the sender has loaded the key and kept nothing, so the receiver's entry is outdated
-	NotFound      bool                   `protobuf:"varint,4,opt,name=not_found,json=notFound,proto3" json:"not_found,omitempty"`
-	Version       *VersionVector         `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
-	Heat          uint32                 `protobuf:"varint,6,opt,name=heat,proto3" json:"heat,omitempty"` // 1 + its recent requests, by which a full receiver admits it; 0: it is stored like a loaded value
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value    []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	TtlMs    uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // 0: the sender has loaded the key and kept nothing, so the receiver's entry is outdated
+	NotFound bool                   `protobuf:"varint,4,opt,name=not_found,json=notFound,proto3" json:"not_found,omitempty"`
+	Version  *VersionVector         `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
+	Heat     uint32                 `protobuf:"varint,6,opt,name=heat,proto3" json:"heat,omitempty"` // 1 + its recent requests, by which a full receiver admits it; 0: it is stored like a loaded value
+	// In a Push of a cache with replicas: the sum of consistenthash.Hash(0, URL) of the key's holders by the sender's
+	// ring. The sender sees to these nodes. A receiver that has other holders sends them the entry. 0: unknown.
+	Holders       uint64 `protobuf:"fixed64,7,opt,name=holders,proto3" json:"holders,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1560,6 +1563,13 @@ func (x *Entry) GetVersion() *VersionVector {
 func (x *Entry) GetHeat() uint32 {
 	if x != nil {
 		return x.Heat
+	}
+	return 0
+}
+
+func (x *Entry) GetHolders() uint64 {
+	if x != nil {
+		return x.Holders
 	}
 	return 0
 }
@@ -2189,14 +2199,15 @@ const file_wire_proto_rawDesc = "" +
 	"\x05users\x18\x01 \x03(\x06R\x05users\"?\n" +
 	"\aReceipt\x12\x1a\n" +
 	"\bdeclined\x18\x01 \x03(\rR\bdeclined\x12\x18\n" +
-	"\adropped\x18\x02 \x01(\rR\adropped\"\xb3\x01\n" +
+	"\adropped\x18\x02 \x01(\rR\adropped\"\xcd\x01\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x1b\n" +
 	"\tnot_found\x18\x04 \x01(\bR\bnotFound\x12:\n" +
 	"\aversion\x18\x05 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\x12\x12\n" +
-	"\x04heat\x18\x06 \x01(\rR\x04heat\"\x92\x01\n" +
+	"\x04heat\x18\x06 \x01(\rR\x04heat\x12\x18\n" +
+	"\aholders\x18\a \x01(\x06R\aholders\"\x92\x01\n" +
 	"\x04Sync\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1c\n" +
 	"\tbootstrap\x18\x02 \x01(\bR\tbootstrap\x120\n" +
