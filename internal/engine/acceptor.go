@@ -105,7 +105,7 @@ func (a *acceptor) acceptPush(push *wire.Push) *wire.Response {
 	readAt := min(clock.After(int64(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
 	receipt := new(wire.Receipt)
 	for i, entry := range push.GetEntries() {
-		switch key := wire.String(entry.GetKey()); {
+		switch key, before := wire.String(entry.GetKey()), a.heldUntil(entry); {
 		case wire.CheckKey(key) != nil || wire.CheckValue(len(entry.GetValue())) != nil ||
 			len(entry.GetVersion().GetBoots()) > invalidation.MaxVersions:
 		case push.GetHoldersOnly() && !mover.Holds(a.part, key):
@@ -117,9 +117,23 @@ func (a *acceptor) acceptPush(push *wire.Push) *wire.Response {
 		case !mover.Holds(a.part, key): // now: if the ring has just changed, its sweep may have passed the key
 			a.entrust(key)
 			mover.PassOn(a.part, key)
+		case a.heldUntil(entry) != before:
+			mover.Spread(a.part, entry)
 		}
 	}
 	return &wire.Response{Mark: uint64(clock.Now()), Receipt: receipt}
+}
+
+// heldUntil returns the expiry of this process's own entry for the key of a pushed one. It is 0 if there is none, or
+// if the sender names no holders. So it changes when an entry is stored that may have to be spread.
+func (a *acceptor) heldUntil(entry *wire.Entry) int64 {
+	if entry.GetHolders() == 0 {
+		return 0
+	}
+	if it, ok := a.store.entries.fresh(wire.String(entry.GetKey())); ok && !it.copied {
+		return it.expires
+	}
+	return 0
 }
 
 // acceptEntry stores an entry whose TTL counts from readAt, unless it is outdated. It returns false if there is no room

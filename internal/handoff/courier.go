@@ -61,7 +61,7 @@ func (k *courier) push(ctx context.Context, batch []*parcel, holdersOnly bool) (
 	for i := 0; i < len(batch) && size < pushBytes; i++ {
 		entry := c.Export(batch[i].key, batch[i].why)
 		if a.entries = append(a.entries, entry); entry != nil {
-			entry.Heat = batch[i].heat
+			entry.Heat, entry.Holders = batch[i].heat, batch[i].holders
 			push.Entries, indexes = append(push.Entries, entry), append(indexes, i)
 			size += len(entry.GetKey()) + len(entry.GetValue())
 		}

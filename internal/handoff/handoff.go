@@ -15,6 +15,9 @@
 //
 // A value that was just loaded or set needs no sweep: [Mover.Place] queues its key at once.
 //
+// A process that receives an entry relies on the sender for the other holders, unless the sender's ring has different
+// ones: see [Mover.Spread].
+//
 // Each entry travels with its version: the invalidations that had been applied to the key when the value was loaded or
 // set. The receiver rejects it unless the version covers all invalidations that it has applied, so that no removed
 // value comes back.
@@ -218,6 +221,23 @@ func (m *Mover) PassOn(c Cache, key string) {
 	m.wakeLocked()
 }
 
+// Spread sends an entry to its other holders, unless the peer that has just pushed it sees to the same ones. The entry
+// must be new to this process, or two processes that disagree would send it back and forth. Without Spread:
+//
+//  1. A does not know D yet. It sends an entry to B and C, and gives it up.
+//  2. B and C know D, but not each other. So both accept the entry, and take D for its other holder.
+//  3. The rings agree on D and B. D is no new holder to B or C, and gets nothing (TestHolderUnknownToSenderGetsEntries).
+func (m *Mover) Spread(c Cache, entry *wire.Entry) {
+	p := parcel{cache: c, key: wire.String(entry.GetKey()), heat: entry.GetHeat()}
+	p.slot = slotOf(c, p.key)
+	if entry.GetHolders() == m.view.Load().digestOfHolders(p.slot, c.Replicas()) {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.dispatchLocked(p, func(*outbox) bool { return true })
+}
+
 // Send queues an entry for one peer, and leaves it as it is here. It does not wait.
 func (m *Mover) Send(peer string, c Cache, key string, why Reason) {
 	m.mu.Lock()
@@ -235,9 +255,9 @@ func (m *Mover) dispatchLocked(p parcel, wants func(*outbox) bool) (crowded *out
 	if len(to) == 0 {
 		return nil
 	}
-	shared := new(p)
-	shared.unanswered = len(to)
-	if v := m.view.Load(); !v.holds(p.slot, p.cache.Replicas()) {
+	shared, v := new(p), m.view.Load()
+	shared.unanswered, shared.holders = len(to), v.digestOfHolders(p.slot, p.cache.Replicas())
+	if !v.holds(p.slot, p.cache.Replicas()) {
 		shared.givenUpIn = v
 	}
 	for _, o := range to {

@@ -41,6 +41,9 @@ type parcel struct {
 	why   Reason
 	heat  uint32 // as in wire.Entry: 0 unless a sweep has found the entry
 
+	// holders is as in wire.Entry, by the view in which the parcel's peers were chosen.
+	holders uint64
+
 	// givenUpIn is the view in which this process is no holder of the entry, or nil.
 	givenUpIn *view
 

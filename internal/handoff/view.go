@@ -50,6 +50,18 @@ func (v *view) holds(slot, replicas int) bool {
 	return v.table.Len() == 0 || slices.Contains(v.appendHolders(room[:0], slot, replicas), v.self)
 }
 
+// digestOfHolders identifies the holders of a slot, in any order, as wire.Entry does. It is 0 without replicas.
+func (v *view) digestOfHolders(slot, replicas int) (digest uint64) {
+	if replicas == 0 {
+		return 0
+	}
+	var room [ring.MaxPreferred]int
+	for _, i := range v.appendHolders(room[:0], slot, replicas) {
+		digest += consistenthash.Hash(0, v.url(i))
+	}
+	return digest
+}
+
 // lacking returns for each peer, by its index, the slots in which it may lack entries of this process when v follows
 // from. These are the slots of which it has become a holder, in caches with one of these numbers of replicas.
 //

@@ -1,0 +1,122 @@
+package handoff_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// A dispute is a cluster whose nodes get rings of their own. The nodes are named by letters.
+type dispute struct {
+	t        *testing.T
+	nodes    []*peercache.Node
+	caches   []*peercache.Cache[string]
+	origin   clustertest.Origin
+	replicas int
+}
+
+func newDispute(t *testing.T, replicas int) *dispute {
+	t.Helper()
+	b := clustertest.NewBareNodes(t, 4)
+	d := &dispute{t: t, nodes: b.Nodes, replicas: replicas}
+	d.caches = clustertest.BareCaches(b, "c", d.origin.Load, &peercache.Options{Replicas: replicas})
+	return d
+}
+
+// tell gives some nodes a ring.
+func (d *dispute) tell(nodes, ring string) {
+	d.t.Helper()
+	var peers []peercache.Peer
+	for _, letter := range ring {
+		peers = append(peers, d.nodes[letter-'a'].Self())
+	}
+	for _, letter := range nodes {
+		if err := d.nodes[letter-'a'].SetPeers(peers...); err != nil {
+			d.t.Fatal(err)
+		}
+	}
+}
+
+func (d *dispute) leave(letter rune) {
+	d.t.Helper()
+	if err := d.nodes[letter-'a'].Leave(d.t.Context()); err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+// agree gives nodes the ring of themselves. Then all holders of the keys must get their entries.
+func (d *dispute) agree(nodes string, keys []string) {
+	d.t.Helper()
+	d.tell(nodes, nodes)
+	time.Sleep(30 * time.Second)
+	holders := clustertest.Owners(d.nodes[nodes[0]-'a'].Peers(), "c")
+	for _, letter := range nodes {
+		url := d.nodes[letter-'a'].Self().URL
+		held := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !slices.Contains(holders(key, 1+d.replicas), url) })
+		if n := absent(held, d.caches[letter-'a']); n > 0 {
+			d.t.Errorf("node %c lacks %d of its %d entries", letter, n, len(held))
+		}
+	}
+}
+
+// Node a gives up entries to b and c, and does not know d. Each of the two takes d for the other holder.
+func TestHolderUnknownToSenderGetsEntries(t *testing.T) {
+	for _, stay := range []string{"abcd", "bcd"} {
+		t.Run(stay, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				d := newDispute(t, 1)
+				keys := warm(t, d.caches[:1], &d.origin, 100)
+				d.tell("b", "abd")
+				d.tell("c", "acd")
+				d.tell("d", "abcd")
+				d.tell("a", "abc")
+				if stay == "bcd" {
+					d.leave('a')
+				}
+				time.Sleep(time.Second)
+				d.agree(stay, keys)
+			})
+		})
+	}
+}
+
+// Node a loads entries, and never learns of c. When it leaves it sends nothing, because b has all.
+func TestHolderUnknownToLoaderGetsEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDispute(t, 1)
+		d.tell("a", "ab")
+		d.tell("bc", "bc")
+		var keys []string
+		for i := range 100 {
+			if key := fmt.Sprint("key-", i); d.caches[0].Owner(key) == d.nodes[0].Self().URL {
+				clustertest.WantValue(t, d.caches[0], key)
+				keys = append(keys, key)
+			}
+		}
+		time.Sleep(time.Second)
+		d.leave('a')
+		d.agree("bc", keys)
+	})
+}
+
+// Nodes a and b both hold all keys, and each of them takes another node for the third holder.
+func TestDisputedEntriesComeToRest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDispute(t, 2)
+		keys := warm(t, d.caches[:1], &d.origin, 100)
+		d.tell("bd", "abd")
+		d.tell("ac", "abc")
+		time.Sleep(30 * time.Second)
+		if n := absent(keys, d.caches[3]); n > 0 {
+			t.Errorf("node d lacks %d entries", n)
+		}
+		if sent := d.caches[1].Stats().HandedOff; sent > int64(2*len(keys)) {
+			t.Errorf("node b has sent %d entries of %d, want each once to a and to d", sent, len(keys))
+		}
+	})
+}
