@@ -31,11 +31,11 @@ func (s Span) Join(other *Span) *Span {
 // IsLate reports whether the call may have returned before this process learned of the invalidation.
 func (i *Invalidation) IsLate() bool { return i.When.Earliest < i.at }
 
-// toAgedWire is toWire for a peer that may have missed the call.
+// toAgedWire is toWire for a peer that may have missed the call. The invalidation may have arrived since now.
 func (i *Invalidation) toAgedWire(now int64) *wire.Invalidation {
 	w := i.toWire()
-	w.MinAgeMs = uint64(time.Duration(now-i.When.Latest) / time.Millisecond)
-	w.MaxAgeMs = uint64(time.Duration(now-i.When.Earliest)/time.Millisecond) + 1
+	w.MinAgeMs = uint64(time.Duration(max(now-i.When.Latest, 0)) / time.Millisecond)
+	w.MaxAgeMs = uint64(time.Duration(max(now-i.When.Earliest, 0))/time.Millisecond) + 1
 	return w
 }
 
