@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"net/url"
@@ -35,7 +36,7 @@ func (n *Node) bindURL(ctx context.Context) (net.Listener, error) {
 	if n.url.Scheme != "http" {
 		return nil, errServeHTTPS
 	}
-	ip, err := membership.LookUpOwn(ctx, n.url.Hostname(), n.logger)
+	ip, err := membership.LookUpOwn(ctx, n.url.Hostname(), slog.New(detachedHandler{n.logger.Handler(), n}))
 	if err != nil {
 		return nil, err
 	}
@@ -54,6 +55,19 @@ func (n *Node) bindURL(ctx context.Context) (net.Listener, error) {
 		return nil, fmt.Errorf("%w: give the URL a port above 1023", err)
 	}
 	return listener, err
+}
+
+// A detachedHandler handles each line on a goroutine of its own. It is for the holder of Node.setting, because the
+// user's handler may call SetPeers (TestLoggerMaySetPeersWhileNameIsAwaited).
+type detachedHandler struct {
+	slog.Handler
+	node *Node
+}
+
+func (h detachedHandler) Handle(ctx context.Context, r slog.Record) error {
+	r = r.Clone()
+	h.node.asMember(func() { _ = h.Handler.Handle(ctx, r) }) // a Logger ignores the error too
+	return nil
 }
 
 // serveLocked answers peers at a listener, which may be nil, until the node has left.
