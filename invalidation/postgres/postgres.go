@@ -98,6 +98,9 @@ type Table struct {
 	// was before its change, and as it is after. Keys that no cache can hold are
 	// ignored. Calls come one after the other.
 	//
+	// An entry that was loaded by another spelling of its key, such as 007 or a uuid
+	// in upper case, is not removed, and no warning says so. See [Row].
+	//
 	// If Keys asks for a column that the server has not sent, the whole cache is
 	// cleared, and the log says how to make the server send it.
 	Keys func(Row) []string
