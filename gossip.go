@@ -53,7 +53,7 @@ func (h gossipHost) Announce(ctx context.Context, url string, s membership.State
 	if refused, ok := errors.AsType[*wire.RefusedError](err); ok && refused.Status == wire.Status_DRAINING && h.node.counts(url, refused.Boot) {
 		return nil // it has left too
 	}
-	if s == membership.Active && address.Refused(err) {
+	if s <= membership.Active && address.Refused(err) {
 		return nil // it is dead, and has no ring
 	}
 	return err

@@ -38,6 +38,10 @@ const (
 	// dead, and gossip needs longer to find that out. The rest of 2 seconds is for the contact.
 	knownPatience = 1900 * time.Millisecond
 
+	// successorPatience is how long a process waits until members no longer take it for an earlier one with its URL: the
+	// time of gossip and of a ring. Silent members use it up, and so do those of earlier releases.
+	successorPatience = 500 * time.Millisecond
+
 	// maxVouching is how many joining processes a process connects back to at a time
 	// (arbitrary: enough for a deploy of fifty, where each dial takes a millisecond).
 	maxVouching = 32
@@ -121,6 +125,7 @@ func (a *admission) run() {
 			a.gossip.host.Learn("")
 		}
 		if !yields && (v == reachable || !known || !time.Now().Before(patience)) {
+			a.awaitRings()
 			if a.activate() {
 				a.reach.Start(a.gossip.ctx, a.gossip.run)
 			}
@@ -203,6 +208,19 @@ func (a *admission) ask(peer string) verdict {
 	a.reach.warn("peercache: staying out of the ring: peers do not reach this node at its URL", "url", g.members.self().URL,
 		"peer", peer, "err", refusal.Text)
 	return unreachable
+}
+
+// awaitRings waits until the members have this process in place of an earlier one with its URL, if there was one. It
+// keeps nothing in memory until then, because it may miss invalidations:
+//
+//  1. A leaves by gossip, and goes on answering. It does not hear of A2, which joins with its URL.
+//  2. A2 becomes active, and loads a key.
+//  3. B has no ring with A2 yet. Its Remove goes to A, which acknowledges it
+//     (TestSuccessorOfUnheededLeaverMissesNoRemove).
+func (a *admission) awaitRings() {
+	if a.gossip.succeeds.Load() {
+		a.gossip.tell(Joining, successorPatience)
+	}
 }
 
 // activate puts this process into the ring, unless it has begun to leave. Its own ring comes

@@ -130,7 +130,7 @@ func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bo
 		})
 	}
 	requests.Wait()
-	if !reachable && s != Active { // those that cannot be told have no ring with this process anyway
+	if !reachable && s > Active { // those that cannot be told have no ring with this process anyway
 		<-ctx.Done()
 	}
 	return ctx.Err() == nil
@@ -140,7 +140,7 @@ func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bo
 // respect it, and false if gossip does not know the peer, or if ctx ends or this process leaves meanwhile. A
 // nil *Gossip knows none.
 func (g *Gossip) Heed(ctx context.Context, hello *wire.Hello, s State) bool {
-	if g == nil || s < Active || s > Gone {
+	if g == nil || s < Joining || s > Gone {
 		return false
 	}
 	done := g.members.note(Member{URL: hello.GetUrl(), Boot: hello.GetBoot()}.name(), s)

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -59,6 +60,7 @@ type Gossip struct {
 
 	vouching atomic.Int64 // joining processes that are probed now
 	known    atomic.Bool  // see Known
+	succeeds atomic.Bool  // a member remembers another process with this one's URL: see awaitRings
 
 	seedsSilent atomic.Bool // this process has never met another, and its seeds neither answer nor refuse
 
@@ -323,6 +325,10 @@ func (e events) NotifyLeave(n *memberlist.Node) {
 func (e events) NotifyMerge(known []*memberlist.Node) error {
 	if !slices.ContainsFunc(known, func(n *memberlist.Node) bool { return n.Name == e.members.name }) {
 		notify(e.unknown)
+	}
+	url := e.members.self().URL + "@"
+	if slices.ContainsFunc(known, func(n *memberlist.Node) bool { return n.Name != e.members.name && strings.HasPrefix(n.Name, url) }) {
+		e.succeeds.Store(true)
 	}
 	return nil
 }

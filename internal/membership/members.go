@@ -391,12 +391,12 @@ func (l *memberList) noteEndLocked(p peerRecord) {
 var errGone = errors.New("it has left")
 
 // note notes the state of the process with this name. The channel is closed when the host has members
-// that respect it. It is nil if the process is not known, or is active and cannot be in a ring yet.
+// that respect it. It is nil if the process is not known, or is not leaving and cannot be in a ring yet.
 func (l *memberList) note(name string, s State) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p, known := l.mu.peers[name]
-	if !known && s != Gone || s == Active && errors.Is(p.err, errNotMet) || l.mu.frozen {
+	if !known && s != Gone || s <= Active && errors.Is(p.err, errNotMet) || l.mu.frozen {
 		return nil
 	}
 	if known {
