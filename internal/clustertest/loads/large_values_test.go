@@ -49,7 +49,7 @@ func TestLargeValuesAreLoadedOnce(t *testing.T) {
 							t.Errorf("%s has %d bytes, %.12q, %.200v, want its value", key, len(v), v, err)
 						}
 					}
-					keys := keysOf(cluster, cache, 1, c.keys)
+					keys := keysOf(t, cluster, cache, 1, c.keys)
 					if call == "GetMany" {
 						values, err := cache.GetMany(t.Context(), keys)
 						for _, key := range keys {
@@ -72,15 +72,4 @@ func TestLargeValuesAreLoadedOnce(t *testing.T) {
 			})
 		}
 	}
-}
-
-// keysOf returns n keys that a node owns.
-func keysOf(c *cachetest.Cluster, cache *peercache.Cache[string], node, n int) (keys []string) {
-	url := c.Node(node).Self().URL
-	for i := 0; len(keys) < n; i++ {
-		if key := fmt.Sprint("k", i, "."); cache.Owner(key) == url {
-			keys = append(keys, key)
-		}
-	}
-	return keys
 }

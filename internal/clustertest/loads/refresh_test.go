@@ -12,8 +12,8 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-// numbered returns a loader whose values count its calls.
-func numbered(loads *atomic.Int32, took, ttl time.Duration) peercache.Loader[int32] {
+// counting returns a loader whose values count its calls.
+func counting(loads *atomic.Int32, took, ttl time.Duration) peercache.Loader[int32] {
 	return func(context.Context, string) (int32, time.Duration, error) {
 		n := loads.Add(1)
 		time.Sleep(took)
@@ -40,7 +40,7 @@ func TestHotKeyIsReloadedWithoutWaits(t *testing.T) {
 				const ttl, expiries, took = 5 * time.Second, 100, 250 * time.Millisecond
 				var loads atomic.Int32
 				c := cachetest.NewCluster(t, 3) // without delay: a Get must take no time at all
-				caches := cachetest.Caches(c, "c", numbered(&loads, took, ttl), &peercache.Options{StaleFor: time.Minute, Replicas: tt.replicas})
+				caches := cachetest.Caches(c, "c", counting(&loads, took, ttl), &peercache.Options{StaleFor: time.Minute, Replicas: tt.replicas})
 				key := clustertest.OwnedBy(t, c, caches[0], "hot", 0)
 				_, _ = caches[0].Get(t.Context(), key)
 				for began := time.Now(); time.Since(began) < expiries*ttl; time.Sleep(50 * time.Millisecond) {
@@ -82,7 +82,7 @@ func TestOnlyHotEntryIsReloadedEarly(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var loads atomic.Int32
-				cache := peercache.New("c", numbered(&loads, tt.took, 100*time.Second), &peercache.Options{StaleFor: tt.staleFor, LoadTimeout: time.Minute})
+				cache := peercache.New("c", counting(&loads, tt.took, 100*time.Second), &peercache.Options{StaleFor: tt.staleFor, LoadTimeout: time.Minute})
 				_, _ = cache.Get(t.Context(), "k")
 				time.Sleep(tt.age)
 				for range tt.gets {
@@ -125,7 +125,7 @@ func TestRemoveSupersedesEarlyReload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var loads atomic.Int32
 		c := clustertest.NewCluster(t, 2)
-		caches := cachetest.Caches(c, "c", numbered(&loads, time.Second, 100*time.Second), &peercache.Options{StaleFor: time.Hour})
+		caches := cachetest.Caches(c, "c", counting(&loads, time.Second, 100*time.Second), &peercache.Options{StaleFor: time.Hour})
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
 		_, _ = caches[1].Get(t.Context(), key)
 		if e, _, err := caches[1].Lookup(t.Context(), key); err != nil || e.TTL < 94*time.Second {

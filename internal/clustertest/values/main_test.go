@@ -1,5 +1,5 @@
-// Package values_test tests that values arrive as the loader returned them, and that MaxBytes bounds the heap
-// that they take.
+// Package values_test tests that values arrive as the loader returned them, also while a deploy changes their type,
+// and that MaxBytes bounds the heap that they take.
 package values_test
 
 import (

@@ -1,4 +1,4 @@
-package answers_test
+package loads_test
 
 import (
 	"context"

@@ -1,6 +1,4 @@
-// Package answers_test checks that callers get the right answer where two features meet: reused buffers and
-// reloads, Sets and faults, batches and errors, loaders and limits.
-package answers_test
+package loads_test
 
 import (
 	"context"
@@ -12,10 +10,6 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
-
-func TestMain(m *testing.M) {
-	clustertest.MainWithChildren(m, map[string]func(){"reader": readUntilInputEnds})
-}
 
 // A row is a value as users have them.
 type row struct {

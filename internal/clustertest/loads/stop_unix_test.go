@@ -1,6 +1,6 @@
 //go:build unix
 
-package answers_test
+package loads_test
 
 import (
 	"bufio"

@@ -1,6 +1,4 @@
-// Package deploy_test tests clusters in which two versions of a program run, whose values have
-// different types.
-package deploy_test
+package values_test
 
 import (
 	"context"
@@ -10,10 +8,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/clustertest"
 )
-
-func TestMain(m *testing.M) { clustertest.Main(m) }
 
 // The types of the values before and after a deploy.
 type (

@@ -1,4 +1,4 @@
-package deploy_test
+package values_test
 
 import (
 	"context"
