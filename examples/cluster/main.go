@@ -11,9 +11,10 @@
 // Read node.go first: it has all the code that uses peercache. The other files
 // are the driver, which plays the rest of the world:
 //
+//   - flags.go, main.go: the command line, and the order of events.
 //   - origin.go, docs.go: a slow server of Go's documentation.
-//   - cluster.go: starts and stops the processes.
-//   - users.go: sends requests, and compares the answers with the origin.
+//   - cluster.go: starts and stops the processes; pause_*.go pauses them.
+//   - users.go, http.go: send requests, and compare the answers with the origin.
 //   - steps.go, report.go: the steps, and their checks.
 //   - serve.go: the commands of -serve.
 package main

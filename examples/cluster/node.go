@@ -28,7 +28,8 @@ const (
 	statusPath  = "/debug/peercache/"
 	ownerHeader = "Peercache-Owner" // names the owner of the key in each answer
 
-	ttl = 2 * time.Hour // longer than any run, so that no load is due to expiry
+	maxKeyLen = 200           // the longest that exists has about 70 bytes
+	ttl       = 2 * time.Hour // longer than any run, so that no load is due to expiry
 )
 
 // nodeSettings are what the driver tells a process that it starts.
@@ -116,6 +117,10 @@ func routes(node *peercache.Node, pages *peercache.Cache[string]) http.Handler {
 
 	mux.HandleFunc("GET /doc/{key...}", func(w http.ResponseWriter, r *http.Request) {
 		key := r.PathValue("key")
+		if key == "" || len(key) > maxKeyLen {
+			http.NotFound(w, r)
+			return
+		}
 		page, err := pages.Get(r.Context(), key)
 		w.Header().Set(ownerHeader, pages.Owner(key))
 		switch {

@@ -19,8 +19,8 @@ type step struct {
 	limit func(moved int) (most int, beside string)
 }
 
-// A limit is a fifth of the loads that a broken cache would cause. The usual
-// cost is 0; the margin is for keys that are requested while they move.
+// margin lets one in five of the keys that change their owner cost a load. The
+// usual cost is 0 or 1, for a key that is requested while it moves.
 const margin = 5
 
 func (d *demo) runSteps(ctx context.Context) error {
@@ -51,7 +51,7 @@ func (d *demo) runSteps(ctx context.Context) error {
 
 func (d *demo) fillStep() step {
 	return step{
-		title: "Request every key from every process: each is loaded once",
+		title: "Request every key from every process: one load for each key",
 		event: func(context.Context) error { return nil },
 		limit: func(int) (int, string) {
 			return 0, count(len(d.users.keys)*(d.config.nodes-1)) + " if processes shared nothing"
@@ -80,9 +80,9 @@ func (d *demo) restartStep() step {
 func (d *demo) killStep() step {
 	s := step{
 		title: "Kill a process: only its entries are lost (try -replicas 1)",
-		event: func(context.Context) error {
+		event: func(ctx context.Context) error {
 			d.cluster.serving()[0].kill()
-			return nil
+			return d.cluster.awaitAgreement(ctx) // until then, answers name it as an owner
 		},
 		limit: func(moved int) (int, string) {
 			return moved + moved/margin, "it owned " + plural(moved, "key")
@@ -117,10 +117,9 @@ func (d *demo) measure(ctx context.Context, s step, least time.Duration) (check,
 		return check{}, err
 	}
 
-	moved, serving := 0, d.cluster.serving()
+	moved := 0
 	for key, owner := range owners {
-		// Answers name a killed owner until gossip has noticed its death.
-		if owner != d.users.owners[key] || !slices.ContainsFunc(serving, func(p *process) bool { return p.url == owner }) {
+		if owner != d.users.owners[key] {
 			moved++
 		}
 	}

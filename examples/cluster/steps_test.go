@@ -142,6 +142,7 @@ func TestKillPassesWithReplicas(t *testing.T) {
 }
 
 func TestKillFailsWithoutReplicas(t *testing.T) {
+	onlyFull(t)
 	d := smallDemo(t, 1)
 	d.cluster.settings.Replicas = 0
 	checkStep(t, filled(t, d), d.killStep(), failed)
