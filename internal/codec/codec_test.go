@@ -29,49 +29,6 @@ import (
 	"github.com/peercache/peercache/internal/testflag"
 )
 
-const limit = 16 << 20
-
-func codecOf[V any](tb testing.TB) *Codec[V] {
-	tb.Helper()
-	c, err := New[V]()
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return c
-}
-
-func encode[V any](tb testing.TB, v V) (string, error) {
-	tb.Helper()
-	return codecOf[V](tb).Encode(v, limit, func(string, reflect.Type) {})
-}
-
-// travel returns a value as it arrives.
-func travel[V any](t *testing.T, v V) (got V) {
-	t.Helper()
-	data, err := encode(t, v)
-	if err == nil {
-		err = codecOf[V](t).Decode(data, &got)
-	}
-	if err != nil {
-		t.Errorf("%T: %v", v, err)
-	}
-	return got
-}
-
-func arrivesAs[V any](t *testing.T, v, want V) {
-	t.Helper()
-	if got := travel(t, v); !reflect.DeepEqual(got, want) {
-		t.Errorf("got %#v, want %#v", got, want)
-	}
-}
-
-func survives[V any](t *testing.T, values ...V) {
-	t.Helper()
-	for _, v := range values {
-		arrivesAs(t, v, v)
-	}
-}
-
 func TestPlainValuesSurvive(t *testing.T) {
 	survives(t, "", "a\xffb\x00")
 	survives(t, math.MinInt64, int64(math.MaxInt64))
@@ -201,13 +158,6 @@ func TestTagsDecideWhichFieldsTravel(t *testing.T) {
 	}
 }
 
-func refuses[V any](t *testing.T, want string) {
-	t.Helper()
-	if _, err := New[V](); err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("%v: error %v, want %q", reflect.TypeFor[V](), err, want)
-	}
-}
-
 func TestNewNamesPartThatCannotTravel(t *testing.T) {
 	type secret struct{ Name, prefs string } //nolint:unused // prefs is there to be lost
 	refuses[secret](t, "secret.prefs is unexported, and cannot travel to other processes: export it, tag it `peercache:\"-\"`, ")
@@ -222,6 +172,31 @@ func TestNewNamesPartThatCannotTravel(t *testing.T) {
 	refuses[struct{ error }](t, "struct.error is an interface with methods")
 	refuses[map[*int]int](t, "has keys of type *int")
 	refuses[map[secret]int](t, "has keys of type codec.secret")
+}
+
+// The other tests mostly use a Part.
+func TestCodecDoesWhatItsPartDoes(t *testing.T) {
+	c, v := codecOf[everything](t), someEverything()
+	want, _ := encode(t, v)
+	for range 2 { // the second time with pooled buffers
+		var got everything
+		data, err := c.Encode(v, limit, func(string, reflect.Type) {})
+		if err != nil || data != want || c.Decode(data, &got) != nil || !c.Equal(&got, &v) || c.Equal(&got, new(everything)) {
+			t.Errorf("%+v is encoded as %x, %v, and arrives as %+v", v, data, err, got)
+		}
+		if c.Decode(data+"\x00", new(everything)) == nil {
+			t.Error("bytes after the value: no error")
+		}
+	}
+	root := &tree{}
+	root.Children = []*tree{{Parent: root}}
+	_, wantErr := encode(t, root)
+	if _, err := codecOf[*tree](t).Encode(root, limit, nil); err == nil || wantErr == nil || err.Error() != wantErr.Error() {
+		t.Errorf("a cycle: error %v, want %v", err, wantErr)
+	}
+	if _, err := New[func()](); err == nil {
+		t.Error("New accepts a function")
+	}
 }
 
 func TestMessagesTravelAsMessages(t *testing.T) {
@@ -325,7 +300,7 @@ func TestLongListSurvives(t *testing.T) {
 }
 
 func TestDepthIsBounded(t *testing.T) {
-	s := codecOf[*list](t).shape
+	s := shapeFor[*list](t)
 	data, _ := encode(t, chain(10))
 	for levels, want := range map[int]error{20: errTooDeep, 21: nil} {
 		e := encoder{limit: limit, depth: maxDepth - levels}

@@ -58,13 +58,6 @@ func (z *zoneName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-func compares[V any](t *testing.T, want bool, a, b V) {
-	t.Helper()
-	if c := codecOf[V](t); c.Equal(&a, &b) != want || c.Equal(&b, &a) != want {
-		t.Errorf("two values of type %T: Equal is not %t in both orders", a, want)
-	}
-}
-
 func TestEqualComparesMeaning(t *testing.T) {
 	nan, now := math.NaN(), time.Now()
 	there := now.In(location(t, "Pacific/Auckland"))
@@ -107,11 +100,6 @@ func TestEqualComparesMeaning(t *testing.T) {
 	compares[any](t, false, time.Duration(1<<60), time.Duration(1<<60+1))
 	compares[any](t, false, base{1}, map[string]any{"ID": 2.0})
 	compares[any](t, false, func() {}, nil)
-}
-
-func equalsArrived[V any](t *testing.T, v V) {
-	t.Helper()
-	compares(t, true, v, travel(t, v))
 }
 
 func TestValueEqualsItsDecodedEncoding(t *testing.T) {

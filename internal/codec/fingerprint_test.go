@@ -17,11 +17,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-func fingerprintOf[V any](t *testing.T) uint64 {
-	t.Helper()
-	return codecOf[V](t).Fingerprint()
-}
-
 func TestFingerprintIgnoresWhatDoesNotTravel(t *testing.T) {
 	type otherList struct {
 		Next   *otherList `json:"next,omitempty"`
@@ -76,16 +71,16 @@ func TestFingerprintSeesTypeArguments(t *testing.T) {
 		d.shape(s)
 		return strings.ReplaceAll(d.String(), s.t.String(), "")
 	}
-	first := describe(codecOf[option[plan0]](t).shape)
-	if got := describe(codecOf[option[plan1]](t).shape); got != first {
+	first := describe(shapeFor[option[plan0]](t))
+	if got := describe(shapeFor[option[plan1]](t)); got != first {
 		t.Errorf("the same type is %s and %s", got, first)
 	}
-	for _, s := range []*shape{codecOf[option[plan2]](t).shape, codecOf[option[plan3]](t).shape} {
+	for _, s := range []*shape{shapeFor[option[plan2]](t), shapeFor[option[plan3]](t)} {
 		if describe(s) == first {
 			t.Errorf("%v is described like its predecessor: %s", s.t, first)
 		}
 	}
-	if got := describe(codecOf[big.Int](t).shape); strings.Contains(got, "abs") {
+	if got := describe(shapeFor[big.Int](t)); strings.Contains(got, "abs") {
 		t.Errorf("the fingerprint depends on the inside of the standard library: %s", got)
 	}
 }

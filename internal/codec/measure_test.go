@@ -24,6 +24,11 @@ func liveHeap() int64 {
 
 func matchesHeap[V any](t *testing.T, name string, value func() V) {
 	t.Helper()
+	matchesHeapOfAny(t, name, func() any { return value() })
+}
+
+func matchesHeapOfAny(t *testing.T, name string, value func() any) {
+	t.Helper()
 	size := heapOf(value())
 	kept := make([]any, 1<<20/size+1)
 	runtime.GC() // pools are emptied by the second collection

@@ -203,9 +203,9 @@ func TestDecoderAllocatesInProportion(t *testing.T) {
 	type nested []nested
 	const claim = "\x82\x7d" // 8,000 elements
 	for name, decode := range map[string]func(data string) error{
-		"nested slices": func(data string) error { return codecOf[nested](t).Decode(data, new(nested)) },
-		"large arrays":  func(data string) error { return codecOf[[][4096]int](t).Decode(data, new([][4096]int)) },
-		"maps":          func(data string) error { return codecOf[map[int][64]int](t).Decode(data, new(map[int][64]int)) },
+		"nested slices": func(data string) error { return decodeAt(t, data, new(nested)) },
+		"large arrays":  func(data string) error { return decodeAt(t, data, new([][4096]int)) },
+		"maps":          func(data string) error { return decodeAt(t, data, new(map[int][64]int)) },
 	} {
 		data := strings.Repeat(claim, 8000)
 		var err error
@@ -227,16 +227,16 @@ func TestDecoderRefusesMalformedData(t *testing.T) {
 		B *list
 	}
 	for name, err := range map[string]error{
-		"bytes after the value":      codecOf[int](t).Decode("\x00\x00", new(int)),
-		"number out of range":        codecOf[int8](t).Decode("\x80\x04", new(int8)),
-		"reference to itself":        codecOf[*list](t).Decode("\x04\x00\x01", new(*list)),
-		"reference to another type":  codecOf[two](t).Decode("\x04\x00\x01", new(two)),
-		"pointer without an element": codecOf[*int](t).Decode("\x02", new(*int)),
-		"unknown code":               codecOf[any](t).Decode("\x01z", new(any)),
-		"code of a map without keys": codecOf[any](t).Decode("\x01{", new(any)),
-		"slices as keys":             codecOf[any](t).Decode("\x04{[aa\x00", new(any)),
-		"a slice as a key":           codecOf[map[any]int](t).Decode("\x04\x02[a\x00\x00", new(map[any]int)),
-		"long code":                  codecOf[any](t).Decode("\x21"+strings.Repeat("[", 32)+"a\x00", new(any)),
+		"bytes after the value":      decodeAt(t, "\x00\x00", new(int)),
+		"number out of range":        decodeAt(t, "\x80\x04", new(int8)),
+		"reference to itself":        decodeAt(t, "\x04\x00\x01", new(*list)),
+		"reference to another type":  decodeAt(t, "\x04\x00\x01", new(two)),
+		"pointer without an element": decodeAt(t, "\x02", new(*int)),
+		"unknown code":               decodeAt(t, "\x01z", new(any)),
+		"code of a map without keys": decodeAt(t, "\x01{", new(any)),
+		"slices as keys":             decodeAt(t, "\x04{[aa\x00", new(any)),
+		"a slice as a key":           decodeAt(t, "\x04\x02[a\x00\x00", new(map[any]int)),
+		"long code":                  decodeAt(t, "\x21"+strings.Repeat("[", 32)+"a\x00", new(any)),
 	} {
 		if err == nil {
 			t.Errorf("%s: no error", name)
@@ -273,7 +273,7 @@ func FuzzDecode(f *testing.F) {
 		if size := Measure(&v, data); size.Heap > int64(1000+200*len(data)) {
 			t.Errorf("%d bytes became %d", len(data), size.Heap)
 		}
-		encoded, err := encode(t, v)
+		encoded, err := c.Encode(v, limit, func(string, reflect.Type) {})
 		if err == nil {
 			err = c.Decode(encoded, &again)
 		}

@@ -44,7 +44,7 @@ func TestTimeKeepsItsOffsetInUnknownZone(t *testing.T) {
 		e.string(z.abbreviation)
 		e.int(z.offset)
 		var got time.Time
-		err := codecOf[time.Time](t).Decode(string(e.buf), &got)
+		err := decodeAt(t, string(e.buf), &got)
 		if abbreviation, offset := got.Zone(); err != nil || got.Unix() != 1e9 || (zone{z.sort, got.Location().String(), abbreviation, int64(offset)}) != z {
 			t.Errorf("got %v in %q, %v, want %v", got, got.Location(), err, z)
 		}
