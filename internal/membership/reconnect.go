@@ -36,7 +36,7 @@ const (
 // reconnect tries seeds and failed members until gossip stops. Seeds are looked up each time,
 // for a name may mean other addresses tomorrow.
 func (g *Gossip) reconnect(seeds []Seed) {
-	met := false // another process
+	met := !g.Alone() // another process, at any time
 	for began, last := time.Now(), time.Now(); ; {
 		wait := reconnectOften
 		if g.Alone() {

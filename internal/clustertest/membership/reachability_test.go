@@ -158,3 +158,22 @@ func TestOtherClusterOnReusedAddressIsLeftAlone(t *testing.T) {
 		}
 	})
 }
+
+// A seed that has let the node in was no mistake, also if it leaves before the node has tried it again.
+func TestSeedThatLeavesCausesNoWarning(t *testing.T) {
+	clustertest.InBubble(t, func(t *testing.T) {
+		var log clustertest.Warnings
+		seed := clustertest.NewJoined(t, clustertest.ValueOf)
+		node := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Gossip: clustertest.Anywhere, Logger: slog.New(&log)}, clustertest.ValueOf)
+		if err := node.Join(t.Context(), seed.GossipAddr()); err != nil {
+			t.Fatal(err)
+		}
+		if err := seed.Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * time.Second)
+		if log.Count("no seed answers") > 0 {
+			t.Errorf("the node warns: %q", log.Lines())
+		}
+	})
+}
