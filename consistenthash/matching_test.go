@@ -43,7 +43,7 @@ func TestMatchingIsStable(t *testing.T) {
 }
 
 func TestCapsHoldForExtremeWeights(t *testing.T) {
-	many := fullOr(999, 199)
+	many := testflag.FullOr(999, 199)
 	for _, test := range []struct {
 		name         string
 		light, heavy int // nodes of weight 1 and 100

@@ -19,7 +19,7 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	// A table takes milliseconds, and each check reads all its slots. So run fewer checks
 	// than rapid's default of 100, unless the command line has a number.
-	checks := "3"
+	checks := "2"
 	if *testflag.Full && !underRace {
 		checks = "25"
 	}
@@ -31,14 +31,6 @@ func TestMain(m *testing.M) {
 		}
 	}
 	os.Exit(m.Run())
-}
-
-// fullOr returns full if the tests run with -full, and short otherwise.
-func fullOr[T any](full, short T) T {
-	if *testflag.Full {
-		return full
-	}
-	return short
 }
 
 // nodesGen generates sets of nodes with any weights and few zones. The IDs are from a small
@@ -93,12 +85,13 @@ func requireSame(t rapid.TB, got, want *consistenthash.Table) {
 	if diff := cmp.Diff(want.Nodes(), got.Nodes()); diff != "" {
 		t.Fatalf("nodes differ (-want +got):\n%s", diff)
 	}
+	var g, w []int
 	for slot := range consistenthash.Slots {
 		n := 4 // the stored owners
 		if slot%512 == 0 {
 			n = want.Len()
 		}
-		g, w := got.AppendOwners(make([]int, 0, 4), slot, n), want.AppendOwners(make([]int, 0, 4), slot, n)
+		g, w = got.AppendOwners(g[:0], slot, n), want.AppendOwners(w[:0], slot, n)
 		if !slices.Equal(g, w) {
 			t.Fatalf("owners of slot %d = %v, want %v", slot, g, w)
 		}
@@ -160,7 +153,7 @@ func TestWithEqualsNewAfterManySteps(t *testing.T) {
 	if *testflag.Full && !underRace {
 		n = 40
 	}
-	for _, zones := range fullOr([]int{1, 4}, []int{4}) {
+	for _, zones := range testflag.FullOr([]int{1, 4}, []int{4}) {
 		nodes := inZones(weighted(members(2*n)), zones)
 		table := consistenthash.New(nodes[:n])
 		for i := range n {

@@ -16,6 +16,16 @@ import (
 	"github.com/peercache/peercache/internal/testflag"
 )
 
+var tables = make(map[int]*consistenthash.Table) // by the number of members
+
+// tableOf returns the table of n members. Tests share it, because a large one takes long to build.
+func tableOf(n int) *consistenthash.Table {
+	if tables[n] == nil {
+		tables[n] = consistenthash.New(members(n))
+	}
+	return tables[n]
+}
+
 func TestEmptyTableHasNoOwners(t *testing.T) {
 	for name, table := range map[string]*consistenthash.Table{
 		"zero":        {},
@@ -37,7 +47,7 @@ func TestEmptyTableHasNoOwners(t *testing.T) {
 			for m := range table.Diff(nil) {
 				t.Errorf("move %+v between tables of no nodes", m)
 			}
-			requireSame(t, table.With(members(9)), consistenthash.New(members(9)))
+			requireSame(t, table.With(members(9)), tableOf(9))
 		})
 	}
 }
@@ -97,7 +107,7 @@ func TestNodesBeyondMaxNodesAreIgnored(t *testing.T) {
 }
 
 func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
-	n, step := fullOr(400, 50), fullOr(29, 97)
+	n, step := testflag.FullOr(400, 50), testflag.FullOr(29, 97)
 	rare := members(600)
 	for i := range rare[:20] {
 		rare[i].Zone = fmt.Sprint("rare-", i%2) // rarely among the candidates
@@ -120,7 +130,7 @@ func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
 // Owner reads a table of its own, whose width changes after 2, 4, 16 and 256 nodes.
 func TestOwnerIsTheFirstOfTheOwners(t *testing.T) {
 	for _, n := range []int{1, 2, 3, 4, 5, 16, 17, 256, 257} {
-		table := consistenthash.New(members(n))
+		table := tableOf(n)
 		var room [1]int
 		for slot := range consistenthash.Slots {
 			if got, want := table.Owner(slot), table.AppendOwners(room[:0], slot, 1)[0]; got != want {
@@ -173,7 +183,7 @@ func TestBusiestNodeIsNearTheMean(t *testing.T) {
 		if test.nodes == 1000 && !*testflag.Full {
 			continue
 		}
-		table := consistenthash.New(members(test.nodes))
+		table := tableOf(test.nodes)
 		peak := 0.0
 		for _, n := range table.Nodes() {
 			peak = max(peak, table.Share(n.ID)*float64(test.nodes))

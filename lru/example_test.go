@@ -208,10 +208,10 @@ func ExampleCache_Len() {
 }
 
 func ExampleCache_Bytes() {
-	c := lru.New[[]byte](lru.Options[[]byte]{MaxBytes: 1 << 20})
-	v := []byte("value")
-	const header = 24 // the size of a slice without its array
-	size := header + int64(cap(v))
+	c := lru.New[string](lru.Options[string]{MaxBytes: 1 << 20})
+	v := "value"
+	const header = 16 // the size of a string without its bytes
+	size := header + int64(len(v))
 	c.Set("key", 0, v, lru.Terms{Size: size, Expires: 100})
 	fmt.Println(c.Bytes() == int64(len("key"))+size+lru.Overhead)
 	// Output: true

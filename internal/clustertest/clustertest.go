@@ -38,12 +38,7 @@ var (
 )
 
 // FullOr returns full if the tests run with -full, and short otherwise.
-func FullOr[T any](full, short T) T {
-	if *Full {
-		return full
-	}
-	return short
-}
+func FullOr[T any](full, short T) T { return testflag.FullOr(full, short) }
 
 // Main runs a package's tests, and then looks for goroutines that they left behind.
 func Main(m *testing.M) {

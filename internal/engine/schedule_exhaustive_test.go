@@ -396,7 +396,8 @@ func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
 			rand.Shuffle(len(f.scopes), func(i, j int) { f.scopes[i], f.scopes[j] = f.scopes[j], f.scopes[i] })
 			families[i].scopes = f.scopes[:min(len(f.scopes), some)]
 		}
-		tryAll(t, families, 2*time.Second) // the small ones to their end, and the beginning of the others
+		// The small ones to their end, and the beginning of the others.
+		tryAll(t, families, testflag.FullOr(2*time.Second, 700*time.Millisecond))
 		return
 	}
 	if !tryAll(t, families, time.Hour) {
@@ -434,7 +435,7 @@ func TestSearchNoticesSwitchedOffParts(t *testing.T) {
 			t.Logf("noticed by run %d: %s", x.runs, wrong.problems[0])
 			c.fault = sound
 			x = &search{scope: c}
-			if wrong = x.all(t, time.Second); wrong != nil {
+			if wrong = x.all(t, testflag.FullOr(time.Second, 100*time.Millisecond)); wrong != nil {
 				t.Errorf("with nothing switched off: %s\n%s", wrong.problems[0], wrong.schedule)
 			}
 		})

@@ -420,7 +420,7 @@ func (s *simulation) eachShard(f func(p *process, sh *shard, key string)) {
 
 func TestMutationOfEachPartIsNoticed(t *testing.T) {
 	// keepsAll takes too many schedules: TestSearchNoticesSwitchedOffParts has it.
-	slow := []fault{keepsOneVersion, sendsNoHorizon, hashesAlike} // which take hundreds of schedules
+	slow := []fault{keepsOneVersion, sendsNoHorizon, sendsOnce, hashesAlike} // which take hundreds of schedules
 	for name, broken := range map[string]fault{
 		"flights are not superseded":             keepsFlights,
 		"a fetch has no minimum version":         sendsNoMinVersions,

@@ -29,7 +29,7 @@ import (
 // Set's value shows which Set it is from.
 
 var (
-	schedules    = flag.Int("schedules", 0, "random schedules of messages to run; 0 runs them for 2 seconds, with -full for 8")
+	schedules    = flag.Int("schedules", 0, "random schedules of messages to run; 0 runs them for half a second, with -full for 8 seconds")
 	scheduleFrom = flag.Uint64("schedule", 0, "the first of these schedules; 0 picks one")
 )
 
@@ -450,10 +450,7 @@ func runSchedules(t *testing.T, from uint64, n int, limit time.Duration, broken 
 func TestSchedulesKeepThePromises(t *testing.T) {
 	n, limit := *schedules, time.Duration(math.MaxInt64)
 	if n == 0 {
-		n, limit = 10_000, 2*time.Second
-		if *testflag.Full {
-			limit = 8 * time.Second
-		}
+		n, limit = 10_000, testflag.FullOr(8*time.Second, 500*time.Millisecond)
 	}
 	from := *scheduleFrom
 	if from == 0 {

@@ -144,11 +144,11 @@ func TestExplainedLogLinesAreLogged(t *testing.T) {
 		t.Fatalf("%d rows: the test proves nothing", len(rows))
 	}
 	var sources strings.Builder
-	for _, s := range readSources(t) {
-		if !s.isTest() {
-			sources.WriteString(s.text)
+	eachFile(t, ".go", func(name, text string) {
+		if !strings.HasSuffix(name, "_test.go") {
+			sources.WriteString(text)
 		}
-	}
+	})
 	for _, row := range rows[1:] {
 		if !strings.Contains(sources.String(), "peercache: "+row[1]) {
 			t.Errorf("docs/troubleshooting.md explains %q, which is never logged", row[1])

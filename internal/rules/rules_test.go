@@ -84,8 +84,7 @@ func TestSourcesKeepTheRules(t *testing.T) {
 
 // Pages and comments name the tests behind their claims. A name may be the beginning of several.
 func TestNamedTestsExist(t *testing.T) {
-	tests := regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Example)[A-Z]\w*)\(`)
-	comments := regexp.MustCompile(`//.*`)
+	tests := regexp.MustCompile(`^func ((?:Test|Fuzz|Example)[A-Z]\w*)\(`)
 	mentions := regexp.MustCompile(`\b(?:Test|Fuzz|Example)[A-Z]\w*`)
 	var exist []string
 	named := make(map[string]string) // the file that names a test
@@ -95,10 +94,11 @@ func TestNamedTestsExist(t *testing.T) {
 		}
 	}
 	eachFile(t, ".go", func(file, text string) {
-		for _, match := range tests.FindAllStringSubmatch(text, -1) {
-			exist = append(exist, match[1])
-		}
-		for _, comment := range comments.FindAllString(text, -1) {
+		for line := range strings.Lines(text) {
+			if match := tests.FindStringSubmatch(line); match != nil {
+				exist = append(exist, match[1])
+			}
+			_, comment, _ := strings.Cut(line, "//")
 			note(file, comment)
 		}
 	})

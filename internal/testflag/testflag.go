@@ -9,3 +9,11 @@ var (
 	Full = flag.Bool("full", false, "run longer forms of slow tests")
 	Long = flag.Bool("long", false, "run the tests of faults and of large clusters for as long as the promises are stated for: minutes each")
 )
+
+// FullOr returns full if the tests run with -full, and short otherwise.
+func FullOr[T any](full, short T) T {
+	if *Full {
+		return full
+	}
+	return short
+}

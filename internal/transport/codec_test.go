@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"github.com/peercache/peercache/internal/wire"
@@ -90,8 +91,8 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		want := &wire.Response{Id: 300, Answers: []*wire.Answer{{
 			Index: uint32(a.i), Status: a.Status, Value: []byte(a.Value), TtlMs: uint64(a.TTL / time.Millisecond), Text: a.Text,
 		}}}
-		if d := cmp.Diff(want, &got, protocmp.Transform()); d != "" {
-			t.Errorf("an answer, as the generated code reads it (-want +got):\n%s", d)
+		if !proto.Equal(&got, want) { // cmp takes a second for the long value
+			t.Errorf("an answer, as the generated code reads it (-want +got):\n%s", cmp.Diff(want, &got, protocmp.Transform()))
 		}
 		generated, err := wire.AppendFrame(nil, want)
 		if err != nil {

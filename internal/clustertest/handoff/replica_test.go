@@ -57,7 +57,7 @@ func testDeathOfCopiedKeys(t *testing.T, asked bool) {
 				keys = append(keys, key)
 			}
 		}
-		time.Sleep(5 * time.Minute) // many times CopyTTL, and the tombstones' time
+		time.Sleep(clustertest.FullOr(5*time.Minute, 90*time.Second)) // many times CopyTTL, and the tombstones' time
 		c.Kill(4)
 		if asked {
 			for i, cache := range caches[:4] { // the first request loses its connection, and the next one is refused
@@ -139,7 +139,7 @@ func replicated(t *testing.T, o *clustertest.Origin) (*cachetest.Cluster, []*pee
 	for i := range 800 {
 		clustertest.WantValue(t, caches[0], fmt.Sprint("warm-", i))
 	}
-	time.Sleep(2 * time.Minute) // replicas are complete, and nodes no longer ask previous owners
+	time.Sleep(65 * time.Second) // replicas are complete, and nodes no longer ask previous owners
 	return c, caches
 }
 

@@ -50,13 +50,20 @@ func TestCallerMayReuseItsKey(t *testing.T) {
 					return slowly(20*time.Millisecond)(ctx, key)
 				}
 				caches := cachetest.Caches(clustertest.NewCluster(t, 2), "pages", load, opts)
-				for i, cache := range append(caches, peercache.New("pages", load, opts)) {
-					for n := range 6 {
-						key, next := fmt.Sprint("alice", i, n), fmt.Sprint("bobby", i, n)
-						if c.stale {
+				caches = append(caches, peercache.New("pages", load, opts))
+				const keys = 6
+				if c.stale {
+					for i, cache := range caches {
+						for n := range keys {
+							key := fmt.Sprint("alice", i, n)
 							want(t, cache, key, key)
-							time.Sleep(61 * time.Second)
 						}
+					}
+					time.Sleep(61 * time.Second)
+				}
+				for i, cache := range caches {
+					for n := range keys {
+						key, next := fmt.Sprint("alice", i, n), fmt.Sprint("bobby", i, n)
 						inBuffer(key, next, func(key string) {
 							c.call(within(t, 10*time.Millisecond), cache, key)
 							synctest.Wait()

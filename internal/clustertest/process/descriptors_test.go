@@ -19,6 +19,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/tables"
 )
 
 // Nodes join and leave in a process that then runs out of file descriptors. The limit
@@ -49,6 +50,7 @@ func TestJoinsAndLeavesLeakNothing(t *testing.T) {
 
 // runShortOfDescriptors is the child.
 func runShortOfDescriptors() {
+	tables.Share()
 	if err := comeAndGo(); err != nil {
 		fmt.Println(err)
 		os.Exit(1)

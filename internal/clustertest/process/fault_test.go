@@ -62,7 +62,7 @@ func TestKilledProcessFailsNoGet(t *testing.T) {
 	for g := range 4 {
 		cache := []*clustertest.RealNode{a, b}[g%2].Cache
 		wg.Go(func() {
-			pace := time.NewTicker(time.Millisecond)
+			pace := time.NewTicker(clustertest.FullOr(time.Millisecond, 4*time.Millisecond))
 			defer pace.Stop()
 			for i := 0; ctx.Err() == nil; i++ {
 				<-pace.C
@@ -111,18 +111,18 @@ func TestStoppedProcessFailsNoGet(t *testing.T) {
 	five := clustertest.HavePeers(5, nodes...)
 	clustertest.Eventually(t, "five nodes", five)
 
-	stopped := 2 * time.Second
+	stopped, interval := 2*time.Second, clustertest.FullOr(4*time.Millisecond, 10*time.Millisecond)
 	if *clustertest.Long {
-		stopped = 10 * time.Second
+		stopped, interval = 10*time.Second, 4*time.Millisecond
 	}
 	var mu sync.Mutex // guards took, atChild and failed
 	var took []time.Duration
 	var atChild, failed int
 	var wg sync.WaitGroup
 	run := func(d time.Duration) {
-		pace := time.NewTicker(4 * time.Millisecond) // open loop
+		pace := time.NewTicker(interval) // open loop
 		defer pace.Stop()
-		for i := range int(d / (4 * time.Millisecond)) {
+		for i := range int(d / interval) {
 			<-pace.C
 			for g, n := range nodes {
 				key := fmt.Sprint("key-", g, "-", i%2000)
@@ -290,7 +290,7 @@ func TestScalingUnderLoadFailsNoGet(t *testing.T) {
 		nodes = append(nodes, clustertest.NewJoined(t, clustertest.ValueOf, nodes[0].GossipAddr()))
 	}
 	clustertest.Eventually(t, "three nodes", clustertest.HavePeers(3, nodes...))
-	stop := clustertest.RunGets(t, time.Millisecond, nodes...)
+	stop := clustertest.RunGets(t, clustertest.FullOr(time.Millisecond, 4*time.Millisecond), nodes...)
 	var children []*child
 	for range 3 {
 		children = append(children, startChild(t, nodes[0].GossipAddr(), nodes[1].GossipAddr()))

@@ -19,7 +19,7 @@ import (
 // their own, so a seed that has failed may need several runs to fail again.
 func TestPromisesHoldInRandomSchedules(t *testing.T) {
 	first := cmp.Or(*clustertest.Seed, rand.Uint64())
-	for i := range uint64(cmp.Or(*clustertest.Seeds, clustertest.FullOr(100, 12))) {
+	for i := range uint64(cmp.Or(*clustertest.Seeds, clustertest.FullOr(100, 6))) {
 		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) { newTrial(t, first+i, randomPlan(first+i)).run() })

@@ -42,9 +42,9 @@ func buildReleased(t *testing.T) string {
 	must(os.WriteFile(filepath.Join(module, "rollout", "main.go"), []byte(main), 0o600))
 
 	// No flag here changes how dependencies are compiled, so the build cache has these from building
-	// the tests. The library itself compiles faster without optimizations.
-	must(run(t, module, "go", "build", "-buildvcs=false", "-gcflags=github.com/peercache/peercache/...=-N -l -dwarf=false", "-ldflags=-s -w",
-		"-o", program, "./rollout"))
+	// the tests. The library itself compiles faster without optimizations, but its tables would take seconds to build.
+	must(run(t, module, "go", "build", "-buildvcs=false", "-gcflags=github.com/peercache/peercache/...=-N -l -dwarf=false",
+		"-gcflags=github.com/peercache/peercache/consistenthash=-dwarf=false", "-ldflags=-s -w", "-o", program, "./rollout"))
 	return program
 }
 

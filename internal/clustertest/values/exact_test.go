@@ -39,7 +39,8 @@ type account struct {
 	Meta    map[string]any
 }
 
-// arrives checks a value that is loaded or set: at its owner, at another node, and without a node.
+// arrives checks a value that is loaded or set: at its owner, at another node, and without a node. Each type of
+// value takes a quarter of a second to compile, so the tests of package codec have most of them.
 func arrives[V any](t *testing.T, c *cachetest.Cluster, name string, want V, equal func(a, b V) bool) {
 	t.Helper()
 	if equal == nil {
@@ -76,13 +77,16 @@ func TestValuesArriveAsLoaded(t *testing.T) {
 		arrives(t, c, "pointer", &full, nil)
 		arrives(t, c, "map", full.Meta, nil)
 		arrives[*account](t, c, "nil-pointer", nil, nil)
-		arrives[map[int]int](t, c, "nil-map", nil, nil)
+		arrives[map[string]any](t, c, "nil-map", nil, nil)
 		arrives[any](t, c, "nil-interface", nil, nil)
 		arrives[any](t, c, "interface", uint8(1), nil)
 		arrives(t, c, "no-bytes", struct{}{}, nil)
-		arrives(t, c, "NaN", math.NaN(), func(a, _ float64) bool { return math.IsNaN(a) })
-		arrives(t, c, "time", time.Date(2026, 9, 26, 9, 0, 0, 0, zone), func(a, b time.Time) bool {
-			return a.AddDate(0, 0, 2).Equal(b.AddDate(0, 0, 2)) // summer time begins on the 27th
+		type reading struct {
+			Value float64
+			At    time.Time
+		}
+		arrives(t, c, "NaN-and-time", &reading{math.NaN(), time.Date(2026, 9, 26, 9, 0, 0, 0, zone)}, func(a, b *reading) bool {
+			return math.IsNaN(a.Value) && a.At.AddDate(0, 0, 2).Equal(b.At.AddDate(0, 0, 2)) // summer time begins on the 27th
 		})
 		arrives(t, c, "message", &apipb.Mixin{Name: "mail"}, func(a, b *apipb.Mixin) bool { return proto.Equal(a, b) })
 		type service struct {

@@ -138,7 +138,7 @@ func TestOnlyFieldsThatMayTravelAreCharged(t *testing.T) {
 		charge  int64
 		travels bool
 	}{
-		"exported":                 {chargeOf(t, struct{ Rates map[string]string }{rates}, peercache.Codec{}), true},
+		"exported":                 {chargeOf(t, user{About: rates["EUR"]}, peercache.Codec{}), true},
 		"tagged":                   {chargeOf(t, tagged{rates, rates["EUR"]}, peercache.Codec{}), false},
 		"unexported, with JSON":    {chargeOf(t, private{rates}, peercache.JSON), false},
 		"unexported, with another": {chargeOf(t, private{rates}, peercache.Codec{Marshal: xml.Marshal, Unmarshal: xml.Unmarshal}), true},
