@@ -319,3 +319,14 @@ func onGoroutine(d time.Duration) func(q *Get, r Reply) {
 
 // isApart reports whether a request came by the connection for large values.
 func isApart(r Reply) bool { return r.(*connReply).conn.lane == laneLarge }
+
+// withoutUpgrades is a proxy that refuses to upgrade connections.
+func withoutUpgrades(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Upgrade") != "" {
+			http.Error(w, "no upgrades here", http.StatusBadGateway)
+			return
+		}
+		h.ServeHTTP(w, r)
+	})
+}

@@ -223,3 +223,92 @@ func TestHeldValuesArriveWithoutSecondConnection(t *testing.T) {
 		})
 	}
 }
+
+func TestLargeValueTravelsApart(t *testing.T) {
+	for how, get := range map[string]func(*Get, Reply){"from memory": fromMemory, "later": afterLoad(time.Second)} {
+		t.Run(how, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := newCluster(t)
+				a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+				b.get = func(q *Get, r Reply) {
+					if isApart(r) && len(q.Keys) != 1 {
+						t.Errorf("%d keys are asked for on the connection for large values, want one at a time", len(q.Keys))
+					}
+					get(q, r)
+				}
+				a.ask(b, time.Minute, "small", "large1", "also small", "large2").wantValues(t)
+				if s := a.Stats(); s.Connections != 2 {
+					t.Errorf("%d connections, want one for small values and one for large", s.Connections)
+				}
+			})
+		})
+	}
+}
+
+func TestNextLargeValueTakesOneRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		var apart []bool // for each request without a ticket: it came by the connection for large values
+		b.get = func(q *Get, r Reply) {
+			apart = append(apart, isApart(r))
+			fromMemory(q, r)
+		}
+		for _, key := range []string{"large1", "large2", "small1", "small2"} {
+			a.ask(b, time.Minute, key).wantValues(t)
+		}
+		if want := []bool{false, true, true, false}; !slices.Equal(apart, want) {
+			t.Errorf("requests by the connection for large values: %v, want %v", apart, want)
+		}
+	})
+}
+
+func TestKnownLargeKeyTakesOneRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		b.get = afterLoad(time.Minute)
+		slow := newAsked("slow") // so that no other query is alone
+		slow.Timeout = time.Hour
+		a.Ask(b.url, &slow.Query)
+		synctest.Wait()
+		var apart []bool
+		var value string
+		b.get = func(_ *Get, r Reply) {
+			apart = append(apart, isApart(r))
+			r.Answer(0, answerFor(value))
+		}
+		for _, step := range []struct {
+			cache, key, value string
+			apart             []bool // for each request: it came by the connection for large values
+		}{
+			{"c", "k", "large", []bool{false}}, // the session does not see the request with the ticket
+			{"c", "k", "large", []bool{true}},
+			{"c", "other", "small", []bool{false}},
+			{"other", "k", "small", []bool{false}},
+			{"c", "k", "small", []bool{true}},
+			{"c", "k", "small", []bool{false}},
+		} {
+			apart, value = nil, step.value
+			q := newAsked(step.key)
+			q.Cache = step.cache
+			a.Ask(b.url, &q.Query)
+			<-q.done
+			if !slices.Equal(apart, step.apart) || q.answers[0].Value != valueOf(value) {
+				t.Errorf("%+v: the requests went %v, and the value has %d bytes", step, apart, len(q.answers[0].Value))
+			}
+		}
+		<-slow.done
+	})
+}
+
+func TestKeyStaysUnansweredIfTheValueIsLargeTwice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		b.get = func(_ *Get, r Reply) { r.Answer(0, Answer{Status: wire.Status_LARGE}) }
+		if q := a.ask(b, time.Minute, "k"); q.err != nil || q.times[0] != 0 {
+			t.Errorf("%d answers, %v, want none and nil", q.times[0], q.err)
+		}
+	})
+}

@@ -2,8 +2,10 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -97,5 +99,34 @@ func TestBriefConnectionServesAllThatWaitedForIt(t *testing.T) {
 			<-q.done
 			q.wantValues(t)
 		}
+	}
+}
+
+func TestProbeTellsWhichProcessAnswers(t *testing.T) {
+	for name, wrap := range map[string]func(http.Handler) http.Handler{"connection": nil, "POST": withoutUpgrades} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := newCluster(t)
+				a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, wrap)
+				b.do = func(_ *wire.Request, r Reply) {
+					r.Go(func(_ context.Context, r Reply) {
+						time.Sleep(time.Second) // it dials back
+						r.Respond(&wire.Response{Status: wire.Status_UNREACHABLE, Text: "no"})
+					})
+				}
+				boot, status, text, err := a.Probe(t.Context(), b.url, a.Hello())
+				if boot != 7 || status != wire.Status_UNREACHABLE || text != "no" || err != nil {
+					t.Errorf("Probe = %d, %v, %q, %v, want 7, UNREACHABLE, no", boot, status, text, err)
+				}
+				stranger := a.Hello()
+				stranger.Cluster = "d"
+				if boot, status, _, err := a.Probe(t.Context(), b.url, stranger); boot != 7 || status != wire.Status_WRONG_CLUSTER || err != nil {
+					t.Errorf("Probe from another cluster = %d, %v, %v, want 7, WRONG_CLUSTER", boot, status, err)
+				}
+				if _, _, _, err := a.Probe(t.Context(), "http://10.0.0.3:80", a.Hello()); !errors.Is(err, syscall.ECONNREFUSED) {
+					t.Errorf("Probe of no process: %v, want a refused connection", err)
+				}
+			})
+		})
 	}
 }

@@ -9,11 +9,14 @@ import (
 	"crypto/x509/pkix"
 	"encoding/base64"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -267,4 +270,27 @@ func configs(tb testing.TB, here *Secrets, url string, there *Secrets) (client, 
 		tb.Fatal(err)
 	}
 	return client, server
+}
+
+func TestSecretsProtectTheConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		secrets := func(secret, url string) *Secrets { return newTestSecrets(t, secret, "", "c", url) }
+		a := cluster.start("10.0.0.1:80", secrets(oldSecret, "http://10.0.0.1:80"), nil)
+		b := cluster.start("10.0.0.2:80", secrets(oldSecret, "http://10.0.0.2:80"), nil)
+		other := cluster.start("10.0.0.3:80", secrets(newSecret, "http://10.0.0.3:80"), nil)
+		none := cluster.start("10.0.0.4:80", nil, nil)
+		for _, p := range []*process{b, other, none} {
+			p.get = fromMemory
+		}
+		a.ask(b, time.Minute, "small", "large").wantValues(t)
+		for _, p := range []*process{other, none} {
+			if q := a.ask(p, time.Minute, "k"); !errors.Is(q.err, errOtherSecret) {
+				t.Errorf("a query to %s ended with %v, want %v", p.url, q.err, errOtherSecret)
+			}
+			if q := p.ask(b, time.Minute, "k"); !errors.Is(q.err, errOtherSecret) {
+				t.Errorf("a query of %s ended with %v, want %v", p.url, q.err, errOtherSecret)
+			}
+		}
+	})
 }

@@ -1,0 +1,54 @@
+package transport
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/peercache/peercache/internal/wire"
+)
+
+func TestUnusableAddressesAreNeverDialed(t *testing.T) {
+	for _, host := range []string{"169.254.169.254", "0.0.0.0", "224.0.0.1", "[fe80::1]", "[ff02::1]", "[::]"} {
+		d := dialer{connect: func(_ context.Context, _, addr string) (net.Conn, error) {
+			t.Errorf("dialed %s", addr)
+			return nil, net.ErrClosed
+		}}
+		conn, err := d.dial(t.Context(), "tcp", host+":80")
+		if err == nil {
+			conn.Close()
+			t.Errorf("dial of %s: no error", host)
+		}
+	}
+}
+
+// A process that is leaving may still answer on its connections when another one has its URL.
+func TestRenewEndsConnectionToFormerProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		var dials atomic.Int32
+		a, b := c.start("127.0.0.1:1", nil, nil), c.start("127.0.0.2:1", nil, func(h http.Handler) http.Handler {
+			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				dials.Add(1)
+				h.ServeHTTP(w, r)
+			})
+		})
+		b.do = func(_ *wire.Request, r Reply) { r.Respond(new(wire.Response)) }
+		for _, step := range []struct {
+			token uint64
+			dials int32
+		}{{1, 1}, {1, 1}, {2, 2}} {
+			a.token.Store(step.token)
+			a.Renew(b.url)
+			if _, err := a.Call(t.Context(), b.url, &wire.Request{Op: &wire.Request_Members{Members: new(wire.Members)}}); err != nil {
+				t.Fatal(err)
+			}
+			if got := dials.Load(); got != step.dials {
+				t.Fatalf("%d connections after Renew with token %d, want %d", got, step.token, step.dials)
+			}
+		}
+	})
+}
