@@ -202,3 +202,35 @@ func TestReplicaThatLearnedLateAcceptsEntries(t *testing.T) {
 		}
 	}
 }
+
+func TestSetIsRefusedWhileOwnerIsBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		refused := func(when string, horizon invalidation.VersionVector) {
+			t.Helper()
+			resp := p.cache.responder.acceptor.acceptSet(&wire.Set{Key: []byte("k"), Value: []byte("v"), TtlMs: 60_000}, horizon, "peer")
+			if resp.GetStatus() != wire.Status_BEHIND {
+				t.Errorf("%s: status %v, want BEHIND", when, resp.GetStatus())
+			}
+		}
+		refused("with a horizon that is not applied", invalidation.VersionVector{{Boot: 7, Seq: 1}})
+		p.runsUntil(clock.Now() - 1)
+		p.inv.Fence().Open(clock.Now())
+		refused("after a pause", nil)
+	})
+}
+
+func TestEntryIsDemotedOnlyUnderTheSameView(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		plant(p.cache, "k", item{bytes: "v", expires: in(time.Hour), ring: p.ring.Load().Version})
+		part := p.cache.responder.part
+		entry, _, _ := part.entry("k")
+		for _, same := range []bool{false, true} {
+			part.Demote(entry, func() bool { return same })
+			if it, _, ok := part.store.entries.look("k"); !ok || it.copied != same {
+				t.Errorf("under the same view: %t: held: %t, as a copy: %t", same, ok, it.copied)
+			}
+		}
+	})
+}
