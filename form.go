@@ -38,8 +38,10 @@ func formOf[V any](name string, o *Options) (form[V], error) {
 	if o.Codec.Marshal != nil {
 		return foreignForm[V](o.Codec, o.Node != nil), nil
 	}
-	if f := bytesForm[V](); f.value != nil {
-		return f, nil
+	for _, f := range bytesForms {
+		if f, ok := f.(form[V]); ok {
+			return f, nil
+		}
 	}
 	c, err := codec.New[V]()
 	if err != nil {
@@ -48,29 +50,32 @@ func formOf[V any](name string, o *Options) (form[V], error) {
 	f := goForm(c.Fingerprint(), c.Decode, codec.Measure)
 	f.equal = c.Equal
 	if o.Node != nil {
-		f.encode = loggingEncoder(c, name, o.Node.logger)
+		changed := logLosses(c.LeftOut(), name, o.Node.logger)
+		f.encode = func(v V) (string, error) { return c.Encode(v, wire.MaxValue, changed) }
 	}
 	return f, nil
 }
 
-// bytesForm returns the form of a type that is bytes, and the zero form for any other.
-func bytesForm[V any]() form[V] {
-	f := form[V]{fingerprint: codec.BytesFingerprint}
-	switch f := any(&f).(type) {
-	case *form[ByteView]:
-		f.encode = func(v ByteView) (string, error) { return v.s, nil }
-		f.value = func(bytes string, _ any) ByteView { return ByteView{bytes} }
-		f.equal = func(a, b *ByteView) bool { return *a == *b }
-	case *form[string]:
-		f.encode = func(v string) (string, error) { return v, nil }
-		f.value = func(bytes string, _ any) string { return bytes }
-		f.equal = func(a, b *string) bool { return *a == *b }
-	case *form[[]byte]:
-		f.encode = func(v []byte) (string, error) { return string(v), nil }
-		f.value = func(bytes string, _ any) []byte { return []byte(bytes) }
-		f.equal = func(a, b *[]byte) bool { return string(*a) == string(*b) }
-	}
-	return f
+// bytesForms has a form[V] for each V that is bytes. In a generic function, they would be compiled again for every V.
+var bytesForms = []any{
+	form[ByteView]{
+		fingerprint: codec.BytesFingerprint,
+		encode:      func(v ByteView) (string, error) { return v.s, nil },
+		value:       func(bytes string, _ any) ByteView { return ByteView{bytes} },
+		equal:       func(a, b *ByteView) bool { return *a == *b },
+	},
+	form[string]{
+		fingerprint: codec.BytesFingerprint,
+		encode:      func(v string) (string, error) { return v, nil },
+		value:       func(bytes string, _ any) string { return bytes },
+		equal:       func(a, b *string) bool { return *a == *b },
+	},
+	form[[]byte]{
+		fingerprint: codec.BytesFingerprint,
+		encode:      func(v []byte) (string, error) { return string(v), nil },
+		value:       func(bytes string, _ any) []byte { return []byte(bytes) },
+		equal:       func(a, b *[]byte) bool { return string(*a) == string(*b) },
+	},
 }
 
 // foreignForm returns the form for a codec of the user's.
@@ -118,20 +123,20 @@ func goForm[V any](fingerprint uint64, decode func(string, *V) error, size func(
 	return f
 }
 
-// loggingEncoder returns the default encoder. It logs once what does not arrive as it was loaded.
-func loggingEncoder[V any](c *codec.Codec[V], cache string, logger *slog.Logger) func(V) (string, error) {
-	if fields := c.LeftOut(); len(fields) > 0 {
+// logLosses logs the fields that the default encoding leaves out. It returns a function that logs, once for each
+// type, that a value in an interface does not arrive as it was loaded.
+func logLosses(leftOut []string, cache string, logger *slog.Logger) (changed func(field string, t reflect.Type)) {
+	if len(leftOut) > 0 {
 		logger.Warn("peercache: fields tagged `json:\"-\"` arrive as zero, because they are not plain data: "+
-			"remove the tag to send them, or add `peercache:\"-\"`", "cache", cache, "fields", strings.Join(fields, " "))
+			"remove the tag to send them, or add `peercache:\"-\"`", "cache", cache, "fields", strings.Join(leftOut, " "))
 	}
 	var logged sync.Map // by reflect.Type
-	changed := func(field string, t reflect.Type) {
+	return func(field string, t reflect.Type) {
 		if _, again := logged.LoadOrStore(t, true); !again {
 			logger.Warn("peercache: a value in an interface loses its type, and arrives as encoding/json decodes it: "+
 				"declare the field with that type, or convert the value to predeclared types", "cache", cache, "field", field, "type", t.String())
 		}
 	}
-	return func(v V) (string, error) { return c.Encode(v, wire.MaxValue, changed) }
 }
 
 // loaded returns the result of a loader for the engine.

@@ -42,8 +42,8 @@ type Codec[V any] struct {
 
 // An encoderOf has room for the value. Reflection needs its address, which would move it to the heap.
 type encoderOf[V any] struct {
-	encoder
-	v V
+	encoder encoder // not embedded: its methods would be compiled again for every V
+	v       V
 }
 
 // maxPooled is the size of the largest encoding whose buffers are used again. Larger ones would be memory that no
@@ -73,13 +73,13 @@ func (c *Codec[V]) Encode(v V, limit int, changed func(field string, t reflect.T
 	if !ok {
 		e = new(encoderOf[V])
 	}
-	e.v, e.limit, e.changed = v, limit, changed
-	if err := e.value(c.shape, reflect.ValueOf(&e.v).Elem()); err != nil {
+	e.v, e.encoder.limit, e.encoder.changed = v, limit, changed
+	if err := e.encoder.value(c.shape, reflect.ValueOf(&e.v).Elem()); err != nil {
 		return "", rooted(err, c.shape.t)
 	}
-	data := string(e.buf)
+	data := string(e.encoder.buf)
 	if len(data) <= maxPooled {
-		*e = encoderOf[V]{encoder: encoder{buf: e.buf[:0]}}
+		*e = encoderOf[V]{encoder: encoder{buf: e.encoder.buf[:0]}}
 		c.encoders.Put(e)
 	}
 	return data, nil
