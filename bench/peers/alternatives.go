@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/peercache/peercache/bench/internal/program"
+	"github.com/peercache/peercache/bench/internal/user"
 )
 
 // An alternative is a way to fetch a value from another process. It is used as
@@ -16,6 +17,10 @@ type alternative struct {
 	// sealed means that the alternative encrypts its traffic. Only some rows
 	// include such alternatives.
 	sealed bool
+
+	// structs means that the values are structs. Only some rows include such
+	// alternatives.
+	structs bool
 
 	// serve starts the server, in a separate process or in this one, which then
 	// only serves.
@@ -48,7 +53,10 @@ var alternatives = []alternative{
 	{name: ours, serve: serveStream, dial: dialStream},
 	{name: oursHTTP, serve: servePlain, dial: dialStream},
 	{name: oursTLS, sealed: true, serve: serveSealed, dial: dialSealed},
+	{name: oursStruct, structs: true, serve: serveStream, dial: dialStream},
+	{name: oursTLSStruct, sealed: true, structs: true, serve: serveSealed, dial: dialSealed},
 	{name: rueidisName, serve: serveRedis, dial: dialRueidis, missing: redisMissing},
+	{name: rueidisJSON, structs: true, serve: serveRedis, dial: dialRueidisJSON, missing: redisMissing},
 	{name: goRedis, serve: serveRedis, dial: dialGoRedis, missing: redisMissing},
 	{name: memcached, serve: serveMemcached, dial: dialMemcached, missing: memcachedMissing},
 	{name: group, serve: serveGroup, dial: dialGroup},
@@ -68,6 +76,10 @@ const (
 	group       = "groupcache"     // groupcache.go
 	netHTTP     = "net/http"       // one GET for each value: nethttp.go
 	base        = rueidisName      // the base of the ratios
+
+	oursStruct    = "peercache-struct"     // Cache[*User].Get
+	oursTLSStruct = "peercache-tls-struct" // the same with a secret
+	rueidisJSON   = "rueidis-json"         // a User through encoding/json
 )
 
 // A server holds the values.
@@ -92,3 +104,7 @@ type client struct {
 
 // newValue returns a value of the row's size.
 func (j job) newValue() string { return strings.Repeat("v", j.Size) }
+
+// userOf returns a struct whose encoding in peercache is as long as a value, and sizeOf reads that length from a field.
+func userOf(value string) *user.User { return user.New(value[user.Fixed:]) }
+func sizeOf(u *user.User) int        { return user.Fixed + len(u.Bio) }

@@ -21,6 +21,7 @@ import (
 type job struct {
 	Alternative string
 	Size        int // of values, in bytes
+	Structs     bool
 	Callers     int
 	Keys        int
 	Heap        int // additional MiB in memory

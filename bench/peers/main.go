@@ -104,7 +104,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 		return fmt.Errorf("-stores: %w", err)
 	}
 	for _, a := range p.stores { // not those that the loop adds
-		if a.name == ours || a.name == oursTLS {
+		if strings.HasPrefix(a.name, ours) && a.name != oursHTTP {
 			for _, a.build = range builds {
 				p.stores = append(p.stores, a)
 			}

@@ -101,6 +101,19 @@ func TestSealedRowsHaveSealedAlternatives(t *testing.T) {
 	}
 }
 
+func TestStructsAreComparedWithBytes(t *testing.T) {
+	stores, want := ours+","+oursStruct+","+oursTLSStruct, []string{oursStruct + " / " + ours}
+	if redisMissing() == nil {
+		stores, want = stores+","+rueidisJSON, append(want, oursTLSStruct+" / "+rueidisJSON)
+	}
+	out := output(t, "-short", "-rows", "300Bx256", "-stores", stores)
+	for _, pair := range want {
+		if !strings.Contains(out, "\n"+pair+": Gets per second ") {
+			t.Errorf("no ratio %s in\n%s", pair, out)
+		}
+	}
+}
+
 func TestLargeValuesArriveComplete(t *testing.T) {
 	// A Get of a value with another length fails, and then the program returns an error.
 	out := output(t, "-short", "-heap", "1", "-rows", "1MiBx1", "-stores", echo+","+echoTLS+","+ours+","+netHTTP)

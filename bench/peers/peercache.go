@@ -104,12 +104,32 @@ func (c carrier) start(ctx context.Context) (*peercache.Node, error) {
 	return node, nil
 }
 
-// open opens the cache of a node.
-func open(node *peercache.Node, load func(key string) (string, error)) *peercache.Cache[peercache.ByteView] {
-	return peercache.New(cacheName, func(_ context.Context, key string) (peercache.ByteView, time.Duration, error) {
+// open opens the cache of a node, and returns it as a client of the node with this URL.
+func (j job) open(node *peercache.Node, url string, load func(key string) (string, error)) *client {
+	if j.Structs {
+		return open(node, url, load, userOf, sizeOf)
+	}
+	return open(node, url, load, peercache.View[string], peercache.ByteView.Len)
+}
+
+func open[V any](node *peercache.Node, url string, load func(key string) (string, error), valueOf func(string) V, size func(V) int) *client {
+	cache := peercache.New(cacheName, peercache.TTL(lifetime, func(_ context.Context, key string) (v V, err error) {
 		value, err := load(key)
-		return peercache.View(value), lifetime, err
-	}, &peercache.Options{Node: node, MaxBytes: cacheBytes, CopyTTL: -1})
+		if err != nil {
+			return v, err
+		}
+		return valueOf(value), nil
+	}), &peercache.Options{Node: node, MaxBytes: cacheBytes, CopyTTL: -1})
+	return &client{
+		get: func(ctx context.Context, key string) (int, error) {
+			v, err := cache.Get(ctx, key)
+			if err != nil {
+				return 0, err
+			}
+			return size(v), nil
+		},
+		owns: func(key string) bool { return cache.Owner(key) == url },
+	}
 }
 
 func (c carrier) serve(ctx context.Context, j job) (*server, error) {
@@ -117,7 +137,7 @@ func (c carrier) serve(ctx context.Context, j job) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	open(node, loadOnce(j))
+	j.open(node, node.Self().URL, loadOnce(j))
 	if err := node.Join(ctx); err != nil {
 		return nil, err
 	}
@@ -129,21 +149,15 @@ func (c carrier) dial(ctx context.Context, j job) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	cache := open(node, func(string) (string, error) { return "", errLoadedHere })
 	url, seed, _ := strings.Cut(j.Server, " ")
+	cache := j.open(node, url, func(string) (string, error) { return "", errLoadedHere })
 	if err := node.Join(ctx, seed); err != nil {
 		return nil, err
 	}
 	if err := meet(ctx, node); err != nil {
 		return nil, err
 	}
-	return &client{
-		get: func(ctx context.Context, key string) (int, error) {
-			v, err := cache.Get(ctx, key)
-			return v.Len(), err
-		},
-		owns: func(key string) bool { return cache.Owner(key) == url },
-	}, nil
+	return cache, nil
 }
 
 // meet waits until the node knows two nodes, including itself.

@@ -5,6 +5,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
+
+	"github.com/peercache/peercache/bench/internal/user"
 )
 
 // This file uses Redis through the two most common Go clients, both with their
@@ -39,9 +41,7 @@ func dialGoRedis(ctx context.Context, j job) (*client, error) {
 }
 
 func dialRueidis(_ context.Context, j job) (*client, error) {
-	// Without DisableCache, rueidis requires a server that tracks the keys it
-	// has sent, even if the client caches nothing.
-	c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{j.Server}, DisableCache: true})
+	c, err := newRueidis(j)
 	if err != nil {
 		return nil, err
 	}
@@ -54,4 +54,28 @@ func dialRueidis(_ context.Context, j job) (*client, error) {
 			return c.Do(ctx, c.B().Set().Key(key).Value(value).Build()).Error()
 		},
 	}, nil
+}
+
+// dialRueidisJSON stores structs as JSON, as most users of Redis do.
+func dialRueidisJSON(_ context.Context, j job) (*client, error) {
+	c, err := newRueidis(j)
+	if err != nil {
+		return nil, err
+	}
+	return &client{
+		get: func(ctx context.Context, key string) (int, error) {
+			u := new(user.User)
+			err := c.Do(ctx, c.B().Get().Key(key).Build()).DecodeJSON(u)
+			return sizeOf(u), err
+		},
+		put: func(ctx context.Context, key, value string) error {
+			return c.Do(ctx, c.B().Set().Key(key).Value(rueidis.JSON(userOf(value))).Build()).Error()
+		},
+	}, nil
+}
+
+func newRueidis(j job) (rueidis.Client, error) {
+	// Without DisableCache, rueidis requires a server that tracks the keys it
+	// has sent, even if the client caches nothing.
+	return rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{j.Server}, DisableCache: true})
 }

@@ -24,6 +24,9 @@ func find(all []series, name string) []sample {
 	return nil
 }
 
+// comparisons are the pairs whose ratios follow a table that has both.
+var comparisons = []struct{ mine, other string }{{ours, memcached}, {oursStruct, ours}, {oursTLSStruct, rueidisJSON}}
+
 // print prints the table of a row.
 func (p *plan) print(r row, all []series) {
 	fmt.Fprintf(p.out, "\n## %s\n\n", r.title())
@@ -34,6 +37,11 @@ func (p *plan) print(r row, all []series) {
 	table.Head(p.out, "", "Gets per second", "ratio to "+base, "p50, µs", "p99, µs", "CPU seconds per million Gets")
 	for _, s := range all {
 		table.Row(p.out, s.cells(find(all, base))...)
+	}
+	for _, c := range comparisons {
+		if mine, other := find(all, c.mine), find(all, c.other); mine != nil && other != nil {
+			fmt.Fprintf(p.out, "\n%s / %s: Gets per second %.2f%s\n", c.mine, c.other, ratios(mine, other, sample.rate), cpuRatio(mine, other))
+		}
 	}
 	for _, other := range all {
 		if mine := find(all, other.alternative); mine != nil && other.name != other.alternative {
@@ -68,17 +76,30 @@ func (s series) cells(reference []sample) []string {
 }
 
 // cpuPerMillion returns the CPU seconds of a million Gets, or "" if the system
-// does not provide them. Its clock is coarse, so this is the mean of all rounds.
+// does not provide them.
 func cpuPerMillion(samples []sample) string {
+	if cpuPerGet(samples) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.3g", 1e6*cpuPerGet(samples))
+}
+
+// cpuRatio returns the end of a comparison's line.
+func cpuRatio(mine, other []sample) string {
+	if cpuPerGet(other) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(", CPU for each %.2f", cpuPerGet(mine)/cpuPerGet(other))
+}
+
+// cpuPerGet returns CPU seconds. Their clock is coarse, so this is the mean of all rounds.
+func cpuPerGet(samples []sample) float64 {
 	var gets, cpu float64
 	for _, x := range samples {
 		gets += float64(x.Gets)
 		cpu += x.CPU
 	}
-	if cpu == 0 {
-		return ""
-	}
-	return fmt.Sprintf("%.3g", 1e6*cpu/gets)
+	return cpu / gets
 }
 
 func (s sample) p50() float64 { return micros(s.Latency.quantile(0.50)) }

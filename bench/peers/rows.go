@@ -15,6 +15,7 @@ type row struct {
 	size    int // in bytes
 	callers int
 	sealed  bool // include encrypted alternatives
+	structs bool // include those whose values are structs
 }
 
 // rows are all rows.
@@ -23,6 +24,7 @@ var rows = []row{
 	{size: 100, callers: 64},
 	{size: 100, callers: 16},
 	{size: 100, callers: 1},
+	{size: 300, callers: 256, sealed: true, structs: true},
 	{size: 1 << 10, callers: 256},
 	{size: 64 << 10, callers: 64},
 	{size: 64 << 10, callers: 4},
@@ -88,7 +90,7 @@ func (p *plan) turns(ctx context.Context, r row) (samples []series, err error) {
 	for round := range p.rounds + 1 {
 		i := 0
 		for _, a := range p.stores {
-			if a.sealed && !r.sealed {
+			if a.sealed && !r.sealed || a.structs && !r.structs {
 				continue
 			}
 			if round == 0 {
@@ -117,7 +119,7 @@ func (p *plan) turns(ctx context.Context, r row) (samples []series, err error) {
 
 // job returns the job for both processes of a pair.
 func (p *plan) job(a alternative, r row) job {
-	return job{Alternative: a.name, Size: r.size, Callers: r.callers, Keys: r.keys(), Heap: p.heap}
+	return job{Alternative: a.name, Size: r.size, Structs: a.structs, Callers: r.callers, Keys: r.keys(), Heap: p.heap}
 }
 
 // start starts both processes. The caller must call stop even if start fails.

@@ -6,7 +6,8 @@
 //	go run ./store -short             # a smoke test, a few seconds for each table
 //
 // The tables are hit (the cost of a Get of a cached key), mixed (Gets and Sets
-// together, with and without evictions), memory (the cost of an entry) and
+// together, with and without evictions), loads (Gets that load and evict),
+// memory (the cost of an entry), structs (hits and memory with structs) and
 // bound (whether limits in bytes hold).
 //
 // Each store has a process of its own, so the garbage and heap size of one
@@ -99,7 +100,11 @@ func (p *plan) contenders(names ...string) ([]contender, error) {
 		all = append(all, contender{library: lib.Name})
 	}
 	for _, build := range p.builds {
-		all = append(all, contender{stores.Cache, build})
+		for _, lib := range libs {
+			if strings.HasPrefix(lib.Name, stores.Cache) {
+				all = append(all, contender{lib.Name, build})
+			}
+		}
 	}
 	return all, err
 }

@@ -103,7 +103,7 @@ func TestMemoryCountsTheHeap(t *testing.T) {
 	out := output(t, "-short", "-only", "memory", "-stores", "map,freecache")
 	row := cells(t, out, "map")
 	// Key and value take 20 and 100 bytes and are two objects.
-	if row[1] < "137" || row[1] > "300" || len(row[1]) != 3 {
+	if bytes, _, _ := strings.Cut(row[1], " "); bytes < "137" || bytes > "300" || len(bytes) != 3 {
 		t.Errorf("a map takes %s bytes per entry, want 137 to 300", row[1])
 	}
 	if row[3] != "2.00" || row[5] != "100.0" {
@@ -111,6 +111,27 @@ func TestMemoryCountsTheHeap(t *testing.T) {
 	}
 	if row := cells(t, out, "freecache"); row[3] > "0.10" {
 		t.Errorf("freecache has %s objects per entry, want hardly any", row[3])
+	}
+}
+
+func TestStructsAreComparedWithOtter(t *testing.T) {
+	hits, memory, _ := strings.Cut(output(t, "-short", "-only", "structs", "-procs", "1"), "## Memory")
+	if row := cells(t, hits, "peercache-node-struct"); len(row) != 4 || row[2] != "0.00" {
+		t.Errorf("hits: %q, want a time, and no allocation", row)
+	}
+	// A struct, its list and its seven strings are nine objects, and short strings share some.
+	row := cells(t, memory, "otter-struct")
+	if objects, _ := strconv.ParseFloat(row[3], 64); objects < 7 || !strings.HasSuffix(row[1], "(1.00)") {
+		t.Errorf("memory of otter: %q, want the objects of whole structs, and the base of the ratios", row)
+	}
+}
+
+func TestLoadsMeasuresReadThroughCaches(t *testing.T) {
+	out := output(t, "-short", "-only", "loads", "-procs", "1")
+	for _, name := range []string{"otter-loader", "peercache", "otter-loader-struct", "peercache-node-struct"} {
+		if row := cells(t, out, name); len(row) != 5 || row[4] == "0.0" {
+			t.Errorf("row of %s: %q, want 4 measurements, misses among them", name, row)
+		}
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"math/rand/v2"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
@@ -11,7 +12,7 @@ import (
 )
 
 // A memoryJob fills a store with entries. Each key and value is a separate
-// allocation, as in a service.
+// allocation, as in a service. It reads each entry once, and then as many by Zipf.
 type memoryJob struct{ Entries, ValueSize int }
 
 // A memoryUse is the memory that the entries take.
@@ -53,6 +54,10 @@ func (j *memoryJob) serve(lib stores.Library, requests *json.Decoder, answers *j
 		}
 	}
 	held -= loads // read-through stores load missing entries
+	zipf := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), zipfSkew, 1, uint64(j.Entries-1))
+	for range j.Entries {
+		store.Get(newKey(int(zipf.Uint64())))
+	}
 	store.Flush()
 	if a, ok := store.(stores.Accountant); ok {
 		charged = a.Bytes()

@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/stores"
 	"github.com/peercache/peercache/bench/internal/table"
+	"github.com/peercache/peercache/bench/internal/user"
 )
 
 // tables are all tables.
@@ -20,7 +21,9 @@ var tables = []struct {
 }{
 	{"hit", printHit},
 	{"mixed", printMixed},
+	{"loads", printLoads},
 	{"memory", printMemory},
+	{"structs", printStructs},
 	{"bound", printBound},
 }
 
@@ -39,7 +42,7 @@ type column struct {
 }
 
 func printHit(ctx context.Context, p *plan) error {
-	libs, err := p.contenders(stores.Cache, "peercache-string", "peercache-struct", "peercache-node", "peercache-node-struct",
+	libs, err := p.contenders(stores.Cache, "peercache-string", "peercache-node",
 		stores.LRU, "otter", "otter-ttl", "ristretto", stores.Classic, "sturdyc", "theine", "bigcache", "freecache",
 		"groupcache-view", "groupcache-bytes")
 	if err != nil {
@@ -86,6 +89,51 @@ func printMixed(ctx context.Context, p *plan) error {
 	return nil
 }
 
+// printLoads compares read-through caches. otter is first, as the base of the ratios.
+func printLoads(ctx context.Context, p *plan) error {
+	keys := p.pick(1_000_000, 20_000)
+	j := speedJob{Keys: keys, Asked: keys, Capacity: keys / 10, Filled: keys / 5, Evicting: true, Operations: p.operations()}
+	for _, t := range []struct {
+		values string
+		size   int
+		names  []string
+	}{
+		{"100 B", 100, []string{"otter-loader", stores.Cache, "peercache-node"}},
+		{"structs", bioSize, []string{"otter-loader-struct", "peercache-struct", "peercache-node-struct"}},
+	} {
+		libs, err := p.contenders(t.names...)
+		if err != nil {
+			return err
+		}
+		j.ValueSize = t.size
+		fmt.Fprintf(p.out, "\n## Gets of %s that load and evict: Zipf over %d keys, of which a tenth fit\n", t.values, keys)
+		if err := p.withOneStart().speeds(ctx, libs, []column{{t.values, j}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bioSize makes the encoding of a struct 300 bytes long.
+const bioSize = 300 - user.Fixed
+
+// printStructs compares hits and memory where every library holds pointers to the same struct.
+func printStructs(ctx context.Context, p *plan) error {
+	libs, err := p.contenders("otter-struct", "otter-ttl-struct", "peercache-struct", "peercache-node-struct")
+	if err != nil {
+		return err
+	}
+	keys := p.pick(100_000, 2_000)
+	j := speedJob{Keys: keys, Filled: keys, Capacity: keys, Asked: keys, ValueSize: bioSize, Operations: p.operations()}
+	fmt.Fprintf(p.out, "\n## A hit of a struct, of which the caller reads a field: Zipf over %d keys\n", keys)
+	if err := p.speeds(ctx, libs, []column{{"structs", j}}); err != nil {
+		return err
+	}
+	m := memoryJob{Entries: p.pick(500_000, 10_000), ValueSize: bioSize}
+	fmt.Fprintf(p.out, "\n## Memory of %d structs\n", m.Entries)
+	return p.memory(ctx, libs, m)
+}
+
 // speeds measures all libraries in all columns and prints the table.
 func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) error {
 	if len(libs) == 0 {
@@ -97,11 +145,11 @@ func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) e
 	for i, lib := range libs {
 		rows[i] = []string{lib.name()}
 	}
-	mine := slices.Index(libs, contender{library: stores.Cache})
 	var changes []change
 	for i, lib := range libs {
-		if mine >= 0 && lib.build != "" {
-			changes = append(changes, change{other: i, row: []string{stores.Cache + " / " + lib.name()}})
+		if lib.build != "" {
+			mine := slices.Index(libs, contender{library: lib.library})
+			changes = append(changes, change{mine: mine, other: i, row: []string{lib.library + " / " + lib.name()}})
 		}
 	}
 	for _, c := range columns {
@@ -115,7 +163,7 @@ func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) e
 				rows[i] = append(rows[i], cell(samples[k][i], samples[k][0]))
 			}
 			for i, ch := range changes {
-				changes[i].add(len(head), ratio(samples[k][mine], samples[k][ch.other]))
+				changes[i].add(len(head), ratio(samples[k][ch.mine], samples[k][ch.other]))
 			}
 		}
 		head = append(head, c.name+": allocations", "bytes")
@@ -149,8 +197,8 @@ func (p *plan) speeds(ctx context.Context, libs []contender, columns []column) e
 
 // A change is the row of a table that compares peercache with another build.
 type change struct {
-	other int // index of the other build among the contenders
-	row   []string
+	mine, other int // indexes of this build and the other one among the contenders
+	row         []string
 }
 
 // add puts a ratio into the nth cell.
@@ -237,15 +285,21 @@ func (b burst) run(c *program.Child) (s sample, err error) {
 }
 
 func printMemory(ctx context.Context, p *plan) error {
-	libs, err := p.contenders(stores.Cache, "peercache-struct", "peercache-node", "peercache-node-struct", stores.LRU,
+	libs, err := p.contenders(stores.Cache, "peercache-node", stores.LRU,
 		"otter", "otter-ttl", "theine", "ristretto", stores.Classic, "sturdyc", "bigcache", "freecache",
 		"groupcache-view", "groupcache/lru", "map")
 	if err != nil {
 		return err
 	}
 	j := memoryJob{Entries: p.pick(1_000_000, 20_000), ValueSize: 100}
-	fmt.Fprintf(p.out, "\n## Memory: %d entries of %d-byte keys and %d-byte values\n\n", j.Entries, keySize, j.ValueSize)
-	table.Head(p.out, "", "heap bytes per entry", "of which charged", "heap objects per entry", "CPU of one GC mark, ms", "entries held, %")
+	fmt.Fprintf(p.out, "\n## Memory: %d entries of %d-byte keys and %d-byte values\n", j.Entries, keySize, j.ValueSize)
+	return p.memory(ctx, libs, j)
+}
+
+// memory measures the memory of all libraries and prints the table.
+func (p *plan) memory(ctx context.Context, libs []contender, j memoryJob) error {
+	fmt.Fprintln(p.out)
+	table.Head(p.out, "and ratio to the first row", "heap bytes per entry", "of which charged", "heap objects per entry", "CPU of one GC mark, ms", "entries held, %")
 	marks := p.withOneStart()
 	marks.procs = []int{runtime.GOMAXPROCS(0)}
 	samples, err := marks.measure(ctx, libs, job{Memory: &j})
@@ -255,8 +309,9 @@ func printMemory(ctx context.Context, p *plan) error {
 	for i, lib := range libs {
 		rounds := samples[0][i]
 		use, mark := rounds[0].Memory, table.Median(rounds, func(s sample) float64 { return s.Nanos / 1e6 })
-		table.Row(p.out, lib.name(), fmt.Sprintf("%.0f", use.Bytes), known(use.Charged, 0), fmt.Sprintf("%.2f", use.Objects),
-			fmt.Sprintf("%.1f", mark), strconv.FormatFloat(100*use.Held, 'f', 1, 64))
+		first := samples[0][0]
+		table.Row(p.out, lib.name(), fmt.Sprintf("%.0f (%.2f)", use.Bytes, use.Bytes/first[0].Memory.Bytes), known(use.Charged, 0),
+			fmt.Sprintf("%.2f", use.Objects), fmt.Sprintf("%.1f (%.2f)", mark, ratio(rounds, first)), strconv.FormatFloat(100*use.Held, 'f', 1, 64))
 	}
 	return nil
 }

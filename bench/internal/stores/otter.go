@@ -1,38 +1,75 @@
 package stores
 
-import "github.com/maypok86/otter/v2"
+import (
+	"context"
 
-type otterStore struct{ cache *otter.Cache[string, string] }
+	"github.com/maypok86/otter/v2"
+)
 
-func newOtter(c Config) (Store, error) { return makeOtter(c, nil) }
-
-func newOtterTTL(c Config) (Store, error) {
-	return makeOtter(c, otter.ExpiryWriting[string, string](ttl))
+var otterLibraries = []Library{
+	{Name: "otter", New: newOtter(text{}, plainOtter), Bounds: ByBoth, Concurrent: true},
+	{Name: "otter-ttl", New: newOtter(text{}, expiringOtter), Bounds: ByBoth, Concurrent: true},
+	{Name: "otter-loader", New: newOtter(text{}, loadingOtter), Bounds: ByBoth, Concurrent: true},
+	{Name: "otter-struct", New: newOtter(typed{}, plainOtter), Bounds: ByBoth, Concurrent: true},
+	{Name: "otter-ttl-struct", New: newOtter(typed{}, expiringOtter), Bounds: ByBoth, Concurrent: true},
+	{Name: "otter-loader-struct", New: newOtter(typed{}, loadingOtter), Bounds: ByBoth, Concurrent: true},
 }
 
-func makeOtter(c Config, expiry otter.ExpiryCalculator[string, string]) (Store, error) {
-	opts := &otter.Options[string, string]{ExpiryCalculator: expiry}
-	if c.Entries > 0 {
-		opts.MaximumSize = c.Entries
-	} else {
-		opts.MaximumWeight = uint64(c.Bytes)
-		opts.Weigher = func(key, value string) uint32 { return uint32(c.weight(key, value)) }
-	}
-	if c.Serial {
-		opts.Executor = func(f func()) { f() }
-	}
-	cache, err := otter.New(opts)
-	if err != nil {
-		return nil, err
-	}
-	return otterStore{cache}, nil
+// An otterMode is a way to use otter. Each adds to the one before.
+type otterMode uint8
+
+const (
+	plainOtter otterMode = iota
+	expiringOtter
+	loadingOtter
+)
+
+type otterStore[V any, K kind[V]] struct {
+	kind   K
+	cache  *otter.Cache[string, V]
+	loader otter.Loader[string, V] // nil unless a Get loads missing keys
 }
 
-func (s otterStore) Get(key string) (int, bool) {
+func newOtter[V any, K kind[V]](k K, mode otterMode) func(Config) (Store, error) {
+	return func(c Config) (Store, error) {
+		opts := &otter.Options[string, V]{MaximumSize: c.Entries}
+		if c.Entries == 0 {
+			opts.MaximumWeight = uint64(c.Bytes)
+			opts.Weigher = func(key string, v V) uint32 { return uint32(c.weightOf(key, k.size(v))) }
+		}
+		if c.Serial {
+			opts.Executor = func(f func()) { f() }
+		}
+		if mode >= expiringOtter {
+			opts.ExpiryCalculator = otter.ExpiryWriting[string, V](ttl)
+		}
+		cache, err := otter.New(opts)
+		if err != nil {
+			return nil, err
+		}
+		s := &otterStore[V, K]{kind: k, cache: cache}
+		if mode == loadingOtter && c.Load != nil {
+			s.loader = otter.LoaderFunc[string, V](func(_ context.Context, key string) (V, error) { return k.make(c.Load(key)), nil })
+		}
+		return s, nil
+	}
+}
+
+func (s *otterStore[V, K]) Get(key string) (int, bool) {
+	if s.loader != nil {
+		v, err := s.cache.Get(context.Background(), key, s.loader)
+		if err != nil {
+			return 0, false
+		}
+		return s.kind.size(v), true
+	}
 	v, ok := s.cache.GetIfPresent(key)
-	return len(v), ok
+	if !ok {
+		return 0, false
+	}
+	return s.kind.size(v), true
 }
 
-func (s otterStore) Set(key, value string) { s.cache.Set(key, value) }
-func (s otterStore) Flush()                { s.cache.CleanUp() }
-func (s otterStore) Close()                { s.cache.StopAllGoroutines() }
+func (s *otterStore[V, K]) Set(key, value string) { s.cache.Set(key, s.kind.make(value)) }
+func (s *otterStore[V, K]) Flush()                { s.cache.CleanUp() }
+func (s *otterStore[V, K]) Close()                { s.cache.StopAllGoroutines() }

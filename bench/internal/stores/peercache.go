@@ -22,33 +22,6 @@ var peercacheLibraries = []Library{
 	{Name: "peercache-node-struct", New: newPeercache(typed{}, true), Bounds: ByBoth, Concurrent: true},
 }
 
-// A kind converts the benchmark's values to and from type V.
-type kind[V any] interface {
-	make(value string) V
-	size(v V) int
-}
-
-type view struct{}
-
-func (view) make(value string) peercache.ByteView { return peercache.View(value) }
-func (view) size(v peercache.ByteView) int        { return v.Len() }
-
-type text struct{}
-
-func (text) make(value string) string { return value }
-func (text) size(v string) int        { return len(v) }
-
-type typed struct{}
-
-// A record is a small struct with the default encoding.
-type record struct {
-	ID   int64
-	Body string
-}
-
-func (typed) make(value string) record { return record{ID: int64(len(value)), Body: value} }
-func (typed) size(v record) int        { return len(v.Body) }
-
 type cacheStore[V any, K kind[V]] struct {
 	kind  K
 	cache *peercache.Cache[V]

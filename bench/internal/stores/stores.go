@@ -102,14 +102,17 @@ func (c Config) objects() int {
 
 // weight returns the weight of an entry relative to Bytes, for libraries that
 // leave it to their user.
-func (c Config) weight(key, value string) int64 {
+func (c Config) weight(key, value string) int64 { return c.weightOf(key, len(value)) }
+
+// weightOf is weight for a value of a size.
+func (c Config) weightOf(key string, size int) int64 {
 	switch {
 	case c.Bytes == 0:
 		return 1
 	case c.Whole:
-		return int64(len(key) + len(value))
+		return int64(len(key) + size)
 	}
-	return max(int64(len(value)), 1) // otter never evicts an entry of weight 0
+	return max(int64(size), 1) // otter never evicts an entry of weight 0
 }
 
 // A Library is one way of using one library.
@@ -151,9 +154,8 @@ const (
 var all = slices.Concat(
 	peercacheLibraries,
 	lruLibraries,
+	otterLibraries,
 	[]Library{
-		{Name: "otter", New: newOtter, Bounds: ByBoth, Concurrent: true},
-		{Name: "otter-ttl", New: newOtterTTL, Bounds: ByBoth, Concurrent: true},
 		{Name: "theine", New: newTheine, Bounds: ByBoth, Concurrent: true},
 		{Name: "ristretto", New: newRistretto, Bounds: ByBoth, Concurrent: true},
 		{Name: Classic, New: newClassic, Bounds: ByBoth, Concurrent: true},

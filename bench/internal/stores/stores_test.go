@@ -84,7 +84,7 @@ func TestUnknownKeyMisses(t *testing.T) {
 }
 
 func TestReadThroughStoreLoadsOnMiss(t *testing.T) {
-	libs, err := stores.Named(stores.Cache, "peercache-string", "peercache-node-struct", "groupcache-view", "groupcache-bytes")
+	libs, err := stores.Named(stores.Cache, "peercache-string", "peercache-node-struct", "otter-loader", "otter-loader-struct", "groupcache-view", "groupcache-bytes")
 	if err != nil {
 		t.Fatal(err)
 	}

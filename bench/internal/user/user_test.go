@@ -1,0 +1,20 @@
+package user_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/peercache/peercache/bench/internal/user"
+	"github.com/peercache/peercache/internal/codec"
+)
+
+func TestEncodingHasFixedBytesBesideBio(t *testing.T) {
+	c, err := codec.New[*user.User]()
+	if err != nil {
+		t.Fatal(err)
+	}
+	encoded, err := c.Encode(user.New(strings.Repeat("v", 200)), 1<<10, nil)
+	if got := len(encoded) - 200; got != user.Fixed || err != nil {
+		t.Errorf("the encoding has %d bytes beside the Bio, %v; want %d", got, err, user.Fixed)
+	}
+}
