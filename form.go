@@ -10,27 +10,28 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unsafe"
 
 	"github.com/peercache/peercache/internal/codec"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A form converts values of type V to what the engine stores and sends, and back. The engine holds bytes, a Go value
-// in an interface, or both.
+// A form converts values of type V to what the engine stores and sends, and back. The engine holds bytes, a
+// reference to a Go value, or both.
 type form[V any] struct {
 	// fingerprint is equal in processes that can decode each other's values.
 	fingerprint uint64
 
-	encode func(v V) (string, error)         // nil in a cache of Go values without a node
-	value  func(bytes string, decoded any) V // the inverse of pack
-	equal  func(a, b *V) bool                // in all that travels
+	encode func(v V) (string, error)                // nil in a cache of Go values without a node
+	value  func(bytes string, decoded engine.Ref) V // the inverse of pack
+	equal  func(a, b *V) bool                       // in all that travels
 
 	// The rest is nil if V is bytes itself: there is nothing to decode, or to store beside the bytes.
-	box     func(v V) any
-	size    func(decoded any, bytes string) codec.Size
-	decode  func(bytes string) (any, error)
-	measure func(decoded any, bytes string) uint32
+	box     func(v V) engine.Ref
+	size    func(decoded engine.Ref, bytes string) codec.Size
+	decode  func(bytes string) (engine.Ref, error)
+	measure func(decoded engine.Ref, bytes string) uint32
 }
 
 // formOf returns the form of a cache. The error names a part of V that the default encoding cannot send.
@@ -61,19 +62,19 @@ var bytesForms = []any{
 	form[ByteView]{
 		fingerprint: codec.BytesFingerprint,
 		encode:      func(v ByteView) (string, error) { return v.s, nil },
-		value:       func(bytes string, _ any) ByteView { return ByteView{bytes} },
+		value:       func(bytes string, _ engine.Ref) ByteView { return ByteView{bytes} },
 		equal:       func(a, b *ByteView) bool { return *a == *b },
 	},
 	form[string]{
 		fingerprint: codec.BytesFingerprint,
 		encode:      func(v string) (string, error) { return v, nil },
-		value:       func(bytes string, _ any) string { return bytes },
+		value:       func(bytes string, _ engine.Ref) string { return bytes },
 		equal:       func(a, b *string) bool { return *a == *b },
 	},
 	form[[]byte]{
 		fingerprint: codec.BytesFingerprint,
 		encode:      func(v []byte) (string, error) { return string(v), nil },
-		value:       func(bytes string, _ any) []byte { return []byte(bytes) },
+		value:       func(bytes string, _ engine.Ref) []byte { return []byte(bytes) },
 		equal:       func(a, b *[]byte) bool { return string(*a) == string(*b) },
 	},
 }
@@ -97,29 +98,30 @@ func foreignForm[V any](c Codec, encodes bool) form[V] {
 
 // goForm returns the form of a type that is not bytes, without its encode.
 //
-// The interface holds a *V: the decoder has allocated one, and to convert the V would allocate another. Pointers and
-// maps need no allocation. The interface holds them as they are, so that a hit follows one pointer less.
+// The reference is a *V. A pointer or a map is its own reference, so that a hit follows one pointer less.
 func goForm[V any](fingerprint uint64, decode func(string, *V) error, size func(any, string) codec.Size) form[V] {
-	f := form[V]{fingerprint: fingerprint, size: size}
-	f.box = func(v V) any { return &v }
-	f.value = func(_ string, decoded any) V { return *decoded.(*V) }
+	f := form[V]{fingerprint: fingerprint}
+	f.box = func(v V) engine.Ref { return engine.Ref(&v) }
+	f.value = func(_ string, decoded engine.Ref) V { return *(*V)(decoded) }
+	f.size = func(decoded engine.Ref, bytes string) codec.Size { return size((*V)(decoded), bytes) }
 	kind := reflect.TypeFor[V]().Kind()
 	direct := kind == reflect.Pointer || kind == reflect.Map
 	if direct {
-		f.box = func(v V) any { return v }
-		f.value = func(_ string, decoded any) V { return decoded.(V) }
+		f.box = func(v V) engine.Ref { return *(*engine.Ref)(unsafe.Pointer(&v)) }
+		f.value = func(_ string, decoded engine.Ref) V { return *(*V)(unsafe.Pointer(&decoded)) }
+		f.size = func(decoded engine.Ref, bytes string) codec.Size { return size(f.value("", decoded), bytes) }
 	}
-	f.decode = func(bytes string) (any, error) {
+	f.decode = func(bytes string) (engine.Ref, error) {
 		v := new(V)
 		if err := decode(bytes, v); err != nil {
 			return nil, fmt.Errorf("peercache: cannot decode the value: %w", err)
 		}
 		if direct {
-			return *v, nil
+			return f.box(*v), nil
 		}
-		return v, nil
+		return engine.Ref(v), nil
 	}
-	f.measure = func(decoded any, bytes string) uint32 { return uint32(chargeOf(size(decoded, bytes))) }
+	f.measure = func(decoded engine.Ref, bytes string) uint32 { return uint32(chargeOf(f.size(decoded, bytes))) }
 	return f
 }
 
@@ -186,7 +188,7 @@ func (f *form[V]) keep(v V) (engine.Value, error) {
 func chargeOf(size codec.Size) int { return int(min(size.Heap, math.MaxUint32, math.MaxInt)) }
 
 // equalDecoded compares two Go values as the engine holds them.
-func (f *form[V]) equalDecoded(a, b any) bool {
+func (f *form[V]) equalDecoded(a, b engine.Ref) bool {
 	x, y := f.value("", a), f.value("", b)
 	return f.equal(&x, &y)
 }

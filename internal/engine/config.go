@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"time"
+	"unsafe"
 
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/ring"
@@ -38,13 +39,13 @@ type Config struct {
 	Batch bool
 
 	// Decode returns the Go value of bytes. It is nil if the values are bytes.
-	Decode func(bytes string) (any, error)
+	Decode func(bytes string) (Ref, error)
 
 	// Measure returns the memory that a result of Decode takes beside its bytes. If it is nil, that is none.
-	Measure func(decoded any, bytes string) uint32
+	Measure func(decoded Ref, bytes string) uint32
 
 	// Equal compares two Go values. It is nil if the values are bytes, and may call the user's code.
-	Equal func(a, b any) bool
+	Equal func(a, b Ref) bool
 
 	// As in peercache.Options, with the defaults filled in.
 	MaxBytes                                         int64
@@ -58,10 +59,14 @@ type Config struct {
 	HasLeft      func() bool // reports whether the node has; nil in a cache without one
 }
 
+// A Ref stands for a Go value. Only the functions of a [Config] know its type. An interface would need a second word,
+// for which a record has no room: a hit would follow one more pointer.
+type Ref = unsafe.Pointer
+
 // A Value is a value on its way into or out of a cache.
 type Value struct {
 	Bytes   string // the encoding; empty in a cache of Go values without a node
-	Decoded any    // the Go value; nil if the values are bytes. On the way in, only a cache without a node reads it
+	Decoded Ref    // the Go value; nil if the values are bytes. On the way in, only a cache without a node reads it
 	Size    int    // on the way in: what Decoded is charged
 }
 

@@ -39,7 +39,7 @@ func (e *Engine) Get(ctx context.Context, key string, seen Sight) (Value, error)
 	case err != nil:
 		return Value{}, err
 	case it.decoded == nil:
-		return Value{Bytes: it.bytes}, nil
+		return Value{Bytes: it.bytes, Decoded: it.value}, nil
 	}
 	return e.decode(ctx, key, &it)
 }

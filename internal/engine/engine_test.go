@@ -25,9 +25,9 @@ func newDecodingProcess(t *testing.T) (*process, *atomic.Int32) {
 		cfg.Load = func(context.Context, []string) []Loaded {
 			return []Loaded{{Value: Value{Bytes: fmt.Sprint(loads.Add(1))}}}
 		}
-		cfg.Decode = func(bytes string) (any, error) {
+		cfg.Decode = func(bytes string) (Ref, error) {
 			_, err := strconv.Atoi(bytes)
-			return bytes, err
+			return Ref(&bytes), err
 		}
 	}), loads
 }
@@ -60,7 +60,7 @@ func TestUndecodableValueFromJoinedLoadIsReplaced(t *testing.T) {
 		for key, get := range map[string]func(key string) (string, error){
 			"Get": func(key string) (string, error) { return getString(t.Context(), c, key) },
 			"GetMany": func(key string) (got string, _ error) {
-				errs := c.Engine.GetMany(t.Context(), []string{key}, func(_ string, v Value) { got, _ = v.Decoded.(string) })
+				errs := c.Engine.GetMany(t.Context(), []string{key}, func(_ string, v Value) { got = *(*string)(v.Decoded) })
 				return got, errors.Join(errs...)
 			},
 		} {

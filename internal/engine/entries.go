@@ -63,7 +63,7 @@ const (
 //
 // It reads the exact clock. A time that a timer updates would be cheaper, but is old after the process
 // was stopped, until the timer has run (TestNoExpiredValueAfterProcessWasStopped).
-func (m *Entries) Find(key string) (bytes string, decoded any, seen Sight) {
+func (m *Entries) Find(key string) (bytes string, value Ref, seen Sight) {
 	// Look the key up without a time first: a miss then does not read the clock.
 	m.lru.dropRemoved(key) // as memory.Use does, which would be one more call
 	rec, dropAt, ok := lruOf(&m.lru).Use(key, clock.Past)
@@ -79,15 +79,15 @@ func (m *Entries) Find(key string) (bytes string, decoded any, seen Sight) {
 		return "", nil, Miss
 	case !m.isPlain(rec, dropAt, at):
 		return "", nil, Doubt
-	case rec.decoded == nil:
+	case rec.has(inflatedRecord):
+		value = rec.ref
+	case rec.ref == nil:
 		bytes = rec.bytes()
-	case rec.has(bareRecord | inflatedRecord): // either has its decoded value
-		decoded = rec.decoded.value
 	default:
 		return "", nil, Doubt
 	}
 	m.gets.hit(rec.has(copiedRecord))
-	return bytes, decoded, Hit
+	return bytes, value, Hit
 }
 
 // isPlain reports whether a record is a value that needs no renewal, was stored under the current ring, and has
@@ -217,7 +217,7 @@ func (m *Entries) newItem(bytes string, notFound bool, expires int64) item {
 // itemOf returns an item of a value that was loaded or set here. A cache without a node keeps the Go value itself.
 func (m *Entries) itemOf(v Value, expires int64) item {
 	if m.cfg.Decode != nil && m.rings == nil {
-		return item{decoded: madeOf(v.Decoded), size: uint32(v.Size), expires: expires}
+		return item{value: v.Decoded, inflated: true, size: uint32(v.Size), expires: expires}
 	}
 	return m.newItem(v.Bytes, false, expires)
 }
@@ -237,6 +237,7 @@ func (m *Entries) forget(key string) { m.lru.Remove(key) }
 func (m *Entries) update(key string, at int64, f func(it *item)) bool {
 	return m.lru.Update(key, at, func(rec record, t lru.Terms) (record, lru.Terms) {
 		it := rec.item(t.Expires, m.cfg)
+		it.valueSize = uint32(t.Size - it.charge())
 		f(&it)
 		return recordOf(&it, m.cfg)
 	})

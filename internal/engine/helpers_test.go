@@ -51,8 +51,8 @@ func getString(ctx context.Context, c *Cache, key string) (_ string, err error) 
 	if v.Bytes, v.Decoded, seen = c.Entries.Find(key); seen != Hit {
 		v, err = c.Engine.Get(ctx, key, seen)
 	}
-	if decoded, ok := v.Decoded.(string); ok {
-		return decoded, err
+	if v.Decoded != nil {
+		return *(*string)(v.Decoded), err
 	}
 	return v.Bytes, err
 }

@@ -11,7 +11,8 @@ import (
 // An item is one key's value and its state, as code works with it. In memory it is a record.
 type item struct {
 	bytes   string   // the encoded value; empty in a cache of Go values without a node
-	decoded *decoded // the Go value; nil for types that are bytes
+	value   Ref      // the Go value, if the item is inflated
+	decoded *decoded // what its readers share until then, or its error; otherwise nil
 	expires int64    // by package clock; of a copy, the expiry at the key's owner
 
 	// lead is how long before the expiry requests begin to ask for a new value: see renewAt.
@@ -20,10 +21,13 @@ type item struct {
 	size uint32 // of bytes; in a cache of Go values without a node, the memory of the Go value
 	ring uint32 // version of the ring under which copied was decided
 
+	// valueSize is the memory of the Go value beside bytes. A record has no room for it, so only [Entries.update] knows it.
+	valueSize uint32
+
 	copied   bool // a copy of another node's entry, or a value loaded because no owner could be asked
 	notFound bool // the loader said that the key has no value; bytes then describe its error, and decoded has that
 	noStore  bool // for the callers that wait, and not stored
-	inflated bool // the decoded value exists beside bytes, and is charged
+	inflated bool // it holds the Go value, and is charged for it
 	final    bool // it may be from before a change, and is never stale: see changes
 	wanted   bool // it was requested since renewAt, before its expiry
 
@@ -93,7 +97,7 @@ func (it *item) err() error {
 func notFoundOf(err error, size uint32, description string, expires int64) item {
 	return item{
 		bytes: description, size: uint32(len(description)), decoded: &decoded{err: err, size: size},
-		notFound: true, inflated: true, expires: expires,
+		notFound: true, expires: expires,
 	}
 }
 
@@ -116,39 +120,39 @@ func (it *item) isFailure() bool { return it.notFound && it.failure() != nil }
 
 // charge returns how much an item counts against MaxBytes, beside its key and lru.Overhead.
 func (it *item) charge() int64 {
-	n := int64(unsafe.Sizeof(record{})) + int64(it.size)
+	n := int64(unsafe.Sizeof(record{})) + int64(it.size) + int64(it.valueSize)
 	if it.decoded != nil {
-		n += int64(unsafe.Sizeof(*it.decoded))
-		if it.inflated { // otherwise a reader may be decoding it
+		n += decodedSize
+		if it.notFound { // otherwise a reader may be decoding it
 			n += int64(it.decoded.size)
 		}
 	}
 	return n
 }
 
-// A decoded is the Go value of an entry. It is decoded at most once and shared by all readers of
-// the entry.
+// inflate makes an item hold its Go value, which the first reader has decoded.
+func (it *item) inflate() {
+	it.value, it.valueSize, it.inflated, it.decoded = it.decoded.value, it.decoded.size, true, nil
+}
+
+// A decoded lets the first readers of an entry share one call of the decoder.
 type decoded struct {
 	once  sync.Once
 	size  uint32 // the memory that value takes beside the item's bytes
-	value any
+	value Ref
 	err   error
 }
 
-// madeOf returns the decoded form of a value that is there already.
-func madeOf(v any) *decoded {
-	d := &decoded{value: v}
-	d.once.Do(func() {})
-	return d
-}
+// decodedSize is what the allocator takes for a decoded.
+const decodedSize = (int64(unsafe.Sizeof(decoded{})) + 15) &^ 15
 
 // errGoexit stands for the value of the panic, if user code has ended its goroutine.
 var errGoexit = errors.New("runtime.Goexit called")
 
-// get decodes bytes the first time. A panic becomes an error, because the codec is the user's code
+// get decodes bytes the first time, and measures the value if it is to be stored. A panic becomes an error, because the codec is the user's code
 // and the bytes may be a peer's: otherwise it would end a process that only reads. The codec runs
 // under the Once, because a second reader of the entry has to wait for the same result anyway.
-func (d *decoded) get(bytes string, cfg *Config) (any, error) {
+func (d *decoded) get(bytes string, cfg *Config, measures bool) (Ref, error) {
 	d.once.Do(func() {
 		defer func() {
 			if v := recover(); v != nil {
@@ -156,7 +160,7 @@ func (d *decoded) get(bytes string, cfg *Config) (any, error) {
 			}
 		}()
 		d.err = errGoexit // stays if Decode ends the goroutine
-		if d.value, d.err = cfg.Decode(bytes); d.err == nil && cfg.Measure != nil {
+		if d.value, d.err = cfg.Decode(bytes); d.err == nil && measures && cfg.Measure != nil {
 			d.size = cfg.Measure(d.value, bytes)
 		}
 	})

@@ -16,9 +16,9 @@ import (
 // With a field for each number, a hit took a quarter longer.
 type record struct {
 	data     *byte
-	decoded  *decoded
-	sizeRing uint64 // item.size, and item.ring in the upper half
-	rest     uint64 // item.lead in leadUnits, and from the bits below on: flags, item.failures and item.pauses
+	ref      unsafe.Pointer // item.value if the record is inflated, otherwise item.decoded
+	sizeRing uint64         // item.size, and item.ring in the upper half
+	rest     uint64         // item.lead in leadUnits, and from the bits below on: flags, item.failures and item.pauses
 }
 
 const (
@@ -68,14 +68,15 @@ func recordOf(it *item, cfg *Config) (record, lru.Terms) {
 	if it.notFound {
 		flags |= notFoundRecord
 	}
+	ref := unsafe.Pointer(it.decoded)
 	if it.inflated {
-		flags |= inflatedRecord
+		ref, flags = it.value, flags|inflatedRecord
 	}
 	if len(it.bytes) != int(it.size) {
 		flags |= bareRecord
 	}
 	return record{
-		data: unsafe.StringData(it.bytes), decoded: it.decoded,
+		data: unsafe.StringData(it.bytes), ref: ref,
 		sizeRing: uint64(it.size) | uint64(it.ring)<<32,
 		rest:     uint64(uint32(lead)) | uint64(flags)<<flagsShift | uint64(it.failures)<<failuresShift | uint64(it.pauses)<<pausesShift,
 	}, terms
@@ -84,7 +85,7 @@ func recordOf(it *item, cfg *Config) (record, lru.Terms) {
 // item is the inverse of recordOf, for a record that the LRU drops at a given time.
 func (rec record) item(dropAt int64, cfg *Config) item {
 	it := item{
-		bytes: rec.bytes(), decoded: rec.decoded, expires: dropAt, lead: rec.lead(), size: rec.size(), ring: rec.ring(),
+		bytes: rec.bytes(), decoded: rec.decoded(), expires: dropAt, lead: rec.lead(), size: rec.size(), ring: rec.ring(),
 		failures: uint8(rec.rest >> failuresShift), pauses: uint16(rec.rest >> pausesShift),
 		custody:  custody(rec.flags() >> custodyShift),
 		copied:   rec.has(copiedRecord),
@@ -92,6 +93,9 @@ func (rec record) item(dropAt int64, cfg *Config) item {
 		inflated: rec.has(inflatedRecord),
 		final:    rec.has(finalRecord),
 		wanted:   rec.has(wantedRecord),
+	}
+	if it.inflated {
+		it.value = rec.ref
 	}
 	if it.canBeStale() {
 		it.expires -= int64(cfg.StaleFor)
@@ -104,6 +108,13 @@ func (rec record) ring() uint32              { return uint32(rec.sizeRing >> 32)
 func (rec record) lead() time.Duration       { return time.Duration(int32(rec.rest)) * leadUnit }
 func (rec record) flags() recordFlags        { return recordFlags(rec.rest >> flagsShift) }
 func (rec record) has(flag recordFlags) bool { return rec.flags()&flag != 0 }
+
+func (rec record) decoded() *decoded {
+	if rec.has(inflatedRecord) {
+		return nil
+	}
+	return (*decoded)(rec.ref)
+}
 
 // bytes returns the encoded value, as recordOf was given it.
 func (rec record) bytes() string {

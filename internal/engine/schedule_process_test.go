@@ -89,7 +89,7 @@ func newProcess(s *simulation, i int, boot uint64) *process {
 		cfg.Load = func(_ context.Context, keys []string) []Loaded { return []Loaded{p.load(keys[0])} }
 	}
 	if s.decodes {
-		cfg.Decode = func(bytes string) (any, error) { return bytes, nil }
+		cfg.Decode = func(bytes string) (Ref, error) { return Ref(&bytes), nil }
 	}
 	p.cache = NewShared(&cfg, p.caches)
 	return p

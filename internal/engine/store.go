@@ -203,19 +203,23 @@ func (s *store) receive(key string, version invalidation.VersionVector, it *item
 // no room for both forms, or the item cannot be decoded, it is dropped.
 func (s *store) decode(key string, it *item) (Value, error) {
 	if it.decoded == nil {
-		return Value{Bytes: it.bytes}, nil
+		return Value{Bytes: it.bytes, Decoded: it.value}, nil
 	}
 	d := it.decoded
-	v, err := d.get(it.bytes, s.entries.cfg)
+	v, err := d.get(it.bytes, s.entries.cfg, !it.noStore)
 	keeps := err == nil
-	if keeps && int(it.size) == len(it.bytes) && !it.inflated && !it.noStore {
-		keeps = s.entries.update(key, clock.Now(), func(kept *item) { kept.inflated = kept.inflated || kept.decoded == d })
+	if keeps && !it.noStore {
+		keeps = s.entries.update(key, clock.Now(), func(kept *item) {
+			if kept.decoded == d {
+				kept.inflate()
+			}
+		})
 	}
 	if !keeps {
 		sh := s.shards.of(key)
 		sh.mu.Lock()
 		defer sh.mu.Unlock()
-		if rec, ok := s.entries.lru.Peek(key, clock.Past); ok && rec.decoded == d { // and no newer one
+		if rec, ok := s.entries.lru.Peek(key, clock.Past); ok && rec.decoded() == d { // and no newer one
 			s.entries.forget(key)
 		}
 	}

@@ -107,7 +107,8 @@ func OnlyVerifies(ctx context.Context) bool {
 // stillHolds reports whether the entry of a key is the same as before. Another one would expire at another time.
 func (v *verifier) stillHolds(key string, before *item) bool {
 	it, ok := v.held(key)
-	return ok && it.expires == before.expires && it.decoded == before.decoded && it.bytes == before.bytes
+	return ok && it.expires == before.expires && it.bytes == before.bytes &&
+		(v.store.entries.rings != nil || it.value == before.value) // on a node, a reader may have decoded it since
 }
 
 // equal compares the values of two items. It decodes copies, so that an entry takes no more memory afterwards.
@@ -123,10 +124,10 @@ func (v *verifier) equal(a, b *item) (_ bool, err error) {
 			err = v.cfg.Errors.Panic(p, debug.Stack())
 		}
 	}()
-	var values [2]any
+	var values [2]Ref
 	for i, it := range []*item{a, b} {
 		if v.store.entries.rings == nil {
-			values[i] = it.decoded.value
+			values[i] = it.value
 		} else if values[i], err = v.cfg.Decode(it.bytes); err != nil {
 			return false, err
 		}
