@@ -250,10 +250,17 @@ func (fs *flights) endLocked(f *flight, out *outcome) bool {
 	for _, w := range watchers {
 		w.by.flightEnded(f, w.i)
 	}
-	for _, follower := range followers {
-		fs.end(follower, *out)
+	if len(followers) > 0 {
+		fs.endAll(followers, out)
 	}
 	return true
+}
+
+// endAll ends flights with copies of one outcome.
+func (fs *flights) endAll(all []*flight, out *outcome) {
+	for _, f := range all {
+		fs.end(f, *out)
+	}
 }
 
 // settleLocked changes memory as an outcome requires. The key can only have an item that the flight
@@ -264,12 +271,7 @@ func (fs *flights) settleLocked(f *flight, out *outcome) {
 	stores := answered && !out.item.noStore
 	switch {
 	case out.errorSize > 0 && !m.has(f.key): // the loads of a stale value have pauses of their own
-		at := clock.Now()
-		failure := failureOf(out.err, out.errorSize, clock.After(at, m.cfg.ErrorTTL), f.pauses)
-		if f.lag != nil {
-			failure.endAt(f.lag.until)
-		}
-		m.keepLocked(f.key, &failure, at)
+		fs.keepFailureLocked(f, out)
 	case !stores && m.staleFor == 0: // there can be no stale item
 	case !answered:
 		m.postpone(f.key)
@@ -279,6 +281,17 @@ func (fs *flights) settleLocked(f *flight, out *outcome) {
 	default:
 		m.forget(f.key) // the stale item is outdated, and the new one is not stored
 	}
+}
+
+// keepFailureLocked stores the error of an outcome for ErrorTTL.
+func (fs *flights) keepFailureLocked(f *flight, out *outcome) {
+	m := fs.entries
+	at := clock.Now()
+	failure := failureOf(out.err, out.errorSize, clock.After(at, m.cfg.ErrorTTL), f.pauses)
+	if f.lag != nil {
+		failure.endAt(f.lag.until)
+	}
+	m.keepLocked(f.key, &failure, at)
 }
 
 // hasBetterLocked reports whether memory has an item that the copy with which a flight ends must not replace:
@@ -310,9 +323,7 @@ func (fs *flights) close() {
 	})
 	// All end before any context does: a loader that returns gives its place to a queued load
 	// (TestCloseDropsQueuedLoads).
-	for _, f := range all {
-		fs.end(f, outcome{err: ErrClosed, settled: true})
-	}
+	fs.endAll(all, &outcome{err: ErrClosed, settled: true})
 	for _, f := range all {
 		f.shard.mu.Lock()
 		cancel := f.cancel

@@ -137,6 +137,9 @@ func (l *loader) refuse(flights []*flight, err error) {
 
 // run calls the user's function. At LoadTimeout the flights end, whether or not it respects its
 // context. A later result is dropped, and the call counts against MaxLoads until it returns.
+//
+// The goroutine is new, and to grow its stack would double the time of a quick load. So the functions with large frames
+// have returned before the items are stored, and outcomes are passed by pointer.
 func (l *loader) run(c *call) {
 	defer l.leave(c)
 	if c.foreign {
@@ -145,15 +148,10 @@ func (l *loader) run(c *call) {
 	ctx, cancel := context.WithTimeout(context.WithValue(c.ctx, callKey{}, c), l.cfg.LoadTimeout)
 	defer cancel()
 	c.loader, c.ctx = l, ctx
-	c.changed = l.cfg.OriginLag > 0 && l.replicator != nil && l.replicator.ring().Client // which gets no invalidations
-	keys := make([]string, len(c.flights))
-	for i, f := range c.flights {
-		if keys[i] = f.key; !f.begin(cancel) {
-			return // the cache was closed while they were queued
-		}
-		c.changed = l.store.entries.changes.limitLoad(f) || c.changed
+	keys, ok := l.begin(c, cancel)
+	if !ok {
+		return // the cache was closed while they were queued
 	}
-	c.flights[0].shard.loads.Add(int64(len(keys)))
 	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.expire(c) }) // context.AfterFunc costs five allocations
 	start := clock.Now()
 	var outs []outcome // nil until the function has returned
@@ -161,12 +159,32 @@ func (l *loader) run(c *call) {
 		l.timer.add(time.Duration(clock.Now() - start))
 		overdue.Stop()
 		if outs == nil {
-			outs = slices.Repeat([]outcome{{err: l.panicked(recover())}}, len(keys))
+			outs = l.panicked(recover(), len(keys))
 		}
 		for i, f := range c.flights {
-			l.end(c, f, outs[i])
+			l.end(c, f, &outs[i])
 		}
 	}()
+	outs = l.load(c, keys, start)
+}
+
+// begin tells the flights of a call that it begins, and returns their keys. It returns false if they have ended.
+func (l *loader) begin(c *call, cancel func()) ([]string, bool) {
+	c.changed = l.cfg.OriginLag > 0 && l.replicator != nil && l.replicator.ring().Client // which gets no invalidations
+	keys := make([]string, len(c.flights))
+	for i, f := range c.flights {
+		if keys[i] = f.key; !f.begin(cancel) {
+			return nil, false
+		}
+		c.changed = l.store.entries.changes.limitLoad(f) || c.changed
+	}
+	c.flights[0].shard.loads.Add(int64(len(keys)))
+	return keys, true
+}
+
+// load returns the outcomes of the user's function, which is called at start.
+func (l *loader) load(c *call, keys []string, start int64) (outs []outcome) {
+	ctx := c.ctx
 	if l.tracer != nil {
 		var endSpan func([]outcome)
 		ctx, endSpan = l.tracer.startLoad(ctx, keys)
@@ -177,7 +195,7 @@ func (l *loader) run(c *call) {
 		results[i] = l.outcomeOf(loaded, start) // which calls methods of the user's errors
 		c.ingredients.limit(c.flights[i], &results[i].item)
 	}
-	outs = results
+	return results
 }
 
 // leave frees the place of a call, and its keys.
@@ -192,24 +210,25 @@ func (l *loader) expire(c *call) {
 	l.refuseHung(l.keyLimit.expire(c)) // first: the callers may try again at once
 	err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", l.cfg.LoadTimeout, context.DeadlineExceeded)
 	for _, f := range c.flights {
-		l.end(c, f, outcome{err: err, errorSize: l.errorSize(err)})
+		l.end(c, f, &outcome{err: err, errorSize: l.errorSize(err)})
 	}
 }
 
 // end ends a flight of a call, and tells the key's other holders of its result.
-func (l *loader) end(c *call, f *flight, out outcome) {
+func (l *loader) end(c *call, f *flight, out *outcome) {
 	failed := out.failure() != nil
 	if failed {
 		out.counter = &c.flights[0].shard.loadErrors // beside its loads
 	}
-	if l.store.flights.end(f, out) && !failed && !f.verifies && l.replicator != nil {
+	f.shard.mu.Lock()
+	if l.store.flights.endLocked(f, out) && !failed && !f.verifies && l.replicator != nil {
 		l.replicator.replicate(f.key, f.replaces)
 	}
 }
 
-// panicked returns the error of a function that has panicked with v, or has ended its goroutine if v is nil. On a
+// panicked returns the outcomes for n keys of a function that has panicked with v, or has ended its goroutine if v is nil. On a
 // node the stack is also logged, because it does not travel to the peers that asked.
-func (l *loader) panicked(v any) error {
+func (l *loader) panicked(v any, n int) []outcome {
 	if v == nil {
 		v = errGoexit
 	}
@@ -217,7 +236,7 @@ func (l *loader) panicked(v any) error {
 	if l.logger != nil {
 		l.logger.Error("peercache: loader panicked", "cache", l.cfg.Name, "panic", fmt.Sprint(v), "stack", string(stack))
 	}
-	return l.cfg.Errors.Panic(v, stack)
+	return slices.Repeat([]outcome{{err: l.cfg.Errors.Panic(v, stack)}}, n)
 }
 
 // outcomeOf returns the outcome of a load that began at start, with how long it is kept.
