@@ -18,9 +18,9 @@ const (
 	// maxInFlight bounds the queries that are under way to one peer.
 	maxInFlight = 4096
 
-	// maxExpected bounds the requests on the connection for large values up to which a key that was large
-	// is asked for there at once. A peer of an earlier release has to queue their values if it loads all at
-	// the same time, and refuses beyond maxQueued. So only values of up to a quarter of wire.MaxValue count.
+	// maxExpected is the most connections for large values. A key that was large is asked for on an idle one. With a
+	// single connection, one core copies all values: four callers of 1 MiB are a tenth slower. A peer of an earlier release
+	// has to queue these values, and refuses beyond maxQueued. So only values of up to a quarter of wire.MaxValue count.
 	maxExpected = 4
 
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.
@@ -42,12 +42,12 @@ const (
 // errPost says that a peer's requests go by plain HTTP, each in a POST.
 var errPost = errors.New("the connection is not upgraded")
 
-// A peer is this process's way to one of its peers: a connection for small values, one for
-// large values as soon as there are any, and plain HTTP if the connections cannot be upgraded.
+// A peer is this process's way to one of its peers: a connection for small values, a few for
+// large values as they are needed, and plain HTTP if the connections cannot be upgraded.
 type peer struct {
 	transport  *Transport
 	url        string
-	connectors [2]connector // for small values, and for large ones
+	connectors [1 + maxExpected]connector // the first is for small values
 
 	queries   atomic.Int32          // under way
 	failing   atomic.Bool           // the circuit breaker knows of a failure
@@ -65,12 +65,12 @@ func newPeer(t *Transport, url string) *peer {
 	p := &peer{transport: t, url: url}
 	p.postUntil.Store(clock.Now())
 	for i := range p.connectors {
-		p.connectors[i].peer = p
+		p.connectors[i].peer, p.connectors[i].large = p, i > 0
 	}
-	p.connectors[1].large = true
 	return p
 }
 
+// connector returns the first connector for a size of values. Only askAsLarge uses the others.
 func (p *peer) connector(large bool) *connector {
 	if large {
 		return &p.connectors[1]
@@ -128,24 +128,26 @@ func (p *peer) ask(q *Query) {
 	p.connector(q.large).ask(q)
 }
 
-// askAsLarge sends a query for one key by the connection for large values if its value is probably large,
-// and reports whether it did. That saves a round trip. It does if the key's last value was large, and few
-// requests are ahead. It also does if another key's was, and the query is alone: then nothing is ahead of
-// a small value.
+// askAsLarge sends a query for one key by an idle connection for large values if its value is probably large,
+// and reports whether it did. That saves a round trip. It does if the key's last value was large. It also does if
+// another key's was, and the query is alone.
 func (p *peer) askAsLarge(q *Query, alone bool) bool {
-	c := p.connector(true).live.Load()
-	if c == nil {
+	if p.connector(true).live.Load() == nil {
 		return false
 	}
-	most := 1
-	if place, hash := p.largeKey(q); place.Load() == hash {
-		most = maxExpected
-	} else if !alone || !p.wasLarge.Load() {
+	if place, hash := p.largeKey(q); place.Load() != hash && (!alone || !p.wasLarge.Load()) {
 		return false
 	}
 	q.large = true
-	if c.askAmong(q, most) {
-		return true
+	for i := 1; i < len(p.connectors); i++ {
+		c := p.connectors[i].live.Load()
+		if c == nil {
+			p.connectors[i].prepare()
+			break
+		}
+		if c.askAmong(q, 1) {
+			return true
+		}
 	}
 	q.large = false
 	return false
@@ -300,6 +302,15 @@ func (k *connector) ask(q *Query) {
 			k.peer.end(err, q)
 		}
 		return
+	}
+}
+
+// prepare dials for later queries.
+func (k *connector) prepare() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.live.Load() == nil && k.refusedLocked() == nil {
+		k.dialLocked()
 	}
 }
 
