@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -299,6 +300,37 @@ func TestKnownLargeKeyTakesOneRequest(t *testing.T) {
 			}
 		}
 		<-slow.done
+	})
+}
+
+func TestLargeValuesUseSeveralConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		var apart atomic.Int32
+		b.get = func(q *Get, r Reply) {
+			if isApart(r) {
+				apart.Add(1)
+			}
+			afterLoad(time.Second)(q, r)
+		}
+		askAtOnce := func(n int) {
+			apart.Store(0)
+			var wg sync.WaitGroup
+			for _, key := range keysLike("large", n) {
+				wg.Go(func() { a.ask(b, time.Minute, key).wantValues(t) })
+				synctest.Wait()
+			}
+			wg.Wait()
+		}
+		for _, step := range []struct{ callers, connections int }{{1, 1}, {2, 2}, {2 * maxExpected, maxExpected}} {
+			for range 3 { // the keys become known as large, and then the connections are made
+				askAtOnce(step.callers)
+			}
+			if got := a.Stats().Connections - 1; int(got) != step.connections || int(apart.Load()) != step.connections {
+				t.Errorf("%d callers: %d connections for large values had %d requests, want %d with one each", step.callers, got, apart.Load(), step.connections)
+			}
+		}
 	})
 }
 

@@ -5,7 +5,7 @@
 // One connection carries many requests to a peer at once. It begins as a POST with "Upgrade:
 // peercache/1", so that it needs no port of its own and works on every server that has the
 // handler mounted. After the 101 both sides send frames. Requests have IDs, and their answers
-// come in any order. Values over 64 KiB use a second connection. If a proxy refuses the upgrade,
+// come in any order. Values over 64 KiB use other connections. If a proxy refuses the upgrade,
 // each request is a POST of its own, unless there is a secret or TLS.
 //
 // A query passes through these files:
