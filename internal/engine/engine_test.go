@@ -81,6 +81,28 @@ func TestUndecodableValueFromJoinedLoadIsReplaced(t *testing.T) {
 	})
 }
 
+func TestDecodedValueStaysCharged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 1000
+		p := newLoneProcess(t, func(cfg *Config) {
+			cfg.Decode = func(bytes string) (Ref, error) { return Ref(&bytes), nil }
+			cfg.Measure = func(Ref, string) uint32 { return size }
+		})
+		m := p.cache.Entries
+		plant(p.cache, "k", m.newItem("v", false, in(time.Hour)))
+		want := m.lru.Bytes() - decodedSize + size
+		for range 2 {
+			if v, err := getString(t.Context(), p.cache, "k"); err != nil || v != "v" {
+				t.Fatalf("Get = %s, %v, want v", v, err)
+			}
+			m.update("k", clock.Now(), func(it *item) { it.wanted = true })
+			if got := m.lru.Bytes(); got != want {
+				t.Errorf("after a Get and a change of the record, the entry is charged %d bytes, want %d", got, want)
+			}
+		}
+	})
+}
+
 func TestLeftNodeKeepsReloadedValueLikeACopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := newDecodingProcess(t)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // A Tracer is a peercache.Tracer, which documents it.
@@ -30,7 +31,7 @@ const (
 	SpanServe = "serve"
 	SpanLoad  = "load"
 
-	MaxTrace = 256
+	MaxTrace = wire.MaxTrace
 )
 
 // A panickedError is the error of the span of a loader that panicked.

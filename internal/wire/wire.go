@@ -25,7 +25,7 @@ const (
 	MaxKeys  = 1 << 10  // keys of one request; longer calls are split
 	MaxFrame = 32 << 20 // bytes of a frame
 	MaxText  = 1 << 10  // bytes of an error's text
-	MaxTrace = 256      // bytes of tracing metadata; not in use yet
+	MaxTrace = 256      // bytes of a span that travels to a peer
 )
 
 // LargeValue is the size beyond which a value travels on a connection for large ones, so that it
