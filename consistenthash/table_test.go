@@ -151,6 +151,9 @@ func TestSharesFollowWeights(t *testing.T) {
 		{"extreme", map[int]int{1: 100, 100: 2}},
 		{"many", map[int]int{1: 100, 2: 100, 4: 100}},
 	} {
+		if test.name == "many" && !*testflag.Full {
+			continue
+		}
 		t.Run(test.name, func(t *testing.T) {
 			var nodes []consistenthash.Node
 			total := 0
@@ -195,10 +198,7 @@ func TestBusiestNodeIsNearTheMean(t *testing.T) {
 }
 
 func TestJoinsAndLeavesMoveFewExtraSlots(t *testing.T) {
-	changes := 20
-	if *testflag.Full {
-		changes = 50
-	}
+	changes := testflag.FullOr(50, 8)
 	for _, test := range []struct {
 		nodes int
 		most  float64 // slots moved, relative to the minimum; mean of all changes

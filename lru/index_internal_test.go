@@ -25,6 +25,7 @@ func (x *index) lookup(hash uint32) map[ref]bool {
 // many are equal; one in ten at the end of the table, so that probes wrap around; and only
 // the lowest and the highest.
 func TestIndexMatchesMap(t *testing.T) {
+	t.Parallel()
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	for name, hash := range map[string]func(r *rand.Rand) uint32{
@@ -94,6 +95,7 @@ func TestIndexMatchesMap(t *testing.T) {
 }
 
 func TestIndexDoesNotResizeRepeatedly(t *testing.T) {
+	t.Parallel()
 	var x index
 	n := 0
 	for ; len(x.slots()) < 4*doubleUntil || (n+1)*maxLoadDen <= len(x.slots())*maxLoadNum; n++ {

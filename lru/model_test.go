@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // fewKeys has keys of all lengths that the slab handles differently.
@@ -23,6 +25,7 @@ func fewKeys() []string {
 // Makes random calls and compares the cache with a map after each of them: contents, sums,
 // counters and calls of OnDeparture.
 func TestCacheMatchesMap(t *testing.T) {
+	t.Parallel()
 	seed := maphash.MakeSeed()
 	rapid.Check(t, func(t *rapid.T) {
 		choice := map[int]*rapid.Generator[int]{}
@@ -91,6 +94,7 @@ func FuzzCache(f *testing.F) {
 // Like TestCacheMatchesMap, but with enough entries to allocate and release hundreds of
 // pages, in alternating phases of insertion and removal.
 func TestCacheMatchesMapWithManyEntries(t *testing.T) {
+	t.Parallel()
 	for _, shards := range []int{1, 4} {
 		t.Run(fmt.Sprintf("%d shards", shards), func(t *testing.T) {
 			seed := rand.Uint64()
@@ -102,7 +106,7 @@ func TestCacheMatchesMapWithManyEntries(t *testing.T) {
 			}
 			m.start(3<<20, shards)
 			key := func() string { return m.keys[r.IntN(len(m.keys))] }
-			for range 4 {
+			for range testflag.FullOr(4, 2) {
 				for range 15_000 {
 					v := m.draw()
 					v.Size %= 1000

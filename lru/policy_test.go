@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -65,6 +66,7 @@ func popular(r *rand.Rand, first int) func(i int) int {
 }
 
 func TestScanDoesNotEvictHotEntries(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(1, 0))
 	c := newSmallCache()
 	const hot = capacity / 2
@@ -83,7 +85,8 @@ func TestScanDoesNotEvictHotEntries(t *testing.T) {
 }
 
 func TestLoopLargerThanTheCacheHits(t *testing.T) {
-	for _, times := range []float64{1.05, 1.1, 1.2, 1.5, 2, 4} {
+	t.Parallel()
+	for _, times := range testflag.FullOr([]float64{1.05, 1.1, 1.2, 1.5, 2, 4}, []float64{1.05, 1.5, 4}) {
 		c := newSmallCache()
 		length := int(times * capacity)
 		play(c, 30*length, loop(0, length))
@@ -96,6 +99,7 @@ func TestLoopLargerThanTheCacheHits(t *testing.T) {
 }
 
 func TestRecencyGrowsTheSmallQueue(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(2, 0))
 	c := newSmallCache()
 	next := recent(r, 0, capacity*7/10)
@@ -112,6 +116,7 @@ func TestRecencyGrowsTheSmallQueue(t *testing.T) {
 
 // With few entries, little leaves the small queue between two checks of its share.
 func TestLoopHitsInACacheOfFewEntries(t *testing.T) {
+	t.Parallel()
 	const entries = 400
 	for _, times := range []int{2, 4} {
 		c := newCacheFor(entries)
@@ -146,6 +151,7 @@ func leastRecentlyUsed(n int, next func(i int) int) float64 {
 // that, and a small queue of constant size does not: its entries leave before their second
 // use, and the main queue has keys that are no longer in the set.
 func TestMovingSetHitsLikeLRU(t *testing.T) {
+	t.Parallel()
 	moving := func() func(i int) int {
 		r := rand.New(rand.NewPCG(5, 0))
 		return func(i int) int { return i/10 + r.IntN(capacity*3/2) }
@@ -158,6 +164,7 @@ func TestMovingSetHitsLikeLRU(t *testing.T) {
 }
 
 func TestPolicyAdaptsToTheLoad(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(3, 0))
 	c := newSmallCache()
 	for round, times := range []float64{2, 1.1, 2} {
@@ -177,6 +184,7 @@ func TestPolicyAdaptsToTheLoad(t *testing.T) {
 }
 
 func TestPolicyForgetsUnusedKeys(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(4, 0))
 	c := newSmallCache()
 	alone := play(newSmallCache(), 60*capacity, popular(r, 0))
@@ -193,6 +201,7 @@ func TestPolicyForgetsUnusedKeys(t *testing.T) {
 // entry wins every comparison. The entries behind it are no longer used, but would never be
 // considered.
 func TestVictimIsNotSparedForever(t *testing.T) {
+	t.Parallel()
 	c := newSmallCache()
 	play(c, 30*capacity, loop(0, capacity*11/10))
 	hot := c.Hottest(capacity, 0)

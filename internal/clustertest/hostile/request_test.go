@@ -211,7 +211,7 @@ func TestInventedTypesStayFew(t *testing.T) {
 	var calls atomic.Int32
 	s := startTarget(t, clustertest.Constant(&calls, "v", time.Hour))
 	hello, accepted := s.hello(t), 0
-	for i := range uint64(100) {
+	for i := range clustertest.FullOr[uint64](100, 20) {
 		hello.Boot++
 		_, answers := s.post(t, frame(t, &wire.Request{Hello: hello, Cache: "c", Fingerprint: 1 + i, Op: &wire.Request_Set{Set: &wire.Set{
 			Boot: hello.GetBoot(), Seq: 1 + i, Key: []byte("k"), Value: make([]byte, 1<<20), TtlMs: 1 << 20,

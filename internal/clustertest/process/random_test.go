@@ -140,7 +140,7 @@ func (s *chaos) call(ctx context.Context, rng *rand.Rand, onlyGets bool) {
 		m, key := members[rng.IntN(len(members))], fmt.Sprint("key-", rng.IntN(s.keys))
 		what := rng.IntN(20)
 		if !*clustertest.Long { // leave the processors to the tests that run in parallel
-			<-time.After(20 * time.Millisecond)
+			<-time.After(clustertest.FullOr(20*time.Millisecond, 40*time.Millisecond))
 		}
 		switch {
 		case m.stopped.Load():
