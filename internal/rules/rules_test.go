@@ -36,6 +36,7 @@ var mayImport = map[string]string{
 	"internal/handoff":      "consistenthash internal/address internal/clock internal/invalidation internal/ring internal/transport internal/wire",
 	"internal/engine":       "consistenthash lru internal/clock internal/handoff internal/invalidation internal/report internal/ring internal/transport internal/wire",
 	"status":                ". internal/report",
+	"bench/internal/user":   "internal/codec", // its test checks the size of an encoding, which the API does not tell
 }
 
 // dependencies lists the modules that go.mod requires directly, each with its reason and a
