@@ -1,7 +1,7 @@
 // Peers compares a fetch from a peer in peercache with fetches from the servers
 // of other libraries. It prints the results as Markdown tables:
 //
-//	go run ./peers          # all rows, in about eleven minutes
+//	go run ./peers          # all rows, in about 13 minutes
 //	go run ./peers -short   # a smoke test, some seconds
 //	go run ./peers -rows 100Bx256,100Bx64 -stores peercache,rueidis
 //

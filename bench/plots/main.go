@@ -64,13 +64,12 @@ func speed(t *tables) plot.Grid {
 		})}
 	}
 	hits := []string{"peercache", "peercache-node", "otter", "otter-ttl", "ristretto", "theine", "golang-lru", "groupcache-view"}
-	return plot.Grid{Title: "Speed: in one process (above), and from another process (below)", Charts: [][]plot.Chart{{
-		local("A hit, one core", "A hit:", "100 B, GOMAXPROCS=1", hits...),
-		local("A hit, two cores", "A hit:", "100 B, GOMAXPROCS=2", hits...),
-		local("With misses and 5 % Sets, two cores", "room for a tenth", "5 % Sets, GOMAXPROCS=2",
-			"peercache", "otter", "otter-ttl", "ristretto", "theine", "golang-lru"),
+	return plot.Grid{Title: "Speed: in one process on two cores (above), and from another process (below)", Charts: [][]plot.Chart{{
+		local("A hit of 100 B", "A hit:", "100 B, GOMAXPROCS=2", hits...),
+		local("A hit of a struct", "A hit of a struct", "structs, GOMAXPROCS=2", "peercache-struct", "peercache-node-struct", "otter-struct", "otter-ttl-struct"),
+		local("Gets that load and evict", "100 B that load", "100 B, GOMAXPROCS=2", "peercache", "peercache-node", "otter-loader"),
 	}, {
-		fetch("100 B, 256 callers"), fetch("64 KiB, 64 callers"), fetch("1 MiB, 4 callers"),
+		fetch("100 B, 256 callers"), fetch("64 KiB, 4 callers"), fetch("1 MiB, 4 callers"),
 	}}}
 }
 

@@ -43,7 +43,7 @@ func TestNumberIsFoundByTableRowAndColumn(t *testing.T) {
 
 func TestMissingTableChangesNoPicture(t *testing.T) {
 	dir := t.TempDir()
-	if err := run([]string{dir}, strings.NewReader(printed)); err == nil || !strings.Contains(err.Error(), "64 KiB, 64 callers") {
+	if err := run([]string{dir}, strings.NewReader(printed)); err == nil || !strings.Contains(err.Error(), "64 KiB, 4 callers") {
 		t.Errorf("run = %v, want the names of the missing tables", err)
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {

@@ -1,7 +1,7 @@
 // Store compares peercache within one process with other libraries, and prints
 // the results as Markdown tables:
 //
-//	go run ./store                    # all tables, in about ten minutes
+//	go run ./store                    # all tables, in about 15 minutes
 //	go run ./store -only hit,memory   # some of them
 //	go run ./store -short             # a smoke test, a few seconds for each table
 //
