@@ -37,6 +37,7 @@ const untold = math.MaxUint64
 type clientConn struct {
 	writer
 	peer    *peer
+	further bool               // it is for large values, and not the first of these
 	body    io.ReadWriteCloser // of the response that upgraded the connection
 	conn    net.Conn           // below body; nil if the RoundTripper does not tell
 	in      frameReader

@@ -246,13 +246,16 @@ func (c *clientConn) endAll(err error) {
 		call.err = err
 		close(call.done)
 	}
-	if !unseen {
+	switch {
+	case unseen:
+		for _, q := range queries {
+			q.Reads = false // its caller waits already
+			c.peer.connector(q.large).ask(q)
+		}
+	case c.further:
+		c.peer.endUnreported(err, queries)
+	default:
 		c.peer.end(err, queries...)
-		return
-	}
-	for _, q := range queries {
-		q.Reads = false // its caller waits already
-		c.peer.connector(q.large).ask(q)
 	}
 }
 

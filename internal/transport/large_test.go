@@ -334,6 +334,36 @@ func TestLargeValuesUseSeveralConnections(t *testing.T) {
 	})
 }
 
+func TestOneSilenceOpensNoBreaker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		askAtOnce := func() {
+			var wg sync.WaitGroup
+			for _, key := range keysLike("large", maxExpected) {
+				wg.Go(func() { a.ask(b, time.Minute, key) })
+				synctest.Wait()
+			}
+			wg.Wait()
+		}
+		b.get = afterLoad(time.Second)
+		for range 6 {
+			askAtOnce()
+		}
+		b.get = func(*Get, Reply) {}
+		askAtOnce()
+		if s := a.Stats(); s.BreakerTrips != 0 || s.Timeouts != maxExpected {
+			t.Errorf("%+v, want a timeout for each query and no trip after one silence", s)
+		}
+		for range breakerFailures - 1 {
+			askAtOnce()
+		}
+		if s := a.Stats(); s.BreakerTrips != 1 {
+			t.Errorf("%+v, want a trip after %d silences", s, breakerFailures)
+		}
+	})
+}
+
 func TestKeyStaysUnansweredIfTheValueIsLargeTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := newCluster(t)

@@ -186,6 +186,23 @@ func (p *peer) end(err error, queries ...*Query) {
 		return
 	}
 	p.failed(err, len(queries))
+	p.finish(err, queries)
+}
+
+// endUnreported is end for the further connections for large values. They are used beside the first one, so the
+// circuit breaker would count one silence several times (TestOneSilenceOpensNoBreaker).
+func (p *peer) endUnreported(err error, queries []*Query) {
+	if len(queries) == 0 {
+		return
+	}
+	if errors.Is(err, errSilent) {
+		p.transport.timeouts.Add(int64(len(queries)))
+	}
+	p.abandoned()
+	p.finish(err, queries)
+}
+
+func (p *peer) finish(err error, queries []*Query) {
 	for _, q := range queries {
 		p.queries.Add(-1)
 		q.end(err)
@@ -393,6 +410,9 @@ func (k *connector) dial() {
 	}
 	if err == nil && !k.large { // large values are read into memory of their own
 		c.in.limit = maxBatch
+	}
+	if err == nil {
+		c.further = k != k.peer.connector(k.large)
 	}
 	if err == nil && !c.start() {
 		c, err = nil, context.Cause(t.config.Context)
