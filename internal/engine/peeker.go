@@ -58,10 +58,25 @@ func (p *peeker) load(ctx context.Context, loads []*flight) {
 	if len(asked) > 0 {
 		go func() { // which peekTimeout bounds
 			p.askAll(byHolder)
-			p.loader.start(ctx, slices.DeleteFunc(asked, (*flight).isDone))
+			p.loader.start(ctx, slices.DeleteFunc(asked, func(f *flight) bool { return f.isDone() || p.endHeld(f) }))
 		}()
 	}
 	p.loader.start(ctx, rest)
+}
+
+// endHeld ends a load with the entry that the handoff has brought meanwhile, and reports whether there is one. The
+// previous owner may have answered too late, or have given the entry up (TestEntryThatArrivesDuringPeekIsNotLoaded).
+func (p *peeker) endHeld(load *flight) bool {
+	load.shard.mu.Lock()
+	it, ok := p.store.entries.fresh(load.key)
+	if !ok || it.copied {
+		load.shard.mu.Unlock()
+		return false
+	}
+	p.store.flights.endLocked(load, &outcome{
+		item: it, copyUntil: clock.After(clock.Now(), p.cfg.copyTTL()), counter: &load.shard.handoffHits, settled: true,
+	})
+	return true
 }
 
 // previousHolders returns the recent owners of a key that can be reached, the latest first.

@@ -2,7 +2,11 @@ package handoff_test
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -118,5 +122,39 @@ func TestDisputedEntriesComeToRest(t *testing.T) {
 		if sent := d.caches[1].Stats().HandedOff; sent > int64(2*len(keys)) {
 			t.Errorf("node b has sent %d entries of %d, want each once to a and to d", sent, len(keys))
 		}
+	})
+}
+
+// Node b asks a, the previous owner, which answers too late. Meanwhile a learns of b, and hands off its entries.
+func TestEntryThatArrivesDuringPeekIsNotLoaded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := clustertest.NewBareNodes(t, 2)
+		var slow atomic.Bool
+		host := strings.TrimPrefix(b.Nodes[0].Self().URL, "http://")
+		handler := b.Handlers[host]
+		b.Handlers[host] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if slow.Load() {
+				time.Sleep(100 * time.Millisecond)
+			}
+			handler.ServeHTTP(w, r)
+		})
+		d := &dispute{t: t, nodes: b.Nodes}
+		d.caches = clustertest.BareCaches(b, "c", d.origin.Load, &peercache.Options{})
+		keys := warm(t, d.caches[:1], &d.origin, 20)
+		d.tell("b", "ab")
+		time.Sleep(time.Second)
+
+		slow.Store(true)
+		var wg sync.WaitGroup
+		for _, key := range keys {
+			wg.Go(func() { clustertest.WantValue(t, d.caches[1], key) })
+		}
+		synctest.Wait()
+		d.tell("a", "ab")
+		wg.Wait()
+		if loads, hits := d.origin.Total()-len(keys), d.caches[1].Stats().HandoffHits; loads != 0 || hits == 0 {
+			t.Errorf("%d keys were loaded again, and %d loads avoided; want none and some", loads, hits)
+		}
+		time.Sleep(time.Second) // for the late answers
 	})
 }
