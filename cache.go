@@ -91,8 +91,8 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 //
 // New panics if load is nil, the name is invalid, the node has a cache of that name, Replicas is
 // out of range, OriginLag is over a minute, an entry of Errors is invalid, or only one half of a Codec
-// is given. Without a Codec it also panics if a part of V cannot travel,
-// such as an unexported field or a function, even without a node. The message names the field.
+// is given. Without a Codec it also panics if a part of V cannot travel, such as an unexported field or a
+// function, even without a node. The message names the field.
 func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 	if load == nil {
 		panic(fmt.Sprintf("peercache: New(%q) needs a loader", name))
