@@ -35,6 +35,9 @@ type changes struct {
 	lag  time.Duration
 	seed maphash.Seed
 
+	// covers reports whether all invalidations up to these are applied. It is nil in a cache without a node.
+	covers func(invalidation.VersionVector) bool
+
 	keys     [shardCount]changeList[uint64] // by the hash of the key
 	prefixes changeList[string]
 }
@@ -101,9 +104,22 @@ func (c *changes) limitLoad(f *flight) bool {
 	f.shard.mu.Lock()
 	defer f.shard.mu.Unlock()
 	at := clock.Now()
-	f.limitTo(c.limit(f.key, at, 0))
+	lag := c.limit(f.key, at, 0)
+	if lag != nil && c.followsGap(f.minVersion) {
+		lag.until = at
+	}
+	f.limitTo(lag)
 	f.doubtful = c.first(f.key, c.forgetAt(at), at) <= at-int64(c.lag)
 	return f.lag != nil
+}
+
+// followsGap reports whether invalidations are missing here that precede those of a key. One of them may be of the same
+// key, with a lag that ends at any moment. Its process would not notice, because a version names only the last one
+// (TestLoadAfterGapIsNotKept).
+func (c *changes) followsGap(version invalidation.VersionVector) bool {
+	return slices.ContainsFunc(version, func(id invalidation.ID) bool {
+		return id.Seq > 1 && !c.covers(invalidation.VersionVector{{Boot: id.Boot, Seq: id.Seq - 1}})
+	})
 }
 
 // limitTo sets the limit of a load and of its followers, which callers may join too

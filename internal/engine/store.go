@@ -29,6 +29,9 @@ func newStore(cfg *Config, cluster Cluster) *store {
 	s.flights.shards, s.flights.entries, s.flights.tombstones = &s.shards, s.entries, &s.tombstones
 	if cluster != nil {
 		s.entries.changes.addPrefix("") // processes before this one may have changed anything
+		if c := s.entries.changes; c != nil {
+			c.covers = cluster.Protocol().Covers
+		}
 		s.tombstones.pruned, s.tombstones.arrived = cluster.Protocol().Pruned, cluster.Protocol().Applied
 		if cfg.Replicas == 0 {
 			s.flights.spare = new(sync.Pool) // its own: channels belong to a bubble of synctest
