@@ -191,7 +191,7 @@ func TestRunRejectsInvalidArguments(t *testing.T) {
 }
 
 func TestRowsAreNamedAfterSizeAndCallers(t *testing.T) {
-	want := []string{"100Bx256", "100Bx64", "100Bx16", "100Bx1", "1KiBx256", "64KiBx64", "64KiBx4", "64KiBx1", "1MiBx64", "1MiBx4", "1MiBx1"}
+	want := []string{"100Bx256", "100Bx64", "100Bx16", "100Bx1", "300Bx256", "1KiBx256", "64KiBx64", "64KiBx4", "64KiBx1", "1MiBx64", "1MiBx4", "1MiBx1"}
 	if d := cmp.Diff(want, names(rows)); d != "" {
 		t.Errorf("names (-want +got):\n%s", d)
 	}
