@@ -138,6 +138,7 @@ func (s *trial) wantSetsToBeStored() {
 // wantFreePlacesAndClose stops all nodes, which then load all keys themselves. Each must run
 // as many loads at once as it should, and Close must end their Gets.
 func (s *trial) wantFreePlacesAndClose() {
+	time.Sleep(time.Second) // a Get whose owner is dead may have returned a replica's value, and left a load behind
 	s.setMood(mood{calm: true, work: time.Hour})
 	ended, cancel := context.WithCancel(s.t.Context())
 	cancel()
