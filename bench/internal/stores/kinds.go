@@ -2,6 +2,7 @@ package stores
 
 import (
 	"github.com/peercache/peercache"
+
 	"github.com/peercache/peercache/bench/internal/user"
 )
 

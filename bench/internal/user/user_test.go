@@ -4,8 +4,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/peercache/peercache/bench/internal/user"
 	"github.com/peercache/peercache/internal/codec"
+
+	"github.com/peercache/peercache/bench/internal/user"
 )
 
 func TestEncodingHasFixedBytesBesideBio(t *testing.T) {
