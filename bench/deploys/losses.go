@@ -49,6 +49,9 @@ const (
 	// warmers is the number of keys that a process loads at the same time: half of the default MaxLoads.
 	warmers = 128
 
+	// fewestKeys is the size of a deploy in a smoke test at least. Of 200 keys, a node may own no hot one.
+	fewestKeys = 4000
+
 	// spareBytes is a MaxBytes that no deploy reaches.
 	spareBytes = 4 << 30
 )
@@ -61,7 +64,7 @@ func (p *plan) countLosses(ctx context.Context) error {
 	fmt.Fprint(p.out, "\n## Entries that deploys lose\n\n")
 	table.Head(p.out, slices.Concat([]string{"deploy", "entries"}, names(p.libraries))...)
 	for _, d := range p.deploys {
-		d.keys /= p.shrink
+		d.keys = max(d.keys/p.shrink, fewestKeys)
 		cells := []string{d.title, strconv.Itoa(d.keys)}
 		for _, lib := range p.libraries {
 			lost, of, err := p.lose(ctx, d, lib)
