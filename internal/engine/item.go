@@ -149,9 +149,9 @@ const decodedSize = (int64(unsafe.Sizeof(decoded{})) + 15) &^ 15
 // errGoexit stands for the value of the panic, if user code has ended its goroutine.
 var errGoexit = errors.New("runtime.Goexit called")
 
-// get decodes bytes the first time, and measures the value if it is to be stored. A panic becomes an error, because the codec is the user's code
-// and the bytes may be a peer's: otherwise it would end a process that only reads. The codec runs
-// under the Once, because a second reader of the entry has to wait for the same result anyway.
+// get decodes bytes the first time, and measures the value if it is to be stored. A panic becomes an error, because the
+// codec is the user's code and the bytes may be a peer's: otherwise it would end a process that only reads. The codec
+// runs under the Once, because a second reader of the entry has to wait for the same result anyway.
 func (d *decoded) get(bytes string, cfg *Config, measures bool) (Ref, error) {
 	d.once.Do(func() {
 		defer func() {

@@ -226,8 +226,8 @@ func (l *loader) end(c *call, f *flight, out *outcome) {
 	}
 }
 
-// panicked returns the outcomes for n keys of a function that has panicked with v, or has ended its goroutine if v is nil. On a
-// node the stack is also logged, because it does not travel to the peers that asked.
+// panicked returns the outcomes for n keys of a function that has panicked with v, or has ended its goroutine if v is
+// nil. On a node the stack is also logged, because it does not travel to the peers that asked.
 func (l *loader) panicked(v any, n int) []outcome {
 	if v == nil {
 		v = errGoexit
