@@ -5,7 +5,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"go/types"
 	"io/fs"
 	"os"
 	"path"
@@ -76,6 +75,16 @@ func (s source) at(n ast.Node) string {
 	return fmt.Sprintf("%s:%d: ", s.path, 1+strings.Count(s.text[:n.Pos()-s.file.FileStart], "\n"))
 }
 
+// selected returns the text of an expression such as time.Sleep, and "" for all other kinds.
+func selected(e ast.Expr) string {
+	if sel, ok := e.(*ast.SelectorExpr); ok {
+		if x, ok := sel.X.(*ast.Ident); ok {
+			return x.Name + "." + sel.Sel.Name
+		}
+	}
+	return ""
+}
+
 // isBelow reports whether a path is another one, or below it.
 func isBelow(p, top string) bool { return strings.HasPrefix(p+"/", top+"/") }
 
@@ -138,7 +147,7 @@ func checkSleep(sources []source) (findings []string) {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
-			if sel, ok := n.(*ast.SelectorExpr); ok && types.ExprString(sel) == "time.Sleep" {
+			if sel, ok := n.(*ast.SelectorExpr); ok && selected(sel) == "time.Sleep" {
 				findings = append(findings, s.at(sel)+"time.Sleep without a bubble: wait for an event")
 			}
 			return true
@@ -152,8 +161,8 @@ func checkSleep(sources []source) (findings []string) {
 func checkErrno(sources []source) (findings []string) {
 	for _, s := range sources {
 		ast.Inspect(s.file, func(n ast.Node) bool {
-			if call, ok := n.(*ast.CallExpr); ok && !s.isTest() && strings.HasPrefix(types.ExprString(call), "errors.Is(") &&
-				strings.HasPrefix(types.ExprString(call.Args[1]), "syscall.E") {
+			if call, ok := n.(*ast.CallExpr); ok && !s.isTest() && selected(call.Fun) == "errors.Is" &&
+				strings.HasPrefix(selected(call.Args[1]), "syscall.E") {
 				findings = append(findings, s.at(call)+"Windows has other numbers: use address.IsErrno")
 			}
 			return true
@@ -207,7 +216,7 @@ func partOfBubble(in ast.Node, dir string, declared map[string]ast.Expr, seen ma
 		case *ast.ChanType:
 			part = "a channel"
 		case *ast.SelectorExpr:
-			if name := types.ExprString(n); ofOneBubble.MatchString(name) {
+			if name := selected(n); ofOneBubble.MatchString(name) {
 				part = name
 			}
 			return false
