@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
 func TestBytesOfAllKindsHaveOneFingerprint(t *testing.T) {
@@ -40,4 +42,24 @@ func TestNewNamesFieldThatCannotTravel(t *testing.T) {
 		}
 	}()
 	New("users", func(context.Context, string) (secret, time.Duration, error) { return secret{}, 0, nil }, nil)
+}
+
+// A cache of messages decodes into a pointer to its V, which is a pointer too.
+func TestProtoDecodesIntoPointerToMessagePointer(t *testing.T) {
+	data, err := Proto.Marshal(wrapperspb.String("gopher"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var m *wrapperspb.StringValue
+	if err := Proto.Unmarshal(data[:len(data)-1], &m); err == nil || m != nil {
+		t.Errorf("a message that is cut short becomes %v, error %v, want only an error", m, err)
+	}
+	if err := Proto.Unmarshal(data, &m); err != nil || m.GetValue() != "gopher" {
+		t.Errorf("the message becomes %v, error %v, want gopher", m, err)
+	}
+	for _, other := range []any{nil, "text", new(string), new(*string), (**wrapperspb.StringValue)(nil)} {
+		if err := Proto.Unmarshal(data, other); err == nil {
+			t.Errorf("a message is decoded into a %T, want an error", other)
+		}
+	}
 }

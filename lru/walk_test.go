@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/peercache/peercache/lru"
@@ -265,4 +266,30 @@ func TestIterationDoesNotBlockWriters(t *testing.T) {
 		t.Errorf("visited %d entries in two walks, want 10000", met)
 	}
 	audit(t, c)
+}
+
+// Keys are compared eight bytes at a time, and long ones are stored in another way. So keys and prefixes have
+// all lengths, and each key has a neighbour that differs in its last byte.
+func TestRemovePrefixRemovesOnlyKeysThatBeginWithIt(t *testing.T) {
+	text := strings.Repeat("abcdefg\x00hij", 25)
+	var keys []string
+	for n := range len(text) {
+		keys = append(keys, text[:n+1], text[:n]+"!")
+	}
+	for n := range len(text) + 1 {
+		c := lru.New[int](lru.Options[int]{MaxBytes: 1 << 20, Shards: 2})
+		for _, key := range keys {
+			c.Set(key, 0, 0, major(0, never))
+		}
+		prefix := text[:n]
+		removed := c.RemovePrefix(prefix)
+		for _, key := range keys {
+			if _, held := c.Get(key, 0); held == strings.HasPrefix(key, prefix) {
+				t.Fatalf("after RemovePrefix(%q), the cache holds %q: %t", prefix, key, held)
+			}
+		}
+		if want := len(keys) - c.Len(); removed != want {
+			t.Fatalf("RemovePrefix(%q) = %d, want %d", prefix, removed, want)
+		}
+	}
 }

@@ -3,7 +3,9 @@ package membership
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -190,6 +192,28 @@ func TestForgedPacketMakesNoMember(t *testing.T) {
 		}
 		if s := states(g); !strings.Contains(s, "8500") {
 			t.Errorf("after a stream from its address, the members are %s", s)
+		}
+	})
+}
+
+// A process that has just met the leaver does not know yet that it leaves, and the leaver cannot tell it without its name.
+func TestLeaverWaitsForUnnamedProcessAndThenMeetsNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		members := withoutMemberlist(t, new(fakeHost), slog.DiscardHandler).members
+		from := net.TCPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.2:7946"))
+		if err := members.noteAnswer(1, from); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(leavingTime - time.Millisecond)
+		if members.withdraw(nil) {
+			t.Error("it has withdrawn before gossip could tell the process that has answered")
+		}
+		time.Sleep(time.Millisecond)
+		if !members.withdraw(nil) {
+			t.Errorf("it has not withdrawn after %v", leavingTime)
+		}
+		if err := members.noteAnswer(2, from); !errors.Is(err, errWithdrawn) {
+			t.Errorf("another process answers: %v, want %v", err, errWithdrawn)
 		}
 	})
 }

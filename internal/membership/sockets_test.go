@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -85,6 +86,39 @@ func listenTest(t *testing.T) *sockets {
 	s.refused, s.answered, s.received = func(string) {}, func(uint64, net.Addr) error { return nil }, func(net.Addr) {}
 	t.Cleanup(s.close)
 	return s
+}
+
+// A floodedConn delivers a packet many times at once, and then what its socket gets.
+type floodedConn struct {
+	net.PacketConn
+	packet []byte
+	left   int
+	read   chan struct{} // closed when none is left
+}
+
+func (c *floodedConn) ReadFrom(b []byte) (int, net.Addr, error) {
+	if c.left == 0 {
+		return c.PacketConn.ReadFrom(b)
+	}
+	if c.left--; c.left == 0 {
+		close(c.read)
+	}
+	return copy(b, c.packet), c.LocalAddr(), nil
+}
+
+func TestPacketsAreDroppedWhileMemberlistTakesNone(t *testing.T) {
+	s := listenTest(t)
+	flood := &floodedConn{s.conn, slices.Concat(s.credentials.label, []byte{pingMessage}), 2 * packetQueue, make(chan struct{})}
+	s.conn = flood
+	s.serve()
+	select {
+	case <-flood.read:
+	case <-time.After(time.Minute):
+		t.Fatal("the reader waits for memberlist")
+	}
+	if n := len(s.packets); n != packetQueue {
+		t.Errorf("%d packets are queued, want %d", n, packetQueue)
+	}
 }
 
 func TestCloseClosesOpenStreams(t *testing.T) {

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -118,6 +119,24 @@ func TestVouchDoesNotUndoLeave(t *testing.T) {
 		}
 		if host.sendsTo(self.URL) {
 			t.Error("the process that has left is sent invalidations again")
+		}
+	})
+}
+
+func TestRingIsBuiltAlthoughChangesGoOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withoutMemberlist(t, new(fakeHost), slog.DiscardHandler)
+		start, waited := time.Now(), make(chan time.Duration)
+		go func() {
+			newRingUpdater(g).awaitQuiet()
+			waited <- time.Since(start)
+		}()
+		for time.Since(start) < 2*ringLatest {
+			notify(g.members.changed)
+			time.Sleep(ringQuiet / 2)
+		}
+		if got := <-waited; got != ringLatest {
+			t.Errorf("the ring is built after %v, want %v", got, ringLatest)
 		}
 	})
 }

@@ -296,3 +296,18 @@ func TestRandomBytesDoNoHarm(t *testing.T) {
 		_ = wire.Unmarshal(b, &wire.Response{})
 	}
 }
+
+func TestRefusalSaysWhy(t *testing.T) {
+	for want, refused := range map[string]*wire.RefusedError{
+		"the peer has left":                  {Status: wire.Status_DRAINING},
+		"the peer does not own the key":      {Status: wire.Status_NOT_OWNER},
+		"the peer has no cache of this name": {Status: wire.Status_UNKNOWN_CACHE},
+		"the peer answers BEHIND":            {Status: wire.Status_BEHIND},
+		"the peer answers BUSY: too many":    {Status: wire.Status_BUSY, Text: "too many"},
+		"the peer answers 4711":              {Status: 4711}, // of a later release
+	} {
+		if got := refused.Error(); got != "peercache: "+want {
+			t.Errorf("Error() = %q, want %q after the prefix", got, want)
+		}
+	}
+}

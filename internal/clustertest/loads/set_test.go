@@ -2,6 +2,7 @@ package loads_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -201,4 +202,17 @@ func TestSetOfUnusableValueRemovesOldOne(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSetOfUnusableValueNamesSilentPeerToo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 2)
+		cache := cachetest.Caches(c, "c", clustertest.ValueOf, nil)[0]
+		c.Pause(1)
+		err := cache.Set(t.Context(), "k", strings.Repeat(".", 16<<20+1), 0)
+		if !errors.Is(err, peercache.ErrPartial) || !strings.Contains(err.Error(), "the limit is") {
+			t.Errorf("Set: %v, want both the limit and ErrPartial", err)
+		}
+		c.Resume(1)
+	})
 }
