@@ -43,11 +43,12 @@ api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
 all: lint test ## lint and test: the default
 
-test: ## run the tests
-	go test $(PKG)
+# With -run, no test is skipped for being slow: see internal/testflag.
+test: ## run the tests, the slow ones too
+	go test -run . $(PKG)
 
 test-newer: ## run the tests with the newer supported Go, which go downloads
-	GOTOOLCHAIN=$(GO_NEWER) go test $(PKG)
+	GOTOOLCHAIN=$(GO_NEWER) go test -run . $(PKG)
 
 # Packages with synctest bubbles run on one processor: the timers of a bubble share one
 # context of the race detector, which two processors at a time corrupt (go.dev/issue/78156).
@@ -66,8 +67,8 @@ unwatched := -gcflags=github.com/peercache/peercache/consistenthash=-race=false
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	bubbles=$$(echo "$$packages" | sed -n '/testing.synctest/s/ .*//p'); \
 	others=$$(echo "$$packages" | sed '/testing.synctest/d; s/ .*//'); \
-	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
-	{ [ -z "$$others" ] || go test -race $(if $(2),$(unwatched)) -vet=off -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
+	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -run . -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
+	{ [ -z "$$others" ] || go test -race $(if $(2),$(unwatched)) -vet=off -run . -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
 
 lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.yml
 	$< run $(PKG)
@@ -120,7 +121,7 @@ fuzz: ## run every fuzz target 10,000 times, or for FUZZTIME
 	done; test $$n -gt 0; }
 
 cover: ## print the test coverage; then go tool cover -html=cover.out shows the rest
-	go test -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1
+	go test -run . -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1
 
 gen: protoc $(gen_dir)/protoc-gen-go ## generate internal/wire from wire.proto
 	PATH="$(gen_dir):$$PATH" go generate ./internal/wire

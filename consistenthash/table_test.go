@@ -107,6 +107,7 @@ func TestNodesBeyondMaxNodesAreIgnored(t *testing.T) {
 }
 
 func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
+	testflag.Slow(t)
 	n, step := testflag.FullOr(400, 50), testflag.FullOr(29, 97)
 	rare := members(600)
 	for i := range rare[:20] {

@@ -56,7 +56,7 @@ jobs:
           go-version: ${{ matrix.go }}
           cache-dependency-path: go.sum
       - run: go vet ./...
-      - run: go test ./...
+      - run: go test -run . ./... # with the slow tests
       - name: build the modules that users import
         shell: bash
         run: for dir in discovery/*/ invalidation/*/ telemetry/*/; do go build -C "$dir" ./...; done

@@ -40,6 +40,12 @@ var (
 // FullOr returns full if the tests run with -full, and short otherwise.
 func FullOr[T any](full, short T) T { return testflag.FullOr(full, short) }
 
+// Slow skips a test in a plain run of go test. See [testflag.Slow].
+func Slow(t *testing.T) {
+	t.Helper()
+	testflag.Slow(t)
+}
+
 // Main runs a package's tests, and then looks for goroutines that they left behind.
 func Main(m *testing.M) {
 	flag.Parse()

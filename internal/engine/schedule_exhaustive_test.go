@@ -416,6 +416,7 @@ func TestOrdersOfMoreStepsKeepThePromises(t *testing.T) {
 // order must find a problem, and none may if nothing is switched off. keepsOneVersion takes too many
 // orders: TestMutationOfEachPartIsNoticed has it.
 func TestSearchNoticesSwitchedOffParts(t *testing.T) {
+	testflag.Slow(t)
 	lost := step{name: name{"invalidate", 1, 0, 1}, verb: "lost"}
 	for what, c := range map[string]scope{
 		"flights are not superseded":             {fault: keepsFlights, starts: []start{{"Remove", 1}, {"Get", 2}}},
@@ -461,6 +462,7 @@ func (x *search) order() string {
 }
 
 func TestSearchTriesEveryDistinctOrder(t *testing.T) {
+	testflag.Slow(t)
 	late := step{name: name{"invalidate", 0, 2, 1}, verb: "late"}
 	scopes := []scope{
 		{starts: []start{{"Set", 1}, {"Get", 2}}, warm: 7},

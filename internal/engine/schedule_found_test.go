@@ -419,6 +419,7 @@ func (s *simulation) eachShard(f func(p *process, sh *shard, key string)) {
 }
 
 func TestMutationOfEachPartIsNoticed(t *testing.T) {
+	testflag.Slow(t)
 	// keepsAll takes too many schedules: TestSearchNoticesSwitchedOffParts has it.
 	slow := []fault{keepsOneVersion, sendsNoHorizon, sendsOnce, hashesAlike} // which take hundreds of schedules
 	for name, broken := range map[string]fault{

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 func TestLastOfManyStatesWins(t *testing.T) {
@@ -26,9 +28,7 @@ func TestLastOfManyStatesWins(t *testing.T) {
 // A process that denies a suspicion tells its former state again, and memberlist silently
 // drops an update that comes at the same moment.
 func TestStateArrivesDespiteSuspicions(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes a second of both CPUs")
-	}
+	testflag.Slow(t)
 	a, b := startTest(t, testConfig("a")), startTest(t, testConfig("b"))
 	mustJoin(t, b, a.Addr())
 	conn, err := SystemNetwork().Dial(t.Context(), "udp", a.Addr())

@@ -34,6 +34,7 @@ const (
 // is no work for the node that sends it. A node's share of all Gets is its weight divided by
 // the sum of weights. Callers are spread evenly, also if weights differ.
 func TestNoNodeServesMuchMoreThanItsShare(t *testing.T) {
+	clustertest.Slow(t)
 	equal, weighted := []int{1, 1, 1, 1, 1}, []int{1, 1, 2, 1, 1}
 	var table strings.Builder
 	for _, c := range []struct {

@@ -20,6 +20,7 @@ import (
 // Random histories of deploys, with Gets and Removes meanwhile. When the minute of grace is over, each entry that no
 // Remove has hit must be at all its holders, and must not have been loaded again.
 func TestRandomDeploysLoseNoEntry(t *testing.T) {
+	clustertest.Slow(t)
 	first := cmp.Or(*clustertest.Seed, rand.Uint64()>>1)
 	for i := range uint64(cmp.Or(*clustertest.Seeds, clustertest.FullOr(20, 1))) {
 		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {

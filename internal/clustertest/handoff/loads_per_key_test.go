@@ -35,6 +35,7 @@ type price struct{ least, most int }
 var free, once, twice = price{0, 0}, price{1, 1}, price{2, 2}
 
 func TestLoadsPerKeyAfterClusterChanges(t *testing.T) {
+	clustertest.Slow(t)
 	all := []int{0, 1, 2, 3}
 	// Without copies each Get needs an owner of the key. Copies would only hide the cost of a
 	// change for a while.

@@ -44,6 +44,7 @@ func TestSilentMemberDelaysReadyBy2Seconds(t *testing.T) {
 
 // Each old node leaves as soon as its replacement is ready.
 func TestRolloutOfFullCachesLosesLittle(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		nodes, each := clustertest.FullOr(5, 3), 1920 // 94 % of 2,040
 		c := clustertest.NewCluster(t, nodes)

@@ -278,6 +278,7 @@ func (k attack) on(t *testing.T, p *attacked, a *attacker, load *loaded) (grown 
 }
 
 func TestAttackersLearnNothingAndCostLittle(t *testing.T) {
+	clustertest.Slow(t)
 	if _, err := os.Stat("/proc/self/statm"); err != nil {
 		t.Skip("this system has no /proc with the memory of a process")
 	}

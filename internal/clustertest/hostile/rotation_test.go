@@ -14,6 +14,7 @@ import (
 // other. Each node gets keys from the end of its Join until it has left. After each
 // replacement all nodes must fetch from each other, although their secrets differ.
 func TestSecretRotationFailsNoGet(t *testing.T) {
+	clustertest.Slow(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		type running struct {
 			*clustertest.RealNode

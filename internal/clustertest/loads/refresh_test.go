@@ -23,6 +23,7 @@ func counting(loads *atomic.Int32, took, ttl time.Duration) peercache.Loader[int
 
 // Over 100 expiries, more than 99 % of the Gets are hits, none waits for a load, and no value is stale.
 func TestHotKeyIsReloadedWithoutWaits(t *testing.T) {
+	clustertest.Slow(t)
 	for name, tt := range map[string]struct {
 		askers   []int // node 0 is the owner
 		replicas int

@@ -32,6 +32,7 @@ func init() {
 }
 
 func TestSilentNameServerDelaysNoOtherSeed(t *testing.T) {
+	clustertest.Slow(t)
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1", "localhost"} {
 		t.Run(host, func(t *testing.T) {

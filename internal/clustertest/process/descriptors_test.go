@@ -33,6 +33,7 @@ const (
 )
 
 func TestJoinsAndLeavesLeakNothing(t *testing.T) {
+	clustertest.Slow(t)
 	if _, err := os.Stat("/proc/self/fd"); err != nil {
 		t.Skip("this system does not tell which descriptors are open")
 	}

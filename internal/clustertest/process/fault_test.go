@@ -45,6 +45,7 @@ func TestKilledProcessLeavesRingInTenSeconds(t *testing.T) {
 }
 
 func TestKilledProcessFailsNoGet(t *testing.T) {
+	clustertest.Slow(t)
 	t.Parallel()
 	var loads atomic.Int32
 	load := func(_ context.Context, key string) (string, time.Duration, error) {
@@ -100,6 +101,7 @@ func TestKilledProcessFailsNoGet(t *testing.T) {
 // fail. TestPausedPeerDelaysFewGets checks in simulated time how long Gets take; here that
 // is only logged.
 func TestStoppedProcessFailsNoGet(t *testing.T) {
+	clustertest.Slow(t)
 	if !*clustertest.Long {
 		t.Parallel()
 	}

@@ -46,6 +46,7 @@ func bound(t *testing.T, what string, got, promised time.Duration) {
 // A process is stopped while the others invalidate its keys. After it resumes it must not
 // serve the old values.
 func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
+	clustertest.Slow(t)
 	if !*clustertest.Long {
 		t.Parallel()
 	}
@@ -158,6 +159,7 @@ func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
 // A Remove names the peer that hangs. The hanging peer delays that call, but not the
 // invalidation of the other peers.
 func TestHangingPeerIsNamedAndDelaysNoOther(t *testing.T) {
+	clustertest.Slow(t)
 	if !*clustertest.Long {
 		t.Parallel()
 	}

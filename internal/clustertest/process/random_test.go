@@ -24,6 +24,7 @@ var minutes = flag.Int("minutes", 10, "with -long, how many minutes the test of 
 // Processes are stopped, killed, started and told to leave while they get and change keys.
 // No Get may return a value if a Set or Remove that returned nil before had invalidated it.
 func TestRandomFaultsExposeNoInvalidatedValue(t *testing.T) {
+	clustertest.Slow(t)
 	var length time.Duration // 0: each fault once
 	switch {
 	case *clustertest.Long:

@@ -17,6 +17,7 @@ import (
 // A deploy replaces all processes, one after the other. Users ask each of them until it ends, also
 // while it leaves and after that, and change a hundred keys per second.
 func TestRollingRestartExposesNoInvalidatedValue(t *testing.T) {
+	clustertest.Slow(t)
 	t.Parallel()
 	f := newFleet(t)
 	size, workers, pause := 3, 4, 100*time.Millisecond

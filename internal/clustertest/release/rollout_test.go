@@ -17,6 +17,7 @@ import (
 // it replaces these by released ones again. After each join and each leave, all processes must have
 // the same ring, the entries must be at their new owners, and invalidations must reach all processes.
 func TestClusterRollsFromReleaseAndBack(t *testing.T) {
+	clustertest.Slow(t)
 	program := buildReleased(t)
 	for name, secret := range map[string]string{"with a secret": rand.Text(), "without a secret": ""} {
 		t.Run(name, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 // Any number of processes run each version, old ones leave and new ones join. All are asked for all keys
 // at the same time, again and again.
 func TestRandomDeploysLoadOnce(t *testing.T) {
+	clustertest.Slow(t)
 	for seed := range clustertest.FullOr(uint64(30), 2) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))

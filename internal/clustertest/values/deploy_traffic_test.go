@@ -118,6 +118,7 @@ func (tr *traffic) run(ctx context.Context, t *testing.T) {
 }
 
 func TestNothingIsStaleDuringDeploy(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		nodes := clustertest.FullOr(4, 3)
 		c := clustertest.NewCluster(t, nodes)

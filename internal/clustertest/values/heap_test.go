@@ -91,6 +91,7 @@ func liveHeap() int64 {
 }
 
 func TestHeapStaysNearMaxBytes(t *testing.T) {
+	clustertest.Slow(t)
 	for _, node := range []*peercache.Node{nil, cachetest.NewCluster(t, 1).Node(0)} {
 		for _, row := range heapRows {
 			if ratio := row.ratio(t, node, clustertest.FullOr[int64](16<<20, 2<<20)); ratio < 0.8 || ratio > 1.25 {
