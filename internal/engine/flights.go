@@ -207,6 +207,7 @@ func (fs *flights) endPeeked(f *flight, version invalidation.VersionVector, out 
 	}
 	if !known.Covers(version) { // an invalidation, but not of this flight
 		fs.entries.changes.addKey(f.key)
+		sh.flights.remove(f)
 		sh.flights.supersedeKey(f.hash, f.key)
 		sh.flights.add(f)
 		fs.entries.forget(f.key)

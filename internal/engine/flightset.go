@@ -13,13 +13,7 @@ type flightSet struct {
 }
 
 // add adds a flight that callers may join. Its key has no other of its kind.
-func (s *flightSet) add(f *flight) {
-	if f.superseded {
-		f.superseded = false
-		delete(s.superseded, f)
-	}
-	s.tables[f.kind].add(f)
-}
+func (s *flightSet) add(f *flight) { s.tables[f.kind].add(f) }
 
 // addSuperseded adds a flight that no caller may join, and whose item is not stored.
 func (s *flightSet) addSuperseded(f *flight) {

@@ -393,6 +393,8 @@ func (s *simulation) harm() {
 		for f, p := range s.held {
 			f.shard.mu.Lock()
 			if f.superseded && !f.ended && !p.dead.Load() && f.shard.flights.tables[f.kind].find(f.hash, f.key) == nil {
+				f.shard.flights.remove(f)
+				f.superseded = false
 				f.shard.flights.add(f)
 			}
 			f.shard.mu.Unlock()

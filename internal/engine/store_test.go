@@ -68,6 +68,22 @@ func TestPrunedTombstoneStillRejectsOldValue(t *testing.T) {
 	}
 }
 
+// The peer has applied an invalidation that this process has not. Its value is newer than that, so the flight is too.
+func TestFlightThatEndsWithNewerValueIsNotSuperseded(t *testing.T) {
+	s := newStore(testConfig(), nil)
+	s.tombstones.pruned = func(invalidation.VersionVector) {}
+	f, _, err := s.flights.join(fetchFlight, "k", 0, false, anyJoiner)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !s.flights.endPeeked(f, invalidation.VersionVector{{Boot: 1, Seq: 1}}, outcome{item: item{bytes: "v", size: 1, expires: clock.Never}}) {
+		t.Fatal("the flight does not accept the value")
+	}
+	if _, _, stored := s.entries.look("k"); !stored || f.shard.superseded.Load() != 0 {
+		t.Errorf("the value is stored: %t, and %d flights count as superseded, want it stored and none", stored, f.shard.superseded.Load())
+	}
+}
+
 // A value whose version covers a Clear must not be older than the Clear. A peer would keep it for
 // its full TTL, and a push would bring it back. So a caller that sees the ID of a Clear must find
 // no older value in memory.
