@@ -269,6 +269,34 @@ func TestNodeWithoutGossipLogsMistake(t *testing.T) {
 	})
 }
 
+func TestNodeWithoutGossipLogsThatNoPeerReachesIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := make(hosts)
+		served, servedLog := loggedNode(t, "http://127.0.0.1:8001", peercache.NodeOptions{Insecure: true, Network: h.network()})
+		unserved, log := loggedNode(t, "http://127.0.0.1:8002", peercache.NodeOptions{Insecure: true, Network: h.network()})
+		mux := http.NewServeMux()
+		mux.Handle(served.Handler())
+		h.serve(t, "127.0.0.1:8001", mux)
+		for _, node := range []*peercache.Node{served, unserved} {
+			if err := node.SetPeers(served.Self(), unserved.Self()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		const warning = "no peer has reached this node"
+		time.Sleep(8 * time.Second)
+		if log.Count(warning) != 0 {
+			t.Errorf("8 s after SetPeers the log is %q, want it to wait for peers that start later", log.Lines())
+		}
+		time.Sleep(7 * time.Second) // two looks must fail, and each comes within 3.4 s
+		if log.Count("WARN", warning, "NodeOptions.Serve") != 1 {
+			t.Errorf("15 s after SetPeers the log is %q, want a warning with the cure", log.Lines())
+		}
+		if servedLog.Count(warning) != 0 {
+			t.Errorf("the node with a server logs %q", servedLog.Lines())
+		}
+	})
+}
+
 func TestNodeLogsWrongSeeds(t *testing.T) {
 	for name, c := range map[string]struct {
 		seeds  []string
