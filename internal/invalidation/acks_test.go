@@ -97,3 +97,15 @@ func TestCallWaitsForAllMembersThatPeersKnow(t *testing.T) {
 		})
 	}
 }
+
+func TestClientTakesAcknowledgementAfterItHasGivenUp(t *testing.T) {
+	a := newAcks("http://a", true, Recipients{urlsOf("b"), 1}, 1)
+	a.depart("http://b", errLeft)
+	if err := a.result(errNotYet); err == nil || !a.isDone() {
+		t.Fatalf("result = %v, done = %v after the only member has left, want an error and done", err, a.isDone())
+	}
+	a.acknowledge("http://b", Recipients{Peers: urlsOf("b")})
+	if err := a.result(errNotYet); err != nil {
+		t.Errorf("result = %v after its acknowledgement, want nil", err)
+	}
+}

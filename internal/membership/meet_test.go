@@ -197,7 +197,7 @@ func TestForgedPacketMakesNoMember(t *testing.T) {
 }
 
 // A process that has just met the leaver does not know yet that it leaves, and the leaver cannot tell it without its name.
-func TestLeaverWaitsForUnnamedProcessAndThenMeetsNoOther(t *testing.T) {
+func TestLeaverWaitsForAllThatMetItAndThenMeetsNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := withoutMemberlist(t, new(fakeHost), slog.DiscardHandler).members
 		from := net.TCPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.2:7946"))
@@ -209,7 +209,11 @@ func TestLeaverWaitsForUnnamedProcessAndThenMeetsNoOther(t *testing.T) {
 			t.Error("it has withdrawn before gossip could tell the process that has answered")
 		}
 		time.Sleep(time.Millisecond)
-		if !members.withdraw(nil) {
+		name := mustPut(t, members, Member{URL: "http://127.0.0.3:8080", Weight: 1, Boot: 3, State: Active}, "127.0.0.3:7946", true)
+		if members.withdraw(nil) {
+			t.Error("it has withdrawn before it has told a member")
+		}
+		if !members.withdraw(map[string]bool{name: true}) {
 			t.Errorf("it has not withdrawn after %v", leavingTime)
 		}
 		if err := members.noteAnswer(2, from); !errors.Is(err, errWithdrawn) {

@@ -325,6 +325,37 @@ func TestLoaderWithLockGoesOnWithoutPlace(t *testing.T) {
 	})
 }
 
+// The values have come, but another call has the place until the loader's time is up. The loader must not go on
+// working without a place.
+func TestNestedGetManyFailsIfLoaderGetsNoPlaceInTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 900 * time.Millisecond
+		slow := peercache.New("slow", func(context.Context, string) (string, time.Duration, error) {
+			time.Sleep(timeout - 10*time.Millisecond)
+			return "v", -1, nil
+		}, nil)
+		nested := make(chan error, 1)
+		cache := peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
+			if key == "other" {
+				<-ctx.Done()
+				return "", 0, ctx.Err()
+			}
+			_, err := slow.GetMany(ctx, []string{"a", "b"})
+			nested <- err
+			return "", 0, err
+		}, &peercache.Options{MaxLoads: 1, LoadTimeout: timeout})
+		var wg sync.WaitGroup
+		for _, key := range []string{"outer", "other"} {
+			wg.Go(func() { _, _ = cache.Get(t.Context(), key) })
+			time.Sleep(timeout / 2)
+		}
+		wg.Wait()
+		if err := <-nested; !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("the loader's GetMany: %v, want %v", err, context.DeadlineExceeded)
+		}
+	})
+}
+
 func TestLoaderWithAnotherContextIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cache *peercache.Cache[string]
