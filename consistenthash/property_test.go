@@ -149,6 +149,7 @@ func TestWithOfUnrelatedNodesEqualsNew(t *testing.T) {
 // Simulates a rolling restart with new IDs, which shortens the stored candidates: each
 // leave removes some, and few of the new nodes are added.
 func TestWithEqualsNewAfterManySteps(t *testing.T) {
+	testflag.Slow(t)
 	n := 12
 	if *testflag.Full && !underRace {
 		n = 40

@@ -109,6 +109,7 @@ func TestHeapMatchesChargesForAnyCount(t *testing.T) {
 // Stores few large entries after many small ones. A page with a single entry is as large as
 // a full one. So the heap exceeds the charges then, but not without limit.
 func TestHeapMatchesChargesAfterSizesChange(t *testing.T) {
+	testflag.Slow(t)
 	bounds := []int64{13 << 20}
 	if *testflag.Full {
 		bounds = append(bounds, 16<<20, 19<<20)

@@ -94,6 +94,7 @@ func FuzzCache(f *testing.F) {
 // Like TestCacheMatchesMap, but with enough entries to allocate and release hundreds of
 // pages, in alternating phases of insertion and removal.
 func TestCacheMatchesMapWithManyEntries(t *testing.T) {
+	testflag.Slow(t)
 	t.Parallel()
 	for _, shards := range []int{1, 4} {
 		t.Run(fmt.Sprintf("%d shards", shards), func(t *testing.T) {

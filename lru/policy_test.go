@@ -164,6 +164,7 @@ func TestMovingSetHitsLikeLRU(t *testing.T) {
 }
 
 func TestPolicyAdaptsToTheLoad(t *testing.T) {
+	testflag.Slow(t)
 	t.Parallel()
 	r := rand.New(rand.NewPCG(3, 0))
 	c := newSmallCache()

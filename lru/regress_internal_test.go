@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"unsafe"
+
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 // Tests of internals: memory layout, and conditions between the parts of the package.
@@ -59,6 +61,7 @@ func TestSketchSizeFollowsEntryCount(t *testing.T) {
 // The longest and the shortest keys of each class, with very small values, so that the cost
 // of the key dominates.
 func TestChargesMatchHeapForAllKeyLengths(t *testing.T) {
+	testflag.Slow(t)
 	inUse := func() int64 {
 		runtime.GC()
 		runtime.GC() // the first may leave objects that were being swept

@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testflag"
 )
 
 func setBytes(s *store, key, value string) {
@@ -89,6 +90,7 @@ func TestMemoryMatchesMap(t *testing.T) {
 
 // Readers and sweeps run beside a writer, which stores the number of its round.
 func TestRemovedPrefixIsNeverRead(t *testing.T) {
+	testflag.Slow(t)
 	s := newStore(testConfig(), nil)
 	var removed atomic.Int64 // the last round whose value is removed
 	var done atomic.Bool

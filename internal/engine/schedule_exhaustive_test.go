@@ -389,6 +389,7 @@ func raceDetector() bool {
 }
 
 func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
+	testflag.Slow(t)
 	families := smallFamilies(t)
 	if !*testflag.Full || raceDetector() { // the race detector looks within steps, not at their order
 		const some = 3 // random ones of each family; an error names the scope

@@ -236,6 +236,7 @@ func TestNodesThatLeaveTogetherCanStillBeUsed(t *testing.T) {
 // The last to leave may keep its entries, since no other process changes them. But of nodes that leave
 // together none is the last, and one that left earlier may still be used.
 func TestNothingRemovedIsServedIfAllLeave(t *testing.T) {
+	clustertest.Slow(t)
 	const ms = time.Millisecond
 	for name, at := range map[string]struct {
 		delay  time.Duration
@@ -362,6 +363,7 @@ func TestRemoveWorksWhenPeerWithSecretHasLeft(t *testing.T) {
 }
 
 func TestLeavingNodeServesNothingRemoved(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		var rows [40]atomic.Int64
 		load := func(_ context.Context, key string) (int64, time.Duration, error) {

@@ -79,6 +79,7 @@ func (d *dated) drive(caches []*peercache.Cache[time.Time], keys []string, lengt
 
 // Only the fence reads the wall clock. A jump tells it that the machine may have slept.
 func TestWrongWallClockMovesNoExpiry(t *testing.T) {
+	clustertest.Slow(t)
 	for name, c := range map[string]struct {
 		wall  func(since time.Duration) time.Duration // the clock's error
 		jumps int64                                   // large changes of the error in a minute

@@ -99,6 +99,7 @@ func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
 
 // None of them sends its entries to another one.
 func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 8)
 		o := &clustertest.Origin{}
@@ -122,6 +123,7 @@ func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
 
 // The last ones have no others to wait for.
 func TestAllLeaveWithinASecond(t *testing.T) {
+	clustertest.Slow(t)
 	for nodes := range 6 {
 		synctest.Test(t, func(t *testing.T) {
 			c := clustertest.NewCluster(t, nodes+1)
@@ -171,6 +173,7 @@ func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
 // A minute after a Remove its tombstone is pruned. From then on, nodes accept entries only from
 // peers that have applied the Remove.
 func TestOldRemoveStopsNoHandoff(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 4)
 		o := &clustertest.Origin{}
@@ -283,6 +286,7 @@ func TestJoinCausesNoLoads(t *testing.T) {
 // The new owners do not know yet that they are, while the ring changes more often than
 // a node remembers.
 func TestManyJoinsInARowCauseNoLoads(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const before, after = 2, 13
 		b := clustertest.NewBareNodes(t, after)
@@ -449,6 +453,7 @@ func TestGetsDuringLeaveCauseNoLoads(t *testing.T) {
 
 // Peers may ask a new node before it has built its own ring.
 func TestNewOwnerAsksPreviousOwnersAtOnce(t *testing.T) {
+	clustertest.Slow(t)
 	step := clustertest.FullOr(time.Millisecond, 4*time.Millisecond)
 	for after := 15 * time.Millisecond; after <= 25*time.Millisecond; after += step {
 		synctest.Test(t, func(t *testing.T) {

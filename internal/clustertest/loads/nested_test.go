@@ -138,6 +138,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 // Each of two nodes has as many requests of the other as may wait for loads. All of these need one more
 // key from there.
 func TestNestedRequestsAreLetIn(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const requests = 1024
 		c := clustertest.NewCluster(t, 2)

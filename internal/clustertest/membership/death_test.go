@@ -17,6 +17,7 @@ import (
 // death. Processes on loopback take as long (TestKilledProcessLeavesRingInTenSeconds).
 // With -long, clusters of more sizes are measured.
 func TestDeathIsDetectedInThreeSeconds(t *testing.T) {
+	clustertest.Slow(t)
 	sizes, kills := []int{3}, 3
 	switch {
 	case *clustertest.Long:

@@ -83,6 +83,7 @@ func TestReturnedMembersAreNotCountedAsFailed(t *testing.T) {
 
 // After 60 s memberlist is about to forget the other side of a partition.
 func TestPartitionHealsWithinFifteenSeconds(t *testing.T) {
+	clustertest.Slow(t)
 	runs := 1
 	switch {
 	case *clustertest.Long:

@@ -286,6 +286,7 @@ func TestRestartedProcessAnswersWithinASecond(t *testing.T) {
 }
 
 func TestScalingUnderLoadFailsNoGet(t *testing.T) {
+	clustertest.Slow(t)
 	t.Parallel()
 	nodes := []*clustertest.RealNode{clustertest.NewJoined(t, clustertest.ValueOf)}
 	for range 2 {

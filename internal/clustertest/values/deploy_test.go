@@ -14,6 +14,7 @@ import (
 )
 
 func TestFirstNewProcessAmongTenOld(t *testing.T) {
+	clustertest.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const nodes, n = 11, 330
 		c := clustertest.NewCluster(t, nodes)
