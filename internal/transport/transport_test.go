@@ -99,6 +99,27 @@ func TestCallReturnsTheResponse(t *testing.T) {
 	}
 }
 
+func TestRequestThatCannotBeEncodedIsNotPending(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t)
+		a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
+		b.get = fromMemory
+		a.ask(b, time.Minute, "k").wantValues(t)
+		tooLarge := &wire.Request{Op: &wire.Request_Peek{Peek: &wire.Peek{Keys: [][]byte{make([]byte, 2*wire.MaxValue)}}}}
+		if _, err := a.Call(t.Context(), b.url, tooLarge); err == nil {
+			t.Error("a request over the limit of frames was answered")
+		}
+		for c := range a.peer(b.url).connections {
+			c.mu.Lock()
+			if c.used != 0 {
+				t.Errorf("%d requests are pending, want none", c.used)
+			}
+			c.mu.Unlock()
+		}
+		a.ask(b, time.Minute, "k").wantValues(t)
+	})
+}
+
 // A call that was given up stays pending until the response comes: the request may still be on
 // its way, and its bytes count.
 func TestAbandonedCallsEndWithTheirResponse(t *testing.T) {
