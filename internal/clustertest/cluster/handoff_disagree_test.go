@@ -1,4 +1,4 @@
-package handoff_test
+package cluster_test
 
 import (
 	"fmt"
