@@ -1,20 +1,16 @@
-//go:build unix
-
-// Package process_test starts processes that are nodes, and stops, kills and restarts them. Windows has no
-// signals that stop and continue a process.
+// Package process_test starts processes that are nodes. It stops, kills and restarts them, and rolls them from the
+// released version to this code and back. Only the rollout runs on Windows, which has no signals that stop and
+// continue a process.
 package process_test
 
 import (
 	"testing"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/clustertest/process/node"
 )
 
-func TestMain(m *testing.M) {
-	clustertest.MainWithChildren(m, map[string]func(){
-		"node":        runNode,
-		"busy":        runBusy,
-		"changing":    runMember,
-		"descriptors": runShortOfDescriptors,
-	})
-}
+// children are the programs that tests start, by name.
+var children = map[string]func(){"rollout": node.Main}
+
+func TestMain(m *testing.M) { clustertest.MainWithChildren(m, children) }

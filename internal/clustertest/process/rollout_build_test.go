@@ -1,4 +1,4 @@
-package release_test
+package process_test
 
 import (
 	"archive/zip"

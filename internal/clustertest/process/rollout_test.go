@@ -1,4 +1,4 @@
-package release_test
+package process_test
 
 import (
 	"crypto/rand"
@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clustertest"
-	"github.com/peercache/peercache/internal/clustertest/release/node"
+	"github.com/peercache/peercache/internal/clustertest/process/node"
 )
 
 // A rollout replaces the processes of the released version by current ones, one after the other. Then
@@ -148,7 +148,7 @@ func (r *rollout) leave() error {
 
 // start starts a process, and waits until it is a member. Its only seed is the oldest member.
 func (r *rollout) start(v version) error {
-	cmd := clustertest.Command(r.t, "node")
+	cmd := clustertest.Command(r.t, "rollout")
 	if v == released {
 		cmd = exec.CommandContext(r.t.Context(), r.program)
 	}

@@ -1,4 +1,4 @@
-package release_test
+package cluster_test
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package release_test
+package process_test
 
 import (
 	"encoding/json"
@@ -6,7 +6,7 @@ import (
 	"io"
 	"os/exec"
 
-	"github.com/peercache/peercache/internal/clustertest/release/node"
+	"github.com/peercache/peercache/internal/clustertest/process/node"
 )
 
 // A version is one of the two libraries that package node is compiled with.

@@ -1,0 +1,10 @@
+//go:build unix
+
+package process_test
+
+func init() {
+	children["node"] = runNode
+	children["busy"] = runBusy
+	children["changing"] = runMember
+	children["descriptors"] = runShortOfDescriptors
+}
