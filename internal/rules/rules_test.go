@@ -39,6 +39,15 @@ var mayImport = map[string]string{
 	"bench/internal/user":   "internal/codec", // its test checks the size of an encoding, which the API does not tell
 }
 
+// testsMayImport lists what the tests of a package may import besides. These tests run clusters, which are
+// quicker if they share tables.
+var testsMayImport = map[string]string{
+	"blob":              "internal/tables",
+	"cachetest":         "internal/tables",
+	"compat/groupcache": "internal/tables",
+	"status":            "cachetest internal/clustertest",
+}
+
 // dependencies lists the modules that go.mod requires directly, each with its reason and a
 // pattern of the files that may import it.
 var dependencies = map[string]struct{ why, files string }{
@@ -152,6 +161,8 @@ func TestRulesFindViolations(t *testing.T) {
 		{"imports", "lru/a_test.go", `import "` + module + `/lru"`, ""},
 		{"imports", "lru/a_test.go", `import "` + module + `/internal/testflag"`, ""},
 		{"imports", "lru/a.go", `import "` + module + `/internal/testflag"`, "lru must not import internal/testflag"},
+		{"imports", "status/a_test.go", `import "` + module + `/cachetest"`, ""},
+		{"imports", "status/a.go", `import "` + module + `/cachetest"`, "status must not import cachetest"},
 		{"imports", "examples/x/a.go", `import "` + module + `/internal/wire"`, "examples/x must not import internal/wire"},
 		{"imports", "examples/x/a.go", `import "` + module + `/cachetest"`, ""},
 		{"imports", "internal/clustertest/x/a_test.go", `import "` + module + `/internal/wire"`, ""},
