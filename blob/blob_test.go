@@ -19,7 +19,13 @@ import (
 
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/tables"
 )
+
+func TestMain(m *testing.M) {
+	tables.Share()
+	m.Run()
+}
 
 const mib = 1 << 20
 

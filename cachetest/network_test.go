@@ -17,9 +17,12 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/peercache/peercache/internal/tables"
 )
 
 func TestMain(m *testing.M) {
+	tables.Share()
 	code := m.Run()
 	if code == 0 {
 		// The last goroutines of memberlist end after timers of a few seconds.

@@ -16,7 +16,13 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/tables"
 )
+
+func TestMain(m *testing.M) {
+	tables.Share()
+	m.Run()
+}
 
 // Tests of groups without peers; pool_test.go has the others.
 
