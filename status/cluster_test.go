@@ -1,4 +1,3 @@
-// Package status_test tests the page of a cluster: as HTML, as JSON, and in a real browser.
 package status_test
 
 import (
@@ -19,7 +18,7 @@ import (
 	"github.com/peercache/peercache/status"
 )
 
-// All tests run clusters in bubbles, where waiting takes no time.
+// These tests read the page of a whole cluster, as HTML and as JSON. They run in bubbles, where waiting takes no time.
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
