@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -61,6 +62,7 @@ func (l *tracker) check(t *testing.T, c *lru.Cache[value]) {
 // both bounds, and audits the locked cache from time to time. At the end, OnDeparture has
 // received each stored value once, or the value is still in the cache.
 func TestBoundsHoldUnderConcurrentCalls(t *testing.T) {
+	testflag.Slow(t)
 	for _, shards := range []int{1, 16} {
 		for _, calls := range []string{"is nil", "counts", "calls"} {
 			t.Run(fmt.Sprintf("%d shards, OnDeparture %s", shards, calls), func(t *testing.T) {

@@ -89,6 +89,7 @@ func TestHeapMatchesCharges(t *testing.T) {
 // The cost of a table depends on its size since it last grew. So these numbers of entries
 // cover more than one growth. Keys and values have many lengths.
 func TestHeapMatchesChargesForAnyCount(t *testing.T) {
+	testflag.Slow(t)
 	counts := []int{50_000, 80_000}
 	if *testflag.Full {
 		counts = append(counts, 60_000, 70_000, 90_000)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -55,6 +56,9 @@ func TestLieOfOnePeerIsForgotten(t *testing.T) {
 		for whose, boot := range map[string]uint64{"member": other + 1, "member that is away": other + 1, "dead process": dead + 1, "no process": 4711} {
 			for _, seq := range []uint64{1000, math.MaxUint64} {
 				t.Run(fmt.Sprintf("%s/%s/%d", what, whose, seq), func(t *testing.T) {
+					if whose != "member that is away" { // whose return corrects the most
+						testflag.Slow(t)
+					}
 					synctest.Test(t, func(t *testing.T) {
 						c := &cluster{t: t}
 						var all []*process

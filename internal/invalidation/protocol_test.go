@@ -306,6 +306,7 @@ func TestSyncSkipsRetiredProcesses(t *testing.T) {
 // One peer's log has lost an invalidation. The response of the peer that has it must not be full of old
 // ones either, or the process would drop everything.
 func TestRecoverySkipsRetiredProcesses(t *testing.T) {
+	testflag.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, a, b := newCluster(t)
 		for boot := range uint64(MaxBoots - 10) {
@@ -360,6 +361,7 @@ func TestGapOfDeadProcessStopsNoAnswers(t *testing.T) {
 		})
 	})
 	t.Run("there are too many gaps", func(t *testing.T) {
+		testflag.Slow(t)
 		synctest.Test(t, func(t *testing.T) {
 			_, a, b := newCluster(t)
 			const n = maxOutOfOrder + 10
