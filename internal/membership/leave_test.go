@@ -13,23 +13,23 @@ import (
 )
 
 func TestLeaveIsSeen(t *testing.T) {
-	a, b, c := startThree(t)
-	start := time.Now()
-	if _, err := a.tellLeave(5*time.Second, func() {}); err != nil {
-		t.Error(err)
-	}
-	t.Logf("leave took %v", time.Since(start))
-	for _, g := range []*Gossip{b, c} {
-		awaitStates(t, g, 2*time.Second, "http://b joining, http://c joining")
-	}
-	t.Logf("and was seen by all after %v", time.Since(start))
-	if _, err := a.tellLeave(5*time.Second, func() {}); err != nil {
-		t.Errorf("the second leave: %v", err)
-	}
-	a.setState(Active)
-	if got, want := states(a), "http://a active, http://b joining, http://c joining"; got != want {
-		t.Errorf("after leave the members at a are %s, want %s", got, want)
-	}
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		network.configure = func(c *Config) { c.Host = new(fakeHost) } // so that only gossip tells them
+		a, b, c := joinThree(t, start("a", 1), start("b", 2), start("c", 3))
+		if _, err := a.tellLeave(5*time.Second, func() {}); err != nil {
+			t.Error(err)
+		}
+		for _, g := range []*Gossip{b, c} {
+			awaitStates(t, g, 2*time.Second, "http://b joining, http://c joining")
+		}
+		if _, err := a.tellLeave(5*time.Second, func() {}); err != nil {
+			t.Errorf("the second leave: %v", err)
+		}
+		a.setState(Active)
+		if got, want := states(a), "http://a active, http://b joining, http://c joining"; got != want {
+			t.Errorf("after leave the members at a are %s, want %s", got, want)
+		}
+	})
 }
 
 func TestLeaveAloneReturns(t *testing.T) {

@@ -170,7 +170,12 @@ func mustJoin(tb testing.TB, g *Gossip, addrs ...string) {
 // startThree starts three processes that have joined each other.
 func startThree(tb testing.TB) (a, b, c *Gossip) {
 	tb.Helper()
-	a, b, c = startTest(tb, testConfig("a")), startTest(tb, testConfig("b")), startTest(tb, testConfig("c"))
+	return joinThree(tb, startTest(tb, testConfig("a")), startTest(tb, testConfig("b")), startTest(tb, testConfig("c")))
+}
+
+// joinThree lets the processes a, b and c join each other, and returns them.
+func joinThree(tb testing.TB, a, b, c *Gossip) (_, _, _ *Gossip) {
+	tb.Helper()
 	mustJoin(tb, b, a.Addr())
 	mustJoin(tb, c, a.Addr())
 	for _, g := range []*Gossip{a, b, c} {
