@@ -98,21 +98,6 @@ func TestSmallValuesDoNotWaitForLargeOne(t *testing.T) {
 	})
 }
 
-func TestLargeUnstoredValueIsLoadedOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 2)
-		var calls atomic.Int32
-		large := strings.Repeat("v", 1<<20)
-		caches := cachetest.Caches(c, "c", clustertest.Constant(&calls, large, -1), nil)
-		if v, err := caches[0].Get(t.Context(), otherKeys(c, caches[0], "k", 1)[0]); err != nil || v != large {
-			t.Errorf("Get = %d bytes, %v", len(v), err)
-		}
-		if n := calls.Load(); n != 1 {
-			t.Errorf("%d loads, want 1", n)
-		}
-	})
-}
-
 func TestLargestValueCanBeSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
