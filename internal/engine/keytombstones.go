@@ -14,7 +14,7 @@ const (
 	maxTombstoneBytes = 8 << 20 / shardCount
 
 	// tombstoneOverhead is the memory of a tombstone beside its key (measured).
-	tombstoneOverhead = 160
+	tombstoneOverhead = 200
 )
 
 // keyTombstones are the tombstones of the keys of one shard, whose mutex guards them.
@@ -29,6 +29,16 @@ type tombstone struct {
 	version invalidation.VersionVector
 	at      int64 // when the last invalidation came
 	brought int64 // when the item expires that a Set or a push has brought since; 0 if there is none
+
+	// earlier has the times of the processes in version that the last invalidation did not name. Each is pruned in its
+	// own time. Otherwise a key that keeps changing would keep a hint for good (TestHintEndsThoughItsKeyKeepsChanging).
+	earlier []processTime
+}
+
+// A processTime says when the last invalidation of a process came.
+type processTime struct {
+	boot uint64
+	at   int64
 }
 
 type tombstoneRef struct {
@@ -47,12 +57,23 @@ func (t *keyTombstones) add(key string, news invalidation.VersionVector, at int6
 	}
 	t.bytes += len(key) // each reference has a string of its own
 	kept, pruned := was.version.Merge(news).Truncate()
-	t.byKey[key] = tombstone{version: kept, at: at}
+	t.byKey[key] = tombstone{version: kept, at: at, earlier: was.timesBeside(news, kept)}
 	t.order = append(t.order, tombstoneRef{key, at})
 	for len(t.byKey) > maxTombstones || t.bytes > maxTombstoneBytes || len(t.order)-t.pruned > 4*maxTombstones {
 		pruned = append(slices.Clip(pruned), t.pruneFirst()...)
 	}
 	return pruned
+}
+
+// timesBeside returns earlier for the tombstone that follows s. It reuses the memory.
+func (s *tombstone) timesBeside(news, kept invalidation.VersionVector) []processTime {
+	times := s.earlier
+	for _, id := range s.version {
+		if news.Of(id.Boot) == 0 && !slices.ContainsFunc(times, func(p processTime) bool { return p.boot == id.Boot }) {
+			times = append(times, processTime{id.Boot, s.at})
+		}
+	}
+	return slices.DeleteFunc(times, func(p processTime) bool { return news.Of(p.boot) > 0 || kept.Of(p.boot) == 0 })
 }
 
 // prune prunes the tombstones from before a time, and passes each to hear.
@@ -62,8 +83,8 @@ func (t *keyTombstones) prune(before int64, hear func(invalidation.VersionVector
 	}
 }
 
-// pruneFirst removes the oldest reference. If it was the last of its key, the tombstone is pruned
-// and returned.
+// pruneFirst removes the oldest reference, and prunes and returns the invalidations of its key that are as old. If
+// it was the last of its key, that is the whole tombstone.
 func (t *keyTombstones) pruneFirst() invalidation.VersionVector {
 	first := t.order[t.pruned]
 	t.order[t.pruned] = tombstoneRef{}
@@ -73,10 +94,29 @@ func (t *keyTombstones) pruneFirst() invalidation.VersionVector {
 		t.order = append(t.order[:0:0], t.order[t.pruned:]...)
 		t.pruned = 0
 	}
-	if stone, ok := t.byKey[first.key]; ok && stone.at == first.at {
+	stone, ok := t.byKey[first.key]
+	if ok && stone.at == first.at {
 		delete(t.byKey, first.key)
 		t.bytes -= tombstoneOverhead
 		return stone.version
 	}
-	return nil
+	pruned := stone.pruneEarlier(first.at)
+	if len(pruned) > 0 {
+		t.byKey[first.key] = stone
+	}
+	return pruned
+}
+
+// pruneEarlier removes and returns the invalidations of the earlier processes, up to a time.
+func (s *tombstone) pruneEarlier(upTo int64) (pruned invalidation.VersionVector) {
+	s.earlier = slices.DeleteFunc(s.earlier, func(p processTime) bool {
+		if p.at <= upTo {
+			pruned = append(pruned, invalidation.ID{Boot: p.boot, Seq: s.version.Of(p.boot)})
+		}
+		return p.at <= upTo
+	})
+	if len(pruned) > 0 {
+		s.version = slices.DeleteFunc(slices.Clone(s.version), func(id invalidation.ID) bool { return pruned.Of(id.Boot) > 0 })
+	}
+	return pruned
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,5 +24,28 @@ func TestRepeatedKeyCountsAgainstTombstoneBytes(t *testing.T) {
 	}
 	if stones.prune(last, func(invalidation.VersionVector) {}); stones.bytes != 0 {
 		t.Errorf("%d bytes are counted after all are pruned", stones.bytes)
+	}
+}
+
+// Process 1 invalidates a key once, 2 twice, and 3 all the time.
+func TestTombstoneForgetsEachProcessInItsOwnTime(t *testing.T) {
+	type ids = invalidation.VersionVector
+	id := func(boot, seq uint64) invalidation.ID { return invalidation.ID{Boot: boot, Seq: seq} }
+	var stones keyTombstones
+	for at, news := range []ids{{id(1, 9), id(2, 1)}, {id(3, 1)}, {id(2, 2)}, {id(3, 2)}, {id(3, 3)}} {
+		stones.add("k", news, int64(at))
+	}
+	for at, want := range []struct{ pruned, kept ids }{
+		{ids{id(1, 9)}, ids{id(2, 2), id(3, 3)}},
+		{nil, ids{id(2, 2), id(3, 3)}},
+		{ids{id(2, 2)}, ids{id(3, 3)}},
+		{nil, ids{id(3, 3)}},
+		{ids{id(3, 3)}, nil},
+	} {
+		var pruned ids
+		stones.prune(int64(at+1), func(v ids) { pruned = append(pruned, v...) })
+		if kept := stones.byKey["k"].version; !slices.Equal(pruned, want.pruned) || !slices.Equal(kept, want.kept) {
+			t.Errorf("up to %d, %v is pruned and %v kept, want %v and %v", at, pruned, kept, want.pruned, want.kept)
+		}
 	}
 }

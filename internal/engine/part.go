@@ -8,6 +8,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/handoff"
+	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -110,8 +111,10 @@ func (p *part) Export(key string, why handoff.Reason) *wire.Entry {
 // at its owner.
 func (p *part) entry(key string) (_ *wire.Entry, it item, stale bool) {
 	version := p.store.tombstones.version(key) // first: a later invalidation would have removed the item
-	if !p.cluster.Protocol().AppliedAll(version) {
-		return nil, it, false // a hint: the item may be made of another key that the same invalidation removes
+	if protocol := p.cluster.Protocol(); !protocol.AppliedAll(version) {
+		// A hint does not count: the item may be made of another key that the same invalidation removes. The entry
+		// travels all the same, because the invalidation may never arrive (TestHintOfOwnerStopsNoReplication).
+		version = slices.DeleteFunc(slices.Clone(version), func(id invalidation.ID) bool { return !protocol.Applied(id) })
 	}
 	at := clock.Now()
 	it, stale, ok := p.store.entries.lookAt(key, at)
