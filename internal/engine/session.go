@@ -98,7 +98,8 @@ func (s *Session) areBothClients(to *responder) bool {
 // in memory here, each time that a wall clock is set (TestWrongWallClockMovesNoExpiry).
 //
 // The peer may not have the invalidations either: its Set is still on its way, or it has only a hint itself. Then
-// it must not store the answers.
+// it must not store the answers. Only a sync shows that. Without one, the peer's Remove may have returned, and the
+// loader must not run (TestOwnerThatCannotSyncMakesNothingOfRemovedKey).
 func (s *Session) getLater(to *responder, q *transport.Get, r transport.Reply, hinted bool) {
 	waiting, p, peer := &s.caches.waiting, s.protocol, s.peer.GetUrl()
 	if waiting.Load() >= maxWaiting {
@@ -108,12 +109,10 @@ func (s *Session) getLater(to *responder, q *transport.Get, r transport.Reply, h
 	later := keep(q)
 	waiting.Add(1)
 	r.Go(func(ctx context.Context, r transport.Reply) {
-		var err error
-		if hinted && s.peer.GetState() != wire.State_LEAVING && slices.Contains(p.Recipients().Peers, peer) {
-			err = p.CatchUp(peer)
-		}
+		canSync := hinted && s.peer.GetState() != wire.State_LEAVING && slices.Contains(p.Recipients().Peers, peer)
+		synced := canSync && p.CatchUp(peer) == nil
 		hinted = hinted && to.takeHints(later)
-		ready := (!hinted || err == nil) && (!p.Fence().IsUp() || p.Fence().Wait(ctx))
+		ready := (!hinted || synced) && (!p.Fence().IsUp() || p.Fence().Wait(ctx))
 		waiting.Add(-1)
 		if ready {
 			to.gets.serveGet(later, r, hinted)

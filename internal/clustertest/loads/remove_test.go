@@ -76,6 +76,49 @@ func TestRemoveLeavesNothingMadeOfRemovedKey(t *testing.T) {
 	}
 }
 
+// After a partition, one node has the other in its ring a moment earlier. The other cannot sync with it yet, or
+// not at all if it has left.
+func TestOwnerThatCannotSyncMakesNothingOfRemovedKey(t *testing.T) {
+	for _, left := range []bool{false, true} {
+		t.Run(fmt.Sprint("left=", left), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var s site
+				nodes := clustertest.NewBareNodes(t, 2).Nodes
+				owner, asker := s.open(nodes[0]), s.open(nodes[1])
+				for _, n := range nodes {
+					if err := n.SetPeers(n.Self()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				users := numbered("user", 10) // of which each node owns some
+				for _, user := range users {
+					want(t, owner, user+"/page", 0)
+				}
+				s.version.Store(1)
+				for _, user := range users {
+					if err := asker.Remove(t.Context(), user, user+"/page"); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if err := nodes[1].SetPeers(nodes[0].Self(), nodes[1].Self()); err != nil {
+					t.Fatal(err)
+				}
+				if left {
+					if err := nodes[1].Leave(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				for _, user := range users {
+					want(t, asker, user+"/page", 1)
+				}
+				if asker.Stats().PeerGets == 0 {
+					t.Error("the other node was not asked: the test proves nothing")
+				}
+			})
+		})
+	}
+}
+
 // A reader asks for the page between the removal of the page and that of the user. The keys between them give it
 // the time.
 func TestRemoveOfSeveralKeysIsOneStep(t *testing.T) {
