@@ -106,12 +106,19 @@ func (s *trial) wantNotFoundToEndStaleValue() {
 // next owner must accept the next one.
 func (s *trial) wantSetsToBeStored() {
 	r, writer := oneOf(s.rng, s.rows...), oneOf(s.rng, s.living()...)
+	// A process that has gone during a fault may have left only hints of an invalidation. For a minute, a hint rightly
+	// makes a replica refuse the value, or drop it (TestHintEndsThoughItsKeyKeepsChanging). The counters show both.
+	mayBeLost, hints := s.isFaulty() && len(s.living()) < len(s.all()), s.countHints()
 	want := func(serial int, when string) {
 		s.eachLiving(func(p *process) {
 			if p.isNew != writer.isNew {
 				return
 			}
-			if from := s.get(p, r.user())[r.user()]; from.serial != serial {
+			switch from := s.get(p, r.user())[r.user()]; {
+			case from.serial == serial:
+			case mayBeLost && s.countHints() > hints:
+				s.t.Logf("node %d: a hint has dropped %s %s", p.index, r.user(), when)
+			default:
 				s.errorf("node %d: Get(%s) %s returns %+v, want the value of node %d", p.index, r.user(), when, from, writer.index)
 			}
 		})
@@ -133,6 +140,15 @@ func (s *trial) wantSetsToBeStored() {
 	if s.options.MaxTTL > 2*time.Second { // the Set waits so long for the dead owner
 		want(s.set(s.t.Context(), writer.cache(), r, value{}, 0), "after a Set whose owner is dead")
 	}
+}
+
+// countHints returns how often a process has dropped a key for a hint, or refused an entry as outdated.
+func (s *trial) countHints() (n int64) {
+	for _, p := range s.all() {
+		st := p.cache().Stats()
+		n += st.LateInvalidations + st.StaleRejected
+	}
+	return n
 }
 
 // wantFreePlacesAndClose stops all nodes, which then load all keys themselves. Each must run
