@@ -2,6 +2,7 @@ package engine
 
 import (
 	"slices"
+	"unsafe"
 
 	"github.com/peercache/peercache/internal/invalidation"
 )
@@ -13,8 +14,10 @@ const (
 	maxTombstones     = 1 << 16 / shardCount
 	maxTombstoneBytes = 8 << 20 / shardCount
 
-	// tombstoneOverhead is the memory of a tombstone beside its key (measured).
-	tombstoneOverhead = 200
+	// tombstoneOverhead is the memory of a tombstone in its map, and referenceOverhead that of an element of order,
+	// both with the room that is left for growth (measured: TestTombstonesKeepToTheirBytes).
+	tombstoneOverhead = 160
+	referenceOverhead = 56
 )
 
 // keyTombstones are the tombstones of the keys of one shard, whose mutex guards them.
@@ -35,6 +38,11 @@ type tombstone struct {
 	earlier []processTime
 }
 
+// size returns the memory of a tombstone, without its key.
+func (s *tombstone) size() int {
+	return tombstoneOverhead + cap(s.version)*int(unsafe.Sizeof(invalidation.ID{})) + cap(s.earlier)*int(unsafe.Sizeof(processTime{}))
+}
+
 // A processTime says when the last invalidation of a process came.
 type processTime struct {
 	boot uint64
@@ -52,14 +60,15 @@ func (t *keyTombstones) add(key string, news invalidation.VersionVector, at int6
 		t.byKey = make(map[string]tombstone)
 	}
 	was, known := t.byKey[key]
-	if !known {
-		t.bytes += tombstoneOverhead
+	if known {
+		t.bytes -= was.size()
 	}
-	t.bytes += len(key) // each reference has a string of its own
 	kept, pruned := was.version.Merge(news).Truncate()
-	t.byKey[key] = tombstone{version: kept, at: at, earlier: was.timesBeside(news, kept)}
+	stone := tombstone{version: kept, at: at, earlier: was.timesBeside(news, kept)}
+	t.byKey[key] = stone
+	t.bytes += stone.size() + referenceOverhead + len(key) // each reference has a string of its own
 	t.order = append(t.order, tombstoneRef{key, at})
-	for len(t.byKey) > maxTombstones || t.bytes > maxTombstoneBytes || len(t.order)-t.pruned > 4*maxTombstones {
+	for len(t.byKey) > maxTombstones || t.bytes > maxTombstoneBytes {
 		pruned = append(slices.Clip(pruned), t.pruneFirst()...)
 	}
 	return pruned
@@ -89,7 +98,7 @@ func (t *keyTombstones) pruneFirst() invalidation.VersionVector {
 	first := t.order[t.pruned]
 	t.order[t.pruned] = tombstoneRef{}
 	t.pruned++
-	t.bytes -= len(first.key)
+	t.bytes -= referenceOverhead + len(first.key)
 	if t.pruned > 64 && 2*t.pruned > len(t.order) {
 		t.order = append(t.order[:0:0], t.order[t.pruned:]...)
 		t.pruned = 0
@@ -97,11 +106,13 @@ func (t *keyTombstones) pruneFirst() invalidation.VersionVector {
 	stone, ok := t.byKey[first.key]
 	if ok && stone.at == first.at {
 		delete(t.byKey, first.key)
-		t.bytes -= tombstoneOverhead
+		t.bytes -= stone.size()
 		return stone.version
 	}
+	size := stone.size()
 	pruned := stone.pruneEarlier(first.at)
 	if len(pruned) > 0 {
+		t.bytes += stone.size() - size
 		t.byKey[first.key] = stone
 	}
 	return pruned

@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -47,5 +49,42 @@ func TestTombstoneForgetsEachProcessInItsOwnTime(t *testing.T) {
 		if kept := stones.byKey["k"].version; !slices.Equal(pruned, want.pruned) || !slices.Equal(kept, want.kept) {
 			t.Errorf("up to %d, %v is pruned and %v kept, want %v and %v", at, pruned, kept, want.pruned, want.kept)
 		}
+	}
+}
+
+func TestTombstonesKeepToTheirBytes(t *testing.T) {
+	heap := func() int {
+		runtime.GC()
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return int(m.HeapAlloc)
+	}
+	for name, c := range map[string]struct{ keys, writers, rounds int }{
+		"one writer":       {3000, 1, 1},
+		"six writers":      {500, 6, 1},
+		"twenty writers":   {300, 20, 1},
+		"the same keys":    {500, 1, 12},
+		"few keys, many":   {100, 16, 4},
+		"keys come and go": {3000, 3, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			before, at := heap(), int64(0)
+			shards := make([]keyTombstones, 8)
+			for i := range shards {
+				for round := range c.rounds * c.writers {
+					for k := range c.keys {
+						at++
+						shards[i].add(fmt.Sprint("key-", k), invalidation.VersionVector{{Boot: uint64(round % c.writers), Seq: uint64(at)}}, at)
+					}
+				}
+			}
+			bytes := (heap() - before) / len(shards)
+			if bytes > maxTombstoneBytes*11/10 {
+				t.Errorf("the tombstones of a shard take %d bytes, want about %d at most", bytes, maxTombstoneBytes)
+			}
+			if shards[0].prune(at+1, func(invalidation.VersionVector) {}); shards[0].bytes != 0 {
+				t.Errorf("%d bytes are counted after all are pruned", shards[0].bytes)
+			}
+		})
 	}
 }
