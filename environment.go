@@ -8,7 +8,7 @@ import (
 )
 
 // An environment is a node as package invalidation sees it. It implements [invalidation.Environment]; the caches
-// provide Apply and DropAll.
+// provide Apply, Notify, NotifyLater and DropAll.
 type environment struct {
 	*engine.Caches
 	node *Node

@@ -53,7 +53,7 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 			return
 		}
 		byPrefix := func(i *wire.Invalidation) bool { return len(i.GetPrefix()) > 0 }
-		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || s.node.caches.Notifies()
+		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || req.GetInvalidate() != nil && s.node.caches.Notifies()
 		respond(r, slow, func() *wire.Response { return s.node.invalidations.Serve(req, s.peer.GetUrl()) })
 	case *wire.Request_Members:
 		r.Respond(&wire.Response{List: s.node.roster.list()})

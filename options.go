@@ -112,17 +112,21 @@ type Options struct {
 	// once with context.DeadlineExceeded. Default 10 seconds, also if negative.
 	LoadTimeout time.Duration
 
-	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages.
-	// It is called with what every Set, Remove, RemovePrefix and Clear of any process drops, before that
-	// call returns nil, and when the cache drops everything for safety. Calls may overlap, come twice, or
-	// tell of keys that were never cached. It should return within milliseconds: its time, here and
-	// at peers, counts towards the 2 seconds after which the call returns a PartialError. Unlike the
-	// cache's own entries, the maps may be stale while a process is paused or cut off, for a second
-	// after, and after Leave. Default none.
+	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages. It is called
+	// in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped, before that call returns
+	// nil. It is also called when the cache drops everything for safety. Calls may overlap, come twice, or tell of
+	// keys that were never cached. Default none.
 	//
-	// It may read from any cache. To remove keys from another cache, it should pass a context that has
-	// ended: two processes that wait here for each other's acknowledgements would both time out. Simpler and
-	// cheaper is that the writer removes from both caches, from the source first.
+	// The function may read from any cache, also the keys that it is told of, and then gets the new values. Gets do
+	// not wait for it. The writer does: if the function takes 2 seconds in any process, the writer's call returns a
+	// PartialError. So it should return within milliseconds.
+	//
+	// To remove keys from another cache, the function should pass a context that has ended. Otherwise two processes
+	// may each wait here for the other's acknowledgement, and both time out. It is simpler and cheaper if the writer
+	// removes from both caches, from the source first.
+	//
+	// Unlike the cache's own entries, your maps may be stale while a process is paused or cut off, for a second after
+	// that, and after Leave. A process that catches up on missed invalidations calls the function in the background.
 	OnInvalidate func(Invalidation)
 
 	// Codec converts values to bytes and back. By default []byte, string and ByteView are stored as

@@ -45,9 +45,11 @@ func (a *acceptor) acceptSet(set *wire.Set, horizon invalidation.VersionVector, 
 		a.makeRoom(entryOverhead + len(key) + len(set.GetValue()))
 	}
 	it := a.store.entries.newItem(wire.String(set.GetValue()), false, 0)
-	if ours := a.keepSet(invalidation.NewInvalidation(id, a.cfg.Name, []string{key}), it, wire.Duration(set.GetTtlMs()), begun); ours != nil {
+	i := invalidation.NewInvalidation(id, a.cfg.Name, []string{key})
+	if ours := a.keepSet(i, it, wire.Duration(set.GetTtlMs()), begun); ours != nil {
 		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: ours.ToWire()}}
 	}
+	a.caches.NotifyLater(i) // the peer may end before it sends the invalidation itself
 	return new(wire.Response)
 }
 

@@ -47,6 +47,11 @@ func NewShared(cfg *Config, caches *Caches) *Cache {
 	c.fetcher = newFetcher(p, c.loader, c.Engine.tracer)
 	c.responder = &responder{p, newServer(p, c.fetcher), &acceptor{part: p, replicator: c.loader.replicator}}
 	c.Engine.fetcher, c.Invalidator.acceptor = c.fetcher, c.responder.acceptor
+	c.Invalidator.notifier.start = func(f func()) {
+		if !p.cluster.Go(f) { // the node has left
+			go f()
+		}
+	}
 	if !caches.add(c) {
 		return nil
 	}
@@ -61,7 +66,7 @@ func newCache(cfg *Config, s *store) *Cache {
 	c := &Cache{
 		Entries:     s.entries,
 		Engine:      &Engine{cfg: cfg, store: s, loader: l, tracer: t},
-		Invalidator: &Invalidator{cfg: cfg, store: s},
+		Invalidator: &Invalidator{cfg: cfg, store: s, notifier: notifier{callback: cfg.OnInvalidate}},
 		cfg:         cfg,
 		store:       s,
 		loader:      l,

@@ -83,7 +83,8 @@ func (cs *Caches) parts() (all []*part) {
 	return all
 }
 
-// Apply applies an invalidation to the cache of that name, if there is one, and to its guests.
+// Apply applies an invalidation to the cache of that name, if there is one, and to its guests. It does not call the
+// user's code.
 func (cs *Caches) Apply(i *invalidation.Invalidation) {
 	c := cs.Find(i.Cache)
 	if c == nil {
@@ -93,7 +94,28 @@ func (cs *Caches) Apply(i *invalidation.Invalidation) {
 	for _, g := range c.guests.all() {
 		g.store.apply(i)
 	}
-	c.Invalidator.notify(i.Keys, i.Prefix)
+}
+
+// Notify calls the OnInvalidate of an invalidation's cache, and waits for it.
+func (cs *Caches) Notify(i *invalidation.Invalidation) {
+	if c := cs.findNotified(i.Cache); c != nil {
+		c.Invalidator.notifier.notify(i.Keys, i.Prefix)
+	}
+}
+
+// NotifyLater is Notify, but does not wait.
+func (cs *Caches) NotifyLater(i *invalidation.Invalidation) {
+	if c := cs.findNotified(i.Cache); c != nil {
+		c.Invalidator.notifier.notifyLater(i.Keys, i.Prefix)
+	}
+}
+
+// findNotified is Find, but saves the search on a node that has no OnInvalidate.
+func (cs *Caches) findNotified(name string) *Cache {
+	if !cs.Notifies() {
+		return nil
+	}
+	return cs.Find(name)
 }
 
 // DropAll drops everything in all caches. The caller may hold locks: the user's code hears of it on a goroutine.
@@ -102,9 +124,7 @@ func (cs *Caches) DropAll() {
 		for _, p := range c.parts() {
 			p.store.removePrefix("", invalidation.ID{})
 		}
-		if notify := func() { c.Invalidator.notify(nil, "") }; c.cfg.OnInvalidate != nil && !cs.cluster.Go(notify) {
-			go notify()
-		}
+		c.Invalidator.notifier.notifyLater(nil, "")
 	}
 }
 

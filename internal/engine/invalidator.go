@@ -17,6 +17,7 @@ import (
 type Invalidator struct {
 	cfg      *Config
 	store    *store
+	notifier notifier
 	acceptor *acceptor // nil in a cache without a node
 }
 
@@ -33,7 +34,7 @@ func (v *Invalidator) Remove(ctx context.Context, keys []string) error {
 		for chunk := range slices.Chunk(keys, wire.MaxKeys) { // so that other calls wait for no more
 			v.store.remove(chunk, nil)
 		}
-		v.notify(keys, "")
+		v.notifier.notify(keys, "")
 		return nil
 	}
 	known, deadline := p.Recipients(), ackDeadline()
@@ -54,7 +55,7 @@ func (v *Invalidator) RemovePrefix(ctx context.Context, prefix string) error {
 	p := v.protocol(ctx)
 	if p == nil {
 		v.store.removePrefix(prefix, invalidation.ID{})
-		v.notify(nil, prefix)
+		v.notifier.notify(nil, prefix)
 		return nil
 	}
 	known, deadline := p.Recipients(), ackDeadline()
@@ -80,7 +81,7 @@ func (v *Invalidator) Set(ctx context.Context, key string, value Value, ttl time
 	}
 	v.store.set(key, &it, at)
 	if v.cfg.OnInvalidate != nil { // otherwise a Set allocates nothing
-		v.notify([]string{key}, "")
+		v.notifier.notify([]string{key}, "")
 	}
 	return nil
 }
@@ -95,12 +96,6 @@ func (v *Invalidator) protocol(ctx context.Context) *invalidation.Protocol {
 	cluster.ExpectJoin()
 	cluster.Refresh(ctx)
 	return cluster.Protocol()
-}
-
-func (v *Invalidator) notify(keys []string, prefix string) {
-	if v.cfg.OnInvalidate != nil {
-		v.cfg.OnInvalidate(keys, prefix)
-	}
 }
 
 func ackDeadline() int64 { return clock.After(clock.Now(), invalidation.AckTimeout) }

@@ -108,18 +108,20 @@ func (p *process) see(set slots) {
 	p.ring.Store(r)
 }
 
-func (p *process) Rings() *atomic.Pointer[ring.Ring]  { return &p.ring }
-func (p *process) Refresh(context.Context) *ring.Ring { return p.ring.Load() }
-func (p *process) Protocol() *invalidation.Protocol   { return p.inv }
-func (p *process) Lifetime() context.Context          { return p.life }
-func (p *process) Healthy(string) bool                { return true }
-func (p *process) RoundTrip(string) time.Duration     { return 0 }
-func (p *process) ExpectJoin()                        {}
-func (p *process) AllowsUnverified() bool             { return true }
-func (p *process) Counts(string, uint64) bool         { return true }
-func (p *process) Context() context.Context           { return p.life }
-func (p *process) Logger() *slog.Logger               { return slog.New(slog.DiscardHandler) }
-func (p *process) ForgetTombstones(before int64)      { p.caches.Prune(before, p.Alive) }
+func (p *process) Rings() *atomic.Pointer[ring.Ring]      { return &p.ring }
+func (p *process) Refresh(context.Context) *ring.Ring     { return p.ring.Load() }
+func (p *process) Protocol() *invalidation.Protocol       { return p.inv }
+func (p *process) Lifetime() context.Context              { return p.life }
+func (p *process) Healthy(string) bool                    { return true }
+func (p *process) RoundTrip(string) time.Duration         { return 0 }
+func (p *process) Notify(*invalidation.Invalidation)      {}
+func (p *process) NotifyLater(*invalidation.Invalidation) {}
+func (p *process) ExpectJoin()                            {}
+func (p *process) AllowsUnverified() bool                 { return true }
+func (p *process) Counts(string, uint64) bool             { return true }
+func (p *process) Context() context.Context               { return p.life }
+func (p *process) Logger() *slog.Logger                   { return slog.New(slog.DiscardHandler) }
+func (p *process) ForgetTombstones(before int64)          { p.caches.Prune(before, p.Alive) }
 
 // Departed implements the fault forgetsSyncedPeers. A peer that has left is no recipient, however
 // recently it has synced.

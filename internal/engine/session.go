@@ -146,10 +146,6 @@ func (s *Session) Do(req *wire.Request, r transport.Reply) {
 	case req.GetPush() != nil:
 		to.guest.inherit(s.peer.GetBoot(), req.GetPush().GetGuest())
 		r.Respond(to.acceptor.acceptPush(req.GetPush()))
-	case s.caches.Notifies(): // the peer's other requests must not wait for the user's code
-		r.Go(func(_ context.Context, r transport.Reply) {
-			r.Respond(to.acceptor.acceptSet(req.GetSet(), horizon, peer))
-		})
 	default:
 		r.Respond(to.acceptor.acceptSet(req.GetSet(), horizon, peer))
 	}

@@ -142,7 +142,9 @@ func (e environment) DropAll() {
 	e.drops++
 }
 
-func (e environment) ForgetTombstones(int64) {}
+func (e environment) Notify(*Invalidation)      {}
+func (e environment) NotifyLater(*Invalidation) {}
+func (e environment) ForgetTombstones(int64)    {}
 
 func (e environment) Departed(peer string) (at int64, left bool) {
 	e.mu.Lock()

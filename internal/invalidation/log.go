@@ -44,9 +44,10 @@ const (
 // A log has the invalidations that one process knows. Its methods neither block nor call the
 // network.
 type log struct {
-	boot       uint64
-	toCache    func(*Invalidation) // applies it to the cache of that name, if there is one
-	maxEntries int                 // maxLogEntries, except in tests
+	boot        uint64
+	toCache     func(*Invalidation) // applies it to the cache of that name, if there is one
+	notifyLater func(*Invalidation) // tells the user's code of one that this process had missed
+	maxEntries  int                 // maxLogEntries, except in tests
 
 	horizonVersion              atomic.Uint64 // changes whenever the horizon is raised
 	recovered, skipped, flushes atomic.Int64  // see Stats
@@ -66,7 +67,7 @@ type log struct {
 }
 
 func newLog(boot uint64, toCache func(*Invalidation)) *log {
-	return &log{boot: boot, toCache: toCache, maxEntries: maxLogEntries, boots: make(map[uint64]*progress), applying: make(map[*Invalidation]struct{})}
+	return &log{boot: boot, toCache: toCache, notifyLater: func(*Invalidation) {}, maxEntries: maxLogEntries, boots: make(map[uint64]*progress), applying: make(map[*Invalidation]struct{})}
 }
 
 // draw returns an invalidation with a new ID of this process. The caller must apply it, or

@@ -149,7 +149,9 @@ func (l *log) flush(losses []loss, dropAll func()) {
 	if known {
 		slices.Sort(caches)
 		for _, cache := range slices.Compact(caches) {
-			l.toCache(NewInvalidation(ID{}, cache, nil))
+			allKeys := NewInvalidation(ID{}, cache, nil)
+			l.toCache(allKeys)
+			l.notifyLater(allKeys)
 		}
 	} else {
 		dropAll()

@@ -50,8 +50,15 @@ import (
 type Environment interface {
 	// Apply applies an invalidation to the cache of that name, if there is one: it drops the
 	// keys, supersedes their in-flight calls, and adds the ID to their tombstones. An invalidation without an ID
-	// empties the cache, and leaves no tombstone.
+	// empties the cache, and leaves no tombstone. Apply must not call the user's code.
 	Apply(i *Invalidation)
+
+	// Notify tells the user's code of an invalidation that is applied, and waits for it. That code may read from
+	// caches, so no step for which peers wait may call Notify, apart from the acknowledgement.
+	Notify(i *Invalidation)
+
+	// NotifyLater is Notify, but does not wait.
+	NotifyLater(i *Invalidation)
 
 	// DropAll drops everything in all caches, in-flight calls included.
 	DropAll()
@@ -117,6 +124,7 @@ type Protocol struct {
 // environment before the first call of a method.
 func New(env Environment, url string, boot uint64) *Protocol {
 	p := &Protocol{env: env, url: url, log: newLog(boot, env.Apply), mayBeSplit: func() bool { return false }}
+	p.log.notifyLater = env.NotifyLater
 	p.outbox.protocol = p
 	p.antiEntropy.protocol, p.antiEntropy.soonAt = p, clock.Now()
 	p.fence = newFence(p.antiEntropy.fenceRaised)
@@ -222,10 +230,11 @@ func (p *Protocol) Retain(known func(peer string) bool) { p.outbox.retain(known)
 // must apply it, or peers would wait for it.
 func (p *Protocol) Draw(cache string, keys []string) *Invalidation { return p.log.draw(cache, keys) }
 
-// Apply applies an invalidation in this process.
+// Apply applies an invalidation in this process. It does not tell the user's code: Publish does.
 func (p *Protocol) Apply(i *Invalidation) { p.log.apply(i) }
 
-// Publish sends invalidations to the recipients that were known when the call began. It
+// Publish sends invalidations to the recipients that were known when the call began, and tells the user's code of them
+// while they are on their way. Then it
 // waits until all have acknowledged, ctx ends, the deadline passes, or this process leaves.
 // In the last three cases it returns an [*UnacknowledgedError]. Delivery continues in the
 // background, unless this process has left.
@@ -241,6 +250,9 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 	carrier := p.carrier()
 	acks.send = func(peers []string) { p.outbox.send(peers, list, acks) }
 	acks.send(acks.known)
+	for _, i := range list {
+		p.env.Notify(i)
+	}
 	silent := errNotYet
 	select {
 	case <-acks.done:
@@ -303,6 +315,9 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		}
 		for _, i := range list {
 			p.log.apply(i)
+		}
+		for _, i := range list {
+			p.env.Notify(i)
 		}
 		if p.Recipients().hash != op.Invalidate.GetMembers() {
 			resp.Members = p.memberURLs()

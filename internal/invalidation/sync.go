@@ -284,6 +284,7 @@ func (l *log) merge(s *syncResult) (missing []loss, again bool) {
 		if i.Boot != l.boot && !l.applied(i.ID) {
 			l.recovered.Add(1)
 			l.apply(i)
+			l.notifyLater(i)
 			progress = progress || l.applied(i.ID) // unless it is forgotten at once
 		}
 	}

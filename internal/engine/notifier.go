@@ -1,0 +1,76 @@
+package engine
+
+import (
+	"sync"
+
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// maxUnnotifiedKeys bounds the keys and prefixes that wait for a slow OnInvalidate, to about as many as the log of
+// invalidations holds. Beyond it, the callback is told once that all keys were dropped.
+const maxUnnotifiedKeys = 64 * wire.MaxKeys
+
+// A notifier tells the OnInvalidate of one cache which keys were dropped.
+//
+// The callback is the user's code: it may be slow, and it may read from the cache, which makes peers sync with this
+// process. So it runs only after an invalidation counts as applied, and nothing waits for it but the caller or the
+// acknowledgement of that invalidation (TestOnlyTheAcknowledgementWaitsForOnInvalidate).
+type notifier struct {
+	callback func(keys []string, prefix string) // nil if the cache has none
+	start    func(f func())                     // runs f on a goroutine
+
+	mu      sync.Mutex // guards the fields below
+	queue   []droppedKeys
+	keys    int  // in the queue; a prefix counts as one
+	running bool // a goroutine works through the queue
+}
+
+// droppedKeys are the arguments of one call of the callback.
+type droppedKeys struct {
+	keys   []string
+	prefix string
+}
+
+// notify calls the callback, and returns when it has.
+func (n *notifier) notify(keys []string, prefix string) {
+	if n.callback != nil {
+		n.callback(keys, prefix)
+	}
+}
+
+// notifyLater has the callback called on another goroutine, in the order of the calls. It does not wait, so its
+// caller may hold locks.
+func (n *notifier) notifyLater(keys []string, prefix string) {
+	if n.callback == nil {
+		return
+	}
+	n.mu.Lock()
+	n.queue, n.keys = append(n.queue, droppedKeys{keys, prefix}), n.keys+max(len(keys), 1)
+	if n.keys > maxUnnotifiedKeys {
+		n.queue, n.keys = []droppedKeys{{}}, 1
+	}
+	idle := !n.running
+	n.running = true
+	n.mu.Unlock()
+	if idle {
+		n.start(n.drain)
+	}
+}
+
+// drain calls the callback until the queue is empty.
+func (n *notifier) drain() {
+	for batch := n.take(); len(batch) > 0; batch = n.take() {
+		for _, dropped := range batch {
+			n.callback(dropped.keys, dropped.prefix)
+		}
+	}
+}
+
+// take empties the queue and returns what it had. If that is nothing, drain has to end.
+func (n *notifier) take() []droppedKeys {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	batch := n.queue
+	n.queue, n.keys, n.running = nil, 0, len(batch) > 0
+	return batch
+}
