@@ -27,10 +27,16 @@ func (c *cluster) Rings() *atomic.Pointer[ring.Ring]   { return &c.node.rings.cu
 func (c *cluster) Protocol() *invalidation.Protocol    { return c.node.invalidations }
 func (c *cluster) Logger() *slog.Logger                { return c.node.logger }
 func (c *cluster) Go(f func()) bool                    { return c.node.background(f) }
-func (c *cluster) Admit(peer string) bool              { return c.node.sender().Admit(peer) }
 func (c *cluster) Ask(peer string, q *transport.Query) { c.node.sender().Ask(peer, q) }
-func (c *cluster) Healthy(peer string) bool            { return c.node.sender().Healthy(peer) }
 func (c *cluster) RoundTrip(peer string) time.Duration { return c.node.sender().RoundTrip(peer) }
+
+func (c *cluster) Admit(peer string) bool {
+	return !c.node.invalidations.HasEnded(peer) && c.node.sender().Admit(peer)
+}
+
+func (c *cluster) Healthy(peer string) bool {
+	return !c.node.invalidations.HasEnded(peer) && c.node.sender().Healthy(peer)
+}
 
 func (c *cluster) Request(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
 	return c.node.sender().Call(ctx, peer, req)

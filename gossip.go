@@ -15,6 +15,7 @@ type gossipHost struct{ node *Node }
 
 func (h gossipHost) Install(members []membership.Member) { h.node.rings.install(members) }
 func (h gossipHost) Meet(urls []string)                  { h.node.rings.meet(urls) }
+func (h gossipHost) Judged(url string)                   { verdicts(h).changed(url) }
 func (h gossipHost) Refused(from string)                 { h.node.greeter.Refused(from) }
 
 func (h gossipHost) UnlessLeaving(f func()) bool {

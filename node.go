@@ -140,9 +140,10 @@ func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 		Logger:       n.logger,
 		Context:      n.ctx,
 		Go:           n.asMember,
-		Dead:         func(peer string) { n.asMember(func() { n.caches.Mover().Rescue(peer) }) },
+		Refusing:     verdicts{n}.refused,
 	})
 	n.invalidations = invalidation.New(environment{n.caches, n}, n.self.URL, n.self.Boot)
+	n.invalidations.UseJudge(verdicts{n})
 	n.invalidations.WatchSplits(n.mayBeSplit)
 	return n, nil
 }

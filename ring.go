@@ -123,7 +123,7 @@ func (rs *rings) greetAndForgetLocked(before, now map[string]uint64) {
 	}
 	known := func(peer string) bool { _, known := now[peer]; return known }
 	for url, boot := range before {
-		if !known(url) && !n.requests.IsDead(url) {
+		if !known(url) {
 			n.asMember(func() { rs.findOut(url, boot) })
 		}
 	}
@@ -131,12 +131,13 @@ func (rs *rings) greetAndForgetLocked(before, now map[string]uint64) {
 	n.invalidations.Retain(known)
 }
 
-// findOut connects to a member that gossip has lost, unless it has left. If it refuses the connection, it is dead,
-// and rescue follows: this process may not have sent it any request since its death. If it says that it is leaving or
+// findOut connects to a member that gossip has lost, unless it has left or ended. If it refuses the connection, it is
+// examined: this process may not have sent it any request since its death. If it says that it is leaving or
 // has left, this process has missed the announcement (TestNodeThatSaysItHasLeftIsNoFailure).
 func (rs *rings) findOut(url string, boot uint64) {
 	n := rs.node
-	if _, left := n.departed(url); left {
+	_, left := n.departed(url)
+	if _, ended := (verdicts{n}).Ended(url); left || ended {
 		return
 	}
 	resp, err := n.requests.Call(n.ctx, url, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})

@@ -287,9 +287,11 @@ func (s *schedule) finish(op *operation, err error) {
 	op.covers = only(op.by.slot)
 	if err == nil {
 		op.done, op.doneAt = s.clock, clock.Now()
-		op.covers |= op.recipients
+		// A call does not wait for a process that its caller and all other recipients have dropped meanwhile.
+		stayed := op.recipients & op.views[op.by.slot] & op.by.told()
+		op.covers |= stayed
 		for i, seen := range op.views {
-			if op.recipients.has(i) {
+			if stayed.has(i) {
 				op.covers |= seen
 			}
 		}

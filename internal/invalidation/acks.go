@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/clock"
 )
 
 // maxReferred is how many processes one call sends invalidations to because peers have named
@@ -28,12 +29,12 @@ const maxReferred = 1000
 type acks struct {
 	self     string               // the URL of the caller, "" if another process may have it by now
 	client   bool                 // the caller is only a client
-	hash     uint64               // of the members that the caller knew
 	expected int                  // acknowledgements of each peer: one for each invalidation
 	send     func(peers []string) // sends the invalidations; does not block
 	done     chan struct{}        // closed when all have acknowledged, or none can
 
 	mu      sync.Mutex // guards the fields below
+	hash    uint64     // of the members that the caller knew; 0 once one of them is released
 	waiting map[string]*pendingAck
 	known   []string            // peers that the caller knew
 	sentTo  map[string]struct{} // these and all that peers have named; nil before a peer named others
@@ -43,10 +44,12 @@ type acks struct {
 
 // A pendingAck is the state of a peer that is waited for.
 type pendingAck struct {
-	left  int   // invalidations that it has not acknowledged
-	named bool  // it is a member: the caller is one and knows it, or an acknowledgement names it
-	gone  bool  // it has left since
-	err   error // of the last attempt, nil before that ended
+	left     int   // invalidations that it has not acknowledged
+	named    bool  // it is a member: the caller is one and knows it, or an acknowledgement names it
+	referred bool  // the caller did not know it
+	since    int64 // when the invalidations were sent to it
+	gone     bool  // it has left since
+	err      error // of the last attempt, nil before that ended
 }
 
 // newAcks returns the acknowledgements of a number of invalidations that the known peers are
@@ -54,9 +57,9 @@ type pendingAck struct {
 func newAcks(self string, client bool, known Recipients, invalidations int) *acks {
 	a := &acks{self: self, client: client, hash: known.hash, expected: invalidations, known: known.Peers, done: make(chan struct{})}
 	a.waiting = make(map[string]*pendingAck, len(known.Peers))
-	all := make([]pendingAck, len(known.Peers))
+	all, now := make([]pendingAck, len(known.Peers)), clock.Now()
 	for i, peer := range known.Peers {
-		all[i] = pendingAck{left: invalidations, named: !client}
+		all[i] = pendingAck{left: invalidations, named: !client, since: now}
 		a.waiting[peer] = &all[i]
 	}
 	a.endLocked()
@@ -116,15 +119,51 @@ func (a *acks) depart(peer string, err error) {
 	a.endLocked()
 }
 
+// release stops waiting for a peer that has ended, or that the cluster has dropped. If a later acknowledgement names
+// its URL, the call sends the invalidations there again: a successor may have synced with that member before the
+// member had them.
+func (a *acks) release(peer string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.listSentLocked()
+	delete(a.sentTo, peer)
+	delete(a.waiting, peer)
+	a.hash = 0
+	a.endLocked()
+}
+
+// An awaited is a peer that has not acknowledged.
+type awaited struct {
+	peer     string
+	referred bool  // the caller did not know it
+	since    int64 // when the invalidations were sent to it
+}
+
+// waitingFor returns the peers that have not acknowledged.
+func (a *acks) waitingFor() (all []awaited) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for peer, pending := range a.waiting {
+		all = append(all, awaited{peer, pending.referred, pending.since})
+	}
+	return all
+}
+
+// listSentLocked makes sentTo, which most calls never need.
+func (a *acks) listSentLocked() {
+	if a.sentTo != nil {
+		return
+	}
+	a.sentTo = map[string]struct{}{a.self: {}}
+	for _, peer := range a.known {
+		a.sentTo[peer] = struct{}{}
+	}
+}
+
 // referredLocked returns those of a peer's members that are not sent the invalidations yet,
 // and waits for them from now on.
 func (a *acks) referredLocked(members []string) (referred []string) {
-	if a.sentTo == nil {
-		a.sentTo = map[string]struct{}{a.self: {}}
-		for _, peer := range a.known {
-			a.sentTo[peer] = struct{}{}
-		}
-	}
+	a.listSentLocked()
 	for _, peer := range members {
 		if pending := a.waiting[peer]; pending != nil {
 			pending.named = true
@@ -136,7 +175,7 @@ func (a *acks) referredLocked(members []string) (referred []string) {
 		if !address.IsNormal(peer) {
 			continue // no member has such a URL
 		}
-		a.waiting[peer] = &pendingAck{left: a.expected, named: true}
+		a.waiting[peer] = &pendingAck{left: a.expected, named: true, referred: true, since: clock.Now()}
 		referred = append(referred, peer)
 	}
 	return referred

@@ -11,7 +11,7 @@ import (
 // that are sent the invalidations beside them.
 func newTestAcks(invalidations int, peers ...string) (a *acks, referred *[]string) {
 	referred = new([]string)
-	a = newAcks("http://a", false, Recipients{urlsOf(peers...), 1}, invalidations)
+	a = newAcks("http://a", false, Recipients{Peers: urlsOf(peers...), hash: 1}, invalidations)
 	a.send = func(peers []string) { *referred = append(*referred, peers...) }
 	return a, referred
 }
@@ -99,7 +99,7 @@ func TestCallWaitsForAllMembersThatPeersKnow(t *testing.T) {
 }
 
 func TestClientTakesAcknowledgementAfterItHasGivenUp(t *testing.T) {
-	a := newAcks("http://a", true, Recipients{urlsOf("b"), 1}, 1)
+	a := newAcks("http://a", true, Recipients{Peers: urlsOf("b"), hash: 1}, 1)
 	a.depart("http://b", errLeft)
 	if err := a.result(errNotYet); err == nil || !a.isDone() {
 		t.Fatalf("result = %v, done = %v after the only member has left, want an error and done", err, a.isDone())

@@ -212,8 +212,9 @@ func TestUnverifiedPeerIsSentNothingUntilMember(t *testing.T) {
 
 func TestQueuesOfUnverifiedPeersAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, a, _ := newCluster(t)
+		_, a, b := newCluster(t)
 		a.unverified = false
+		a.outbox.queue(b.url) // members are sent the invalidations too
 		queues := a.outbox.count()
 		var peers []string
 		for i := range 3 * maxReferred {
@@ -230,5 +231,40 @@ func TestQueuesOfUnverifiedPeersAreBounded(t *testing.T) {
 		if n := a.outbox.count() - queues; n > maxReferred {
 			t.Errorf("%d queues for unverified peers, want at most %d", n, maxReferred)
 		}
+	})
+}
+
+// A process has left, and its successor at the URL has joined a moment ago. The transport still returns the refusal of
+// a dial from before, and gossip still says that the process at the URL has left.
+func TestOldRefusalDoesNotProveThatPeerHasLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		a.setMembers()
+		b.store("k")
+		c.refusing.Store(true)
+		time.AfterFunc(wire.MaxRedialPause-time.Millisecond, func() { c.refusing.Store(false) })
+		if err := a.removeFrom(t.Context(), Recipients{Peers: []string{b.url}}, "k"); err != nil || b.holds("k") {
+			t.Errorf("Publish = %v, and the process holds the key: %t, want nil and false", err, b.holds("k"))
+		}
+	})
+}
+
+// Another member names a process that has left, in the acknowledgement of each Remove.
+func TestSteadyRemovesDoNotProlongWaitForPeerThatHasLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		a.setMembers()
+		c.refusing.Store(true)
+		var calls sync.WaitGroup
+		for range 60 {
+			calls.Go(func() {
+				began := time.Now()
+				if err := a.removeFrom(t.Context(), Recipients{Peers: []string{b.url}}, "k"); err != nil || time.Since(began) > 500*time.Millisecond {
+					t.Errorf("Publish = %v after %v, want nil within half a second", err, time.Since(began))
+				}
+			})
+			time.Sleep(50 * time.Millisecond)
+		}
+		calls.Wait()
 	})
 }

@@ -19,7 +19,8 @@
 //     applies the invalidation in its own process (log.go, watermark.go), and publishes it.
 //   - A queue for each recipient sends it until the peer has applied it (outbox.go, queue.go).
 //     The call waits for all acknowledgements, also of members that only a recipient knows
-//     (acks.go).
+//     (acks.go). It does not wait for a member that has ended (ended.go), or that the cluster has
+//     dropped meanwhile (rollcall.go).
 //   - A process that missed it syncs: once a second with a random peer, and at once when it
 //     meets one (antientropy.go). The two compare their logs (sync.go). If no log has it any more,
 //     the process empties its cache (losses.go).
@@ -110,6 +111,9 @@ type Protocol struct {
 	recent      recentMembers
 	client      atomic.Pointer[Carrier] // nil while this process is a member
 	registry    atomic.Bool             // see UseRegistry
+	judge       Judge
+	judged      judgedPeers
+	rollCall    rollCall
 	fence       *Fence
 	antiEntropy antiEntropy
 
@@ -123,7 +127,7 @@ type Protocol struct {
 // New returns the protocol of a process that knows no others yet. It does not use the
 // environment before the first call of a method.
 func New(env Environment, url string, boot uint64) *Protocol {
-	p := &Protocol{env: env, url: url, log: newLog(boot, env.Apply), mayBeSplit: func() bool { return false }}
+	p := &Protocol{env: env, url: url, log: newLog(boot, env.Apply), judge: noJudge{}, mayBeSplit: func() bool { return false }}
 	p.log.notifyLater = env.NotifyLater
 	p.outbox.protocol = p
 	p.antiEntropy.protocol, p.antiEntropy.soonAt = p, clock.Now()
@@ -187,16 +191,17 @@ func (p *Protocol) SetMembers(others []string) {
 	p.log.retain(others)
 	p.recent.setMembers(others, p.registry.Load()) // first: see there
 	p.members.Store(newRecipients(p.self(), others))
+	p.judged.retain(func(peer string) bool { return slices.Contains(others, peer) })
 }
 
 // Members returns the URLs of the other members. The caller must not change the slice.
 func (p *Protocol) Members() []string { return p.members.Load().Peers }
 
 // Recipients returns the members, and the processes that are alive though gossip has lost
-// them. Take it when a Set, Remove or Clear begins, and pass it to Publish.
+// them, without those that have ended. Take it when a Set, Remove or Clear begins, and pass it to Publish.
 func (p *Protocol) Recipients() Recipients {
 	members := *p.members.Load() // first: see recentMembers.setMembers
-	return members.With(p.returning())
+	return p.withoutEnded(members).With(p.returning())
 }
 
 // returning returns the processes that are alive though gossip has lost them.
@@ -207,7 +212,8 @@ func (p *Protocol) returning() []string {
 	}
 	return slices.DeleteFunc(alive, func(peer string) bool {
 		_, left := p.env.Departed(peer)
-		return left
+		_, ended := p.judge.Ended(peer)
+		return left || ended
 	})
 }
 
@@ -234,9 +240,8 @@ func (p *Protocol) Draw(cache string, keys []string) *Invalidation { return p.lo
 func (p *Protocol) Apply(i *Invalidation) { p.log.apply(i) }
 
 // Publish sends invalidations to the recipients that were known when the call began, and tells the user's code of them
-// while they are on their way. Then it
-// waits until all have acknowledged, ctx ends, the deadline passes, or this process leaves.
-// In the last three cases it returns an [*UnacknowledgedError]. Delivery continues in the
+// while they are on their way. Then it waits until all recipients have acknowledged, ctx ends, the deadline passes, or
+// this process leaves. In the last three cases it returns an [*UnacknowledgedError]. Delivery continues in the
 // background, unless this process has left.
 //
 // The caller has already applied the invalidations, so that a process that syncs from now on
@@ -246,30 +251,17 @@ func (p *Protocol) Apply(i *Invalidation) { p.log.apply(i) }
 //  2. that process resumes, syncs, and gets a response without the Remove;
 //  3. the Remove is applied here (TestRemoveReachesProcessThatSyncsMeanwhile).
 func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invalidation, deadline int64) error {
-	acks := newAcks(p.self(), p.isClient(), known.With(p.returning()), len(list))
+	if now := p.Recipients(); now.hash != known.hash {
+		known = known.With(now.Peers)
+	}
+	acks := newAcks(p.self(), p.isClient(), known, len(list))
 	carrier := p.carrier()
 	acks.send = func(peers []string) { p.outbox.send(peers, list, acks) }
 	acks.send(acks.known)
 	for _, i := range list {
 		p.env.Notify(i)
 	}
-	silent := errNotYet
-	select {
-	case <-acks.done:
-	default:
-		timer := time.NewTimer(max(time.Duration(deadline-clock.Now())-clock.ConfirmTime, 0))
-		defer timer.Stop()
-		select {
-		case <-acks.done:
-		case <-timer.C:
-			clock.Confirm(func() bool { return acks.result(nil) == nil || ctx.Err() != nil })
-		case <-ctx.Done():
-			silent = ctx.Err()
-		case <-carrier.Context().Done():
-			silent = context.Cause(carrier.Context())
-		}
-	}
-	err := acks.result(silent)
+	err := acks.result(p.await(ctx, carrier, acks, deadline))
 	switch left := time.Duration(deadline - clock.Now()); {
 	case err == nil:
 	case ctx.Err() != nil && left > 0: // the caller has chosen not to wait, and no peer is late yet
@@ -282,6 +274,47 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 		p.partialErrors.Add(1)
 	}
 	return err
+}
+
+// await waits for the acknowledgements of a call. It returns the error of the peers that have been silent so far.
+func (p *Protocol) await(ctx context.Context, carrier Carrier, acks *acks, deadline int64) (silent error) {
+	select {
+	case <-acks.done:
+		return errNotYet
+	default:
+	}
+	left := func() time.Duration { return max(time.Duration(deadline-clock.Now())-clock.ConfirmTime, 0) }
+	timer := time.NewTimer(min(left(), reviewInterval))
+	defer timer.Stop()
+	for {
+		select {
+		case <-acks.done:
+			return errNotYet
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-carrier.Context().Done():
+			return context.Cause(carrier.Context())
+		case <-timer.C:
+		}
+		p.releaseDropped(acks)
+		if left() == 0 {
+			clock.Confirm(func() bool { return acks.result(nil) == nil || ctx.Err() != nil })
+			return errNotYet
+		}
+		timer.Reset(min(left(), reviewInterval))
+	}
+}
+
+// invalidate sends a peer invalidations. If it acknowledges them, invalidate returns the members that the peer knows.
+func (p *Protocol) invalidate(c Carrier, peer string, messages []*wire.Invalidation) (members Recipients, err error) {
+	members = p.Recipients()
+	resp, err := call(c, peer, &wire.Request{Op: &wire.Request_Invalidate{Invalidate: &wire.Invalidate{
+		Invalidations: messages, Members: members.hash, Ended: members.ended,
+	}}}, attemptTimeout)
+	if len(resp.GetMembers()) > 0 {
+		members = Recipients{Peers: resp.GetMembers()}
+	}
+	return members, err
 }
 
 // errTimeout is the error of a peer that has not responded in time.
@@ -319,8 +352,8 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		for _, i := range list {
 			p.env.Notify(i)
 		}
-		if p.Recipients().hash != op.Invalidate.GetMembers() {
-			resp.Members = p.memberURLs()
+		if members := p.recipientsFor(op.Invalidate.GetEnded()); members.hash != op.Invalidate.GetMembers() {
+			resp.Members = p.memberURLs(members)
 		}
 	case *wire.Request_Sync:
 		theirs, err := ParseHorizon(op.Sync.GetApplied())
@@ -337,7 +370,7 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		// First: from here on the peer receives new invalidations, or learns that it does not.
 		// So it misses none that are too new for the response.
 		if !p.recent.noteSync(peer) {
-			resp.Members = p.memberURLs()
+			resp.Members = p.memberURLs(p.Recipients())
 		}
 		resp.Sync = p.log.respond(theirs, beyond, op.Sync.GetBootstrap())
 		resp.Sync.MayBeSplit = p.mayBeSplit()
@@ -353,10 +386,9 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 	return resp
 }
 
-// memberURLs returns the URLs of all members that this process knows, itself among them if it is
-// one.
-func (p *Protocol) memberURLs() []string {
-	urls := slices.Clone(p.Recipients().Peers)
+// memberURLs returns the URLs of the recipients, and that of this process if it is a member.
+func (p *Protocol) memberURLs(r Recipients) []string {
+	urls := slices.Clone(r.Peers)
 	if !p.isClient() {
 		urls = append(urls, p.url)
 	}

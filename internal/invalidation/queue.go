@@ -125,13 +125,12 @@ func (q *queue) deliver() {
 				q.failAll(context.Cause(ctx))
 			}
 			return
-		case q.departed(err):
-			for _, d := range q.close() {
-				d.call.depart(q.peer, err)
-			}
-			return
 		}
-		q.forgetUnknown(err)
+		longestPause, emptied := q.excuse(err)
+		if emptied {
+			pause = FirstRetryPause
+			continue
+		}
 		q.mu.Lock()
 		q.failing = true
 		q.boundLocked()
@@ -140,7 +139,7 @@ func (q *queue) deliver() {
 		}
 		q.mu.Unlock()
 		q.expire()
-		timer := time.NewTimer(pause)
+		timer := time.NewTimer(min(pause, longestPause))
 		select {
 		case <-timer.C:
 		case <-q.retry:
@@ -178,19 +177,12 @@ func (q *queue) attempt(carrier Carrier, batch []delivery, before int, mustSync 
 		}
 	}
 	if len(batch) > 0 {
-		members = p.Recipients()
 		messages := make([]*wire.Invalidation, len(batch))
 		for i, d := range batch {
 			messages[i] = d.message
 		}
-		resp, err := call(carrier, q.peer, &wire.Request{Op: &wire.Request_Invalidate{Invalidate: &wire.Invalidate{
-			Invalidations: messages, Members: members.hash,
-		}}}, attemptTimeout)
-		if err != nil {
+		if members, err = p.invalidate(carrier, q.peer, messages); err != nil {
 			return members, err
-		}
-		if len(resp.GetMembers()) > 0 {
-			members = Recipients{Peers: resp.GetMembers()}
 		}
 	}
 	q.mu.Lock()
@@ -217,57 +209,87 @@ func (q *queue) ensureSynced(carrier Carrier, seq uint64) error {
 	return nil
 }
 
-// departed reports whether the peer has left, after an attempt to reach it has failed.
-//
-// If the peer does not answer, gossip alone is no proof. The peer may have been partitioned while it
-// was leaving, and still be serving. Or it has restarted, and gossip does not know that yet. So one of
-// these must hold too:
-//
-//   - The peer has refused a connection since the last invalidation was queued. As the result
-//     of a dial stands for up to wire.MaxRedialPause, the invalidation must be older than that.
-//   - The leave was noticed, and the last invalidation queued, more than wire.MaxLeaveTime ago. A
-//     partitioned peer may serve for so long, with all its entries still to be handed off.
-func (q *queue) departed(err error) bool {
-	// If the peer says so itself, that is enough. But another process may listen at the URL too, and be the
-	// member.
-	refused, ok := errors.AsType[*wire.RefusedError](err)
-	says := ok && refused.Status == wire.Status_DRAINING
-	if says && q.outbox.protocol.env.Counts(q.peer, refused.Boot) {
-		return true
+// excuse drops the deliveries that the peer no longer needs, because it has left or ended, and tells their calls. An
+// attempt to reach the peer has just failed with err. excuse returns the longest pause before the next attempt, and
+// whether it has emptied the queue.
+func (q *queue) excuse(err error) (longestPause time.Duration, emptied bool) {
+	p := q.outbox.protocol
+	leftUpTo, left := q.leftUpTo(err)
+	for _, d := range q.dropUpTo(leftUpTo) {
+		d.call.depart(q.peer, err)
 	}
-	leftAt, left := q.outbox.protocol.env.Departed(q.peer)
-	if !left || says {
-		return left // no member has the URL
+	end, ended := p.judge.Ended(q.peer)
+	if ended {
+		for _, d := range q.dropUpTo(max(end.Checked, refusedSince(err))) {
+			d.call.release(q.peer)
+		}
+	}
+	switch longestPause = MaxRetryPause; {
+	case !address.Refused(err):
+	case left || ended: // the next attempts excuse the rest
+		longestPause = FirstRetryPause
+	default: // each refused dial has the peer examined again
+		longestPause = wire.MaxRedialPause
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	addedAt := q.droppedAt
-	if n := len(q.deliveries); n > 0 {
-		addedAt = q.deliveries[n-1].since
-	}
-	now := clock.Now()
-	return address.Refused(err) && time.Duration(now-addedAt) > wire.MaxRedialPause || time.Duration(now-max(leftAt, addedAt)) > wire.MaxLeaveTime
+	return longestPause, len(q.deliveries) == 0 && q.mustSync == 0
 }
 
-// forgetUnknown drops the deliveries to a peer that says that it has left and that is no member here. Only
-// another member has named it, which did not know yet that it had left. If another process had its URL now,
-// gossip would say so within gossipTime.
-func (q *queue) forgetUnknown(err error) {
+// leftUpTo returns the time up to which the peer needs no invalidations that were queued for it, because it has left.
+// An attempt to reach the peer has just failed with err. left says that gossip or the registry reports the leave.
+//
+// If the peer does not answer, that report alone is no proof. The peer may have been partitioned while it was leaving,
+// and still be serving. Or it has restarted, and gossip does not know that yet. So one of these must hold too:
+//
+//   - The URL has refused a connection since the invalidation was queued.
+//   - The leave was noticed, and the invalidation queued, more than wire.MaxLeaveTime ago. A partitioned peer may serve
+//     for so long, with all its entries still to be handed off.
+func (q *queue) leftUpTo(err error) (upTo int64, left bool) {
+	p, now := q.outbox.protocol, clock.Now()
+	leftAt, left := p.env.Departed(q.peer)
 	refused, ok := errors.AsType[*wire.RefusedError](err)
-	if !ok || refused.Status != wire.Status_DRAINING || slices.Contains(q.outbox.protocol.Members(), q.peer) {
-		return
+	says := ok && refused.Status == wire.Status_DRAINING
+	switch {
+	case says && (left || p.env.Counts(q.peer, refused.Boot)):
+		// The word of the process that answers is enough, unless another process listens at the URL too, and is the member.
+		return clock.Never, left
+	case says && !slices.Contains(p.Members(), q.peer):
+		// Only another member has named it, which did not know yet that it had left. If another process had its URL now,
+		// gossip would say so within gossipTime.
+		return now - int64(gossipTime) - 1, left
+	case left && time.Duration(now-leftAt) > wire.MaxLeaveTime:
+		return max(now-int64(wire.MaxLeaveTime)-1, refusedSince(err)), left
+	case left:
+		return refusedSince(err), left
 	}
+	return clock.Past, left
+}
+
+// refusedSince returns a time after which a URL has refused a connection, if a request has just failed with err.
+// Otherwise it returns clock.Past. That time is not now: the transport repeats the error of a dial for up to
+// wire.MaxRedialPause, and a successor may be there already (TestOldRefusalDoesNotProveThatPeerHasLeft).
+func refusedSince(err error) int64 {
+	if !address.Refused(err) {
+		return clock.Past
+	}
+	return clock.Now() - int64(wire.MaxRedialPause) - 1
+}
+
+// dropUpTo removes the deliveries that were queued up to a time. It returns them, because their calls have to be told.
+func (q *queue) dropUpTo(at int64) []delivery {
 	q.mu.Lock()
-	n, now := 0, clock.Now()
-	for n < len(q.deliveries) && time.Duration(now-q.deliveries[n].since) > gossipTime {
+	defer q.mu.Unlock()
+	n := 0
+	for n < len(q.deliveries) && q.deliveries[n].since <= at {
 		n++
 	}
 	dropped := slices.Clone(q.deliveries[:n])
 	q.removeLocked(n)
-	q.mu.Unlock()
-	for _, d := range dropped {
-		d.call.depart(q.peer, err)
+	if q.droppedAt <= at {
+		q.mustSync = 0
 	}
+	return dropped
 }
 
 // expire drops the deliveries that the peer has not acknowledged within DeliveryTimeout. From then
@@ -301,7 +323,7 @@ func (q *queue) failAll(err error) {
 	}
 }
 
-// close empties the queue because the peer or this process has left. It returns the deliveries, whose
+// close empties the queue because this process has left. It returns the deliveries, whose
 // calls have to be told.
 func (q *queue) close() []delivery {
 	q.mu.Lock()

@@ -8,12 +8,14 @@ import (
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // Recipients are the peers that must acknowledge an invalidation.
 type Recipients struct {
-	Peers []string // URLs of all other processes, whatever their state
-	hash  uint64   // of the URLs of all processes, this one's too
+	Peers []string       // URLs of all other processes, whatever their state
+	hash  uint64         // of the URLs of all processes, this one's too
+	ended []*wire.Member // members that are left out, because they have ended
 }
 
 // newRecipients returns the recipients of a process that knows others.

@@ -215,8 +215,14 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.AddrPort) (*Gossi
 	s.answered = func(boot uint64, at net.Addr) error {
 		if boot != c.Self.Boot {
 			g.udp.noteStream()
+			g.noteAlive(boot)
 		}
 		return members.noteAnswer(boot, at)
+	}
+	s.absent = func(addr string) {
+		for _, url := range members.urlsAt(addr) {
+			g.Examine(url)
+		}
 	}
 	config, err := g.profile(c.Keys)
 	if err != nil {

@@ -42,6 +42,7 @@ type memberList struct {
 		yieldsTo  string            // the name of the process that has this one's URL, "" if that is this one
 		heeding   []chan struct{}   // closed when the host has the members of now: see note
 		gone      Departures        // by name: processes that said that they have left before gossip named them
+		examining map[string]bool   // the URLs that Gossip.Examine is busy with
 		withdrawn bool              // this process meets no more others
 		frozen    bool              // nothing changes any more
 	}
@@ -55,6 +56,7 @@ type peerRecord struct {
 	joined uint64 // counts up: tells which of two joined later
 	met    bool   // it has answered: see meet.go
 	told   State  // its state by its own request, which may be ahead of gossip; 0 if there was none
+	end    *End   // the proof that it has ended, nil if there is none: see verdict.go
 	err    error  // the reason why it is kept out of this ring; nil for most
 }
 
@@ -67,6 +69,7 @@ func newMemberList(self Member, addr string) (*memberList, error) {
 	l.mu.encoded = padded(self.encode())
 	l.mu.peers = make(map[string]peerRecord)
 	l.mu.answering = make(map[string]uint64)
+	l.mu.examining = make(map[string]bool)
 	l.mu.answers = make(map[uint64]answer)
 	return l, nil
 }
@@ -383,7 +386,7 @@ func (l *memberList) noteEndLocked(p peerRecord) {
 	case p.State == Leaving:
 		l.mu.departed.Add(p.URL, clock.Now())
 	default:
-		l.mu.failed.add(p.URL, failedMember{addr: p.addr, boot: p.Boot, since: clock.Now()})
+		l.mu.failed.add(p.URL, failedMember{addr: p.addr, boot: p.Boot, since: clock.Now(), end: p.end})
 	}
 }
 

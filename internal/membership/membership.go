@@ -25,6 +25,7 @@
 //	udp.go       logs that packets do not get through
 //	reconnect.go tries seeds and failed members for as long as the process runs
 //	rejoin.go    tries a failed member at once if it sends a packet
+//	verdict.go   finds proof that a member has ended
 //	leave.go     tells the others that this process leaves, and stops
 //
 // Below these, profile.go has memberlist's configuration, sockets.go its connections, log.go
@@ -130,6 +131,9 @@ type Host interface {
 	// Announce tells a peer the state of this process in a request. It returns nil if the peer has
 	// answered that its ring respects the state: see [Gossip.Heed].
 	Announce(ctx context.Context, url string, s State) error
+
+	// Judged notes that [Gossip.Ended] may have another result for a URL now. It must not block.
+	Judged(url string)
 
 	// Refused notes a packet or a connection from an address that was refused, because no process
 	// of the cluster sends such a one. There may be many thousands in a second.

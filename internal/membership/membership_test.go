@@ -81,6 +81,8 @@ func (h *fakeHost) members() []Member {
 
 func (h *fakeHost) Meet([]string) {}
 
+func (h *fakeHost) Judged(string) {}
+
 func (h *fakeHost) Announce(ctx context.Context, url string, s State) error {
 	if h.heed == nil || !h.heed(ctx, url, s) {
 		return errors.New("no answer")

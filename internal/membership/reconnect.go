@@ -102,6 +102,7 @@ type failedMember struct {
 	addr  string // of its gossip
 	boot  uint64
 	since int64 // when it failed, by package clock
+	end   *End  // the proof that it has ended, nil if there is none: see verdict.go
 
 	rejoins int // exchanges of member lists, one after the other, that have not brought it back: see rejoin.go
 }

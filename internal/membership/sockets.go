@@ -37,6 +37,7 @@ type sockets struct {
 	refused     func(from string)
 	answered    func(boot uint64, at net.Addr) error // notes which process is at the other end of a stream, or refuses it
 	received    func(from net.Addr)                  // notes a packet of this cluster; must not block
+	absent      func(addr string)                    // if set, it notes an address that has refused a connection
 	taken       func(addr string)                    // if set, it notes an address at which a process of another cluster has answered
 
 	streams chan net.Conn           // accepted ones; unbuffered: memberlist always reads it
@@ -236,6 +237,9 @@ func (s *sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, err
 	defer cancel()
 	conn, err := s.network.Dial(ctx, "tcp", to.String())
 	if address.Refused(err) {
+		if s.absent != nil {
+			s.absent(to.String())
+		}
 		err = &net.OpError{Op: "dial", Net: "tcp", Err: errAbsent} // the type tells memberlist that the peer has failed
 	}
 	if err != nil {

@@ -1,7 +1,6 @@
 package membership
 
 import (
-	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -61,20 +60,11 @@ func (w *udpWatch) run() {
 		if w.received.Load() {
 			continue
 		}
-		if wasDeaf || w.isRefused() {
+		if wasDeaf || g.refuses(g.Addr()) {
 			w.warn()
 		}
 		wasDeaf = true
 	}
-}
-
-// isRefused reports whether no process listens at the address that this one advertises.
-func (w *udpWatch) isRefused() bool {
-	conn, err := w.gossip.sockets.DialTimeout(w.gossip.Addr(), streamTimeout)
-	if err == nil {
-		_ = conn.Close()
-	}
-	return errors.Is(err, errAbsent)
 }
 
 func (w *udpWatch) notePacket() { w.received.Store(true) }

@@ -52,7 +52,7 @@ type peer struct {
 	queries   atomic.Int32          // under way
 	failing   atomic.Bool           // the circuit breaker knows of a failure
 	wasLarge  atomic.Bool           // the last value on the connection for large ones was large
-	dead      atomic.Bool           // it has refused the last connection
+	refusing  atomic.Bool           // it has refused the last connection
 	postUntil atomic.Int64          // until then requests go by plain HTTP
 	refusal   atomic.Pointer[error] // the error of the last upgrade that was refused
 
@@ -428,8 +428,9 @@ func (k *connector) finish(c *clientConn, err error) {
 	if err != nil && !errors.Is(err, errPost) {
 		p.transport.failure.Store(&err)
 	}
-	if dead := address.Refused(err); p.dead.Swap(dead) != dead && dead && p.transport.config.Dead != nil {
-		p.transport.config.Dead(p.url)
+	refused := address.Refused(err)
+	if again := p.refusing.Swap(refused); refused && p.transport.config.Refusing != nil {
+		p.transport.config.Refusing(p.url, again)
 	}
 	k.mu.Lock()
 	waiting := k.waiting

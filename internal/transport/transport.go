@@ -65,9 +65,9 @@ type Config struct {
 	// if the process has left.
 	Go func(f func()) bool
 
-	// Dead is called when a peer has refused a connection, once until it accepts one again: no process
-	// listens at its URL. It must not block. Nil if nothing needs to know.
-	Dead func(peer string)
+	// Refusing is called whenever the URL of a peer refuses a connection. again says that it has refused the one
+	// before too. It must not block. Nil if nothing needs to know.
+	Refusing func(peer string, again bool)
 }
 
 // A Transport sends requests to peers and serves theirs. All its methods are safe for
@@ -178,9 +178,6 @@ func (t *Transport) Admit(peer string) bool { return t.peer(peer).admit() }
 
 // Healthy reports whether no query to a peer has failed since it last answered.
 func (t *Transport) Healthy(peer string) bool { return !t.peer(peer).failing.Load() }
-
-// IsDead reports whether a peer has refused the last connection.
-func (t *Transport) IsDead(peer string) bool { return t.peer(peer).dead.Load() }
 
 // Avoided returns the URLs of the peers whose circuit breaker is open.
 func (t *Transport) Avoided() []string { return t.breakers.opened() }

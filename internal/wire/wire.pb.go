@@ -1060,11 +1060,14 @@ func (x *Set) GetBegun() *VersionVector {
 	return nil
 }
 
-// An Invalidate makes the peer apply invalidations.
+// An Invalidate makes the peer apply invalidations. Without any, it only asks whether the peer knows other members.
 type Invalidate struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Invalidations []*Invalidation        `protobuf:"bytes,1,rep,name=invalidations,proto3" json:"invalidations,omitempty"`
-	Members       uint64                 `protobuf:"fixed64,2,opt,name=members,proto3" json:"members,omitempty"` // hash of the URLs of all members that the sender knows
+	Members       uint64                 `protobuf:"fixed64,2,opt,name=members,proto3" json:"members,omitempty"` // hash of the URLs of all members that the sender knows, without the ended ones
+	// URL and boot ID of the members that the sender has proven to have ended. The receiver leaves them out of its own
+	// members too, unless it knows another process at the URL.
+	Ended         []*Member `protobuf:"bytes,3,rep,name=ended,proto3" json:"ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1111,6 +1114,13 @@ func (x *Invalidate) GetMembers() uint64 {
 		return x.Members
 	}
 	return 0
+}
+
+func (x *Invalidate) GetEnded() []*Member {
+	if x != nil {
+		return x.Ended
+	}
+	return nil
 }
 
 // An Invalidation is one call of Remove, RemovePrefix, Set or Clear.
@@ -2165,11 +2175,12 @@ const file_wire_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x15\n" +
 	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\x126\n" +
-	"\x05begun\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\x05begun\"m\n" +
+	"\x05begun\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\x05begun\"\x9e\x01\n" +
 	"\n" +
 	"Invalidate\x12E\n" +
 	"\rinvalidations\x18\x01 \x03(\v2\x1f.peercache.wire.v1.InvalidationR\rinvalidations\x12\x18\n" +
-	"\amembers\x18\x02 \x01(\x06R\amembers\"\xc8\x01\n" +
+	"\amembers\x18\x02 \x01(\x06R\amembers\x12/\n" +
+	"\x05ended\x18\x03 \x03(\v2\x19.peercache.wire.v1.MemberR\x05ended\"\xc8\x01\n" +
 	"\fInvalidation\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x14\n" +
@@ -2344,25 +2355,26 @@ var file_wire_proto_depIdxs = []int32{
 	5,  // 22: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
 	5,  // 23: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
 	11, // 24: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	5,  // 25: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	16, // 26: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 27: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	14, // 28: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	5,  // 29: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 30: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	19, // 31: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 32: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	11, // 33: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	19, // 34: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 35: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 36: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	1,  // 37: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 38: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	23, // 25: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	5,  // 26: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	16, // 27: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 28: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	14, // 29: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	5,  // 30: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 31: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	19, // 32: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 33: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	11, // 34: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	19, // 35: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 36: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 37: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	1,  // 38: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 39: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }

@@ -122,6 +122,9 @@ func TestHungPeerDelaysOnlyRemove(t *testing.T) {
 						if d := time.Since(start); d > 2100*time.Millisecond {
 							t.Errorf("Remove returned after %v, want 2.1s at most", d)
 						}
+						if err == nil && !slices.Contains(c.Node(from).Peers(), c.Node(hung).Self()) {
+							return // the wait has ended with the member
+						}
 						partial, ok := errors.AsType[*peercache.PartialError](err)
 						if !ok || !maps.Equal(map[string]error{url: partial.Peers[url]}, partial.Peers) || partial.Peers[url] == nil {
 							t.Errorf("Remove: %v, want an error that names %s alone", err, url)

@@ -1,0 +1,101 @@
+package invalidation
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// A call does not wait for a silent process once that is no member any more: a call that began now would not wait for
+// it either. But it is not enough that this process has dropped it. Other members may still reach it, or know a
+// successor at its URL, and they would name it in their acknowledgements. So a roll call asks them first.
+
+const (
+	// reviewInterval is how often a call that still waits looks whether its silent peers are members. Healthy peers
+	// acknowledge much sooner.
+	reviewInterval = 50 * time.Millisecond
+
+	// rollCallPause is the least time between two roll calls, each of which is a request to all members. Gossip takes
+	// about as long to tell them all of a failure.
+	rollCallPause = 200 * time.Millisecond
+)
+
+// A rollCall asks all recipients which members they know. All calls that wait share it. The zero value is ready.
+type rollCall struct {
+	mu      sync.Mutex      // guards the fields below
+	running bool            // or it pauses after a run
+	began   int64           // of the last run that all recipients have answered
+	named   map[string]bool // the URLs that these have named; nil before the first such run
+}
+
+// releaseDropped stops a call from waiting for the peers that have been dropped from the cluster. Their invalidations
+// stay queued.
+func (p *Protocol) releaseDropped(call *acks) {
+	if p.isClient() {
+		return // it waits only for members that acknowledgements name
+	}
+	recipients := p.Recipients().Peers
+	for _, w := range call.waitingFor() {
+		if slices.Contains(recipients, w.peer) || !w.referred && !p.recent.knows(w.peer) {
+			continue
+		}
+		if _, left := p.env.Departed(w.peer); left && !p.registry.Load() {
+			continue // it may have been cut off while it was leaving, and still serve: see queue.leftUpTo
+		}
+		if p.rollCall.noneNames(w.peer, w.since) {
+			call.release(w.peer)
+		} else if p.rollCall.begin() {
+			p.env.Go(p.runRollCall)
+		}
+	}
+}
+
+// noneNames reports whether no member has named a peer in a roll call that began after some time.
+func (r *rollCall) noneNames(peer string, after int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.named != nil && r.began > after && !r.named[peer]
+}
+
+// begin reports whether the caller is to run a roll call.
+func (r *rollCall) begin() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	idle := !r.running
+	r.running = true
+	return idle
+}
+
+// runRollCall sends each recipient a request without invalidations, whose acknowledgement has its members.
+func (p *Protocol) runRollCall() {
+	r, began := &p.rollCall, clock.Now()
+	peers := p.Recipients().Peers
+	answers, errs := make([]Recipients, len(peers)), make([]error, len(peers))
+	var wg sync.WaitGroup
+	for i, peer := range peers {
+		wg.Go(func() { answers[i], errs[i] = p.invalidate(p.env, peer, nil) })
+	}
+	wg.Wait()
+	if !slices.ContainsFunc(errs, func(err error) bool { return err != nil }) {
+		named := make(map[string]bool)
+		for _, members := range answers {
+			for _, url := range members.Peers {
+				named[url] = true
+			}
+		}
+		r.mu.Lock()
+		r.began, r.named = began, named
+		r.mu.Unlock()
+	}
+	pause := time.NewTimer(time.Duration(clock.After(began, rollCallPause) - clock.Now()))
+	defer pause.Stop()
+	select {
+	case <-pause.C:
+	case <-p.env.Context().Done():
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.running = false
+}
