@@ -12,28 +12,44 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A BatchLoader loads many keys in one call: one query, one request. The keys are those that this
-// node owns of one GetMany, or of several callers whose loads were queued, and [Options].MaxBatch at most.
-// A single Get calls it with one key.
+// A BatchLoader is a [Loader] that reads many keys in one call, for example with one SQL query:
 //
-// A key that is missing in vs is not found, which is remembered for Options.NotFoundTTL. If there
-// is also an error, the keys in vs count as loaded, and the others have failed with it. An error that
-// wraps several means "not found" only if each of them does. [KeyErrors] gives each key an error of its own. The
-// rest is as for a [Loader]. Neither keys nor vs may be changed after it returns.
+//	func loadUsers(ctx context.Context, ids []string) (map[string]User, time.Duration, error) {
+//		users, err := db.Users(ctx, ids) // SELECT … WHERE id = ANY($1)
+//		return users, time.Hour, err
+//	}
 //
-// Once a BatchLoader has waited for keys itself, of any cache, loaders no longer wait for its running
-// calls: these may wait for them. So a key that loaders get from its cache may be loaded once for each.
+// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns. For a single Get, the
+// loader gets one key. When loads are queued because of [Options].MaxLoads, one call may combine the keys of several
+// callers. No call has more than Options.MaxBatch keys.
+//
+// The results decide what happens to each key:
+//
+//   - A key in vs is cached for ttl, even if err is not nil.
+//   - If err is nil, a key that is missing from vs is "not found". That answer is cached for Options.NotFoundTTL.
+//   - If err is not nil, every key that is missing from vs fails with err. To give each key its own error, return
+//     [KeyErrors]. An err that joins several errors means "not found" only if each of them is or wraps [ErrNotFound].
+//
+// The loader must not modify keys or vs after it has returned. The rules for ttl, ctx and panics are those of a
+// Loader.
+//
+// A BatchLoader that itself calls Get or GetMany, on any cache, can cause duplicate loads. Once it has had to wait in
+// such a call, loaders that need a key of its cache no longer share a batch that is already running, because that
+// batch might be waiting for them. From then on, each of those loaders may load the key again.
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
-// KeyErrors is an error that a batch loader returns if some keys have failed, each for its own reason. One call may
-// serve several callers, so that a plain error about one key would reach the callers of others. Keys that are
-// neither here nor among the values are not found. A key that is in both has failed.
+// KeyErrors is the error that a [BatchLoader] returns to give each failed key its own error. Prefer it to a plain
+// error that is about one key: a call of the loader may serve several callers, and a plain error would also reach
+// callers that asked for other keys. K must be the type of the loader's keys.
 //
-// It may be empty, wrapped, or joined with others. If it is joined with an error of another type, the keys in neither
-// map have failed with that. K is the type of the loader's keys.
+// A key in KeyErrors has failed, even if the loader also returned a value for it. A key that has neither an error nor
+// a value is "not found".
+//
+// The loader may return an empty KeyErrors, wrap it, or join it with other errors. If it is joined with an error of
+// another type, the keys that have neither their own error nor a value fail with that other error.
 type KeyErrors[K comparable] map[K]error //nolint:errname // it holds many
 
-// Error names a few of the keys and their errors.
+// Error lists up to three of the keys with their errors, and counts the rest.
 func (e KeyErrors[K]) Error() string {
 	var all []string
 	for key, err := range e {
