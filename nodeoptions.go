@@ -25,109 +25,133 @@ const defaultLeaveTimeout = 15 * time.Second
 
 const defaultCluster = "peercache"
 
-// NodeOptions configures a node. A nil *NodeOptions and the zero value of each field mean the
-// defaults. NewNode copies it.
+// NodeOptions configures a node. A nil *NodeOptions, and the zero value of each field, mean the defaults. [NewNode]
+// copies the struct. Most services set three fields:
+//
+//	&peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true}
+//
+// The other fields are for special cases:
+//
+//   - other ports, or mapped ports: Gossip, AdvertiseGossip
+//   - other security: AlternateSecret, TLS, Insecure
+//   - placement of keys: Zone, Weight
+//   - very large caches: LeaveTimeout
+//   - logs and traces: Logger, Tracer
+//   - custom networking: Transport, Network
 type NodeOptions struct {
-	// Cluster is the name of the cluster: only nodes with the same name talk to each other. Default
-	// "peercache". Give each service a name of its own if the services can reach each other.
-	// Otherwise their clusters and caches merge when one service gets an address that the other
-	// had.
+	// Cluster is the name of the cluster. Only nodes with the same name talk to each other. Give each service its own
+	// name if services can reach each other. Otherwise two services with the same Secret merge their clusters and
+	// caches when one gets an IP address that the other had before. A name has 1 to 64 of A-Z a-z 0-9 . _ and -.
+	// Default "peercache".
 	Cluster string
 
-	// Secret encrypts and authenticates gossip and the requests between peers: only nodes that have
-	// it are let in. It has at least 16 bytes, which must be random: anyone who sees the traffic
-	// can try passwords. NewNode refuses secrets that repeat a few bytes. All nodes need the same.
-	// Default none.
+	// Secret encrypts and authenticates all traffic between nodes, both gossip and requests. Only nodes with the same
+	// secret can join. A node whose addresses are not all loopback needs Secret, TLS or Insecure. Default none.
+	//
+	// Generate it with "openssl rand -hex 32". It must be random, because anyone who records the traffic can try to
+	// guess it offline. NewNode rejects a secret that has fewer than 16 bytes, or that only repeats a few bytes.
 	Secret []byte
 
-	// AlternateSecret is accepted besides Secret. A cluster changes its secret without interruption
-	// in three rollouts: {old, new}, {new, old}, {new}.
+	// AlternateSecret is a second secret that the node accepts, so that you can rotate the secret without downtime.
+	// That takes three rollouts, with Secret and AlternateSecret set to (old, new), then (new, old), then (new,
+	// none).
 	AlternateSecret []byte
 
-	// TLS authenticates and encrypts the requests between peers by certificates of your own, in
-	// place of the Secret. NewNode copies it, and returns an error if it would accept every peer.
-	// Default none.
+	// TLS protects the requests between nodes by mutual TLS with your own certificates, instead of by the Secret. It
+	// does not cover gossip, so Run and Join still need a Secret, and SetPeers does not. NewNode copies the
+	// configuration, and returns an error if it would accept any peer without verification. Default none.
 	//
-	// TLS runs inside the connections that the handler upgrades, so it works on any port, with http
-	// and https URLs. Each node is both client and server. Its certificate must allow both uses, and
-	// comes from Certificates, or from both GetCertificate and GetClientCertificate.
+	// Each node is both a client and a server, so its certificate must allow both uses. Provide it in Certificates,
+	// or through both GetCertificate and GetClientCertificate. TLS runs inside the HTTP connection after an upgrade,
+	// so it works on any port, and with both http and https URLs. The version is TLS 1.3 unless MinVersion or
+	// MaxVersion is set.
 	//
-	// A node lets in every process with a valid certificate, also those of other services that use
-	// the same authority. ClientCAs verifies clients, or RootCAs if that is nil. The certificate of a
-	// server must also be valid for the host of its URL, or for ServerName if that is set. To decide
-	// yourself, as SPIFFE needs, set VerifyConnection, InsecureSkipVerify, and ClientAuth to
-	// tls.RequireAnyClientCert. The version is TLS 1.3 unless MinVersion or MaxVersion is set.
+	// A node accepts every process that has a valid certificate, including other services that use the same
+	// certificate authority. Clients are verified against ClientCAs, or against RootCAs if ClientCAs is nil. A
+	// server's certificate must also be valid for the host of its URL, or for ServerName if that is set. To do the
+	// verification yourself, as SPIFFE requires, set VerifyConnection and InsecureSkipVerify, and set ClientAuth to
+	// tls.RequireAnyClientCert.
 	//
-	// Certificates are checked when a connection is made. After a certificate has been replaced or has
+	// Certificates are checked only when a connection is opened. After a certificate has been replaced or has
 	// expired, existing connections may stay open until one of the two nodes leaves.
 	//
-	// Join needs a Secret too, which then protects gossip only. SetPeers needs none. To add TLS to a
-	// running cluster with a Secret, roll out twice: first with ClientAuth
-	// tls.VerifyClientCertIfGiven, which also accepts peers that have the Secret and no TLS, and then
-	// without it.
+	// To add TLS to a running cluster that has a Secret, roll out twice. In the first rollout, set ClientAuth to
+	// tls.VerifyClientCertIfGiven, which also accepts peers that have only the Secret. In the second, remove that
+	// setting.
 	TLS *tls.Config
 
-	// Insecure allows addresses other than loopback, and SetPeers, without a Secret or TLS. Gossip
-	// without a Secret, and requests without either, are then neither encrypted nor authenticated:
-	// something else, such as a firewall, must keep strangers away from both ports.
+	// Insecure lets the node run without a Secret or TLS where that is otherwise an error: on addresses other than
+	// loopback, and with SetPeers. Set it only if something else, such as a firewall, keeps outsiders away from the
+	// node's URL and its gossip port. Without a Secret, gossip is neither encrypted nor authenticated. Without a
+	// Secret and TLS, neither are requests.
 	Insecure bool
 
-	// Serve makes the node listen at its URL itself, from Join or SetPeers until it has left. Then no server of
-	// yours needs [Node.Handler], and peers pass no middleware. The port serves only peers, with timeouts and a
-	// limit on the connections of strangers. Default false.
+	// Serve makes the node run its own HTTP server for peers, at its URL, from Join or SetPeers until it has left.
+	// That is the simplest setup: you need not mount [Node.Handler], and peers bypass your middleware. The server
+	// answers only peers, has timeouts, and limits the number of unauthenticated connections. Default false.
 	//
-	// The URL needs a port of its own, and must be http: Secret or TLS encrypts inside its connections. An https
-	// URL or a busy port is an error of Join or SetPeers, which may then be called again. If the URL's address is
-	// translated, set the host of Gossip to 0.0.0.0 or [::]: then the node listens at the URL's port on all addresses.
+	// The URL must have its own port, and the scheme http. Secret or TLS still encrypts the traffic. If the URL is
+	// https or the port is in use, Join or SetPeers returns an error, and may be called again.
+	//
+	// If the URL's address is not one of this machine's, as behind NAT, set the host of Gossip to 0.0.0.0 or [::].
+	// The node then listens at the URL's port on all addresses.
 	Serve bool
 
-	// Gossip is the host:port to bind for gossip, TCP and UDP. Default the host of the node's URL
-	// and port 7946. Port 0 picks a free one, which GossipAddr returns.
+	// Gossip is the host:port at which the node listens for gossip, by which nodes discover each other and detect
+	// failures. It uses both TCP and UDP. Default the host of the node's URL, with port 7946. Port 0 picks a free
+	// port, which [Node.GossipAddr] returns.
 	Gossip string
 
-	// AdvertiseGossip is the host:port at which peers reach Gossip, if that differs, as behind a mapped port of
-	// a container. TCP and UDP must both be mapped. Default the address of Gossip, with the host of the node's URL
-	// in place of 0.0.0.0 or [::]. The host may be left out, as in ":17946". Without a Secret, it must have the
-	// address of the URL's host.
+	// AdvertiseGossip is the host:port at which peers reach this node's gossip. Set it if that differs from Gossip,
+	// as with a container's mapped port. Both TCP and UDP must be mapped. The host may be left out, as in ":17946".
+	// Without a Secret, the host must have the same IP address as the host of the node's URL. Default the address of
+	// Gossip, with 0.0.0.0 or [::] replaced by the host of the node's URL.
 	AdvertiseGossip string
 
-	// Zone is where the node stands, such as a rack or an availability zone. The owners of a key
-	// are taken from different zones first.
+	// Zone names the node's rack or availability zone. Set it together with [Options].Replicas: the owner of a key
+	// and the nodes that back it up are chosen from different zones where possible. Default none.
 	Zone string
 
-	// Weight is the node's share of the keys relative to others, 1 to 100. Default 1.
+	// Weight is the node's share of the keys relative to other nodes. Raise it for a process that has more memory
+	// than the others. Default 1, so a Weight of 0 does not make a node that owns no keys. NewNode rejects numbers
+	// below 0 or above 100.
 	Weight int
 
-	// LeaveTimeout is the time that Run has to leave. The handoff of entries takes what it needs of it: some seconds
-	// for a million entries or a gigabyte. Raise it if the log says that entries stay behind, together with the time
-	// that the process gets after SIGTERM. Default 15 seconds; NewNode refuses a negative one.
+	// LeaveTimeout is how long [Node.Run] may take to leave the cluster after its context has ended. In that time the
+	// node hands its entries to the other nodes, which takes some seconds for a million entries or a gigabyte. If the
+	// log says that entries were left behind, raise it, together with the time that your platform gives a process
+	// after SIGTERM. Default 15 seconds. NewNode rejects a negative duration.
 	LeaveTimeout time.Duration
 
-	// Transport carries requests to peers. Default HTTP/1.1 with connections of its own through
-	// Network, without a proxy. It must neither follow redirects nor hold back parts of a response.
-	// If the body of an upgraded connection can be written to, as http.Transport's can, all
-	// requests to a peer share that connection. With other transports, and with HTTP/2, each request
-	// is a POST, which peers with a Secret or TLS refuse. A warning says so.
+	// Transport sends the HTTP requests to peers. By default the node opens its own HTTP/1.1 connections through
+	// Network, and uses no proxy.
+	//
+	// A custom Transport must not follow redirects or buffer responses. It should support protocol upgrades as
+	// http.Transport does, with a response body that is also an io.Writer. All requests to a peer then share one
+	// upgraded connection. With other transports, and with HTTP/2, each request is a separate POST. Peers with a
+	// Secret or TLS refuse those, and the node logs a warning.
 	Transport http.RoundTripper
 
-	// Network makes the node's connections. Default the operating system's.
+	// Network replaces the operating system's network for all of the node's connections. Default nil.
 	Network *Network
 
-	// Tracer follows Gets that memory does not answer, across nodes. Hits are not traced, and cost no more.
-	// Default none.
+	// Tracer traces the Gets that miss this process's memory, also across nodes. Cache hits are not traced, and are
+	// no slower with a Tracer. Default none.
 	Tracer Tracer
 
-	// Logger gets the node's log. Default slog.Default(). Get returns errors and logs them at most
-	// at level Debug. The exceptions are panics of loaders and, once a minute for each kind, faults
-	// that only people can fix, such as a peer with another secret or codec. Warnings about the set-up,
-	// such as a handler that peers do not reach, name the cure. Level Info has the members that join,
-	// leave, fail or come back.
+	// Logger receives the node's log. Default slog.Default(). Level Info reports members that join, leave, fail or
+	// come back. Warnings report mistakes in the setup, such as a handler that peers cannot reach, and say how to fix
+	// them.
+	//
+	// Errors that Get returns are logged at level Debug at most. The exceptions are panics in loaders, and faults
+	// that need a person, such as a peer with another secret or codec. Each kind of such a fault is logged once a
+	// minute.
 	Logger *slog.Logger
 }
 
-// A Network makes a node's connections: a VPN in user space, or the memory of a test. Every address
-// passed to it is an IP address with a port; names are resolved before. All three functions must be
-// set and be safe for concurrent use.
+// A Network opens a node's connections in place of the operating system, for example through a user-space VPN, or in
+// the memory of a test. The node resolves host names first, so every address is an IP address with a port. All three
+// functions must be set, and must be safe for concurrent use.
 type Network struct {
 	// Dial connects to addr; network is "tcp". It must return soon after ctx ends.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)

@@ -14,102 +14,154 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 )
 
-// Options configures a cache. A nil *Options and the zero value of each field mean the defaults.
-// New copies it.
+// Options configures a cache. A nil *Options, and the zero value of each field, mean the defaults. [New] copies the
+// struct.
 //
-// The nodes of a cluster must give a cache the same Codec, and should give it the same other
-// options. Those may differ for a while, as during a deploy: each process limits what it holds
-// itself.
+// Most services set only these:
+//
+//   - Node, to share the cache with other processes
+//   - MaxBytes, to limit its memory
+//   - MaxTTL, if values should live longer than an hour
+//   - NotFoundTTL, to cache that a key has no value
+//   - Errors, if callers check for the loader's own errors
+//
+// The other fields are for special cases:
+//
+//   - to protect the origin: MaxLoads, MaxBatch, LoadTimeout, ErrorTTL
+//   - to keep serving when the origin or a process fails: StaleFor, Replicas
+//   - to keep values fresh: OriginLag, VerifyEvery, OnInvalidate
+//   - to control how processes share values: CopyTTL, Codec
+//
+// All processes must give a cache the same Codec, and should give it the same other options. Those may differ for a
+// while, as during a deploy: each process applies its own limits to what it holds.
 type Options struct {
-	// Node is this process's place in a cluster. Nil makes a cache for this process alone, which
-	// owns no goroutine and needs no Close, unless it has a VerifyEvery.
+	// Node shares the cache with the other processes of the node's cluster. With nil, the cache serves only this
+	// process. Such a cache runs no background goroutine and needs no Close, unless VerifyEvery is set.
 	Node *Node
 
-	// MaxBytes limits the keys, values and bookkeeping that this process holds, at every moment.
-	// A Go value counts with the heap that it keeps alive. Default 64 MiB; a negative number stores nothing.
+	// MaxBytes limits the memory of this cache in this process, at every moment. It counts keys, values and
+	// bookkeeping, and a Go value counts with all the heap that it keeps alive. Each cache has its own limit, so add
+	// up the limits of all caches when you size a process. Default 64 MiB. With a negative number, the cache stores
+	// nothing.
 	MaxBytes int64
 
-	// MaxTTL is the longest TTL of any entry. Default 1 hour, also if negative.
+	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour: a longer TTL from a
+	// loader or from Set is silently shortened to MaxTTL. A TTL of 0 also means MaxTTL. Default 1 hour, also if
+	// negative.
 	MaxTTL time.Duration
 
-	// NotFoundTTL is how long the cache remembers that a key was not found, if the loader does not
-	// say. Default 0: not at all.
+	// NotFoundTTL is how long the cache remembers that a key has no value, so that requests for missing keys do not
+	// all reach the origin. It applies when the loader returns ErrNotFound with a TTL of 0, and when a batch loader
+	// leaves a key out. Default 0: "not found" is not cached. Negative is like 0.
 	NotFoundTTL time.Duration
 
-	// ErrorTTL is how long the owner of a key remembers another error of the loader, or a LoadTimeout.
-	// Callers then do not ask an origin that is down again and again: all callers on all nodes get the
-	// same error. Set, Remove, RemovePrefix and Clear end it. ErrOverloaded and panics are not
-	// remembered. If there is a stale value, callers get that, and ErrorTTL has no part in it: see
-	// StaleFor. A remembered error counts against MaxBytes with its key and its text. Default 0: each
-	// Get after a failure calls the loader again. A second is enough to protect an origin.
+	// ErrorTTL protects an origin that is down from a stream of retries. For this long after a load has failed or has
+	// reached LoadTimeout, the key's owner returns the same error to all callers in all processes, and does not call
+	// the loader. A second is enough. Default 0: every Get after a failure calls the loader again. Negative is like
+	// 0.
+	//
+	// Set, Remove, RemovePrefix and Clear drop a cached error. ErrOverloaded and panics are never cached. If the key
+	// has a stale value, callers get that value and ErrorTTL does not apply: see StaleFor. A cached error counts
+	// against MaxBytes with its key and its text.
 	ErrorTTL time.Duration
 
-	// Errors are the loader's errors that callers tell apart. errors.Is finds these at every node, and errors.As
-	// those of [ErrorType]. Of other errors only the first 1,024 bytes of the text travel. Nodes know a sentinel by
-	// its text, so New panics if two have the same.
+	// Errors lists the loader's errors that callers check for with errors.Is or errors.As. The loader often runs in
+	// another process, and an error that is not listed arrives from there as text only, cut to 1,024 bytes. List
+	// sentinel errors as they are, and error types with [ErrorType]:
 	//
-	// These travel in any case: the library's sentinels, sql.ErrNoRows, fs.ErrNotExist, fs.ErrPermission,
-	// errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
+	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
-	// GetMany leaves out a key that is not found, but reports it if its error also matches one of Errors.
+	// These need not be listed: ErrNotFound, ErrOverloaded, ErrClosed, sql.ErrNoRows, fs.ErrNotExist,
+	// fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
+	//
+	// Even a listed error may arrive wrapped, so do not compare it with ==. Processes identify a sentinel by its
+	// text, and New panics if two have the same text. GetMany normally leaves out a key that is not found, but
+	// reports it as an error if the loader's error also matches an element of Errors.
 	Errors []error
 
-	// CopyTTL is the longest TTL of local copies of entries that other nodes own (the near cache).
-	// Default 10 seconds; a negative duration keeps no copies. Values that were loaded here because
-	// no owner answered are then kept for a second. Copies stay in memory for longer, while there is
-	// room. They are not served then, but replace the entries of an owner that dies.
+	// CopyTTL is how long, at most, this process serves its local copy of a value that it fetched from the key's
+	// owner (a near cache). A longer time saves requests to peers. Set, Remove, RemovePrefix and Clear drop copies
+	// too. Default 10 seconds.
+	//
+	// An expired copy is no longer served, but stays in memory while there is room, to restore the entry if its owner
+	// dies.
+	//
+	// A negative duration turns copies off. Even then, a value that this process had to load itself, because no owner
+	// responded, is kept for a second.
 	CopyTTL time.Duration
 
-	// StaleFor is how long after its expiry an entry may still be served while it is reloaded in the
-	// background, or while loads fail (stale-while-revalidate, stale-if-error). Failed reloads are
-	// repeated after 100 ms, doubling up to 5 seconds. Only the key's first three owners (four with two
-	// Replicas) keep stale entries, and answer other nodes with them. Removed entries, local copies and
-	// "not found" are never served stale. Default 0: not at all.
+	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. For this
+	// long after an entry has expired, Get still returns the old value at once, and reloads it in the background
+	// (stale-while-revalidate, stale-if-error). After a failed reload, the next one waits for 100 ms, which doubles
+	// up to 5 seconds. Default 0: expired values are never served. Negative is like 0.
 	//
-	// StaleFor also turns on refresh-ahead. If an entry is requested twice in the last tenth of its TTL,
-	// the owner that loaded it reloads it once, so that it does not become stale. It does not if the last
-	// load took longer than that tenth, or if the TTL is 100 ms or less. Requests that a replica
-	// answers do not count.
+	// StaleFor also turns on refresh-ahead, so that a popular entry does not expire at all: if it is requested twice
+	// in the last tenth of its TTL, the owner that loaded it reloads it once. There is no refresh-ahead if the last
+	// load took longer than that tenth, or if the TTL is 100 ms or less. Requests that are answered by a replica (see
+	// Replicas) do not count.
+	//
+	// Removed entries, local copies and "not found" answers are never served stale. Stale entries are kept only by
+	// the key's owner and the two processes that are next in line for the key (three if Replicas is 2). The other
+	// processes get the stale value from them.
 	StaleFor time.Duration
 
-	// OriginLag is how far the origin may lag behind a change, as a replica of a database does. A value
-	// whose load begins within that time after a Set, Remove, RemovePrefix or Clear of its key is kept only
-	// until the time is over, and is never served stale. So a Get that starts OriginLag after such a call has returned
-	// nil gets a value that was loaded OriginLag after the call or later, or one of a Set. Each change costs one more
-	// load. This holds once all processes have the option. See [Changed] for loaders that can read from the primary.
-	// Default 0: none. New panics above a minute, which is how long nodes remember invalidations.
+	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
+	// Remove. Set it to the longest replication lag that you expect, in all processes. Default 0: the origin does not
+	// lag. Negative is like 0. New panics if it is over a minute, because nodes remember removals only for that long.
+	//
+	// If a load begins less than OriginLag after a Set, Remove, RemovePrefix or Clear of its key, the result is
+	// cached only until that period is over, and is never served stale. So each change costs one extra load. Once all
+	// processes have the option, a Get that starts OriginLag or more after such a call has returned nil gets either a
+	// value whose load began at least OriginLag after the call, or a value from a Set.
+	//
+	// To serve no old value even during the lag, let the loader read from the primary when [Changed] says so.
 	OriginLag time.Duration
 
-	// VerifyEvery is how often this process loads one key that it owns again, and compares it with its entry, as
-	// [Cache.Verify] does. It prefers keys that are in use, and waits while loads are queued. A difference counts in
-	// Stats.Mismatches if it is still there 5 seconds and OriginLag later, with no invalidation in between. None
-	// counts while a member cannot be reached, or for ten minutes after one has failed. The entry stays as it is.
-	// With VerifyEvery, a cache without a node needs Close. Default 0: never.
+	// VerifyEvery finds, in production, writes that were not followed by a Remove. At this interval, the process
+	// reloads one key that it owns, and compares the result with the cached value, as [Cache.Verify] does. It prefers
+	// keys that are in use, and pauses while loads are queued. It only reports, and does not correct the entry.
+	// Default 0: never. Negative is like 0.
+	//
+	// A difference counts in Stats.Mismatches only if it is still there after 5 seconds plus OriginLag, and the key
+	// was not set or removed meanwhile. No difference counts while a member is unreachable, or for ten minutes after
+	// a member has failed.
+	//
+	// With VerifyEvery, a cache without a node must be closed with Close.
 	VerifyEvery time.Duration
 
-	// Replicas is how many additional nodes store each entry, in other zones where possible.
-	// Replicas get entries in the background, and keep them for their full TTL within their
-	// MaxBytes. They answer if the owner has failed, so that its death costs the origin next to
-	// nothing. They also answer if the owner is slow: after 5 to 50 ms, depending on how long
-	// fetches usually take. A replica is not a copy: CopyTTL does not apply. Default 0; New panics
-	// below 0 and above 2. All nodes should have the same number.
+	// Replicas is how many nodes store each entry in addition to its owner, in other zones where possible. Set it to
+	// 1 if the origin cannot take the reloads after a process has crashed, or if one slow process must not delay
+	// Gets. Default 0. New panics unless it is 0, 1 or 2. All nodes should have the same number.
+	//
+	// Replicas receive entries in the background, and keep them for the full TTL, within their own MaxBytes. CopyTTL
+	// does not apply to them. A replica answers if the owner has failed, or if the owner has not answered after 5 to
+	// 50 ms, depending on how long fetches usually take.
 	Replicas int
 
-	// MaxLoads is how many calls of the loader may run at once in this process. Four times as many
-	// callers may be queued, and take turns. A GetMany counts as one, and loads one key in each turn, or
-	// MaxBatch with a BatchLoader. A caller gets ErrOverloaded if the queue is full, after a second without a
-	// turn, and for the keys that are still queued after LoadTimeout. Loaders that wait for other keys
-	// do not count: see Loader. During a deploy that changes the type of the values, more callers may be
-	// queued, and for 10 seconds. Default 256; a negative number means no limit.
+	// MaxLoads protects the origin by limiting how many calls of this cache's loader run concurrently in this
+	// process. Default 256. A negative number means no limit.
+	//
+	// Further callers wait in a queue with room for four times MaxLoads, so a low limit also means a short queue. A
+	// caller gets ErrOverloaded if the queue is full, or if it has waited there for a second.
+	//
+	// A GetMany counts as one caller. When it reaches the front of the queue, it starts one call of the loader, for
+	// one key or for up to MaxBatch keys with a BatchLoader. Its remaining keys go to the back of the queue, where
+	// they may wait for another second. Keys that are still queued after LoadTimeout fail with ErrOverloaded.
+	//
+	// A loader that is waiting for a nested Get does not count against the limit: see [Loader]. During a deploy that
+	// changes the type of the values, the queue may grow longer, and callers may wait in it for 10 seconds.
 	MaxLoads int
 
-	// MaxBatch is the most keys in one call of a batch loader, for an origin that takes no more. A larger
-	// GetMany becomes several calls, which run at once within MaxLoads. Default 0: no limit, also if negative.
+	// MaxBatch limits the number of keys in one call of a batch loader, for an origin that accepts only so many. A
+	// larger GetMany is split into several calls, which run concurrently within MaxLoads. Default 0: no limit.
+	// Negative is like 0.
 	MaxBatch int
 
-	// LoadTimeout is how long a call of the loader may take. A loader that ignores its context counts
-	// against MaxLoads until it returns. While two such loads of a key are running, Gets of that key fail at
-	// once with context.DeadlineExceeded. Default 10 seconds, also if negative.
+	// LoadTimeout is how long a call of the loader may take. After that, the loader's context is canceled, and the
+	// waiting callers get an error that matches context.DeadlineExceeded. Default 10 seconds, also if negative.
+	//
+	// A loader that ignores its context keeps counting against MaxLoads until it returns. While two such overdue
+	// loads of one key are running, Gets of that key fail at once with context.DeadlineExceeded.
 	LoadTimeout time.Duration
 
 	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages. It is called
@@ -129,18 +181,18 @@ type Options struct {
 	// that, and after Leave. A process that catches up on missed invalidations calls the function in the background.
 	OnInvalidate func(Invalidation)
 
-	// Codec converts values to bytes and back. By default []byte, string and ByteView are stored as
-	// they are, and all other types have an exact encoding: see Cache. Only with these defaults
-	// may a new version of the program change the type of the values: see New.
+	// Codec replaces the default serialization, which [Cache] describes. Set it if the default rejects your type, or
+	// if you want a particular format. With a Codec, the cache cannot detect that a deploy changes the type of the
+	// values, so such a deploy needs a new cache name: see [New].
 	Codec Codec
 
 	HotTTL time.Duration // Deprecated: Use CopyTTL. HotTTL applies only if CopyTTL is 0.
 }
 
-// An Invalidation tells [Options].OnInvalidate what to drop.
+// An Invalidation tells [Options].OnInvalidate which keys were set or removed.
 type Invalidation struct {
-	Keys   []string // not to be changed; if there are none, all keys that begin with Prefix
-	Prefix string   // "" with no Keys: all keys
+	Keys   []string // the keys of a Set or Remove; must not be modified
+	Prefix string   // if Keys is empty, all keys with this prefix were removed; "" then means all keys
 }
 
 const (
