@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// A ByteView is an immutable sequence of bytes. It is as cheap to pass as a string, comparable with
-// ==, and its zero value is empty. A cache of ByteViews does not copy values.
+// A ByteView is an immutable sequence of bytes. Use it instead of []byte as the value type of a cache to avoid a copy
+// at each Get. It is as cheap to pass as a string, and comparable with ==. The zero value is empty.
 type ByteView struct{ s string }
 
 // View returns a ByteView of b. A []byte is copied, a string is not.

@@ -1,35 +1,41 @@
-// Package peercache is a distributed read-through cache that runs inside your service. There is no
-// cache server. You give it a loader, a function that reads a value from the origin, such as a
-// database. The processes discover each other by gossip, consistent hashing gives each key one
-// owner, and concurrent misses for a key, in any process, cause one call of the loader. All other
-// processes fetch the value from the owner over HTTP.
+// Package peercache is a distributed read-through cache that runs inside your service. There is no cache server. You
+// give it a loader: a function that reads a value from the origin, which is the database or API that has the real
+// data.
+//
+//	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
+//	u, err := users.Get(ctx, "gopher") // calls db.User on a cache miss
+//
+// After you have changed the origin, [Cache.Remove] drops the old value:
+//
+//	err = users.Remove(ctx, "gopher")
+//
+// Keys are strings. [Keyed] is a cache whose keys are integers or structs, such as a tenant and an ID.
+//
+// # In a cluster
+//
+// The cache above serves one process. To share it among the processes of a service, create a [Node] in each process
+// with [NodeOptions].Serve, pass it as [Options].Node, and call [Node.Run]. The nodes discover each other by gossip,
+// and the other nodes are a node's peers. Consistent hashing makes one node the owner of each key. Concurrent misses
+// for a key, in any process, cause one call of the loader, at the owner. Remove drops the key in all processes.
 //
 // # The path of a Get
 //
-// If this process has the value in memory and it has not expired, Get returns it. Otherwise the
-// callers of a key share one in-flight call, and each waits on its own context. If this process
-// owns the key, the call runs the loader. Otherwise it asks the owner, which answers from its
-// memory or runs the loader, once for all that ask. This process keeps the owner's value for a
-// while as a copy. Finding the owner needs no request: all processes compute the same table from
-// the same members.
+// If this process has the value in memory and it has not expired, Get returns it. Otherwise all callers of the key
+// share one in-flight call, and each caller waits only as long as its own context allows. If this process owns the
+// key, it runs the loader. If not, it sends the key to the owner over HTTP, and the owner answers from its memory or
+// runs the loader. This process then keeps a local copy of the value for a short time. Finding the owner needs no
+// request, because all processes compute it from the same list of members.
 //
-// If the owner is dead or does not answer, the next owner is asked, the same one by all processes.
-// If that fails too, the loader runs here. An error of the loader is an answer like any other: it
-// travels back, and no other process tries again.
+// If the owner is dead or does not respond, all processes ask the same second node, which takes over as the owner. If
+// that fails too, the loader runs in the calling process. An error from the loader causes no such retry: it is
+// returned to the callers.
 //
-// # In one process, and in many
+// # Further reading
 //
-//	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
-//	u, err := users.Get(ctx, "gopher")
+// Package cachetest runs a whole cluster in the memory of a test. Package status shows a cluster on a web page. The
+// [manual] has guides for setting up, testing and running a service.
 //
-// is a cache within one process. To share it, make a [Node] in each process, with [NodeOptions].Serve, and
-// call [Node.Run]. A process then is a node of the cluster, and the other nodes are its peers.
-//
-// Only the key travels to the owner. [Keyed] is a cache whose keys are structs, such as a tenant and an ID.
-//
-// After a change in the origin, [Cache.Remove] drops the old value in all processes.
-//
-// Package cachetest runs a whole cluster in memory, for tests. Package status shows a cluster on a page.
+// [manual]: https://github.com/peercache/peercache/blob/main/docs/README.md
 package peercache
 
 import (
@@ -45,29 +51,40 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A Cache holds values of type V by key. All its methods are safe for concurrent use. Keys have 1
-// to 1,024 bytes, any bytes. The cache copies the keys that it keeps, so that a key may be part of a
-// buffer that changes after the call. Encoded values have up to 16 MiB.
+// A Cache holds values of type V by key, and loads the values that it lacks. Create one with [New] or [NewBatch]. All
+// its methods are safe for concurrent use.
 //
-// Values of type []byte are copied on their way in and out; ByteView and string are not. Only a
-// string that a loader returns is copied once, because it may be a part of a larger one. Any other
-// V is encoded once, when it is loaded or set, and decoded once in each process that reads it. All
-// readers share the decoded value and must not change it. A cache without a node encodes nothing,
-// and keeps the loader's own value.
+// Do not modify a value that you got from the cache or gave to it. All callers in a process share one value,
+// including the maps, slices and pointers in it. The exception is a V of []byte, which the cache copies on the way in
+// and out.
 //
-// The default encoding is exact: it keeps any bytes in strings, NaN, nil and empty, and the zones
-// of times. The exceptions are:
+// A key has 1 to 1,024 bytes, which may be any bytes. The cache copies the keys that it keeps, so a key may refer to
+// a buffer that is reused after the call. A serialized value has up to 16 MiB.
 //
-//   - A type with a marshaler and an unmarshaler travels by them: JSON first, then text, then binary.
-//     A protocol buffer message travels as one.
-//   - In an interface, the predeclared types, time.Time, and slices and maps of these keep their type.
-//     Other types arrive as encoding/json decodes them into an interface. The node logs that once.
-//   - A field tagged `peercache:"-"` arrives as zero. So does one tagged `json:"-"` that is unexported
-//     or holds a pointer, map or interface. Other fields tagged `json:"-"` travel.
-//   - A value with a cycle is an error on a node.
+// Entries expire up to 5 % early, at random, so that entries that were loaded together do not expire together. They
+// never expire late, except that a local copy of a peer's entry counts its TTL from the moment of its arrival.
 //
-// Entries expire up to 5 % early at random, so that entries that were loaded together do not expire
-// together. They never expire late, except that a copy counts its TTL from its arrival.
+// # Serialization
+//
+// A cache with a node serializes a value once, when it is loaded or set, and deserializes it once in each process
+// that reads it. A cache without a node serializes nothing, and keeps the loader's own value. []byte, string and
+// [ByteView] are stored as they are. A string that a loader returns is copied once, because it may be part of a
+// larger string; apart from that, strings and ByteViews are not copied.
+//
+// The default serialization needs no tags or registration, and is exact: it preserves invalid UTF-8, NaN, the
+// difference between nil and empty, and time zones. These are the exceptions, and [Values] has the details:
+//
+//   - A type that has both a Marshal and an Unmarshal method is serialized by these methods, and loses what they
+//     leave out. JSON is preferred, then text, then binary. A protocol buffer message is serialized as a protocol
+//     buffer.
+//   - In an interface, only the predeclared types, time.Time, and unnamed slices and maps of these keep their type.
+//     Other types come back as encoding/json would decode them into an interface. The node logs that once for each
+//     type.
+//   - A field tagged `peercache:"-"` comes back as zero. So does a field tagged `json:"-"` if it is unexported or
+//     contains a pointer, map or interface. Other fields tagged `json:"-"` are serialized.
+//   - A value that contains a cycle is an error in a cache with a node.
+//
+// [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
 type Cache[V any] struct {
 	entries *engine.Entries // those of core, so that a hit follows one pointer less
 	form    form[V]
@@ -77,22 +94,25 @@ type Cache[V any] struct {
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
-// New returns a cache whose values come from load. The name identifies the cache among those of a
-// node, and must be the same on all nodes: 1 to 64 of A-Z a-z 0-9 . _ and -.
+// New returns a cache that calls load on a cache miss. opts may be nil. To share the cache with other processes, set
+// [Options].Node, and use the same name in all of them. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
 //
-// On a node that has peers, load may be called for them before New has returned. Make a cache before Join if
-// its loader reads the variable that New's result is assigned to.
+// New panics on mistakes in the program:
 //
-// While a deploy replaces the program by a version with another V, both share the cache. Neither gets
-// a value that the other has encoded, each loads a key once, and Set, Remove, RemovePrefix and Clear
-// reach both. V counts as another one if the names or types of the fields that travel differ,
-// or the descriptor of a protocol buffer message. Changes within a Codec or within V's own marshalers
-// cannot be seen: then the cache needs a new name.
+//   - load is nil, the name is invalid, or the node already has a cache of that name.
+//   - Replicas is not 0 to 2, OriginLag is over a minute, an element of Errors is invalid, or Codec has only one of
+//     its two functions.
+//   - There is no Codec, and V contains something that cannot be serialized, such as an unexported field or a
+//     function. The message names the field. New checks this even without a node, so that a unit test finds it.
 //
-// New panics if load is nil, the name is invalid, the node has a cache of that name, Replicas is
-// out of range, OriginLag is over a minute, an entry of Errors is invalid, or only one half of a Codec
-// is given. Without a Codec it also panics if a part of V cannot travel, such as an unexported field or a
-// function, even without a node. The message names the field.
+// A new version of your program may change V. During the deploy, neither version gets a value that the other has
+// serialized, each version loads a key once, and Set, Remove, RemovePrefix and Clear reach both. The cache detects
+// changes to the names or types of the serialized fields, and to the descriptor of a protocol buffer message. It
+// cannot detect changes inside a Codec or inside V's own Marshal methods: after such a change, give the cache a new
+// name.
+//
+// If the node already has peers, they can cause a call of load before New has returned. So if load uses the variable
+// to which you assign New's result, create the cache before the node joins.
 func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 	if load == nil {
 		panic(fmt.Sprintf("peercache: New(%q) needs a loader", name))
@@ -100,7 +120,7 @@ func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 	return newCache(name, opts, loading[V]{each: load.each})
 }
 
-// NewBatch is New for a loader that takes many keys at once.
+// NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader].
 func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] {
 	if load == nil {
 		panic(fmt.Sprintf("peercache: NewBatch(%q) needs a loader", name))
@@ -138,12 +158,16 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 	return c
 }
 
-// Get returns the value of a key, from memory or by a load.
+// Get returns the value of a key: from this process's memory, from the process that owns the key, or from the loader.
+// The caller must not modify the value.
 //
-// If ctx ends first, Get returns its error, and the load continues for others. An error of the
-// loader is returned as it is, or within a [*PeerError] if the loader ran on another node. For a key
-// that has no value, errors.Is finds [ErrNotFound] in the error. [Options].Errors says what else it finds at
-// every node.
+// If the key has no value, the error matches [ErrNotFound]. Always test errors with errors.Is or errors.As, and not
+// with ==. Get returns the loader's own error only if the loader ran in this process. From another process it gets a
+// reconstructed error, wrapped in a [*PeerError] unless it means "not found". [Options].Errors says which errors can
+// still be matched then.
+//
+// If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. If too many loads are waiting,
+// the error matches [ErrOverloaded].
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	bytes, decoded, seen := c.entries.Find(key)
 	if seen == engine.Hit { // most Gets end here
@@ -157,20 +181,22 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	return c.form.value(v.Bytes, v.Decoded), nil
 }
 
-// GetMany returns the values of keys, as Get does for one, with one request to each node that owns
-// some of them. Keys that are not found are left out, unless their error also matches [Options].Errors.
+// GetMany is like [Cache.Get] for many keys. It sends one request to each process that owns some of the missing keys.
 //
-// If there is an error, the map still has the values of all other keys. The error joins one
-// [*PeerError] for each key that failed, in their order; errors.Is and errors.As find the errors within them.
-// Its text names only a few.
+// A key that is not found is left out of the map, and is not an error. If some keys fail, the map still has the
+// values of all other keys, and the error joins one [*PeerError] for each failed key, in the order of keys. errors.Is
+// and errors.As search all of them, but the error's text names only the first three.
+//
+// A "not found" error that also matches an element of [Options].Errors is reported like a failure, so that the caller
+// can tell, for example, "forbidden" from "missing".
 func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, error) {
 	values := make(map[string]V, len(keys))
 	errs := c.core.Engine.GetMany(ctx, keys, func(key string, v engine.Value) { values[key] = c.form.value(v.Bytes, v.Decoded) })
 	return values, joinBriefly(errs)
 }
 
-// Peek returns the value of a key if this process holds it and it has not expired. It sends no
-// request, loads nothing, and does not change the statistics.
+// Peek returns the value of a key if it is in this process's memory and has not expired. It asks no other process,
+// does not call the loader, and does not change the statistics.
 func (c *Cache[V]) Peek(key string) (V, bool) {
 	v, ok := c.core.Peek(key)
 	if !ok {
@@ -180,21 +206,23 @@ func (c *Cache[V]) Peek(key string) (V, bool) {
 	return c.form.value(v.Bytes, v.Decoded), true
 }
 
-// An Entry is a value as a cache holds it.
+// An Entry is a cached value with its remaining lifetime, as [Cache.Lookup] returns it.
 type Entry[V any] struct {
 	Value V
-	TTL   time.Duration // what remains of it at the key's owner; 0 or less if the value is stale
+	TTL   time.Duration // time until the owner's entry expires; 0 or less if it is stale (see Options.StaleFor)
 }
 
-// Lookup returns the entry of a key without loading it: from this process's memory, or else from
-// that of the key's owner. ok is false if neither holds one. If the cache remembers that the key has
-// no value, errors.Is finds [ErrNotFound] in the error.
+// Lookup returns the cached entry of a key, with its remaining TTL, and never calls the loader. It looks in this
+// process's memory, and then asks the process that owns the key. ok is false if neither has the key. If the cache
+// holds the answer "not found" for the key, the error matches [ErrNotFound].
 //
-// A copy in this process does not know its remaining time, so Lookup asks the owner then too. If the
-// owner has no entry or does not respond, Lookup returns the copy with the time for which this process
-// keeps it. Without a copy, an owner that does not respond is a [*PeerError].
+// Unlike Get, Lookup does not fall back to another process: if the owner does not respond and this process has no
+// copy, it returns a [*PeerError]. It stores nothing, and changes none of this process's statistics. So use Get for
+// ordinary reads.
 //
-// Lookup changes none of this process's statistics, and stores nothing.
+// If this process has only a local copy, Lookup still asks the owner, because the copy does not know the entry's
+// remaining TTL. If the owner then has no entry or does not respond, Lookup returns the copy, with the time until the
+// copy expires.
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	v, ttl, ok, err := c.core.Lookup(ctx, key)
 	if !ok {
@@ -203,20 +231,24 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 	return Entry[V]{c.form.value(v.Bytes, v.Decoded), ttl}, true, nil
 }
 
-// Set stores v for a key at the node that owns it, and then makes all other nodes drop their
-// values. ttl is like a loader's: 0 means MaxTTL, and a negative one removes the key. v also
-// replaces the result of a load that is running.
+// Set replaces the value of a key in the whole cluster. Call it after you have written v to the origin, to save the
+// next load. If several writers may change the same data, prefer [Cache.Remove]: of two concurrent Sets, the one with
+// the older value may arrive last and win.
 //
-// When Set returns nil, no process of the cluster serves the old value: a later Get, anywhere,
-// returns v or the value of a later load or Set. If the key's owner does not accept v, because it
-// fails or does not consider itself the owner, the next owner is tried. If that fails too, Set acts
-// as a Remove. It may also do so if ctx ends before the owner has v, or if v does not fit MaxBytes.
-// If v cannot be encoded, or is too large for any cache, Set acts as a Remove and returns that error.
-// Once Set has returned, v replaces nothing that a later call has set or removed. The rest is as for
-// [Cache.Remove].
+// Set stores v in the process that owns the key, and then makes all other processes drop their values. v also
+// replaces the result of a load that is in progress. ttl is treated like a loader's: 0 means [Options].MaxTTL, which
+// is also the upper limit. A negative ttl removes the key.
 //
-// Prefer Remove if several writers change the same data: the value of a writer that was overtaken
-// may arrive last.
+// When Set returns nil, no member of the cluster serves the old value: a later Get in any process returns v, or the
+// value of a later load or Set. Once Set has returned, v cannot overwrite the effect of a later Set or Remove. Set
+// waits for other processes and reports errors as Remove does.
+//
+// In these cases Set only removes the key, and the next Get loads it:
+//
+//   - The owner does not accept v, because it has failed or does not consider itself the owner, and neither does the
+//     process that is next in line for the key.
+//   - v cannot be serialized, or is over the limit of 16 MiB. Set then returns that error.
+//   - Possibly, if ctx ends before the owner has v, or if v does not fit into Options.MaxBytes.
 func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) error {
 	if ttl < 0 {
 		return c.Remove(ctx, key)
@@ -234,23 +266,35 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 	return partialError(c.core.Invalidator.Set(ctx, key, value, ttl))
 }
 
-// Remove deletes keys from the caches of all processes in the cluster. The results of loads that
-// are running are not stored either. Deleting a key that is not cached is not an error.
+// Remove deletes keys from the cache in all processes of the cluster. Change the origin first, and call Remove after
+// the commit. In the other order, a Get in between would cache the old value again.
 //
-// When Remove returns nil, every member has acknowledged, as far as this process and the members
-// that acknowledged know them. A later Get in any of these processes returns a value whose load
-// began after Remove was called. So update the origin first, then call Remove.
+// When Remove returns nil, every member of the cluster has dropped the keys, and will not store the result of a load
+// that was already in progress. A later Get in any member returns a value whose load began after Remove was called,
+// or the value of a concurrent or later Set. It is not an error to remove a key that is not cached. An invalid key is
+// an error, but the other keys are still removed.
 //
-// A [*PartialError] names the processes that have not acknowledged within 2 seconds. This process
-// keeps the promise anyway: it does not read the keys from them. Such a process may serve its old
-// value: a copy for at most CopyTTL, its own entry until it expires, or for StaleFor longer.
-// Delivery continues until it acknowledges or leaves, for ten minutes at most. So there is nothing
-// to do about the error, except to wait where that matters. A process that was cut off, for however
-// long, learns of the missed invalidations within seconds of its return.
+// One call with many keys is cheaper than many calls. Each process drops up to 1,024 keys of a call atomically, so a
+// loader cannot compute one of those keys from the old value of another.
 //
-// ctx limits only the wait: even if it has ended, Remove deletes the keys here and tells the other
-// processes. One call for many keys is cheaper than many calls. Each process drops up to 1,024 keys of a
-// call in one step, so that the loader cannot make one of them from the old value of another.
+// # If a process does not acknowledge
+//
+// Remove waits up to 2 seconds, and then returns a [*PartialError] that names the processes that have not
+// acknowledged. These may still serve the old value. There is no need to retry, because delivery continues in the
+// background. A later Get in the calling process does not return the old value.
+//
+// ctx limits only the wait. Even if ctx has already ended, Remove deletes the keys in this process and sends the
+// removal to the others. If it stops waiting because of ctx, the *PartialError also matches ctx.Err().
+//
+// With gossip, a process that was killed delays Remove by half a second at most and causes no error, once its URL and
+// its gossip port both refuse connections. A process that is merely silent causes the *PartialError until gossip
+// drops it from the members, which also ends the waits for it that are in progress.
+//
+// The members are the processes that are known to the caller, or to a process that acknowledged. Remove does not wait
+// for a process that is cut off and considered dead. That process learns of the removals that it missed within
+// seconds of its return, however long it was away. The [guarantees] say what it may serve until then.
+//
+// [guarantees]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	var errs []error
 	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
@@ -267,22 +311,25 @@ func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	return errors.Join(joinBriefly(errs), partialError(err))
 }
 
-// Clear deletes all keys from the caches of all processes in the cluster, with the promises of
-// [Cache.Remove] for every key. It takes no longer for a full cache than for an empty one.
+// Clear deletes all keys from the cache in all processes of the cluster. Its guarantees and errors are those of
+// [Cache.Remove]. It takes no longer for a full cache than for an empty one.
 func (c *Cache[V]) Clear(ctx context.Context) error {
 	return partialError(c.core.Invalidator.RemovePrefix(ctx, ""))
 }
 
-// RemovePrefix deletes all keys that begin with prefix from the caches of all processes in the cluster,
-// with the promises of [Cache.Remove] for every key. A prefix has 1 to 1,024 bytes.
+// RemovePrefix deletes all keys that begin with prefix from the cache in all processes of the cluster. Its guarantees
+// and errors are those of [Cache.Remove]. To use it, give keys that change together a common prefix:
 //
-// Each process looks through the keys that it holds, which takes about 0.1 s for a million, and goes on
-// serving meanwhile. Calls in quick succession share one such sweep, which frees their memory within 2 s for
-// each million entries. [Cache.Stats] sweeps first, so that it counts no removed entry.
+//	err := pages.RemovePrefix(ctx, "tenant/7/") // drops "tenant/7/home", but not "tenant/70/home"
 //
-// Group keys so that a prefix stands for what changes together, such as
-// "tenant/7/user/42". A process remembers the last 16 prefixes for a minute. More cost no promise, but
-// some requests to peers.
+// A prefix has 1 to 1,024 bytes. The empty prefix is an error: use [Cache.Clear].
+//
+// RemovePrefix costs more than Remove, because each process scans all keys that it holds. A scan takes about 0.1 s
+// for a million keys, and the process keeps serving meanwhile. Calls in quick succession share one scan. Their keys
+// are no longer served as soon as each call returns, but it may take 2 s for each million entries until the memory is
+// freed. [Cache.Stats] runs a pending scan first, so it never counts removed entries.
+//
+// If more than 16 prefixes are removed within a minute, Gets stay correct, but cause some extra requests to peers.
 func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
@@ -290,9 +337,9 @@ func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	return partialError(c.core.Invalidator.RemovePrefix(ctx, prefix))
 }
 
-// Resize changes [Options].MaxBytes while the cache is in use: 0 means the default, and a negative
-// number stores nothing. When it returns, this process is within the new limit. Other nodes keep
-// theirs.
+// Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
+// returns when the cache is within the new limit. 0 means the default of 64 MiB, and a negative number stores
+// nothing. Other processes keep their limits.
 func (c *Cache[V]) Resize(maxBytes int64) {
 	if maxBytes == 0 {
 		maxBytes = defaultMaxBytes
@@ -300,9 +347,10 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 	c.core.Resize(maxBytes)
 }
 
-// Close drops all entries of this process, ends the contexts of its loads, and frees the cache's
-// name on the node. Callers that wait, and later calls, get [ErrClosed]. Closing again does nothing. Closing is
-// optional, but for a cache without a node that has an [Options].VerifyEvery.
+// Close drops all entries in this process, cancels the contexts of its running loads, and frees the cache's name on
+// the node. Waiting callers and later calls get [ErrClosed]. A second Close does nothing.
+//
+// Most programs never call Close. It is required only for a cache that has [Options].VerifyEvery and no node.
 func (c *Cache[V]) Close() {
 	if c.node != nil {
 		c.node.unlist(c)
@@ -313,14 +361,14 @@ func (c *Cache[V]) Close() {
 // Name returns the name given to New.
 func (c *Cache[V]) Name() string { return c.core.Name() }
 
-// Owner returns the URL of the node that owns a key: this node's before it joins, "" for a cache
-// without a node.
+// Owner returns the URL of the node that owns a key, which is the node that normally loads and stores it. Until this
+// process has joined a cluster, that is its own URL. A cache without a node returns "".
 func (c *Cache[V]) Owner(key string) string { return c.core.Owner(key) }
 
-// Keys iterates over the keys whose values this process holds, copies included. The 10,000 entries
-// that are used most come first, roughly in that order, copies after others. The rest is in no order.
-// Keys does not count as a use of the entries, and the loop's body may call the cache.
+// Keys iterates over the keys whose values are in this process's memory, including local copies of peers' entries.
+// The 10,000 most used keys come first, roughly in order of use, with local copies last among them. The rest follow
+// in no particular order. Iterating does not count as a use of the entries, and the loop's body may call the cache.
 func (c *Cache[V]) Keys() iter.Seq[string] { return c.core.Keys() }
 
-// Stats returns the cache's statistics.
+// Stats returns the statistics of the cache in this process.
 func (c *Cache[V]) Stats() Stats { return statsOf(c.core.Stats()) }

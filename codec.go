@@ -10,30 +10,33 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 )
 
-// A Codec converts values to bytes and back, in the place of the default encoding. Its functions have
-// the signatures of encoding/json and of most similar packages, so that theirs fit:
+// A Codec replaces the default serialization of values. Most caches need none. Set [Options].Codec if the default
+// rejects your type, or if you want a particular format. The two functions have the signatures of encoding/json, so
+// those of most similar packages fit:
 //
 //	peercache.Codec{Marshal: msgpack.Marshal, Unmarshal: msgpack.Unmarshal}
 //
-// Both functions are called concurrently. All nodes must use the same codec: if the encoding or the
-// type of the values changes, give the cache a new name ("users.v2").
+// Both functions are called concurrently. All processes must use the same codec. With a Codec, the cache cannot
+// detect that a deploy changes the format or the type of the values, so give the cache a new name then, such as
+// "users.v2".
 //
-// A cache without a node keeps the loader's own values, and does not encode them.
+// A cache without a node does not serialize the values that it stores: it keeps the loader's own.
 type Codec struct {
-	// Marshal returns the encoding of v, which is a V. The cache copies it.
+	// Marshal serializes v, which has the cache's value type V. The cache copies the result.
 	Marshal func(v any) ([]byte, error)
 
-	// Unmarshal stores the value in v, which is a *V. It must neither keep nor change data.
+	// Unmarshal deserializes data into v, which is a *V. It must not modify data, or keep it after returning.
 	Unmarshal func(data []byte, v any) error
 }
 
 var (
-	// JSON encodes values with encoding/json. Unlike the default encoding it changes some values:
-	// a number in an interface becomes a float64, and a time loses the name of its zone.
+	// JSON serializes values with encoding/json. Unlike the default serialization, it changes some values: unexported
+	// fields are dropped silently, a number in an interface becomes a float64, and a time loses the name of its zone.
 	JSON = Codec{Marshal: json.Marshal, Unmarshal: json.Unmarshal}
 
-	// Proto encodes protocol buffer messages, of both generations of generated code. A cache does not
-	// need it: the default encoding sends messages as such, and notices if their descriptor changes.
+	// Proto serializes protocol buffer messages, generated for either google.golang.org/protobuf or
+	// github.com/golang/protobuf. A cache does not need it: the default serialization handles messages too, and also
+	// detects changes to their descriptors.
 	Proto = Codec{Marshal: marshalProto, Unmarshal: unmarshalProto}
 )
 

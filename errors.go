@@ -15,32 +15,41 @@ import (
 )
 
 var (
-	// ErrNotFound says that a key has no value. Loaders return it, alone or wrapped. It travels
-	// between nodes: errors.Is finds it on every one. An error that wraps it counts as an answer, not as a
-	// failure, so wrap it also in an error such as "forbidden": see [Options].Errors.
+	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped, and errors.Is finds it in
+	// every process. The cache treats it as an answer and not as a failed load: it can be cached (see
+	// [Options].NotFoundTTL), and it replaces a stale value. Wrap it in other errors that are answers, such as
+	// "forbidden", and list those in Options.Errors.
 	ErrNotFound = engine.ErrNotFound
 
-	// ErrOverloaded is returned when Options.MaxLoads is reached and the queue for loads is full or
-	// slow, and when the key's owner has too many requests pending. A loader may return it too. It
-	// travels between nodes, and no other node is asked instead, because the origin would get the
-	// same load from there.
+	// ErrOverloaded says that the cache refused a load to protect the origin. An HTTP service should answer 503. Get
+	// returns it when [Options].MaxLoads loads are running and the queue for more is full or too slow, and when the
+	// key's owner has too many requests pending. A loader may return it too. errors.Is finds it in every process. The
+	// cache does not retry in another process, because that would put the same load on the origin.
 	ErrOverloaded = engine.ErrOverloaded
 
-	// ErrPartial is in the error of a Set, Remove, RemovePrefix or Clear that some peers have not
-	// acknowledged in time. errors.As to [*PartialError] names them.
+	// ErrPartial matches the error of a Set, Remove, RemovePrefix or Clear that some peers have not acknowledged in
+	// time. Use errors.As with a [*PartialError] to learn which peers.
 	ErrPartial = errors.New("peercache: some peers did not acknowledge")
 
 	// ErrClosed is returned by a cache after Close.
 	ErrClosed = engine.ErrClosed
 )
 
-// ErrorType returns an element of [Options].Errors that stands for all errors of type E: errors.As finds an E, with
-// its fields, at every node. Nodes know the type by its name and package, and each field by its name. A field that the
-// other node's version of E lacks is zero.
+// ErrorType returns an element for [Options].Errors that stands for all errors of type E. If the loader returns such
+// an error, errors.As finds it, with its fields, in every process:
 //
-// The fields travel as values of a [Cache] do by default, 32 KiB in all. Unexported fields of E itself travel too, and
-// a field of type error travels as the loader's error does. ErrorType panics if E is an interface, or has a field that
-// cannot travel. The tag `peercache:"-"` leaves a field out.
+//	opts := &peercache.Options{Errors: []error{peercache.ErrorType[*RateLimitError]()}}
+//
+// The fields are serialized like the values of a [Cache] without a Codec, up to 32 KiB in total. Unlike in values,
+// the unexported fields of E itself are included, and a field of type error is sent in the same way as the loader's
+// error. Tag a field `peercache:"-"` to leave it out.
+//
+// Processes identify E by its package and name, and each field by its name. So two versions of a program may differ
+// in the fields of E: a field that the sender's version lacks is zero.
+//
+// If a field cannot be serialized, E as a whole is serialized like a value instead. That uses E's own Marshal
+// methods, if it has any, and can leave fields tagged `json:"-"` nil without a warning. ErrorType panics if that is
+// impossible too, or if E is an interface.
 func ErrorType[E error]() error {
 	t, err := causes.NewType(reflect.TypeFor[E]())
 	if err != nil {
@@ -49,11 +58,13 @@ func ErrorType[E error]() error {
 	return t
 }
 
-// A PeerError is a load that failed on another node: the loader ran there and returned Err, or the
-// limit on loads rejected it, or it took too long. No other node was asked instead. [Cache.GetMany]
-// uses it for every key that failed.
+// A PeerError reports that a load failed in another process: the loader returned an error there, the load was refused
+// because of [Options].MaxLoads, or it timed out. The cache did not retry elsewhere. [Cache.GetMany] returns a
+// PeerError for every failed key, even if the load ran in this process.
+//
+// Its text contains the key and the peer's URL, so do not show it to the users of your service.
 type PeerError struct {
-	Peer string // URL of the node; in GetMany this node's own for a local failure, "" without a node
+	Peer string // URL of the node where the load failed; in GetMany it may be this node's, or "" without a node
 	Key  string
 	Err  error
 }
@@ -68,13 +79,16 @@ func (e *PeerError) Error() string {
 // Unwrap returns Err.
 func (e *PeerError) Unwrap() error { return e.Err }
 
-// A PartialError names the peers that have not acknowledged a Set, Remove, RemovePrefix or Clear in time.
-// Delivery to them continues until they acknowledge or leave, for ten minutes at most. Until then
-// such a peer may serve its old value, and give it to others that ask: a copy for at most CopyTTL,
-// its own entry or a replica until it expires, or for StaleFor longer. The process that called
-// reads the keys from none of them.
+// A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear within 2 seconds,
+// or before the caller's context ended. The call has taken effect in the calling process and in all other peers.
+// There is no need to retry: delivery continues until the peers acknowledge or leave, for ten minutes at most. If no
+// reader may see the old value, wait or fail the request. Otherwise it is enough to log the error.
+//
+// Until such a peer gets the message, it may serve the old value, both to its own callers and to other processes. It
+// serves a local copy for [Options].CopyTTL at most, and an entry that it owns or replicates until the TTL and
+// Options.StaleFor have passed. The calling process does not read the affected keys from these peers.
 type PartialError struct {
-	Peers map[string]error // by URL, never empty, no error nil
+	Peers map[string]error // each peer's URL, and why it has not acknowledged; never empty, and no error is nil
 }
 
 func (e *PartialError) Error() string {
@@ -114,11 +128,11 @@ type busyError struct{ text string }
 func (e *busyError) Error() string { return e.text }
 func (*busyError) Unwrap() error   { return ErrOverloaded }
 
-// A PanicError is a loader that panicked or called runtime.Goexit. All callers that waited for the
-// load get it, and the process continues. A Codec that panics while it decodes causes one too.
+// A PanicError reports that the loader panicked or called runtime.Goexit, or that a [Codec] panicked while it
+// deserialized a value. All callers that were waiting for the load get the error, and the process keeps running.
 type PanicError struct {
-	Value any    // what was passed to panic; its text if the loader ran on a peer
-	Stack []byte // of the loader; nil if it ran on a peer, whose log has it
+	Value any    // the argument of panic, or its text if the loader ran in another process
+	Stack []byte // the loader's stack trace; nil if the loader ran in another process, which logs it
 }
 
 func (e *PanicError) Error() string { return fmt.Sprintf("peercache: loader panicked: %v", e.Value) }

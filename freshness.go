@@ -10,24 +10,40 @@ import (
 // Freshness up to the origin: for origins that lag, and for changes that lack their Remove. docs/freshness.md tells
 // the whole chain.
 
-// Changed reports whether a key of a loader's call was set or removed less than [Options].OriginLag before the call
-// began. ctx is the loader's context, or one made from it. If the loader then reads from the primary, no old value is
-// served at all.
+// Changed tells a loader that its key has changed so recently that a read replica of the database may still have the
+// old value. A loader that then reads from the primary never caches an old value:
 //
-// A process that cannot know what has changed assumes that everything has: for OriginLag after a cache was made on a
-// node, or was emptied for safety, and while its node is no member. Without OriginLag, Changed is false.
+//	if peercache.Changed(ctx) {
+//		return primary.User(ctx, id)
+//	}
+//	return replica.User(ctx, id)
+//
+// ctx must be the loader's context, or derived from it. Changed reports whether the key was set or removed less than
+// [Options].OriginLag before the loader was called. In a [BatchLoader], it reports whether any of the keys was.
+// Without OriginLag it always returns false.
+//
+// Changed also returns true whenever this process cannot know what has changed: for OriginLag after a cache with a
+// node was created, for OriginLag after the cache emptied itself because it had missed removals, and while the node
+// is joining a cluster or has left it.
 func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 
-// Verify loads again those of the keys that this process holds, or without keys all that it holds, copies and "not
-// found" included. It returns the keys whose values differ from the origin's, sorted. At the end of a test, such a key
-// shows a change that lacks its Remove.
+// Verify finds cached values that are out of date. It loads keys again, and returns those whose cached value differs
+// from the origin's, sorted. Call it at the end of a test: each key that it returns shows a write that was not
+// followed by a Remove. To check continuously in production, set [Options].VerifyEvery.
 //
-// Verify compares values as they travel, not their encodings: the order of a map makes no difference. It changes no
-// entry, keeps to MaxLoads, and skips stale entries and those that are removed meanwhile. The loader runs in this
-// process, and gets none of the values of ctx but the trace. The error joins one [*PeerError] for each key that could
-// not be loaded; all other keys are still compared.
+// Verify checks only keys that are in this process's memory, including local copies and "not found" answers. If no
+// keys are given, it checks all of those. It skips stale entries, and entries that are removed while it runs. It
+// changes no entry.
 //
-// A value differs also while its writer is about to call Remove, and within OriginLag. [Options].VerifyEvery allows for that.
+// The loader runs in this process, within Options.MaxLoads, and gets no values of ctx except the trace. The error
+// joins one [*PeerError] for each key that could not be loaded. All other keys are still compared.
+//
+// Verify compares the parts of a value that are serialized, by content, so the order of a map makes no difference. In
+// a cache with a node it starts from the stored bytes, and so does not notice that a caller has modified a value that
+// Get returned.
+//
+// A value also differs, harmlessly, between a write and its Remove, and during Options.OriginLag. Verify reports such
+// keys, and VerifyEvery does not.
 func (c *Cache[V]) Verify(ctx context.Context, keys ...string) (differing []string, err error) {
 	differing, errs := c.core.Verify(ctx, keys)
 	return differing, joinBriefly(errs)

@@ -13,25 +13,43 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A Keyed is a [Cache] whose keys have type K. Only the key travels to the node that runs the loader, so K holds all
-// parameters of a load, such as a tenant and an ID. All its methods are safe for concurrent use.
+// A Keyed is a [Cache] whose keys have type K instead of string. Use it when the key is a number, or when the loader
+// needs several parameters:
 //
-// K is a string, integer or bool kind, a type with MarshalText and UnmarshalText, or a flat struct of these.
-// UnmarshalText must undo MarshalText. A key for which it does not is an error, but a Get does not check that if
-// memory has a value for its text.
+//	type pageKey struct{ Tenant, Path string }
 //
-// The text of a key is its fields in order, joined by "/", with "/" and "%"
-// written %2F and %25: "acme/a%2Fb/42". It has 1 to 1,024 bytes. Errors, the status page and [Keyed.Cache] know a key
-// by its text. So RemovePrefix with a [Keyed.Prefix] removes all keys with the same first fields.
+//	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, renderPage), nil)
+//	page, err := pages.Get(ctx, pageKey{"acme", "docs/start"})
 //
-// K counts as a part of the type of the values: see [New]. But while two versions of a program spell a key
-// differently, a Remove by one version misses the other's entry.
+// The process that runs the loader receives only the key, so K must hold all parameters of a load. All methods are
+// safe for concurrent use. [Keyed.Cache] gives access to Clear, RemovePrefix, Stats and the other methods of a Cache.
+//
+// # Key types
+//
+// K is a string, integer or bool type, a type with MarshalText and UnmarshalText methods (such as a UUID), or a
+// struct whose fields have such types. time.Time is not allowed, because equal instants can have different texts: use
+// an integer, such as Unix seconds. Floats, pointers, arrays and nested structs are not allowed either, unless their
+// type has the two methods.
+//
+// UnmarshalText must restore a key that is == to the original. A key for which it does not is an error, although Get
+// skips that check on a cache hit.
+//
+// # The text of a key
+//
+// The cache converts each key to a string, its text: the fields in order, joined by "/". Within a field, "/" is
+// written as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". A text must have 1 to 1,024 bytes.
+// Errors, the status page and Keyed.Cache identify a key by its text.
+//
+// If a new version of your program changes K, the two versions share no values, just as if V had changed: see [New].
+// But if they give a key different texts, a Remove by one version misses the entry of the other. Call Clear after
+// such a deploy.
 type Keyed[K comparable, V any] struct {
 	cache *Cache[V]
 	keys  *keytext.Format[K]
 }
 
-// NewKeyed is [New] for a loader whose keys have type K. It also panics if K cannot be a key, and names the field.
+// NewKeyed is like [New], with keys of type K. load follows the rules of a [Loader]. NewKeyed panics where New does,
+// and also if K is not a valid key type: see [Keyed]. The message names the field.
 func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, key K) (V, time.Duration, error), opts *Options) *Keyed[K, V] {
 	c := newKeyed[K, V](name, load != nil)
 	c.cache = newCache(name, opts, loading[V]{keys: c.keys.Fingerprint(), each: Loader[V](func(ctx context.Context, text string) (v V, _ time.Duration, _ error) {
@@ -44,14 +62,15 @@ func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, k
 	return c
 }
 
-// NewKeyedBatch is [NewKeyed] for a loader that takes many keys at once: see [BatchLoader].
+// NewKeyedBatch is like [NewKeyed], with a loader that reads many keys in one call. load follows the rules of a
+// [BatchLoader].
 func NewKeyedBatch[K comparable, V any](name string, load func(ctx context.Context, keys []K) (map[K]V, time.Duration, error), opts *Options) *Keyed[K, V] {
 	c := newKeyed[K, V](name, load != nil)
 	c.cache = newCache(name, opts, loading[V]{keys: c.keys.Fingerprint(), batch: true, each: batch[K, V]{load, c.parse}.each})
 	return c
 }
 
-// KeyedTTL is [TTL] for NewKeyed.
+// KeyedTTL is like [TTL], and returns a loader for [NewKeyed].
 func KeyedTTL[K comparable, V any](ttl time.Duration, load func(ctx context.Context, key K) (V, error)) func(context.Context, K) (V, time.Duration, error) {
 	if load == nil {
 		panic("peercache: TTL needs a load function")
@@ -76,7 +95,8 @@ func newKeyed[K comparable, V any](name string, hasLoader bool) *Keyed[K, V] {
 	return &Keyed[K, V]{keys: keys}
 }
 
-// Get is [Cache.Get]. A hit allocates no more than the MarshalText methods of K do.
+// Get returns the value of a key, as [Cache.Get] does. Converting the key allocates nothing on a cache hit, apart
+// from what the MarshalText methods in K allocate.
 func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	text, err := c.keys.Borrow(key)
 	defer text.Release()
@@ -97,7 +117,8 @@ func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	return c.cache.form.value(found.Bytes, found.Decoded), nil
 }
 
-// GetMany is [Cache.GetMany]. Each [*PeerError] has the text of its key.
+// GetMany returns the values of keys, as [Cache.GetMany] does. The Key of each [*PeerError] is the text of the failed
+// key.
 func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 	var errs []error
 	texts, byText := make([]string, 0, len(keys)), make(map[string]K, len(keys))
@@ -115,7 +136,7 @@ func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 	return values, joinBriefly(append(errs, failed...))
 }
 
-// Set is [Cache.Set].
+// Set replaces the value of a key in all processes, as [Cache.Set] does.
 func (c *Keyed[K, V]) Set(ctx context.Context, key K, v V, ttl time.Duration) error {
 	text, err := c.text(key)
 	if err != nil {
@@ -124,7 +145,7 @@ func (c *Keyed[K, V]) Set(ctx context.Context, key K, v V, ttl time.Duration) er
 	return c.cache.Set(ctx, text, v, ttl)
 }
 
-// Remove is [Cache.Remove].
+// Remove deletes keys in all processes, as [Cache.Remove] does.
 func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 	var errs []error
 	texts := make([]string, 0, len(keys))
@@ -142,14 +163,19 @@ func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 	return errors.Join(joinBriefly(errs), err)
 }
 
-// Key returns the text of a key. It returns "", which no cache accepts, if MarshalText fails or loses a part of the key.
+// Key returns the text of a key, for use with the methods of [Keyed.Cache]. If MarshalText fails, or UnmarshalText
+// does not restore the key, Key returns "", which is not a valid key in any cache.
 func (c *Keyed[K, V]) Key(key K) string {
 	text, _ := c.keys.Text(key)
 	return text
 }
 
-// Prefix returns what the texts of all keys begin with whose first n fields are those of key: "acme/" for n = 1. It is
-// for [Cache.RemovePrefix]. It returns "", which that refuses, unless n is at least 1 and less than the number of fields.
+// Prefix returns the prefix for [Cache.RemovePrefix] that matches all keys whose first n fields equal those of key:
+//
+//	prefix := pages.Prefix(pageKey{Tenant: "acme"}, 1) // "acme/"
+//	err := pages.Cache().RemovePrefix(ctx, prefix)
+//
+// n must be at least 1, and less than the number of fields. Otherwise Prefix returns "", which RemovePrefix rejects.
 func (c *Keyed[K, V]) Prefix(key K, n int) string {
 	parts := strings.SplitAfter(c.Key(key), "/")
 	if n < 1 || n >= len(parts) {
@@ -158,8 +184,8 @@ func (c *Keyed[K, V]) Prefix(key K, n int) string {
 	return strings.Join(parts[:n], "")
 }
 
-// Cache returns the same cache with texts as its keys, for all other methods: RemovePrefix, Clear, Stats, Close. A
-// Get of a text that is no key's fails.
+// Cache returns the underlying cache, for the methods that Keyed lacks, such as RemovePrefix, Clear, Stats and Close.
+// Its keys are the texts that [Keyed.Key] returns. A Get with any other string fails.
 func (c *Keyed[K, V]) Cache() *Cache[V] { return c.cache }
 
 func (c *Keyed[K, V]) text(key K) (string, error) {

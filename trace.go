@@ -6,40 +6,42 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 )
 
-// A Tracer follows the Gets that memory does not answer, through this process and others. Module
-// telemetry/peercacheotel has one for OpenTelemetry. The node calls its methods on any goroutine, several
-// at a time. They must not use the cache.
+// A Tracer connects a node to a distributed tracing system: see [NodeOptions].Tracer. It traces the Gets that miss
+// this process's memory, also across processes. Module telemetry/peercacheotel has a Tracer for OpenTelemetry.
+//
+// The node calls the methods concurrently, from any goroutine. They must not call the cache.
 type Tracer interface {
-	// Start begins a span. It belongs to the span that ctx has, and the returned context has the new
-	// one. The returned function ends it, with the error if there was one.
+	// Start begins a span as a child of the span in ctx. It returns a context that contains the new span, and a
+	// function that ends the span. The cache passes that function the operation's error, or nil.
 	Start(ctx context.Context, s Span) (context.Context, func(err error))
 
-	// Inject returns the span that ctx has, as it travels to a peer, in MaxTrace bytes at most. It returns nil
-	// if the span is not recorded: then the peer records none either.
+	// Inject serializes the span in ctx for a request to a peer, in at most MaxTrace bytes. It returns nil if the
+	// span is not being recorded, and then the peer records no span either.
 	Inject(ctx context.Context) []byte
 
-	// Extract returns a context with a peer's span. A peer may send anything.
+	// Extract returns a context that contains the span that a peer's Inject has serialized. It must tolerate
+	// malformed input.
 	Extract(ctx context.Context, span []byte) context.Context
 }
 
-// A Span is a part of the way of a Get.
+// A Span describes one step of a Get to a [Tracer].
 type Span struct {
-	Operation string   // one of the constants below
-	Cache     string   // its name
-	Peer      string   // of a Fetch: the URL of the node that is asked
-	Keys      []string // not to be changed; they may be personal data
-	Shared    []byte   // of a Get that waits for the loads or fetches of another one: that one's span, or nil
+	Operation string   // SpanGet, SpanFetch, SpanServe or SpanLoad
+	Cache     string   // the name of the cache
+	Peer      string   // for SpanFetch, the URL of the node that is asked
+	Keys      []string // must not be modified; may contain personal data
+	Shared    []byte   // for a SpanGet that waits for another Get's load or fetch, that Get's span; otherwise nil
 }
 
 // The operations of a [Span].
 const (
-	SpanGet   = engine.SpanGet   // a Get or GetMany waits, because memory did not answer
+	SpanGet   = engine.SpanGet   // a Get or GetMany waits after a miss in this process's memory
 	SpanFetch = engine.SpanFetch // this node asks a peer for values
 	SpanServe = engine.SpanServe // this node answers a peer
-	SpanLoad  = engine.SpanLoad  // the loader runs; its context has the span
+	SpanLoad  = engine.SpanLoad  // the loader runs; its context contains the span
 )
 
-// MaxTrace is how many bytes a span may have that travels to a peer: 256.
+// MaxTrace is the largest size of a span that [Tracer].Inject may return: 256 bytes.
 const MaxTrace = engine.MaxTrace
 
 // An engineTracer is a Tracer as the engine calls it.
