@@ -88,8 +88,10 @@ func (g *greeter) acceptsToken(token uint64) bool {
 	}
 }
 
-func (g *greeter) Horizon(known uint64) (*wire.VersionVector, uint64) {
-	return g.node.invalidations.Horizon(known)
+func (g *greeter) HorizonVersion() uint64 { return g.node.invalidations.HorizonVersion() }
+
+func (g *greeter) Horizon(since uint64) (*wire.VersionVector, uint64) {
+	return g.node.invalidations.Horizon(since)
 }
 
 func (g *greeter) IsMember(url string) bool {

@@ -23,7 +23,7 @@ type acceptor struct {
 
 // acceptSet stores the value of a peer's Set, if this node is in the key's preference list and has
 // not applied the Set's invalidation, or a later one, before. The peer needs this process to have applied horizon.
-func (a *acceptor) acceptSet(set *wire.Set, horizon invalidation.VersionVector, peer string) *wire.Response {
+func (a *acceptor) acceptSet(set *wire.Set, horizon invalidation.Summary, peer string) *wire.Response {
 	p, key, id := a.cluster.Protocol(), wire.String(set.GetKey()), invalidation.ID{Boot: set.GetBoot(), Seq: set.GetSeq()}
 	begun, err := invalidation.ParseBegun(set.GetBegun())
 	switch {
@@ -46,7 +46,11 @@ func (a *acceptor) acceptSet(set *wire.Set, horizon invalidation.VersionVector, 
 	}
 	it := a.store.entries.newItem(wire.String(set.GetValue()), false, 0)
 	i := invalidation.NewInvalidation(id, a.cfg.Name, []string{key})
-	if ours := a.keepSet(i, it, wire.Duration(set.GetTtlMs()), begun); ours != nil {
+	limit := &begun
+	if set.GetBegun() == nil { // earlier releases
+		limit = nil
+	}
+	if ours := a.keepSet(i, it, wire.Duration(set.GetTtlMs()), limit); ours != nil {
 		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: ours.ToWire()}}
 	}
 	a.caches.NotifyLater(i) // the peer may end before it sends the invalidation itself
@@ -59,12 +63,15 @@ func (a *acceptor) acceptSet(set *wire.Set, horizon invalidation.VersionVector, 
 //
 // Perhaps only an older table has this node in the key's preference list. So the item has ring version 0, which
 // makes the next hit check.
-func (a *acceptor) keepSet(i *invalidation.Invalidation, it item, ttl time.Duration, begun invalidation.VersionVector) (ours invalidation.VersionVector) {
+func (a *acceptor) keepSet(i *invalidation.Invalidation, it item, ttl time.Duration, begun *invalidation.Summary) (ours invalidation.VersionVector) {
 	p, key := a.cluster.Protocol(), i.Keys[0]
 	var precedes func(invalidation.VersionVector) bool
 	if begun != nil {
 		// First the tombstone, then the horizon, to which pruning moves it.
-		precedes = func(known invalidation.VersionVector) bool { return begun.Covers(known) && p.CoveredBy(begun) }
+		precedes = func(known invalidation.VersionVector) bool {
+			included, ok := p.Includes(*begun, known)
+			return ok && len(included[0]) == len(known)
+		}
 	}
 	it.expires = clock.After(clock.Now(), a.cfg.jitteredTTL(ttl))
 	if !a.store.put(key, i.ID, &it, precedes) {
@@ -79,7 +86,7 @@ func (a *acceptor) keepSet(i *invalidation.Invalidation, it item, ttl time.Durat
 // acceptPush stores the entries that a peer pushes, and passes on those of which this node is no holder.
 func (a *acceptor) acceptPush(push *wire.Push) *wire.Response {
 	p, mover := a.cluster.Protocol(), a.caches.mover
-	applied, err := invalidation.ParseHorizon(push.GetApplied())
+	applied, err := invalidation.ParseSummary(push.GetApplied())
 	switch {
 	case err != nil || len(push.GetEntries()) > wire.MaxKeys:
 		return &wire.Response{Status: wire.Status_BAD_REQUEST}
@@ -96,8 +103,9 @@ func (a *acceptor) acceptPush(push *wire.Push) *wire.Response {
 		known[i] = a.store.tombstones.version(wire.String(entry.GetKey()))
 		bytes += entryOverhead + len(entry.GetKey()) + len(entry.GetValue())
 	}
+	sendersToo, coversHorizon := p.Includes(applied, known...)
 	// A process that has not learned yet which keys were invalidated recently accepts no entries.
-	if !p.Fence().Open(clock.Now()) || p.Bootstrapping() || !p.CoveredBy(applied) {
+	if !p.Fence().Open(clock.Now()) || p.Bootstrapping() || !coversHorizon {
 		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: p.Watermarks().ToWire()}} // for the next attempt
 	}
 	if a.makeRoom != nil {
@@ -114,7 +122,7 @@ func (a *acceptor) acceptPush(push *wire.Push) *wire.Response {
 			receipt.Declined = append(receipt.Declined, uint32(i))
 		case entry.GetTtlMs() == 0:
 			a.store.entries.forget(key) // the sender's last load has left no entry
-		case !a.acceptEntry(entry, known[i], applied, readAt):
+		case !a.acceptEntry(entry, known[i], sendersToo[i], readAt):
 			receipt.Dropped++
 		case !mover.Holds(a.part, key): // now: if the ring has just changed, its sweep may have passed the key
 			a.entrust(key)
@@ -139,8 +147,8 @@ func (a *acceptor) heldUntil(entry *wire.Entry) int64 {
 }
 
 // acceptEntry stores an entry whose TTL counts from readAt, unless it is outdated. It returns false if there is no room
-// for it. known is the key's tombstone from before the horizon was looked at, and applied are the sender's watermarks
-// from before it read the entry.
+// for it. known is the key's tombstone from before the horizon was looked at, and applied is the part of it that the
+// sender had applied before it read the entry.
 func (a *acceptor) acceptEntry(entry *wire.Entry, known, applied invalidation.VersionVector, readAt int64) bool {
 	m, key, at := a.store.entries, wire.String(entry.GetKey()), clock.Now()
 	it := m.newItem(wire.String(entry.GetValue()), entry.GetNotFound(), clock.After(readAt, min(wire.Duration(entry.GetTtlMs()), a.cfg.MaxTTL)))
@@ -155,11 +163,7 @@ func (a *acceptor) acceptEntry(entry *wire.Entry, known, applied invalidation.Ve
 	version := invalidation.ParseVersionVector(entry.GetVersion())
 	// The sender may have pruned a tombstone that this process still has, because it learned of it later
 	// (TestReplicaThatLearnedLateAcceptsEntries). Its watermarks show that the entry is newer.
-	for _, id := range known {
-		if applied.Of(id.Boot) >= id.Seq {
-			version = version.Merge(invalidation.VersionVector{id})
-		}
-	}
+	version = version.Merge(applied)
 	if version.Covers(known) && a.store.receive(key, version, &it) {
 		m.lru.Warm(key, heat)
 	} else {

@@ -35,8 +35,8 @@ type changes struct {
 	lag  time.Duration
 	seed maphash.Seed
 
-	// covers reports whether all invalidations up to these are applied. It is nil in a cache without a node.
-	covers func(invalidation.VersionVector) bool
+	// reached reports whether all invalidations of a process up to an ID are applied. It is nil in a cache without a node.
+	reached func(invalidation.ID) bool
 
 	keys     [shardCount]changeList[uint64] // by the hash of the key
 	prefixes changeList[string]
@@ -118,7 +118,7 @@ func (c *changes) limitLoad(f *flight) bool {
 // (TestLoadAfterGapIsNotKept).
 func (c *changes) followsGap(version invalidation.VersionVector) bool {
 	return slices.ContainsFunc(version, func(id invalidation.ID) bool {
-		return id.Seq > 1 && !c.covers(invalidation.VersionVector{{Boot: id.Boot, Seq: id.Seq - 1}})
+		return id.Seq > 1 && !c.reached(invalidation.ID{Boot: id.Boot, Seq: id.Seq - 1})
 	})
 }
 

@@ -44,7 +44,7 @@ func runOffer(ctx context.Context, here *acceptor, key string, value Value, ttl 
 		return p.Publish(ctx, known, list, deadline)
 	}
 	defer o.returned.Store(true)
-	begun := o.begun(p.Begun())
+	begun := p.BegunBriefly(o.ring.Owner(here.Hash(key)), o.ID)
 	result := make(chan error, 1)
 	if !here.cluster.Go(func() { result <- o.deliver(begun, known, deadline) }) {
 		p.Apply(o.Invalidation) // the node has stopped: the Set acts as a Remove here, and names the peers
@@ -78,7 +78,7 @@ func (o *offer) abandon(known invalidation.Recipients, cause error) error {
 }
 
 // deliver gives the value to an owner, and then the invalidation to all.
-func (o *offer) deliver(begun invalidation.VersionVector, known invalidation.Recipients, deadline int64) error {
+func (o *offer) deliver(begun invalidation.Summary, known invalidation.Recipients, deadline int64) error {
 	p, list := o.here.cluster.Protocol(), []*invalidation.Invalidation{o.Invalidation}
 	tried, accepted := o.tryOwners(begun)
 	if !accepted { // the value may still arrive somewhere: this one drops it
@@ -94,7 +94,7 @@ func (o *offer) deliver(begun invalidation.VersionVector, known invalidation.Rec
 }
 
 // tryOwners gives the value to the first owner of the key that accepts it. It returns the peers that were tried.
-func (o *offer) tryOwners(begun invalidation.VersionVector) (tried []string, accepted bool) {
+func (o *offer) tryOwners(begun invalidation.Summary) (tried []string, accepted bool) {
 	for _, owner := range o.ring.Owners(o.here.Hash(o.Keys[0]), maxAttempts) {
 		if !o.ring.IsSelf(owner) {
 			tried = append(tried, owner)
@@ -107,9 +107,10 @@ func (o *offer) tryOwners(begun invalidation.VersionVector) (tried []string, acc
 			if theirs == nil {
 				break
 			}
-			if begun = o.begun(theirs); begun == nil || offers == maxOffers {
+			if o.returned.Load() || offers == maxOffers {
 				return tried, false
 			}
+			begun = invalidation.SummaryOf(theirs.Merge(invalidation.VersionVector{o.ID}))
 		}
 	}
 	return tried, false
@@ -117,9 +118,9 @@ func (o *offer) tryOwners(begun invalidation.VersionVector) (tried []string, acc
 
 // send sends an owner the value. If the owner has applied an invalidation that is not among begun, it
 // returns those that the owner knows to have begun.
-func (o *offer) send(owner string, begun invalidation.VersionVector) (theirs invalidation.VersionVector, accepted bool) {
+func (o *offer) send(owner string, begun invalidation.Summary) (theirs invalidation.VersionVector, accepted bool) {
 	if o.ring.IsSelf(owner) {
-		theirs = o.here.keepSet(o.Invalidation, o.item, o.ttl, begun)
+		theirs = o.here.keepSet(o.Invalidation, o.item, o.ttl, &begun)
 		return theirs, theirs == nil
 	}
 	resp, err := o.here.Request(owner, &wire.Request{Op: &wire.Request_Set{Set: &wire.Set{
@@ -130,14 +131,6 @@ func (o *offer) send(owner string, begun invalidation.VersionVector) (theirs inv
 		TtlMs: uint64(max(o.here.cfg.cappedTTL(o.ttl)/time.Millisecond, 1)),
 		Begun: begun.ToWire(),
 	}}}, transport.AnswerTimeout+transport.TransferTime(len(o.item.bytes)))
-	theirs, _ = invalidation.ParseBegun(resp.GetSync().GetApplied())
-	return theirs, err == nil
-}
-
-// begun adds the Set itself to invalidations that are known to have begun. It returns nil if Set has returned.
-func (o *offer) begun(others invalidation.VersionVector) invalidation.VersionVector {
-	if o.returned.Load() {
-		return nil
-	}
-	return others.Merge(invalidation.VersionVector{o.ID})
+	refusal, _ := invalidation.ParseBegun(resp.GetSync().GetApplied())
+	return refusal.Listed(), err == nil
 }

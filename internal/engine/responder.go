@@ -79,7 +79,7 @@ func (r *responder) takeHints(q *transport.Get) (missed bool) {
 
 // servePeek answers with the entries in memory that are no copies. The peer needs this process to have applied
 // horizon.
-func (r *responder) servePeek(peek *wire.Peek, horizon invalidation.VersionVector) *wire.Response {
+func (r *responder) servePeek(peek *wire.Peek, horizon invalidation.Summary) *wire.Response {
 	p, resp := r.cluster.Protocol(), new(wire.Response)
 	switch {
 	case len(peek.GetKeys()) > wire.MaxKeys || len(peek.GetApplied().GetBoots()) > invalidation.MaxVersions:

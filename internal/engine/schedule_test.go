@@ -89,9 +89,10 @@ type operation struct {
 	recipients slots               // the caller's recipients when it began
 	views      [maxProcesses]slots // the recipients that each process has had ever since
 	done       int                 // the number of the last invalidation when it returned nil; otherwise math.MaxInt
-	doneAt     int64               // the time of that
-	covers     slots               // the processes that must not return older values, once it has returned nil
-	lost       bool                // no living process has to know it
+	begunAt    int64
+	doneAt     int64 // the time of that
+	covers     slots // the processes that must not return older values, once it has returned nil
+	lost       bool  // no living process has to know it
 }
 
 func newSchedule(seed uint64, broken fault) *schedule {
@@ -245,7 +246,7 @@ func (s *schedule) invalidate(p *process, what string, keys []string) {
 func (s *schedule) invalidateUntil(ctx context.Context, p *process, what string, keys []string) {
 	s.mu.Lock()
 	s.clock++
-	op := &operation{n: s.clock, what: what, keys: keys, by: p, recipients: p.told(), done: math.MaxInt}
+	op := &operation{n: s.clock, what: what, keys: keys, by: p, recipients: p.told(), begunAt: clock.Now(), done: math.MaxInt}
 	for i, q := range s.processes {
 		op.views[i] = q.told()
 	}
@@ -287,8 +288,10 @@ func (s *schedule) finish(op *operation, err error) {
 	op.covers = only(op.by.slot)
 	if err == nil {
 		op.done, op.doneAt = s.clock, clock.Now()
-		// A call does not wait for a process that its caller and all other recipients have dropped meanwhile.
-		stayed := op.recipients & op.views[op.by.slot] & op.by.told()
+		stayed := op.recipients
+		if op.doneAt > op.begunAt { // after some time, a call stops waiting for a process that all others have dropped
+			stayed &= op.views[op.by.slot] & op.by.told()
+		}
 		op.covers |= stayed
 		for i, seen := range op.views {
 			if stayed.has(i) {

@@ -29,9 +29,9 @@ type Session struct {
 	caches   *Caches
 	protocol *invalidation.Protocol
 	peer     *wire.Hello
-	last     *responder                 // of the last request, unless that was for a guest
-	horizon  invalidation.VersionVector // the invalidations that this node must have applied to answer
-	behind   bool                       // it had not applied them when that was last checked
+	last     *responder           // of the last request, unless that was for a guest
+	horizon  invalidation.Summary // the invalidations that this node must have applied to answer
+	behind   bool                 // it had not applied them when that was last checked
 }
 
 // NewSession returns a session for a peer that has said hello.
@@ -44,7 +44,7 @@ func NewSession(caches *Caches, peer *wire.Hello) *Session {
 
 // Require implements [transport.Session].
 func (s *Session) Require(horizon *wire.VersionVector) (err error) {
-	if s.horizon, err = invalidation.ParseHorizon(horizon); err != nil {
+	if s.horizon, err = invalidation.ParseSummary(horizon); err != nil {
 		return err
 	}
 	if s.behind = !s.protocol.Covers(s.horizon); s.behind {

@@ -180,7 +180,7 @@ func TestSetThatIsOlderThanHorizonIsRefused(t *testing.T) {
 	p.cache.store.tombstones.prune(clock.Never)
 	set := &wire.Set{Boot: 8, Seq: 1, Key: []byte("k"), Begun: invalidation.VersionVector{{Boot: 8, Seq: 1}}.ToWire()}
 	for _, want := range []wire.Status{wire.Status_BEHIND, wire.Status_OK} {
-		resp := p.cache.responder.acceptor.acceptSet(set, nil, "")
+		resp := p.cache.responder.acceptor.acceptSet(set, invalidation.Summary{}, "")
 		if _, held := p.cache.Peek("k"); resp.GetStatus() != want || held != (want == wire.Status_OK) {
 			t.Fatalf("the status is %v, and the value is held: %t, want %v", resp.GetStatus(), held, want)
 		}
@@ -208,7 +208,7 @@ func TestSetIsRefusedWhileOwnerIsBehind(t *testing.T) {
 		p := newLoneProcess(t, func(*Config) {})
 		refused := func(when string, horizon invalidation.VersionVector) {
 			t.Helper()
-			resp := p.cache.responder.acceptor.acceptSet(&wire.Set{Key: []byte("k"), Value: []byte("v"), TtlMs: 60_000}, horizon, "peer")
+			resp := p.cache.responder.acceptor.acceptSet(&wire.Set{Key: []byte("k"), Value: []byte("v"), TtlMs: 60_000}, invalidation.SummaryOf(horizon), "peer")
 			if resp.GetStatus() != wire.Status_BEHIND {
 				t.Errorf("%s: status %v, want BEHIND", when, resp.GetStatus())
 			}

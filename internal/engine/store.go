@@ -30,9 +30,10 @@ func newStore(cfg *Config, cluster Cluster) *store {
 	if cluster != nil {
 		s.entries.changes.addPrefix("") // processes before this one may have changed anything
 		if c := s.entries.changes; c != nil {
-			c.covers = cluster.Protocol().Covers
+			c.reached = cluster.Protocol().Reached
 		}
 		s.tombstones.pruned, s.tombstones.arrived = cluster.Protocol().Pruned, cluster.Protocol().Applied
+		s.tombstones.evicted = cluster.Protocol().Evicted
 		if cfg.Replicas == 0 {
 			s.flights.spare = new(sync.Pool) // its own: channels belong to a bubble of synctest
 		}

@@ -57,6 +57,7 @@ func TestCopyDoesNotReplacePushedEntry(t *testing.T) {
 func TestPrunedTombstoneStillRejectsOldValue(t *testing.T) {
 	s := newStore(testConfig(), nil)
 	s.tombstones.pruned = func(invalidation.VersionVector) {}
+	s.tombstones.evicted = s.tombstones.pruned
 	s.invalidate("k", invalidation.VersionVector{{Boot: 1, Seq: 1}})
 	f, _, err := s.flights.join(fetchFlight, "k", 0, false, anyJoiner)
 	if err != nil {
@@ -72,6 +73,7 @@ func TestPrunedTombstoneStillRejectsOldValue(t *testing.T) {
 func TestFlightThatEndsWithNewerValueIsNotSuperseded(t *testing.T) {
 	s := newStore(testConfig(), nil)
 	s.tombstones.pruned = func(invalidation.VersionVector) {}
+	s.tombstones.evicted = s.tombstones.pruned
 	f, _, err := s.flights.join(fetchFlight, "k", 0, false, anyJoiner)
 	if err != nil {
 		t.Fatal(err)
@@ -90,6 +92,7 @@ func TestFlightThatEndsWithNewerValueIsNotSuperseded(t *testing.T) {
 func TestSeenClearHidesOlderValues(t *testing.T) {
 	s := newStore(testConfig(), nil)
 	s.tombstones.pruned = func(invalidation.VersionVector) {}
+	s.tombstones.evicted = s.tombstones.pruned
 	for i := range 2000 { // a Clear takes some time to supersede these flights
 		if _, started, err := s.flights.join(loadFlight, fmt.Sprint("other-", i), 0, true, anyJoiner); !started || err != nil {
 			t.Fatal(err)

@@ -23,6 +23,7 @@ type tombstones struct {
 
 	// In a cache on a node.
 	pruned  func(invalidation.VersionVector) // called with pruned tombstones, before a fetch can miss them
+	evicted func(invalidation.VersionVector) // the same for those that make room for others
 	arrived func(invalidation.ID) bool       // reports whether an invalidation is applied in this process
 
 	wide      sync.Mutex                                 // held while the fields below change, and while a Clear or RemovePrefix is applied
@@ -81,20 +82,20 @@ func (t *tombstones) hasLocked(sh *shard, key string, news invalidation.VersionV
 
 // addLocked adds invalidations to the tombstone of a key. That then refers to the memory of the key's string.
 func (t *tombstones) addLocked(sh *shard, key string, news invalidation.VersionVector) {
-	t.pruned(sh.tombstones.add(key, news, clock.Now()))
+	t.evicted(sh.tombstones.add(key, news, clock.Now()))
 }
 
 // addWideLocked adds the tombstone of all keys that begin with prefix. The caller holds wide.
 func (t *tombstones) addWideLocked(prefix string, id invalidation.ID) {
 	if prefix == "" {
 		kept, rest := t.wideVersion("").Merge(invalidation.VersionVector{id}).Truncate()
-		t.pruned(rest)
+		t.evicted(rest)
 		t.clearedAt = clock.Now()
 		t.clears.Store(&kept)
 		return
 	}
 	all := append(slices.Clip(t.allPrefixes()), prefixTombstone{prefix, id, clock.Now()})
-	t.keepPrefixesLocked(all, max(len(all)-invalidation.MaxPrefixes, 0))
+	t.keepPrefixesLocked(all, max(len(all)-invalidation.MaxPrefixes, 0), t.evicted)
 }
 
 func (t *tombstones) allPrefixes() []prefixTombstone {
@@ -105,9 +106,9 @@ func (t *tombstones) allPrefixes() []prefixTombstone {
 }
 
 // keepPrefixesLocked prunes the first n of these tombstones, and keeps the others.
-func (t *tombstones) keepPrefixesLocked(all []prefixTombstone, n int) {
+func (t *tombstones) keepPrefixesLocked(all []prefixTombstone, n int, pruned func(invalidation.VersionVector)) {
 	for _, p := range all[:n] {
-		t.pruned(invalidation.VersionVector{p.id})
+		pruned(invalidation.VersionVector{p.id})
 	}
 	if all = all[n:]; len(all) == 0 {
 		t.prefixes.Store(nil)
@@ -125,7 +126,7 @@ func (t *tombstones) prune(before int64) {
 	for old < len(all) && all[old].at < before {
 		old++
 	}
-	t.keepPrefixesLocked(all, old)
+	t.keepPrefixesLocked(all, old, t.pruned)
 	if clears := t.clears.Load(); clears != nil && t.clearedAt < before {
 		t.pruned(*clears)
 		t.clears.Store(nil)

@@ -48,6 +48,14 @@ type answer struct {
 
 // push sends the first parcels of a batch, as many as fit into a request.
 func (k *courier) push(ctx context.Context, batch []*parcel, holdersOnly bool) (a answer, err error) {
+	err = k.withApplied(func(applied func() *wire.VersionVector) error {
+		a, err = k.pushOnce(ctx, batch, holdersOnly, applied)
+		return err
+	})
+	return a, err
+}
+
+func (k *courier) pushOnce(ctx context.Context, batch []*parcel, holdersOnly bool, applied func() *wire.VersionVector) (a answer, err error) {
 	c, protocol := batch[0].cache, k.mover.cluster.Protocol()
 	if k.mark == 0 {
 		if err = k.probe(ctx, c); err != nil && !isFinal(err) {
@@ -55,7 +63,7 @@ func (k *courier) push(ctx context.Context, batch []*parcel, holdersOnly bool) (
 		}
 	}
 	// First the watermarks: later invalidations are in the versions of the entries.
-	push := &wire.Push{Applied: protocol.WatermarksFor(k.watermarks).ToWire(), HoldersOnly: holdersOnly}
+	push := &wire.Push{Applied: applied(), HoldersOnly: holdersOnly}
 	start, size := clock.Now(), 0
 	var indexes []int // of the parcels, by entry of the push
 	for i := 0; i < len(batch) && size < pushBytes; i++ {
@@ -98,8 +106,25 @@ func (a *answer) read(receipt *wire.Receipt, indexes []int) {
 
 // probe sends a push without entries. It shows whether the peer would accept some, and asks for its clock.
 func (k *courier) probe(ctx context.Context, c Cache) error {
-	_, err := k.request(ctx, c, &wire.Push{Applied: k.mover.cluster.Protocol().WatermarksFor(k.watermarks).ToWire()}, 0, 0)
-	return err
+	return k.withApplied(func(applied func() *wire.VersionVector) error {
+		_, err := k.request(ctx, c, &wire.Push{Applied: applied()}, 0, 0)
+		return err
+	})
+}
+
+// withApplied calls send, which gets the invalidations that this process has applied from its argument. They are
+// abridged at first. If the peer refuses that, send is called again with the whole list.
+func (k *courier) withApplied(send func(applied func() *wire.VersionVector) error) error {
+	protocol, abridged := k.mover.cluster.Protocol(), false
+	err := send(func() *wire.VersionVector {
+		applied := protocol.AppliedBriefly(k.peer, k.watermarks)
+		abridged = applied.IsAbridged()
+		return applied.ToWire()
+	})
+	if refused, ok := errors.AsType[*wire.RefusedError](err); !ok || refused.Status != wire.Status_BEHIND || !abridged {
+		return err
+	}
+	return send(func() *wire.VersionVector { return protocol.AppliedFor(k.watermarks).ToWire() })
 }
 
 // request sends a push whose entries had their TTLs at a given time, or later. The peer finds out by its own
@@ -117,7 +142,8 @@ func (k *courier) request(ctx context.Context, c Cache, push *wire.Push, size in
 	resp, err := c.Push(ctx, k.peer, push, pushTimeout+transport.TransferTime(size))
 	k.mark, k.markAt = resp.GetMark(), clock.Now() // 0 after an error: another process may answer next
 	if refused := resp.GetSync(); refused != nil {
-		k.watermarks, _ = invalidation.ParseHorizon(refused.GetApplied())
+		theirs, _ := invalidation.ParseSummary(refused.GetApplied())
+		k.watermarks = theirs.Listed()
 	}
 	return resp, err
 }

@@ -2,6 +2,7 @@ package invalidation
 
 import (
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -280,13 +281,14 @@ func (a *antiEntropy) sync(peer string) error {
 		}
 		missing, again := a.protocol.log.merge(s)
 		if len(missing) > 0 {
-			a.recover(peer, s.applied, missing)
+			a.recover(peer, s.applied.listed, missing)
 			again = again || !a.protocol.log.covers(s.applied) // the rest was behind a gap
 		}
+		a.protocol.log.boundSkipped(a.protocol.env.DropAll)
 		if theirs == nil && !a.protocol.log.covers(s.applied) {
 			again = true // the response may have been full of retired processes' invalidations
 		}
-		theirs = s.applied
+		theirs = append(VersionVector{}, s.applied.listed...) // not nil
 		switch {
 		case again:
 		case s.unknown:
@@ -303,13 +305,25 @@ func (a *antiEntropy) sync(peer string) error {
 // are known. A process that has just started first learns where to begin.
 func (a *antiEntropy) request(peer string, theirs VersionVector) (*syncResult, error) {
 	p := a.protocol
-	for {
+	for whole := false; ; {
 		bootstrap, asked := p.log.bootstrapping(), clock.Now()
+		var applied Summary
+		if whole || bootstrap {
+			applied = p.AppliedFor(theirs)
+		} else {
+			applied = p.AppliedBriefly(peer, theirs)
+		}
 		resp, err := call(p.env, peer, &wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{
-			Applied: p.log.watermarksFor(theirs).ToWire(), Beyond: rangesToWire(p.log.beyond()), Bootstrap: bootstrap,
+			Applied: applied.ToWire(), Beyond: rangesToWire(p.log.beyond()), Bootstrap: bootstrap,
 		}}}, syncTimeout)
-		if err != nil {
+		switch {
+		case err != nil:
 			return nil, err
+		case resp.GetSync().GetDiffers() && !applied.abridged:
+			return nil, fmt.Errorf("%w: the peer refuses the digest of a request that has none", wire.ErrMalformed)
+		case resp.GetSync().GetDiffers():
+			whole = true
+			continue
 		}
 		s, err := parseSyncResponse(resp.GetSync())
 		if err != nil {
@@ -330,14 +344,16 @@ func (a *antiEntropy) request(peer string, theirs VersionVector) (*syncResult, e
 			}
 			return s, nil
 		}
-		p.log.bootstrap(s.start, p.env.DropAll)
+		p.log.bootstrap(s.start, resp.GetSync().GetForgotten(), p.env.DropAll)
 	}
 }
 
 // hear notes what a peer says of its own invalidations, and what it believes of this process's.
 func (a *antiEntropy) hear(peer string, s *syncResult) {
 	p := a.protocol
-	watermark := s.applied.Of(s.own.Boot)
+	p.log.noteBoot(peer, s.own.Boot)
+	p.log.noteRelease(peer, s.applied)
+	watermark := s.applied.of(s.own.Boot)
 	if p.env.Counts(peer, s.own.Boot) && p.log.hear(peer, s.own, watermark) {
 		p.log.flush(ofAnyCache(seqRange{s.own.Boot, 1, watermark}), p.env.DropAll)
 	}
@@ -382,6 +398,7 @@ func (a *antiEntropy) skipGaps() {
 	if len(p.log.gaps(GapTimeout, p.env.Alive)) == 0 {
 		return
 	}
+	defer p.log.boundSkipped(p.env.DropAll)
 	peers := p.Recipients().Peers
 	responded, incomplete := a.syncAll(peers)
 	if responded == len(peers) {

@@ -1,10 +1,6 @@
 package invalidation
 
-import (
-	"slices"
-
-	"github.com/peercache/peercache/internal/clock"
-)
+import "slices"
 
 // Bounds of sequence numbers. A peer with a bug may name invalidations that do not exist. If this
 // process took them for applied, it would miss the real ones with these numbers. If it waited for
@@ -38,11 +34,12 @@ func (l *log) hear(peer string, own ID, watermark uint64) (misled bool) {
 	if !jumps(own.Seq, l.reachLocked(own.Boot)) {
 		return false
 	}
-	p := l.progressLocked(own.Boot)
-	l.forgetLostLocked(p)
-	*p = *newProgress()
-	p.horizon = watermark // the caller raises the rest to it
-	l.horizonVersion.Add(1)
+	l.changeLocked(own.Boot, func(p *progress) {
+		l.forgetLostLocked(p)
+		*p = *newProgress()
+		l.setSkippedLocked(own.Boot, nil)
+		l.setHorizonLocked(own.Boot, watermark) // the caller raises the rest to it
+	})
 	l.entries = slices.DeleteFunc(l.entries[l.start:], func(i *Invalidation) bool {
 		if i.Boot == own.Boot {
 			l.bytes -= i.size()
@@ -53,17 +50,20 @@ func (l *log) hear(peer string, own ID, watermark uint64) (misled bool) {
 	return true
 }
 
-// retain forgets the IDs of peers that are no longer members.
+// retain forgets what it knows of peers that are no longer members.
 func (l *log) retain(members []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	said := make(map[string]ID, len(l.said))
+	said, peers := make(map[string]ID, len(l.said)), make(map[string]peerNote, len(l.peers))
 	for _, peer := range members {
 		if own, heard := l.said[peer]; heard {
 			said[peer] = own
 		}
+		if note, known := l.peers[peer]; known {
+			peers[peer] = note
+		}
 	}
-	l.said = said
+	l.said, l.peers = said, peers
 }
 
 // reachLocked returns the highest number of a process that has arrived or was skipped.
@@ -130,11 +130,12 @@ func (p *Protocol) Believes(id ID, peer string) bool {
 
 // misled reports whether this process believes far higher numbers of a peer than the peer's watermarks
 // have. Then it has to hear the peer.
-func (p *Protocol) misled(peer string, theirs VersionVector) bool {
+func (p *Protocol) misled(peer string, theirs Summary) bool {
 	p.log.mu.Lock()
 	var far []uint64
-	for boot := range p.log.boots {
-		if reach := p.log.reachLocked(boot); reach > maxJump && jumps(theirs.Of(boot), reach) { // rare
+	for boot := range p.log.comparedLocked(theirs) {
+		upTo, _ := p.log.readLocked(theirs, boot)
+		if reach := p.log.reachLocked(boot); reach > maxJump && jumps(upTo, reach) { // rare
 			far = append(far, boot)
 		}
 	}
@@ -150,13 +151,9 @@ func (l *log) leaveOut(seq uint64) {
 	if seq <= l.seq || jumps(l.seq, seq) {
 		return
 	}
-	p := l.progressLocked(l.boot)
-	if n := len(p.outOfOrder); n > 0 && p.outOfOrder[n-1].last == l.seq {
-		p.outOfOrder[n-1].last = seq
-	} else {
-		p.outOfOrder = append(p.outOfOrder, seqRange{l.boot, l.seq + 1, seq})
-	}
-	p.advance()
-	p.heardAt = clock.Now() // peers have to learn of it
+	l.changeLocked(l.boot, func(p *progress) { // which also makes this process sync: peers have to learn of it
+		p.outOfOrder = p.outOfOrder.union(rangeOf(l.boot, l.seq+1, seq))
+		p.advance()
+	})
 	l.seq = seq
 }

@@ -140,7 +140,7 @@ func (c *cluster) checkRecovered(all []*process) {
 	time.Sleep(2 * TombstoneTTL)
 	for i, p := range all {
 		p.Pruned(p.Watermarks())
-		horizon, _ := p.log.horizon()
+		horizon, _ := p.log.horizon(0)
 		for j, q := range all {
 			if !q.Covers(horizon) {
 				c.t.Errorf("process %d does not answer %d: it has applied %v, not %v", j, i, q.Watermarks(), horizon)
@@ -189,7 +189,7 @@ func TestMisledProcessAsksPeerThatSyncs(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if horizon, _ := a.log.horizon(); len(horizon) > 0 {
+		if horizon, _ := a.log.horizon(0); len(horizon.listed) > 0 {
 			t.Errorf("horizon = %v, want none", horizon)
 		}
 	})

@@ -29,9 +29,6 @@ const (
 	// applied too, and requested once more: a process always tracks all of its own.
 	maxOutOfOrder = 1 << 12
 
-	// maxSkipped bounds the skipped IDs of a process that are remembered.
-	maxSkipped = 1 << 10
-
 	// MaxBoots bounds the processes whose IDs are told apart and sent, dead ones included:
 	// 200 of them restarted twenty times (arbitrary). Beyond it, the process that was heard of
 	// longest ago is retired: only its watermark is kept, for maxRetired processes (1.5 MiB;
@@ -49,25 +46,37 @@ type log struct {
 	notifyLater func(*Invalidation) // tells the user's code of one that this process had missed
 	maxEntries  int                 // maxLogEntries, except in tests
 
-	horizonVersion              atomic.Uint64 // changes whenever the horizon is raised
-	recovered, skipped, flushes atomic.Int64  // see Stats
+	horizonVersion            atomic.Uint64 // changes whenever the horizon does
+	recovered, skips, flushes atomic.Int64  // see Stats
 
-	mu           sync.Mutex // guards the fields below; a leaf: stores call raiseHorizon under theirs
-	seq          uint64     // of the last ID that was drawn here
-	boots        map[uint64]*progress
-	said         map[string]ID              // by URL: the last ID that a peer has drawn, as it says itself (bounds.go)
-	retired      map[uint64]uint64          // watermarks of processes that are not in boots
-	retiredOrder []uint64                   // the oldest first
-	entries      []*Invalidation            // the oldest first, from start on
-	applying     map[*Invalidation]struct{} // those that caches may have applied, and that are not marked yet
-	start        int
-	bytes        int  // of the entries
-	lostCaches   int  // in lost of all processes
-	bootstrapped bool // it has learned from a peer where to begin, or was the first
+	mu              sync.Mutex // guards the fields below; a leaf: stores call raiseHorizon under theirs
+	seq             uint64     // of the last ID that was drawn here
+	boots           map[uint64]*progress
+	unsettled       map[uint64]*progress       // those of boots with an open gap, or a horizon beyond the watermark: few at any time
+	changedAt       int64                      // when an invalidation was last applied or skipped
+	skipped         map[uint64]seqSet          // below the watermarks, also of retired processes; the sets are replaced, never changed
+	skippedRanges   int                        // in all of these
+	digest          uint64                     // of all watermarks and skipped numbers: see digestOfLocked
+	forgottenDigest uint64                     // its part that is of processes which are not even retired any more
+	horizonChanges  []horizonChange            // in order; it has the latest of each process, and some outdated ones
+	peers           map[string]peerNote        // by URL
+	said            map[string]ID              // by URL: the last ID that a peer has drawn, as it says itself (bounds.go)
+	retired         map[uint64]uint64          // watermarks of processes that are not in boots
+	retiredOrder    []uint64                   // the oldest first
+	entries         []*Invalidation            // the oldest first, from start on
+	applying        map[*Invalidation]struct{} // those that caches may have applied, and that are not marked yet
+	start           int
+	bytes           int  // of the entries
+	lostCaches      int  // in lost of all processes
+	bootstrapped    bool // it has learned from a peer where to begin, or was the first
 }
 
 func newLog(boot uint64, toCache func(*Invalidation)) *log {
-	return &log{boot: boot, toCache: toCache, notifyLater: func(*Invalidation) {}, maxEntries: maxLogEntries, boots: make(map[uint64]*progress), applying: make(map[*Invalidation]struct{})}
+	return &log{
+		boot: boot, toCache: toCache, notifyLater: func(*Invalidation) {}, maxEntries: maxLogEntries, changedAt: clock.Past,
+		boots: make(map[uint64]*progress), unsettled: make(map[uint64]*progress), skipped: make(map[uint64]seqSet),
+		peers: make(map[string]peerNote), applying: make(map[*Invalidation]struct{}),
+	}
 }
 
 // draw returns an invalidation with a new ID of this process. The caller must apply it, or
@@ -126,24 +135,45 @@ func (l *log) addLocked(i *Invalidation) {
 
 // markLocked notes that an invalidation is applied.
 func (l *log) markLocked(id ID) {
-	p := l.progressLocked(id.Boot)
-	switch {
-	case id.Seq <= p.watermark:
-		delete(p.skipped, id.Seq)
-	case id.Seq == p.watermark+1:
-		p.watermark++
-		p.advance()
-	case p.outOfOrder.has(id.Seq):
-	case len(p.outOfOrder) < maxOutOfOrder || id.Boot == l.boot:
-		if !p.hasGap() {
-			p.gapSince = clock.Now()
+	l.changeLocked(id.Boot, func(p *progress) {
+		switch {
+		case id.Seq <= p.watermark:
+			l.setSkippedLocked(id.Boot, l.skipped[id.Boot].without(rangeOf(id.Boot, id.Seq, id.Seq)))
+		case id.Seq == p.watermark+1:
+			p.raiseTo(id.Seq)
+		case p.outOfOrder.has(id.Seq):
+		case len(p.outOfOrder) < maxOutOfOrder || id.Boot == l.boot:
+			if !p.hasGap() {
+				p.gapSince = l.changedAt
+			}
+			p.outOfOrder.add(id)
+		default:
+			p.forgotten = max(p.forgotten, id.Seq)
+			return // peers send it again and again, which must not keep the gap open
 		}
-		p.outOfOrder.add(id)
-	default:
-		p.forgotten = max(p.forgotten, id.Seq)
-		return // peers send it again and again, which must not keep the gap open
+		p.heardAt = l.changedAt
+		p.earlier.note(p.watermark, l.changedAt)
+	})
+}
+
+// changeLocked lets change alter what is applied or skipped of a process. Every such change goes through here, so that
+// no request has to look at all processes that there ever were.
+func (l *log) changeLocked(boot uint64, change func(p *progress)) {
+	p := l.progressLocked(boot)
+	l.changedAt = clock.Now()
+	l.digest -= l.digestOfLocked(boot)
+	change(p)
+	l.digest += l.digestOfLocked(boot)
+	l.classifyLocked(boot, p)
+}
+
+// classifyLocked keeps unsettled up to date after a change of a process's progress.
+func (l *log) classifyLocked(boot uint64, p *progress) {
+	if p.hasGap() || p.horizon > p.watermark {
+		l.unsettled[boot] = p
+	} else {
+		delete(l.unsettled, boot)
 	}
-	p.heardAt = clock.Now()
 }
 
 // applied reports whether an invalidation is applied.
@@ -167,22 +197,18 @@ func (l *log) appliedAll(v VersionVector) bool {
 }
 
 func (l *log) appliedLocked(id ID) bool {
+	if id.Seq <= l.watermarkLocked(id.Boot) {
+		return !l.skipped[id.Boot].has(id.Seq)
+	}
 	p := l.boots[id.Boot]
-	if p == nil {
-		return id.Seq <= l.retired[id.Boot]
-	}
-	if id.Seq <= p.watermark {
-		_, skipped := p.skipped[id.Seq]
-		return !skipped
-	}
-	return p.outOfOrder.has(id.Seq)
+	return p != nil && p.outOfOrder.has(id.Seq)
 }
 
 // beyond returns the IDs that are applied beyond the watermarks.
 func (l *log) beyond() (all []seqRange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, p := range l.boots {
+	for _, p := range l.unsettled {
 		if len(all)+len(p.outOfOrder) > maxBeyond {
 			break // peers send some that they need not
 		}
@@ -208,121 +234,15 @@ func (l *log) watermarksLocked() VersionVector {
 	return all
 }
 
-// begun returns the highest ID that is known of each process that is not retired.
-func (l *log) begun() VersionVector {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	all := make(VersionVector, 0, len(l.boots))
-	for boot, p := range l.boots {
-		if seq := max(p.received, p.watermark, p.horizon); seq > 0 {
-			all = append(all, ID{boot, seq})
-		}
-	}
-	return all
-}
-
-// watermarksFor returns the watermarks for a peer that has told its own. First come those of the
-// processes that the peer tells apart, which may be retired here. The others follow, up to MaxBoots.
-func (l *log) watermarksFor(peer VersionVector) VersionVector {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	var all VersionVector
-	told := make(map[uint64]bool, len(peer))
-	for _, id := range peer {
-		told[id.Boot] = true
-		if watermark := l.watermarkLocked(id.Boot); watermark > 0 {
-			all = append(all, ID{id.Boot, watermark})
-		}
-	}
-	for _, id := range l.watermarksLocked() {
-		if !told[id.Boot] && len(all) < MaxBoots {
-			all = append(all, id)
-		}
-	}
-	return all
-}
-
-// covers reports whether all of a set are applied, and all before them.
-func (l *log) covers(v VersionVector) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, id := range v {
-		if l.watermarkLocked(id.Boot) < id.Seq {
-			return false
-		}
-	}
-	return true
-}
-
-// coveredBy reports whether watermarks cover the horizon.
-func (l *log) coveredBy(watermarks VersionVector) bool {
-	has := make(map[uint64]uint64, len(watermarks))
-	for _, id := range watermarks {
-		has[id.Boot] = id.Seq
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for boot, p := range l.boots {
-		if p.horizon > has[boot] {
-			return false
-		}
-	}
-	return true
-}
-
-// horizon returns the highest ID of each process whose tombstone may have been pruned, and
-// the version of this answer.
-func (l *log) horizon() (VersionVector, uint64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	var all VersionVector
-	for boot, p := range l.boots {
-		if p.horizon > 0 {
-			all = append(all, ID{boot, p.horizon})
-		}
-	}
-	return all, l.horizonVersion.Load()
-}
-
-// prune raises the horizon to the IDs of tombstones that have been pruned. Those beyond all that has
-// arrived from their process do not count: only minimum versions have named them. No call has returned
-// nil for them, or this process would have them. Perhaps they do not exist.
-func (l *log) prune(pruned VersionVector) {
-	l.mu.Lock()
-	arrived := slices.DeleteFunc(slices.Clone(pruned), func(id ID) bool { return id.Seq > l.reachLocked(id.Boot) })
-	l.mu.Unlock()
-	l.raiseHorizon(arrived)
-}
-
-// raiseHorizon notes that tombstones with these IDs have been pruned. The IDs may be of any
-// key. So from then on, only peers that have applied them may answer a fetch.
-func (l *log) raiseHorizon(pruned VersionVector) {
-	if len(pruned) == 0 {
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, id := range pruned {
-		if p := l.progressLocked(id.Boot); p.horizon < id.Seq {
-			l.raiseHorizonLocked(p, id.Seq)
-		}
-	}
-}
-
-func (l *log) raiseHorizonLocked(p *progress, seq uint64) {
-	p.horizon = seq
-	l.horizonVersion.Add(1)
-}
-
 // since returns the invalidations of a cache in the log from a time on, the oldest first.
 // The horizon covers earlier ones, and those that the log has lost, from then on: the cache
 // has no tombstones of them.
 func (l *log) since(cache string, at int64) []*Invalidation {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, p := range l.boots {
+	for boot, p := range l.boots {
 		if p.horizon < p.logPruned {
-			l.raiseHorizonLocked(p, p.logPruned)
+			l.setHorizonLocked(boot, p.logPruned)
 		}
 	}
 	var recent []*Invalidation
@@ -333,7 +253,7 @@ func (l *log) since(cache string, at int64) []*Invalidation {
 		if i.at >= at {
 			recent = append(recent, i)
 		} else if p := l.boots[i.Boot]; p != nil && p.horizon < i.Seq {
-			l.raiseHorizonLocked(p, i.Seq)
+			l.setHorizonLocked(i.Boot, i.Seq)
 		}
 	}
 	return recent
@@ -378,10 +298,11 @@ func (l *log) retireOldestLocked() {
 	}
 	l.forgetLostLocked(found)
 	delete(l.boots, oldest)
+	delete(l.unsettled, oldest)
 	l.retireLocked(oldest, found.watermark)
 }
 
-// retireLocked keeps only the watermark of a process.
+// retireLocked keeps only the watermark and the skipped numbers of a process. It does not change the digest.
 func (l *log) retireLocked(boot, watermark uint64) {
 	if l.retired == nil {
 		l.retired = make(map[uint64]uint64)
@@ -391,7 +312,10 @@ func (l *log) retireLocked(boot, watermark uint64) {
 	}
 	l.retired[boot] = watermark
 	if len(l.retiredOrder) > maxRetired {
-		delete(l.retired, l.retiredOrder[0])
+		oldest := l.retiredOrder[0]
+		l.forgottenDigest += l.digestOfLocked(oldest) // which stays in the digest: peers forget in another order
+		l.setSkippedLocked(oldest, nil)
+		delete(l.retired, oldest)
 		l.retiredOrder = l.retiredOrder[1:]
 	}
 }
@@ -411,12 +335,12 @@ func (l *log) needsSync() bool {
 	now := clock.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, p := range l.boots {
-		if time.Duration(now-max(p.heardAt, p.skippedAt)) < TombstoneTTL || p.hasGap() {
+	for _, p := range l.unsettled {
+		if p.hasGap() {
 			return true
 		}
 	}
-	return !l.bootstrapped
+	return !l.bootstrapped || clock.After(l.changedAt, TombstoneTTL) > now
 }
 
 // empty reports whether there never was an invalidation.
@@ -438,7 +362,7 @@ func (l *log) lag() (longest time.Duration) {
 	now := clock.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, p := range l.boots {
+	for _, p := range l.unsettled {
 		if p.hasGap() {
 			longest = max(longest, time.Duration(now-p.gapSince))
 		}

@@ -81,7 +81,7 @@ func TestGapsOfAnyLengthAreSkippedAtOnce(t *testing.T) {
 		if got := l.watermarks().Of(other); got != 1<<61 {
 			t.Errorf("watermark = %d after the gaps were skipped, want %d", got, uint64(1<<61))
 		}
-		s := l.respond(nil, nil, false)
+		s := l.respond(Summary{}, nil, false)
 		if ParseVersionVector(s.GetThrough()).Of(other) != 1<<61 || len(s.GetInvalidations()) != 3 {
 			t.Errorf("the response to an empty log goes through %v with %d invalidations, want through %d with 3",
 				s.GetThrough(), len(s.GetInvalidations()), uint64(1<<61))
@@ -149,11 +149,11 @@ func TestInvalidationThatNeverArrivedRaisesNoHorizon(t *testing.T) {
 	q := newTestLog()
 	applyAll(q, other, 1, 3)
 	q.prune(VersionVector{{other, 4}, {99, 1}})
-	if horizon, _ := q.horizon(); len(horizon) > 0 {
+	if horizon, _ := q.horizon(0); len(horizon.listed) > 0 {
 		t.Errorf("horizon = %v, want none", horizon)
 	}
 	q.prune(VersionVector{{other, 3}})
-	if horizon, _ := q.horizon(); horizon.Of(other) != 3 {
+	if horizon, _ := q.horizon(0); horizon.of(other) != 3 {
 		t.Errorf("horizon = %v, want 3 of %d", horizon, uint64(other))
 	}
 }
@@ -181,8 +181,8 @@ func TestNewCacheRaisesHorizonToLostEntries(t *testing.T) {
 	if got := len(l.since("c", clock.Past)); got == n || got == 0 {
 		t.Fatalf("the log has %d of %d invalidations, want it to have overflowed", got, n)
 	}
-	if horizon, _ := l.horizon(); horizon.Of(other) < n-maxLogEntries {
-		t.Errorf("horizon = %d, want at least %d", horizon.Of(other), n-maxLogEntries)
+	if horizon, _ := l.horizon(0); horizon.of(other) < n-maxLogEntries {
+		t.Errorf("horizon = %d, want at least %d", horizon.of(other), n-maxLogEntries)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestLogIsBounded(t *testing.T) {
 	if entries, bytes := l.size(); bytes > maxLogBytes || entries == 0 {
 		t.Errorf("the log has %d bytes in %d entries, want at most %d", bytes, entries, maxLogBytes)
 	}
-	s := l.respond(VersionVector{{other, 1}}, nil, false)
+	s := l.respond(SummaryOf(VersionVector{{other, 1}}), nil, false)
 	if len(s.GetPruned()) != 1 || s.GetPruned()[0].GetFirst() != 2 {
 		t.Errorf("pruned = %v, want a range from 2 on", s.GetPruned())
 	}

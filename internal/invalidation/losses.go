@@ -25,6 +25,9 @@ const (
 type loss struct {
 	seqRange
 	caches []string // that they may be of; none: of any. Earlier releases name none
+
+	// skipped are the numbers that the peer which reports the loss has skipped. To empty caches does not make up for them.
+	skipped seqSet
 }
 
 // ofAnyCache returns ranges as losses whose caches are not known.
@@ -36,14 +39,14 @@ func ofAnyCache(ranges ...seqRange) []loss {
 	return losses
 }
 
-// parseLosses returns the pruned ranges of a peer that are not empty.
-func parseLosses(list []*wire.Range) (losses []loss, err error) {
+// parseLosses returns the pruned ranges of a peer that are not empty. applied is what that peer has applied.
+func parseLosses(list []*wire.Range, applied Summary) (losses []loss, err error) {
 	for _, w := range list {
 		if slices.ContainsFunc(w.GetCaches(), func(name string) bool { return !validCache.MatchString(name) }) {
 			return nil, fmt.Errorf("%w: the name of a cache in a pruned range", wire.ErrMalformed)
 		}
 		if r, ok := parseRange(w); ok {
-			losses = append(losses, loss{r, w.GetCaches()})
+			losses = append(losses, loss{r, w.GetCaches(), applied.skipped[r.boot]})
 		}
 	}
 	return losses, nil
@@ -107,14 +110,14 @@ func (l *log) missing(losses []loss) (left []loss) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range losses {
-		watermark := l.watermarkLocked(r.boot)
-		if watermark >= r.last {
+		lacking := l.unappliedLocked(r.boot, r.last).without(r.skipped)
+		if watermark := l.watermarkLocked(r.boot); r.first-1 > watermark {
+			r.first, r.caches = watermark+1, nil // a flush passes those before the range too
+		}
+		if lacking = lacking.without(rangeOf(r.boot, 1, r.first-1)); len(lacking) == 0 {
 			continue
 		}
-		if r.first-1 > watermark {
-			r.caches = nil // a flush skips those before the range too
-		}
-		r.first = max(r.first, watermark+1)
+		r.first = lacking[0].first
 		left = append(left, r)
 	}
 	return left
@@ -139,29 +142,43 @@ func narrow(losses, others []loss) {
 // must drop everything. First it raises the horizon, so that only peers that have applied the ranges may answer a fetch.
 func (l *log) flush(losses []loss, dropAll func()) {
 	var last VersionVector
-	var caches []string
-	known := true
 	for _, r := range losses {
-		last, caches = append(last, ID{r.boot, r.last}), append(caches, r.caches...)
-		known = known && len(r.caches) > 0
+		last = append(last, ID{r.boot, r.last})
 	}
 	l.raiseHorizon(last)
-	if known {
-		slices.Sort(caches)
-		for _, cache := range slices.Compact(caches) {
-			allKeys := NewInvalidation(ID{}, cache, nil)
-			l.toCache(allKeys)
-			l.notifyLater(allKeys)
-		}
-	} else {
-		dropAll()
-	}
+	l.emptyCaches(losses, dropAll)
 	l.flushes.Add(1)
+	if l.markFlushed(losses) {
+		l.emptyCaches(losses, dropAll) // until now, the horizon let peers answer that have skipped the same
+	}
+}
+
+func (l *log) emptyCaches(losses []loss, dropAll func()) {
+	var caches []string
+	for _, r := range losses {
+		if len(r.caches) == 0 {
+			dropAll()
+			return
+		}
+		caches = append(caches, r.caches...)
+	}
+	slices.Sort(caches)
+	for _, cache := range slices.Compact(caches) {
+		allKeys := NewInvalidation(ID{}, cache, nil)
+		l.toCache(allKeys)
+		l.notifyLater(allKeys)
+	}
+}
+
+// markFlushed makes losses count as applied, and reports whether some of them had been skipped.
+func (l *log) markFlushed(losses []loss) (wereSkipped bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range losses {
-		p := l.progressLocked(r.boot)
-		p.raiseTo(r.last)
-		l.loseLocked(p, r.last, r.caches...)
+		skipped := l.skipped[r.boot]
+		l.passLocked(r.seqRange, r.skipped)
+		l.loseLocked(l.progressLocked(r.boot), r.last, r.caches...)
+		wereSkipped = wereSkipped || len(skipped.without(l.skipped[r.boot])) > 0
 	}
+	return wereSkipped
 }

@@ -26,9 +26,9 @@ func catchUp(t *testing.T, l, peer *log) (emptied string) {
 			emptied += i.Cache
 		}
 	}
-	missing, _ := merge(t, l, travel(t, peer.respond(l.watermarks(), nil, false), new(wire.SyncResponse)))
+	missing, _ := merge(t, l, travel(t, peer.respond(l.appliedFor(nil), nil, false), new(wire.SyncResponse)))
 	l.flush(missing, func() { emptied += "*" })
-	if !l.covers(peer.watermarks()) {
+	if !l.covers(peer.appliedFor(nil)) {
 		t.Errorf("the watermarks are %v, want %v", l.watermarks(), peer.watermarks())
 	}
 	return emptied
@@ -50,7 +50,7 @@ func TestFlushEmptiesCachesOfLostInvalidations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l, next, peer := newTestLog(), newTestLog(), newTestLog()
 			peer.maxEntries = 2
-			peer.bootstrap(VersionVector{{other, c.start}}, func() {})
+			peer.bootstrap(SummaryOf(VersionVector{{other, c.start}}), 0, func() {})
 			applyTo(peer, caches, c.peer...)
 			applyTo(l, caches, c.own...)
 			applyTo(next, caches, c.own...)
@@ -121,7 +121,7 @@ func TestOtherPeerLimitsFlush(t *testing.T) {
 					applyAll(a.log, 100, seq+1)
 					applyAll(b.log, 100, seq+1)
 				}
-				if err := behind.CatchUp(a.url); err != nil || !behind.Covers(a.Watermarks()) {
+				if err := behind.CatchUp(a.url); err != nil || !behind.Covers(a.AppliedFor(nil)) {
 					t.Errorf("CatchUp = %v, with the watermarks %v", err, behind.Watermarks())
 				}
 				if n := behind.Stats().Flushes; n != int64(c.flushes) || behind.drops != c.drops {

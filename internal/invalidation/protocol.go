@@ -23,7 +23,10 @@
 //     dropped meanwhile (rollcall.go).
 //   - A process that missed it syncs: once a second with a random peer, and at once when it
 //     meets one (antientropy.go). The two compare their logs (sync.go). If no log has it any more,
-//     the process empties its cache (losses.go).
+//     the process empties its cache (losses.go). If no peer has it at all, the process skips it, and
+//     remembers that (skipped.go).
+//   - Messages say what their sender has applied in a [Summary], whose size does not grow with the age of
+//     the cluster (summary.go). Neither does that of the horizon (horizon.go).
 //   - A process that did not run for a while raises its [Fence], and serves nothing from
 //     memory before it has synced (fence.go).
 //   - A peer may name invalidations that do not exist. Their own process contradicts it
@@ -36,7 +39,6 @@ package invalidation
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -346,6 +348,9 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 				return resp
 			}
 		}
+		if len(list) > 0 {
+			p.log.noteBoot(peer, list[0].Boot)
+		}
 		for _, i := range list {
 			p.log.apply(i)
 		}
@@ -356,12 +361,13 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 			resp.Members = p.memberURLs(members)
 		}
 	case *wire.Request_Sync:
-		theirs, err := ParseHorizon(op.Sync.GetApplied())
+		theirs, err := ParseSummary(op.Sync.GetApplied())
 		if err != nil {
 			return refuse(err.Error())
 		}
 		beyond := parseRanges(op.Sync.GetBeyond())
-		p.log.leaveOut(theirs.Of(p.log.boot))
+		p.log.noteRelease(peer, theirs)
+		p.log.leaveOut(theirs.of(p.log.boot))
 		for _, r := range beyond {
 			if r.boot == p.log.boot {
 				p.log.leaveOut(r.last)
@@ -375,9 +381,11 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		resp.Sync = p.log.respond(theirs, beyond, op.Sync.GetBootstrap())
 		resp.Sync.MayBeSplit = p.mayBeSplit()
 		p.outbox.retryNow(peer)
-		if !p.log.covers(theirs) {
+		switch {
+		case resp.GetSync().GetDiffers(): // the peer repeats the request
+		case !p.log.covers(theirs):
 			p.antiEntropy.syncNow(peer)
-		} else if p.misled(peer, theirs) {
+		case p.misled(peer, theirs):
 			p.SyncSoon(peer)
 		}
 	default:
@@ -407,59 +415,6 @@ func (p *Protocol) Applied(id ID) bool { return p.log.applied(id) }
 // AppliedAll reports whether all of a key's minimum version are applied, also if the key's
 // tombstone has been pruned. To apply them again would drop values that were stored since.
 func (p *Protocol) AppliedAll(v VersionVector) bool { return p.log.appliedAll(v) }
-
-// Watermarks returns for each process the ID up to which its invalidations are applied.
-func (p *Protocol) Watermarks() VersionVector { return p.log.watermarks() }
-
-// WatermarksFor returns the watermarks for a peer that has told its own, if they are known. It
-// includes processes that only the peer still tells apart.
-func (p *Protocol) WatermarksFor(peer VersionVector) VersionVector { return p.log.watermarksFor(peer) }
-
-// Begun returns for each process the last invalidation of which this one has heard. It and all before it
-// have begun, whether or not they are applied here.
-func (p *Protocol) Begun() VersionVector { return p.log.begun() }
-
-// ParseBegun returns the result of a peer's Begun, to which it may have added a key's minimum version and an ID.
-func ParseBegun(w *wire.VersionVector) (VersionVector, error) {
-	if len(w.GetBoots()) > MaxBoots+MaxVersions+1 {
-		return nil, fmt.Errorf("%w: more than %d processes", wire.ErrMalformed, MaxBoots)
-	}
-	return ParseVersionVector(w), nil
-}
-
-// Covers reports whether all invalidations up to a peer's horizon are applied. If not, this
-// process must not answer the peer from memory, and should call SyncSoon.
-func (p *Protocol) Covers(horizon VersionVector) bool { return p.log.covers(horizon) }
-
-// CoveredBy reports whether a peer's watermarks cover the horizon of this process. If not,
-// entries from the peer may be older than tombstones that were pruned here.
-func (p *Protocol) CoveredBy(watermarks VersionVector) bool { return p.log.coveredBy(watermarks) }
-
-// Pruned notes that tombstones with these IDs are being pruned, and raises the horizon to
-// them. Stores call it before they release the lock under which they prune: a fetch must find
-// each ID in the key's tombstone or in the horizon.
-func (p *Protocol) Pruned(v VersionVector) { p.log.prune(v) }
-
-// Horizon returns the IDs up to which tombstones may have been pruned here, and the version of
-// this answer. Requests no longer have these IDs as minimum versions, so that only a peer
-// that covers the horizon may answer. The result is nil if the version is the known one;
-// versions begin at 0, with an empty horizon.
-func (p *Protocol) Horizon(known uint64) (*wire.VersionVector, uint64) {
-	if p.log.horizonVersion.Load() == known {
-		return nil, known
-	}
-	v, version := p.log.horizon()
-	return v.ToWire(), version
-}
-
-// ParseHorizon returns the horizon or the watermarks of a peer, nil if there are none. More
-// than MaxBoots processes are an error: to ignore some would hide missing invalidations.
-func ParseHorizon(w *wire.VersionVector) (VersionVector, error) {
-	if len(w.GetBoots()) > MaxBoots {
-		return nil, fmt.Errorf("%w: more than %d processes", wire.ErrMalformed, MaxBoots)
-	}
-	return ParseVersionVector(w), nil
-}
 
 // SyncSoon starts a sync with a peer whose request shows that this process has missed
 // invalidations. It starts one in 250 ms at most.
@@ -510,7 +465,7 @@ func (p *Protocol) Stats() Stats {
 		PartialErrors: p.partialErrors.Load(),
 		Pending:       p.outbox.pending.Load(),
 		Recovered:     p.log.recovered.Load(),
-		Skipped:       p.log.skipped.Load(),
+		Skipped:       p.log.skips.Load(),
 		Flushes:       p.log.flushes.Load(),
 		Pauses:        p.fence.count.Load(),
 		Lag:           p.log.lag(),

@@ -71,8 +71,8 @@ func TestVectorOfTooManyProcessesIsRefused(t *testing.T) {
 			v[i] = ID{uint64(i + 100), 1}
 		}
 		for n, ok := range map[int]bool{MaxBoots: true, MaxBoots + 1: false} {
-			if _, err := ParseHorizon(v[:n].ToWire()); (err == nil) != ok {
-				t.Errorf("ParseHorizon of %d processes: %v", n, err)
+			if _, err := ParseSummary(v[:n].ToWire()); (err == nil) != ok {
+				t.Errorf("ParseSummary of %d processes: %v", n, err)
 			}
 			resp := a.Serve(&wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{Applied: v[:n].ToWire()}}}, b.url)
 			if got := resp.GetStatus(); (got == wire.Status_OK) != ok {
@@ -95,7 +95,7 @@ func TestProcessThatIsBehindSyncs(t *testing.T) {
 		time.Sleep(DeliveryTimeout + 2*TombstoneTTL)
 		b.Pruned(b.Watermarks())
 		horizon, _ := b.Horizon(0)
-		v, err := ParseHorizon(horizon)
+		v, err := ParseSummary(horizon)
 		if err != nil || a.Covers(v) {
 			t.Fatalf("Covers = true, %v, want a peer that is behind", err)
 		}
@@ -269,7 +269,7 @@ func TestMissedInvalidationsAreRecoveredOrFlushed(t *testing.T) {
 				if third.holds("k1") || third.holds("kept") == lost || (third.Stats().Flushes > 0) != lost {
 					t.Errorf("holds(k1) = %v, holds(kept) = %v, %d flushes", third.holds("k1"), third.holds("kept"), third.Stats().Flushes)
 				}
-				if !third.Covers(a.Watermarks()) {
+				if !third.Covers(a.AppliedFor(nil)) {
 					t.Error("the process still misses something after a sync")
 				}
 			})
@@ -340,8 +340,8 @@ func TestGapOfDeadProcessStopsNoAnswers(t *testing.T) {
 		}
 		time.Sleep(2 * TombstoneTTL)
 		horizon, _ := a.Horizon(0)
-		if !b.Covers(ParseVersionVector(horizon)) || a.CatchUp(b.url) != nil {
-			t.Errorf("Covers = %v, CatchUp = %v, want true and nil", b.Covers(ParseVersionVector(horizon)), a.CatchUp(b.url))
+		if !b.Covers(SummaryOf(ParseVersionVector(horizon))) || a.CatchUp(b.url) != nil {
+			t.Errorf("Covers = %v, CatchUp = %v, want true and nil", b.Covers(SummaryOf(ParseVersionVector(horizon))), a.CatchUp(b.url))
 		}
 		if n := a.Stats().Flushes; (n > 0) != lost {
 			t.Errorf("everything was dropped %d times, want it only if invalidations are lost: %t", n, lost)

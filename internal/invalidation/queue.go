@@ -199,7 +199,7 @@ func (q *queue) attempt(carrier Carrier, batch []delivery, before int, mustSync 
 // not, the request makes the peer sync with this process.
 func (q *queue) ensureSynced(carrier Carrier, seq uint64) error {
 	p := q.outbox.protocol
-	resp, err := call(carrier, q.peer, &wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{Applied: p.log.watermarks().ToWire()}}}, attemptTimeout)
+	resp, err := call(carrier, q.peer, &wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{Applied: p.AppliedFor(nil).ToWire()}}}, attemptTimeout)
 	if err != nil {
 		return err
 	}

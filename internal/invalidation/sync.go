@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
@@ -22,95 +21,136 @@ const (
 
 	// maxBeyond bounds the ranges of applied IDs in a request.
 	maxBeyond = 2 * MaxBoots
-
-	// GapTimeout is how long a missing invalidation of a process that is gone is waited for. It
-	// counts from when the gap was noticed, or the process's last invalidation was applied if that
-	// is later. The missing one's call never returned nil, or a peer would have it.
-	GapTimeout = 10 * time.Second
-
-	// lossTimeout is how long it is waited for if not all peers can tell whether they have it. After
-	// TombstoneTTL the gap begins to keep peers from answering each other.
-	lossTimeout = TombstoneTTL
 )
 
-// respond returns the response to a peer with these watermarks, which has also applied the ranges
-// beyond them: the invalidations that are applied here and may not be there. A peer that
-// bootstraps gets its starting point instead: before all invalidations that have tombstones.
-func (l *log) respond(theirs VersionVector, beyond []seqRange, bootstrap bool) *wire.SyncResponse {
-	now := clock.Now()
+// respond returns the response to a peer that has applied theirs, and the ranges beyond its watermarks: the
+// invalidations that are applied here and may not be there. A peer that bootstraps gets its starting point instead:
+// before all invalidations that have tombstones.
+func (l *log) respond(theirs Summary, beyond []seqRange, bootstrap bool) *wire.SyncResponse {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := &wire.SyncResponse{Applied: l.watermarksLocked().ToWire(), Boot: l.boot, Drawn: l.seq}
+	r := &syncResponse{SyncResponse: &wire.SyncResponse{Boot: l.boot, Drawn: l.seq}, now: clock.Now()}
+	if !l.understandsLocked(theirs) {
+		r.Differs = true
+		return r.SyncResponse
+	}
+	r.Applied = l.differingLocked(theirs).ToWire()
 	if bootstrap {
-		s.Start = l.startLocked(now - int64(TombstoneTTL)).ToWire()
-		return s
-	}
-	has := make(map[uint64]uint64, len(theirs))
-	for _, id := range theirs {
-		has[id.Boot] = id.Seq
-	}
-	keys, bytes := 0, 0
-	add := func(i *Invalidation) bool {
-		if keys+len(i.Keys)+1 > maxSyncKeys || bytes+i.size() > maxSyncBytes {
-			return false
-		}
-		keys += len(i.Keys) + 1
-		bytes += i.size()
-		s.Invalidations = append(s.Invalidations, i.toAgedWire(now))
-		return true
+		r.Start, r.Forgotten = l.summaryLocked(l.startLocked(r.now-int64(TombstoneTTL))).ToWire(), l.forgottenDigest
+		return r.SyncResponse
 	}
 	var through VersionVector
-	names := 0
-	for boot, p := range l.boots {
-		from := has[boot]
-		if from >= p.watermark {
-			continue
+	for boot, p := range l.comparedLocked(theirs) {
+		upTo, skipped := l.readLocked(theirs, boot)
+		skipped = skipped.upTo(min(upTo, p.watermark)).without(l.skipped[boot]) // those that this process can fill
+		if upTo < p.watermark || len(skipped) > 0 {
+			through = append(through, ID{boot, r.addUpToWatermark(boot, p, upTo, skipped)})
 		}
-		if from < p.logPruned {
-			last := min(p.logPruned, p.watermark)
-			pruned := &wire.Range{Boot: boot, First: from + 1, Last: last}
-			if caches := p.cachesOf(from, last); names+len(caches) <= maxSyncCaches {
-				pruned.Caches, names = caches, names+len(caches)
-			}
-			s.Pruned = append(s.Pruned, pruned)
-			from = last
-		}
-		to := p.watermark
-		for seq := range p.entriesAfter(from) {
-			if !add(p.entries[seq]) {
-				to = seq - 1
-				break
-			}
-		}
-		through = append(through, ID{boot, to})
 	}
-	// Watermarks do not cover invalidations that were applied out of order. Those are sent too:
-	// their calls may have returned nil, and a peer that was away serves from memory once it has
-	// all of them.
+	r.Through = through.ToWire()
+	l.addBeyondWatermarksLocked(r, theirs, beyond)
+	return r.SyncResponse
+}
+
+// differingLocked returns what is applied here of the processes about which a peer may disagree, and of this one.
+func (l *log) differingLocked(theirs Summary) Summary {
+	var watermarks VersionVector
+	for boot, p := range l.comparedLocked(theirs) {
+		if boot != l.boot && p.watermark > 0 {
+			watermarks = append(watermarks, ID{boot, p.watermark})
+		}
+	}
+	if own := l.watermarkLocked(l.boot); own > 0 {
+		watermarks = append(watermarks, ID{l.boot, own})
+	}
+	return l.summaryLocked(watermarks)
+}
+
+// addBeyondWatermarksLocked adds the invalidations that were applied out of order. Their calls may have returned nil,
+// and a peer that was away serves from memory once it has all of them.
+func (l *log) addBeyondWatermarksLocked(r *syncResponse, theirs Summary, beyond []seqRange) {
 	applied := make(map[uint64]seqSet)
-	for _, r := range beyond {
-		applied[r.boot] = append(applied[r.boot], r)
+	for _, there := range beyond {
+		applied[there.boot] = append(applied[there.boot], there)
 	}
-	for boot, p := range l.boots {
-		s.Incomplete = s.Incomplete || p.forgotten > max(p.watermark, has[boot])
-		for seq := range p.outOfOrder.after(has[boot]) {
+	for boot, p := range l.unsettled {
+		upTo, skipped := l.readLocked(theirs, boot)
+		r.Incomplete = r.Incomplete || p.forgotten > max(p.watermark, upTo)
+		for seq := range p.outOfOrder.without(rangeOf(boot, 1, upTo).without(skipped)).after(0) {
 			if applied[boot].has(seq) {
 				continue
 			}
-			if i := p.entries[seq]; i == nil || !add(i) {
-				s.Incomplete = true
+			if i := p.entries[seq]; i == nil || !r.add(i) {
+				r.Incomplete = true
 				break
 			}
 		}
 	}
 	// A fetch may have named one that is being applied, and the peer syncs to get it.
 	for i := range l.applying {
-		if i.Seq > has[i.Boot] && !applied[i.Boot].has(i.Seq) {
-			add(i)
+		if upTo, skipped := l.readLocked(theirs, i.Boot); (i.Seq > upTo || skipped.has(i.Seq)) && !applied[i.Boot].has(i.Seq) {
+			r.add(i)
 		}
 	}
-	s.Through = through.ToWire()
-	return s
+}
+
+// A syncResponse is a response that is being filled, within its limits.
+type syncResponse struct {
+	*wire.SyncResponse
+	now                int64
+	keys, bytes, names int // see maxSyncKeys, maxSyncBytes and maxSyncCaches
+}
+
+// add adds an invalidation, and reports whether there was room.
+func (r *syncResponse) add(i *Invalidation) bool {
+	if r.keys+len(i.Keys)+1 > maxSyncKeys || r.bytes+i.size() > maxSyncBytes {
+		return false
+	}
+	r.keys += len(i.Keys) + 1
+	r.bytes += i.size()
+	r.Invalidations = append(r.Invalidations, i.toAgedWire(r.now))
+	return true
+}
+
+// addUpToWatermark adds the invalidations of one process that a peer lacks: those that it has skipped, and those after
+// its watermark. It returns the number up to which the response is complete.
+func (r *syncResponse) addUpToWatermark(boot uint64, p *progress, theirWatermark uint64, skipped seqSet) (through uint64) {
+	for _, seq := range p.entriesIn(skipped) {
+		if !r.add(p.entries[seq]) {
+			return seq - 1
+		}
+	}
+	lacking := skipped
+	if theirWatermark < p.watermark {
+		lacking = lacking.union(rangeOf(boot, theirWatermark+1, p.watermark))
+	}
+	if lost := lacking.upTo(p.logPruned); len(lost) > 0 {
+		pruned := &wire.Range{Boot: boot, First: lost[0].first, Last: lost[len(lost)-1].last}
+		if caches := p.cachesOf(pruned.GetFirst()-1, pruned.GetLast()); r.names+len(caches) <= maxSyncCaches {
+			pruned.Caches, r.names = caches, r.names+len(caches)
+		}
+		r.Pruned = append(r.Pruned, pruned)
+	}
+	for seq := range p.entriesAfter(min(max(theirWatermark, p.logPruned), p.watermark)) {
+		if !r.add(p.entries[seq]) {
+			return seq - 1
+		}
+	}
+	return p.watermark
+}
+
+// entriesIn returns those numbers of a set whose invalidations are in the log, in order.
+func (p *progress) entriesIn(set seqSet) (seqs []uint64) {
+	if len(set) == 0 {
+		return nil
+	}
+	for seq := range p.entries {
+		if set.has(seq) {
+			seqs = append(seqs, seq)
+		}
+	}
+	slices.Sort(seqs)
+	return seqs
 }
 
 // entriesAfter iterates over the sequence numbers of the log's entries after one, in order,
@@ -118,14 +158,7 @@ func (l *log) respond(theirs VersionVector, beyond []seqRange, bootstrap bool) *
 // entry may be too far away to count up to it.
 func (p *progress) entriesAfter(from uint64) iter.Seq[uint64] {
 	if p.watermark-from > uint64(len(p.entries)) {
-		seqs := make([]uint64, 0, len(p.entries))
-		for seq := range p.entries {
-			if seq > from && seq <= p.watermark {
-				seqs = append(seqs, seq)
-			}
-		}
-		slices.Sort(seqs)
-		return slices.Values(seqs)
+		return slices.Values(p.entriesIn(rangeOf(0, from+1, p.watermark)))
 	}
 	return func(yield func(uint64) bool) {
 		for seq := from; seq < p.watermark; {
@@ -173,32 +206,35 @@ func (l *log) bootstrapAlone() {
 
 // bootstrap begins at the starting point that a peer has sent. If there were invalidations
 // before it, drop is called and must drop everything: the caches may hold older values.
-func (l *log) bootstrap(start VersionVector, drop func()) {
+func (l *log) bootstrap(start Summary, forgottenDigest uint64, drop func()) {
 	if !l.bootstrapping() {
 		return
 	}
-	start = slices.DeleteFunc(start, func(id ID) bool { return id.Boot == l.boot })
-	told := start[:min(len(start), MaxBoots/2)] // the rest is retired, which leaves room for new processes
+	start.listed = slices.DeleteFunc(start.listed, func(id ID) bool { return id.Boot == l.boot || id.Seq == 0 })
+	told := start.listed[:min(len(start.listed), MaxBoots/2)] // the rest is retired, which leaves room for new processes
 	l.raiseHorizon(told)
 	if !l.covers(start) {
 		drop() // loads in flight too: they may have begun before invalidations that are not sent any more
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if !l.bootstrapped { // another sync may have bootstrapped meanwhile
+		l.digest, l.forgottenDigest = l.digest+forgottenDigest, l.forgottenDigest+forgottenDigest
+	}
 	l.bootstrapped = true
-	for _, id := range told { // last: a peer that asks this process must find everything dropped
-		p := l.progressLocked(id.Boot)
-		p.raiseTo(id.Seq)
-		l.loseLocked(p, id.Seq)
-	}
-	for _, id := range start[len(told):] {
+	skips := l.skips.Load()
+	for _, id := range start.listed { // last: a peer that asks this process must find everything dropped
 		if p := l.boots[id.Boot]; p != nil {
-			p.raiseTo(id.Seq)
+			l.passLocked(seqRange{id.Boot, 1, id.Seq}, start.skipped[id.Boot])
 			l.loseLocked(p, id.Seq)
-			continue
+		} else if id.Seq > l.watermarkLocked(id.Boot) {
+			l.digest -= l.digestOfLocked(id.Boot)
+			l.setSkippedLocked(id.Boot, start.skipped[id.Boot].upTo(id.Seq))
+			l.retireLocked(id.Boot, id.Seq)
+			l.digest += l.digestOfLocked(id.Boot)
 		}
-		l.retireLocked(id.Boot, id.Seq)
 	}
+	l.skips.Store(skips) // this process has not missed those that it inherits
 }
 
 // A syncResult is a peer's response to a Sync.
@@ -206,8 +242,8 @@ type syncResult struct {
 	invalidations []*Invalidation
 	pruned        []loss        // applied there, and no longer in its log
 	through       VersionVector // how far the response goes
-	applied       VersionVector // the peer's watermarks
-	start         VersionVector // for a process that bootstraps
+	applied       Summary       // at the peer; for an abridged request, only what may differ
+	start         Summary       // for a process that bootstraps
 	unknown       bool          // the peer does not know this process, and sends it no invalidations
 	incomplete    bool          // the peer has applied more beyond its watermarks
 	own           ID            // the last that the peer has drawn
@@ -215,7 +251,7 @@ type syncResult struct {
 
 // ids returns all IDs in the response.
 func (s *syncResult) ids() []ID {
-	ids := slices.Concat(s.through, s.applied, s.start)
+	ids := slices.Concat(s.through, s.applied.listed, s.start.listed)
 	for _, i := range s.invalidations {
 		ids = append(ids, i.ID)
 	}
@@ -228,15 +264,22 @@ func (s *syncResult) ids() []ID {
 // parseSyncResponse refuses a response with more processes than any peer has. If it ignored
 // some, their invalidations would seem to be applied.
 func parseSyncResponse(w *wire.SyncResponse) (*syncResult, error) {
-	if len(w.GetApplied().GetBoots()) > MaxBoots || len(w.GetThrough().GetBoots()) > MaxBoots ||
-		len(w.GetStart().GetBoots()) > MaxBoots+maxRetired {
+	if len(w.GetThrough().GetBoots()) > MaxBoots {
 		return nil, fmt.Errorf("%w: a response to a sync names too many processes", wire.ErrMalformed)
+	}
+	applied, err := ParseSummary(w.GetApplied())
+	if err != nil {
+		return nil, err
+	}
+	start, err := parseSummary(w.GetStart(), MaxBoots+maxRetired)
+	if err != nil {
+		return nil, err
 	}
 	invalidations, err := parseInvalidations(w.GetInvalidations())
 	if err != nil {
 		return nil, err
 	}
-	pruned, err := parseLosses(w.GetPruned())
+	pruned, err := parseLosses(w.GetPruned(), applied)
 	if err != nil {
 		return nil, err
 	}
@@ -244,8 +287,8 @@ func parseSyncResponse(w *wire.SyncResponse) (*syncResult, error) {
 		invalidations: invalidations,
 		pruned:        pruned,
 		through:       ParseVersionVector(w.GetThrough()),
-		applied:       ParseVersionVector(w.GetApplied()),
-		start:         ParseVersionVector(w.GetStart()),
+		applied:       applied,
+		start:         start,
 		incomplete:    w.GetIncomplete(),
 		own:           ID{w.GetBoot(), w.GetDrawn()},
 	}
@@ -279,7 +322,7 @@ func rangesToWire(ranges []seqRange) []*wire.Range {
 // merge applies a peer's response. It returns the ranges that are neither applied here nor
 // in the peer's log, and whether to ask the peer again for more.
 func (l *log) merge(s *syncResult) (missing []loss, again bool) {
-	progress, more := false, s.incomplete
+	progress := false
 	for _, i := range s.invalidations {
 		if i.Boot != l.boot && !l.applied(i.ID) {
 			l.recovered.Add(1)
@@ -295,46 +338,14 @@ func (l *log) merge(s *syncResult) (missing []loss, again bool) {
 		if id.Boot == l.boot || slices.ContainsFunc(missing, func(r loss) bool { return r.boot == id.Boot }) {
 			continue
 		}
-		if id.Seq > l.watermarkLocked(id.Boot) {
-			progress = true
-			l.skipped.Add(int64(l.progressLocked(id.Boot).skipTo(id.Seq)))
+		all, before := seqRange{id.Boot, 1, id.Seq}, l.digest
+		switch {
+		case s.applied.exact:
+			l.passLocked(all, s.applied.skipped[id.Boot])
+		case id.Seq > l.watermarkLocked(id.Boot):
+			l.passLocked(all, seqSet{all}) // a peer of an earlier release may have skipped any of them
 		}
+		progress = progress || l.digest != before
 	}
-	for _, id := range s.applied {
-		if id.Boot == l.boot {
-			continue
-		}
-		if l.watermarkLocked(id.Boot) < id.Seq {
-			more = true
-		}
-	}
-	return missing, more && progress
-}
-
-// gaps returns the gap of each process that is gone, if it has been waited for that long: the missing
-// invalidations will not arrive from the process.
-func (l *log) gaps(timeout time.Duration, alive func(boot uint64) bool) []seqRange {
-	now := clock.Now()
-	l.mu.Lock()
-	var gaps []seqRange
-	for boot, p := range l.boots {
-		if boot == l.boot || !p.hasGap() || time.Duration(now-max(p.gapSince, p.heardAt)) < timeout {
-			continue
-		}
-		first, last := p.gap()
-		gaps = append(gaps, seqRange{boot, first, last})
-	}
-	l.mu.Unlock()
-	return slices.DeleteFunc(gaps, func(r seqRange) bool { return alive(r.boot) })
-}
-
-// skip skips gaps that no peer can fill.
-func (l *log) skip(gaps []seqRange) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, r := range gaps {
-		if p := l.boots[r.boot]; p != nil && p.watermark+1 == r.first {
-			l.skipped.Add(int64(p.skipTo(r.last)))
-		}
-	}
+	return missing, progress && (s.incomplete || !l.coversLocked(s.applied))
 }

@@ -24,8 +24,8 @@ func TestLogsAgreeAfterSync(t *testing.T) {
 	a, b := newTestLog(), newTestLog()
 	applyAll(a, other, 1, 2, 3, 5)
 	applyAll(b, third, 1, 2)
-	merge(t, a, b.respond(a.watermarks(), nil, false))
-	merge(t, b, a.respond(b.watermarks(), nil, false))
+	merge(t, a, b.respond(a.appliedFor(nil), nil, false))
+	merge(t, b, a.respond(b.appliedFor(nil), nil, false))
 	for name, l := range map[string]*log{"a": a, "b": b} {
 		if got := l.watermarks(); got.Of(other) != 3 || got.Of(third) != 2 {
 			t.Errorf("%s has the watermarks %v, want 3 of %d and 2 of %d", name, got, other, third)
@@ -63,7 +63,7 @@ func TestSyncContinuesAfterSkippedGap(t *testing.T) {
 		time.Sleep(GapTimeout)
 		peer.skip(peer.gaps(GapTimeout, noneAlive))
 		for more := true; more; {
-			_, more = merge(t, l, peer.respond(l.watermarks(), l.beyond(), false))
+			_, more = merge(t, l, peer.respond(l.appliedFor(nil), l.beyond(), false))
 		}
 		if got := l.watermarks().Of(other); got != last {
 			t.Errorf("the sync ended at the watermark %d, want %d", got, last)
@@ -83,8 +83,8 @@ func TestLogToleratesAnyNumberFromPeers(t *testing.T) {
 			l.flush(ofAnyCache(seqRange{third, 1, n}), func() {})
 			applyAll(l, other, n)
 			applyAll(l, third, n, 7)
-			l.respond(nil, nil, false)
-			l.respond(nil, nil, true)
+			l.respond(Summary{}, nil, false)
+			l.respond(Summary{}, nil, true)
 			time.Sleep(time.Minute)
 			l.skip(l.gaps(GapTimeout, noneAlive))
 			if got := l.watermarks().Of(mine); got != 0 {
@@ -102,33 +102,33 @@ func TestNewProcessBeginsWherePeerSays(t *testing.T) {
 		applyAll(old, other, 3)
 		l := newTestLog()
 		drops := 0
-		l.bootstrap(ParseVersionVector(old.respond(nil, nil, true).GetStart()), func() { drops++ })
+		l.bootstrap(startOf(t, old), 0, func() { drops++ })
 		if drops != 1 {
 			t.Errorf("the caches, which may hold older values, were dropped %d times, want once", drops)
 		}
 		if got := l.watermarks().Of(other); got != 2 {
 			t.Errorf("it begins at %d, want 2", got)
 		}
-		if _, more := merge(t, l, old.respond(l.watermarks(), nil, false)); more || !l.applied(ID{other, 3}) {
+		if _, more := merge(t, l, old.respond(l.appliedFor(nil), nil, false)); more || !l.applied(ID{other, 3}) {
 			t.Errorf("more = %v, applied(3) = %v, want the last minute", more, l.applied(ID{other, 3}))
 		}
 		time.Sleep(time.Hour)
 		late := newTestLog()
 		time.Sleep(TombstoneTTL)
-		late.bootstrap(VersionVector{{other, 3}}, func() {
+		late.bootstrap(SummaryOf(VersionVector{{other, 3}}), 0, func() {
 			drops++
-			if late.covers(VersionVector{{other, 3}}) {
+			if late.covers(SummaryOf(VersionVector{{other, 3}})) {
 				t.Error("it reports invalidations as applied before it has dropped everything")
 			}
-			if horizon, _ := late.horizon(); horizon.Of(other) != 3 {
+			if horizon, _ := late.horizon(0); horizon.of(other) != 3 {
 				t.Error("a fetch that starts while it drops may ask a peer that is behind")
 			}
 		})
-		if drops != 2 || !late.covers(VersionVector{{other, 3}}) {
+		if drops != 2 || !late.covers(SummaryOf(VersionVector{{other, 3}})) {
 			t.Errorf("dropped %d times, want once more, and then the invalidations count as applied", drops-1)
 		}
 		first := newTestLog()
-		if first.bootstrap(nil, func() { drops++ }); drops != 2 || first.bootstrapping() {
+		if first.bootstrap(Summary{}, 0, func() { drops++ }); drops != 2 || first.bootstrapping() {
 			t.Error("a process drops everything where there never was an invalidation")
 		}
 	})
@@ -147,7 +147,7 @@ func TestLogsAgreeOnMoreThanMaxBootsProcesses(t *testing.T) {
 		}
 		time.Sleep(2 * TombstoneTTL)
 		started := newTestLog()
-		started.bootstrap(ParseVersionVector(a.respond(nil, nil, true).GetStart()), func() {})
+		started.bootstrap(startOf(t, a), 0, func() {})
 		for _, l := range []*log{a, b} { // the entries are lost
 			l.mu.Lock()
 			for _, p := range l.boots {
@@ -160,11 +160,11 @@ func TestLogsAgreeOnMoreThanMaxBootsProcesses(t *testing.T) {
 		logs := map[string]*log{"a": a, "b": b, "a new one": started}
 		for name, l := range logs {
 			for _, from := range logs {
-				missing, more := merge(t, l, from.respond(l.watermarks(), nil, false))
+				missing, more := merge(t, l, from.respond(l.appliedFor(nil), nil, false))
 				if len(missing) > 0 || more {
 					t.Errorf("%s misses %d ranges and asks for more = %v, want neither", name, len(missing), more)
 				}
-				if !l.covers(from.watermarks()) {
+				if !l.covers(from.appliedFor(nil)) {
 					t.Errorf("%s does not know what it has applied", name)
 				}
 			}
@@ -184,7 +184,7 @@ func TestLargestSyncResponseIsAccepted(t *testing.T) {
 	behind.bootstrapAlone()
 	const lost = 5
 	for boot := range uint64(MaxBoots) {
-		knows.progressLocked(boot + 10).raiseTo(lost)
+		knows.passLocked(seqRange{boot + 10, 1, lost}, nil)
 		knows.loseLocked(knows.progressLocked(boot+10), lost, "a", "b", "c")
 		for seq := range uint64(8) {
 			var keys []string
@@ -196,13 +196,13 @@ func TestLargestSyncResponseIsAccepted(t *testing.T) {
 	}
 	responses := 0
 	for more := true; more; responses++ {
-		resp := travel(t, &wire.Response{Sync: knows.respond(behind.watermarks(), nil, false)}, new(wire.Response))
+		resp := travel(t, &wire.Response{Sync: knows.respond(behind.appliedFor(nil), nil, false)}, new(wire.Response))
 		var missing []loss
 		if missing, more = merge(t, behind, resp.GetSync()); len(missing) > 0 {
 			behind.flush(missing, func() {})
 		}
 	}
-	if !behind.covers(knows.watermarks()) {
+	if !behind.covers(knows.appliedFor(nil)) {
 		t.Errorf("something is missing after %d responses", responses)
 	}
 	t.Logf("%d responses", responses)
@@ -225,4 +225,14 @@ func TestUnreachablePeerCostsNoRoundOfSyncs(t *testing.T) {
 			}
 		}
 	})
+}
+
+// startOf returns where a log tells a new process to begin.
+func startOf(t *testing.T, l *log) Summary {
+	t.Helper()
+	s, err := parseSyncResponse(l.respond(Summary{}, nil, true))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s.start
 }

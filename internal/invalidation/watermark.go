@@ -1,9 +1,8 @@
 package invalidation
 
 import (
-	"cmp"
-	"iter"
 	"slices"
+	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 )
@@ -13,23 +12,24 @@ import (
 
 // A progress is the state of one process's invalidations.
 type progress struct {
-	watermark  uint64                   // all up to here are applied or skipped
-	received   uint64                   // the highest that has arrived
-	outOfOrder seqSet                   // applied, beyond one that is not
-	forgotten  uint64                   // the highest that was applied and had no room in outOfOrder
-	skipped    map[uint64]struct{}      // no peer had them
-	entries    map[uint64]*Invalidation // those in the log
-	logPruned  uint64                   // the highest that is no longer in the log
-	lost       map[string]uint64        // the same for each cache
-	lostOfAny  uint64                   // the same of those whose cache is not known
-	horizon    uint64                   // up to here, tombstones may have been pruned
-	heardAt    int64                    // when the last was applied
-	skippedAt  int64                    // when the watermark last moved without one
-	gapSince   int64                    // since when an invalidation is known to be missing
+	watermark      uint64                   // all up to here are applied or skipped
+	received       uint64                   // the highest that has arrived
+	outOfOrder     seqSet                   // applied, beyond one that is not
+	forgotten      uint64                   // the highest that was applied and had no room in outOfOrder
+	entries        map[uint64]*Invalidation // those in the log
+	logPruned      uint64                   // the highest that is no longer in the log
+	lost           map[string]uint64        // the same for each cache
+	lostOfAny      uint64                   // the same of those whose cache is not known
+	horizon        uint64                   // up to here, tombstones may have been pruned
+	horizonVersion uint64                   // under which horizon was set
+	earlier        earlierWatermarks
+	heardAt        int64 // when the last was applied
+	gapSince       int64 // since when an invalidation is known to be missing
 }
 
 func newProgress() *progress {
-	return &progress{entries: make(map[uint64]*Invalidation), heardAt: clock.Now(), skippedAt: clock.Past}
+	now := clock.Now()
+	return &progress{entries: make(map[uint64]*Invalidation), heardAt: now, earlier: earlierWatermarks{lastAt: now}}
 }
 
 // hasGap reports whether an invalidation is known to be missing.
@@ -56,87 +56,25 @@ func (p *progress) advance() {
 	p.outOfOrder = slices.Delete(p.outOfOrder, 0, n)
 }
 
-// skipTo moves the watermark to seq and returns how many invalidations it skipped. Up to
-// maxSkipped of them are remembered, and are applied if they arrive after all.
-func (p *progress) skipTo(seq uint64) (skipped int) {
-	if seq > p.watermark+maxSyncKeys { // too many to look at each: they are not counted
-		p.raiseTo(seq)
-		return 0
-	}
-	for p.watermark < seq {
-		p.skippedAt = clock.Now()
-		p.watermark++
-		if p.outOfOrder.has(p.watermark) {
-			continue
-		}
-		skipped++
-		if len(p.skipped) < maxSkipped {
-			if p.skipped == nil {
-				p.skipped = make(map[uint64]struct{})
-			}
-			p.skipped[p.watermark] = struct{}{}
-		}
-	}
-	p.advance()
-	return skipped
-}
-
-// raiseTo is skipTo for ranges of any length: it does not remember the numbers.
+// raiseTo moves the watermark to seq, unless it is beyond that. The caller remembers which numbers were skipped.
 func (p *progress) raiseTo(seq uint64) {
-	if p.watermark >= seq {
-		return
-	}
-	p.watermark, p.skippedAt = seq, clock.Now()
+	p.watermark = max(p.watermark, seq)
 	p.advance()
 }
 
-// A seqRange is a range of one process's sequence numbers.
-type seqRange struct{ boot, first, last uint64 }
+// begun returns the highest number of which this process has heard.
+func (p *progress) begun() uint64 { return max(p.received, p.watermark, p.horizon) }
 
-// A seqSet is a set of one process's sequence numbers, as ranges in order that do not touch.
-type seqSet []seqRange
-
-// find returns the index of the first range that ends at seq or after it.
-func (s seqSet) find(seq uint64) int {
-	i, _ := slices.BinarySearchFunc(s, seq, func(r seqRange, seq uint64) int { return cmp.Compare(r.last, seq) })
-	return i
+// earlierWatermarks remember where a watermark stood a while ago.
+type earlierWatermarks struct {
+	before uint64 // evictionLead ago, or longer
+	last   uint64 // at lastAt
+	lastAt int64
 }
 
-func (s seqSet) has(seq uint64) bool {
-	i := s.find(seq)
-	return i < len(s) && s[i].first <= seq
-}
-
-// after iterates over the numbers above seq, in order.
-func (s seqSet) after(seq uint64) iter.Seq[uint64] {
-	return func(yield func(uint64) bool) {
-		for _, r := range s[s.find(seq):] {
-			for n := max(r.first, seq+1); n <= r.last; n++ {
-				if !yield(n) {
-					return
-				}
-				if n == r.last { // which may be the last number that there is
-					break
-				}
-			}
-		}
-	}
-}
-
-// add adds an ID whose number the set does not have.
-func (s *seqSet) add(id ID) {
-	i := s.find(id.Seq)
-	follows := i > 0 && (*s)[i-1].last == id.Seq-1
-	precedes := i < len(*s) && (*s)[i].first-1 == id.Seq
-	switch {
-	case follows && precedes:
-		(*s)[i-1].last = (*s)[i].last
-		*s = slices.Delete(*s, i, i+1)
-	case follows:
-		(*s)[i-1].last = id.Seq
-	case precedes:
-		(*s)[i].first = id.Seq
-	default:
-		*s = slices.Insert(*s, i, seqRange{id.Boot, id.Seq, id.Seq})
+// note notes the watermark of a time.
+func (e *earlierWatermarks) note(watermark uint64, at int64) {
+	if time.Duration(at-e.lastAt) >= evictionLead {
+		*e = earlierWatermarks{before: e.last, last: watermark, lastAt: at}
 	}
 }

@@ -29,9 +29,6 @@ const (
 // crowded is the text of Status_BUSY if too many requests to a peer are under way.
 const crowded = "too many requests to this peer are under way"
 
-// untold is a version that no horizon has: the peer has to be told.
-const untold = math.MaxUint64
-
 // A clientConn is a connection over which this process sends requests to one peer. Many can be
 // pending at once, and answers come in any order.
 type clientConn struct {
@@ -47,6 +44,7 @@ type clientConn struct {
 	wake    chan struct{} // starts a write by the writing goroutine; has room for one
 	done    chan struct{} // closed with the connection
 
+	boot      uint64        // of the process that has answered the hello
 	token     uint64        // of the process that the hello was for
 	roundTrip time.Duration // of the hellos
 	buffered  bool          // it is TCP; a write to a net.Pipe, for example, waits until the peer reads
@@ -59,7 +57,8 @@ type clientConn struct {
 	unanswered int              // bytes of their requests
 	retired    bool             // close the connection once nothing is pending
 	closed     bool
-	horizon    uint64 // the version that the peer was told
+	told       uint64 // the version of the horizon that the peer was told: see horizon.go
+	proven     uint64 // the latest under which it has served a request
 
 	reader      reader // that reads answers: see lone.go
 	joined      bool   // others were pending when the last request was sent
@@ -79,14 +78,15 @@ type clientConn struct {
 
 // A pendingRequest waits for its answer. It is unused if both query and call are nil.
 type pendingRequest struct {
-	id    uint64 // the low bits are the index; the rest changes with each use
-	query *Query
-	call  *call
-	left  int   // keys without an answer
-	bytes int   // of the request
-	until int64 // when a query is overdue
-	busy  bool  // the reading goroutine is passing on answers
-	next  int32 // index of the next unused one
+	id      uint64 // the low bits are the index; the rest changes with each use
+	query   *Query
+	call    *call
+	left    int    // keys without an answer
+	bytes   int    // of the request
+	until   int64  // when a query is overdue
+	horizon uint64 // the version that the peer checks before it serves the request, 0 if it checks none
+	busy    bool   // the reading goroutine is passing on answers
+	next    int32  // index of the next unused one
 }
 
 // A call is a request other than a Get.
@@ -159,6 +159,9 @@ func (c *clientConn) askAmong(q *Query, most int) bool {
 	before := len(c.out.buf)
 	r := c.useLocked(q.Timeout)
 	r.query, r.left = q, len(q.Keys)
+	if !q.hasTicket() {
+		r.horizon = c.told
+	}
 	c.out.buf = appendGet(c.out.buf, r.id, q)
 	r.bytes = len(c.out.buf) - before
 	c.out.size += r.bytes
@@ -166,24 +169,6 @@ func (c *clientConn) askAmong(q *Query, most int) bool {
 	c.chooseReaderLocked(q)
 	c.sendLocked()
 	return true
-}
-
-// tellHorizonLocked queues the invalidations that the peer must have applied before it answers,
-// if they have changed. Call it before the request is queued.
-func (c *clientConn) tellHorizonLocked() {
-	horizon, version := c.peer.transport.config.Server.Horizon(c.horizon)
-	if version == c.horizon {
-		return
-	}
-	if horizon == nil { // the peer was told another one
-		horizon = new(wire.VersionVector)
-	}
-	frame, err := wire.AppendFrame(nil, &wire.Request{Horizon: horizon})
-	if err != nil { // never: it is far below the limit
-		return
-	}
-	c.horizon = version
-	c.out.append(frame)
 }
 
 // sendLocked makes sure that the queue will be written, and unlocks.
@@ -275,7 +260,7 @@ func (c *clientConn) freeLocked(r *pendingRequest) {
 	}
 	c.unanswered -= r.bytes
 	i := int32(r.id & (maxPending - 1))
-	r.query, r.call, r.bytes, r.busy = nil, nil, 0, false
+	r.query, r.call, r.bytes, r.horizon, r.busy = nil, nil, 0, 0, false
 	r.next = c.free
 	c.free = i
 }
@@ -322,7 +307,10 @@ func (c *clientConn) call(ctx context.Context, req *wire.Request) (*wire.Respons
 		c.mu.Unlock()
 		return nil, err
 	}
-	c.tellHorizonLocked()
+	if needsHorizon(req) {
+		c.tellHorizonLocked()
+		r.horizon = c.told
+	}
 	r.bytes = len(frame)
 	c.unanswered += len(frame)
 	c.out.append(frame)

@@ -110,9 +110,7 @@ func (c *clientConn) dispatch(frame []byte, owned, mayRest bool) (ended *Query, 
 	// If this process was stopped, the answer may have come long ago. One sweep may have run since
 	// then (TestValueExpiresWhileProcessIsStopped).
 	came := c.earlier
-	if resp.status == wire.Status_BEHIND {
-		c.horizon = untold // in case it was told a wrong one
-	}
+	c.learnLocked(r, resp.status)
 	r.left -= len(resp.answers)
 	last := r.left <= 0 || call != nil || resp.status != wire.Status_OK
 	if last {

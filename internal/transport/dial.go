@@ -72,6 +72,8 @@ func (p *peer) dial(hello *wire.Hello, large bool) (*clientConn, *wire.Response,
 		c.cut()
 		return nil, resp, err
 	}
+	c.boot = resp.GetHello().GetBoot()
+	c.told = p.proven(c.boot)
 	return c, resp, nil
 }
 

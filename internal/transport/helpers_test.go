@@ -80,19 +80,21 @@ func (t hidingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // asked for anything.
 type process struct {
 	*Transport
-	url   string
-	leave func() // ends its context
-	get   func(q *Get, r Reply)
-	hits  func(cache string, fingerprint uint64, keys []string, answers []Answer) // may be nil
-	do    func(req *wire.Request, r Reply)
-	left  atomic.Bool // it answers every hello that it has left
+	url      string
+	leave    func() // ends its context
+	get      func(q *Get, r Reply)
+	hits     func(cache string, fingerprint uint64, keys []string, answers []Answer) // may be nil
+	do       func(req *wire.Request, r Reply)
+	restarts atomic.Uint64 // change its boot ID
+	left     atomic.Bool   // it answers every hello that it has left
 
 	strangers atomic.Int64  // refused
 	token     atomic.Uint64 // of all its peers
 
-	mu       sync.Mutex // guards the fields below
-	horizon  uint64
-	required []uint64 // by peers, in order
+	mu           sync.Mutex // guards the fields below
+	horizon      uint64
+	horizonSince uint64   // the argument of the last call of Horizon
+	required     []uint64 // by peers, in order
 }
 
 // start starts a process at an address. wrap changes its handler, if it is not nil.
@@ -154,7 +156,7 @@ func (l *pipeListener) Close() error   { l.once.Do(func() { close(l.closed) }); 
 func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 func (p *process) Hello() *wire.Hello {
-	return &wire.Hello{Protocol: wire.Protocol, Cluster: "c", Url: p.url, Boot: 7}
+	return &wire.Hello{Protocol: wire.Protocol, Cluster: "c", Url: p.url, Boot: 7 + p.restarts.Load()}
 }
 
 func (p *process) Accept(peer *wire.Hello) (Session, wire.Status, string) {
@@ -167,10 +169,16 @@ func (p *process) Accept(peer *wire.Hello) (Session, wire.Status, string) {
 	return p, wire.Status_OK, ""
 }
 
+func (p *process) HorizonVersion() uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.horizon
+}
+
 func (p *process) Horizon(known uint64) (*wire.VersionVector, uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.horizon == known {
+	if p.horizonSince = known; p.horizon == known {
 		return nil, known
 	}
 	return &wire.VersionVector{Boots: []uint64{7}, Seqs: []uint64{p.horizon}}, p.horizon

@@ -49,12 +49,13 @@ type peer struct {
 	url        string
 	connectors [1 + maxExpected]connector // the first is for small values
 
-	queries   atomic.Int32          // under way
-	failing   atomic.Bool           // the circuit breaker knows of a failure
-	wasLarge  atomic.Bool           // the last value on the connection for large ones was large
-	refusing  atomic.Bool           // it has refused the last connection
-	postUntil atomic.Int64          // until then requests go by plain HTTP
-	refusal   atomic.Pointer[error] // the error of the last upgrade that was refused
+	queries   atomic.Int32                  // under way
+	failing   atomic.Bool                   // the circuit breaker knows of a failure
+	wasLarge  atomic.Bool                   // the last value on the connection for large ones was large
+	refusing  atomic.Bool                   // it has refused the last connection
+	horizon   atomic.Pointer[provenHorizon] // nil if none is proven
+	postUntil atomic.Int64                  // until then requests go by plain HTTP
+	refusal   atomic.Pointer[error]         // the error of the last upgrade that was refused
 
 	// largeKeys has the hashes of keys whose last value was large. One may replace another (the number
 	// is arbitrary: as many values of 256 KiB fill a cache of the default size).

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -17,6 +18,9 @@ import (
 
 // errNoAnswer says that a response ended without a message.
 var errNoAnswer = errors.New("peercache: the peer closed the response without an answer")
+
+// errOtherProcess says that another process has answered at the URL than before.
+var errOtherProcess = errors.New("peercache: another process has the URL of the peer")
 
 // askByPost sends a query, and waits for its end.
 func (p *peer) askByPost(q *Query) {
@@ -65,12 +69,43 @@ func (p *peer) callByPost(ctx context.Context, req *wire.Request) (resp *wire.Re
 // converse sends a request and calls each with every response, until each returns an error. The
 // error is nil if the peer finished its answer.
 func (p *peer) converse(ctx context.Context, req *wire.Request, each func(*wire.Response) error) error {
+	if req.GetGet() == nil && !needsHorizon(req) {
+		return p.exchange(ctx, req, each)
+	}
+	// Only the response tells which process has served a POST. If it is not the one that has proven a part of the
+	// horizon, the response does not count.
+	proven := cmp.Or(p.horizon.Load(), new(provenHorizon))
+	err := p.exchangeUnderHorizon(ctx, req, *proven, each)
+	if errors.Is(err, errOtherProcess) {
+		p.horizon.CompareAndSwap(proven, nil)
+		err = p.exchangeUnderHorizon(ctx, req, provenHorizon{}, each)
+	}
+	return err
+}
+
+// exchangeUnderHorizon is exchange for a request with the part of the horizon that is not proven yet.
+func (p *peer) exchangeUnderHorizon(ctx context.Context, req *wire.Request, proven provenHorizon, each func(*wire.Response) error) error {
+	var version uint64
+	req.Horizon, version = p.transport.config.Server.Horizon(proven.version)
+	first := true
+	return p.exchange(ctx, req, func(resp *wire.Response) error {
+		switch boot := resp.GetHello().GetBoot(); {
+		case !first:
+		case proven.version > 0 && boot != proven.boot:
+			return errOtherProcess
+		case resp.GetStatus() == wire.Status_OK && needsHorizon(req) && (req.GetGet() == nil || len(resp.GetAnswers()) > 0):
+			p.noteProven(boot, version)
+		}
+		first = false
+		return each(resp)
+	})
+}
+
+// exchange is converse for a request that needs no more horizon.
+func (p *peer) exchange(ctx context.Context, req *wire.Request, each func(*wire.Response) error) error {
 	t := p.transport
 	if req.Hello == nil {
 		req.Hello = p.hello()
-	}
-	if req.Horizon == nil {
-		req.Horizon, _ = t.config.Server.Horizon(0)
 	}
 	frame, err := wire.AppendFrame(nil, req)
 	if err != nil {

@@ -17,11 +17,13 @@ type Server interface {
 	// status is then not OK.
 	Accept(peer *wire.Hello) (Session, wire.Status, string)
 
-	// Horizon returns which invalidations a peer must have applied before it answers this
-	// process, and the version of this list. known is the version that the peer was told, 0
-	// if none. If it is still current, the list is nil. Horizon is called for every request,
-	// with a mutex held.
-	Horizon(known uint64) (*wire.VersionVector, uint64)
+	// HorizonVersion returns the version of the horizon: the invalidations that a peer must have applied before it
+	// answers this process. It grows with each change, from 0. It is called for every request, with a mutex held.
+	HorizonVersion() uint64
+
+	// Horizon returns the part of the horizon that has changed since a version, nil if nothing has, and the current
+	// version. It is called with a mutex held.
+	Horizon(since uint64) (*wire.VersionVector, uint64)
 
 	// IsMember reports whether a URL is a member's. Only members have circuit breakers.
 	IsMember(url string) bool

@@ -24,6 +24,7 @@
 //
 // So a query has no goroutine, timer or context of its own. One timer for each connection
 // enforces all its time limits (timeouts.go). breaker.go keeps queries from peers that fail.
+// horizon.go tells the peer which invalidations it must have applied.
 // records.go has the records of TLS. handler.go receives HTTP requests. post.go and
 // post_server.go are the two ends of a plain POST.
 package transport

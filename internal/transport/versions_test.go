@@ -71,11 +71,48 @@ func TestHorizonPrecedesRequests(t *testing.T) {
 				a.ask(b, time.Minute, "k").wantValues(t)
 				b.wantRequired(t, 5)
 				a.ask(b, time.Minute, "k").wantValues(t)
-				if wrap == nil {
-					b.wantRequired(t, 5) // a connection is told once
-				} else {
-					b.wantRequired(t, 5, 5)
+				b.wantRequired(t, 5) // the answer has proven it
+			})
+		})
+	}
+}
+
+func TestPeerIsToldOnlyChangesOfHorizonThatItHasProven(t *testing.T) {
+	for name, wrap := range map[string]func(http.Handler) http.Handler{"connection": nil, "POST": withoutUpgrades} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := newCluster(t)
+				a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, wrap)
+				behind := false
+				b.get = func(q *Get, r Reply) {
+					if behind {
+						r.Respond(&wire.Response{Status: wire.Status_BEHIND})
+						return
+					}
+					fromMemory(q, r)
 				}
+				askUnder := func(horizon, wantSince uint64, when string) {
+					t.Helper()
+					a.mu.Lock()
+					a.horizon = horizon
+					a.mu.Unlock()
+					a.ask(b, time.Minute, "k")
+					a.mu.Lock()
+					defer a.mu.Unlock()
+					if a.horizonSince != wantSince {
+						t.Errorf("%s, the peer is told the changes since version %d, want %d", when, a.horizonSince, wantSince)
+					}
+				}
+				askUnder(5, 0, "at first")
+				behind = true
+				askUnder(6, 5, "after it has answered")
+				behind = false
+				askUnder(7, 5, "after it was behind")
+				time.Sleep(2 * idleTimeout)
+				askUnder(8, 7, "on a new connection")
+				time.Sleep(2 * idleTimeout)
+				b.restarts.Add(1)
+				askUnder(9, 0, "after it has restarted")
 			})
 		})
 	}

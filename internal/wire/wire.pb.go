@@ -183,13 +183,15 @@ func (State) EnumDescriptor() ([]byte, []int) {
 
 // A Request is one question to a peer.
 type Request struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Id          uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`                    // echoed by its answers; 0 on plain HTTP
-	Hello       *Hello                 `protobuf:"bytes,2,opt,name=hello,proto3" json:"hello,omitempty"`               // on plain HTTP in each request, on a connection in the first
-	Cache       string                 `protobuf:"bytes,3,opt,name=cache,proto3" json:"cache,omitempty"`               // name of the cache that the request is about, if any
-	Trace       []byte                 `protobuf:"bytes,4,opt,name=trace,proto3" json:"trace,omitempty"`               // the span of the sender, of a Get, at most 256 bytes
-	Horizon     *VersionVector         `protobuf:"bytes,5,opt,name=horizon,proto3" json:"horizon,omitempty"`           // the peer must have applied all of it to answer: the sender has pruned the tombstones
-	Fingerprint uint64                 `protobuf:"fixed64,6,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"` // of the type of the cache's values, in a Get, Set, Peek or Push; 0 for bytes
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`      // echoed by its answers; 0 on plain HTTP
+	Hello *Hello                 `protobuf:"bytes,2,opt,name=hello,proto3" json:"hello,omitempty"` // on plain HTTP in each request, on a connection in the first
+	Cache string                 `protobuf:"bytes,3,opt,name=cache,proto3" json:"cache,omitempty"` // name of the cache that the request is about, if any
+	Trace []byte                 `protobuf:"bytes,4,opt,name=trace,proto3" json:"trace,omitempty"` // the span of the sender, of a Get, at most 256 bytes
+	// The peer must have applied all of it to serve a Get, Set or Peek: the sender has pruned the tombstones. It leaves out
+	// what that process has shown to have applied, by serving earlier requests.
+	Horizon     *VersionVector `protobuf:"bytes,5,opt,name=horizon,proto3" json:"horizon,omitempty"`
+	Fingerprint uint64         `protobuf:"fixed64,6,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"` // of the type of the cache's values, in a Get, Set, Peek or Push; 0 for bytes
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Request_Get
@@ -666,6 +668,7 @@ type VersionVector struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Boots         []uint64               `protobuf:"fixed64,1,rep,packed,name=boots,proto3" json:"boots,omitempty"`
 	Seqs          []uint64               `protobuf:"fixed64,2,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
+	Detail        *Detail                `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"` // of watermarks, a horizon or Set.begun. Earlier releases send none, and ignore it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +717,81 @@ func (x *VersionVector) GetSeqs() []uint64 {
 	return nil
 }
 
+func (x *VersionVector) GetDetail() *Detail {
+	if x != nil {
+		return x.Detail
+	}
+	return nil
+}
+
+// A Detail completes a VersionVector. A receiver that ignores an abridged one takes the sender to have fewer
+// invalidations than it has, which is safe.
+type Detail struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Ranges of the listed boots that are not in the set, because the sender has skipped them: boot, first and last seq
+	// of each.
+	Skipped []uint64 `protobuf:"fixed64,1,rep,packed,name=skipped,proto3" json:"skipped,omitempty"`
+	// The vector lists only some boots. For all others the sender has the same watermarks and skipped ranges as a
+	// receiver that computes the same rest. Any other receiver refuses the request, which is then repeated unabridged.
+	Abridged bool `protobuf:"varint,2,opt,name=abridged,proto3" json:"abridged,omitempty"`
+	// The sum, over the boots that are not listed, of XXH3-64 of (boot, 0, watermark) and of each skipped (boot, first,
+	// last), each as 24 bytes in little-endian order.
+	Rest          uint64 `protobuf:"fixed64,3,opt,name=rest,proto3" json:"rest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Detail) Reset() {
+	*x = Detail{}
+	mi := &file_wire_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Detail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Detail) ProtoMessage() {}
+
+func (x *Detail) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Detail.ProtoReflect.Descriptor instead.
+func (*Detail) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Detail) GetSkipped() []uint64 {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
+}
+
+func (x *Detail) GetAbridged() bool {
+	if x != nil {
+		return x.Abridged
+	}
+	return false
+}
+
+func (x *Detail) GetRest() uint64 {
+	if x != nil {
+		return x.Rest
+	}
+	return 0
+}
+
 // A Get asks for the values of keys. The peer loads the missing ones.
 type Get struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -736,7 +814,7 @@ type Get struct {
 
 func (x *Get) Reset() {
 	*x = Get{}
-	mi := &file_wire_proto_msgTypes[4]
+	mi := &file_wire_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +826,7 @@ func (x *Get) String() string {
 func (*Get) ProtoMessage() {}
 
 func (x *Get) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[4]
+	mi := &file_wire_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +839,7 @@ func (x *Get) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Get.ProtoReflect.Descriptor instead.
 func (*Get) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{4}
+	return file_wire_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Get) GetKeys() [][]byte {
@@ -838,7 +916,7 @@ type MinVersion struct {
 
 func (x *MinVersion) Reset() {
 	*x = MinVersion{}
-	mi := &file_wire_proto_msgTypes[5]
+	mi := &file_wire_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -850,7 +928,7 @@ func (x *MinVersion) String() string {
 func (*MinVersion) ProtoMessage() {}
 
 func (x *MinVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[5]
+	mi := &file_wire_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -863,7 +941,7 @@ func (x *MinVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MinVersion.ProtoReflect.Descriptor instead.
 func (*MinVersion) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{5}
+	return file_wire_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MinVersion) GetIndex() uint32 {
@@ -896,7 +974,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_wire_proto_msgTypes[6]
+	mi := &file_wire_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +986,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[6]
+	mi := &file_wire_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +999,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{6}
+	return file_wire_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Answer) GetIndex() uint32 {
@@ -990,7 +1068,7 @@ type Set struct {
 
 func (x *Set) Reset() {
 	*x = Set{}
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1002,7 +1080,7 @@ func (x *Set) String() string {
 func (*Set) ProtoMessage() {}
 
 func (x *Set) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1015,7 +1093,7 @@ func (x *Set) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Set.ProtoReflect.Descriptor instead.
 func (*Set) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{7}
+	return file_wire_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Set) GetBoot() uint64 {
@@ -1074,7 +1152,7 @@ type Invalidate struct {
 
 func (x *Invalidate) Reset() {
 	*x = Invalidate{}
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1164,7 @@ func (x *Invalidate) String() string {
 func (*Invalidate) ProtoMessage() {}
 
 func (x *Invalidate) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1177,7 @@ func (x *Invalidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invalidate.ProtoReflect.Descriptor instead.
 func (*Invalidate) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{8}
+	return file_wire_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Invalidate) GetInvalidations() []*Invalidation {
@@ -1141,7 +1219,7 @@ type Invalidation struct {
 
 func (x *Invalidation) Reset() {
 	*x = Invalidation{}
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1231,7 @@ func (x *Invalidation) String() string {
 func (*Invalidation) ProtoMessage() {}
 
 func (x *Invalidation) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1244,7 @@ func (x *Invalidation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invalidation.ProtoReflect.Descriptor instead.
 func (*Invalidation) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{9}
+	return file_wire_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Invalidation) GetBoot() uint64 {
@@ -1238,7 +1316,7 @@ type Peek struct {
 
 func (x *Peek) Reset() {
 	*x = Peek{}
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1328,7 @@ func (x *Peek) String() string {
 func (*Peek) ProtoMessage() {}
 
 func (x *Peek) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1341,7 @@ func (x *Peek) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peek.ProtoReflect.Descriptor instead.
 func (*Peek) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{10}
+	return file_wire_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Peek) GetKeys() [][]byte {
@@ -1314,7 +1392,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1326,7 +1404,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1339,7 +1417,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{11}
+	return file_wire_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Push) GetEntries() []*Entry {
@@ -1401,7 +1479,7 @@ type Guest struct {
 
 func (x *Guest) Reset() {
 	*x = Guest{}
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1413,7 +1491,7 @@ func (x *Guest) String() string {
 func (*Guest) ProtoMessage() {}
 
 func (x *Guest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1426,7 +1504,7 @@ func (x *Guest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Guest.ProtoReflect.Descriptor instead.
 func (*Guest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{12}
+	return file_wire_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Guest) GetUsers() []uint64 {
@@ -1447,7 +1525,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1537,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1550,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{13}
+	return file_wire_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Receipt) GetDeclined() []uint32 {
@@ -1507,7 +1585,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +1597,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +1610,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{14}
+	return file_wire_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Entry) GetKey() []byte {
@@ -1596,7 +1674,7 @@ type Sync struct {
 
 func (x *Sync) Reset() {
 	*x = Sync{}
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1686,7 @@ func (x *Sync) String() string {
 func (*Sync) ProtoMessage() {}
 
 func (x *Sync) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1699,7 @@ func (x *Sync) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sync.ProtoReflect.Descriptor instead.
 func (*Sync) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{15}
+	return file_wire_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Sync) GetApplied() *VersionVector {
@@ -1646,10 +1724,11 @@ func (x *Sync) GetBeyond() []*Range {
 }
 
 // A SyncResponse answers a Sync. Sequence numbers up to through that are in neither
-// invalidations nor pruned are unknown to the sender: skip them.
+// invalidations nor pruned are unknown to the sender: skip them. If applied has a detail, skip only those
+// that it names: the others were never used.
 type SyncResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Applied       *VersionVector         `protobuf:"bytes,1,opt,name=applied,proto3" json:"applied,omitempty"` // the sender's watermarks
+	Applied       *VersionVector         `protobuf:"bytes,1,opt,name=applied,proto3" json:"applied,omitempty"` // the sender's watermarks; for an abridged request, only those that may differ from its
 	Invalidations []*Invalidation        `protobuf:"bytes,2,rep,name=invalidations,proto3" json:"invalidations,omitempty"`
 	Pruned        []*Range               `protobuf:"bytes,3,rep,name=pruned,proto3" json:"pruned,omitempty"`                              // applied here, and no longer in the log
 	Through       *VersionVector         `protobuf:"bytes,4,opt,name=through,proto3" json:"through,omitempty"`                            // how far this answer goes, for the boots that it covers
@@ -1658,13 +1737,15 @@ type SyncResponse struct {
 	Boot          uint64                 `protobuf:"fixed64,7,opt,name=boot,proto3" json:"boot,omitempty"`                                // of the sender
 	Drawn         uint64                 `protobuf:"fixed64,8,opt,name=drawn,proto3" json:"drawn,omitempty"`                              // the last sequence number that the sender has drawn
 	MayBeSplit    bool                   `protobuf:"varint,9,opt,name=may_be_split,json=mayBeSplit,proto3" json:"may_be_split,omitempty"` // the sender has lost members, which may be alive and invalidate without it
+	Differs       bool                   `protobuf:"varint,10,opt,name=differs,proto3" json:"differs,omitempty"`                          // the request is abridged, and the sender computes another rest: this answer has nothing
+	Forgotten     uint64                 `protobuf:"fixed64,11,opt,name=forgotten,proto3" json:"forgotten,omitempty"`                     // with start: the share in Detail.rest of the boots that ended too long ago to be listed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SyncResponse) Reset() {
 	*x = SyncResponse{}
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1757,7 @@ func (x *SyncResponse) String() string {
 func (*SyncResponse) ProtoMessage() {}
 
 func (x *SyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1770,7 @@ func (x *SyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncResponse.ProtoReflect.Descriptor instead.
 func (*SyncResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{16}
+	return file_wire_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SyncResponse) GetApplied() *VersionVector {
@@ -1755,6 +1836,20 @@ func (x *SyncResponse) GetMayBeSplit() bool {
 	return false
 }
 
+func (x *SyncResponse) GetDiffers() bool {
+	if x != nil {
+		return x.Differs
+	}
+	return false
+}
+
+func (x *SyncResponse) GetForgotten() uint64 {
+	if x != nil {
+		return x.Forgotten
+	}
+	return 0
+}
+
 // A Range is a run of sequence numbers of one boot.
 type Range struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1768,7 +1863,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1780,7 +1875,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1793,7 +1888,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{17}
+	return file_wire_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Range) GetBoot() uint64 {
@@ -1834,7 +1929,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1846,7 +1941,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1859,7 +1954,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{18}
+	return file_wire_proto_rawDescGZIP(), []int{19}
 }
 
 // An Announce tells the state of the sender, as gossip does, but later. The peer answers when it has
@@ -1873,7 +1968,7 @@ type Announce struct {
 
 func (x *Announce) Reset() {
 	*x = Announce{}
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +1980,7 @@ func (x *Announce) String() string {
 func (*Announce) ProtoMessage() {}
 
 func (x *Announce) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +1993,7 @@ func (x *Announce) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announce.ProtoReflect.Descriptor instead.
 func (*Announce) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{19}
+	return file_wire_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Announce) GetState() State {
@@ -1918,7 +2013,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2025,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2038,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{20}
+	return file_wire_proto_rawDescGZIP(), []int{21}
 }
 
 // A Member is a process of the cluster as gossip describes it.
@@ -1961,7 +2056,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1973,7 +2068,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1986,7 +2081,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{21}
+	return file_wire_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Member) GetUrl() string {
@@ -2045,7 +2140,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2057,7 +2152,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2070,7 +2165,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{22}
+	return file_wire_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Report) GetKey() []byte {
@@ -2141,10 +2236,15 @@ const file_wire_proto_rawDesc = "" +
 	"\x04boot\x18\x04 \x01(\x06R\x04boot\x12.\n" +
 	"\x05state\x18\x05 \x01(\x0e2\x18.peercache.wire.v1.StateR\x05state\x12\x1c\n" +
 	"\tconstants\x18\x06 \x01(\x06R\tconstants\x12\x14\n" +
-	"\x05token\x18\b \x01(\x06R\x05tokenJ\x04\b\a\x10\b\"9\n" +
+	"\x05token\x18\b \x01(\x06R\x05tokenJ\x04\b\a\x10\b\"l\n" +
 	"\rVersionVector\x12\x14\n" +
 	"\x05boots\x18\x01 \x03(\x06R\x05boots\x12\x12\n" +
-	"\x04seqs\x18\x02 \x03(\x06R\x04seqs\"\x92\x02\n" +
+	"\x04seqs\x18\x02 \x03(\x06R\x04seqs\x121\n" +
+	"\x06detail\x18\x03 \x01(\v2\x19.peercache.wire.v1.DetailR\x06detail\"R\n" +
+	"\x06Detail\x12\x18\n" +
+	"\askipped\x18\x01 \x03(\x06R\askipped\x12\x1a\n" +
+	"\babridged\x18\x02 \x01(\bR\babridged\x12\x12\n" +
+	"\x04rest\x18\x03 \x01(\x06R\x04rest\"\x92\x02\n" +
 	"\x03Get\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12@\n" +
 	"\fmin_versions\x18\x02 \x03(\v2\x1d.peercache.wire.v1.MinVersionR\vminVersions\x12\x1f\n" +
@@ -2222,7 +2322,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04Sync\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1c\n" +
 	"\tbootstrap\x18\x02 \x01(\bR\tbootstrap\x120\n" +
-	"\x06beyond\x18\x03 \x03(\v2\x18.peercache.wire.v1.RangeR\x06beyond\"\xa3\x03\n" +
+	"\x06beyond\x18\x03 \x03(\v2\x18.peercache.wire.v1.RangeR\x06beyond\"\xdb\x03\n" +
 	"\fSyncResponse\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12E\n" +
 	"\rinvalidations\x18\x02 \x03(\v2\x1f.peercache.wire.v1.InvalidationR\rinvalidations\x120\n" +
@@ -2235,7 +2335,10 @@ const file_wire_proto_rawDesc = "" +
 	"\x04boot\x18\a \x01(\x06R\x04boot\x12\x14\n" +
 	"\x05drawn\x18\b \x01(\x06R\x05drawn\x12 \n" +
 	"\fmay_be_split\x18\t \x01(\bR\n" +
-	"mayBeSplit\"]\n" +
+	"mayBeSplit\x12\x18\n" +
+	"\adiffers\x18\n" +
+	" \x01(\bR\adiffers\x12\x1c\n" +
+	"\tforgotten\x18\v \x01(\x06R\tforgotten\"]\n" +
 	"\x05Range\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x14\n" +
 	"\x05first\x18\x02 \x01(\x06R\x05first\x12\x12\n" +
@@ -2301,7 +2404,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 }
 
 var file_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_wire_proto_goTypes = []any{
 	(Status)(0),           // 0: peercache.wire.v1.Status
 	(State)(0),            // 1: peercache.wire.v1.State
@@ -2309,72 +2412,74 @@ var file_wire_proto_goTypes = []any{
 	(*Response)(nil),      // 3: peercache.wire.v1.Response
 	(*Hello)(nil),         // 4: peercache.wire.v1.Hello
 	(*VersionVector)(nil), // 5: peercache.wire.v1.VersionVector
-	(*Get)(nil),           // 6: peercache.wire.v1.Get
-	(*MinVersion)(nil),    // 7: peercache.wire.v1.MinVersion
-	(*Answer)(nil),        // 8: peercache.wire.v1.Answer
-	(*Set)(nil),           // 9: peercache.wire.v1.Set
-	(*Invalidate)(nil),    // 10: peercache.wire.v1.Invalidate
-	(*Invalidation)(nil),  // 11: peercache.wire.v1.Invalidation
-	(*Peek)(nil),          // 12: peercache.wire.v1.Peek
-	(*Push)(nil),          // 13: peercache.wire.v1.Push
-	(*Guest)(nil),         // 14: peercache.wire.v1.Guest
-	(*Receipt)(nil),       // 15: peercache.wire.v1.Receipt
-	(*Entry)(nil),         // 16: peercache.wire.v1.Entry
-	(*Sync)(nil),          // 17: peercache.wire.v1.Sync
-	(*SyncResponse)(nil),  // 18: peercache.wire.v1.SyncResponse
-	(*Range)(nil),         // 19: peercache.wire.v1.Range
-	(*Probe)(nil),         // 20: peercache.wire.v1.Probe
-	(*Announce)(nil),      // 21: peercache.wire.v1.Announce
-	(*Members)(nil),       // 22: peercache.wire.v1.Members
-	(*Member)(nil),        // 23: peercache.wire.v1.Member
-	(*Report)(nil),        // 24: peercache.wire.v1.Report
+	(*Detail)(nil),        // 6: peercache.wire.v1.Detail
+	(*Get)(nil),           // 7: peercache.wire.v1.Get
+	(*MinVersion)(nil),    // 8: peercache.wire.v1.MinVersion
+	(*Answer)(nil),        // 9: peercache.wire.v1.Answer
+	(*Set)(nil),           // 10: peercache.wire.v1.Set
+	(*Invalidate)(nil),    // 11: peercache.wire.v1.Invalidate
+	(*Invalidation)(nil),  // 12: peercache.wire.v1.Invalidation
+	(*Peek)(nil),          // 13: peercache.wire.v1.Peek
+	(*Push)(nil),          // 14: peercache.wire.v1.Push
+	(*Guest)(nil),         // 15: peercache.wire.v1.Guest
+	(*Receipt)(nil),       // 16: peercache.wire.v1.Receipt
+	(*Entry)(nil),         // 17: peercache.wire.v1.Entry
+	(*Sync)(nil),          // 18: peercache.wire.v1.Sync
+	(*SyncResponse)(nil),  // 19: peercache.wire.v1.SyncResponse
+	(*Range)(nil),         // 20: peercache.wire.v1.Range
+	(*Probe)(nil),         // 21: peercache.wire.v1.Probe
+	(*Announce)(nil),      // 22: peercache.wire.v1.Announce
+	(*Members)(nil),       // 23: peercache.wire.v1.Members
+	(*Member)(nil),        // 24: peercache.wire.v1.Member
+	(*Report)(nil),        // 25: peercache.wire.v1.Report
 }
 var file_wire_proto_depIdxs = []int32{
 	4,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
 	5,  // 1: peercache.wire.v1.Request.horizon:type_name -> peercache.wire.v1.VersionVector
-	6,  // 2: peercache.wire.v1.Request.get:type_name -> peercache.wire.v1.Get
-	9,  // 3: peercache.wire.v1.Request.set:type_name -> peercache.wire.v1.Set
-	10, // 4: peercache.wire.v1.Request.invalidate:type_name -> peercache.wire.v1.Invalidate
-	12, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
-	13, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
-	17, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
-	20, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
-	22, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
-	24, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
-	21, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
+	7,  // 2: peercache.wire.v1.Request.get:type_name -> peercache.wire.v1.Get
+	10, // 3: peercache.wire.v1.Request.set:type_name -> peercache.wire.v1.Set
+	11, // 4: peercache.wire.v1.Request.invalidate:type_name -> peercache.wire.v1.Invalidate
+	13, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
+	14, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
+	18, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
+	21, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
+	23, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
+	25, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
+	22, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
 	4,  // 12: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
 	0,  // 13: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
-	8,  // 14: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
-	18, // 15: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
-	23, // 16: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
-	15, // 17: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
+	9,  // 14: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
+	19, // 15: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
+	24, // 16: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
+	16, // 17: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
 	1,  // 18: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
-	7,  // 19: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
-	5,  // 20: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
-	0,  // 21: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
-	5,  // 22: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 23: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
-	11, // 24: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	23, // 25: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
-	5,  // 26: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	16, // 27: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 28: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	14, // 29: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	5,  // 30: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 31: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	19, // 32: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 33: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	11, // 34: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	19, // 35: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 36: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 37: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	1,  // 38: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 39: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	6,  // 19: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
+	8,  // 20: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
+	5,  // 21: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
+	0,  // 22: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
+	5,  // 23: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 24: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	12, // 25: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	24, // 26: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	5,  // 27: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	17, // 28: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 29: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	15, // 30: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	5,  // 31: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 32: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	20, // 33: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 34: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	12, // 35: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	20, // 36: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 37: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 38: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	1,  // 39: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 40: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -2400,7 +2505,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

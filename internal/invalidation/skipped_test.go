@@ -1,0 +1,126 @@
+package invalidation
+
+import (
+	"testing"
+
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// withSkipped returns a log that has applied the invalidations 1 and 3 of another process, and has skipped 2.
+func withSkipped() *log {
+	l := newTestLog()
+	applyAll(l, other, 1, 3)
+	l.skip(l.openGaps(0))
+	return l
+}
+
+// withAll returns a log that has applied all three, and has pruned their tombstones.
+func withAll() *log {
+	l := newTestLog()
+	applyAll(l, other, 1, 2, 3)
+	l.prune(l.watermarks())
+	return l
+}
+
+func TestSyncBringsSkippedInvalidation(t *testing.T) {
+	for name, c := range map[string]struct {
+		peer    func() *log
+		applied bool
+		emptied string
+	}{
+		"the peer has it in its log": {withAll, true, ""},
+		"the peer has skipped it":    {withSkipped, false, ""},
+		"the peer's log has lost it": {func() *log {
+			l := newTestLog()
+			l.maxEntries = 0
+			applyAll(l, other, 1, 2, 3)
+			return l
+		}, true, "c"},
+		"the peer has skipped it, and its log has lost the others": {func() *log {
+			l := newTestLog()
+			l.bootstrap(startOf(t, oldLog(withSkipped())), 0, func() {})
+			return l
+		}, false, ""},
+		"the peer got it late, and its log has lost the others": {func() *log {
+			l := newTestLog()
+			l.bootstrap(startOf(t, oldLog(withSkipped())), 0, func() {})
+			applyAll(l, other, 2)
+			return l
+		}, true, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := withSkipped()
+			emptied := catchUp(t, l, c.peer())
+			if applied := l.applied(ID{other, 2}); applied != c.applied || (emptied == "") != (c.emptied == "") {
+				t.Errorf("applied = %t, and emptied %q, want %t and %q", applied, emptied, c.applied, c.emptied)
+			}
+		})
+	}
+}
+
+// oldLog makes the invalidations of a log so old that a new process begins after them.
+func oldLog(l *log) *log {
+	for _, i := range l.entries {
+		i.at -= 2 * int64(TombstoneTTL)
+	}
+	return l
+}
+
+func TestProcessThatHasSkippedInvalidationSharesNoValuesWithOneThatHasIt(t *testing.T) {
+	skipping, informed, alike := withSkipped(), withAll(), withSkipped()
+	alike.prune(alike.watermarks())
+	for name, c := range map[string]struct {
+		peer *log
+		want bool
+	}{"has applied it": {informed, false}, "has skipped it too": {alike, true}} {
+		if _, accepts := c.peer.includes(skipping.appliedFor(nil), nil); accepts != c.want {
+			t.Errorf("a peer that %s accepts the entries of the process: %t, want %t", name, accepts, c.want)
+		}
+		if horizon, _ := c.peer.horizon(0); skipping.covers(horizon) != c.want {
+			t.Errorf("the process answers a peer that %s: %t, want %t", name, !c.want, c.want)
+		}
+	}
+	included, _ := newTestLog().includes(skipping.appliedFor(nil), []VersionVector{{{other, 2}}, {{other, 3}}})
+	if len(included[0]) != 0 || len(included[1]) != 1 {
+		t.Errorf("of the tombstones 2 and 3, the summary includes %v, want only 3", included)
+	}
+}
+
+// Peers have been told a horizon without the invalidation, and are told only its changes.
+func TestHorizonChangesWhenSkippedInvalidationArrives(t *testing.T) {
+	l := withSkipped()
+	l.prune(l.watermarks())
+	_, told := l.horizon(0)
+	applyAll(l, other, 2)
+	if changed, _ := l.horizon(told); withSkipped().covers(changed) {
+		t.Errorf("a peer that still lacks the invalidation covers the change %v", changed)
+	}
+}
+
+// A peer of an earlier release counts what it has skipped as applied.
+func TestEarlierReleaseFillsNoSkippedInvalidation(t *testing.T) {
+	l, upTo := withSkipped(), VersionVector{{other, 4}}
+	merge(t, l, &wire.SyncResponse{Applied: upTo.ToWire(), Through: upTo.ToWire()})
+	if l.applied(ID{other, 2}) || l.applied(ID{other, 4}) || !l.covers(SummaryOf(upTo)) {
+		t.Errorf("the skipped numbers are %v, want 2 and 4, and that the peer is answered", l.skipped)
+	}
+}
+
+func TestSkippedInvalidationsAreBounded(t *testing.T) {
+	l, drops := newTestLog(), 0
+	l.maxEntries = 0
+	const perProcess = 1000
+	for boot := uint64(10); drops == 0; boot++ {
+		if l.skippedRanges > maxSkippedRanges {
+			t.Fatalf("%d skipped ranges, want %d at most", l.skippedRanges, maxSkippedRanges)
+		}
+		for n := range uint64(perProcess) {
+			applyAll(l, boot, 2*n+2)
+		}
+		l.skip(l.openGaps(0))
+		l.boundSkipped(func() { drops++ })
+	}
+	if l.skippedRanges != 0 || !l.applied(ID{10, 1}) || l.skips.Load() <= maxSkippedRanges {
+		t.Errorf("%d ranges are left after %d were skipped and everything was dropped, want none", l.skippedRanges, l.skips.Load())
+	}
+}
