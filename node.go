@@ -144,6 +144,7 @@ func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 	})
 	n.invalidations = invalidation.New(environment{n.caches, n}, n.self.URL, n.self.Boot)
 	n.invalidations.UseJudge(verdicts{n})
+	n.invalidations.WatchIsolation(surroundings{n})
 	n.invalidations.WatchSplits(n.mayBeSplit)
 	return n, nil
 }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/ring"
@@ -123,8 +124,12 @@ func (rs *rings) greetAndForgetLocked(before, now map[string]uint64) {
 	}
 	known := func(peer string) bool { _, known := now[peer]; return known }
 	for url, boot := range before {
-		if !known(url) {
+		switch {
+		case known(url):
+		case n.gossiping() != nil:
 			n.asMember(func() { rs.findOut(url, boot) })
+		case len(now) <= 2: // with more peers left, it does not matter
+			n.asMember(func() { rs.findOutIfSilent(url) })
 		}
 	}
 	n.sender().Retain(known)
@@ -140,13 +145,26 @@ func (rs *rings) findOut(url string, boot uint64) {
 	if _, ended := (verdicts{n}).Ended(url); left || ended {
 		return
 	}
-	resp, err := n.requests.Call(n.ctx, url, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
+	resp, err := rs.askForMembers(url)
 	refused, ok := errors.AsType[*wire.RefusedError](err)
 	hasLeft := ok && refused.Status == wire.Status_DRAINING && (refused.Boot == boot || refused.Boot == 0)
 	isLeaving := func(m *wire.Member) bool { return m.GetBoot() == boot && m.GetState() == wire.State_LEAVING }
-	if g := n.gossiping(); g != nil && (hasLeft || slices.ContainsFunc(resp.GetList(), isLeaving)) {
-		g.NoteDeparture(url, boot)
+	if hasLeft || slices.ContainsFunc(resp.GetList(), isLeaving) {
+		n.gossiping().NoteDeparture(url, boot)
 	}
+}
+
+// findOutIfSilent connects to a member that SetPeers has removed. If the member neither answers nor refuses, it may be
+// this process that is cut off, from the registry too.
+func (rs *rings) findOutIfSilent(url string) {
+	_, err := rs.askForMembers(url)
+	if _, answered := errors.AsType[*wire.RefusedError](err); err != nil && !answered && !address.Refused(err) {
+		rs.node.roster.noteSilent(url)
+	}
+}
+
+func (rs *rings) askForMembers(url string) (*wire.Response, error) {
+	return rs.node.requests.Call(rs.node.ctx, url, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
 }
 
 // meet sends peers that join all invalidations from now on. The next ring, which has the peers, comes up

@@ -20,6 +20,7 @@ type roster struct {
 	boots   map[string]uint64     // of the members, by URL; 0 if SetPeers named them; only replaced
 	tokens  map[string]uint64     // of members and former members, by URL
 	removed membership.Departures // nodes that SetPeers has removed
+	silent  map[string]int64      // those that then neither answered nor refused, and when; until they are members again
 }
 
 func newRoster(self membership.Member) *roster {
@@ -35,6 +36,7 @@ func (r *roster) replace(members []membership.Member, static bool) (before, now 
 	for _, m := range members {
 		now[m.URL], r.tokens[m.URL] = m.Boot, m.Token
 		delete(r.removed, m.URL)
+		delete(r.silent, m.URL)
 	}
 	for url := range r.tokens { // some former members still answer: those that leave, and those that are cut off
 		if len(r.tokens) <= len(members)+maxFormerTokens {
@@ -87,4 +89,29 @@ func (r *roster) removedAt(url string) (at int64, removed bool) {
 	defer r.mu.Unlock()
 	at, removed = r.removed[url]
 	return at, removed
+}
+
+// noteSilent notes that a node which SetPeers has removed neither answers nor refuses a connection.
+func (r *roster) noteSilent(url string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, member := r.boots[url]; member {
+		return
+	}
+	if r.silent == nil || len(r.silent) >= maxFormerTokens {
+		r.silent = make(map[string]int64)
+	}
+	r.silent[url] = clock.Now()
+}
+
+// silentSince returns how many of these nodes were noted since a time.
+func (r *roster) silentSince(since int64) (n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, at := range r.silent {
+		if at >= since {
+			n++
+		}
+	}
+	return n
 }

@@ -108,6 +108,10 @@ type NodeStats struct {
 	FailedPeers    int64         // members that died or were cut off; the node goes on trying to reach them
 	RingDigest     uint64        // identifies the members and the owner of each key; all members that agree have the same; 0 on a node that is no member
 
+	// CutOff is how long this process has known that it is cut off from all its peers, and 0 if it is not. Meanwhile it
+	// misses their Removes, and so loads a value again when that is 10 seconds old.
+	CutOff time.Duration
+
 	LeftBehind      int64 // entries that this node failed to hand off: their holder had no room, or Leave ended first
 	PeersLeftBehind int64 // the same of peers that have left; each tells one node, because its own statistics end with it
 
@@ -156,6 +160,7 @@ func (n *Node) Stats() NodeStats {
 		Flushes:        inv.Flushes,
 		Pauses:         inv.Pauses,
 		Lag:            inv.Lag,
+		CutOff:         inv.CutOff,
 		LogEntries:     inv.LogEntries,
 		LogBytes:       inv.LogBytes,
 	}

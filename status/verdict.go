@@ -130,6 +130,9 @@ func (c *cluster) judgeNodes() {
 			c.problem("This process is in no cluster: call Node.Join or Node.SetPeers.")
 		case n.State == report.Left:
 			c.problem("This process has left the cluster, and only asks its members.")
+		case n.Stats.CutOff > 0:
+			c.problem("%s has been cut off from all its peers for %s. It misses their removals, and loads each value again after 10 seconds.",
+				host(n.URL), age(n.Stats.CutOff))
 		case n.State == report.Active && n.Error == "":
 			rings[n.Stats.RingDigest] = append(rings[n.Stats.RingDigest], n.URL)
 		}

@@ -49,8 +49,9 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 			c.Nodes[0].Unacknowledged = []report.Backlog{{Peer: "http://b", Invalidations: 2, For: 30 * time.Second}}
 			c.Nodes[2].Unacknowledged = []report.Backlog{{Peer: "http://b", Invalidations: 3, For: time.Second}}
 		},
-		"c has missed invalidations for 6.0 s": func(c *cluster) { c.Nodes[2].Stats.Lag = 6 * time.Second },
-		"Cache users turned away 4.0 a second": func(c *cluster) { c.Nodes[0].Caches[0].Stats.Overloads += 40 },
+		"c has been cut off from all its peers for 9.0 s": func(c *cluster) { c.Nodes[2].Stats.CutOff = 9 * time.Second },
+		"c has missed invalidations for 6.0 s":            func(c *cluster) { c.Nodes[2].Stats.Lag = 6 * time.Second },
+		"Cache users turned away 4.0 a second":            func(c *cluster) { c.Nodes[0].Caches[0].Stats.Overloads += 40 },
 		"Cache users: the origin is slow. A typical load takes up to 2.5 s now, and up to 5.0 ms before.": func(c *cluster) {
 			loads := &c.Nodes[0].Caches[0].Stats.LoadDurations
 			loads.Counts[13] += 50 // up to 2.5 s

@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"strings"
 
@@ -29,6 +30,11 @@ func (e *Engine) Get(ctx context.Context, key string, seen Sight) (Value, error)
 	var err error
 	if (seen == Doubt || e.fetcher.isFenced()) && e.getHeld(ctx, key, seen, &it) {
 		err = it.err()
+	} else if e.store.entries.isCutOff() && ctx.Err() == nil {
+		out := outcome{}
+		out.err = e.getShared(ctx, key, &out.item)
+		out = e.orHeld(key, out)
+		it, err = out.item, out.error()
 	} else {
 		err = e.getShared(ctx, key, &it)
 	}
@@ -42,6 +48,18 @@ func (e *Engine) Get(ctx context.Context, key string, seen Sight) (Value, error)
 		return Value{Bytes: it.bytes, Decoded: it.value}, nil
 	}
 	return e.decode(ctx, key, &it)
+}
+
+// orHeld returns the outcome of a key's flight in a process that is cut off. If the flight has failed, or the caller's
+// deadline has passed, it returns the item in memory instead. The process may be the only survivor, and the loads that
+// its doubt causes must not turn into an outage.
+func (e *Engine) orHeld(key string, out outcome) outcome {
+	if err := out.failure(); err != nil && !errors.Is(err, context.Canceled) {
+		if it, ok := e.store.entries.reprieve(key, errors.Is(err, context.DeadlineExceeded)); ok {
+			return outcome{item: it}
+		}
+	}
+	return out
 }
 
 // getHeld sets dst to the item that memory has, at once or when the fence is down. It reports whether
@@ -230,6 +248,11 @@ func (e *Engine) getAll(ctx context.Context, keys []string, found func(key strin
 	}
 	e.run(ctx, &begun)
 	awaitAll(ctx, flights, outs)
+	if e.store.entries.isCutOff() {
+		for key := range flights {
+			outs[key] = e.orHeld(key, outs[key])
+		}
+	}
 	return outs
 }
 

@@ -123,10 +123,36 @@ func (m *Entries) fresh(key string) (item, bool) {
 	return it, ok && !stale
 }
 
-// has reports whether a key has an item that may be served, fresh or stale.
+// lookAlsoAtDoubted is lookAt, but also returns an item that this process doubts because it is cut off.
+func (m *Entries) lookAlsoAtDoubted(key string, at int64) (it item, stale, ok bool) {
+	rec, dropAt, ok := m.lru.PeekTerms(key, at)
+	if !ok {
+		return it, false, false
+	}
+	return m.judgeAlsoDoubted(key, rec, dropAt, at)
+}
+
+// has reports whether a key has an item that may be served, fresh or stale, if need be.
 func (m *Entries) has(key string) bool {
-	_, _, ok := m.look(key)
+	_, _, ok := m.lookAlsoAtDoubted(key, clock.Now())
 	return ok
+}
+
+func (m *Entries) isCutOff() bool { return m.fence != nil && m.fence.IsCutOff() }
+
+// reprieve returns the item of a key whose reload has failed, in a process that is cut off. The item is then served
+// for some seconds without a further reload.
+func (m *Entries) reprieve(key string, timedOut bool) (item, bool) {
+	at := clock.Now()
+	held, _, ok := m.lookAlsoAtDoubted(key, at)
+	if ok && m.fence.Doubts(held.epoch) {
+		m.update(key, at, func(it *item) {
+			if it.epoch == held.epoch { // otherwise a load has replaced it meanwhile
+				it.epoch = m.fence.Reprieve(timedOut)
+			}
+		})
+	}
+	return held, ok
 }
 
 // failure returns the error of the key's last load, for ErrorTTL after it.
@@ -141,6 +167,13 @@ func (m *Entries) failure(key string) error {
 
 // judge decides whether a record that the LRU has at a time may be served. It is stale if only StaleFor allows that.
 func (m *Entries) judge(key string, rec record, dropAt, at int64) (it item, stale, ok bool) {
+	if it, stale, ok = m.judgeAlsoDoubted(key, rec, dropAt, at); ok && m.fence != nil && m.fence.Doubts(it.epoch) {
+		return it, false, false
+	}
+	return it, stale, ok
+}
+
+func (m *Entries) judgeAlsoDoubted(key string, rec record, dropAt, at int64) (it item, stale, ok bool) {
 	it = rec.item(dropAt, m.cfg)
 	if it.copied && it.freshUntil() <= at || it.isFailure() || m.isFencedOff(&it, at) {
 		return it, false, false
@@ -163,7 +196,7 @@ func (m *Entries) judge(key string, rec record, dropAt, at int64) (it item, stal
 
 // isFencedOff reports whether an item may be from before a pause of the process.
 func (m *Entries) isFencedOff(it *item, at int64) bool {
-	return m.fence != nil && !m.fence.Open(at) && !m.fence.Admits(it.pauses, at)
+	return m.fence != nil && !m.fence.Open(at) && !m.fence.Admits(it.epoch, at)
 }
 
 // reconsider judges an item under a newer ring than the one it was stored under. Usually an item becomes a copy

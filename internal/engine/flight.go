@@ -41,11 +41,11 @@ type flight struct {
 	shard    *shard        // with the tables that it is in
 	done     chan struct{} // closed at the end; if it is not shared, it has room for one, which is sent
 	kind     flightKind
-	early    bool   // a load that replaces an item before it expires
-	verifies bool   // a load of the verifier
-	doubtful bool   // a load that began just after the end of a lag: see ingredients
-	replaces bool   // memory had a record of the key when it began
-	pauses   uint16 // the number that the fence had found when the flight began
+	early    bool               // a load that replaces an item before it expires
+	verifies bool               // a load of the verifier
+	doubtful bool               // a load that began just after the end of a lag: see ingredients
+	replaces bool               // memory had a record of the key when it began
+	epoch    invalidation.Epoch // in which it began
 
 	// Guarded by the shard's mutex.
 	ring       uint32  // the oldest ring by which a caller joined: under a newer one the item is judged again

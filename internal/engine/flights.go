@@ -99,8 +99,8 @@ func (fs *flights) fromMemory(sh *shard, key string, kind flightKind) *flight {
 // runningLocked returns the flight of a key that a caller may join, or nil.
 func (fs *flights) runningLocked(sh *shard, kind flightKind, hash uint64, key string) *flight {
 	f, fence := sh.flights.tables[kind].find(hash, key), fs.entries.fence
-	if f != nil && fence != nil && !fence.Open(clock.Now()) && f.pauses != fence.Pauses() {
-		// It began before the process was paused: its result may be as old as the entries in
+	if f != nil && fence != nil && (!fence.Open(clock.Now()) && !fence.IsAfterLastPause(f.epoch) || fence.Doubts(f.epoch)) {
+		// It began before the process was paused, or too long ago for one that is cut off: its result may be as old as the entries in
 		// memory (TestGetAfterPauseJoinsNoOlderFlight).
 		sh.flights.supersede(f)
 		return nil
@@ -165,7 +165,7 @@ func (fs *flights) newLocked(sh *shard, kind flightKind, hash uint64, key string
 	}
 	f.key, f.hash, f.kind, f.shard, f.minVersion = strings.Clone(key), hash, kind, sh, fs.tombstones.versionLocked(sh, key)
 	if fence := fs.entries.fence; fence != nil {
-		f.pauses = fence.Pauses()
+		f.epoch = fence.Epoch()
 	}
 	if !kind.isLoad() {
 		fs.entries.changes.limitFetch(f)
@@ -228,7 +228,7 @@ func (fs *flights) endLocked(f *flight, out *outcome) bool {
 		out.counter.Add(1)
 		out.counter = nil // a fetch that waits for this load ends with the same outcome
 	}
-	out.item.ring, out.item.pauses = f.ring, f.pauses
+	out.item.ring, out.item.epoch = f.ring, f.epoch
 	if f.kind.isLoad() && f.lag != nil {
 		out.item.endAt(f.lag.until)
 	}
@@ -273,7 +273,7 @@ func (fs *flights) settleLocked(f *flight, out *outcome) {
 	switch {
 	case out.errorSize > 0 && !m.has(f.key): // the loads of a stale value have pauses of their own
 		fs.keepFailureLocked(f, out)
-	case !stores && m.staleFor == 0: // there can be no stale item
+	case !stores && m.staleFor == 0 && !m.isCutOff(): // there can be no stale or doubted item
 	case !answered:
 		m.postpone(f.key)
 	case out.item.copied && fs.hasBetterLocked(f, &out.item):
@@ -288,7 +288,7 @@ func (fs *flights) settleLocked(f *flight, out *outcome) {
 func (fs *flights) keepFailureLocked(f *flight, out *outcome) {
 	m := fs.entries
 	at := clock.Now()
-	failure := failureOf(out.err, out.errorSize, clock.After(at, m.cfg.ErrorTTL), f.pauses)
+	failure := failureOf(out.err, out.errorSize, clock.After(at, m.cfg.ErrorTTL), f.epoch)
 	if f.lag != nil {
 		failure.endAt(f.lag.until)
 	}

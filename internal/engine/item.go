@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 	"unsafe"
+
+	"github.com/peercache/peercache/internal/invalidation"
 )
 
 // An item is one key's value and its state, as code works with it. In memory it is a record.
@@ -31,9 +33,8 @@ type item struct {
 	final    bool // it may be from before a change, and is never stale: see changes
 	wanted   bool // it was requested since renewAt, before its expiry
 
-	// pauses is the number of pauses that the fence had found when the item's load began, or its Set.
-	// It is 0 for an item from a peer, which the fence keeps out while it is up.
-	pauses   uint16
+	// epoch is that in which the item's load began, or its Set. It is 0 for an item that a peer has brought.
+	epoch    invalidation.Epoch
 	custody  custody
 	failures uint8 // loads in a row that failed to replace it
 }
@@ -106,8 +107,8 @@ type failure struct{ error }
 
 // failureOf returns an item that remembers the error of a load. It is stored, charged and invalidated like any
 // other, but never served: only a load of its key finds it.
-func failureOf(err error, size uint32, expires int64, pauses uint16) item {
-	return item{decoded: &decoded{err: failure{err}}, notFound: true, size: size, expires: expires, pauses: pauses}
+func failureOf(err error, size uint32, expires int64, epoch invalidation.Epoch) item {
+	return item{decoded: &decoded{err: failure{err}}, notFound: true, size: size, expires: expires, epoch: epoch}
 }
 
 // failure returns the error of an item of failureOf, and nil for any other item.

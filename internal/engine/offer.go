@@ -36,7 +36,7 @@ func runOffer(ctx context.Context, here *acceptor, key string, value Value, ttl 
 	p := here.cluster.Protocol()
 	known, deadline := p.Recipients(), ackDeadline()
 	o := &offer{here: here, ring: here.ring(), item: here.store.entries.itemOf(value, 0), ttl: ttl}
-	o.item.pauses = p.Fence().Pauses()
+	o.item.epoch = p.Fence().Epoch()
 	o.Invalidation = p.Draw(here.cfg.Name, []string{key})
 	list := []*invalidation.Invalidation{o.Invalidation}
 	if o.ring.IsSelf(o.ring.Owner(here.Hash(key))) {

@@ -117,7 +117,7 @@ func (p *part) entry(key string) (_ *wire.Entry, it item, stale bool) {
 		version = slices.DeleteFunc(slices.Clone(version), func(id invalidation.ID) bool { return !protocol.Applied(id) })
 	}
 	at := clock.Now()
-	it, stale, ok := p.store.entries.lookAt(key, at)
+	it, stale, ok := p.store.entries.lookAlsoAtDoubted(key, at) // a peer that gets it is a peer again
 	if !ok && !it.copied {
 		return nil, it, false
 	}

@@ -6,6 +6,7 @@ import (
 	"unsafe"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -18,13 +19,13 @@ type record struct {
 	data     *byte
 	ref      unsafe.Pointer // item.value if the record is inflated, otherwise item.decoded
 	sizeRing uint64         // item.size, and item.ring in the upper half
-	rest     uint64         // item.lead in leadUnits, and from the bits below on: flags, item.failures and item.pauses
+	rest     uint64         // item.lead in leadUnits, and from the bits below on: flags, item.failures and item.epoch
 }
 
 const (
 	flagsShift    = 32
 	failuresShift = 40
-	pausesShift   = 48
+	epochShift    = 48
 
 	// leadUnit lets a record have a lead of 248 days, before or after the expiry. A longer one is cut.
 	leadUnit = 10 * time.Millisecond
@@ -78,7 +79,7 @@ func recordOf(it *item, cfg *Config) (record, lru.Terms) {
 	return record{
 		data: unsafe.StringData(it.bytes), ref: ref,
 		sizeRing: uint64(it.size) | uint64(it.ring)<<32,
-		rest:     uint64(uint32(lead)) | uint64(flags)<<flagsShift | uint64(it.failures)<<failuresShift | uint64(it.pauses)<<pausesShift,
+		rest:     uint64(uint32(lead)) | uint64(flags)<<flagsShift | uint64(it.failures)<<failuresShift | uint64(it.epoch)<<epochShift,
 	}, terms
 }
 
@@ -86,7 +87,7 @@ func recordOf(it *item, cfg *Config) (record, lru.Terms) {
 func (rec record) item(dropAt int64, cfg *Config) item {
 	it := item{
 		bytes: rec.bytes(), decoded: rec.decoded(), expires: dropAt, lead: rec.lead(), size: rec.size(), ring: rec.ring(),
-		failures: uint8(rec.rest >> failuresShift), pauses: uint16(rec.rest >> pausesShift),
+		failures: uint8(rec.rest >> failuresShift), epoch: invalidation.Epoch(rec.rest >> epochShift),
 		custody:  custody(rec.flags() >> custodyShift),
 		copied:   rec.has(copiedRecord),
 		notFound: rec.has(notFoundRecord),

@@ -9,11 +9,11 @@ import (
 func TestRecordKeepsEveryFieldOfItem(t *testing.T) {
 	cfg := &Config{StaleFor: time.Minute, CopyTTL: time.Second}
 	for _, want := range []item{
-		{bytes: "value", size: 5, expires: 7, ring: 1<<32 - 1, lead: math.MinInt32 * leadUnit, failures: 1<<8 - 1, pauses: 1<<16 - 1, custody: 3, final: true},
+		{bytes: "value", size: 5, expires: 7, ring: 1<<32 - 1, lead: math.MinInt32 * leadUnit, failures: 1<<8 - 1, epoch: 1<<16 - 1, custody: 3, final: true},
 		{bytes: "hot", size: 3, expires: 7, lead: math.MaxInt32 * leadUnit, wanted: true},
 		{size: 1<<32 - 1, value: Ref(new(int)), expires: 7, inflated: true},
 		{bytes: "encoded", size: 7, decoded: new(decoded), expires: 7},
-		{bytes: "copy", size: 4, expires: 7, copied: true, ring: 1, pauses: 1, lead: 5 * leadUnit},
+		{bytes: "copy", size: 4, expires: 7, copied: true, ring: 1, epoch: 1, lead: 5 * leadUnit},
 		{expires: 7, notFound: true, custody: 1, failures: 1},
 	} {
 		rec, terms := recordOf(&want, cfg)

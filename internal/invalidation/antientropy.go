@@ -95,6 +95,7 @@ func (a *antiEntropy) tick() {
 		a.timer.Reset(SyncInterval*3/4 + rand.N(SyncInterval/2))
 	}
 	a.mu.Unlock()
+	a.protocol.isolation.check() // here, because run may be waiting for silent peers
 	a.wake()
 }
 
@@ -155,7 +156,10 @@ func (a *antiEntropy) run() {
 		a.mu.Unlock()
 		a.syncEach(next)
 		if due {
-			if p.log.needsSync() || p.registry.Load() || p.fence.movedWithin(rejoinTime) {
+			switch {
+			case p.isolation.isSearching():
+				a.syncAll(p.Recipients().Peers)
+			case p.log.needsSync() || p.registry.Load() || p.fence.movedWithin(rejoinTime):
 				a.syncRandom()
 			}
 			a.skipGaps()
@@ -291,13 +295,15 @@ func (a *antiEntropy) sync(peer string) error {
 		theirs = append(VersionVector{}, s.applied.listed...) // not nil
 		switch {
 		case again:
+			continue
 		case s.unknown:
 			return errUnknown
-		case s.incomplete:
-			return errIncomplete
-		default:
-			return nil
 		}
+		a.protocol.isolation.noteSync()
+		if s.incomplete {
+			return errIncomplete
+		}
+		return nil
 	}
 }
 

@@ -21,6 +21,15 @@ const (
 	// FencePatience is how long Wait waits, from when the fence went up. After that, a Get treats
 	// the entry in memory as missing.
 	FencePatience = 200 * time.Millisecond
+
+	// While the process is cut off, a new epoch begins after epochTime, and it trusts the values of the last
+	// trustedEpochs. So it serves a value for 8 to 10 seconds from the start of its load, well within the 15 seconds that
+	// are promised. Shorter epochs would wrap around sooner: now that takes 36 hours.
+	epochTime     = 2 * time.Second
+	trustedEpochs = 5
+
+	// retryEpochs is for how many epochs it trusts a value again whose reload has failed at once: 2 to 4 seconds.
+	retryEpochs = 2
 )
 
 // A Fence keeps a process from serving its memory after a pause (self-fencing): it was
@@ -35,10 +44,16 @@ const (
 // If no peer responds, the process is partitioned, perhaps for hours. It then may serve values that
 // it has loaded since the pause, as any partitioned process does. The others stay behind the fence
 // until peers have responded.
+//
+// A process that is cut off from all its peers (isolation.go) has a second rule: it doubts values that are older than
+// a few seconds. For both rules, each value has the [Epoch] in which its load began.
 type Fence struct {
 	until      atomic.Int64 // memory may be served up to this time; math.MinInt64 while the fence is up
 	aloneUntil atomic.Int64 // the same for values from after the last pause; math.MinInt64 unless peers are silent
-	count      atomic.Int64 // pauses that were found
+	cutOff     atomic.Bool
+	count      atomic.Int64 // pauses that were found; each begins an epoch
+	cutEpochs  atomic.Int64 // the other epochs, which began while the process was cut off
+	pausedIn   atomic.Int64 // cutEpochs at the last pause
 
 	raised func() // asks peers for invalidations that were missed; does not block
 
@@ -46,11 +61,16 @@ type Fence struct {
 	wall    func() time.Time // the clock of the machine, which goes on while the machine sleeps
 	up      chan struct{}    // closed when the fence is lowered; nil while it is down
 	movedAt int64            // when it last went up or down
+	epochAt int64            // when the current epoch began, while the process is cut off
 	ranAt   int64            // when the process was last known to run
 	ahead   time.Duration    // see leadLocked; at the last tick
 	timer   *time.Timer      // nil before there are peers to ask
 	stopped bool
 }
+
+// An Epoch is a period of the process's life, modulo 2^16: an entry has no room for more. Values that peers have sent
+// have epoch 0, that of the start.
+type Epoch uint16
 
 func newFence(raised func()) *Fence {
 	f := &Fence{raised: raised, wall: time.Now, movedAt: clock.Past}
@@ -80,6 +100,7 @@ func (f *Fence) stop() {
 	if f.timer != nil {
 		f.timer.Stop()
 	}
+	f.cutOff.Store(false)
 	f.lowerLocked(math.MaxInt64)
 }
 
@@ -93,13 +114,16 @@ func (f *Fence) tick() {
 	now, ahead := clock.Now(), f.leadLocked()
 	paused := time.Duration(now-f.ranAt) > pauseLimit || (ahead-f.ahead).Abs() > pauseLimit
 	f.ranAt, f.ahead = now, ahead
+	if f.cutOff.Load() && time.Duration(now-f.epochAt) >= epochTime {
+		f.beginEpochsLocked(1)
+	}
 	raise := f.up == nil && (paused || now > f.until.Load())
 	switch {
 	case raise:
 		f.raiseLocked(now)
 	case paused:
 		f.aloneUntil.Store(math.MinInt64)
-		f.count.Add(1) // answers from before say nothing about this pause
+		f.countPauseLocked() // answers from before say nothing about this pause
 	case f.up == nil:
 		f.until.Store(clock.After(now, pauseLimit))
 	case f.aloneUntil.Load() != math.MinInt64:
@@ -117,20 +141,20 @@ func (f *Fence) leadLocked() time.Duration {
 	return time.Duration(f.wall().Round(0).UnixNano() - clock.Now())
 }
 
-// Passes reports whether memory may be served at a time. If not, ask Open, which raises the
-// fence after a pause. Passes is a single load and is inlined into the path of a hit.
-func (f *Fence) Passes(at int64) bool { return at <= f.until.Load() }
+// Passes reports whether all of memory may be served at a time. If not, ask Open, which raises the
+// fence after a pause, and Doubts. Passes takes two loads and is inlined into the path of a hit.
+func (f *Fence) Passes(at int64) bool { return at <= f.until.Load() && !f.cutOff.Load() }
 
-// Open reports whether memory may be served, and raises the fence after a pause.
+// Open reports whether the fence is down, and raises it after a pause.
 func (f *Fence) Open(at int64) bool {
-	if f.Passes(at) {
+	if at <= f.until.Load() {
 		return true
 	}
 	if f.IsUp() {
 		return false
 	}
 	f.mu.Lock()
-	raise := f.up == nil && !f.Passes(at)
+	raise := f.up == nil && at > f.until.Load()
 	if raise {
 		f.raiseLocked(at)
 	}
@@ -142,10 +166,61 @@ func (f *Fence) Open(at int64) bool {
 	return open
 }
 
-// Admits reports whether a value may be served behind the fence at a time: no peer responds, and the
-// value is from after the last pause. pauses is what Pauses returned before its load began.
-func (f *Fence) Admits(pauses uint16, at int64) bool {
-	return at <= f.aloneUntil.Load() && pauses == f.Pauses()
+// Admits reports whether a value of some epoch may be served behind the fence at a time: no peer responds, and the
+// value is from after the last pause.
+func (f *Fence) Admits(loaded Epoch, at int64) bool {
+	return at <= f.aloneUntil.Load() && f.IsAfterLastPause(loaded)
+}
+
+// IsAfterLastPause reports whether no pause was found since an epoch.
+func (f *Fence) IsAfterLastPause(e Epoch) bool {
+	// In this order, a new epoch that begins meanwhile can only make the result false.
+	sincePause := f.cutEpochs.Load() - f.pausedIn.Load()
+	return int64(f.Epoch()-e) <= sincePause
+}
+
+// Doubts reports whether a value of some epoch has to be loaded again, because the process is cut off. The value may
+// still be served if that load fails.
+func (f *Fence) Doubts(loaded Epoch) bool {
+	return f.cutOff.Load() && f.Epoch()-loaded >= trustedEpochs
+}
+
+// Reprieve returns the epoch for a doubted value whose reload has failed. It delays the next reload by some seconds, and
+// by longer if the callers have waited for this one until it timed out.
+func (f *Fence) Reprieve(timedOut bool) Epoch {
+	age := min(trustedEpochs-retryEpochs, f.cutEpochs.Load()-f.pausedIn.Load())
+	if timedOut {
+		age = 0
+	}
+	return f.Epoch() - Epoch(age)
+}
+
+// IsCutOff reports whether the process knows that it is cut off from all its peers.
+func (f *Fence) IsCutOff() bool { return f.cutOff.Load() }
+
+// setCutOff sets the result of IsCutOff, and reports whether that is a change.
+func (f *Fence) setCutOff(cutOff bool) (changed bool) {
+	if f.cutOff.Load() == cutOff {
+		return false
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if cutOff && f.stopped {
+		return false
+	}
+	if cutOff {
+		f.beginEpochsLocked(trustedEpochs) // the values of the current epoch may have any age
+	}
+	return f.cutOff.Swap(cutOff) != cutOff
+}
+
+// beginEpochsLocked lets n epochs pass. It goes past those in which the values from peers would seem to be new.
+func (f *Fence) beginEpochsLocked(n int64) {
+	if next := f.Epoch() + Epoch(n); next < trustedEpochs {
+		n += int64(trustedEpochs - next)
+	}
+	f.cutEpochs.Add(n)
+	f.epochAt = clock.Now()
 }
 
 func (f *Fence) raiseLocked(at int64) {
@@ -153,6 +228,11 @@ func (f *Fence) raiseLocked(at int64) {
 	f.up = make(chan struct{})
 	f.movedAt = at
 	f.until.Store(math.MinInt64)
+	f.countPauseLocked()
+}
+
+func (f *Fence) countPauseLocked() {
+	f.pausedIn.Store(f.cutEpochs.Load())
 	f.count.Add(1)
 }
 
@@ -166,9 +246,8 @@ func (f *Fence) movedWithin(d time.Duration) bool {
 // IsUp reports whether the fence is up.
 func (f *Fence) IsUp() bool { return f.until.Load() == math.MinInt64 }
 
-// Pauses returns the number of pauses so far, modulo 2^16: an entry has no room for more, and does not
-// live through so many.
-func (f *Fence) Pauses() uint16 { return uint16(f.count.Load()) }
+// Epoch returns the current epoch.
+func (f *Fence) Epoch() Epoch { return Epoch(f.count.Load() + f.cutEpochs.Load()) }
 
 // unanswered notes that too few peers have responded since count pauses had been found.
 func (f *Fence) unanswered(count int64) {

@@ -188,7 +188,7 @@ func TestOnlyFirstRequestsWaitForFence(t *testing.T) {
 func TestFenceAdmitsNewValuesWhilePeersAreSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := newTestFence(t)
-		admits := func(pauses uint16) bool { return f.Admits(pauses, clock.Now()) }
+		admits := func(pauses Epoch) bool { return f.Admits(pauses, clock.Now()) }
 		f.pause()
 		f.Open(clock.Now())
 		if admits(1) {

@@ -28,7 +28,8 @@
 //   - Messages say what their sender has applied in a [Summary], whose size does not grow with the age of
 //     the cluster (summary.go). Neither does that of the horizon (horizon.go).
 //   - A process that did not run for a while raises its [Fence], and serves nothing from
-//     memory before it has synced (fence.go).
+//     memory before it has synced (fence.go). One that has lost all its peers doubts its
+//     memory (isolation.go).
 //   - A peer may name invalidations that do not exist. Their own process contradicts it
 //     (bounds.go).
 //
@@ -117,6 +118,7 @@ type Protocol struct {
 	judged      judgedPeers
 	rollCall    rollCall
 	fence       *Fence
+	isolation   isolation
 	antiEntropy antiEntropy
 
 	mayBeSplit func() bool  // see WatchSplits
@@ -134,6 +136,7 @@ func New(env Environment, url string, boot uint64) *Protocol {
 	p.outbox.protocol = p
 	p.antiEntropy.protocol, p.antiEntropy.soonAt = p, clock.Now()
 	p.fence = newFence(p.antiEntropy.fenceRaised)
+	p.isolation.fence, p.isolation.syncedAt = p.fence, clock.Past
 	p.SetMembers(nil)
 	return p
 }
@@ -223,7 +226,7 @@ func (p *Protocol) returning() []string {
 // it, and starts a sync with it.
 func (p *Protocol) PeerJoined(peer string) {
 	p.outbox.retryNow(peer)
-	if !p.log.empty() { // otherwise the peer syncs with this process
+	if !p.log.empty() || p.fence.IsCutOff() { // otherwise the peer syncs with this process
 		p.antiEntropy.syncNow(peer)
 	}
 }
@@ -455,6 +458,7 @@ type Stats struct {
 	Flushes       int64         // times that caches were emptied, because no log had the missed invalidations
 	Pauses        int64         // pauses of the process that were so long that it had to sync
 	Lag           time.Duration // for how long invalidations have been known to be missing; 0 if none are
+	CutOff        time.Duration // for how long the process has known that it is cut off; 0 if it is not
 	LogEntries    int64         // invalidations in the log
 	LogBytes      int64         // memory of these
 }
@@ -469,6 +473,7 @@ func (p *Protocol) Stats() Stats {
 		Flushes:       p.log.flushes.Load(),
 		Pauses:        p.fence.count.Load(),
 		Lag:           p.log.lag(),
+		CutOff:        p.isolation.duration(),
 	}
 	s.LogEntries, s.LogBytes = p.log.size()
 	return s

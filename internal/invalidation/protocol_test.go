@@ -194,8 +194,8 @@ func TestPausedProcessSyncsBehindItsFence(t *testing.T) {
 		a.Fence().pause()
 		time.Sleep(pauseTick)
 		synctest.Wait()
-		if !a.Fence().IsUp() || a.Fence().Pauses() != 1 {
-			t.Fatalf("IsUp = %v, Pauses = %d, want the fence up", a.Fence().IsUp(), a.Fence().Pauses())
+		if !a.Fence().IsUp() || a.Fence().Epoch() != 1 {
+			t.Fatalf("IsUp = %v, Pauses = %d, want the fence up", a.Fence().IsUp(), a.Fence().Epoch())
 		}
 		b.outbox.queue(a.url).close() // only a sync can bring it now
 		c.down.Store(false)

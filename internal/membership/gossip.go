@@ -62,6 +62,8 @@ type Gossip struct {
 	known    atomic.Bool  // see Known
 	succeeds atomic.Bool  // a member remembers another process with this one's URL: see awaitRings
 
+	heardAt atomic.Int64 // see HeardAt
+
 	seedsSilent atomic.Bool // this process has never met another, and its seeds neither answer nor refuse
 
 	wg sync.WaitGroup // all goroutines but memberlist's, the sockets' and two in leave.go
@@ -209,11 +211,13 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.AddrPort) (*Gossi
 		calls:      make(chan struct{}, 1),
 		viewing:    make(chan struct{}, 1),
 	}
+	g.heardAt.Store(clock.Past)
 	g.udp = newUDPWatch(g)
 	log.tcpOnly = g.udp.noteTCPOnlyProbe
 	s.received, s.taken = g.notePacket, members.forgetFailed
 	s.answered = func(boot uint64, at net.Addr) error {
 		if boot != c.Self.Boot {
+			g.heardAt.Store(clock.Now())
 			g.udp.noteStream()
 			g.noteAlive(boot)
 		}
@@ -247,6 +251,10 @@ func (g *Gossip) Addr() string { return g.members.addr }
 // Alone reports whether gossip knows of no other process. It does not wait for a ring with the
 // other: a process that leaves right after its first contact must say so, or is taken for dead.
 func (g *Gossip) Alone() bool { return len(g.members.addrs()) == 0 }
+
+// HeardAt returns when another process last answered a probe of this one, or was at the other end of a stream. It
+// returns clock.Past if none ever has.
+func (g *Gossip) HeardAt() int64 { return g.heardAt.Load() }
 
 // Departed reports whether the process with this URL has left, and when, by package clock. It
 // returns false if another process with the URL has joined since.

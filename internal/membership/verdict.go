@@ -95,6 +95,25 @@ func (g *Gossip) HasSuccessor(url string, boot uint64) bool {
 	return false
 }
 
+// MayBeAlive returns how many other processes may be running: the members, and those that have failed since some time,
+// unless they have ended.
+func (g *Gossip) MayBeAlive(failedSince int64) (n int) {
+	l := g.members
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, p := range l.mu.peers {
+		if p.err == nil && p.end == nil {
+			n++
+		}
+	}
+	for _, m := range l.mu.failed.byURL {
+		if m.since >= failedSince && m.end == nil {
+			n++
+		}
+	}
+	return n
+}
+
 // A suspect is a process that may have ended.
 type suspect struct {
 	boot uint64
