@@ -1,26 +1,31 @@
-// Package handoff moves entries from one process's memory to another's, so that they need not be loaded again.
+// Package handoff moves cache entries from one process's memory to another's, so that they need not be loaded again.
 //
-// The holders of a key are its owner and its replicas. There is one rule: a process sends each entry to those of its
-// holders, by the present ring, that are not known to have it, until they have answered. If the process is no holder
-// itself, it then keeps only a copy. So joins, leaves, restarts and deaths need no plan of their own.
+// The holders of a key are its owner and its replicas. There is one rule: a process sends each entry to every holder,
+// by the current ring, that is not known to have the entry, and retries until that holder has answered. If the process
+// is not a holder itself, it then keeps only a copy, as it does of a value that it has fetched from a peer. So joins,
+// leaves, restarts and deaths need no logic of their own.
 //
-// Each process has a [Mover], with an outbox for each peer. An outbox knows in which slots its peer may lack entries.
+// Each process has a [Mover], with an outbox for each peer. The ring divides all keys into 65,536 slots, and an outbox
+// records the slots in which its peer may lack entries. A sweep is a pass over all caches that queues the keys of those
+// slots. For example, when a node joins, the slots that it now holds are marked in its outbox, a sweep queues their
+// keys, and the outbox sends the entries in batches. Each batch is one request, a [wire.Push].
 //
-//	view.go    a new ring adds the slots that have new holders; a restart of the peer adds all
-//	sweep.go   a cursor walks the caches, and queues the keys of these slots
-//	outbox.go  sends the queue, and adds the slots of entries that got no answer
-//	courier.go exports the entries, and makes the request
+//	view.go    finds the slots that have new holders in a new ring
+//	sweep.go   walks the caches, and queues the keys of marked slots
+//	outbox.go  sends a peer's queue in batches; after a failure it marks their slots again
+//	sender.go  reads the entries of a batch from their cache, and makes the request
 //	leave.go   a leaving process sweeps by the ring without itself, the hottest entries first
-//	rescue.go  copies move only when their owner is dead
+//	rescue.go  sends copies, which happens only when their owner is dead
 //
-// A value that was just loaded or set needs no sweep: [Mover.Place] queues its key at once.
+// When a peer restarts, [Mover.Met] marks all slots for it. A value that was just loaded or set needs no sweep:
+// [Mover.Place] queues its key at once.
 //
-// A process that receives an entry relies on the sender for the other holders, unless the sender's ring has different
-// ones: see [Mover.Spread].
+// A process that receives an entry relies on the sending process to reach the other holders, unless the rings of the
+// two processes name different holders: see [Mover.Spread].
 //
-// Each entry travels with its version: the invalidations that had been applied to the key when the value was loaded or
-// set. The receiver rejects it unless the version covers all invalidations that it has applied, so that no removed
-// value comes back.
+// Each entry is sent with its version: the invalidations that had been applied to the key when the value was loaded or
+// set. The receiver rejects the entry unless that version covers all invalidations that the receiver has applied to the
+// key, so that no removed value comes back.
 package handoff
 
 import (
@@ -39,18 +44,19 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A Cluster is the process around a Mover.
+// A Cluster is what a Mover needs from the process that it runs in.
 type Cluster interface {
-	// Rings returns where the current view of the cluster is. A hit reads it without a call.
+	// Rings returns the variable that holds the current ring. It returns the variable and not the ring, so that a cache
+	// hit can read the ring without a method call.
 	Rings() *atomic.Pointer[ring.Ring]
 
 	// Protocol returns the protocol that makes other processes apply invalidations.
 	Protocol() *invalidation.Protocol
 
-	// Healthy reports whether no query to a peer has failed since it last answered.
+	// Healthy reports whether no query to a peer has failed since the peer last answered.
 	Healthy(peer string) bool
 
-	// Lifetime returns a context that ends when the process has left the cluster. Its cause
+	// Lifetime returns a context that ends when the process has left the cluster. The context's cause is an error that
 	// says so.
 	Lifetime() context.Context
 
@@ -61,92 +67,95 @@ type Cluster interface {
 	Logger() *slog.Logger
 }
 
-// A Cache has the entries of one name and one type of values. Two of them can be compared.
+// A Cache holds the entries of one cache name and one type of values. Implementations must be comparable with ==.
 type Cache interface {
 	// Hash returns the hash by which a ring finds the owners of a key.
 	Hash(key string) uint64
 
-	// Replicas returns how many nodes beside the owner hold each entry.
+	// Replicas returns how many nodes besides the owner hold each entry.
 	Replicas() int
 
-	// Len returns the number of entries that are no copies.
+	// Len returns the number of entries, not counting copies.
 	Len() int
 
-	// Entries iterates over the keys of those with at least some heat, and their heat. It skips the entries that
-	// Retire was called for.
+	// Entries iterates over the keys and heats of the entries whose heat is at least minHeat. The heat of an entry
+	// counts its recent requests. Entries skips copies, and entries that Retire was called for.
 	Entries(minHeat int) iter.Seq2[string, int]
 
 	// Copies iterates over the keys of the copies.
 	Copies() iter.Seq[string]
 
-	// Export returns an entry as it travels, or nil if there is nothing to send.
+	// Export returns the entry of a key in the form in which it is sent, or nil if there is nothing to send.
 	Export(key string, why Reason) *wire.Entry
 
-	// Push sends a peer entries of this cache.
+	// Push sends entries of this cache to a peer, and returns its response.
 	Push(ctx context.Context, peer string, push *wire.Push, timeout time.Duration) (*wire.Response, error)
 
-	// Delivered counts entries that a peer has accepted.
+	// Delivered adds n entries that a peer has accepted to the cache's statistics.
 	Delivered(n int)
 
-	// Demote makes an exported entry a copy, unless it was replaced. It does so only if still returns true, in one
-	// step for pushes that bring the key.
+	// Demote turns an entry that Export has returned into a copy, unless its value was replaced since, or still returns
+	// false. The call of still and the change must be atomic with respect to incoming pushes of the key.
 	Demote(entry *wire.Entry, still func() bool)
 
-	// Retire notes that a leaving process need not send an exported entry again, unless it was replaced. The entry
-	// is still served.
+	// Retire notes that a leaving process need not send an entry again that Export has returned, unless its value was
+	// replaced since. The cache goes on serving the entry.
 	Retire(entry *wire.Entry)
 
-	// Adopt makes the copy of a key an entry of this process.
+	// Adopt turns the copy of a key into an entry that this process holds.
 	Adopt(key string)
 }
 
-// A Reason says why an entry is sent, and so what is sent if there is no fresh one.
+// A Reason says why an entry is sent. It decides what Export returns if the cache has no fresh entry for the key.
 type Reason uint8
 
 // The reasons.
 const (
-	Held     Reason = iota // the peer should hold it
-	Replaced               // the same, and the peer may have a stale one: if there is no entry, it is told so
-	Rescued                // its owner is dead: a copy is sent too
+	Held     Reason = iota // the peer should hold the entry; without an entry, nothing is sent
+	Replaced               // like Held, but the peer may have a stale value, so it is also told if there is no entry
+	Rescued                // the key's owner is dead, so even a copy is sent
 )
 
 // A Mover sends entries of a process's caches to other processes. Its methods are safe for concurrent use.
 type Mover struct {
-	cluster Cluster
-	caches  func() []Cache
-	view    atomic.Pointer[view] // replaced with mu held
-	large   chan struct{}        // has a value for each large push that is under way
+	cluster          Cluster
+	caches           func() []Cache
+	view             atomic.Pointer[view] // replaced with mu held
+	largePushPermits chan struct{}        // a semaphore: see maxLargePushes
 
-	sent                        atomic.Int64 // entries that peers have accepted
-	leftBehind, peersLeftBehind atomic.Int64 // see Stats
-	fullLog, peersLog           clock.Limiter
+	sent                        atomic.Int64  // entries that peers have accepted
+	leftBehind, peersLeftBehind atomic.Int64  // see Stats
+	peerFullLog, peerReportLog  clock.Limiter // limit the rate of two log messages
 
-	mu        sync.Mutex         // guards the fields below, and those of the outboxes
-	changed   sync.Cond          // a queue is shorter, a peer is back, or the view is new
-	outboxes  map[string]*outbox // of peers in the view
-	endSweeps func()             // ends the goroutine that sweeps; nil if there is none
-	leave     *leave             // nil until BeginLeave
-	stopped   bool
+	mu          sync.Mutex         // guards the fields below, and those of the outboxes
+	changed     sync.Cond          // signals that a queue is shorter, a peer is up or down, or the view is new
+	outboxes    map[string]*outbox // by URL, for peers in the view
+	cancelSweep func()             // ends the background sweep; nil if none is running
+	leave       *leaveState        // nil until BeginLeave
+	stopped     bool
 }
 
-// New returns a Mover. caches returns all that the process has.
+// New returns a Mover. The function caches must return all caches of the process, in a slice that the Mover may
+// reorder.
 func New(cluster Cluster, caches func() []Cache) *Mover {
-	m := &Mover{cluster: cluster, caches: caches, large: make(chan struct{}, maxLargePushes), outboxes: make(map[string]*outbox)}
+	m := &Mover{cluster: cluster, caches: caches, largePushPermits: make(chan struct{}, maxLargePushes), outboxes: make(map[string]*outbox)}
 	m.changed.L = &m.mu
-	m.view.Store(noView())
+	m.view.Store(emptyView())
 	return m
 }
 
-// RingChanged makes entries follow the current ring.
+// RingChanged tells the Mover that the ring has changed. The Mover then sends entries to their new holders in the
+// background.
 func (m *Mover) RingChanged() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.followLocked()
+	m.updateViewLocked()
 }
 
-// followLocked replaces the view, and notes the slots in which holders may now lack entries.
-func (m *Mover) followLocked() {
-	from, to := m.view.Load(), noView()
+// updateViewLocked replaces the view by that of the current ring. It closes the outboxes of peers that are gone, and
+// marks the slots in which the other peers may now lack entries.
+func (m *Mover) updateViewLocked() {
+	from, to := m.view.Load(), emptyView()
 	switch r := m.cluster.Rings().Load(); {
 	case m.stopped || r.Client || r.Left:
 	case m.leave != nil:
@@ -155,19 +164,21 @@ func (m *Mover) followLocked() {
 		to = newView(r.Table, r.Self)
 	}
 	to.leaving = m.leave != nil
-	m.view.Store(to) // first: Place finds it for entries that the caches do not have yet
+	// The view is stored before replicaCounts looks at the caches. If a cache gets its first entry later, no slots are
+	// marked for it, but Place already finds the new view.
+	m.view.Store(to)
 	for peer, o := range m.outboxes {
 		if to.index(peer) < 0 {
 			o.closeLocked()
 		}
 	}
 	for i, slots := range to.lacking(from, m.replicaCounts()) {
-		m.outboxLocked(to.url(i)).lacks.addAll(slots)
+		m.outboxLocked(to.url(i)).slotsToSweep.addAll(slots)
 	}
 	m.wakeLocked()
 }
 
-// replicaCounts returns the different numbers of replicas that the caches with entries have.
+// replicaCounts returns the distinct values of Replicas among the caches that have entries.
 func (m *Mover) replicaCounts() (counts []int) {
 	for _, c := range m.caches() {
 		if !slices.Contains(counts, c.Replicas()) && c.Len() > 0 {
@@ -177,8 +188,9 @@ func (m *Mover) replicaCounts() (counts []int) {
 	return counts
 }
 
-// Met notes which process has a URL. If another one had it before, the new one has none of its entries. A boot ID of
-// 0 is unknown.
+// Met tells the Mover the boot ID of the process at a peer's URL. If the ID differs from the last one, the peer has
+// restarted with empty caches, and is sent all entries of which it is a holder. A boot ID of 0 means unknown, and is
+// ignored.
 func (m *Mover) Met(peer string, boot uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -190,7 +202,7 @@ func (m *Mover) Met(peer string, boot uint64) {
 	if o.boot != 0 && o.boot != boot {
 		o.closeLocked()
 		o = m.outboxLocked(peer)
-		o.lacks.fill()
+		o.slotsToSweep.fill()
 		m.wakeLocked()
 	}
 	o.boot = boot
@@ -201,78 +213,81 @@ func (m *Mover) Holds(c Cache, key string) bool {
 	return m.view.Load().holds(slotOf(c, key), c.Replicas())
 }
 
-// Place sends the entry of a key, which was just stored, to its other holders. It does not wait.
+// Place queues an entry that was just stored for the other holders of its key. It does not wait for them.
 func (m *Mover) Place(c Cache, key string, why Reason) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.dispatchLocked(parcel{cache: c, key: key, slot: slotOf(c, key), why: why}, func(*outbox) bool { return true })
+	m.enqueueForHoldersLocked(queuedEntry{cache: c, key: key, slot: slotOf(c, key), why: why}, func(*outbox) bool { return true })
 }
 
-// PassOn has a sweep send the entry of a key to its holders, of which this process is none. A peer has just pushed it,
-// probably with many others.
+// PassOn forwards an entry that a peer has just pushed, and of which this process is not a holder, to the holders of
+// its key. It leaves the work to a sweep, because the peer is probably pushing many more such entries.
 func (m *Mover) PassOn(c Cache, key string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	slot := slotOf(c, key)
-	var room [ring.MaxPreferred]*outbox
-	for _, o := range m.appendHoldersLocked(room[:0], slot, c.Replicas()) {
-		o.lacks.add(slot)
+	var buf [ring.MaxPreferred]*outbox
+	for _, o := range m.appendHoldersLocked(buf[:0], slot, c.Replicas()) {
+		o.slotsToSweep.add(slot)
 	}
 	m.wakeLocked()
 }
 
-// Spread sends an entry to its other holders, unless the peer that has just pushed it sees to the same ones. The entry
-// must be new to this process, or two processes that disagree would send it back and forth. Without Spread:
+// Spread forwards an entry that a peer has just pushed to the other holders of its key. It does nothing if the peer's
+// ring names the same holders, because then the peer sends the entry to all of them. The entry must be new to this
+// process, or two processes with different rings would send it back and forth. Without Spread:
 //
-//  1. A does not know D yet. It sends an entry to B and C, and gives it up.
+//  1. A does not know D yet. It sends an entry to B and C, and keeps only a copy.
 //  2. B and C know D, but not each other. So both accept the entry, and take D for its other holder.
-//  3. The rings agree on D and B. D is no new holder to B or C, and gets nothing (TestHolderUnknownToSenderGetsEntries).
+//  3. The rings agree that D and B are the holders. D is not a new holder to B or C, so neither sends it the entry
+//     (TestHolderUnknownToSenderGetsEntries).
 func (m *Mover) Spread(c Cache, entry *wire.Entry) {
-	p := parcel{cache: c, key: wire.String(entry.GetKey()), heat: entry.GetHeat()}
-	p.slot = slotOf(c, p.key)
-	if entry.GetHolders() == m.view.Load().digestOfHolders(p.slot, c.Replicas()) {
+	e := queuedEntry{cache: c, key: wire.String(entry.GetKey()), heat: entry.GetHeat()}
+	e.slot = slotOf(c, e.key)
+	if entry.GetHolders() == m.view.Load().digestOfHolders(e.slot, c.Replicas()) {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.dispatchLocked(p, func(*outbox) bool { return true })
+	m.enqueueForHoldersLocked(e, func(*outbox) bool { return true })
 }
 
-// Send queues an entry for one peer, and leaves it as it is here. It does not wait.
+// Send queues an entry for one peer, and does not wait for it. The local entry does not become a copy. Send does
+// nothing if the peer is not in the ring.
 func (m *Mover) Send(peer string, c Cache, key string, why Reason) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.view.Load().index(peer) >= 0 {
-		m.outboxLocked(peer).addLocked(&parcel{cache: c, key: key, slot: slotOf(c, key), why: why})
+		m.outboxLocked(peer).enqueueLocked(&queuedEntry{cache: c, key: key, slot: slotOf(c, key), why: why})
 	}
 }
 
-// dispatchLocked queues a parcel for those of its other holders that want it. It returns one of them whose queue is
-// crowded now, or nil.
-func (m *Mover) dispatchLocked(p parcel, wants func(*outbox) bool) (crowded *outbox) {
-	var room [ring.MaxPreferred]*outbox
-	to := slices.DeleteFunc(m.appendHoldersLocked(room[:0], p.slot, p.cache.Replicas()), func(o *outbox) bool { return !wants(o) })
+// enqueueForHoldersLocked queues an entry in the outboxes of its other holders, but only in those for which wants
+// returns true. If some of these outboxes are backlogged afterwards, it returns one of them, and otherwise nil.
+func (m *Mover) enqueueForHoldersLocked(e queuedEntry, wants func(*outbox) bool) (backlogged *outbox) {
+	var buf [ring.MaxPreferred]*outbox
+	to := slices.DeleteFunc(m.appendHoldersLocked(buf[:0], e.slot, e.cache.Replicas()), func(o *outbox) bool { return !wants(o) })
 	if len(to) == 0 {
 		return nil
 	}
-	shared, v := new(p), m.view.Load()
-	shared.unanswered, shared.holders = len(to), v.digestOfHolders(p.slot, p.cache.Replicas())
-	if !v.holds(p.slot, p.cache.Replicas()) {
-		shared.givenUpIn = v
+	shared, v := new(e), m.view.Load()
+	shared.unanswered, shared.holders = len(to), v.digestOfHolders(e.slot, e.cache.Replicas())
+	if !v.holds(e.slot, e.cache.Replicas()) {
+		shared.nonHolderView = v
 	}
 	for _, o := range to {
-		if o.addLocked(shared); o.isCrowdedLocked() {
-			crowded = o
+		if o.enqueueLocked(shared); o.isBackloggedLocked() {
+			backlogged = o
 		}
 	}
-	return crowded
+	return backlogged
 }
 
 // appendHoldersLocked appends the outboxes of a slot's holders, apart from this process.
 func (m *Mover) appendHoldersLocked(dst []*outbox, slot, replicas int) []*outbox {
 	v := m.view.Load()
-	var room [ring.MaxPreferred]int
-	for _, i := range v.appendHolders(room[:0], slot, replicas) {
+	var buf [ring.MaxPreferred]int
+	for _, i := range v.appendHolders(buf[:0], slot, replicas) {
 		if i != v.self {
 			dst = append(dst, m.outboxLocked(v.url(i)))
 		}
@@ -280,6 +295,7 @@ func (m *Mover) appendHoldersLocked(dst []*outbox, slot, replicas int) []*outbox
 	return dst
 }
 
+// outboxLocked returns the outbox of a peer, and creates it if there is none.
 func (m *Mover) outboxLocked(peer string) *outbox {
 	o := m.outboxes[peer]
 	if o == nil {
@@ -311,15 +327,15 @@ func (m *Mover) awaitLocked(ctx context.Context, done func() bool) {
 	}
 }
 
-// Stop ends all sending, for good.
+// Stop ends all sending. The Mover cannot be started again.
 func (m *Mover) Stop() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.stopped = true
-	m.followLocked()
+	m.updateViewLocked()
 }
 
-// Stats are the share of a Mover in peercache.NodeStats, which documents the fields.
+// Stats are the fields of peercache.NodeStats that a Mover counts. They are documented there.
 type Stats struct{ LeftBehind, PeersLeftBehind int64 }
 
 // Stats returns the current statistics.

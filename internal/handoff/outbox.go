@@ -11,21 +11,25 @@ import (
 )
 
 const (
-	// crowdedQueue is the length of a queue at which a sweep waits: one request is under way, and the next is ready.
-	crowdedQueue = 2 * wire.MaxKeys
+	// backlogLimit is the length of a queue at which a sweep or a rescue waits. It is two full batches: one is being
+	// sent, and the next is ready.
+	backlogLimit = 2 * wire.MaxKeys
 
-	// maxQueue bounds a queue for callers that cannot wait. A sweep finds the entries beyond it (arbitrary: 5 MiB).
+	// maxQueue bounds a queue for callers that cannot wait, such as Place. Entries that do not fit are left to the next
+	// sweep (arbitrary: 5 MiB).
 	maxQueue = 1 << 16
 
-	// After a failure the peer is tried again after firstRetry, which doubles up to lastRetry. The first is short,
-	// because most failures are of a peer that is about to learn of the new ring. A leaving process has no time to lose.
-	firstRetry       = 25 * time.Millisecond
-	lastRetry        = 2 * time.Second
-	lastRetryLeaving = 250 * time.Millisecond
+	// After a failure the peer is tried again after minRetryDelay, which doubles up to maxRetryDelay. The first delay
+	// is short, because most failures come from a peer that is about to learn of the new ring. A leaving process has a
+	// lower maximum, because it has little time.
+	minRetryDelay        = 25 * time.Millisecond
+	maxRetryDelay        = 2 * time.Second
+	maxRetryDelayLeaving = 250 * time.Millisecond
 
-	// settleTime is how long after a change of the ring an answer without a receipt does not count. The peer may be
-	// about to create the cache. Or it is of an earlier release, and drops entries until it has the new ring.
-	settleTime = 500 * time.Millisecond
+	// ringSettleTime is how long after a change of the ring an answer without a receipt counts as a failure, so that
+	// the entries are sent again. The peer may be about to create the cache. Or it runs an earlier release, which drops
+	// entries until it has the new ring.
+	ringSettleTime = 500 * time.Millisecond
 )
 
 var (
@@ -33,188 +37,200 @@ var (
 	errTooEarly = errors.New("peercache: the peer may not be ready for the entries")
 )
 
-// A parcel is an entry on its way to one or more peers. The value is looked up when it is its turn.
-type parcel struct {
+// A queuedEntry names a cache entry that waits to be sent. If the entry goes to several peers, their outboxes share one
+// queuedEntry. It has no value: that is read from the cache when the entry's batch is sent.
+type queuedEntry struct {
 	cache Cache
 	key   string
 	slot  int
 	why   Reason
-	heat  uint32 // as in wire.Entry: 0 unless a sweep has found the entry
+	heat  uint32 // the field Heat of wire.Entry: see foundBySweep
 
-	// holders is as in wire.Entry, by the view in which the parcel's peers were chosen.
+	// holders is the field Holders of wire.Entry, computed from the view in which the entry's peers were chosen.
 	holders uint64
 
-	// givenUpIn is the view in which this process is no holder of the entry, or nil.
-	givenUpIn *view
+	// nonHolderView is the view in which the entry's peers were chosen, if this process is not a holder in that view.
+	// The process then gives the entry up when all these peers have answered. If it is nil, the entry stays.
+	nonHolderView *view
 
 	// Guarded by the Mover's mutex.
-	unanswered int  // peers that have yet to answer
-	unproven   bool // one of them has answered without a receipt
+	unanswered     int  // peers that have yet to answer
+	receiptMissing bool // a peer has answered without a receipt, and so may not have the entry
 }
 
-// An outbox sends entries to one peer, one request after the other. So Gets share the way with one request at most,
-// and the handoff is as fast as the peer and the network allow.
+// foundBySweep reports whether a sweep has found the entry: a sweep of this process or, for an entry that
+// [Mover.Spread] forwards, a sweep of the peer that pushed it. Only sweeps give an entry a heat, which is at least 1.
+func (e *queuedEntry) foundBySweep() bool { return e.heat > 0 }
+
+// An outbox sends entries to one peer, one request at a time. So Gets compete with at most one handoff request for the
+// network path to the peer, and the handoff is as fast as the peer and the network allow.
 type outbox struct {
-	mover   *Mover
-	courier courier
-	ctx     context.Context // ends when the outbox is closed
-	cancel  context.CancelFunc
-	retry   time.Duration // the last pause after a failure; of the sending goroutine
+	mover      *Mover
+	sender     sender
+	ctx        context.Context // ends when the outbox is closed
+	cancel     context.CancelFunc
+	retryDelay time.Duration // the last delay after a failure; only the sending goroutine uses it
 
 	// Guarded by the Mover's mutex.
-	boot   uint64  // of the peer, 0 if unknown
-	lacks  slotSet // the slots in which the peer may lack entries, for the next sweep
-	due    slotSet // the same, for the sweep that has begun
-	queue  []*parcel
-	swept  int   // parcels of a sweep in the queue
-	missed int64 // parcels that wait for the next sweep
-	busy   bool  // the sending goroutine runs
-	down   bool  // the last request has failed
+	boot          uint64         // the peer's boot ID, 0 if unknown
+	slotsToSweep  slotSet        // the slots in which the peer may lack entries, for the next sweep
+	slotsInSweep  slotSet        // the slots that the current sweep has taken over from slotsToSweep
+	queue         []*queuedEntry // begins with the batch that is being sent
+	queuedBySweep int            // entries in the queue for which foundBySweep is true
+	deferred      int64          // entries that were left to the next sweep
+	sending       bool           // the sending goroutine is running
+	down          bool           // the last request has failed, or the peer has declined all its entries
 }
 
 func newOutbox(m *Mover, peer string) *outbox {
-	o := &outbox{mover: m, courier: courier{mover: m, peer: peer}}
+	o := &outbox{mover: m, sender: sender{mover: m, peer: peer}}
 	o.ctx, o.cancel = context.WithCancel(context.Background())
 	return o
 }
 
-func (o *outbox) needsSweepLocked() bool { return !o.down && !o.lacks.isEmpty() }
-func (o *outbox) isCrowdedLocked() bool  { return !o.down && len(o.queue) >= crowdedQueue }
+func (o *outbox) needsSweepLocked() bool   { return !o.down && !o.slotsToSweep.isEmpty() }
+func (o *outbox) isBackloggedLocked() bool { return !o.down && len(o.queue) >= backlogLimit }
 
+// awaitRoomLocked waits until the outbox is not backlogged or ctx ends, and unlocks the mutex meanwhile.
 func (o *outbox) awaitRoomLocked(ctx context.Context) {
-	if o.isCrowdedLocked() {
-		o.mover.awaitLocked(ctx, func() bool { return !o.isCrowdedLocked() })
+	if o.isBackloggedLocked() {
+		o.mover.awaitLocked(ctx, func() bool { return !o.isBackloggedLocked() })
 	}
 }
 
-// addLocked queues a parcel, or leaves it to a sweep. While the peer is down, only those wait in the queue that no sweep
-// would find.
-func (o *outbox) addLocked(p *parcel) {
-	if o.down && p.why == Held || len(o.queue) >= maxQueue {
-		o.missLocked(p)
+// enqueueLocked queues an entry, and starts the sending goroutine if it is not running. If the queue is full or the
+// peer is down, it leaves the entry to the next sweep instead. Entries with the reasons Replaced and Rescued are queued
+// even for a peer that is down, because a sweep finds neither missing entries nor copies.
+func (o *outbox) enqueueLocked(e *queuedEntry) {
+	if o.down && e.why == Held || len(o.queue) >= maxQueue {
+		o.deferToSweepLocked(e)
 		return
 	}
-	o.queue = append(o.queue, p)
-	if p.heat > 0 {
-		o.swept++
+	o.queue = append(o.queue, e)
+	if e.foundBySweep() {
+		o.queuedBySweep++
 	}
-	if !o.busy {
-		if o.busy = true; !o.mover.cluster.Go(o.run) {
+	if !o.sending {
+		if o.sending = true; !o.mover.cluster.Go(o.run) {
 			o.closeLocked()
 		}
 	}
 }
 
-// missLocked leaves a parcel to the next sweep.
-func (o *outbox) missLocked(p *parcel) {
-	o.lacks.add(p.slot)
-	o.missed++
+// deferToSweepLocked marks the slot of an entry, so that the next sweep queues the entry again.
+func (o *outbox) deferToSweepLocked(e *queuedEntry) {
+	o.slotsToSweep.add(e.slot)
+	o.deferred++
 }
 
-// run sends what is queued, batch by batch.
+// run is the sending goroutine. It sends batch after batch, until the queue is empty.
 func (o *outbox) run() {
 	defer context.AfterFunc(o.mover.cluster.Lifetime(), o.close)()
-	for batch := o.next(); len(batch) > 0; batch = o.next() {
+	for batch := o.nextBatch(); len(batch) > 0; batch = o.nextBatch() {
 		c := batch[0].cache
-		if err := o.deliver(batch); err != nil {
-			o.awaitPeer(c, err)
+		if err := o.sendBatch(batch); err != nil {
+			o.awaitRecovery(c, err)
 		}
 	}
 }
 
-// next returns the next parcels that can share a request. If there are none, the sending goroutine has to end.
-func (o *outbox) next() []*parcel {
+// nextBatch returns the entries at the head of the queue that can share a request: they belong to one cache, and either
+// all or none of them are Rescued. They stay in the queue. If the batch is empty, the sending goroutine must end.
+func (o *outbox) nextBatch() []*queuedEntry {
 	o.mover.mu.Lock()
 	defer o.mover.mu.Unlock()
 	batch := o.queue[:min(len(o.queue), wire.MaxKeys)]
-	differs := func(p *parcel) bool {
-		return p.cache != batch[0].cache || (p.why == Rescued) != (batch[0].why == Rescued)
+	differs := func(e *queuedEntry) bool {
+		return e.cache != batch[0].cache || (e.why == Rescued) != (batch[0].why == Rescued)
 	}
 	if n := slices.IndexFunc(batch, differs); n >= 0 {
 		batch = batch[:n]
 	}
-	if o.busy = len(batch) > 0; !o.busy {
+	if o.sending = len(batch) > 0; !o.sending {
 		o.queue = nil
 	}
 	return batch
 }
 
-// deliver sends the first parcels of a batch, as many as fit into a request, and takes them from the queue if the peer
-// answers.
-func (o *outbox) deliver(batch []*parcel) error {
+// sendBatch sends as many entries from the start of a batch as fit into a request, and removes them from the queue if
+// the peer answers. It returns an error if the outbox should wait before it sends more.
+func (o *outbox) sendBatch(batch []*queuedEntry) error {
 	m, v := o.mover, o.mover.view.Load()
-	a, err := o.courier.push(o.ctx, batch, !v.leaving && batch[0].why != Rescued)
+	result, err := o.sender.push(o.ctx, batch, !v.leaving && batch[0].why != Rescued)
 	switch {
 	case err != nil:
 		return err
-	case !a.proven && !v.leaving && batch[0].why != Rescued && time.Duration(clock.Now()-v.since) < settleTime:
+	case !result.hasReceipt && !v.leaving && batch[0].why != Rescued && time.Duration(clock.Now()-v.since) < ringSettleTime:
 		return errTooEarly
 	}
-	batch = batch[:len(a.entries)]
-	for _, i := range o.settle(batch, a) {
-		// Under another view the peer may have handed the entry back, and rely on this process.
-		switch p, entry := batch[i], a.entries[i]; {
-		case p.givenUpIn.leaving: // no copy: peers that do not know of the leave still ask for it
-			p.cache.Retire(entry)
-		case !p.unproven:
-			p.cache.Demote(entry, func() bool { return m.view.Load() == p.givenUpIn })
+	batch = batch[:len(result.entries)]
+	for _, i := range o.recordResult(batch, result) {
+		// A leaving process makes no copy, because peers that do not know of the leave still ask it for the entry. Any
+		// other process makes one only if its view is unchanged. Under a newer view the peer may have handed the entry
+		// back, and rely on this process to hold it (TestLateAnswerMakesNoCopyAfterRingHasChanged).
+		switch e, entry := batch[i], result.entries[i]; {
+		case e.nonHolderView.leaving:
+			e.cache.Retire(entry)
+		case !e.receiptMissing:
+			e.cache.Demote(entry, func() bool { return m.view.Load() == e.nonHolderView })
 		}
 	}
-	o.count(batch[0].cache, a)
-	o.pop(batch)
-	if a.accepted > 0 {
-		o.retry = 0
-	} else if len(a.declined) > 0 {
+	o.updateStats(batch[0].cache, result)
+	o.dequeue(batch)
+	if result.accepted > 0 {
+		o.retryDelay = 0
+	} else if len(result.declined) > 0 {
 		return errDeclined
 	}
 	return nil
 }
 
-// settle notes the answer to parcels. It returns the indexes of those that this process gives up, and for which all
-// peers have answered now.
-func (o *outbox) settle(batch []*parcel, a answer) (givenUp []int) {
+// recordResult records the peer's answer for each entry of a batch, and leaves declined entries to the next sweep. It
+// returns the indexes of the entries that this process can give up now: it is not their holder, and all their peers
+// have answered.
+func (o *outbox) recordResult(batch []*queuedEntry, result pushResult) (givenUp []int) {
 	m := o.mover
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for i, p := range batch {
-		if a.declined[i] {
-			o.missLocked(p)
+	for i, e := range batch {
+		if result.declined[i] {
+			o.deferToSweepLocked(e)
 			continue
 		}
-		p.unanswered--
-		p.unproven = p.unproven || !a.proven
-		if p.unanswered == 0 && p.givenUpIn != nil && a.entries[i] != nil {
+		e.unanswered--
+		e.receiptMissing = e.receiptMissing || !result.hasReceipt
+		if e.unanswered == 0 && e.nonHolderView != nil && result.entries[i] != nil {
 			givenUp = append(givenUp, i)
 		}
-		if p.heat > 0 && m.leave != nil {
-			m.leave.answeredLocked(p, a.refused)
+		if e.foundBySweep() && m.leave != nil {
+			m.leave.recordAnswerLocked(e, result.refused)
 		}
 	}
 	return givenUp
 }
 
-// count adds an answer to the statistics.
-func (o *outbox) count(c Cache, a answer) {
+// updateStats counts the entries that the peer has stored or dropped, and logs if the peer is full.
+func (o *outbox) updateStats(c Cache, result pushResult) {
 	m := o.mover
-	c.Delivered(a.accepted - a.dropped)
-	m.sent.Add(int64(a.accepted - a.dropped))
-	m.leftBehind.Add(int64(a.dropped))
-	if a.dropped > 0 && m.fullLog.Allow() {
+	c.Delivered(result.accepted - result.dropped)
+	m.sent.Add(int64(result.accepted - result.dropped))
+	m.leftBehind.Add(int64(result.dropped))
+	if result.dropped > 0 && m.peerFullLog.Allow() {
 		m.cluster.Logger().Info("peercache: a peer has no room for the coldest entries of a handoff: they are loaded again when needed",
-			"peer", o.courier.peer, "fix", "raise MaxBytes, or start new nodes before old ones stop")
+			"peer", o.sender.peer, "fix", "raise MaxBytes, or start new nodes before old ones stop")
 	}
 }
 
-// pop removes a batch from the queue.
-func (o *outbox) pop(batch []*parcel) {
+// dequeue removes a batch from the head of the queue.
+func (o *outbox) dequeue(batch []*queuedEntry) {
 	o.mover.mu.Lock()
 	defer o.mover.mu.Unlock()
 	if o.ctx.Err() != nil {
 		return
 	}
-	for _, p := range batch {
-		if p.heat > 0 {
-			o.swept--
+	for _, e := range batch {
+		if e.foundBySweep() {
+			o.queuedBySweep--
 		}
 	}
 	clear(batch)
@@ -222,19 +238,19 @@ func (o *outbox) pop(batch []*parcel) {
 	o.mover.wakeLocked()
 }
 
-// awaitPeer leaves the queue to a sweep after a failure, and waits until the peer would accept entries of a cache. No
-// sweep is made for a peer that is down.
-func (o *outbox) awaitPeer(c Cache, err error) {
-	for err != nil && o.fail(err) {
-		longest := lastRetry
+// awaitRecovery handles a failed request. It marks the peer as down, and probes it with exponential backoff until the
+// peer would accept entries of the cache c, or refuses them permanently. Meanwhile no sweep is started for the peer.
+func (o *outbox) awaitRecovery(c Cache, err error) {
+	for err != nil && o.markDown(err) {
+		longest := maxRetryDelay
 		if o.mover.Leaving() {
-			longest = lastRetryLeaving
+			longest = maxRetryDelayLeaving
 		}
-		o.retry = min(max(2*o.retry, firstRetry), longest)
-		if !pause(o.ctx, o.retry) {
+		o.retryDelay = min(max(2*o.retryDelay, minRetryDelay), longest)
+		if !sleep(o.ctx, o.retryDelay) {
 			return
 		}
-		if err = o.courier.probe(o.ctx, c); isFinal(err) {
+		if err = o.sender.probe(o.ctx, c); isPermanentRefusal(err) {
 			err = nil
 		}
 	}
@@ -244,8 +260,10 @@ func (o *outbox) awaitPeer(c Cache, err error) {
 	o.mover.wakeLocked()
 }
 
-// fail notes that the peer is down. It reports whether the outbox is still open.
-func (o *outbox) fail(err error) bool {
+// markDown notes that the peer is down, and leaves the queued entries to the next sweep, as far as a sweep would find
+// them. If this process is leaving and err shows that the peer is gone too, the peer is removed from the view. markDown
+// reports whether the outbox is still open.
+func (o *outbox) markDown(err error) bool {
 	m := o.mover
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -253,13 +271,13 @@ func (o *outbox) fail(err error) bool {
 		return false
 	}
 	queue := o.queue
-	o.down, o.queue, o.swept = true, nil, 0
-	for _, p := range queue {
-		o.addLocked(p)
+	o.down, o.queue, o.queuedBySweep = true, nil, 0
+	for _, e := range queue {
+		o.enqueueLocked(e)
 	}
 	if m.leave != nil && isGone(err) {
-		m.leave.gone = append(m.leave.gone, o.courier.peer)
-		m.followLocked()
+		m.leave.gone = append(m.leave.gone, o.sender.peer)
+		m.updateViewLocked()
 	}
 	m.changed.Broadcast()
 	return o.ctx.Err() == nil
@@ -271,13 +289,14 @@ func (o *outbox) close() {
 	o.closeLocked()
 }
 
-// closeLocked drops the queue, and ends the request that is under way: the peer is gone, or this process is.
+// closeLocked drops the queue, and cancels the request that is in flight. It is called when the peer is gone or has
+// restarted, and when this process stops sending.
 func (o *outbox) closeLocked() {
 	if o.ctx.Err() != nil {
 		return
 	}
 	o.cancel()
-	o.queue, o.swept = nil, 0
-	delete(o.mover.outboxes, o.courier.peer)
+	o.queue, o.queuedBySweep = nil, 0
+	delete(o.mover.outboxes, o.sender.peer)
 	o.mover.changed.Broadcast()
 }

@@ -10,35 +10,36 @@ import (
 )
 
 const (
-	// rescueTime is how long after a change of the ring a refused connection still leads to a rescue. After
-	// more time this process may have been cut off from others than the dead one (arbitrary).
-	rescueTime = 2 * time.Second
+	// rescueWindow is how long after a peer was dropped from the ring its refused connection still leads to a rescue.
+	// After a longer time, this process may have been cut off from more peers than the dead one (arbitrary).
+	rescueWindow = 2 * time.Second
 
-	// contactPeers is how many peers are tried to show that this process is not cut off (arbitrary).
-	contactPeers = 2
+	// maxSyncAttempts is how many peers isInSync tries, to show that this process is not cut off (arbitrary).
+	maxSyncAttempts = 2
 )
 
-// Rescue saves the entries of a peer that has refused a connection, as far as this process has copies. These
-// are as good as the entries were, because invalidations reach them. They go to the next owner of each key,
-// which the others ask now. Copies take an eighth of a process's memory at most, and the dead peer's are
-// some of them: so the next owners get few bytes, however large the cluster is.
+// Rescue saves the entries of a dead peer, one that has refused a connection, as far as this process has copies of
+// them. The copies are as current as the entries were, because invalidations reach copies too. Each copy goes to the
+// next owner of its key, which all processes ask from now on. Copies take at most an eighth of a process's memory, and
+// only some of them are of the dead peer's keys. So the next owners get few bytes, however large the cluster is.
 //
-// Copies become entries, which live longer. So all this happens only if the peer is known to be dead. If it
-// may be cut off, it may go on invalidating its keys. And this process must be in contact with the others.
+// A rescued copy becomes an entry, which lives longer than a copy. So Rescue must be called only if the peer is known
+// to be dead: a peer that is merely cut off may go on invalidating its keys. For the same reason, Rescue does nothing
+// unless this process is in contact with the remaining peers.
 func (m *Mover) Rescue(dead string) {
 	r, isDead := m.cluster.Rings().Load(), func(n consistenthash.Node) bool { return n.ID == dead }
 	from := r.Table
 	owner := slices.IndexFunc(from.Nodes(), isDead)
-	if owner < 0 && len(r.Recent) > 0 && r.Recent[0].Until > clock.After(clock.Now(), ring.Grace-rescueTime) {
-		from = r.Recent[0].Table // gossip has just dropped it
+	if owner < 0 && len(r.Recent) > 0 && r.Recent[0].Until > clock.After(clock.Now(), ring.Grace-rescueWindow) {
+		from = r.Recent[0].Table // gossip has just dropped the dead peer from the ring
 		owner = slices.IndexFunc(from.Nodes(), isDead)
 	}
-	if owner < 0 || r.Client || r.Left || !inContact(m.cluster, dead) {
+	if owner < 0 || r.Client || r.Left || !isInSync(m.cluster, dead) {
 		return
 	}
 	for _, c := range m.caches() {
 		if c.Replicas() > 0 {
-			continue // they have its entries
+			continue // the replicas have the dead peer's entries
 		}
 		for key := range c.Copies() {
 			if from.Owner(slotOf(c, key)) != owner {
@@ -57,6 +58,7 @@ func (m *Mover) Rescue(dead string) {
 	}
 }
 
+// awaitRoom waits while the outbox of a peer is backlogged.
 func (m *Mover) awaitRoom(peer string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -65,11 +67,11 @@ func (m *Mover) awaitRoom(peer string) {
 	}
 }
 
-// inContact reports whether this process has applied the invalidations that another one knows, besides a dead
-// one. It is true if there is no other.
-func inContact(cluster Cluster, dead string) bool {
-	p := cluster.Protocol()
-	others := slices.DeleteFunc(slices.Clone(p.Members()), func(peer string) bool { return peer == dead || !cluster.Healthy(peer) })
-	synced := slices.ContainsFunc(others[:min(len(others), contactPeers)], func(peer string) bool { return p.CatchUp(peer) == nil })
-	return (synced || len(p.Members()) <= 1) && p.Fence().Open(clock.Now())
+// isInSync reports whether this process can trust its copies. For that it must sync its invalidations with a peer other
+// than the dead one, unless there is no such peer. And it must not be fenced after a pause.
+func isInSync(cluster Cluster, dead string) bool {
+	protocol := cluster.Protocol()
+	others := slices.DeleteFunc(slices.Clone(protocol.Members()), func(peer string) bool { return peer == dead || !cluster.Healthy(peer) })
+	synced := slices.ContainsFunc(others[:min(len(others), maxSyncAttempts)], func(peer string) bool { return protocol.CatchUp(peer) == nil })
+	return (synced || len(protocol.Members()) <= 1) && protocol.Fence().Open(clock.Now())
 }

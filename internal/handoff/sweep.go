@@ -10,59 +10,61 @@ import (
 )
 
 const (
-	// sweepDelay precedes each sweep, so that one serves several causes. It is short: a full process needs the room of
-	// the entries that it gives away, as soon as another one leaves.
+	// sweepDelay is the wait before each background sweep, so that several changes in a row share one sweep. It is
+	// short, because a process with full caches needs the memory of the entries that it hands off as soon as another
+	// process leaves.
 	sweepDelay = 10 * time.Millisecond
 
-	// logInterval is the time between two lines about a long handoff (arbitrary).
+	// logInterval is the time between two log messages about the progress of a long handoff (arbitrary).
 	logInterval = 2 * time.Second
 )
 
-// wakeLocked has the caches swept if a peer needs that. A leaving process sweeps in Leave.
+// wakeLocked wakes the goroutines that wait in awaitLocked, and starts a background sweep if a peer needs one and none
+// is running. If the Mover is leaving or stopped, it cancels the background sweep instead: Leave runs its own sweeps.
 func (m *Mover) wakeLocked() {
 	m.changed.Broadcast()
 	switch {
 	case m.leave != nil || m.stopped:
-		if m.endSweeps != nil {
-			m.endSweeps()
+		if m.cancelSweep != nil {
+			m.cancelSweep()
 		}
-	case m.endSweeps == nil && m.anyLocked((*outbox).needsSweepLocked):
+	case m.cancelSweep == nil && m.anyLocked((*outbox).needsSweepLocked):
 		ctx, cancel := context.WithCancel(m.cluster.Lifetime())
-		if m.endSweeps = cancel; !m.cluster.Go(func() { m.sweepOnce(ctx) }) {
+		if m.cancelSweep = cancel; !m.cluster.Go(func() { m.sweepInBackground(ctx) }) {
 			cancel()
 		}
 	}
 }
 
-// sweepOnce is a sweep of a process that stays. Its order does not matter: owners ask for the entries that they need
-// earlier.
-func (m *Mover) sweepOnce(ctx context.Context) {
-	if pause(ctx, sweepDelay) {
+// sweepInBackground runs one sweep of a process that is not leaving. The order of the entries does not matter here: if
+// a new owner needs an entry before it arrives, the owner asks the previous owner for it.
+func (m *Mover) sweepInBackground(ctx context.Context) {
+	if sleep(ctx, sweepDelay) {
 		stop := m.logProgress("peercache: handing off entries to their holders")
 		m.sweep(ctx, 0)
 		stop()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.endSweeps()
-	m.endSweeps = nil
+	m.cancelSweep()
+	m.cancelSweep = nil
 	m.wakeLocked()
 }
 
-// sweep sends the entries of the slots that peers lack. It walks the caches once for each of the heats, and takes the
-// entries that are at least so hot. It reports whether it got to the end.
+// sweep sends the entries in the slots that peers may lack. It walks the caches once for each of the heats, and sends
+// the entries that have at least that heat. It reports whether it finished before ctx ended.
 //
-// If the ring changes meanwhile, the sweep goes on with the new one, and the next sweep has the slots that it has
-// passed.
+// If the ring changes meanwhile, the sweep goes on with the new ring. The change marks slots for the next sweep, which
+// finds the entries that this sweep had already passed.
 func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 	m.mu.Lock()
 	for _, o := range m.outboxes {
-		o.due.addAll(o.lacks)
-		o.lacks = slotSet{}
+		o.slotsInSweep.addAll(o.slotsToSweep)
+		o.slotsToSweep = slotSet{}
 	}
 	m.mu.Unlock()
 	caches := m.caches()
-	slices.SortFunc(caches, bySize) // a large one may use up the time
+	slices.SortFunc(caches, bySize) // small caches first: a large one may use up the time of a leave
 	for _, heat := range heats {
 		m.walk(ctx, caches, heat)
 	}
@@ -72,16 +74,17 @@ func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 		return false
 	}
 	for _, o := range m.outboxes {
-		o.due = slotSet{}
+		o.slotsInSweep = slotSet{}
 	}
 	return true
 }
 
-// walk queues the entries with at least some heat that peers lack, and waits until all have had their turn.
+// walk queues the entries that peers may lack and whose heat is at least minHeat. It then waits until each of these
+// entries has been sent, or left to the next sweep.
 func (m *Mover) walk(ctx context.Context, caches []Cache, minHeat int) {
 	m.mu.Lock()
 	for _, o := range m.outboxes {
-		o.missed = 0 // they are found again
+		o.deferred = 0 // this walk finds the deferred entries, and would count them twice
 	}
 	m.mu.Unlock()
 	for _, c := range caches {
@@ -92,30 +95,31 @@ func (m *Mover) walk(ctx context.Context, caches []Cache, minHeat int) {
 			if ctx.Err() != nil {
 				return
 			}
-			m.offer(ctx, parcel{cache: c, key: key, slot: slotOf(c, key), heat: 1 + uint32(heat)})
+			m.enqueueIfLacking(ctx, queuedEntry{cache: c, key: key, slot: slotOf(c, key), heat: 1 + uint32(heat)})
 		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.awaitLocked(ctx, func() bool { return !m.anyLocked(func(o *outbox) bool { return o.swept > 0 }) })
+	m.awaitLocked(ctx, func() bool { return !m.anyLocked(func(o *outbox) bool { return o.queuedBySweep > 0 }) })
 }
 
-// offer queues a parcel for the holders that may lack it. It waits while a queue is crowded: that keeps the cursor
-// close to the requests, and so bounds the memory.
-func (m *Mover) offer(ctx context.Context, p parcel) {
+// enqueueIfLacking queues an entry for the holders that may lack it. It waits while an outbox is backlogged, so that
+// the sweep cannot run far ahead of the requests. That bounds the memory of the queues.
+func (m *Mover) enqueueIfLacking(ctx context.Context, e queuedEntry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if o := m.dispatchLocked(p, func(o *outbox) bool { return o.due.has(p.slot) || o.lacks.has(p.slot) }); o != nil {
+	if o := m.enqueueForHoldersLocked(e, func(o *outbox) bool { return o.slotsInSweep.has(e.slot) || o.slotsToSweep.has(e.slot) }); o != nil {
 		o.awaitRoomLocked(ctx)
 	}
 }
 
-// logProgress logs a message now and then, with the entries sent from now on, until stop is called.
+// logProgress logs a message every logInterval until stop is called, with the number of entries that peers have
+// accepted since the call of logProgress.
 func (m *Mover) logProgress(message string, args ...any) (stop func()) {
 	ctx, stop := context.WithCancel(context.Background())
 	began, sent := clock.Now(), m.sent.Load()
 	m.cluster.Go(func() {
-		for pause(ctx, logInterval) {
+		for sleep(ctx, logInterval) {
 			m.cluster.Logger().Info(message, append([]any{"n", m.sent.Load() - sent, "after", time.Duration(clock.Now() - began)}, args...)...)
 		}
 	})
@@ -124,8 +128,8 @@ func (m *Mover) logProgress(message string, args ...any) (stop func()) {
 
 func bySize(a, b Cache) int { return cmp.Compare(a.Len(), b.Len()) }
 
-// pause waits for a time, and reports whether ctx has not ended.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleep waits for the time d or until ctx ends. It returns false if ctx has ended.
+func sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

@@ -9,12 +9,12 @@ import (
 	"github.com/peercache/peercache/internal/ring"
 )
 
-// A view is the table by which a process places its entries. That of a leaving process has only the nodes that stay.
-// It never changes.
+// A view is the table of owners by which a process decides where its entries belong. The view of a leaving process has
+// only the nodes that stay. A view is immutable.
 type view struct {
 	table   *consistenthash.Table
 	self    int   // index of this process among the table's nodes, -1 if it is not one
-	since   int64 // by package clock
+	since   int64 // when the view was made, by package clock
 	leaving bool
 }
 
@@ -22,8 +22,8 @@ func newView(table *consistenthash.Table, self int) *view {
 	return &view{table: table, self: self, since: clock.Now()}
 }
 
-// noView returns the view of a process that has no peers to send entries to.
-func noView() *view { return newView(new(consistenthash.Table), -1) }
+// emptyView returns the view of a process that has no peers to send entries to.
+func emptyView() *view { return newView(new(consistenthash.Table), -1) }
 
 func (v *view) url(i int) string { return v.table.Nodes()[i].ID }
 
@@ -44,29 +44,33 @@ func (v *view) appendHolders(dst []int, slot, replicas int) []int {
 	return v.table.AppendOwners(dst, slot, 1+replicas)
 }
 
-// holds reports whether this process is a holder of a slot. It is if there is no other.
+// holds reports whether this process is a holder of a slot. In a view without nodes it holds all slots, because no
+// other process can.
 func (v *view) holds(slot, replicas int) bool {
-	var room [ring.MaxPreferred]int
-	return v.table.Len() == 0 || slices.Contains(v.appendHolders(room[:0], slot, replicas), v.self)
+	var buf [ring.MaxPreferred]int
+	return v.table.Len() == 0 || slices.Contains(v.appendHolders(buf[:0], slot, replicas), v.self)
 }
 
-// digestOfHolders identifies the holders of a slot, in any order, as wire.Entry does. It is 0 without replicas.
+// digestOfHolders returns the field Holders of wire.Entry: a hash of a slot's holders that does not depend on their
+// order. It is 0 for a cache without replicas.
 func (v *view) digestOfHolders(slot, replicas int) (digest uint64) {
 	if replicas == 0 {
 		return 0
 	}
-	var room [ring.MaxPreferred]int
-	for _, i := range v.appendHolders(room[:0], slot, replicas) {
+	var buf [ring.MaxPreferred]int
+	for _, i := range v.appendHolders(buf[:0], slot, replicas) {
 		digest += consistenthash.Hash(0, v.url(i))
 	}
 	return digest
 }
 
-// lacking returns for each peer, by its index, the slots in which it may lack entries of this process when v follows
-// from. These are the slots of which it has become a holder, in caches with one of these numbers of replicas.
+// lacking returns the slots in which each peer may lack entries of this process, when v replaces the older view from.
+// The keys of the map are indexes of v's nodes. A peer may lack the slots of which it has become a holder, in a cache
+// with any of these numbers of replicas.
 //
-// If this process holds a slot in neither view, entries there are left over: their holders had no such cache, or were
-// of an earlier release and gave no receipt. These are offered again.
+// If this process holds a slot in neither view, any entries that it has there are left over from an earlier handoff:
+// their holders had no such cache, or ran an earlier release and gave no receipt. So all holders of such a slot count
+// as lacking it, and are offered the entries again.
 func (v *view) lacking(from *view, replicaCounts []int) map[int]slotSet {
 	if len(replicaCounts) == 0 || v.table.Len() == 0 {
 		return nil
@@ -76,10 +80,10 @@ func (v *view) lacking(from *view, replicaCounts []int) map[int]slotSet {
 		former[i] = from.index(v.url(i))
 	}
 	sets := make([]slotSet, v.table.Len())
-	var rooms [2][ring.MaxPreferred]int
+	var bufs [2][ring.MaxPreferred]int
 	for _, replicas := range replicaCounts {
 		for slot := range consistenthash.Slots {
-			had, has := from.appendHolders(rooms[0][:0], slot, replicas), v.appendHolders(rooms[1][:0], slot, replicas)
+			had, has := from.appendHolders(bufs[0][:0], slot, replicas), v.appendHolders(bufs[1][:0], slot, replicas)
 			leftOver := from.self >= 0 && !slices.Contains(had, from.self) && !slices.Contains(has, v.self)
 			for _, i := range has {
 				if i != v.self && (leftOver || !slices.Contains(had, former[i])) {
@@ -112,7 +116,7 @@ func (s *slotSet) add(slot int) {
 	s.bits[slot/64] |= 1 << (slot % 64)
 }
 
-// addAll adds the slots of a set that is not used afterwards.
+// addAll adds all slots of more. The caller must not use more afterwards, because s may take over its memory.
 func (s *slotSet) addAll(more slotSet) {
 	switch {
 	case s.isEmpty():

@@ -5,17 +5,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/wire"
 )
 
 // viewOf returns the view of node a, with a node for each letter.
 func viewOf(letters string) *view {
-	var nodes []consistenthash.Node
-	for id := range strings.SplitSeq(letters, "") {
-		nodes = append(nodes, consistenthash.Node{ID: id, Weight: 1})
-	}
-	return newView(consistenthash.New(nodes), strings.Index(letters, "a"))
+	return newView(tableOf(letters), strings.Index(letters, "a"))
 }
 
 func holdersOf(v *view, slot, replicas int) (urls []string) {
@@ -47,9 +42,9 @@ func TestOnlyNewHoldersLackHeldEntries(t *testing.T) {
 }
 
 func TestSenselessReceiptIsIgnored(t *testing.T) {
-	var a answer
-	a.read(&wire.Receipt{Declined: []uint32{1, 1, 3, 1<<32 - 1}, Dropped: 1<<32 - 1}, []int{0, 4, 5})
-	if a.accepted != 2 || a.dropped != 2 || len(a.declined) != 1 || !a.declined[4] {
-		t.Errorf("the answer is %+v, want parcel 4 declined, and the other two dropped", a)
+	var result pushResult
+	result.read(&wire.Receipt{Declined: []uint32{1, 1, 3, 1<<32 - 1}, Dropped: 1<<32 - 1}, []int{0, 4, 5})
+	if result.accepted != 2 || result.dropped != 2 || len(result.declined) != 1 || !result.declined[4] {
+		t.Errorf("the answer is %+v, want entry 4 declined, and the other two dropped", result)
 	}
 }

@@ -1,0 +1,119 @@
+package handoff
+
+import (
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache/internal/ring"
+)
+
+func (c *fakeCache) storeCopies(keys []string) []string { return c.storeAs(item{state: isCopy}, keys) }
+
+func TestCopiesOfDeadOwnerGoToNextOwners(t *testing.T) {
+	for name, before := range map[string]func(*process){
+		"still in the ring":       func(*process) {},
+		"just dropped":            func(p *process) { p.setRing("ac"); elapse(rescueWindow - time.Millisecond) },
+		"first peer gets no sync": func(p *process) { p.protocol.SetMembers([]string{"b", "c", "d"}); p.setContact("", "bc") },
+		"first peers are unhealthy": func(p *process) {
+			p.protocol.SetMembers([]string{"b", "c", "d", "e"})
+			p.setContact("cd", "bcd")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, "abc", func(_ *testing.T, p *process) {
+				c := p.newCache(0)
+				toSelf, toC := c.storeCopies(keysOwnedBy("ba", "abc", 5)), c.storeCopies(keysOwnedBy("bc", "abc", 5))
+				ofLiving := c.storeCopies(keysOwnedBy("c", "abc", 5))
+				before(p)
+				p.Rescue("b")
+				elapse(time.Minute)
+				p.wantReceived("b")
+				p.wantReceived("c", toC)
+				c.wantState(isEntry, toSelf)
+				c.wantState(isCopy, toC, ofLiving)
+			})
+		})
+	}
+}
+
+func TestNothingIsRescuedIfCopiesMayBeOutdated(t *testing.T) {
+	for name, before := range map[string]func(*process){
+		"dropped long ago":       func(p *process) { p.setRing("ac"); elapse(rescueWindow) },
+		"in neither ring":        func(p *process) { p.setRing("ac"); p.setRing("acd") },
+		"client":                 func(p *process) { p.editRing(func(r *ring.Ring) { r.Client = true }) },
+		"left":                   func(p *process) { p.editRing(func(r *ring.Ring) { r.Left = true }) },
+		"other peer has no sync": func(p *process) { p.setContact("", "c") },
+		"other peer unhealthy":   func(p *process) { p.setContact("c", "") },
+		"paused":                 func(p *process) { p.protocol.SetMembers([]string{"b"}); p.raiseFence() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, "abc", func(_ *testing.T, p *process) {
+				c := p.newCache(0)
+				toSelf, toC := c.storeCopies(keysOwnedBy("ba", "abc", 5)), c.storeCopies(keysOwnedBy("bc", "abc", 5))
+				before(p)
+				p.Rescue("b")
+				elapse(time.Second)
+				p.wantReceived("c")
+				c.wantState(isCopy, toSelf, toC)
+			})
+		})
+	}
+}
+
+func TestLastProcessRescuesCopiesWithoutSync(t *testing.T) {
+	inBubble(t, "ab", func(_ *testing.T, p *process) {
+		p.setContact("b", "b")
+		c := p.newCache(0)
+		keys := c.storeCopies(keysOwnedBy("b", "ab", 5))
+		p.Rescue("b")
+		c.wantState(isEntry, keys)
+	})
+}
+
+func TestCacheWithReplicasNeedsNoRescue(t *testing.T) {
+	inBubble(t, "abc", func(_ *testing.T, p *process) {
+		p.newCache(1).storeCopies(keysOwnedBy("bc", "abc", 5))
+		p.Rescue("b")
+		elapse(time.Minute)
+		p.wantReceived("c")
+	})
+}
+
+// No sweep would find the keys: sweeps skip copies.
+func TestRescuedCopiesWaitForOwnerThatIsDown(t *testing.T) {
+	inBubble(t, "abc", func(_ *testing.T, p *process) {
+		p.setPeers("c", fails(errBroken))
+		keys := p.newCache(0).storeCopies(keysOwnedBy("bc", "abc", 5))
+		p.Rescue("b")
+		elapse(time.Second)
+		p.setPeers("c", accepts)
+		elapse(time.Minute)
+		p.wantReceived("c", keys)
+	})
+}
+
+func TestRescueNeedsNoReceiptSoonAfterRingChange(t *testing.T) {
+	inBubble(t, "abc", func(_ *testing.T, p *process) {
+		p.setPeers("c", givesNoReceipt)
+		keys := p.newCache(0).storeCopies(keysOwnedBy("bc", "abc", 5))
+		p.setRing("ac")
+		p.Rescue("b")
+		elapse(time.Minute)
+		p.wantReceived("c", keys)
+	})
+}
+
+func TestRescueWaitsForSlowPeer(t *testing.T) {
+	inBubble(t, "abc", func(t *testing.T, p *process) {
+		p.setPeers("c", after(100*time.Millisecond, accepts))
+		c := p.newCache(0)
+		keys := c.storeCopies(keysOwnedBy("bc", "abc", backlogLimit+10))
+		p.Go(func() { p.Rescue("b") })
+		elapse(0)
+		if walked, _ := c.counters(); walked != backlogLimit {
+			t.Errorf("Rescue has queued %d copies before the first answer, want %d", walked, backlogLimit)
+		}
+		elapse(time.Minute)
+		p.wantReceived("c", keys)
+	})
+}
