@@ -30,6 +30,15 @@ groups:
             {{ $labels.instance }} waits for acknowledgements of its invalidations, or knows that it has missed some. The
             errors of Set, Remove, RemovePrefix and Clear name the peers that did not acknowledge.
 
+      - alert: PeercacheCutOff
+        expr: peercache_cut_off_seconds > 30
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has lost all its peers"
+          description: >-
+            It misses their Removes, and so loads each value again after 10 seconds. Either the network has cut it off,
+            or the machines of all other processes are gone.
+
       # A mismatch is confirmed before it counts, so one is enough. Only samples are checked, so the next may take long.
       # Leave out caches that rely on their TTL alone, with {cache!="name"}.
       - alert: PeercacheDiffersFromOrigin

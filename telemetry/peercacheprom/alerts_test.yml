@@ -16,6 +16,7 @@ tests:
       - {series: 'peercache_gets_total{job="api", instance="a", cache="users", result="hit"}', values: '0+1000x40'}
       - {series: 'peercache_gets_total{job="api", instance="a", cache="users", result="stale"}', values: '0+10x40'}
       - {series: 'peercache_breakers_open{job="api", instance="a"}', values: '0x40'}
+      - {series: 'peercache_cut_off_seconds{job="api", instance="a"}', values: '0x39 12'}
       - {series: 'peercache_url_conflicts{job="api", instance="a"}', values: '0 1 0x40'}
       - {series: 'peercache_mismatches_total{job="api", instance="a", cache="users"}', values: '4x10 0x30'} # old ones, and a restart
       - {series: 'peercache_unstable_total{job="api", instance="a", cache="users"}', values: '0+1x40'}
@@ -27,6 +28,7 @@ tests:
       - {eval_time: 20m, alertname: PeercacheServesStale}
       - {eval_time: 20m, alertname: PeercachePeerNotAsked}
       - {eval_time: 20m, alertname: PeercacheAddressShared}
+      - {eval_time: 20m, alertname: PeercacheCutOff}
 
   - name: digests that differ in the last bit only, for more than a deploy takes
     interval: 30s
@@ -97,3 +99,13 @@ tests:
           - {labels: '{alertname="PeercacheServesStale", cache="users", severity="warning"}', value: 1}
           - {labels: '{alertname="PeercachePeerNotAsked", instance="a", severity="warning"}', value: 1}
           - {labels: '{alertname="PeercacheAddressShared", instance="a", severity="warning"}', value: 1}
+
+  - name: a process that is cut off for minutes
+    interval: 30s
+    input_series:
+      - {series: 'peercache_cut_off_seconds{job="api", instance="a"}', values: '0+30x10'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="PeercacheCutOff", alertstate="firing"}
+        eval_time: 2m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="PeercacheCutOff", alertstate="firing", instance="a", job="api", severity="critical"}', value: 1}

@@ -134,6 +134,7 @@ var nodeGauges = []metric[nodeStats]{
 	of(nil, "ring_hash", "Identifies the members and owners that this process knows: equal where processes agree, 0 if this one is no member.", ringHash),
 	of(nil, "invalidations_pending", "Invalidations that a peer has not acknowledged yet, counted for each peer.", func(s nodeStats) int64 { return s.Pending }),
 	{newDesc("invalidations_lag_seconds", "How long invalidations have been known to be missing here."), "", func(s nodeStats) float64 { return s.Lag.Seconds() }},
+	{newDesc("cut_off_seconds", "How long this process has known that it is cut off from all its peers; 0 if it is not."), "", func(s nodeStats) float64 { return s.CutOff.Seconds() }},
 }
 
 var (
