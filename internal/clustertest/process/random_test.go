@@ -45,12 +45,12 @@ func TestRandomFaultsExposeNoInvalidatedValue(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	for w := range uint64(24) { // many, because a change waits up to 2 s for a dead process
+	for w := range uint64(24) { // many, because a change waits up to 2 s for a stopped process
 		wg.Go(func() { s.call(ctx, rand.New(rand.NewPCG(seed, w)), w < 4) })
 	}
 	rng := rand.New(rand.NewPCG(seed, 100))
 	for start := time.Now(); s.faults == 0 || time.Since(start) < length; {
-		faults := []func(*rand.Rand){s.nap, s.replace, s.exchange}
+		faults := []func(*rand.Rand){s.nap, s.hang, s.replace, s.exchange}
 		if length > 0 {
 			faults = append(faults, s.pause, s.pause)
 		}
@@ -175,6 +175,11 @@ func (s *chaos) stop(rng *rand.Rand, n int, length time.Duration) {
 // nap is a pause too short to be taken for a death.
 func (s *chaos) nap(rng *rand.Rand) {
 	s.stop(rng, 1, time.Duration(200+rng.IntN(1200))*time.Millisecond)
+}
+
+// hang is a pause that is longer than a change waits, so that some changes are partial. A kill causes none.
+func (s *chaos) hang(rng *rand.Rand) {
+	s.stop(rng, 1, 2500*time.Millisecond)
 }
 
 // pause is a pause after which the process may have been taken for dead.

@@ -186,10 +186,9 @@ func TestLongPartitionedNodeServesNothingOld(t *testing.T) {
 		late := c.Add() // a node that joined after the Remove
 		caches = cachetest.Caches(c, "c", l.load, opts)
 		time.Sleep(90 * time.Second)
-		for _, key := range owned[away] {
-			if v, ok := caches[away].Peek(key); !ok || v != 1 {
-				t.Fatalf("the node that is away holds %s@%d, %v: the test needs an old value", key, v, ok)
-			}
+		// Peek would show none of them, because the node has noticed that it is cut off.
+		if stats := caches[away].Stats(); stats.Entries < int64(len(owned[away])) || stats.Loads != int64(len(owned[away])) {
+			t.Fatalf("the node that is away has %d entries after %d loads: the test needs its %d old values", stats.Entries, stats.Loads, len(owned[away]))
 		}
 		c.Heal()
 		healed := time.Now()
