@@ -222,7 +222,7 @@ func (r *record) broken(got *read, c *change, due []time.Duration) int {
 	case r.lag == 0 || got.set != nil || got.start.at-r.lag < due[got.node]:
 	case c.promise(got.node) != 7 && got.start.at-r.lag < c.pagesDue(due): // the lag of the key's owner may end later
 	case got.began < c.start.at+r.lag, got.kept && got.version-got.behind < floor:
-		return 15
+		return 11
 	}
 	return 0
 }
@@ -275,7 +275,7 @@ func (c *change) pagesDue(due []time.Duration) time.Duration {
 
 // A violation is a read that a change forbids.
 type violation struct {
-	promise int // see change.promise; 15 is that of OriginLag
+	promise int // see change.promise; 11 is that of OriginLag
 	read    *read
 	change  *change
 }
@@ -376,9 +376,9 @@ func TestCheckerKnowsTheLag(t *testing.T) {
 		want int
 	}{
 		"within the lag":         {read{began: 12 * s, behind: 1, kept: true}, 16*s - 1, 0},
-		"old load after the lag": {read{began: 15*s - 1}, 16 * s, 15},
+		"old load after the lag": {read{began: 15*s - 1}, 16 * s, 11},
 		"new load after the lag": {read{began: 15 * s, kept: true}, 16 * s, 0},
-		"kept page of old user":  {read{began: 15 * s, behind: 1, kept: true}, 17 * s, 15},
+		"kept page of old user":  {read{began: 15 * s, behind: 1, kept: true}, 17 * s, 11},
 		"value of a Set":         {read{set: remove}, 16 * s, 0},
 	} {
 		c.got.key, c.got.version, c.got.start = "k", 5, stamp{3, c.at}
