@@ -108,7 +108,13 @@ func (s *trial) wantSetsToBeStored() {
 	r, writer := oneOf(s.rng, s.rows...), oneOf(s.rng, s.living()...)
 	// A process that has gone during a fault may have left only hints of an invalidation. For a minute, a hint rightly
 	// makes a replica refuse the value, or drop it (TestHintEndsThoughItsKeyKeepsChanging). The counters show both.
+	// A Get must then load the key again: a value from before the Set is never right.
 	mayBeLost, hints := s.isFaulty() && len(s.living()) < len(s.all()), s.countHints()
+	var called time.Duration // when the last Set began
+	set := func() (serial int) {
+		called = s.history.now().at
+		return s.set(s.t.Context(), writer.cache(), r, value{}, 0)
+	}
 	want := func(serial int, when string) {
 		s.eachLiving(func(p *process) {
 			if p.isNew != writer.isNew {
@@ -116,14 +122,14 @@ func (s *trial) wantSetsToBeStored() {
 			}
 			switch from := s.get(p, r.user())[r.user()]; {
 			case from.serial == serial:
-			case mayBeLost && s.countHints() > hints:
+			case mayBeLost && s.countHints() > hints && from.set == nil && from.began >= called:
 				s.t.Logf("node %d: a hint has dropped %s %s", p.index, r.user(), when)
 			default:
 				s.errorf("node %d: Get(%s) %s returns %+v, want the value of node %d", p.index, r.user(), when, from, writer.index)
 			}
 		})
 	}
-	serial := s.set(s.t.Context(), writer.cache(), r, value{}, 0)
+	serial := set()
 	time.Sleep(300 * time.Millisecond) // replicas get it in the background
 	living := s.living()
 	owner := living[slices.IndexFunc(living, func(p *process) bool { return p.node.Self().URL == writer.cache().Owner(r.user()) })]
@@ -138,7 +144,7 @@ func (s *trial) wantSetsToBeStored() {
 		want(serial, "after a Set and the death of its owner")
 	}
 	if s.options.MaxTTL > 2*time.Second { // the Set waits so long for the dead owner
-		want(s.set(s.t.Context(), writer.cache(), r, value{}, 0), "after a Set whose owner is dead")
+		want(set(), "after a Set whose owner is dead")
 	}
 }
 
