@@ -16,6 +16,7 @@ import (
 
 // use gives a process readers and writers.
 func (s *trial) use(p *process) {
+	p.used = true
 	for range 3 {
 		s.attend(p, s.pace, s.readSome)
 	}
@@ -218,7 +219,7 @@ func (s *trial) changeSome(rng *rand.Rand, c *cache) {
 	defer cancel()
 	r := pick(rng, s.rows)
 	switch n := rng.IntN(100); {
-	case n < 2:
+	case n < 2 && !s.noClear:
 		s.history.commit(s.rows...)
 		s.change(ctx, c, s.history.begin("Clear", c.process.index, s.keys), c.Clear(ctx))
 	case n < 10:
@@ -300,6 +301,9 @@ func (s *trial) change(ctx context.Context, c *cache, call *change, err error) {
 	s.history.finish(call, err, !s.isFaulty())
 	switch {
 	case err == nil:
+		if s.callbacks && call.everywhere {
+			s.checkCallbacks(call)
+		}
 	case errors.Is(err, peercache.ErrPartial) && (s.isFaulty() || ctx.Err() != nil):
 	case !errors.Is(err, peercache.ErrPartial) && c.closing.Load() != nil:
 	default:

@@ -20,6 +20,7 @@ type history struct {
 	order   int
 	record  record
 	nodes   []*peercache.Node
+	urls    []string                 // of each node
 	network []plight                 // of each node
 	commits map[row][]time.Duration  // their number is the row's version
 	values  []source                 // all so far, by their serial numbers from 1 on
@@ -52,6 +53,7 @@ func (s source) String() string {
 // A plight is the state of a node's network and process.
 type plight struct {
 	gone, killed bool
+	exited       bool // it is gone, and makes no more calls
 	slow         bool // it is paused, loses packets, or is not near
 	cutOff       bool // with the others that are
 }
@@ -81,6 +83,7 @@ func (h *history) add(n *peercache.Node) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.nodes, h.network = append(h.nodes, n), append(h.network, plight{})
+	h.urls = append(h.urls, n.Self().URL)
 	h.record.nodes++
 }
 
@@ -216,21 +219,17 @@ func (h *history) read(node int, start stamp, from source, kept bool) {
 // sees returns the members that each node knows.
 func (h *history) sees() sight {
 	h.mu.Lock()
-	nodes := h.nodes
+	nodes, urls := h.nodes, h.urls
 	h.mu.Unlock()
 	s := make(sight, len(nodes))
 	for i, n := range nodes {
 		for _, p := range n.Peers() {
-			if j := indexOf(nodes, p.URL); j >= 0 {
+			if j := slices.Index(urls, p.URL); j >= 0 {
 				s[i] = append(s[i], j)
 			}
 		}
 	}
 	return s
-}
-
-func indexOf(nodes []*peercache.Node, url string) int {
-	return slices.IndexFunc(nodes, func(n *peercache.Node) bool { return n.Self().URL == url })
 }
 
 // begin records that a node is about to call Set, Remove, RemovePrefix or Clear. A page must
@@ -250,6 +249,12 @@ func (h *history) begin(kind string, node int, keys []string) *change {
 	// change in that instant.
 	h.lookAgain(&c.sights[1])
 	return c
+}
+
+func (h *history) countChanges() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.record.changes)
 }
 
 func (h *history) hasCleared() bool {
@@ -325,6 +330,9 @@ func (h *history) look() {
 	for j := range s {
 		for i := range j {
 			a, b, pair := h.network[i], h.network[j], [2]int{i, j}
+			if a.exited || b.exited { // most pairs of a cluster with a past; their spans ended earlier
+				continue
+			}
 			spans := h.record.spans[pair]
 			apart := !slices.Contains(s[i], j) || !slices.Contains(s[j], i)
 			near := !apart && !a.gone && !b.gone && !a.slow && !b.slow && a.cutOff == b.cutOff

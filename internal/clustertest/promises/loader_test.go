@@ -40,6 +40,8 @@ type mood struct {
 	calm bool          // no load fails; otherwise all is random
 	work time.Duration // of each calm load, unless its context ends
 	ttl  time.Duration // of each calm load
+
+	watched []string // if not nil, OnInvalidate gets these keys instead of the ordinary ones, and waits for them
 }
 
 // A load is one call of a loader.
@@ -113,7 +115,7 @@ func (s *trial) newLoad(ctx context.Context, keys []string) *load {
 		return l
 	}
 	l.after, l.ttl = s.mood.work, s.mood.ttl
-	if s.mood.calm {
+	if s.mood.calm || isQuiet(keys[0]) {
 		return l
 	}
 	rng, timeout := s.rand, s.options.LoadTimeout
@@ -216,7 +218,7 @@ func (s *trial) lifetime(ttl time.Duration) time.Duration {
 // past LoadTimeout, verifies, or began within OriginLag. Invalidations and clients start more, so this is checked where there are none.
 func (s *trial) enter(c *cache, l *load) {
 	s.place(c, l, true)
-	single := !s.realTime && !s.history.hasCleared() && c.process.index < s.nodes && !c.process.gone.Load()
+	single := !s.realTime && !s.history.hasCleared() && s.isFounder(c.process) && !c.process.gone.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, key := range l.keys {

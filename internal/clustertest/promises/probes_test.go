@@ -20,7 +20,7 @@ func (s *trial) probe() {
 	}
 	for _, wait := range waits {
 		time.Sleep(wait)
-		s.eachLiving(func(p *process) { s.get(p, s.keys...) })
+		s.eachLiving(func(p *process) { s.get(p, slices.Concat(s.keys, s.quietKeys)...) })
 	}
 	time.Sleep(hangs*s.options.LoadTimeout + s.options.ErrorTTL + s.options.OriginLag + time.Second) // until loads, errors, lags and handoffs are over
 
@@ -29,6 +29,7 @@ func (s *trial) probe() {
 	s.wantCallersValuesInLocalLoad()
 	s.wantNotFoundToEndStaleValue()
 	s.wantVerificationToGoOn()
+	s.wantCallbacksToBlockNothing()
 	s.wantSetsToBeStored()
 	s.wantFreePlacesAndClose()
 }
@@ -161,7 +162,7 @@ func (s *trial) countHints() (n int64) {
 // as many loads at once as it should, and Close must end their Gets.
 func (s *trial) wantFreePlacesAndClose() {
 	time.Sleep(time.Second) // a Get whose owner is dead may have returned a replica's value, and left a load behind
-	s.setMood(mood{calm: true, work: time.Hour})
+	s.setMood(mood{calm: true, work: time.Hour, watched: []string{}}) // Leave calls OnInvalidate, which must load nothing
 	ended, cancel := context.WithCancel(s.t.Context())
 	cancel()
 	living := s.living()

@@ -16,6 +16,7 @@ type process struct {
 	node    *peercache.Node
 	isNew   bool // it has the new type of values
 	started time.Time
+	used    bool        // it has readers and writers; for the test's own goroutine
 	gone    atomic.Bool // it was killed, or has begun to leave
 	current atomic.Pointer[cache]
 	stats   peercache.NodeStats // the last ones that were checked
@@ -25,7 +26,8 @@ func (p *process) cache() *cache { return p.current.Load() }
 
 // grow makes a process of the next node. The first two have different types, if any do.
 func (s *trial) grow() *process {
-	i := len(s.all())
+	i := s.started
+	s.started++
 	p := &process{index: i, node: s.cluster.Node(i), started: time.Now()}
 	p.isNew = i == 1 && s.newShare > 0 || i > 1 && s.rng.Float64() < s.newShare
 	s.history.add(p.node)
@@ -36,6 +38,9 @@ func (s *trial) grow() *process {
 	return p
 }
 
+// isFounder reports whether a process had joined before the trial's readers and writers began.
+func (s *trial) isFounder(p *process) bool { return p.index < s.nodes+s.restarts }
+
 // open gives a process a new cache.
 func (s *trial) open(p *process) {
 	c := &cache{process: p, made: make(chan struct{}), running: make(map[string][]*load)}
@@ -44,6 +49,7 @@ func (s *trial) open(p *process) {
 	} else {
 		c.untyped = newTyped[oldValue](s, c)
 	}
+	c.opened = s.history.now()
 	close(c.made)
 	p.current.Store(c)
 }
@@ -54,13 +60,16 @@ type cache struct {
 
 	process *process
 	made    chan struct{}         // closed when New has returned: a peer may start a load earlier
+	opened  stamp                 // just after New returned
+	called  atomic.Int64          // calls of OnInvalidate that have begun
 	closing atomic.Pointer[stamp] // just before Close was called
 	closed  atomic.Pointer[stamp] // just after it returned
 
-	mu      sync.Mutex         // guards the fields below
-	working int                // loaders that count against MaxLoads
-	running map[string][]*load // by key
-	stats   peercache.Stats    // the last ones that were checked
+	mu        sync.Mutex         // guards the fields below
+	working   int                // loaders that count against MaxLoads
+	running   map[string][]*load // by key
+	stats     peercache.Stats    // the last ones that were checked
+	callbacks []callback
 }
 
 func (c *cache) close(h *history) {
@@ -118,6 +127,9 @@ type typed[V oldValue | newValue] struct{ *peercache.Cache[V] }
 func newTyped[V oldValue | newValue](s *trial, c *cache) typed[V] {
 	opts := s.options
 	opts.Node = c.process.node
+	if s.callbacks {
+		opts.OnInvalidate = func(dropped peercache.Invalidation) { s.onInvalidate(c, dropped) }
+	}
 	if !s.batch {
 		return typed[V]{peercache.New("c", func(ctx context.Context, key string) (V, time.Duration, error) {
 			values, ttl, err := s.load(ctx, c, []string{key})

@@ -29,6 +29,9 @@ var scenarios = []scenario{
 	{"long splits", []string{"long split", "long split", "long split", "stall", "add", "leave", "kill"}, 90 * time.Second, 1},
 }
 
+// burstSplit is the name, and the only event, of the scenario that splitDuringBurst drives.
+const burstSplit = "split during a burst"
+
 func randomScenario(rng *rand.Rand) scenario {
 	var weighted []scenario
 	for _, s := range scenarios {
@@ -53,7 +56,12 @@ type trouble struct {
 
 // disturb makes the scenario's events, at most two at a time, and ends them all.
 func (s *trial) disturb(end time.Time) {
+	if s.name == burstSplit {
+		s.splitDuringBurst()
+		return
+	}
 	var now []*trouble
+	bursts := s.bursts
 	for {
 		wait := upTo(s.rng, min(s.length/8, 600*time.Millisecond))
 		time.Sleep(wait)
@@ -71,6 +79,10 @@ func (s *trial) disturb(end time.Time) {
 		}
 		if len(now) == 2 || s.rng.IntN(3) > 0 {
 			continue
+		}
+		if bursts > 0 && s.rng.IntN(2) == 0 {
+			bursts--
+			s.burstBeforeEvent()
 		}
 		healthy := slices.DeleteFunc(s.living(), func(p *process) bool {
 			return slices.ContainsFunc(now, func(f *trouble) bool { return slices.Contains(f.at, p) })
@@ -124,7 +136,11 @@ func (s *trial) begin(kind string, healthy []*process) *trouble {
 		return nil
 	}
 	length := map[string]time.Duration{"blip": ms(10, 2000), "split": ms(5000, 12000), "long split": ms(30000, 90000)}[kind]
-	camp := healthy[:1+s.rng.IntN(len(healthy)/2)]
+	return s.partition(healthy[:1+s.rng.IntN(len(healthy)/2)], length)
+}
+
+// partition cuts the network between a camp and all other processes.
+func (s *trial) partition(camp []*process, length time.Duration) *trouble {
 	return s.fault("a partition", camp, length, plight{cutOff: true}, func() { s.cluster.Partition(indexes(camp)) }, s.cluster.Heal)
 }
 
@@ -152,22 +168,29 @@ func (s *trial) changeMembers(kind string, healthy []*process) {
 	}
 	// Nodes that have left ask for the members once a second. If all that they know leave within
 	// that time, they have lost the cluster, and their calls are rightly partial.
-	isKnown := func(p *process) bool { return p.index < s.nodes || time.Since(p.started) > 2*time.Second+s.pace }
+	isKnown := func(p *process) bool { return s.isFounder(p) || time.Since(p.started) > 2*time.Second+s.pace }
 	if len(healthy) < 2 || !slices.ContainsFunc(healthy[1:], isKnown) {
 		return
 	}
-	p := healthy[0]
 	if kind == "kill" {
-		s.kill(p)
+		s.kill(healthy[0])
 		return
 	}
+	s.leaveCluster(healthy[0])
+}
+
+// leaveCluster makes a process begin to leave. The channel is closed when it has left.
+func (s *trial) leaveCluster(p *process) <-chan struct{} {
 	p.gone.Store(true)
-	s.note(fmt.Sprintf("node %d leaves", p.index), healthy[:1], func(p *plight) { p.gone = true })
+	s.note(fmt.Sprintf("node %d leaves", p.index), []*process{p}, func(p *plight) { p.gone = true })
+	left := make(chan struct{})
 	s.calls.Go(func() {
+		defer close(left)
 		if err := p.node.Leave(s.t.Context()); err != nil {
 			s.errorf("Leave of node %d: %v", p.index, err)
 		}
 	})
+	return left
 }
 
 func (s *trial) kill(p *process) {

@@ -18,11 +18,17 @@ import (
 // A seed chooses options, calls and faults. The scheduler and the network make choices of
 // their own, so a seed that has failed may need several runs to fail again.
 func TestPromisesHoldInRandomSchedules(t *testing.T) {
-	first := cmp.Or(*clustertest.Seed, rand.Uint64())
-	for i := range uint64(cmp.Or(*clustertest.Seeds, clustertest.FullOr(100, 6))) {
-		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
+	plain := !*clustertest.Full && *clustertest.Seeds == 0 && *clustertest.Seed == 0
+	left := cmp.Or(*clustertest.Seeds, clustertest.FullOr(100, 6))
+	for seed := cmp.Or(*clustertest.Seed, rand.Uint64()); left > 0; seed++ {
+		p := randomPlan(seed)
+		if plain && p.isLong() {
+			continue
+		}
+		left--
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { newTrial(t, first+i, randomPlan(first+i)).run() })
+			synctest.Test(t, func(t *testing.T) { newTrial(t, seed, p).run() })
 		})
 	}
 }
@@ -64,6 +70,12 @@ type plan struct {
 	jitter   time.Duration   // the same, on top of clustertest.Jitter
 	ttls     []time.Duration // of loads and Sets
 	options  peercache.Options
+
+	bursts      int  // how many of the random events happen during a burst of writes
+	burstLength int  // the writes of a burst
+	noClear     bool // no writer calls Clear, which would also drop the values whose invalidation a process has missed
+	callbacks   bool // the caches have an OnInvalidate that reads them
+	restarts    int  // of processes that have written, before the trial's readers and writers begin
 }
 
 // fewLoads is a MaxLoads that the readers of a trial reach. A key that hangs leaves one of them.
@@ -94,14 +106,49 @@ func randomPlan(seed uint64) plan {
 			LoadTimeout: oneOf(rng, 400*ms, 1200*ms),
 		},
 	}
+	p.addCostlyParts(seed)
 	p.pace = p.length / 32
 	p.options.OriginLag = oneOf(rng, 0, 0, 0, p.pace, 4*p.pace)
 	p.primary = p.options.OriginLag > 0 && rng.IntN(3) == 0
 	if seed%2 == 0 { // not in all: it asks for invalidations, which could hide that a process misses them
 		p.options.VerifyEvery = min(p.pace, 500*ms)
 	}
+	if p.length > deliveryTime { // after ten minutes of a partition, the writes of the other side rightly count as mismatches
+		p.options.VerifyEvery = 0
+	}
 	return p
 }
+
+// addCostlyParts gives some plans the parts that take much time. The remainders of the seed choose them, so that
+// each run of 100 seeds has its share. The divisors have no common factor, so all combinations occur.
+func (p *plan) addCostlyParts(seed uint64) {
+	rng := rand.New(rand.NewPCG(seed, 5))
+	p.callbacks = seed%5 == 0
+	p.burstLength = oneOf(rng, 80, 80, 80, 80, 80, 160, 160, 500)
+	if seed%7 == 0 {
+		p.bursts = 2
+	}
+	if seed%23 == 0 {
+		p.restarts = oneOf(rng, 10, 20, 40)
+	}
+	if seed%9 != 0 {
+		return
+	}
+	p.scenario = scenario{name: burstSplit, events: []string{burstSplit}, length: time.Minute + upTo(rng, 2*time.Minute)}
+	if rng.IntN(20) == 0 {
+		p.length = deliveryTime + time.Minute
+	}
+	p.nodes = oneOf(rng, 3, 4, 4)
+	p.delay = oneOf(rng, time.Millisecond, 4*time.Millisecond) // several writes fit into a round trip
+	// Old values must last until the partition ends, also in processes that are not their owner.
+	p.noClear, p.options.MaxBytes, p.options.MaxTTL = true, 0, time.Hour
+	if p.options.Replicas == 0 || rng.IntN(4) > 0 {
+		p.options.CopyTTL = time.Hour
+	}
+}
+
+// isLong reports whether a plan has a part that lasts minutes, and costs as much as several ordinary trials.
+func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 
 // A trial is one random schedule of readers, writers, loaders and faults, with all features of
 // a cache at once. Its parts check different promises:
@@ -109,21 +156,26 @@ func randomPlan(seed uint64) plan {
 //   - calls_test.go: each result of a call, and how long the call took,
 //   - loader_test.go: the limits on loads, and the values of their contexts,
 //   - verification_test.go: the loads of VerifyEvery,
+//   - callback_test.go: the calls of OnInvalidate,
 //   - stats_test.go: MaxBytes and the counters,
 //   - history_test.go, checker_test.go: values that are invented, expired, removed, or outlive OriginLag,
 //   - probes_test.go: what holds when the faults of scenario_test.go are over.
+//
+// Some trials also have bursts of writes (burst_test.go), or a cluster with a past (restarts_test.go).
 type trial struct {
 	plan
 
-	t       *testing.T
-	seed    uint64
-	rng     *rand.Rand // for the test's own goroutine
-	cluster *cachetest.Cluster
-	history *history
-	rows    []row          // that writers change
-	keys    []string       // that readers get
-	calls   sync.WaitGroup // readers, writers and Leaves
-	errors  sync.Map       // formats of the errors that were printed
+	t         *testing.T
+	seed      uint64
+	rng       *rand.Rand // for the test's own goroutine
+	cluster   *cachetest.Cluster
+	history   *history
+	rows      []row          // that writers change
+	keys      []string       // that readers get
+	quietKeys []string       // the users of the quiet rows so far; for the test's own goroutine
+	started   int            // processes so far; the same
+	calls     sync.WaitGroup // readers, writers and Leaves
+	errors    sync.Map       // formats of the errors that were printed
 
 	mu        sync.Mutex // guards the fields below
 	rand      *rand.Rand // for loaders
@@ -176,10 +228,12 @@ func (s *trial) run() {
 		}
 		time.Sleep(hangs * s.options.LoadTimeout) // until all loaders have returned
 		if s.t.Failed() {
-			s.t.Logf("batch loader: %v, primary: %v, %+v\nrun it alone with -seeds 1 -seed %d -count 20", s.batch, s.primary, s.options, s.seed)
+			s.t.Logf("batch loader: %v, primary: %v, callbacks: %v, %+v\nrun it alone with -seeds 1 -seed %d -count 20",
+				s.batch, s.primary, s.callbacks, s.options, s.seed)
 		}
 	}()
 	watcher.Go(func() { s.watch(over) })
+	s.age()
 	for _, p := range s.all() {
 		s.use(p)
 	}
@@ -200,9 +254,13 @@ func (s *trial) watch(over <-chan struct{}) {
 	if s.realTime {
 		interval = time.Millisecond
 	}
+	statsEvery := 1
+	if s.isLong() { // otherwise the statistics take a tenth of its time
+		statsEvery = 10
+	}
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	for {
+	for n := 0; ; n++ {
 		select {
 		case <-tick.C:
 		case <-over:
@@ -210,6 +268,9 @@ func (s *trial) watch(over <-chan struct{}) {
 		}
 		if !s.realTime {
 			s.history.look()
+		}
+		if n%statsEvery > 0 {
+			continue
 		}
 		for _, p := range s.all() {
 			s.checkStats(p)
