@@ -79,11 +79,12 @@ func (s *trial) splitDuringBurst() {
 	// One process stays with the writer, and remembers its invalidations.
 	writer, camp := processes[0], processes[2:min(len(processes), oneOf(s.rng, 3, 3, 4))]
 
-	rows := s.newQuietRows(s.burstLength)
+	polled, rows := s.newQuietRows(1)[0], s.newQuietRows(s.burstLength)
 	s.burst(writer, rows)
 	time.Sleep(time.Duration(len(rows))*burstInterval - upTo(s.rng, 20*burstInterval))
 	split := s.partition(camp, s.length)
 	end := time.Now().Add(s.length)
+	s.calls.Go(func() { s.pollCamp(camp, polled, end) })
 
 	time.Sleep(time.Second + upTo(s.rng, s.length/3))
 	switch {

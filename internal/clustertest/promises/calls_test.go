@@ -65,7 +65,7 @@ func (s *trial) readSome(rng *rand.Rand, c *cache) {
 	case n == 0:
 		start := s.history.now()
 		if v, ok := c.peek(keys[0]); ok {
-			s.record(c, keys[0], start, v, true)
+			s.record(c, keys[0], start, v, true, s.mayServeOld(s.t.Context(), c, keys[0], start))
 		}
 	case n < 3:
 		s.lookUp(ctx, c, keys[0])
@@ -85,7 +85,7 @@ func (s *trial) lookUp(ctx context.Context, c *cache, key string) {
 	start := s.history.now()
 	v, ok, err := c.lookUp(ctx, lent[0])
 	if ok || errors.Is(err, peercache.ErrNotFound) { // otherwise no node holds it, or the owner does not respond
-		s.record(c, key, start, v, ok)
+		s.record(c, key, start, v, ok, s.mayServeOld(s.t.Context(), c, key, start))
 	}
 }
 
@@ -130,6 +130,7 @@ func (s *trial) read(ctx context.Context, c *cache, keys ...string) map[string]s
 
 	sources := make(map[string]source, len(keys))
 	for _, key := range keys {
+		reloadFailed := s.mayServeOld(ctx, c, key, start)
 		if err := failed[key]; err != nil {
 			if !s.explains(ctx, c, key, start, err) {
 				s.errorf("node %d: Get(%s) from %v: %v, which nothing in this trial explains", c.process.index, key, start.at, err)
@@ -140,7 +141,7 @@ func (s *trial) read(ctx context.Context, c *cache, keys ...string) map[string]s
 			s.errorf("node %d: Get(%s) after Close has a result, want ErrClosed", c.process.index, key)
 		}
 		v, found := values[key]
-		sources[key] = s.record(c, key, start, v, found)
+		sources[key] = s.record(c, key, start, v, found, reloadFailed)
 		if found && !s.realTime && end.at == start.at && sources[key].made.at < start.at {
 			by.hits.Store(key, true)
 		}
@@ -195,9 +196,10 @@ func (s *trial) transit() time.Duration {
 }
 
 // record checks the result of a read, and records it.
-func (s *trial) record(c *cache, key string, start stamp, v value, found bool) source {
+func (s *trial) record(c *cache, key string, start stamp, v value, found, reloadFailed bool) source {
 	p := c.process
 	from, err := s.history.source(key, v.Serial, found)
+	from.reloadFailed = from.reloadFailed || reloadFailed
 	switch {
 	case err != nil:
 		s.errorf("node %d: %v", p.index, err)

@@ -29,6 +29,9 @@ import (
 // A call that returns nil without faults binds all processes at once. A call binds no process
 // if its own process is killed before it returns.
 //
+// A call that returns nil also binds a process that is cut off from all of its peers, two or more, after
+// cutOffTime. The exception is a Get whose reload fails (cutoff_test.go).
+//
 // A page is made of a user, so a process that a *PartialError names may make it of an old one.
 // Such a call binds the readers of a page once it binds all processes.
 //
@@ -48,6 +51,9 @@ const (
 
 	// fetchTime is how long a Get may join a fetch that was answered before its owner was bound.
 	fetchTime = 4 * time.Second
+
+	// cutOffTime is how long a process that is cut off may serve a value after its invalidation has returned nil.
+	cutOffTime = 15 * time.Second
 
 	unbound = time.Duration(math.MaxInt64)
 )
@@ -153,6 +159,8 @@ type read struct {
 	began  time.Duration // of the load
 	behind int           // versions that the load did not see, because the origin lags
 	kept   bool          // the load was over before the read
+
+	reloadFailed bool // see source
 }
 
 // mayOvertake reports whether a Set, which may be nil, had not returned when another change began.
@@ -185,6 +193,8 @@ type record struct {
 	changes []*change
 	reads   []*read
 	spans   map[[2]int][]span // by the smaller index and the greater
+
+	isolated map[int][]span // by node: the times in which it was cut off from all of its peers, two or more
 }
 
 // check returns the reads that break a promise, in the order in which they began, each with
@@ -215,7 +225,11 @@ func (r *record) check() []violation {
 func (r *record) broken(got *read, c *change, due []time.Duration) int {
 	floor := c.floors[got.key]
 	switch {
-	case c.end.order == 0 || c.end.order > got.start.order || got.start.at < due[got.node] || got.set.mayOvertake(c):
+	case c.end.order == 0 || c.end.order > got.start.order || got.set.mayOvertake(c):
+	case got.start.at < due[got.node]:
+		if got.version < floor && r.outlastsCutOff(got, c) {
+			return 7
+		}
 	case c.partial && isPage(got.key) && got.start.at < c.pagesDue(due):
 	case got.version < floor:
 		return c.promise(got.node)
@@ -225,6 +239,18 @@ func (r *record) broken(got *read, c *change, due []time.Duration) int {
 		return 11
 	}
 	return 0
+}
+
+// outlastsCutOff reports whether a read is at a node that is cut off, and so long after a change that the node must
+// have loaded the key again.
+func (r *record) outlastsCutOff(got *read, c *change) bool {
+	if c.partial || c.lost || got.reloadFailed {
+		return false
+	}
+	limit := cutOffTime + r.lag // the node does not know of the change, so its loader may read from the replica
+	return slices.ContainsFunc(r.isolated[got.node], func(s span) bool {
+		return got.start.at > max(s.from, c.end.at)+limit && got.end.at < s.to
+	})
 }
 
 // due returns, for each node, the time from which a change binds it.
@@ -383,6 +409,31 @@ func TestCheckerKnowsTheLag(t *testing.T) {
 	} {
 		c.got.key, c.got.version, c.got.start = "k", 5, stamp{3, c.at}
 		r := record{nodes: 1, lag: 5 * s}
+		if got := r.broken(&c.got, remove, r.due(remove)); got != c.want {
+			t.Errorf("%s: broken promise %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestCheckerKnowsTheLimitOfAProcessThatIsCutOff(t *testing.T) {
+	const s = time.Second
+	for name, c := range map[string]struct {
+		got     read
+		at      time.Duration
+		partial bool
+		want    int
+	}{
+		"within 15 s":            {read{node: 1, version: 4}, 26 * s, false, 0},
+		"after 15 s":             {read{node: 1, version: 4}, 27 * s, false, 7},
+		"loaded again":           {read{node: 1, version: 5}, 27 * s, false, 0},
+		"its reload has failed":  {read{node: 1, version: 4, reloadFailed: true}, 27 * s, false, 0},
+		"after a PartialError":   {read{node: 1, version: 4}, 27 * s, true, 0},
+		"after the partition":    {read{node: 1, version: 4}, 61 * s, false, 0},
+		"a node that has a peer": {read{node: 2, version: 4}, 27 * s, false, 0},
+	} {
+		remove := &change{floors: map[string]int{"k": 5}, start: stamp{1, 10 * s}, end: stamp{2, 11 * s}, partial: c.partial}
+		c.got.key, c.got.start, c.got.end = "k", stamp{3, c.at}, stamp{4, c.at}
+		r := record{nodes: 3, isolated: map[int][]span{1: {{from: s, to: 60 * s}}}}
 		if got := r.broken(&c.got, remove, r.due(remove)); got != c.want {
 			t.Errorf("%s: broken promise %d, want %d", name, got, c.want)
 		}

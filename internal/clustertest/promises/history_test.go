@@ -44,6 +44,8 @@ type source struct {
 	caller  *caller // whose context the loader had
 	made    stamp
 	until   time.Duration // when it expires, StaleFor included
+
+	reloadFailed bool // a process that is cut off has served it, or the user of this page, because its reload failed
 }
 
 func (s source) String() string {
@@ -70,7 +72,7 @@ type event struct {
 func newHistory() *history {
 	return &history{
 		began:   time.Now(),
-		record:  record{spans: make(map[[2]int][]span)},
+		record:  record{spans: make(map[[2]int][]span), isolated: make(map[int][]span)},
 		commits: make(map[row][]time.Duration),
 		missing: make(map[string]source),
 		failed:  make(map[string]time.Duration),
@@ -212,7 +214,7 @@ func (h *history) read(node int, start stamp, from source, kept bool) {
 	defer h.mu.Unlock()
 	h.record.reads = append(h.record.reads, &read{
 		node: node, key: from.key, start: start, end: h.nowLocked(), version: from.version, absent: from.absent, set: from.set,
-		behind: from.behind, began: from.began, kept: kept,
+		behind: from.behind, began: from.began, kept: kept, reloadFailed: from.reloadFailed,
 	})
 }
 
@@ -307,6 +309,26 @@ func (h *history) event(text string, nodes []int, change func(*plight)) {
 	if len(nodes) > 0 {
 		h.look()
 	}
+}
+
+// isolate records that a node has lost all of its peers, two or more. It returns a function that records the end of that.
+func (h *history) isolate(node int) (end func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	i := len(h.record.isolated[node])
+	h.record.isolated[node] = append(h.record.isolated[node], span{from: time.Since(h.began), to: unbound})
+	return func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.record.isolated[node][i].to = time.Since(h.began)
+	}
+}
+
+func (h *history) isIsolated(node int) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	spans := h.record.isolated[node]
+	return len(spans) > 0 && spans[len(spans)-1].to == unbound
 }
 
 func (h *history) isKilled(node int) bool {

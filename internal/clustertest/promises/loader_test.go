@@ -72,7 +72,12 @@ func (s *trial) load(ctx context.Context, c *cache, keys []string) (values map[s
 	defer s.checkCaller(c, l, by)
 	var missing []error
 	failed := keys
-	defer func() { s.history.fail(failed) }() // also if it panics
+	defer func() { // also if it panics
+		s.history.fail(failed)
+		if failed != nil || l.isOverdue() {
+			c.noteFailure(keys)
+		}
+	}()
 
 	if err := l.sleep(ctx, l.before); err != nil {
 		return nil, 0, err
@@ -234,7 +239,7 @@ func (s *trial) enter(c *cache, l *load) {
 }
 
 func (l *load) mayRunBeside(earlier *load, lag time.Duration) bool {
-	return !time.Now().Before(earlier.deadline) || l.verifies || earlier.verifies || earlier.changed && l.began >= lag
+	return earlier.isOverdue() || l.verifies || earlier.verifies || earlier.changed && l.began >= lag
 }
 
 func (s *trial) leave(c *cache, l *load) {

@@ -24,6 +24,7 @@ func (s *trial) probe() {
 	}
 	time.Sleep(hangs*s.options.LoadTimeout + s.options.ErrorTTL + s.options.OriginLag + time.Second) // until loads, errors, lags and handoffs are over
 
+	s.wantNoneCutOff()
 	s.wantNothingInFlight()
 	s.wantOneLoadForEachType()
 	s.wantCallersValuesInLocalLoad()
@@ -161,7 +162,7 @@ func (s *trial) countHints() (n int64) {
 // wantFreePlacesAndClose stops all nodes, which then load all keys themselves. Each must run
 // as many loads at once as it should, and Close must end their Gets.
 func (s *trial) wantFreePlacesAndClose() {
-	time.Sleep(time.Second) // a Get whose owner is dead may have returned a replica's value, and left a load behind
+	time.Sleep(time.Second)                                           // a Get whose owner is dead may have returned a replica's value, and left a load behind
 	s.setMood(mood{calm: true, work: time.Hour, watched: []string{}}) // Leave calls OnInvalidate, which must load nothing
 	ended, cancel := context.WithCancel(s.t.Context())
 	cancel()

@@ -43,7 +43,7 @@ func (s *trial) isFounder(p *process) bool { return p.index < s.nodes+s.restarts
 
 // open gives a process a new cache.
 func (s *trial) open(p *process) {
-	c := &cache{process: p, made: make(chan struct{}), running: make(map[string][]*load)}
+	c := &cache{process: p, made: make(chan struct{}), running: make(map[string][]*load), reloads: newReloads()}
 	if p.isNew {
 		c.untyped = newTyped[newValue](s, c)
 	} else {
@@ -68,7 +68,8 @@ type cache struct {
 	mu        sync.Mutex         // guards the fields below
 	working   int                // loaders that count against MaxLoads
 	running   map[string][]*load // by key
-	stats     peercache.Stats    // the last ones that were checked
+	reloads   reloads
+	stats     peercache.Stats // the last ones that were checked
 	callbacks []callback
 }
 

@@ -141,7 +141,14 @@ func (s *trial) begin(kind string, healthy []*process) *trouble {
 
 // partition cuts the network between a camp and all other processes.
 func (s *trial) partition(camp []*process, length time.Duration) *trouble {
-	return s.fault("a partition", camp, length, plight{cutOff: true}, func() { s.cluster.Partition(indexes(camp)) }, s.cluster.Heal)
+	endIsolation := func() {}
+	if len(camp) == 1 && len(s.living()) > 2 && s.agreed() {
+		endIsolation = s.history.isolate(camp[0].index)
+	}
+	return s.fault("a partition", camp, length, plight{cutOff: true}, func() { s.cluster.Partition(indexes(camp)) }, func() {
+		endIsolation()
+		s.cluster.Heal()
+	})
 }
 
 // fault begins a fault of the network.

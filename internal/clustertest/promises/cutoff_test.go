@@ -1,0 +1,98 @@
+package promises_test
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// A process that has lost all of its peers, two or more, without proof that they have ended, is cut off. It cannot hear
+// of their invalidations, so it loads the keys that it is asked for again and again. record.outlastsCutOff checks the
+// values that it serves. This file finds the Gets that may return an older one, and limits the number of reloads.
+
+// A process that is cut off loads a key again after 8 to 10 seconds. It counts them in steps, which each may be a
+// quarter of a second late.
+const (
+	minReloadInterval = 8 * time.Second
+	maxReloadInterval = 11250 * time.Millisecond
+)
+
+// mayServeOld is called at the end of a read. It reports whether a process that is cut off may have served an old value of
+// a key: the reload has failed, was refused, or has outlasted a caller's context.
+func (s *trial) mayServeOld(ctx context.Context, c *cache, key string, start stamp) bool {
+	if !s.history.isIsolated(c.process.index) {
+		return false
+	}
+	began, overloads := s.history.began.Add(start.at), c.Stats().Overloads
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r := &c.reloads
+	if overloads > r.overloads {
+		r.overloads, r.refused = overloads, time.Now()
+	}
+	if ctx.Err() != nil {
+		r.abandoned[key] = time.Now()
+	}
+	// After a failure, the process waits for up to one interval before it tries again.
+	lastTry := began.Add(-maxReloadInterval - s.options.ErrorTTL)
+	// A reload that has outlasted a caller goes on, in the queue and then in the loader. Other callers do not wait for it.
+	stillRunning := r.abandoned[key].After(began.Add(-2 * s.options.LoadTimeout))
+	return r.failed[key].After(lastTry) || r.refused.After(lastTry) || stillRunning || slices.ContainsFunc(c.running[key], (*load).isOverdue)
+}
+
+// reloads has the times at which the loads of a cache last brought no result.
+type reloads struct {
+	failed    map[string]time.Time // by key: a load has failed, or has ended after LoadTimeout
+	abandoned map[string]time.Time // by key: the context of a Get has ended
+	refused   time.Time            // Stats.Overloads has risen; it does not tell the key
+	overloads int64                // its value then
+}
+
+func newReloads() reloads {
+	return reloads{failed: make(map[string]time.Time), abandoned: make(map[string]time.Time)}
+}
+
+// noteFailure records that the load of some keys has just failed, or has ended after LoadTimeout.
+func (c *cache) noteFailure(keys []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, key := range keys {
+		c.reloads.failed[key] = time.Now()
+	}
+}
+
+func (l *load) isOverdue() bool { return !time.Now().Before(l.deadline) }
+
+// pollCamp makes the processes on one side of a partition get a quiet row once a second, until the partition is about
+// to end. A lone process loads it about every 10 seconds. Processes that still have a peer keep their entries.
+func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
+	// For a new owner, for the moment in which the process notices the cut, and for a cache that it empties because of a gap.
+	want := 3 * len(camp)
+	if len(camp) == 1 {
+		want += int(time.Until(end) / minReloadInterval)
+	}
+	before := s.history.countValues(r.user())
+	for time.Until(end) > 5*time.Second {
+		for _, p := range camp {
+			s.get(p, r.user())
+		}
+		time.Sleep(time.Second)
+	}
+	if got := s.history.countValues(r.user()) - before; got > want {
+		s.errorf("nodes %d load %s %d times during a partition, want at most %d", indexes(camp), r.user(), got, want)
+	}
+	for _, p := range camp {
+		if cutOff := p.node.Stats().CutOff; (cutOff > 0) != (len(camp) == 1) {
+			s.errorf("node %d: CutOff = %v in a partition with nodes %d", p.index, cutOff, indexes(camp))
+		}
+	}
+}
+
+// wantNoneCutOff is called when the faults are over.
+func (s *trial) wantNoneCutOff() {
+	for _, p := range s.living() {
+		if cutOff := p.node.Stats().CutOff; cutOff > 0 {
+			s.errorf("node %d: CutOff = %v after the end of all faults, want 0", p.index, cutOff)
+		}
+	}
+}
