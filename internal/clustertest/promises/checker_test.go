@@ -74,6 +74,7 @@ type change struct {
 	sights     [4]sight       // just before and after it began, and just before and after it returned
 	unfinished []int          // the nodes that its *PartialError names
 	gone       []int          // other nodes that were killed, or had begun to leave, when it returned
+	killed     []int          // those of them that were killed
 	partial    bool
 	everywhere bool // it returned nil, and all nodes could reach each other
 	lost       bool // its process was killed before it returned, or its cache was closed
@@ -81,7 +82,8 @@ type change struct {
 
 // confirmed returns the nodes that have acknowledged a change which has returned. These are
 // the nodes that the caller saw just before and after the change began, and the nodes that
-// those saw in all four sights. Nodes that its *PartialError names are left out.
+// those saw in all four sights. Nodes that its *PartialError names are left out. So are those
+// for which the call has stopped waiting, because they were killed or the caller has dropped them.
 func (c *change) confirmed() []int {
 	sees := func(n, other int, sights ...sight) bool {
 		return !slices.Contains(c.unfinished, other) && !slices.ContainsFunc(sights, func(s sight) bool {
@@ -90,7 +92,8 @@ func (c *change) confirmed() []int {
 	}
 	var first []int
 	for n := range c.sights[0] {
-		if n != c.node && sees(c.node, n, c.sights[0], c.sights[1]) {
+		dropped := slices.Contains(c.killed, n) || !sees(c.node, n, c.sights[2], c.sights[3])
+		if n != c.node && sees(c.node, n, c.sights[0], c.sights[1]) && !dropped {
 			first = append(first, n)
 		}
 	}
@@ -329,6 +332,12 @@ func TestCheckerKnowsThePromises(t *testing.T) {
 	lost.lost = true
 	everywhere := call("Remove", 10, 11, alone)
 	everywhere.everywhere = true
+	dropped := call("Remove", 10, 11, all)
+	dropped.sights[2], dropped.sights[3] = sight{{0, 2}, {1}, {0, 2}}, sight{{0, 2}, {1}, {0, 2}}
+	droppedByCaller := call("Remove", 10, 11, all)
+	droppedByCaller.sights[2] = sight{{0, 2}, {1, 2}, {0, 1, 2}}
+	killed := call("Remove", 10, 11, line)
+	killed.killed = []int{1}
 	ofPage := func(c *change) *change {
 		c.floors = map[string]int{steady.page(): 5}
 		return c
@@ -358,6 +367,9 @@ func TestCheckerKnowsThePromises(t *testing.T) {
 		"named and not yet due":                  {call("Remove", 10, 12, all, 1), 1, 14, 4, nil, contact(0, 1, 0, 20, false), 0},
 		"behind one that was not seen":           {call("Remove", 10, 12, line, 1), 2, 13, 4, nil, nil, 0},
 		"seen by one that confirmed":             {call("Remove", 10, 11, line), 2, 12, 4, nil, nil, 7},
+		"seen only by one that was killed":       {killed, 2, 12, 4, nil, nil, 0},
+		"dropped by all during the call":         {dropped, 1, 12, 4, nil, nil, 0},
+		"dropped by the caller alone":            {droppedByCaller, 1, 12, 4, nil, nil, 7},
 		"unseen":                                 {call("Remove", 10, 11, alone), 1, 60, 4, nil, nil, 0},
 		"unseen, met again":                      {call("Remove", 10, 11, alone), 1, 33, 4, nil, contact(0, 1, 30, 40, true), 10},
 		"unseen, met again just now":             {call("Remove", 10, 11, alone), 1, 32, 4, nil, contact(0, 1, 30, 40, true), 0},

@@ -292,6 +292,9 @@ func (h *history) finish(c *change, err error, reachable bool) {
 			c.unfinished = append(c.unfinished, i)
 		case h.network[i].gone:
 			c.gone = append(c.gone, i)
+			if h.network[i].killed {
+				c.killed = append(c.killed, i)
+			}
 		}
 	}
 }

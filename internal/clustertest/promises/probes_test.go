@@ -142,11 +142,23 @@ func (s *trial) wantSetsToBeStored() {
 		return
 	}
 	s.kill(owner)
+	if s.rng.IntN(2) == 0 { // otherwise a Get or a Set is the first to notice the death
+		s.wantRemoveNotToWaitForKilled(writer.cache())
+	}
 	if s.options.Replicas > 0 {
 		want(serial, "after a Set and the death of its owner")
 	}
 	if s.options.MaxTTL > 2*time.Second { // the Set waits so long for the dead owner
 		want(set(), "after a Set whose owner is dead")
+	}
+}
+
+// wantRemoveNotToWaitForKilled is called just after a process was killed. Both of its ports refuse connections, which
+// proves that it has ended.
+func (s *trial) wantRemoveNotToWaitForKilled(c *cache) {
+	start := time.Now()
+	if err := c.Remove(s.t.Context(), "t-unused/0/user"); err != nil || time.Since(start) > 500*time.Millisecond {
+		s.errorf("node %d: Remove after a kill = %v after %v, want nil within half a second", c.process.index, err, time.Since(start))
 	}
 }
 
