@@ -41,7 +41,11 @@ func (s *trial) burst(writer *process, rows []row) {
 	s.calls.Go(func() {
 		for _, r := range rows {
 			asSet := rng.IntN(3) > 0
-			s.calls.Go(func() { s.write(writer.cache(), r, asSet) })
+			s.burstCalls.Add(1)
+			s.calls.Go(func() {
+				defer s.burstCalls.Add(-1)
+				s.write(writer.cache(), r, asSet)
+			})
 			time.Sleep(burstInterval)
 		}
 	})

@@ -35,6 +35,9 @@ func (s *trial) onInvalidate(c *cache, dropped peercache.Invalidation) {
 	s.mu.Unlock()
 	if keys == nil {
 		keys, patience = s.keys[:2*len(s.rows)], callbackPatience
+		if s.burstCalls.Load() > 0 { // the callbacks for one writer run one after the other, and must keep up with it
+			patience = burstInterval
+		}
 	}
 	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !drops(dropped, key) })
 	if len(keys) == 0 {

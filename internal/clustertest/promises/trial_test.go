@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -165,17 +166,18 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 type trial struct {
 	plan
 
-	t         *testing.T
-	seed      uint64
-	rng       *rand.Rand // for the test's own goroutine
-	cluster   *cachetest.Cluster
-	history   *history
-	rows      []row          // that writers change
-	keys      []string       // that readers get
-	quietKeys []string       // the users of the quiet rows so far; for the test's own goroutine
-	started   int            // processes so far; the same
-	calls     sync.WaitGroup // readers, writers and Leaves
-	errors    sync.Map       // formats of the errors that were printed
+	t          *testing.T
+	seed       uint64
+	rng        *rand.Rand // for the test's own goroutine
+	cluster    *cachetest.Cluster
+	history    *history
+	rows       []row          // that writers change
+	keys       []string       // that readers get
+	quietKeys  []string       // the users of the quiet rows so far; for the test's own goroutine
+	started    int            // processes so far; the same
+	calls      sync.WaitGroup // readers, writers and Leaves
+	burstCalls atomic.Int64   // calls of bursts that have not returned
+	errors     sync.Map       // formats of the errors that were printed
 
 	mu        sync.Mutex // guards the fields below
 	rand      *rand.Rand // for loaders
