@@ -17,7 +17,7 @@ import (
 const burstInterval = time.Millisecond
 
 // Only bursts and restarted processes change the quiet rows, and the ordinary readers do not get them. Their loads
-// always succeed, and have the longest TTL. So a missed invalidation still shows minutes later. With an ordinary row,
+// do not fail at random, and have the longest TTL. So a missed invalidation still shows minutes later. With an ordinary row,
 // the next write or the end of a short TTL would hide it.
 const quietPrefix = "t7/"
 

@@ -72,7 +72,7 @@ func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 		want += int(time.Until(end) / minReloadInterval)
 	}
 	before := s.history.countValues(r.user())
-	for time.Until(end) > 5*time.Second {
+	for time.Until(end) > 20*time.Second {
 		for _, p := range camp {
 			s.get(p, r.user())
 		}
@@ -85,6 +85,22 @@ func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 		if cutOff := p.node.Stats().CutOff; (cutOff > 0) != (len(camp) == 1) {
 			s.errorf("node %d: CutOff = %v in a partition with nodes %d", p.index, cutOff, indexes(camp))
 		}
+	}
+	if len(camp) == 1 {
+		s.wantNoOutage(camp[0], r.user())
+	}
+}
+
+// wantNoOutage makes the reloads of a key fail. The process may be the only survivor, so it must serve the value that it has.
+func (s *trial) wantNoOutage(p *process, key string) {
+	s.setMood(mood{failing: key})
+	defer s.setMood(mood{})
+	for i := range 14 { // longer than maxReloadInterval
+		keys := slices.Repeat([]string{key}, 1+i%2) // Get and GetMany in turns
+		if _, ok := s.get(p, keys...)[key]; !ok {
+			s.errorf("node %d is cut off and has a value of %s, but fails a Get of it", p.index, key)
+		}
+		time.Sleep(time.Second)
 	}
 }
 

@@ -41,6 +41,7 @@ type mood struct {
 	work time.Duration // of each calm load, unless its context ends
 	ttl  time.Duration // of each calm load
 
+	failing string   // the loads of this quiet key fail
 	watched []string // if not nil, OnInvalidate gets these keys instead of the ordinary ones, and waits for them
 }
 
@@ -120,6 +121,9 @@ func (s *trial) newLoad(ctx context.Context, keys []string) *load {
 		return l
 	}
 	l.after, l.ttl = s.mood.work, s.mood.ttl
+	if keys[0] == s.mood.failing {
+		l.fault = func() error { return clustertest.ErrDown }
+	}
 	if s.mood.calm || isQuiet(keys[0]) {
 		return l
 	}
