@@ -63,6 +63,13 @@ func (c *cache) noteFailure(keys []string) {
 
 func (l *load) isOverdue() bool { return !time.Now().Before(l.deadline) }
 
+// isDoubted reports whether a process has noticed that it is cut off since a running load was requested. Later callers
+// do not join that load. It may have waited in the queue for up to LoadTimeout.
+func (s *trial) isDoubted(c *cache, l *load) bool {
+	cutOff := c.process.node.Stats().CutOff
+	return cutOff > 0 && l.began-s.options.LoadTimeout <= s.history.now().at-cutOff
+}
+
 // pollCamp makes the processes on one side of a partition get a quiet row once a second, until the partition is about
 // to end. A lone process loads it about every 10 seconds. Processes that still have a peer keep their entries.
 func (s *trial) pollCamp(camp []*process, r row, end time.Time) {

@@ -224,7 +224,8 @@ func (s *trial) lifetime(ttl time.Duration) time.Duration {
 }
 
 // enter checks that a load may begin. A key has one load at a time, beside at most one that is
-// past LoadTimeout, verifies, or began within OriginLag. Invalidations and clients start more, so this is checked where there are none.
+// past LoadTimeout, verifies, began within OriginLag, or began before the process was cut off.
+// Invalidations and clients start more, so this is checked where there are none.
 func (s *trial) enter(c *cache, l *load) {
 	s.place(c, l, true)
 	single := !s.realTime && !s.history.hasCleared() && s.isFounder(c.process) && !c.process.gone.Load()
@@ -236,7 +237,7 @@ func (s *trial) enter(c *cache, l *load) {
 		if !single || key != steady.user() && key != hung.user() {
 			continue
 		}
-		if len(others) > 1 || len(others) == 1 && !l.mayRunBeside(others[0], s.options.OriginLag) {
+		if len(others) > 1 || len(others) == 1 && !l.mayRunBeside(others[0], s.options.OriginLag) && !s.isDoubted(c, others[0]) {
 			s.errorf("node %d loads %s beside %d other loads of it", c.process.index, key, len(others))
 		}
 	}
