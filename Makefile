@@ -21,7 +21,7 @@ VERSION  :=
 # Modules of their own, so that users of the library do not download their dependencies.
 MODULES := bench discovery/consul discovery/etcd examples/postgres examples/service examples/service/deploy invalidation/postgres telemetry/peercacheprom telemetry/peercacheotel
 
-# The commit whose programs must still compile. The test of rollouts reads the same file.
+# The commits whose programs must still compile, the oldest first. The tests of rollouts read the same file.
 RELEASED := $(shell cat .ci/released)
 
 # The directory of the access traces for bench-store. Without it, only artificial traces are replayed.
@@ -82,8 +82,9 @@ vuln: $(vuln_dir)/govulncheck ## look for known vulnerabilities in the code that
 	$< ./...
 	@for dir in $(MODULES); do echo "$$dir: vuln"; (cd $$dir && $< ./...) || exit 1; done
 
-api: $(api_dir)/apidiff ## check that the API of all modules is compatible with the commit RELEASED
-	@.ci/api $< '$(RELEASED)'
+api: $(api_dir)/apidiff ## check that the API of all modules is compatible with each commit in RELEASED
+	@test -n '$(RELEASED)' || { echo 'make api needs a commit in .ci/released or RELEASED' >&2; exit 1; }
+	@for commit in $(RELEASED); do echo "$$commit:"; .ci/api $< "$$commit" || exit 1; done
 
 modules: ## test the modules beside the root; discovery, invalidation and telemetry under the race detector
 	@for dir in $(MODULES); do echo "$$dir:"; (cd $$dir && go mod tidy -diff && \

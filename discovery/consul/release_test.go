@@ -79,15 +79,18 @@ func TestReleasedProcessSharesCluster(t *testing.T) {
 		t.Skip("needs -full")
 	}
 	t.Parallel()
-	s, opts, url := shared(t), ownService(t), registrytest.URL()
-	old, err := registrytest.Start(registrytest.BuildReleased(t, "discovery/consul"), s.addr, opts.Service, url)
-	must(t, err)
-	t.Cleanup(old.Kill)
-	x := s.join(t, opts)
-	old.Output.Await(t, fmt.Sprintln("knows", x.node.Self()))
-	registrytest.Eventually(t, "x knows the released process", func() bool {
-		return slices.Contains(x.node.Peers(), peercache.Peer{URL: url, Zone: "old", Weight: 2})
+	registrytest.EachRelease(t, "discovery/consul", func(t *testing.T, program string) {
+		t.Helper()
+		s, opts, url := shared(t), ownService(t), registrytest.URL()
+		old, err := registrytest.Start(program, s.addr, opts.Service, url)
+		must(t, err)
+		t.Cleanup(old.Kill)
+		x := s.join(t, opts)
+		old.Output.Await(t, fmt.Sprintln("knows", x.node.Self()))
+		registrytest.Eventually(t, "x knows the released process", func() bool {
+			return slices.Contains(x.node.Peers(), peercache.Peer{URL: url, Zone: "old", Weight: 2})
+		})
+		old.Stop()
+		know(t, x)
 	})
-	old.Stop()
-	know(t, x)
 }

@@ -54,16 +54,19 @@ func TestReleasedProcessSharesCluster(t *testing.T) {
 		t.Skip("needs -full")
 	}
 	t.Parallel()
-	s, opts, url := shared(t), options(t), registrytest.URL()
-	old, err := registrytest.Start(registrytest.BuildReleased(t, "discovery/etcd"), s.endpoint, opts.Prefix, url)
-	must(t, err)
-	t.Cleanup(old.Kill)
-	node := registrytest.Serving(t)
-	follow(t, node, s.client(t), opts)
-	old.Output.Await(t, fmt.Sprintln("knows", node.Self()))
-	eventually(t, "the node knows the released process", func() bool {
-		return slices.Contains(node.Peers(), peercache.Peer{URL: url, Zone: "old", Weight: 2})
+	registrytest.EachRelease(t, "discovery/etcd", func(t *testing.T, program string) {
+		t.Helper()
+		s, opts, url := shared(t), options(t), registrytest.URL()
+		old, err := registrytest.Start(program, s.endpoint, opts.Prefix, url)
+		must(t, err)
+		t.Cleanup(old.Kill)
+		node := registrytest.Serving(t)
+		follow(t, node, s.client(t), opts)
+		old.Output.Await(t, fmt.Sprintln("knows", node.Self()))
+		eventually(t, "the node knows the released process", func() bool {
+			return slices.Contains(node.Peers(), peercache.Peer{URL: url, Zone: "old", Weight: 2})
+		})
+		old.Stop()
+		know(t, node)
 	})
-	old.Stop()
-	know(t, node)
 }

@@ -12,13 +12,25 @@ import (
 
 // Triggers stay in a database when the program is upgraded, and Followers of two versions meet there.
 
-//go:embed testdata/released.sql
-var releasedSQL string
+var (
+	//go:embed testdata/released.sql
+	firstSQL string // the triggers of commit 79cda21
 
-func TestTriggersOfTheReleaseAreFollowed(t *testing.T) {
+	//go:embed testdata/released-7a8ba1e.sql
+	secondSQL string
+)
+
+func TestTriggersOfEachReleaseAreFollowed(t *testing.T) {
+	for commit, triggers := range map[string]string{"79cda21": firstSQL, "7a8ba1e": secondSQL} {
+		t.Run(commit, func(t *testing.T) { followTriggers(t, triggers) })
+	}
+}
+
+func followTriggers(t *testing.T, triggers string) {
+	t.Helper()
 	db := newDatabase(t)
 	db.exec("CREATE TABLE accounts (id text PRIMARY KEY)")
-	db.exec(releasedSQL)
+	db.exec(triggers)
 	cache := new(fakeCache)
 	start(t, Notifications(db.config(), []Table{{Name: "accounts", Cache: cache, Keys: byID}}, testLog(t)))
 	eventually(t, "the cache is cleared", func() bool { return cache.has(everything) })
@@ -56,8 +68,8 @@ func TestGroupTakesTheLockOfTheRelease(t *testing.T) {
 	}
 }
 
-// The released triggers lack settings and ENABLE ALWAYS. The log warns only where the catalog shows that it matters.
-func TestTriggersOfTheReleaseGetAdvice(t *testing.T) {
+// The triggers of 79cda21 lack settings and ENABLE ALWAYS. The log warns only where the catalog shows that it matters.
+func TestTriggersOfFirstReleaseGetAdvice(t *testing.T) {
 	t.Parallel()
 	db := newDatabase(t)
 	for _, c := range []struct {
@@ -69,7 +81,7 @@ func TestTriggersOfTheReleaseGetAdvice(t *testing.T) {
 	} {
 		t.Run(c.kind, func(t *testing.T) {
 			s := &scene{database: &database{t, db.dsn, db.conn}, cache: new(fakeCache)}
-			s.exec("DROP TABLE IF EXISTS accounts; CREATE TABLE accounts (id " + c.kind + " PRIMARY KEY, photo bytea);" + releasedSQL)
+			s.exec("DROP TABLE IF EXISTS accounts; CREATE TABLE accounts (id " + c.kind + " PRIMARY KEY, photo bytea);" + firstSQL)
 			log, opts := newLogBook(t)
 			s.follower = Notifications(db.config(), []Table{{Name: "accounts", Cache: s.cache, Keys: byID}}, opts)
 			s.follower.every = often
@@ -86,6 +98,23 @@ func TestTriggersOfTheReleaseGetAdvice(t *testing.T) {
 	}
 }
 
+// The triggers of 7a8ba1e have the settings and ENABLE ALWAYS, so an upgrade from there needs no migration.
+func TestTriggersOfSecondReleaseNeedNoAdvice(t *testing.T) {
+	t.Parallel()
+	s := &scene{database: newDatabase(t), cache: new(fakeCache)}
+	s.exec("CREATE TABLE accounts (id bytea PRIMARY KEY);" + secondSQL)
+	log, opts := newLogBook(t)
+	s.follower = Notifications(s.config(), []Table{{Name: "accounts", Cache: s.cache, Keys: byID}}, opts)
+	s.follow()
+	s.exec("SET bytea_output = escape; SET session_replication_role = replica; INSERT INTO accounts VALUES ('ab'); RESET ALL")
+	s.await(`\x6162`)
+	for _, level := range []slog.Level{slog.LevelInfo, slog.LevelWarn} {
+		if log.has(level, "Table.TriggerSQL") {
+			t.Errorf("the log has advice at the level %v, want none", level)
+		}
+	}
+}
+
 func TestSubscribedTableNeedsNewTriggers(t *testing.T) {
 	onlyFull(t)
 	t.Parallel()
@@ -96,7 +125,7 @@ func TestSubscribedTableNeedsNewTriggers(t *testing.T) {
 	source := openDatabase(t, server.dsn("source"))
 	source.exec(create + "CREATE PUBLICATION accounts FOR TABLE accounts")
 	source.exec("SELECT pg_create_logical_replication_slot('accounts', 'pgoutput')") // a subscription cannot, on its own server
-	s.exec(create + releasedSQL)
+	s.exec(create + firstSQL)
 	s.exec("CREATE SUBSCRIPTION accounts CONNECTION " + literal(source.dsn) + " PUBLICATION accounts WITH (create_slot = false, copy_data = false)")
 	log, opts := newLogBook(t)
 	s.follower = Notifications(s.config(), []Table{{Name: "accounts", Cache: s.cache, Keys: byID}}, opts)

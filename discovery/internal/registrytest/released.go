@@ -2,6 +2,7 @@ package registrytest
 
 import (
 	"archive/zip"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -9,9 +10,28 @@ import (
 	"testing"
 )
 
-// BuildReleased builds the program in testdata/released with the sources of the released commit, and
-// returns its path. module is the directory of the test, such as discovery/etcd.
-func BuildReleased(t *testing.T, module string) string {
+const root = "../.." // of the repository, from the directory of a module's tests
+
+// EachRelease runs a subtest for each commit in .ci/released. The subtest gets the path of the program in
+// testdata/released, built with the sources of that commit. module is the directory of the test, such as
+// discovery/etcd.
+func EachRelease(t *testing.T, module string, test func(t *testing.T, program string)) {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, ".ci", "released"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	commits := strings.Fields(string(text))
+	if len(commits) == 0 {
+		t.Fatal(".ci/released names no commit")
+	}
+	for _, commit := range commits {
+		t.Run(fmt.Sprintf("%.7s", commit), func(t *testing.T) { test(t, buildReleased(t, module, commit)) })
+	}
+}
+
+// buildReleased returns the path of the program. It skips the test if the history lacks the commit.
+func buildReleased(t *testing.T, module, commit string) string {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -25,10 +45,6 @@ func BuildReleased(t *testing.T, module string) string {
 		cmd.Env = append(cmd.Environ(), "GOWORK=off")
 		return cmd.Run()
 	}
-	const root = "../.."
-	text, err := os.ReadFile(filepath.Join(root, ".ci", "released"))
-	must(err)
-	commit := strings.TrimSpace(string(text))
 	if err := run(root, "git", "cat-file", "-e", commit+"^{commit}"); err != nil {
 		t.Skipf("!!! NOT TESTED: a rollout from commit %s, because git does not find it here (%v): run git fetch --unshallow", commit, err)
 	}

@@ -11,9 +11,23 @@ import (
 
 const root = "../../.." // of the repository
 
-// buildReleased builds package node with the library of the commit in .ci/released, and returns the
-// path of the program. It skips the test if the history lacks that commit.
-func buildReleased(t *testing.T) string {
+// releases returns the commits in .ci/released, the oldest first.
+func releases(t *testing.T) []string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, ".ci", "released"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	commits := strings.Fields(string(text))
+	if len(commits) == 0 {
+		t.Fatal(".ci/released names no commit")
+	}
+	return commits
+}
+
+// buildReleased builds package node with the library of a commit, and returns the path of the
+// program. It skips the test if the history lacks that commit.
+func buildReleased(t *testing.T, commit string) string {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -21,9 +35,6 @@ func buildReleased(t *testing.T) string {
 			t.Fatal(err)
 		}
 	}
-	text, err := os.ReadFile(filepath.Join(root, ".ci", "released"))
-	must(err)
-	commit := strings.TrimSpace(string(text))
 	if err := run(t, root, "git", "cat-file", "-e", commit+"^{commit}"); err != nil {
 		t.Skipf("!!! NOT TESTED: a rollout from commit %s, because git does not find it here (%v): run git fetch --unshallow", commit, err)
 	}

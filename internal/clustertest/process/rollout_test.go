@@ -13,12 +13,37 @@ import (
 	"github.com/peercache/peercache/internal/clustertest/process/node"
 )
 
-// A rollout replaces the processes of the released version by current ones, one after the other. Then
+// A rollout replaces the processes of a released version by current ones, one after the other. Then
 // it replaces these by released ones again. After each join and each leave, all processes must have
 // the same ring, the entries must be at their new owners, and invalidations must reach all processes.
+//
+// The rollout starts from the last release, and with -full also from each earlier one.
 func TestClusterRollsFromReleaseAndBack(t *testing.T) {
 	clustertest.Slow(t)
-	program := buildReleased(t)
+	commits := releases(t)
+	for _, commit := range clustertest.FullOr(commits, commits[len(commits)-1:]) {
+		t.Run(fmt.Sprintf("%.7s", commit), func(t *testing.T) { rollFrom(t, commit) })
+	}
+}
+
+// The limits of a release are what a rollout from it cannot be asked for.
+type limits struct {
+	// ownStructs says that the release encodes structs in another way. Each version then loads its own.
+	ownStructs bool
+
+	// skipsHandoffs says that a process of the release may keep entries that are not steady, if its ring changes twice
+	// in half a second. Their next owner asks for them at a Get.
+	skipsHandoffs bool
+}
+
+// limitsOf has the limits by commit. A release that is missing here has none.
+var limitsOf = map[string]limits{
+	"79cda21f3d2c6dfdeec97dc8a3907dd191d8eb8b": {ownStructs: true, skipsHandoffs: true},
+}
+
+func rollFrom(t *testing.T, commit string) {
+	t.Helper()
+	program := buildReleased(t, commit)
 	for name, secret := range map[string]string{"with a secret": rand.Text(), "without a secret": ""} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -27,7 +52,7 @@ func TestClusterRollsFromReleaseAndBack(t *testing.T) {
 			// a stall is repeated. A fault between the versions fails all attempts.
 			const attempts = 5
 			for attempt := 1; ; attempt++ {
-				r := &rollout{t: t, program: program, cluster: rand.Text(), secret: secret, moves: make(map[move]int)}
+				r := &rollout{t: t, program: program, limits: limitsOf[commit], cluster: rand.Text(), secret: secret, moves: make(map[move]int)}
 				err := r.run(clustertest.FullOr(4, 2))
 				stalls := r.stalls()
 				for _, p := range r.members {
@@ -51,12 +76,14 @@ func TestClusterRollsFromReleaseAndBack(t *testing.T) {
 type rollout struct {
 	t       *testing.T
 	program string // of the released version
+	limits  limits // of the released version
 	cluster string
 	secret  string
 
 	members []*process // the oldest first
 	left    []*process
 	entries map[string]*entry // of the cache NoCopies, by key
+	structs map[string]string // values of the cache Typed, by key; nil if each version has its own
 	keys    int               // made so far
 	loads   int64             // expected so far, of all processes
 	moves   map[move]int      // entries that had to be sent
@@ -67,9 +94,7 @@ type entry struct {
 	value string
 	owner *process
 
-	// steady says that the owner has had the key ever since it joined. A process may not send other
-	// entries if its ring changes twice in half a second. Their next owner asks for them at a Get.
-	steady bool
+	steady bool // the owner has had the key ever since it joined
 }
 
 // A move is a kind of handoff.
@@ -120,6 +145,10 @@ func (r *rollout) begin() error {
 	for key, value := range values {
 		r.entries[key] = &entry{value: value, owner: r.members[0], steady: true}
 	}
+	if err != nil || r.limits.ownStructs {
+		return err
+	}
+	r.structs, err = r.askAll(node.Request{Op: node.Get, Cache: node.Typed, Keys: r.newKeys()})
 	return err
 }
 
@@ -182,7 +211,7 @@ func (r *rollout) check(cause node.Op, p *process) error {
 		if next == e.owner {
 			continue
 		}
-		if e.steady || e.owner == p {
+		if !r.limits.skipsHandoffs || e.steady || e.owner == p {
 			sent[next] = append(sent[next], key)
 			r.moves[move{e.owner.version, next.version, cause}]++
 		}
@@ -198,6 +227,9 @@ func (r *rollout) check(cause node.Op, p *process) error {
 		if err := r.checkEntries(p, node.GetMany, keys); err != nil {
 			return err
 		}
+	}
+	if err := r.checkStructs(); err != nil {
+		return err
 	}
 	if err := r.checkInvalidations(); err != nil {
 		return err
@@ -239,6 +271,31 @@ func (r *rollout) checkEntries(p *process, op node.Op, keys []string) error {
 	return nil
 }
 
+// checkStructs checks that the structs still have the values of the first loads. Only the owner of a key reads it, so
+// that no copy can stand in for an entry that a handoff has lost.
+func (r *rollout) checkStructs() error {
+	owners, err := r.owners(node.Typed, slices.Collect(maps.Keys(r.structs)))
+	if err != nil {
+		return err
+	}
+	owned := make(map[*process][]string)
+	for key, p := range owners {
+		owned[p] = append(owned[p], key)
+	}
+	for p, keys := range owned {
+		got, err := p.call(node.Request{Op: node.Get, Cache: node.Typed, Keys: keys})
+		if err != nil {
+			return err
+		}
+		for _, key := range keys {
+			if got[key] != r.structs[key] {
+				return fmt.Errorf("the struct of %s is %q at its owner %s, want %q", key, got[key], p, r.structs[key])
+			}
+		}
+	}
+	return nil
+}
+
 // checkInvalidations lets each member invalidate one key of each member, in all ways. Before each call,
 // all members hold all of these keys.
 func (r *rollout) checkInvalidations() error {
@@ -275,8 +332,8 @@ func (r *rollout) checkInvalidations() error {
 	return nil
 }
 
-// checkTypedRemoves lets each member remove one key of each member from the cache of structs. The versions may encode
-// these differently, and then each has values of its own. A Remove must reach both.
+// checkTypedRemoves lets each member remove one key of each member from the cache of structs. A Remove must reach
+// both versions, even if each has values of its own.
 func (r *rollout) checkTypedRemoves() error {
 	keys, _, err := r.keyOfEach(node.Typed)
 	if err != nil {
@@ -306,7 +363,8 @@ func (r *rollout) checkTypedRemoves() error {
 	return nil
 }
 
-// readTyped returns the values of keys in the cache of structs. Each version must have loaded a key once.
+// readTyped returns the values of keys in the cache of structs. The cluster must have loaded a key once, or once for
+// each version if the release has structs of its own.
 func (r *rollout) readTyped(keys []string) (map[version]map[string]string, error) {
 	values := make(map[version]map[string]string)
 	for _, p := range r.members {
@@ -314,8 +372,10 @@ func (r *rollout) readTyped(keys []string) (map[version]map[string]string, error
 		if err != nil {
 			return nil, err
 		}
-		if want, ok := values[p.version]; ok && !maps.Equal(got, want) {
-			return nil, fmt.Errorf("%s has the structs %q, and another process of its version %q", p, got, want)
+		for v, want := range values {
+			if (v == p.version || !r.limits.ownStructs) && !maps.Equal(got, want) {
+				return nil, fmt.Errorf("%s has the structs %q, and a %s process %q", p, got, v, want)
+			}
 		}
 		values[p.version] = got
 	}
