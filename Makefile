@@ -106,7 +106,7 @@ compare = $(if $(WITH),other=$$(mktemp -d) && trap 'rm -rf "$$other"' EXIT && \
 	go build -C "$$other/bench" -mod=mod -o '../bin/$(WITH)' ./$(1) &&) \
 	cd bench && go run ./$(1) $(if $(WITH),-with "$$other"/'bin/$(WITH)')
 
-bench-deploys: ## measure the cost of restarts, failures and joins for a shared cache (SVG=dir for diagrams)
+bench-deploys: ## measure the cost of restarts, failures, joins and writes for a shared cache (SVG=dir for diagrams)
 	cd bench && go run ./deploys $(if $(SVG),-svg $(abspath $(SVG)))
 
 # The default is a number of runs, because Go before 1.27 may fail a target when its time

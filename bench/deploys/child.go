@@ -31,6 +31,8 @@ type job struct {
 	Epoch    int64  // in nanoseconds of the wall clock
 	Tick     time.Duration
 	Lag      time.Duration // of the load balancer
+
+	RemovesPerGet float64 // 0 for no Removes
 }
 
 // A command is a later message to a child. One of its fields is set.
@@ -38,12 +40,15 @@ type command struct {
 	Meet  int      `json:",omitempty"` // wait until the node knows this number of nodes
 	Peers []string `json:",omitempty"` // URLs of all nodes
 	Fill  *fill    `json:",omitempty"`
-	Rate  *float64 `json:",omitempty"` // Gets per second from now on
+	Rate  *float64 `json:",omitempty"` // Gets per second from now on, with their share of Removes
 	Owned bool     `json:",omitempty"` // return the keys that the node owns
 
 	Warm    int         `json:",omitempty"` // request these keys, the hot ones so many times
 	Missing bool        `json:",omitempty"` // return those of them that are not in memory
 	Leave   *leaveOrder `json:",omitempty"`
+
+	Unreachable []string    `json:",omitempty"` // let attempts to connect to these host:port hang
+	Write       *writeOrder `json:",omitempty"`
 }
 
 // A fill makes a child request each key whose rank modulo Step is First.

@@ -23,6 +23,8 @@ type cluster struct {
 	nodes    []*node // by number, running or not
 	starts   uint64  // number of starts
 	events   []happening
+
+	withdrawn *child // a process that no node has, because it may be stopped; nil if there is none
 }
 
 // A node is a place for a process. After a restart, another process runs there.
@@ -100,6 +102,9 @@ func (c *cluster) start(ctx context.Context, n *node) error {
 		Keys: p.keys, Size: p.size, Replicas: c.replicas, Seed: c.starts,
 		MaxBytes: cmp.Or(c.maxBytes, cacheBytes), Large: c.maxBytes > 0,
 		Epoch: c.recorder.epoch.UnixNano(), Tick: p.tick, Lag: p.lag,
+	}
+	if p.writing {
+		j.RemovesPerGet = p.removes / p.rate
 	}
 	for _, other := range c.running() {
 		j.Seeds = append(j.Seeds, other.gossip)
@@ -188,6 +193,10 @@ func (c *cluster) close() error {
 			errs = append(errs, fmt.Errorf("node %d: %w", n.number, err))
 		}
 		n.child = nil
+	}
+	if c.withdrawn != nil {
+		c.withdrawn.kill()
+		c.withdrawn = nil
 	}
 	return errors.Join(errs...)
 }

@@ -7,7 +7,6 @@ import (
 	"os"
 	"runtime"
 	"runtime/metrics"
-	"slices"
 	"strconv"
 	"time"
 
@@ -59,18 +58,18 @@ type leaveResult struct {
 
 // timeLeaves runs the leaves and prints their table.
 func (p *plan) timeLeaves(ctx context.Context) error {
-	i := slices.IndexFunc(p.libraries, func(lib library) bool { return !lib.static })
-	if len(p.leaves) == 0 || i < 0 {
+	lib, ok := p.peercache()
+	if len(p.leaves) == 0 || !ok {
 		return nil
 	}
 	fmt.Fprint(p.out, "\n## One of two nodes of peercache leaves\n\n")
 	table.Head(p.out, "entries", "bytes of a value", "took, s", "its CPU, s", "more live heap, MiB", "lost", "failed Gets", "p99, ms")
 	for _, l := range p.leaves {
-		timed, err := p.leaveOnce(ctx, l, p.libraries[i], leaveOrder{})
+		timed, err := p.leaveOnce(ctx, l, lib, leaveOrder{})
 		if err != nil {
 			return fmt.Errorf("%s: %w", l.name, err)
 		}
-		watched, err := p.leaveOnce(ctx, l, p.libraries[i], leaveOrder{Heap: true})
+		watched, err := p.leaveOnce(ctx, l, lib, leaveOrder{Heap: true})
 		if err != nil {
 			return fmt.Errorf("%s: %w", l.name, err)
 		}

@@ -46,4 +46,9 @@ type member struct {
 	meet     func(ctx context.Context, n int) error // returns when it knows n nodes, including itself
 	setPeers func(urls []string)                    // for a static library
 	leave    func(ctx context.Context) error        // tells the others, unless the library is static
+
+	// Only peercache has these.
+	remove func(ctx context.Context, key string) error
+	set    func(ctx context.Context, key, value string) error
+	drop   func(addresses []string) // lets attempts to connect to them hang
 }

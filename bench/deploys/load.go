@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// This file makes the Gets and the loads of a process.
+// This file makes the Gets, the Removes and the loads of a process.
 
 const (
 	// getTimeout is the time after which a Get counts as failed.
@@ -85,6 +85,19 @@ func (s *sheet) got(rank uint32, meant time.Time, err error) {
 	t.Keys = append(t.Keys, rank)
 	if err != nil {
 		t.Failed++
+		s.err = err.Error()
+	}
+}
+
+// removed records a finished Remove. meant is the time at which it was due.
+func (s *sheet) removed(meant time.Time, err error) {
+	took := time.Since(meant)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.atLocked(meant)
+	t.RemoveMicros = append(t.RemoveMicros, uint32(took.Microseconds()))
+	if err != nil {
+		t.FailedRemoves++
 		s.err = err.Error()
 	}
 }
@@ -181,7 +194,7 @@ func (j job) fill(ctx context.Context, m *member, f fill) error {
 	return nil
 }
 
-// A generator requests keys at a constant rate, each when it is due.
+// A generator makes Gets or Removes at a constant rate, each when it is due.
 type generator struct {
 	ask   func(rank uint32, meant time.Time)
 	ranks func() uint32

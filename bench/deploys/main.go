@@ -2,11 +2,12 @@
 // they share. It compares peercache and groupcache, and prints the results as
 // Markdown tables:
 //
-//	go run ./deploys             # everything, in about 15 minutes
+//	go run ./deploys             # everything, in about 25 minutes
 //	go run ./deploys -svg DIR    # also pictures and time series, two files for each scenario
-//	go run ./deploys -short      # a smoke test, less than 30 seconds
+//	go run ./deploys -short      # a smoke test, less than a minute
 //	go run ./deploys -only kill,join -rate 4000
 //	go run ./deploys -only losses,leaves
+//	go run ./deploys -only writes,costs -runs 5
 //
 // # What runs
 //
@@ -67,10 +68,29 @@
 // The table "leaves" has the time and memory of one handoff. Each row is two runs,
 // because measuring the heap takes time.
 //
+// # Writes
+//
+// The last two tables are of peercache alone. Each cell is the median of -runs
+// runs, and each run has a new cluster.
+//
+// The table "writes" has -removes Removes per second beside the Gets, also in an
+// open loop. They choose evenly among the keys, and move between the processes as
+// the Gets do. A Remove fails if it returns an error. The table counts from the
+// event on, for 13 seconds or until 3 seconds after the event is over. A process
+// that gets SIGSTOP continues after 10 seconds. A process whose machine vanishes
+// is stopped for good, and attempts to connect to its ports hang: see vanishLast.
+//
+// The table "costs" has the CPU time of all processes, user and system, while they
+// take turns to write for 5 seconds. The CPU time of as many idle seconds is
+// subtracted, and the rest divided by writes and by nodes. The processes have a
+// secret, each write has a new key, and no Gets run. It needs Linux's /proc.
+//
 // The files:
 //
 //   - scenario.go, cluster.go: the events, and the processes they affect.
 //   - losses.go, leaves.go: the two tables of large deploys.
+//   - writes.go, costs.go: the two tables of writes.
+//   - network.go, pause_unix.go: a machine that vanishes, a process that stops.
 //   - child.go, process.go, load.go: a process as its parent sees it, the work
 //     of the process, and its Gets.
 //   - library.go, peercache.go, groupcache.go: the libraries.
@@ -83,6 +103,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -100,6 +121,14 @@ type plan struct {
 	scenarios []scenario
 	deploys   []deploy
 	leaves    []leave
+
+	disruptions []scenario
+	costs       []cost
+	mostNodes   int     // limits the nodes of costs
+	runs        int     // of each disruption and cost
+	removes     float64 // per second, of all nodes together
+	writing     bool    // the processes make these Removes; only in disruptions
+
 	shrink    int // divides the entries of deploys and leaves
 	libraries []library
 	nodes     int
@@ -117,6 +146,8 @@ type plan struct {
 	settle time.Duration // between two restarts
 	lag    time.Duration // of the load balancer
 	notice time.Duration // delay until groupcache learns of a kill
+	phase  time.Duration // length of each measurement of CPU time
+	outage time.Duration // how long a process is stopped
 	tick   time.Duration // interval of the series
 }
 
@@ -125,6 +156,7 @@ type plan struct {
 func full() plan {
 	return plan{
 		nodes: 5, keys: 100_000, size: 1 << 10, rate: 8000, shrink: 1,
+		mostNodes: math.MaxInt, runs: 3, removes: 200, outage: 10 * time.Second, phase: 5 * time.Second,
 		warm: 5 * time.Second, before: 10 * time.Second, during: 3 * time.Second, after: 27 * time.Second,
 		settle: 3 * time.Second, lag: time.Second, notice: 3 * time.Second, tick: time.Second,
 	}
@@ -133,6 +165,7 @@ func full() plan {
 // shorten turns the plan into a smoke test.
 func (p *plan) shorten() {
 	p.nodes, p.keys, p.rate, p.together, p.shrink = 3, 500, 300, true, 100
+	p.mostNodes, p.runs, p.removes, p.outage, p.phase = 3, 1, 60, 500*time.Millisecond, time.Second
 	p.warm, p.before, p.during, p.after = 200*time.Millisecond, 500*time.Millisecond, 500*time.Millisecond, 500*time.Millisecond
 	p.settle, p.lag, p.notice, p.tick = 100*time.Millisecond, 200*time.Millisecond, 200*time.Millisecond, 100*time.Millisecond
 }
@@ -147,6 +180,8 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	flags.IntVar(&p.nodes, "nodes", p.nodes, "number of `nodes`, at least 2")
 	flags.IntVar(&p.keys, "keys", p.keys, "number of `keys`")
 	flags.Float64Var(&p.rate, "rate", p.rate, "`Gets` per second, of all nodes together")
+	flags.Float64Var(&p.removes, "removes", p.removes, "`Removes` per second in the table writes, of all nodes together")
+	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes and costs")
 	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache in all scenarios")
 	flags.DurationVar(&p.after, "after", p.after, "how long to measure after the event")
 	flags.DurationVar(&p.settle, "settle", p.settle, "how long a rolling restart waits after a node is ready")
@@ -167,6 +202,8 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 		return errors.New("-nodes must be at least 2, and -keys and -rate positive")
 	case p.after <= 0 || p.settle < 0 || p.notice < 0:
 		return errors.New("-after must be positive, and -settle and -notice not negative")
+	case p.removes <= 0 || p.runs < 1:
+		return errors.New("-removes and -runs must be positive")
 	case p.replicas < 0:
 		return errors.New("-replicas must not be negative")
 	}
@@ -185,7 +222,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 			return err
 		}
 	}
-	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves} {
+	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -195,7 +232,8 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 
 // choices returns the names that -only accepts.
 func choices() []string {
-	return slices.Concat(names(scenarios), []string{"losses"}, names(deploys), []string{"leaves"}, names(leaves))
+	return slices.Concat(names(scenarios), []string{"losses"}, names(deploys), []string{"leaves"}, names(leaves),
+		[]string{"writes"}, names(disruptions), []string{"costs"}, names(costs))
 }
 
 // choose selects the scenarios, rows and tables in a list separated by commas. An empty list means all.
@@ -212,7 +250,18 @@ func (p *plan) choose(list string) error {
 	p.scenarios = slices.DeleteFunc(slices.Clone(scenarios), func(s scenario) bool { return skips(s.name, s.name) })
 	p.deploys = slices.DeleteFunc(slices.Clone(deploys), func(d deploy) bool { return skips(d.name, "losses") })
 	p.leaves = slices.DeleteFunc(slices.Clone(leaves), func(l leave) bool { return skips(l.name, "leaves") })
+	p.disruptions = slices.DeleteFunc(slices.Clone(disruptions), func(s scenario) bool { return skips(s.name, "writes") })
+	p.costs = slices.DeleteFunc(slices.Clone(costs), func(c cost) bool { return skips(c.name, "costs") })
 	return nil
+}
+
+// peercache returns the library of the tables that groupcache cannot take part in, unless -stores leaves it out.
+func (p *plan) peercache() (library, bool) {
+	i := slices.IndexFunc(p.libraries, func(lib library) bool { return !lib.static })
+	if i < 0 {
+		return library{}, false
+	}
+	return p.libraries[i], true
 }
 
 // measure runs all scenarios and prints each result.

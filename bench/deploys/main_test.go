@@ -148,6 +148,8 @@ func TestRunRejectsInvalidArguments(t *testing.T) {
 		{"-keys", "-1"},
 		{"-after", "0s"},
 		{"-replicas", "-1"},
+		{"-removes", "0"},
+		{"-runs", "0"},
 		{"-svg", "main.go/pictures"},
 		{"surplus"},
 	} {

@@ -22,7 +22,8 @@ const (
 )
 
 func openPeercache(j job, load loader) (*member, error) {
-	nodeOpts := &peercache.NodeOptions{Gossip: j.Gossip, Logger: slog.New(slog.DiscardHandler)}
+	links := new(network)
+	nodeOpts := &peercache.NodeOptions{Gossip: j.Gossip, Network: links.forNode(), Logger: slog.New(slog.DiscardHandler)}
 	if j.Large {
 		nodeOpts.Secret = []byte("the secret of the processes of a benchmark")
 	}
@@ -76,6 +77,11 @@ func openPeercache(j job, load loader) (*member, error) {
 		},
 		setPeers: func([]string) {}, // not needed: gossip discovers them
 		leave:    node.Leave,
+		remove:   func(ctx context.Context, key string) error { return cache.Remove(ctx, key) },
+		set: func(ctx context.Context, key, value string) error {
+			return cache.Set(ctx, key, peercache.View(value), lifetime)
+		},
+		drop: links.drop,
 	}, nil
 }
 

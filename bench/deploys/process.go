@@ -19,10 +19,10 @@ const longestLeave = 15 * time.Second
 
 // A process is the child's side of a child process.
 type process struct {
-	job       job
-	sheet     *sheet
-	member    *member
-	generator *generator
+	job           job
+	sheet         *sheet
+	member        *member
+	gets, removes *generator
 
 	mu  sync.Mutex // guards out
 	out *json.Encoder
@@ -76,12 +76,21 @@ func (p *process) start(ctx context.Context) (*http.Server, error) {
 	if p.member, err = libs[0].open(p.job, o.load); err != nil {
 		return nil, err
 	}
-	p.generator = &generator{
+	p.gets = &generator{
 		ranks: zipf(rand.New(rand.NewPCG(p.job.Seed, 0)), p.job.Keys, exponent),
 		ask: func(rank uint32, meant time.Time) {
 			ctx, cancel := context.WithDeadline(ctx, meant.Add(getTimeout))
 			defer cancel()
 			p.sheet.got(rank, meant, p.job.get(ctx, p.member, rank))
+		},
+	}
+	random := rand.New(rand.NewPCG(p.job.Seed, 1))
+	p.removes = &generator{
+		ranks: func() uint32 { return random.Uint32N(uint32(p.job.Keys)) },
+		ask: func(rank uint32, meant time.Time) {
+			ctx, cancel := context.WithTimeout(ctx, removeTimeout)
+			defer cancel()
+			p.sheet.removed(meant, p.member.remove(ctx, newKey(rank)))
 		},
 	}
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp4", p.job.Address)
@@ -103,7 +112,8 @@ func (p *process) leave(ctx context.Context, server *http.Server) error {
 		balanced := time.NewTimer(p.job.Lag)
 		defer balanced.Stop()
 		<-balanced.C
-		p.generator.end()
+		wg.Go(p.removes.end)
+		p.gets.end()
 	})
 	begin := time.Now()
 	leaving, cancel := context.WithTimeout(ctx, longestLeave)
@@ -162,8 +172,13 @@ func (p *process) do(ctx context.Context, c command, a *answer) (err error) {
 	case c.Fill != nil:
 		return p.job.fill(ctx, p.member, *c.Fill)
 	case c.Rate != nil:
-		p.generator.setRate(*c.Rate)
+		p.gets.setRate(*c.Rate)
+		p.removes.setRate(*c.Rate * p.job.RemovesPerGet)
 		return p.report()
+	case c.Unreachable != nil:
+		p.member.drop(c.Unreachable)
+	case c.Write != nil:
+		return p.job.write(ctx, p.member, *c.Write)
 	case c.Warm > 0:
 		return p.warm(ctx, c.Warm)
 	case c.Leave != nil:

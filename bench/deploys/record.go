@@ -13,7 +13,7 @@ import (
 // A report holds the measurements of a process since its last report.
 type report struct {
 	Ticks []tick
-	Error string        `json:",omitempty"` // of a failed Get
+	Error string        `json:",omitempty"` // of a failed Get or Remove
 	Left  time.Duration `json:",omitempty"` // how long the node took to leave, 0 if it has not left
 }
 
@@ -24,6 +24,9 @@ type tick struct {
 	Keys   []uint32 `json:",omitempty"` // rank of the key of each Get
 	Failed int      `json:",omitempty"` // failed Gets
 	Loads  []uint32 `json:",omitempty"` // keys whose load began in it
+
+	RemoveMicros  []uint32 `json:",omitempty"` // duration of each Remove that was due in it
+	FailedRemoves int      `json:",omitempty"`
 
 	repeated int
 }
@@ -60,7 +63,7 @@ type recorder struct {
 	mu     sync.Mutex // guards the fields below
 	ledger ledger
 	ticks  []tick
-	err    string        // of one failed Get
+	err    string        // of one failed Get or Remove
 	left   time.Duration // how long the slowest node took to leave
 }
 
@@ -84,6 +87,8 @@ func (r *recorder) add(from report) {
 		to.Micros = append(to.Micros, t.Micros...)
 		to.Keys = append(to.Keys, t.Keys...)
 		to.Failed += t.Failed
+		to.RemoveMicros = append(to.RemoveMicros, t.RemoveMicros...)
+		to.FailedRemoves += t.FailedRemoves
 		to.Loads = append(to.Loads, t.Loads...)
 		for _, key := range t.Loads {
 			if r.ledger.load(key, time.Duration(t.Tick)*r.width) {
@@ -109,7 +114,7 @@ func (r *recorder) part(from, to int) []tick {
 	return r.ticks[from:to]
 }
 
-// failure returns the error of one failed Get, or "" if none failed.
+// failure returns the error of one failed Get or Remove, or "" if none failed.
 func (r *recorder) failure() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -123,7 +128,7 @@ func (r *recorder) leave() time.Duration {
 	return r.left
 }
 
-// slow is the duration above which a Get counts as slow.
+// slow is the duration above which a Get or a Remove counts as slow.
 const slow = 100 * time.Millisecond
 
 // A summary combines the measurements of some ticks.

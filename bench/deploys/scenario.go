@@ -56,7 +56,7 @@ type result struct {
 	affected, requested   int           // entries
 	extra                 int           // loads
 	left                  time.Duration // how long the slowest node took to leave
-	failure               string        // error of one failed Get
+	failure               string        // error of one failed Get or Remove
 }
 
 // rest returns the summary of all ticks from the event on.
