@@ -1,0 +1,82 @@
+package rules_test
+
+import (
+	"go/ast"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// The table at the end of docs/guarantees.md has one row for each promise, which names the tests of that promise.
+// A row repeats the number and the title, so that it cannot end up beside another promise when the numbers change.
+func TestEachPromiseNamesTestsThatExist(t *testing.T) {
+	page, err := os.ReadFile("../../docs/guarantees.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const heading = "## The tests of each promise"
+	text, table, ok := strings.Cut(string(page), heading)
+	if !ok {
+		t.Fatalf("docs/guarantees.md has no section %q", heading)
+	}
+	promises := promiseTitles(text)
+	rows := regexp.MustCompile(`(?m)^\| ([^|\n]*)\|(.*)$`).FindAllStringSubmatch(table, -1)
+	if len(promises) < 10 || len(rows) == 0 {
+		t.Fatalf("%d promises and %d rows: the test proves nothing", len(promises), len(rows))
+	}
+
+	tests := testFunctions(t)
+	quoted := regexp.MustCompile("`([^`]*)`")
+	rowsOf := make(map[string]int)
+	for _, row := range rows[1:] { // without the header
+		title, names := strings.TrimSpace(row[1]), quoted.FindAllStringSubmatch(row[2], -1)
+		rowsOf[title]++
+		if !slices.Contains(promises, title) {
+			t.Errorf("docs/guarantees.md has a row for %q, but no promise with that number and title", title)
+		}
+		if len(names) == 0 {
+			t.Errorf("docs/guarantees.md names no test for %q, want at least one in backticks", title)
+		}
+		for _, name := range names {
+			if !tests[name[1]] {
+				t.Errorf("docs/guarantees.md names %s for %q, but no test has exactly that name", name[1], title)
+			}
+		}
+	}
+	for _, title := range promises {
+		if n := rowsOf[title]; n != 1 {
+			t.Errorf("docs/guarantees.md has %d rows of tests for %q, want 1", n, title)
+		}
+	}
+}
+
+// promiseTitles returns the titles of the promises in text, such as "3. No Get hangs". A promise is a paragraph that
+// begins with a number in bold type, or a subsection, such as "A process that is cut off".
+func promiseTitles(text string) []string {
+	var titles []string
+	for _, match := range regexp.MustCompile(`(?m)^\*\*(\d+\.(?s:.*?))\*\*|^### (.*)$`).FindAllStringSubmatch(text, -1) {
+		title := strings.Join(strings.Fields(match[1]+match[2]), " ") // a bold title may span lines
+		titles = append(titles, strings.TrimRight(title, ".,:"))
+	}
+	return titles
+}
+
+// testFunctions returns the names of the top-level tests of all modules, whatever their build constraints.
+func testFunctions(t *testing.T) map[string]bool {
+	t.Helper()
+	names := make(map[string]bool)
+	eachFile(t, ".go", func(name, text string) {
+		if !strings.HasSuffix(name, "_test.go") {
+			return
+		}
+		for _, decl := range parse(t, name, text).file.Decls {
+			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv == nil && strings.HasPrefix(f.Name.Name, "Test") {
+				names[f.Name.Name] = true
+			}
+		}
+	})
+	delete(names, "TestMain") // it runs the tests of a package, and is not a test itself
+	return names
+}
