@@ -7,63 +7,106 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
 
+// What the caches and the invalidation protocol get from their node.
+
 // joinExpected is how long after its first use a node should have peers (arbitrary: an orderly start takes
 // less).
 const joinExpected = 8 * time.Second
 
-// A cluster is a node as its caches see it, whether it is a member or a client. It implements [engine.Cluster].
+// A cluster is a node as its caches see it, in every stage. It implements [engine.Cluster].
 type cluster struct {
-	node *Node
+	url           string
+	logger        *slog.Logger
+	current       *currentRing
+	states        stateReader
+	discovery     *discovery
+	senders       *senders
+	invalidations *invalidation.Protocol
+
 	used sync.Once // see ExpectJoin
 }
 
-func (c *cluster) Rings() *atomic.Pointer[ring.Ring]   { return &c.node.rings.current }
-func (c *cluster) Protocol() *invalidation.Protocol    { return c.node.invalidations }
-func (c *cluster) Logger() *slog.Logger                { return c.node.logger }
-func (c *cluster) Go(f func()) bool                    { return c.node.background(f) }
-func (c *cluster) Ask(peer string, q *transport.Query) { c.node.sender().Ask(peer, q) }
-func (c *cluster) RoundTrip(peer string) time.Duration { return c.node.sender().RoundTrip(peer) }
+func (c *cluster) State() lifecycle.State              { return c.states.state() }
+func (c *cluster) Rings() *atomic.Pointer[ring.Ring]   { return c.current.pointer() }
+func (c *cluster) Protocol() *invalidation.Protocol    { return c.invalidations }
+func (c *cluster) Logger() *slog.Logger                { return c.logger }
+func (c *cluster) Go(f func()) bool                    { return c.senders.work().Go(f) }
+func (c *cluster) Ask(peer string, q *transport.Query) { c.senders.transport().Ask(peer, q) }
+func (c *cluster) RoundTrip(peer string) time.Duration { return c.senders.transport().RoundTrip(peer) }
 
 func (c *cluster) Admit(peer string) bool {
-	return !c.node.invalidations.HasEnded(peer) && c.node.sender().Admit(peer)
+	return !c.invalidations.HasEnded(peer) && c.senders.transport().Admit(peer)
 }
 
 func (c *cluster) Healthy(peer string) bool {
-	return !c.node.invalidations.HasEnded(peer) && c.node.sender().Healthy(peer)
+	return !c.invalidations.HasEnded(peer) && c.senders.transport().Healthy(peer)
 }
 
 func (c *cluster) Request(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
-	return c.node.sender().Call(ctx, peer, req)
+	return c.senders.transport().Call(ctx, peer, req)
 }
 
-func (c *cluster) Lifetime() context.Context {
-	if client := c.node.client.Load(); client != nil {
-		return client.ctx
-	}
-	return c.node.ctx
-}
+func (c *cluster) Lifetime() context.Context { return c.senders.work().Context() }
 
 func (c *cluster) Refresh(ctx context.Context) *ring.Ring {
-	if client := c.node.client.Load(); client != nil && c.node.ctx.Err() != nil { // until Leave has ended, gossip keeps the view up to date
-		client.refreshIf(ctx, client.isOutdated)
+	if c.current.stage() == lifecycle.Left { // in earlier stages, gossip or SetPeers keeps the ring up to date
+		c.senders.refreshMembers(ctx)
 	}
-	return c.node.view()
+	return c.current.load()
 }
 
 // ExpectJoin warns if the node still has no peers some time after the first load or change.
 func (c *cluster) ExpectJoin() {
 	c.used.Do(func() {
 		time.AfterFunc(joinExpected, func() {
-			if n := c.node; n.isIdle() {
-				n.logger.Warn("peercache: the caches are used, and the node has not joined: it shares nothing with other processes: "+
-					"call Node.Join or Node.SetPeers, and check the error", "url", n.self.URL)
+			if c.discovery.isIdle() {
+				c.logger.Warn("peercache: the caches are used, and the node has not joined: it shares nothing with other processes: "+
+					"call Node.Join or Node.SetPeers, and check the error", "url", c.url)
 			}
 		})
 	})
+}
+
+// An invalidationHost is a node as package invalidation sees it. It implements [invalidation.Environment]. The caches
+// provide Apply, Notify, NotifyLater and DropAll.
+type invalidationHost struct {
+	*engine.Caches
+	work          *workGroup           // of the member
+	requests      *transport.Transport // of the member
+	current       *currentRing
+	roster        *roster
+	discovery     *discovery
+	authenticates bool // the node has a secret or TLS
+}
+
+func (h *invalidationHost) ForgetTombstones(before int64) { h.Prune(before, h.Alive) }
+func (h *invalidationHost) Alive(boot uint64) bool        { return h.roster.alive(boot) }
+func (h *invalidationHost) Context() context.Context      { return h.work.Context() }
+func (h *invalidationHost) Go(f func()) bool              { return h.work.Go(f) }
+
+func (h *invalidationHost) Call(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
+	return h.requests.Call(ctx, peer, req)
+}
+
+func (h *invalidationHost) Departed(peer string) (at int64, left bool) {
+	return h.discovery.departed(peer)
+}
+
+func (h *invalidationHost) Counts(peer string, boot uint64) bool {
+	return h.discovery.isMember(peer, boot)
+}
+
+// AllowsUnverified is false for a member of a cluster that gossips without a secret or TLS. There, only gossip checks
+// that a URL is at the same address as the process that claims it. A non-member cannot rely on gossip, and has to trust
+// the members.
+func (h *invalidationHost) AllowsUnverified() bool {
+	return h.authenticates || h.discovery.gossiping() == nil || !h.current.stage().ServesMemory()
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -31,11 +33,24 @@ func (n *Node) Handler() (pattern string, h http.Handler) {
 	return "POST " + n.url.Path + transport.Path, n.requests
 }
 
-// A session serves the requests of one peer. The engine takes those about entries.
+// A session serves the requests of one peer. The engine answers the requests about entries: Get, Peek, Set and Push.
 type session struct {
 	*engine.Session
-	node *Node
-	peer *wire.Hello
+	peer          *wire.Hello
+	states        stateReader
+	roster        *roster
+	discovery     *discovery
+	caches        *engine.Caches
+	invalidations *invalidation.Protocol
+	report        func(*wire.Request) *wire.Response
+}
+
+// newSession returns the session for a peer whose hello was accepted.
+func (n *Node) newSession(peer *wire.Hello) transport.Session {
+	return &session{
+		Session: engine.NewSession(n.caches, peer), peer: peer, states: n.states, roster: n.roster, discovery: n.discovery,
+		caches: n.caches, invalidations: n.invalidations, report: n.reporter.answer,
+	}
 }
 
 // Do implements [transport.Session].
@@ -48,29 +63,29 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 	case *wire.Request_Set, *wire.Request_Peek, *wire.Request_Push:
 		s.Session.Do(req, r)
 	case *wire.Request_Invalidate, *wire.Request_Sync:
-		if s.node.greeter.yieldsURL() {
-			r.Respond(&wire.Response{Status: wire.Status_BUSY})
+		if refusal := s.states.stageAndURL().Refusal(lifecycle.Invalidate, isFromMember(s.peer)); refusal != wire.Status_OK {
+			r.Respond(&wire.Response{Status: refusal})
 			return
 		}
 		byPrefix := func(i *wire.Invalidation) bool { return len(i.GetPrefix()) > 0 }
-		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || req.GetInvalidate() != nil && s.node.caches.Notifies()
-		respond(r, slow, func() *wire.Response { return s.node.invalidations.Serve(req, s.peer.GetUrl()) })
+		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || req.GetInvalidate() != nil && s.caches.Notifies()
+		respond(r, slow, func() *wire.Response { return s.invalidations.Serve(req, s.peer.GetUrl()) })
 	case *wire.Request_Members:
-		r.Respond(&wire.Response{List: s.node.roster.list()})
+		r.Respond(&wire.Response{List: s.roster.list()})
 	case *wire.Request_Announce:
 		state := membership.State(req.GetAnnounce().GetState())
 		r.Go(func(ctx context.Context, r transport.Reply) { // it waits for a ring
 			resp := new(wire.Response)
-			if !s.node.gossiping().Heed(ctx, s.peer, state) {
+			if !s.discovery.gossiping().Heed(ctx, s.peer, state) {
 				resp.Status = wire.Status_BUSY
 			}
 			r.Respond(resp)
 		})
 	case *wire.Request_Report:
-		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(reporter{s.node}.answer(req)) })
+		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(s.report(req)) })
 	case *wire.Request_Probe:
 		r.Go(func(ctx context.Context, r transport.Reply) { // it may have to connect back
-			status, text := s.node.gossiping().Vouch(ctx, s.peer)
+			status, text := s.discovery.gossiping().Vouch(ctx, s.peer)
 			r.Respond(&wire.Response{Status: status, Text: text})
 		})
 	default:

@@ -2,11 +2,14 @@ package peercache
 
 import (
 	"context"
+	"net/http"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/handoff"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -33,11 +36,11 @@ const _ = uint64(wire.MaxLeaveTime - handoff.Patience - drainTime - 5*time.Secon
 // peers. (Timers of the gossip library end within 2 seconds, loads within LoadTimeout.) Call it before
 // http.Server.Shutdown.
 //
-// The node's caches can still be used until the process ends: the node is a client of the cluster now.
-// Its Gets ask the owners, and keep nothing in memory. Its Sets, Removes and Clears reach all members,
-// also those that have joined since, and a [*PartialError] names those that do not acknowledge within
-// 2 seconds. Between calls the node has no goroutine and no connection, but a request for the members may
-// outlive its caller by 1.25 seconds. If there were no other members, its caches continue alone, and
+// The node's caches can still be used until the process ends: the node is no longer a member, but still
+// uses the cluster. Its Gets ask the owners, and keep nothing in memory. Its Sets, Removes and Clears reach
+// all members, also those that have joined since, and a [*PartialError] names those that do not acknowledge
+// within 2 seconds. Between calls the node has no goroutine and no connection, but a request for the members
+// may outlive its caller by 1.25 seconds. If there were no other members, its caches continue alone, and
 // keep values for CopyTTL at most.
 //
 // If ctx ends, Leave skips the rest of the waits and returns ctx's error. With a ctx that has ended it
@@ -50,23 +53,36 @@ func (n *Node) Leave(ctx context.Context) error {
 	ctx, cutShort := context.WithCancel(ctx)
 	defer cutShort()
 	n.mu.Lock()
-	first := n.phase < phaseLeaving
-	if first {
-		n.phase, n.cutShort = phaseLeaving, cutShort
+	cutFirst := n.cutShort
+	if cutFirst == nil {
+		n.cutShort = cutShort
 	}
-	g, cutFirst := n.gossip, n.cutShort
 	n.mu.Unlock()
 	var err error
-	if first {
-		d := &departure{node: n, gossip: g, began: at}
-		err = d.drain(ctx)
-		d.finish()
+	if cutFirst == nil {
+		err = n.depart(ctx, at)
 	} else {
 		err = n.awaitLeave(ctx, cutFirst)
 	}
-	if c := n.asClient.Load(); stops && c != nil {
-		c.stop()
+	if stops {
+		n.senders.stopNonMember()
 	}
+	return err
+}
+
+// depart does the work of the first Leave, which was called at a time.
+func (n *Node) depart(ctx context.Context, at int64) error {
+	n.stages.apply(lifecycle.LeaveCalled)
+	d := &departure{
+		gossip:  n.gossiping(), // no Join can start gossip from now on
+		current: n.current, stages: n.stages, work: n.work, caches: n.caches, invalidations: n.invalidations, ownTransport: n.ownTransport,
+	}
+	err := d.drain(ctx)
+	d.finish()
+	if n.rings.hasBeenActive() {
+		n.logger.Info("peercache: left the cluster", "url", n.self.URL, "took", time.Duration(clock.Now()-at))
+	}
+	close(n.left)
 	return err
 }
 
@@ -87,12 +103,17 @@ func (n *Node) awaitLeave(ctx context.Context, cutShort func()) error {
 	}
 }
 
-// A departure is the first Leave of a node.
+// A departure takes a node from the stage after LeaveCalled to Left or LeftLast.
 type departure struct {
-	node      *Node
-	gossip    *membership.Gossip // nil unless the node has joined
-	began     int64              // from then on, peers may no longer send the node invalidations
-	handedOff bool               // read only when gossip has stopped, whose goroutine may set it
+	gossip        *membership.Gossip // nil unless the node has joined
+	current       *currentRing
+	stages        *stageOwner
+	work          *workGroup // of the member
+	caches        *engine.Caches
+	invalidations *invalidation.Protocol
+	ownTransport  *http.Transport // nil if the options have one
+
+	handedOff bool // read only when gossip has stopped, whose goroutine may set it
 }
 
 // drain announces the leave, hands off entries, and goes on answering for a while.
@@ -103,18 +124,18 @@ func (d *departure) drain(ctx context.Context) error {
 	if d.isAlone() {
 		return nil
 	}
-	n := d.node
-	n.caches.Mover().BeginLeave()
-	last := func() { // as a member: then peers are told that it has left, and send it no invalidations
+	d.caches.Mover().BeginLeave()
+	// The last step as a member. After it, gossip tells the peers that the node has left, and they send it no invalidations.
+	last := func() {
 		d.handOff(ctx)
-		n.rings.becomeClient()
+		d.stages.apply(lifecycle.Excluded)
 	}
 	if d.gossip == nil {
 		last()
 	} else if heeded, err := d.gossip.Leave(ctx, last); err != nil {
 		return err
 	} else if heeded {
-		n.rings.becomeClient() // if all leave together, the others may be gone before last has run
+		d.stages.apply(lifecycle.Excluded) // if all members leave together, the peers may be gone before last has run
 		return d.awaitAnswers(ctx)
 	}
 	return pause(ctx, drainTime)
@@ -129,13 +150,13 @@ func (d *departure) handOff(ctx context.Context) {
 		defer cancel()
 	}
 	d.handedOff = true
-	d.node.caches.Mover().Leave(ctx)
+	d.caches.Mover().Leave(ctx)
 }
 
 // awaitAnswers waits until no peer waits for a load in this process, for drainTime at most. No new request
 // comes: the peers have a ring without this node.
 func (d *departure) awaitAnswers(ctx context.Context) error {
-	for began := clock.Now(); d.node.caches.Waiting() > 0 && time.Duration(clock.Now()-began) < drainTime; {
+	for began := clock.Now(); d.caches.Waiting() > 0 && time.Duration(clock.Now()-began) < drainTime; {
 		if err := pause(ctx, 5*time.Millisecond); err != nil {
 			return err
 		}
@@ -143,36 +164,28 @@ func (d *departure) awaitAnswers(ctx context.Context) error {
 	return nil
 }
 
-// finish ends everything that the node runs as a member. If there are others, it remains their client. If
-// not, its caches are alone, and may trust their entries only as of when the leave began. If all leave
-// together, all remain clients: two that kept entries would not tell each other of a Remove.
+// finish ends everything that the node runs as a member. If other members remain, the node goes on as a non-member. If
+// none remain, its caches continue alone, and may trust their entries only as of when the leave began. If all members
+// leave together, all become non-members: two processes that kept their entries would not tell each other of a Remove.
 func (d *departure) finish() {
-	n := d.node
-	alone := !n.view().Client && d.isAlone()
+	alone := d.current.stage().IsMember() && d.isAlone()
 	if !alone {
-		n.rings.becomeClient() // before its requests as a member end: those that wait for it continue
+		d.stages.apply(lifecycle.Excluded) // before the member's requests end, so that their callers can go on as a non-member
 	}
-	n.caches.Mover().Stop()
-	n.mu.Lock()
-	n.phase = phaseLeft
-	n.mu.Unlock()
-	n.end(engine.ErrLeft)
+	d.caches.Mover().Stop()
+	d.stages.apply(lifecycle.Stopped)
 	if d.gossip != nil {
 		d.gossip.Stop()
 	}
-	n.work.Wait()
+	d.work.wait()
 	if !alone && !d.handedOff {
-		d.handOff(n.ctx) // which has ended: all entries stay behind
+		d.handOff(d.work.Context()) // the context has ended, so this only counts and logs that all entries stay behind
 	}
-	if n.ownTransport != nil {
-		n.ownTransport.CloseIdleConnections()
+	if d.ownTransport != nil {
+		d.ownTransport.CloseIdleConnections()
 	}
-	n.rings.end(alone, d.began)
-	n.invalidations.Stop() // last: it lowers the fence, and Gets that wait for that look into memory
-	if n.rings.wasActive.Load() {
-		n.logger.Info("peercache: left the cluster", "url", n.self.URL, "took", time.Duration(clock.Now()-d.began))
-	}
-	close(n.left)
+	d.stages.apply(lifecycle.Finished)
+	d.invalidations.Stop() // last, because it lowers the fence, and the Gets that wait at the fence then look into memory
 }
 
 // isAlone reports whether there is no other member.
@@ -180,7 +193,7 @@ func (d *departure) isAlone() bool {
 	if d.gossip != nil {
 		return d.gossip.Alone()
 	}
-	return len(d.node.invalidations.Members()) == 0
+	return len(d.invalidations.Members()) == 0
 }
 
 func pause(ctx context.Context, d time.Duration) error {

@@ -1,6 +1,7 @@
 package peercache
 
 import (
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -22,8 +23,13 @@ const (
 	maxRememberedFailures = 1024
 )
 
-// A memberLog tells operators which members came and went. The zero value is ready.
+// A memberLog tells operators which members came and went.
 type memberLog struct {
+	url      string // of this node
+	logger   *slog.Logger
+	work     *workGroup // of the member
+	departed func(peer string) (at int64, left bool)
+
 	mu      sync.Mutex        // guards the fields below
 	logged  map[string]uint64 // boot IDs of the active members, by URL, as the log has them
 	current map[string]uint64 // the same now
@@ -33,11 +39,11 @@ type memberLog struct {
 }
 
 // note notes the active members. Changes are logged only once this node is ready.
-func (l *memberLog) note(n *Node, members []membership.Member, ready bool) {
+func (l *memberLog) note(members []membership.Member, ready bool) {
 	current, leaving := make(map[string]uint64, len(members)), make(map[string]bool)
 	for _, m := range members {
 		switch {
-		case m.URL == n.self.URL:
+		case m.URL == l.url:
 		case m.State == membership.Active:
 			current[m.URL] = m.Boot
 		case m.State == membership.Leaving:
@@ -52,12 +58,12 @@ func (l *memberLog) note(n *Node, members []membership.Member, ready bool) {
 	}
 	if !l.waiting && !maps.Equal(l.logged, current) {
 		l.waiting = true
-		time.AfterFunc(memberLogDelay, func() { n.asMember(func() { l.print(n) }) })
+		time.AfterFunc(memberLogDelay, func() { l.work.Go(l.print) })
 	}
 }
 
 // print logs the changes since its last call.
-func (l *memberLog) print(n *Node) {
+func (l *memberLog) print() {
 	changes := make(map[string][]string) // URLs by what happened
 	l.mu.Lock()
 	l.waiting = false
@@ -80,7 +86,7 @@ func (l *memberLog) print(n *Node) {
 		if _, stays := l.current[url]; stays {
 			continue
 		}
-		if _, left := n.departed(url); left || l.leaving[url] {
+		if _, left := l.departed(url); left || l.leaving[url] {
 			changes["left"] = append(changes["left"], url)
 			continue
 		}
@@ -96,7 +102,7 @@ func (l *memberLog) print(n *Node) {
 	for _, what := range []string{"failed", "left", "restarted", "came back", "joined"} {
 		if urls := changes[what]; len(urls) > 0 {
 			slices.Sort(urls)
-			n.logger.Info("peercache: members "+what, "n", len(urls), "urls", urls[:min(len(urls), maxLoggedPeers)], "peers", total)
+			l.logger.Info("peercache: members "+what, "n", len(urls), "urls", urls[:min(len(urls), maxLoggedPeers)], "peers", total)
 		}
 	}
 }

@@ -13,15 +13,14 @@ import (
 	"net/url"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/report"
-	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/transport"
 )
 
@@ -37,55 +36,45 @@ type Peer struct {
 // With [NodeOptions.Serve] it listens for its peers itself; otherwise mount its [Node.Handler] on a server.
 // All its methods are safe for concurrent use.
 type Node struct {
-	opts    NodeOptions
-	self    membership.Member
-	url     *url.URL // self.URL
-	logger  *slog.Logger
-	events  *report.Events
-	secrets *transport.Secrets // nil without a secret and TLS
-	ready   chan struct{}      // closed once the node is active in the ring
-	made    int64              // by package clock
+	opts         NodeOptions
+	self         membership.Member
+	url          *url.URL // self.URL
+	logger       *slog.Logger
+	events       *report.Events
+	secrets      *transport.Secrets // nil without a secret and TLS
+	ownTransport *http.Transport    // nil if the options have one
+	made         int64              // by package clock
 
-	// ctx ends when the node has left. It is the context of everything that the node does by
-	// itself, and every request to a peer ends with it.
-	ctx context.Context
-	end context.CancelCauseFunc
+	// ctx ends when the node has left. It is the context of work, and so of everything that the node does as a member.
+	ctx  context.Context
+	work *workGroup
 
-	caches        *engine.Caches
-	rings         *rings
+	// The parts of the node. Method connect tells which part uses which.
+	current       *currentRing
+	stages        *stageOwner
+	states        stateReader
+	rings         *ringBuilder
 	roster        *roster
-	greeter       *greeter
+	discovery     *discovery
+	failures      *peerFailures
+	handshake     *handshake
+	requests      *transport.Transport // the member's; it also serves the requests of peers
+	senders       *senders
 	invalidations *invalidation.Protocol
-	requests      *transport.Transport   // see sender
-	ownTransport  *http.Transport        // nil if the options have one
-	client        atomic.Pointer[client] // nil while the node is a member
-	asClient      atomic.Pointer[client] // the same, but it stays when the node becomes a member
+	caches        *engine.Caches
+	reporter      *reporter
 
-	watch sync.Once // starts watchStatic
+	watch sync.Once     // starts watchStatic
+	left  chan struct{} // closed when Leave has finished
 
 	// setting is held while SetPeers binds the URL. A channel and not a mutex: the holder may wait for a name server, and
 	// in a synctest bubble no time passes while a goroutine waits for a mutex.
 	setting chan struct{}
 
-	mu       sync.Mutex // guards the fields below
-	phase    phase
-	left     chan struct{} // closed when Leave has finished
-	cutShort func()        // ends the waits of a running Leave
-	gossip   *membership.Gossip
+	mu       sync.Mutex            // guards the fields below
+	cutShort func()                // ends the waits of the first Leave; nil before that
 	listed   map[AnyCache]struct{} // the caches that are open
-	work     sync.WaitGroup        // goroutines that asMember started
 }
-
-// A phase is where a node stands in its own view.
-type phase uint8
-
-const (
-	phaseIdle    phase = iota // made
-	phaseJoined               // Join was called
-	phaseStatic               // SetPeers was called
-	phaseLeaving              // Leave was called
-	phaseLeft                 // Leave has finished
-)
 
 // NewNode returns a node whose peers reach it at rawURL, an http or https URL with a host and
 // optionally a port and a path. The URL is the node's identity. It is normalized, so that all
@@ -109,7 +98,6 @@ func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 		url:     u,
 		events:  new(report.Events),
 		secrets: secrets,
-		ready:   make(chan struct{}),
 		made:    clock.Now(),
 		setting: make(chan struct{}, 1),
 		left:    make(chan struct{}),
@@ -122,44 +110,85 @@ func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 	var token [8]byte
 	_, _ = cryptorand.Read(token[:]) // never fails
 	n.self.Token = binary.NativeEndian.Uint64(token[:])
-	n.roster, n.rings, n.greeter = newRoster(n.self), newRings(n), &greeter{node: n}
-	n.caches = engine.NewCaches(&cluster{node: n})
 	// Computed now, and not for the first hello: that takes 8 ms, many times as long on a busy
 	// machine, and a peer waits 250 ms for a connection.
 	membership.Constants()
-	n.ctx, n.end = context.WithCancelCause(context.Background())
 	if o.Transport == nil {
 		n.ownTransport = transport.NewRoundTripper(o.Network.Dial)
 		n.opts.Transport = n.ownTransport
 	}
+	n.connect()
+	return n, nil
+}
+
+// connect makes the parts of a new node, and gives each part the others that it uses. The transport, the caches and the
+// invalidation protocol call back into parts that use them in turn. Such a part is allocated first and filled in later,
+// which is safe because nothing runs before NewNode has returned.
+func (n *Node) connect() {
+	n.work, n.current, n.roster = newWorkGroup(), newCurrentRing(n.self), newRoster(n.self)
+	n.ctx = n.work.Context()
+	n.discovery = &discovery{boot: n.self.Boot, current: n.current, roster: n.roster}
+
+	n.handshake, n.failures = new(handshake), new(peerFailures)
 	n.requests = transport.New(transport.Config{
 		URL:          n.self.URL,
-		Server:       n.greeter,
-		Secrets:      secrets,
+		Server:       n.handshake,
+		Secrets:      n.secrets,
 		RoundTripper: n.opts.Transport,
 		Logger:       n.logger,
 		Context:      n.ctx,
-		Go:           n.asMember,
-		Refusing:     verdicts{n}.refused,
+		Go:           n.work.Go,
+		Refusing:     n.failures.connectionRefused,
 	})
-	n.invalidations = invalidation.New(environment{n.caches, n}, n.self.URL, n.self.Boot)
-	n.invalidations.UseJudge(verdicts{n})
-	n.invalidations.WatchIsolation(surroundings{n})
+	n.senders = &senders{current: n.current, member: sender{n.requests, n.work}, newNonMember: n.newNonMember}
+
+	forCaches := &cluster{url: n.self.URL, logger: n.logger, current: n.current, discovery: n.discovery, senders: n.senders}
+	n.caches = engine.NewCaches(forCaches)
+	n.invalidations = invalidation.New(&invalidationHost{
+		Caches: n.caches, work: n.work, requests: n.requests,
+		current: n.current, roster: n.roster, discovery: n.discovery, authenticates: n.secrets != nil,
+	}, n.self.URL, n.self.Boot)
+	n.states = stateReader{current: n.current, discovery: n.discovery, invalidations: n.invalidations}
+	forCaches.invalidations, forCaches.states = n.invalidations, n.states
+
+	n.stages = &stageOwner{current: n.current, work: n.work, senders: n.senders, caches: n.caches, invalidations: n.invalidations}
+	n.rings = &ringBuilder{
+		self: n.self, logger: n.logger, current: n.current, stages: n.stages, roster: n.roster, discovery: n.discovery,
+		senders: n.senders, failures: n.failures, caches: n.caches, invalidations: n.invalidations,
+		changes: &memberLog{url: n.self.URL, logger: n.logger, work: n.work, departed: n.discovery.departed},
+		ready:   make(chan struct{}),
+	}
+	*n.failures = peerFailures{
+		current: n.current, roster: n.roster, discovery: n.discovery,
+		work: n.work, requests: n.requests, mover: n.caches.Mover(), invalidations: n.invalidations,
+	}
+	*n.handshake = handshake{
+		self: n.self, cluster: n.opts.Cluster, authenticates: n.secrets != nil, insecure: n.opts.Insecure, logger: n.logger,
+		states: n.states, current: n.current, history: n.rings, roster: n.roster, discovery: n.discovery,
+		senders: n.senders, invalidations: n.invalidations, newSession: n.newSession,
+	}
+	n.reporter = &reporter{
+		self: n.self, current: n.current, roster: n.roster, discovery: n.discovery, senders: n.senders, caches: n.caches,
+		peers: n.Peers, figures: n.figures,
+	}
+	n.invalidations.UseJudge(n.failures)
+	n.invalidations.WatchIsolation(&cutOffWatch{
+		logger: n.logger, work: n.work, current: n.current, roster: n.roster, discovery: n.discovery, members: n.invalidations.Members,
+	})
 	n.invalidations.WatchSplits(n.mayBeSplit)
-	return n, nil
 }
 
 // Ready returns a channel that is closed once the members have this node in their rings: they ask it for its
 // keys, and hand off entries to it when they leave. Members that do not answer delay that by 2 seconds at most.
 // SetPeers closes the channel at once. It stays closed after Leave. The example is a handler for readiness probes.
-func (n *Node) Ready() <-chan struct{} { return n.ready }
+func (n *Node) Ready() <-chan struct{} { return n.rings.whenReady() }
 
 // Peers returns the active members of the cluster sorted by URL. This node is among them from when
 // it is [Node.Ready] until it leaves. Before Join they are this node alone, after Leave there are
 // none.
 func (n *Node) Peers() []Peer {
-	r := n.view()
-	if r.Left || r.Client && !n.isJoined() {
+	r := n.current.load()
+	if r.Stage.HasGivenUpKeys() || r.Stage == lifecycle.LeftLast {
 		return nil
 	}
 	var peers []Peer
@@ -187,17 +216,7 @@ func (n *Node) GossipAddr() string {
 }
 
 // gossiping returns the node's gossip, nil before Join.
-func (n *Node) gossiping() *membership.Gossip {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.gossip
-}
-
-func (n *Node) isJoined() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.phase == phaseJoined
-}
+func (n *Node) gossiping() *membership.Gossip { return n.discovery.gossiping() }
 
 // An AnyCache is a [Cache] of any type, for exporters, status pages and tools.
 type AnyCache interface {
@@ -226,35 +245,4 @@ func (n *Node) unlist(c AnyCache) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.listed, c)
-}
-
-// view returns the current view of the cluster.
-func (n *Node) view() *ring.Ring { return n.rings.current.Load() }
-
-// sender returns the transport for requests to peers.
-func (n *Node) sender() *transport.Transport {
-	if c := n.client.Load(); c != nil {
-		return c.requests
-	}
-	return n.requests
-}
-
-// background is asMember, but for a client the goroutine belongs to that.
-func (n *Node) background(f func()) bool {
-	if c := n.client.Load(); c != nil {
-		return c.Go(f)
-	}
-	return n.asMember(f)
-}
-
-// asMember runs f on a goroutine that Leave waits for. It returns false, and does not run f, if the node
-// has left.
-func (n *Node) asMember(f func()) bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.phase == phaseLeft {
-		return false
-	}
-	n.work.Go(f)
-	return true
 }

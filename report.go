@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -20,7 +21,7 @@ import (
 // The figures that package status shows. It has no access to the fields of a node, and asks through
 // package report.
 
-func init() { report.Of = func(node any) report.Source { return reporter{node.(*Node)} } }
+func init() { report.Of = func(node any) report.Source { return node.(*Node).reporter } }
 
 // maxReported bounds how many caches a report has, the first ones by name (arbitrary; each takes 1 kB,
 // and at most 28 kB more with keys).
@@ -43,26 +44,34 @@ type cacheReport struct {
 }
 
 // A reporter is a node as package status sees it, here or through a peer.
-type reporter struct{ node *Node }
+type reporter struct {
+	self      membership.Member
+	current   *currentRing
+	roster    *roster
+	discovery *discovery
+	senders   *senders
+	caches    *engine.Caches
+	peers     func() []Peer
+	figures   func(keys bool) []any
+}
 
 // Members implements [report.Source].
-func (p reporter) Members() (all []report.Member) {
-	n := p.node
-	r := n.view()
+func (p *reporter) Members() (all []report.Member) {
+	r := p.current.load()
 	states := map[wire.State]report.State{wire.State_JOINING: report.Joining, wire.State_ACTIVE: report.Active, wire.State_LEAVING: report.Leaving}
 	known := make(map[string]bool)
-	for _, m := range n.roster.list() {
+	for _, m := range p.roster.list() {
 		known[m.GetUrl()] = true
 		all = append(all, report.Member{URL: m.GetUrl(), Zone: m.GetZone(), State: states[m.GetState()], Share: r.Table.Share(m.GetUrl())})
 	}
-	if !known[n.self.URL] {
-		self := report.Member{URL: n.self.URL, Zone: n.self.Zone, State: report.Alone}
-		if n.ctx.Err() != nil {
+	if !known[p.self.URL] {
+		self := report.Member{URL: p.self.URL, Zone: p.self.Zone, State: report.Alone}
+		if r.Stage.HasLeft() {
 			self.State = report.Left
 		}
 		all = append(all, self)
 	}
-	if g := n.gossiping(); g != nil {
+	if g := p.discovery.gossiping(); g != nil {
 		for url, ago := range g.Failed() {
 			if !known[url] {
 				all = append(all, report.Member{URL: url, State: report.Failed, FailedFor: ago})
@@ -74,8 +83,8 @@ func (p reporter) Members() (all []report.Member) {
 }
 
 // Owners implements [report.Source].
-func (p reporter) Owners(cache, key string) []string {
-	c := p.node.caches.Find(cache)
+func (p *reporter) Owners(cache, key string) []string {
+	c := p.caches.Find(cache)
 	if c == nil {
 		return nil
 	}
@@ -83,17 +92,16 @@ func (p reporter) Owners(cache, key string) []string {
 }
 
 // Report implements [report.Source].
-func (p reporter) Report(ctx context.Context, url string, q report.Question) ([][]byte, error) {
-	n := p.node
+func (p *reporter) Report(ctx context.Context, url string, q report.Question) ([][]byte, error) {
 	req := &wire.Request{Cache: q.Cache, Op: &wire.Request_Report{Report: &wire.Report{Key: []byte(q.Key), HotKeys: q.Keys, Verify: q.Verify}}}
-	if url == n.self.URL {
+	if url == p.self.URL {
 		resp := p.answer(req)
 		return reportParts(resp, resp.Err())
 	}
-	resp, err := n.sender().Call(ctx, url, req)
+	resp, err := p.senders.transport().Call(ctx, url, req)
 	_, refused := errors.AsType[*wire.RefusedError](err)
 	isPeer := func(peer Peer) bool { return peer.URL == url }
-	if err != nil && !refused && !slices.ContainsFunc(n.Peers(), isPeer) {
+	if err != nil && !refused && !slices.ContainsFunc(p.peers(), isPeer) {
 		err = transport.WithCure(err) // peers have been reached before; this one may never be
 	}
 	return reportParts(resp, err)
@@ -108,10 +116,10 @@ func reportParts(resp *wire.Response, err error) ([][]byte, error) {
 }
 
 // answer answers a wire.Report.
-func (p reporter) answer(req *wire.Request) *wire.Response {
+func (p *reporter) answer(req *wire.Request) *wire.Response {
 	var parts []any
 	if key := string(req.GetReport().GetKey()); key != "" {
-		c := p.node.caches.Find(req.GetCache())
+		c := p.caches.Find(req.GetCache())
 		if c == nil {
 			return &wire.Response{Status: wire.Status_UNKNOWN_CACHE}
 		}
@@ -150,13 +158,13 @@ func verifyKey(c *engine.Cache, key string) report.Check {
 	}
 }
 
-func (p reporter) figures(keys bool) []any {
-	n := p.node
+// figures returns the parts of a report: a nodeReport, and a cacheReport for each cache.
+func (n *Node) figures(keys bool) []any {
 	about := nodeReport{
 		Node: report.Node{
 			Boot:     fmt.Sprintf("%016x", n.self.Boot),
 			Age:      time.Duration(clock.Now() - n.made),
-			NotAsked: n.sender().Avoided(),
+			NotAsked: n.senders.transport().Avoided(),
 			Events:   n.events.List(),
 		},
 		Stats: n.Stats(),

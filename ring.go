@@ -1,231 +1,200 @@
 package peercache
 
 import (
-	"errors"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/ring"
-	"github.com/peercache/peercache/internal/wire"
 )
 
-// rings turn the members of a node into its views of the cluster, and swap them in. Gossip, SetPeers or, for a client,
-// a peer names the members. Package internal/ring has a single view.
-type rings struct {
-	node    *Node
-	current atomic.Pointer[ring.Ring]
-	changes memberLog
+// How the members of a cluster become the node's ring. Package internal/ring has the ring itself, which never changes.
 
-	installed atomic.Bool // the node has learned its peers
-	wasActive atomic.Bool // the node has been active in the ring
-
-	building sync.Mutex // held while a ring is built and swapped in
+// A currentRing holds the ring that is in use, and with it the stage of the node. Readers take no lock.
+type currentRing struct {
+	ring     atomic.Pointer[ring.Ring]
+	building sync.Mutex // held while the next ring is built and stored, which takes milliseconds
 }
 
-func newRings(n *Node) *rings {
-	rs := &rings{node: n}
-	rs.current.Store(ring.First(ringNode(n.self)))
-	return rs
+func newCurrentRing(self membership.Member) *currentRing {
+	c := new(currentRing)
+	c.ring.Store(ring.First(ringNode(self)))
+	return c
 }
 
-func ringNode(m membership.Member) consistenthash.Node {
-	return consistenthash.Node{ID: m.URL, Zone: m.Zone, Weight: m.Weight}
+func (c *currentRing) load() *ring.Ring       { return c.ring.Load() }
+func (c *currentRing) stage() lifecycle.Stage { return c.ring.Load().Stage }
+
+// pointer returns where the ring is stored, so that a cache hit can read it without a call.
+func (c *currentRing) pointer() *atomic.Pointer[ring.Ring] { return &c.ring }
+
+// lock returns the current ring. Until unlock, only the caller can replace it, with storeLocked.
+func (c *currentRing) lock() *ring.Ring {
+	c.building.Lock()
+	return c.ring.Load()
 }
 
-// install makes members the view of the node, and the node a client or a member as they require.
-func (rs *rings) install(members []membership.Member) {
-	n := rs.node
+func (c *currentRing) storeLocked(r *ring.Ring) { c.ring.Store(r) }
+func (c *currentRing) unlock()                  { c.building.Unlock() }
+
+// A ringBuilder builds a new ring whenever the members change, and tells the other parts of the node who came and went.
+// The members come from gossip, from SetPeers or, after the node has left, from a peer.
+type ringBuilder struct {
+	self          membership.Member
+	logger        *slog.Logger
+	current       *currentRing
+	stages        *stageOwner
+	roster        *roster
+	discovery     *discovery
+	senders       *senders
+	failures      *peerFailures
+	caches        *engine.Caches
+	invalidations *invalidation.Protocol
+	changes       *memberLog
+
+	installed  atomic.Bool // see knowsPeers
+	wasActive  atomic.Bool // see hasBeenActive
+	ready      chan struct{}
+	closeReady sync.Once
+}
+
+// knowsPeers reports whether gossip or SetPeers has ever told the node the members.
+func (b *ringBuilder) knowsPeers() bool { return b.installed.Load() }
+
+// hasBeenActive reports whether the node has ever been an active member.
+func (b *ringBuilder) hasBeenActive() bool { return b.wasActive.Load() }
+
+// whenReady returns the channel of [Node.Ready].
+func (b *ringBuilder) whenReady() <-chan struct{} { return b.ready }
+
+// install builds the ring of the members that gossip or SetPeers has named. First it makes the node a non-member if it
+// is still joining or another process has its URL, and otherwise a member, unless the node has begun to leave.
+func (b *ringBuilder) install(members []membership.Member) {
 	others := make([]string, 0, len(members))
 	active, joining, yields := false, false, false
 	for _, m := range members {
 		switch {
-		case m.URL != n.self.URL:
+		case m.URL != b.self.URL:
 			others = append(others, m.URL)
-		case m.Boot != n.self.Boot && m.Boot != 0:
+		case m.Boot != b.self.Boot && m.Boot != 0:
 			yields = true
 			others = append(others, m.URL)
 		case m.State == membership.Active:
 			active = true
 		case m.State == membership.Joining:
-			joining = len(members) > 1 // the others may not send it invalidations yet
+			joining = len(members) > 1 // the other members may not send this process their invalidations yet
 		}
 	}
 	if yields || joining {
-		rs.becomeClient()
+		b.stages.apply(lifecycle.Excluded)
 	} else {
-		rs.wasActive.Store(rs.wasActive.Load() || active)
-		rs.becomeMember()
+		b.wasActive.Store(b.wasActive.Load() || active)
+		b.stages.apply(lifecycle.Included)
 	}
-	rs.installed.Store(true)
-	if r := rs.swap(members, others); r != nil {
-		n.logger.Debug("peercache: new ring", "version", r.Version, "n", r.Table.Len())
+	b.installed.Store(true)
+	if r := b.swap(members, others); r != nil {
+		b.logger.Debug("peercache: new ring", "version", r.Version, "n", r.Table.Len())
 	}
-	if g := n.gossiping(); active && (g == nil || g.Known()) && n.becomeReady() {
-		message, peers := "peercache: this node is ready", n.view().Table.Len()-1
+	if g := b.discovery.gossiping(); active && (g == nil || g.Known()) && b.becomeReady() {
+		message, peers := "peercache: this node is ready", b.current.load().Table.Len()-1
 		if peers == 0 {
 			message += ", and alone so far"
 		}
-		n.logger.Info(message, "url", n.self.URL, "peers", peers)
+		b.logger.Info(message, "url", b.self.URL, "peers", peers)
 	}
-	rs.changes.note(n, members, active)
+	b.changes.note(members, active)
 }
 
-// swap builds the ring of the members and puts it in place of the current one, if they differ:
-// each new version makes the caches check their entries again. It returns the new ring, or nil if there is none.
-func (rs *rings) swap(members []membership.Member, others []string) *ring.Ring {
-	rs.building.Lock()
-	defer rs.building.Unlock()
-	n, prev := rs.node, rs.current.Load()
-	if prev.Left {
+// becomeReady closes the channel of [Node.Ready], and reports whether it was still open.
+func (b *ringBuilder) becomeReady() (first bool) {
+	b.closeReady.Do(func() {
+		close(b.ready)
+		first = true
+	})
+	return first
+}
+
+// swap builds the ring of the members, and makes it the current ring if the two differ: each new version makes the
+// caches check their entries again. others are the URLs of the members without this process. swap returns the new ring,
+// or nil if the ring stays.
+func (b *ringBuilder) swap(members []membership.Member, others []string) *ring.Ring {
+	prev := b.current.lock()
+	defer b.current.unlock()
+	if prev.Stage == lifecycle.LeftLast {
 		return nil
 	}
-	before, now := n.roster.replace(members, n.gossiping() == nil)
-	n.invalidations.SetMembers(others)
-	rs.greetAndForgetLocked(before, now)
+	before, now := b.roster.replace(members, b.discovery.gossiping() == nil)
+	b.invalidations.SetMembers(others)
+	b.welcomeLocked(before, now)
+	b.forgetLocked(before, now)
 	var nodes []consistenthash.Node
 	for _, m := range members {
 		if m.State == membership.Active {
 			nodes = append(nodes, ringNode(m))
 		}
 	}
-	r := prev.Next(ringNode(n.self), nodes, clock.Now())
+	r := prev.Next(ringNode(b.self), nodes, clock.Now())
 	if r.Table.Digest() == prev.Table.Digest() {
 		r = nil
 	} else {
-		rs.setLocked(r)
+		b.current.storeLocked(r)
+		b.caches.Mover().RingChanged()
 	}
 	for url, boot := range now {
-		n.caches.Mover().Met(url, boot)
+		b.caches.Mover().Met(url, boot)
 	}
 	return r
 }
 
-// setLocked makes a ring the current one, and has the entries follow it.
-func (rs *rings) setLocked(r *ring.Ring) {
-	rs.current.Store(r)
-	rs.node.caches.Mover().RingChanged()
-}
-
-// greetAndForgetLocked forgets the failures of members that are new or have restarted, syncs with
-// them, and forgets the peers that are gone. It gets the boot IDs of the members, by URL.
-func (rs *rings) greetAndForgetLocked(before, now map[string]uint64) {
-	n := rs.node
+// welcomeLocked forgets the failures of the members that are new or have restarted, and syncs with those members. before
+// and now have the boot IDs of the members, by URL.
+func (b *ringBuilder) welcomeLocked(before, now map[string]uint64) {
 	for url, boot := range now {
-		if was, known := before[url]; url != n.self.URL && (!known || was != boot) {
-			n.sender().Renew(url)
-			n.invalidations.PeerJoined(url)
-			n.caches.Renew(url)
+		if was, known := before[url]; url != b.self.URL && (!known || was != boot) {
+			b.senders.transport().Renew(url)
+			b.invalidations.PeerJoined(url)
+			b.caches.Renew(url)
 		}
 	}
+}
+
+// forgetLocked begins to find out what has happened to the members that are gone, and drops what the transport and the
+// invalidation protocol keep for them.
+func (b *ringBuilder) forgetLocked(before, now map[string]uint64) {
 	known := func(peer string) bool { _, known := now[peer]; return known }
 	for url, boot := range before {
-		switch {
-		case known(url):
-		case n.gossiping() != nil:
-			n.asMember(func() { rs.findOut(url, boot) })
-		case len(now) <= 2: // with more peers left, it does not matter
-			n.asMember(func() { rs.findOutIfSilent(url) })
+		if !known(url) {
+			b.failures.memberGone(url, boot, len(now))
 		}
 	}
-	n.sender().Retain(known)
-	n.invalidations.Retain(known)
+	b.senders.transport().Retain(known)
+	b.invalidations.Retain(known)
 }
 
-// findOut connects to a member that gossip has lost, unless it has left or ended. If it refuses the connection, it is
-// examined: this process may not have sent it any request since its death. If it says that it is leaving or
-// has left, this process has missed the announcement (TestNodeThatSaysItHasLeftIsNoFailure).
-func (rs *rings) findOut(url string, boot uint64) {
-	n := rs.node
-	_, left := n.departed(url)
-	if _, ended := (verdicts{n}).Ended(url); left || ended {
-		return
-	}
-	resp, err := rs.askForMembers(url)
-	refused, ok := errors.AsType[*wire.RefusedError](err)
-	hasLeft := ok && refused.Status == wire.Status_DRAINING && (refused.Boot == boot || refused.Boot == 0)
-	isLeaving := func(m *wire.Member) bool { return m.GetBoot() == boot && m.GetState() == wire.State_LEAVING }
-	if hasLeft || slices.ContainsFunc(resp.GetList(), isLeaving) {
-		n.gossiping().NoteDeparture(url, boot)
-	}
-}
-
-// findOutIfSilent connects to a member that SetPeers has removed. If the member neither answers nor refuses, it may be
-// this process that is cut off, from the registry too.
-func (rs *rings) findOutIfSilent(url string) {
-	_, err := rs.askForMembers(url)
-	if _, answered := errors.AsType[*wire.RefusedError](err); err != nil && !answered && !address.Refused(err) {
-		rs.node.roster.noteSilent(url)
-	}
-}
-
-func (rs *rings) askForMembers(url string) (*wire.Response, error) {
-	return rs.node.requests.Call(rs.node.ctx, url, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
-}
-
-// meet sends peers that join all invalidations from now on. The next ring, which has the peers, comes up
-// to 200 ms later. By then, they may hold entries.
-func (rs *rings) meet(urls []string) {
-	rs.building.Lock()
-	defer rs.building.Unlock()
-	n := rs.node
-	others := slices.Clone(n.invalidations.Members())
+// meet makes the node send all its invalidations to joining peers from now on. The next ring, which has those peers,
+// comes up to 200 ms later, and by then they may hold entries.
+func (b *ringBuilder) meet(urls []string) {
+	b.current.lock() // only one call of SetMembers may run at a time
+	defer b.current.unlock()
+	others := slices.Clone(b.invalidations.Members())
 	known := len(others)
 	for _, url := range urls {
-		if url != n.self.URL && !slices.Contains(others, url) {
+		if url != b.self.URL && !slices.Contains(others, url) {
 			others = append(others, url)
 		}
 	}
 	if len(others) > known {
-		n.invalidations.SetMembers(others)
+		b.invalidations.SetMembers(others)
 	}
 }
 
-// becomeClient makes this process a client, unless it is one.
-func (rs *rings) becomeClient() {
-	rs.building.Lock()
-	defer rs.building.Unlock()
-	n, prev := rs.node, rs.current.Load()
-	if prev.Client {
-		return
-	}
-	if n.asClient.Load() == nil {
-		n.asClient.Store(newClient(n))
-	}
-	next := prev.AsClient(clock.Now())
-	n.client.Store(n.asClient.Load())
-	n.invalidations.BecomeClient(n.asClient.Load())
-	n.invalidations.SetMembers(n.invalidations.Members())
-	rs.setLocked(next)
-}
-
-// becomeMember makes a client a member: it has joined, or the process to which it yielded its URL is gone. It begins
-// with empty caches.
-func (rs *rings) becomeMember() {
-	rs.building.Lock()
-	defer rs.building.Unlock()
-	n, prev := rs.node, rs.current.Load()
-	if !prev.Client || !n.isJoined() {
-		return
-	}
-	n.caches.DropAll()
-	n.client.Store(nil)
-	n.invalidations.BecomeMember()
-	rs.setLocked(prev.AsMember())
-}
-
-// end gives a node that began to leave at a time its last view as a member.
-func (rs *rings) end(wasAlone bool, began int64) {
-	rs.building.Lock()
-	defer rs.building.Unlock()
-	if !wasAlone {
-		rs.node.caches.DropAll() // its entries may have missed invalidations
-		return
-	}
-	rs.current.Store(rs.current.Load().AsLast(began))
-	rs.node.invalidations.SetMembers(nil)
+func ringNode(m membership.Member) consistenthash.Node {
+	return consistenthash.Node{ID: m.URL, Zone: m.Zone, Weight: m.Weight}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// A ring is built with rings.building held, for milliseconds. Calls that read the ring do not
+// A ring is built with the lock of the current ring held, for milliseconds. Calls that read the ring do not
 // wait for it.
 func TestReadingRingDoesNotWaitForNewRing(t *testing.T) {
 	n, err := NewNode("http://127.0.0.1:8080", nil)
@@ -14,8 +14,8 @@ func TestReadingRingDoesNotWaitForNewRing(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := New("c", func(context.Context, string) (string, time.Duration, error) { return "v", time.Hour, nil }, &Options{Node: n})
-	n.rings.building.Lock()
-	defer n.rings.building.Unlock()
+	n.current.lock()
+	defer n.current.unlock()
 	got := make(chan error, 1)
 	go func() {
 		_, err := c.Get(t.Context(), "k")

@@ -55,7 +55,7 @@ func (r *roster) replace(members []membership.Member, static bool) (before, now 
 	return before, now
 }
 
-// list returns the members as they travel to a client.
+// list returns the members for the answer to a wire.Members.
 func (r *roster) list() (all []*wire.Member) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -36,7 +36,7 @@ func (n *Node) bindURL(ctx context.Context) (net.Listener, error) {
 	if n.url.Scheme != "http" {
 		return nil, errServeHTTPS
 	}
-	ip, err := membership.LookUpOwn(ctx, n.url.Hostname(), slog.New(detachedHandler{n.logger.Handler(), n}))
+	ip, err := membership.LookUpOwn(ctx, n.url.Hostname(), slog.New(detachedHandler{n.logger.Handler(), n.work}))
 	if err != nil {
 		return nil, err
 	}
@@ -61,17 +61,17 @@ func (n *Node) bindURL(ctx context.Context) (net.Listener, error) {
 // user's handler may call SetPeers (TestLoggerMaySetPeersWhileNameIsAwaited).
 type detachedHandler struct {
 	slog.Handler
-	node *Node
+	work *workGroup
 }
 
 func (h detachedHandler) Handle(ctx context.Context, r slog.Record) error {
 	r = r.Clone()
-	h.node.asMember(func() { _ = h.Handler.Handle(ctx, r) }) // a Logger ignores the error too
+	h.work.Go(func() { _ = h.Handler.Handle(ctx, r) }) // a Logger ignores the error too
 	return nil
 }
 
-// serveLocked answers peers at a listener, which may be nil, until the node has left.
-func (n *Node) serveLocked(listener net.Listener) {
+// serve answers peers at a listener, which may be nil, until the node has left.
+func (n *Node) serve(listener net.Listener) {
 	if listener != nil {
 		pattern, _ := n.Handler()
 		n.work.Go(func() { n.requests.Serve(listener, pattern) })

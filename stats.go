@@ -132,14 +132,7 @@ type NodeStats struct {
 
 // Stats returns the node's statistics.
 func (n *Node) Stats() NodeStats {
-	r, requests, inv, caches := n.view(), n.requests.Stats(), n.invalidations.Stats(), n.caches.Stats()
-	if c := n.asClient.Load(); c != nil {
-		more := c.requests.Stats()
-		requests.BreakerTrips += more.BreakerTrips
-		requests.Timeouts += more.Timeouts
-		requests.Connections += more.Connections
-		requests.ProtocolErrors += more.ProtocolErrors
-	}
+	r, requests, inv, caches := n.current.load(), n.senders.stats(), n.invalidations.Stats(), n.caches.Stats()
 	s := NodeStats{
 		Peers:          int64(len(n.Peers())),
 		RingVersion:    int64(r.Version),
@@ -147,12 +140,12 @@ func (n *Node) Stats() NodeStats {
 		Failovers:      caches.Failovers,
 		Skips:          caches.Skips,
 		Tombstones:     caches.Tombstones,
-		Breakers:       int64(len(n.sender().Avoided())),
+		Breakers:       int64(len(n.senders.transport().Avoided())),
 		BreakerTrips:   requests.BreakerTrips,
 		Timeouts:       requests.Timeouts,
 		Connections:    requests.Connections,
 		ProtocolErrors: requests.ProtocolErrors,
-		Strangers:      n.greeter.strangers.Load(),
+		Strangers:      n.handshake.strangerCount(),
 		PartialErrors:  inv.PartialErrors,
 		Pending:        inv.Pending,
 		Recovered:      inv.Recovered,

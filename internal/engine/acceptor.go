@@ -92,7 +92,7 @@ func (a *acceptor) acceptPush(push *wire.Push) *wire.Response {
 		return &wire.Response{Status: wire.Status_BAD_REQUEST}
 	case mover.Leaving():
 		return &wire.Response{Status: wire.Status_DRAINING}
-	case a.ring().Client: // it empties its caches when it becomes a member
+	case !a.ring().Stage.ServesMemory(): // it empties its caches when it becomes a member
 		return &wire.Response{Status: wire.Status_BUSY}
 	}
 	mover.PeerLeftBehind(push.GetLeftBehind())

@@ -146,7 +146,7 @@ func (c *Cache) lookUp(ctx context.Context, key string) (it item, ok bool, err e
 	}
 	c.fetcher.waitForFence(ctx)
 	r := c.fetcher.refresh(ctx)
-	if !r.Client {
+	if r.Stage.ServesMemory() {
 		it, _, ok = c.Entries.look(key)
 	}
 	owner := r.Owner(c.fetcher.Hash(key))

@@ -308,7 +308,7 @@ func (e *Engine) loadHere(ctx context.Context, keys []string, cause error) map[s
 	begun := started{within: callOf(ctx).within(), many: true}
 	r := e.fetcher.ring()
 	for _, key := range keys {
-		own := !r.Left && r.IsSelf(r.Owner(e.fetcher.Hash(key)))
+		own := r.Stage.KeepsFullTTL() && r.IsSelf(r.Owner(e.fetcher.Hash(key)))
 		if f, err := e.fetcher.joinFallback(key, r.Version, own, &begun); err != nil {
 			outs[key] = outcome{err: err}
 		} else {

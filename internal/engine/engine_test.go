@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 )
 
 // badItem returns an item as it comes from a peer whose codec differs: it cannot be decoded.
@@ -132,7 +133,7 @@ func TestLoadAfterGapIsNotKept(t *testing.T) {
 func TestLeftNodeKeepsReloadedValueLikeACopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := newDecodingProcess(t)
-		p.ring.Store(p.ring.Load().AsLast(clock.Now()))
+		p.ring.Store(p.ring.Load().InStage(lifecycle.LeftLast, clock.Now()))
 		plant(p.cache, "k", badItem())
 		if v, err := getString(t.Context(), p.cache, "k"); err != nil || v != "1" {
 			t.Fatalf("Get = %s, %v, want 1 from the loader", v, err)

@@ -204,18 +204,18 @@ func (m *Entries) isFencedOff(it *item, at int64) bool {
 // recent one has the process in the key's preference list, unless it is entrusted to the process. Until that is
 // decided, every hit calls reconsider.
 func (m *Entries) reconsider(key string, it item, r *ring.Ring, at int64) (item, bool) {
-	if r.Client {
+	if !r.Stage.ServesMemory() {
 		return it, true // for a peer, which says what must have been applied
 	}
 	until := r.PreferredUntil(m.hash(key), ring.Preferred(m.cfg.Replicas), at)
-	if !r.Left && !it.copied && until > at && until != clock.Never {
+	if r.Stage.KeepsFullTTL() && !it.copied && until > at && until != clock.Never {
 		return it, true
 	}
 	var seen item
 	ok := m.update(key, at, func(it *item) {
 		switch {
 		case it.isFailure(): // it has replaced the item meanwhile
-		case r.Left:
+		case !r.Stage.KeepsFullTTL():
 			it.ring = r.Version
 			it.asCopy(clock.After(r.LeftAt, m.cfg.copyTTL()))
 		case it.copied || until == clock.Never || it.custody == entrusted:

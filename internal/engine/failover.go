@@ -124,7 +124,7 @@ func (o failover) visit(ctx context.Context, owner string, all []*route) {
 		if standIn {
 			o.fetcher.loader.replicator.standIn()
 		}
-		o.load(ctx, all, (owner != ring.NoOwner || standIn) && !o.ring.Left)
+		o.load(ctx, all, (owner != ring.NoOwner || standIn) && o.ring.Stage.KeepsFullTTL())
 		return
 	}
 	var wg sync.WaitGroup

@@ -45,12 +45,12 @@ func newFetcher(p *part, l *loader, spans *tracer) *fetcher {
 // join joins the flight of a key, or adds a new one to begun: a load if this process owns the key, otherwise a fetch.
 func (t *fetcher) join(ctx context.Context, key string, begun *started) (*flight, error) {
 	r := t.ring()
-	if r.Client {
+	if !r.Stage.ServesMemory() {
 		return t.joinAsClient(ctx, key, begun)
 	}
 	owner := r.Owner(t.Hash(key))
 	if owner == r.URL {
-		return t.loader.join(key, r.Version, !r.Left, begun)
+		return t.loader.join(key, r.Version, r.Stage.KeepsFullTTL(), begun)
 	}
 	f, isNew, err := t.store.flights.join(fetchFlight, key, r.Version, false, begun.joiner(t.cfg))
 	if isNew {
@@ -134,7 +134,7 @@ func (t *fetcher) failOver(ctx context.Context, tried string, unable bool, fligh
 // reload starts a load of a key that the owner cannot load, and does not wait for it.
 func (t *fetcher) reload(ctx context.Context, owner, key string) {
 	r := t.ring()
-	if r.Client {
+	if !r.Stage.ServesMemory() {
 		return // it would not keep the value
 	}
 	if f, isNew, _ := t.store.flights.join(fetchFlight, key, r.Version, false, anyJoiner); isNew {
@@ -163,7 +163,7 @@ func (t *fetcher) newSingleRequest(ctx context.Context, peer string, f *flight) 
 
 // refresh returns the view of the cluster. A client may wait for the members first, but not beyond Close.
 func (t *fetcher) refresh(ctx context.Context) *ring.Ring {
-	if r := t.ring(); !r.Client {
+	if r := t.ring(); r.Stage.ServesMemory() {
 		return r
 	}
 	ctx, stop := t.whileOpen(ctx)
@@ -203,7 +203,7 @@ func (t *fetcher) isOwner(key string) bool {
 }
 
 // isClient reports whether this process serves nothing from memory to its own callers: see ring.Ring.
-func (t *fetcher) isClient() bool { return t != nil && t.ring().Client }
+func (t *fetcher) isClient() bool { return t != nil && !t.ring().Stage.ServesMemory() }
 
 func (t *fetcher) isFenced() bool { return t != nil && t.store.entries.fence.IsUp() }
 

@@ -130,7 +130,7 @@ func (h *hedger) hedge(late []startedFetch) {
 		return
 	}
 	r := p.ring()
-	if r.Client {
+	if !r.Stage.ServesMemory() {
 		return // an entry from memory cannot end its fetches: see flights.alone
 	}
 	byHolder := make(map[string][]*flight)

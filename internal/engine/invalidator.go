@@ -89,7 +89,7 @@ func (v *Invalidator) Set(ctx context.Context, key string, value Value, ttl time
 // protocol returns the protocol that makes other processes apply invalidations. It is nil if the cache
 // is not shared: it has no node, or the node has left and was the last.
 func (v *Invalidator) protocol(ctx context.Context) *invalidation.Protocol {
-	if v.acceptor == nil || v.acceptor.ring().Left {
+	if v.acceptor == nil || !v.acceptor.ring().Stage.KeepsFullTTL() {
 		return nil
 	}
 	cluster := v.acceptor.cluster

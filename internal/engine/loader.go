@@ -170,7 +170,7 @@ func (l *loader) run(c *call) {
 
 // begin tells the flights of a call that it begins, and returns their keys. It returns false if they have ended.
 func (l *loader) begin(c *call, cancel func()) ([]string, bool) {
-	c.changed = l.cfg.OriginLag > 0 && l.replicator != nil && l.replicator.ring().Client // which gets no invalidations
+	c.changed = l.cfg.OriginLag > 0 && l.replicator != nil && !l.replicator.ring().Stage.ServesMemory() // which gets no invalidations
 	keys := make([]string, len(c.flights))
 	for i, f := range c.flights {
 		if keys[i] = f.key; !f.begin(cancel) {

@@ -37,7 +37,7 @@ func (p *peeker) load(ctx context.Context, loads []*flight) {
 	}
 	p.cluster.ExpectJoin()
 	r := p.ring()
-	if r.Client || len(r.Recent) == 0 || p.cluster.Protocol().Bootstrapping() {
+	if !r.Stage.ServesMemory() || len(r.Recent) == 0 || p.cluster.Protocol().Bootstrapping() {
 		p.loader.start(ctx, loads)
 		return
 	}

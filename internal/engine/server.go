@@ -86,7 +86,7 @@ func (s *server) answer(q *transport.Get, key string, busy bool, begun *started)
 		// other's fetches with their stale values.
 		within := begun.within
 		begun.within = nil // the peer does not wait for it
-		_, _ = s.loader.join(key, 0, !r.Left, begun)
+		_, _ = s.loader.join(key, 0, r.Stage.KeepsFullTTL(), begun)
 		begun.within = within
 	case r.Owner(s.Hash(key)) != r.URL || s.loader.joinEarly(key, at, begun):
 		it.lead = 0 // no further request is needed here
@@ -102,7 +102,7 @@ func (s *server) answerMiss(q *transport.Get, key string, busy bool, at int64, b
 	}
 	switch {
 	case s.isPreferred(r, key, at):
-	case q.StandIn && !r.Client:
+	case q.StandIn && r.Stage.ServesMemory():
 		version = r.Version
 	default:
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil
@@ -113,7 +113,7 @@ func (s *server) answerMiss(q *transport.Get, key string, busy bool, at int64, b
 	var load *flight
 	err := s.loader.checkNested(begun.within, key)
 	if err == nil {
-		load, err = s.loader.join(key, version, !r.Left, begun)
+		load, err = s.loader.join(key, version, r.Stage.KeepsFullTTL(), begun)
 	}
 	if err != nil {
 		return withError(transport.Answer{}, s.cfg.Errors, err), nil

@@ -55,7 +55,7 @@ func (s *Session) Require(horizon *wire.VersionVector) (err error) {
 
 // Hits implements [transport.Session]. It answers nothing in a state in which Get may refuse a request.
 func (s *Session) Hits(cache string, fingerprint uint64, keys []string, answers []transport.Answer) {
-	if to, _ := s.find(cache, fingerprint, false); to != nil && !s.behind && !to.ring().Client {
+	if to, _ := s.find(cache, fingerprint, false); to != nil && !s.behind && to.ring().Stage.ServesMemory() {
 		to.answerHits(keys, answers)
 	}
 }
@@ -90,7 +90,7 @@ func (s *Session) Get(q *transport.Get, r transport.Reply) {
 // areBothClients reports whether neither the peer nor this process receives invalidations. (A member names those
 // that this node lacks.)
 func (s *Session) areBothClients(to *responder) bool {
-	return s.peer.GetState() == wire.State_LEAVING && to.ring().Client
+	return s.peer.GetState() == wire.State_LEAVING && !to.ring().Stage.ServesMemory()
 }
 
 // getLater answers a Get when this node has the invalidations that the request has hinted at, and when the fence

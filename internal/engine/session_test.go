@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -89,7 +90,7 @@ func TestHitsLeavesDoubtfulSessionsToGet(t *testing.T) {
 		"":               func(*Session, *process) {},
 		"behind":         func(s *Session, _ *process) { s.behind = true },
 		"after a pause":  func(_ *Session, p *process) { p.runsUntil(clock.Now() - 1) },
-		"a client":       func(_ *Session, p *process) { p.ring.Store(p.ring.Load().AsClient(clock.Now())) },
+		"a client":       func(_ *Session, p *process) { p.ring.Store(p.ring.Load().InStage(lifecycle.Joining, clock.Now())) },
 		"another type":   func(_ *Session, p *process) { p.cache.cfg.Fingerprint++ },
 		"a closed cache": func(_ *Session, p *process) { p.cache.Close() },
 	} {

@@ -157,7 +157,7 @@ func (m *Mover) RingChanged() {
 func (m *Mover) updateViewLocked() {
 	from, to := m.view.Load(), emptyView()
 	switch r := m.cluster.Rings().Load(); {
-	case m.stopped || r.Client || r.Left:
+	case m.stopped || !r.Stage.IsMember():
 	case m.leave != nil:
 		to = newView(r.Others(m.leave.gone...), -1)
 	default:

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -176,10 +177,10 @@ func TestLoadedEntryGoesToOtherHoldersWithoutSweep(t *testing.T) {
 
 func TestProcessOutsideOfClusterSendsNothing(t *testing.T) {
 	for name, quit := range map[string]func(*process){
-		"client":  func(p *process) { p.editRing(func(r *ring.Ring) { r.Client = true }) },
-		"left":    func(p *process) { p.editRing(func(r *ring.Ring) { r.Left = true }) },
-		"stopped": func(p *process) { p.Stop(); p.RingChanged() },
-		"ended":   func(p *process) { p.end() },
+		"non-member": func(p *process) { p.editRing(func(r *ring.Ring) { r.Stage = lifecycle.Draining }) },
+		"left":       func(p *process) { p.editRing(func(r *ring.Ring) { r.Stage = lifecycle.LeftLast }) },
+		"stopped":    func(p *process) { p.Stop(); p.RingChanged() },
+		"ended":      func(p *process) { p.end() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, "ab", func(_ *testing.T, p *process) {

@@ -34,7 +34,7 @@ func (m *Mover) Rescue(dead string) {
 		from = r.Recent[0].Table // gossip has just dropped the dead peer from the ring
 		owner = slices.IndexFunc(from.Nodes(), isDead)
 	}
-	if owner < 0 || r.Client || r.Left || !isInSync(m.cluster, dead) {
+	if owner < 0 || !r.Stage.IsMember() || !isInSync(m.cluster, dead) {
 		return
 	}
 	for _, c := range m.caches() {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
 )
 
@@ -40,8 +41,8 @@ func TestNothingIsRescuedIfCopiesMayBeOutdated(t *testing.T) {
 	for name, before := range map[string]func(*process){
 		"dropped long ago":       func(p *process) { p.setRing("ac"); elapse(rescueWindow) },
 		"in neither ring":        func(p *process) { p.setRing("ac"); p.setRing("acd") },
-		"client":                 func(p *process) { p.editRing(func(r *ring.Ring) { r.Client = true }) },
-		"left":                   func(p *process) { p.editRing(func(r *ring.Ring) { r.Left = true }) },
+		"non-member":             func(p *process) { p.editRing(func(r *ring.Ring) { r.Stage = lifecycle.Draining }) },
+		"left":                   func(p *process) { p.editRing(func(r *ring.Ring) { r.Stage = lifecycle.LeftLast }) },
 		"other peer has no sync": func(p *process) { p.setContact("", "c") },
 		"other peer unhealthy":   func(p *process) { p.setContact("c", "") },
 		"paused":                 func(p *process) { p.protocol.SetMembers([]string{"b"}); p.raiseFence() },

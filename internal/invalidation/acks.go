@@ -22,23 +22,23 @@ const maxReferred = 1000
 // and waited for too. So a process that has just joined receives them from a caller that has
 // not heard of it.
 //
-// A process that has left is only a client, and known are the members that it knew last. It waits
-// for the members that acknowledgements name, and for that of one member at least: without any, it
-// does not know the members. If no other can come, the call ends. It fails if one that has left has not
-// acknowledged: the last to leave keeps its entries.
+// If the caller is a non-member, known holds the members that it knew last. A non-member waits for the members that
+// acknowledgements name, and for the acknowledgement of at least one member: without any, it does not know who the
+// members are. If no further acknowledgement can come, the call ends. The call fails if a process that has left has not
+// acknowledged, because the last member to leave keeps its entries.
 type acks struct {
-	self     string               // the URL of the caller, "" if another process may have it by now
-	client   bool                 // the caller is only a client
-	expected int                  // acknowledgements of each peer: one for each invalidation
-	send     func(peers []string) // sends the invalidations; does not block
-	done     chan struct{}        // closed when all have acknowledged, or none can
+	self      string               // the URL of the caller, "" if another process may have it by now
+	nonMember bool                 // the caller is joining or has left
+	expected  int                  // acknowledgements of each peer: one for each invalidation
+	send      func(peers []string) // sends the invalidations; does not block
+	done      chan struct{}        // closed when all have acknowledged, or none can
 
 	mu      sync.Mutex // guards the fields below
 	hash    uint64     // of the members that the caller knew; 0 once one of them is released
 	waiting map[string]*pendingAck
 	known   []string            // peers that the caller knew
 	sentTo  map[string]struct{} // these and all that peers have named; nil before a peer named others
-	some    bool                // a member, and not a client, has acknowledged everything
+	some    bool                // a process that is a member has acknowledged everything
 	ended   bool
 }
 
@@ -54,12 +54,12 @@ type pendingAck struct {
 
 // newAcks returns the acknowledgements of a number of invalidations that the known peers are
 // sent. The caller sets send.
-func newAcks(self string, client bool, known Recipients, invalidations int) *acks {
-	a := &acks{self: self, client: client, hash: known.hash, expected: invalidations, known: known.Peers, done: make(chan struct{})}
+func newAcks(self string, nonMember bool, known Recipients, invalidations int) *acks {
+	a := &acks{self: self, nonMember: nonMember, hash: known.hash, expected: invalidations, known: known.Peers, done: make(chan struct{})}
 	a.waiting = make(map[string]*pendingAck, len(known.Peers))
 	all, now := make([]pendingAck, len(known.Peers)), clock.Now()
 	for i, peer := range known.Peers {
-		all[i] = pendingAck{left: invalidations, named: !client, since: now}
+		all[i] = pendingAck{left: invalidations, named: !nonMember, since: now}
 		a.waiting[peer] = &all[i]
 	}
 	a.endLocked()
@@ -89,11 +89,11 @@ func (a *acks) acknowledge(peer string, members Recipients) {
 		return
 	}
 	var referred []string
-	if members.hash != a.hash || a.client {
+	if members.hash != a.hash || a.nonMember {
 		referred = a.referredLocked(members.Peers)
 	}
 	if pending.left--; pending.left == 0 {
-		a.some = a.some || slices.Contains(members.Peers, peer) // a client does not name itself
+		a.some = a.some || slices.Contains(members.Peers, peer) // a non-member does not name itself
 		delete(a.waiting, peer)
 	}
 	a.endLocked()
@@ -111,7 +111,7 @@ func (a *acks) depart(peer string, err error) {
 	switch {
 	case pending == nil:
 		return
-	case a.client:
+	case a.nonMember:
 		pending.gone, pending.err = true, err // the error counts if no member acknowledges
 	default:
 		delete(a.waiting, peer)

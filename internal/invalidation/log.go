@@ -66,9 +66,12 @@ type log struct {
 	entries         []*Invalidation            // the oldest first, from start on
 	applying        map[*Invalidation]struct{} // those that caches may have applied, and that are not marked yet
 	start           int
-	bytes           int  // of the entries
-	lostCaches      int  // in lost of all processes
-	bootstrapped    bool // it has learned from a peer where to begin, or was the first
+	bytes           int // of the entries
+	lostCaches      int // in lost of all processes
+
+	// bootstrapped is set once the process has learned from a peer where to begin, or was the first. It is set with mu
+	// held, and may be read without.
+	bootstrapped atomic.Bool
 }
 
 func newLog(boot uint64, toCache func(*Invalidation)) *log {
@@ -340,7 +343,7 @@ func (l *log) needsSync() bool {
 			return true
 		}
 	}
-	return !l.bootstrapped || clock.After(l.changedAt, TombstoneTTL) > now
+	return !l.bootstrapped.Load() || clock.After(l.changedAt, TombstoneTTL) > now
 }
 
 // empty reports whether there never was an invalidation.

@@ -112,7 +112,7 @@ func TestLogNeedsSyncAfterItSkippedAGap(t *testing.T) {
 func TestLogNeedsNoSyncAMinuteAfterTheLastChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLog()
-		l.bootstrapped = true
+		l.bootstrapped.Store(true)
 		applyAll(l, other, 1)
 		if !l.needsSync() {
 			t.Error("needsSync = false right after an invalidation, want true")

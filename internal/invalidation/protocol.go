@@ -112,7 +112,7 @@ type Protocol struct {
 	outbox      outbox
 	members     atomic.Pointer[Recipients]
 	recent      recentMembers
-	client      atomic.Pointer[Carrier] // nil while this process is a member
+	nonMember   atomic.Pointer[Carrier] // nil while this process is a member
 	registry    atomic.Bool             // see UseRegistry
 	judge       Judge
 	judged      judgedPeers
@@ -164,28 +164,28 @@ func (p *Protocol) Stop() {
 	p.antiEntropy.stop()
 }
 
-// BecomeClient notes that this process is no longer a member, but a client of the members: they send
-// it no invalidations. It still sends its own, by c, but for no longer than AckTimeout. The members
-// that it knows may all be gone by then. So a call of Publish needs one acknowledgement at least, and
-// waits for the members that the acknowledgements name, but for no other.
-func (p *Protocol) BecomeClient(c Carrier) { p.client.Store(&c) }
+// BecomeNonMember notes that this process is not a member, because it is joining or has left: the members send it no
+// invalidations. It still sends its own, by c, but for no longer than AckTimeout. The members that it knows may all be
+// gone by then. So a call of Publish needs at least one acknowledgement, and waits for the members that the
+// acknowledgements name, but for no other.
+func (p *Protocol) BecomeNonMember(c Carrier) { p.nonMember.Store(&c) }
 
-// BecomeMember undoes BecomeClient.
-func (p *Protocol) BecomeMember() { p.client.Store(nil) }
+// BecomeMember undoes BecomeNonMember.
+func (p *Protocol) BecomeMember() { p.nonMember.Store(nil) }
 
 // carrier returns what carries this process's invalidations.
 func (p *Protocol) carrier() Carrier {
-	if c := p.client.Load(); c != nil {
+	if c := p.nonMember.Load(); c != nil {
 		return *c
 	}
 	return p.env
 }
 
-func (p *Protocol) isClient() bool { return p.client.Load() != nil }
+func (p *Protocol) isNonMember() bool { return p.nonMember.Load() != nil }
 
 // self returns the URL of this process, "" if another one may have it by now.
 func (p *Protocol) self() string {
-	if p.isClient() && !p.registry.Load() {
+	if p.isNonMember() && !p.registry.Load() {
 		return ""
 	}
 	return p.url
@@ -259,7 +259,7 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 	if now := p.Recipients(); now.hash != known.hash {
 		known = known.With(now.Peers)
 	}
-	acks := newAcks(p.self(), p.isClient(), known, len(list))
+	acks := newAcks(p.self(), p.isNonMember(), known, len(list))
 	carrier := p.carrier()
 	acks.send = func(peers []string) { p.outbox.send(peers, list, acks) }
 	acks.send(acks.known)
@@ -400,7 +400,7 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 // memberURLs returns the URLs of the recipients, and that of this process if it is a member.
 func (p *Protocol) memberURLs(r Recipients) []string {
 	urls := slices.Clone(r.Peers)
-	if !p.isClient() {
+	if !p.isNonMember() {
 		urls = append(urls, p.url)
 	}
 	return urls
@@ -436,7 +436,7 @@ func (p *Protocol) CatchUpWithAll() bool {
 	}
 	peers, splits := p.Recipients().Peers, p.splits.Load()
 	responded, _ := p.antiEntropy.syncAll(peers)
-	return responded == len(peers) && p.splits.Load() == splits && !p.isClient() && p.log.lag() == 0
+	return responded == len(peers) && p.splits.Load() == splits && !p.isNonMember() && p.log.lag() == 0
 }
 
 // Bootstrapping reports whether this process has just started, and has not learned from a

@@ -120,7 +120,7 @@ func (q *queue) deliver() {
 			}
 			continue
 		case ctx.Err() != nil:
-			// This process has left. As a client it continues.
+			// This process has left. It continues as a non-member.
 			if next := q.outbox.protocol.carrier(); next == carrier || !next.Go(q.work) {
 				q.failAll(context.Cause(ctx))
 			}
@@ -293,11 +293,11 @@ func (q *queue) dropUpTo(at int64) []delivery {
 }
 
 // expire drops the deliveries that the peer has not acknowledged within DeliveryTimeout. From then
-// on this process tries to sync with the peer, for as long as it is a member. A client drops them when
+// on this process tries to sync with the peer, for as long as it is a member. A non-member drops them when
 // no call waits for them any more.
 func (q *queue) expire() {
 	limit := DeliveryTimeout
-	if q.outbox.protocol.isClient() {
+	if q.outbox.protocol.isNonMember() {
 		limit = AckTimeout
 	}
 	now := clock.Now()

@@ -33,7 +33,7 @@ type rollCall struct {
 // releaseDropped stops a call from waiting for the peers that have been dropped from the cluster. Their invalidations
 // stay queued.
 func (p *Protocol) releaseDropped(call *acks) {
-	if p.isClient() {
+	if p.isNonMember() {
 		return // it waits only for members that acknowledgements name
 	}
 	recipients := p.Recipients().Peers

@@ -191,17 +191,13 @@ func (l *log) startLocked(at int64) VersionVector {
 
 // bootstrapping reports whether this process has just started, and has not learned yet where
 // to begin.
-func (l *log) bootstrapping() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return !l.bootstrapped
-}
+func (l *log) bootstrapping() bool { return !l.bootstrapped.Load() }
 
 // bootstrapAlone notes that no peer can tell where to begin: this process is the first.
 func (l *log) bootstrapAlone() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.bootstrapped = true
+	l.bootstrapped.Store(true)
 }
 
 // bootstrap begins at the starting point that a peer has sent. If there were invalidations
@@ -218,10 +214,9 @@ func (l *log) bootstrap(start Summary, forgottenDigest uint64, drop func()) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.bootstrapped { // another sync may have bootstrapped meanwhile
+	if !l.bootstrapped.Load() { // another sync may have bootstrapped meanwhile
 		l.digest, l.forgottenDigest = l.digest+forgottenDigest, l.forgottenDigest+forgottenDigest
 	}
-	l.bootstrapped = true
 	skips := l.skips.Load()
 	for _, id := range start.listed { // last: a peer that asks this process must find everything dropped
 		if p := l.boots[id.Boot]; p != nil {
@@ -235,6 +230,9 @@ func (l *log) bootstrap(start Summary, forgottenDigest uint64, drop func()) {
 		}
 	}
 	l.skips.Store(skips) // this process has not missed those that it inherits
+
+	// Last, because a reader that does not take the lock relies on the watermarks once it sees this.
+	l.bootstrapped.Store(true)
 }
 
 // A syncResult is a peer's response to a Sync.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/tables"
 )
 
@@ -45,13 +46,11 @@ type Ring struct {
 	URL     string   // of this process
 	Recent  []Recent // the latest first
 
-	// Client is set once the process has left others behind, or is about to. It receives no
-	// invalidations, and so serves nothing from memory to its own callers: it asks the owners.
-	Client bool
+	// Stage is where this process stands in its life. It is a part of the ring because the two must change together: a
+	// process that is no member owns no keys.
+	Stage lifecycle.Stage
 
-	// Left is set once the process has left and there was no other member. LeftAt is when it began
-	// to. It keeps its entries for no longer than copies: another process may have joined meanwhile.
-	Left   bool
+	// LeftAt is when the process began to leave, in the stage LeftLast. From then on it may have missed invalidations.
 	LeftAt int64
 }
 
@@ -67,13 +66,18 @@ func First(self consistenthash.Node) *Ring {
 	return &Ring{Version: 1, URL: self.ID, Table: tables.With(new(consistenthash.Table), []consistenthash.Node{self})}
 }
 
+// Standalone returns the view of a cache without a node: the process owns all keys, and has no URL.
+func Standalone() *Ring {
+	return &Ring{Version: 1, Table: new(consistenthash.Table), Self: -1, Stage: lifecycle.Standalone}
+}
+
 // Next returns the view in which these nodes are active. If there are none, this process owns all keys, unless it
-// is a client.
+// is no member.
 func (r *Ring) Next(self consistenthash.Node, nodes []consistenthash.Node, at int64) *Ring {
-	if len(nodes) == 0 && !r.Client {
+	if len(nodes) == 0 && r.Stage.ServesMemory() {
 		nodes = []consistenthash.Node{self}
 	}
-	next := &Ring{Version: r.Version + 1, URL: r.URL, Client: r.Client, Table: tables.With(r.Table, nodes)}
+	next := &Ring{Version: r.Version + 1, URL: r.URL, Stage: r.Stage, Table: tables.With(r.Table, nodes)}
 	next.Recent = []Recent{{r.Table, r.Self, clock.After(at, Grace)}}
 	for _, old := range r.Recent {
 		if old.Until > at {
@@ -93,26 +97,21 @@ func (r *Ring) Next(self consistenthash.Node, nodes []consistenthash.Node, at in
 	return next
 }
 
-// AsClient returns the view of a process that has become a client: the others own all keys.
-func (r *Ring) AsClient(at int64) *Ring {
-	client := *r
-	client.Client = true
-	return client.Next(consistenthash.Node{}, r.otherNodes(), at)
-}
-
-// AsMember undoes AsClient. The process owns keys from the next view on.
-func (r *Ring) AsMember() *Ring {
+// InStage returns the view of this process after it has entered a stage at a time. For the stage LeftLast, at is when
+// the process began to leave.
+func (r *Ring) InStage(stage lifecycle.Stage, at int64) *Ring {
 	next := *r
-	next.Version++
-	next.Client = false
-	return &next
-}
-
-// AsLast returns the view of a process that began to leave at a time, and was the last member.
-func (r *Ring) AsLast(at int64) *Ring {
-	next := *r
-	next.Version++
-	next.Left, next.LeftAt, next.Recent = true, at, nil
+	next.Stage = stage
+	switch {
+	case stage == lifecycle.LeftLast:
+		next.Version++
+		next.LeftAt, next.Recent = at, nil
+	case stage.ServesMemory() == r.Stage.ServesMemory(): // no key changes its owner
+	case stage.ServesMemory(): // the process owns keys from the next view on
+		next.Version++
+	default: // the other processes own all keys
+		return next.Next(consistenthash.Node{}, r.otherNodes(), at)
+	}
 	return &next
 }
 
@@ -130,22 +129,22 @@ func (r *Ring) otherNodes() []consistenthash.Node {
 }
 
 // Alone reports whether this process shares keys with no other, and owns all of them.
-func (r *Ring) Alone() bool { return r.Left || r.Table.Len() == 1 && r.Self == 0 }
+func (r *Ring) Alone() bool { return !r.Stage.SharesCaches() || r.Table.Len() == 1 && r.Self == 0 }
 
 // Digest returns the digest of the table, 0 if this process is not in it.
 func (r *Ring) Digest() uint64 {
-	if r.Self < 0 || r.Client || r.Left {
+	if r.Self < 0 || !r.Stage.IsMember() {
 		return 0
 	}
 	return r.Table.Digest()
 }
 
-// IsSelf reports whether this process is the member with a URL. Another one may have the URL of a
-// client.
-func (r *Ring) IsSelf(url string) bool { return url == r.URL && !r.Client }
+// IsSelf reports whether this process is the member with a URL. While this process is no member, another
+// process may have its URL.
+func (r *Ring) IsSelf(url string) bool { return url == r.URL && r.Stage.ServesMemory() }
 
-// Owner returns the URL of the first owner of the key with this hash, or NoOwner if a client knows no
-// active member.
+// Owner returns the URL of the first owner of the key with this hash, or NoOwner if this process is no member and knows no
+// active one.
 func (r *Ring) Owner(hash uint64) string {
 	switch {
 	case r.Alone():

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/lifecycle"
 )
 
 func nodes(ids ...string) (all []consistenthash.Node) {
@@ -50,12 +51,36 @@ func TestNodeThatJoinsKnowsPreviousOwners(t *testing.T) {
 	}
 }
 
-func TestClientOwnsNoKey(t *testing.T) {
+func TestNonMemberOwnsNoKey(t *testing.T) {
 	self := nodes("a")[0]
 	for want, r := range map[string]*Ring{"b": First(self).Next(self, nodes("a", "b"), 0), NoOwner: First(self)} {
-		client := r.AsClient(0)
-		if got := client.Owner(hashWhere(t, func(hash uint64) bool { return r.Owner(hash) == "a" })); got != want || client.IsSelf("a") {
-			t.Errorf("the owner of a client's former key is %q, want %q", got, want)
+		joining := r.InStage(lifecycle.Joining, 0)
+		if got := joining.Owner(hashWhere(t, func(hash uint64) bool { return r.Owner(hash) == "a" })); got != want || joining.IsSelf("a") {
+			t.Errorf("the owner of a non-member's former key is %q, want %q", got, want)
+		}
+	}
+}
+
+// Each new version makes the caches check their entries again.
+func TestStageChangesVersionOnlyIfKeysMayChangeOwner(t *testing.T) {
+	self := nodes("a")[0]
+	for _, test := range []struct {
+		from, to   lifecycle.Stage
+		newVersion bool
+	}{
+		{lifecycle.Active, lifecycle.Joining, true},
+		{lifecycle.Joining, lifecycle.Active, true},
+		{lifecycle.Active, lifecycle.Leaving, false},
+		{lifecycle.Joining, lifecycle.Draining, false},
+		{lifecycle.Leaving, lifecycle.Draining, true},
+		{lifecycle.Draining, lifecycle.Left, false},
+		{lifecycle.Leaving, lifecycle.Stopping, false},
+		{lifecycle.Stopping, lifecycle.LeftLast, true},
+	} {
+		before := First(self).Next(self, nodes("a", "b"), 0).InStage(test.from, 0)
+		after := before.InStage(test.to, 0)
+		if got := after.Version != before.Version; got != test.newVersion || after.Stage != test.to || before.Stage != test.from {
+			t.Errorf("%v to %v: got %v to %v with a new version: %t, want %t", test.from, test.to, before.Stage, after.Stage, got, test.newVersion)
 		}
 	}
 }

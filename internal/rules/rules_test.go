@@ -32,9 +32,10 @@ var mayImport = map[string]string{
 	"internal/transport":    "consistenthash internal/address internal/clock internal/wire",
 	"internal/invalidation": "consistenthash internal/address internal/clock internal/wire",
 	"internal/membership":   "consistenthash internal/address internal/clock internal/wire",
-	"internal/ring":         "consistenthash internal/clock internal/tables",
-	"internal/handoff":      "consistenthash internal/address internal/clock internal/invalidation internal/ring internal/transport internal/wire",
-	"internal/engine":       "consistenthash lru internal/clock internal/handoff internal/invalidation internal/report internal/ring internal/transport internal/wire",
+	"internal/lifecycle":    "internal/wire",
+	"internal/ring":         "consistenthash internal/clock internal/lifecycle internal/tables",
+	"internal/handoff":      "consistenthash internal/address internal/clock internal/invalidation internal/lifecycle internal/ring internal/transport internal/wire",
+	"internal/engine":       "consistenthash lru internal/clock internal/handoff internal/invalidation internal/lifecycle internal/report internal/ring internal/transport internal/wire",
 	"status":                ". internal/report",
 	"bench/internal/user":   "internal/codec", // its test checks the size of an encoding, which the API does not tell
 }
