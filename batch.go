@@ -65,7 +65,7 @@ func (e KeyErrors[K]) Error() string {
 }
 
 // each returns the loader for the engine.
-func (load BatchLoader[V]) each(f form[V]) loadFunc {
+func (load BatchLoader[V]) each(f valueCodec[V]) loadFunc {
 	return batch[string, V]{load, func(text string) (string, error) { return text, nil }}.each(f)
 }
 
@@ -76,7 +76,7 @@ type batch[K comparable, V any] struct {
 }
 
 // each returns the loader for the engine.
-func (b batch[K, V]) each(f form[V]) loadFunc {
+func (b batch[K, V]) each(f valueCodec[V]) loadFunc {
 	return func(ctx context.Context, texts []string) []engine.Loaded {
 		all, keys := make([]engine.Loaded, len(texts)), make([]K, len(texts))
 		// A Remove may have come between two loads of a key that waited in the queue.

@@ -48,6 +48,8 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/verify"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -86,10 +88,11 @@ import (
 //
 // [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
 type Cache[V any] struct {
-	entries *engine.Entries // those of core, so that a hit follows one pointer less
-	form    form[V]
-	core    *engine.Cache
-	node    *Node // nil in a cache for this process alone
+	store    *store.Store // that of core, so that a hit follows one pointer less
+	codec    valueCodec[V]
+	core     *engine.Cache
+	verifier *verify.Verifier
+	node     *Node // nil in a cache for this process alone
 }
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
@@ -134,24 +137,23 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 		panic(fmt.Sprintf("peercache: cache name %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name))
 	}
 	o := opts.withDefaults()
-	form, err := formOf[V](name, &o)
+	codec, err := codecOf[V](name, &o)
 	if err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
 	cfg := o.config(name)
-	if cfg.Errors, err = newErrorForms(name, &o); err != nil {
+	if cfg.Errors, err = newErrorCodec(name, &o); err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
-	cfg.Fingerprint = form.fingerprint ^ load.keys
-	cfg.Decode, cfg.Measure, cfg.Load, cfg.Batch = form.decode, form.measure, load.each(form), load.batch
-	cfg.Equal = form.equalDecoded
-	c := &Cache[V]{form: form, node: o.Node}
+	cfg.Fingerprint = codec.fingerprint ^ load.keys
+	cfg.Decode, cfg.Measure, cfg.Load, cfg.Batch = codec.decode, codec.measure, load.each(codec), load.batch
+	c := &Cache[V]{codec: codec, node: o.Node}
 	if c.node == nil {
 		c.core = engine.New(cfg)
 	} else if c.core = engine.NewShared(cfg, c.node.caches); c.core == nil {
 		panic(fmt.Sprintf("peercache: the node has a cache named %q already", name))
 	}
-	c.entries = c.core.Entries
+	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, codec.equalOfRefs()), c.core)
 	if c.node != nil {
 		c.node.list(c)
 	}
@@ -169,16 +171,11 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 // If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. If too many loads are waiting,
 // the error matches [ErrOverloaded].
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
-	bytes, decoded, seen := c.entries.Find(key)
-	if seen == engine.Hit { // most Gets end here
-		return c.form.value(bytes, decoded), nil
+	bytes, decoded, found := c.store.Find(key)
+	if found == store.Hit { // most Gets end here
+		return c.codec.value(bytes, decoded), nil
 	}
-	v, err := c.core.Engine.Get(ctx, key, seen)
-	if err != nil {
-		var zero V
-		return zero, err
-	}
-	return c.form.value(v.Bytes, v.Decoded), nil
+	return c.getInFlight(ctx, key, found)
 }
 
 // GetMany is like [Cache.Get] for many keys. It sends one request to each process that owns some of the missing keys.
@@ -191,7 +188,7 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 // can tell, for example, "forbidden" from "missing".
 func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, error) {
 	values := make(map[string]V, len(keys))
-	errs := c.core.Engine.GetMany(ctx, keys, func(key string, v engine.Value) { values[key] = c.form.value(v.Bytes, v.Decoded) })
+	errs := c.getManyInFlight(ctx, keys, func(key string, v V) { values[key] = v })
 	return values, joinBriefly(errs)
 }
 
@@ -203,7 +200,7 @@ func (c *Cache[V]) Peek(key string) (V, bool) {
 		var zero V
 		return zero, false
 	}
-	return c.form.value(v.Bytes, v.Decoded), true
+	return c.codec.value(v.Bytes, v.Decoded), true
 }
 
 // An Entry is a cached value with its remaining lifetime, as [Cache.Lookup] returns it.
@@ -228,7 +225,7 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 	if !ok {
 		return e, false, err
 	}
-	return Entry[V]{c.form.value(v.Bytes, v.Decoded), ttl}, true, nil
+	return Entry[V]{c.codec.value(v.Bytes, v.Decoded), ttl}, true, nil
 }
 
 // Set replaces the value of a key in the whole cluster. Call it after you have written v to the origin, to save the
@@ -256,14 +253,14 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 	if err := wire.CheckKey(key); err != nil {
 		return err
 	}
-	value, err := c.form.pack(v)
+	value, err := c.codec.pack(v)
 	if err != nil { // the origin has changed all the same
 		if removed := c.Remove(ctx, key); removed != nil {
 			return errors.Join(err, removed)
 		}
 		return err
 	}
-	return partialError(c.core.Invalidator.Set(ctx, key, value, ttl))
+	return partialError(c.core.Set(ctx, key, value, ttl))
 }
 
 // Remove deletes keys from the cache in all processes of the cluster. Change the origin first, and call Remove after
@@ -304,7 +301,7 @@ func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 		}
 		return err != nil
 	})
-	err := c.core.Invalidator.Remove(ctx, keys)
+	err := c.core.Remove(ctx, keys)
 	if err == ErrClosed { //nolint:errorlint // itself, as from all other calls
 		return err
 	}
@@ -314,7 +311,7 @@ func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 // Clear deletes all keys from the cache in all processes of the cluster. Its guarantees and errors are those of
 // [Cache.Remove]. It takes no longer for a full cache than for an empty one.
 func (c *Cache[V]) Clear(ctx context.Context) error {
-	return partialError(c.core.Invalidator.RemovePrefix(ctx, ""))
+	return partialError(c.core.RemovePrefix(ctx, ""))
 }
 
 // RemovePrefix deletes all keys that begin with prefix from the cache in all processes of the cluster. Its guarantees
@@ -334,7 +331,7 @@ func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
 	}
-	return partialError(c.core.Invalidator.RemovePrefix(ctx, prefix))
+	return partialError(c.core.RemovePrefix(ctx, prefix))
 }
 
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
@@ -355,6 +352,7 @@ func (c *Cache[V]) Close() {
 	if c.node != nil {
 		c.node.unlist(c)
 	}
+	c.verifier.Stop()
 	c.core.Close()
 }
 
@@ -371,4 +369,4 @@ func (c *Cache[V]) Owner(key string) string { return c.core.Owner(key) }
 func (c *Cache[V]) Keys() iter.Seq[string] { return c.core.Keys() }
 
 // Stats returns the statistics of the cache in this process.
-func (c *Cache[V]) Stats() Stats { return statsOf(c.core.Stats()) }
+func (c *Cache[V]) Stats() Stats { return statsOf(c.core.Stats(), c.verifier.Stats()) }

@@ -11,9 +11,9 @@ import (
 )
 
 func TestBytesOfAllKindsHaveOneFingerprint(t *testing.T) {
-	s, err1 := formOf[string]("c", new(Options))
-	b, err2 := formOf[[]byte]("c", new(Options))
-	v, err3 := formOf[ByteView]("c", new(Options))
+	s, err1 := codecOf[string]("c", new(Options))
+	b, err2 := codecOf[[]byte]("c", new(Options))
+	v, err3 := codecOf[ByteView]("c", new(Options))
 	if err1 != nil || err2 != nil || err3 != nil || s.fingerprint != b.fingerprint || b.fingerprint != v.fingerprint {
 		t.Errorf("string, []byte and ByteView: %d, %d and %d", s.fingerprint, b.fingerprint, v.fingerprint)
 	}
@@ -21,12 +21,12 @@ func TestBytesOfAllKindsHaveOneFingerprint(t *testing.T) {
 
 func formCompares[V any](t *testing.T, c Codec, a, same, other V) {
 	t.Helper()
-	if f, err := formOf[V]("c", &Options{Codec: c}); err != nil || !f.equal(&a, &same) || f.equal(&a, &other) {
+	if f, err := codecOf[V]("c", &Options{Codec: c}); err != nil || !f.equal(&a, &same) || f.equal(&a, &other) {
 		t.Errorf("%T: %v is not equal to %v alone, error %v", a, a, same, err)
 	}
 }
 
-func TestEveryFormComparesValues(t *testing.T) {
+func TestEveryCodecComparesValues(t *testing.T) {
 	formCompares(t, Codec{}, "a", "a", "b")
 	formCompares(t, Codec{}, View("a"), View("a"), View("b"))
 	formCompares(t, Codec{}, nil, []byte{}, []byte{0}) // both are stored as no bytes

@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache/internal/causes"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -19,7 +20,7 @@ var (
 	// every process. The cache treats it as an answer and not as a failed load: it can be cached (see
 	// [Options].NotFoundTTL), and it replaces a stale value. Wrap it in other errors that are answers, such as
 	// "forbidden", and list those in Options.Errors.
-	ErrNotFound = engine.ErrNotFound
+	ErrNotFound = store.ErrNotFound
 
 	// ErrOverloaded says that the cache refused a load to protect the origin. An HTTP service should answer 503. Get
 	// returns it when [Options].MaxLoads loads are running and the queue for more is full or too slow, and when the
@@ -32,7 +33,7 @@ var (
 	ErrPartial = errors.New("peercache: some peers did not acknowledge")
 
 	// ErrClosed is returned by a cache after Close.
-	ErrClosed = engine.ErrClosed
+	ErrClosed = store.ErrClosed
 )
 
 // ErrorType returns an element for [Options].Errors that stands for all errors of type E. If the loader returns such

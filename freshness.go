@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/verify"
 )
 
 // Freshness up to the origin: for origins that lag, and for changes that lack their Remove. docs/freshness.md tells
@@ -45,8 +46,25 @@ func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 // A value also differs, harmlessly, between a write and its Remove, and during Options.OriginLag. Verify reports such
 // keys, and VerifyEvery does not.
 func (c *Cache[V]) Verify(ctx context.Context, keys ...string) (differing []string, err error) {
-	differing, errs := c.core.Verify(ctx, keys)
+	differing, errs := c.verifier.Verify(ctx, keys)
 	return differing, joinBriefly(errs)
+}
+
+func (c *Cache[V]) ownVerifier() *verify.Verifier { return c.verifier }
+
+// verifierOf returns the verifier of the node's cache with a name, or nil if there is no such cache.
+func (n *Node) verifierOf(name string) *verify.Verifier {
+	for c := range n.Caches() {
+		if c.Name() == name {
+			return verifierOf(c)
+		}
+	}
+	return nil
+}
+
+// verifierOf returns the verifier of a cache that a node lists. Each of those is a *Cache of some type.
+func verifierOf(c AnyCache) *verify.Verifier {
+	return c.(interface{ ownVerifier() *verify.Verifier }).ownVerifier()
 }
 
 // splitTime is how long a member that has failed may be behind a partition, and call Remove there. Invalidations are

@@ -94,7 +94,7 @@ func (h *handshake) acceptsToken(token uint64, stage lifecycle.Stage) bool {
 	switch {
 	case token == h.self.Token:
 		return true
-	case token == 0 && stage.HasLeft(): // the only answer is that this process has left, which any peer may know
+	case token == 0 && stage.HasStoppedAnswering(): // the only answer is that this process has left, which any peer may know
 		return true
 	case !h.authenticates && (h.discovery.gossiping() != nil || !h.insecure):
 		return false
@@ -114,7 +114,7 @@ func (h *handshake) IsMember(url string) bool {
 }
 
 func (h *handshake) Token(url string) uint64 {
-	if g := h.discovery.gossiping(); g != nil && !h.current.stage().HasLeft() {
+	if g := h.discovery.gossiping(); g != nil && !h.current.stage().HasStoppedAnswering() {
 		if token := g.Token(url); token != 0 {
 			return token
 		}

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/keytext"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -103,18 +103,14 @@ func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	if err != nil {
 		return v, textError(key, err)
 	}
-	bytes, decoded, seen := c.cache.entries.Find(text.String())
-	if seen == engine.Hit {
-		return c.cache.form.value(bytes, decoded), nil
+	bytes, decoded, found := c.cache.store.Find(text.String())
+	if found == store.Hit {
+		return c.cache.codec.value(bytes, decoded), nil
 	}
 	if err := text.Check(); err != nil { // not for a hit, because UnmarshalText may allocate
 		return v, textError(key, err)
 	}
-	found, err := c.cache.core.Engine.Get(ctx, text.String(), seen)
-	if err != nil {
-		return v, err
-	}
-	return c.cache.form.value(found.Bytes, found.Decoded), nil
+	return c.cache.getInFlight(ctx, text.String(), found)
 }
 
 // GetMany returns the values of keys, as [Cache.GetMany] does. The Key of each [*PeerError] is the text of the failed
@@ -130,9 +126,7 @@ func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 		}
 	}
 	values := make(map[K]V, len(keys))
-	failed := c.cache.core.Engine.GetMany(ctx, texts, func(text string, v engine.Value) {
-		values[byText[text]] = c.cache.form.value(v.Bytes, v.Decoded)
-	})
+	failed := c.cache.getManyInFlight(ctx, texts, func(text string, v V) { values[byText[text]] = v })
 	return values, joinBriefly(append(errs, failed...))
 }
 

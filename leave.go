@@ -173,7 +173,7 @@ func (d *departure) finish() {
 		d.stages.apply(lifecycle.Excluded) // before the member's requests end, so that their callers can go on as a non-member
 	}
 	d.caches.Mover().Stop()
-	d.stages.apply(lifecycle.Stopped)
+	d.stages.apply(lifecycle.StoppedAnswering)
 	if d.gossip != nil {
 		d.gossip.Stop()
 	}

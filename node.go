@@ -169,7 +169,7 @@ func (n *Node) connect() {
 	}
 	n.reporter = &reporter{
 		self: n.self, current: n.current, roster: n.roster, discovery: n.discovery, senders: n.senders, caches: n.caches,
-		peers: n.Peers, figures: n.figures,
+		peers: n.Peers, figures: n.figures, verifierOf: n.verifierOf,
 	}
 	n.invalidations.UseJudge(n.failures)
 	n.invalidations.WatchIsolation(&cutOffWatch{

@@ -2,6 +2,7 @@ package peercache
 
 import (
 	"fmt"
+	"log/slog"
 	"math"
 	"math/rand/v2"
 	"runtime/debug"
@@ -12,6 +13,8 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/verify"
 )
 
 // Options configures a cache. A nil *Options, and the zero value of each field, mean the defaults. [New] copies the
@@ -254,19 +257,30 @@ func (o *Options) config(name string) *engine.Config {
 		Name: name, Identity: rand.Uint64(),
 		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL, CopyTTL: o.CopyTTL,
 		StaleFor: o.StaleFor, LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
-		OriginLag: o.OriginLag, VerifyEvery: o.VerifyEvery,
+		OriginLag: o.OriginLag,
 	}
 	if o.OnInvalidate != nil {
 		cfg.OnInvalidate = func(keys []string, prefix string) { o.notify(name, keys, prefix) }
 	}
 	if n := o.Node; n != nil {
-		cfg.HasLeft = func() bool { return n.ctx.Err() != nil }
 		cfg.Identity = consistenthash.Seed(n.opts.Cluster + "/" + name)
 		if n.opts.Tracer != nil {
 			cfg.Tracer = engineTracer{n.opts.Tracer}
 		}
 	}
 	return cfg
+}
+
+// verifyConfig returns the options as the verifier of a cache takes them. equal is as in verify.Config.
+func (o *Options) verifyConfig(cfg *engine.Config, equal func(a, b store.Ref) bool) verify.Config {
+	logger := slog.New(slog.DiscardHandler)
+	if o.Node != nil {
+		logger = o.Node.logger
+	}
+	return verify.Config{
+		Name: cfg.Name, VerifyEvery: o.VerifyEvery, OriginLag: o.OriginLag, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch, IsBatch: cfg.Batch,
+		Equal: equal, KeyError: cfg.Errors.Peer, PanicError: cfg.Errors.Panic, Logger: logger,
+	}
 }
 
 // notify calls OnInvalidate, with copies of the keys: it may keep them. On a node, that may be on a goroutine of the

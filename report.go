@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/verify"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -45,14 +46,15 @@ type cacheReport struct {
 
 // A reporter is a node as package status sees it, here or through a peer.
 type reporter struct {
-	self      membership.Member
-	current   *currentRing
-	roster    *roster
-	discovery *discovery
-	senders   *senders
-	caches    *engine.Caches
-	peers     func() []Peer
-	figures   func(keys bool) []any
+	self       membership.Member
+	current    *currentRing
+	roster     *roster
+	discovery  *discovery
+	senders    *senders
+	caches     *engine.Caches
+	verifierOf func(cache string) *verify.Verifier
+	peers      func() []Peer
+	figures    func(keys bool) []any
 }
 
 // Members implements [report.Source].
@@ -66,7 +68,7 @@ func (p *reporter) Members() (all []report.Member) {
 	}
 	if !known[p.self.URL] {
 		self := report.Member{URL: p.self.URL, Zone: p.self.Zone, State: report.Alone}
-		if r.Stage.HasLeft() {
+		if r.Stage.HasStoppedAnswering() {
 			self.State = report.Left
 		}
 		all = append(all, self)
@@ -119,12 +121,12 @@ func reportParts(resp *wire.Response, err error) ([][]byte, error) {
 func (p *reporter) answer(req *wire.Request) *wire.Response {
 	var parts []any
 	if key := string(req.GetReport().GetKey()); key != "" {
-		c := p.caches.Find(req.GetCache())
-		if c == nil {
+		c, verifier := p.caches.Find(req.GetCache()), p.verifierOf(req.GetCache())
+		if c == nil || verifier == nil {
 			return &wire.Response{Status: wire.Status_UNKNOWN_CACHE}
 		}
 		if req.GetReport().GetVerify() {
-			parts = append(parts, verifyKey(c, key))
+			parts = append(parts, verifyKey(verifier, key))
 		} else {
 			parts = append(parts, c.Describe(key))
 		}
@@ -143,10 +145,10 @@ func (p *reporter) answer(req *wire.Request) *wire.Response {
 }
 
 // verifyKey compares the entry of a key with the origin. It ends early if the cache is closed.
-func verifyKey(c *engine.Cache, key string) report.Check {
+func verifyKey(v *verify.Verifier, key string) report.Check {
 	ctx, cancel := context.WithTimeout(context.Background(), report.VerifyTime)
 	defer cancel()
-	result, err := c.VerifyKey(ctx, key)
+	result, err := v.VerifyKey(ctx, key)
 	switch {
 	case err == nil:
 		return report.Check{Result: result}
@@ -180,7 +182,7 @@ func (n *Node) figures(keys bool) []any {
 		part := cacheReport{Name: c.Name(), Stats: c.Stats()}
 		if core := n.caches.Find(c.Name()); keys && core != nil {
 			part.HotKeys = core.HotKeys()
-			for _, key := range core.Mismatched() {
+			for _, key := range verifierOf(c).Mismatched() {
 				part.Mismatched = append(part.Mismatched, []byte(key))
 			}
 		}

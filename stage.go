@@ -43,7 +43,7 @@ func (o *stageOwner) apply(event lifecycle.Event) {
 	case event == lifecycle.LeaveCalled:
 		o.leaveCalledAt = clock.Now()
 		o.current.storeLocked(prev.InStage(to, o.leaveCalledAt))
-	case event == lifecycle.Stopped:
+	case event == lifecycle.StoppedAnswering:
 		// The stage comes first, so that a goroutine which sees the member's context end also sees that the node has left.
 		o.current.storeLocked(prev.InStage(to, clock.Now()))
 		o.work.stop()

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/verify"
 )
 
 // Stats are the statistics of a cache since it was made. The fields are read one after the other,
@@ -63,8 +64,8 @@ type Stats struct {
 	Needed    int64 `json:"-"` // Deprecated: Use LateInvalidations.
 }
 
-// statsOf returns the statistics of an engine under their public names.
-func statsOf(s engine.Stats) Stats {
+// statsOf returns the statistics of an engine and its verifier under their public names.
+func statsOf(s engine.Stats, v verify.Stats) Stats {
 	loads := Histogram(s.LoadDurations)
 	return Stats{
 		Gets: s.Gets, Hits: s.Hits, CopyHits: s.CopyHits, StaleHits: s.StaleHits,
@@ -73,7 +74,7 @@ func statsOf(s engine.Stats) Stats {
 		PeerGets: s.PeerGets, PeerErrors: s.PeerErrors, Served: s.Served,
 		HandoffHits: s.HandoffHits, Hedges: s.Hedges, HedgeWins: s.HedgeWins, HandedOff: s.HandedOff,
 		StaleRejected: s.StaleRejected, Superseded: s.Superseded, LateInvalidations: s.LateInvalidations,
-		Verified: s.Verified, Mismatches: s.Mismatches, Unstable: s.Unstable,
+		Verified: v.Verified, Mismatches: v.Mismatches, Unstable: v.Unstable,
 		Evictions: s.Evictions, Expirations: s.Expirations, Entries: s.Entries, Bytes: s.Bytes, MaxBytes: s.MaxBytes,
 		RunningLoads: s.RunningLoads, QueuedLoads: s.QueuedLoads, MaxLoads: s.MaxLoads,
 		LoadDurations: loads, FetchDurations: Histogram(s.FetchDurations),

@@ -3,188 +3,136 @@ package engine
 import (
 	"context"
 	"iter"
-	"slices"
 	"time"
 
 	"github.com/zeebo/xxh3"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/report"
-	"github.com/peercache/peercache/internal/ring"
-	"github.com/peercache/peercache/internal/wire"
+	"github.com/peercache/peercache/internal/store"
 )
 
-// A Cache connects the parts of one cache. Its own methods only look at it, resize it and close it. All are safe for
-// concurrent use; peercache.Cache documents them.
+// A Cache connects the store of one cache with its paths. All methods are safe for concurrent use, and peercache.Cache
+// documents most of them.
 type Cache struct {
-	Entries     *Entries     // the first step of a Get
-	Engine      *Engine      // its other steps
-	Invalidator *Invalidator // Set, Remove, RemovePrefix and Clear
-
-	cfg     *Config
-	store   *store
-	loader  *loader
-	guests  *guests
-	sampler *sampler
-
-	// In a cache on a node, otherwise nil.
-	fetcher   *fetcher
-	responder *responder
+	cfg      *Config
+	caches   *Caches
+	own      *namedStore // has the values of the cache's own type
+	guests   *guests     // have those of other types
+	loader   *loader
+	misses   *missPath
+	writes   *writePath
+	notifier *notifier
+	gatherer gatherer
 }
 
 // New returns a cache for this process alone.
-func New(cfg *Config) *Cache {
-	c := newCache(cfg, newStore(cfg, nil))
-	c.sampler.start()
-	return c
-}
+func New(cfg *Config) *Cache { return NewShared(cfg, NewCaches(newStandalone())) }
 
 // NewShared returns a cache that is one of a node's caches, or nil if its name is taken there.
 func NewShared(cfg *Config, caches *Caches) *Cache {
-	p := newPart(cfg, caches)
-	c := newCache(cfg, p.store)
-	c.loader.replicator, c.loader.logger = newReplicator(p), p.cluster.Logger()
-	c.fetcher = newFetcher(p, c.loader, c.Engine.tracer)
-	c.responder = &responder{p, newServer(p, c.fetcher), &acceptor{part: p, replicator: c.loader.replicator}}
-	c.Engine.fetcher, c.Invalidator.acceptor = c.fetcher, c.responder.acceptor
-	c.Invalidator.notifier.start = func(f func()) {
-		if !p.cluster.Go(f) { // the node has left
+	own := newNamedStore(cfg, caches.cluster, caches.mover)
+	c := &Cache{cfg: cfg, caches: caches, own: own, guests: newGuests(own, cfg.MaxBytes), loader: newLoader(own)}
+	c.notifier = &notifier{callback: cfg.OnInvalidate, start: func(f func()) {
+		if !caches.cluster.Go(f) { // the node has left
 			go f()
 		}
-	}
+	}}
+	c.misses = newMissPath(own, c.loader, &caches.failovers, &caches.skips)
+	c.writes = &writePath{own, c.notifier}
 	if !caches.add(c) {
 		return nil
 	}
-	c.sampler.fetcher = c.fetcher
-	c.sampler.start()
 	return c
-}
-
-func newCache(cfg *Config, s *store) *Cache {
-	t := newTracer(cfg)
-	l := newLoader(cfg, s, t)
-	c := &Cache{
-		Entries:     s.entries,
-		Engine:      &Engine{cfg: cfg, store: s, loader: l, tracer: t},
-		Invalidator: &Invalidator{cfg: cfg, store: s, notifier: notifier{callback: cfg.OnInvalidate}},
-		cfg:         cfg,
-		store:       s,
-		loader:      l,
-		guests:      newGuests(s, cfg.MaxBytes),
-	}
-	c.sampler = &sampler{verifier: &verifier{cfg, s, l, c.held, func() string { return c.fetcher.self() }}}
-	return c
-}
-
-// parts returns the cache's own part and those of its guests. The cache is on a node.
-func (c *Cache) parts() []*part {
-	all := []*part{c.responder.part}
-	for _, g := range c.guests.all() {
-		all = append(all, g.part)
-	}
-	return all
 }
 
 // Name returns the name of the cache.
 func (c *Cache) Name() string { return c.cfg.Name }
 
-// Owner returns the URL of the node that owns a key, "" in a cache without a node.
-func (c *Cache) Owner(key string) string {
-	if c.fetcher == nil {
-		return ""
+// Store returns the store with the values of the cache's own type. A Get begins with its Find.
+func (c *Cache) Store() *store.Store { return c.own.store }
+
+// stores returns the cache's own store and those of its guests.
+func (c *Cache) stores() []*namedStore {
+	all := []*namedStore{c.own}
+	for _, g := range c.guests.all() {
+		all = append(all, g.namedStore)
 	}
-	return c.fetcher.ring().Owner(c.fetcher.Hash(key))
+	return all
 }
 
-// Holders returns the URLs of the owner of a key and of its replicas. The cache is on a node.
-func (c *Cache) Holders(key string) []string { return c.fetcher.holders(c.fetcher.ring(), key) }
+// Get returns the value of a key for which [store.Store.Find] has had no hit.
+func (c *Cache) Get(ctx context.Context, key string, found store.Finding) (store.Value, error) {
+	return c.misses.get(ctx, key, found)
+}
+
+// GetMany calls found for each of the keys that has a value. It returns an error for each key that has failed, in the order
+// of the keys.
+func (c *Cache) GetMany(ctx context.Context, keys []string, found func(key string, v store.Value)) []error {
+	return c.misses.getMany(ctx, keys, found)
+}
 
 // Peek returns the value of a key that this process would serve from memory. It counts nothing.
-func (c *Cache) Peek(key string) (Value, bool) {
-	it, ok := c.held(key)
-	if !ok || it.notFound {
-		return Value{}, false
+func (c *Cache) Peek(key string) (store.Value, bool) {
+	e, ok := c.own.store.Peek(key)
+	if !ok || e.IsNotFound() {
+		return store.Value{}, false
 	}
-	v, err := c.store.decode(key, &it)
+	v, err := c.own.store.Value(key, &e)
 	return v, err == nil
 }
 
-func (c *Cache) held(key string) (item, bool) {
-	if c.fetcher.isClient() {
-		return item{}, false
-	}
-	return c.Entries.fresh(key)
-}
-
-// Lookup returns the value of a key from memory or from the owner's, with its remaining TTL. It may be stale.
-func (c *Cache) Lookup(ctx context.Context, key string) (v Value, ttl time.Duration, ok bool, err error) {
-	it, ok, err := c.lookUp(ctx, key)
+// Lookup returns the value of a key from memory or from the owner's memory, with its remaining TTL. It may be stale.
+func (c *Cache) Lookup(ctx context.Context, key string) (v store.Value, ttl time.Duration, ok bool, err error) {
+	e, ok, err := c.misses.lookUp(ctx, key)
 	if err == nil && ok {
-		err = it.err()
+		err = e.Err()
 	}
 	if err != nil || !ok {
 		return v, 0, false, err
 	}
-	ttl = time.Duration(it.freshUntil() - clock.Now())
-	v, err = c.store.decode(key, &it)
+	ttl = time.Duration(e.FreshUntil() - clock.Now())
+	v, err = c.own.store.Value(key, &e)
 	return v, ttl, err == nil, err
 }
 
-func (c *Cache) lookUp(ctx context.Context, key string) (it item, ok bool, err error) {
-	if err := wire.CheckKey(key); err != nil {
-		return it, false, err
-	}
-	if err := ctx.Err(); err != nil {
-		return it, false, err
-	}
-	if c.store.shards.closed.Load() {
-		return it, false, ErrClosed
-	}
-	if c.fetcher == nil {
-		it, _, ok = c.Entries.look(key)
-		return it, ok, nil
-	}
-	c.fetcher.waitForFence(ctx)
-	r := c.fetcher.refresh(ctx)
-	if r.Stage.ServesMemory() {
-		it, _, ok = c.Entries.look(key)
-	}
-	owner := r.Owner(c.fetcher.Hash(key))
-	if ok && !it.copied || owner == ring.NoOwner || r.IsSelf(owner) {
-		return it, ok, nil
-	}
-	ctx, stop := c.fetcher.whileOpen(ctx)
-	defer stop()
-	theirs, found, err := c.fetcher.peeker.lookUp(ctx, owner, key)
-	if c.store.shards.closed.Load() {
-		return item{}, false, ErrClosed
-	}
-	if !found && ctx.Err() == nil {
-		if it, ok := c.held(key); ok { // again: it may have expired meanwhile
-			return it, true, nil
-		}
-	}
-	return theirs, found, err
+// Set stores a value at the key's owner, and makes all other processes drop theirs.
+func (c *Cache) Set(ctx context.Context, key string, value store.Value, ttl time.Duration) error {
+	return c.writes.set(ctx, key, value, ttl)
 }
+
+// Remove drops keys in all processes.
+func (c *Cache) Remove(ctx context.Context, keys []string) error { return c.writes.remove(ctx, keys) }
+
+// RemovePrefix drops all keys that begin with prefix in all processes, or everything if that is "".
+func (c *Cache) RemovePrefix(ctx context.Context, prefix string) error {
+	return c.writes.removePrefix(ctx, prefix)
+}
+
+// Owner returns the URL of the node that owns a key, "" in a cache without a node.
+func (c *Cache) Owner(key string) string { return c.own.store.Ring().Owner(c.own.Hash(key)) }
+
+// Holders returns the URLs of the owner of a key and of its replicas.
+func (c *Cache) Holders(key string) []string { return c.own.holders(c.own.store.Ring(), key) }
 
 // sortedKeys is how many keys Keys sorts by their use. It copies them first, which takes about 2 MB.
 const sortedKeys = 10_000
 
 // Keys iterates over the keys whose values this process holds, the most used first.
 func (c *Cache) Keys() iter.Seq[string] {
+	s := c.own.store
 	return func(yield func(string) bool) {
 		offer := func(key string) bool {
-			it, ok := c.held(key)
-			return !ok || it.notFound || yield(key)
+			e, ok := s.Peek(key)
+			return !ok || e.IsNotFound() || yield(key)
 		}
 		offered := make(map[string]bool)
-		for _, e := range c.Entries.lru.Hottest(sortedKeys, clock.Now()) {
-			offered[e.Key] = true
-			if !offer(e.Key) {
+		for _, key := range s.MostUsedKeys(sortedKeys) {
+			if offered[key] = true; !offer(key) {
 				return
 			}
 		}
-		for key := range c.Entries.lru.All(clock.Now()) {
+		for key := range s.Keys() {
 			if !offered[key] && !offer(key) {
 				return
 			}
@@ -192,39 +140,23 @@ func (c *Cache) Keys() iter.Seq[string] {
 	}
 }
 
-// Verify loads again those of the keys that this process holds, or without keys all. It returns the keys whose values
-// differ, sorted, and the errors.
-func (c *Cache) Verify(ctx context.Context, keys []string) (differing []string, errs []error) {
-	if c.store.shards.closed.Load() {
-		return nil, []error{ErrClosed}
-	}
-	c.fetcher.waitForFence(ctx)
-	if len(keys) == 0 {
-		keys = slices.Collect(c.Entries.lru.KeysFunc(func([]byte) bool { return true }))
-	}
-	return c.sampler.verifier.verify(ctx, keys)
-}
-
-// Mismatched returns the keys of the latest mismatches that VerifyEvery has found. The caller must not change the slice.
-func (c *Cache) Mismatched() []string { return c.sampler.mismatchedKeys() }
-
 // HotKeys returns the keys that most of the recent requests were for.
 func (c *Cache) HotKeys() (all []report.HotKey) {
-	c.Entries.lru.sweep()
-	for _, hot := range c.Entries.lru.HotKeys(report.MaxHotKeys) {
+	c.own.store.Sweep()
+	for _, hot := range c.own.store.HotKeys(report.MaxHotKeys) {
 		all = append(all, report.HotKey{Key: []byte(hot.Key), Share: hot.Share})
 	}
 	return all
 }
 
-// Describe describes the entry that this process would serve for a key, also to processes with another
-// type of values. The cache is on a node.
+// Describe describes the entry that this process would serve for a key, also to processes with another type of values.
 func (c *Cache) Describe(key string) report.Held {
-	for _, p := range c.parts() {
-		if it, _, ok := p.store.entries.look(key); ok {
+	at := clock.Now()
+	for _, n := range c.stores() {
+		if e, _, ok := n.store.Look(key, at); ok {
 			return report.Held{
-				Found: true, Copy: it.copied, NotFound: it.notFound, TTL: time.Duration(it.freshUntil() - clock.Now()),
-				Bytes: int64(it.size), Type: p.cfg.Fingerprint, Digest: xxh3.HashString(it.bytes),
+				Found: true, Copy: e.IsCopy(), NotFound: e.IsNotFound(), TTL: time.Duration(e.FreshUntil() - at),
+				Bytes: e.Size(), Type: n.cfg.Fingerprint, Digest: xxh3.HashString(e.Bytes()),
 			}
 		}
 	}
@@ -232,39 +164,26 @@ func (c *Cache) Describe(key string) report.Held {
 }
 
 // Stats returns the cache's statistics.
-func (c *Cache) Stats() (s Stats) {
-	for i := range c.store.shards.all {
-		s.add(&c.store.shards.all[i].counters)
+func (c *Cache) Stats() Stats {
+	for _, n := range c.stores() {
+		n.store.Sweep() // removed entries do not count
 	}
-	s.addGets(c.Entries.gets)
-	c.Entries.lru.sweep() // removed entries do not count
-	for _, g := range c.guests.all() {
-		g.store.entries.lru.sweep()
-	}
-	left := c.Entries.lru.Stats()
-	s.Evictions, s.Expirations = left.Evictions, left.Expirations
+	s := Stats{MaxLoads: int64(c.cfg.MaxLoads)}
+	c.own.counters.addTo(&s)
+	s.Stats = c.own.store.Stats() // after PeerErrors, which are a part of its PeerGets
 	s.MaxBytes, s.Entries, s.Bytes = c.guests.usage()
-	running, queued := c.loader.admission.busy()
-	s.RunningLoads, s.QueuedLoads, s.MaxLoads = int64(running), int64(queued), int64(c.cfg.MaxLoads)
-	s.Unstable, s.Mismatches = c.sampler.unstable.Load(), c.sampler.mismatches.Load()
-	s.Verified = c.sampler.verified.Load() // after its part
-	s.LoadDurations = c.loader.timer.histogram()
-	if c.fetcher != nil {
-		s.FetchDurations = c.fetcher.timer.histogram()
-	}
+	running, queued := c.loader.busy()
+	s.RunningLoads, s.QueuedLoads = int64(running), int64(queued)
 	return s
 }
 
 // Resize changes MaxBytes.
 func (c *Cache) Resize(maxBytes int64) { c.guests.resize(maxBytes) }
 
-// Close drops all entries, ends all flights, and frees the name.
+// Close drops all entries, ends all calls, and frees the name.
 func (c *Cache) Close() {
-	if c.fetcher != nil {
-		c.fetcher.caches.remove(c)
-		defer c.fetcher.close() // last: callers that it wakes find the store closed
-	}
-	c.sampler.stop()
-	c.store.close()
+	c.caches.remove(c)
+	c.own.store.Close()
 	c.guests.dismiss(func(*guest) bool { return true })
+	c.misses.close() // last: the callers that it wakes find the store closed
 }

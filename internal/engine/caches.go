@@ -28,8 +28,8 @@ type Caches struct {
 func NewCaches(cluster Cluster) *Caches {
 	cs := &Caches{cluster: cluster, byName: make(map[string]*Cache)}
 	cs.mover = handoff.New(cluster, func() (all []handoff.Cache) {
-		for _, p := range cs.parts() {
-			all = append(all, p)
+		for _, n := range cs.stores() {
+			all = append(all, n)
 		}
 		return all
 	})
@@ -46,7 +46,7 @@ func (cs *Caches) add(c *Cache) bool {
 	if cs.byName[c.cfg.Name] != nil {
 		return false
 	}
-	c.responder.applyRecent() // under the mutex: a later invalidation finds the cache, and no push finds it without them
+	c.own.applyRecent() // under the mutex: a later invalidation finds the cache, and no push finds it without them
 	cs.byName[c.cfg.Name] = c
 	if c.cfg.OnInvalidate != nil {
 		cs.notifies.Store(true)
@@ -75,10 +75,10 @@ func (cs *Caches) all() []*Cache {
 	return slices.Collect(maps.Values(cs.byName))
 }
 
-// parts returns those of all caches.
-func (cs *Caches) parts() (all []*part) {
+// stores returns the stores of all caches and of their guests.
+func (cs *Caches) stores() (all []*namedStore) {
 	for _, c := range cs.all() {
-		all = append(all, c.parts()...)
+		all = append(all, c.stores()...)
 	}
 	return all
 }
@@ -90,23 +90,23 @@ func (cs *Caches) Apply(i *invalidation.Invalidation) {
 	if c == nil {
 		return
 	}
-	c.store.apply(i)
+	c.own.store.Apply(i)
 	for _, g := range c.guests.all() {
-		g.store.apply(i)
+		g.store.Apply(i)
 	}
 }
 
 // Notify calls the OnInvalidate of an invalidation's cache, and waits for it.
 func (cs *Caches) Notify(i *invalidation.Invalidation) {
 	if c := cs.findNotified(i.Cache); c != nil {
-		c.Invalidator.notifier.notify(i.Keys, i.Prefix)
+		c.notifier.notify(i.Keys, i.Prefix)
 	}
 }
 
 // NotifyLater is Notify, but does not wait.
 func (cs *Caches) NotifyLater(i *invalidation.Invalidation) {
 	if c := cs.findNotified(i.Cache); c != nil {
-		c.Invalidator.notifier.notifyLater(i.Keys, i.Prefix)
+		c.notifier.notifyLater(i.Keys, i.Prefix)
 	}
 }
 
@@ -121,18 +121,18 @@ func (cs *Caches) findNotified(name string) *Cache {
 // DropAll drops everything in all caches. The caller may hold locks: the user's code hears of it on a goroutine.
 func (cs *Caches) DropAll() {
 	for _, c := range cs.all() {
-		for _, p := range c.parts() {
-			p.store.removePrefix("", invalidation.ID{})
+		for _, n := range c.stores() {
+			n.store.RemovePrefixLocally("")
 		}
-		c.Invalidator.notifier.notifyLater(nil, "")
+		c.notifier.notifyLater(nil, "")
 	}
 }
 
 // Prune prunes the tombstones from before a time, and drops the guests that no living process uses.
 func (cs *Caches) Prune(before int64, alive func(boot uint64) bool) {
 	for _, c := range cs.all() {
-		for _, p := range c.parts() {
-			p.store.tombstones.prune(before)
+		for _, n := range c.stores() {
+			n.store.PruneTombstones(before)
 		}
 		c.guests.dismiss(func(g *guest) bool { return !g.hasUser(alive) && g.unusedFor(guestIdle) })
 	}
@@ -141,7 +141,7 @@ func (cs *Caches) Prune(before int64, alive func(boot uint64) bool) {
 // Renew notes that another process may be at a URL, with other caches.
 func (cs *Caches) Renew(url string) {
 	for _, c := range cs.all() {
-		c.fetcher.unable.remove(url)
+		c.misses.forgetPeer(url)
 	}
 }
 
@@ -157,8 +157,8 @@ type NodeStats struct{ Failovers, Skips, Tombstones int64 }
 // Stats returns the current statistics.
 func (cs *Caches) Stats() NodeStats {
 	s := NodeStats{Failovers: cs.failovers.Load(), Skips: cs.skips.Load()}
-	for _, p := range cs.parts() {
-		s.Tombstones += p.store.tombstones.count()
+	for _, n := range cs.stores() {
+		s.Tombstones += n.store.Tombstones()
 	}
 	return s
 }

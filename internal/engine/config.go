@@ -3,23 +3,19 @@ package engine
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"math/rand/v2"
 	"time"
-	"unsafe"
 
 	"github.com/peercache/peercache/internal/handoff"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// The errors that callers branch on. Package peercache exports and documents them.
-var (
-	ErrNotFound   = errors.New("peercache: not found")
-	ErrOverloaded = errors.New("peercache: overloaded")
-	ErrClosed     = errors.New("peercache: cache closed")
-)
+// ErrOverloaded is the error of a load that was refused. Package peercache exports and documents it.
+var ErrOverloaded = errors.New("peercache: overloaded")
 
 // ErrLeft is the cause with which the lifetime of a [Cluster] ends.
 var ErrLeft = errors.New("peercache: the node has left: make a new one to join again")
@@ -38,41 +34,24 @@ type Config struct {
 	Load  func(ctx context.Context, keys []string) []Loaded
 	Batch bool
 
-	// Decode returns the Go value of bytes. It is nil if the values are bytes.
-	Decode func(bytes string) (Ref, error)
-
-	// Measure returns the memory that a result of Decode takes beside its bytes. If it is nil, that is none.
-	Measure func(decoded Ref, bytes string) uint32
-
-	// Equal compares two Go values. It is nil if the values are bytes, and may call the user's code.
-	Equal func(a, b Ref) bool
+	// As in store.Config.
+	Decode  func(bytes string) (store.Ref, error)
+	Measure func(decoded store.Ref, bytes string) uint32
 
 	// As in peercache.Options, with the defaults filled in.
 	MaxBytes                                         int64
 	MaxTTL, NotFoundTTL, ErrorTTL, CopyTTL, StaleFor time.Duration
-	LoadTimeout, OriginLag, VerifyEvery              time.Duration
+	LoadTimeout, OriginLag                           time.Duration
 	Replicas, MaxLoads, MaxBatch                     int
 
 	OnInvalidate func(keys []string, prefix string) // nil if there is none; it must copy what it keeps
 	Errors       Errors
-	Tracer       Tracer      // nil if nothing is traced
-	HasLeft      func() bool // reports whether the node has; nil in a cache without one
-}
-
-// A Ref stands for a Go value. Only the functions of a [Config] know its type. An interface would need a second word,
-// for which a record has no room: a hit would follow one more pointer.
-type Ref = unsafe.Pointer
-
-// A Value is a value on its way into or out of a cache.
-type Value struct {
-	Bytes   string // the encoding; empty in a cache of Go values without a node
-	Decoded Ref    // the Go value; nil if the values are bytes. On the way in, only a cache without a node reads it
-	Size    int    // on the way in: what Decoded is charged
+	Tracer       Tracer // nil if nothing is traced
 }
 
 // A Loaded is the user's loader's result for one key.
 type Loaded struct {
-	Value Value
+	Value store.Value
 	TTL   time.Duration
 	Err   error
 }
@@ -88,7 +67,7 @@ type Errors interface {
 	// IsListed reports whether err wraps an error that the user has listed. It may call the user's code.
 	IsListed(err error) bool
 
-	// Describe returns what travels of an error beside its status. It may call the user's code.
+	// Describe returns the form in which an error is sent to peers, beside its status. It may call the user's code.
 	Describe(err error) string
 
 	// Encode sets the status and the text of an answer, and the error's description as its value. It may call the
@@ -100,12 +79,16 @@ type Errors interface {
 	Decode(a *transport.Answer) error
 }
 
-// A Cluster is all that caches know of other processes. Tests put a deterministic one in the place of the node.
+// A Cluster is all that caches know of other processes. A node is one. A cache without a node has a trivial one, and tests
+// have a deterministic one.
 type Cluster interface {
 	handoff.Cluster
 
-	// Refresh returns a view that is at most a second old, for a client: gossip does not tell
-	// it of changes.
+	// State returns what this process may do now.
+	State() lifecycle.State
+
+	// Refresh returns a ring that is at most a second old. That may take a request in a process that has left, because
+	// gossip no longer tells it of changes.
 	Refresh(ctx context.Context) *ring.Ring
 
 	// ExpectJoin notes that a cache is used, so that the process should have peers soon.
@@ -124,8 +107,6 @@ type Cluster interface {
 
 	// RoundTrip returns how long a message to a peer and its answer take on their way.
 	RoundTrip(peer string) time.Duration
-
-	Logger() *slog.Logger
 }
 
 // jitter is the part of its TTL by which an entry may expire early. Otherwise entries that
@@ -144,16 +125,4 @@ func (c *Config) cappedTTL(ttl time.Duration) time.Duration {
 		return c.MaxTTL
 	}
 	return ttl
-}
-
-// copyTTL returns how long a copy is served, 0 if none are kept.
-func (c *Config) copyTTL() time.Duration { return max(c.CopyTTL, 0) }
-
-// fallbackTTL returns how long a value is served that was loaded here for another owner. It is a second in a cache
-// that keeps no copies. Otherwise every Get would be a load until the cluster has recovered.
-func (c *Config) fallbackTTL() time.Duration {
-	if c.CopyTTL < 0 {
-		return time.Second
-	}
-	return c.CopyTTL
 }

@@ -1,30 +1,24 @@
-// Package engine is a cache without the type of its values. Package peercache gives it a [Config], and wraps it in
-// the typed API. [Cache] connects the parts; each of them is a type in a file of its name.
+// Package engine is a cache without the type of its values. Package peercache gives it a [Config], and wraps it in the typed
+// API. The state of a cache is in package store, and the engine holds none of its locks. The engine has the paths that lead
+// through that state, and to other processes:
 //
-// A Get travels downwards:
+//	miss.go    a Get that is no plain hit: memory, the owners, previous owners, the loader
+//	answer.go  a peer's request: what is refused, and how a Get is answered
+//	write.go   Remove, RemovePrefix and Set in this process; set.go brings the value of a Set to the key's owner
 //
-//  1. entries.go has the values in memory. Most Gets end there.
-//  2. engine.go takes all others. It starts the reload of a stale entry, and joins the key's flight: the one
-//     in-flight call that all callers of the key share (flights.go).
-//  3. If a peer owns the key, the flight is a fetch. fetcher.go sends the request, and request.go ends the
-//     flight with the answer. If the owner fails, failover.go asks the next one, and loads here at last. If it is
-//     slow, hedger.go asks a replica.
-//  4. Otherwise it is a load. peeker.go first asks previous owners for their entry. loader.go calls the user's
-//     function, within the limits of keylimit.go and admission.go. call.go is about loaders that get other keys.
-//  5. The end of the flight stores the item and wakes the callers. replicator.go sends it to other holders.
+// Read these first. The other files serve them:
 //
-// A peer's request arrives in session.go, which finds the cache in caches.go. responder.go answers from memory,
-// server.go joins loads, and acceptor.go stores the values of a Set or Push. During a deploy that changes the type of
-// the values, guests.go makes a guest for the other type, and guest.go answers in place of server.go. The
-// requests of a long GetMany become one call of the loader in gatherer.go.
-//
-// Set, Remove and Clear begin in invalidator.go; offer.go brings the value of a Set to its owner. store.go applies
-// them, in one step to entries, flights and tombstones. These three share a lock for each shard (shards.go).
-// memory.go hides the entries of removed prefixes (prefixes.go) until a sweep has dropped them.
-//
-// With an OriginLag, changes.go has the times of invalidations. verifier.go compares entries with the origin, and
-// sampler.go does that in the background, for the keys that picker.go chooses.
-//
-// item.go has the state of an entry, and record.go its form in memory. entries.go also decides when an entry is
-// stale, and when it becomes a copy.
+//	getmany.go      the same miss for many keys
+//	request.go      one request to an owner, and its answers; groups.go has those of a long GetMany, for both sides
+//	peek.go         asks peers for the entries in their memory, and answers such requests
+//	hedge.go        asks a replica if the owner is slow
+//	load.go         calls the user's loader, within the limits of package admission
+//	nested.go       loaders that get other keys
+//	undecodable.go  loads values again that this process cannot decode
+//	receive.go      stores the entries that a peer sets or pushes
+//	namedstore.go   a store as the cluster sees it, and the sending of its entries to their holders
+//	guests.go       values of another type than the cache's, during a deploy; guest.go has those of one type
+//	notifier.go     calls OnInvalidate
+//	cache.go        connects all this for one cache; caches.go has the caches of a node
+//	standalone.go   the cluster of a cache without a node
 package engine

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
-	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -17,9 +16,9 @@ const maxUsers = 1 << 12
 
 // A guest holds the values of another type than its cache's own. It has no loader, and decodes nothing.
 type guest struct {
-	*part
-	responder *responder
-	usedAt    atomic.Int64 // when a peer last sent a request for it
+	*namedStore
+	makeRoom func(bytes int) // raises the limit of the store, for entries that are about to be stored
+	usedAt   atomic.Int64    // when a peer last sent a request for it
 
 	// Guarded by the mutex of the guests.
 	limit  int64 // the MaxBytes of its entries
@@ -30,41 +29,14 @@ type guest struct {
 }
 
 // newGuest returns a guest that can store nothing until makeRoom is called.
-func newGuest(host *part, fingerprint uint64, makeRoom func(g *guest, bytes int)) *guest {
+func newGuest(host *namedStore, fingerprint uint64, makeRoom func(g *guest, bytes int)) *guest {
 	cfg := *host.cfg
 	cfg.Fingerprint, cfg.Load, cfg.Decode, cfg.Tracer = fingerprint, nil, nil, nil
-	g := &guest{part: newPart(&cfg, host.caches), users: make(map[uint64]bool)}
-	g.guest = g
-	g.store.entries.lru.Resize(0, clock.Now())
-	g.responder = &responder{g.part, g, &acceptor{g.part, newReplicator(g.part), func(bytes int) { makeRoom(g, bytes) }}}
+	g := &guest{namedStore: newNamedStore(&cfg, host.cluster, host.mover), users: make(map[uint64]bool)}
+	g.guest, g.makeRoom = g, func(bytes int) { makeRoom(g, bytes) }
+	g.store.Resize(0)
 	g.usedAt.Store(clock.Now())
 	return g
-}
-
-// serveGet answers from memory. For a key that needs a load it answers OTHER_TYPE, so that the peer turns to a
-// stand-in.
-func (g *guest) serveGet(q *transport.Get, r transport.Reply, hinted bool) {
-	for i, key := range q.Keys {
-		reply(r, i, g.answer(q, wire.String(key)), hinted)
-	}
-}
-
-func (g *guest) answer(q *transport.Get, key string) (a transport.Answer) {
-	at := clock.Now()
-	it, stale, ok, answered := answerFromMemory(g.part, q, key, at, &a)
-	switch {
-	case answered:
-	case !ok:
-		a.Status = wire.Status_OTHER_TYPE
-	case stale && it.renewAt() <= at: // this peer has it replaced, and the others get it until then
-		g.store.entries.postpone(key)
-		if a.Status = wire.Status_OTHER_TYPE; len(it.bytes) <= wire.LargeValue {
-			a.Value = it.bytes
-		}
-	default:
-		a = (&outcome{item: it}).answer(g.cfg.Errors, at)
-	}
-	return a
 }
 
 func (g *guest) unusedFor(d time.Duration) bool {

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
 )
 
 const (
@@ -19,7 +19,7 @@ const (
 	guestIdle = time.Minute
 )
 
-// guests are the parts of a cache that hold values of other types than its own.
+// guests are the stores of a cache that hold values of other types than its own.
 //
 // During a deploy, the old and the new program may have different types of values in the same cache.
 // Neither decodes the values of the other, but all processes go on sharing their memory:
@@ -34,7 +34,7 @@ const (
 // The cache and its guests share MaxBytes. The limit of each guest grows with its entries, and the
 // cache has the rest, at least half.
 type guests struct {
-	host *store
+	host *namedStore
 	list atomic.Pointer[[]*guest] // nil in nearly all caches; replaced and never changed
 
 	mu        sync.Mutex // guards the fields below, and the limits of the guests
@@ -42,7 +42,7 @@ type guests struct {
 	hostLimit int64
 }
 
-func newGuests(host *store, maxBytes int64) *guests {
+func newGuests(host *namedStore, maxBytes int64) *guests {
 	return &guests{host: host, maxBytes: maxBytes, hostLimit: maxBytes}
 }
 
@@ -64,18 +64,18 @@ func (gs *guests) find(fingerprint uint64) *guest {
 }
 
 // admit is find, but makes the guest if there is room for one more.
-func (gs *guests) admit(host *part, fingerprint uint64) *guest {
-	g, isNew := gs.add(host, fingerprint)
+func (gs *guests) admit(fingerprint uint64) *guest {
+	g, isNew := gs.add(fingerprint)
 	if isNew {
-		host.cluster.Logger().Info("peercache: a peer has another type of values: keeping them apart, as in each deploy that changes the type", "cache", host.cfg.Name)
+		gs.host.cluster.Logger().Info("peercache: a peer has another type of values: keeping them apart, as in each deploy that changes the type", "cache", gs.host.cfg.Name)
 	}
 	return g
 }
 
-func (gs *guests) add(host *part, fingerprint uint64) (g *guest, isNew bool) {
+func (gs *guests) add(fingerprint uint64) (g *guest, isNew bool) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	if g := gs.find(fingerprint); g != nil || gs.host.shards.closed.Load() {
+	if g := gs.find(fingerprint); g != nil || gs.host.store.IsClosed() {
 		return g, false
 	}
 	if len(gs.all()) >= maxGuests {
@@ -84,7 +84,7 @@ func (gs *guests) add(host *part, fingerprint uint64) (g *guest, isNew bool) {
 	if len(gs.all()) >= maxGuests {
 		return nil, false
 	}
-	g = newGuest(host, fingerprint, gs.makeRoom)
+	g = newGuest(gs.host, fingerprint, gs.makeRoom)
 	list := append(slices.Clip(gs.all()), g)
 	gs.list.Store(&list) // first: later invalidations find the guest
 	g.applyRecent()      // it stores nothing meanwhile, because makeRoom needs the mutex
@@ -102,7 +102,7 @@ func (gs *guests) dismissLocked(unused func(g *guest) bool) {
 	var stay []*guest
 	for _, g := range gs.all() {
 		if unused(g) {
-			g.store.close()
+			g.store.Close()
 		} else {
 			stay = append(stay, g)
 		}
@@ -126,10 +126,10 @@ func (gs *guests) resize(maxBytes int64) {
 func (gs *guests) usage() (maxBytes, entries, bytes int64) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	entries, bytes = int64(gs.host.entries.lru.Len()), gs.host.entries.lru.Bytes()
+	entries, bytes = int64(gs.host.store.Len()), gs.host.store.Bytes()
 	for _, g := range gs.all() {
-		entries += int64(g.store.entries.lru.Len())
-		bytes += g.store.entries.lru.Bytes()
+		entries += int64(g.store.Len())
+		bytes += g.store.Bytes()
 	}
 	return gs.maxBytes, entries, bytes
 }
@@ -138,7 +138,7 @@ func (gs *guests) usage() (maxBytes, entries, bytes int64) {
 func (gs *guests) makeRoom(g *guest, bytes int) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	if need := g.store.entries.lru.Bytes() + int64(bytes); need > g.limit {
+	if need := g.store.Bytes() + int64(bytes); need > g.limit {
 		g.wanted = need + gs.maxBytes/32 // so that few requests change the limits (arbitrary)
 		gs.limitLocked()
 	}
@@ -148,10 +148,10 @@ func (gs *guests) makeRoom(g *guest, bytes int) {
 // exceed MaxBytes.
 func (gs *guests) limitLocked() {
 	for _, grows := range []bool{false, true} {
-		set := func(s *store, old *int64, limit int64) {
+		set := func(s *store.Store, old *int64, limit int64) {
 			if limit != *old && limit > *old == grows {
 				*old = limit
-				s.entries.lru.Resize(limit, clock.Now())
+				s.Resize(limit)
 			}
 		}
 		rest, all := gs.maxBytes, gs.all()
@@ -160,6 +160,6 @@ func (gs *guests) limitLocked() {
 			rest -= limit
 			set(g.store, &g.limit, limit)
 		}
-		set(gs.host, &gs.hostLimit, rest)
+		set(gs.host.store, &gs.hostLimit, rest)
 	}
 }

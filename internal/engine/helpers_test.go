@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -32,7 +33,7 @@ func (plainErrors) Describe(error) string           { return "" }
 
 func (plainErrors) Encode(err error, a *transport.Answer) {
 	a.Status, a.Text = wire.Status_LOAD_FAILED, err.Error()
-	if errors.Is(err, ErrClosed) {
+	if errors.Is(err, store.ErrClosed) {
 		a.Status = wire.Status_CLOSED
 	}
 }
@@ -46,10 +47,10 @@ func (plainErrors) Decode(a *transport.Answer) error {
 
 // getString is Get for a cache whose values are strings, decoded or not.
 func getString(ctx context.Context, c *Cache, key string) (_ string, err error) {
-	var v Value
-	var seen Sight
-	if v.Bytes, v.Decoded, seen = c.Entries.Find(key); seen != Hit {
-		v, err = c.Engine.Get(ctx, key, seen)
+	var v store.Value
+	var found store.Finding
+	if v.Bytes, v.Decoded, found = c.Store().Find(key); found != store.Hit {
+		v, err = c.Get(ctx, key, found)
 	}
 	if v.Decoded != nil {
 		return *(*string)(v.Decoded), err
@@ -82,10 +83,24 @@ func newLoneProcess(t *testing.T, change func(*Config)) *process {
 	return p
 }
 
-// plant stores an item of its bytes.
-func plant(c *Cache, key string, it item) {
-	it.size = uint32(len(it.bytes))
-	c.store.set(key, &it, clock.Now())
+// valueFor returns an entry of a serialized value that expires after ttl. That may be negative.
+func valueFor(s *store.Store, bytes string, ttl time.Duration) *store.Entry {
+	return new(s.NewEntry(store.Value{Bytes: bytes}, in(ttl)))
+}
+
+// plant stores a serialized value that expires after ttl.
+func plant(c *Cache, key, bytes string, ttl time.Duration) {
+	c.Store().SetLocally(key, valueFor(c.Store(), bytes, ttl))
+}
+
+// startCall starts the call of a key that has neither a call nor a fresh entry. The test has to end it.
+func startCall(t *testing.T, c *Cache, key string, how store.How) *store.Call {
+	t.Helper()
+	call, isNew, err := c.Store().Join(key, how)
+	if !isNew || err != nil {
+		t.Fatalf("Join of %s = %t, %v, want a new call", key, isNew, err)
+	}
+	return call
 }
 
 func in(d time.Duration) int64 { return clock.Now() + int64(d) }

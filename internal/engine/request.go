@@ -6,149 +6,186 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// Of timedShare fetches, the duration of one is counted. To read the clock twice takes 0.1 µs, and a whole
-// fetch takes a busy asker 3 µs.
-const timedShare = 16
+const (
+	// fetchMargin is how much longer than a load a request may take: the owner counts LoadTimeout from when its loader starts.
+	fetchMargin = 2 * time.Second
 
-// A request asks one peer for the values of keys, and ends their flights. It implements [transport.Asker]: the
-// goroutine that calls it reads the answers to all other requests too, so that no code of the user may run here.
+	// Of timedShare requests, the duration of one is counted. To read the clock twice takes 0.1 µs, and a whole fetch takes a
+	// busy process 3 µs.
+	timedShare = 16
+)
+
+// A request asks one peer for the values of keys, and ends their fetches with its answers. It implements [transport.Asker].
+// The goroutine that calls Answer and End reads the answers to all other requests too, so no code of the user may run on it.
 type request struct {
 	transport.Query
-	fetcher *fetcher
+	path    *missPath
 	peer    string
-	flights []*flight     // by the index of the key; nil where the answer has ended the flight
-	done    chan struct{} // closed at the end, for a failover; otherwise nil
+	routes  []route       // by the index of the key; the call is nil once an answer has ended it
+	group   *requestGroup // nil unless the request is one of several for a long GetMany
 	endSpan func(error)   // nil if nothing is traced
 
-	// Of a request for a single key. The slices are here so that it is one allocation. The answer waits
-	// for End: when the flight ends, its caller may use all this again.
-	one struct {
-		flight   [1]*flight
-		key      [1]string
-		answer   transport.Answer
-		answered bool
+	// Of a request for a single key, which so needs no other memory. The answer is kept until End: once the fetch has ended,
+	// its caller may recycle the request.
+	single struct {
+		route      [1]route
+		key        [1]string
+		answer     transport.Answer
+		isAnswered bool
 	}
-	err error // with which it ended
 }
 
-// prepare fills in a request that has its flights, and room for their keys.
-func (q *request) prepare(ctx context.Context, t *fetcher, peer string) *request {
-	q.fetcher, q.peer = t, peer
-	q.Cache, q.Fingerprint, q.Context, q.Asker = t.cfg.Name, t.cfg.Fingerprint, ctx, q
-	q.Timeout = time.Duration(clock.After(int64(t.cfg.LoadTimeout), fetchMargin))
-	for i, f := range q.flights {
-		q.Keys[i] = f.key
-		if len(f.within) > 0 {
-			q.Extra().Within = f.within // the same for all
+// newRequest returns a request for at most wire.MaxKeys routes. It keeps the slice.
+func (m *missPath) newRequest(ctx context.Context, to step, routes []route) *request {
+	q := &request{routes: routes}
+	q.Keys = make([]string, len(routes))
+	return q.prepare(ctx, m, to)
+}
+
+// newSingleRequest is newRequest for one route, whose fetch has had no request yet. It is recycled together with the fetch.
+func (m *missPath) newSingleRequest(ctx context.Context, to step, r *route) *request {
+	q, _ := r.call.Attachment().(*request)
+	if q == nil {
+		q = new(request)
+		r.call.Attach(q)
+	}
+	q.single.route[0] = *r
+	q.Keys, q.routes = q.single.key[:], q.single.route[:]
+	return q.prepare(ctx, m, to)
+}
+
+// Reset implements [store.Attachment].
+func (q *request) Reset() { *q = request{} }
+
+// prepare fills in a request that has its routes, and room for their keys.
+func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
+	q.path, q.peer, q.StandIn = m, to.peer, to.asStandIn
+	q.Cache, q.Fingerprint, q.Context, q.Asker = m.cfg.Name, m.cfg.Fingerprint, ctx, q
+	q.Timeout = time.Duration(clock.After(int64(m.cfg.LoadTimeout), fetchMargin))
+	for i := range q.routes {
+		c := q.routes[i].call
+		if q.Keys[i] = c.Key(); c.IsNested() {
+			q.Extra().Within = c.OuterLoads() // the same for all
 		}
-		if len(f.minVersion) > 0 { // for a minute after an invalidation
+		if version := c.MinVersion(); len(version) > 0 { // for a minute after an invalidation of the key
 			x := q.Extra()
-			x.MinVersions = append(x.MinVersions, &wire.MinVersion{Index: uint32(i), Version: f.minVersion.ToWire()})
+			x.MinVersions = append(x.MinVersions, &wire.MinVersion{Index: uint32(i), Version: version.ToWire()})
 		}
-		if n := f.shard.peerGets.Add(1); i == 0 && n%timedShare == 1 {
+		if n := c.CountRequest(); i == 0 && n%timedShare == 1 {
 			q.Asker = &timedRequest{q, clock.Now()}
 		}
 	}
-	if t.tracer != nil {
-		q.endSpan = t.tracer.startFetch(peer, &q.Query)
+	if m.tracer != nil {
+		q.endSpan = m.tracer.startFetch(to.peer, &q.Query)
 	}
 	return q
 }
 
-func (q *request) Answer(i int, a *transport.Answer) {
-	if len(q.flights) == 1 {
-		q.one.answer, q.one.answered = *a, true
-		return
-	}
-	q.take(i, a)
+// send sends a request that is in no group, and does not wait for its answers.
+func (m *missPath) send(q *request) {
+	m.hedger.watch(q.routes) // first: the answers change the routes
+	m.cluster.Ask(q.peer, &q.Query)
 }
 
+// Answer implements [transport.Asker].
+func (q *request) Answer(i int, a *transport.Answer) {
+	if len(q.routes) == 1 {
+		q.single.answer, q.single.isAnswered = *a, true
+		return
+	}
+	q.endFetch(i, a)
+}
+
+// End implements [transport.Asker]. The routes that have no answer go on to their next owners.
 func (q *request) End(err error) {
 	if q.endSpan != nil {
 		go q.endSpan(err) // the user's code
 	}
-	if err != nil && !q.fetcher.unable.note(q.peer, err) {
-		q.err = err
+	m, ctx, group := q.path, q.Context, q.group // q may be recycled as soon as its only fetch has ended
+	if err != nil && m.unable.note(q.peer, err) {
+		err = nil
 	}
-	done := q.done
-	if q.one.answered && q.take(0, &q.one.answer) && done == nil {
-		return
+	var unanswered []route
+	if !q.single.isAnswered || !q.endFetch(0, &q.single.answer) {
+		unanswered = q.unanswered(err)
 	}
-	if done != nil {
-		close(done)
-		return
-	}
-	if left := q.unserved(); len(left) > 0 {
-		tried := q.peer
-		if errors.Is(err, ErrLeft) {
-			tried = "" // this process has left meanwhile
-		}
-		q.fetcher.failOver(q.Context, tried, tried != "" && q.wasUnable(), left)
+	switch {
+	case group != nil:
+		group.requestEnded(unanswered)
+	case len(unanswered) > 0:
+		go m.askNextOwners(ctx, unanswered)
 	}
 }
 
-// take ends the i-th flight with an answer, and reports whether the answer can do that. Then it does not
-// use q any more.
-func (q *request) take(i int, a *transport.Answer) bool {
-	t, f := q.fetcher, q.flights[i]
-	unable := a.Status == wire.Status_OTHER_TYPE
-	if unable {
-		t.unable.add(q.peer, unableTime)
-		if a.Value != "" {
+// endFetch ends the i-th fetch with an answer, unless the answer says to ask another process. It reports whether it has.
+func (q *request) endFetch(i int, a *transport.Answer) bool {
+	m, ctx, c := q.path, q.Context, q.routes[i].call
+	r, key := store.Result{Peer: q.peer, CameAt: a.Came}, c.Key()
+	isUnable := a.Status == wire.Status_OTHER_TYPE
+	if isUnable {
+		if m.unable.add(q.peer, unableTime); a.Value != "" { // a stale value, which the peer cannot replace
 			a.Status = wire.Status_OK
 		}
 	}
-	out := outcome{peer: q.peer}
 	if a.Status != wire.Status_OK {
-		if out.err = t.cfg.Errors.Decode(a); out.err == nil {
+		if r.Err = m.cfg.Errors.Decode(a); r.Err == nil {
 			return false
 		}
 	}
-	if notFound := a.Status == wire.Status_NOT_FOUND; out.err == nil || notFound {
-		from := a.Came
-		if f.lag != nil { // the copy of a final item must not outlive it by the time that the answer took
-			from = f.lag.began
-		}
-		out.item = t.store.entries.newItem(a.Value, notFound, clock.After(from, min(a.TTL, t.cfg.MaxTTL)))
-		out.item.noStore = a.TTL <= 0 || t.cfg.CopyTTL < 0
-		out.item.asCopy(clock.After(a.Came, t.cfg.copyTTL()))
-	} else {
-		out.err = t.cfg.Errors.Peer(q.peer, f.key, out.err)
+	q.routes[i].call = nil
+	notFound := a.Status == wire.Status_NOT_FOUND
+	if r.Err != nil && !notFound {
+		r.Err = m.cfg.Errors.Peer(r.Peer, key, r.Err)
+		c.End(&r)
+		return true
 	}
-	q.flights[i] = nil
-	ctx, peer, key := q.Context, q.peer, f.key
-	f.shard.mu.Lock()
-	t.store.flights.endLocked(f, &out)
-	if unable { // it was a stale value, which the peer cannot replace
-		t.reload(ctx, peer, key)
+	if r.Entry = m.entryOfPeer(a.Value, notFound, c.TTLCountsFrom(a.Came), a.TTL); a.TTL <= 0 {
+		r.Entry.MakeTransient()
+	}
+	proof := store.FetchProof(c)
+	m.store.Accept(key, &r, &proof)
+	if isUnable {
+		m.reloadAtStandIn(ctx, key)
 	}
 	return true
 }
 
-// unserved returns the flights for which the next owner has to be asked. It ends those that
-// the peer has worked on for too long: another node's loader would be no faster.
-func (q *request) unserved() (left []*flight) {
-	t, peer, overdue := q.fetcher, q.peer, errors.Is(q.err, transport.ErrOverdue)
-	for _, f := range q.flights {
-		if f == nil {
+// unanswered returns the routes for which the next owner has to be asked, after the request has ended with err. If the peer has
+// worked on them for too long, it ends their fetches instead: another node's loader would be no faster.
+func (q *request) unanswered(err error) (routes []route) {
+	m, peer := q.path, q.peer
+	for _, r := range q.routes {
+		if r.call == nil {
 			continue
 		}
-		f.shard.peerErrors.Add(1)
-		if overdue {
-			t.store.flights.end(f, outcome{peer: peer, err: t.cfg.Errors.Peer(peer, f.key, context.DeadlineExceeded)})
+		m.counters.mine().peerErrors.Add(1)
+		if errors.Is(err, transport.ErrOverdue) {
+			r.call.End(&store.Result{Peer: peer, Err: m.cfg.Errors.Peer(peer, r.call.Key(), context.DeadlineExceeded)})
 			continue
 		}
-		left = append(left, f)
+		m.ownerFailed(&r, err, err == nil && m.unable.has(peer))
+		routes = append(routes, r)
 	}
-	return left
+	return routes
 }
 
-// wasUnable reports whether keys are left because the peer has another type of values.
-func (q *request) wasUnable() bool { return q.err == nil && q.fetcher.unable.has(q.peer) }
+// reloadAtStandIn has a stale value replaced that its owner cannot load, and does not wait for that.
+func (m *missPath) reloadAtStandIn(ctx context.Context, key string) {
+	current := m.store.Ring()
+	if !current.Stage.ServesMemory() {
+		return // this process would not keep the value
+	}
+	if c, isNew, _ := m.store.Join(key, store.How{Source: store.Fetch, Ring: current.Version}); isNew {
+		r := route{call: c, detour: &detour{ring: current}}
+		m.turnToStandIn(&r)
+		go func() { m.askOwnerOf(m.tracer.only(ctx), r, false) }() // the tracer is the user's code
+	}
+}
 
 // A timedRequest is a request that counts its duration.
 type timedRequest struct {
@@ -157,6 +194,6 @@ type timedRequest struct {
 }
 
 func (t *timedRequest) End(err error) {
-	t.fetcher.timer.add(time.Duration(clock.Now() - t.began))
+	t.path.counters.fetchDurations.add(time.Duration(clock.Now() - t.began))
 	t.request.End(err)
 }

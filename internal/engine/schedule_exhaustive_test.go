@@ -50,11 +50,11 @@ type search struct {
 
 // A branch is a place in a run.
 type branch struct {
-	steps  []step // possible steps
-	todo   []step // steps to be tried, the current one first
-	asleep []step // steps that need not be tried: they were, here or before
-	did    step   // the current step, with everything that it touched
-	before []bool // by branch: whether its step had to come before this one
+	steps  []trialStep // possible steps
+	todo   []trialStep // steps to be tried, the current one first
+	asleep []trialStep // steps that need not be tried: they were, here or before
+	did    trialStep   // the current step, with everything that it touched
+	before []bool      // by branch: whether its step had to come before this one
 }
 
 // maxSteps bounds a run (arbitrary: several times the length of a usual run).
@@ -93,7 +93,7 @@ func (x *search) all(t *testing.T, limit time.Duration) (wrong *trial) {
 func (x *search) run() *trial {
 	r := newTrial(x.scope)
 	defer r.stop()
-	var asleep []step
+	var asleep []trialStep
 	for depth := 0; len(r.problems) == 0; depth++ {
 		options := r.options()
 		if depth == len(x.path) {
@@ -109,7 +109,7 @@ func (x *search) run() *trial {
 			x.path = append(x.path, b)
 		}
 		b := x.path[depth]
-		if depth == maxSteps || !slices.EqualFunc(options, b.steps, func(o option, a step) bool { return o.same(a) }) {
+		if depth == maxSteps || !slices.EqualFunc(options, b.steps, func(o option, a trialStep) bool { return o.same(a) }) {
 			r.problem("the run does not end, or its possible steps have changed: %v, %v", b.steps, options)
 			break
 		}
@@ -117,19 +117,19 @@ func (x *search) run() *trial {
 		if depth == len(x.path)-1 {
 			x.findRaces(depth)
 		}
-		asleep = slices.DeleteFunc(slices.Clone(b.asleep), func(a step) bool { return x.full || !a.commutes(b.did) })
+		asleep = slices.DeleteFunc(slices.Clone(b.asleep), func(a trialStep) bool { return x.full || !a.commutes(b.did) })
 	}
 	x.runs++
 	x.longest = max(x.longest, len(x.path))
 	return r
 }
 
-func (x *search) newBranch(options []option, asleep []step) *branch {
+func (x *search) newBranch(options []option, asleep []trialStep) *branch {
 	b := &branch{asleep: asleep}
 	for _, o := range options {
-		b.steps = append(b.steps, o.step)
+		b.steps = append(b.steps, o.trialStep)
 		if !slices.ContainsFunc(asleep, o.same) && (x.full || len(b.todo) == 0) {
-			b.todo = append(b.todo, o.step)
+			b.todo = append(b.todo, o.trialStep)
 		}
 	}
 	return b
@@ -228,23 +228,23 @@ func (st start) after(o start) bool {
 func (all scopes) spoiled(t *testing.T) (more scopes) {
 	t.Helper()
 	for _, c := range all {
-		var found []step
+		var found []trialStep
 		x := &search{scope: c, each: func(r *trial) {
 			for of, named := range r.names {
 				m, ok := of.(*message)
-				if !ok || slices.ContainsFunc(found, func(a step) bool { return a.name == named }) {
+				if !ok || slices.ContainsFunc(found, func(a trialStep) bool { return a.name == named }) {
 					continue
 				}
-				found = append(found, step{name: named, verb: "lost"})
+				found = append(found, trialStep{name: named, verb: "lost"})
 				if m.only == nil {
-					found = append(found, step{name: named, verb: "late"})
+					found = append(found, trialStep{name: named, verb: "late"})
 				}
 			}
 		}}
 		if wrong := x.all(t, noLimit); wrong != nil || !x.complete {
 			t.Fatalf("%v: cannot find out which messages there are", c)
 		}
-		slices.SortFunc(found, func(a, b step) int { return strings.Compare(a.String(), b.String()) })
+		slices.SortFunc(found, func(a, b trialStep) int { return strings.Compare(a.String(), b.String()) })
 		for _, c.spoiled = range found {
 			more = append(more, c)
 		}
@@ -418,9 +418,9 @@ func TestOrdersOfMoreStepsKeepThePromises(t *testing.T) {
 // orders: TestMutationOfEachPartIsNoticed has it.
 func TestSearchNoticesSwitchedOffParts(t *testing.T) {
 	testflag.Slow(t)
-	lost := step{name: name{"invalidate", 1, 0, 1}, verb: "lost"}
+	lost := trialStep{name: name{"invalidate", 1, 0, 1}, verb: "lost"}
 	for what, c := range map[string]scope{
-		"flights are not superseded":             {fault: keepsFlights, starts: []start{{"Remove", 1}, {"Get", 2}}},
+		"calls are not superseded":               {fault: keepsCalls, starts: []start{{"Remove", 1}, {"Get", 2}}},
 		"a fetch has no minimum version":         {fault: sendsNoMinVersions, starts: []start{{"Remove", 1}, {"Get", 1}}, warm: only(0)},
 		"a request has no horizon":               {fault: sendsNoHorizon, starts: []start{{"Get", 1}}, missed: only(0), warm: 7},
 		"a lost message is not repeated":         {fault: sendsOnce, starts: []start{{"Remove", 1}, {"Get", 2}}, spoiled: lost},
@@ -464,7 +464,7 @@ func (x *search) order() string {
 
 func TestSearchTriesEveryDistinctOrder(t *testing.T) {
 	testflag.Slow(t)
-	late := step{name: name{"invalidate", 0, 2, 1}, verb: "late"}
+	late := trialStep{name: name{"invalidate", 0, 2, 1}, verb: "late"}
 	scopes := []scope{
 		{starts: []start{{"Set", 1}, {"Get", 2}}, warm: 7},
 		{starts: []start{{"Remove", 0}, {"Get", 2}}, warm: 7, spoiled: late}, // at the owner: a hint adds a sync, and too many orders

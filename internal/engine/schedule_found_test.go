@@ -161,36 +161,6 @@ func TestSetNamesTriedOwner(t *testing.T) {
 	})
 }
 
-// A value from another process's memory brings the ID of an invalidation. A fetch that began
-// before has an older value, which must not be stored beside it.
-func TestPeekedValueSupersedesOlderFetches(t *testing.T) {
-	directed(t, 3, func(t *testing.T, s *schedule, key string) {
-		c := s.processes[2].cache
-		var b started
-		fetch, err := c.Engine.join(t.Context(), key, &b)
-		if err != nil || fetch == nil || fetch.kind != fetchFlight {
-			t.Fatalf("join = %v, %v, want a fetch", fetch, err)
-		}
-		load, err := c.loader.join(key, 0, true, &started{})
-		if err != nil || load == nil {
-			t.Fatalf("joinLoad = %v, %v, want a load", load, err)
-		}
-		birth := invalidation.VersionVector{{Boot: 7, Seq: 1}}
-		it := c.fetcher.itemFrom([]byte("new"), 60_000, false)
-		if !c.store.flights.endPeeked(load, birth, outcome{item: it}) {
-			t.Fatal("the load cannot end with what was peeked at")
-		}
-		old := c.fetcher.itemFrom([]byte("old"), 60_000, false)
-		c.store.flights.end(fetch, outcome{item: old})
-		if c.store.invalidate(key, birth) {
-			t.Error("the invalidation is not applied")
-		}
-		if it, ok := c.Entries.fresh(key); !ok || it.bytes != "new" {
-			t.Errorf("memory has %q, %t, want what was peeked at", it.bytes, ok)
-		}
-	})
-}
-
 // away makes process 2 read keys, and pauses it for so long that the others declare it dead.
 func (s *schedule) away(t *testing.T, keys ...string) {
 	t.Helper()
@@ -324,8 +294,8 @@ func TestFenceStaysUpIfPeerDoesNotKnowUs(t *testing.T) {
 		if two.inv.Fence().IsUp() {
 			t.Error("the fence is still up a second after process 0 has learned of process 2")
 		}
-		if it, ok := two.cache.Entries.fresh(key); ok && it.bytes != "1" {
-			t.Errorf("memory has %q, which was removed", it.bytes)
+		if e, ok := two.cache.Store().Peek(key); ok && e.Bytes() != "1" {
+			t.Errorf("memory has %q, which was removed", e.Bytes())
 		}
 	})
 }
@@ -364,7 +334,7 @@ type fault int
 
 const (
 	sound              fault = iota // none is
-	keepsFlights                    // invalidations do not supersede flights
+	keepsCalls                      // invalidations do not supersede calls
 	sendsNoMinVersions              // fetches have no minimum version
 	keepsOneVersion                 // a tombstone has only its last ID
 	sendsNoHorizon                  // requests have no horizon
@@ -380,42 +350,14 @@ const (
 
 // harm applies a fault to the processes, between two steps.
 func (s *simulation) harm() {
-	switch s.fault {
-	case keepsFlights:
-		s.eachShard(func(p *process, sh *shard, key string) {
-			_, hash := p.cache.store.shards.locate(key)
-			for kind := range sh.flights.tables {
-				if f := sh.flights.tables[kind].find(hash, key); f != nil {
-					s.held[f], f.shared = p, true
-				}
-			}
-		})
-		for f, p := range s.held {
-			f.shard.mu.Lock()
-			if f.superseded && !f.ended && !p.dead.Load() && f.shard.flights.tables[f.kind].find(f.hash, f.key) == nil {
-				f.shard.flights.remove(f)
-				f.superseded = false
-				f.shard.flights.add(f)
-			}
-			f.shard.mu.Unlock()
-		}
-	case keepsOneVersion:
-		s.eachShard(func(_ *process, sh *shard, key string) {
-			if stone, ok := sh.tombstones.byKey[key]; ok {
-				stone.version = stone.version[len(stone.version)-1:]
-				sh.tombstones.byKey[key] = stone
-			}
-		})
-	}
-}
-
-func (s *simulation) eachShard(f func(p *process, sh *shard, key string)) {
 	for _, p := range s.processes {
 		for _, key := range scheduleKeys {
-			sh := p.cache.store.shards.of(key)
-			sh.mu.Lock()
-			f(p, sh, key)
-			sh.mu.Unlock()
+			switch s.fault {
+			case keepsCalls:
+				p.tamper.UndoSupersede(key)
+			case keepsOneVersion:
+				p.tamper.TruncateTombstone(key)
+			}
 		}
 	}
 }
@@ -425,7 +367,7 @@ func TestMutationOfEachPartIsNoticed(t *testing.T) {
 	// keepsAll takes too many schedules: TestSearchNoticesSwitchedOffParts has it.
 	slow := []fault{keepsOneVersion, sendsNoHorizon, sendsOnce, hashesAlike} // which take hundreds of schedules
 	for name, broken := range map[string]fault{
-		"flights are not superseded":             keepsFlights,
+		"calls are not superseded":               keepsCalls,
 		"a fetch has no minimum version":         sendsNoMinVersions,
 		"a tombstone has only its last ID":       keepsOneVersion,
 		"a request has no horizon":               sendsNoHorizon,

@@ -16,7 +16,9 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -34,6 +36,7 @@ type process struct {
 	inv    *invalidation.Protocol
 	caches *Caches
 	cache  *Cache
+	tamper *store.Tamperer // of the cache's store
 	ring   atomic.Pointer[ring.Ring]
 	life   context.Context
 	end    context.CancelCauseFunc
@@ -89,9 +92,10 @@ func newProcess(s *simulation, i int, boot uint64) *process {
 		cfg.Load = func(_ context.Context, keys []string) []Loaded { return []Loaded{p.load(keys[0])} }
 	}
 	if s.decodes {
-		cfg.Decode = func(bytes string) (Ref, error) { return Ref(&bytes), nil }
+		cfg.Decode = func(bytes string) (store.Ref, error) { return store.Ref(&bytes), nil }
 	}
 	p.cache = NewShared(&cfg, p.caches)
+	p.tamper = store.NewTamperer(p.cache.Store())
 	return p
 }
 
@@ -122,6 +126,14 @@ func (p *process) Counts(string, uint64) bool             { return true }
 func (p *process) Context() context.Context               { return p.life }
 func (p *process) Logger() *slog.Logger                   { return slog.New(slog.DiscardHandler) }
 func (p *process) ForgetTombstones(before int64)          { p.caches.Prune(before, p.Alive) }
+
+// State is that of a node. So it raises the fence if the process has paused and has not noticed that yet.
+func (p *process) State() lifecycle.State {
+	fence := p.inv.Fence()
+	return lifecycle.State{
+		Stage: p.ring.Load().Stage, Fenced: !fence.Open(clock.Now()), CutOff: fence.IsCutOff(), Bootstrapping: p.inv.Bootstrapping(),
+	}
+}
 
 // Departed implements the fault forgetsSyncedPeers. A peer that has left is no recipient, however
 // recently it has synced.
@@ -314,7 +326,7 @@ type result struct {
 // version returns the version of a value as it travels to a process.
 func (s *simulation) version(w *wire.VersionVector, to *process, key []byte) *wire.VersionVector {
 	if s.fault == ignoresVersions {
-		return to.cache.store.tombstones.version(string(key)).ToWire()
+		return to.cache.Store().Version(string(key)).ToWire()
 	}
 	return w
 }
@@ -439,7 +451,7 @@ func (p *process) load(key string) Loaded {
 		return Loaded{Err: ErrLeft}
 	}
 	<-l.done
-	return Loaded{Value: Value{Bytes: l.value}, Err: l.err}
+	return Loaded{Value: store.Value{Bytes: l.value}, Err: l.err}
 }
 
 // A message is delivered to the process that is at the slot by then.
@@ -464,7 +476,6 @@ type simulation struct {
 	// Only used by the schedule's goroutine.
 	bag   []*message
 	loads []*loading
-	held  map[*flight]*process // by a fault that keeps superseded flights
 
 	mu        sync.Mutex // guards the fields below
 	processes []*process // by slot
@@ -486,7 +497,6 @@ func newSimulation(seed uint64, broken fault) *simulation {
 		rng:     rand.New(rand.NewPCG(seed, 0)),
 		told:    make(map[string]bool),
 		answers: make(map[[2]*process]int64),
-		held:    make(map[*flight]*process),
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/testflag"
 )
 
@@ -261,13 +262,13 @@ func (s *schedule) invalidateUntil(ctx context.Context, p *process, what string,
 		var err error
 		switch what {
 		case "Remove":
-			err = p.cache.Invalidator.Remove(ctx, keys)
+			err = p.cache.Remove(ctx, keys)
 		case "Set":
-			err = p.cache.Invalidator.Set(ctx, keys[0], Value{Bytes: fmt.Sprint(op.n, "s")}, 0)
+			err = p.cache.Set(ctx, keys[0], store.Value{Bytes: fmt.Sprint(op.n, "s")}, 0)
 		case "RemovePrefix": // of a single key
-			err = p.cache.Invalidator.RemovePrefix(ctx, keys[0])
+			err = p.cache.RemovePrefix(ctx, keys[0])
 		default:
-			err = p.cache.Invalidator.RemovePrefix(ctx, "")
+			err = p.cache.RemovePrefix(ctx, "")
 		}
 		s.finish(op, err)
 	}()
@@ -405,10 +406,8 @@ func (s *schedule) checkQuiet() {
 		s.problem("%d Gets and %d calls have not returned", s.gets, s.calls)
 	}
 	for _, p := range s.processes {
-		flights := 0
-		p.cache.store.shards.each(func(sh *shard) { flights += len(sh.flights.all()) })
-		if flights > 0 {
-			s.problem("%d flights are left at %d", flights, p.slot)
+		if n := p.cache.Store().Calls(); n > 0 {
+			s.problem("%d in-flight calls are left at %d", n, p.slot)
 		}
 		if n := p.inv.Stats().Pending; n > 0 {
 			s.problem("%d deliveries are left at %d", n, p.slot)

@@ -32,7 +32,7 @@ type scope struct {
 	unlogged bool          // that Remove is in no log either
 	replicas int           // in addition to the owner
 	falling  bool          // the higher a process's number, the shorter the TTL of its entries; otherwise the longer
-	spoiled  step          // a message that is lost or late
+	spoiled  trialStep     // a message that is lost or late
 	wait     time.Duration // passes once; if it is shorter than invalidation.AckTimeout, only after a message was lost or late
 	fault    fault
 }
@@ -71,9 +71,9 @@ func (c scope) String() string {
 	return text
 }
 
-// A step has the same name in all orders. The n-th message of a kind from one process to another
+// A trialStep has the same name in all orders. The n-th message of a kind from one process to another
 // is the same message, whatever happens elsewhere.
-type step struct {
+type trialStep struct {
 	name name
 	verb string
 
@@ -85,14 +85,14 @@ type name struct {
 	from, to, n int
 }
 
-func (a step) String() string {
+func (a trialStep) String() string {
 	return fmt.Sprintf("%s %d from %d to %d: %s", a.name.kind, a.name.n, a.name.from, a.name.to, a.verb)
 }
 
-func (a step) same(b step) bool { return a.name == b.name && a.verb == b.verb }
+func (a trialStep) same(b trialStep) bool { return a.name == b.name && a.verb == b.verb }
 
 // commutes reports whether two possible steps have the same result in both orders.
-func (a step) commutes(b step) bool {
+func (a trialStep) commutes(b trialStep) bool {
 	return a.name != b.name && a.writes&(b.reads|b.writes) == 0 && b.writes&a.reads == 0
 }
 
@@ -114,7 +114,7 @@ func postOf(i int) touched   { return 1 << (maxProcesses + i) }
 
 // An option is a possible step.
 type option struct {
-	step
+	trialStep
 	take func()
 }
 
@@ -216,7 +216,7 @@ func (r *trial) options() (all []option) {
 		all = append(all, r.loadOf(l))
 	}
 	if c := r.scope; c.wait > 0 && !r.waited && (r.spoilt || c.wait >= invalidation.AckTimeout) {
-		all = append(all, option{step{name{kind: "time"}, "passes", 0, everything}, func() {
+		all = append(all, option{trialStep{name{kind: "time"}, "passes", 0, everything}, func() {
 			r.waited = true
 			r.sleep(c.wait)
 		}})
@@ -227,7 +227,7 @@ func (r *trial) options() (all []option) {
 func (r *trial) startOf(i int, st start) option {
 	p, key, next := r.processes[st.at], r.keys[0], (st.at+1)%len(r.processes)
 	begins := func(reads, writes touched, f func()) option {
-		return option{step{name{st.what, st.at, st.at, i + 1}, "begins", reads, writes}, func() {
+		return option{trialStep{name{st.what, st.at, st.at, i + 1}, "begins", reads, writes}, func() {
 			r.begun[i] = true
 			f()
 		}}
@@ -238,7 +238,7 @@ func (r *trial) startOf(i int, st start) option {
 	case "Turn": // it learns that the ring has all members
 		return begins(0, memoryOf(st.at), func() { p.see(r.everyone()) })
 	case "Push": // to the owner
-		return begins(0, memoryOf(st.at), func() { p.caches.Mover().Send(p.cache.Owner(key), p.cache.responder.part, key, handoff.Held) })
+		return begins(0, memoryOf(st.at), func() { p.caches.Mover().Send(p.cache.Owner(key), p.cache.own, key, handoff.Held) })
 	case "Compare": // with the next process
 		return begins(0, memoryOf(st.at), func() { p.syncWith(slotURL(next)) })
 	case "Forget": // the next process, which seems to be dead
@@ -268,7 +268,7 @@ func (r *trial) deliveryOf(m *message) option {
 		if m.only != nil {
 			asker = m.only
 		}
-		return option{step{named, spoiled.verb, 0, hears(m.kind, asker.slot)}, func() {
+		return option{trialStep{named, spoiled.verb, 0, hears(m.kind, asker.slot)}, func() {
 			r.spoilt = true
 			if spoiled.verb == "lost" {
 				r.takeOut(m)
@@ -283,7 +283,7 @@ func (r *trial) deliveryOf(m *message) option {
 	case m.kind == "sync": // which is a sign of life
 		writes |= postOf(m.to)
 	}
-	return option{step{named, "delivered", 0, writes}, func() {
+	return option{trialStep{named, "delivered", 0, writes}, func() {
 		r.takeOut(m)
 		r.pass(m)
 	}}
@@ -308,12 +308,12 @@ func (r *trial) takeOut(m *message) {
 func (r *trial) loadOf(l *loading) option {
 	named := r.name(l, "load", l.by.slot, l.by.slot)
 	if !l.read {
-		return option{step{named, "reads", calendar, 0}, func() {
+		return option{trialStep{named, "reads", calendar, 0}, func() {
 			l.read = true
 			l.value = strconv.Itoa(r.origin[l.key])
 		}}
 	}
-	return option{step{named, "returns", 0, memoryOf(l.by.slot)}, func() {
+	return option{trialStep{named, "returns", 0, memoryOf(l.by.slot)}, func() {
 		r.loads = slices.DeleteFunc(r.loads, func(o *loading) bool { return o == l })
 		close(l.done)
 	}}
@@ -327,17 +327,13 @@ func (r *trial) evenOut() {
 		if r.scope.falling {
 			life = time.Duration(5-i) * time.Hour
 		}
-		p.cache.Entries.update(r.keys[0], clock.Now(), func(it *item) {
-			if !it.copied {
-				it.expires = clock.After(clock.Now(), life)
-			}
-		})
+		p.tamper.SetExpiry(r.keys[0], clock.After(clock.Now(), life))
 	}
 }
 
 // take takes a step, and returns it with everything that it has touched.
-func (r *trial) take(o option) step {
-	r.note("%v", o.step)
+func (r *trial) take(o option) trialStep {
+	r.note("%v", o.trialStep)
 	ended := len(r.ops) - r.calls
 	o.take()
 	r.settle()
@@ -346,7 +342,7 @@ func (r *trial) take(o option) step {
 		o.reads |= calendar
 		o.writes |= promises
 	}
-	return o.step
+	return o.trialStep
 }
 
 // finish checks the end of a run: all calls have returned, and all processes know all

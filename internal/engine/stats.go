@@ -1,19 +1,76 @@
 package engine
 
-import "time"
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/stripe"
+)
 
 // Stats are the statistics of a cache. peercache.Stats documents the fields.
 type Stats struct {
-	Gets, Hits, CopyHits, StaleHits              int64
-	Loads, LoadErrors, Overloads, FallbackLoads  int64
-	PeerGets, PeerErrors, Served                 int64
-	HandoffHits, Hedges, HedgeWins, HandedOff    int64
-	StaleRejected, Superseded, LateInvalidations int64
-	Verified, Mismatches, Unstable               int64
-	Evictions, Expirations                       int64
-	Entries, Bytes, MaxBytes                     int64
-	RunningLoads, QueuedLoads, MaxLoads          int64
-	LoadDurations, FetchDurations                Histogram
+	store.Stats
+	Loads, LoadErrors, Overloads, FallbackLoads int64
+	PeerErrors, Served                          int64
+	HandoffHits, Hedges, HedgeWins, HandedOff   int64
+	StaleRejected, LateInvalidations            int64
+	Entries, Bytes, MaxBytes                    int64
+	RunningLoads, QueuedLoads, MaxLoads         int64
+	LoadDurations, FetchDurations               Histogram
+}
+
+// counters count what the paths of a cache do. The zero value is ready.
+type counters struct {
+	stripes                       [32]counterStripe // arbitrary: these paths take microseconds
+	loadDurations, fetchDurations durations
+}
+
+// A counterStripe has the counts of some goroutines. It takes two cache lines, because processors fetch them in pairs.
+type counterStripe struct {
+	loads, loadErrors, overloads, fallbackLoads atomic.Int64
+	peerErrors, served                          atomic.Int64
+	handoffHits, hedges, hedgeWins, handedOff   atomic.Int64
+	staleRejected, lateInvalidations            atomic.Int64
+
+	_ [32]byte
+}
+
+// mine returns the stripe of the calling goroutine.
+func (c *counters) mine() *counterStripe { return &c.stripes[stripe.OfGoroutine(len(c.stripes))] }
+
+func (c *counters) addTo(s *Stats) {
+	for i := range c.stripes { // all parts before their wholes, so that a part is never the greater
+		part := &c.stripes[i]
+		s.LoadErrors += part.loadErrors.Load()
+		s.PeerErrors += part.peerErrors.Load()
+		s.HedgeWins += part.hedgeWins.Load()
+	}
+	for i := range c.stripes {
+		whole := &c.stripes[i]
+		s.Loads += whole.loads.Load()
+		s.Overloads += whole.overloads.Load()
+		s.FallbackLoads += whole.fallbackLoads.Load()
+		s.Served += whole.served.Load()
+		s.HandoffHits += whole.handoffHits.Load()
+		s.Hedges += whole.hedges.Load()
+		s.HandedOff += whole.handedOff.Load()
+		s.StaleRejected += whole.staleRejected.Load()
+		s.LateInvalidations += whole.lateInvalidations.Load()
+	}
+	s.LoadDurations, s.FetchDurations = c.loadDurations.histogram(), c.fetchDurations.histogram()
+}
+
+// DurationBounds cover a fetch on a fast network and a load that takes as long as LoadTimeout. Each is
+// two to two and a half times the one before, so that an estimated percentile is as close as that.
+var DurationBounds = [...]time.Duration{
+	100 * time.Microsecond, 250 * time.Microsecond, 500 * time.Microsecond,
+	time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond,
+	10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond,
+	100 * time.Millisecond, 250 * time.Millisecond, 500 * time.Millisecond,
+	time.Second, 2500 * time.Millisecond, 5 * time.Second,
+	10 * time.Second,
 }
 
 // A Histogram has the fields of a peercache.Histogram, so that one converts to the other.
@@ -22,31 +79,24 @@ type Histogram struct {
 	Sum    time.Duration
 }
 
-func (s *Stats) add(c *counters) {
-	s.StaleHits += c.staleHits.Load()
-	s.LoadErrors += c.loadErrors.Load() // a part before its whole, so that it is never the greater
-	s.Loads += c.loads.Load()
-	s.Overloads += c.overloads.Load()
-	s.FallbackLoads += c.fallbackLoads.Load()
-	s.PeerErrors += c.peerErrors.Load()
-	s.PeerGets += c.peerGets.Load()
-	s.Served += c.served.Load()
-	s.HandoffHits += c.handoffHits.Load()
-	s.HedgeWins += c.hedgeWins.Load()
-	s.Hedges += c.hedges.Load()
-	s.HandedOff += c.handedOff.Load()
-	s.StaleRejected += c.staleRejected.Load()
-	s.Superseded += c.superseded.Load()
-	s.LateInvalidations += c.lateInvalidations.Load()
+// durations is a Histogram that is safe for concurrent use. It is for calls that take microseconds at least, because all
+// processors write to the same cache lines.
+type durations struct {
+	counts [len(DurationBounds) + 1]atomic.Int64
+	sum    atomic.Int64
 }
 
-// addGets is called after add, so that Hits includes all StaleHits.
-func (s *Stats) addGets(gets getCounters) {
-	for i := range gets {
-		s.Hits += gets[i].entryHits.Load()
-		s.CopyHits += gets[i].copyHits.Load()
-		s.Gets += gets[i].misses.Load()
+func (ds *durations) add(d time.Duration) {
+	i, _ := slices.BinarySearch(DurationBounds[:], d)
+	ds.sum.Add(int64(d))
+	ds.counts[i].Add(1)
+}
+
+func (ds *durations) histogram() Histogram {
+	var h Histogram
+	for i := range ds.counts {
+		h.Counts[i] = ds.counts[i].Load()
 	}
-	s.Hits += s.CopyHits
-	s.Gets += s.Hits
+	h.Sum = time.Duration(ds.sum.Load())
+	return h
 }

@@ -2,8 +2,10 @@ package engine
 
 import (
 	"context"
+	"iter"
 	"slices"
 
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -60,24 +62,22 @@ func newTracer(cfg *Config) *tracer {
 	return &tracer{cfg.Tracer, cfg.Name}
 }
 
-// startGet begins the span of a Get that waits for flights. begun are those that it starts itself.
-func (t *tracer) startGet(ctx context.Context, flights map[string]*flight, begun *started) (context.Context, func(error)) {
+// startGet begins the span of a Get that waits for calls: those that it has started, and those of others that it has joined.
+func (t *tracer) startGet(ctx context.Context, started, joined []*store.Call) (context.Context, func(error)) {
 	s := Span{Operation: SpanGet, Cache: t.cache}
-	var own []*flight
-	isNew := begun.set()
-	for _, f := range flights {
-		s.Keys = append(s.Keys, f.key) // not the caller's string: a span outlives the Get
-		if isNew[f] {
-			own = append(own, f)
-		} else if other := f.trace.Load(); other != nil && s.Shared == nil {
-			s.Shared = *other
+	for _, c := range slices.Concat(started, joined) {
+		s.Keys = append(s.Keys, c.Key()) // not the caller's string: a span outlives the Get
+	}
+	for _, c := range joined {
+		if s.Shared == nil {
+			s.Shared = c.Trace()
 		}
 	}
 	slices.Sort(s.Keys)
 	ctx, end := t.Start(ctx, s)
 	if trace := t.Inject(ctx); trace != nil {
-		for _, f := range own {
-			f.trace.Store(&trace)
+		for _, c := range started {
+			c.SetTrace(trace)
 		}
 	}
 	return ctx, end
@@ -107,18 +107,18 @@ func (t *tracer) startServe(q *transport.Get) (_ context.Context, end func(error
 	return t.Start(t.Extract(context.Background(), q.Trace), Span{Operation: SpanServe, Cache: t.cache, Keys: keys})
 }
 
-// startLoad begins the span of a call of the loader. end takes its outcomes, nil if it has panicked.
-func (t *tracer) startLoad(ctx context.Context, keys []string) (_ context.Context, end func([]outcome)) {
+// startLoad begins the span of a call of the loader. end takes its results, nil if it has panicked.
+func (t *tracer) startLoad(ctx context.Context, keys []string) (_ context.Context, end func([]store.Result)) {
 	if ctx.Value(untracedKey{}) != nil {
-		return ctx, func([]outcome) {}
+		return ctx, func([]store.Result) {}
 	}
 	ctx, endSpan := t.Start(ctx, Span{Operation: SpanLoad, Cache: t.cache, Keys: keys})
-	return ctx, func(outs []outcome) {
-		if outs == nil {
+	return ctx, func(results []store.Result) {
+		if results == nil {
 			endSpan(panickedError{})
 			return
 		}
-		endSpan(firstFailure(slices.Values(outs)))
+		endSpan(firstFailure(slices.Values(results)))
 	}
 }
 
@@ -134,3 +134,13 @@ func (t *tracer) only(ctx context.Context) context.Context {
 }
 
 func untraced() context.Context { return context.WithValue(context.Background(), untracedKey{}, true) }
+
+// firstFailure returns the failure of one of the results, nil if none has failed.
+func firstFailure(results iter.Seq[store.Result]) error {
+	for r := range results {
+		if err := r.Failure(); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -185,6 +185,14 @@ func (f *Fence) Doubts(loaded Epoch) bool {
 	return f.cutOff.Load() && f.Epoch()-loaded >= trustedEpochs
 }
 
+// Older returns the older one of two epochs.
+func (f *Fence) Older(a, b Epoch) Epoch {
+	if now := f.Epoch(); now-a < now-b {
+		return b
+	}
+	return a
+}
+
 // Reprieve returns the epoch for a doubted value whose reload has failed. It delays the next reload by some seconds, and
 // by longer if the callers have waited for this one until it timed out.
 func (f *Fence) Reprieve(timedOut bool) Epoch {

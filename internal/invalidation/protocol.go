@@ -141,6 +141,14 @@ func New(env Environment, url string, boot uint64) *Protocol {
 	return p
 }
 
+// NewStandalone returns the protocol of a process that never has a peer. It has applied no invalidation, and its fence is
+// always down. It has no Environment, so it must not be started, and must not draw or apply invalidations.
+func NewStandalone() *Protocol {
+	p := New(struct{ Environment }{}, "", 0)
+	p.BootstrapAlone()
+	return p
+}
+
 // UseRegistry notes that the members do not come from gossip but from a registry. That may drop a process
 // which still serves. So a process syncs every second, and is sent invalidations for as long as it does.
 // Call it before SetMembers.

@@ -17,6 +17,9 @@
 //
 // The rule behind the table: a process serves its own callers from memory only if every Remove in the cluster reaches
 // it.
+//
+// A process usually goes through Active (alone), Joining, Active, Leaving, Draining and Left. The last member of a cluster
+// goes from Leaving through Stopping to LeftLast.
 package lifecycle
 
 // A Stage is where a process stands in its life in a cluster.
@@ -35,7 +38,7 @@ const (
 	Leaving
 
 	// Draining is the stage of a leaving process that is no longer a member. It goes on answering peers that have not
-	// heard of that yet.
+	// heard of that yet, for 2 seconds at most after its leave is announced.
 	Draining
 
 	// Stopping is the stage of the last member from when it stops answering peers until its goroutines have ended. Its
@@ -74,13 +77,15 @@ func (s Stage) SharesCaches() bool { return s != LeftLast && s != Standalone }
 func (s Stage) KeepsFullTTL() bool { return s != LeftLast }
 
 // HasBegunToLeave reports whether Leave was called.
-func (s Stage) HasBegunToLeave() bool { return s == Leaving || s == Draining || s.HasLeft() }
+func (s Stage) HasBegunToLeave() bool {
+	return s == Leaving || s == Draining || s.HasStoppedAnswering()
+}
 
 // HasGivenUpKeys reports whether the process has begun to leave, and the other members own its keys for good.
 func (s Stage) HasGivenUpKeys() bool { return s == Draining || s == Left }
 
-// HasLeft reports whether the process has stopped answering peers for good.
-func (s Stage) HasLeft() bool { return s == Stopping || s == Left || s == LeftLast }
+// HasStoppedAnswering reports whether the process has stopped answering peers for good.
+func (s Stage) HasStoppedAnswering() bool { return s == Stopping || s == Left || s == LeftLast }
 
 // An Event is something that may move a process to another stage.
 type Event uint8
@@ -96,8 +101,8 @@ const (
 	// LeaveCalled means that the program has called Leave.
 	LeaveCalled
 
-	// Stopped means that the process has stopped answering peers.
-	Stopped
+	// StoppedAnswering means that the process has stopped answering peers.
+	StoppedAnswering
 
 	// Finished means that gossip and all other goroutines that the process ran as a member have ended.
 	Finished
@@ -107,8 +112,8 @@ const (
 var transitions = map[Stage]map[Event]Stage{
 	Active:   {Excluded: Joining, LeaveCalled: Leaving},
 	Joining:  {Included: Active, LeaveCalled: Draining},
-	Leaving:  {Excluded: Draining, Stopped: Stopping},
-	Draining: {Stopped: Left},
+	Leaving:  {Excluded: Draining, StoppedAnswering: Stopping},
+	Draining: {StoppedAnswering: Left},
 	Stopping: {Excluded: Left, Finished: LeftLast},
 }
 

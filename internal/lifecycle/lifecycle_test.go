@@ -8,7 +8,7 @@ import (
 var allStages = []Stage{Active, Joining, Leaving, Draining, Stopping, Left, LeftLast, Standalone}
 
 func TestEventsLeadToTheseStages(t *testing.T) {
-	events := [...]Event{Excluded, Included, LeaveCalled, Stopped, Finished}
+	events := [...]Event{Excluded, Included, LeaveCalled, StoppedAnswering, Finished}
 	table := map[Stage][len(events)]Stage{
 		Active:     {Joining, Active, Leaving, Active, Active},
 		Joining:    {Joining, Active, Draining, Joining, Joining},
@@ -31,7 +31,7 @@ func TestEventsLeadToTheseStages(t *testing.T) {
 func TestNoEventUndoesLeave(t *testing.T) {
 	for from, byEvent := range transitions {
 		for _, to := range byEvent {
-			if from.HasBegunToLeave() && !to.HasBegunToLeave() || from.HasGivenUpKeys() && !to.HasGivenUpKeys() || from.HasLeft() && !to.HasLeft() {
+			if from.HasBegunToLeave() && !to.HasBegunToLeave() || from.HasGivenUpKeys() && !to.HasGivenUpKeys() || from.HasStoppedAnswering() && !to.HasStoppedAnswering() {
 				t.Errorf("%v leads back to %v", from, to)
 			}
 		}
@@ -43,13 +43,13 @@ func TestPropertiesHoldInTheseStages(t *testing.T) {
 		holds func(Stage) bool
 		want  []Stage
 	}{
-		"ServesMemory":    {Stage.ServesMemory, []Stage{Active, Leaving, Stopping, LeftLast, Standalone}},
-		"IsMember":        {Stage.IsMember, []Stage{Active, Leaving, Stopping}},
-		"SharesCaches":    {Stage.SharesCaches, []Stage{Active, Joining, Leaving, Draining, Stopping, Left}},
-		"KeepsFullTTL":    {Stage.KeepsFullTTL, []Stage{Active, Joining, Leaving, Draining, Stopping, Left, Standalone}},
-		"HasBegunToLeave": {Stage.HasBegunToLeave, []Stage{Leaving, Draining, Stopping, Left, LeftLast}},
-		"HasGivenUpKeys":  {Stage.HasGivenUpKeys, []Stage{Draining, Left}},
-		"HasLeft":         {Stage.HasLeft, []Stage{Stopping, Left, LeftLast}},
+		"ServesMemory":        {Stage.ServesMemory, []Stage{Active, Leaving, Stopping, LeftLast, Standalone}},
+		"IsMember":            {Stage.IsMember, []Stage{Active, Leaving, Stopping}},
+		"SharesCaches":        {Stage.SharesCaches, []Stage{Active, Joining, Leaving, Draining, Stopping, Left}},
+		"KeepsFullTTL":        {Stage.KeepsFullTTL, []Stage{Active, Joining, Leaving, Draining, Stopping, Left, Standalone}},
+		"HasBegunToLeave":     {Stage.HasBegunToLeave, []Stage{Leaving, Draining, Stopping, Left, LeftLast}},
+		"HasGivenUpKeys":      {Stage.HasGivenUpKeys, []Stage{Draining, Left}},
+		"HasStoppedAnswering": {Stage.HasStoppedAnswering, []Stage{Stopping, Left, LeftLast}},
 	} {
 		got := slices.DeleteFunc(slices.Clone(allStages), func(s Stage) bool { return !test.holds(s) })
 		if !slices.Equal(got, test.want) {

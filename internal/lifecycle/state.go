@@ -38,7 +38,7 @@ const (
 
 // Refusal returns the status with which a process in this state refuses a request, or wire.Status_OK if it serves it.
 //
-//	            Active  Leaving   Joining    Draining   HasLeft          in any stage
+//	            Active  Leaving   Joining    Draining   later stages     in any stage
 //	Hello       serves  serves    serves     serves     DRAINING         YieldsURL: BUSY
 //	Get, Peek   serves  serves    serves(1)  serves(1)  (2)              Fenced: BEHIND (3)
 //	Set         serves  serves    serves     serves     (2)              Fenced: BEHIND
@@ -48,21 +48,24 @@ const (
 // (1) A process that is no member may have missed invalidations. It can still answer a member, because the request of a
 // member names the invalidations that must have been applied. It answers NOT_OWNER to a peer that is no member either.
 //
-// (2) In the stages Stopping, Left and LeftLast the process has closed its connections and accepts no new one, so no such
+// (2) In the stages Stopping, Left and LeftLast the process has closed its connections and refuses every Hello, so no such
 // request arrives. A request that was under way is answered as in the stage before: Draining for Left, otherwise Leaving.
 //
 // (3) A Get first waits a moment for the fence to go down.
 //
+// The words in capitals are statuses on the wire. DRAINING means "I am leaving or have left", and is not tied to the stage
+// Draining.
+//
 // If both the stage and a condition of the last column refuse a request, BUSY for YieldsURL comes first, and BEHIND last.
 //
-// A request that is served may still be declined for reasons of its key. In particular, a process loads a key for a Get,
-// and stores it for a Set, only if the key is its own in the current ring or in one of the last minute. Otherwise it
-// answers NOT_OWNER.
+// A request that the state allows may still be declined, by internal/engine/answer.go. A Get, Peek or Set gets BEHIND if this
+// process lacks invalidations that the peer relies on. And a process loads a key for a Get, and stores it for a Set, only if the
+// key is its own in the current ring or in one of the last minute. Otherwise it answers NOT_OWNER.
 func (s State) Refusal(req Request, peerIsMember bool) wire.Status {
 	switch isRead := req == Get || req == Peek; {
 	case (req == Hello || req == Invalidate) && s.YieldsURL:
 		return wire.Status_BUSY
-	case req == Hello && s.Stage.HasLeft():
+	case req == Hello && s.Stage.HasStoppedAnswering():
 		return wire.Status_DRAINING
 	case req == Hello || req == Invalidate:
 		return wire.Status_OK

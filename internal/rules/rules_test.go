@@ -35,18 +35,24 @@ var mayImport = map[string]string{
 	"internal/lifecycle":    "internal/wire",
 	"internal/ring":         "consistenthash internal/clock internal/lifecycle internal/tables",
 	"internal/handoff":      "consistenthash internal/address internal/clock internal/invalidation internal/lifecycle internal/ring internal/transport internal/wire",
-	"internal/engine":       "consistenthash lru internal/clock internal/handoff internal/invalidation internal/lifecycle internal/report internal/ring internal/transport internal/wire",
-	"status":                ". internal/report",
-	"bench/internal/user":   "internal/codec", // its test checks the size of an encoding, which the API does not tell
+	"internal/stripe":       "",
+	"internal/admission":    "internal/clock",
+	"internal/store":        "consistenthash lru internal/clock internal/invalidation internal/lifecycle internal/ring internal/stripe",
+	"internal/verify":       "internal/clock internal/report internal/store",
+	"internal/engine": "consistenthash internal/admission internal/clock internal/handoff internal/invalidation internal/lifecycle internal/report " +
+		"internal/ring internal/store internal/stripe internal/transport internal/wire",
+	"status":              ". internal/report",
+	"bench/internal/user": "internal/codec", // its test checks the size of an encoding, which the API does not tell
 }
 
-// testsMayImport lists what the tests of a package may import besides. These tests run clusters, which are
-// quicker if they share tables.
+// testsMayImport lists what the tests of a package may import besides. Most of these tests run clusters, which are
+// quicker if they share tables. Those of verify make a store.
 var testsMayImport = map[string]string{
 	"blob":              "internal/tables",
 	"cachetest":         "internal/tables",
 	"compat/groupcache": "internal/tables",
 	"status":            "cachetest internal/clustertest",
+	"internal/verify":   "internal/invalidation internal/ring",
 }
 
 // dependencies lists the modules that go.mod requires directly, each with its reason and a

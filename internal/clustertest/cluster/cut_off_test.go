@@ -279,3 +279,25 @@ func TestProcessWithoutGossipNoticesThatItIsCutOff(t *testing.T) {
 		})
 	}
 }
+
+// Each level is loaded just before the process would stop trusting the level below it.
+func TestCutOffProcessReloadsWhatIsMadeOfOldValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := clustertest.NewCluster(t, 3), new(countingOrigin)
+		users := cachetest.Caches(c, "users", origin.load, nil)
+		pages := make([]*peercache.Cache[int64], len(users))
+		for i := range pages {
+			pages[i] = peercache.New("pages", peercache.TTL(time.Hour, users[i].Get), &peercache.Options{Node: c.Node(i)})
+		}
+		c.Partition([]int{0})
+		time.Sleep(time.Minute)
+		keys := []string{"a", "b"}
+		wantVersion(t, users[0], keys, 0)
+		origin.version.Add(1)
+		time.Sleep(7 * time.Second)
+		wantVersion(t, pages[0], keys, 0) // the process still trusts the users
+		time.Sleep(4 * time.Second)
+		wantVersion(t, users[0], keys, 1)
+		wantVersion(t, pages[0], keys, 1)
+	})
+}

@@ -46,7 +46,7 @@ func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
 				if err != nil && !errors.Is(err, peercache.ErrPartial) {
 					t.Fatal(err)
 				}
-				// Promises 4, 5 and 7 of the checker: the call binds its own node from now on.
+				// Promises 7 and 9: even a partial call has taken effect in its own process.
 				l.wantLatest(t, node, caches[node], key)
 			}
 			readAll()

@@ -1,0 +1,216 @@
+package engine
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// ask returns a session's answer to a request that needs no load.
+func ask(s *Session, q transport.Get, key string) transport.Answer {
+	var r recordedReply
+	q.Cache, q.Keys = []byte("c"), [][]byte{[]byte(key)}
+	s.Get(&q, &r)
+	return r.answers[0]
+}
+
+// Hits is a shortcut: each answer that it gives must be that of the long way.
+func TestHitsAnswersOnlyPlainValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(cfg *Config) { cfg.StaleFor, cfg.CopyTTL = time.Minute, time.Hour })
+		s, memory, ring := p.session(p, nil), p.cache.Store(), p.ring.Load().Version
+		value := func(bytes string, ttl time.Duration) func(string) {
+			return func(key string) { plant(p.cache, key, bytes, ttl) }
+		}
+		reloaded := func(ttl, last time.Duration) func(string) {
+			return func(key string) {
+				e := valueFor(memory, "v", ttl)
+				e.RefreshAhead(last)
+				memory.SetLocally(key, e)
+			}
+		}
+		fetched := func(ago, ttl time.Duration) func(string) {
+			return func(key string) {
+				fetch := startCall(t, p.cache, key, store.How{Source: store.Fetch, Ring: ring})
+				memory.Accept(key, &store.Result{Entry: *valueFor(memory, "c", ttl), CameAt: in(-ago)}, new(store.FetchProof(fetch)))
+			}
+		}
+		cases := []struct {
+			key   string
+			plant func(key string)
+			hit   bool
+		}{
+			{"value", value("v", time.Hour), true},
+			{"empty", value("", time.Hour), true},
+			{"copy", fetched(0, 2*time.Hour), true},
+			{"reloaded later", reloaded(time.Hour, time.Second), true},
+			{"reloaded now", reloaded(time.Second, 2*time.Second), false},
+			{"without a whole millisecond", value("v", time.Microsecond), false},
+			{"stale", value("v", -time.Second), false},
+			{"stale after a failure", func(key string) {
+				plant(p.cache, key, "v", -time.Second)
+				memory.PostponeReload(key)
+			}, false},
+			{"expired copy", fetched(time.Hour, time.Hour), false},
+			{"not found", func(key string) { memory.SetLocally(key, new(store.NewNotFound(in(time.Hour)))) }, false},
+			{"of another ring", func(key string) {
+				load := startCall(t, p.cache, key, store.How{Source: store.Load, Ring: ring - 1, Own: true})
+				load.End(&store.Result{Entry: *valueFor(memory, "v", time.Hour)})
+			}, false},
+			{"large", value(strings.Repeat("v", wire.LargeValue+1), time.Hour), false},
+			{"missing", value("", -time.Hour), false},
+		}
+		var keys []string
+		for _, c := range cases {
+			c.plant(c.key)
+			keys = append(keys, c.key)
+		}
+		if got := memory.Len(); got < len(cases)-1 {
+			t.Fatalf("the store has %d entries, want one for each case but the missing one", got)
+		}
+		answers := make([]transport.Answer, len(keys))
+		s.Hits("c", 0, keys, answers)
+		if st := p.cache.Stats(); st.Served != 4 || st.Gets != 0 {
+			t.Errorf("%d keys are served and %d Gets counted, want 4 and 0", st.Served, st.Gets)
+		}
+		for i, c := range cases {
+			var want transport.Answer
+			if c.hit {
+				want = ask(s, transport.Get{}, c.key)
+			}
+			if !cmp.Equal(answers[i], want) || c.hit != (want.TTL > 0) {
+				t.Errorf("%s: the answer is %.40v, want %.40v", c.key, answers[i], want)
+			}
+		}
+	})
+}
+
+// A record that Hits leaves to Get must not be used twice: two uses let an entry into the main queue.
+func TestHitsUsesOnlyWhatItAnswers(t *testing.T) {
+	p := newLoneProcess(t, func(*Config) {})
+	s := p.session(p, nil)
+	plant(p.cache, "value", "", time.Hour)
+	p.cache.Store().SetLocally("not found", new(store.NewNotFound(in(time.Hour))))
+	for range 10_000 {
+		s.Hits("c", 0, []string{"value", "not found"}, make([]transport.Answer, 2))
+	}
+	if hot := p.cache.Store().HotKeys(2); len(hot) != 1 || hot[0].Key != "value" {
+		t.Errorf("the keys that were used are %v, want only the value's", hot)
+	}
+}
+
+func TestHitsLeavesDoubtfulSessionsToGet(t *testing.T) {
+	for name, change := range map[string]func(*Session, *process){
+		"":              func(*Session, *process) {},
+		"behind":        func(s *Session, _ *process) { s.behind = true },
+		"after a pause": func(_ *Session, p *process) { p.runsUntil(clock.Now() - 1) },
+		"a non-member":  func(_ *Session, p *process) { p.ring.Store(p.ring.Load().InStage(lifecycle.Joining, clock.Now())) },
+		"another type":  func(_ *Session, p *process) { p.cache.cfg.Fingerprint++ },
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newLoneProcess(t, func(*Config) {})
+			s, answers := p.session(p, nil), make([]transport.Answer, 1)
+			s.Hits("c", 0, []string{"k"}, answers) // the session remembers the cache
+			change(s, p)
+			plant(p.cache, "k", "", time.Hour)
+			s.Hits("c", 0, []string{"k"}, answers)
+			if got, want := answers[0].TTL > 0, name == ""; got != want {
+				t.Errorf("answered: %t, want %t", got, want)
+			}
+		})
+	}
+	// Nothing can be planted in a closed store. But Close cancels the loads before it drops the entries.
+	t.Run("a closed cache", func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		s, answers := p.session(p, nil), make([]transport.Answer, 1)
+		s.Hits("c", 0, []string{"k"}, answers) // the session remembers the cache
+		plant(p.cache, "k", "", time.Hour)
+		held := false
+		startCall(t, p.cache, "other", store.How{Source: store.Load}).BeginLoad(func() {
+			held = p.cache.Store().Has("k")
+			s.Hits("c", 0, []string{"k"}, answers)
+		})
+		p.cache.Close()
+		if answered := answers[0].TTL > 0; answered || !held {
+			t.Errorf("answered: %t, with the entry in memory: %t, want false and true", answered, held)
+		}
+	})
+}
+
+// Earlier releases ask for memory by a Get: for hot keys, and with Stale for a Lookup.
+func TestGetForMemoryOnlyIsStillAnswered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(cfg *Config) { cfg.StaleFor = time.Minute })
+		fresh := valueFor(p.cache.Store(), "v", time.Hour)
+		fresh.RefreshAhead(2 * time.Hour)
+		p.cache.Store().SetLocally("fresh", fresh)
+		plant(p.cache, "stale", "v", -time.Second)
+		none := transport.Answer{Status: wire.Status_NOT_OWNER}
+		for _, c := range []struct {
+			key   string
+			stale bool
+			want  transport.Answer
+		}{
+			{"fresh", true, transport.Answer{Value: "v", TTL: time.Hour}},
+			{"stale", true, transport.Answer{Value: "v"}},
+			{"stale", false, none},
+			{"missing", true, none},
+		} {
+			if got := ask(p.session(p, nil), transport.Get{CachedOnly: true, Stale: c.stale}, c.key); !cmp.Equal(got, c.want) {
+				t.Errorf("%s, also stale: %t: the answer is %+v, want %+v", c.key, c.stale, got, c.want)
+			}
+		}
+		if synctest.Wait(); p.cache.Stats().Loads > 0 {
+			t.Error("a request for memory has started a load")
+		}
+	})
+}
+
+// The clock moves between two readings, which it does not in a bubble. Each round waits for the moment at which a
+// reload becomes due.
+func TestGuestLeavesReloadToThePeer(t *testing.T) {
+	p := newLoneProcess(t, func(cfg *Config) { cfg.StaleFor = time.Hour })
+	g, s := p.cache.guests.admit(1), p.session(p, nil)
+	p.cache.guests.makeRoom(g, 1000)
+	for range 10 {
+		e := valueFor(g.store, "v", 0)
+		e.RefreshAhead(-10 * time.Millisecond) // after the expiry: PostponeReload would make each round ten times as long
+		g.store.SetLocally("k", e)
+		for a := (transport.Answer{}); a.Status != wire.Status_OTHER_TYPE; {
+			if a = ask(s, transport.Get{Fingerprint: 1}, "k"); a.Value != "v" || a.TTL != 0 {
+				t.Fatalf("the answer is %+v, want the stale value", a)
+			}
+		}
+	}
+	if s := p.cache.Stats(); s.Loads+s.RunningLoads > 0 {
+		t.Error("a guest has started a load")
+	}
+}
+
+func TestSetIsRefusedWhileOwnerIsBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		refused := func(when string, horizon invalidation.VersionVector) {
+			t.Helper()
+			set := &wire.Set{Key: []byte("k"), Value: []byte("v"), TtlMs: 60_000}
+			resp := p.serve(&wire.Request{Cache: "c", Horizon: horizon.ToWire(), Op: &wire.Request_Set{Set: set}}, p)
+			if resp.GetStatus() != wire.Status_BEHIND {
+				t.Errorf("%s: status %v, want BEHIND", when, resp.GetStatus())
+			}
+		}
+		refused("with a horizon that is not applied", invalidation.VersionVector{{Boot: 7, Seq: 1}})
+		p.runsUntil(clock.Now() - 1)
+		p.inv.Fence().Open(clock.Now())
+		refused("after a pause", nil)
+	})
+}

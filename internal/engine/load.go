@@ -1,0 +1,224 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/internal/admission"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+const (
+	// refreshShare is the last part of its TTL in which a hot entry is reloaded. The origin then gets at most a ninth more loads.
+	refreshShare = 10 // one tenth
+
+	// errorOverhead is the memory of an error beside its text: that of two wrappers (arbitrary).
+	errorOverhead = 64
+)
+
+// A loader calls the user's function for loads, ends them with its results, and decides how long these are kept.
+type loader struct {
+	*namedStore
+	tracer    *tracer // nil if nothing is traced
+	admission *admission.Controller
+}
+
+func newLoader(n *namedStore) *loader {
+	l := &loader{namedStore: n, tracer: newTracer(n.cfg)}
+	l.admission = admission.New(admission.Config{
+		MaxLoads: n.cfg.MaxLoads, IsBatch: n.cfg.Batch, MaxBatch: n.cfg.MaxBatch, LoadTimeout: n.cfg.LoadTimeout,
+		Run: l.run, Refuse: l.refuse, StandsIn: n.standsIn,
+		Merge: func(earlier, later admission.Load) { callOf(earlier).Lead(callOf(later)) },
+	})
+	return l
+}
+
+// callOf returns the call that start has passed to the admission as a load.
+func callOf(load admission.Load) *store.Call { return load.(*store.Call) }
+
+// start runs new loads, and does not wait for them. They get the values of ctx, but do not end with it.
+func (l *loader) start(ctx context.Context, loads []*store.Call) {
+	if len(loads) == 0 {
+		return
+	}
+	b := admission.NewBatch(context.WithoutCancel(ctx), len(loads), false)
+	for _, load := range loads {
+		b.Add(load)
+	}
+	l.admission.Submit(b)
+}
+
+// startWithoutValues is start for loads that get none of the values of ctx but the trace.
+func (l *loader) startWithoutValues(ctx context.Context, loads []*store.Call) {
+	l.start(l.tracer.only(ctx), loads)
+}
+
+// busy returns how many calls of the loader have a permit, and how many keys wait for one.
+func (l *loader) busy() (running, queued int) { return l.admission.Busy() }
+
+// refuse ends loads that the admission does not let run.
+func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
+	var err error
+	switch why {
+	case admission.Overloaded:
+		err = fmt.Errorf("%w: cache %s has reached MaxLoads (%d) and its queue is full or slow", ErrOverloaded, l.cfg.Name, l.cfg.MaxLoads)
+	case admission.KeyHangs:
+		err = fmt.Errorf("peercache: %d loads of the key still run after LoadTimeout (%v): the loader of cache %s must return when its context ends: %w",
+			admission.LoadsPerKey, l.cfg.LoadTimeout, l.cfg.Name, context.DeadlineExceeded)
+	}
+	for _, load := range loads {
+		callOf(load).End(&store.Result{Err: err, Counter: &l.counters.mine().overloads})
+	}
+}
+
+// run calls the user's function for a batch that has a permit. At LoadTimeout the loads end, whether or not the function respects
+// its context. A later result is dropped, and the batch keeps its permit until the function returns.
+//
+// The goroutine is new, and to grow its stack would double the time of a quick load. So the functions with large frames have
+// returned before the entries are stored, and results are passed by pointer.
+func (l *loader) run(b *admission.Batch) {
+	defer l.admission.Done(b)
+	c, cancel := l.newLoaderCall(b)
+	defer cancel()
+	keys, ok := l.begin(c, cancel)
+	if !ok {
+		return // the cache was closed while the loads were queued
+	}
+	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOut(b) }) // context.AfterFunc costs five allocations
+	start := clock.Now()
+	var results []store.Result // nil until the function has returned
+	defer func() {             // also when it panics or ends the goroutine
+		l.counters.loadDurations.add(time.Duration(clock.Now() - start))
+		overdue.Stop()
+		if results == nil {
+			results = l.resultsOfPanic(recover(), len(keys))
+		}
+		for i, load := range b.Loads() {
+			l.end(callOf(load), &results[i])
+		}
+	}()
+	results = l.call(c, keys, start)
+}
+
+// begin tells the loads of a call that they begin, and returns their keys. It returns false if they have ended.
+func (l *loader) begin(c *loaderCall, cancel func()) ([]string, bool) {
+	c.isChanged = l.cfg.OriginLag > 0 && !l.store.Ring().Stage.ServesMemory() // such a process hears of no change
+	keys := make([]string, len(c.batch.Loads()))
+	for i, load := range c.batch.Loads() {
+		isChanged, ok := callOf(load).BeginLoad(cancel)
+		if !ok {
+			return nil, false
+		}
+		keys[i], c.isChanged = load.Key(), c.isChanged || isChanged
+	}
+	l.counters.mine().loads.Add(int64(len(keys)))
+	return keys, true
+}
+
+// call returns the results of the user's function, which is called at start.
+func (l *loader) call(c *loaderCall, keys []string, start int64) (results []store.Result) {
+	ctx := c.ctx
+	if l.tracer != nil {
+		var endSpan func([]store.Result)
+		ctx, endSpan = l.tracer.startLoad(ctx, keys)
+		defer func() { endSpan(results) }()
+	}
+	made := make([]store.Result, len(keys))
+	for i, loaded := range l.cfg.Load(ctx, keys) {
+		l.makeResult(&made[i], loaded, start) // which calls methods of the user's errors, and may panic
+		c.inputs.Limit(callOf(c.batch.Loads()[i]), &made[i])
+	}
+	return made
+}
+
+// timeOut ends the loads of a batch at LoadTimeout.
+func (l *loader) timeOut(b *admission.Batch) {
+	l.admission.Overdue(b) // first: the callers may try again at once
+	err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", l.cfg.LoadTimeout, context.DeadlineExceeded)
+	for _, load := range b.Loads() {
+		l.end(callOf(load), &store.Result{Err: err, ErrorSize: l.sizeIfRemembered(err)})
+	}
+}
+
+// end ends a load that has begun, and tells the other holders of its key of the result.
+func (l *loader) end(load *store.Call, r *store.Result) {
+	hasFailed := r.Failure() != nil
+	if hasFailed {
+		r.Counter = &l.counters.mine().loadErrors
+	}
+	if load.End(r) && !hasFailed && !load.Verifies() {
+		l.replicate(load.Key(), load.ReplacesEntry())
+	}
+}
+
+// resultsOfPanic returns the results for n keys of a function that has panicked with v, or has ended its goroutine if v is nil. A
+// node also logs the stack, because that is not sent to the peers that asked.
+func (l *loader) resultsOfPanic(v any, n int) []store.Result {
+	if v == nil {
+		v = store.ErrGoexit
+	}
+	stack := debug.Stack()
+	l.cluster.Logger().Error("peercache: loader panicked", "cache", l.cfg.Name, "panic", fmt.Sprint(v), "stack", string(stack))
+	return slices.Repeat([]store.Result{{Err: l.cfg.Errors.Panic(v, stack)}}, n)
+}
+
+// makeResult sets r to the result of a load that began at start, with how long it is kept.
+func (l *loader) makeResult(r *store.Result, loaded Loaded, start int64) {
+	at := clock.Now()
+	switch r.Err = loaded.Err; {
+	case loaded.Err == nil:
+		ttl := l.cfg.jitteredTTL(loaded.TTL)
+		if r.Entry = l.store.NewEntry(loaded.Value, clock.After(at, ttl)); loaded.TTL < 0 {
+			r.Entry.MakeTransient()
+		}
+		if last := ttl / refreshShare; l.cfg.StaleFor > 0 && time.Duration(at-start) < last { // a slower reload would come too late
+			r.Entry.RefreshAhead(last)
+		}
+	case errors.Is(loaded.Err, store.ErrNotFound):
+		r.Entry = l.entryOfNotFound(loaded, at)
+	case !errors.Is(loaded.Err, ErrOverloaded):
+		if loaded.Err == store.ErrClosed { //nolint:errorlint // itself, of another cache: this one is open
+			r.Err = fmt.Errorf("peercache: the loader of cache %s used a closed cache: %w", l.cfg.Name, store.ErrClosed)
+		}
+		r.ErrorSize = l.sizeIfRemembered(r.Err)
+	}
+}
+
+// entryOfNotFound returns the entry of a key of which the loader has said at a time that it has no value.
+func (l *loader) entryOfNotFound(loaded Loaded, at int64) store.Entry {
+	if loaded.TTL == 0 {
+		loaded.TTL = l.cfg.NotFoundTTL
+	}
+	expiresAt := clock.After(at, l.cfg.jitteredTTL(loaded.TTL))
+	if loaded.TTL > 0 && loaded.Err != store.ErrNotFound { //nolint:errorlint // itself, which says no more than the entry's kind
+		size, description := sizeOfError(loaded.Err), ""
+		if l.store.Ring().Stage != lifecycle.Standalone {
+			description = l.cfg.Errors.Describe(loaded.Err)
+		}
+		return store.NewNotFoundWith(loaded.Err, size, description, expiresAt)
+	}
+	e := store.NewNotFound(expiresAt)
+	if loaded.TTL <= 0 {
+		e.MakeTransient()
+	}
+	return e
+}
+
+// sizeIfRemembered returns what an error is charged while it is remembered, 0 if the cache remembers no errors.
+func (l *loader) sizeIfRemembered(err error) uint32 {
+	if l.cfg.ErrorTTL <= 0 {
+		return 0
+	}
+	return sizeOfError(err)
+}
+
+func sizeOfError(err error) uint32 {
+	return uint32(min(len(fmt.Sprint(err)), wire.MaxValue)) + errorOverhead
+}

@@ -1,0 +1,69 @@
+package engine
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+const (
+	// unableTime is how long a process remembers that a peer has another type, from its last such answer
+	// on. If the peer is replaced, gossip says so earlier, and SetPeers does not.
+	unableTime = 30 * time.Second
+
+	// noCacheTime is the same for a peer that has no such cache. It may have just started, and be about
+	// to make it.
+	noCacheTime = time.Second
+)
+
+// unablePeers are the peers that cannot load the keys of a cache: they have another type of values in it, or no such
+// cache. The zero value is ready.
+type unablePeers struct {
+	mu    sync.Mutex       // guards until
+	until map[string]int64 // by URL
+}
+
+// note adds a peer if the error of a request to it shows that it is unable, and reports whether it does.
+func (s *unablePeers) note(peer string, err error) bool {
+	refused, _ := errors.AsType[*wire.RefusedError](err)
+	switch {
+	case refused == nil:
+		return false
+	case refused.Status == wire.Status_OTHER_TYPE:
+		s.add(peer, unableTime)
+	case refused.Status == wire.Status_UNKNOWN_CACHE:
+		s.add(peer, noCacheTime)
+	default:
+		return false
+	}
+	return true
+}
+
+func (s *unablePeers) add(peer string, d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.until == nil {
+		s.until = make(map[string]int64)
+	}
+	s.until[peer] = clock.After(clock.Now(), d)
+}
+
+func (s *unablePeers) has(peer string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	until, known := s.until[peer]
+	if known && until <= clock.Now() {
+		delete(s.until, peer)
+		return false
+	}
+	return known
+}
+
+func (s *unablePeers) remove(peer string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.until, peer)
+}

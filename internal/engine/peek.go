@@ -1,0 +1,212 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A Peek asks a peer for the entries in its memory, and causes no load there. A load asks the previous owners of its key in
+// this way, a hedged request asks a replica, and Lookup asks the owner. This file has both sides.
+
+const (
+	// peekTimeout bounds how long a load waits for previous owners, in addition to the way there and back. They answer within a
+	// millisecond, or are busy.
+	peekTimeout = 50 * time.Millisecond
+
+	// peekedOwners is how many previous owners are asked for a key, both at once.
+	peekedOwners = 2
+
+	// maxPeekBytes bounds the answer to a Peek. Entries beyond it are loaded.
+	maxPeekBytes = 8 << 20
+)
+
+// peekAll asks peers for the entries of calls, all at the same time, and ends the calls for which a peer has one.
+func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
+	type found struct {
+		calls   []*store.Call
+		answers []*wire.Answer
+	}
+	results := make(chan found)
+	waiting := 0
+	now := clock.Now()
+	for peer, calls := range byPeer {
+		until := clock.After(now, peekTimeout+n.cluster.RoundTrip(peer))
+		for chunk := range slices.Chunk(calls, wire.MaxKeys) {
+			peek := &wire.Peek{Keys: make([][]byte, len(chunk))}
+			for i, c := range chunk {
+				peek.Keys[i] = wire.Bytes(c.Key())
+			}
+			if n.cluster.Go(func() {
+				answers, _ := n.peek(n.cluster.Lifetime(), peer, peek, until) // after an error the keys are loaded or fetched
+				results <- found{chunk, answers}
+			}) {
+				waiting++
+			}
+		}
+	}
+	for range waiting {
+		r := <-results
+		for _, a := range r.answers {
+			n.endWithPeeked(r.calls[a.GetIndex()], a)
+		}
+	}
+}
+
+// endWithPeeked ends a call with a peer's entry, unless that is stale or outdated.
+func (n *namedStore) endWithPeeked(c *store.Call, a *wire.Answer) {
+	if a.GetTtlMs() == 0 {
+		return
+	}
+	r := store.Result{Entry: n.entryOfPeek(a), CameAt: clock.Now(), Counter: &n.counters.mine().hedgeWins}
+	if c.IsLoad() {
+		r.Counter = &n.counters.mine().handoffHits
+	}
+	proof := store.PeekProof(c, invalidation.ParseVersionVector(a.GetVersion()))
+	if n.store.Accept(c.Key(), &r, &proof) == store.Accepted && c.IsLoad() {
+		n.replicate(c.Key(), false)
+	}
+}
+
+func (n *namedStore) entryOfPeek(a *wire.Answer) store.Entry {
+	return n.entryOfPeer(wire.String(a.GetValue()), a.GetStatus() == wire.Status_NOT_FOUND, clock.Now(), wire.Duration(a.GetTtlMs()))
+}
+
+// lookUp returns the entry of a key from this process's memory, or from the owner's if this process has only a copy or nothing.
+// The entry may be stale. It starts no load, and stores nothing.
+func (m *missPath) lookUp(ctx context.Context, key string) (e store.Entry, ok bool, err error) {
+	if err := wire.CheckKey(key); err != nil {
+		return e, false, err
+	}
+	if err := ctx.Err(); err != nil {
+		return e, false, err
+	}
+	if m.store.IsClosed() {
+		return e, false, store.ErrClosed
+	}
+	m.waitForFence(ctx)
+	r := m.refreshRing(ctx)
+	if r.Stage.ServesMemory() {
+		e, _, ok = m.store.Look(key, clock.Now())
+	}
+	owner := r.Owner(m.Hash(key))
+	if ok && !e.IsCopy() || owner == ring.NoOwner || r.IsSelf(owner) {
+		return e, ok, nil
+	}
+	ctx, stop := m.untilClose(ctx)
+	defer stop()
+	theirs, found, err := m.lookUpAt(ctx, owner, key)
+	if m.store.IsClosed() {
+		return store.Entry{}, false, store.ErrClosed
+	}
+	if !found && ctx.Err() == nil {
+		if e, ok := m.store.Peek(key); ok { // again: the copy may have expired meanwhile
+			return e, true, nil
+		}
+	}
+	return theirs, found, err
+}
+
+// lookUpAt returns the entry of a key in the memory of its owner.
+func (n *namedStore) lookUpAt(ctx context.Context, owner, key string) (e store.Entry, ok bool, err error) {
+	required, keyBytes := n.store.Version(key), []byte(key)
+	peek := &wire.Peek{Keys: [][]byte{keyBytes}, Stale: true, Applied: required.ToWire()}
+	answers, err := n.peek(ctx, owner, peek, clock.After(clock.Now(), fetchMargin))
+	_, refused := errors.AsType[*wire.RefusedError](err)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return e, false, ctx.Err()
+	case err != nil && !refused:
+		return e, false, n.cfg.Errors.Peer(owner, string(keyBytes), err)
+	case len(answers) == 0:
+		return e, false, nil
+	}
+	r := store.Result{Entry: n.entryOfPeek(answers[0])}
+	r.Entry.MakeTransient()
+	proof := store.LookupProof(required, invalidation.ParseVersionVector(answers[0].GetVersion()))
+	return r.Entry, n.store.Accept(wire.String(keyBytes), &r, &proof) == store.Accepted, nil
+}
+
+// peek returns the entries that a peer has, with their indexes in the request. It asks for large values in a request of their
+// own, so that they do not delay the others.
+func (n *namedStore) peek(ctx context.Context, peer string, peek *wire.Peek, until int64) (entries []*wire.Answer, err error) {
+	start := clock.Now()
+	resp, err := n.request(ctx, peer, &wire.Request{Op: &wire.Request_Peek{Peek: peek}}, time.Duration(until-start))
+	took := ceilMs(clock.Now() - start) // the peer may have read the TTLs at any time since
+	large := &wire.Peek{Large: true, Stale: peek.GetStale(), Applied: peek.GetApplied()}
+	var indexes []uint32 // of the keys of large
+	for _, a := range resp.GetAnswers() {
+		if int64(a.GetIndex()) >= int64(len(peek.GetKeys())) || len(a.GetValue()) > wire.MaxValue ||
+			len(a.GetVersion().GetBoots()) > invalidation.MaxVersions {
+			continue
+		}
+		switch a.GetStatus() {
+		case wire.Status_OK, wire.Status_NOT_FOUND:
+			a.TtlMs -= min(a.GetTtlMs(), took)
+			entries = append(entries, a)
+		case wire.Status_LARGE:
+			large.Keys, indexes = append(large.Keys, peek.GetKeys()[a.GetIndex()]), append(indexes, a.GetIndex())
+		}
+	}
+	if len(indexes) == 0 || peek.GetLarge() {
+		return entries, err
+	}
+	start = clock.Now()
+	more, err := n.peek(ctx, peer, large, until)
+	for _, a := range entries { // which have waited for the large ones
+		a.TtlMs -= min(a.GetTtlMs(), ceilMs(clock.Now()-start))
+	}
+	for _, a := range more {
+		a.Index = indexes[a.GetIndex()]
+	}
+	return append(entries, more...), err
+}
+
+// ceilMs returns nanoseconds as milliseconds, rounded up: an entry must not outlive that of its sender.
+func ceilMs(ns int64) uint64 {
+	return uint64((max(ns, 0) + int64(time.Millisecond) - 1) / int64(time.Millisecond))
+}
+
+// answerPeek answers a peer with the entries in memory that are no copies.
+func (n *namedStore) answerPeek(peek *wire.Peek) *wire.Response {
+	if len(peek.GetKeys()) > wire.MaxKeys || len(peek.GetApplied().GetBoots()) > invalidation.MaxVersions {
+		return &wire.Response{Status: wire.Status_BAD_REQUEST}
+	}
+	// If this process has applied all that a Lookup names, its entries are newer than that, even if their tombstones are pruned.
+	required := invalidation.ParseVersionVector(peek.GetApplied())
+	hasRequired := required != nil && n.cluster.Protocol().AppliedAll(required)
+	resp, size := new(wire.Response), 0
+	for i, key := range peek.GetKeys() {
+		exported, ok := n.store.Export(wire.String(key))
+		if !ok || exported.Entry.IsCopy() {
+			continue
+		}
+		entry := toWire(key, &exported)
+		if (exported.Stale || entry.GetTtlMs() == 0) && !peek.GetStale() {
+			continue
+		}
+		if len(entry.GetValue()) > wire.LargeValue && !peek.GetLarge() {
+			resp.Answers = append(resp.Answers, &wire.Answer{Index: uint32(i), Status: wire.Status_LARGE})
+			continue
+		}
+		if size += len(entry.GetValue()); size > maxPeekBytes && len(resp.GetAnswers()) > 0 {
+			break
+		}
+		a := &wire.Answer{Index: uint32(i), Value: entry.GetValue(), TtlMs: entry.GetTtlMs(), Version: entry.GetVersion()}
+		if hasRequired {
+			a.Version = peek.GetApplied()
+		}
+		if entry.GetNotFound() {
+			a.Status = wire.Status_NOT_FOUND
+		}
+		resp.Answers = append(resp.Answers, a)
+	}
+	return resp
+}

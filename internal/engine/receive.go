@@ -1,0 +1,111 @@
+package engine
+
+import (
+	"math"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// This file checks the Sets and pushes of peers, and passes their values to the store. The store decides whether they are outdated.
+
+// receiveSet stores the value of a peer's Set if this process is in the key's preference list. If it has applied the Set's
+// invalidation now, it returns that too.
+func (n *namedStore) receiveSet(set *wire.Set, peer string) (_ *wire.Response, applied *invalidation.Invalidation) {
+	p, key, id := n.cluster.Protocol(), wire.String(set.GetKey()), invalidation.ID{Boot: set.GetBoot(), Seq: set.GetSeq()}
+	begun, err := invalidation.ParseBegun(set.GetBegun())
+	switch {
+	case err != nil || wire.CheckKey(key) != nil || wire.CheckValue(len(set.GetValue())) != nil || id.Seq == 0:
+		return &wire.Response{Status: wire.Status_BAD_REQUEST}, nil
+	case !n.isPreferred(n.store.Ring(), key, clock.Now()):
+		return &wire.Response{Status: wire.Status_NOT_OWNER}, nil
+	case !p.Believes(id, peer):
+		return &wire.Response{Status: wire.Status_BEHIND}, nil
+	case p.Applied(id):
+		return new(wire.Response), nil
+	}
+	n.makeRoomInGuest(store.EntryOverhead + len(key) + len(set.GetValue()))
+	v := &setValue{
+		invalidation: invalidation.NewInvalidation(id, n.cfg.Name, []string{key}),
+		value:        store.Value{Bytes: wire.String(set.GetValue())},
+		ttl:          wire.Duration(set.GetTtlMs()),
+	}
+	limit := &begun
+	if set.GetBegun() == nil { // earlier releases send none
+		limit = nil
+	}
+	if begunHere := n.storeSet(v, limit); begunHere != nil {
+		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: begunHere.ToWire()}}, nil
+	}
+	return new(wire.Response), v.invalidation
+}
+
+// receivePush stores the entries that a peer pushes, and passes on those of which this process is no holder. refusal is the
+// status with which the state of the process refuses pushes, or wire.Status_OK.
+func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Response {
+	senderApplied, err := invalidation.ParseSummary(push.GetApplied())
+	switch {
+	case err != nil || len(push.GetEntries()) > wire.MaxKeys:
+		return &wire.Response{Status: wire.Status_BAD_REQUEST}
+	case refusal != wire.Status_OK && refusal != wire.Status_BEHIND:
+		return &wire.Response{Status: refusal}
+	}
+	n.mover.PeerLeftBehind(push.GetLeftBehind())
+	keys, bytes := make([]string, len(push.GetEntries())), 0
+	for i, entry := range push.GetEntries() {
+		keys[i] = wire.String(entry.GetKey())
+		bytes += store.EntryOverhead + len(entry.GetKey()) + len(entry.GetValue())
+	}
+	proofs, coversHorizon := n.store.PushProofs(keys, senderApplied)
+	if refusal == wire.Status_BEHIND || !coversHorizon {
+		// The watermarks tell the sender of which processes its next attempt has to name the invalidations.
+		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: n.cluster.Protocol().Watermarks().ToWire()}}
+	}
+	n.makeRoomInGuest(bytes)
+	// When the sender read the TTLs, by this process's clock, or earlier: see wire.Push.
+	readAt := min(clock.After(int64(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
+	receipt := new(wire.Receipt)
+	for i, entry := range push.GetEntries() {
+		switch key := keys[i]; {
+		case wire.CheckKey(key) != nil || wire.CheckValue(len(entry.GetValue())) != nil ||
+			len(entry.GetVersion().GetBoots()) > invalidation.MaxVersions:
+		case push.GetHoldersOnly() && !n.mover.Holds(n, key):
+			receipt.Declined = append(receipt.Declined, uint32(i))
+		case entry.GetTtlMs() == 0:
+			n.store.Forget(key) // the sender's last load has left no entry
+		case !n.receiveEntry(entry, proofs[i], readAt):
+			receipt.Dropped++
+		}
+	}
+	return &wire.Response{Mark: uint64(clock.Now()), Receipt: receipt}
+}
+
+// receiveEntry stores a pushed entry whose TTL counts from readAt, unless it is outdated. It returns false if there is no room.
+func (n *namedStore) receiveEntry(entry *wire.Entry, proof store.Proof, readAt int64) bool {
+	key := wire.String(entry.GetKey())
+	r := store.Result{Entry: n.entryOfPeer(wire.String(entry.GetValue()), entry.GetNotFound(), readAt, wire.Duration(entry.GetTtlMs()))}
+	proof = proof.OfEntry(invalidation.ParseVersionVector(entry.GetVersion()), int(min(entry.GetHeat(), math.MaxInt16))-1)
+	verdict := n.store.Accept(key, &r, &proof)
+	if verdict == store.Outdated {
+		n.counters.mine().staleRejected.Add(1)
+	}
+	switch {
+	case verdict == store.NoRoom:
+		return false
+	case !n.mover.Holds(n, key): // asked only now: if the ring has just changed, its sweep may have passed the key
+		n.store.Entrust(key)
+		n.mover.PassOn(n, key)
+	case verdict == store.Accepted && entry.GetHolders() != 0:
+		n.mover.Spread(n, entry)
+	}
+	return true
+}
+
+// makeRoomInGuest raises the limit of a guest's store, for entries of so many bytes.
+func (n *namedStore) makeRoomInGuest(bytes int) {
+	if n.guest != nil {
+		n.guest.makeRoom(bytes)
+	}
+}

@@ -1,0 +1,61 @@
+package engine
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A tombstone is pruned between two looks of the receiver: at the horizon, and at the tombstone.
+func TestPushDuringPruneBringsNothingBack(t *testing.T) {
+	p := newLoneProcess(t, func(*Config) {})
+	for seq := uint64(1); seq <= 1000 && !t.Failed(); seq++ {
+		push := &wire.Push{Applied: invalidation.VersionVector{{Boot: 7, Seq: seq - 1}}.ToWire(), Mark: uint64(clock.Now())}
+		for i := range 50 {
+			push.Entries = append(push.Entries, &wire.Entry{Key: fmt.Append(nil, seq, "-", i), TtlMs: 60_000})
+		}
+		removed := string(push.GetEntries()[49].GetKey())
+		p.inv.Apply(invalidation.NewInvalidation(invalidation.ID{Boot: 7, Seq: seq}, "c", []string{removed}))
+		var pruned sync.WaitGroup
+		pruned.Go(func() { p.cache.Store().PruneTombstones(clock.Never) })
+		p.cache.own.receivePush(push, wire.Status_OK)
+		pruned.Wait()
+		if _, held := p.cache.Peek(removed); held {
+			t.Errorf("after %d rounds, a push has brought a removed entry back", seq)
+		}
+	}
+}
+
+// The owner has pruned the tombstone of a Remove that was called after the Set had returned.
+func TestSetThatIsOlderThanHorizonIsRefused(t *testing.T) {
+	p := newLoneProcess(t, func(*Config) {})
+	p.inv.Apply(invalidation.NewInvalidation(invalidation.ID{Boot: 7, Seq: 1}, "c", []string{"k"}))
+	p.cache.Store().PruneTombstones(clock.Never)
+	set := &wire.Set{Boot: 8, Seq: 1, Key: []byte("k"), Begun: invalidation.VersionVector{{Boot: 8, Seq: 1}}.ToWire()}
+	for _, want := range []wire.Status{wire.Status_BEHIND, wire.Status_OK} {
+		resp, _ := p.cache.own.receiveSet(set, "")
+		if _, held := p.cache.Peek("k"); resp.GetStatus() != want || held != (want == wire.Status_OK) {
+			t.Fatalf("the status is %v, and the value is held: %t, want %v", resp.GetStatus(), held, want)
+		}
+		set.Begun = resp.GetSync().GetApplied() // as a Set does whose caller still waits
+	}
+}
+
+// The sender has applied a Remove so long ago that its entries no longer name it.
+func TestReplicaThatLearnedLateAcceptsEntries(t *testing.T) {
+	p := newLoneProcess(t, func(*Config) {})
+	p.inv.Apply(invalidation.NewInvalidation(invalidation.ID{Boot: 7, Seq: 2}, "c", []string{"k"}))
+	for applied, want := range []bool{false, false, true} {
+		p.cache.own.receivePush(&wire.Push{
+			Applied: invalidation.VersionVector{{Boot: 7, Seq: uint64(applied)}}.ToWire(), Mark: uint64(clock.Now()),
+			Entries: []*wire.Entry{{Key: []byte("k"), TtlMs: 3_600_000}},
+		}, wire.Status_OK)
+		if _, held := p.cache.Peek("k"); held != want {
+			t.Errorf("the sender has applied %d of 2 invalidations, and its entry is held: %t, want %t", applied, held, want)
+		}
+	}
+}

@@ -1,0 +1,51 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// errNoPeers is the result of a request in a cache without a node. Its ring has no peer, so that none is made.
+var errNoPeers = errors.New("peercache: the cache has no node")
+
+// A standalone is the [Cluster] of a cache without a node: one process that owns all keys, has no peers, and logs nothing.
+type standalone struct {
+	rings    atomic.Pointer[ring.Ring]
+	protocol *invalidation.Protocol
+}
+
+func newStandalone() *standalone {
+	s := &standalone{protocol: invalidation.NewStandalone()}
+	s.rings.Store(ring.Standalone())
+	return s
+}
+
+func (s *standalone) Rings() *atomic.Pointer[ring.Ring]  { return &s.rings }
+func (s *standalone) Refresh(context.Context) *ring.Ring { return s.rings.Load() }
+func (s *standalone) Protocol() *invalidation.Protocol   { return s.protocol }
+func (*standalone) State() lifecycle.State               { return lifecycle.State{Stage: lifecycle.Standalone} }
+func (*standalone) Lifetime() context.Context            { return context.Background() }
+func (*standalone) Logger() *slog.Logger                 { return slog.New(slog.DiscardHandler) }
+func (*standalone) ExpectJoin()                          {}
+func (*standalone) Healthy(string) bool                  { return false }
+func (*standalone) Admit(string) bool                    { return false }
+func (*standalone) RoundTrip(string) time.Duration       { return 0 }
+func (*standalone) Ask(_ string, q *transport.Query)     { q.Asker.End(errNoPeers) }
+
+func (*standalone) Request(context.Context, string, *wire.Request) (*wire.Response, error) {
+	return nil, errNoPeers
+}
+
+func (*standalone) Go(f func()) bool {
+	go f()
+	return true
+}

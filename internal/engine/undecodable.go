@@ -1,0 +1,56 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/peercache/peercache/internal/store"
+)
+
+// Another process may have serialized a value in a way that this one cannot decode. Only a Codec of the user's can cause that,
+// because values of different types are kept apart. Such a key is then loaded here. Other processes are not asked again, because
+// they have the same bytes.
+
+// maxReloads is how often that is tried. The first load may be one that ends with an entry from a previous owner's memory.
+const maxReloads = 2
+
+// replaceUndecodable returns the value of a key whose entry could not be decoded because of cause.
+func (m *missPath) replaceUndecodable(ctx context.Context, key string, cause error) (v store.Value, _ error) {
+	for range maxReloads {
+		r := m.loadUndecodable(ctx, []string{key}, cause)[key]
+		if err := r.ErrForCaller(); err != nil {
+			return store.Value{}, err
+		}
+		if v, cause = m.store.Value(key, &r.Entry); cause == nil {
+			break
+		}
+	}
+	return v, cause
+}
+
+// loadUndecodable loads keys in this process, and returns their results.
+func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause error) map[string]store.Result {
+	if len(keys) == 0 {
+		return nil
+	}
+	if m.codecWarnings.Allow() {
+		m.cluster.Logger().Warn("peercache: cannot decode a peer's value: use the same codec on all nodes, or a new cache name",
+			"cache", m.cfg.Name, "err", cause)
+	}
+	results, calls := make(map[string]store.Result, len(keys)), make(map[string]*store.Call)
+	var newLoads []*store.Call
+	r, how := m.store.Ring(), m.howToJoin(loaderCallOf(ctx).outerLoads(), true)
+	for _, key := range keys {
+		how.Ring, how.Own = r.Version, r.Stage.KeepsFullTTL() && r.IsSelf(r.Owner(m.Hash(key)))
+		load, isNew, err := m.joinLoadHere(key, how)
+		if err != nil {
+			results[key] = store.Result{Err: err}
+			continue
+		}
+		if calls[key] = load; isNew {
+			newLoads = append(newLoads, load)
+		}
+	}
+	m.loader.start(ctx, newLoads)
+	awaitAll(ctx, calls, results)
+	return results
+}

@@ -1,0 +1,92 @@
+package engine
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A writePath runs Set, Remove, RemovePrefix and Clear. Each draws an invalidation, applies it in this process, and makes all other
+// processes apply it (package invalidation). If some do not acknowledge it in time, the error is an
+// [*invalidation.UnacknowledgedError]. A cache that no other process shares changes only its store.
+//
+// The caller has checked the keys.
+type writePath struct {
+	*namedStore
+	notifier *notifier
+}
+
+func (w *writePath) remove(ctx context.Context, keys []string) error {
+	if w.store.IsClosed() {
+		return store.ErrClosed
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	if !w.prepareForPeers(ctx) {
+		for chunk := range slices.Chunk(keys, wire.MaxKeys) { // so that other calls wait for no more keys than that
+			w.store.RemoveLocally(chunk)
+		}
+		w.notifier.notify(keys, "")
+		return nil
+	}
+	p := w.cluster.Protocol()
+	recipients, deadline := p.Recipients(), ackDeadline()
+	var list []*invalidation.Invalidation
+	for chunk := range slices.Chunk(keys, wire.MaxKeys) {
+		i := p.Draw(w.cfg.Name, chunk)
+		p.Apply(i)
+		list = append(list, i)
+	}
+	return p.Publish(ctx, recipients, list, deadline)
+}
+
+func (w *writePath) removePrefix(ctx context.Context, prefix string) error {
+	if w.store.IsClosed() {
+		return store.ErrClosed
+	}
+	if !w.prepareForPeers(ctx) {
+		w.store.RemovePrefixLocally(prefix)
+		w.notifier.notify(nil, prefix)
+		return nil
+	}
+	p := w.cluster.Protocol()
+	recipients, deadline := p.Recipients(), ackDeadline()
+	i := p.Draw(w.cfg.Name, nil)
+	i.Prefix = strings.Clone(prefix)
+	p.Apply(i)
+	return p.Publish(ctx, recipients, []*invalidation.Invalidation{i}, deadline)
+}
+
+func (w *writePath) set(ctx context.Context, key string, value store.Value, ttl time.Duration) error {
+	if w.store.IsClosed() {
+		return store.ErrClosed
+	}
+	if w.prepareForPeers(ctx) {
+		return w.setInCluster(ctx, key, value, ttl)
+	}
+	e := w.store.NewEntry(value, clock.After(clock.Now(), w.cfg.jitteredTTL(ttl)))
+	w.store.SetLocally(key, &e)
+	if w.cfg.OnInvalidate != nil { // otherwise a Set allocates nothing
+		w.notifier.notify([]string{key}, "")
+	}
+	return nil
+}
+
+// prepareForPeers reports whether other processes may share the cache. If so, it makes sure that this process knows the members.
+func (w *writePath) prepareForPeers(ctx context.Context) bool {
+	if !w.store.Ring().Stage.SharesCaches() {
+		return false
+	}
+	w.cluster.ExpectJoin()
+	w.cluster.Refresh(ctx)
+	return true
+}
+
+func ackDeadline() int64 { return clock.After(clock.Now(), invalidation.AckTimeout) }

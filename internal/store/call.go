@@ -1,0 +1,258 @@
+package store
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/peercache/peercache/internal/invalidation"
+)
+
+// A Call is the one in-flight fetch or load of a key, for which any number of callers wait. No caller owns a call: each
+// waits on its own context and leaves when that ends. The call goes on, because the value will be wanted again.
+//
+// golang.org/x/sync/singleflight does not fit. Callers of Do cannot leave. DoChan needs a goroutine for each key, even if
+// one request fetches many. And after a Forget, the old call may still store its value. Here an invalidation supersedes a
+// call under the same lock under which the call's value is stored.
+type Call struct {
+	key   string
+	hash  uint64 // of the key: see shards.locate
+	store *Store
+	shard *shard
+
+	// done wakes the callers. It is closed at the end, unless the call is reusable. Then it has room for one value, which
+	// the end sends and the only caller receives, so that the channel is ready for the next call.
+	done chan struct{}
+
+	table          table
+	epoch          invalidation.Epoch // in which the call began
+	refreshesAhead bool               // a load that replaces an entry before that expires
+	replacesEntry  bool               // memory had a record of the key when the call began
+	onlyVerifies   bool               // a load whose result is compared with the entry
+
+	// Guarded by the shard's mutex.
+	joinable     bool      // later callers of the key wait for this call
+	storesResult bool      // its result is stored in memory, and not only given to its callers
+	reusable     bool      // only its first caller and that caller's request refer to it, so that Release may recycle it
+	hasEnded     bool      // it has its result
+	isOwn        bool      // a load by a process in the key's preference list, whose entry is Owned and no Copy
+	followsLag   bool      // a load that began just after the end of an OriginLag: see [Inputs]
+	ring         uint32    // the oldest ring by which a caller joined: under a newer one the entry's role is checked again
+	next         *Call     // in the same bucket of its table
+	lag          *lagLimit // nil unless the key was changed within OriginLag; of a load, nil until it begins
+	followers    []*Call   // other loads of the key, which end with this one unless ReleaseFollowers takes them
+
+	// The result: set before done wakes the callers, then constant.
+	entry Entry
+	err   error
+	peer  string
+
+	// The fields below come last because the goroutine that ends a fetch does not read them. It ends all fetches from one peer,
+	// and each cache line that it has to take from the caller's processor delays all of them.
+	minVersion invalidation.VersionVector // the key's tombstone when the call began
+	outerLoads []uint64
+	trace      atomic.Pointer[[]byte]
+	cancel     func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex
+	watchers   *watch // guarded by the shard's mutex
+	attachment Attachment
+}
+
+// Key returns the key of the call. Unlike the string that a caller has passed to Join, it may be kept.
+func (c *Call) Key() string { return c.key }
+
+// IsLoad reports whether the call runs the loader in this process. Otherwise it is a fetch.
+func (c *Call) IsLoad() bool { return c.table.isLoad() }
+
+// MinVersion returns the invalidations of the key that were applied here when the call began. A peer must have applied
+// them to answer a fetch. The caller must not change the slice.
+func (c *Call) MinVersion() invalidation.VersionVector { return c.minVersion }
+
+// OuterLoads returns [How].OuterLoads of the caller that has started the call.
+func (c *Call) OuterLoads() []uint64 { return c.outerLoads }
+
+// IsNested reports whether a loader waits for the call.
+func (c *Call) IsNested() bool { return len(c.outerLoads) > 0 }
+
+// RefreshesAhead reports whether the call is a load that [Store.RefreshAhead] has started.
+func (c *Call) RefreshesAhead() bool { return c.refreshesAhead }
+
+// ReplacesEntry reports whether the key had an entry, perhaps a stale one, when the call began.
+func (c *Call) ReplacesEntry() bool { return c.replacesEntry }
+
+// Verifies reports whether the call was started with [How].Verifies.
+func (c *Call) Verifies() bool { return c.onlyVerifies }
+
+// Trace returns the span of the Get that has started the call, nil if none is recorded.
+func (c *Call) Trace() []byte {
+	if trace := c.trace.Load(); trace != nil {
+		return *trace
+	}
+	return nil
+}
+
+// SetTrace sets the result of Trace.
+func (c *Call) SetTrace(span []byte) { c.trace.Store(&span) }
+
+// CountRequest counts that a peer is asked for the key of a fetch, and returns the count of the key's shard. That counter lies
+// on the cache line of the mutex which Join has just held, and so costs a fetch less than a counter of the engine would.
+func (c *Call) CountRequest() int64 { return c.shard.peerGets.Add(1) }
+
+// Wait waits until the call or ctx ends, and reports whether the call has its result.
+func (c *Call) Wait(ctx context.Context) bool {
+	select {
+	case <-c.done:
+		return true
+	case <-ctx.Done():
+		return c.HasEnded()
+	}
+}
+
+// Result returns the result of a call for which Wait has returned true, or of which a Watcher was told.
+func (c *Call) Result() Result { return Result{Entry: c.entry, Err: c.err, Peer: c.peer} }
+
+// CopyResult is Result without a second copy on the stack of the caller. dst must be the zero Result.
+func (c *Call) CopyResult(dst *Result) { dst.Entry, dst.Err, dst.Peer = c.entry, c.err, c.peer }
+
+// HasEnded reports whether the call has its result. It takes no lock, and may return false for a moment longer. For a fetch
+// that Release could recycle it returns true only once, so only the fetch's caller may ask: see Retain.
+func (c *Call) HasEnded() bool {
+	select {
+	case <-c.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// A Watcher is told when calls end, on the goroutine that ends them. So a caller that waits for many calls needs no
+// goroutine for each. CallEnded must neither wait nor run the user's code.
+type Watcher interface {
+	CallEnded(c *Call, i int) // i is the number that was passed to Watch
+}
+
+// A watch is an element of the list of a call's watchers.
+type watch struct {
+	by   Watcher
+	i    int
+	next *watch
+}
+
+// Watch tells w of the end of a load, at once if it has ended.
+func (c *Call) Watch(w Watcher, i int) {
+	c.shard.mu.Lock()
+	hasEnded := c.hasEnded
+	if !hasEnded {
+		c.watchers = &watch{w, i, c.watchers}
+	}
+	c.shard.mu.Unlock()
+	if hasEnded {
+		<-c.done // for a moment: it is closed next
+		w.CallEnded(c, i)
+	}
+}
+
+// BeginLoad notes that the loader is about to be called for a load. Close calls cancel, which ends the loader's context.
+//
+// ok is false if the call has ended already, because the store was closed. changed reports whether the key was
+// invalidated within OriginLag, so that the origin may still return the old value.
+func (c *Call) BeginLoad(cancel func()) (changed, ok bool) {
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	c.cancel = cancel
+	if c.hasEnded {
+		return false, false
+	}
+	var limit *lagLimit
+	limit, c.followsLag = c.store.changes.limitOfLoad(c.key, c.minVersion)
+	c.limitLocked(limit)
+	return limit != nil, true
+}
+
+// limitLocked sets the limit of a load and of its followers, which callers may join too
+// (TestGetAfterLagJoinsNoWaitingLoad).
+func (c *Call) limitLocked(limit *lagLimit) {
+	c.lag = limit
+	for _, follower := range c.followers {
+		follower.limitLocked(limit)
+	}
+}
+
+// TTLCountsFrom returns the time from which the TTL in a peer's answer to a fetch counts, if the answer came at a time.
+// Within an OriginLag that is the start of the fetch: the copy of a provisional entry must not outlive the entry by the
+// time that the answer took.
+func (c *Call) TTLCountsFrom(came int64) int64 {
+	if c.lag != nil { // constant in a fetch
+		return c.lag.began
+	}
+	return came
+}
+
+// Lead makes another load of the same key end with the result of this load, which has not begun.
+func (c *Call) Lead(follower *Call) {
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	if !c.hasEnded { // otherwise Close ends both
+		c.followers = append(c.followers, follower)
+	}
+}
+
+// HasFollowers reports whether other loads end with this one.
+func (c *Call) HasFollowers() bool {
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	return !c.hasEnded && len(c.followers) > 0
+}
+
+// ReleaseFollowers is for a load whose batch loader is about to wait for other keys. It returns the loads that were to
+// end with this one, which the caller now has to run. From then on no loader follows a load of this store: see [Caller].
+func (c *Call) ReleaseFollowers() []*Call {
+	c.store.loadersNest.Store(true) // first, so that no more follow
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	if c.hasEnded { // and its followers end with it
+		return nil
+	}
+	followers := c.followers
+	c.followers = nil
+	return followers
+}
+
+// An Attachment is memory that the caller who has started a fetch needs for it, such as a request. It is recycled together with
+// the fetch, which is faster than a pool of its own.
+type Attachment interface {
+	Reset() // is called by Release
+}
+
+// Attachment returns what Attach has given to this fetch, or to an earlier one that used its memory. Otherwise it returns nil.
+// Only the caller that has started the fetch may call Attachment and Attach.
+func (c *Call) Attachment() Attachment { return c.attachment }
+
+// Attach sets the result of Attachment.
+func (c *Call) Attach(a Attachment) { c.attachment = a }
+
+// Retain notes that something else than the first caller and its request refers to a fetch, so that Release must not
+// recycle it.
+func (c *Call) Retain() {
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	if c.reusable { // otherwise the call may have ended, and Release reads the field without the mutex
+		c.reusable = false
+	}
+}
+
+// Release is for the caller that has started a fetch, and has read its result. It recycles the call unless something
+// else may still refer to it, and reports whether it did. The caller must not use the call afterwards.
+//
+// With recycled calls a Get from a peer allocates nothing but key and value, and uses memory that is in the processor's
+// cache. That saves a fifth of its time.
+func (c *Call) Release() bool {
+	if !c.reusable { // this cannot change any more
+		return false
+	}
+	spare := c.store.spareFetches
+	if c.attachment != nil {
+		c.attachment.Reset()
+	}
+	*c = Call{done: c.done, attachment: c.attachment}
+	spare.Put(c)
+	return true
+}

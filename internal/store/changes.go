@@ -1,0 +1,245 @@
+package store
+
+import (
+	"hash/maphash"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+)
+
+const (
+	// maxChanges bounds each changeList. For a cache that is 262,144 changes of keys in 6 MiB, and 4,096 changes of
+	// prefixes. A load reads two lists, which takes some microseconds if they are full.
+	maxChanges = 1 << 12
+
+	// compactionStep is how many changes a full list gives up at once, and how many changes a key or prefix must have to
+	// be merged into one span: see compactLocked.
+	compactionStep = maxChanges / 16
+
+	// peerSlack is how much later than this process a peer may have applied an invalidation whose call returned nil.
+	peerSlack = invalidation.AckTimeout
+)
+
+// changes remember when keys were recently invalidated, in a cache with an OriginLag. In a cache without one, the
+// pointer is nil, and the methods that the store calls do nothing.
+//
+// An origin that lags, such as a read replica, may return the old value to a load that begins within OriginLag after an
+// invalidation. So the result of that load is provisional: it expires at the end of the lag, and is never served stale.
+// The next load then gets the new value.
+//
+// If a key was invalidated several times, the result expires when the first of these lags ends. So the times of all
+// invalidations are kept. Tombstones cannot serve for that: they have only the last time, may be pruned early, and do
+// not exist in a cache without a node.
+type changes struct {
+	lag  time.Duration
+	seed maphash.Seed
+
+	log Log
+
+	keys     [shardCount]changeList[uint64] // by the hash of the key
+	prefixes changeList[string]
+}
+
+// A changeList has the changes of keys or of prefixes, in the order in which this process has learned of them.
+type changeList[T comparable] struct {
+	mu       sync.Mutex // guards the fields below; no other mutex is locked while it is held
+	all      []change[T]
+	overflow *invalidation.Span // spans the changes that did not fit, and counts as a change of every key; nil if there are none
+}
+
+// A change is one invalidation of a prefix, or of the key with a hash.
+type change[T comparable] struct {
+	of   T
+	when invalidation.Span
+}
+
+func newChanges(lag time.Duration, log Log) *changes {
+	if lag <= 0 {
+		return nil
+	}
+	return &changes{lag: lag, seed: maphash.MakeSeed(), log: log}
+}
+
+// addKey notes that a key is invalidated now. The caller must call it before it supersedes the key's calls, so that the
+// next call of the key sees the change.
+func (c *changes) addKey(key string) {
+	if c != nil {
+		c.addKeyAt(key, invalidation.Now())
+	}
+}
+
+// addPrefix is addKey for all keys that begin with prefix.
+func (c *changes) addPrefix(prefix string) {
+	if c != nil {
+		c.prefixes.add(strings.Clone(prefix), invalidation.Now(), c.obsoleteUpTo(clock.Now()))
+	}
+}
+
+// addPast notes an invalidation that reaches this store late: its call may have returned already, so its lag has begun
+// before now.
+func (c *changes) addPast(i *invalidation.Invalidation) {
+	if c == nil {
+		return
+	}
+	if len(i.Keys) == 0 {
+		c.prefixes.add(strings.Clone(i.Prefix), i.When, c.obsoleteUpTo(clock.Now()))
+	}
+	for _, key := range i.Keys {
+		c.addKeyAt(key, i.When)
+	}
+}
+
+func (c *changes) addKeyAt(key string, when invalidation.Span) {
+	hash := maphash.String(c.seed, key)
+	c.keys[hash%shardCount].add(hash, when, c.obsoleteUpTo(clock.Now()))
+}
+
+// obsoleteUpTo returns the time of the latest change whose lag has ended in all processes at a time. Such a change, and
+// any before it, can be forgotten.
+func (c *changes) obsoleteUpTo(at int64) int64 { return at - int64(c.lag+peerSlack) }
+
+// limitOfLoad returns until when the result of a load that begins now may be served, or nil if the key is within no lag.
+// version is the key's tombstone. followsLag reports whether a lag of the key has ended here within the last peerSlack,
+// so that it may still last at a peer: see [Inputs].
+func (c *changes) limitOfLoad(key string, version invalidation.VersionVector) (limit *lagLimit, followsLag bool) {
+	if c == nil {
+		return nil, false
+	}
+	at := clock.Now()
+	if limit = c.limit(key, at, 0); limit != nil && c.followsGap(version) {
+		limit.until = at
+	}
+	return limit, c.earliest(key, c.obsoleteUpTo(at), at) <= at-int64(c.lag)
+}
+
+// followsGap reports whether this process lacks an invalidation that precedes one in a key's tombstone, and is from the
+// same process. The missing invalidation may be of the same key, and its lag may end at any moment. The process that has
+// called it would not notice that it is missing here, because a version names only the last invalidation of each
+// process. So the result of the load is not kept at all (TestLoadAfterGapIsNotKept).
+func (c *changes) followsGap(version invalidation.VersionVector) bool {
+	return slices.ContainsFunc(version, func(id invalidation.ID) bool {
+		return id.Seq > 1 && !c.log.Reached(invalidation.ID{Boot: id.Boot, Seq: id.Seq - 1})
+	})
+}
+
+// limitOfFetch returns until when callers may join a fetch that begins now, or nil if there is no limit. It also counts
+// a lag that has ended here within the last peerSlack: the lag may end later at the key's owner, and the owner's answer
+// takes time.
+func (c *changes) limitOfFetch(key string) *lagLimit {
+	if c == nil {
+		return nil
+	}
+	return c.limit(key, clock.Now(), peerSlack)
+}
+
+// limit returns the limit of a call that begins at a time, or nil if the key has not changed within the lag plus slack
+// before. The limit is the end of the earliest of these lags, or at if that end has passed.
+func (c *changes) limit(key string, at int64, slack time.Duration) *lagLimit {
+	first := c.earliest(key, at-int64(c.lag+slack), at)
+	if first == clock.Never {
+		return nil
+	}
+	return &lagLimit{began: at, until: max(clock.After(first, c.lag), at)}
+}
+
+// mayHaveLagged reports whether an entry that expires at expiresAt may be the provisional result of a load, in this
+// process or in a peer. That is so if the key has a change whose lag may last until expiresAt in some process. at is the
+// current time.
+func (c *changes) mayHaveLagged(key string, expiresAt, at int64) bool {
+	return c != nil && c.earliest(key, c.obsoleteUpTo(expiresAt)-1, at) != clock.Never
+}
+
+// earliest looks at the changes of a key and of its prefixes that may have happened later than after. It returns the
+// earliest time at which one of them may have happened, or clock.Never if there are none. at is the current time.
+func (c *changes) earliest(key string, after, at int64) int64 {
+	hash, obsolete := maphash.String(c.seed, key), c.obsoleteUpTo(at)
+	return min(
+		c.keys[hash%shardCount].earliest(func(h uint64) bool { return h == hash }, after, obsolete),
+		c.prefixes.earliest(func(prefix string) bool { return strings.HasPrefix(key, prefix) }, after, obsolete))
+}
+
+// A lagLimit belongs to a call that began within the lag after a change of its key, and whose result may be the old
+// value.
+type lagLimit struct {
+	began int64 // when the call began
+	until int64 // callers that come from then on must not get the result of the call
+}
+
+// isOver reports whether the call's result is too old for a caller that comes now. It returns false if l is nil.
+func (l *lagLimit) isOver() bool { return l != nil && l.until <= clock.Now() }
+
+// add adds a change. It forgets the changes up to the time obsolete, which may include the new one.
+func (l *changeList[T]) add(of T, when invalidation.Span, obsolete int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.forgetLocked(obsolete)
+	if when.Latest <= obsolete {
+		return
+	}
+	if len(l.all) == maxChanges {
+		l.compactLocked()
+	}
+	l.all = append(l.all, change[T]{of, when})
+}
+
+// compactLocked makes room in a full list. It merges the changes of each key or prefix that has at least compactionStep
+// of them into one span, so that a key which changes all the time does not affect other keys. If there is no such key or
+// prefix, it moves the oldest compactionStep changes to overflow.
+func (l *changeList[T]) compactLocked() {
+	counts := make(map[T]int)
+	for _, c := range l.all {
+		counts[c.of]++
+	}
+	joined := make(map[T]*invalidation.Span)
+	l.all = slices.DeleteFunc(l.all, func(c change[T]) bool {
+		if counts[c.of] < compactionStep {
+			return false
+		}
+		joined[c.of] = c.when.Join(joined[c.of])
+		return true
+	})
+	for of, when := range joined {
+		l.all = append(l.all, change[T]{of, *when})
+	}
+	if len(joined) > 0 {
+		return
+	}
+	for _, c := range l.all[:compactionStep] {
+		l.overflow = c.when.Join(l.overflow)
+	}
+	l.all = l.all[compactionStep:]
+}
+
+// earliest is [changes.earliest] for the changes in one list that match. It first forgets the changes up to obsolete.
+func (l *changeList[T]) earliest(matches func(T) bool, after, obsolete int64) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.forgetLocked(obsolete)
+	first := int64(clock.Never)
+	if l.overflow != nil && l.overflow.Latest > after {
+		first = l.overflow.Earliest
+	}
+	for _, c := range l.all {
+		if c.when.Latest > after && c.when.Earliest < first && matches(c.of) {
+			first = c.when.Earliest
+		}
+	}
+	return first
+}
+
+// forgetLocked drops the changes at the front of the list, and the overflow, that have happened at upTo or before.
+func (l *changeList[T]) forgetLocked(upTo int64) {
+	for len(l.all) > 0 && l.all[0].when.Latest <= upTo {
+		l.all = l.all[1:]
+	}
+	if len(l.all) == 0 {
+		l.all = nil
+	}
+	if l.overflow != nil && l.overflow.Latest <= upTo {
+		l.overflow = nil
+	}
+}

@@ -1,0 +1,81 @@
+package store
+
+import (
+	"errors"
+	"runtime/debug"
+	"sync"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// ErrGoexit stands for the value of a panic, if the user's code has ended its goroutine.
+var ErrGoexit = errors.New("runtime.Goexit called")
+
+// Value returns the value of an entry of a key, whose kind is HasValue.
+//
+// The first reader of a serialized value decodes it, and the store then keeps the Go value for all later readers. If
+// there is no room for both forms, or the value cannot be decoded, the store drops the entry.
+func (s *Store) Value(key string, e *Entry) (Value, error) {
+	if e.decoding == nil {
+		return Value{Bytes: e.bytes, Decoded: e.goValue}, nil
+	}
+	return s.decodeShared(key, e)
+}
+
+func (s *Store) decodeShared(key string, e *Entry) (Value, error) {
+	d := e.decoding
+	d.run(e.bytes, &s.cfg, !e.transient)
+	keeps := d.err == nil
+	if keeps && !e.transient {
+		keeps = s.update(key, clock.Now(), func(stored *Entry) {
+			if stored.decoding == d {
+				stored.goValue, stored.goValueSize, stored.hasGoValue, stored.decoding = d.value, d.size, true, nil
+			}
+		})
+	}
+	if !keeps {
+		sh := s.shards.of(key)
+		sh.mu.Lock()
+		defer sh.mu.Unlock()
+		if rec, dropAt, ok := s.memory.PeekTerms(key, clock.Past); ok && rec.unpack(dropAt, &s.cfg).decoding == d { // and no newer entry
+			s.memory.Remove(key)
+		}
+	}
+	return Value{Decoded: d.value}, d.err
+}
+
+// DecodeApart returns the Go value of an entry without changing the store, so that the entry takes no more memory
+// afterwards. The values of the store must not be bytes. A panic of the user's codec is not recovered.
+func (s *Store) DecodeApart(e *Entry) (Ref, error) {
+	if s.keepsGoValues() {
+		return e.goValue, nil
+	}
+	return s.cfg.Decode(e.bytes)
+}
+
+// A decoding lets the first readers of an entry share one call of the codec.
+type decoding struct {
+	once  sync.Once
+	size  uint32 // the memory that value takes beside the entry's bytes
+	value Ref
+	err   error
+}
+
+// run decodes bytes the first time that it is called, and measures the value if asked to.
+//
+// A panic becomes an error, because the codec is the user's code and the bytes may be a peer's: otherwise the peer could
+// end a process that only reads. The codec runs under the Once, because a second reader of the entry has to wait for
+// the same result anyway.
+func (d *decoding) run(bytes string, cfg *Config, measures bool) {
+	d.once.Do(func() {
+		defer func() {
+			if v := recover(); v != nil {
+				d.err = cfg.PanicError(v, debug.Stack())
+			}
+		}()
+		d.err = ErrGoexit // stays if Decode ends the goroutine
+		if d.value, d.err = cfg.Decode(bytes); d.err == nil && measures && cfg.Measure != nil {
+			d.size = cfg.Measure(d.value, bytes)
+		}
+	})
+}

@@ -1,0 +1,55 @@
+// Package store holds what one cache knows in one process: its entries, its in-flight calls, the tombstones of recent
+// invalidations, and the times of recent changes. It owns the locks of all four, and each exported method is a whole
+// operation. It sends no messages and calls no loader: package engine does that.
+//
+//	read.go        Find, Get and Look decide whether an entry may be served
+//	reload.go      when an entry that is still served is loaded again
+//	decode.go      the first reader of a serialized value decodes it for all
+//	join.go        Join finds or starts the in-flight call of a key (call.go)
+//	end.go         End stores the result of a call, and wakes its callers
+//	accept.go      Accept decides whether a value from another process, or from a Set, may be stored
+//	invalidate.go  Apply drops keys, supersedes their calls and leaves tombstones (tombstones.go), in one step
+//	handoff.go     Export and the changes of role, for entries that follow the ring
+//	changes.go     the times of invalidations, for an origin that lags; inputs.go limits what is made of old values
+//	entry.go       an entry as code works with it; record.go has its packed form in memory (memory.go)
+//
+// # The life of an entry
+//
+// An entry has a [Kind], which never changes: a value, "not found", or a failure of the loader. It has a [Role], which
+// says why this process has it:
+//
+//	role       it begins with                               it ends with
+//	Owned      a load, Set or push of a key of this         Entrust, MarkHandedOff, Demote, or a read under a ring
+//	           process, or Adopt after an owner's death     in which the key is another's: then it is a Copy
+//	Entrusted  Entrust: its holders do not have it yet      Demote, when they have it; MarkHandedOff
+//	HandedOff  MarkHandedOff, while the process leaves      the end of the process; it is served, but not sent again
+//	Copy       a fetch, a load in place of an owner, or     Adopt
+//	           Demote
+//
+// In every role it can be evicted, invalidated or replaced. Otherwise its times decide what a Get does with it:
+//
+//	time       of      from then on
+//	reloadAt   others  a Get starts a load in the background. That is before expiresAt for refresh-ahead, and after
+//	                   it if the last reload has failed
+//	copyUntil  a Copy  it is not served. It stays in memory until expiresAt, in case its owner dies
+//	expiresAt  all     it is stale: a value that is no Copy is served for StaleFor longer, and then dropped.
+//	                   Anything else is dropped at once
+//
+// # The life of a call
+//
+//	event                                         joinable  storesResult  its callers get
+//	Join starts it                                yes       yes
+//	Join starts it as a private call or follower  no        no
+//	it is superseded: an invalidation of its      no        no
+//	key, a pause, the end of an OriginLag
+//	End, EndWith, EndFromMemory or Accept         no        stores now    the result
+//	Close                                         no        no            ErrClosed
+//
+// A superseded call goes on. Its callers came before the invalidation, and so they may have the old value.
+//
+// # Locks
+//
+// The keys are spread over 64 shards. The mutex of a shard guards the calls and tombstones of its keys, and is held
+// while one of its keys gets a new entry or is invalidated. A read takes no lock, unless another goroutine is changing
+// the same part of the LRU. No code of the library's user runs under a lock.
+package store

@@ -1,0 +1,229 @@
+package store
+
+import (
+	"time"
+	"unsafe"
+
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/lru"
+)
+
+// A Kind says what an entry remembers.
+type Kind uint8
+
+const (
+	// HasValue is the kind of an entry with a value.
+	HasValue Kind = iota
+
+	// NotFound is the kind of an entry that remembers that its key has no value.
+	NotFound
+
+	// Failure is the kind of an entry that remembers the error of a load, for ErrorTTL. It is stored, charged and
+	// invalidated like any other, but no read returns it: only the next load of its key finds it.
+	Failure
+)
+
+// A Role says why this process has an entry. The package comment has the transitions.
+type Role uint8
+
+const (
+	// Owned is the role of an entry that this process holds as the owner of the key, or as a replica.
+	Owned Role = iota
+
+	// Entrusted is the role of an entry that this process keeps in place of its holders, until they have it.
+	Entrusted
+
+	// HandedOff is the role of an entry that a leaving process has sent to its next holders.
+	HandedOff
+
+	// Copy is the role of a copy of another process's entry, and of a value that was loaded here because no owner could
+	// be asked. Copies are served for CopyTTL at most, are never stale, and are evicted first.
+	Copy
+)
+
+// uncheckedRing is a version that no ring has. So the next read of an entry with it checks the entry's role.
+const uncheckedRing = 0
+
+// An Entry is what a store knows of one key. An Entry that a store returns is the caller's own: to change it changes
+// nothing in the store. Times are those of package clock.
+//
+// In memory an entry is a record. A new field survives there only if pack and unpack in record.go have it.
+type Entry struct {
+	bytes      string           // the serialized value, or the description of the error of a NotFound entry
+	goValue    Ref              // if hasGoValue is set
+	decoding   *decoding        // lets the first readers of a serialized value share its decoding; otherwise nil
+	remembered *rememberedError // of a Failure, and of a NotFound entry with another error than ErrNotFound
+
+	expiresAt int64 // of a Copy, when the entry expires at its owner
+	reloadAt  int64 // of any other role: when a request starts a reload
+	copyUntil int64 // of a Copy: when it is no longer served
+
+	size uint32 // of bytes; if the store keeps only Go values, the memory of goValue
+	ring uint32 // the version of the ring under which role was decided, or uncheckedRing
+
+	// goValueSize is the memory of a decoded goValue. A record has no room for it, so only [Store.update] knows it.
+	goValueSize uint32
+
+	// epoch is that in which the entry's load or Set began. It is 0 for an entry that a peer has pushed or set.
+	epoch invalidation.Epoch
+
+	kind          Kind
+	role          Role
+	hasGoValue    bool
+	transient     bool  // it is for the callers that wait for it, and is not stored
+	provisional   bool  // it may be from before a change that the origin did not show yet, and so is never stale
+	wasRequested  bool  // between reloadAt and expiresAt: the second request starts the refresh-ahead
+	failedReloads uint8 // in a row
+}
+
+// A rememberedError is the error that the readers of an entry get.
+type rememberedError struct {
+	err  error
+	size uint32 // what err is charged
+}
+
+// EntryOverhead is what an entry is charged beside its key and value, until it is decoded.
+const EntryOverhead = lru.Overhead + int(unsafe.Sizeof(record{}))
+
+// NewEntry returns an Owned entry with a value.
+func (s *Store) NewEntry(v Value, expiresAt int64) Entry {
+	e := Entry{expiresAt: expiresAt, reloadAt: expiresAt}
+	if s.keepsGoValues() {
+		e.goValue, e.hasGoValue, e.size = v.Decoded, true, uint32(v.Size)
+		return e
+	}
+	e.bytes, e.size = v.Bytes, uint32(len(v.Bytes))
+	if s.cfg.Decode != nil {
+		e.decoding = new(decoding)
+	}
+	return e
+}
+
+// keepsGoValues reports whether the store keeps Go values that are never serialized, because no peer needs them.
+func (s *Store) keepsGoValues() bool { return s.isStandalone && s.cfg.Decode != nil }
+
+// NewNotFound returns an Owned entry that remembers that a key has no value. Its error is ErrNotFound.
+func NewNotFound(expiresAt int64) Entry {
+	return Entry{kind: NotFound, expiresAt: expiresAt, reloadAt: expiresAt}
+}
+
+// NewNotFoundWith is NewNotFound for an error that says more than ErrNotFound. The error is charged size bytes, and
+// description is the form in which it is sent to peers.
+func NewNotFoundWith(err error, size uint32, description string, expiresAt int64) Entry {
+	e := NewNotFound(expiresAt)
+	e.remembered, e.bytes, e.size = &rememberedError{err, size}, description, uint32(len(description))
+	return e
+}
+
+// newFailure returns an entry that remembers the error of a load, which is charged size bytes.
+func newFailure(err error, size uint32, expiresAt int64) Entry {
+	return Entry{kind: Failure, remembered: &rememberedError{err, size}, expiresAt: expiresAt, reloadAt: expiresAt}
+}
+
+// IsNotFound reports whether the entry remembers that its key has no value.
+func (e *Entry) IsNotFound() bool { return e.kind == NotFound }
+
+// IsCopy reports whether the role of the entry is Copy.
+func (e *Entry) IsCopy() bool { return e.role == Copy }
+
+// Bytes returns the serialized value, or the description of the error of a NotFound entry.
+func (e *Entry) Bytes() string { return e.bytes }
+
+// Size returns the length of Bytes, or the memory of the Go value if the store keeps only that.
+func (e *Entry) Size() int64 { return int64(e.size) }
+
+// Err returns the error that the readers of the entry get, nil if it has a value.
+func (e *Entry) Err() error {
+	switch {
+	case e.kind == HasValue:
+		return nil
+	case e.remembered == nil:
+		return ErrNotFound
+	}
+	return e.remembered.err
+}
+
+// ExpiresAt returns when the TTL of the entry ends at its owner.
+func (e *Entry) ExpiresAt() int64 { return e.expiresAt }
+
+// FreshUntil returns the time from which the entry is not served, or only as a stale one.
+func (e *Entry) FreshUntil() int64 {
+	if e.role == Copy {
+		return e.copyUntil
+	}
+	return e.expiresAt
+}
+
+// WantsReload reports whether a request at a time should start a load that replaces the entry.
+func (e *Entry) WantsReload(at int64) bool { return e.role != Copy && e.reloadAt <= at }
+
+// TTLForPeer returns for how long after a time a peer may keep a copy of the entry. The copy expires when the entry may
+// be reloaded. Otherwise the owner would not notice that a key is hot in other processes.
+func (e *Entry) TTLForPeer(at int64) time.Duration {
+	if e.role != Copy && e.reloadAt < e.expiresAt {
+		return e.ttlUntil(e.reloadAt, at)
+	}
+	return e.RemainingTTL(at)
+}
+
+// RemainingTTL is TTLForPeer for a peer that need not ask again before the entry expires.
+func (e *Entry) RemainingTTL(at int64) time.Duration { return e.ttlUntil(e.FreshUntil(), at) }
+
+func (e *Entry) ttlUntil(end, at int64) time.Duration {
+	if e.transient {
+		return 0
+	}
+	return time.Duration(max(end-at, 0)).Truncate(time.Millisecond)
+}
+
+// MakeTransient makes the entry one that the waiting callers get, and that is not stored.
+func (e *Entry) MakeTransient() { e.transient = true }
+
+// RefreshAhead has the entry reloaded if it is requested twice in the last part of its TTL, which has this length.
+func (e *Entry) RefreshAhead(last time.Duration) {
+	e.reloadAt = e.expiresAt - int64(last.Truncate(marginUnit))
+}
+
+// makeCopy turns the entry into a Copy that is served until a time at most.
+func (e *Entry) makeCopy(until int64) {
+	e.copyUntil, e.role = min(e.FreshUntil(), until), Copy
+}
+
+// makeProvisional makes the entry expire at a time at the latest, without being stale afterwards.
+func (e *Entry) makeProvisional(until int64) {
+	e.expiresAt = min(e.expiresAt, until)
+	e.reloadAt, e.copyUntil, e.provisional = e.expiresAt, min(e.copyUntil, e.expiresAt), true
+}
+
+// canBeStale reports whether the entry may be served after its expiry, if its cache has a StaleFor.
+func (e *Entry) canBeStale() bool { return e.kind == HasValue && e.role != Copy && !e.provisional }
+
+// An identity tells an entry from the earlier and later entries of its key. A record has no room for a serial number,
+// so the identity is made of the expiry: two entries of a key do not expire in the same nanosecond.
+type identity int64
+
+// noIdentity is that of no entry.
+const noIdentity identity = 0
+
+func (e *Entry) identity() identity { return identity(e.expiresAt) }
+
+// AreSame reports whether two entries that were read for one key are the same entry, which has not been replaced in
+// between. A reader may have decoded it meanwhile.
+func (s *Store) AreSame(a, b *Entry) bool {
+	return a.identity() == b.identity() && a.bytes == b.bytes && (!s.keepsGoValues() || a.goValue == b.goValue)
+}
+
+// charge returns how much an entry counts against MaxBytes, beside its key and lru.Overhead.
+func (e *Entry) charge() int64 {
+	n := int64(unsafe.Sizeof(record{})) + int64(e.size) + int64(e.goValueSize)
+	switch {
+	case e.decoding != nil:
+		n += attachmentSize
+	case e.remembered != nil:
+		n += attachmentSize + int64(e.remembered.size)
+	}
+	return n
+}
+
+// attachmentSize is what the allocator takes for a decoding or a rememberedError, at most.
+const attachmentSize = (int64(max(unsafe.Sizeof(decoding{}), unsafe.Sizeof(rememberedError{}))) + 15) &^ 15

@@ -1,0 +1,43 @@
+package store
+
+import (
+	"fmt"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+)
+
+// A value whose version covers a Clear must not be older than the Clear. A peer would keep it for
+// its full TTL, and a push would bring it back. So a caller that sees the ID of a Clear must find
+// no older value in memory.
+func TestSeenClearHidesOlderValues(t *testing.T) {
+	s, _ := newMember()
+	for i := range 2000 { // a Clear takes some time to supersede these calls
+		start(t, s, fmt.Sprint("other-", i), ownLoad)
+	}
+	const key, rounds = "k", 300
+	var cleared atomic.Uint64
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for n := uint64(1); n <= rounds; n++ {
+			setBytes(s, key, fmt.Sprint(n)) // the value is the number of the Clear that follows it
+			for i := range 200 {
+				_, _, _ = s.Join(fmt.Sprint("other-", n, "-", i), ownLoad)
+			}
+			s.Apply(invalidation.NewInvalidation(invalidation.ID{Boot: 1, Seq: n}, "c", nil))
+			cleared.Store(n)
+		}
+	})
+	for cleared.Load() < rounds && !t.Failed() {
+		seen := s.Version(key).Of(1)
+		e, _, ok := s.Look(key, clock.Now())
+		if n, _ := strconv.ParseUint(e.bytes, 10, 64); ok && n <= seen {
+			t.Errorf("after Clear %d, an entry from before Clear %d is there", seen, n)
+		}
+	}
+	wg.Wait()
+}

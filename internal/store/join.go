@@ -1,0 +1,176 @@
+package store
+
+import (
+	"strings"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// A Source says where a call gets its value.
+//
+// A key can have a call for each source at the same time, because a fetch can end in a load of the same key: in this
+// process, or at a peer that by its own ring would fetch the key from this process. If both were one call, two nodes that
+// take each other for the owner would wait for each other forever (TestDisagreeingRingsDoNotDeadlock).
+type Source uint8
+
+// The sources.
+const (
+	Fetch Source = iota // asks the owners of the key
+	Load                // runs the loader in this process
+)
+
+// A Caller says who joins a call. That matters only in the cache of a batch loader.
+//
+// A loader must not wait for a call that it did not start and that may be part of a batch: another key of that batch may
+// wait for this loader (TestBatchLoadersDoNotWaitForEachOther). So the Gets of loaders have calls of their own, and such a
+// key may be loaded several times at once.
+//
+// But most batch loaders never get other keys, and so wait for no loader. Until one does, a loader that needs a running
+// load gets a follower of it, and each key is loaded once. If the batch loader then waits after all, the followers become
+// loads of their own (TestBatchLoaderReleasesLoadersThatItNeeds).
+type Caller uint8
+
+const (
+	// AnyCaller is a caller that is no loader, and any caller in a cache without a batch loader.
+	AnyCaller Caller = iota
+
+	// LoaderGet is a loader that gets one key.
+	LoaderGet
+
+	// LoaderGetMany is a loader that gets several keys, whose new calls become one batch. It joins only the calls of a
+	// LoaderGet. If the key has another call, it gets a private one.
+	LoaderGetMany
+)
+
+// How says which call a caller of Join needs.
+type How struct {
+	Source Source
+	Caller Caller
+
+	// Ring is the version of the ring by which the caller has chosen Source and Own. If it is 0, the first read of the
+	// entry checks its role.
+	Ring uint32
+
+	// Own says that this process is in the key's preference list. The entry of a load is a Copy unless one of its callers
+	// sets Own.
+	Own bool
+
+	// Private asks for a new call that no other caller joins, and whose result is not stored.
+	Private bool
+
+	// Verifies marks a private load whose result is only compared with the entry.
+	Verifies bool
+
+	// OuterLoads identifies the loads that wait for the caller, the outermost first. The store only keeps it for a new call.
+	OuterLoads []uint64
+}
+
+// Join returns the call for which a caller has to wait after a miss. If isNew is true, the caller has to run the call,
+// and to end it with [Call.End] or [Store.Accept]. The only error is ErrClosed.
+//
+// If the key has a fresh entry by now, Join returns a call that has ended with it. Looking again under the mutex makes
+// sure that one load is enough: a call that ended after the caller's miss had stored its value before it freed the key.
+func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
+	sh, hash := s.shards.locate(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if s.IsClosed() {
+		return nil, false, ErrClosed
+	}
+	if how.Private {
+		c = s.newCallLocked(sh, how.Source.table(), hash, key)
+		c.isOwn, c.onlyVerifies, c.outerLoads = how.Own, how.Verifies, how.OuterLoads
+		sh.calls.addPrivate(c)
+		return c, true, nil
+	}
+	_, hasRecord := s.memory.Peek(key, clock.Past)
+	if hasRecord { // a miss needs no room for an entry on the stack
+		if c := s.endedFromMemory(sh, key, how.Source); c != nil {
+			return c, false, nil
+		}
+	}
+	table, caller := how.Source.table(), how.Caller
+	follows := caller != AnyCaller && how.Source == Load && !s.loadersNest.Load()
+	if !follows && (caller == LoaderGet || caller == LoaderGetMany && sh.calls.find(table.ofLoaders(), hash, key) != nil) {
+		table, caller = table.ofLoaders(), AnyCaller
+	}
+	running := s.joinableLocked(sh, table, hash, key)
+	// A fetch that is too old for this caller stays joinable, because it has to store its copy.
+	if running != nil && (caller != LoaderGetMany || follows) && (table.isLoad() || !running.lag.isOver()) {
+		running.reusable, running.isOwn, running.ring = false, running.isOwn || how.Own, min(running.ring, how.Ring)
+		if follows {
+			return s.followLocked(running), false, nil
+		}
+		return running, false, nil
+	}
+	c = s.newCallLocked(sh, table, hash, key)
+	c.isOwn, c.ring, c.outerLoads = how.Own, how.Ring, how.OuterLoads
+	if running != nil {
+		sh.calls.addPrivate(c)
+		return c, true, nil
+	}
+	c.replacesEntry = hasRecord
+	sh.calls.addJoinable(c)
+	return c, true, nil
+}
+
+// endedFromMemory returns a call that has ended with the key's entry, or nil if the key has no fresh one. A load also
+// ends with a remembered failure. A fetch does not, because the owner may be back.
+func (s *Store) endedFromMemory(sh *shard, key string, source Source) *Call {
+	var r Result
+	var ok bool
+	if r.Entry, ok = s.lookFresh(key); !ok {
+		if r = (Result{Err: s.rememberedFailure(key)}); r.Err == nil || source != Load {
+			return nil
+		}
+	}
+	c := &Call{key: strings.Clone(key), store: s, shard: sh, done: make(chan struct{}), hasEnded: true, entry: r.Entry, err: r.Err}
+	close(c.done)
+	return c
+}
+
+// joinableLocked returns the call of a key in a table, or nil. It supersedes a call that is too old for a new caller.
+func (s *Store) joinableLocked(sh *shard, t table, hash uint64, key string) *Call {
+	c := sh.calls.find(t, hash, key)
+	if c == nil {
+		return nil
+	}
+	// The result of a call from before a pause may be as old as the entries in memory
+	// (TestGetAfterPauseJoinsNoOlderFlight).
+	isBeforePause := !s.fence.Open(clock.Now()) && !s.fence.IsAfterLastPause(c.epoch)
+	if isBeforePause || s.fence.Doubts(c.epoch) || t.isLoad() && c.lag.isOver() {
+		sh.calls.supersede(c)
+		return nil
+	}
+	return c
+}
+
+// followLocked returns a new private call that ends with a load.
+func (s *Store) followLocked(load *Call) *Call {
+	c := s.newCallLocked(load.shard, Load.table(), load.hash, load.key)
+	c.isOwn = true             // the load decides whether the entry is a Copy
+	c.outerLoads = []uint64{0} // some loader waits for it
+	load.shard.calls.addPrivate(c)
+	load.followers = append(load.followers, c)
+	return c
+}
+
+// newCallLocked returns a call with a copy of the key. The caller's string may be part of a buffer that its web framework
+// fills with the next request (TestCallerMayReuseItsKey).
+func (s *Store) newCallLocked(sh *shard, t table, hash uint64, key string) *Call {
+	var c *Call
+	if t != Fetch.table() || s.spareFetches == nil {
+		c = &Call{done: make(chan struct{})}
+	} else {
+		if c, _ = s.spareFetches.Get().(*Call); c == nil {
+			c = &Call{done: make(chan struct{}, 1)}
+		}
+		c.reusable = true
+	}
+	c.key, c.hash, c.store, c.shard, c.table = strings.Clone(key), hash, s, sh, t
+	c.minVersion, c.epoch = s.tombstones.versionLocked(sh, key), s.fence.Epoch()
+	if !t.isLoad() {
+		c.lag = s.changes.limitOfFetch(key)
+	}
+	return c
+}

@@ -1,0 +1,214 @@
+package store
+
+import (
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/ring"
+)
+
+// A Finding is the result of [Store.Find].
+type Finding uint8
+
+const (
+	// Miss means that the key has no entry.
+	Miss Finding = iota
+
+	// Hit means that the key has a value which the caller may return as it is.
+	Hit
+
+	// NeedsCheck means that the key has an entry, and that [Store.Get] has to decide whether it may be served.
+	NeedsCheck
+)
+
+// Find is the first step of a Get in this process, and for most Gets the only one. It allocates nothing and takes no
+// lock. It counts the Get, unless the result is NeedsCheck.
+//
+// It reads the exact clock. A time that a timer updates would be cheaper, but is old after the process was stopped,
+// until the timer has run (TestNoExpiredValueAfterProcessWasStopped).
+func (s *Store) Find(key string) (bytes string, goValue Ref, found Finding) {
+	// The key is looked up without a time first, so that a miss does not read the clock.
+	s.memory.dropIfRemoved(key) // as memory.Use does, which would be one more call
+	rec, dropAt, ok := lruOf(&s.memory).Use(key, clock.Past)
+	if !ok {
+		s.gets.miss()
+		return "", nil, Miss
+	}
+	at := clock.Now()
+	if dropAt <= at {
+		s.memory.Use(key, at) // which drops the record
+		s.gets.miss()
+		return "", nil, Miss
+	}
+	if !rec.isFreshValue(dropAt, at, s.staleFor) || !s.isUndisturbed(rec, at) {
+		return "", nil, NeedsCheck
+	}
+	if bytes, goValue, ok = rec.value(); !ok {
+		return "", nil, NeedsCheck
+	}
+	s.gets.hit(rec.role() == Copy)
+	return bytes, goValue, Hit
+}
+
+// isUndisturbed reports whether the role of a record was decided under the current ring, and the process is neither
+// fenced nor cut off.
+func (s *Store) isUndisturbed(rec record, at int64) bool {
+	return s.isStandalone || rec.ring() == s.rings.Load().Version && s.fence.Passes(at)
+}
+
+// Get returns the entry of a key for which Find has returned NeedsCheck, if the entry may be served to a caller in this
+// process at a time. stale says that only StaleFor allows that. Get counts a hit or a miss.
+func (s *Store) Get(key string, at int64) (e Entry, stale, ok bool) {
+	e, stale, ok = s.Look(key, at)
+	if !ok || !s.Ring().Stage.ServesMemory() {
+		s.gets.miss()
+		return Entry{}, false, false
+	}
+	s.gets.hit(e.role == Copy)
+	if stale {
+		s.gets.mine().staleHits.Add(1)
+	}
+	return e, stale, true
+}
+
+// Peek returns the entry of a key if it is fresh, and may be served to a caller in this process. It counts nothing.
+func (s *Store) Peek(key string) (Entry, bool) {
+	if !s.Ring().Stage.ServesMemory() {
+		return Entry{}, false
+	}
+	return s.lookFresh(key)
+}
+
+// Look returns the entry of a key if it may be served at a time, to a peer at least. It counts nothing.
+func (s *Store) Look(key string, at int64) (e Entry, stale, ok bool) {
+	rec, dropAt, ok := s.memory.PeekTerms(key, at)
+	if !ok {
+		return e, false, false
+	}
+	return s.check(key, rec, dropAt, at)
+}
+
+// Use is Look for a peer's Get, which counts as a use of the entry when the LRU evicts.
+func (s *Store) Use(key string, at int64) (e Entry, stale, ok bool) {
+	rec, dropAt, ok := s.memory.Use(key, at)
+	if !ok {
+		return e, false, false
+	}
+	return s.check(key, rec, dropAt, at)
+}
+
+// UseHits is Use for many keys, but only for values that need no check and have maxValue bytes at most. It calls hit
+// for each of those, with the index of its key and its [Entry.TTLForPeer], until their sum would exceed maxTotal bytes.
+func (s *Store) UseHits(keys []string, maxValue, maxTotal int, hit func(i int, bytes string, ttl time.Duration)) {
+	s.memory.Prefetch(keys)
+	at, total := clock.Now(), 0
+	for i, key := range keys {
+		rec, dropAt, ok := s.memory.PeekTerms(key, at) // not a use yet: Use may count one for a key that is left out
+		if !ok || int(rec.size()) > maxValue || !rec.isFreshValue(dropAt, at, s.staleFor) || !s.isUndisturbed(rec, at) {
+			continue
+		}
+		if total += int(rec.size()); total > maxTotal {
+			return
+		}
+		e := rec.unpack(dropAt, &s.cfg)
+		if ttl := e.TTLForPeer(at); ttl > 0 {
+			s.memory.Use(key, at)
+			hit(i, e.bytes, ttl)
+		}
+	}
+}
+
+// Has reports whether a key has an entry that may be served if need be: fresh, stale, or doubted during a cut-off.
+func (s *Store) Has(key string) bool {
+	_, _, ok := s.lookAlsoAtDoubted(key, clock.Now())
+	return ok
+}
+
+func (s *Store) lookFresh(key string) (Entry, bool) {
+	e, stale, ok := s.Look(key, clock.Now())
+	return e, ok && !stale
+}
+
+// lookAlsoAtDoubted is Look, but also returns an entry that this process doubts because it is cut off.
+func (s *Store) lookAlsoAtDoubted(key string, at int64) (e Entry, stale, ok bool) {
+	rec, dropAt, ok := s.memory.PeekTerms(key, at)
+	if !ok {
+		return e, false, false
+	}
+	return s.checkAlsoDoubted(key, rec, dropAt, at)
+}
+
+// rememberedFailure returns the error of the key's last load, for ErrorTTL after that load. Otherwise it returns nil.
+func (s *Store) rememberedFailure(key string) error {
+	at := clock.Now()
+	rec, dropAt, ok := s.memory.PeekTerms(key, at)
+	if e := rec.unpack(dropAt, &s.cfg); ok && e.kind == Failure && !s.isBehindFence(&e, at) {
+		return e.Err()
+	}
+	return nil
+}
+
+// check decides whether a record that the LRU drops at dropAt may be served at a time. It returns the entry in any case.
+func (s *Store) check(key string, rec record, dropAt, at int64) (e Entry, stale, ok bool) {
+	if e, stale, ok = s.checkAlsoDoubted(key, rec, dropAt, at); ok && s.fence.Doubts(e.epoch) {
+		return e, false, false
+	}
+	return e, stale, ok
+}
+
+func (s *Store) checkAlsoDoubted(key string, rec record, dropAt, at int64) (e Entry, stale, ok bool) {
+	e = rec.unpack(dropAt, &s.cfg)
+	if e.role == Copy && e.copyUntil <= at || e.kind == Failure || s.isBehindFence(&e, at) {
+		return e, false, false
+	}
+	r := s.Ring()
+	if e.ring != r.Version && !s.isStandalone {
+		if e, ok = s.reconsiderRole(key, e, r, at); !ok {
+			return e, false, false
+		}
+	}
+	if fresh := e.FreshUntil() > at; fresh || !e.canBeStale() {
+		return e, false, fresh
+	}
+	// Only a process that would reload the key serves it stale.
+	stale = r.Prefers(s.Hash(key), ring.Preferred(s.cfg.Replicas), at)
+	return e, stale, stale
+}
+
+// isBehindFence reports whether an entry may be from before a pause, after which the process has not caught up yet.
+func (s *Store) isBehindFence(e *Entry, at int64) bool {
+	return !s.fence.Open(at) && !s.fence.Admits(e.epoch, at)
+}
+
+// reconsiderRole decides the role of an entry under a newer ring than the one it was stored under. ok is false if the
+// entry is gone.
+//
+// Usually an entry becomes a Copy when its new holders have it: see [Store.Demote]. But they may never answer. So it
+// also becomes a Copy when neither this ring nor a recent one has the process in the key's preference list, unless the
+// entry is Entrusted. Until that is decided, every read of the entry comes here.
+func (s *Store) reconsiderRole(key string, e Entry, r *ring.Ring, at int64) (_ Entry, ok bool) {
+	if !r.Stage.ServesMemory() {
+		return e, true // for a peer, whose request says which invalidations must have been applied
+	}
+	preferredUntil, hasLeft := r.PreferredUntil(s.Hash(key), ring.Preferred(s.cfg.Replicas), at), r.Stage == lifecycle.LeftLast
+	if !hasLeft && e.role != Copy && preferredUntil > at && preferredUntil != clock.Never {
+		return e, true
+	}
+	var updated Entry
+	ok = s.update(key, at, func(e *Entry) {
+		switch {
+		case e.kind == Failure: // it has replaced the entry meanwhile
+		case hasLeft:
+			e.ring = r.Version
+			e.makeCopy(clock.After(r.LeftAt, s.cfg.copyTTL()))
+		case e.role == Copy || e.role == Entrusted || preferredUntil == clock.Never:
+			e.ring = r.Version
+		case preferredUntil <= at:
+			e.ring = r.Version
+			e.makeCopy(clock.After(at, s.cfg.copyTTL()))
+		}
+		updated = *e
+	})
+	return updated, ok && updated.kind != Failure
+}

@@ -1,0 +1,67 @@
+package store
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// The pause between failed loads that are to replace a stale entry.
+const (
+	firstReloadPause   = 100 * time.Millisecond
+	longestReloadPause = 5 * time.Second
+)
+
+// RefreshAhead notes a request for a fresh entry that [Entry.WantsReload]. At the second such request it returns a new
+// load, which the caller has to run. Otherwise it returns nil. So a key that is rarely requested just expires.
+func (s *Store) RefreshAhead(key string, at int64) *Call {
+	sh, hash := s.shards.locate(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	isSecond := false
+	kept := s.update(key, at, func(e *Entry) {
+		due := e.WantsReload(at) && e.reloadAt < e.expiresAt // another entry may have replaced the caller's
+		if isSecond = due && e.wasRequested; isSecond {
+			e.reloadAt = e.expiresAt // there is only one attempt
+		}
+		e.wasRequested = due
+	})
+	if !kept || !isSecond || s.IsClosed() || sh.calls.find(Load.table(), hash, key) != nil {
+		return nil
+	}
+	c := s.newCallLocked(sh, Load.table(), hash, key)
+	c.isOwn, c.refreshesAhead, c.replacesEntry = true, true, true
+	sh.calls.addJoinable(c)
+	return c
+}
+
+// PostponeReload delays the next load that is to replace the stale entry of a key. The pause doubles with each call,
+// less up to a fifth at random, so that loads that failed together are not repeated together. An entry that is still
+// fresh is then not reloaded before it is stale.
+func (s *Store) PostponeReload(key string) {
+	at := clock.Now()
+	s.update(key, at, func(e *Entry) {
+		if !e.canBeStale() {
+			return
+		}
+		pause := min(firstReloadPause<<e.failedReloads, longestReloadPause)
+		e.failedReloads = min(e.failedReloads+1, maxFailedReloads)
+		e.reloadAt = max(clock.After(at, pause-rand.N(pause/5)), e.expiresAt)
+	})
+}
+
+// Reprieve returns the entry of a key whose reload has failed in a process that is cut off. The entry is then served
+// for some seconds without a further reload, and for longer if the callers have waited until the load timed out.
+func (s *Store) Reprieve(key string, timedOut bool) (Entry, bool) {
+	at := clock.Now()
+	held, _, ok := s.lookAlsoAtDoubted(key, at)
+	if ok && s.fence.Doubts(held.epoch) {
+		s.update(key, at, func(e *Entry) {
+			if e.epoch == held.epoch { // otherwise a load has replaced the entry meanwhile
+				e.epoch = s.fence.Reprieve(timedOut)
+			}
+		})
+	}
+	return held, ok
+}

@@ -1,0 +1,100 @@
+package store
+
+import (
+	"hash/maphash"
+	"sync"
+	"sync/atomic"
+
+	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/lru"
+)
+
+// A Store holds the entries, in-flight calls and tombstones of one cache. Its methods are safe for concurrent use.
+type Store struct {
+	// What a hit reads comes first, so that it lies on few cache lines.
+	memory       memory
+	gets         getCounters
+	staleFor     int64
+	isStandalone bool // the cache has no node: its ring never changes, and it misses no invalidation
+	rings        *atomic.Pointer[ring.Ring]
+	fence        *invalidation.Fence
+
+	cfg        Config
+	ringSeed   uint64 // of the hash that finds the owners of a key
+	changes    *changes
+	tombstones tombstones
+	shards     shards
+
+	// spareFetches are calls that can be used again. It is nil in a cache with replicas, where a hedged request may
+	// refer to a call after its end. Each store has its own pool, because a channel belongs to one bubble of synctest.
+	spareFetches *sync.Pool
+
+	// loadersNest is set once a batch loader of the cache has waited for other keys: see [Caller].
+	loadersNest atomic.Bool
+}
+
+// New returns an empty store.
+func New(cfg Config) *Store {
+	s := &Store{
+		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes})),
+		gets:         newGetCounters(),
+		staleFor:     int64(cfg.StaleFor),
+		isStandalone: cfg.Rings.Load().Stage == lifecycle.Standalone,
+		rings:        cfg.Rings,
+		fence:        cfg.Log.Fence(),
+		cfg:          cfg,
+		ringSeed:     consistenthash.Seed(cfg.Name),
+		changes:      newChanges(cfg.OriginLag, cfg.Log),
+	}
+	s.shards.seed = maphash.MakeSeed()
+	s.tombstones.shards, s.tombstones.log = &s.shards, cfg.Log
+	if cfg.Replicas == 0 {
+		s.spareFetches = new(sync.Pool)
+	}
+	if !s.isStandalone {
+		s.changes.addPrefix("") // processes before this one may have changed anything
+	}
+	return s
+}
+
+// Ring returns the current ring.
+func (s *Store) Ring() *ring.Ring { return s.rings.Load() }
+
+// Hash returns the hash by which a ring finds the owners of a key.
+func (s *Store) Hash(key string) uint64 { return consistenthash.Hash(s.ringSeed, key) }
+
+// Resize changes how many bytes the entries may take, and evicts entries if they take more.
+func (s *Store) Resize(maxBytes int64) { s.memory.Resize(maxBytes, clock.Now()) }
+
+// Close drops all entries, and ends all calls with ErrClosed.
+func (s *Store) Close() {
+	s.shards.closed.Store(true)
+	s.endAllCalls()
+	s.memory.Clear()
+}
+
+// IsClosed reports whether Close was called.
+func (s *Store) IsClosed() bool { return s.shards.closed.Load() }
+
+// putLocked stores an entry in place of the key's old one, and reports whether there was room for it. The old entry is
+// dropped in both cases. The caller holds the mutex of the key's shard, or it could undo an invalidation.
+func (s *Store) putLocked(key string, e *Entry, at int64) bool {
+	e.provisional = e.provisional || s.changes.mayHaveLagged(key, e.expiresAt, at)
+	rec, terms := pack(e, &s.cfg)
+	return s.memory.Set(key, at, rec, terms)
+}
+
+// update makes change alter the entry of a key in one step, and reports whether the key has an entry afterwards. change
+// may run twice, and must not call the store.
+func (s *Store) update(key string, at int64, change func(e *Entry)) bool {
+	return s.memory.Update(key, at, func(rec record, t lru.Terms) (record, lru.Terms) {
+		e := rec.unpack(t.Expires, &s.cfg)
+		e.goValueSize = uint32(t.Size - e.charge())
+		change(&e)
+		return pack(&e, &s.cfg)
+	})
+}

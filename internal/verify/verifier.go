@@ -1,0 +1,221 @@
+// Package verify compares the entries of a cache with the origin, to find changes that no Remove has followed. It reads the cache's
+// store and changes nothing in it: its loads are private calls, which no caller joins and whose results are not stored.
+//
+// verifier.go compares keys on request. sampler.go does so in the background, for the keys that picker.go chooses.
+package verify
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/store"
+)
+
+var (
+	errEntryChanged = errors.New("the entry was removed or replaced during the load: try again")
+	errGuestEntry   = errors.New("it keeps the entry for processes with another type of values, and cannot load it")
+)
+
+// A Cache is what a Verifier needs of a cache.
+type Cache interface {
+	Store() *store.Store
+
+	// LoadToCompare calls the loader for keys in this process, within MaxLoads, and waits for the results until ctx ends. The loader
+	// gets none of the values of ctx but the trace. The only error is store.ErrClosed.
+	LoadToCompare(ctx context.Context, keys []string) (map[string]store.Result, error)
+
+	// HasFreePermit reports whether a load would start without waiting.
+	HasFreePermit() bool
+
+	// WaitForFence waits a moment if the process is catching up after a pause, during which its store serves nothing.
+	WaitForFence(ctx context.Context)
+
+	// CatchUp asks all members for their invalidations, and reports whether this process now has every one.
+	CatchUp() bool
+
+	// HasGuestEntry reports whether the process holds an entry of a key for peers with another type of values.
+	HasGuestEntry(key string) bool
+}
+
+// A Config describes a Verifier.
+type Config struct {
+	// As in peercache.Options, with the defaults filled in.
+	Name                   string
+	VerifyEvery, OriginLag time.Duration
+	MaxLoads, MaxBatch     int
+
+	IsBatch bool // the loader takes many keys in one call
+
+	// Equal compares two Go values. It is nil if the values are bytes, and may call the user's code.
+	Equal func(a, b store.Ref) bool
+
+	// KeyError returns the error of a key whose load has failed at a node, and PanicError that of user code that has panicked.
+	KeyError   func(url, key string, err error) error
+	PanicError func(value any, stack []byte) error
+
+	Logger *slog.Logger
+}
+
+// A Verifier verifies the entries of one cache. Its methods are safe for concurrent use.
+type Verifier struct {
+	*comparer
+	sampler *sampler
+}
+
+// New returns a Verifier. If the Config has a VerifyEvery, it samples keys until Stop is called or the node has left.
+func New(cfg Config, cache Cache) *Verifier {
+	c := &comparer{cfg: cfg, cache: cache, store: cache.Store()}
+	return &Verifier{c, startSampler(c)}
+}
+
+// Stop ends the sampling.
+func (v *Verifier) Stop() { v.sampler.stop() }
+
+// Stats are the counts of the sampling. peercache.Stats documents the fields.
+type Stats struct{ Verified, Mismatches, Unstable int64 }
+
+// Stats returns the current counts.
+func (v *Verifier) Stats() Stats { return v.sampler.stats() }
+
+// Mismatched returns the keys of the latest mismatches that the sampling has found. The caller must not change the slice.
+func (v *Verifier) Mismatched() []string { return v.sampler.mismatchedKeys() }
+
+// Verify loads again those of the keys that this process holds, or without keys all. It returns the keys whose values differ,
+// sorted, and an error for each that could not be compared.
+func (v *Verifier) Verify(ctx context.Context, keys []string) (differing []string, errs []error) {
+	if v.store.IsClosed() {
+		return nil, []error{store.ErrClosed}
+	}
+	v.cache.WaitForFence(ctx)
+	if len(keys) == 0 {
+		keys = slices.Collect(v.store.Keys())
+	}
+	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
+	for chunk := range slices.Chunk(keys, v.keysAtOnce()) {
+		comparisons, err := v.compare(ctx, chunk)
+		if err != nil {
+			return differing, append(errs, err)
+		}
+		for _, c := range comparisons {
+			if c.err != nil {
+				errs = append(errs, v.cfg.KeyError(v.store.Ring().URL, c.key, c.err))
+			} else if c.differs {
+				differing = append(differing, c.key)
+			}
+		}
+	}
+	return differing, errs
+}
+
+// keysAtOnce returns how many keys are loaded at a time. That leaves permits of MaxLoads to Gets.
+func (v *Verifier) keysAtOnce() int {
+	const calls, batch = 16, 1024 // arbitrary
+	if v.cfg.IsBatch {
+		return min(v.cfg.MaxBatch, batch)
+	}
+	return min(max(v.cfg.MaxLoads/2, 1), calls)
+}
+
+// VerifyKey compares the entry of one key with the origin. Unlike Verify, it tells an equal entry from a missing one.
+func (v *Verifier) VerifyKey(ctx context.Context, key string) (report.Result, error) {
+	v.cache.WaitForFence(ctx)
+	comparisons, err := v.compare(ctx, []string{key})
+	switch {
+	case err != nil:
+		return report.Unknown, err
+	case len(comparisons) == 0 && v.cache.HasGuestEntry(key):
+		return report.Unknown, errGuestEntry
+	case len(comparisons) == 0:
+		return report.NotCached, nil
+	}
+	switch c := &comparisons[0]; {
+	case c.err != nil:
+		return report.Unknown, c.err
+	case c.differs:
+		return report.Differs, nil
+	case !v.stillHolds(c):
+		return report.Unknown, errEntryChanged
+	default:
+		return report.Equal, nil
+	}
+}
+
+// A comparer loads keys, and compares the results with their entries.
+type comparer struct {
+	cfg   Config
+	cache Cache
+	store *store.Store
+}
+
+// A comparison is that of one entry with the origin.
+type comparison struct {
+	key          string
+	held, loaded store.Entry
+	differs      bool  // and the entry is still there, so that no invalidation came between
+	err          error // of the load, or of the comparison
+}
+
+// compare compares those of the keys that this process holds. The error is that of ctx, or store.ErrClosed.
+func (c *comparer) compare(ctx context.Context, keys []string) (all []comparison, _ error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	var heldKeys []string
+	for _, key := range keys {
+		if held, ok := c.store.Peek(key); ok {
+			key = strings.Clone(key)
+			heldKeys, all = append(heldKeys, key), append(all, comparison{key: key, held: held})
+		}
+	}
+	results, err := c.cache.LoadToCompare(ctx, heldKeys)
+	switch {
+	case err != nil:
+		return nil, err
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case c.store.IsClosed():
+		return nil, store.ErrClosed
+	}
+	for i := range all {
+		one, r := &all[i], results[all[i].key]
+		if one.loaded, one.err = r.Entry, r.Failure(); one.err == nil {
+			equal, err := c.equal(&one.held, &one.loaded)
+			one.differs, one.err = !equal && err == nil && c.stillHolds(one), err
+		}
+	}
+	return all, nil
+}
+
+// stillHolds reports whether the store still has the entry that was compared.
+func (c *comparer) stillHolds(one *comparison) bool {
+	now, ok := c.store.Peek(one.key)
+	return ok && c.store.AreSame(&now, &one.held)
+}
+
+// equal compares the values of two entries.
+func (c *comparer) equal(a, b *store.Entry) (_ bool, err error) {
+	switch {
+	case a.IsNotFound() || b.IsNotFound():
+		return a.IsNotFound() == b.IsNotFound(), nil
+	case c.cfg.Equal == nil || a.Bytes() != "" && a.Bytes() == b.Bytes():
+		return a.Bytes() == b.Bytes(), nil
+	}
+	defer func() {
+		if p := recover(); p != nil { // in a marshaler of the user's
+			err = c.cfg.PanicError(p, debug.Stack())
+		}
+	}()
+	var values [2]store.Ref
+	for i, e := range []*store.Entry{a, b} {
+		if values[i], err = c.store.DecodeApart(e); err != nil {
+			return false, err
+		}
+	}
+	return c.cfg.Equal(values[0], values[1]), nil
+}

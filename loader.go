@@ -1,0 +1,82 @@
+package peercache
+
+import (
+	"context"
+	"time"
+
+	"github.com/peercache/peercache/internal/engine"
+)
+
+// A Loader reads the value of a key from the origin, such as a database, after a cache miss:
+//
+//	func loadUser(ctx context.Context, id string) (User, time.Duration, error) {
+//		u, err := db.User(ctx, id)
+//		if errors.Is(err, sql.ErrNoRows) {
+//			return User{}, 10 * time.Second, peercache.ErrNotFound
+//		}
+//		return u, time.Hour, err
+//	}
+//
+// The cache calls the loader once for a key, however many callers wait for that key, and concurrently for different
+// keys. In a cluster the loader runs in the process that owns the key, which is often not the process that called
+// Get. So every process needs the same loader, and everything that decides the value, such as a tenant, must be part
+// of the key.
+//
+// # Results
+//
+//   - A value is cached for ttl, but no longer than [Options].MaxTTL (an hour by default). A ttl of 0 means MaxTTL.
+//     With a negative ttl, the waiting callers get the value, and it is not cached.
+//   - An error that is or wraps [ErrNotFound] says that the key has no value. That answer is cached for ttl, or for
+//     Options.NotFoundTTL if ttl is 0. With a negative ttl it is not cached.
+//   - Any other error goes to all waiting callers, in every process. It is cached only if Options.ErrorTTL is set.
+//   - If the loader panics or calls runtime.Goexit, the waiting callers get a [*PanicError].
+//
+// # The context
+//
+// ctx is canceled after Options.LoadTimeout, and when the cache is closed. It is not canceled when callers give up,
+// because the next caller will want the value too.
+//
+// Do not use request-scoped values of ctx, such as a user or a database transaction. Whether ctx has them depends on
+// where the load runs. If a Get or GetMany starts the load in its own process and waits for it, ctx has all values of
+// that caller's context. So a loader that takes a transaction from ctx can cache uncommitted rows, which the whole
+// cluster then serves, even after a rollback. In all other cases ctx has only the trace: in a load for another
+// process, in a background reload, and in a call of a [BatchLoader] that serves several callers.
+//
+// # Loaders that call Get
+//
+// A loader may call Get or GetMany, on its own cache or on another. It should pass on ctx, or a context derived from
+// ctx. That tells the cache that the second load is nested in the first. The outer loader then does not count against
+// Options.MaxLoads while it waits, and a key whose load needs that same key is an error. With an unrelated context,
+// outer loads can use up MaxLoads and then wait for inner loads that cannot start.
+//
+// Before a nested Get returns, it waits until MaxLoads lets the outer loader continue. Only the end of the loader's
+// own ctx interrupts that wait, so a nested Get can outlast a shorter deadline that the loader gave it.
+type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration, err error)
+
+// TTL returns a Loader that calls load, and caches every value for ttl:
+//
+//	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
+//
+// [Options].MaxTTL, an hour by default, shortens a longer ttl. If load returns [ErrNotFound], that answer is cached
+// for Options.NotFoundTTL, and not for ttl. TTL panics if load is nil.
+func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V, error)) Loader[V] {
+	return KeyedTTL(ttl, load)
+}
+
+// A loadFunc is either kind of loader as the engine calls it: it returns a result for each key.
+type loadFunc = func(ctx context.Context, keys []string) []engine.Loaded
+
+// A loading is a loader of any kind, as the constructors of caches pass it on.
+type loading[V any] struct {
+	each  func(valueCodec[V]) loadFunc
+	batch bool
+	keys  uint64 // the fingerprint of typed keys, otherwise 0
+}
+
+// each returns the loader for the engine, which calls it with one key.
+func (load Loader[V]) each(f valueCodec[V]) loadFunc {
+	return func(ctx context.Context, keys []string) []engine.Loaded {
+		v, ttl, err := load(ctx, keys[0])
+		return []engine.Loaded{f.loaded(v, ttl, err)}
+	}
+}
