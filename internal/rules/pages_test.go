@@ -92,7 +92,9 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 var headlines = []struct{ readme, page, there string }{
 	{`with (\S+) entries \[cost`, "deploys.md", `hold (\S+) entries`},
 	{`\[cost (\S+) loads\]\S+ and (\S+) with groupcache`, "deploys.md", `all five restart, one by one \| peercache \|(?:[^|]+\|){4} (\S+) \| \| \| groupcache \|(?:[^|]+\|){4} (\S+) \|`},
-	{`(\S+) Gets and 0 Removes failed`, "deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
+	{`(\S+) Gets and`, "deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
+	{`(\S+) Removes failed`, "deploys.md", `kill -9. \|(?:[^|]+\|){3} (\S+) \| \d+ \(`},
+	{`at about (\S+) ms of CPU time`, "deploys.md", `plan with (\S+) ms`},
 	{`the kill cost (\S+) loads`, "deploys.md", `kill-replica.svg\) \|(?:[^|]+\|){4} (\S+) \|`},
 	{`\[(\S+) times as many\]`, "benchmarks.md", `answers (\S+) times as many Gets per second as rueidis`},
 	{`up to (\S+) processes`, "operations.md", `made for up to (\S+) processes`},
