@@ -100,6 +100,7 @@ func TestInvalidationThatNoProcessHasCostsNoEntries(t *testing.T) {
 			keys = append(keys, fmt.Sprint("item", i))
 		}
 		_, _ = cache(owner).GetMany(t.Context(), keys)
+		time.Sleep(time.Second) // the writer's entries reach their replicas
 		c.Delay(owner, 50*time.Millisecond)
 		go func() {
 			_ = cache(writer).Set(t.Context(), clustertest.OwnedBy(t, c, cache(writer), "k", owner), "v", time.Hour)
