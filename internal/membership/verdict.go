@@ -2,6 +2,7 @@ package membership
 
 import (
 	"errors"
+	"time"
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
@@ -31,13 +32,21 @@ type End struct {
 // Examine finds out whether the processes with a URL have ended, and tells [Host.Judged] if the verdict changes. Call
 // it whenever the URL refuses a connection. It does not wait.
 func (g *Gossip) Examine(url string) {
-	if !g.members.beginExamination(url) {
-		return
+	if g.members.beginExamination(url) {
+		g.examineUntilDropped(url)
 	}
+}
+
+// examineUntilDropped examines a URL on a goroutine, and again after each reexaminePause while a member with it counts as
+// ended. A timer waits in between and no goroutine: if many members end at once, gossip needs long to drop them all
+// (TestJoinsAndLeavesLeakNothing).
+func (g *Gossip) examineUntilDropped(url string) {
 	g.run(func() {
-		defer g.members.endExamination(url)
-		for g.examine(url) && g.pause(reexaminePause) {
+		if !g.examine(url) {
+			g.members.endExamination(url)
+			return
 		}
+		time.AfterFunc(reexaminePause, func() { g.examineUntilDropped(url) })
 	})
 }
 
