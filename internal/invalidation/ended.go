@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/wire"
@@ -19,6 +20,11 @@ import (
 // maxEnded is how many ended processes of a request a peer looks at: more than a cluster is designed for. The others
 // stay among the members that it names.
 const maxEnded = 256
+
+// namingTime is how long requests go on naming an ended process after gossip has dropped it here. Peers drop it a little
+// later, and until then their acknowledgements would have each call try its URL again (arbitrary: gossip spreads within a
+// few seconds).
+const namingTime = 5 * time.Second
 
 // An End is the verdict that a process has ended.
 type End struct {
@@ -82,6 +88,14 @@ func (p *Protocol) PeerJudged(peer string) {
 	}
 	p.judged.add(peer)
 	p.outbox.retryNow(peer)
+}
+
+// forgetJudgedSoon forgets the judged peers that are no members, after namingTime.
+func (p *Protocol) forgetJudgedSoon() {
+	isMember := func(peer string) bool { return slices.Contains(p.Members(), peer) }
+	if slices.ContainsFunc(p.judged.all(), func(peer string) bool { return !isMember(peer) }) {
+		time.AfterFunc(namingTime, func() { p.judged.retain(isMember) })
+	}
 }
 
 // HasEnded reports whether a member is proven to have ended. It takes a single load while none is.

@@ -204,7 +204,7 @@ func (p *Protocol) SetMembers(others []string) {
 	p.log.retain(others)
 	p.recent.setMembers(others, p.registry.Load()) // first: see there
 	p.members.Store(newRecipients(p.self(), others))
-	p.judged.retain(func(peer string) bool { return slices.Contains(others, peer) })
+	p.forgetJudgedSoon()
 }
 
 // Members returns the URLs of the other members. The caller must not change the slice.
