@@ -96,10 +96,10 @@ func (cs *Caches) Apply(i *invalidation.Invalidation) {
 	}
 }
 
-// Notify calls the OnInvalidate of an invalidation's cache, and waits for it.
+// Notify calls the OnInvalidate of an invalidation's cache, unless Notify has done so before, and waits for it.
 func (cs *Caches) Notify(i *invalidation.Invalidation) {
 	if c := cs.findNotified(i.Cache); c != nil {
-		c.notifier.notify(i.Keys, i.Prefix)
+		c.notifier.notifyOnce(i)
 	}
 }
 
