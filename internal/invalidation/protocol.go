@@ -299,6 +299,7 @@ func (p *Protocol) await(ctx context.Context, carrier Carrier, acks *acks, deadl
 	left := func() time.Duration { return max(time.Duration(deadline-clock.Now())-clock.ConfirmTime, 0) }
 	timer := time.NewTimer(min(left(), reviewInterval))
 	defer timer.Stop()
+	hasLeft := false // this process, while the call was waiting
 	for {
 		select {
 		case <-acks.done:
@@ -306,10 +307,18 @@ func (p *Protocol) await(ctx context.Context, carrier Carrier, acks *acks, deadl
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-carrier.Context().Done():
-			return context.Cause(carrier.Context())
+			// If the process has left other members behind, its deliveries go on, and so does the wait for them.
+			next := p.carrier()
+			if next == carrier {
+				return context.Cause(carrier.Context())
+			}
+			carrier, hasLeft = next, true
+			continue
 		case <-timer.C:
 		}
-		p.releaseDropped(acks)
+		if !hasLeft { // otherwise gossip no longer tells this process who has been dropped
+			p.releaseDropped(acks)
+		}
 		if left() == 0 {
 			clock.Confirm(func() bool { return acks.result(nil) == nil || ctx.Err() != nil })
 			return errNotYet

@@ -162,3 +162,25 @@ func TestSlowOnInvalidateDoesNotDelayCatchingUp(t *testing.T) {
 		}
 	})
 }
+
+// The callback of a peer delays the acknowledgement beyond the end of the caller's Leave.
+func TestRemoveOutlastsLeaveOfItsProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 3)
+		caches := cachesWithCallback(c, clustertest.ValueOf, func(node int, _ peercache.Invalidation) {
+			if node == 1 {
+				time.Sleep(1500 * time.Millisecond)
+			}
+		})
+		removed := make(chan error)
+		go func() { removed <- caches[0].Remove(t.Context(), "key") }()
+		time.Sleep(50 * time.Millisecond)
+		began := time.Now()
+		if err := c.Node(0).Leave(t.Context()); err != nil || time.Since(began) > time.Second {
+			t.Errorf("Leave = %v after %v, want nil before the acknowledgement", err, time.Since(began))
+		}
+		if err := <-removed; err != nil {
+			t.Errorf("Remove = %v, want nil", err)
+		}
+	})
+}
