@@ -118,7 +118,9 @@ func (c meteredConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Each day has writes for longer than tombstones live, so that the horizon moves while it is measured.
+// Each day has writes for longer than tombstones live, so that the horizon moves while it is measured. A minute after
+// a restart, each pair of processes exchanges 16 bytes for it once. The warm-up of two minutes lasts beyond that, because here all
+// restarts come within seconds.
 func TestCostsDoNotGrowWithRestarts(t *testing.T) {
 	for name, post := range map[string]bool{"connections": false, "POST": true} {
 		t.Run(name, func(t *testing.T) {
@@ -127,7 +129,7 @@ func TestCostsDoNotGrowWithRestarts(t *testing.T) {
 				at := func(i int) *peercache.Cache[string] { return c.nodes[i%len(c.nodes)].cache }
 				day := func(name string) map[string]int64 {
 					key := func(kind string, i int) string { return fmt.Sprint(name, kind, i) }
-					c.meanBytes(130, 500*time.Millisecond, func(i int) {
+					c.meanBytes(260, 500*time.Millisecond, func(i int) {
 						_ = at(i).Remove(t.Context(), key("warm", i))
 						_, _ = at(i).Get(t.Context(), key("warm", i))
 					})
