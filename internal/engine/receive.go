@@ -66,12 +66,13 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 	n.makeRoomInGuest(bytes)
 	// When the sender read the TTLs, by this process's clock, or earlier: see wire.Push.
 	readAt := min(clock.After(int64(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
-	receipt := new(wire.Receipt)
+	holdings := n.mover.Holdings()
+	receipt := &wire.Receipt{Ring: holdings.Ring()}
 	for i, entry := range push.GetEntries() {
 		switch key := keys[i]; {
 		case wire.CheckKey(key) != nil || wire.CheckValue(len(entry.GetValue())) != nil ||
 			len(entry.GetVersion().GetBoots()) > invalidation.MaxVersions:
-		case push.GetHoldersOnly() && !n.mover.Holds(n, key):
+		case push.GetHoldersOnly() && !holdings.Include(n, key):
 			receipt.Declined = append(receipt.Declined, uint32(i))
 		case entry.GetTtlMs() == 0:
 			n.store.Forget(key) // the sender's last load has left no entry

@@ -10,12 +10,13 @@
 // slots. For example, when a node joins, the slots that it now holds are marked in its outbox, a sweep queues their
 // keys, and the outbox sends the entries in batches. Each batch is one request, a [wire.Push].
 //
-//	view.go    finds the slots that have new holders in a new ring
-//	sweep.go   walks the caches, and queues the keys of marked slots
-//	outbox.go  sends a peer's queue in batches; after a failure it marks their slots again
-//	sender.go  reads the entries of a batch from their cache, and makes the request
-//	leave.go   a leaving process sweeps by the ring without itself, the hottest entries first
-//	rescue.go  sends copies, which happens only when their owner is dead
+//	view.go      finds the slots that have new holders in a new ring; marks.go records them
+//	sweep.go     walks the caches, and queues the keys of marked slots
+//	outbox.go    sends a peer's queue in batches; after a failure it marks their slots again
+//	sender.go    reads the entries of a batch from their cache, and makes the request
+//	declines.go  entries that a peer has declined wait until one of the two rings changes
+//	leave.go     a leaving process sweeps by the ring without itself, the hottest entries first
+//	rescue.go    sends copies, which happens only when their owner is dead
 //
 // When a peer restarts, [Mover.Met] marks all slots for it. A value that was just loaded or set needs no sweep:
 // [Mover.Place] queues its key at once.
@@ -127,18 +128,22 @@ type Mover struct {
 	leftBehind, peersLeftBehind atomic.Int64  // see Stats
 	peerFullLog, peerReportLog  clock.Limiter // limit the rate of two log messages
 
-	mu          sync.Mutex         // guards the fields below, and those of the outboxes
-	changed     sync.Cond          // signals that a queue is shorter, a peer is up or down, or the view is new
-	outboxes    map[string]*outbox // by URL, for peers in the view
-	cancelSweep func()             // ends the background sweep; nil if none is running
-	leave       *leaveState        // nil until BeginLeave
+	mu          sync.Mutex               // guards the fields below, and those of the outboxes
+	changed     sync.Cond                // signals that a queue is shorter, a peer is up or down, or the view is new
+	outboxes    map[string]*outbox       // by URL, for peers in the view
+	lastQueued  map[entryID]*queuedEntry // of each key with replicas that is in a queue: see enqueueForHoldersLocked
+	cancelSweep func()                   // ends the background sweep; nil if none is running
+	leave       *leaveState              // nil until BeginLeave
 	stopped     bool
 }
 
 // New returns a Mover. The function caches must return all caches of the process, in a slice that the Mover may
-// reorder.
+// change.
 func New(cluster Cluster, caches func() []Cache) *Mover {
-	m := &Mover{cluster: cluster, caches: caches, largePushPermits: make(chan struct{}, maxLargePushes), outboxes: make(map[string]*outbox)}
+	m := &Mover{
+		cluster: cluster, caches: caches, largePushPermits: make(chan struct{}, maxLargePushes),
+		outboxes: make(map[string]*outbox), lastQueued: make(map[entryID]*queuedEntry),
+	}
 	m.changed.L = &m.mu
 	m.view.Store(emptyView())
 	return m
@@ -170,10 +175,14 @@ func (m *Mover) updateViewLocked() {
 	for peer, o := range m.outboxes {
 		if to.index(peer) < 0 {
 			o.closeLocked()
+		} else {
+			o.resetDeclinesLocked()
 		}
 	}
-	for i, slots := range to.lacking(from, m.replicaCounts()) {
-		m.outboxLocked(to.url(i)).slotsToSweep.addAll(slots)
+	for _, replicas := range m.replicaCounts() {
+		for i, slots := range to.lacking(from, replicas) {
+			m.outboxLocked(to.url(i)).slotsToSweep.byReplicas[replicas].addAll(slots)
+		}
 	}
 	m.wakeLocked()
 }
@@ -210,8 +219,22 @@ func (m *Mover) Met(peer string, boot uint64) {
 
 // Holds reports whether this process is a holder of a key.
 func (m *Mover) Holds(c Cache, key string) bool {
-	return m.view.Load().holds(slotOf(c, key), c.Replicas())
+	return m.Holdings().Include(c, key)
 }
+
+// Holdings say of which keys this process is a holder by one ring. They do not change with the ring.
+type Holdings struct{ view *view }
+
+// Holdings returns those of the current ring.
+func (m *Mover) Holdings() Holdings { return Holdings{m.view.Load()} }
+
+// Include reports whether this process is a holder of a key.
+func (h Holdings) Include(c Cache, key string) bool {
+	return h.view.holds(slotOf(c, key), c.Replicas())
+}
+
+// Ring returns the digest of the ring, for the field Ring of [wire.Receipt].
+func (h Holdings) Ring() uint64 { return h.view.digest() }
 
 // Place queues an entry that was just stored for the other holders of its key. It does not wait for them.
 func (m *Mover) Place(c Cache, key string, why Reason) {
@@ -228,7 +251,7 @@ func (m *Mover) PassOn(c Cache, key string) {
 	slot := slotOf(c, key)
 	var buf [ring.MaxPreferred]*outbox
 	for _, o := range m.appendHoldersLocked(buf[:0], slot, c.Replicas()) {
-		o.slotsToSweep.add(slot)
+		o.slotsToSweep.add(slot, c.Replicas())
 	}
 	m.wakeLocked()
 }
@@ -262,25 +285,52 @@ func (m *Mover) Send(peer string, c Cache, key string, why Reason) {
 	}
 }
 
-// enqueueForHoldersLocked queues an entry in the outboxes of its other holders, but only in those for which wants
-// returns true. If some of these outboxes are backlogged afterwards, it returns one of them, and otherwise nil.
-func (m *Mover) enqueueForHoldersLocked(e queuedEntry, wants func(*outbox) bool) (backlogged *outbox) {
+// enqueueForHoldersLocked queues an entry in the outboxes of those of its other holders for which lacks returns true.
+// If some of these outboxes are backlogged afterwards, it returns one of them, and otherwise nil.
+//
+// A process that is no holder gives the entry up when these peers have answered, and then cannot send it any more. So it
+// also queues the entry for holders that have yet to accept an earlier attempt, and only the last attempt gives the
+// entry up. Otherwise:
+//
+//  1. A queues an entry for B and C. The request to B fails, and C is slow.
+//  2. A sweep sends the entry to B again, and A keeps only a copy.
+//  3. It is the turn of the entry in C's queue, but copies are not sent (TestSlowHolderGetsEntryThatOtherHolderGetsTwice).
+func (m *Mover) enqueueForHoldersLocked(e queuedEntry, lacks func(*outbox) bool) (backlogged *outbox) {
 	var buf [ring.MaxPreferred]*outbox
-	to := slices.DeleteFunc(m.appendHoldersLocked(buf[:0], e.slot, e.cache.Replicas()), func(o *outbox) bool { return !wants(o) })
-	if len(to) == 0 {
+	v, replicas := m.view.Load(), e.cache.Replicas()
+	to := m.appendHoldersLocked(buf[:0], e.slot, replicas)
+	if !slices.ContainsFunc(to, lacks) {
 		return nil
 	}
-	shared, v := new(e), m.view.Load()
-	shared.unanswered, shared.holders = len(to), v.digestOfHolders(e.slot, e.cache.Replicas())
-	if !v.holds(e.slot, e.cache.Replicas()) {
+	shared, holds, earlier := new(e), v.holds(e.slot, replicas), m.lastQueued[e.id()]
+	to = slices.DeleteFunc(to, func(o *outbox) bool {
+		return !lacks(o) && (holds || earlier == nil && !o.declines.slots.has(shared))
+	})
+	shared.unanswered, shared.holders = len(to), v.digestOfHolders(e.slot, replicas)
+	if !holds {
 		shared.nonHolderView = v
 	}
+	if earlier != nil {
+		earlier.isQueuedAgain = true
+	}
+	if replicas > 0 {
+		m.lastQueued[e.id()] = shared
+	}
+	shared.references++ // it may get into none of the queues
+	defer m.releaseLocked(shared)
 	for _, o := range to {
 		if o.enqueueLocked(shared); o.isBackloggedLocked() {
 			backlogged = o
 		}
 	}
 	return backlogged
+}
+
+// releaseLocked notes that a queue no longer has an entry.
+func (m *Mover) releaseLocked(e *queuedEntry) {
+	if e.references--; e.references == 0 && m.lastQueued[e.id()] == e {
+		delete(m.lastQueued, e.id())
+	}
 }
 
 // appendHoldersLocked appends the outboxes of a slot's holders, apart from this process.

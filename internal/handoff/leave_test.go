@@ -81,6 +81,17 @@ func TestLeaveSendsReplicatedEntriesOnlyToNewHolder(t *testing.T) {
 	})
 }
 
+func TestLeaveCountsNoEntryThatHolderHasAsReplica(t *testing.T) {
+	inBubble(t, "ab", func(_ *testing.T, p *process) {
+		p.setPeers("b", fails(errBroken))
+		keys := keysOwnedBy("a", "ab", 5)
+		p.newCache(0).store(keys[:2])
+		p.newCache(1).store(keys)
+		p.leaveWithin(time.Minute, Patience)
+		p.wantLeftBehind(2, errNoProgress)
+	})
+}
+
 func TestLeaveSendsHottestEntriesAndSmallCachesFirst(t *testing.T) {
 	inBubble(t, "ab", func(t *testing.T, p *process) {
 		large, small, keys := p.newCache(0), p.newCache(0), keysOwnedBy("a", "ab", 8)

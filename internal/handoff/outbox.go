@@ -2,11 +2,9 @@ package handoff
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -25,16 +23,6 @@ const (
 	minRetryDelay        = 25 * time.Millisecond
 	maxRetryDelay        = 2 * time.Second
 	maxRetryDelayLeaving = 250 * time.Millisecond
-
-	// ringSettleTime is how long after a change of the ring an answer without a receipt counts as a failure, so that
-	// the entries are sent again. The peer may be about to create the cache. Or it runs an earlier release, which drops
-	// entries until it has the new ring.
-	ringSettleTime = 500 * time.Millisecond
-)
-
-var (
-	errDeclined = errors.New("peercache: the peer is no holder by its own ring")
-	errTooEarly = errors.New("peercache: the peer may not be ready for the entries")
 )
 
 // A queuedEntry names a cache entry that waits to be sent. If the entry goes to several peers, their outboxes share one
@@ -56,7 +44,17 @@ type queuedEntry struct {
 	// Guarded by the Mover's mutex.
 	unanswered     int  // peers that have yet to answer
 	receiptMissing bool // a peer has answered without a receipt, and so may not have the entry
+	references     int  // queues that have it
+	isQueuedAgain  bool // a later queuedEntry has the same key, and gives the entry up in place of this one
 }
+
+// An entryID names the entry of a key.
+type entryID struct {
+	cache Cache
+	key   string
+}
+
+func (e *queuedEntry) id() entryID { return entryID{e.cache, e.key} }
 
 // foundBySweep reports whether a sweep has found the entry: a sweep of this process or, for an entry that
 // [Mover.Spread] forwards, a sweep of the peer that pushed it. Only sweeps give an entry a heat, which is at least 1.
@@ -73,13 +71,14 @@ type outbox struct {
 
 	// Guarded by the Mover's mutex.
 	boot          uint64         // the peer's boot ID, 0 if unknown
-	slotsToSweep  slotSet        // the slots in which the peer may lack entries, for the next sweep
-	slotsInSweep  slotSet        // the slots that the current sweep has taken over from slotsToSweep
+	slotsToSweep  marks          // the slots in which the peer may lack entries, for the next sweep
+	slotsInSweep  marks          // the slots that the current sweep has taken over from slotsToSweep
+	declines      declineState   // the slots in which the peer has declined entries
 	queue         []*queuedEntry // begins with the batch that is being sent
 	queuedBySweep int            // entries in the queue for which foundBySweep is true
 	deferred      int64          // entries that were left to the next sweep
 	sending       bool           // the sending goroutine is running
-	down          bool           // the last request has failed, or the peer has declined all its entries
+	down          bool           // the last request has failed
 }
 
 func newOutbox(m *Mover, peer string) *outbox {
@@ -107,6 +106,7 @@ func (o *outbox) enqueueLocked(e *queuedEntry) {
 		return
 	}
 	o.queue = append(o.queue, e)
+	e.references++
 	if e.foundBySweep() {
 		o.queuedBySweep++
 	}
@@ -119,7 +119,7 @@ func (o *outbox) enqueueLocked(e *queuedEntry) {
 
 // deferToSweepLocked marks the slot of an entry, so that the next sweep queues the entry again.
 func (o *outbox) deferToSweepLocked(e *queuedEntry) {
-	o.slotsToSweep.add(e.slot)
+	o.slotsToSweep.add(e.slot, e.cache.Replicas())
 	o.deferred++
 }
 
@@ -157,14 +157,14 @@ func (o *outbox) nextBatch() []*queuedEntry {
 func (o *outbox) sendBatch(batch []*queuedEntry) error {
 	m, v := o.mover, o.mover.view.Load()
 	result, err := o.sender.push(o.ctx, batch, !v.leaving && batch[0].why != Rescued)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case !result.hasReceipt && !v.leaving && batch[0].why != Rescued && time.Duration(clock.Now()-v.since) < ringSettleTime:
-		return errTooEarly
+	}
+	if !result.hasReceipt && !v.leaving && batch[0].why != Rescued && v.age() < ringSettleTime {
+		result.declineAll()
 	}
 	batch = batch[:len(result.entries)]
-	for _, i := range o.recordResult(batch, result) {
+	for _, i := range o.recordResult(batch, result, v) {
 		// A leaving process makes no copy, because peers that do not know of the leave still ask it for the entry. Any
 		// other process makes one only if its view is unchanged. Under a newer view the peer may have handed the entry
 		// back, and rely on this process to hold it (TestLateAnswerMakesNoCopyAfterRingHasChanged).
@@ -179,27 +179,29 @@ func (o *outbox) sendBatch(batch []*queuedEntry) error {
 	o.dequeue(batch)
 	if result.accepted > 0 {
 		o.retryDelay = 0
-	} else if len(result.declined) > 0 {
-		return errDeclined
 	}
 	return nil
 }
 
-// recordResult records the peer's answer for each entry of a batch, and leaves declined entries to the next sweep. It
-// returns the indexes of the entries that this process can give up now: it is not their holder, and all their peers
-// have answered.
-func (o *outbox) recordResult(batch []*queuedEntry, result pushResult) (givenUp []int) {
+// recordResult records the peer's answer for each entry of a batch that was sent under the view v. It returns the
+// indexes of the entries that this process can give up now: it is not their holder, and all their peers have answered.
+func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) (givenUp []int) {
 	m := o.mover
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	o.notePeerRingLocked(result.ring)
 	for i, e := range batch {
-		if result.declined[i] {
+		switch {
+		case result.declined[i] && v != m.view.Load():
 			o.deferToSweepLocked(e)
+			continue
+		case result.declined[i]:
+			o.noteDeclinedLocked(e, result.ring)
 			continue
 		}
 		e.unanswered--
 		e.receiptMissing = e.receiptMissing || !result.hasReceipt
-		if e.unanswered == 0 && e.nonHolderView != nil && result.entries[i] != nil {
+		if e.unanswered == 0 && e.nonHolderView != nil && !e.isQueuedAgain && result.entries[i] != nil {
 			givenUp = append(givenUp, i)
 		}
 		if e.foundBySweep() && m.leave != nil {
@@ -232,6 +234,7 @@ func (o *outbox) dequeue(batch []*queuedEntry) {
 		if e.foundBySweep() {
 			o.queuedBySweep--
 		}
+		o.mover.releaseLocked(e)
 	}
 	clear(batch)
 	o.queue = o.queue[len(batch):]
@@ -250,7 +253,7 @@ func (o *outbox) awaitRecovery(c Cache, err error) {
 		if !sleep(o.ctx, o.retryDelay) {
 			return
 		}
-		if err = o.sender.probe(o.ctx, c); isPermanentRefusal(err) {
+		if _, err = o.sender.probe(o.ctx, c); isPermanentRefusal(err) {
 			err = nil
 		}
 	}
@@ -274,6 +277,7 @@ func (o *outbox) markDown(err error) bool {
 	o.down, o.queue, o.queuedBySweep = true, nil, 0
 	for _, e := range queue {
 		o.enqueueLocked(e)
+		m.releaseLocked(e)
 	}
 	if m.leave != nil && isGone(err) {
 		m.leave.gone = append(m.leave.gone, o.sender.peer)
@@ -296,6 +300,9 @@ func (o *outbox) closeLocked() {
 		return
 	}
 	o.cancel()
+	for _, e := range o.queue {
+		o.mover.releaseLocked(e)
+	}
 	o.queue, o.queuedBySweep = nil, 0
 	delete(o.mover.outboxes, o.sender.peer)
 	o.mover.changed.Broadcast()

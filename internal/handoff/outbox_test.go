@@ -100,27 +100,41 @@ func TestRefusedEntriesWaitForNextRing(t *testing.T) {
 	})
 }
 
-func TestDeclinedEntriesAreKeptAndSentAgain(t *testing.T) {
-	inBubble(t, "a", func(t *testing.T, p *process) {
-		c := p.newCache(0)
-		keys := c.store(keysOwnedBy("b", "ab", 6))
-		declined, accepted := keys[:3], keys[3:]
-		p.setPeers("b", declines(declined))
-		p.setRing("ab")
-		elapse(time.Minute)
-		c.wantState(isEntry, declined)
-		c.wantState(isCopy, accepted)
-		if n := len(p.pushesTo("b")); n > 150 {
-			t.Errorf("b got %d requests in a minute, want pauses that grow to %v", n, maxRetryDelay)
-		}
-
+func TestSlowHolderGetsEntryThatOtherHolderGetsTwice(t *testing.T) {
+	inBubble(t, "abc", func(t *testing.T, p *process) {
+		c, keys := p.newCache(1), keysOwnedBy("bc", "abc", 2)
+		p.setPeers("c", after(500*time.Millisecond, accepts))
+		c.load(keys[:1]) // the next key waits in c's queue
+		elapse(0)
+		p.setPeers("b", fails(errBroken))
+		c.load(keys[1:])
+		elapse(0)
 		p.setPeers("b", accepts)
-		elapse(maxRetryDelay + sweepDelay)
-		p.wantReceived("b", keys)
-		c.wantState(isCopy, keys)
-		if _, got := c.counters(); got != len(keys) {
-			t.Errorf("%d entries count as delivered, want %d", got, len(keys))
+		elapse(time.Minute)
+		if got := p.received("c"); !slices.Contains(got, keys[1]) {
+			t.Errorf("c has accepted %v, want also %s", got, keys[1])
 		}
+		c.wantState(isCopy, keys)
+		if n := len(p.lastQueued); n != 0 {
+			t.Errorf("%d keys count as queued, want none", n)
+		}
+	})
+}
+
+// The first attempt ends at the slow holder b, while the second one still waits in the queue of the slower holder c.
+func TestSlowHolderGetsSecondValueOfKey(t *testing.T) {
+	inBubble(t, "abc", func(_ *testing.T, p *process) {
+		c, keys := p.newCache(1), keysOwnedBy("bc", "abc", 2)
+		p.setPeers("b", after(100*time.Millisecond, accepts))
+		c.load(keys[:1])
+		elapse(0)
+		p.setPeers("c", after(500*time.Millisecond, accepts))
+		c.load(keys[1:])
+		elapse(0)
+		c.load(keys[:1])
+		elapse(time.Minute)
+		p.wantReceived("c", keys, keys[:1])
+		c.wantState(isCopy, keys)
 	})
 }
 

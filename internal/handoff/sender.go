@@ -43,6 +43,7 @@ type pushResult struct {
 	accepted   int           // entries that were sent and not declined
 	dropped    int           // accepted entries for which the peer had no room
 	hasReceipt bool          // the response had a wire.Receipt, or there was nothing to send
+	ring       uint64        // the field Ring of the receipt
 	refused    bool          // the peer takes no entries of this cache: see isPermanentRefusal
 }
 
@@ -97,7 +98,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, holdersOnly
 // read fills in the result from the peer's receipt, which may be nil. indexes has the index in the batch of each entry
 // that was sent. Numbers in the receipt that are out of range are ignored or capped.
 func (result *pushResult) read(receipt *wire.Receipt, indexes []int) {
-	result.hasReceipt, result.declined = receipt != nil, make(map[int]bool)
+	result.hasReceipt, result.ring, result.declined = receipt != nil, receipt.GetRing(), make(map[int]bool)
 	for _, i := range receipt.GetDeclined() {
 		if int64(i) < int64(len(indexes)) {
 			result.declined[indexes[i]] = true
@@ -107,13 +108,25 @@ func (result *pushResult) read(receipt *wire.Receipt, indexes []int) {
 	result.dropped = int(min(receipt.GetDropped(), uint32(result.accepted)))
 }
 
+// declineAll makes the result that of a peer which has declined all entries.
+func (result *pushResult) declineAll() {
+	result.declined, result.accepted = make(map[int]bool), 0
+	for i, entry := range result.entries {
+		if entry != nil {
+			result.declined[i] = true
+		}
+	}
+}
+
 // probe sends a push without entries. The response shows whether the peer would accept entries, and has the peer's
-// clock reading.
-func (s *sender) probe(ctx context.Context, c Cache) error {
-	return s.abridgedFirst(func(applied func() *wire.VersionVector) error {
-		_, err := s.request(ctx, c, &wire.Push{Applied: applied()}, 0, 0)
+// clock reading. probe returns its receipt, which may be nil.
+func (s *sender) probe(ctx context.Context, c Cache) (receipt *wire.Receipt, err error) {
+	err = s.abridgedFirst(func(applied func() *wire.VersionVector) error {
+		resp, err := s.request(ctx, c, &wire.Push{Applied: applied()}, 0, 0)
+		receipt = resp.GetReceipt()
 		return err
 	})
+	return receipt, err
 }
 
 // abridgedFirst calls send with a function that returns the invalidations which this process has applied. That

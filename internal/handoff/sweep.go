@@ -59,11 +59,12 @@ func (m *Mover) sweepInBackground(ctx context.Context) {
 func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 	m.mu.Lock()
 	for _, o := range m.outboxes {
-		o.slotsInSweep.addAll(o.slotsToSweep)
-		o.slotsToSweep = slotSet{}
+		o.slotsInSweep.take(&o.slotsToSweep)
 	}
+	caches := slices.DeleteFunc(m.caches(), func(c Cache) bool {
+		return !m.anyLocked(func(o *outbox) bool { return o.slotsInSweep.hasCache(c) })
+	})
 	m.mu.Unlock()
-	caches := m.caches()
 	slices.SortFunc(caches, bySize) // small caches first: a large one may use up the time of a leave
 	for _, heat := range heats {
 		m.walk(ctx, caches, heat)
@@ -74,7 +75,7 @@ func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 		return false
 	}
 	for _, o := range m.outboxes {
-		o.slotsInSweep = slotSet{}
+		o.slotsInSweep = marks{}
 	}
 	return true
 }
@@ -108,7 +109,7 @@ func (m *Mover) walk(ctx context.Context, caches []Cache, minHeat int) {
 func (m *Mover) enqueueIfLacking(ctx context.Context, e queuedEntry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if o := m.enqueueForHoldersLocked(e, func(o *outbox) bool { return o.slotsInSweep.has(e.slot) || o.slotsToSweep.has(e.slot) }); o != nil {
+	if o := m.enqueueForHoldersLocked(e, func(o *outbox) bool { return o.slotsInSweep.has(&e) || o.slotsToSweep.has(&e) }); o != nil {
 		o.awaitRoomLocked(ctx)
 	}
 }

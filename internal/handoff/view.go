@@ -3,6 +3,7 @@ package handoff
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
@@ -26,6 +27,11 @@ func newView(table *consistenthash.Table, self int) *view {
 func emptyView() *view { return newView(new(consistenthash.Table), -1) }
 
 func (v *view) url(i int) string { return v.table.Nodes()[i].ID }
+
+func (v *view) age() time.Duration { return time.Duration(clock.Now() - v.since) }
+
+// digest returns a number that is the same in all processes with this table. It is never 0.
+func (v *view) digest() uint64 { return v.table.Digest() | 1 }
 
 // index returns the index of the node with a URL, or -1.
 func (v *view) index(url string) int {
@@ -66,13 +72,13 @@ func (v *view) digestOfHolders(slot, replicas int) (digest uint64) {
 
 // lacking returns the slots in which each peer may lack entries of this process, when v replaces the older view from.
 // The keys of the map are indexes of v's nodes. A peer may lack the slots of which it has become a holder, in a cache
-// with any of these numbers of replicas.
+// with this number of replicas.
 //
 // If this process holds a slot in neither view, any entries that it has there are left over from an earlier handoff:
 // their holders had no such cache, or ran an earlier release and gave no receipt. So all holders of such a slot count
 // as lacking it, and are offered the entries again.
-func (v *view) lacking(from *view, replicaCounts []int) map[int]slotSet {
-	if len(replicaCounts) == 0 || v.table.Len() == 0 {
+func (v *view) lacking(from *view, replicas int) map[int]slotSet {
+	if v.table.Len() == 0 {
 		return nil
 	}
 	former := make([]int, v.table.Len())
@@ -81,14 +87,12 @@ func (v *view) lacking(from *view, replicaCounts []int) map[int]slotSet {
 	}
 	sets := make([]slotSet, v.table.Len())
 	var bufs [2][ring.MaxPreferred]int
-	for _, replicas := range replicaCounts {
-		for slot := range consistenthash.Slots {
-			had, has := from.appendHolders(bufs[0][:0], slot, replicas), v.appendHolders(bufs[1][:0], slot, replicas)
-			leftOver := from.self >= 0 && !slices.Contains(had, from.self) && !slices.Contains(has, v.self)
-			for _, i := range has {
-				if i != v.self && (leftOver || !slices.Contains(had, former[i])) {
-					sets[i].add(slot)
-				}
+	for slot := range consistenthash.Slots {
+		had, has := from.appendHolders(bufs[0][:0], slot, replicas), v.appendHolders(bufs[1][:0], slot, replicas)
+		leftOver := from.self >= 0 && !slices.Contains(had, from.self) && !slices.Contains(has, v.self)
+		for _, i := range has {
+			if i != v.self && (leftOver || !slices.Contains(had, former[i])) {
+				sets[i].add(slot)
 			}
 		}
 	}
@@ -99,38 +103,4 @@ func (v *view) lacking(from *view, replicaCounts []int) map[int]slotSet {
 		}
 	}
 	return lacking
-}
-
-// A slotSet is a set of slots, in 8 KiB. The zero value is empty, and takes no memory.
-type slotSet struct {
-	bits *[consistenthash.Slots / 64]uint64
-}
-
-func (s *slotSet) isEmpty() bool     { return s.bits == nil }
-func (s *slotSet) has(slot int) bool { return s.bits != nil && s.bits[slot/64]>>(slot%64)&1 != 0 }
-
-func (s *slotSet) add(slot int) {
-	if s.bits == nil {
-		s.bits = new([consistenthash.Slots / 64]uint64)
-	}
-	s.bits[slot/64] |= 1 << (slot % 64)
-}
-
-// addAll adds all slots of more. The caller must not use more afterwards, because s may take over its memory.
-func (s *slotSet) addAll(more slotSet) {
-	switch {
-	case s.isEmpty():
-		*s = more
-	case !more.isEmpty():
-		for i, word := range more.bits {
-			s.bits[i] |= word
-		}
-	}
-}
-
-// fill adds all slots.
-func (s *slotSet) fill() {
-	for slot := range consistenthash.Slots {
-		s.add(slot)
-	}
 }

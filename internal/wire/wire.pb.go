@@ -1516,9 +1516,12 @@ func (x *Guest) GetUsers() []uint64 {
 
 // A Receipt says that the receiver of a Push is responsible for its entries from now on.
 type Receipt struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Declined      []uint32               `protobuf:"varint,1,rep,packed,name=declined,proto3" json:"declined,omitempty"` // indexes of the entries that this is not true for: see holders_only
-	Dropped       uint32                 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`          // entries that found no room, because the cache is full of hotter ones
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Declined []uint32               `protobuf:"varint,1,rep,packed,name=declined,proto3" json:"declined,omitempty"` // indexes of the entries that this is not true for: see holders_only
+	Dropped  uint32                 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`          // entries that found no room, because the cache is full of hotter ones
+	// The digest of the table by which the receiver has decided. It would decline the same entries until that changes.
+	// Earlier releases send 0.
+	Ring          uint64 `protobuf:"fixed64,3,opt,name=ring,proto3" json:"ring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1563,6 +1566,13 @@ func (x *Receipt) GetDeclined() []uint32 {
 func (x *Receipt) GetDropped() uint32 {
 	if x != nil {
 		return x.Dropped
+	}
+	return 0
+}
+
+func (x *Receipt) GetRing() uint64 {
+	if x != nil {
+		return x.Ring
 	}
 	return 0
 }
@@ -2307,10 +2317,11 @@ const file_wire_proto_rawDesc = "" +
 	"\vleft_behind\x18\a \x01(\x04R\n" +
 	"leftBehind\"\x1d\n" +
 	"\x05Guest\x12\x14\n" +
-	"\x05users\x18\x01 \x03(\x06R\x05users\"?\n" +
+	"\x05users\x18\x01 \x03(\x06R\x05users\"S\n" +
 	"\aReceipt\x12\x1a\n" +
 	"\bdeclined\x18\x01 \x03(\rR\bdeclined\x12\x18\n" +
-	"\adropped\x18\x02 \x01(\rR\adropped\"\xcd\x01\n" +
+	"\adropped\x18\x02 \x01(\rR\adropped\x12\x12\n" +
+	"\x04ring\x18\x03 \x01(\x06R\x04ring\"\xcd\x01\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
