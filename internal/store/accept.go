@@ -191,7 +191,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 	// The value may be newer than invalidations that have not arrived here. They are applied to the key now. Otherwise a call
 	// that began earlier could replace the value by an older one (TestPeekedValueSupersedesOlderFetches).
 	if !tombstone.Merge(p.tombstoneAtStart).Covers(p.version) {
-		s.invalidateLocked(key, p.version, p.call)
+		s.invalidateLocked(key, s.missingLast(p.version), p.call)
 	}
 	if p.call != nil {
 		return Accepted, s.endWithPeersValueLocked(p.call, r)
@@ -200,6 +200,23 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 		return Needless, wakeUp{}
 	}
 	return Accepted, wakeUp{}
+}
+
+// missingLast returns a version in which the invalidations that have not arrived here come last. A full tombstone keeps the
+// last IDs, and it must keep these. Otherwise:
+//
+//  1. A replica accepts the value of a Set, and the Set's ID finds no room in the key's tombstone.
+//  2. The Set's invalidation arrives, and drops the value (TestPushedValueOutlivesItsOwnSetInFullTombstone).
+func (s *Store) missingLast(version invalidation.VersionVector) invalidation.VersionVector {
+	var arrived, missing invalidation.VersionVector
+	for _, id := range version {
+		if s.cfg.Log.Applied(id) {
+			arrived = append(arrived, id)
+		} else {
+			missing = append(missing, id)
+		}
+	}
+	return append(arrived, missing...)
 }
 
 // isOutdatedLocked reports whether a value may be older than an invalidation of its key that this process has applied.
