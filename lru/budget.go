@@ -86,12 +86,37 @@ func (b *budget) release(n int64) {
 	}
 }
 
-// The budgets of a cache: one for all entries, and one within it for the minor ones.
-type budgets struct{ all, minor budget }
+// isShort reports whether fewer than n bytes are free. It is false if n is 0 or less.
+func (b *budget) isShort(n int64) bool { return n > 0 && b.used.Load()+n > b.max.Load() }
 
-// reserve reserves need in both budgets, or nothing. It returns the part of need that is
+// The budgets of a cache or of a [Pool]: one for all entries, and one within it for the minor ones.
+type budgets struct {
+	all, minor budget
+
+	// pool has the budgets of the cache's Pool, or is nil. Space is reserved there first and released there last, so that
+	// the caches together never count more bytes than the pool.
+	pool *budgets
+}
+
+// reserve reserves need in all budgets, or nothing. It returns the part of need that is
 // not free, or zero if it succeeded. Parts of need that are 0 or less need no space.
 func (b *budgets) reserve(need space) (short space) {
+	if b.pool == nil {
+		return b.reserveOwn(need)
+	}
+	if b.minor.isShort(need.minor) { // first, as in reserveOwn: the caller then evicts a minor entry, which may be enough
+		return space{minor: need.minor}
+	}
+	if short = b.pool.reserveOwn(need); short != (space{}) {
+		return short
+	}
+	if short = b.reserveOwn(need); short != (space{}) {
+		b.pool.release(need)
+	}
+	return short
+}
+
+func (b *budgets) reserveOwn(need space) (short space) {
 	if need.minor > 0 && b.minor.reserve(need.minor, need.minor) == 0 {
 		return space{minor: need.minor}
 	}
@@ -104,13 +129,23 @@ func (b *budgets) reserve(need space) (short space) {
 
 // reserveFree reserves the free part of most.
 func (b *budgets) reserveFree(most space) space {
-	return space{b.all.reserve(0, most.all), b.minor.reserve(0, most.minor)}
+	if b.pool != nil {
+		most = b.pool.reserveFree(most)
+	}
+	got := space{b.all.reserve(0, most.all), b.minor.reserve(0, most.minor)}
+	if b.pool != nil {
+		b.pool.release(most.minus(got))
+	}
+	return got
 }
 
 // release releases the parts of r that are more than 0.
 func (b *budgets) release(r space) {
 	b.all.release(r.all)
 	b.minor.release(r.minor)
+	if b.pool != nil {
+		b.pool.release(r)
+	}
 }
 
 // reserveLocked reserves need, or nothing, and reports whether it did. To make space it
@@ -119,7 +154,8 @@ func (b *budgets) release(r space) {
 // Only a minor entry needs bytes of the minor budget. For it, minor entries are evicted
 // while MinorBytes would be exceeded, and major ones after that. For a major entry, minor
 // entries are evicted as long as the cache has any. If they are all in other shards, only
-// gather can evict them, and reserveLocked returns false.
+// gather can evict them, and reserveLocked returns false. The same holds if another cache
+// of the pool has to make the space.
 //
 // The space of evicted entries stays reserved for the new one, so that most insertions do not
 // write to the budgets, which all processors share.
@@ -131,7 +167,7 @@ func (c *Cache[V]) reserveLocked(s *shard[V], need space, keep ref, now int64) b
 		if short == (space{}) {
 			return true
 		}
-		if evictions == maxLocalEvictions {
+		if evictions == maxLocalEvictions || evictions == 0 && c.member != nil && c.member.chooseDonor(need, c.Bytes()).member != nil {
 			break
 		}
 		var freed space
@@ -154,7 +190,7 @@ func (c *Cache[V]) reserveLocked(s *shard[V], need space, keep ref, now int64) b
 // gather reserves need, or nothing, and reports whether it did. It reserves free bytes and
 // evicts one entry from each shard in turn, starting after the shard home. It chooses minor
 // or major entries as reserveLocked does, but never keep, which is a node of the shard
-// home.
+// home. In a pool, other caches may have to make the space instead.
 //
 // gather keeps what it has reserved until it has enough. So each eviction brings it closer,
 // and small insertions cannot starve a large one. The caller holds c.gatherMu until the
@@ -165,8 +201,16 @@ func (c *Cache[V]) gather(need space, home int, keep ref, now int64) (ok bool, p
 		return false, nil // Resize has lowered the bound since: evicting everything would not help
 	}
 	var have space
+	if c.member != nil {
+		c.member.pool.gatherMu.Lock()
+		defer c.member.pool.gatherMu.Unlock()
+		have, pending = c.gatherFromPool(need, have, c.Bytes(), pending, now)
+	}
 	withoutMinor := 0 // how many shards in a row had no minor entry to evict
 	for empty, next := 0, home+1; empty < maxEmptyRounds*len(c.shards); next++ {
+		if c.member != nil && empty == 2*len(c.shards) { // neither minor nor major entries are left here
+			have, pending = c.gatherFromPool(need, have, 0, pending, now)
+		}
 		got := c.budget.reserveFree(need.minus(have))
 		have = have.plus(got)
 		if have == need {
@@ -208,6 +252,63 @@ func (c *Cache[V]) gather(need space, home int, keep ref, now int64) (ok bool, p
 	}
 	c.budget.release(have)
 	return false, pending
+}
+
+// gatherFromPool adds to have as much of need as is free, or as other caches of the pool have to give, and appends to
+// pending. evictable is how many bytes this cache could free itself.
+func (c *Cache[V]) gatherFromPool(need, have space, evictable int64, pending []notification[V], now int64) (space, []notification[V]) {
+	var from donor // stays for the whole entry: a large one would otherwise never get more than a donor's quota
+	for failures := 0; failures < maxEmptyRounds; {
+		if have = have.plus(c.budget.reserveFree(need.minus(have))); have == need {
+			break
+		}
+		missing := need.minus(have)
+		if from.member == nil || from.minorOnly != c.budget.pool.minor.isShort(missing.minor) {
+			if from = c.member.chooseDonor(missing, evictable); from.member == nil {
+				break
+			}
+		}
+		evicted, notify := from.member.cache.evictForOther(from.minorOnly, now)
+		if notify != nil {
+			pending = append(pending, notification[V]{ofOtherCache: notify})
+		}
+		if !evicted {
+			from = donor{}
+			failures++
+		}
+	}
+	return have, pending
+}
+
+// evictForOther implements [pooled].
+func (c *Cache[V]) evictForOther(minorOnly bool, now int64) (evicted bool, notify func()) {
+	for _, minor := range [...]bool{true, false} {
+		if minor && c.budget.minor.used.Load() == 0 || !minor && minorOnly {
+			continue
+		}
+		for range c.shards {
+			s := &c.shards[int(c.nextToEvict.Add(1))&(len(c.shards)-1)]
+			var freed space
+			s.mu.Lock()
+			if minor {
+				freed = s.evictMinorLocked(0, now)
+			} else {
+				freed = s.evictMajorLocked(0, 0, now)
+			}
+			c.budget.release(freed)
+			pending := s.takePendingLocked()
+			s.mu.Unlock()
+			if freed == (space{}) {
+				continue
+			}
+			c.member.given.Add(1)
+			if pending != nil {
+				notify = func() { c.notify(pending) }
+			}
+			return true, notify
+		}
+	}
+	return false, nil
 }
 
 // shrink evicts entries from each shard in turn until the budgets are not exceeded, minor

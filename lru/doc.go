@@ -19,6 +19,8 @@
 // whole cache and are not divided among the shards. So an entry may be as large as MaxBytes,
 // whatever the number of shards.
 //
+// Several caches can share one bound: see [Pool].
+//
 // # Time
 //
 // The package reads no clock and starts no goroutines or timers. Each call that depends on

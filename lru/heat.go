@@ -37,28 +37,38 @@ func (s *shard[V]) heatLocked(n *node[V]) int { return s.policy.sketch.count(n.h
 // MakeRoom prepares the Set of a major entry with a Size and a heat, as [Cache.Hot] reports it. If the cache is
 // full, it evicts entries that have expired or are colder. It reports false if it finds too few of these: then the
 // entry is not worth storing. Minor entries count as free space, because the Set evicts them. Nothing is reserved.
+//
+// In a full [Pool], the colder entries may be those of another cache. Nothing is evicted if another cache would have to
+// make the space for the Set in any case.
 func (c *Cache[V]) MakeRoom(key string, size int64, heat int, now int64) bool {
 	need := charge(key, size)
 	if !c.fits(need, Terms{}) {
 		return false
 	}
-	isShort := func() bool {
-		return c.budget.all.used.Load()-c.budget.minor.used.Load()+need > c.budget.all.max.Load()
-	}
-	if !isShort() {
+	isShortIn := func(b *budgets) bool { return b.all.isShort(need - c.budget.minor.used.Load()) }
+	isShort := func() bool { return isShortIn(&c.budget) }
+	isPoolShort := func() bool { return c.member != nil && isShortIn(c.budget.pool) }
+	if !isShort() && !isPoolShort() {
 		return true
 	}
-	at, hash := c.locate(key)
-	s := &c.shards[at]
+	s, hash := c.shardOf(key)
 	s.mu.Lock()
 	replaced := s.chargedLocked(s.findLocked(hash, key))
 	s.mu.Unlock()
 	need -= replaced.all - replaced.minor
+	if !c.evictColderWhile(isShort, heat, now) {
+		return false
+	}
+	return !isPoolShort() || c.member.makeRoom(need, isPoolShort, heat, now)
+}
+
+// evictColderWhile implements [pooled].
+func (c *Cache[V]) evictColderWhile(isShort func() bool, heat int, now int64) bool {
 	samples := maxSamples
 	if heat <= 0 { // only expired entries are colder
 		samples = 1
 	}
-	for failed := 0; isShort(); at = (at + 1) & (len(c.shards) - 1) {
+	for failed, at := 0, rand.IntN(len(c.shards)); isShort(); at = (at + 1) & (len(c.shards) - 1) {
 		switch evicted, looked := c.evictColder(&c.shards[at], heat, now); {
 		case evicted:
 			failed = 0

@@ -28,7 +28,10 @@ const (
 
 // A sampler has the shards and hashes of the keys that some hits were for. A sample replaces any other
 // one, so that processors do not have to agree on the next place.
-type sampler [samples]atomic.Uint64
+type sampler struct {
+	hits   [samples]atomic.Uint64
+	hasNew atomic.Bool // set by each sample; a Pool resets it, to tell whether the cache is in use
+}
 
 // isHit is set in each sample, so that none is 0.
 const isHit = 1 << 63
@@ -42,7 +45,10 @@ func selects(hit int64, id queueID, stripe int) bool {
 // add replaces a random sample. With a place that follows from the number of the hit, one of two equally
 // busy shards could always replace the samples of the other.
 func (s *sampler) add(shard int, hash uint32) {
-	s[rand.IntN(samples)].Store(isHit | uint64(shard)<<32 | uint64(hash))
+	s.hits[rand.IntN(samples)].Store(isHit | uint64(shard)<<32 | uint64(hash))
+	if !s.hasNew.Load() {
+		s.hasNew.Store(true)
+	}
 }
 
 // A HotKey is a key that many of the recent Gets were for.
@@ -58,8 +64,8 @@ type HotKey struct {
 func (c *Cache[V]) HotKeys(n int) []HotKey {
 	counts := make(map[uint64]int)
 	total := 0
-	for i := range c.sampler {
-		if hit := c.sampler[i].Load(); hit != 0 {
+	for i := range c.sampler.hits {
+		if hit := c.sampler.hits[i].Load(); hit != 0 {
 			counts[hit]++
 			total++
 		}

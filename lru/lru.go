@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"sync"
+	"sync/atomic"
 )
 
 // Overhead is what an entry is charged in addition to its key and its Size, in bytes. It
@@ -33,6 +34,10 @@ const (
 	maxShards     = 1024
 	minShardBytes = 1 << 20
 	maxShardBytes = 4 << 20
+
+	// A cache in a pool gets the shards for this part of the pool. Its real share is not known yet, and too many shards do
+	// more harm than too few (arbitrary).
+	expectedPart = 8
 )
 
 // Options configures a [Cache].
@@ -46,9 +51,15 @@ type Options[V any] struct {
 	// negative, the cache stores no minor entries.
 	MinorBytes int64
 
+	// Pool, if it is not nil, bounds this cache together with others. MaxBytes and MinorBytes
+	// hold too, and count as no more than the pool's. The pool refers to the cache until
+	// [Cache.Close].
+	Pool *Pool
+
 	// Shards is the number of independently locked parts, rounded up to a power of two.
 	// Zero or less means the larger of 16 for each of GOMAXPROCS and one for each 4 MiB of
-	// MaxBytes, but at most 1,024 and at most one for each MiB.
+	// MaxBytes, but at most 1,024 and at most one for each MiB. In a Pool, MaxBytes counts
+	// here as at most an eighth of the pool's.
 	Shards int
 
 	// OnDeparture, if it is not nil, is called once for each entry that has left the cache,
@@ -123,11 +134,13 @@ type Cache[V any] struct {
 	stripes     []stripe
 	pointers    []bool // see pointerWords
 	onDeparture func(key string, v V, cause Cause)
-	minorBytes  int64 // as in Options
+	minorBytes  int64   // as in Options
+	member      *member // of the Pool; nil without one
 
 	_ [64]byte // separates the fields that a hit reads from those that each insertion writes
 
-	budget budgets
+	budget      budgets
+	nextToEvict atomic.Uint32 // the shard in which another cache of the pool has evicted last
 
 	// gatherMu is held by the one call that collects space from all shards. Without it, two
 	// such calls could each hold half of the space they need and wait for each other
@@ -140,12 +153,15 @@ type Cache[V any] struct {
 
 // New returns an empty cache.
 func New[V any](opts Options[V]) *Cache[V] {
-	n := opts.Shards
+	n, expected := opts.Shards, opts.MaxBytes
+	if opts.Pool != nil {
+		expected = min(expected, opts.Pool.MaxBytes()/expectedPart)
+	}
 	if n <= 0 {
-		n = min(max(shardsPerProc*runtime.GOMAXPROCS(0), int(min(opts.MaxBytes/maxShardBytes, maxShards))), maxShards)
+		n = min(max(shardsPerProc*runtime.GOMAXPROCS(0), int(min(expected/maxShardBytes, maxShards))), maxShards)
 	}
 	n = 1 << bits.Len(uint(n-1))
-	if fit := max(1, min(opts.MaxBytes/minShardBytes, maxShards)); opts.Shards <= 0 && n > int(fit) {
+	if fit := max(1, min(expected/minShardBytes, maxShards)); opts.Shards <= 0 && n > int(fit) {
 		n = 1 << (bits.Len(uint(fit)) - 1) // rounded down, so that no shard has less than minShardBytes
 	}
 	c := &Cache[V]{
@@ -156,20 +172,34 @@ func New[V any](opts Options[V]) *Cache[V] {
 		onDeparture: opts.OnDeparture,
 		minorBytes:  opts.MinorBytes,
 	}
+	if opts.Pool != nil {
+		c.member = newMember(opts.Pool, c, &c.budget, &c.sampler.hasNew)
+		c.budget.pool = &opts.Pool.budget
+	}
 	for i := range c.shards {
 		s := &c.shards[i]
-		s.slab.pointers, s.hasCallback = c.pointers, opts.OnDeparture != nil
+		s.slab.pointers, s.hasCallback, s.member = c.pointers, opts.OnDeparture != nil, c.member
 	}
 	c.setBounds(opts.MaxBytes)
+	if opts.Pool != nil {
+		opts.Pool.add(c.member)
+	}
 	return c
 }
 
 // setBounds sets the maximum of both budgets.
 func (c *Cache[V]) setBounds(maxBytes int64) {
 	maxBytes = max(maxBytes, 0)
+	pool := c.budget.pool
+	if pool != nil {
+		maxBytes = min(maxBytes, pool.all.max.Load())
+	}
 	minor := min(max(c.minorBytes, 0), maxBytes)
 	if c.minorBytes == 0 {
 		minor = maxBytes / minorShare
+	}
+	if pool != nil {
+		minor = min(minor, pool.minor.max.Load())
 	}
 	c.budget.all.max.Store(maxBytes)
 	c.budget.minor.max.Store(minor)
@@ -274,6 +304,9 @@ func (c *Cache[V]) Set(key string, now int64, v V, t Terms) bool {
 	}
 	at, hash := c.locate(key)
 	s := &c.shards[at]
+	if c.member != nil {
+		c.member.noteSet(hash, t.Minor, now)
+	}
 
 	s.mu.Lock()
 	c.budget.release(s.sweepLocked(now))
@@ -357,6 +390,26 @@ func (c *Cache[V]) Resize(maxBytes, now int64) {
 	pending := c.shrink(now)
 	c.gatherMu.Unlock()
 	c.notify(pending)
+}
+
+// Retire tells the cache's [Pool] that the entries are no longer in use, so that other caches
+// evict them first. Without a pool it does nothing.
+func (c *Cache[V]) Retire() {
+	if c.member != nil {
+		c.member.pool.retire(c.member)
+	}
+}
+
+// Close removes all entries, and takes the cache out of its [Pool]. From then on the cache
+// stores nothing, and must not be resized. A cache without a pool needs no Close.
+func (c *Cache[V]) Close() {
+	c.gatherMu.Lock()
+	c.setBounds(0)
+	c.gatherMu.Unlock()
+	c.Clear()
+	if c.member != nil {
+		c.member.pool.remove(c.member)
+	}
 }
 
 // Len returns the number of entries, including expired ones that are not removed yet.
@@ -446,6 +499,10 @@ func (c *Cache[V]) unlockAndNotify(s *shard[V]) {
 
 func (c *Cache[V]) notify(pending []notification[V]) {
 	for _, d := range pending {
-		c.onDeparture(d.key, d.v, d.cause)
+		if d.ofOtherCache != nil {
+			d.ofOtherCache()
+		} else {
+			c.onDeparture(d.key, d.v, d.cause)
+		}
 	}
 }

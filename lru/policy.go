@@ -205,8 +205,11 @@ func (p *policy) countSpared(victim ref, entries int) bool {
 // incoming bytes. It returns the space that it freed, none if there is no such entry.
 func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 	p, small, main := &s.policy, &s.queues[smallQueue], &s.queues[mainQueue]
-	if !p.started {
-		p.start(small.n + main.n)
+	switch n := small.n + main.n; {
+	case !p.started:
+		p.start(n)
+	case s.member != nil && (n > 2*p.entries || 2*n < p.entries): // the cache's share of its pool has changed much
+		p.fit(n)
 	}
 	for moves := 0; ; moves++ {
 		target := int64(float64(small.bytes+main.bytes) * p.share)
@@ -302,7 +305,9 @@ func (s *shard[V]) evictLocked(r ref, now int64) space {
 		return space{}
 	case s.slab.node(r).expired(now):
 		return s.removeLocked(r, Expired)
-	default:
-		return s.removeLocked(r, Evicted)
 	}
+	if n := s.slab.node(r); s.member != nil && n.queue() != minorQueue {
+		s.member.noteEviction(n.hash, n.bytes, now)
+	}
+	return s.removeLocked(r, Evicted)
 }

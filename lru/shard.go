@@ -20,6 +20,7 @@ type shard[V any] struct {
 
 	queues [queues]queue
 	policy policy
+	member *member // of the cache in its Pool; nil without one
 
 	sweepAt ref    // the next node for the sweep
 	stamp   uint32 // counts the values stored
@@ -32,7 +33,7 @@ type shard[V any] struct {
 
 	// Pads the shard to nine lines. The next shard's mutex is then on another line, and the
 	// mutexes of many shards are not all in the same few sets of the processor's cache.
-	_ [96]byte
+	_ [88]byte
 }
 
 // A notification is a call of OnDeparture that is still to be made.
@@ -40,6 +41,8 @@ type notification[V any] struct {
 	key   string
 	v     V
 	cause Cause
+
+	ofOtherCache func() // if it is set, it makes the call instead, for an entry of another cache of the pool
 }
 
 // findLocked returns the node of key, or 0 if there is none.
@@ -115,7 +118,7 @@ func (s *shard[V]) removeLocked(r ref, cause Cause) space {
 func (s *shard[V]) noteRemovalLocked(r ref, cause Cause) {
 	s.removed[cause]++
 	if s.hasCallback {
-		s.pending = append(s.pending, notification[V]{s.slab.key(r), s.slab.node(r).v, cause})
+		s.pending = append(s.pending, notification[V]{key: s.slab.key(r), v: s.slab.node(r).v, cause: cause})
 	}
 }
 

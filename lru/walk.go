@@ -88,6 +88,30 @@ func (c *Cache[V]) RemoveFunc(f func(key string, v V) bool) int {
 	return removed
 }
 
+// RemoveExpired removes the entries that have expired at now. It looks at all entries, a few at a time, and other calls may
+// use the cache meanwhile. A cache that gets Sets removes its expired entries without that.
+func (c *Cache[V]) RemoveExpired(now int64) {
+	var expired []ref
+	for i := range c.shards {
+		s := &c.shards[i]
+		for page := uint32(1); page != 0; {
+			expired = expired[:0]
+			s.mu.Lock()
+			page = s.slab.each(page, walkPages, func(r ref, n *node[V]) {
+				if n.expired(now) {
+					expired = append(expired, r)
+				}
+			})
+			var freed space
+			for _, r := range expired { // not in each, because a removal may release a page
+				freed = freed.plus(s.removeLocked(r, Expired))
+			}
+			c.budget.release(freed)
+			c.unlockAndNotify(s)
+		}
+	}
+}
+
 // RemovePrefix removes the entries whose keys begin with prefix, and returns their number. Other calls
 // may use the cache meanwhile. An entry that is added during the call may stay.
 func (c *Cache[V]) RemovePrefix(prefix string) int {

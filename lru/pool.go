@@ -1,0 +1,352 @@
+package lru
+
+import (
+	"cmp"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// This file decides which cache of a full pool has to evict. No cache has a share that is set aside for it. A cache that
+// needs space takes it from a cache whose coldest bytes are worth less than its own (worth.go), and otherwise evicts its
+// own entries. So the division moves until a byte is worth the same in all caches, which is where the misses are fewest.
+//
+// The pool ranks its caches once in each round. Rounds are its unit of time, too.
+
+const (
+	// A round ends when the caches have evicted a roundPart of the pool's bytes, or after roundTime. So the division
+	// follows a change of the load soon, whether there are many misses or few. Both numbers, and the quotas below, were
+	// chosen with BenchmarkTenCaches of internal/clustertest/loads, and others like it.
+	roundPart = 32
+	roundTime = 2 * time.Second
+
+	// The quota of a cache is how many entries others may take from it in a round: twice as many as it has evicted in
+	// the last round, but within these parts of its entries. It begins small, because only evictions show what the
+	// entries are worth.
+	leastQuotaPart = 128
+	mostQuotaPart  = 8
+
+	// A cache that has had no Set and hardly a hit for idleTime is idle, and others take from it without a quota. It
+	// leaves most of two minutes for the others to fill the space, and spares a cache whose requests come in bursts.
+	idleTime = 30 * time.Second
+
+	// A cache that is not idle may always have an equal share of the pool divided by floorPart. So a new cache keeps
+	// entries before anything is known about it (arbitrary).
+	floorPart = 8
+)
+
+// A Pool bounds several caches together: the sum of their charges never exceeds its MaxBytes, and that of their minor
+// entries never exceeds an eighth of it. A cache joins by [Options].Pool. The caches may have different types of values,
+// but must use the same clock.
+//
+// Any cache may use the free space. When there is none, the bytes go where they save the most misses. A cache whose
+// evicted entries are soon set again grows at the cost of one whose evicted entries are not. A cache that has had no
+// Set and hardly a hit for 30 seconds loses its entries first. The pool does that work in the calls of Set. So a call to
+// one cache may evict entries of another, and run that cache's OnDeparture.
+//
+// All methods are safe for concurrent use.
+type Pool struct {
+	budget  budgets
+	evicted atomic.Int64          // bytes of major entries, in this round
+	round   atomic.Pointer[round] // replaced with mu held
+
+	// gatherMu is to the caches of the pool what their own gatherMu is to their shards. Lock it after a cache's.
+	gatherMu sync.Mutex
+
+	mu sync.Mutex // lock it before any shard's mutex
+}
+
+// A round has the ranking that holds until the next round. It is never changed.
+type round struct {
+	number  int64 // 0 until the first Set
+	began   int64
+	ranking []ranked // all members: the idle ones, and then the others with the least worth first
+}
+
+type ranked struct {
+	*member
+	isIdle bool
+	worth  float64
+	quota  float64 // in entries
+	luck   float64 // from 0 to 1; it rounds the quota up or down at random, which matters for a cache of few entries
+}
+
+// NewPool returns a pool of maxBytes, without caches. With zero or less, its caches store nothing.
+func NewPool(maxBytes int64) *Pool {
+	p := new(Pool)
+	p.budget.all.max.Store(max(maxBytes, 0))
+	p.budget.minor.max.Store(max(maxBytes, 0) / minorShare)
+	p.round.Store(new(round))
+	return p
+}
+
+// MaxBytes returns the bound of the pool.
+func (p *Pool) MaxBytes() int64 { return p.budget.all.max.Load() }
+
+// Bytes returns how much of MaxBytes is in use, counted as for [Cache.Bytes]. It takes no lock.
+func (p *Pool) Bytes() int64 { return p.budget.all.used.Load() }
+
+// add makes a cache a member. It ranks last until the next round, with no quota.
+func (p *Pool) add(m *member) {
+	p.changeRanking(func(all []ranked) []ranked { return append(all, ranked{member: m, worth: math.Inf(1)}) })
+}
+
+// retire makes a member idle for good, and ranks it first.
+func (p *Pool) retire(m *member) {
+	p.changeRanking(func(all []ranked) []ranked {
+		i := slices.IndexFunc(all, func(r ranked) bool { return r.member == m })
+		if i < 0 {
+			return all
+		}
+		m.isRetired.Store(true)
+		return slices.Insert(slices.Delete(all, i, i+1), 0, ranked{member: m, isIdle: true})
+	})
+}
+
+func (p *Pool) remove(m *member) {
+	p.changeRanking(func(all []ranked) []ranked {
+		return slices.DeleteFunc(all, func(r ranked) bool { return r.member == m })
+	})
+}
+
+func (p *Pool) changeRanking(change func(all []ranked) []ranked) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	next := *p.round.Load()
+	next.ranking = change(slices.Clone(next.ranking))
+	p.round.Store(&next)
+}
+
+// floor returns how many bytes each cache may have in any case.
+func (p *Pool) floor(r *round) int64 { return p.MaxBytes() / floorPart / int64(max(len(r.ranking), 1)) }
+
+// progress returns how much of a round has passed, from 0 to 1.
+func (p *Pool) progress(r *round, now int64) float64 {
+	byBytes := float64(p.evicted.Load()) * roundPart / float64(max(p.MaxBytes(), 1))
+	byTime := (float64(now) - float64(r.began)) / float64(roundTime)
+	return min(max(byBytes, byTime), 1)
+}
+
+// time returns the number of rounds that have passed.
+func (p *Pool) time(now int64) float64 {
+	r := p.round.Load()
+	return float64(r.number) + p.progress(r, now)
+}
+
+// advance begins the next round if that is due, unless another call is doing so. The caller holds no shard's mutex.
+func (p *Pool) advance(now int64) {
+	r := p.round.Load()
+	if r.number > 0 && p.progress(r, now) < 1 || !p.mu.TryLock() {
+		return
+	}
+	defer p.mu.Unlock()
+	if p.round.Load() != r {
+		return
+	}
+	next := &round{number: r.number + 1, began: now, ranking: make([]ranked, len(r.ranking))}
+	for i, old := range r.ranking {
+		next.ranking[i] = old.endRound(r, now)
+	}
+	order := func(r ranked) float64 {
+		if r.isIdle {
+			return -1
+		}
+		return r.worth
+	}
+	slices.SortStableFunc(next.ranking, func(a, b ranked) int { return cmp.Compare(order(a), order(b)) })
+	p.evicted.Store(0)
+	p.round.Store(next)
+}
+
+// pooled is a [Cache] of any type, as the other caches of its pool see it.
+type pooled interface {
+	Len() int
+
+	// evictForOther evicts one entry, a minor one if there is any, and reports whether it found one. The caller has to
+	// call notify, unless that is nil, when it holds no more locks.
+	evictForOther(minorOnly bool, now int64) (evicted bool, notify func())
+
+	// evictColderWhile evicts entries that have expired or have less than a heat, until isShort returns false. It returns
+	// false if it finds no more such entries before that. The caller holds no lock.
+	evictColderWhile(isShort func() bool, heat int, now int64) bool
+}
+
+// A member is a cache in a pool.
+type member struct {
+	pool   *Pool
+	cache  pooled
+	budget *budgets // of the cache
+	ghosts ghostSample
+
+	isUsed    *atomic.Bool // a Set or a sampled hit has come in this round
+	isRetired atomic.Bool
+	evictions atomic.Int64  // of major entries in this round, for whichever cache
+	given     atomic.Int64  // entries evicted for other caches in this round
+	worth     atomic.Uint64 // as in the ranking, by math.Float64bits
+
+	// noDonorIn is a round in which a search for a cache of less worth has failed. It is not repeated in that round.
+	noDonorIn atomic.Pointer[round]
+
+	usedAt int64 // the beginning of the last round in which the cache was used; guarded by the pool's mu
+}
+
+func newMember(p *Pool, cache pooled, budget *budgets, isUsed *atomic.Bool) *member {
+	return &member{pool: p, cache: cache, budget: budget, isUsed: isUsed, usedAt: math.MinInt64}
+}
+
+// noteSet is called before each Set, with no lock held.
+func (m *member) noteSet(hash uint32, minor bool, now int64) {
+	m.pool.advance(now)
+	if !m.isUsed.Load() {
+		m.isUsed.Store(true)
+	}
+	if !minor && !m.ghosts.isEmpty() {
+		m.ghosts.noteSet(hash, m.pool.time(now))
+	}
+}
+
+// noteEviction is called for each major entry that is evicted.
+func (m *member) noteEviction(hash, bytes uint32, now int64) {
+	if m.evictions.Add(1) <= ghostsPerRound {
+		m.ghosts.add(hash, bytes, m.pool.time(now))
+	}
+	m.pool.evicted.Add(int64(bytes))
+}
+
+// endRound returns the member as the round after r ranks it.
+func (m *member) endRound(r *round, now int64) ranked {
+	// The beginning of the round, because no round ends while there is no Set, which may be for hours. A cache that is
+	// wrongly taken for idle shows that by its next use: see lessWorthy.
+	if m.isUsed.Swap(false) {
+		m.usedAt = r.began
+	}
+	next := ranked{
+		member: m,
+		isIdle: m.isRetired.Load() || float64(now)-float64(m.usedAt) >= float64(idleTime),
+		worth:  m.ghosts.endRound(float64(r.number + 1)),
+		luck:   rand.Float64(),
+	}
+	if evictions := m.evictions.Swap(0); m.bytes() > 0 {
+		entries := float64(m.cache.Len())
+		next.quota = min(max(2*float64(evictions), entries/leastQuotaPart), entries/mostQuotaPart)
+	}
+	m.given.Store(0)
+	m.worth.Store(math.Float64bits(next.worth))
+	return next
+}
+
+func (m *member) bytes() int64      { return m.budget.all.used.Load() }
+func (m *member) minorBytes() int64 { return m.budget.minor.used.Load() }
+
+// A donor is a cache that has to evict for another one.
+type donor struct {
+	member    *member // nil if there is none
+	minorOnly bool    // it is the pool's bound of the minor entries that is reached
+}
+
+// chooseDonor returns the cache that has to make the missing space for an entry of m, or none if m has to do that itself.
+// evictable is how many bytes m could free itself.
+func (m *member) chooseDonor(missing space, evictable int64) donor {
+	switch {
+	case m.budget.all.isShort(missing.all) || m.budget.minor.isShort(missing.minor):
+		return donor{} // its own bound is reached
+	case m.pool.budget.minor.isShort(missing.minor):
+		return donor{m.minorDonor(missing.minor), true}
+	}
+	r := m.pool.round.Load()
+	if other := m.lessWorthy(r); other != nil {
+		return donor{member: other}
+	}
+	floor := m.pool.floor(r)
+	if evictable >= max(floor, missing.all) {
+		return donor{}
+	}
+	// m is below its floor, or all its entries would not make enough space.
+	for _, spared := range [...]int64{floor, 0} {
+		for _, other := range r.ranking {
+			if other.member != m && other.bytes() > spared {
+				return donor{member: other.member}
+			}
+		}
+	}
+	return donor{}
+}
+
+// lessWorthy returns the first cache of the ranking that is idle, or is worth less than m and has not used up its quota.
+// The closer the two are in worth, the less of the quota counts, so that the division comes to rest.
+func (m *member) lessWorthy(r *round) *member {
+	if m.noDonorIn.Load() == r {
+		return nil
+	}
+	worth, floor := math.Float64frombits(m.worth.Load()), m.pool.floor(r)
+	for _, other := range r.ranking {
+		switch {
+		case other.member == m || other.bytes() == 0:
+		case other.isIdle && (!other.isUsed.Load() || other.isRetired.Load()):
+			return other.member
+		case other.worth < worth && other.bytes() > floor && float64(other.given.Load())+other.luck < other.quota*(1-other.worth/worth):
+			return other.member
+		}
+	}
+	m.noDonorIn.Store(r)
+	return nil
+}
+
+// minorDonor returns the cache with the most bytes in minor entries, if that has more than m would have with need more.
+// So caches that want more minor entries than fit get equal parts.
+func (m *member) minorDonor(need int64) (most *member) {
+	own := m.minorBytes()
+	if own >= max(m.pool.budget.minor.max.Load()/2, need) {
+		return nil
+	}
+	least := own + need
+	if own < need { // its own entries cannot make the space
+		least = 0
+	}
+	for _, other := range m.pool.round.Load().ranking {
+		if bytes := other.minorBytes(); other.member != m && bytes > least {
+			most, least = other.member, bytes
+		}
+	}
+	return most
+}
+
+// makeRoom is the part of [Cache.MakeRoom] for a pool that has fewer than need bytes free.
+func (m *member) makeRoom(need int64, isShort func() bool, heat int, now int64) bool {
+	m.pool.advance(now)
+	if m.chooseDonor(space{all: need}, m.bytes()).member != nil {
+		return true
+	}
+	for isShort() { // minor entries count as free space in other caches too
+		other := m.largestOther((*member).minorBytes)
+		if other == nil {
+			break
+		}
+		evicted, notify := other.cache.evictForOther(true, now)
+		if notify != nil {
+			notify()
+		}
+		if !evicted {
+			break
+		}
+	}
+	if m.cache.evictColderWhile(isShort, heat, now) {
+		return true
+	}
+	other := m.largestOther((*member).bytes)
+	return other != nil && other.cache.evictColderWhile(isShort, heat, now)
+}
+
+// largestOther returns the other cache with the greatest size, or nil if all have the size 0.
+func (m *member) largestOther(size func(*member) int64) (largest *member) {
+	var most int64
+	for _, other := range m.pool.round.Load().ranking {
+		if n := size(other.member); other.member != m && n > most {
+			largest, most = other.member, n
+		}
+	}
+	return largest
+}
