@@ -8,6 +8,7 @@ import (
 
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/lru"
 )
 
 // The errors that a store returns. Package peercache exports and documents them.
@@ -24,6 +25,9 @@ type Config struct {
 	CopyTTL, StaleFor, ErrorTTL, OriginLag time.Duration
 	Replicas                               int
 
+	// Pool bounds this store together with the others of its node. It is nil if the node has no MaxBytes.
+	Pool *Pool
+
 	// Decode returns the Go value of a serialized one. It is nil if the values are bytes. It calls the user's code.
 	Decode func(bytes string) (Ref, error)
 
@@ -38,6 +42,12 @@ type Config struct {
 	Rings *atomic.Pointer[ring.Ring]
 	Log   Log
 }
+
+// A Pool is the memory that several stores share.
+type Pool = lru.Pool
+
+// NewPool returns a pool of maxBytes.
+func NewPool(maxBytes int64) *Pool { return lru.NewPool(maxBytes) }
 
 // A Log knows which invalidations this process has applied, to any of its caches. [invalidation.Protocol] is one.
 type Log interface {

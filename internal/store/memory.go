@@ -66,6 +66,7 @@ type records interface {
 	All(now int64) iter.Seq2[string, record]
 	Bytes() int64
 	Clear()
+	Close()
 	Hot(minHeat int, now int64) iter.Seq2[lru.Entry[record], int]
 	HotKeys(n int) []lru.HotKey
 	Hottest(n int, now int64) []lru.Entry[record]
@@ -74,7 +75,9 @@ type records interface {
 	Len() int
 	MajorLen() int
 	MakeRoom(key string, size int64, heat int, now int64) bool
+	RemoveExpired(now int64)
 	Resize(maxBytes, now int64)
+	Retire()
 	Stats() lru.Stats
 	Warm(key string, heat int)
 }

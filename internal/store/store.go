@@ -40,7 +40,7 @@ type Store struct {
 // New returns an empty store.
 func New(cfg Config) *Store {
 	s := &Store{
-		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes})),
+		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool})),
 		gets:         newGetCounters(),
 		staleFor:     int64(cfg.StaleFor),
 		isStandalone: cfg.Rings.Load().Stage == lifecycle.Standalone,
@@ -70,11 +70,14 @@ func (s *Store) Hash(key string) uint64 { return consistenthash.Hash(s.ringSeed,
 // Resize changes how many bytes the entries may take, and evicts entries if they take more.
 func (s *Store) Resize(maxBytes int64) { s.memory.Resize(maxBytes, clock.Now()) }
 
+// RemoveExpired drops the entries that can no longer be served. It takes time that grows with the store.
+func (s *Store) RemoveExpired() { s.memory.RemoveExpired(clock.Now()) }
+
 // Close drops all entries, and ends all calls with ErrClosed.
 func (s *Store) Close() {
 	s.shards.closed.Store(true)
 	s.endAllCalls()
-	s.memory.Clear()
+	s.memory.Close()
 }
 
 // IsClosed reports whether Close was called.
