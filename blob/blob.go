@@ -1,11 +1,15 @@
 // Package blob serves files of any size from the memory of a cluster.
 //
-// A file is cut into chunks of 1 MiB, which are spread over all nodes. The cluster reads each chunk from
+// A file is cut into chunks, of 1 MiB by default, which are spread over all nodes. The cluster reads each chunk from
 // the origin once, for as long as it fits into memory. A reader fetches only the chunks that it needs.
+// [Cache.Handler] serves the files over HTTP.
 //
-// The origin is a [Source]. [FS] and [HTTP] return the common ones. A [Cache] remembers the current version
-// of each name, and a [File] reads that version only. So a reader never mixes two versions: it gets the
-// version that it has opened, or [ErrChanged].
+// The origin is a [Source]. [FS] and [HTTP] return the common ones, and the module blob/s3 has one for object stores.
+// A [Cache] remembers the current version of each name, and a [File] reads that version only: it gets the version
+// that it has opened, or [ErrChanged]. That needs a source that can tell versions apart. The [manual] lists the cases
+// in which FS and HTTP cannot.
+//
+// [manual]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 package blob
 
 import (
@@ -13,184 +17,198 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/peercache/peercache"
 )
 
-const (
-	defaultMaxBytes    = 256 << 20
-	defaultTTL         = time.Minute
-	defaultReadAhead   = 4                // hides 20 ms of latency at 200 MiB/s
-	defaultMaxLoads    = 64               // each load holds a chunk beyond MaxBytes
-	defaultLoadTimeout = 30 * time.Second // 64 loads at once then need about 2 MiB/s
-
-	// maxRemovals bounds the goroutines of one Remove (arbitrary).
-	maxRemovals = 256
-
-	// infoShare is the part of MaxBytes for versions: by default, room for some 10,000 names.
-	infoShare = 64
-)
+// localShare is the part of MaxBytes for the versions of a local source: by default, room for some 40,000 names.
+const localShare = 16
 
 // ErrChanged means that the source no longer has the version that a [File] reads. Open the file again.
 var ErrChanged = errors.New("blob: the file has changed")
 
-// A Source is the origin of files. Its methods are called concurrently, in any process of the cluster, and
-// must give the same answers in all of them. Names come from the callers of [Cache.Open] unchecked.
-type Source interface {
-	// Stat describes the current version of a file. The error wraps [fs.ErrNotExist] if there is none.
-	Stat(ctx context.Context, name string) (Info, error)
-
-	// ReadRange returns length bytes of one version, from offset on. The range is within the size, and not
-	// empty. If the source no longer has that version, ReadRange or the reader returns an error that wraps
-	// [ErrChanged] or [fs.ErrNotExist].
-	ReadRange(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, error)
-}
-
-// Info describes one version of a file.
-type Info struct {
-	Size int64
-
-	// Version differs whenever the content does, such as an ETag. It may be empty if files never change.
-	// A name and its version may have 980 bytes together.
-	Version string
-
-	ModTime     time.Time // zero if unknown
-	ContentType string    // empty if unknown
-}
-
-// Options configures a [Cache]. A nil *Options and the zero value of each field mean the defaults.
-type Options struct {
-	// Node is this process's place in a cluster. Nil makes a cache for this process alone.
-	Node *peercache.Node
-
-	// MaxBytes limits what this process holds for the cluster. Default 256 MiB; a negative number stores
-	// nothing. Each reader holds ReadAhead + 1 chunks besides.
-	MaxBytes int64
-
-	// TTL is how long Open may return a version without asking the source. The chunks of a version that is
-	// still current are not read again. Default 1 minute; with a negative duration, each Open asks.
-	TTL time.Duration
-
-	// ReadAhead is how many chunks a sequential reader fetches in advance. Default 4; negative means none.
-	ReadAhead int
-
-	// MaxLoads is how many chunks this process reads from the source at once, and how many calls of Stat it
-	// makes at once. Callers queue as [peercache.Options] says. Default 64; negative means no limit.
-	MaxLoads int
-
-	// LoadTimeout is how long the source may take for a chunk or a Stat. Default 30 seconds.
-	LoadTimeout time.Duration
-}
-
 // A Cache has the files of one [Source]. It is safe for concurrent use.
+//
+// It implements [peercache.AnyCache], so the modules for metrics accept one that has no node.
 type Cache struct {
-	src       Source
-	ttl       time.Duration
-	readAhead int64
-	infos     *peercache.Cache[Info]
-	chunks    *peercache.Cache[peercache.ByteView]
+	opts   Options
+	loader *loader
+	fsys   *fsSource // the source, if it is one of FS
+
+	entries *peercache.Cache[entry]
+
+	// versions is entries, unless a local source is shared. Then it is a cache without a node, which also has the chunks
+	// that their owners could not read.
+	versions *peercache.Cache[entry]
+
+	previous *previousRelease // nil without a node
+	made     chan struct{}    // closed when the fields above are set
+
+	fetching atomic.Int64 // chunks that readers in this process wait for, or fetch in advance
+	changes  changes
+	handler  *handler
 }
+
+var _ peercache.AnyCache = (*Cache)(nil)
 
 // New returns a cache of the files of src. All processes of the cluster call it with the same name, which has 1
-// to 59 of A-Z a-z 0-9 . _ -. Statistics show two caches: name has the chunks, and name.info the versions.
+// to 59 of A-Z a-z 0-9 . _ -. A node lists it under that name. It also lists name.info, which stays empty: through
+// it, removals reach processes of the first release of this package.
 //
-// New panics if src is nil, or if the name is invalid or taken on the node.
+// New panics if src is nil, if the name is invalid or taken on the node, or if ChunkSize or Replicas is out of range.
 func New(name string, src Source, opts *Options) *Cache {
 	if src == nil {
 		panic("blob: New needs a Source")
 	}
-	var o Options
-	if opts != nil {
-		o = *opts
+	o := opts.withDefaults()
+	fsys, isFS := src.(*fsSource)
+	o.Local = o.Local || isFS
+	c := &Cache{opts: o, fsys: fsys, loader: newLoader(src, &o), made: make(chan struct{})}
+	defer close(c.made)
+	shared := o.ofEntries()
+	shared.OnInvalidate = c.invalidated
+	if o.Node != nil && o.Local {
+		own := o.ofEntries()
+		own.Node, own.MaxBytes = nil, cmp.Or(o.MaxBytes/localShare, -1) // 0 would be the default
+		shared.MaxBytes -= o.MaxBytes / localShare
+		c.versions = peercache.New(name, c.loader.load, &own)
 	}
-	c := &Cache{src: src, ttl: cmp.Or(o.TTL, defaultTTL), readAhead: int64(max(cmp.Or(o.ReadAhead, defaultReadAhead), 0))}
-	options := func(maxBytes int64, maxTTL time.Duration) *peercache.Options {
-		return &peercache.Options{
-			Node:        o.Node,
-			MaxBytes:    cmp.Or(maxBytes, -1), // 0 would be the default
-			MaxTTL:      maxTTL,
-			Errors:      []error{ErrChanged, io.ErrUnexpectedEOF},
-			MaxLoads:    cmp.Or(o.MaxLoads, defaultMaxLoads),
-			LoadTimeout: cmp.Or(max(o.LoadTimeout, 0), defaultLoadTimeout),
-		}
+	c.entries = peercache.New(name, c.loader.load, &shared)
+	c.versions = cmp.Or(c.versions, c.entries)
+	if o.Node != nil {
+		c.previous = newPreviousRelease(c.entries, o.Node)
 	}
-	maxBytes := cmp.Or(o.MaxBytes, defaultMaxBytes)
-	c.infos = peercache.New(name+".info", c.loadInfo, options(maxBytes/infoShare, c.ttl))
-	c.chunks = peercache.New(name, c.loadChunk, options(maxBytes-maxBytes/infoShare, chunkTTL))
+	c.handler = newHandler(c)
 	return c
 }
 
-// Open returns the version of a file that was current at most [Options].TTL ago. It reads no chunk. ctx also
-// limits all reads of the file.
+// Open returns the version of a file that was current at most [Options].TTL ago, plus Options.StaleFor. It reads no
+// chunk, but a [SmallFileSource] sends a file of up to 64 KiB with its version. ctx also limits all reads of the file.
 //
-// Errors are of type [*fs.PathError]. They wrap [fs.ErrNotExist] at every node if the source has no such file,
-// and [fs.ErrInvalid] if the name is empty or too long.
+// Errors are of type [*fs.PathError]. At every node, they wrap [fs.ErrNotExist] if the source has no such file,
+// [fs.ErrPermission] if it refuses access, and [fs.ErrInvalid] if the name is empty or too long. They wrap
+// [peercache.ErrOverloaded] if Options.MaxLoads has allowed no call of the source for Options.LoadTimeout.
 func (c *Cache) Open(ctx context.Context, name string) (*File, error) {
 	if err := checkName(name); err != nil {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: err}
 	}
-	info, err := c.infos.Get(ctx, name)
-	if errors.Is(err, peercache.ErrNotFound) {
-		err = fs.ErrNotExist
-	}
+	e, err := c.version(ctx, versionKey(name))
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: err}
 	}
-	return &File{ctx: ctx, cache: c, name: name, info: info}, nil
+	return newFile(ctx, c, name, e), nil
 }
 
-func (c *Cache) loadInfo(ctx context.Context, name string) (Info, time.Duration, error) {
-	info, err := c.src.Stat(ctx, name)
+// version returns an entry that has a version.
+func (c *Cache) version(ctx context.Context, key string) (entry, error) {
+	e, err := getInTurn(ctx, c.versions, key, c.opts.LoadTimeout)
 	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return Info{}, 0, peercache.ErrNotFound
+	case errors.Is(err, peercache.ErrNotFound):
+		return entry{}, fs.ErrNotExist
 	case err != nil:
-		return Info{}, 0, err
-	case info.Size < 0:
-		return Info{}, 0, fmt.Errorf("blob: the source reports a size of %d", info.Size)
-	case len(name)+len(info.Version) > maxNameAndVersion:
-		return Info{}, 0, fmt.Errorf("blob: the name and its version have %d bytes, and %d are allowed: shorten the name, or hash the version",
-			len(name)+len(info.Version), maxNameAndVersion)
+		return entry{}, err
+	case e.Version == nil || e.Version.Info.Size < 0:
+		return entry{}, fmt.Errorf("blob: a peer sent no version: does another cache have the name %s?", c.Name())
 	}
-	return info, c.ttl, nil
+	return e, nil
 }
 
-// Remove drops the versions and the chunks of files, in all processes. Change the files first: when Remove
-// returns nil, a later Open in any process returns the new versions. Its errors are those of
-// [peercache.Cache.Remove]. An invalid name removes nothing.
-func (c *Cache) Remove(ctx context.Context, names ...string) error {
-	for _, name := range names {
-		if err := checkName(name); err != nil {
-			return &fs.PathError{Op: "remove", Path: name, Err: err}
+// isCurrent asks the source whether it has a version of a file now.
+func (c *Cache) isCurrent(ctx context.Context, name string, v *version) (bool, error) {
+	e, err := c.version(ctx, name+restatSuffix)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil && e.Version.isSame(v), err
+}
+
+// chunk returns a chunk from the cluster. It waits up to patience for a permit of MaxLoads.
+func (c *Cache) chunk(ctx context.Context, k chunkKey, patience time.Duration) (string, error) {
+	e, err := getInTurn(ctx, c.entries, k.String(), patience)
+	if _, atPeer := errors.AsType[*peercache.PeerError](err); atPeer && c.opts.Local && !errors.Is(err, peercache.ErrOverloaded) {
+		e, err = getInTurn(ctx, c.versions, k.String(), patience) // the owner may have other files than this process
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case int64(len(e.Data)) != k.length():
+		return "", fmt.Errorf("blob: chunk %d has %d bytes, want %d: does another cache have the name %s?", k.index, len(e.Data), k.length(), c.Name())
+	}
+	return e.Data, nil
+}
+
+// hasFreePermit estimates whether one more chunk could be loaded without waiting. The owners of the chunks do not say
+// how busy they are. But chunks are spread evenly, so each owner loads about as many as this process does, and about as
+// many as the readers of one process ask for.
+func (c *Cache) hasFreePermit() bool {
+	return max(c.fetching.Load(), c.loader.busy()) < int64(c.opts.MaxLoads)
+}
+
+// getInTurn is Get, and asks again while MaxLoads refuses the load, until patience has passed.
+func getInTurn(ctx context.Context, cache *peercache.Cache[entry], key string, patience time.Duration) (entry, error) {
+	e, err := cache.Get(ctx, key)
+	if err == nil {
+		return e, nil
+	}
+	var waits backoff
+	for refused := time.Now(); errors.Is(err, peercache.ErrOverloaded) && time.Since(refused) < patience; {
+		if !sleep(ctx, waits.next()) {
+			return entry{}, ctx.Err()
 		}
+		e, err = cache.Get(ctx, key)
 	}
-	// The calls run at once, so that a dead peer does not delay each in turn.
-	var calls errgroup.Group
-	calls.SetLimit(maxRemovals)
-	calls.Go(func() error { return c.infos.Remove(ctx, names...) })
-	for _, name := range names {
-		calls.Go(func() error { return c.chunks.RemovePrefix(ctx, chunkPrefix(name)) })
-	}
-	return calls.Wait()
+	return e, err
 }
 
-// Stats returns the statistics of the chunks in this process.
-func (c *Cache) Stats() peercache.Stats { return c.chunks.Stats() }
+// Name returns the name given to New.
+func (c *Cache) Name() string { return c.entries.Name() }
+
+// Owner returns the URL of the node that owns the version of a file, or "" if this process keeps its own versions:
+// without a node, and with a local source. The chunks have owners of their own.
+func (c *Cache) Owner(name string) string { return c.versions.Owner(versionKey(name)) }
+
+// Stats returns the statistics of this process, for versions and chunks together. So Loads counts the calls of Stat and
+// the chunks that were read, without their retries.
+func (c *Cache) Stats() peercache.Stats {
+	s := c.entries.Stats()
+	if c.versions != c.entries {
+		addStats(&s, c.versions.Stats())
+	}
+	return s
+}
+
+// addStats adds the statistics of a cache without a node to s.
+func addStats(s *peercache.Stats, o peercache.Stats) {
+	s.Gets += o.Gets
+	s.Hits += o.Hits
+	s.StaleHits += o.StaleHits
+	s.Loads += o.Loads
+	s.LoadErrors += o.LoadErrors
+	s.LoadCalls += o.LoadCalls
+	s.LoadTime += o.LoadTime
+	s.LoadNanos = int64(s.LoadTime)
+	s.Overloads += o.Overloads
+	s.Evictions += o.Evictions
+	s.Expirations += o.Expirations
+	s.Entries += o.Entries
+	s.Bytes += o.Bytes
+	s.MaxBytes += max(o.MaxBytes, 0)
+	s.RunningLoads += o.RunningLoads
+	s.QueuedLoads += o.QueuedLoads
+	s.LoadDurations.Sum += o.LoadDurations.Sum
+	for i, n := range o.LoadDurations.Counts {
+		s.LoadDurations.Counts[i] += n
+	}
+}
 
 // Close frees the cache's memory, and its name on the node. Later calls fail.
 func (c *Cache) Close() {
-	c.infos.Close()
-	c.chunks.Close()
-}
-
-func checkName(name string) error {
-	if name == "" || len(name) > maxNameAndVersion {
-		return fmt.Errorf("%w: a name has 1 to %d bytes, not %d", fs.ErrInvalid, maxNameAndVersion, len(name))
+	c.entries.Close()
+	c.versions.Close()
+	if c.previous != nil {
+		c.previous.close()
 	}
-	return nil
 }

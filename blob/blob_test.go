@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/tables"
@@ -28,6 +30,9 @@ func TestMain(m *testing.M) {
 }
 
 const mib = 1 << 20
+
+// lastYear is an ordinary time of modification, also in a bubble, whose clock starts in 2000.
+var lastYear = time.Date(1999, time.March, 4, 5, 6, 7, 0, time.UTC)
 
 // noise has no two equal chunks. Files are parts of it, so that tests need not make them.
 var noise = sync.OnceValue(func() []byte {
@@ -49,6 +54,9 @@ type origin struct {
 	reads       map[int64]int // by chunk
 	active, top int           // reads at once
 	fault       func(data []byte) io.Reader
+	stats       int   // calls of Stat
+	sent        int64 // bytes
+	down        error // of all calls
 }
 
 func newOrigin() *origin {
@@ -73,6 +81,9 @@ func (o *origin) change(f func()) {
 func (o *origin) Stat(_ context.Context, name string) (blob.Info, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if o.stats++; o.down != nil {
+		return blob.Info{}, o.down
+	}
 	data, ok := o.files[name]
 	if !ok {
 		return blob.Info{}, fmt.Errorf("origin: %w", fs.ErrNotExist)
@@ -87,8 +98,11 @@ func (o *origin) ReadRange(_ context.Context, name, version string, offset, leng
 	defer o.mu.Unlock()
 	o.active--
 	o.reads[offset/mib]++
+	o.sent += length
 	data, ok := o.files[name]
 	switch {
+	case o.down != nil:
+		return nil, o.down
 	case !ok:
 		return nil, fs.ErrNotExist
 	case version != fmt.Sprint("v:", o.versions[name]):
@@ -97,6 +111,12 @@ func (o *origin) ReadRange(_ context.Context, name, version string, offset, leng
 		return io.NopCloser(o.fault(data[offset:][:length])), nil
 	}
 	return io.NopCloser(bytes.NewReader(data[offset:][:length])), nil
+}
+
+// cost returns the calls of Stat and the bytes that were read since the last call.
+func (o *origin) cost() (stats int, sent int64) {
+	o.change(func() { stats, sent, o.stats, o.sent = o.stats, o.sent, 0, 0 })
+	return stats, sent
 }
 
 // wantReads fails the test unless the origin has read each chunk from first to last once, and no other.
@@ -123,6 +143,20 @@ func inCluster(t *testing.T, test func(t *testing.T, o *origin, caches []*blob.C
 			caches = append(caches, blob.New("files", o, &blob.Options{Node: cluster.Node(i)}))
 		}
 		test(t, o, caches)
+	})
+}
+
+// newCluster returns three nodes and their caches. Nodes that are added later get one too.
+func newCluster(t *testing.T, opts blob.Options, src blob.Source) (*cachetest.Cluster, func(i int) *blob.Cache) {
+	return newClusterOf(t, opts, func() blob.Source { return src })
+}
+
+// newClusterOf is newCluster with a source for each node.
+func newClusterOf(t *testing.T, opts blob.Options, src func() blob.Source) (*cachetest.Cluster, func(i int) *blob.Cache) {
+	cluster := cachetest.NewCluster(t, 3)
+	return cluster, cachetest.Each(cluster, func(node *peercache.Node) *blob.Cache {
+		opts.Node, opts.Logger = node, slog.New(slog.DiscardHandler)
+		return blob.New("files", src(), &opts)
 	})
 }
 
@@ -164,7 +198,7 @@ func TestClusterReadsEachChunkOnce(t *testing.T) {
 		readers.Wait()
 		o.wantReads(t, 0, 11)
 		for i, c := range caches {
-			if c.Stats().Loads == 12 {
+			if c.Stats().Loads >= 12 {
 				t.Errorf("node %d has loaded all chunks", i)
 			}
 			info := blob.Info{Size: 11*mib + 5, Version: "v:1", ModTime: time.Unix(1e9, 0), ContentType: "a/b"}

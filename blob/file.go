@@ -6,38 +6,42 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"sync"
 	"sync/atomic"
 
 	"github.com/peercache/peercache"
 )
 
 // Read cannot know where its caller will stop, as at the end of an HTTP range. So it fetches ahead only
-// after it has read this many bytes in a row (arbitrary). Readers that begin at the start mostly want all.
+// after it has read this many chunks in a row (arbitrary). Readers that begin at the start mostly want all.
 const (
-	runFromStart = 2 * chunkSize
-	runAfterSeek = 4 * chunkSize
+	runFromStart = 2
+	runAfterSeek = 4
 )
 
 // A File is one version of a file. It needs no Close, and works with [net/http.ServeContent].
 //
 // ReadAt and Info are safe for concurrent use. Read, WriteTo and Seek share an offset, and are not.
 //
+// A read waits for its turn if [Options].MaxLoads is reached, and the cache retries failures of the source for up to
+// Options.LoadTimeout.
+//
 // Errors other than [io.EOF] and those of a writer are of type [*fs.PathError]. They wrap [ErrChanged] if a
 // chunk is neither in memory nor at the source any more. The next Open then has the new version. After any
 // other error, a read may be repeated.
 type File struct {
-	ctx   context.Context
-	cache *Cache
-	name  string
-	info  Info
+	ctx     context.Context
+	cache   *Cache
+	name    string
+	version *version
+	content string // of a small file that came with its version, otherwise empty
+
+	size, chunkSize, readAhead int64
 
 	offset int64
 	start  int64 // the offset from which the reader has read in a row
 	window window
 
-	recent  atomic.Pointer[recentChunk] // of ReadAt, whose callers often make many small reads
-	changed sync.Once
+	recent atomic.Pointer[recentChunk] // of ReadAt, whose callers often make many small reads
 }
 
 type recentChunk struct {
@@ -45,32 +49,46 @@ type recentChunk struct {
 	data  string
 }
 
-// Info describes the version that f reads.
-func (f *File) Info() Info { return f.info }
+func newFile(ctx context.Context, c *Cache, name string, e entry) *File {
+	f := &File{
+		ctx: ctx, cache: c, name: name, version: e.Version,
+		size: e.Version.Info.Size, chunkSize: int64(c.opts.ChunkSize), readAhead: int64(c.opts.ReadAhead),
+	}
+	if f.size > 0 && int64(len(e.Data)) == f.size {
+		f.content, f.chunkSize = e.Data, f.size // the owner of the version may have another ChunkSize
+	}
+	return f
+}
 
-// Read implements [io.Reader]. It fetches ahead after 2 MiB from the start of the file, or after 4 MiB in a
+// Info describes the version that f reads.
+func (f *File) Info() Info { return f.version.Info }
+
+// Read implements [io.Reader]. It fetches ahead after two chunks from the start of the file, or after four in a
 // row from elsewhere. Shorter ranges fetch only their chunks.
 func (f *File) Read(p []byte) (int, error) {
-	if f.offset >= f.info.Size {
+	if f.offset >= f.size {
 		return 0, io.EOF
 	}
 	if len(p) == 0 {
 		return 0, nil
 	}
 	var ahead int64
-	if run := f.offset - f.start; run >= runAfterSeek || f.start == 0 && run >= runFromStart {
-		ahead = f.cache.readAhead
+	if run := (f.offset - f.start) / f.chunkSize; run >= runAfterSeek || f.start == 0 && run >= runFromStart {
+		ahead = f.readAhead
 	}
-	data, err := f.next(ahead)
+	data, err := f.next(ahead, f.size)
 	n := copy(p, data)
 	f.offset += int64(n)
 	return n, err
 }
 
 // WriteTo implements [io.WriterTo]. It fetches ahead from the first chunk on.
-func (f *File) WriteTo(w io.Writer) (written int64, err error) {
-	for f.offset < f.info.Size {
-		data, err := f.next(f.cache.readAhead)
+func (f *File) WriteTo(w io.Writer) (written int64, err error) { return f.writeUpTo(w, f.size) }
+
+// writeUpTo writes the bytes from the offset to end, and fetches nothing beyond these.
+func (f *File) writeUpTo(w io.Writer, end int64) (written int64, err error) {
+	for f.offset < end {
+		data, err := f.next(f.readAhead, end)
 		if err != nil {
 			return written, err
 		}
@@ -84,14 +102,15 @@ func (f *File) WriteTo(w io.Writer) (written int64, err error) {
 	return written, nil
 }
 
-// next returns the bytes from the offset to the end of its chunk.
-func (f *File) next(ahead int64) (string, error) {
-	index, last := f.offset/chunkSize, (f.info.Size-1)/chunkSize
+// next returns the bytes from the offset to the end of its chunk, or to end if that comes first.
+func (f *File) next(ahead, end int64) (string, error) {
+	index, last := f.offset/f.chunkSize, (end-1)/f.chunkSize
 	data, err := f.window.chunk(f, index, index+min(ahead, last-index))
 	if err != nil {
 		return "", f.failed(err)
 	}
-	return data[f.offset%chunkSize:], nil
+	data = data[f.offset%f.chunkSize:]
+	return data[:min(int64(len(data)), end-f.offset)], nil
 }
 
 // ReadAt implements [io.ReaderAt]. It fetches only the chunks of the range, several at once.
@@ -99,21 +118,21 @@ func (f *File) ReadAt(p []byte, offset int64) (n int, err error) {
 	if offset < 0 {
 		return 0, f.failed(fmt.Errorf("%w: negative offset", fs.ErrInvalid))
 	}
-	want := int(min(int64(len(p)), max(f.info.Size-offset, 0)))
-	last := (offset + int64(want) - 1) / chunkSize
+	want := int(min(int64(len(p)), max(f.size-offset, 0)))
+	last := (offset + int64(want) - 1) / f.chunkSize
 	var w window
 	for n < want {
 		at := offset + int64(n)
-		index, recent := at/chunkSize, f.recent.Load()
+		index, recent := at/f.chunkSize, f.recent.Load()
 		if recent == nil || recent.index != index {
-			data, err := w.chunk(f, index, index+min(f.cache.readAhead, last-index))
+			data, err := w.chunk(f, index, index+min(f.readAhead, last-index))
 			if err != nil {
 				return n, f.failed(err)
 			}
 			recent = &recentChunk{index, data}
 			f.recent.Store(recent)
 		}
-		n += copy(p[n:], recent.data[at%chunkSize:])
+		n += copy(p[n:], recent.data[at%f.chunkSize:])
 	}
 	if n < len(p) {
 		return n, io.EOF
@@ -128,7 +147,7 @@ func (f *File) Seek(offset int64, whence int) (int64, error) {
 	case io.SeekCurrent:
 		offset += f.offset
 	case io.SeekEnd:
-		offset += f.info.Size
+		offset += f.size
 	default:
 		offset = -1
 	}
@@ -142,14 +161,13 @@ func (f *File) Seek(offset int64, whence int) (int64, error) {
 }
 
 func (f *File) key(index int64) chunkKey {
-	return chunkKey{name: f.name, index: index, size: f.info.Size, version: f.info.Version}
+	return chunkKey{name: f.name, version: f.version.Info.Version, index: index, chunkSize: f.chunkSize, size: f.size, nonce: f.version.Nonce}
 }
 
 // failed returns the error of a read. If the version is gone, it first makes the cluster forget it.
 func (f *File) failed(err error) error {
 	if errors.Is(err, ErrChanged) {
-		// A peer that does not acknowledge in time gets the removal later.
-		f.changed.Do(func() { _ = f.cache.infos.Remove(context.WithoutCancel(f.ctx), f.name) })
+		err = f.cache.refused(f.ctx, f.name, f.version)
 	}
 	return &fs.PathError{Op: "read", Path: f.name, Err: err}
 }

@@ -111,32 +111,6 @@ func TestSequentialReaderReadsAhead(t *testing.T) {
 	}
 }
 
-func TestOverloadOfReadAheadFailsNoRead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		o := newOrigin()
-		o.put("f", 4*mib)
-		o.put("other", 1)
-		c := blob.New("files", o, &blob.Options{MaxLoads: 1})
-		if _, err := open(t, c, "f").ReadAt(make([]byte, 1), 2*mib); err != nil { // the third chunk needs no load later
-			t.Fatal(err)
-		}
-		f, other := open(t, c, "f"), open(t, c, "other")
-		if _, err := io.CopyN(io.Discard, f, 2*mib); err != nil {
-			t.Fatal(err)
-		}
-		o.delay = 5 * time.Second
-		go func() { _, _ = other.WriteTo(io.Discard) }() // takes the only place
-		synctest.Wait()
-		if _, err := f.Read(make([]byte, 1)); err != nil { // begins to fetch the fourth chunk
-			t.Fatal(err)
-		}
-		time.Sleep(2 * o.delay)
-		if _, err := f.WriteTo(io.Discard); err != nil || c.Stats().Overloads != 1 {
-			t.Errorf("WriteTo() = %v after %d overloads, want nil after 1", err, c.Stats().Overloads)
-		}
-	})
-}
-
 func TestReadAtIsSafeForConcurrentUse(t *testing.T) {
 	o := newOrigin()
 	want := o.put("f", 3*mib)

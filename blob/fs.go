@@ -7,26 +7,61 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"mime"
+	"os"
 	"path"
+	"slices"
 	"strings"
-	"sync"
+	"time"
 
 	"github.com/zeebo/xxh3"
+	"golang.org/x/sync/singleflight"
+
+	"github.com/peercache/peercache/lru"
 )
 
-// FS returns a source of the regular files of fsys. All processes must see the same files with the same times,
-// as on a shared mount or in one image. Names that [fs.ValidPath] rejects, or that have a backslash, do not
+const (
+	// maxHashed is the largest file that is read whole because its version is in doubt. Hashing it takes milliseconds.
+	maxHashed = 16 << 20
+
+	// hashPrefix begins the versions that are hashes. No ETag contains a space.
+	hashPrefix = "xxh3 "
+
+	// maxHashBytes bounds the memory of the hashes of one source: room for some 50,000 files. hashBytes is the memory of
+	// one, most of it the fs.FileInfo.
+	maxHashBytes = 32 << 20
+	hashBytes    = 400
+
+	// maxSegment is the longest name of a file or directory in common file systems.
+	maxSegment = 255
+)
+
+// FS returns a source of the regular files of fsys. Names that [fs.ValidPath] rejects, or that have a backslash, do not
 // exist. For a directory, pass the FS of an [os.Root]: [os.DirFS] follows symbolic links that leave it.
 //
-// The version of a file is its size and time of modification. Replace files by renaming: a file that is being
-// written may change within one tick of that time. A file without a time, as in an [embed.FS], has the hash of
-// its content as its version, and must not change while the process runs.
-func FS(fsys fs.FS) Source { return &fsSource{fsys: fsys} }
+// The source is local (see [Options].Local): each process serves the files that it has itself, also during a deploy.
+// Processes share the chunks of the versions that they have in common.
+//
+// The version of a file is its size and time of modification. Replace files by renaming. Where the time says little, the
+// version is the hash of the content, for which each process reads the file once:
+//
+//   - if the time is missing, as in an [embed.FS], or is a placeholder, as in a reproducible image;
+//   - if the file has up to 16 MiB, and its time has whole seconds, as in any image, or is under two seconds ago.
+func FS(fsys fs.FS) Source {
+	return &fsSource{fsys: fsys, hashes: lru.New(lru.Options[hashed]{MaxBytes: maxHashBytes})}
+}
 
 type fsSource struct {
-	fsys   fs.FS
-	hashes sync.Map // the version of each file without a time, by size and name
+	fsys    fs.FS
+	hashes  *lru.Cache[hashed] // by name; they never expire
+	hashing singleflight.Group // of large files, whose chunks are asked for together
+}
+
+// hashed is the version of a file, and how the file looked when it was hashed.
+type hashed struct {
+	stat    fs.FileInfo
+	version string
 }
 
 func (s *fsSource) Stat(_ context.Context, name string) (Info, error) {
@@ -34,11 +69,17 @@ func (s *fsSource) Stat(_ context.Context, name string) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
-	version, err := s.version(name, stat)
-	if err != nil {
-		return Info{}, err
+	size, modified := stat.Size(), stat.ModTime()
+	info := Info{Size: size, ModTime: modified, ContentType: mime.TypeByExtension(path.Ext(name))}
+	isFixed, fresh := isPlaceholder(modified), isFresh(modified, time.Now())
+	if isFixed || size <= maxHashed && (fresh || modified.Nanosecond() == 0) {
+		// A build may be copied over a file, with the same placeholder. An embed.FS has no times, and never changes.
+		again := isFixed && !modified.IsZero() && size <= maxHashed
+		info.Version, err = s.hash(name, stat, again)
+		return info, err
 	}
-	return Info{Size: stat.Size(), Version: version, ModTime: stat.ModTime(), ContentType: mime.TypeByExtension(path.Ext(name))}, nil
+	info.Version, info.Guessed = timeAndSize(stat), fresh
+	return info, nil
 }
 
 func (s *fsSource) ReadRange(_ context.Context, name, version string, offset, length int64) (io.ReadCloser, error) {
@@ -57,9 +98,19 @@ func (s *fsSource) ReadRange(_ context.Context, name, version string, offset, le
 	if err != nil {
 		return nil, err
 	}
-	switch current, err := s.version(name, stat); {
-	case err != nil:
-		return nil, err
+	current := timeAndSize(stat)
+	switch {
+	case !strings.HasPrefix(version, hashPrefix):
+	case length == stat.Size():
+		if current = hashVersion(xxh3.Hash128(data)); current != version {
+			s.hashes.Remove(name) // the file may have been overwritten, with the same time
+		}
+	default:
+		if current, err = s.hash(name, stat, false); err != nil {
+			return nil, err
+		}
+	}
+	switch {
 	case current != version:
 		return nil, ErrChanged
 	case readErr != nil:
@@ -68,16 +119,107 @@ func (s *fsSource) ReadRange(_ context.Context, name, version string, offset, le
 	return io.NopCloser(bytes.NewReader(data)), nil
 }
 
+func timeAndSize(stat fs.FileInfo) string {
+	return fmt.Sprintf("%x-%x", stat.ModTime().UnixNano(), stat.Size())
+}
+
+func hashVersion(sum xxh3.Uint128) string { return fmt.Sprintf("%s%x", hashPrefix, sum.Bytes()) }
+
+// hash returns the version of the file that stat describes. Unless again is set, it may return an earlier result.
+func (s *fsSource) hash(name string, stat fs.FileInfo, again bool) (string, error) {
+	if known, ok := s.hashes.Get(name, 0); ok && !again && looksSame(known.stat, stat) {
+		return known.version, nil
+	}
+	if stat.Size() <= maxHashed {
+		return s.hashNow(name, stat)
+	}
+	version, err, _ := s.hashing.Do(timeAndSize(stat)+"/"+name, func() (any, error) { return s.hashNow(name, stat) })
+	return version.(string), err
+}
+
+func (s *fsSource) hashNow(name string, stat fs.FileInfo) (string, error) {
+	began := time.Now()
+	file, err := s.fsys.Open(name)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = file.Close() }() // it was only read
+	hash := xxh3.New()
+	if _, err := io.Copy(hash, file); err != nil {
+		return "", err
+	}
+	after, err := file.Stat()
+	if err != nil {
+		return "", err
+	}
+	if !looksSame(after, stat) { // no sentinel, so that the call is repeated
+		return "", errors.New("blob: the file changes while it is read: replace files by renaming")
+	}
+	version := hashVersion(hash.Sum128())
+	if stat.Size() > maxHashed || began.Sub(stat.ModTime()).Abs() >= settleTime { // otherwise a write may leave the time as it is
+		s.hashes.Set(name, 0, hashed{frozen(stat), version}, lru.Terms{Size: hashBytes, Expires: math.MaxInt64})
+	}
+	return version, nil
+}
+
+// forgetHashes drops the hashes of names, or without any, of all names with a prefix.
+func (s *fsSource) forgetHashes(names []string, prefix string) {
+	for _, name := range names {
+		s.hashes.Remove(name)
+	}
+	if len(names) == 0 && !strings.Contains(prefix, separator) { // otherwise it is one of chunks
+		s.hashes.RemovePrefix(prefix)
+	}
+}
+
+// looksSame reports whether two descriptions may be those of one content.
+func looksSame(a, b fs.FileInfo) bool {
+	return a.Size() == b.Size() && a.ModTime().Equal(b.ModTime()) && (!isOfSystem(a) || !isOfSystem(b) || os.SameFile(a, b))
+}
+
+// isOfSystem reports whether os.SameFile can tell the file from others.
+func isOfSystem(stat fs.FileInfo) bool { return os.SameFile(stat, stat) }
+
+// frozen returns a description that stays as it is. That of an [testing/fstest.MapFS] changes with its file.
+func frozen(stat fs.FileInfo) fs.FileInfo {
+	if isOfSystem(stat) {
+		return stat
+	}
+	return frozenInfo{stat, stat.Size(), stat.ModTime()}
+}
+
+type frozenInfo struct {
+	fs.FileInfo
+	size     int64
+	modified time.Time
+}
+
+func (f frozenInfo) Size() int64        { return f.size }
+func (f frozenInfo) ModTime() time.Time { return f.modified }
+
 // stat returns fs.ErrNotExist for all that is not a regular file inside the root.
 func (s *fsSource) stat(name string) (fs.FileInfo, error) {
 	if !isInside(name) {
 		return nil, fs.ErrNotExist
 	}
 	stat, err := fs.Stat(s.fsys, name)
-	if err == nil && !stat.Mode().IsRegular() || err != nil && !errors.Is(err, fs.ErrNotExist) && s.isBelowFile(name) {
+	switch {
+	case err == nil && stat.Mode().IsRegular():
+		return stat, nil
+	case err == nil, errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrInvalid), leavesRoot(err), isTooLong(name), s.isBelowFile(name):
 		return nil, fs.ErrNotExist
 	}
-	return stat, err
+	return nil, err
+}
+
+// leavesRoot reports whether an [os.Root] has refused a symbolic link. Package os does not export that error.
+func leavesRoot(err error) bool {
+	failed, ok := errors.AsType[*fs.PathError](err)
+	return ok && failed.Err.Error() == "path escapes from parent"
+}
+
+func isTooLong(name string) bool {
+	return slices.ContainsFunc(strings.Split(name, "/"), func(segment string) bool { return len(segment) > maxSegment })
 }
 
 // isBelowFile reports whether a name uses a file as a directory. Systems have errors of their own for that.
@@ -88,29 +230,6 @@ func (s *fsSource) isBelowFile(name string) bool {
 		}
 	}
 	return false
-}
-
-func (s *fsSource) version(name string, stat fs.FileInfo) (string, error) {
-	if !stat.ModTime().IsZero() {
-		return fmt.Sprintf("%x-%x", stat.ModTime().UnixNano(), stat.Size()), nil
-	}
-	// The size is not enough: a deploy hands chunks to processes that may embed other files.
-	key := fmt.Sprint(stat.Size(), "/", name)
-	if version, ok := s.hashes.Load(key); ok {
-		return version.(string), nil
-	}
-	file, err := s.fsys.Open(name)
-	if err != nil {
-		return "", err
-	}
-	defer func() { _ = file.Close() }() // it was only read
-	hash := xxh3.New()
-	if _, err := io.Copy(hash, file); err != nil {
-		return "", err
-	}
-	version := fmt.Sprintf("%x", hash.Sum128().Bytes())
-	s.hashes.Store(key, version)
-	return version, nil
 }
 
 // readAt fills data from an offset. Files that cannot seek, as in a zip archive, are read from their start.

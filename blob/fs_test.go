@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -25,8 +26,8 @@ func must(t *testing.T, err error) {
 // write writes a version of a file, whose time differs from that of other versions by whole seconds.
 func write(t *testing.T, path string, version, size int) []byte {
 	t.Helper()
-	must(t, os.MkdirAll(filepath.Dir(path), 0o700))
-	must(t, os.WriteFile(path, content(version, size), 0o600))
+	must(t, os.MkdirAll(filepath.Dir(path), 0o755)) // Apache reads as another user
+	must(t, os.WriteFile(path, content(version, size), 0o644))
 	must(t, os.Chtimes(path, time.Time{}, time.Unix(1e9+int64(version), 0)))
 	return content(version, size)
 }
@@ -37,6 +38,9 @@ func testDirectory(t *testing.T, src blob.Source, dir string) {
 	c := blob.New("files", src, nil)
 	for name, size := range map[string]int{"empty": 0, "sub/a b%2e#;+ü.html": 5, "large": 2*mib + 1} {
 		wantFile(t, c, name, write(t, filepath.Join(dir, name), 1, size))
+	}
+	for _, name := range []string{"year=2026/p.parquet", "logo@2x.png", "libstdc++.deb", "a&b$c,d'(e)!~"} {
+		wantFile(t, c, name, write(t, filepath.Join(dir, name), 2, 100_000))
 	}
 	if info := open(t, c, "large").Info(); info.ModTime.Unix() != 1e9+1 {
 		t.Errorf("ModTime = %v, want that of the file", info.ModTime)
@@ -79,9 +83,12 @@ func TestFSServesDirectory(t *testing.T) {
 	if _, err := c.Open(t.Context(), "sub"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("Open of a directory = %v, want ErrNotExist", err)
 	}
+	if _, err := c.Open(t.Context(), strings.Repeat("n", 300)); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("Open of a name that is too long for the system = %v, want ErrNotExist", err)
+	}
 	if os.Symlink("../secret", filepath.Join(dir, "link")) == nil { // Windows may not allow it
-		if _, err := c.Open(t.Context(), "link"); err == nil {
-			t.Error("Open of a link that leaves the root = nil, want an error")
+		if _, err := c.Open(t.Context(), "link"); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("Open of a link that leaves the root = %v, want ErrNotExist", err)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package blob
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -10,22 +11,35 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+
+	"github.com/zeebo/xxh3"
 )
 
-// maxWithoutRanges is the largest file of a server that ignores Range. Each chunk then costs all bytes
-// before it: 8.5 times the file at this size, and 512 times at 1 GiB.
-const maxWithoutRanges = 16 << 20
+const (
+	// maxWithoutRanges is the largest file of a server that ignores Range. Each chunk then costs all bytes
+	// before it: 8.5 times the file at this size, and 512 times at 1 GiB.
+	maxWithoutRanges = 16 << 20
 
-// HTTP returns a source of the files below a URL, such as a bucket of an object store. It sends HEAD, and GET
-// with Range and If-Match. The query of base goes with every request. Names that [fs.ValidPath] rejects, or
-// that have a backslash, do not exist, and neither do those with status 404 or 410.
+	// maxRedirects is that of an http.Client.
+	maxRedirects = 10
+
+	// maxDrained is how much of a body is read only to keep the connection (arbitrary).
+	maxDrained = 2 * maxSmallFile
+)
+
+// HTTP returns a source of the files below a URL, such as a web server or a public bucket. It sends only GET, with
+// Range and If-Match, and follows redirects. The query of base goes with each first request, and to no target of a
+// redirect. Names that [fs.ValidPath] rejects, or that have a backslash, do not exist, and neither do those with status
+// 404, 410 or 414. Status 401 and 403 are [fs.ErrPermission].
 //
-// The version of a file is its ETag. If that is missing or weak, it is the size and Last-Modified, which misses
-// changes within one second. A file with neither is an error. So is a file of over 16 MiB, if the server
-// ignores Range.
+// The version of a file is its ETag. If that is missing or weak, it is the size and Last-Modified. A version that is made
+// of a time is [Info].Guessed if the time is a placeholder or under two seconds ago.
 //
-// A nil client means [http.DefaultClient]. To sign requests, give the client a Transport that does. HTTP returns
-// an error if base is not an http or https URL.
+// A file of over 16 MiB is an error if the server ignores Range, does not tell the size, or sends neither a strong ETag
+// nor Last-Modified. Smaller files of such servers work, but each chunk may cost a download of the whole file.
+//
+// The source is a [SmallFileSource]. A nil client means [http.DefaultClient]. To sign requests, give the client a
+// Transport that does, or use the module blob/s3. HTTP returns an error if base is not an http or https URL.
 func HTTP(base string, client *http.Client) (Source, error) {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
@@ -40,42 +54,112 @@ type httpSource struct {
 }
 
 func (s *httpSource) Stat(ctx context.Context, name string) (Info, error) {
-	resp, err := s.send(ctx, http.MethodHead, name, http.Header{})
+	info, _, err := s.StatAndRead(ctx, name, 1)
+	return info, err
+}
+
+// StatAndRead asks for the first bytes. A HEAD would not do: servers leave headers out of its answer, and a URL that is
+// signed for GET refuses it.
+func (s *httpSource) StatAndRead(ctx context.Context, name string, limit int64) (Info, []byte, error) {
+	resp, err := s.get(ctx, name, rangeHeader(0, limit))
 	if err != nil {
-		return Info{}, err
+		return Info{}, nil, err
 	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return Info{}, statusError(resp)
+	first, size := int64(0), resp.ContentLength
+	switch resp.StatusCode {
+	case http.StatusOK:
+	case http.StatusPartialContent:
+		first, size = contentRange(resp.Header)
+	case http.StatusRequestedRangeNotSatisfiable: // the file is empty
+		size = -1
+	default:
+		defer drain(resp)
+		return Info{}, nil, newStatusError(resp)
 	}
-	info := Info{Size: resp.ContentLength, Version: versionOf(resp.Header, resp.ContentLength), ContentType: resp.Header.Get("Content-Type")}
-	info.ModTime, _ = http.ParseTime(resp.Header.Get("Last-Modified")) // zero if there is none
-	switch {
-	case info.Size < 0:
-		return Info{}, errors.New("blob: the server sends no Content-Length for HEAD: it must know the size of its files")
-	case info.Version == "":
-		return Info{}, errors.New("blob: the server sends neither a strong ETag nor Last-Modified, so versions could be mixed: turn one of them on")
+	info := infoOf(resp.Header, size)
+	if first != 0 || size < 0 || info.Version == "" {
+		if resp.StatusCode != http.StatusOK {
+			drain(resp)
+			if resp, err = s.getWhole(ctx, name); err != nil {
+				return Info{}, nil, err
+			}
+		}
+		defer resp.Body.Close()
+		return statWhole(resp, limit)
 	}
-	return info, nil
+	defer drain(resp)
+	if size > limit || resp.ContentLength >= 0 && resp.ContentLength != size { // a server may send less than the range
+		return info, nil, nil
+	}
+	content := make([]byte, size)
+	if err := readExactly(resp.Body, content, func() {}); err != nil {
+		return Info{}, nil, err
+	}
+	return info, content, nil
+}
+
+// statWhole describes a file of which the server has not told the size or the version. The hash is its version.
+func statWhole(resp *http.Response, limit int64) (Info, []byte, error) {
+	content, err := readWhole(resp)
+	if err != nil {
+		return Info{}, nil, err
+	}
+	info := infoOf(resp.Header, int64(len(content)))
+	info.Version, info.Guessed = hashVersion(xxh3.Hash128(content)), false
+	if info.Size > limit {
+		content = nil
+	}
+	return info, content, nil
+}
+
+func readWhole(resp *http.Response) ([]byte, error) {
+	if resp.ContentLength <= maxWithoutRanges {
+		content, err := io.ReadAll(io.LimitReader(resp.Body, maxWithoutRanges+1))
+		if err != nil || len(content) <= maxWithoutRanges {
+			return content, err
+		}
+	}
+	return nil, fmt.Errorf("blob: the server does not tell the size, or sends neither a strong ETag nor Last-Modified: "+
+		"turn these on for files over 16 MiB: %w", errors.ErrUnsupported)
 }
 
 func (s *httpSource) ReadRange(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, error) {
-	header := http.Header{"Range": {fmt.Sprintf("bytes=%d-%d", offset, offset+length-1)}}
+	if strings.HasPrefix(version, hashPrefix) {
+		return s.readRangeOfWhole(ctx, name, version, offset, length)
+	}
+	header := rangeHeader(offset, length)
 	if isETag(version) {
 		header.Set("If-Match", version)
 	}
-	resp, err := s.send(ctx, http.MethodGet, name, header)
+	resp, err := s.get(ctx, name, header)
 	if err != nil {
 		return nil, err
 	}
 	if err := skipTo(resp, version, offset, length); err != nil {
-		resp.Body.Close()
+		drain(resp)
 		return nil, err
 	}
 	return struct {
 		io.Reader
 		io.Closer
 	}{io.LimitReader(resp.Body, length), resp.Body}, nil
+}
+
+// readRangeOfWhole is ReadRange for a version that is a hash.
+func (s *httpSource) readRangeOfWhole(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, error) {
+	resp, err := s.getWhole(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	content, err := readWhole(resp)
+	switch {
+	case err != nil:
+		return nil, err
+	case hashVersion(xxh3.Hash128(content)) != version:
+		return nil, ErrChanged
+	}
+	return io.NopCloser(io.NewSectionReader(bytes.NewReader(content), offset, length)), nil
 }
 
 // skipTo checks that a response has the range of the version, and skips the bytes before it. It does not rely on
@@ -85,70 +169,86 @@ func skipTo(resp *http.Response, version string, offset, length int64) error {
 	switch resp.StatusCode {
 	case http.StatusOK:
 	case http.StatusPartialContent:
-		var last int64
-		got := resp.Header.Get("Content-Range")
-		if _, err := fmt.Sscanf(got, "bytes %d-%d/%d", &first, &last, &size); err != nil || first != offset {
-			return fmt.Errorf("blob: the server sent the range %q, want %d bytes at offset %d", got, length, offset)
+		if first, size = contentRange(resp.Header); first != offset || size < 0 {
+			return fmt.Errorf("blob: the server sent the range %q, want %d bytes at offset %d", resp.Header.Get("Content-Range"), length, offset)
 		}
 	case http.StatusPreconditionFailed, http.StatusRequestedRangeNotSatisfiable:
 		return ErrChanged
 	default:
-		return statusError(resp)
+		return newStatusError(resp)
 	}
-	switch current, encoding := versionOf(resp.Header, size), resp.Header.Get("Content-Encoding"); {
-	case size < 0 || current == "":
-		return fmt.Errorf("blob: the server's answer to GET lacks the size or the version that HEAD had (Content-Encoding %q): it must send files as they are", encoding)
-	case current != version:
+	// A version is compared with the validator of its kind: Apache's ETag is weak for a second, and then strong.
+	switch etag, byTime := strongETag(resp.Header), versionByTime(resp.Header, size); {
+	case size < 0 || etag == "" && byTime == "":
+		return fmt.Errorf("blob: the server's answer lacks the size or the version that its first had (Content-Encoding %q): it must send files as they are",
+			resp.Header.Get("Content-Encoding"))
+	case version != etag && version != byTime:
 		return ErrChanged
 	case resp.StatusCode == http.StatusOK && size > maxWithoutRanges:
-		return fmt.Errorf("blob: the server ignores Range, and the file has %d bytes: turn ranges on for files over 16 MiB", size)
+		return fmt.Errorf("blob: the server ignores Range, and the file has %d bytes: turn ranges on for files over 16 MiB: %w", size, errors.ErrUnsupported)
 	}
 	_, err := io.CopyN(io.Discard, resp.Body, offset-first)
 	return err
 }
 
-func (s *httpSource) send(ctx context.Context, method, name string, header http.Header) (*http.Response, error) {
+// getWhole returns a response with status 200.
+func (s *httpSource) getWhole(ctx context.Context, name string) (*http.Response, error) {
+	resp, err := s.get(ctx, name, http.Header{})
+	if err == nil && resp.StatusCode != http.StatusOK {
+		defer drain(resp)
+		return nil, newStatusError(resp)
+	}
+	return resp, err
+}
+
+func (s *httpSource) get(ctx context.Context, name string, header http.Header) (*http.Response, error) {
 	if !isInside(name) {
 		return nil, fs.ErrNotExist
 	}
-	// PathEscape also escapes the semicolon: some servers take "..;" for "..".
 	u := s.base
-	u.RawPath = strings.TrimSuffix(u.EscapedPath(), "/")
-	for segment := range strings.SplitSeq(name, "/") {
-		u.RawPath += "/" + url.PathEscape(segment)
-	}
+	u.RawPath = strings.TrimSuffix(u.EscapedPath(), "/") + "/" + escape(name)
 	u.Path, _ = url.PathUnescape(u.RawPath) // it was just escaped
-	req, err := http.NewRequestWithContext(ctx, method, u.String(), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), http.NoBody)
 	if err != nil {
 		return nil, err
 	}
 	req.Header = header
 	req.Header.Set("Accept-Encoding", "identity") // sizes and ranges must be those of the file
-	resp, err := s.client.Do(req)
+	client := *s.client
+	client.CheckRedirect = s.checkRedirect
+	resp, err := client.Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
-		return nil, fmt.Errorf("blob: %s at %s: %w", method, u.Host, failed.Err) // without the query, which may have a signature
+		return nil, fmt.Errorf("blob: GET at %s: %w", u.Host, notEOF(failed.Err)) // without the query, which may have a signature
 	}
 	return resp, err
 }
 
-func statusError(resp *http.Response) error {
-	if resp.StatusCode == http.StatusNotFound || resp.StatusCode == http.StatusGone {
-		return fs.ErrNotExist
+// checkRedirect removes the Referer, which has the query of the base.
+func (s *httpSource) checkRedirect(req *http.Request, via []*http.Request) error {
+	req.Header.Del("Referer")
+	switch {
+	case s.client.CheckRedirect != nil:
+		return s.client.CheckRedirect(req, via)
+	case len(via) >= maxRedirects:
+		return fmt.Errorf("stopped after %d redirects", maxRedirects)
 	}
-	return fmt.Errorf("blob: the server answered %s", resp.Status)
+	return nil
 }
 
-// versionOf returns "" if a response names no version.
-func versionOf(header http.Header, size int64) string {
-	if etag := header.Get("ETag"); etag != "" && !strings.HasPrefix(etag, "W/") {
-		return etag
-	}
-	modified, err := http.ParseTime(header.Get("Last-Modified"))
-	if err != nil {
-		return ""
-	}
-	return fmt.Sprintf("%x-%x", modified.Unix(), size)
+// escape escapes all bytes of a name but the slash and those that RFC 3986 calls unreserved. Signatures for S3 need
+// that, S3 takes a plus for a space, and some servers take "..;" for "..".
+func escape(name string) string {
+	return strings.ReplaceAll(strings.ReplaceAll(url.QueryEscape(name), "+", "%20"), "%2F", "/")
 }
 
-// isETag reports whether If-Match can have a version. An ETag without quotes is malformed, and is only compared.
-func isETag(version string) bool { return strings.HasPrefix(version, `"`) }
+func rangeHeader(offset, length int64) http.Header {
+	return http.Header{"Range": {fmt.Sprintf("bytes=%d-%d", offset, offset+length-1)}}
+}
+
+// drain closes the body of a response. It reads a short one first, so that the connection can be used again.
+func drain(resp *http.Response) {
+	if 0 < resp.ContentLength && resp.ContentLength <= maxDrained {
+		_, _ = io.Copy(io.Discard, resp.Body) // an error only costs the connection
+	}
+	resp.Body.Close()
+}

@@ -2,88 +2,48 @@ package blob_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
+	"io/fs"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"os/exec"
-	"path/filepath"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache/blob"
 )
 
-func TestHTTPReadsFromNginx(t *testing.T) {
-	dir, client := startNginx(t, `
-		location /plain/    { }
-		location /noetag/   { etag off; }
-		location /noranges/ { max_ranges 0; }
-		location /gzip/     { gzip on; gzip_types *; gzip_min_length 1; }
-		location /neither/  { etag off; add_header Last-Modified ""; }`)
-	source := func(path string) blob.Source {
-		src, err := blob.HTTP("http://nginx/"+path, client)
-		must(t, err)
-		return src
+// A web is an HTTP origin without sockets, for bubbles.
+type web func(w http.ResponseWriter, r *http.Request)
+
+func (serve web) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	w.Header().Set("Date", time.Now().UTC().Format(http.TimeFormat))
+	serve(w, r)
+	if err := r.Context().Err(); err != nil {
+		return nil, err
 	}
-	for _, path := range []string{"plain", "noetag/", "noranges", "gzip"} {
-		t.Run(path, func(t *testing.T) { testDirectory(t, source(path), filepath.Join(dir, path)) })
-	}
-	for path, want := range map[string]string{"noranges": "turn ranges on", "neither": "neither a strong ETag nor Last-Modified"} {
-		name := filepath.Join(dir, path, "huge")
-		write(t, name, 1, 0)
-		must(t, os.Truncate(name, 16*mib+1))
-		if _, err := readAll(t, blob.New("files", source(path), nil), "huge"); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: error %v, want %q", path, err, want)
-		}
-	}
+	return w.Result(), nil
 }
 
-// startNginx serves a directory at a socket in it. The client connects there, whatever the host of a URL.
-func startNginx(t *testing.T, locations string) (dir string, client *http.Client) {
+// sourceAt returns a source whose requests go to a transport.
+func sourceAt(t *testing.T, transport http.RoundTripper) blob.Source {
 	t.Helper()
-	program, err := exec.LookPath("nginx")
-	if err != nil { // Debian has it outside of the PATH of most users
-		program, err = exec.LookPath("/usr/sbin/nginx")
-	}
-	if err != nil {
-		t.Skip("!!! NOT TESTED: nginx is not installed")
-	}
-	dir, err = os.MkdirTemp("", "") //nolint:usetesting // the path of a socket must be short
+	src, err := blob.HTTP("http://origin.test/", &http.Client{Transport: transport})
 	must(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	socket := filepath.Join(dir, "socket")
-	must(t, os.WriteFile(filepath.Join(dir, "config"), fmt.Appendf(nil, `
-		daemon off; master_process off; pid pid; error_log stderr crit;
-		events {}
-		http {
-			access_log off; client_body_temp_path b; proxy_temp_path p; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
-			server { listen "unix:%s"; root "%s"; %s }
-		}`, socket, dir, locations), 0o600))
-	cmd := exec.CommandContext(t.Context(), program, "-p", dir, "-c", "config")
-	cmd.Stderr = t.Output()
-	must(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the context has killed it
+	return src
+}
 
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", socket)
-	}
-	for end := time.Now().Add(time.Minute); ; <-time.After(10 * time.Millisecond) {
-		conn, err := dial(t.Context(), "", "")
-		if err == nil {
-			conn.Close()
-			return dir, &http.Client{Transport: &http.Transport{DialContext: dial}}
-		}
-		if time.Now().After(end) {
-			t.Fatal(err)
-		}
-	}
+// likeNginx serves a file with an ETag that is made of its time and size.
+func likeNginx(w http.ResponseWriter, r *http.Request, modified time.Time, data []byte) {
+	w.Header().Set("ETag", fmt.Sprintf(`"%x-%x"`, modified.Unix(), len(data)))
+	w.Header().Set("Last-Modified", modified.UTC().Format(http.TimeFormat)) // ServeContent leaves 1970 out
+	http.ServeContent(w, r, "", modified, bytes.NewReader(data))
 }
 
 // serve returns a cache of a server's files.
@@ -103,20 +63,20 @@ func TestChangeIsSeenWithoutIfMatch(t *testing.T) {
 			if r.URL.String() != "/bucket/f?signature=hidden" {
 				t.Errorf("request for %s", r.URL)
 			}
-			if match := r.Header.Get("If-Match"); r.Method == http.MethodGet && (match != "") != (etag[0] == '"') {
+			if match := r.Header.Get("If-Match"); strings.HasSuffix(r.Header.Get("Range"), "-99999") && (match != "") != (etag[0] == '"') {
 				t.Errorf("If-Match %q for the ETag %s, want it only for a strong one", match, etag)
 			}
 			r.Header.Del("If-Match")
 			v := version.Load()
 			w.Header().Set("ETag", fmt.Sprintf(etag, v))
-			http.ServeContent(w, r, "", time.Unix(1e9+v, 0), bytes.NewReader(content(int(v), 10)))
+			http.ServeContent(w, r, "", time.Unix(1e9+v, 0), bytes.NewReader(content(int(v), 100_000)))
 		})
 		f := open(t, c, "f")
 		version.Store(1)
 		if _, err := f.WriteTo(io.Discard); !errors.Is(err, blob.ErrChanged) {
 			t.Errorf("ETag %s: WriteTo() = %v, want ErrChanged", etag, err)
 		}
-		wantFile(t, c, "f", content(1, 10))
+		wantFile(t, c, "f", content(1, 100_000))
 	}
 }
 
@@ -128,21 +88,142 @@ func TestWrongAnswersOfServerAreErrors(t *testing.T) {
 		"503 Service Unavailable":  {http.StatusServiceUnavailable, "", "0123456789"},
 		`the range "bytes 1-9/10"`: {http.StatusPartialContent, "bytes 1-9/10", "0123456789"},
 		`the range ""`:             {http.StatusPartialContent, "", "0123456789"},
-		"returned 5 bytes":         {http.StatusPartialContent, "bytes 0-4/10", "01234"},
+		"returned 5 bytes":         {http.StatusPartialContent, "bytes 0-4/100000", "01234"},
 	} {
-		cache := serve(t, func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("ETag", `"1"`)
-			if r.Method == http.MethodHead {
-				w.Header().Set("Content-Length", "10")
+		synctest.Test(t, func(t *testing.T) {
+			src := sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("ETag", `"1"`)
+				if r.Header.Get("If-Match") == "" {
+					http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content(1, 100_000)))
+					return
+				}
+				w.Header().Set("Content-Range", c.contentRange)
+				w.WriteHeader(c.status)
+				_, _ = io.WriteString(w, c.body)
+			}))
+			if _, err := readAll(t, blob.New("files", src, nil), "f"); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("error %v, want %q", err, want)
+			}
+		})
+	}
+}
+
+func TestStatusOfOriginIsKnownAtEveryNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int64
+		_, caches := newCluster(t, blob.Options{}, sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+			requests.Add(1)
+			status, _ := strconv.Atoi(r.URL.Path[1:]) // the names below are numbers
+			w.WriteHeader(status)
+		})))
+		for name, want := range map[string]error{"401": fs.ErrPermission, "403": fs.ErrPermission, "404": fs.ErrNotExist, "410": fs.ErrNotExist, "414": fs.ErrNotExist} {
+			for i := range 3 {
+				requests.Store(0)
+				if _, err := caches(i).Open(t.Context(), name); !errors.Is(err, want) || requests.Load() != 1 {
+					t.Errorf("status %s, node %d: Open() = %v after %d requests, want %v after 1", name, i, err, requests.Load(), want)
+				}
+			}
+		}
+	})
+}
+
+func TestColdSmallFileCostsOneRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int64
+		_, caches := newCluster(t, blob.Options{}, sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+			requests.Add(1)
+			size, _ := strconv.Atoi(r.URL.Path[1:]) // the names below are numbers
+			likeNginx(w, r, lastYear, content(1, size))
+		})))
+		for size, want := range map[int]int64{0: 1, 1: 1, 64 << 10: 1, 64<<10 + 1: 2} {
+			requests.Store(0)
+			for i := range 3 {
+				wantFile(t, caches(i), strconv.Itoa(size), content(1, size))
+			}
+			if got := requests.Load(); got != want {
+				t.Errorf("a file of %d bytes cost %d requests, want %d", size, got, want)
+			}
+		}
+	})
+}
+
+func TestFilesOfPlainServersAreRead(t *testing.T) {
+	for name, server := range map[string]func(w http.ResponseWriter, r *http.Request, version int, data []byte){
+		"nothing but the body": func(w http.ResponseWriter, _ *http.Request, _ int, data []byte) {
+			_, _ = w.Write(data)
+		},
+		"no size": func(w http.ResponseWriter, _ *http.Request, version int, data []byte) {
+			w.Header().Set("ETag", fmt.Sprintf(`"v%d"`, version))
+			_, _ = w.Write(data)
+		},
+		"only a weak ETag": func(w http.ResponseWriter, r *http.Request, _ int, data []byte) {
+			w.Header().Set("ETag", `W/"v"`)
+			http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(data))
+		},
+		"416 for an empty file": func(w http.ResponseWriter, r *http.Request, version int, data []byte) {
+			if len(data) == 0 && r.Header.Get("Range") != "" {
+				w.WriteHeader(http.StatusRequestedRangeNotSatisfiable)
 				return
 			}
-			w.Header().Set("Content-Range", c.contentRange)
-			w.WriteHeader(c.status)
-			_, _ = io.WriteString(w, c.body)
-		})
-		if _, err := readAll(t, cache, "f"); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("error %v, want %q", err, want)
+			likeNginx(w, r, lastYear.Add(time.Duration(version)*time.Second), data)
+		},
+	} {
+		for _, size := range []int{0, 10, 2*mib + 1} {
+			t.Run(fmt.Sprint(name, "/", size), func(t *testing.T) {
+				var version atomic.Int64
+				c := blob.New("files", sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+					v := int(version.Load())
+					server(w, r, v, content(v, size))
+				})), nil)
+				wantFile(t, c, "f", content(0, size))
+				f := open(t, c, "other")
+				version.Store(1)
+				if got, err := io.ReadAll(f); !errors.Is(err, blob.ErrChanged) && !bytes.Equal(got, content(0, size)) {
+					t.Errorf("after a change: read %d bytes, error %v; want the old file or ErrChanged", len(got), err)
+				}
+			})
 		}
+	}
+}
+
+func TestRedirectToURLSignedForGetIsFollowedWithoutTheQuery(t *testing.T) {
+	target := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if got := fmt.Sprint(r.URL, r.Header); strings.Contains(got, "hidden") {
+			t.Errorf("the target of the redirect got %s", got)
+		}
+		if r.Method != http.MethodGet {
+			w.WriteHeader(http.StatusForbidden)
+			return
+		}
+		likeNginx(w, r, lastYear, content(1, mib+1))
+	}))
+	defer target.Close()
+	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		http.Redirect(w, r, target.URL+"/f?signature=other", http.StatusFound)
+	})
+	wantFile(t, c, "f", content(1, mib+1))
+}
+
+func TestClientDecidesAboutRedirects(t *testing.T) {
+	origin := web(func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/again", http.StatusFound) })
+	for want, check := range map[string]func(*http.Request, []*http.Request) error{
+		"stopped after 10 redirects": nil,
+		"302 Found":                  func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	} {
+		src, err := blob.HTTP("http://origin.test", &http.Client{Transport: origin, CheckRedirect: check})
+		must(t, err)
+		if _, err := src.Stat(t.Context(), "f"); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Stat() = %v, want %q", err, want)
+		}
+	}
+}
+
+func TestOnlyUnreservedBytesOfNameAreNotEscaped(t *testing.T) {
+	const name, want = "a b/+=@:&$,;%2F*!ü-._~", "/a%20b/%2B%3D%40%3A%26%24%2C%3B%252F%2A%21%C3%BC-._~"
+	var got string
+	_, _ = sourceAt(t, web(func(_ http.ResponseWriter, r *http.Request) { got = r.URL.RequestURI() })).Stat(t.Context(), name)
+	if got != want {
+		t.Errorf("%s was requested as %s, want %s", name, got, want)
 	}
 }
 

@@ -1,0 +1,155 @@
+package blob
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"mime"
+	"net/http"
+	"path"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeebo/xxh3"
+
+	"github.com/peercache/peercache"
+)
+
+const (
+	// maxOpens ends a request for a file that changes faster than it can be read (arbitrary).
+	maxOpens = 3
+
+	// logEvery keeps an outage from writing a line for each request.
+	logEvery = time.Second
+)
+
+// Handler returns a handler that serves the files. The name of a file is the request's path without its first slash;
+// use [http.StripPrefix] to serve them below a directory. There are no listings and no index pages.
+//
+// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. It sends an ETag,
+// Last-Modified and the headers of [Info]. Content-Type, Content-Disposition and Cache-Control stay as they are if your
+// middleware has set them. A file without a type gets that of its extension, or application/octet-stream.
+//
+// For a GET, it sends no status before it knows that the file can be read. If the file has changed, it serves the new
+// version. A HEAD reads no chunk. If a read fails later, the response is shorter than its Content-Length.
+//
+// An error is 404 for a missing file or an invalid name, 403 for [fs.ErrPermission], 405 for another method, 503 for
+// [peercache.ErrOverloaded], and otherwise 502. Its text goes to [Options].Logger, and never to the client.
+func (c *Cache) Handler() http.Handler { return c.handler }
+
+type handler struct {
+	cache   *Cache
+	checker *checker
+	began   time.Time
+	nextLog atomic.Int64 // the time since began at which the next error is logged
+}
+
+func newHandler(c *Cache) *handler {
+	return &handler{cache: c, checker: newChecker(c), began: time.Now()}
+}
+
+func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		w.Header().Set("Allow", "GET, HEAD")
+		http.Error(w, http.StatusText(http.StatusMethodNotAllowed), http.StatusMethodNotAllowed)
+		return
+	}
+	name := strings.TrimPrefix(r.URL.Path, "/")
+	for opens := 1; ; opens++ {
+		hasBegun, err := h.serve(w, r, name)
+		switch {
+		case err == nil:
+		case hasBegun:
+			h.log(r.Context(), "blob: a download was cut", err)
+		case errors.Is(err, ErrChanged) && opens < maxOpens:
+			continue
+		default:
+			status := statusFor(err)
+			if status != http.StatusNotFound {
+				h.log(r.Context(), "blob: a file cannot be served", err)
+			}
+			http.Error(w, http.StatusText(status), status)
+		}
+		return
+	}
+}
+
+// serve answers with the current version of a file. After an error, hasBegun says whether it has sent anything.
+func (h *handler) serve(w http.ResponseWriter, r *http.Request, name string) (hasBegun bool, err error) {
+	f, err := h.cache.Open(r.Context(), name)
+	if err != nil {
+		return false, err
+	}
+	response := newResponse(w, f, h.checker)
+	describe(response.Header(), name, f.version)
+	modified := f.Info().ModTime
+	if isAncient(modified) { // a client would validate new content with it
+		modified = time.Time{}
+	}
+	http.ServeContent(response, r, "", modified, f)
+	return response.finish()
+}
+
+func (h *handler) log(ctx context.Context, message string, err error) {
+	if errors.Is(ctx.Err(), context.Canceled) { // the client has gone
+		return
+	}
+	now, next := time.Since(h.began), h.nextLog.Load()
+	if int64(now) >= next && h.nextLog.CompareAndSwap(next, int64(now+logEvery)) {
+		h.cache.opts.Logger.WarnContext(ctx, message, "cache", h.cache.Name(), "err", err)
+	}
+}
+
+func statusFor(err error) int {
+	switch {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrInvalid):
+		return http.StatusNotFound
+	case errors.Is(err, fs.ErrPermission):
+		return http.StatusForbidden
+	case errors.Is(err, peercache.ErrOverloaded):
+		return http.StatusServiceUnavailable
+	}
+	return http.StatusBadGateway
+}
+
+// describe sets the headers of a version.
+func describe(header http.Header, name string, v *version) {
+	contentType := v.Info.ContentType
+	if contentType == "" { // to look at the content would make a HEAD read a chunk
+		contentType = cmp.Or(mime.TypeByExtension(path.Ext(name)), "application/octet-stream")
+	}
+	for _, field := range [...]struct{ key, value string }{
+		{"Etag", etagOf(v)},
+		{"Content-Type", contentType},
+		{"Content-Encoding", v.Info.ContentEncoding},
+		{"Content-Disposition", v.Info.ContentDisposition},
+		{"Content-Language", v.Info.ContentLanguage},
+		{"Cache-Control", v.Info.CacheControl},
+	} {
+		if field.value != "" {
+			header[field.key] = []string{field.value}
+		}
+	}
+}
+
+// etagOf returns a strong ETag. It is the origin's own if possible, so that clients can change between the two.
+func etagOf(v *version) string {
+	tag := v.Info.Version
+	if len(tag) > 2 && tag[0] == '"' && tag[len(tag)-1] == '"' {
+		tag = tag[1 : len(tag)-1]
+	}
+	isInvalid := func(r rune) bool { return r <= ' ' || r == '"' || r > '~' }
+	switch {
+	case tag == "":
+		tag = fmt.Sprintf("%x-%x", v.Info.ModTime.Unix(), v.Info.Size)
+	case strings.ContainsFunc(tag, isInvalid):
+		tag = fmt.Sprintf("%x", xxh3.HashString128(tag).Bytes())
+	}
+	if v.Nonce != "" {
+		tag += "-" + v.Nonce
+	}
+	return `"` + tag + `"`
+}

@@ -1,0 +1,110 @@
+package blob
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"math"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+const (
+	defaultMaxBytes    = 256 << 20
+	defaultTTL         = time.Minute
+	defaultChunkSize   = 1 << 20          // a request then costs little beside its bytes
+	defaultReadAhead   = 4                // hides 20 ms of latency at 200 MiB/s
+	defaultMaxLoads    = 64               // each load holds a chunk beyond MaxBytes
+	defaultLoadTimeout = 30 * time.Second // 64 loads at once then need about 2 MiB/s
+
+	// maxChunkSize leaves room for the serialization in a value of 16 MiB.
+	maxChunkSize = 15 << 20
+)
+
+// Options configures a [Cache]. A nil *Options and the zero value of each field mean the defaults.
+type Options struct {
+	// Node is this process's place in a cluster. Nil makes a cache for this process alone.
+	Node *peercache.Node
+
+	// MaxBytes limits what this process holds for the cluster, versions and chunks together. Default 256 MiB; a
+	// negative number stores nothing. Each reader holds ReadAhead + 1 chunks besides.
+	MaxBytes int64
+
+	// TTL is how long Open may return a version without asking the source. Give files that never change a long TTL.
+	// The chunks of a version that is still current are not read again, unless it is [Info].Guessed. Default 1
+	// minute; with a negative duration, each Open asks.
+	TTL time.Duration
+
+	// NotFoundTTL is how long the cache remembers that a file does not exist. Set it to some seconds if the public
+	// chooses the names. Remove ends it. Default 0: each Open of a missing file asks the source.
+	NotFoundTTL time.Duration
+
+	// StaleFor keeps files available while the source is down. For this long after the TTL, Open returns the known
+	// version at once, and asks the source in the background. So the first Open after a pause may return a version
+	// that was replaced up to TTL + StaleFor ago. Default 0.
+	StaleFor time.Duration
+
+	// Replicas is how many nodes store each version and chunk in addition to its owner, so that a crash costs the
+	// source nothing. Default 0. New panics unless it is 0, 1 or 2.
+	Replicas int
+
+	// ChunkSize is the unit in which files are read from the source, stored, and sent between processes. For small
+	// reads at random offsets, choose about the size of a read. Default 1 MiB. New panics if it is negative or over
+	// 15 MiB. Processes with different sizes work together, but share no chunks.
+	ChunkSize int
+
+	// ReadAhead is how many chunks a sequential reader fetches in advance, while MaxLoads leaves room for that.
+	// Default 4; negative means none.
+	ReadAhead int
+
+	// MaxLoads is how many calls of the source this process makes at once. Reads wait for their turn until their
+	// context ends, and Open waits for about LoadTimeout. Default 64; negative means no limit.
+	MaxLoads int
+
+	// LoadTimeout is how long the source may take for a chunk or a Stat, retries included. A call that delivers
+	// nothing for a quarter of this time is canceled and repeated, twice at most. Default 30 seconds.
+	LoadTimeout time.Duration
+
+	// Local is for a Source of your own that may have other files in each process, as during a deploy. Each process
+	// then calls Stat itself, and reads a chunk itself if the chunk's owner cannot. A source from [FS] is always
+	// local. With a Node, a sixteenth of MaxBytes is set aside for these versions and chunks.
+	Local bool
+
+	// Logger gets the errors that [Cache.Handler] does not show to its clients, one a second at most. Default
+	// slog.Default().
+	Logger *slog.Logger
+}
+
+// withDefaults returns a copy of o with the defaults filled in.
+func (o *Options) withDefaults() Options {
+	var opts Options
+	if o != nil {
+		opts = *o
+	}
+	if opts.ChunkSize < 0 || opts.ChunkSize > maxChunkSize {
+		panic(fmt.Sprintf("blob: Options.ChunkSize is %d: it may be up to %d bytes, or 0 for the default", opts.ChunkSize, maxChunkSize))
+	}
+	opts.MaxBytes = cmp.Or(opts.MaxBytes, defaultMaxBytes)
+	opts.TTL = cmp.Or(opts.TTL, defaultTTL)
+	opts.ChunkSize = cmp.Or(opts.ChunkSize, defaultChunkSize)
+	opts.ReadAhead = max(cmp.Or(opts.ReadAhead, defaultReadAhead), 0)
+	if opts.MaxLoads = cmp.Or(opts.MaxLoads, defaultMaxLoads); opts.MaxLoads < 0 {
+		opts.MaxLoads = math.MaxInt32
+	}
+	opts.LoadTimeout = cmp.Or(max(opts.LoadTimeout, 0), defaultLoadTimeout)
+	opts.Logger = cmp.Or(opts.Logger, slog.Default())
+	return opts
+}
+
+// ofEntries returns the options for the cache that holds the entries.
+func (o *Options) ofEntries() peercache.Options {
+	return peercache.Options{
+		Node: o.Node, MaxBytes: o.MaxBytes, Replicas: o.Replicas,
+		MaxTTL: max(chunkTTL, o.TTL), NotFoundTTL: o.NotFoundTTL, StaleFor: o.StaleFor,
+		MaxLoads: o.MaxLoads, LoadTimeout: o.LoadTimeout,
+		Errors: []error{ErrChanged, io.ErrUnexpectedEOF, fs.ErrInvalid},
+	}
+}

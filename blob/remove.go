@@ -1,0 +1,87 @@
+package blob
+
+import (
+	"context"
+	"io/fs"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/peercache/peercache"
+)
+
+// maxRemovals bounds the goroutines of one Remove (arbitrary).
+const maxRemovals = 256
+
+// Remove drops the versions and the chunks of files, in all processes. Change the files first: when Remove
+// returns nil, a later Open in any process returns the new versions. Its errors are those of
+// [peercache.Cache.Remove]. An invalid name removes nothing.
+//
+// Each name costs as much as a call of [Cache.RemovePrefix], so prefer that for many files.
+func (c *Cache) Remove(ctx context.Context, names ...string) error {
+	for _, name := range names {
+		if err := checkName(name); err != nil {
+			return &fs.PathError{Op: "remove", Path: name, Err: err}
+		}
+	}
+	// The calls run at once, so that a dead peer does not delay each in turn.
+	var calls errgroup.Group
+	calls.SetLimit(maxRemovals)
+	calls.Go(func() error { return c.entries.Remove(ctx, names...) })
+	if c.previous != nil {
+		calls.Go(func() error { return c.previous.removeVersions(ctx, names) })
+	}
+	for _, name := range names {
+		calls.Go(func() error { return c.entries.RemovePrefix(ctx, name+separator) })
+		if c.previous != nil {
+			calls.Go(func() error { return c.previous.removeChunks(ctx, name) })
+		}
+	}
+	return calls.Wait()
+}
+
+// RemovePrefix is like [Cache.Remove] for all files whose names begin with prefix. For a directory, end the prefix with
+// a slash: "img/" drops img/logo.png, and "img" also drops imgs.zip. The empty prefix is an error: use [Cache.Clear].
+func (c *Cache) RemovePrefix(ctx context.Context, prefix string) error {
+	if err := checkName(prefix); err != nil {
+		return &fs.PathError{Op: "remove", Path: prefix, Err: err}
+	}
+	var calls errgroup.Group
+	calls.Go(func() error { return c.entries.RemovePrefix(ctx, prefix) })
+	if c.previous != nil {
+		calls.Go(func() error { return c.previous.removeVersionsWithPrefix(ctx, prefix) })
+	}
+	return calls.Wait()
+}
+
+// Clear is like [Cache.Remove] for all files.
+func (c *Cache) Clear(ctx context.Context) error {
+	var calls errgroup.Group
+	calls.Go(func() error { return c.entries.Clear(ctx) })
+	if c.previous != nil {
+		calls.Go(func() error { return c.previous.clearVersions(ctx) })
+	}
+	return calls.Wait()
+}
+
+// invalidated is called in every process for each removal from the shared cache.
+func (c *Cache) invalidated(i peercache.Invalidation) {
+	<-c.made // a peer's removal may arrive before New has returned
+	if c.fsys != nil {
+		c.fsys.forgetHashes(i.Keys, i.Prefix)
+	}
+	if c.previous != nil {
+		c.previous.translate(i)
+	}
+	if c.versions == c.entries {
+		return
+	}
+	// A cache without a node fails only if it is closed, or for a key that it cannot hold.
+	switch ctx := context.Background(); {
+	case len(i.Keys) > 0:
+		_ = c.versions.Remove(ctx, i.Keys...)
+	case i.Prefix != "":
+		_ = c.versions.RemovePrefix(ctx, i.Prefix)
+	default:
+		_ = c.versions.Clear(ctx)
+	}
+}
