@@ -19,7 +19,7 @@ PKG      := ./...
 VERSION  :=
 
 # Modules of their own, so that users of the library do not download their dependencies.
-MODULES := bench discovery/consul discovery/etcd examples/postgres examples/service examples/service/deploy invalidation/postgres telemetry/peercacheprom telemetry/peercacheotel
+MODULES := bench blob/s3 discovery/consul discovery/etcd examples/postgres examples/service examples/service/deploy invalidation/postgres telemetry/peercacheprom telemetry/peercacheotel
 
 # The commits whose programs must still compile, the oldest first. The tests of rollouts read the same file.
 RELEASED := $(shell cat .ci/released)
@@ -75,7 +75,7 @@ lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.y
 	@for dir in $(if $(filter ./...,$(PKG)),$(MODULES)); do echo "$$dir: lint"; (cd $$dir && $< run -c $(CURDIR)/.golangci.yml ./...) || exit 1; done
 
 fmt: $(lint_dir)/golangci-lint ## format the sources as lint requires
-	$< fmt *.go blob cachetest cmd compat consistenthash discovery/internal docs examples internal lru status
+	$< fmt *.go blob/*.go blob/internal cachetest cmd compat consistenthash discovery/internal docs examples internal lru status
 	@for dir in $(MODULES); do (cd $$dir && $< fmt -c $(CURDIR)/.golangci.yml ./...) || exit 1; done
 
 vuln: $(vuln_dir)/govulncheck ## look for known vulnerabilities in the code that is used; needs vuln.go.dev

@@ -59,4 +59,4 @@ jobs:
       - run: go test -run . ./... # with the slow tests
       - name: build the modules that users import
         shell: bash
-        run: for dir in discovery/*/ invalidation/*/ telemetry/*/; do go build -C "$dir" ./...; done
+        run: for dir in blob/s3/ discovery/*/ invalidation/*/ telemetry/*/; do go build -C "$dir" ./...; done

@@ -1,11 +1,11 @@
-// The files example serves a directory from the memory of a cluster. To run three processes on one machine,
-// start each in its own terminal:
+// The files example serves a directory, or the files of a web server, from the memory of a cluster. To run three
+// processes on one machine, start each in its own terminal:
 //
 //	go run ./examples/files -dir docs
 //	go run ./examples/files -dir docs -web 127.0.0.1:8081 -peers 127.0.0.1:7957 -gossip 127.0.0.1:7956 127.0.0.1:7946
 //	go run ./examples/files -dir docs -web 127.0.0.1:8082 -peers 127.0.0.1:7967 -gossip 127.0.0.1:7966 127.0.0.1:7946
 //
-// Then request a file, or a range of it, from any of them. The cluster reads each MiB from the disk once:
+// Then request a file, or a range of it, from any of them:
 //
 //	curl 127.0.0.1:8080/usage.md
 //	curl -r 0-99 127.0.0.1:8081/usage.md
@@ -13,15 +13,13 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
-	"io/fs"
 	"log"
 	"net/http"
 	"os"
 	"os/signal"
-	"strconv"
 	"syscall"
+	"time"
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
@@ -29,6 +27,7 @@ import (
 
 func main() {
 	dir := flag.String("dir", "", "serve the files in this `directory`")
+	url := flag.String("url", "", "serve the files below this `URL`, in place of a directory")
 	web := flag.String("web", "127.0.0.1:8080", "serve users on `host:port`")
 	peers := flag.String("peers", "127.0.0.1:7947", "serve peers on `host:port`")
 	gossip := flag.String("gossip", "127.0.0.1:7946", "find peers on `host:port`")
@@ -40,26 +39,32 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	root, err := os.OpenRoot(*dir)
+	src, err := source(*dir, *url)
 	if err != nil {
-		log.Fatal("-dir needs a directory: ", err)
+		log.Fatal("-dir needs a directory, or -url a URL: ", err)
 	}
-	files := blob.New("files", blob.FS(root.FS()), &blob.Options{Node: node, MaxBytes: 1 << 30})
-
-	http.HandleFunc("GET /{name...}", func(w http.ResponseWriter, r *http.Request) {
-		f, err := files.Open(r.Context(), r.PathValue("name"))
-		switch {
-		case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrInvalid):
-			http.NotFound(w, r)
-		case err != nil:
-			http.Error(w, err.Error(), http.StatusBadGateway)
-		default:
-			w.Header().Set("ETag", strconv.Quote(f.Info().Version)) // so that a resumed download has one version
-			http.ServeContent(w, r, r.PathValue("name"), f.Info().ModTime, f)
-		}
+	files := blob.New("files", src, &blob.Options{
+		Node:        node,
+		MaxBytes:    1 << 30,
+		NotFoundTTL: 5 * time.Second,  // requests for missing files do not all reach the origin
+		StaleFor:    10 * time.Minute, // cached files stay available while the origin is not
+		Replicas:    1,                // a crash of one process costs the origin nothing
 	})
+	http.Handle("/", files.Handler())
+
 	go func() { log.Fatal(http.ListenAndServe(*web, nil)) }()
 	if err := node.Run(ctx, flag.Args()...); err != nil { // joins, waits for Ctrl-C or SIGTERM, leaves
 		log.Fatal(err)
 	}
+}
+
+func source(dir, url string) (blob.Source, error) {
+	if url != "" {
+		return blob.HTTP(url, nil)
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	return blob.FS(root.FS()), nil
 }

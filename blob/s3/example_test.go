@@ -1,0 +1,28 @@
+package s3_test
+
+import (
+	"net/http"
+	"time"
+
+	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/blob"
+
+	"github.com/peercache/peercache/blob/s3"
+)
+
+var (
+	client *awss3.Client   // your service's client, as from awss3.NewFromConfig
+	node   *peercache.Node // see peercache.NewNode
+)
+
+// This serves the objects below public/ at /files/.
+func Example() {
+	files := blob.New("files", s3.New(client, "my-bucket", "public/"), &blob.Options{
+		Node:        node,
+		MaxBytes:    1 << 30,
+		NotFoundTTL: 5 * time.Second,  // requests for missing files do not all reach S3
+		StaleFor:    10 * time.Minute, // cached files stay available while S3 is not
+	})
+	http.Handle("/files/", http.StripPrefix("/files", files.Handler()))
+}

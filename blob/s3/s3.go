@@ -1,0 +1,168 @@
+// Package s3 makes a [blob.Source] of a bucket in Amazon S3, or in an object store with its API, such as MinIO.
+//
+//	files := blob.New("files", s3.New(client, "my-bucket", "public/"), &blob.Options{Node: node})
+//
+// The client is one of the AWS SDK for Go v2. It has the endpoint and the credentials, signs the requests, and retries
+// them. The cache's own retries come on top of the client's.
+package s3
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"strings"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/smithy-go"
+	"github.com/peercache/peercache/blob"
+)
+
+// A Client is the part of the SDK's [*awss3.Client] that a source uses.
+type Client interface {
+	GetObject(ctx context.Context, in *awss3.GetObjectInput, opts ...func(*awss3.Options)) (*awss3.GetObjectOutput, error)
+}
+
+// New returns a source of the objects of a bucket. The key of a file is prefix followed by its name, so end the prefix
+// of a directory with a slash. The version of a file is its ETag. New panics if client is nil or bucket is empty.
+//
+// Names that [fs.ValidPath] rejects, or that have a backslash, do not exist. So no name leaves the prefix, even if a
+// proxy or the store resolves "..".
+//
+// The client needs the permission s3:GetObject. Give it s3:ListBucket too: otherwise S3 refuses access to a missing
+// key, and the error is [fs.ErrPermission] in place of [fs.ErrNotExist].
+//
+// The source is a [blob.SmallFileSource].
+func New(client Client, bucket, prefix string) blob.Source {
+	if client == nil || bucket == "" {
+		panic("s3: New needs a client and the name of a bucket")
+	}
+	return &source{client: client, bucket: bucket, prefix: prefix}
+}
+
+type source struct {
+	client         Client
+	bucket, prefix string
+}
+
+var _ blob.SmallFileSource = (*source)(nil)
+
+// errNoSuchRange is the answer to any range of an empty object.
+var errNoSuchRange = errors.New("s3: the object does not have the range")
+
+// Stat does not use HeadObject, whose errors do not tell a missing bucket from a missing key.
+func (s *source) Stat(ctx context.Context, name string) (blob.Info, error) {
+	info, _, err := s.StatAndRead(ctx, name, 1)
+	return info, err
+}
+
+func (s *source) StatAndRead(ctx context.Context, name string, limit int64) (blob.Info, []byte, error) {
+	out, err := s.get(ctx, name, &awss3.GetObjectInput{Range: byteRange(0, limit)})
+	if errors.Is(err, errNoSuchRange) {
+		out, err = s.get(ctx, name, new(awss3.GetObjectInput))
+	}
+	if err != nil {
+		return blob.Info{}, nil, err
+	}
+	defer out.Body.Close()
+	info := blob.Info{
+		Version: aws.ToString(out.ETag), ModTime: aws.ToTime(out.LastModified),
+		ContentType: aws.ToString(out.ContentType), ContentEncoding: aws.ToString(out.ContentEncoding),
+		ContentDisposition: aws.ToString(out.ContentDisposition), ContentLanguage: aws.ToString(out.ContentLanguage),
+		CacheControl: aws.ToString(out.CacheControl),
+	}
+	if info.Size, err = sizeOf(out, 0); err != nil {
+		return blob.Info{}, nil, err
+	}
+	if info.Version == "" {
+		return blob.Info{}, nil, fmt.Errorf("s3: the store sends no ETag, so versions could be mixed: %w", errors.ErrUnsupported)
+	}
+	content, err := io.ReadAll(io.LimitReader(out.Body, limit)) // also of a large object, so that the connection is kept
+	switch {
+	case info.Size > limit:
+		return info, nil, nil
+	case err != nil:
+		return blob.Info{}, nil, fmt.Errorf("s3: %w", err)
+	}
+	return info, content, nil
+}
+
+func (s *source) ReadRange(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, error) {
+	out, err := s.get(ctx, name, &awss3.GetObjectInput{Range: byteRange(offset, length), IfMatch: &version})
+	if errors.Is(err, errNoSuchRange) {
+		return nil, blob.ErrChanged
+	}
+	if err != nil {
+		return nil, err
+	}
+	if aws.ToString(out.ETag) != version { // some stores ignore If-Match
+		err = blob.ErrChanged
+	} else {
+		_, err = sizeOf(out, offset)
+	}
+	if err != nil {
+		out.Body.Close()
+		return nil, err
+	}
+	return out.Body, nil
+}
+
+// get completes a request and sends it. Its errors wrap those that package blob knows.
+func (s *source) get(ctx context.Context, name string, in *awss3.GetObjectInput) (*awss3.GetObjectOutput, error) {
+	if !fs.ValidPath(name) || name == "." || strings.ContainsAny(name, "\\\x00") {
+		return nil, fs.ErrNotExist
+	}
+	in.Bucket, in.Key = &s.bucket, aws.String(s.prefix+name)
+	out, err := s.client.GetObject(ctx, in)
+	if err == nil {
+		return out, nil
+	}
+	if meaning := meaningOf(err); meaning != nil {
+		return nil, fmt.Errorf("s3: %w: %w", meaning, err)
+	}
+	return nil, fmt.Errorf("s3: %w", err)
+}
+
+// meaningOf returns the sentinel for an error of the SDK, or nil. A missing bucket is a mistake in the set-up, and not a
+// missing file.
+func meaningOf(err error) error {
+	if refused, ok := errors.AsType[smithy.APIError](err); ok {
+		switch refused.ErrorCode() {
+		case "NoSuchKey", "NotFound", "KeyTooLongError", "XMinioInvalidObjectName", "XMinioInvalidResourceName":
+			return fs.ErrNotExist
+		}
+	}
+	var response interface{ HTTPStatusCode() int }
+	if !errors.As(err, &response) {
+		return nil
+	}
+	switch response.HTTPStatusCode() {
+	case http.StatusUnauthorized, http.StatusForbidden:
+		return fs.ErrPermission
+	case http.StatusPreconditionFailed:
+		return blob.ErrChanged
+	case http.StatusRequestedRangeNotSatisfiable:
+		return errNoSuchRange
+	}
+	return nil
+}
+
+func byteRange(offset, length int64) *string {
+	return aws.String(fmt.Sprintf("bytes=%d-%d", offset, offset+length-1))
+}
+
+// sizeOf returns the size of an object, and an error unless the body of the response begins at offset.
+func sizeOf(out *awss3.GetObjectOutput, offset int64) (int64, error) {
+	if out.ContentRange == nil && out.ContentLength != nil && offset == 0 {
+		return *out.ContentLength, nil
+	}
+	var first, last, size int64
+	got := aws.ToString(out.ContentRange)
+	if _, err := fmt.Sscanf(got, "bytes %d-%d/%d", &first, &last, &size); err != nil || first != offset {
+		return 0, fmt.Errorf("s3: the store sent the range %q, want one at offset %d: %w", got, offset, errors.ErrUnsupported)
+	}
+	return size, nil
+}
