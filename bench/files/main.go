@@ -1,5 +1,9 @@
-// Command files measures package blob with three processes on loopback, which have a secret.
+// Command files measures package blob on loopback.
 //
+// Downloads: clients get a warm file through Cache.Handler of a node that holds its chunks, in turns with nginx's
+// proxy_cache, if nginx is installed.
+//
+// The other parts have three processes with a secret.
 // Cold: eight readers in these processes read one file at the same time, and the origin counts its bytes. Warm: one
 // reader reads the file again, in turns with Gets of as many plain values of 1 MiB.
 package main
@@ -13,32 +17,51 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"os/signal"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 )
 
 const mib = 1 << 20
 
 var (
-	size   = flag.Int64("mib", 1024, "size of the file in MiB")
-	rounds = flag.Int("rounds", 5, "rounds of the warm reads")
+	size   = flag.Int64("mib", 1024, "size in MiB of the file that the cluster reads; 0 measures only downloads")
+	rounds = flag.Int("rounds", 5, "rounds of the downloads and the warm reads")
+	turn   = flag.Duration("turn", 2*time.Second, "how long each server is measured in a round of downloads")
+	front  = flag.String("front", "", "run as the process that serves downloads at this address; the argument is the origin's URL")
 	self   = flag.String("self", "", "run as the process with this URL; the arguments are all URLs")
 )
 
 func main() {
 	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM) // so that nginx is ended too
 	run := measure
-	if *self != "" {
+	switch {
+	case *self != "":
 		run = serve
+	case *front != "":
+		run = serveDownloads
 	}
-	if err := run(context.Background()); err != nil {
+	err := run(ctx)
+	if stop(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
 func measure(ctx context.Context) error {
+	if *rounds < 1 || *turn <= 0 || *size < 0 {
+		return errors.New("-rounds and -turn must be positive, and -mib must not be negative")
+	}
+	if err := measureDownloads(ctx); err != nil || *size == 0 {
+		return err
+	}
+	return measureCluster(ctx)
+}
+
+func measureCluster(ctx context.Context) error {
 	processes, err := start(ctx, 3)
 	for _, p := range processes {
 		defer p.stop()
@@ -98,12 +121,14 @@ func together(n int64, f func(i int64) error) error {
 func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 
 // ratio returns the median of the ratios of the rounds.
-func ratio(a, b []float64) float64 {
-	ratios := make([]float64, len(a))
+func ratio(a, b []float64) float64 { return median(ratios(a, b)) }
+
+func ratios(a, b []float64) []float64 {
+	each := make([]float64, len(a))
 	for i := range a {
-		ratios[i] = a[i] / b[i]
+		each[i] = a[i] / b[i]
 	}
-	return median(ratios)
+	return each
 }
 
 // A process does a task for each line of its input, and answers with a number. It ends with its input.

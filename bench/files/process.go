@@ -17,6 +17,8 @@ import (
 	"github.com/peercache/peercache/blob"
 )
 
+const secret = "6f1c0e5b9d2a4f7788c3b1a0d4e5f607"
+
 var oneMiB = strings.Repeat("x", mib)
 
 // An origin has one file, and counts the bytes that it sends.
@@ -34,7 +36,7 @@ func (o *origin) ReadRange(_ context.Context, _, _ string, _, length int64) (io.
 // serve is the main function of a process of the cluster.
 func serve(ctx context.Context) error {
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
-	node, err := peercache.NewNode(*self, &peercache.NodeOptions{Serve: true, Secret: []byte("6f1c0e5b9d2a4f7788c3b1a0d4e5f607"), Logger: logger})
+	node, err := peercache.NewNode(*self, &peercache.NodeOptions{Serve: true, Secret: []byte(secret), Logger: logger})
 	if err != nil {
 		return err
 	}
