@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 )
 
-// A Codec replaces the default serialization of values. Most caches need none. Set [Options].Codec if the default
-// rejects your type, or if you want a particular format. The two functions have the signatures of encoding/json, so
-// those of most similar packages fit:
+// A Codec replaces the default serialization of values. Most caches need none. Set [Options].Codec if you want a
+// particular format. If the default only rejects a part of your type, use [TypeAs] instead. The two functions have the
+// signatures of encoding/json, so those of most similar packages fit:
 //
 //	peercache.Codec{Marshal: msgpack.Marshal, Unmarshal: msgpack.Unmarshal}
 //
@@ -31,7 +31,8 @@ type Codec struct {
 
 var (
 	// JSON serializes values with encoding/json. Unlike the default serialization, it changes some values: unexported
-	// fields are dropped silently, a number in an interface becomes a float64, and a time loses the name of its zone.
+	// fields are dropped, a number in an interface becomes a float64, and a time loses the name of its zone. A node
+	// compares a sample of the values with their deserialized copies, and logs the fields that differ.
 	JSON = Codec{Marshal: json.Marshal, Unmarshal: json.Unmarshal}
 
 	// Proto serializes protocol buffer messages, generated for either google.golang.org/protobuf or

@@ -35,9 +35,9 @@ func TestEveryCodecComparesValues(t *testing.T) {
 }
 
 func TestNewNamesFieldThatCannotTravel(t *testing.T) {
-	type secret struct{ Name, prefs string } //nolint:unused // prefs is there to be lost
+	type secret struct{ prefs func() } //nolint:unused // prefs is there to be refused
 	defer func() {
-		if v := fmt.Sprint(recover()); !strings.HasPrefix(v, `peercache: New("users"): secret.prefs is unexported`) {
+		if v := fmt.Sprint(recover()); !strings.HasPrefix(v, `peercache: New("users"): secret.prefs is a func`) {
 			t.Errorf("panic %q, want the field", v)
 		}
 	}()

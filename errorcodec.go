@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/peercache/peercache/internal/causes"
+	"github.com/peercache/peercache/internal/codec"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -18,17 +21,46 @@ type errorCodec struct{ list *causes.List }
 // newErrorCodec returns an error if Options.Errors cannot work.
 func newErrorCodec(cache string, o *Options) (errorCodec, error) {
 	own := map[string]error{"peercache.ErrNotFound": ErrNotFound, "peercache.ErrOverloaded": ErrOverloaded, "peercache.ErrClosed": ErrClosed}
+	listed, err := listedErrors(cache, o)
+	if err != nil {
+		return errorCodec{}, err
+	}
 	var logged sync.Map // by the name of the type
-	list, err := causes.New(o.Errors, own, func(name string, err error) {
+	list, err := causes.New(listed, own, func(name string, err error) {
 		if _, again := logged.LoadOrStore(name, true); !again {
-			o.Node.logger.Warn("peercache: an error reaches other nodes without its type: keep its fields small and plain, "+
-				"or tag them `peercache:\"-\"`", "cache", cache, "type", name, "err", err)
+			o.Node.logger.Warn("peercache: an error reaches other nodes without its type: let the loader return an error of your own "+
+				"with small and plain fields, or give the type functions with TypeAs in Options.Types", "cache", cache, "type", name, "err", err)
 		}
 	})
 	if err != nil {
 		return errorCodec{}, fmt.Errorf("in Options.Errors, %w", err)
 	}
 	return errorCodec{list}, nil
+}
+
+// listedErrors returns Options.Errors, whose types now follow Options.Types. It logs the fields that do not reach
+// other nodes.
+func listedErrors(cache string, o *Options) ([]error, error) {
+	types, err := o.listedTypes()
+	if err != nil {
+		return nil, err
+	}
+	listed := slices.Clone(o.Errors)
+	for i, err := range listed {
+		t, ok := err.(*causes.Type) //nolint:errorlint // itself
+		if !ok || o.Node == nil {
+			continue
+		}
+		losses := newLossLog(cache, o.Node)
+		t = t.With(types, func(found []codec.Loss) { losses.add(found, changedByMarshalers) })
+		if missing := t.Missing(); len(missing) > 0 {
+			o.Node.logger.Warn("peercache: an error reaches other nodes without some fields: give the error's type, or the field's, functions "+
+				"with TypeAs in Options.Types, or let the loader return an error of your own", "cache", cache, "type", t.Name(),
+				"fields", strings.Join(missing, "; "))
+		}
+		listed[i] = t
+	}
+	return listed, nil
 }
 
 func (errorCodec) Peer(url, key string, err error) error {

@@ -41,16 +41,22 @@ var (
 //
 //	opts := &peercache.Options{Errors: []error{peercache.ErrorType[*RateLimitError]()}}
 //
-// The fields are serialized like the values of a [Cache] without a Codec, up to 32 KiB in total. Unlike in values,
-// the unexported fields of E itself are included, and a field of type error is sent in the same way as the loader's
-// error. Tag a field `peercache:"-"` to leave it out.
+// The fields are serialized like the values of a [Cache] without a Codec, and with its Options.Types, up to 32 KiB in
+// total. Tag a field `peercache:"-"` to leave it out.
+//
+// A field that cannot be serialized, such as an *http.Response, is zero in other processes. With a node, New logs a
+// warning that names it. To send it, give its type or E functions with [TypeAs], or let the loader return an error of
+// your own with the data that callers need. If E has such a field and its own Marshal and Unmarshal methods, these
+// serialize E.
+//
+// A field of type error is sent in the same way as the loader's error. If it holds an error of Options.Errors, or one
+// that need not be listed, it arrives as that error. Any other arrives as a substitute, which has the same text, wraps
+// the same listed errors, and gives the same answers to Timeout and Temporary.
 //
 // Processes identify E by its package and name, and each field by its name. So two versions of a program may differ
 // in the fields of E: a field that the sender's version lacks is zero.
 //
-// If a field cannot be serialized, E as a whole is serialized like a value instead. That uses E's own Marshal
-// methods, if it has any, and can leave fields tagged `json:"-"` nil without a warning. ErrorType panics if that is
-// impossible too, or if E is an interface.
+// ErrorType panics if E is an interface, or is no struct and cannot be serialized.
 func ErrorType[E error]() error {
 	t, err := causes.NewType(reflect.TypeFor[E]())
 	if err != nil {

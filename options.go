@@ -33,7 +33,7 @@ import (
 //   - to protect the origin: MaxLoads, MaxBatch, LoadTimeout, ErrorTTL
 //   - to keep serving when the origin or a process fails: StaleFor, Replicas
 //   - to keep values fresh: OriginLag, VerifyEvery, OnInvalidate
-//   - to control how processes share values: CopyTTL, Codec
+//   - to control how processes share values: CopyTTL, Types, Codec
 //
 // All processes must give a cache the same Codec, and should give it the same other options. Those may differ for a
 // while, as during a deploy: each process applies its own limits to what it holds.
@@ -184,9 +184,20 @@ type Options struct {
 	// that, and after Leave. A process that catches up on missed invalidations calls the function in the background.
 	OnInvalidate func(Invalidation)
 
-	// Codec replaces the default serialization, which [Cache] describes. Set it if the default rejects your type, or
-	// if you want a particular format. With a Codec, the cache cannot detect that a deploy changes the type of the
-	// values, so such a deploy needs a new cache name: see [New].
+	// Types is for values and errors that contain interfaces, or types of other packages that the default
+	// serialization rejects or changes. The panic of New, or a warning in the node's log, tells when you need it.
+	// [TypeOf] lets a type keep its identity in an interface, and [TypeAs] gives a type two functions that serialize
+	// it:
+	//
+	//	Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeAs(marshalUnit, parseUnit)}
+	//
+	// The order does not matter, and caches may share a list. To add or remove a type that the values can contain
+	// counts as a change of V: see [New]. With a Codec, Types applies only to Errors.
+	Types []Type
+
+	// Codec replaces the default serialization, which [Cache] describes. Set it if you want a particular format. If
+	// the default only rejects a part of your type, use Types instead. With a Codec, the cache cannot detect that a
+	// deploy changes the type of the values, so such a deploy needs a new cache name: see [New].
 	Codec Codec
 
 	HotTTL time.Duration // Deprecated: Use CopyTTL. HotTTL applies only if CopyTTL is 0.

@@ -4,11 +4,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math"
 	"reflect"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -38,22 +37,37 @@ type valueCodec[V any] struct {
 // codecOf returns the valueCodec of a cache. The error names a part of V that the default encoding cannot send.
 func codecOf[V any](name string, o *Options) (valueCodec[V], error) {
 	if o.Codec.Marshal != nil {
-		return foreignCodec[V](o.Codec, o.Node != nil), nil
+		return foreignCodec[V](name, o), nil
 	}
-	for _, f := range bytesCodecs {
-		if f, ok := f.(valueCodec[V]); ok {
-			return f, nil
-		}
-	}
-	c, err := codec.New[V]()
+	types, err := o.listedTypes()
 	if err != nil {
 		return valueCodec[V]{}, err
 	}
-	f := goCodec(c.Fingerprint(), c.Decode, codec.Measure)
+	for _, f := range bytesCodecs {
+		if f, ok := f.(valueCodec[V]); ok && !types.HasFunctions(reflect.TypeFor[V]()) {
+			return f, nil
+		}
+	}
+	c, err := codec.NewWith[V](types)
+	if err != nil {
+		return valueCodec[V]{}, err
+	}
+	reader := &valueReader[V]{decode: c.Decode}
+	f := goCodec(c.Fingerprint(), reader.read, types.Measure)
 	f.equal = c.Equal
-	if o.Node != nil {
-		changed := logLosses(c.LeftOut(), name, o.Node.logger)
-		f.encode = func(v V) (string, error) { return c.Encode(v, wire.MaxValue, changed) }
+	if o.Node == nil {
+		return f, nil
+	}
+	losses := newLossLog(name, o.Node)
+	losses.leftOut(c.LeftOut())
+	f.encode = func(v V) (string, error) {
+		report := codec.Report{Compare: losses.shouldCompare()}
+		bytes, err := c.Encode(v, wire.MaxValue, &report) // which tries all marshalers both ways
+		losses.add(report.Losses, changedByMarshalers)
+		if err == nil && reader.hasFailed.Load() {
+			_, err = reader.readOwn(bytes)
+		}
+		return bytes, err
 	}
 	return f, nil
 }
@@ -81,20 +95,68 @@ var bytesCodecs = []any{
 }
 
 // foreignCodec returns the valueCodec for a codec of the user's.
-func foreignCodec[V any](c Codec, encodes bool) valueCodec[V] {
-	size := codec.MeasureOpaque
-	if reflect.ValueOf(c.Marshal).Pointer() == reflect.ValueOf(json.Marshal).Pointer() {
+func foreignCodec[V any](name string, o *Options) valueCodec[V] {
+	c, size := o.Codec, codec.MeasureOpaque
+	isJSON := reflect.ValueOf(c.Marshal).Pointer() == reflect.ValueOf(json.Marshal).Pointer()
+	if isJSON {
 		size = codec.Measure // unexported fields are known not to be serialized
 	}
-	f := goCodec(codec.ForeignFingerprint, func(bytes string, v *V) error { return c.Unmarshal([]byte(bytes), v) }, size)
+	reader := &valueReader[V]{decode: func(bytes string, v *V) error { return c.Unmarshal([]byte(bytes), v) }}
+	f := goCodec(codec.ForeignFingerprint, reader.read, size)
 	f.equal = codec.OpaqueEqual[V](c.Marshal, c.Unmarshal)
-	if encodes {
-		f.encode = func(v V) (string, error) {
-			b, err := c.Marshal(v)
-			return string(b), err
+	if o.Node == nil {
+		return f
+	}
+	losses := newLossLog(name, o.Node)
+	f.encode = func(v V) (string, error) {
+		b, err := c.Marshal(v)
+		bytes := string(b)
+		if err != nil || !isJSON && !reader.hasFailed.Load() {
+			return bytes, err
 		}
+		decoded, err := reader.readOwn(bytes)
+		if err == nil && isJSON && losses.shouldCompare() {
+			losses.add(codec.Differences(new(v), decoded), changedByJSON)
+		}
+		return bytes, err
 	}
 	return f
+}
+
+// A valueReader decodes the values of one cache, and remembers whether that has ever failed.
+//
+// A process that cannot decode an entry loads the key again. If it cannot decode its own bytes either, every Get would do
+// that. So after one failure, it decodes each value that it has encoded. An unreadable value is then a failed load, which
+// ErrorTTL remembers.
+type valueReader[V any] struct {
+	decode    func(bytes string, v *V) error
+	hasFailed atomic.Bool
+}
+
+func (r *valueReader[V]) read(bytes string, v *V) error {
+	ok := false
+	defer func() { // also after a panic
+		if !ok {
+			r.hasFailed.Store(true)
+		}
+	}()
+	err := r.decode(bytes, v)
+	ok = err == nil
+	return err
+}
+
+// readOwn returns the value of bytes that this process has just encoded.
+func (r *valueReader[V]) readOwn(bytes string) (v *V, err error) {
+	defer func() {
+		if p := recover(); p != nil { // as when a reader decodes: the caller may be Set
+			err = fmt.Errorf("panic: %v", p)
+		}
+		if err != nil {
+			err = fmt.Errorf("the codec cannot decode what it has encoded: %w", err)
+		}
+	}()
+	v = new(V)
+	return v, r.decode(bytes, v)
 }
 
 // goCodec returns the valueCodec of a type that is not bytes, without its encode.
@@ -124,22 +186,6 @@ func goCodec[V any](fingerprint uint64, decode func(string, *V) error, size func
 	}
 	f.measure = func(decoded store.Ref, bytes string) uint32 { return uint32(chargeOf(f.size(decoded, bytes))) }
 	return f
-}
-
-// logLosses logs the fields that the default encoding leaves out. It returns a function that logs, once for each
-// type, that a value in an interface does not arrive as it was loaded.
-func logLosses(leftOut []string, cache string, logger *slog.Logger) (changed func(field string, t reflect.Type)) {
-	if len(leftOut) > 0 {
-		logger.Warn("peercache: fields tagged `json:\"-\"` arrive as zero, because they are not plain data: "+
-			"remove the tag to send them, or add `peercache:\"-\"`", "cache", cache, "fields", strings.Join(leftOut, " "))
-	}
-	var logged sync.Map // by reflect.Type
-	return func(field string, t reflect.Type) {
-		if _, again := logged.LoadOrStore(t, true); !again {
-			logger.Warn("peercache: a value in an interface loses its type, and arrives as encoding/json decodes it: "+
-				"declare the field with that type, or convert the value to predeclared types", "cache", cache, "field", field, "type", t.String())
-		}
-	}
 }
 
 // loaded returns the result of a loader for the engine.

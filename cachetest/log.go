@@ -1,6 +1,7 @@
 package cachetest
 
 import (
+	"context"
 	"io"
 	"log/slog"
 	"strings"
@@ -18,10 +19,13 @@ type testLog struct {
 }
 
 func (l *testLog) handler() slog.Handler {
-	if !testing.Testing() || !testing.Verbose() {
-		return slog.DiscardHandler
+	if !testing.Testing() {
+		return nodeHandler{Handler: slog.DiscardHandler}
 	}
-	return slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo})
+	if testing.Verbose() {
+		return nodeHandler{Handler: slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo})}
+	}
+	return nodeHandler{Handler: slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelWarn}), onlyLosses: true}
 }
 
 func (l *testLog) Write(line []byte) (int, error) {
@@ -38,4 +42,33 @@ func (l *testLog) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ended = true
+}
+
+// A nodeHandler is the log handler of a node in a test.
+type nodeHandler struct {
+	slog.Handler
+
+	// onlyLosses drops all lines but those about values and errors that do not
+	// arrive as they were. These explain a failed test also without -v.
+	onlyLosses bool
+}
+
+// ComparesEveryValue tells the node to compare each value that it serializes
+// with its decoded copy, and not only a sample.
+func (nodeHandler) ComparesEveryValue() {}
+
+func (h nodeHandler) Handle(ctx context.Context, r slog.Record) error {
+	isLoss := strings.HasPrefix(r.Message, "peercache: a value") || strings.HasPrefix(r.Message, "peercache: an error reaches")
+	if h.onlyLosses && !isLoss {
+		return nil
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+func (h nodeHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return nodeHandler{h.Handler.WithAttrs(attrs), h.onlyLosses}
+}
+
+func (h nodeHandler) WithGroup(name string) slog.Handler {
+	return nodeHandler{h.Handler.WithGroup(name), h.onlyLosses}
 }

@@ -103,6 +103,9 @@ func (l *List) describe(err error, depth int) []byte {
 			c.Sentinels = append(c.Sentinels, []byte(text))
 		}
 	}
+	if depth > 0 {
+		c.Standard = append(c.Standard, answersOf(err)...)
+	}
 	slices.Sort(c.Standard) // so that equal errors have equal entries
 	slices.SortFunc(c.Sentinels, slices.Compare)
 	for _, name := range slices.Sorted(maps.Keys(l.types)) {
@@ -140,6 +143,7 @@ type remote struct {
 	once   sync.Once // guards the fields below
 	text   string
 	causes []error
+	answer answers
 }
 
 func (e *remote) Error() string {
@@ -182,6 +186,7 @@ func (e *remote) decode() {
 	}
 	for _, name := range c.GetStandard() {
 		e.add(e.list.standard[name])
+		e.answer.add(name)
 	}
 }
 
@@ -189,11 +194,6 @@ func (e *remote) add(cause error) {
 	if cause != nil {
 		e.causes = append(e.causes, cause)
 	}
-}
-
-// inner returns the error in a field of one of e's causes.
-func (e *remote) inner(description []byte) error {
-	return &remote{list: e.list, description: wire.String(description), depth: e.depth + 1}
 }
 
 func clip(text string) string { return text[:min(len(text), wire.MaxText)] }

@@ -133,6 +133,10 @@ func TestOversizedAndCyclicErrorsKeepTheRest(t *testing.T) {
 	}
 }
 
+type codes chan int
+
+func (codes) Error() string { return "codes" }
+
 type ringError struct{ Next error }
 
 func (*ringError) Error() string { return "ring" }
@@ -147,10 +151,7 @@ func TestUnusableListIsRefused(t *testing.T) {
 	}
 	for want, typ := range map[string]reflect.Type{
 		"interface": reflect.TypeFor[error](),
-		"field Done": reflect.TypeFor[struct {
-			error
-			Done chan int
-		}](),
+		"causes.codes is a chan; fix: let the loader": reflect.TypeFor[codes](),
 	} {
 		if _, err := NewType(typ); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("NewType(%v): %v, want an error with %q", typ, err, want)

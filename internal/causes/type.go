@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
+	"strings"
 
 	"github.com/peercache/peercache/internal/codec"
 	"github.com/peercache/peercache/internal/wire"
@@ -11,20 +13,28 @@ import (
 
 // A Type is a type of errors that travel with their fields. It is an error only so that it fits into a list of them.
 type Type struct { //nolint:errname // it stands for errors
-	t      reflect.Type
-	name   string
-	fields []field
+	t       reflect.Type
+	name    string
+	fields  []field
+	missing []string           // the parts that do not arrive, each with the reason
+	changed func([]codec.Loss) // is told of the parts of an error that arrive differently
 }
 
-// A field is a part of an error that travels on its own, so that a new version of the type may add and drop others.
+// A field is a part of an error that is sent on its own, so that a new version of the type may add and drop others.
 type field struct {
 	name        string // "" for the whole error
-	index       int
+	index       int    // of a name in the struct; for the whole error, withPointer or withoutPointer
 	part        codec.Part
 	fingerprint uint64 // 0 for the type error, which has no part
 }
 
-// NewType returns the Type of t, which implements error. The error names a part of t that cannot travel.
+const (
+	withoutPointer = iota
+	withPointer    // the user has given functions to the pointer type
+)
+
+// NewType returns the Type of t, which implements error, in a cache that lists no types. The error says why no part of t
+// can be sent.
 func NewType(t reflect.Type) (*Type, error) {
 	elem, star := t, ""
 	if t.Kind() == reflect.Pointer {
@@ -33,42 +43,82 @@ func NewType(t reflect.Type) (*Type, error) {
 	if elem.Kind() == reflect.Interface {
 		return nil, errors.New("other processes cannot make a value of an interface: list the types that implement it")
 	}
-	fields, err := fieldsOf(elem)
-	if fields == nil { // no struct, or one that only its marshalers can send
-		whole, wholeErr := codec.NewPart(elem)
-		switch {
-		case wholeErr == nil:
-			fields = []field{{part: whole, fingerprint: whole.Fingerprint()}}
-		case err == nil:
-			return nil, wholeErr
-		default:
-			return nil, err
-		}
+	if _, err := codec.NewPart(elem); err != nil && elem.Kind() != reflect.Struct {
+		return nil, fmt.Errorf("%s; fix: let the loader return an error of your own instead", reasonOf(err))
 	}
-	return &Type{t: t, name: star + elem.PkgPath() + "." + elem.Name(), fields: fields}, nil
+	none, _ := codec.NewTypes(nil) // which cannot fail
+	return (&Type{t: t, name: star + elem.PkgPath() + "." + elem.Name()}).With(none, func([]codec.Loss) {}), nil
 }
 
-// fieldsOf returns the fields of a struct that travel, unexported ones too. It returns nil for other types.
-func fieldsOf(t reflect.Type) ([]field, error) {
-	if t.Kind() != reflect.Struct {
-		return nil, nil
+// With returns the Type in a cache that lists types. changed is told of the parts of each error that arrive differently.
+func (t *Type) With(types *codec.Types, changed func([]codec.Loss)) *Type {
+	planned := &Type{t: t.t, name: t.name, changed: changed}
+	elem := t.t
+	if elem.Kind() == reflect.Pointer {
+		elem = elem.Elem()
 	}
-	fields := []field{}
-	for f := range t.Fields() {
+	switch {
+	case elem != t.t && types.HasFunctions(t.t):
+		planned.tryWhole(types, t.t, withPointer)
+	case elem.Kind() != reflect.Struct || types.HasFunctions(elem):
+		planned.tryWhole(types, elem, withoutPointer)
+	case !planned.addFields(types, elem):
+		planned.tryWhole(types, elem, withoutPointer) // marshalers, or the tag json:"-", may get around the field
+	}
+	return planned
+}
+
+// addFields adds the fields of a struct, unexported ones too, and reports whether all of them can be sent.
+func (t *Type) addFields(types *codec.Types, of reflect.Type) (all bool) {
+	all = true
+	for f := range of.Fields() {
 		switch {
 		case f.Name == "_" || f.Tag.Get("peercache") == "-":
 		case f.Type == reflect.TypeFor[error]():
-			fields = append(fields, field{name: f.Name, index: f.Index[0]})
+			t.fields = append(t.fields, field{name: f.Name, index: f.Index[0]})
 		default:
-			part, err := codec.NewPart(f.Type)
+			path := of.Name() + "." + f.Name
+			part, err := types.NewPart(f.Type, path)
 			if err != nil {
-				return nil, fmt.Errorf("field %s: %w", f.Name, err)
+				all, t.missing = false, append(t.missing, path+", because "+reasonOf(err))
+				continue
 			}
-			fields = append(fields, field{f.Name, f.Index[0], part, part.Fingerprint()})
+			t.fields = append(t.fields, field{f.Name, f.Index[0], part, part.Fingerprint()})
+			t.addDropped(part)
 		}
 	}
-	return fields, nil
+	return all
 }
+
+// tryWhole replaces the fields by one for the whole error, if that can be sent.
+func (t *Type) tryWhole(types *codec.Types, whole reflect.Type, index int) {
+	if part, err := types.NewPart(whole, ""); err == nil {
+		t.fields = []field{{index: index, part: part, fingerprint: part.Fingerprint()}}
+		t.addDropped(part)
+	}
+}
+
+func (t *Type) addDropped(part codec.Part) {
+	for _, path := range part.Dropped() {
+		if !slices.ContainsFunc(t.missing, func(known string) bool { return strings.HasPrefix(known, path+",") }) {
+			t.missing = append(t.missing, path+", because it is tagged json:\"-\" or is a sync.Map")
+		}
+	}
+}
+
+// reasonOf returns the text of an error of NewPart, without the fixes for values.
+func reasonOf(err error) string {
+	if refused, ok := errors.AsType[*codec.RefusedError](err); ok {
+		return refused.Path + " " + refused.Why
+	}
+	return err.Error()
+}
+
+// Name returns the name by which other processes know the type.
+func (t *Type) Name() string { return t.name }
+
+// Missing returns the path of each field that may be zero in other processes, with the reason.
+func (t *Type) Missing() []string { return t.missing }
 
 func (t *Type) Error() string { return "peercache: any error of type " + t.t.String() }
 
@@ -93,9 +143,11 @@ func (t *Type) encode(v reflect.Value, describe func(error) []byte) (_ *wire.Typ
 	for _, f := range t.fields {
 		out := &wire.CauseField{Name: f.name, Fingerprint: f.fingerprint}
 		if f.fingerprint != 0 {
-			if out.Value, err = f.part.Encode(f.of(v), MaxBytes); err != nil {
+			report := codec.Report{Compare: true}
+			if out.Value, err = f.part.Encode(f.of(v), MaxBytes, &report); err != nil {
 				return nil, err
 			}
+			t.changed(report.Losses)
 		} else if inner, ok := reflect.TypeAssert[error](f.of(v)); ok {
 			out.Value = describe(inner)
 		} else {
@@ -111,7 +163,7 @@ func (t *Type) encode(v reflect.Value, describe func(error) []byte) (_ *wire.Typ
 func (t *Type) decode(typed *wire.TypedCause, inner func(description []byte) error) (result error) {
 	defer func() { _ = recover() }() // an unmarshaler of the user's, on the bytes of a peer
 	p := reflect.New(t.t).Elem()
-	if p.Kind() == reflect.Pointer {
+	if p.Kind() == reflect.Pointer && !slices.ContainsFunc(t.fields, field.isPointer) {
 		p.Set(reflect.New(t.t.Elem()))
 	}
 	sent := make(map[string]*wire.CauseField)
@@ -119,7 +171,11 @@ func (t *Type) decode(typed *wire.TypedCause, inner func(description []byte) err
 		sent[in.GetName()] = in
 	}
 	for _, f := range t.fields {
-		switch in, v := sent[f.name], f.of(reflect.Indirect(p)); {
+		v := p
+		if !f.isPointer() {
+			v = f.of(reflect.Indirect(p))
+		}
+		switch in := sent[f.name]; {
 		case in == nil && f.name != "" && sent[""] == nil:
 		case in == nil || in.GetFingerprint() != f.fingerprint:
 			return nil
@@ -129,12 +185,22 @@ func (t *Type) decode(typed *wire.TypedCause, inner func(description []byte) err
 			return nil
 		}
 	}
+	if p.Kind() == reflect.Pointer && p.IsNil() {
+		return nil
+	}
 	result, _ = reflect.TypeAssert[error](p)
 	return result
 }
 
+func (f field) isPointer() bool { return f.name == "" && f.index == withPointer }
+
 // of returns the field of an addressable v, also an unexported one, so that it can be read and set.
 func (f field) of(v reflect.Value) reflect.Value {
+	if f.isPointer() {
+		p := reflect.New(v.Addr().Type()).Elem()
+		p.Set(v.Addr())
+		return p
+	}
 	if f.name == "" {
 		return v
 	}

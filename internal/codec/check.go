@@ -4,50 +4,144 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
+	"slices"
 )
 
-// check returns the paths of the fields that are left out, or an error for the first part of a type that
-// cannot travel.
-func check(root *shape) (leftOut []string, err error) {
-	c := checker{seen: make(map[*shape]bool)}
-	err = c.visit(root, "")
-	return c.leftOut, err
+// A fault says why the values of a type cannot be encoded.
+type fault struct {
+	field string // "" if the type as a whole is at fault
+	is    string // continues a sentence that begins with the path
+	fix   string // beside those that work for every fault
+}
+
+// A RefusedError names the first part of a type that cannot be encoded.
+type RefusedError struct {
+	Path string // such as Order.Items.callback
+	Why  string // such as "is a func"
+	fix  string
+}
+
+func (e *RefusedError) Error() string {
+	return fmt.Sprintf("%s %s, so it cannot be serialized; fix: %s", e.Path, e.Why, e.fix)
+}
+
+// The findings of a check.
+type findings struct {
+	err     *RefusedError
+	dropped []string // the paths of the fields that arrive as zero, without the tag that agrees to it
+	leftOut []string // those of them that are exported
+}
+
+// check looks at a type and all its parts. name begins the paths; with "", the name of the first struct does.
+func check(root *shape, name string) findings {
+	c := checker{seen: make(map[checked]bool)}
+	c.visit(root, place{path: name})
+	return c.findings
+}
+
+// checkOwnParts is check for a graph whose choices are still open. It does not look into parts that can be encoded
+// in any case.
+func checkOwnParts(root *shape) findings {
+	c := checker{seen: make(map[checked]bool), isShallow: true}
+	c.visit(root, place{})
+	return c.findings
+}
+
+// dropsField reports whether a type with an unmarshaler drops a field for which no unmarshaler further in is responsible.
+func dropsField(root *shape) bool {
+	c := checker{seen: map[checked]bool{{shape: root}: true}, isShallow: true}
+	c.parts(root, place{})
+	return len(c.dropped) > 0
 }
 
 type checker struct {
-	seen    map[*shape]bool
-	leftOut []string
+	findings
+	seen      map[checked]bool
+	isShallow bool
 }
 
-// visit checks a shape and its parts. path leads to it, and is empty above the first struct.
-func (c *checker) visit(s *shape, path string) error {
-	if s == nil || s.view != travelling || c.seen[s] {
-		return nil
+// A place is where a shape stands in a type.
+type place struct {
+	path   string       // "" above the first struct
+	holder reflect.Type // the nearest struct above, or nil
+	above
+}
+
+// above is what the shapes above a place mean for it.
+type above struct {
+	isPrivate bool // one is in an unexported field
+	isDerived bool // one has an unmarshaler, which may restore dropped fields
+}
+
+type checked struct {
+	shape *shape
+	above above
+}
+
+func (c *checker) visit(s *shape, at place) {
+	if s == nil || !s.view.isOurs() || c.isShallow && s.hasPair || c.err != nil || c.seen[checked{s, at.above}] {
+		return
 	}
-	c.seen[s] = true
-	if s.fault != "" {
-		return refusal(cmp.Or(path, s.t.String()), s.fault, "")
-	}
+	c.seen[checked{s, at.above}] = true
+	at.isDerived = at.isDerived || s.hasUnmarshaler
+	c.parts(s, at)
+}
+
+func (c *checker) parts(s *shape, at place) {
 	if s.kind == structKind {
-		path = cmp.Or(path, nameOf(s.t))
+		at.path = cmp.Or(at.path, nameOf(s.t))
 	}
-	if len(s.lost) > 0 {
-		return refusal(path+"."+s.lost[0], "is unexported", "export it, ")
-	}
-	for _, name := range s.leftOut {
-		c.leftOut = append(c.leftOut, path+"."+name)
-	}
-	for _, f := range s.fields {
-		if err := c.visit(f.shape, path+"."+f.name); err != nil {
-			return err
+	switch {
+	case s.fault != nil:
+		c.err = refusal(s, *s.fault, at)
+	case at.isPrivate && s.kind == structKind && hasLock(s.t):
+		c.err = refusal(s, fault{is: "is beneath an unexported field and may be changing, because it has a lock"}, at)
+	case s.t == syncMapType:
+		c.drop(at.path, true)
+	case !at.isDerived:
+		for _, f := range s.dropped {
+			c.drop(at.path+"."+f.name, f.exported)
 		}
 	}
-	return cmp.Or(c.visit(s.key, path), c.visit(s.elem, path))
+	for _, f := range s.fields {
+		c.visit(f.shape, place{at.path + "." + f.name, s.t, above{at.isPrivate || f.private, at.isDerived}})
+	}
+	c.visit(s.key, at)
+	c.visit(s.elem, at)
+	if c.isShallow {
+		return
+	}
+	at.isPrivate = false // marshalers and Options.Types say that their types can be copied
+	c.visit(s.preferred, at)
+	for _, m := range s.members {
+		c.visit(m.shape, at)
+	}
 }
 
-func refusal(path, fault, cure string) error {
-	return fmt.Errorf("%s %s, and cannot travel to other processes: %stag it `peercache:\"-\"`, "+
-		"give the type MarshalJSON and UnmarshalJSON, or set Options.Codec", path, fault, cure)
+func (c *checker) drop(path string, isExported bool) {
+	if slices.Contains(c.dropped, path) {
+		return
+	}
+	c.dropped = append(c.dropped, path)
+	if isExported {
+		c.leftOut = append(c.leftOut, path)
+	}
+}
+
+// refusal returns the error for a fault of a shape. One of its fixes needs no change of any type.
+func refusal(s *shape, f fault, at place) *RefusedError {
+	path, holder := cmp.Or(at.path, s.t.String()), at.holder
+	if f.field != "" {
+		path, holder = path+"."+f.field, s.t
+	}
+	fix := fmt.Sprintf("give %v functions with TypeAs in Options.Types", cmp.Or(holder, s.t))
+	if holder != nil {
+		fix += ", or, if the type is yours, tag the field `peercache:\"-\"`"
+	}
+	if f.fix != "" {
+		fix = f.fix + ", or " + fix
+	}
+	return &RefusedError{path, f.is, fix}
 }
 
 // nameOf returns the name of a type at the beginning of a path.

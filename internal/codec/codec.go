@@ -1,8 +1,12 @@
 // Package codec encodes Go values for other processes, compares them, and measures the memory that they keep alive.
 //
-// A type is looked at once. The result is a graph of shapes (shape.go), which says what each part of a value
-// is and which fields travel. Encoding, decoding, comparing, measuring and the fingerprint all follow that
-// graph, so they cannot disagree.
+// A type is looked at once (plan.go). The result is a graph of shapes (shape.go), which says what each part of a
+// value is, which fields are encoded (fields.go), and whether marshalers are used (choice.go). Encoding, decoding,
+// comparing, measuring and the fingerprint all follow that graph, so they cannot disagree. types.go has the types that
+// the user lists, and builtin.go those that need no listing.
+//
+// Nothing changes in silence. check.go finds what a type cannot encode or drops. The encoder notes what a value loses
+// (loss.go), for which it compares what marshalers return with what they were given (difference.go).
 //
 // The encoding holds no names and, outside of an interface, no types. Only a process whose type has the same
 // fingerprint can decode it:
@@ -16,6 +20,7 @@
 //	time.Time       seconds, nanoseconds and zone (time.go)
 //	interface       the code of a type, and a value of it (dynamic.go)
 //	marshalers      0 for the zero value; or n+1 and n bytes (pair.go)
+//	a choice        0 and the preferred encoding; or 1 and that of the marshalers (choice.go)
 //	message         n, and n bytes of protocol buffers (message.go)
 package codec
 
@@ -35,6 +40,7 @@ const maxDepth = 100_000
 // A Codec encodes and decodes values of type V. It is safe for concurrent use.
 type Codec[V any] struct {
 	shape    *shape
+	name     string // begins all paths
 	leftOut  []string
 	encoders sync.Pool // of *encoderOf[V]
 	decoders sync.Pool // of *decoder
@@ -50,36 +56,39 @@ type encoderOf[V any] struct {
 // cache is charged for (arbitrary).
 const maxPooled = 64 << 10
 
-// New returns the codec of V. The error names the first part of V that cannot travel, and the cure.
-func New[V any]() (*Codec[V], error) {
-	s := shapeOf(reflect.TypeFor[V](), travelling)
-	leftOut, err := check(s)
-	if err != nil {
-		return nil, err
+// New returns the codec of V in a cache that lists no types.
+func New[V any]() (*Codec[V], error) { return NewWith[V](noTypes) }
+
+// NewWith returns the codec of V. The error names the first part of V that cannot be encoded, and the fix.
+func NewWith[V any](ts *Types) (*Codec[V], error) {
+	s := ts.shapeOf(reflect.TypeFor[V](), travelling)
+	found := check(s, "")
+	if found.err != nil {
+		return nil, found.err
 	}
-	return &Codec[V]{shape: s, leftOut: leftOut}, nil
+	return &Codec[V]{shape: s, name: nameOf(s.t), leftOut: found.leftOut}, nil
 }
 
-// LeftOut returns the paths of the exported fields that do not travel because of their tag `json:"-"`.
+// LeftOut returns the paths of the exported fields that arrive as zero, although they are not tagged `peercache:"-"`.
 func (c *Codec[V]) LeftOut() []string { return c.leftOut }
 
 // Fingerprint returns a number that is equal in processes that can decode each other's values.
 func (c *Codec[V]) Fingerprint() uint64 { return fingerprint(c.shape) }
 
-// Encode returns the encoding of v, or ErrTooLarge if that has more than limit bytes. It calls changed
-// for each value in an interface that will be decoded as another type, with the nearest field above it.
-func (c *Codec[V]) Encode(v V, limit int, changed func(field string, t reflect.Type)) (string, error) {
+// Encode returns the encoding of v, or ErrTooLarge if that has more than limit bytes. It is an error if an
+// unmarshaler refuses what its marshaler has written. r may be nil.
+func (c *Codec[V]) Encode(v V, limit int, r *Report) (string, error) {
 	e, ok := c.encoders.Get().(*encoderOf[V])
 	if !ok {
 		e = new(encoderOf[V])
 	}
-	e.v, e.encoder.limit, e.encoder.changed = v, limit, changed
-	if err := e.encoder.value(c.shape, reflect.ValueOf(&e.v).Elem()); err != nil {
-		return "", rooted(err, c.shape.t)
+	e.v, e.encoder.root = v, c.name
+	if err := e.encoder.whole(c.shape, reflect.ValueOf(&e.v).Elem(), limit, r); err != nil {
+		return "", err
 	}
 	data := string(e.encoder.buf)
 	if len(data) <= maxPooled {
-		*e = encoderOf[V]{encoder: encoder{buf: e.encoder.buf[:0]}}
+		*e = encoderOf[V]{encoder: encoder{buf: e.encoder.buf[:0], audit: audit{path: e.encoder.path[:0]}}}
 		c.encoders.Put(e)
 	}
 	return data, nil
@@ -92,12 +101,7 @@ func (c *Codec[V]) Decode(data string, v *V) error {
 	if !ok {
 		d = new(decoder)
 	}
-	d.data, d.unclaimed = data, len(data)
-	d.value(c.shape, reflect.ValueOf(v).Elem())
-	if d.data != "" {
-		d.fail(errMalformed)
-	}
-	err := d.err
+	err := d.whole(c.shape, data, reflect.ValueOf(v).Elem())
 	if len(data) <= maxPooled {
 		clear(d.completed)
 		*d = decoder{completed: d.completed[:0]}

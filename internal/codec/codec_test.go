@@ -2,6 +2,7 @@ package codec
 
 import (
 	"database/sql"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -69,11 +70,12 @@ func TestMarshalersCarryTheirTypes(t *testing.T) {
 	survives(t, stamped[int]{value: 1})
 	survives(t, []color{1, 2})
 	survives(t, map[color]color{1: 2})
-	arrivesAs(t, viaAll{}, viaAll{`JSON "<json>"`})
-	arrivesAs(t, viaText{}, viaText{"Text text"})
-	arrivesAs(t, viaBinary{}, viaBinary{"Binary "})
-	arrivesAs(t, viaJSONToText{}, viaJSONToText{"Text a\nb"})
-	arrivesAs(t, viaTextToJSON{}, viaTextToJSON{`JSON "a\nb"`})
+	arrivesAs(t, viaAll{"a"}, viaAll{"Binary binary"})
+	arrivesAs(t, viaGob{"a"}, viaGob{"Gob gob"})
+	arrivesAs(t, viaText{"a"}, viaText{"Text text"})
+	arrivesAs(t, viaBinary{"a"}, viaBinary{"Binary "})
+	arrivesAs(t, viaJSONToText{"a"}, viaJSONToText{"Text a\nb"})
+	arrivesAs(t, viaTextToJSON{"a"}, viaTextToJSON{`JSON "a\nb"`})
 }
 
 func TestLoneHalfIsIgnored(t *testing.T) {
@@ -90,19 +92,7 @@ func TestPromotedPairLosesNoField(t *testing.T) {
 	survives(t, shaded{1, true})
 	survives(t, completed{halfOwn{1}})
 	survives(t, map[endpoint]int{{Addr: netip.IPv6Loopback()}: 1})
-}
-
-func TestOmittedZeroNeedsNoMarshaler(t *testing.T) {
-	type paint struct {
-		A color             `json:",omitempty"`
-		B struct{ C color } `json:",omitzero"`
-		D color             `json:"-"`
-		E viaText
-	}
-	arrivesAs(t, paint{D: 1}, paint{D: 1, E: viaText{"Text text"}})
-	if _, err := encode(t, page[color]{[]color{0}}); err == nil || err.Error() != nameOf(reflect.TypeFor[page[color]]())+".Items: no color" {
-		t.Errorf("error %v, want that of the marshaler with the field", err)
-	}
+	survives(t, endpoint{netip.IPv6Loopback(), 80})
 }
 
 func TestInterfaceKeepsBasicTypes(t *testing.T) {
@@ -118,11 +108,7 @@ func TestOtherTypesInInterfaceArriveAsJSON(t *testing.T) {
 	type doc struct{ Meta []any }
 	v := doc{[]any{base{1}, time.Second, &base{2}, []label{"a"}, int64(3)}}
 	arrivesAs(t, v, doc{[]any{map[string]any{"ID": 1.0}, 1e9, map[string]any{"ID": 2.0}, []any{"a"}, int64(3)}})
-	var got []string
-	_, _ = codecOf[doc](t).Encode(v, limit, func(field string, t reflect.Type) { got = append(got, fmt.Sprint(field, " ", t)) })
-	if want := []string{"Meta codec.base", "Meta time.Duration", "Meta *codec.base", "Meta []codec.label"}; !slices.Equal(got, want) {
-		t.Errorf("told of %q, want %q", got, want)
-	}
+	loses(t, &v, "type doc.Meta codec.base", "type doc.Meta time.Duration", "type doc.Meta *codec.base", "type doc.Meta []codec.label")
 }
 
 func TestTagsDecideWhichFieldsTravel(t *testing.T) {
@@ -159,19 +145,18 @@ func TestTagsDecideWhichFieldsTravel(t *testing.T) {
 }
 
 func TestNewNamesPartThatCannotTravel(t *testing.T) {
-	type secret struct{ Name, prefs string } //nolint:unused // prefs is there to be lost
-	refuses[secret](t, "secret.prefs is unexported, and cannot travel to other processes: export it, tag it `peercache:\"-\"`, ")
-	refuses[map[string][]*secret](t, "secret.prefs is unexported")
-	refuses[struct{ P page[secret] }](t, "struct.P.Items.prefs is unexported")
+	type secret struct{ prefs func() } //nolint:unused // prefs is there to be refused
+	refuses[secret](t, "secret.prefs is a func, so it cannot be serialized; fix: give codec.secret functions with TypeAs in Options.Types, "+
+		"or, if the type is yours, tag the field `peercache:\"-\"`")
+	refuses[map[string][]*secret](t, "secret.prefs is a func")
+	refuses[struct{ P page[secret] }](t, "struct.P.Items.prefs is a func")
 	refuses[struct{ N atomic.Int64 }](t, "struct.N.v is unexported")
-	refuses[halfOwn](t, "halfOwn.n is unexported")
-	refuses[endpoint](t, "endpoint.port is unexported")
-	refuses[*dynamicpb.Message](t, "is unexported")
+	refuses[*dynamicpb.Message](t, "Message.")
 	refuses[func()](t, "func() is a func")
 	refuses[struct{ C []chan int }](t, "struct.C is a chan")
-	refuses[struct{ error }](t, "struct.error is an interface with methods")
+	refuses[struct{ error }](t, "struct.error is an interface with methods, so it cannot be serialized; fix: list the types that it holds with TypeOf")
 	refuses[map[*int]int](t, "has keys of type *int")
-	refuses[map[secret]int](t, "has keys of type codec.secret")
+	refuses[map[pointsToBase]int](t, "has keys of type codec.pointsToBase")
 }
 
 // The other tests mostly use a Part.
@@ -180,7 +165,7 @@ func TestCodecDoesWhatItsPartDoes(t *testing.T) {
 	want, _ := encode(t, v)
 	for range 2 { // the second time with pooled buffers
 		var got everything
-		data, err := c.Encode(v, limit, func(string, reflect.Type) {})
+		data, err := c.Encode(v, limit, nil)
 		if err != nil || data != want || c.Decode(data, &got) != nil || !c.Equal(&got, &v) || c.Equal(&got, new(everything)) {
 			t.Errorf("%+v is encoded as %x, %v, and arrives as %+v", v, data, err, got)
 		}
@@ -331,9 +316,17 @@ func TestEncodingStopsAtTheLimit(t *testing.T) {
 // Processes of different releases decode each other's values if their fingerprints are equal. If this test has
 // to change, so has the constant format.
 func TestEncodingIsStable(t *testing.T) {
-	const want = "025b61100169020171c00801630173016201016508016b05013f087b224944223a367d040e000102ff0040060000bff00301020304050801610001" +
+	const released = "025b61100169020171c00801630173016201016508016b05013f087b224944223a367d040e000102ff0040060000bff00301020304050801610001" +
 		"62040201630204030a016d0804037b6161060163016200016502025b6304016100000000000000000000000000000000056e756c6c00ffdb8ff9ce03" +
 		"000000000b0238047465787480a8d6b9070501015801587880808080808080808001"
+	// Commit 7a8ba1e wrote the zero option as null, unless its field had omitempty. Both it and this code read both forms.
+	want := strings.Replace(released, "056e756c6c", "00", 1)
+	data, _ := hex.DecodeString(released)
+	var got everything
+	if err := decodeAt(t, string(data), &got); err != nil {
+		t.Errorf("the release's bytes: %v", err)
+	}
+	compares(t, true, got, someEverything())
 	for range 10 { // the order of a map varies
 		if data, err := encode(t, someEverything()); err != nil || fmt.Sprintf("%x", data) != want {
 			t.Fatalf("got %x, %v, want %s", data, err, want)

@@ -19,10 +19,39 @@ type decoder struct {
 	err       error  // the first
 	unclaimed int    // see claim
 	depth     int
-	completed []reflect.Value // the shareable references, by their numbers
+	completed []completion // the shareable references, by their numbers
+
+	// For derive.go.
+	size       int64 // of all data
+	repeated   int64 // bytes that the repeated references would take if they were not shared, up to maxCount
+	spelledOut int64 // those of them in values that were turned into JSON
+	isDeriving bool
+}
+
+// A completion is a reference that later ones may repeat.
+type completion struct {
+	v    reflect.Value
+	size int64 // its bytes, with those of the references that it repeats
+}
+
+// maxCount keeps the sums of repeated bytes from overflowing.
+const maxCount = 1 << 40
+
+// whole decodes data into an addressable value that is zero.
+func (d *decoder) whole(s *shape, data string, v reflect.Value) error {
+	d.data, d.unclaimed, d.size = data, len(data), int64(len(data))
+	d.value(s, v)
+	if d.data != "" {
+		d.fail(errMalformed)
+	}
+	return d.err
 }
 
 func (d *decoder) value(s *shape, v reflect.Value) {
+	if s.derives && !d.isDeriving {
+		d.derived(s, v)
+		return
+	}
 	if d.depth++; d.depth > maxDepth {
 		d.fail(errTooDeep)
 	}
@@ -42,7 +71,9 @@ func (d *decoder) value(s *shape, v reflect.Value) {
 	case pointerKind, sliceKind, mapKind:
 		d.reference(s, v)
 	case interfaceKind:
-		d.dynamic(v)
+		d.dynamic(s, v)
+	case pairKind:
+		d.pair(s, v)
 	default:
 		d.leaf(s, v)
 	}
@@ -66,6 +97,8 @@ func (d *decoder) leaf(s *shape, v reflect.Value) {
 		v.SetFloat(d.float())
 	case complexKind:
 		v.SetComplex(complex(d.float(), d.float()))
+	case locationKind:
+		v.Set(reflect.ValueOf(d.location()))
 	case timeKind:
 		*(*time.Time)(v.Addr().UnsafePointer()) = d.time() // Set would allocate
 	case stringKind:
@@ -74,10 +107,6 @@ func (d *decoder) leaf(s *shape, v reflect.Value) {
 		v.SetBytes(d.bytes())
 	case byteArrayKind:
 		copy(v.Bytes(), d.take(uint64(v.Len())))
-	case pairKind:
-		if data := d.bytes(); data != nil {
-			d.fail(s.pair.unmarshal(v.Addr().Interface(), data))
-		}
 	case messageKind:
 		d.message(v)
 	}
@@ -97,8 +126,9 @@ func (d *decoder) reference(s *shape, v reflect.Value) {
 		return
 	}
 	if i := header / 2; header%2 == 1 {
-		if d.require(i < uint64(len(d.completed)) && d.completed[i].Type().AssignableTo(s.t)) {
-			v.Set(d.completed[i])
+		if d.require(i < uint64(len(d.completed)) && d.completed[i].v.Type().AssignableTo(s.t)) {
+			v.Set(d.completed[i].v)
+			d.repeated = min(d.repeated+d.completed[i].size, maxCount)
 		}
 		return
 	}
@@ -107,6 +137,7 @@ func (d *decoder) reference(s *shape, v reflect.Value) {
 		return
 	}
 	var made reflect.Value
+	start := d.position()
 	switch s.kind {
 	case pointerKind:
 		if !d.require(n == 1) {
@@ -129,9 +160,12 @@ func (d *decoder) reference(s *shape, v reflect.Value) {
 	}
 	v.Set(made)
 	if s.shareable && n > 0 {
-		d.completed = append(d.completed, made)
+		d.completed = append(d.completed, completion{made, d.position() - start})
 	}
 }
+
+// position grows with each byte that is read or repeated.
+func (d *decoder) position() int64 { return d.repeated - int64(len(d.data)) }
 
 // claim reports whether the data can hold n more elements, before they are allocated. Each takes bytes that no
 // other has claimed. To compare n with the rest of the data would not do: each level of nested slices could

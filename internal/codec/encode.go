@@ -4,29 +4,36 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"math"
 	"math/bits"
 	"reflect"
 	"slices"
-	"strconv"
 )
 
 var (
-	errCycle   = errors.New("refers to a value that contains it (a cycle): tag a field of the cycle `peercache:\"-\"`")
+	errCycle = errors.New("refers to a value that contains it (a cycle); fix: tag a field of the cycle `peercache:\"-\"`, " +
+		"or give its type functions with TypeAs in Options.Types")
 	errTooDeep = errors.New("the value is nested too deeply")
 )
 
-// An encoder encodes one value. All structs and arrays that it meets are addressable.
+// An encoder encodes one value. All structs and arrays that it meets are addressable. After an error, its path leads to the
+// part that has failed.
 type encoder struct {
-	buf     []byte
-	limit   int
-	changed func(field string, t reflect.Type)
+	audit
+	buf      []byte
+	limit    int
+	compares bool // see Report
 
-	field     string // the nearest above the current part
-	omitted   bool   // the current part is in an optional field that is zero
 	depth     int
 	visits    visits // of shareable references: begun, or firstDone and its number
 	completed int64  // how many of them are done
+
+	trials int         // the preferred encodings that are being tried: see choice.go
+	begun  []reference // the shareable references that were begun within trials
+
+	hasLostKey bool // the key that was encoded last will not be comparable
+	hasDerived bool // the value has a part whose shape derives
 }
 
 const (
@@ -34,10 +41,33 @@ const (
 	firstDone = 2
 )
 
+// whole encodes an addressable value. r may be nil.
+func (e *encoder) whole(s *shape, v reflect.Value, limit int, r *Report) error {
+	e.limit, e.compares = limit, r != nil && r.Compare
+	err := e.value(s, v)
+	switch {
+	case errors.Is(err, ErrTooLarge): // no part is to blame
+		return ErrTooLarge
+	case err != nil:
+		return fmt.Errorf("%s: %w", e.path.format(e.root, true), err)
+	case e.compares && e.hasDerived:
+		decoded := reflect.New(s.t).Elem()
+		if err := new(decoder).whole(s, string(e.buf), decoded); err != nil {
+			return err
+		}
+		e.compareDerived(s, v, decoded)
+	}
+	if r != nil {
+		r.Losses = e.losses
+	}
+	return nil
+}
+
 func (e *encoder) value(s *shape, v reflect.Value) (err error) {
 	if e.depth++; e.depth > maxDepth {
 		return errTooDeep
 	}
+	e.hasDerived = e.hasDerived || s.derives
 	switch s.kind {
 	case arrayKind:
 		err = e.array(s, v)
@@ -46,7 +76,7 @@ func (e *encoder) value(s *shape, v reflect.Value) (err error) {
 	case pointerKind, sliceKind, mapKind:
 		err = e.reference(s, v)
 	case interfaceKind:
-		err = e.dynamic(v)
+		err = e.dynamic(s, v)
 	case pairKind:
 		err = e.pair(s, v)
 	case messageKind:
@@ -79,6 +109,8 @@ func (e *encoder) leaf(s *shape, v reflect.Value) {
 	case complexKind:
 		e.float(real(v.Complex()))
 		e.float(imag(v.Complex()))
+	case locationKind:
+		e.location(locationOf(v))
 	case timeKind:
 		e.time(timeOf(v))
 	case stringKind:
@@ -110,16 +142,16 @@ func (e *encoder) fields(s *shape, v reflect.Value) error {
 	if len(s.fields) == 0 {
 		e.uint(0)
 	}
-	outer, omitted := e.field, e.omitted
+	top := len(e.path)
+	e.path.push(step{})
 	for i := range s.fields {
 		f := &s.fields[i]
-		part := f.of(v)
-		e.field, e.omitted = f.name, omitted || f.optional && part.IsZero()
-		if err := e.value(f.shape, part); err != nil {
-			return within("."+f.name, err)
+		e.path[top].name = f.name
+		if err := e.value(f.shape, f.of(v)); err != nil {
+			return err
 		}
 	}
-	e.field, e.omitted = outer, omitted
+	e.path.pop()
 	return nil
 }
 
@@ -130,10 +162,7 @@ func (e *encoder) reference(s *shape, v reflect.Value) (err error) {
 		e.uint(0)
 		return nil
 	}
-	r := reference{v.Pointer(), 1, s}
-	if s.kind != pointerKind {
-		r.len = v.Len()
-	}
+	r := referenceTo(s, v)
 	shareable := s.shareable && r.len > 0
 	if shareable {
 		switch visit := e.visits.raise(r, begun); {
@@ -142,62 +171,75 @@ func (e *encoder) reference(s *shape, v reflect.Value) (err error) {
 		case visit >= firstDone:
 			e.uint(2*uint64(visit-firstDone) + 1)
 			return nil
+		case e.trials > 0:
+			e.begun = append(e.begun, r)
 		}
 	}
-	e.uint(2 * uint64(r.len+1))
+	n := r.len
 	switch s.kind {
 	case pointerKind:
+		e.count(n)
 		err = e.value(s.elem, v.Elem())
 	case sliceKind:
+		e.count(n)
 		err = e.elements(s, v)
 	default:
-		err = e.entries(s, v)
+		n, err = e.entries(s, v)
 	}
-	if shareable {
+	switch {
+	case shareable && n > 0:
 		e.visits.raise(r, firstDone+e.completed)
 		e.completed++
+	case shareable: // all entries are lost, and the decoder gives an empty map no number
+		e.visits.forget(r)
 	}
 	return err
 }
 
+// count begins a reference with n elements.
+func (e *encoder) count(n int) { e.uint(2 * uint64(n+1)) }
+
 // entries encodes the entries of a map in the order of their encoded keys, so that the encoding of a value is
-// always the same.
-func (e *encoder) entries(s *shape, v reflect.Value) error {
+// always the same. It returns how many it has encoded.
+func (e *encoder) entries(s *shape, v reflect.Value) (int, error) {
 	type key struct{ index, from, to int }
-	entries, keys, start := reflect.MakeSlice(s.entries, v.Len(), v.Len()), make([]key, v.Len()), len(e.buf)
+	entries, keys, start := reflect.MakeSlice(s.entries, v.Len(), v.Len()), make([]key, 0, v.Len()), len(e.buf)
 	for i, iter := 0, v.MapRange(); iter.Next(); i++ {
 		entry, from := entries.Index(i), len(e.buf)
 		entry.Field(0).SetIterKey(iter)
 		entry.Field(1).SetIterValue(iter)
+		e.hasLostKey = false
 		if err := e.value(s.key, entry.Field(0)); err != nil {
-			return err
+			return 0, err
 		}
-		keys[i] = key{i, from - start, len(e.buf) - start}
+		if !e.hasLostKey {
+			keys = append(keys, key{i, from - start, len(e.buf) - start})
+		}
 	}
 	encoded := bytes.Clone(e.buf[start:])
 	e.buf = e.buf[:start]
+	e.count(len(keys))
 	slices.SortFunc(keys, func(a, b key) int { return bytes.Compare(encoded[a.from:a.to], encoded[b.from:b.to]) })
 	for _, k := range keys {
 		e.buf = append(e.buf, encoded[k.from:k.to]...)
-		entry := entries.Index(k.index)
-		if err := e.value(s.elem, entry.Field(1)); err != nil {
-			if s.key.kind == stringKind {
-				err = within("["+strconv.Quote(entry.Field(0).String())+"]", err)
-			}
-			return err
+		if err := e.entry(s, entries.Index(k.index)); err != nil {
+			return 0, err
 		}
 	}
-	return nil
+	return len(keys), nil
 }
 
-func (e *encoder) pair(s *shape, v reflect.Value) error {
-	if e.omitted {
-		e.bytes(nil, true)
-		return nil
+// entry encodes the element of a map's entry.
+func (e *encoder) entry(s *shape, entry reflect.Value) error {
+	if s.key.kind != stringKind {
+		return e.value(s.elem, entry.Field(1))
 	}
-	data, err := s.pair.marshal(v.Addr().Interface())
-	e.bytes(data, false)
-	return err
+	e.path.push(step{entry.Field(0).String(), true})
+	if err := e.value(s.elem, entry.Field(1)); err != nil {
+		return err
+	}
+	e.path.pop()
+	return nil
 }
 
 func (e *encoder) uint(n uint64)   { e.buf = binary.AppendUvarint(e.buf, n) }

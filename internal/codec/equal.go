@@ -8,7 +8,6 @@ import (
 	"math"
 	"reflect"
 	"slices"
-	"time"
 	"unsafe"
 
 	"google.golang.org/protobuf/proto"
@@ -101,10 +100,9 @@ func equalLeaves(s *shape, a, b reflect.Value) bool {
 		return timeOf(a).Round(0).Equal(timeOf(b)) // without the monotonic clock
 	case bytesKind:
 		return a.IsNil() == b.IsNil() && bytes.Equal(a.Bytes(), b.Bytes())
+	case locationKind:
+		return a.IsNil() == b.IsNil() && locationOf(a).String() == locationOf(b).String()
 	case otherKind:
-		if s.t == locationType {
-			return a.Interface().(*time.Location).String() == b.Interface().(*time.Location).String()
-		}
 		return a.UnsafePointer() == b.UnsafePointer()
 	default:
 		return a.Equal(b)
@@ -209,10 +207,13 @@ func digestOf(s *shape, key reflect.Value) (digest uint64) {
 			}
 		}
 	case interfaceKind:
-		if key, ok := arrived(key); ok && !key.IsNil() {
-			return digestOf(shapeOf(key.Elem().Type(), travelling), key.Elem())
+		if key, ok := s.arrived(key); ok && !key.IsNil() {
+			return digestOf(s.shapeWithin(typeIn(key)), copyOf(key.Elem()))
 		}
 	case pairKind:
+		if s.preferred != nil {
+			return digestOf(s.preferred, key)
+		}
 		if data, err := s.pair.marshal(key.Addr().Interface()); err == nil {
 			return maphash.Bytes(digestSeed, data)
 		}
@@ -221,10 +222,10 @@ func digestOf(s *shape, key reflect.Value) (digest uint64) {
 }
 
 func (c *comparer) dynamic(s *shape, a, b reflect.Value) bool {
-	if s.view == travelling && typeIn(a) != typeIn(b) { // one may have travelled as JSON
+	if s.view <= asJSON && typeIn(a) != typeIn(b) { // one may have lost its type
 		var okA, okB bool
-		a, okA = arrived(a)
-		b, okB = arrived(b)
+		a, okA = s.arrived(a)
+		b, okB = s.arrived(b)
 		if !okA || !okB {
 			return false
 		}
@@ -233,7 +234,7 @@ func (c *comparer) dynamic(s *shape, a, b reflect.Value) bool {
 	if t == nil || t != typeIn(b) {
 		return t == typeIn(b)
 	}
-	if elem := shapeOf(t, s.view); !isComposite(a.Elem()) || c.isNew(encounter{elem, boxOf(a), boxOf(b), 1}) {
+	if elem := s.shapeWithin(t); !isComposite(a.Elem()) || c.isNew(encounter{elem, boxOf(a), boxOf(b), 1}) {
 		c.later = append(c.later, comparison{elem, copyOf(a.Elem()), copyOf(b.Elem())})
 	}
 	return true
@@ -247,19 +248,35 @@ func typeIn(v reflect.Value) reflect.Type {
 	return v.Elem().Type()
 }
 
-// arrived returns an interface with the type in which its value arrives. ok is false if the value cannot travel.
-func arrived(v reflect.Value) (_ reflect.Value, ok bool) {
-	if v.IsNil() || shapeOf(typeIn(v), travelling).code != "" {
+// arrived returns an interface with the type in which its value arrives. ok is false if the value cannot be encoded.
+func (s *shape) arrived(v reflect.Value) (_ reflect.Value, ok bool) {
+	if v.IsNil() || typeIn(v) == numberType {
+		return v, true
+	}
+	if _, ok := s.memberOf(typeIn(v)); ok {
 		return v, true
 	}
 	var decoded any
+	if unnamed, ok := withoutName(v.Elem()); ok {
+		decoded = unnamed.Interface()
+		return reflect.ValueOf(&decoded).Elem(), true
+	}
 	data, err := json.Marshal(v.Interface())
-	return reflect.ValueOf(&decoded).Elem(), err == nil && json.Unmarshal(data, &decoded) == nil
+	if err == nil {
+		decoded, err = unmarshalAny(string(data))
+	}
+	return reflect.ValueOf(&decoded).Elem(), err == nil
 }
 
 // pair compares what the marshalers keep of two values. Equal values may have different encodings, such as those of
 // a set. So it compares them decoded: no other goroutine knows these copies, and all their fields can be read.
 func (c *comparer) pair(s *shape, a, b reflect.Value) bool {
+	if s.preferred != nil {
+		return c.value(s.preferred, a, b)
+	}
+	if s.hasPair && !s.locked && (a.IsZero() || b.IsZero()) { // no marshaler sees a zero value
+		return a.IsZero() && b.IsZero() || c.value(s.elem, a, b)
+	}
 	dataA, errA := s.pair.marshal(a.Addr().Interface())
 	dataA = bytes.Clone(dataA) // a marshaler may use its buffer again
 	dataB, errB := s.pair.marshal(b.Addr().Interface())

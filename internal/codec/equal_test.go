@@ -105,7 +105,7 @@ func TestEqualComparesMeaning(t *testing.T) {
 func TestValueEqualsItsDecodedEncoding(t *testing.T) {
 	equalsArrived(t, someEverything())
 	equalsArrived(t, []any{base{1}, &base{2}, (*base)(nil), time.Second, label("a"), time.Now(), map[any]int{label("a"): 1}})
-	equalsArrived(t, viaAll{})
+	equalsArrived(t, viaAll{"a"})
 	equalsArrived(t, setOf(1, 2, 3, 4, 5, 6, 7, 8, 9))
 	equalsArrived(t, map[string]time.Time{"now": time.Now()})
 	equalsArrived(t, &oldMessage{Name: new("a")})

@@ -22,7 +22,7 @@ const (
 const format = "peercache values 1\n"
 
 // fingerprint returns the hash of a text that describes a shape. The names of types are not in that text,
-// except those of types with marshalers and of the well-known messages.
+// except those of types whose marshalers may be called, of listed types, and of the well-known messages.
 func fingerprint(s *shape) uint64 {
 	d := description{shapes: make(map[*shape]int), messages: make(map[protoreflect.FullName]int)}
 	d.WriteString(format)
@@ -39,7 +39,7 @@ type description struct {
 }
 
 func (d *description) shape(s *shape) {
-	if s.shareable && isRepeated(d, d.shapes, s) {
+	if (s.shareable || len(s.members) > 0) && isRepeated(d, d.shapes, s) {
 		return
 	}
 	if s.view >= opaque && s.kind != timeKind && s.kind != messageKind && s.t != rawMessageType && hasMarshaler(s.t) {
@@ -52,7 +52,7 @@ func (d *description) shape(s *shape) {
 		d.message(descriptorOf(s.t))
 		return
 	case pairKind:
-		fmt.Fprint(d, s.pair.marshaler.Method(0).Name, " ", s.pair.unmarshaler.Method(0).Name)
+		d.WriteString(s.pair.name)
 	case bytesKind:
 		d.WriteString("bytes")
 	case arrayKind, byteArrayKind:
@@ -61,10 +61,14 @@ func (d *description) shape(s *shape) {
 		d.WriteString(s.t.Kind().String())
 	}
 	d.WriteString("(")
-	for _, part := range []*shape{s.key, s.elem} {
+	for _, part := range []*shape{s.key, s.elem, s.preferred} {
 		if part != nil {
 			d.shape(part)
 		}
+	}
+	for _, m := range s.members {
+		fmt.Fprintf(d, "%x ", m.code)
+		d.shape(m.shape)
 	}
 	for _, f := range s.fields {
 		if f.described {
@@ -123,10 +127,9 @@ func isRepeated[K comparable](d *description, numbers map[K]int, part K) bool {
 	return false
 }
 
-// hasMarshaler reports whether a type has a half of any pair.
+// hasMarshaler reports whether a type has a half of one of fallbackPairs.
 func hasMarshaler(t reflect.Type) bool {
-	pointer := reflect.PointerTo(t)
-	return slices.ContainsFunc(pairs, func(p *pair) bool { return pointer.Implements(p.marshaler) || pointer.Implements(p.unmarshaler) })
+	return slices.ContainsFunc(fallbackPairs, func(p *pair) bool { return p.marshaler.isOf(t) || p.unmarshaler.isOf(t) })
 }
 
 // A descriptorList is a list of package protoreflect.

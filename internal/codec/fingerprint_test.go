@@ -36,7 +36,8 @@ func TestFingerprintTellsTypesApart(t *testing.T) {
 	type otherBase base
 	seen := map[uint64]int{BytesFingerprint: -1, ForeignFingerprint: -1}
 	for i, f := range []uint64{
-		fingerprintOf[label](t), fingerprintOf[int](t), fingerprintOf[int64](t), fingerprintOf[uint8](t), fingerprintOf[color](t), fingerprintOf[any](t),
+		fingerprintOf[label](t), fingerprintOf[int](t), fingerprintOf[int64](t), fingerprintOf[uint8](t), fingerprintOf[*time.Location](t), fingerprintOf[uuid](t),
+		fingerprintOf[[16]byte](t), fingerprintOf[token](t), fingerprintOf[attributes](t), fingerprintOf[map[string]any](t), fingerprintOf[any](t),
 		fingerprintOf[base](t), fingerprintOf[*base](t), fingerprintOf[[]base](t), fingerprintOf[struct{ Id int }](t), //nolint:revive // not ID
 		fingerprintOf[[2]int](t), fingerprintOf[[3]int](t), fingerprintOf[[2]byte](t), fingerprintOf[[3]byte](t), fingerprintOf[[]byte](t),
 		fingerprintOf[map[int]string](t), fingerprintOf[map[string]int](t), fingerprintOf[map[string]string](t),

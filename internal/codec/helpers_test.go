@@ -1,7 +1,9 @@
 package codec
 
 import (
+	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -38,7 +40,7 @@ func encode[V any](tb testing.TB, v V) (string, error) {
 func encodeAt(tb testing.TB, pointer any) (string, error) {
 	tb.Helper()
 	v := reflect.ValueOf(pointer).Elem()
-	data, err := partOf(tb, v.Type()).Encode(v, limit)
+	data, err := partOf(tb, v.Type()).Encode(v, limit, nil)
 	return string(data), err
 }
 
@@ -127,4 +129,32 @@ func shapeFor[V any](t *testing.T) *shape {
 func fingerprintOf[V any](t *testing.T) uint64 {
 	t.Helper()
 	return partOf(t, reflect.TypeFor[V]()).Fingerprint()
+}
+
+// loses checks the losses of the value that a pointer points to. Each is written as its kind, path and type.
+func loses(t *testing.T, pointer any, want ...string) {
+	t.Helper()
+	v, report := reflect.ValueOf(pointer).Elem(), Report{Compare: true}
+	if _, err := partOf(t, v.Type()).Encode(v, limit, &report); err != nil {
+		t.Errorf("%v: %v", v.Type(), err)
+	}
+	if got := texts(report.Losses); !slices.Equal(got, want) {
+		t.Errorf("%v loses %q, want %q", v.Type(), got, want)
+	}
+}
+
+func texts(losses []Loss) (all []string) {
+	kinds := map[LossKind]string{TypeLost: "type", EntryLost: "entry", Changed: "changed", Equivalent: "equivalent", NotDerived: "underived"}
+	for _, l := range losses {
+		all = append(all, fmt.Sprint(kinds[l.Kind], " ", l.Path, " ", l.Type))
+	}
+	return all
+}
+
+// fails checks that the value that a pointer points to cannot be encoded.
+func fails(t *testing.T, pointer any, want string) {
+	t.Helper()
+	if _, err := encodeAt(t, pointer); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("%T: error %v, want %q", pointer, err, want)
+	}
 }

@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"cmp"
 	"reflect"
 	"unsafe"
 )
@@ -14,19 +15,23 @@ type Size struct {
 // Measure returns the size of a value, which may have any type, cycles, and any depth. Strings that are parts of
 // encoded take no memory of their own.
 //
-// It walks only the fields that travel. Others may be shared with the rest of the program, and change at any time.
-func Measure(v any, encoded string) Size { return measure(v, encoded, travelling) }
+// It walks only the fields that encoding/json would send, and all beneath marshalers. Others may be shared with the rest
+// of the program, and change at any time.
+func Measure(v any, encoded string) Size { return noTypes.measure(v, encoded, asJSON) }
 
 // MeasureOpaque is Measure for a value that another codec encodes. It walks unexported fields too, like those
 // beneath a pair of marshalers.
-func MeasureOpaque(v any, encoded string) Size { return measure(v, encoded, opaque) }
+func MeasureOpaque(v any, encoded string) Size { return noTypes.measure(v, encoded, opaque) }
 
-func measure(v any, encoded string, in view) Size {
+// Measure is [Measure] for a value that this package encodes. It walks the fields that are encoded.
+func (ts *Types) Measure(v any, encoded string) Size { return ts.measure(v, encoded, travelling) }
+
+func (ts *Types) measure(v any, encoded string, in view) Size {
 	if v == nil {
 		return Size{}
 	}
 	w := walk{encoded: encoded}
-	w.boxed(shapeOf(reflect.TypeOf(v), in), reflect.ValueOf(v))
+	w.boxed(ts.shapeOf(reflect.TypeOf(v), in), reflect.ValueOf(v))
 	for len(w.later) > 0 {
 		last := w.later[len(w.later)-1]
 		w.later = w.later[:len(w.later)-1]
@@ -95,7 +100,7 @@ func (w *walk) value(s *shape, v reflect.Value) {
 			w.dynamic(s, v)
 		}
 	case pairKind, messageKind:
-		w.value(s.elem, v)
+		w.value(cmp.Or(s.byParts(), s.elem), v)
 	}
 	w.depth--
 }
@@ -150,7 +155,7 @@ func (w *walk) entries(s *shape, v reflect.Value) {
 
 func (w *walk) dynamic(in *shape, v reflect.Value) {
 	elem := v.Elem()
-	s := shapeOf(elem.Type(), in.view)
+	s := in.shapeWithin(elem.Type())
 	if s.flat || !isComposite(elem) || w.isNew(uintptr(boxOf(v)), 1, s) {
 		w.boxed(s, elem)
 	}

@@ -56,7 +56,7 @@ func isBetterAsStruct(t reflect.Type) (better bool) {
 	}
 	for f := range t.Fields() {
 		switch fate := fateOf(t, f); {
-		case fate == lost, fate == travels && f.Type.Kind() == reflect.Interface:
+		case fate == private, fate == travels && f.Type.Kind() == reflect.Interface:
 			return false
 		case fate == travels && !strings.HasPrefix(f.Name, "XXX_"):
 			better = better || f.Tag.Get("protobuf") == "" || f.Type.Kind() == reflect.Struct && !marshalsItself(t)

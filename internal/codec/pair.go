@@ -4,39 +4,73 @@ import (
 	"bytes"
 	"encoding"
 	"encoding/json"
+	"fmt"
 	"reflect"
 	"runtime"
 	"slices"
 )
 
-// A pair is a marshaler and an unmarshaler, by which the values of a type travel. Both functions take a
-// pointer to the value.
+// A pair is a Marshal and an Unmarshal method of a type, or the two functions of a [Type] that stand for them. Both
+// take a pointer to the value.
 type pair struct {
-	marshaler, unmarshaler reflect.Type // interfaces with one method
+	name                   string // a part of the fingerprint
+	marshaler, unmarshaler method // zero for the functions of a Type
 	marshal                func(p any) ([]byte, error)
 	unmarshal              func(p any, data []byte) error
 }
 
-func newPair[M, U any](marshal func(M) ([]byte, error), unmarshal func(U, []byte) error) *pair {
+// A method is one half of a pair.
+type method struct {
+	name string
+	in   reflect.Type // the interface that has only this method
+
+	// of calls MethodByName with a constant. With a variable, or with Method(i), the linker would keep every exported
+	// method of the user's program: TestLinkerRemovesUnusedMethods.
+	of func(reflect.Type) (reflect.Method, bool)
+}
+
+// The interfaces of encoding/gob. To import that package would add it to every program.
+type (
+	gobEncoder interface{ GobEncode() ([]byte, error) }
+	gobDecoder interface{ GobDecode([]byte) error }
+)
+
+var (
+	marshalsJSON     = methodIn[json.Marshaler]("MarshalJSON", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("MarshalJSON") })
+	unmarshalsJSON   = methodIn[json.Unmarshaler]("UnmarshalJSON", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalJSON") })
+	marshalsText     = methodIn[encoding.TextMarshaler]("MarshalText", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("MarshalText") })
+	unmarshalsText   = methodIn[encoding.TextUnmarshaler]("UnmarshalText", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalText") })
+	marshalsBinary   = methodIn[encoding.BinaryMarshaler]("MarshalBinary", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("MarshalBinary") })
+	unmarshalsBinary = methodIn[encoding.BinaryUnmarshaler]("UnmarshalBinary", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalBinary") })
+	marshalsGob      = methodIn[gobEncoder]("GobEncode", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("GobEncode") })
+	unmarshalsGob    = methodIn[gobDecoder]("GobDecode", func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("GobDecode") })
+
+	binaryPair     = newPair(marshalsBinary, unmarshalsBinary, encoding.BinaryMarshaler.MarshalBinary, encoding.BinaryUnmarshaler.UnmarshalBinary)
+	gobPair        = newPair(marshalsGob, unmarshalsGob, gobEncoder.GobEncode, gobDecoder.GobDecode)
+	textPair       = newPair(marshalsText, unmarshalsText, encoding.TextMarshaler.MarshalText, encoding.TextUnmarshaler.UnmarshalText)
+	jsonPair       = newPair(marshalsJSON, unmarshalsJSON, marshalJSON, json.Unmarshaler.UnmarshalJSON)
+	jsonToTextPair = newPair(marshalsJSON, unmarshalsText, marshalJSON, unmarshalQuotedText)
+	textToJSONPair = newPair(marshalsText, unmarshalsJSON, marshalQuotedText, json.Unmarshaler.UnmarshalJSON)
+
+	// bestPairs is in the order of preference. Formats for people come last, because they lose most.
+	bestPairs = []*pair{binaryPair, gobPair, textPair, jsonPair, jsonToTextPair, textToJSONPair}
+
+	// fallbackPairs is in the order of encoding/json, which is what the authors of a type have tested. The order
+	// is a part of the format.
+	fallbackPairs = []*pair{jsonPair, textPair, jsonToTextPair, textToJSONPair, binaryPair}
+)
+
+func methodIn[I any](name string, of func(reflect.Type) (reflect.Method, bool)) method {
+	return method{name, reflect.TypeFor[I](), of}
+}
+
+func newPair[M, U any](marshaler, unmarshaler method, marshal func(M) ([]byte, error), unmarshal func(U, []byte) error) *pair {
 	return &pair{
-		marshaler: reflect.TypeFor[M](), unmarshaler: reflect.TypeFor[U](),
+		name: marshaler.name + " " + unmarshaler.name, marshaler: marshaler, unmarshaler: unmarshaler,
 		marshal:   func(p any) ([]byte, error) { return marshal(p.(M)) },
 		unmarshal: func(p any, data []byte) error { return unmarshal(p.(U), data) },
 	}
 }
-
-var (
-	textPair = newPair(encoding.TextMarshaler.MarshalText, encoding.TextUnmarshaler.UnmarshalText)
-
-	// pairs is in the order of preference.
-	pairs = []*pair{
-		newPair(marshalJSON, json.Unmarshaler.UnmarshalJSON),
-		textPair,
-		newPair(marshalJSON, unmarshalQuotedText),
-		newPair(marshalQuotedText, json.Unmarshaler.UnmarshalJSON),
-		newPair(encoding.BinaryMarshaler.MarshalBinary, encoding.BinaryUnmarshaler.UnmarshalBinary),
-	}
-)
 
 // marshalJSON drops white space, as encoding/json does: unmarshalers rely on that.
 func marshalJSON(m json.Marshaler) ([]byte, error) {
@@ -65,43 +99,92 @@ func unmarshalQuotedText(u encoding.TextUnmarshaler, data []byte) error {
 	return u.UnmarshalText([]byte(*text))
 }
 
-// pairOf returns the pair by which a type travels, or nil. A pointer has none: its element has.
-func pairOf(t reflect.Type) *pair {
-	for _, p := range pairs {
-		if !p.isOf(t) {
-			continue
+// roundTrip marshals an addressable value, and returns the bytes and the value that they become. So no process gets
+// bytes that even their sender cannot read.
+func (p *pair) roundTrip(v reflect.Value) (data []byte, arrived reflect.Value, err error) {
+	if data, err = p.marshal(v.Addr().Interface()); err != nil {
+		return nil, arrived, err
+	}
+	data, arrived = bytes.Clone(data), reflect.New(v.Type()) // a marshaler may use its buffer again
+	own := append([]byte{}, data...)                         // and an unmarshaler may write into its input
+	if err := recovered(func() error { return p.unmarshal(arrived.Interface(), own) }); err != nil {
+		return nil, arrived, fmt.Errorf("%v cannot unmarshal what it has marshaled (%s): %w; "+
+			"fix: correct the value, or give the type other functions with TypeAs in Options.Types", v.Type(), p.name, err)
+	}
+	return data, arrived.Elem(), nil
+}
+
+// recovering returns a pair whose marshaler returns an error where that of p panics, as those that use encoding/gob
+// do for a nil pointer.
+func (p *pair) recovering() *pair {
+	safe := *p
+	safe.marshal = func(v any) (data []byte, err error) {
+		err = recovered(func() (err error) {
+			data, err = p.marshal(v)
+			return err
+		})
+		return data, err
+	}
+	return &safe
+}
+
+// recovered returns the error of the user's code, or an error for its panic.
+func recovered(f func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v", p)
 		}
-		marshal, unmarshal := p.methods()
-		marshaler, ok1 := declarer(t, marshal)
-		unmarshaler, ok2 := declarer(t, unmarshal)
-		if !ok1 || !ok2 {
-			continue
+	}()
+	return f()
+}
+
+// bestPairOf returns the first of bestPairs that a type has, and not only by embedding. It returns nil if there is none.
+func bestPairOf(t reflect.Type) *pair {
+	for _, p := range bestPairs {
+		if covers, isEmbedded := p.covers(t); covers && !isEmbedded {
+			return p
 		}
-		// An embedded type with the whole pair travels as a field. So a nil pointer stays nil, and a time keeps
-		// its zone.
-		if marshaler != t && p.isOf(marshaler) || unmarshaler != t && p.isOf(unmarshaler) {
-			return nil
-		}
-		return p
 	}
 	return nil
 }
 
-func (p *pair) isOf(t reflect.Type) bool {
-	pointer := reflect.PointerTo(t)
-	return pointer.Implements(p.marshaler) && pointer.Implements(p.unmarshaler)
+// fallbackPairOf returns the first of fallbackPairs that a type has, or nil. A pointer has none: its element has.
+func fallbackPairOf(t reflect.Type) *pair {
+	for _, p := range fallbackPairs {
+		switch covers, isEmbedded := p.covers(t); {
+		case isEmbedded:
+			return nil // the embedded type is encoded as a field. So a nil pointer stays nil, and a time keeps its zone.
+		case covers:
+			return p
+		}
+	}
+	return nil
 }
 
-func (p *pair) methods() (marshal, unmarshal string) {
-	return p.marshaler.Method(0).Name, p.unmarshaler.Method(0).Name
+// covers reports whether a type has both methods, and these know all its fields. isEmbedded says that they belong to
+// an embedded type.
+func (p *pair) covers(t reflect.Type) (covers, isEmbedded bool) {
+	if !p.isOf(t) {
+		return false, false
+	}
+	marshaler, ok1 := p.marshaler.declarer(t)
+	unmarshaler, ok2 := p.unmarshaler.declarer(t)
+	if !ok1 || !ok2 {
+		return false, false
+	}
+	return true, marshaler != t && p.isOf(marshaler) || unmarshaler != t && p.isOf(unmarshaler)
 }
 
-// declarer returns the type that declares a method of t: t itself, or an embedded type at any depth. ok is
+func (p *pair) isOf(t reflect.Type) bool { return p.marshaler.isOf(t) && p.unmarshaler.isOf(t) }
+
+func (m method) isOf(t reflect.Type) bool { return reflect.PointerTo(t).Implements(m.in) }
+
+// declarer returns the type that declares the method of t: t itself, or an embedded type at any depth. ok is
 // false if there are other fields beside that type, which the method does not know.
-func declarer(t reflect.Type, method string) (_ reflect.Type, ok bool) {
-	for seen := make(map[reflect.Type]bool); isPromoted(t, method); {
+func (m method) declarer(t reflect.Type) (_ reflect.Type, ok bool) {
+	for seen := make(map[reflect.Type]bool); m.isPromotedTo(t); {
 		fields := slices.DeleteFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool {
-			return !promotes(f, method) && (isSkipped(t, f) || f.Tag.Get("json") == "-")
+			return !m.isPromotedFrom(f) && (isSkipped(t, f) || f.Tag.Get("json") == "-")
 		})
 		if len(fields) != 1 || seen[t] {
 			return nil, false
@@ -112,14 +195,14 @@ func declarer(t reflect.Type, method string) (_ reflect.Type, ok bool) {
 	return t, true
 }
 
-// isPromoted reports whether the method of a type is that of an embedded type. Reflection does not tell such
+// isPromotedTo reports whether the method of a type is that of an embedded type. Reflection does not tell such
 // methods from others, but the compiler has written them.
-func isPromoted(t reflect.Type, method string) bool {
-	m, ok := methodOf(t, method)
-	if !ok || !embeds(t, func(f reflect.StructField) bool { return promotes(f, method) }) {
+func (m method) isPromotedTo(t reflect.Type) bool {
+	found, ok := m.find(t)
+	if !ok || !embeds(t, m.isPromotedFrom) {
 		return false
 	}
-	f := runtime.FuncForPC(m.Func.Pointer())
+	f := runtime.FuncForPC(found.Func.Pointer())
 	if f == nil {
 		return false
 	}
@@ -127,29 +210,21 @@ func isPromoted(t reflect.Type, method string) bool {
 	return file == "<autogenerated>"
 }
 
-// promotes reports whether a field is embedded and has a method.
-func promotes(f reflect.StructField, method string) bool {
-	_, ok := methodOf(f.Type, method)
+// isPromotedFrom reports whether a field is embedded and has the method.
+func (m method) isPromotedFrom(f reflect.StructField) bool {
+	_, ok := m.find(f.Type)
 	return ok && f.Anonymous
 }
 
-// methodOf returns the method of a type, or else that of a pointer to it.
-func methodOf(t reflect.Type, name string) (reflect.Method, bool) {
-	if m, ok := t.MethodByName(name); ok {
-		return m, true
+// find returns the method of a type, or else that of a pointer to it.
+func (m method) find(t reflect.Type) (reflect.Method, bool) {
+	if found, ok := m.of(t); ok {
+		return found, true
 	}
-	return reflect.PointerTo(t).MethodByName(name)
+	return m.of(reflect.PointerTo(t))
 }
 
 // embeds reports whether a type is a struct with an embedded field that matches.
 func embeds(t reflect.Type, matches func(reflect.StructField) bool) bool {
-	if t.Kind() != reflect.Struct {
-		return false
-	}
-	for f := range t.Fields() {
-		if f.Anonymous && matches(f) {
-			return true
-		}
-	}
-	return false
+	return hasField(t, func(f reflect.StructField) bool { return f.Anonymous && matches(f) })
 }

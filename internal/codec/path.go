@@ -1,54 +1,44 @@
 package codec
 
 import (
-	"errors"
-	"reflect"
-	"slices"
+	"fmt"
 	"strings"
 )
 
-// A pathError says where in a value the encoder has failed.
-type pathError struct {
-	steps []string // from the inside out
-	err   error
+// A path leads from a value to one of its parts. Elements of slices and targets of pointers are no steps.
+type path []step
+
+// A step is a field of a struct, or an entry of a map whose keys are strings.
+type step struct {
+	name  string
+	isKey bool
 }
 
-// maxSteps keeps the error of a long list short (arbitrary).
+// maxSteps keeps the path in a long list short (arbitrary).
 const maxSteps = 12
 
-// within adds a step to the path of an error, such as ".Next".
-func within(step string, err error) error {
-	e := pathOf(err)
-	switch {
-	case len(e.steps) < maxSteps:
-		e.steps = append(e.steps, step)
-	case len(e.steps) == maxSteps:
-		e.steps = append(e.steps, "…")
+// format returns the path as Go would write it, beginning with the name of the whole value.
+func (p path) format(root string, withKeys bool) string {
+	var b strings.Builder
+	b.WriteString(root)
+	if len(p) > maxSteps {
+		b.WriteString("…")
+		p = p[len(p)-maxSteps:]
 	}
-	return e
-}
-
-// rooted completes the path of an error with the type of the whole value.
-func rooted(err error, t reflect.Type) error {
-	if errors.Is(err, ErrTooLarge) { // no part is to blame
-		return ErrTooLarge
+	for _, s := range p {
+		switch {
+		case !s.isKey:
+			b.WriteString("." + s.name)
+		case withKeys:
+			fmt.Fprintf(&b, "[%.24q]", s.name) // too short to be a whole token (arbitrary)
+		}
 	}
-	e := pathOf(err)
-	e.steps = append(e.steps, nameOf(t))
-	return e
+	return b.String()
 }
 
-func pathOf(err error) *pathError {
-	if e, ok := err.(*pathError); ok { //nolint:errorlint // the error of a marshaler may wrap that of another value
-		return e
-	}
-	return &pathError{err: err}
-}
+func (p *path) push(s step) { *p = append(*p, s) }
 
-func (e *pathError) Error() string {
-	steps := slices.Clone(e.steps)
-	slices.Reverse(steps)
-	return strings.Join(steps, "") + ": " + e.err.Error()
+func (p *path) pop() {
+	(*p)[len(*p)-1] = step{} // a pooled encoder must not keep a key alive
+	*p = (*p)[:len(*p)-1]
 }
-
-func (e *pathError) Unwrap() error { return e.err }

@@ -24,6 +24,8 @@ var (
 	}, keyTypes...)
 	namedTypes = []reflect.Type{
 		reflect.TypeFor[label](), reflect.TypeFor[diamond](), reflect.TypeFor[netip.Addr](), reflect.TypeFor[*big.Int](), rawMessageType,
+		reflect.TypeFor[color](), reflect.TypeFor[uuid](), reflect.TypeFor[attributes](), reflect.TypeFor[account](), reflect.TypeFor[day](),
+		reflect.TypeFor[token](), reflect.TypeFor[category](), locationType,
 	}
 )
 
@@ -82,6 +84,10 @@ func (f filler) fill(v reflect.Value, depth int) {
 	switch p := v.Addr().Interface().(type) {
 	case *time.Time:
 		*p = time.Unix(n/2, int64(uint64(n)%1e9)).UTC()
+	case *day:
+		*p = day(time.Unix(n/2, 0).UTC())
+	case **time.Location:
+		*p = []*time.Location{time.UTC, time.Local}[n&1]
 	case *netip.Addr:
 		*p = netip.AddrFrom4([4]byte{byte(n)})
 	case **big.Int:
@@ -111,7 +117,7 @@ func (f filler) fillKind(v reflect.Value, n int64, length, depth int) {
 		v.Set(f.draw(t.Elem(), depth-1).Addr())
 	case t.Kind() == reflect.Struct:
 		for _, field := range v.Fields() {
-			field.Set(f.draw(field.Type(), depth))
+			reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Set(f.draw(field.Type(), depth))
 		}
 	case t.Kind() == reflect.Map:
 		v.Set(reflect.MakeMap(t))
@@ -130,9 +136,12 @@ func (f filler) fillKind(v reflect.Value, n int64, length, depth int) {
 
 // send returns the encoding of a value, decoded as another type.
 func send(t *rapid.T, v reflect.Value, as reflect.Type) reflect.Value {
-	e := encoder{limit: limit}
+	e := encoder{limit: limit, compares: true}
 	if err := e.value(shapeOf(v.Type(), travelling), v); err != nil {
 		t.Fatalf("%v: %v", v.Type(), err)
+	}
+	if len(e.losses) > 0 {
+		t.Fatalf("%#v: the encoder reports %+v", v, e.losses)
 	}
 	got, d := reflect.New(as).Elem(), decoder{data: string(e.buf), unclaimed: len(e.buf)}
 	if d.value(shapeOf(as, travelling), got); d.err != nil || d.data != "" {
@@ -273,7 +282,7 @@ func FuzzDecode(f *testing.F) {
 		if size := Measure(&v, data); size.Heap > int64(1000+200*len(data)) {
 			t.Errorf("%d bytes became %d", len(data), size.Heap)
 		}
-		encoded, err := c.Encode(v, limit, func(string, reflect.Type) {})
+		encoded, err := c.Encode(v, limit, nil)
 		if err == nil {
 			err = c.Decode(encoded, &again)
 		}

@@ -28,8 +28,36 @@ type zone struct {
 }
 
 func timeOf(v reflect.Value) time.Time {
-	t, _ := reflect.TypeAssert[time.Time](v)
+	t, ok := reflect.TypeAssert[time.Time](v)
+	if !ok {
+		t, _ = reflect.TypeAssert[time.Time](v.Convert(timeType))
+	}
 	return t
+}
+
+// A *time.Location is encoded as 0 for nil, or as 1 and this instant in its zone. A machine that lacks the zone uses
+// the offset of that instant: the beginning of 2026 (arbitrary).
+const locationInstant = 1767225600
+
+func (e *encoder) location(l *time.Location) {
+	if l == nil {
+		e.uint(0)
+		return
+	}
+	e.uint(1)
+	e.time(time.Unix(locationInstant, 0).In(l))
+}
+
+func (d *decoder) location() *time.Location {
+	if d.uint() == 0 {
+		return nil
+	}
+	return d.time().Location()
+}
+
+func locationOf(v reflect.Value) *time.Location {
+	l, _ := reflect.TypeAssert[*time.Location](v)
+	return l
 }
 
 func (e *encoder) time(t time.Time) {

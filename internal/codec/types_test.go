@@ -94,6 +94,7 @@ func (c *color) UnmarshalText(text []byte) error {
 // The halves of pairs. An unmarshaler notes its name and what it got.
 type (
 	viaAll        struct{ got string }
+	viaGob        struct{ got string }
 	viaText       struct{ got string }
 	viaBinary     struct{ got string }
 	viaJSONToText struct{ got string }
@@ -113,9 +114,12 @@ func (v *viaAll) UnmarshalText(b []byte) error        { return note(&v.got, "Tex
 func (v *viaAll) UnmarshalBinary(b []byte) error      { return note(&v.got, "Binary", b) }
 func (viaText) MarshalJSON() ([]byte, error)          { return []byte("1"), nil }
 func (viaText) MarshalText() ([]byte, error)          { return []byte("text"), nil }
-func (viaText) MarshalBinary() ([]byte, error)        { return []byte("binary"), nil }
 func (v *viaText) UnmarshalText(b []byte) error       { return note(&v.got, "Text", b) }
-func (v *viaText) UnmarshalBinary(b []byte) error     { return note(&v.got, "Binary", b) }
+func (v *viaText) UnmarshalJSON(b []byte) error       { return note(&v.got, "JSON", b) }
+func (viaGob) MarshalText() ([]byte, error)           { return []byte("text"), nil }
+func (viaGob) GobEncode() ([]byte, error)             { return []byte("gob"), nil }
+func (v *viaGob) UnmarshalText(b []byte) error        { return note(&v.got, "Text", b) }
+func (v *viaGob) GobDecode(b []byte) error            { return note(&v.got, "Gob", b) }
 func (viaBinary) MarshalJSON() ([]byte, error)        { return []byte("1"), nil }
 func (viaBinary) MarshalBinary() ([]byte, error)      { return nil, nil }
 func (v *viaBinary) UnmarshalBinary(b []byte) error   { return note(&v.got, "Binary", b) }
@@ -150,7 +154,7 @@ type (
 	}
 	endpoint struct {
 		netip.Addr
-		port int //nolint:unused // it is there to be lost
+		port int
 	}
 	completed struct{ halfOwn }
 )

@@ -1,11 +1,21 @@
 package codec
 
+import "reflect"
+
 // A reference identifies a pointer, slice or map within one value. Its address stays valid, because the value
 // keeps it alive and on the heap.
 type reference struct {
 	address uintptr
 	len     int
 	shape   *shape
+}
+
+// referenceTo returns the reference of a pointer, slice or map that is not nil.
+func referenceTo(s *shape, v reflect.Value) reference {
+	if s.kind == pointerKind {
+		return reference{v.Pointer(), 1, s}
+	}
+	return reference{v.Pointer(), v.Len(), s}
 }
 
 // visits holds a number for each reference that a walk has met, and 0 for all others. Most values have few
@@ -37,4 +47,14 @@ func (vs *visits) raise(r reference, n int64) (previous int64) {
 		vs.more[r] = n
 	}
 	return previous
+}
+
+// forget sets the number of a reference to 0.
+func (vs *visits) forget(r reference) {
+	for i := range vs.n {
+		if vs.first[i] == r {
+			vs.numbers[i] = 0
+		}
+	}
+	delete(vs.more, r)
 }

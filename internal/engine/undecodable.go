@@ -6,9 +6,12 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// Another process may have serialized a value in a way that this one cannot decode. Only a Codec of the user's can cause that,
-// because values of different types are kept apart. Such a key is then loaded here. Other processes are not asked again, because
-// they have the same bytes.
+// Another process may have serialized a value in a way that this one cannot decode. Values of different types are kept apart,
+// so the cause is a Codec or a Marshal method that differs between the processes. Such a key is then loaded here. Other processes are
+// not asked again, because they have the same bytes.
+//
+// That load does not end with undecodable bytes again: after a failure to decode, Config.Load decodes what it has encoded, and
+// returns an error if it cannot.
 
 // maxReloads is how often that is tried. The first load may be one that ends with an entry from a previous owner's memory.
 const maxReloads = 2
@@ -33,7 +36,8 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 		return nil
 	}
 	if m.codecWarnings.Allow() {
-		m.cluster.Logger().Warn("peercache: cannot decode a peer's value: use the same codec on all nodes, or a new cache name",
+		m.cluster.Logger().Warn("peercache: cannot decode a peer's value, and loads the key here: "+
+			"if a deploy has changed the Codec or a Marshal method, give the cache a new name",
 			"cache", m.cfg.Name, "err", cause)
 	}
 	results, calls := make(map[string]store.Result, len(keys)), make(map[string]*store.Call)

@@ -1,0 +1,145 @@
+package codec
+
+import (
+	"cmp"
+	"errors"
+	"reflect"
+)
+
+// A type with marshalers has several encodings. They are, from the most exact to the least:
+//
+//  1. its parts, as if it had no methods, provided that all parts are exported and can be encoded
+//  2. the first of bestPairs
+//  3. the first of fallbackPairs
+//
+// A shape prefers 1 or else 2, and keeps 3 for the values that this encoding fails. Examples are a tree whose
+// UnmarshalJSON restores the pointers to the parents, and a struct whose UnmarshalJSON knows the type in its interface.
+
+func hasPair(t reflect.Type) bool { return fallbackPairOf(t) != nil || bestPairOf(t) != nil }
+
+// A choice is the shape of a type with marshalers, and the shape that the type would have without them.
+type choice struct{ shape, parts *shape }
+
+// withMarshalers begins the shape of a type that has a pair.
+func (p *planner) withMarshalers(s *shape) {
+	t, fallback := s.t, fallbackPairOf(s.t)
+	isBytes := (t.Kind() == reflect.Slice || t.Kind() == reflect.Array) && p.isByte(t.Elem(), s.view)
+	switch {
+	case isBytes && t.Kind() == reflect.Array && t.Len() == 16 && fallback != nil:
+		// A UUID. Its text is exact, and most structs have one, whose fingerprints should survive upgrades.
+		p.withPair(s, fallback)
+	case isBytes, isScalar(t):
+		p.byKind(s)
+	default:
+		p.withPair(s, cmp.Or(fallback, bestPairOf(t)))
+		parts := p.newShape(t, s.view)
+		p.byKind(parts)
+		p.choices = append(p.choices, choice{s, parts})
+	}
+}
+
+// choose completes that shape.
+func (p *planner) choose(c choice) {
+	s, t := c.shape, c.shape.t
+	found := checkOwnParts(c.parts)
+	usable := found.err == nil && (s.view != asKey || p.hasKeyParts(t, true))
+	switch best := bestPairOf(t); {
+	case fallbackPairOf(t) == nil: // as with gob methods alone. They are used only where the parts do not suffice
+		if usable && !hasField(t, func(f reflect.StructField) bool { return fateOf(t, f) == private }) {
+			*s = *c.parts
+			s.hasPair = true
+		}
+	case usable && len(found.dropped) == 0 && !s.locked && !hasUnexportedData(t):
+		s.preferred = c.parts
+	case best != nil && best != s.pair:
+		s.preferred = p.withPair(p.newShape(t, s.view), best.recovering())
+	}
+}
+
+// The first byte of a value whose shape has a preferred one.
+const (
+	byPreferred = iota
+	byFallback
+)
+
+func (e *encoder) pair(s *shape, v reflect.Value) error {
+	if s.preferred != nil {
+		return e.preferred(s, v)
+	}
+	if !s.locked && v.IsZero() { // many marshalers fail for it, or write what their unmarshalers refuse
+		e.bytes(nil, true)
+		return nil
+	}
+	data, arrived, err := s.pair.roundTrip(v)
+	switch {
+	case err != nil && v.IsZero():
+		e.bytes(nil, true)
+		return nil
+	case err != nil:
+		return err
+	case (e.compares || e.trials > 0) && !isBuiltIn(s.pair):
+		e.compare(v, arrived)
+	}
+	e.bytes(data, false)
+	return nil
+}
+
+// preferred tries the preferred encoding of a value. It uses the fallback if that encoding fails, or if it changes the
+// value and the fallback does not.
+func (e *encoder) preferred(s *shape, v reflect.Value) error {
+	before := e.mark()
+	e.uint(byPreferred)
+	e.trials++
+	err := e.value(s.preferred, v)
+	e.trials--
+	switch {
+	case err == nil && e.changes == before.changes, errors.Is(err, ErrTooLarge):
+		return err
+	case e.trials > 0 && (errors.Is(err, errCycle) || errors.Is(err, errTooDeep)):
+		return err // only the marshalers of the outermost value know the whole cycle
+	}
+	data, arrived, fallbackErr := s.pair.recovering().roundTrip(v)
+	if fallbackErr != nil || err == nil && differ(v, arrived) {
+		return err
+	}
+	e.rewind(before)
+	e.compare(v, arrived)
+	e.uint(byFallback)
+	e.bytes(data, false)
+	return nil
+}
+
+// A mark is the state of an encoder, to which it can return.
+type mark struct {
+	size, depth, steps, begun, losses, changes int
+	completed                                  int64
+	hasLostKey                                 bool
+}
+
+func (e *encoder) mark() mark {
+	return mark{len(e.buf), e.depth, len(e.path), len(e.begun), len(e.losses), e.changes, e.completed, e.hasLostKey}
+}
+
+func (e *encoder) rewind(to mark) {
+	for _, r := range e.begun[to.begun:] {
+		e.visits.forget(r)
+	}
+	e.buf, e.begun, e.path, e.losses = e.buf[:to.size], e.begun[:to.begun], e.path[:to.steps], e.losses[:to.losses]
+	e.depth, e.changes, e.completed, e.hasLostKey = to.depth, to.changes, to.completed, to.hasLostKey
+}
+
+func (d *decoder) pair(s *shape, v reflect.Value) {
+	if s.preferred != nil {
+		switch d.uint() {
+		case byPreferred:
+			d.value(s.preferred, v)
+			return
+		case byFallback:
+		default:
+			d.fail(errMalformed)
+		}
+	}
+	if data := d.bytes(); data != nil {
+		d.fail(s.pair.unmarshal(v.Addr().Interface(), data))
+	}
+}

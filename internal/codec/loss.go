@@ -1,0 +1,57 @@
+package codec
+
+import (
+	"reflect"
+	"slices"
+)
+
+// A Loss is a part of a value that does not arrive as it was.
+type Loss struct {
+	Kind  LossKind
+	Path  string       // such as Order.Meta["id"]
+	Field string       // Path without the keys of maps, which is equal for many values
+	Type  reflect.Type // of the value in an interface, or of the nearest value with marshalers
+}
+
+// A LossKind says what happens to the part.
+type LossKind uint8
+
+// The kinds of losses. The first two are always found, and the others by a comparison.
+const (
+	TypeLost   LossKind = iota // a value in an interface arrives with another type
+	EntryLost                  // an entry of a map is left out, because the type of its key is lost
+	Changed                    // marshalers, or a codec of the user's, change it
+	Equivalent                 // the same, but the Equal or Cmp method of its type finds no difference
+	NotDerived                 // it is not encoded, and UnmarshalJSON does not restore it
+)
+
+// A Report asks Encode for the losses of a value.
+type Report struct {
+	Compare bool   // also find those that need a comparison with the decoded value
+	Losses  []Loss // the result
+}
+
+// maxLosses bounds the losses of one value (arbitrary).
+const maxLosses = 32
+
+// An audit collects the losses of one value, while it is encoded or compared.
+type audit struct {
+	root    string // the name of the whole value
+	path    path   // to the current part
+	losses  []Loss // without repetitions
+	changes int    // counts all losses that are not Equivalent
+}
+
+// note adds a loss of the current part.
+func (a *audit) note(kind LossKind, t reflect.Type) {
+	if kind != Equivalent {
+		a.changes++
+	}
+	if len(a.losses) == maxLosses {
+		return
+	}
+	field := a.path.format(a.root, false)
+	if !slices.ContainsFunc(a.losses, func(l Loss) bool { return l.Kind == kind && l.Field == field && l.Type == t }) {
+		a.losses = append(a.losses, Loss{kind, a.path.format(a.root, true), field, t})
+	}
+}

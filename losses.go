@@ -1,0 +1,124 @@
+package peercache
+
+import (
+	"context"
+	"log/slog"
+	"reflect"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/peercache/peercache/internal/codec"
+)
+
+const (
+	// Most types that change do so in every value, and the first loads show it. The sample finds the changes that
+	// depend on the value, at a hundredth of the cost (both arbitrary).
+	firstCompared = 32
+	comparedEvery = 100
+
+	// maxLogged bounds the lines of one cache, and the memory that keeps them from being repeated (arbitrary).
+	maxLogged = 256
+)
+
+// A lossLog tells a node's log which parts of a cache's values or errors do not arrive as they were. It logs each part
+// once, and never its content.
+type lossLog struct {
+	logger      *slog.Logger
+	cache       string
+	comparesAll bool
+	serialized  atomic.Uint64 // values so far
+
+	mu     sync.Mutex // guards the field below
+	logged map[loggedLoss]bool
+}
+
+type loggedLoss struct {
+	kind  codec.LossKind
+	field string
+	t     reflect.Type
+}
+
+// An exactingHandler is the log handler of package cachetest, whose nodes compare every value. The request comes with
+// the handler, because that reaches all caches of a node without an option that only tests would use.
+type exactingHandler interface{ ComparesEveryValue() }
+
+func newLossLog(cache string, n *Node) *lossLog {
+	_, comparesAll := n.opts.Logger.Handler().(exactingHandler)
+	return &lossLog{logger: n.logger, cache: cache, comparesAll: comparesAll, logged: make(map[loggedLoss]bool)}
+}
+
+// leftOut logs the fields of a type that no value keeps.
+func (l *lossLog) leftOut(fields []string) {
+	if len(fields) > 0 {
+		l.logger.Warn("peercache: a value's fields arrive as zero, because they are tagged `json:\"-\"` and are not plain data, "+
+			"or are a sync.Map: give their struct functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
+			"cache", l.cache, "fields", strings.Join(fields, " "))
+	}
+}
+
+// shouldCompare counts a value, and reports whether to compare it with its decoded copy.
+func (l *lossLog) shouldCompare() bool {
+	n := l.serialized.Add(1)
+	return l.comparesAll || n <= firstCompared || n%comparedEvery == 0
+}
+
+// add logs those losses of one value that are new, with one line for each kind and type. changed is the message for
+// the kind codec.Changed, whose fix depends on the codec.
+func (l *lossLog) add(losses []codec.Loss, changed string) {
+	for losses = l.keepNew(losses); len(losses) > 0; {
+		first, paths, rest := losses[0], []string(nil), losses[:0]
+		for _, loss := range losses {
+			if loss.Kind == first.Kind && loss.Type == first.Type {
+				paths = append(paths, loss.Path)
+			} else {
+				rest = append(rest, loss)
+			}
+		}
+		level, message := slog.LevelWarn, lossMessages[first.Kind]
+		switch first.Kind {
+		case codec.Changed:
+			message = changed
+		case codec.Equivalent:
+			level = slog.LevelInfo
+		}
+		l.logger.Log(context.Background(), level, message, "cache", l.cache, "field", strings.Join(paths, " "), "type", first.Type.String())
+		losses = rest
+	}
+}
+
+// keepNew returns the losses that are not logged yet, and notes them as logged.
+func (l *lossLog) keepNew(losses []codec.Loss) (unseen []codec.Loss) {
+	if len(losses) == 0 {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, loss := range losses {
+		key := loggedLoss{loss.Kind, loss.Field, loss.Type}
+		if loss.Kind != codec.Changed && loss.Kind != codec.NotDerived {
+			key.field = "" // the fix is the same wherever the type stands
+		}
+		if !l.logged[key] && len(l.logged) < maxLogged {
+			l.logged[key] = true
+			unseen = append(unseen, loss)
+		}
+	}
+	return unseen
+}
+
+const (
+	changedByMarshalers = "peercache: a value is changed by the functions that marshal it: " +
+		"give the type exact ones with TypeAs in Options.Types, or, if it is yours, tag the field `peercache:\"-\"` to accept that"
+	changedByJSON = "peercache: a value is changed by encoding/json: " +
+		"remove Options.Codec to use the default serialization, or, if the type is yours, tag the field `peercache:\"-\"` to accept that"
+)
+
+var lossMessages = map[codec.LossKind]string{
+	codec.TypeLost:  "peercache: a value in an interface loses its type: list the type with TypeOf in Options.Types",
+	codec.EntryLost: "peercache: a value loses the entries of a map whose keys have this type: list the type with TypeOf in Options.Types, or give the struct around the map functions with TypeAs",
+	codec.NotDerived: "peercache: a value's field arrives as zero, because it is tagged `json:\"-\"` and UnmarshalJSON does not restore it: " +
+		"give the type functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
+	codec.Equivalent: "peercache: a value arrives with other unexported fields, but is equal by its own Equal or Cmp method: " +
+		"if that is not enough, give the type functions with TypeAs in Options.Types",
+}

@@ -1,0 +1,59 @@
+package peercache
+
+import (
+	"fmt"
+	"reflect"
+
+	"github.com/peercache/peercache/internal/codec"
+)
+
+// A Type is an element of [Options].Types, which tells the default serialization about a type that it cannot handle
+// by itself. Create one with [TypeOf] or [TypeAs].
+type Type struct{ listed codec.Type }
+
+// TypeOf says that values of type T may be in an interface, and should keep their type there:
+//
+//	opts := &peercache.Options{Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeOf[*Polygon]()}}
+//
+// That works for an any, and for an interface with methods, which New otherwise rejects. T must be exactly the type in
+// the interface: Circle, *Circle and []Circle are three types. Its values are serialized by the usual rules. New
+// panics if that is impossible, or if T is itself an interface.
+//
+// Processes identify T by its package and name.
+func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
+
+// TypeAs serializes all values of type T with two functions, and leaves the rest of the cache's value to the default
+// serialization. Use it for a type of another package that New rejects, or that the log says is changed:
+//
+//	peercache.TypeAs(
+//		func(u currency.Unit) ([]byte, error) { return []byte(u.String()), nil },
+//		func(b []byte) (currency.Unit, error) { return currency.ParseISO(string(b)) },
+//	)
+//
+// The functions replace T's own Marshal methods, and serve T wherever it stands: as the whole value, in a field,
+// behind a pointer, in a map, in an interface, or in an error of [Options].Errors. They cannot reach a T inside a type
+// that is serialized by its own Marshal methods, or in a field that a tag leaves out. If T is an interface, they serve
+// the places that are declared with that interface.
+//
+// Both functions are called concurrently. The zero value of T, such as a nil pointer, is sent without them. unmarshal
+// may keep its argument. The cache cannot detect that a deploy changes the format that they use, so give it a new
+// name then. TypeAs panics if a function is nil.
+func TypeAs[T any](marshal func(T) ([]byte, error), unmarshal func([]byte) (T, error)) Type {
+	if marshal == nil || unmarshal == nil {
+		panic(fmt.Sprintf("peercache: TypeAs[%v] needs both functions", reflect.TypeFor[T]()))
+	}
+	return Type{codec.TypeAs(marshal, unmarshal)}
+}
+
+// listedTypes returns Options.Types as the codecs take it. The error names an element that cannot work.
+func (o *Options) listedTypes() (*codec.Types, error) {
+	list := make([]codec.Type, len(o.Types))
+	for i, t := range o.Types {
+		list[i] = t.listed
+	}
+	types, err := codec.NewTypes(list)
+	if err != nil {
+		return nil, fmt.Errorf("in Options.Types, %w", err)
+	}
+	return types, nil
+}
