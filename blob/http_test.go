@@ -168,13 +168,13 @@ func TestFilesOfPlainServersAreRead(t *testing.T) {
 			likeNginx(w, r, lastYear.Add(time.Duration(version)*time.Second), data)
 		},
 	} {
-		for _, size := range []int{0, 10, 2*mib + 1} {
+		for _, size := range []int{0, 10, 201} {
 			t.Run(fmt.Sprint(name, "/", size), func(t *testing.T) {
 				var version atomic.Int64
 				c := blob.New("files", sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
 					v := int(version.Load())
 					server(w, r, v, content(v, size))
-				})), nil)
+				})), &blob.Options{ChunkSize: 100})
 				wantFile(t, c, "f", content(0, size))
 				f := open(t, c, "other")
 				version.Store(1)

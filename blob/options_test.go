@@ -61,14 +61,14 @@ func TestFilesOutlastOutageForStaleFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOrigin()
 		want := o.put("f", 3000)
-		_, caches := newCluster(t, blob.Options{StaleFor: 10 * time.Minute, ChunkSize: 100}, o)
+		_, caches := newCluster(t, blob.Options{TTL: time.Second, StaleFor: 10 * time.Second, ChunkSize: 100}, o)
 		wantFile(t, caches(0), "f", want)
 		o.change(func() { o.down = errReset })
-		time.Sleep(5 * time.Minute)
+		time.Sleep(2 * time.Second)
 		for i := range 3 {
 			wantResponse(t, ask(t, caches(i), "GET /f"), http.StatusOK, want)
 		}
-		time.Sleep(7 * time.Minute)
+		time.Sleep(10 * time.Second)
 		if _, err := caches(0).Open(t.Context(), "f"); err == nil {
 			t.Error("Open() after StaleFor = nil, want an error")
 		}

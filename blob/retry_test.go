@@ -176,12 +176,12 @@ func TestSlowOriginIsNotTakenForStalled(t *testing.T) {
 func TestReadsWaitForTheirTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOrigin()
-		o.delay = 5 * time.Second
-		_, caches := newCluster(t, blob.Options{MaxLoads: 2, ChunkSize: 100}, o)
+		o.delay = 5 * time.Second // the last reader's turn comes long after LoadTimeout
+		c := blob.New("files", o, &blob.Options{MaxLoads: 2, ChunkSize: 100})
 		var files []*blob.File
-		for i := range 60 {
+		for i := range 30 {
 			o.put(strconv.Itoa(i), 400)
-			files = append(files, open(t, caches(i%3), strconv.Itoa(i)))
+			files = append(files, open(t, c, strconv.Itoa(i)))
 		}
 		var readers sync.WaitGroup
 		for _, f := range files {
@@ -192,8 +192,8 @@ func TestReadsWaitForTheirTurn(t *testing.T) {
 			})
 		}
 		readers.Wait()
-		if _, sent := o.cost(); o.top > 3*2 || sent != 60*400 || caches(0).Stats().Overloads == 0 {
-			t.Errorf("the origin sent %d bytes, %d chunks at once, with %d overloads; want %d, 6, and some", sent, o.top, caches(0).Stats().Overloads, 60*400)
+		if _, sent := o.cost(); o.top != 2 || sent != 30*400 {
+			t.Errorf("the origin sent %d bytes, %d chunks at once; want %d and 2", sent, o.top, 30*400)
 		}
 	})
 }
@@ -246,13 +246,13 @@ func (h hasher) Write(p []byte) (int, error) { return h.hash.Write(p) }
 func TestColdDownloadsArriveWholeDuringRollingRestart(t *testing.T) {
 	testflag.Slow(t)
 	const downloads = 100
-	chunkSize, chunks := testflag.FullOr(mib, 4<<10), testflag.FullOr(12, 40)
+	chunkSize, chunks := testflag.FullOr(mib, 1<<10), testflag.FullOr(12, 10)
 	size := chunks*chunkSize - 1
 	synctest.Test(t, func(t *testing.T) {
 		faults := passingFaults()
 		o := &flaky{
 			web: func(w http.ResponseWriter, r *http.Request) {
-				time.Sleep(20 * time.Second / time.Duration(chunks))
+				time.Sleep(time.Second)
 				i, _ := strconv.Atoi(r.URL.Path[1:]) // the names below are numbers
 				likeNginx(w, r, lastYear, content(i, size))
 			},

@@ -84,6 +84,7 @@ func TestCompressedFileOfNginxReachesClientAsText(t *testing.T) {
 }
 
 func TestHTTPReadsFromApache(t *testing.T) {
+	testflag.Slow(t)
 	t.Parallel()
 	dir, source := startApache(t)
 	testDirectory(t, source("files"), filepath.Join(dir, "files"))

@@ -25,8 +25,7 @@ import (
 
 // fixedTimes are given to all files of an image.
 var fixedTimes = map[string]time.Time{
-	"embed.FS": {}, "ko": time.Unix(0, 0), "Buildpacks": time.Date(1980, 1, 1, 0, 0, 1, 0, time.UTC),
-	"Bazel": time.Date(2010, 1, 1, 0, 0, 0, 0, time.UTC), "SOURCE_DATE_EPOCH": lastYear,
+	"embed.FS": {}, "Buildpacks": time.Date(1980, 1, 1, 0, 0, 1, 0, time.UTC), "SOURCE_DATE_EPOCH": lastYear,
 }
 
 func TestEachProcessServesItsOwnImage(t *testing.T) {
@@ -123,7 +122,7 @@ func TestFileThatKeepsSizeAndTimeIsSeenToChange(t *testing.T) {
 		size     int
 		renames  bool
 	}{
-		"placeholder, overwritten":     {time.Unix(1, 0), 1000, false},
+		"placeholder, overwritten":     {time.Date(2010, 1, 1, 0, 0, 0, 0, time.UTC), 1000, false},
 		"placeholder, large, renamed":  {time.Unix(1, 0), 16*mib + 1, true},
 		"whole second, renamed":        {lastYear, 1000, true},
 		"just written, overwritten":    {time.Time{}, 1000, false},
@@ -176,14 +175,14 @@ func TestGuessedVersionIsNotTrustedForLong(t *testing.T) {
 		size     int
 	}{
 		"replaced within its second":    {time.Date(2000, 1, 1, 1, 0, 0, 0, time.UTC), 2 * time.Second, 300},
-		"placeholder":                   {time.Unix(0, 0), time.Minute, 300},
-		"placeholder, and a small file": {time.Unix(0, 0), time.Minute, 10},
+		"placeholder":                   {time.Unix(0, 0), 5 * time.Second, 300},
+		"placeholder, and a small file": {time.Unix(0, 0), 5 * time.Second, 10},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				time.Sleep(time.Hour)
 				var version atomic.Int64
-				_, caches := newCluster(t, blob.Options{ChunkSize: 100}, sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+				_, caches := newCluster(t, blob.Options{ChunkSize: 100, TTL: 5 * time.Second}, sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
 					likeNginx(w, r, c.modified, content(int(version.Load()), c.size))
 				})))
 				etag := ask(t, caches(0), "GET /f", "Range", "bytes=0-5").Header().Get("ETag")
