@@ -65,7 +65,8 @@ type Options struct {
 	MaxLoads int
 
 	// LoadTimeout is how long the source may take for a chunk or a Stat, retries included. A call that delivers
-	// nothing for a quarter of this time is canceled and repeated, twice at most. Default 30 seconds.
+	// nothing for a quarter of this time is canceled and repeated, twice at most, and that time does not count.
+	// Default 30 seconds.
 	LoadTimeout time.Duration
 
 	// Local is for a Source of your own that may have other files in each process, as during a deploy. Each process
@@ -94,7 +95,7 @@ func (o *Options) withDefaults() Options {
 	if opts.MaxLoads = cmp.Or(opts.MaxLoads, defaultMaxLoads); opts.MaxLoads < 0 {
 		opts.MaxLoads = math.MaxInt32
 	}
-	opts.LoadTimeout = cmp.Or(max(opts.LoadTimeout, 0), defaultLoadTimeout)
+	opts.LoadTimeout = min(cmp.Or(max(opts.LoadTimeout, 0), defaultLoadTimeout), chunkTTL) // so that sums cannot overflow
 	opts.Logger = cmp.Or(opts.Logger, slog.Default())
 	return opts
 }
@@ -104,7 +105,7 @@ func (o *Options) ofEntries() peercache.Options {
 	return peercache.Options{
 		Node: o.Node, MaxBytes: o.MaxBytes, Replicas: o.Replicas,
 		MaxTTL: max(chunkTTL, o.TTL), NotFoundTTL: o.NotFoundTTL, StaleFor: o.StaleFor,
-		MaxLoads: o.MaxLoads, LoadTimeout: o.LoadTimeout,
+		MaxLoads: o.MaxLoads, LoadTimeout: withStalls(o.LoadTimeout),
 		Errors: []error{ErrChanged, io.ErrUnexpectedEOF, fs.ErrInvalid},
 	}
 }

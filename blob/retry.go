@@ -3,9 +3,9 @@ package blob
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -22,61 +22,71 @@ const (
 	firstWait   = 50 * time.Millisecond
 	longestWait = 2 * time.Second
 
-	// fewAttempts take a third of a second at most.
-	fewAttempts = 4
+	// fewAttempts take a third of a second at most, and briefAttempts three seconds.
+	fewAttempts   = 4
+	briefAttempts = 7
 
 	// An attempt that delivers nothing for a part of LoadTimeout has stalled. After two stalls the origin may just be
-	// slow, so the next attempts may take the rest of the time.
+	// slow, so the next attempt is left alone. The time of a stall does not count, so that a slow origin still gets all
+	// of LoadTimeout.
 	stallShare = 4
 	maxStalls  = 2
 )
 
 var errStalled = errors.New("blob: the source has stalled")
 
-// A persistence says how long a failure that usually passes is retried.
+// A persistence is how often a call is made if its failure usually passes.
 type persistence int
 
 const (
-	briefly   persistence = iota // a few times: the caller can still answer with an error
-	patiently                    // until LoadTimeout: an error would cut a download
+	briefly   persistence = briefAttempts // the caller can still answer with an error
+	patiently persistence = math.MaxInt32 // until LoadTimeout: an error would cut a download
 )
 
-// retry calls attempt until that succeeds or is hopeless. ctx ends after timeout. attempt calls progress whenever it
-// has received something.
-func retry(ctx context.Context, timeout time.Duration, p persistence, attempt func(ctx context.Context, progress func()) error) error {
+// withStalls returns how long retry may take for a timeout.
+func withStalls(timeout time.Duration) time.Duration { return timeout + timeout/stallShare*maxStalls }
+
+// An attempt is one call of the source. It calls progress whenever it has received something.
+type attempt func(ctx context.Context, progress func()) error
+
+// retry makes attempts until one succeeds, or the next is hopeless, or timeout has passed.
+func retry(ctx context.Context, timeout time.Duration, p persistence, try attempt) error {
 	var waits backoff
+	deadline := time.Now().Add(timeout)
 	for attempts, stalls := 1, 0; ; attempts++ {
-		stall := timeout
+		stall := 2 * timeout // after the deadline
 		if stalls < maxStalls {
-			stall /= stallShare
+			stall = timeout / stallShare
 		}
-		err := cancelIfStalled(ctx, stall, attempt)
+		err := try.within(ctx, deadline, stall)
 		if err == nil || isFinal(err) {
 			return err
 		}
 		if errors.Is(err, errStalled) {
-			stalls++
+			stalls, deadline = stalls+1, deadline.Add(stall)
+			continue
 		}
 		asked := retryAfter(err)
-		if attempts >= fewAttempts && asked == 0 && (p == briefly || !usuallyPasses(err)) {
+		if asked == 0 && (attempts >= int(p) || attempts >= fewAttempts && !usuallyPasses(err)) {
 			return err
 		}
-		wait := asked + waits.next()
-		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= wait || !sleep(ctx, wait) {
+		if wait := asked + waits.next(); time.Until(deadline) <= wait || !sleep(ctx, wait) {
 			return err // which says more than a timeout would
 		}
 	}
 }
 
-// cancelIfStalled calls attempt, and ends its context if it has made no progress for the duration stall.
-func cancelIfStalled(ctx context.Context, stall time.Duration, attempt func(ctx context.Context, progress func()) error) error {
+// within makes the attempt. It ends its context at deadline, or when it has made no progress for the duration stall.
+func (try attempt) within(ctx context.Context, deadline time.Time, stall time.Duration) error {
+	ctx, stop := context.WithDeadline(ctx, deadline)
+	defer stop()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timer := time.AfterFunc(stall, func() { cancel(errStalled) })
 	defer timer.Stop()
-	err := attempt(ctx, func() { timer.Reset(stall) })
+	err := try(ctx, func() { timer.Reset(stall) })
 	if err != nil && !isFinal(err) && errors.Is(context.Cause(ctx), errStalled) {
-		return fmt.Errorf("%w: it sent nothing for %v: %w", errStalled, stall, context.DeadlineExceeded)
+		return errStalled
 	}
 	return err
 }

@@ -33,6 +33,11 @@ func status(code int, header ...string) fault {
 	}
 }
 
+func stall(r *http.Request, _ *http.Response) (*http.Response, error) {
+	<-r.Context().Done()
+	return nil, r.Context().Err()
+}
+
 // halfAnd sends half of the body, and then what rest returns.
 func halfAnd(rest func(context.Context) io.Reader) fault {
 	return func(r *http.Request, resp *http.Response) (*http.Response, error) {
@@ -55,10 +60,7 @@ func passingFaults() []fault {
 		func(*http.Request, *http.Response) (*http.Response, error) { return nil, io.EOF },
 		halfAnd(func(context.Context) io.Reader { return iotest.ErrReader(errReset) }),
 		halfAnd(func(context.Context) io.Reader { return http.NoBody }),
-		func(r *http.Request, _ *http.Response) (*http.Response, error) {
-			<-r.Context().Done()
-			return nil, r.Context().Err()
-		},
+		stall,
 		halfAnd(func(ctx context.Context) io.Reader {
 			return readerFunc(func([]byte) (int, error) { <-ctx.Done(); return 0, ctx.Err() })
 		}),
@@ -111,8 +113,10 @@ func TestRetriesAreBounded(t *testing.T) {
 		least, most int64 // requests
 		within      time.Duration
 	}{
-		"Stat":                   {failing(1, 1000, status(http.StatusBadGateway)), 4, 4, time.Second},
+		"Stat":                   {failing(1, 1000, status(http.StatusBadGateway)), 7, 7, 4 * time.Second},
 		"chunk":                  {failing(2, 1000, status(http.StatusBadGateway)), 15, 40, 30 * time.Second},
+		"stalls":                 {failing(2, 1000, stall), 4, 4, 45 * time.Second},
+		"unknown error":          {failing(2, 1000, status(http.StatusNoContent)), 5, 5, time.Second},
 		"bad request":            {failing(2, 1000, status(http.StatusBadRequest)), 2, 2, 0},
 		"Retry-After of an hour": {failing(2, 1000, status(http.StatusTooManyRequests, "Retry-After", "3600")), 2, 2, 0},
 	} {
@@ -154,9 +158,9 @@ func TestSlowOriginIsNotTakenForStalled(t *testing.T) {
 			}))
 			return resp, nil
 		}, 2},
-		"the first byte after 12 s": {func(r *http.Request, resp *http.Response) (*http.Response, error) {
+		"the first byte after 29 s": {func(r *http.Request, resp *http.Response) (*http.Response, error) {
 			select {
-			case <-time.After(12 * time.Second):
+			case <-time.After(29 * time.Second):
 				return resp, nil
 			case <-r.Context().Done():
 				return nil, r.Context().Err()
@@ -216,6 +220,25 @@ func TestOpenEndsItsWaitAndReadDoesNot(t *testing.T) {
 			t.Errorf("WriteTo() = %v after %v, want the end of its context", err, time.Since(began))
 		}
 		time.Sleep(time.Minute) // the last load ends
+	})
+}
+
+func TestFailureOfEarlierReadAheadFailsNoRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newOrigin()
+		o.put("f", 1000)
+		f := open(t, blob.New("files", o, &blob.Options{ChunkSize: 100}), "f")
+		_, err := io.CopyN(io.Discard, f, 201) // begins to fetch ahead
+		must(t, err)
+		synctest.Wait()
+		o.change(func() { o.down = errReset })
+		_, err = io.CopyN(io.Discard, f, 100) // fetches one more
+		must(t, err)
+		time.Sleep(time.Minute)
+		o.change(func() { o.down = nil })
+		if _, err := f.WriteTo(io.Discard); err != nil || o.reads[0] <= 10 {
+			t.Errorf("WriteTo() = %v after %d calls of the origin, want nil after failed ones", err, o.reads[0])
+		}
 	})
 }
 

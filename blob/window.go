@@ -27,6 +27,16 @@ type fetch struct {
 	err  error
 }
 
+// hasFailed does not wait for the fetch.
+func (f *fetch) hasFailed() bool {
+	select {
+	case <-f.done:
+		return f.err != nil
+	default:
+		return false
+	}
+}
+
 // keep gives the window a chunk that the reader will need.
 func (w *window) keep(index int64, data string) {
 	if w.kept == nil {
@@ -45,6 +55,9 @@ func (w *window) chunk(f *File, index, last int64) (string, error) {
 		w.fetches = append(w.fetches, w.takeKept(index))
 	}
 	current := w.fetches[0]
+	if current != nil && current.hasFailed() { // the origin may have recovered since
+		current = nil
+	}
 	if current == nil {
 		f.cache.fetching.Add(1) // now, so that reading ahead leaves it a permit
 		defer f.cache.fetching.Add(-1)
