@@ -63,10 +63,6 @@ func comeAndGo() error {
 	if err != nil {
 		return err
 	}
-	limit := syscall.Rlimit{Cur: maxDescriptors, Max: maxDescriptors}
-	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return err
-	}
 	slow := func(ctx context.Context, key string) (string, time.Duration, error) {
 		select {
 		case <-time.After(20 * time.Millisecond):
@@ -96,6 +92,12 @@ func comeAndGo() error {
 	if g > goroutines || d > descriptors {
 		_ = pprof.Lookup("goroutine").WriteTo(os.Stdout, 1)
 		return errors.New("more than there were before")
+	}
+	// Only now: nine nodes that are all connected need more. Their leaves would go unheard, and gossip would still be
+	// dropping them when the goroutines are counted.
+	limit := syscall.Rlimit{Cur: maxDescriptors, Max: maxDescriptors}
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return err
 	}
 	for range 5 {
 		if err = runOut(ctx, stay, slow); !errors.Is(err, errConnected) {
