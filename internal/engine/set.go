@@ -69,7 +69,7 @@ func (w *writePath) setInCluster(ctx context.Context, key string, value store.Va
 	defer o.hasReturned.Store(true)
 	begun := p.BegunBriefly(owner, o.invalidation.ID)
 	result := make(chan error, 1)
-	if !w.cluster.Go(func() { result <- o.deliver(begun, recipients, deadline) }) {
+	if !w.cluster.Go(func() { o.deliver(begun, recipients, deadline, result) }) {
 		p.Apply(o.invalidation) // the node has stopped: the Set acts as a Remove here, and its error names the peers
 		return p.Publish(ctx, recipients, list, deadline)
 	}
@@ -100,8 +100,8 @@ func (o *offer) abandon(recipients invalidation.Recipients, cause error) error {
 	return &invalidation.UnacknowledgedError{Peers: errs}
 }
 
-// deliver gives the value to an owner, and then the invalidation to all processes.
-func (o *offer) deliver(begun invalidation.Summary, recipients invalidation.Recipients, deadline int64) error {
+// deliver gives the value to an owner, and then the invalidation to all processes. The result of the Set goes to result.
+func (o *offer) deliver(begun invalidation.Summary, recipients invalidation.Recipients, deadline int64, result chan<- error) {
 	p, list := o.named.cluster.Protocol(), []*invalidation.Invalidation{o.invalidation}
 	tried, accepted := o.tryOwners(begun)
 	if !accepted { // the value may still arrive somewhere, and a second invalidation drops it
@@ -112,8 +112,10 @@ func (o *offer) deliver(begun invalidation.Summary, recipients invalidation.Reci
 			p.Apply(i) // not earlier: the owner must not learn of the invalidation before the value reaches it
 		}
 	}
-	// A peer that was tried must get the invalidation, even if it is no longer a member.
-	return p.Publish(o.named.cluster.Lifetime(), recipients.With(tried), list, deadline)
+	// A peer that was tried must get the invalidation, even if it is no longer a member. The wait for the acknowledgements has a
+	// goroutine of its own, which the deadline ends: Leave waits for this one, and the Set goes on after a Leave
+	// (TestWriteOutlastsLeaveOfItsProcess).
+	go func() { result <- p.Publish(context.Background(), recipients.With(tried), list, deadline) }()
 }
 
 // tryOwners gives the value to the first owner of the key that accepts it. It returns the peers that were tried.

@@ -164,23 +164,30 @@ func TestSlowOnInvalidateDoesNotDelayCatchingUp(t *testing.T) {
 }
 
 // The callback of a peer delays the acknowledgement beyond the end of the caller's Leave.
-func TestRemoveOutlastsLeaveOfItsProcess(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
-		caches := cachesWithCallback(c, clustertest.ValueOf, func(node int, _ peercache.Invalidation) {
-			if node == 1 {
-				time.Sleep(1500 * time.Millisecond)
+func TestWriteOutlastsLeaveOfItsProcess(t *testing.T) {
+	for name, write := range map[string]func(context.Context, *peercache.Cache[string], string) error{
+		"Remove": func(ctx context.Context, c *peercache.Cache[string], key string) error { return c.Remove(ctx, key) },
+		"Set": func(ctx context.Context, c *peercache.Cache[string], key string) error {
+			return c.Set(ctx, key, "v", 0)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := clustertest.NewCluster(t, 3)
+			caches := cachesWithCallback(c, clustertest.ValueOf, func(node int, _ peercache.Invalidation) {
+				if node == 1 {
+					time.Sleep(1500 * time.Millisecond)
+				}
+			})
+			written, key := make(chan error), clustertest.OwnedBy(t, c, caches[0], "key", 2)
+			go func() { written <- write(t.Context(), caches[0], key) }()
+			time.Sleep(50 * time.Millisecond)
+			began := time.Now()
+			if err := c.Node(0).Leave(t.Context()); err != nil || time.Since(began) > time.Second {
+				t.Errorf("Leave = %v after %v, want nil before the acknowledgement", err, time.Since(began))
+			}
+			if err := <-written; err != nil {
+				t.Errorf("%s = %v, want nil", name, err)
 			}
 		})
-		removed := make(chan error)
-		go func() { removed <- caches[0].Remove(t.Context(), "key") }()
-		time.Sleep(50 * time.Millisecond)
-		began := time.Now()
-		if err := c.Node(0).Leave(t.Context()); err != nil || time.Since(began) > time.Second {
-			t.Errorf("Leave = %v after %v, want nil before the acknowledgement", err, time.Since(began))
-		}
-		if err := <-removed; err != nil {
-			t.Errorf("Remove = %v, want nil", err)
-		}
-	})
+	}
 }
