@@ -23,6 +23,9 @@ import (
 // loader gets one key. When loads are queued because of [Options].MaxLoads, one call may combine the keys of several
 // callers. No call has more than Options.MaxBatch keys.
 //
+// Keys that are requested together stay in one call: a GetMany that has to load a key also reloads those of its other
+// keys that are in the last twentieth of their TTL. It does not wait for their new values.
+//
 // The results decide what happens to each key:
 //
 //   - A key in vs is cached for ttl, even if err is not nil.

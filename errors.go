@@ -23,8 +23,8 @@ var (
 	ErrNotFound = store.ErrNotFound
 
 	// ErrOverloaded says that the cache refused a load to protect the origin. An HTTP service should answer 503. Get
-	// returns it when [Options].MaxLoads loads are running and the queue for more is full or too slow, and when the
-	// key's owner has too many requests pending. A loader may return it too. errors.Is finds it in every process. The
+	// returns it when the key needs a new load, [Options].MaxLoads or Options.Limiter is reached, and the load would
+	// wait too long; and when the key's owner has no memory for more requests. A loader may return it too. errors.Is finds it in every process. The
 	// cache does not retry in another process, because that would put the same load on the origin.
 	ErrOverloaded = engine.ErrOverloaded
 

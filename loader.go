@@ -44,13 +44,15 @@ import (
 //
 // # Loaders that call Get
 //
-// A loader may call Get or GetMany, on its own cache or on another. It should pass on ctx, or a context derived from
-// ctx. That tells the cache that the second load is nested in the first. The outer loader then does not count against
-// Options.MaxLoads while it waits, and a key whose load needs that same key is an error. With an unrelated context,
-// outer loads can use up MaxLoads and then wait for inner loads that cannot start.
+// A loader may call Get or GetMany, on its own cache or on another, also from several goroutines. It should pass on ctx, or a
+// context derived from ctx, which tells the cache that the second load is nested in the first.
 //
-// Before a nested Get returns, it waits until MaxLoads lets the outer loader continue. Only the end of the loader's
-// own ctx interrupts that wait, so a nested Get can outlast a shorter deadline that the loader gave it.
+// A loader counts against Options.MaxLoads and Options.Limiter until it returns, also while it waits for a nested Get. So that
+// such loaders cannot block the loads that they wait for, nested loads go first, and each level of nesting may exceed the limit
+// by one load. For example, if pages get users and users get nothing, a limit of 16 allows 17 loads at once. A key whose load needs
+// that same key is an error.
+//
+// With an unrelated context, outer loads can use up the limit and then wait until LoadTimeout for inner loads that cannot start.
 type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration, err error)
 
 // TTL returns a Loader that calls load, and caches every value for ttl:

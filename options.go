@@ -30,7 +30,7 @@ import (
 //
 // The other fields are for special cases:
 //
-//   - to protect the origin: MaxLoads, MaxBatch, LoadTimeout, ErrorTTL
+//   - to protect the origin: Limiter, MaxLoads, MaxBatch, LoadTimeout, ErrorTTL
 //   - to keep serving when the origin or a process fails: StaleFor, Replicas
 //   - to keep values fresh: OriginLag, VerifyEvery, OnInvalidate
 //   - to control how processes share values: CopyTTL, Types, Codec
@@ -65,7 +65,7 @@ type Options struct {
 	//
 	// Set, Remove, RemovePrefix and Clear drop a cached error. ErrOverloaded and panics are never cached. If the key
 	// has a stale value, callers get that value and ErrorTTL does not apply: see StaleFor. A cached error counts
-	// against MaxBytes with its key and its text.
+	// against MaxBytes: see Errors for the form in which it is kept.
 	ErrorTTL time.Duration
 
 	// Errors lists the loader's errors that callers check for with errors.Is or errors.As. The loader often runs in
@@ -76,6 +76,10 @@ type Options struct {
 	//
 	// These need not be listed: ErrNotFound, ErrOverloaded, ErrClosed, sql.ErrNoRows, fs.ErrNotExist,
 	// fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
+	//
+	// The same holds for an error that is cached, by ErrorTTL or as "not found", unless it is plain data. An error that
+	// refers to a map, a function or a lock, as one with its *http.Request does, could keep any amount of memory
+	// alive. The cache keeps only its text and the listed errors that it wraps.
 	//
 	// Even a listed error may arrive wrapped, so do not compare it with ==. Processes identify a sentinel by its
 	// text, and New panics if two have the same text. GetMany normally leaves out a key that is not found, but
@@ -117,6 +121,10 @@ type Options struct {
 	// processes have the option, a Get that starts OriginLag or more after such a call has returned nil gets either a
 	// value whose load began at least OriginLag after the call, or a value from a Set.
 	//
+	// A process assumes that all keys have changed when it creates the cache, so all that it loads in the first OriginLag expires
+	// at the end of that time. Set StaleFor too if the origin cannot take these reloads at once. Such entries may be served stale,
+	// because no change of them is known.
+	//
 	// To serve no old value even during the lag, let the loader read from the primary when [Changed] says so.
 	OriginLag time.Duration
 
@@ -144,16 +152,20 @@ type Options struct {
 	// MaxLoads protects the origin by limiting how many calls of this cache's loader run concurrently in this
 	// process. Default 256. A negative number means no limit.
 	//
-	// Further callers wait in a queue with room for four times MaxLoads, so a low limit also means a short queue. A
-	// caller gets ErrOverloaded if the queue is full, or if it has waited there for a second.
+	// A load that finds the limit reached waits for its turn. Its callers get ErrOverloaded only if that wait would be too long:
+	// over a second and also over ten times as long as their own loads take, or close to LoadTimeout. A caller that joins a
+	// running load is never refused.
 	//
-	// A GetMany counts as one caller. When it reaches the front of the queue, it starts one call of the loader, for
-	// one key or for up to MaxBatch keys with a BatchLoader. Its remaining keys go to the back of the queue, where
-	// they may wait for another second. Keys that are still queued after LoadTimeout fail with ErrOverloaded.
+	// The cache predicts the wait from how fast its queue moves, so under lasting overload the error comes at once. A GetMany takes
+	// turns with other callers, one call of the loader at a time, and waiting for its own calls does not count. No load waits
+	// longer than LoadTimeout (or a second, if that is more) for its turn, and a queue takes no more callers once it has 65,536 keys.
 	//
-	// A loader that is waiting for a nested Get does not count against the limit: see [Loader]. During a deploy that
-	// changes the type of the values, the queue may grow longer, and callers may wait in it for 10 seconds.
+	// If loaders call Get, the limit can be exceeded by one load for each level of nesting: see [Loader].
 	MaxLoads int
+
+	// Limiter limits the concurrent loads of several caches together, for caches that share one pool of database connections. A
+	// load needs room in both the Limiter and MaxLoads. Default none.
+	Limiter *Limiter
 
 	// MaxBatch limits the number of keys in one call of a batch loader, for an origin that accepts only so many. A
 	// larger GetMany is split into several calls, which run concurrently within MaxLoads. Default 0: no limit.
@@ -269,6 +281,9 @@ func (o *Options) config(name string) *engine.Config {
 		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL, CopyTTL: o.CopyTTL,
 		StaleFor: o.StaleFor, LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
 		OriginLag: o.OriginLag,
+	}
+	if o.Limiter != nil {
+		cfg.Limiter = o.Limiter.pool
 	}
 	if o.OnInvalidate != nil {
 		cfg.OnInvalidate = func(keys []string, prefix string) { o.notify(name, keys, prefix) }

@@ -22,7 +22,7 @@ type Stats struct {
 	LoadErrors    int64         // of these, failed; "not found" is no failure
 	LoadCalls     int64         // calls of the loader that have returned; a batch loader gets many keys in each
 	LoadTime      time.Duration // time spent in these calls
-	Overloads     int64         // keys rejected because MaxLoads was reached and the queue was full or slow, or because their loads hang
+	Overloads     int64         // keys rejected because they would have waited too long for MaxLoads or the Limiter, or because their loads hang
 	FallbackLoads int64         // keys loaded here because no owner could answer, or its value could not be decoded
 	PeerGets      int64         // keys requested from peers
 	PeerErrors    int64         // of these, not answered: the peer failed, timed out or refused
@@ -47,7 +47,7 @@ type Stats struct {
 	MaxBytes    int64 // the limit now, as Resize may have changed it
 
 	RunningLoads int64 // calls of the loader that run now, without those that wait for other keys
-	QueuedLoads  int64 // keys that wait because MaxLoads calls run
+	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
 	MaxLoads     int64 // the limit, as in Options; math.MaxInt32 if there is none
 
 	LoadDurations  Histogram // of the LoadCalls

@@ -1,21 +1,32 @@
 package admission
 
 import (
-	"context"
-	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-// A testLoad is a key. It is nested if it begins with "nested".
-type testLoad string
+// A testLoad is the load of a key.
+type testLoad struct {
+	key   string
+	depth atomic.Int64
+}
 
-func (l testLoad) Key() string    { return string(l) }
-func (l testLoad) IsNested() bool { return strings.HasPrefix(string(l), "nested") }
+// newLoad returns the load of a key. Its depth is the number of the key's leading dots.
+func newLoad(key string) *testLoad {
+	l := &testLoad{key: strings.TrimLeft(key, ".")}
+	l.RaiseDepth(len(key) - len(l.key))
+	return l
+}
+
+func (l *testLoad) Key() string          { return l.key }
+func (l *testLoad) Depth() int           { return int(l.depth.Load()) }
+func (l *testLoad) RaiseDepth(depth int) { l.depth.Store(max(l.depth.Load(), int64(depth))) }
 
 // A rig is a Controller whose batches run until the test ends them.
 type rig struct {
@@ -25,24 +36,32 @@ type rig struct {
 	mu      sync.Mutex // guards the fields below
 	events  []string   // since the last call of expect
 	batches map[string][]*Batch
+	loads   map[string]*testLoad // the last one of each key
 }
 
 // withRig runs a test in a bubble. The loader is a batch loader if maxBatch is above 1.
 func withRig(t *testing.T, maxLoads, maxBatch int, test func(r *rig)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, batches: make(map[string][]*Batch)}
-		r.Controller = New(Config{
-			MaxLoads: maxLoads, IsBatch: maxBatch > 1, MaxBatch: maxBatch, LoadTimeout: time.Minute,
-			Run: func(b *Batch) { r.note("run", b.Loads(), b) },
-			Refuse: func(loads []Load, why Reason) {
-				r.note(map[Reason]string{Overloaded: "overloaded", KeyHangs: "hangs"}[why], loads, nil)
-			},
-			Merge:    func(_, later Load) { r.note("merge", []Load{later}, nil) },
-			StandsIn: func() bool { return false },
-		})
-		test(r)
+	synctest.Test(t, func(t *testing.T) { test(newRig(t, maxLoads, maxBatch, nil)) })
+}
+
+const rigTimeout = time.Minute
+
+func newRig(t *testing.T, maxLoads, maxBatch int, pool *Pool) *rig {
+	t.Helper()
+	r := &rig{t: t, batches: make(map[string][]*Batch), loads: make(map[string]*testLoad)}
+	r.Controller = New(Config{
+		MaxLoads: maxLoads, Pool: pool, IsBatch: maxBatch > 1, MaxBatch: maxBatch, LoadTimeout: rigTimeout,
+		Run: func(b *Batch) { r.note("run", b.loads(), b) },
+		Refuse: func(loads []Load, why Reason) {
+			r.note(map[Reason]string{CacheOverloaded: "overloaded", PoolOverloaded: "pool overloaded", KeyHangs: "hangs"}[why], loads, nil)
+		},
+		Merge: func(earlier, later Load) {
+			earlier.RaiseDepth(later.Depth())
+			r.note("merge", []Load{later}, nil)
+		},
 	})
+	return r
 }
 
 func (r *rig) note(event string, loads []Load, running *Batch) {
@@ -62,10 +81,19 @@ func (r *rig) submit(batches ...string) {
 	for _, keys := range batches {
 		b := NewBatch(r.t.Context(), len(strings.Fields(keys)), false)
 		for key := range strings.FieldsSeq(keys) {
-			b.Add(testLoad(key))
+			l := newLoad(key)
+			r.loads[l.key] = l
+			b.Add(l)
 		}
 		r.Submit(b)
 	}
+}
+
+// join raises the last load of a key to the depth that the key's dots say, as a loader does that joins it.
+func (r *rig) join(key string) {
+	joiner := newLoad(key)
+	r.loads[joiner.key].RaiseDepth(joiner.Depth())
+	r.Deepen([]string{joiner.key})
 }
 
 // batch returns the batch with a first key that was run as the nth, from 0.
@@ -91,48 +119,154 @@ func TestPermitsBoundRunningBatches(t *testing.T) {
 	withRig(t, 2, 1, func(r *rig) {
 		r.submit("a b c", "d")
 		r.expect("run a", "run b")
-		if running, queued := r.Busy(); running != 2 || queued != 2 {
-			r.t.Errorf("Busy = %d, %d, want 2, 2", running, queued)
+		if running, queued, hasPermit := r.Busy(); running != 2 || queued != 2 || hasPermit {
+			r.t.Errorf("Busy = %d, %d, %t, want 2, 2, false", running, queued, hasPermit)
 		}
 		r.Done(r.batch("a", 0))
 		r.expect("run c")
 	})
 }
 
-func TestFullOrSlowQueueRefusesLoads(t *testing.T) {
+func TestNoLoadWaitsLongerThanLoadTimeout(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
-		r.submit("a", "b", "c", "d", "e", "f")
-		r.expect("run a", "overloaded f")
-		time.Sleep(QueueTimeout - 1)
+		r.submit("a", "b", ".nested")
+		r.expect("run a")
+		time.Sleep(rigTimeout - 1)
 		r.expect()
 		time.Sleep(time.Nanosecond)
-		r.expect("overloaded b", "overloaded c", "overloaded d", "overloaded e")
+		r.expect("overloaded b", "overloaded nested")
 	})
 }
 
-func TestLentPermitGoesToNestedLoadAndBack(t *testing.T) {
+func TestFullQueueRefusesAtOnce(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
-		r.submit("outer", "other", "nested")
-		r.expect("run outer")
-		outer := r.batch("outer", 0)
-		r.Lend(outer)
-		r.expect("run nested")
-
-		ctx, cancel := context.WithCancel(r.t.Context())
-		cancel()
-		if err := r.Reclaim(ctx, outer); !errors.Is(err, context.Canceled) {
-			r.t.Errorf("Reclaim without a free permit = %v, want the error of its context", err)
+		for i := range 1 + MaxQueuedKeys {
+			r.submit(fmt.Sprint(i))
 		}
-		go func() {
-			if r.Reclaim(r.t.Context(), outer) == nil {
-				r.note("reclaimed", nil, nil)
-			}
-		}()
+		r.submit("late", ".nested")
+		r.expect("run 0", "overloaded late", "overloaded nested")
+	})
+}
+
+func TestOneLongBatchDoesNotFillTheQueue(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		var keys strings.Builder
+		for i := range 2 * MaxQueuedKeys {
+			fmt.Fprint(&keys, i, " ")
+		}
+		r.submit(keys.String(), "single")
+		r.expect("run 0")
+		r.Done(r.batch("0", 0))
+		r.expect("run 1")
+		r.Done(r.batch("1", 0))
+		r.expect("run single")
+	})
+}
+
+func TestEachDepthHasOneExtraPermitOnceLoadersNest(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("outer", "other", ".a", ".b", "..c")
+		r.expect("run outer")
+		r.Nests()
+		r.expect("run a", "run c")
+		r.Done(r.batch("c", 0))
 		r.expect()
-		r.Done(r.batch("nested", 0))
-		r.expect("reclaimed")
-		r.Done(outer)
+		r.Done(r.batch("outer", 0))
+		r.expect("run b")
+		r.Done(r.batch("a", 0))
+		r.expect()
+		r.Done(r.batch("b", 0))
 		r.expect("run other")
+	})
+}
+
+func TestNestedLoadTakesNoOtherKeyOfItsCallerPastTheLimit(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.Nests()
+		r.submit("outer", "a .b c")
+		r.expect("run outer", "run b")
+		r.Done(r.batch("b", 0))
+		r.expect()
+	})
+}
+
+func TestQueuedLoadThatLoaderJoinsGoesFirst(t *testing.T) {
+	withRig(t, 1, 3, func(r *rig) {
+		r.submit("outer", "a b c")
+		r.expect("run outer")
+		r.Nests()
+		r.join(".b")
+		r.expect("run b")
+		r.Done(r.batch("b", 0))
+		r.Done(r.batch("outer", 0))
+		r.expect("run a c")
+	})
+}
+
+func TestRunningBatchLearnsThatLoaderHasJoinedIt(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a")
+		r.expect("run a")
+		_, raised := r.batch("a", 0).Depth()
+		r.join("..a")
+		<-raised
+		if depth, _ := r.batch("a", 0).Depth(); depth != 2 {
+			r.t.Errorf("Depth = %d, want 2", depth)
+		}
+	})
+}
+
+func TestLoadThatWaitsForItsKeyDeepensTheEarlierLoads(t *testing.T) {
+	for name, deepen := range map[string]func(r *rig){
+		"it is nested":                   func(r *rig) { r.submit(".k"); r.expect("run k") },
+		"a loader joins it":              func(r *rig) { r.submit("k"); r.join(".k"); r.expect("run k") },
+		"a nested load shares its value": func(r *rig) { r.submit("k", ".k"); r.expect("merge k", "run k") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRig(t, 1, 1, func(r *rig) {
+				r.Nests()
+				r.submit("outer", "k", "k")
+				r.expect("run outer")
+				deepen(r)
+			})
+		})
+	}
+}
+
+func TestCacheWithFewestRunningLoadsGetsPermitOfPool(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewPool(3)
+		flooded, quiet := newRig(t, 8, 1, pool), newRig(t, 8, 1, pool)
+		flooded.submit("a", "b", "c", "d", "e")
+		flooded.expect("run a", "run b", "run c")
+		quiet.submit("x", "y", "z")
+		flooded.Done(flooded.batch("a", 0))
+		quiet.expect("run x")
+		flooded.Done(flooded.batch("b", 0))
+		flooded.expect("run d") // each has one running, and it is not the turn of the same cache again
+		flooded.Done(flooded.batch("c", 0))
+		quiet.expect("run y")
+		if running, limit := pool.Usage(); running != 3 || limit != 3 {
+			t.Errorf("Usage = %d, %d, want 3, 3", running, limit)
+		}
+		time.Sleep(rigTimeout)
+		quiet.expect("pool overloaded z")
+	})
+}
+
+func TestNestedLoadsGoFirstUntilTheyHoldHalfOfPool(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewPool(4)
+		outer, inner, quiet := newRig(t, 8, 1, pool), newRig(t, 8, 1, pool), newRig(t, 8, 1, pool)
+		outer.submit("a b c d")
+		outer.expect("run a", "run b", "run c", "run d")
+		quiet.submit("q")
+		inner.submit(".x", ".y", ".z")
+		outer.Done(outer.batch("a", 0))
+		outer.Done(outer.batch("b", 0))
+		inner.expect("run x", "run y")
+		outer.Done(outer.batch("c", 0))
+		quiet.expect("run q")
 	})
 }
 

@@ -1,106 +1,154 @@
 package admission
 
-import "sync"
+import "iter"
 
 // LoadsPerKey is how many loads of one key may be queued or running: one that hangs, and its successor.
 const LoadsPerKey = 2
 
-// A keyLimit keeps one key from taking all permits. A key gets a second load when its first has passed LoadTimeout, or was
-// superseded by an invalidation, and still runs. If the loader hangs, each further load would hang too.
+// A keyLimit keeps one key from taking all permits. It has the first ticket of each key, and the tickets of a key form a list.
 //
-// So a third load waits until one of the two has returned. Later loads share the result of the third, which has not begun. If
-// both running loads are overdue, the third fails.
-type keyLimit struct {
-	isBatch bool
-	merge   func(earlier, later Load)
+// A key gets a second load when its first has passed LoadTimeout, or was superseded by an invalidation, and still runs. If the
+// loader hangs, each further load would hang too. So a third load waits until one of the two has returned. Later loads share
+// the result of the third, which has not begun. If both running loads are overdue, the third fails.
+type keyLimit map[string]*ticket
 
-	mu   sync.Mutex // guards keys, and isOverdue of the batches
-	keys map[string]keyLoads
-}
-
-// keyLoads are the loads of one key.
+// keyLoads describe the loads of one key.
 type keyLoads struct {
-	admitted int    // queued or running
-	overdue  int    // of the admitted loads, past LoadTimeout
-	waiting  *Batch // has the load that waits for one of them to return; nil if there is none
+	admitted int     // queued or running
+	overdue  int     // of the admitted loads, past LoadTimeout
+	waiting  *ticket // waits for one of them to return; nil if no load does
 }
 
-// enter takes those loads out of a batch that may not go on to the permits with it. The hanging loads are to fail. The suspects
-// are to be loaded one by one: a batch with their key is overdue, perhaps because of another key.
-//
-// The nested load of a batch loader does not wait here, because the other loads of its key may be waiting for it.
-func (l *keyLimit) enter(b *Batch) (suspects, hanging []Load) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.keys == nil {
-		l.keys = make(map[string]keyLoads)
+// loadsFrom describes the list that begins with a ticket.
+func loadsFrom(first *ticket) (k keyLoads) {
+	for t := first; t != nil; t = t.next {
+		if t.batch.state == waitsForKey {
+			k.waiting = t
+			continue
+		}
+		if k.admitted++; t.batch.isOverdue {
+			k.overdue++
+		}
 	}
-	rest := b.loads[:0]
-	for _, load := range b.loads {
-		key := load.Key()
-		k := l.keys[key]
-		switch {
+	return k
+}
+
+func (l keyLimit) tickets(key string) iter.Seq[*ticket] {
+	return func(yield func(*ticket) bool) {
+		for t := l[key]; t != nil && yield(t); {
+			t = t.next
+		}
+	}
+}
+
+// remove takes a ticket out of its list, and returns the first of the remaining tickets.
+func (l keyLimit) remove(t *ticket) *ticket {
+	key := t.load.Key()
+	first := l[key]
+	link := &first
+	for *link != t {
+		link = &(*link).next
+	}
+	if *link, t.next = t.next, nil; first == nil {
+		delete(l, key)
+	} else {
+		l[key] = first
+	}
+	return first
+}
+
+// limitKeysLocked takes those loads out of a batch that may not ask for permits with it. They wait for their key, or fail. Or
+// they are returned as suspects, to be loaded one by one: a call of a batch loader with their key is overdue, perhaps because
+// of another key.
+func (c *Controller) limitKeysLocked(b *Batch) (suspects *Batch) {
+	var hanging []Load
+	var waiting []string
+	all := b.tickets
+	b.tickets = all[:0]
+	for _, t := range all {
+		key, to := t.load.Key(), b
+		first := c.keys[key]
+		switch k := loadsFrom(first); {
 		case k.overdue >= LoadsPerKey:
-			hanging = append(hanging, load)
-		case k.admitted < LoadsPerKey || l.isBatch && load.IsNested():
-			if k.admitted++; l.isBatch && k.overdue > 0 {
-				suspects = append(suspects, load)
-			} else {
-				rest = append(rest, load)
+			hanging = append(hanging, t.load)
+			continue
+		case k.admitted < LoadsPerKey || c.passesKeyLimit(t.load):
+			if c.cfg.IsBatch && k.overdue > 0 {
+				if suspects == nil {
+					suspects = b.sibling()
+					suspects.keyByKey = true
+				}
+				to = suspects
 			}
 		case k.waiting == nil:
-			k.waiting = &Batch{ctx: b.ctx, loads: []Load{load}, mixesCallers: b.mixesCallers}
+			to, waiting = b.sibling(), append(waiting, key)
+			to.state = waitsForKey
 		default:
-			l.merge(k.waiting.loads[0], load)
+			c.cfg.Merge(k.waiting.load, t.load)
+			waiting = append(waiting, key)
+			continue
 		}
-		l.keys[key] = k
+		to.adopt(t)
+		t.next, c.keys[key] = first, t
 	}
-	b.loads = rest
-	return suspects, hanging
+	if len(hanging) > 0 {
+		c.refusals = append(c.refusals, refusal{hanging, KeyHangs})
+	}
+	if len(waiting) > 0 {
+		c.deepenLocked(waiting)
+	}
+	return suspects
 }
 
-// expire notes that a batch has passed LoadTimeout. It returns the waiting loads that are to fail now.
-func (l *keyLimit) expire(b *Batch) (hanging []Load) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if b.IsDone() {
-		return nil
-	}
-	b.isOverdue = true
-	for _, load := range b.loads {
-		k := l.keys[load.Key()]
-		if k.overdue++; k.overdue >= LoadsPerKey && k.waiting != nil {
-			hanging, k.waiting = append(hanging, k.waiting.loads...), nil
+// passesKeyLimit reports whether a load must not wait for the other loads of its key. That is so for the nested load of a batch
+// loader, because those may be waiting for it on behalf of another key.
+func (c *Controller) passesKeyLimit(l Load) bool { return c.cfg.IsBatch && l.Depth() > 0 }
+
+// passDepthToAdmittedLocked is for a key that may have a waiting load. A loader that waits for this load waits for the admitted
+// loads of the key too, so they become as deep.
+func (c *Controller) passDepthToAdmittedLocked(key string) {
+	switch waiting := loadsFrom(c.keys[key]).waiting; {
+	case waiting == nil:
+	case c.passesKeyLimit(waiting.load):
+		c.submitLocked(c.releaseWaitingLocked(waiting))
+	default:
+		for t := range c.keys.tickets(key) {
+			t.load.RaiseDepth(waiting.load.Depth())
 		}
-		l.keys[load.Key()] = k
 	}
-	return hanging
 }
 
-// leave notes that the loader of a batch has returned, or that the batch was shed. It returns a batch of the loads that have
-// waited for that, which has to be submitted again, or nil.
-func (l *keyLimit) leave(b *Batch) (waiting *Batch) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// releaseWaitingLocked returns the batch of a load that has waited for its key, ready to be submitted again.
+func (c *Controller) releaseWaitingLocked(t *ticket) *Batch {
+	c.keys.remove(t)
+	t.batch.state = submitted
+	return t.batch
+}
+
+// refuseHangingLocked refuses the loads that wait for the keys of an overdue batch, if all loads of such a key are overdue.
+func (c *Controller) refuseHangingLocked(b *Batch) {
+	for _, t := range b.tickets {
+		if k := loadsFrom(c.keys[t.load.Key()]); k.overdue >= LoadsPerKey && k.waiting != nil {
+			c.refusals = append(c.refusals, refusal{c.releaseWaitingLocked(k.waiting).loads(), KeyHangs})
+		}
+	}
+}
+
+// freeKeysLocked notes that the loader of a batch has returned, or that the batch was refused. It submits the loads that have
+// waited for that.
+func (c *Controller) freeKeysLocked(b *Batch) {
 	b.isDone.Store(true)
-	for _, load := range b.loads {
-		key := load.Key()
-		k := l.keys[key]
-		if k.admitted--; b.isOverdue {
-			k.overdue--
-		}
-		switch {
-		case k.waiting == nil:
+	var next *Batch
+	for _, t := range b.tickets {
+		switch waiting := loadsFrom(c.keys.remove(t)).waiting; {
 		case waiting == nil:
-			waiting = k.waiting
+		case next == nil:
+			next = c.releaseWaitingLocked(waiting)
 		default:
-			waiting.absorb(k.waiting)
-		}
-		if k.waiting = nil; k.admitted == 0 {
-			delete(l.keys, key)
-		} else {
-			l.keys[key] = k
+			next.absorb(c.releaseWaitingLocked(waiting))
 		}
 	}
-	return waiting
+	if next != nil {
+		c.submitLocked(next)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
@@ -32,13 +33,12 @@ import (
 // one hop, however much the rings of the two processes differ.
 
 const (
-	// maxWaiting bounds how many requests of peers wait at once, for loads or for the fence. So it also bounds the loads that peers
-	// can cause.
-	maxWaiting = 1024
+	// maxWaitingKeys bounds the memory of peers' requests that wait for the loads of one cache, to about 50 MB. The cache's queue
+	// limits the loads. So this is reached only if many peers each ask for all keys of a long queue, or if a peer has a bug.
+	maxWaitingKeys = 4 * admission.MaxQueuedKeys
 
-	// maxNestedWaiting is the same with the requests of loaders. There must be room for them when maxWaiting others wait, because
-	// those may wait for loads that need them.
-	maxNestedWaiting = 4 * maxWaiting
+	// maxCatchingUp bounds the requests that wait for invalidations or for the fence, each on a goroutine (arbitrary).
+	maxCatchingUp = 1024
 
 	// maxHitBytes bounds the values whose TTLs Hits counts from one time. They fit one write: after a write that waits for the
 	// peer, the TTLs of further values would be too long.
@@ -228,8 +228,8 @@ func (n *namedStore) applyHints(q *transport.Get) (missed bool) {
 // answers that it must not store. Only a sync shows that. Without one, the peer's Remove may have returned, and the loader must
 // not run (TestOwnerThatCannotSyncMakesNothingOfRemovedKey).
 func (s *Session) getLater(to getAnswerer, q *transport.Get, r transport.Reply, hasHints bool) {
-	waiting, p, peer := &s.caches.waiting, s.protocol, s.peer.GetUrl()
-	if waiting.Load() >= maxWaiting {
+	waiting, p, peer := &s.caches.catchingUp, s.protocol, s.peer.GetUrl()
+	if waiting.Load() >= maxCatchingUp {
 		r.Respond(&wire.Response{Status: wire.Status_BEHIND})
 		return
 	}
@@ -277,25 +277,21 @@ func (g getAnswerer) answer(q *transport.Get, r transport.Reply) {
 		return
 	}
 	ctx, endSpan := g.cache.misses.tracer.startServe(q)
-	waiting := g.cache.caches.waiting.Load()
-	isBusy := waiting >= maxNestedWaiting || waiting >= maxWaiting && len(q.Within) == 0
-	type loadingKey struct {
-		load  *store.Call
-		index int
-	}
-	var loading []loadingKey
-	var newLoads []*store.Call
+	isBusy := g.cache.waitingKeys.Load() >= maxWaitingKeys
+	var loading, newLoads []*store.Call
+	var indexes []int // of the keys of loading
 	for i, key := range q.Keys {
 		a, load, newLoad := g.answerKey(q, wire.String(key), isBusy)
 		if newLoad != nil {
 			newLoads = append(newLoads, newLoad)
 		}
 		if load != nil {
-			loading = append(loading, loadingKey{load, i})
+			loading, indexes = append(loading, load), append(indexes, i)
 		} else {
 			r.Answer(i, g.limitTTL(a))
 		}
 	}
+	newLoads = g.withEarlyReloads(q.Keys, newLoads)
 	if len(loading) == 0 {
 		g.runLoads(ctx, q, newLoads) // which replace stale values
 		if endSpan != nil {
@@ -304,16 +300,20 @@ func (g getAnswerer) answer(q *transport.Get, r transport.Reply) {
 		return
 	}
 	g.cache.caches.waiting.Add(1)
+	g.cache.waitingKeys.Add(int64(len(loading)))
 	pending := &pendingGet{getAnswerer: g, answers: r.Later(len(loading)), endSpan: endSpan}
 	pending.left.Store(int64(len(loading)))
 	g.runLoads(ctx, q, newLoads) // they go on if the peer is gone
-	for _, key := range loading {
-		key.load.Watch(pending, key.index)
+	if len(q.Within) > 0 {
+		g.cache.loader.deepen(slices.Values(loading))
+	}
+	for i, load := range loading {
+		load.Watch(pending, indexes[i])
 	}
 }
 
 // answerKey returns the answer to a key, or the load whose result will be the answer. newLoad is a load that the caller has to run:
-// the same one, or one that replaces the entry in the background. If isBusy is set, too many requests of peers wait already, and no
+// the same one, or one that replaces the entry in the background. If isBusy is set, too many keys of peers wait already, and no
 // load is started. The string of the key may be part of a buffer that is overwritten next.
 func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a transport.Answer, load, newLoad *store.Call) {
 	at := clock.Now() // once: it costs as much as all the rest, and moves between two readings
@@ -425,7 +425,7 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil, nil
 	}
 	if isBusy {
-		return transport.Answer{Status: wire.Status_BUSY, Text: "too many requests wait for loads"}, nil, nil
+		return transport.Answer{Status: wire.Status_BUSY, Text: "too many requests wait for the loads of cache " + g.cfg.Name}, nil, nil
 	}
 	isNew, err := false, g.checkNested(q.Within, key)
 	if err == nil {
@@ -487,6 +487,7 @@ func (p *pendingGet) sendError(load *store.Call, i int) {
 }
 
 func (p *pendingGet) send(i int, a transport.Answer) {
+	p.cache.waitingKeys.Add(-1)
 	if p.left.Add(-1) == 0 {
 		p.cache.caches.waiting.Add(-1)
 		if p.endSpan != nil {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -22,6 +23,29 @@ func ask(s *Session, q transport.Get, key string) transport.Answer {
 	q.Cache, q.Keys = []byte("c"), [][]byte{[]byte(key)}
 	s.Get(&q, &r)
 	return r.answers[0]
+}
+
+// This bound on the memory for peers holds whatever MaxLoads is.
+func TestWaitingKeysOfPeersAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		s, load := p.session(p, nil), startCall(t, p.cache, "slow", store.How{Source: store.Load, Own: true})
+		plant(p.cache, "hit", "v", time.Hour)
+		var flood recordedReply
+		for range maxWaitingKeys / wire.MaxKeys {
+			s.Get(&transport.Get{Cache: []byte("c"), Keys: slices.Repeat([][]byte{[]byte("slow")}, wire.MaxKeys)}, &flood)
+		}
+		if len(flood.answers) > 0 {
+			t.Fatalf("a key below the bound is answered with %+v before its load has ended", flood.answers[0])
+		}
+		if miss, hit := ask(s, transport.Get{}, "miss"), ask(s, transport.Get{}, "hit"); miss.Status != wire.Status_BUSY || hit.Value != "v" {
+			t.Errorf("at the bound a miss gets %+v and a hit %+v, want BUSY and the value", miss, hit)
+		}
+		load.End(&store.Result{Entry: *valueFor(p.cache.Store(), "v", time.Hour)})
+		if n := p.cache.waitingKeys.Load(); len(flood.answers) != maxWaitingKeys || n != 0 {
+			t.Errorf("%d keys are answered and %d still wait, want all and none", len(flood.answers), n)
+		}
+	})
 }
 
 // Hits is a shortcut: each answer that it gives must be that of the long way.

@@ -3,10 +3,12 @@ package engine
 import (
 	"context"
 	"iter"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/store"
@@ -24,6 +26,8 @@ type Cache struct {
 	writes   *writePath
 	notifier *notifier
 	gatherer gatherer
+
+	waitingKeys atomic.Int64 // of peers' requests, that wait for loads
 }
 
 // New returns a cache for this process alone.
@@ -48,6 +52,9 @@ func NewShared(cfg *Config, caches *Caches) *Cache {
 
 // Name returns the name of the cache.
 func (c *Cache) Name() string { return c.cfg.Name }
+
+// Limiter returns the permits that the cache shares with others, nil if it shares none.
+func (c *Cache) Limiter() *admission.Pool { return c.cfg.Limiter }
 
 // Store returns the store with the values of the cache's own type. A Get begins with its Find.
 func (c *Cache) Store() *store.Store { return c.own.store }
@@ -172,7 +179,7 @@ func (c *Cache) Stats() Stats {
 	c.own.counters.addTo(&s)
 	s.Stats = c.own.store.Stats() // after PeerErrors, which are a part of its PeerGets
 	s.MaxBytes, s.Entries, s.Bytes = c.guests.usage()
-	running, queued := c.loader.busy()
+	running, queued, _ := c.loader.admission.Busy()
 	s.RunningLoads, s.QueuedLoads = int64(running), int64(queued)
 	return s
 }

@@ -16,7 +16,8 @@ type Caches struct {
 	cluster Cluster
 	mover   *handoff.Mover
 
-	waiting          atomic.Int64 // requests of peers that wait for loads, for invalidations or for the fence
+	waiting          atomic.Int64 // requests of peers that wait for loads
+	catchingUp       atomic.Int64 // those that wait for invalidations or for the fence
 	failovers, skips atomic.Int64 // see NodeStats
 	notifies         atomic.Bool  // a cache has had an OnInvalidate
 
@@ -149,7 +150,7 @@ func (cs *Caches) Renew(url string) {
 func (cs *Caches) Notifies() bool { return cs.notifies.Load() }
 
 // Waiting returns how many requests of peers wait for their answers.
-func (cs *Caches) Waiting() int64 { return cs.waiting.Load() }
+func (cs *Caches) Waiting() int64 { return cs.catchingUp.Load() + cs.waiting.Load() }
 
 // NodeStats are the share of the caches in peercache.NodeStats, which documents the fields.
 type NodeStats struct{ Failovers, Skips, Tombstones int64 }

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
@@ -43,6 +44,7 @@ type Config struct {
 	MaxTTL, NotFoundTTL, ErrorTTL, CopyTTL, StaleFor time.Duration
 	LoadTimeout, OriginLag                           time.Duration
 	Replicas, MaxLoads, MaxBatch                     int
+	Limiter                                          *admission.Pool // nil if there is none
 
 	OnInvalidate func(keys []string, prefix string) // nil if there is none; it must copy what it keeps
 	Errors       Errors

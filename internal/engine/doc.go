@@ -8,11 +8,13 @@
 //
 // Read these first. The other files serve them:
 //
-//	getmany.go      the same miss for many keys
+//	getmany.go      the same miss for many keys; together.go keeps them in one call of a batch loader
+//	await.go        a caller that may have to join its calls again: a loader, or one at the end of an OriginLag
 //	request.go      one request to an owner, and its answers; groups.go has those of a long GetMany, for both sides
 //	peek.go         asks peers for the entries in their memory, and answers such requests
 //	hedge.go        asks a replica if the owner is slow
 //	load.go         calls the user's loader, within the limits of package admission
+//	remembered.go   the form in which the loader's errors are kept
 //	nested.go       loaders that get other keys
 //	undecodable.go  loads values again that this process cannot decode
 //	receive.go      stores the entries that a peer sets or pushes

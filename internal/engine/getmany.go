@@ -65,7 +65,7 @@ func (m *missPath) resultsOf(ctx context.Context, keys []string, found func(key 
 	calls := make(map[string]*store.Call)
 	var toRun, reloads newCalls
 	var started, joined []*store.Call // for the tracer
-	how := m.howToJoin(loaderCallOf(ctx).outerLoads(), true)
+	w := m.newWaiter(ctx, true)
 	m.waitForFence(ctx)
 	for _, key := range keys {
 		if _, again := seen[key]; again {
@@ -82,7 +82,7 @@ func (m *missPath) resultsOf(ctx context.Context, keys []string, found func(key 
 				continue
 			}
 		}
-		c, owner, isNew, err := m.join(ctx, key, how)
+		c, owner, isNew, err := m.join(ctx, key, w.how)
 		if err != nil {
 			results[key] = store.Result{Err: err}
 			continue
@@ -98,6 +98,7 @@ func (m *missPath) resultsOf(ctx context.Context, keys []string, found func(key 
 			joined = append(joined, c)
 		}
 	}
+	m.addEarlyReloads(keys, &toRun, &reloads)
 	m.runReloads(ctx, &reloads)
 	if len(calls) > 0 && m.tracer != nil {
 		var endSpan func(error)
@@ -105,7 +106,7 @@ func (m *missPath) resultsOf(ctx context.Context, keys []string, found func(key 
 		defer func() { endSpan(firstFailure(maps.Values(results))) }()
 	}
 	m.run(ctx, &toRun)
-	awaitAll(ctx, calls, results)
+	w.awaitAll(ctx, calls, results)
 	if m.fence.IsCutOff() {
 		for key := range calls {
 			r := results[key]
@@ -114,25 +115,4 @@ func (m *missPath) resultsOf(ctx context.Context, keys []string, found func(key 
 		}
 	}
 	return results
-}
-
-// awaitAll waits for calls, and adds their results to results.
-func awaitAll(ctx context.Context, calls map[string]*store.Call, results map[string]store.Result) {
-	if len(calls) == 0 {
-		return
-	}
-	caller := loaderCallOf(ctx)
-	caller.lendPermit()
-	for key, c := range calls {
-		if c.Wait(ctx) {
-			results[key] = c.Result()
-		} else {
-			results[key] = store.Result{Err: ctx.Err()}
-		}
-	}
-	if err := caller.reclaimPermit(); err != nil {
-		for key := range calls {
-			results[key] = store.Result{Err: err}
-		}
-	}
 }

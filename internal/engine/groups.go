@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -16,8 +15,13 @@ import (
 // A request has wire.MaxKeys keys at most. If a GetMany has more for one peer, it sends a group of requests at once, and the
 // peer gathers their loads again. This file has both sides.
 
-// maxGroupBytes bounds the keys of a group of requests: half of what a connection queues.
-const maxGroupBytes = 16 << 20
+const (
+	// maxGroupBytes bounds the keys of a group of requests: half of what a connection queues.
+	maxGroupBytes = 16 << 20
+
+	// queuedPerPermit is how many callers an earlier release queues for each permit of MaxLoads.
+	queuedPerPermit = 4
+)
 
 // groupSize returns how many requests for these keys may be sent at once. An owner of an earlier release takes each request
 // for a caller of its own, so they must fit its queue for loads.
@@ -26,33 +30,21 @@ func (m *missPath) groupSize(routes []route) int {
 	for _, r := range routes {
 		longest = max(longest, len(r.call.Key()))
 	}
-	queued := admission.QueuePerPermit * min(m.cfg.MaxLoads, transport.MaxGroupSize)
+	queued := queuedPerPermit * min(m.cfg.MaxLoads, transport.MaxGroupSize)
 	return min(transport.MaxGroupSize, queued, maxGroupBytes/wire.MaxKeys/longest)
 }
 
 // sendInGroups sends a peer a group of at most size requests, and does not wait. If routes are left, the next group follows
-// when the peer has answered, or after admission.QueueTimeout: by then the loads of this group have left the peer's queue.
-// Each group has the whole time that a load may take.
+// when the peer has answered. So a GetMany is one caller in the peer's queue, however long it is.
 func (m *missPath) sendInGroups(ctx context.Context, to step, routes []route, size int) {
 	n := min(len(routes), size*wire.MaxKeys)
 	chunks := slices.Collect(slices.Chunk(routes[:n], wire.MaxKeys))
-	sendRest := func() {}
-	if n < len(routes) {
-		once := sync.OnceFunc(func() {
-			// Close has ended all fetches. The first group is sent even then, because a request must follow Cluster.Admit
-			// (TestAdmittedGroupIsSentEvenIfCacheCloses).
-			if !m.store.IsClosed() {
-				m.sendInGroups(ctx, to, routes[n:], size)
-			}
-		})
-		timer := time.AfterFunc(admission.QueueTimeout, once)
-		sendRest = func() {
-			timer.Stop()
-			once()
-		}
-	}
 	group := &requestGroup{running: len(chunks), ended: func(unanswered []route) {
-		sendRest()
+		// Close has ended all fetches. The first group is sent even then, because a request must follow Cluster.Admit
+		// (TestAdmittedGroupIsSentEvenIfCacheCloses).
+		if n < len(routes) && !m.store.IsClosed() {
+			m.sendInGroups(ctx, to, routes[n:], size)
+		}
 		m.askNextOwners(ctx, unanswered)
 	}}
 	id := transport.Group{ID: rand.Uint64(), Size: len(chunks)}

@@ -68,6 +68,8 @@ type recordedReply struct {
 func (r *recordedReply) Respond(resp *wire.Response)      { r.response = resp }
 func (r *recordedReply) Answer(_ int, a transport.Answer) { r.answers = append(r.answers, a) }
 
+func (r *recordedReply) Later(int) transport.Answers { return r }
+
 // newLoneProcess returns a process whose messages go nowhere. It owns all keys.
 func newLoneProcess(t *testing.T, change func(*Config)) *process {
 	t.Helper()

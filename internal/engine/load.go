@@ -4,37 +4,32 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"runtime/debug"
 	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
-	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/wire"
 )
 
-const (
-	// refreshShare is the last part of its TTL in which a hot entry is reloaded. The origin then gets at most a ninth more loads.
-	refreshShare = 10 // one tenth
-
-	// errorOverhead is the memory of an error beside its text: that of two wrappers (arbitrary).
-	errorOverhead = 64
-)
+// refreshShare is the last part of its TTL in which a hot entry is reloaded. The origin then gets at most a ninth more loads.
+const refreshShare = 10 // one tenth
 
 // A loader calls the user's function for loads, ends them with its results, and decides how long these are kept.
 type loader struct {
 	*namedStore
 	tracer    *tracer // nil if nothing is traced
 	admission *admission.Controller
+	shortTTL  shortTTL // of a batch loader
 }
 
 func newLoader(n *namedStore) *loader {
 	l := &loader{namedStore: n, tracer: newTracer(n.cfg)}
 	l.admission = admission.New(admission.Config{
 		MaxLoads: n.cfg.MaxLoads, IsBatch: n.cfg.Batch, MaxBatch: n.cfg.MaxBatch, LoadTimeout: n.cfg.LoadTimeout,
-		Run: l.run, Refuse: l.refuse, StandsIn: n.standsIn,
+		Pool: n.cfg.Limiter, Run: l.run, Refuse: l.refuse,
 		Merge: func(earlier, later admission.Load) { callOf(earlier).Lead(callOf(later)) },
 	})
 	return l
@@ -48,7 +43,7 @@ func (l *loader) start(ctx context.Context, loads []*store.Call) {
 	if len(loads) == 0 {
 		return
 	}
-	b := admission.NewBatch(context.WithoutCancel(ctx), len(loads), false)
+	b := admission.NewBatch(ctx, len(loads), false)
 	for _, load := range loads {
 		b.Add(load)
 	}
@@ -60,15 +55,28 @@ func (l *loader) startWithoutValues(ctx context.Context, loads []*store.Call) {
 	l.start(l.tracer.only(ctx), loads)
 }
 
-// busy returns how many calls of the loader have a permit, and how many keys wait for one.
-func (l *loader) busy() (running, queued int) { return l.admission.Busy() }
+// deepen tells the admission that a loader may have joined some of these calls. Elements may be nil.
+func (l *loader) deepen(calls iter.Seq[*store.Call]) {
+	var keys []string
+	for c := range calls {
+		if c != nil && c.IsLoad() && c.Depth() > 0 {
+			keys = append(keys, c.Key())
+		}
+	}
+	if len(keys) > 0 {
+		l.admission.Deepen(keys)
+	}
+}
 
 // refuse ends loads that the admission does not let run.
 func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
 	var err error
 	switch why {
-	case admission.Overloaded:
-		err = fmt.Errorf("%w: cache %s has reached MaxLoads (%d) and its queue is full or slow", ErrOverloaded, l.cfg.Name, l.cfg.MaxLoads)
+	case admission.CacheOverloaded:
+		err = fmt.Errorf("%w: cache %s has reached MaxLoads (%d), and the load would wait too long", ErrOverloaded, l.cfg.Name, l.cfg.MaxLoads)
+	case admission.PoolOverloaded:
+		_, limit := l.cfg.Limiter.Usage()
+		err = fmt.Errorf("%w: the Limiter of cache %s has reached its limit (%d), and the load would wait too long", ErrOverloaded, l.cfg.Name, limit)
 	case admission.KeyHangs:
 		err = fmt.Errorf("peercache: %d loads of the key still run after LoadTimeout (%v): the loader of cache %s must return when its context ends: %w",
 			admission.LoadsPerKey, l.cfg.LoadTimeout, l.cfg.Name, context.DeadlineExceeded)
@@ -100,8 +108,8 @@ func (l *loader) run(b *admission.Batch) {
 		if results == nil {
 			results = l.resultsOfPanic(recover(), len(keys))
 		}
-		for i, load := range b.Loads() {
-			l.end(callOf(load), &results[i])
+		for i := range results {
+			l.end(callOf(b.Load(i)), &results[i])
 		}
 	}()
 	results = l.call(c, keys, start)
@@ -110,9 +118,10 @@ func (l *loader) run(b *admission.Batch) {
 // begin tells the loads of a call that they begin, and returns their keys. It returns false if they have ended.
 func (l *loader) begin(c *loaderCall, cancel func()) ([]string, bool) {
 	c.isChanged = l.cfg.OriginLag > 0 && !l.store.Ring().Stage.ServesMemory() // such a process hears of no change
-	keys := make([]string, len(c.batch.Loads()))
-	for i, load := range c.batch.Loads() {
-		isChanged, ok := callOf(load).BeginLoad(cancel)
+	keys := make([]string, c.batch.Len())
+	for i := range keys {
+		load := callOf(c.batch.Load(i))
+		isChanged, ok := load.BeginLoad(cancel)
 		if !ok {
 			return nil, false
 		}
@@ -130,10 +139,13 @@ func (l *loader) call(c *loaderCall, keys []string, start int64) (results []stor
 		ctx, endSpan = l.tracer.startLoad(ctx, keys)
 		defer func() { endSpan(results) }()
 	}
-	made := make([]store.Result, len(keys))
-	for i, loaded := range l.cfg.Load(ctx, keys) {
+	made, all := make([]store.Result, len(keys)), l.cfg.Load(ctx, keys)
+	if l.cfg.Batch {
+		l.noteTTL(all)
+	}
+	for i, loaded := range all {
 		l.makeResult(&made[i], loaded, start) // which calls methods of the user's errors, and may panic
-		c.inputs.Limit(callOf(c.batch.Loads()[i]), &made[i])
+		c.inputs.Limit(callOf(c.batch.Load(i)), &made[i])
 	}
 	return made
 }
@@ -142,8 +154,10 @@ func (l *loader) call(c *loaderCall, keys []string, start int64) (results []stor
 func (l *loader) timeOut(b *admission.Batch) {
 	l.admission.Overdue(b) // first: the callers may try again at once
 	err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", l.cfg.LoadTimeout, context.DeadlineExceeded)
-	for _, load := range b.Loads() {
-		l.end(callOf(load), &store.Result{Err: err, ErrorSize: l.sizeIfRemembered(err)})
+	for i := range b.Len() {
+		r := store.Result{Err: err}
+		l.rememberFailure(&r)
+		l.end(callOf(b.Load(i)), &r)
 	}
 }
 
@@ -187,7 +201,7 @@ func (l *loader) makeResult(r *store.Result, loaded Loaded, start int64) {
 		if loaded.Err == store.ErrClosed { //nolint:errorlint // itself, of another cache: this one is open
 			r.Err = fmt.Errorf("peercache: the loader of cache %s used a closed cache: %w", l.cfg.Name, store.ErrClosed)
 		}
-		r.ErrorSize = l.sizeIfRemembered(r.Err)
+		l.rememberFailure(r)
 	}
 }
 
@@ -198,27 +212,11 @@ func (l *loader) entryOfNotFound(loaded Loaded, at int64) store.Entry {
 	}
 	expiresAt := clock.After(at, l.cfg.jitteredTTL(loaded.TTL))
 	if loaded.TTL > 0 && loaded.Err != store.ErrNotFound { //nolint:errorlint // itself, which says no more than the entry's kind
-		size, description := sizeOfError(loaded.Err), ""
-		if l.store.Ring().Stage != lifecycle.Standalone {
-			description = l.cfg.Errors.Describe(loaded.Err)
-		}
-		return store.NewNotFoundWith(loaded.Err, size, description, expiresAt)
+		return l.rememberNotFound(loaded.Err, expiresAt)
 	}
 	e := store.NewNotFound(expiresAt)
 	if loaded.TTL <= 0 {
 		e.MakeTransient()
 	}
 	return e
-}
-
-// sizeIfRemembered returns what an error is charged while it is remembered, 0 if the cache remembers no errors.
-func (l *loader) sizeIfRemembered(err error) uint32 {
-	if l.cfg.ErrorTTL <= 0 {
-		return 0
-	}
-	return sizeOfError(err)
-}
-
-func sizeOfError(err error) uint32 {
-	return uint32(min(len(fmt.Sprint(err)), wire.MaxValue)) + errorOverhead
 }

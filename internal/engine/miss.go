@@ -157,8 +157,8 @@ func (m *missPath) serveMemoryIfFailed(key string, r *store.Result) {
 
 // fromCall joins the call of a key, runs it if it is new, waits for it, and sets dst to its result.
 func (m *missPath) fromCall(ctx context.Context, key string, dst *store.Result) {
-	caller := loaderCallOf(ctx) // nil unless a loader has called Get
-	c, owner, isNew, err := m.join(ctx, key, m.howToJoin(caller.outerLoads(), false))
+	w := m.newWaiter(ctx, false)
+	c, owner, isNew, err := m.join(ctx, key, w.how)
 	if err != nil {
 		dst.Err = err
 		return
@@ -174,17 +174,16 @@ func (m *missPath) fromCall(ctx context.Context, key string, dst *store.Result) 
 	case c.IsLoad():
 		m.askPreviousOwners(ctx, []*store.Call{c})
 	default:
-		q = m.askOwnerOf(ctx, route{call: c, firstOwner: owner}, true)
+		q = m.askOwnerOf(ctx, route{call: c, firstOwner: owner}, w.loader == nil)
 	}
-	caller.lendPermit()
+	if !w.justWaits(c, isNew) {
+		w.awaitOne(ctx, key, c, dst)
+		return
+	}
 	if q != nil {
 		q.Receive(ctx) // a lone caller reads the answer itself, which saves it a switch of goroutines
 	}
-	hasEnded := c.Wait(ctx)
-	if dst.Err = caller.reclaimPermit(); dst.Err != nil {
-		return
-	}
-	if !hasEnded {
+	if !c.Wait(ctx) {
 		dst.Err = ctx.Err()
 		return
 	}
@@ -402,6 +401,9 @@ func (m *missPath) loadInPlaceOfOwners(ctx context.Context, here step, routes []
 	if here.asStandIn {
 		m.standIn()
 	}
+	if !slices.ContainsFunc(routes, func(r route) bool { return !r.call.RefreshesAhead() }) {
+		ctx = m.tracer.only(ctx) // no caller waits for early reloads
+	}
 	fetches, loads := make(fetchesOfLoads, len(routes)), make([]*store.Call, len(routes))
 	var newLoads []*store.Call
 	for i, r := range routes {
@@ -414,6 +416,7 @@ func (m *missPath) loadInPlaceOfOwners(ctx context.Context, here step, routes []
 		}
 	}
 	m.askPreviousOwners(ctx, newLoads)
+	m.loader.deepen(slices.Values(loads))
 	for i, load := range loads {
 		if load != nil {
 			load.Watch(fetches, i)

@@ -15,20 +15,18 @@ import (
 // A loader may get other keys, of its own cache or of others: that is a nested load. The loader's context has its loaderCall, so
 // that the Get finds it there. This has three effects:
 //
-//   - While the loader waits for the other keys, it lends its permit of MaxLoads to the next load.
-//   - Each nested load knows the outer loads that wait for it, also those of other processes. So a key that needs itself fails
-//     at once. Only if several callers start the loads of a cycle at the same time do these wait for each other, until
-//     LoadTimeout. They hold no permits.
+//   - Each nested load knows the outer loads that wait for it, also those of other processes. Their number is its depth, by which
+//     package admission makes sure that it gets a permit although the outer loaders keep theirs.
+//   - A key that needs itself fails at once, because it is among its own outer loads.
 //   - What the loader makes of an old value is trusted no longer than that value: see [store.Inputs].
-
-// maxNested bounds how many loads wait for each other in a row. It ends a loader that needs new keys forever (arbitrary: deeper
-// than folders are).
-const maxNested = 256
+//
+// A loader may also join a load that is queued or running already, and that has fewer outer loads. That load then gets the
+// loader's, and passes them on to the calls that its own loader waits for: see await.go.
 
 // A loaderCall is one call of the user's loader, for one key or, of a batch loader, for many. The methods that a Get calls do
 // nothing on nil, which stands for a caller that is no loader.
 type loaderCall struct {
-	context.Context // has the values for the loader. The loaderCall adds itself to them, which saves an allocation
+	context.Context // has the values for the loader, and does not end. The loaderCall adds itself to them, which saves an allocation
 
 	ctx       context.Context // the loader's: the loaderCall with the deadline of LoadTimeout
 	loader    *loader
@@ -44,7 +42,8 @@ type loaderCallKey struct{}
 // newLoaderCall returns the call for a batch, and the function that ends its context.
 func (l *loader) newLoaderCall(b *admission.Batch) (c *loaderCall, cancel func()) {
 	values, mixesCallers := b.Context()
-	if mixesCallers {
+	// Early reloads go along with the misses of a GetMany, but may have been split from them. Then no caller waits for the call.
+	if values = context.WithoutCancel(values); mixesCallers || allLoads(b, (*store.Call).RefreshesAhead) {
 		values = l.tracer.only(values)
 	}
 	c = &loaderCall{Context: values, loader: l, batch: b}
@@ -78,55 +77,55 @@ func Changed(ctx context.Context) bool {
 // OnlyVerifies reports whether ctx is that of a loader whose results are only compared. Tests tell such loads apart.
 func OnlyVerifies(ctx context.Context) bool {
 	c := loaderCallOf(ctx)
-	return c != nil && !slices.ContainsFunc(c.batch.Loads(), func(load admission.Load) bool {
-		return !callOf(load).Verifies() || callOf(load).HasFollowers()
-	})
+	return c != nil && allLoads(c.batch, func(load *store.Call) bool { return load.Verifies() && !load.HasFollowers() })
 }
 
-// outerLoads identifies the loads that wait for a call which this loader starts: its own outer loads, and then itself. A batch of
-// several keys has the identity 0, because it is unknown which of its keys needs the value.
-func (c *loaderCall) outerLoads() []uint64 {
-	if c == nil {
-		return nil
+func allLoads(b *admission.Batch, are func(*store.Call) bool) bool {
+	for i := range b.Len() {
+		if !are(callOf(b.Load(i))) {
+			return false
+		}
 	}
-	loads := c.batch.Loads()
-	var self uint64
-	if len(loads) == 1 {
-		self = c.loader.identify(loads[0].Key())
-	}
-	return append(slices.Clip(callOf(loads[0]).OuterLoads()), self)
+	return true
 }
 
-// lendPermit gives the permit of the call to the next load, because its loader is about to wait for other keys.
-func (c *loaderCall) lendPermit() {
+// outerLoads identifies the loads that wait for a call of this loader: its own outer loads, and then itself. A batch of several
+// keys has the identity 0, because it is unknown which of its keys needs the value. deepened is closed when more loads wait.
+func (c *loaderCall) outerLoads() (_ []uint64, deepened <-chan struct{}) {
 	if c == nil {
+		return nil, nil
+	}
+	depth, deepened := c.batch.Depth()
+	first := callOf(c.batch.Load(0))
+	known := first.OuterLoads()
+	outer := make([]uint64, max(depth, len(known))+1)
+	if copy(outer, known); c.batch.Len() == 1 {
+		outer[len(outer)-1] = c.loader.identify(first.Key())
+	}
+	return outer, deepened
+}
+
+// beforeWait is called when the loader is about to wait for other keys.
+func (c *loaderCall) beforeWait() {
+	if c == nil || c.hasWaited.Swap(true) {
 		return
 	}
-	if c.loader.cfg.Batch && !c.hasWaited.Swap(true) {
+	c.loader.admission.Nests()
+	if c.loader.cfg.Batch {
 		c.startFollowers()
 	}
-	c.loader.admission.Lend(c.batch)
 }
 
 // startFollowers starts a load for each loader that follows this call. It may be one that this call's loader is about to wait for:
 // see [store.Caller].
 func (c *loaderCall) startFollowers() {
-	for _, load := range c.batch.Loads() {
-		for _, follower := range callOf(load).ReleaseFollowers() {
+	for i := range c.batch.Len() {
+		for _, follower := range callOf(c.batch.Load(i)).ReleaseFollowers() {
 			b := admission.NewBatch(c.ctx, 1, true)
 			b.Add(follower)
 			c.loader.admission.Submit(b)
 		}
 	}
-}
-
-// reclaimPermit undoes lendPermit. It waits for a permit even if the context of the nested Get has ended, because the loader would
-// go on working. If the loader's own context ends first, it returns that error.
-func (c *loaderCall) reclaimPermit() error {
-	if c == nil {
-		return nil
-	}
-	return c.loader.admission.Reclaim(c.ctx, c.batch)
 }
 
 // noteInput tells the loader of ctx, if there is one, of the result of its Get.
@@ -156,7 +155,7 @@ func (n *namedStore) checkNested(outerLoads []uint64, key string) error {
 	switch {
 	case len(outerLoads) == 0:
 		return nil
-	case len(outerLoads) >= maxNested: // first, because a peer may send any number
+	case len(outerLoads) >= admission.MaxDepth: // this ends a loader that needs new keys forever. First, because a peer may send any number
 		return fmt.Errorf("peercache: %d loads wait for each other, the last one for key %s of cache %s", len(outerLoads), wire.Quote(key), n.cfg.Name)
 	case slices.Contains(outerLoads, n.identify(key)):
 		return fmt.Errorf("peercache: the loader of cache %s needs the value of key %s to load that key", n.cfg.Name, wire.Quote(key))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
@@ -12,8 +13,11 @@ import (
 )
 
 const (
-	// fetchMargin is how much longer than a load a request may take: the owner counts LoadTimeout from when its loader starts.
+	// fetchMargin is how much longer a request may take than the owner needs at most, for the way there and back (arbitrary).
 	fetchMargin = 2 * time.Second
+
+	// maxTurns bounds for how many calls of the owner's loader in a row a request with many keys waits (arbitrary).
+	maxTurns = 30
 
 	// Of timedShare requests, the duration of one is counted. To read the clock twice takes 0.1 µs, and a whole fetch takes a
 	// busy process 3 µs.
@@ -66,10 +70,10 @@ func (q *request) Reset() { *q = request{} }
 func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 	q.path, q.peer, q.StandIn = m, to.peer, to.asStandIn
 	q.Cache, q.Fingerprint, q.Context, q.Asker = m.cfg.Name, m.cfg.Fingerprint, ctx, q
-	q.Timeout = time.Duration(clock.After(int64(m.cfg.LoadTimeout), fetchMargin))
+	q.Timeout = m.fetchTimeout(len(q.routes))
 	for i := range q.routes {
 		c := q.routes[i].call
-		if q.Keys[i] = c.Key(); c.IsNested() {
+		if q.Keys[i] = c.Key(); c.Depth() > 0 {
 			q.Extra().Within = c.OuterLoads() // the same for all
 		}
 		if version := c.MinVersion(); len(version) > 0 { // for a minute after an invalidation of the key
@@ -84,6 +88,14 @@ func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 		q.endSpan = m.tracer.startFetch(to.peer, &q.Query)
 	}
 	return q
+}
+
+// fetchTimeout returns how long a peer that is alive may take to answer so many keys. Each key may wait in the peer's queue and then
+// be loaded, and the peer limits both itself. So this limit only ends the requests to a peer that is broken or has other options.
+func (m *missPath) fetchTimeout(keys int) time.Duration {
+	const longest = 1000 * time.Hour // so that the product does not overflow
+	load := min(m.cfg.LoadTimeout, longest)
+	return admission.LongestWait(load) + time.Duration(min(keys, maxTurns))*load + fetchMargin
 }
 
 // send sends a request that is in no group, and does not wait for its answers.

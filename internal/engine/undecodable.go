@@ -42,7 +42,8 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 	}
 	results, calls := make(map[string]store.Result, len(keys)), make(map[string]*store.Call)
 	var newLoads []*store.Call
-	r, how := m.store.Ring(), m.howToJoin(loaderCallOf(ctx).outerLoads(), true)
+	r, w := m.store.Ring(), m.newWaiter(ctx, true)
+	how := w.how
 	for _, key := range keys {
 		how.Ring, how.Own = r.Version, r.Stage.KeepsFullTTL() && r.IsSelf(r.Owner(m.Hash(key)))
 		load, isNew, err := m.joinLoadHere(key, how)
@@ -55,6 +56,6 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 		}
 	}
 	m.loader.start(ctx, newLoads)
-	awaitAll(ctx, calls, results)
+	w.awaitAll(ctx, calls, results)
 	return results
 }

@@ -11,7 +11,8 @@ import (
 // LoadToCompare implements verify.Cache.
 func (c *Cache) LoadToCompare(ctx context.Context, keys []string) (map[string]store.Result, error) {
 	// Own, because a load of a Get that ends with one of these would otherwise keep a copy (TestGetBehindVerifyKeepsItsTTL).
-	how := store.How{Source: store.Load, Private: true, Verifies: true, Own: true, OuterLoads: loaderCallOf(ctx).outerLoads()}
+	w := c.misses.newWaiter(ctx, true)
+	how := store.How{Source: store.Load, Private: true, Verifies: true, Own: true, OuterLoads: w.how.OuterLoads}
 	loads, byKey := make([]*store.Call, len(keys)), make(map[string]*store.Call, len(keys))
 	for i, key := range keys {
 		load, _, err := c.own.store.Join(key, how)
@@ -22,7 +23,7 @@ func (c *Cache) LoadToCompare(ctx context.Context, keys []string) (map[string]st
 	}
 	c.loader.startWithoutValues(ctx, loads)
 	results := make(map[string]store.Result, len(keys))
-	awaitAll(ctx, byKey, results)
+	w.awaitAll(ctx, byKey, results)
 	return results, nil
 }
 
@@ -31,8 +32,8 @@ func (c *Cache) WaitForFence(ctx context.Context) { c.misses.waitForFence(ctx) }
 
 // HasFreePermit implements verify.Cache.
 func (c *Cache) HasFreePermit() bool {
-	running, queued := c.loader.busy()
-	return queued == 0 && running < c.cfg.MaxLoads
+	_, _, hasPermit := c.loader.admission.Busy()
+	return hasPermit
 }
 
 // CatchUp implements verify.Cache.

@@ -37,9 +37,10 @@ var mayImport = map[string]string{
 	"internal/handoff":      "consistenthash internal/address internal/clock internal/invalidation internal/lifecycle internal/ring internal/transport internal/wire",
 	"internal/stripe":       "",
 	"internal/admission":    "internal/clock",
+	"internal/errorsize":    "",
 	"internal/store":        "consistenthash lru internal/clock internal/invalidation internal/lifecycle internal/ring internal/stripe",
 	"internal/verify":       "internal/clock internal/report internal/store",
-	"internal/engine": "consistenthash internal/admission internal/clock internal/handoff internal/invalidation internal/lifecycle internal/report " +
+	"internal/engine": "consistenthash internal/admission internal/clock internal/errorsize internal/handoff internal/invalidation internal/lifecycle internal/report " +
 		"internal/ring internal/store internal/stripe internal/transport internal/wire",
 	"status":              ". internal/report",
 	"bench/internal/user": "internal/codec", // its test checks the size of an encoding, which the API does not tell

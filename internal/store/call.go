@@ -35,7 +35,7 @@ type Call struct {
 	reusable     bool      // only its first caller and that caller's request refer to it, so that Release may recycle it
 	hasEnded     bool      // it has its result
 	isOwn        bool      // a load by a process in the key's preference list, whose entry is Owned and no Copy
-	followsLag   bool      // a load that began just after the end of an OriginLag: see [Inputs]
+	followsLag   lagKind   // of the OriginLag that has ended just before this load began: see [Inputs]
 	ring         uint32    // the oldest ring by which a caller joined: under a newer one the entry's role is checked again
 	next         *Call     // in the same bucket of its table
 	lag          *lagLimit // nil unless the key was changed within OriginLag; of a load, nil until it begins
@@ -49,7 +49,8 @@ type Call struct {
 	// The fields below come last because the goroutine that ends a fetch does not read them. It ends all fetches from one peer,
 	// and each cache line that it has to take from the caller's processor delays all of them.
 	minVersion invalidation.VersionVector // the key's tombstone when the call began
-	outerLoads []uint64
+	outerLoads atomic.Pointer[[]uint64]   // see nested.go; nil while no loader waits for the call
+	leader     atomic.Pointer[Call]       // the load that this one follows, or nil
 	trace      atomic.Pointer[[]byte]
 	cancel     func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex
 	watchers   *watch // guarded by the shard's mutex
@@ -66,13 +67,7 @@ func (c *Call) IsLoad() bool { return c.table.isLoad() }
 // them to answer a fetch. The caller must not change the slice.
 func (c *Call) MinVersion() invalidation.VersionVector { return c.minVersion }
 
-// OuterLoads returns [How].OuterLoads of the caller that has started the call.
-func (c *Call) OuterLoads() []uint64 { return c.outerLoads }
-
-// IsNested reports whether a loader waits for the call.
-func (c *Call) IsNested() bool { return len(c.outerLoads) > 0 }
-
-// RefreshesAhead reports whether the call is a load that [Store.RefreshAhead] has started.
+// RefreshesAhead reports whether the call is one that [Store.RefreshAhead] or [Store.ReloadEarly] has started.
 func (c *Call) RefreshesAhead() bool { return c.refreshesAhead }
 
 // ReplacesEntry reports whether the key had an entry, perhaps a stale one, when the call began.
@@ -104,6 +99,17 @@ func (c *Call) Wait(ctx context.Context) bool {
 	case <-ctx.Done():
 		return c.HasEnded()
 	}
+}
+
+// WaitUnless is Wait, but also stops waiting when interrupt is closed.
+func (c *Call) WaitUnless(ctx context.Context, interrupt <-chan struct{}) bool {
+	select {
+	case <-c.done:
+		return true
+	case <-ctx.Done():
+	case <-interrupt:
+	}
+	return c.HasEnded()
 }
 
 // Result returns the result of a call for which Wait has returned true, or of which a Watcher was told.
@@ -186,34 +192,16 @@ func (c *Call) TTLCountsFrom(came int64) int64 {
 	return came
 }
 
-// Lead makes another load of the same key end with the result of this load, which has not begun.
-func (c *Call) Lead(follower *Call) {
-	c.shard.mu.Lock()
-	defer c.shard.mu.Unlock()
-	if !c.hasEnded { // otherwise Close ends both
-		c.followers = append(c.followers, follower)
+// IsTooOldFor reports whether the result of a fetch that has ended must not be given to a caller that has joined it at a time.
+//
+// Around the end of an OriginLag this process cannot know whether the owner still answers with a provisional value, because the
+// lag ends at a slightly different time there. The TTL of the answer tells: the result is good for the callers that came before it
+// expired. The others have to join the next fetch, which begins after they came.
+func (c *Call) IsTooOldFor(came int64) bool {
+	if c.IsLoad() || c.lag == nil || came <= c.lag.began || came < c.lag.until {
+		return false
 	}
-}
-
-// HasFollowers reports whether other loads end with this one.
-func (c *Call) HasFollowers() bool {
-	c.shard.mu.Lock()
-	defer c.shard.mu.Unlock()
-	return !c.hasEnded && len(c.followers) > 0
-}
-
-// ReleaseFollowers is for a load whose batch loader is about to wait for other keys. It returns the loads that were to
-// end with this one, which the caller now has to run. From then on no loader follows a load of this store: see [Caller].
-func (c *Call) ReleaseFollowers() []*Call {
-	c.store.loadersNest.Store(true) // first, so that no more follow
-	c.shard.mu.Lock()
-	defer c.shard.mu.Unlock()
-	if c.hasEnded { // and its followers end with it
-		return nil
-	}
-	followers := c.followers
-	c.followers = nil
-	return followers
+	return c.entry.expiresAt <= came
 }
 
 // An Attachment is memory that the caller who has started a fetch needs for it, such as a request. It is recycled together with

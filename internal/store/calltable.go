@@ -67,9 +67,13 @@ func (s *callSet) addPrivate(c *Call) {
 // old value. The callers that already wait get that value, because they came before the invalidation too. But the value
 // is not stored, and later callers start a new call.
 func (s *callSet) supersede(c *Call) {
+	s.makePrivate(c)
+	s.superseded.Add(1)
+}
+
+func (s *callSet) makePrivate(c *Call) {
 	s.remove(c)
 	s.addPrivate(c)
-	s.superseded.Add(1)
 }
 
 // supersedeKey supersedes the calls of a key, except spared, which may be nil.

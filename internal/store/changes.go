@@ -34,11 +34,16 @@ const (
 // If a key was invalidated several times, the result expires when the first of these lags ends. So the times of all
 // invalidations are kept. Tombstones cannot serve for that: they have only the last time, may be pruned early, and do
 // not exist in a cache without a node.
+//
+// A store in a cluster also assumes that all keys have changed when it was made, because the processes before it may have changed
+// any. Entries that are loaded within that lag expire at its end too, all at once. But few of them have in fact changed, so they
+// may be served stale, and a process that has just warmed up does not send all its traffic to the origin.
 type changes struct {
 	lag  time.Duration
 	seed maphash.Seed
 
-	log Log
+	log       Log
+	assumedAt int64 // when all keys are assumed to have changed; clock.Past in a cache without a node
 
 	keys     [shardCount]changeList[uint64] // by the hash of the key
 	prefixes changeList[string]
@@ -57,11 +62,15 @@ type change[T comparable] struct {
 	when invalidation.Span
 }
 
-func newChanges(lag time.Duration, log Log) *changes {
+func newChanges(lag time.Duration, log Log, isStandalone bool) *changes {
 	if lag <= 0 {
 		return nil
 	}
-	return &changes{lag: lag, seed: maphash.MakeSeed(), log: log}
+	c := &changes{lag: lag, seed: maphash.MakeSeed(), log: log, assumedAt: clock.Now()}
+	if isStandalone {
+		c.assumedAt = clock.Past
+	}
+	return c
 }
 
 // addKey notes that a key is invalidated now. The caller must call it before it supersedes the key's calls, so that the
@@ -103,17 +112,23 @@ func (c *changes) addKeyAt(key string, when invalidation.Span) {
 func (c *changes) obsoleteUpTo(at int64) int64 { return at - int64(c.lag+peerSlack) }
 
 // limitOfLoad returns until when the result of a load that begins now may be served, or nil if the key is within no lag.
-// version is the key's tombstone. followsLag reports whether a lag of the key has ended here within the last peerSlack,
+// version is the key's tombstone. followsLag says whether a lag of the key has ended here within the last peerSlack,
 // so that it may still last at a peer: see [Inputs].
-func (c *changes) limitOfLoad(key string, version invalidation.VersionVector) (limit *lagLimit, followsLag bool) {
+func (c *changes) limitOfLoad(key string, version invalidation.VersionVector) (limit *lagLimit, followsLag lagKind) {
 	if c == nil {
-		return nil, false
+		return nil, noLag
 	}
 	at := clock.Now()
 	if limit = c.limit(key, at, 0); limit != nil && c.followsGap(version) {
 		limit.until = at
 	}
-	return limit, c.earliest(key, c.obsoleteUpTo(at), at) <= at-int64(c.lag)
+	switch lagEnded := at - int64(c.lag); {
+	case c.earliest(key, c.obsoleteUpTo(at), at) <= lagEnded:
+		followsLag = knownLag
+	case c.obsoleteUpTo(at) < c.assumedAt && c.assumedAt <= lagEnded:
+		followsLag = assumedLag
+	}
+	return limit, followsLag
 }
 
 // followsGap reports whether this process lacks an invalidation that precedes one in a key's tombstone, and is from the
@@ -126,7 +141,7 @@ func (c *changes) followsGap(version invalidation.VersionVector) bool {
 	})
 }
 
-// limitOfFetch returns until when callers may join a fetch that begins now, or nil if there is no limit. It also counts
+// limitOfFetch is limitOfLoad for the answer to a fetch that begins now. It also counts
 // a lag that has ended here within the last peerSlack: the lag may end later at the key's owner, and the owner's answer
 // takes time.
 func (c *changes) limitOfFetch(key string) *lagLimit {
@@ -139,11 +154,23 @@ func (c *changes) limitOfFetch(key string) *lagLimit {
 // limit returns the limit of a call that begins at a time, or nil if the key has not changed within the lag plus slack
 // before. The limit is the end of the earliest of these lags, or at if that end has passed.
 func (c *changes) limit(key string, at int64, slack time.Duration) *lagLimit {
-	first := c.earliest(key, at-int64(c.lag+slack), at)
+	after := at - int64(c.lag+slack)
+	first, kind := c.earliest(key, after, at), knownLag
+	if first == clock.Never {
+		kind = assumedLag
+	}
+	if c.assumedAt > after {
+		first = min(first, c.assumedAt)
+	}
 	if first == clock.Never {
 		return nil
 	}
-	return &lagLimit{began: at, until: max(clock.After(first, c.lag), at)}
+	return &lagLimit{kind: kind, began: at, until: max(clock.After(first, c.lag), at)}
+}
+
+// isWithinLag reports whether the result of a load that began now would expire at the end of a lag.
+func (c *changes) isWithinLag(key string) bool {
+	return c != nil && c.limit(key, clock.Now(), 0) != nil
 }
 
 // mayHaveLagged reports whether an entry that expires at expiresAt may be the provisional result of a load, in this
@@ -162,15 +189,30 @@ func (c *changes) earliest(key string, after, at int64) int64 {
 		c.prefixes.earliest(func(prefix string) bool { return strings.HasPrefix(key, prefix) }, after, obsolete))
 }
 
+// A lagKind says what has started an OriginLag.
+type lagKind uint8
+
+const (
+	noLag      lagKind = iota
+	assumedLag         // the start of the store, at which no change of the key is known
+	knownLag           // an invalidation of the key
+)
+
 // A lagLimit belongs to a call that began within the lag after a change of its key, and whose result may be the old
 // value.
 type lagLimit struct {
+	kind  lagKind
 	began int64 // when the call began
-	until int64 // callers that come from then on must not get the result of the call
+	until int64 // the result of a load is too old for the callers that come from then on, and that of a fetch may be
 }
 
-// isOver reports whether the call's result is too old for a caller that comes now. It returns false if l is nil.
-func (l *lagLimit) isOver() bool { return l != nil && l.until <= clock.Now() }
+// isOver reports whether a caller that comes now must not join the call, which is in a table. It returns false if l is nil.
+//
+// A fetch that began after the lag had ended here may be joined, or each caller of a hot key would send a request just when the
+// key expires in all processes. Its answer is judged instead: see [Call.IsTooOldFor].
+func (l *lagLimit) isOver(t table) bool {
+	return l != nil && (t.isLoad() || l.began < l.until) && l.until <= clock.Now()
+}
 
 // add adds a change. It forgets the changes up to the time obsolete, which may include the new one.
 func (l *changeList[T]) add(of T, when invalidation.Span, obsolete int64) {

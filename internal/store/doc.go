@@ -5,7 +5,7 @@
 //	read.go        Find, Get and Look decide whether an entry may be served
 //	reload.go      when an entry that is still served is loaded again
 //	decode.go      the first reader of a serialized value decodes it for all
-//	join.go        Join finds or starts the in-flight call of a key (call.go)
+//	join.go        Join finds or starts the in-flight call of a key (call.go); nested.go has the loaders that wait for it
 //	end.go         End stores the result of a call, and wakes its callers
 //	accept.go      Accept decides whether a value from another process, or from a Set, may be stored
 //	invalidate.go  Apply drops keys, supersedes their calls and leaves tombstones (tombstones.go), in one step
@@ -42,6 +42,7 @@
 //	Join starts it as a private call or follower  no        no
 //	it is superseded: an invalidation of its      no        no
 //	key, a pause, the end of an OriginLag
+//	a more deeply nested caller replaces a fetch  no        no
 //	End, EndWith, EndFromMemory or Accept         no        stores now    the result
 //	Close                                         no        no            ErrClosed
 //

@@ -17,8 +17,8 @@ type Result struct {
 	// CameAt is when the answer of a peer has arrived. A Copy is served for CopyTTL from then on.
 	CameAt int64
 
-	// ErrorSize is what Err is charged if the store is to remember it for ErrorTTL. If it is 0, Err is not remembered.
-	ErrorSize uint32
+	// remembered is the form in which the store keeps Err for ErrorTTL, or nil: see RememberAs.
+	remembered *rememberedError
 
 	// Counter, if there is one, is raised if the call ends with this result. That happens before the callers wake, because
 	// they may read the statistics next.
@@ -27,6 +27,9 @@ type Result struct {
 	// oldestInput is the epoch of the oldest entry that the loader has read during a cut-off, or nil: see [Inputs].
 	oldestInput *invalidation.Epoch
 }
+
+// RememberAs makes the store remember the failure of a load for ErrorTTL. Later callers get err, which is charged size bytes.
+func (r *Result) RememberAs(err error, size uint32) { r.remembered = &rememberedError{err, size} }
 
 // Failure returns the error of a call that has failed. It is nil if the key has a value, or is known to have none.
 func (r *Result) Failure() error {
@@ -102,7 +105,7 @@ func (c *Call) endLocked(r *Result, copyTTL time.Duration) (_ wakeUp, ok bool) {
 		r.Entry.epoch = c.store.fence.Older(c.epoch, *r.oldestInput)
 	}
 	if c.IsLoad() && c.lag != nil {
-		r.Entry.makeProvisional(c.lag.until)
+		r.Entry.expireWithLag(c.lag.kind, c.lag.until)
 	}
 	if c.IsLoad() && !c.isOwn {
 		r.Entry.makeCopy(clock.After(clock.Now(), copyTTL))
@@ -152,7 +155,7 @@ func (s *Store) settleLocked(c *Call, r *Result) {
 	failed := r.Failure() != nil
 	keeps := !failed && !r.Entry.transient
 	switch {
-	case r.ErrorSize > 0 && !s.Has(c.key): // the reloads of a stale value have pauses of their own
+	case r.remembered != nil && !s.Has(c.key): // the reloads of a stale value have pauses of their own
 		s.rememberFailureLocked(c, r)
 	case !keeps && s.staleFor == 0 && !s.fence.IsCutOff(): // there can be no stale or doubted entry
 	case failed:
@@ -167,10 +170,10 @@ func (s *Store) settleLocked(c *Call, r *Result) {
 
 func (s *Store) rememberFailureLocked(c *Call, r *Result) {
 	at := clock.Now()
-	failure := newFailure(r.Err, r.ErrorSize, clock.After(at, s.cfg.ErrorTTL))
+	failure := newFailure(r.remembered, clock.After(at, s.cfg.ErrorTTL))
 	failure.epoch = c.epoch
 	if c.lag != nil {
-		failure.makeProvisional(c.lag.until)
+		failure.expireWithLag(c.lag.kind, c.lag.until)
 	}
 	s.putLocked(c.key, &failure, at)
 }

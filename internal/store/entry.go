@@ -115,9 +115,9 @@ func NewNotFoundWith(err error, size uint32, description string, expiresAt int64
 	return e
 }
 
-// newFailure returns an entry that remembers the error of a load, which is charged size bytes.
-func newFailure(err error, size uint32, expiresAt int64) Entry {
-	return Entry{kind: Failure, remembered: &rememberedError{err, size}, expiresAt: expiresAt, reloadAt: expiresAt}
+// newFailure returns an entry that remembers the error of a load.
+func newFailure(remembered *rememberedError, expiresAt int64) Entry {
+	return Entry{kind: Failure, remembered: remembered, expiresAt: expiresAt, reloadAt: expiresAt}
 }
 
 // IsNotFound reports whether the entry remembers that its key has no value.
@@ -189,10 +189,14 @@ func (e *Entry) makeCopy(until int64) {
 	e.copyUntil, e.role = min(e.FreshUntil(), until), Copy
 }
 
-// makeProvisional makes the entry expire at a time at the latest, without being stale afterwards.
-func (e *Entry) makeProvisional(until int64) {
-	e.expiresAt = min(e.expiresAt, until)
-	e.reloadAt, e.copyUntil, e.provisional = e.expiresAt, min(e.copyUntil, e.expiresAt), true
+// expireWithLag makes the entry expire at the end of an OriginLag at the latest. After a known change it is provisional, and so is
+// not served stale then.
+func (e *Entry) expireWithLag(kind lagKind, until int64) {
+	if kind == knownLag || until < e.expiresAt {
+		e.expiresAt = min(e.expiresAt, until)
+		e.reloadAt, e.copyUntil = e.expiresAt, min(e.copyUntil, e.expiresAt)
+	}
+	e.provisional = e.provisional || kind == knownLag
 }
 
 // canBeStale reports whether the entry may be served after its expiry, if its cache has a StaleFor.

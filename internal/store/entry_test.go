@@ -105,10 +105,12 @@ func TestEntryAgesAsDocumented(t *testing.T) {
 			phases: []phase{{ttl - ahead, "fresh"}, {ttl, "fresh, reloads"}, {ttl + staleFor, "stale, reloads"}},
 		},
 		"not found":   {how: ownLoad, change: func(r *Result) { r.Entry = NewNotFound(in(ttl)) }, phases: []phase{{ttl, "fresh"}}},
-		"provisional": {how: ownLoad, change: func(r *Result) { r.Entry.makeProvisional(in(ahead)) }, phases: []phase{{ahead, "fresh"}}},
+		"provisional": {how: ownLoad, change: func(r *Result) { r.Entry.expireWithLag(knownLag, in(ahead)) }, phases: []phase{{ahead, "fresh"}}},
 		"transient":   {how: ownLoad, change: func(r *Result) { r.Entry.MakeTransient() }},
 		"failure": {
-			how: ownLoad, change: func(r *Result) { *r = Result{Err: errors.ErrUnsupported, ErrorSize: 1} },
+			how: ownLoad, change: func(r *Result) {
+				*r = Result{Err: errors.ErrUnsupported, remembered: &rememberedError{errors.ErrUnsupported, 1}}
+			},
 			phases: []phase{{errorTTL, "fails"}},
 		},
 	} {
@@ -176,7 +178,7 @@ func TestFailedReloadsArePostponedForLongerEachTime(t *testing.T) {
 		time.Sleep(time.Second)
 		pause := firstReloadPause
 		for i := range 2 * maxFailedReloads {
-			start(t, s, "k", ownLoad).End(&Result{Err: errors.ErrUnsupported, ErrorSize: 1})
+			start(t, s, "k", ownLoad).End(&Result{Err: errors.ErrUnsupported, remembered: &rememberedError{errors.ErrUnsupported, 1}})
 			time.Sleep(pause*4/5 - marginUnit)
 			early := stateOf(s, "k")
 			time.Sleep(pause/5 + marginUnit)

@@ -49,8 +49,8 @@ func (in *Inputs) Note(from *Store, e *Entry) {
 func (in *Inputs) Limit(load *Call, r *Result) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.expiresSoon && load.followsLag {
-		r.Entry.makeProvisional(in.firstExpiry)
+	if in.expiresSoon && load.followsLag != noLag {
+		r.Entry.expireWithLag(load.followsLag, in.firstExpiry)
 	}
 	if in.fence == load.store.fence {
 		r.oldestInput = new(in.oldestEpoch)

@@ -61,7 +61,7 @@ type How struct {
 	// Verifies marks a private load whose result is only compared with the entry.
 	Verifies bool
 
-	// OuterLoads identifies the loads that wait for the caller, the outermost first. The store only keeps it for a new call.
+	// OuterLoads identifies the loads that wait for the caller, the outermost first: see [Call.NestIn].
 	OuterLoads []uint64
 }
 
@@ -79,7 +79,8 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	}
 	if how.Private {
 		c = s.newCallLocked(sh, how.Source.table(), hash, key)
-		c.isOwn, c.onlyVerifies, c.outerLoads = how.Own, how.Verifies, how.OuterLoads
+		c.isOwn, c.onlyVerifies = how.Own, how.Verifies
+		c.NestIn(how.OuterLoads)
 		sh.calls.addPrivate(c)
 		return c, true, nil
 	}
@@ -95,16 +96,22 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		table, caller = table.ofLoaders(), AnyCaller
 	}
 	running := s.joinableLocked(sh, table, hash, key)
-	// A fetch that is too old for this caller stays joinable, because it has to store its copy.
-	if running != nil && (caller != LoaderGetMany || follows) && (table.isLoad() || !running.lag.isOver()) {
+	if running != nil && !table.isLoad() && caller != LoaderGetMany && running.Depth() < len(how.OuterLoads) {
+		// The owner has to learn how deep its load is nested, and only a new request tells it. Later callers join that one.
+		sh.calls.makePrivate(running)
+		running = nil
+	}
+	if running != nil && (caller != LoaderGetMany || follows) {
 		running.reusable, running.isOwn, running.ring = false, running.isOwn || how.Own, min(running.ring, how.Ring)
 		if follows {
-			return s.followLocked(running), false, nil
+			running = s.followLocked(running)
 		}
+		running.NestIn(how.OuterLoads)
 		return running, false, nil
 	}
 	c = s.newCallLocked(sh, table, hash, key)
-	c.isOwn, c.ring, c.outerLoads = how.Own, how.Ring, how.OuterLoads
+	c.isOwn, c.ring = how.Own, how.Ring
+	c.NestIn(how.OuterLoads)
 	if running != nil {
 		sh.calls.addPrivate(c)
 		return c, true, nil
@@ -138,7 +145,7 @@ func (s *Store) joinableLocked(sh *shard, t table, hash uint64, key string) *Cal
 	// The result of a call from before a pause may be as old as the entries in memory
 	// (TestGetAfterPauseJoinsNoOlderFlight).
 	isBeforePause := !s.fence.Open(clock.Now()) && !s.fence.IsAfterLastPause(c.epoch)
-	if isBeforePause || s.fence.Doubts(c.epoch) || t.isLoad() && c.lag.isOver() {
+	if isBeforePause || s.fence.Doubts(c.epoch) || c.lag.isOver(t) {
 		sh.calls.supersede(c)
 		return nil
 	}
@@ -148,10 +155,9 @@ func (s *Store) joinableLocked(sh *shard, t table, hash uint64, key string) *Cal
 // followLocked returns a new private call that ends with a load.
 func (s *Store) followLocked(load *Call) *Call {
 	c := s.newCallLocked(load.shard, Load.table(), load.hash, load.key)
-	c.isOwn = true             // the load decides whether the entry is a Copy
-	c.outerLoads = []uint64{0} // some loader waits for it
+	c.isOwn = true // the load decides whether the entry is a Copy
 	load.shard.calls.addPrivate(c)
-	load.followers = append(load.followers, c)
+	load.leadLocked(c)
 	return c
 }
 

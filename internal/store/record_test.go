@@ -25,7 +25,7 @@ func TestRecordKeepsEveryFieldOfItem(t *testing.T) {
 		{bytes: "copy", size: 4, expiresAt: 7, copyUntil: 7 - int64(5*marginUnit), role: Copy, ring: 1, epoch: 1},
 		{kind: NotFound, expiresAt: 7, reloadAt: 7, role: Entrusted, failedReloads: 1},
 		NewNotFoundWith(ErrNotFound, 9, "description", 7),
-		newFailure(ErrClosed, 9, 7),
+		newFailure(&rememberedError{ErrClosed, 9}, 7),
 	}
 	for _, want := range examples {
 		rec, terms := pack(&want, cfg)

@@ -48,16 +48,13 @@ func New(cfg Config) *Store {
 		fence:        cfg.Log.Fence(),
 		cfg:          cfg,
 		ringSeed:     consistenthash.Seed(cfg.Name),
-		changes:      newChanges(cfg.OriginLag, cfg.Log),
 	}
 	s.shards.seed = maphash.MakeSeed()
 	s.tombstones.shards, s.tombstones.log = &s.shards, cfg.Log
 	if cfg.Replicas == 0 {
 		s.spareFetches = new(sync.Pool)
 	}
-	if !s.isStandalone {
-		s.changes.addPrefix("") // processes before this one may have changed anything
-	}
+	s.changes = newChanges(cfg.OriginLag, cfg.Log, s.isStandalone)
 	return s
 }
 

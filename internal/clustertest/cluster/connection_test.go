@@ -2,7 +2,6 @@ package cluster_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"runtime"
 	"strings"
@@ -216,44 +215,6 @@ func TestConnectionInUseStaysOpen(t *testing.T) {
 				}
 			}
 		}
-	})
-}
-
-// This bound on a node's memory for peers holds whatever MaxLoads is.
-func TestWaitingPeerRequestsAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const bound, more = 1024, 76
-		c := clustertest.NewCluster(t, 2)
-		caches := cachetest.Caches(c, "c", slowKeys(time.Second), &peercache.Options{MaxLoads: -1})
-		hit := otherKeys(c, caches[0], "hit", 1)[0]
-		clustertest.WantValue(t, caches[1], hit)
-		var values, busy atomic.Int32
-		var wg sync.WaitGroup
-		for _, key := range otherKeys(c, caches[0], "slow", bound+more) {
-			wg.Go(func() {
-				switch _, err := caches[0].Get(t.Context(), key); {
-				case err == nil:
-					values.Add(1)
-				case errors.Is(err, peercache.ErrOverloaded):
-					busy.Add(1)
-				default:
-					t.Errorf("Get: %v", err)
-				}
-			})
-		}
-		clustertest.Settle()
-		clustertest.WantValue(t, caches[0], hit) // hits are still answered
-		wg.Wait()
-		if values.Load() != bound || busy.Load() != more {
-			t.Errorf("%d values, %d refused, want %d and %d", values.Load(), busy.Load(), bound, more)
-		}
-		if here, there := caches[0].Stats().Loads, caches[1].Stats().Loads; here != 0 || there != bound+1 {
-			t.Errorf("%d loads here and %d at the owner, want 0 and %d: none of what was refused", here, there, bound+1)
-		}
-		if s := c.Node(0).Stats(); s.BreakerTrips != 0 {
-			t.Error("a node that is busy was taken for dead")
-		}
-		clustertest.WantValue(t, caches[0], otherKeys(c, caches[0], "slow", bound+more+1)[bound+more])
 	})
 }
 

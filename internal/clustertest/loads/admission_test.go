@@ -16,50 +16,7 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-func TestMaxLoadsBoundsCallsAndQueue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var running, most atomic.Int32
-		o := &clustertest.Origin{}
-		cache := peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
-			most.Store(max(most.Load(), running.Add(1)))
-			defer running.Add(-1)
-			time.Sleep(100 * time.Millisecond)
-			return o.Load(ctx, key)
-		}, &peercache.Options{MaxLoads: 3})
-		var values, refused atomic.Int32
-		var wg sync.WaitGroup
-		start := time.Now()
-		for i := range 20 { // 3 loads run, 12 wait, 5 are refused
-			wg.Go(func() {
-				_, err := cache.Get(t.Context(), fmt.Sprint("key-", i))
-				switch {
-				case err == nil:
-					values.Add(1)
-				case errors.Is(err, peercache.ErrOverloaded):
-					refused.Add(1)
-					if d := time.Since(start); d != 0 {
-						t.Errorf("refused after %v, want at once", d)
-					}
-				default:
-					t.Errorf("Get: %v", err)
-				}
-			})
-		}
-		wg.Wait()
-		if d := time.Since(start); d != 500*time.Millisecond {
-			t.Errorf("all done after %v, want 15 loads, three at a time", d)
-		}
-		if values.Load() != 15 || refused.Load() != 5 || most.Load() != 3 {
-			t.Errorf("%d values, %d refused, %d at once, want 15, 5, 3", values.Load(), refused.Load(), most.Load())
-		}
-		if s := cache.Stats(); s.Overloads != 5 || s.Loads != 15 {
-			t.Errorf("Stats = %+v, want 5 overloads, 15 loads", s)
-		}
-		clustertest.WantValue(t, cache, "key-19") // the queue has room again
-	})
-}
-
-func TestQueuedLoadIsRefusedAfterASecond(t *testing.T) {
+func TestLoadWaitsASecondEvenIfLoadTimeoutIsShorter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
 		var calls atomic.Int32
@@ -114,7 +71,7 @@ func TestOverloadedOwnerIsNotBypassed(t *testing.T) {
 		}
 		var wg sync.WaitGroup
 		var values, refused atomic.Int32
-		for _, key := range keys { // 1 is loaded; 4 wait until they are refused
+		for _, key := range keys { // 4 can begin within LoadTimeout
 			for _, i := range []int{0, 2, 3} {
 				wg.Go(func() {
 					_, err := caches[i].Get(t.Context(), key)
@@ -133,8 +90,8 @@ func TestOverloadedOwnerIsNotBypassed(t *testing.T) {
 			}
 		}
 		wg.Wait()
-		if values.Load() != 3 || refused.Load() != 21 || most.Load() != 1 || loads.Load() != 1 {
-			t.Errorf("%d values, %d refused, %d loads at once of %d, want 3, 21, 1 of 1",
+		if values.Load() != 12 || refused.Load() != 12 || most.Load() != 1 || loads.Load() != 4 {
+			t.Errorf("%d values, %d refused, %d loads at once of %d, want 12, 12, 1 of 4",
 				values.Load(), refused.Load(), most.Load(), loads.Load())
 		}
 	})

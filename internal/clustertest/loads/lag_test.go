@@ -395,3 +395,46 @@ func TestNotWaitingIsNoPartialError(t *testing.T) {
 		}
 	})
 }
+
+func TestCallersShareFetchAtEndOfLag(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lag = 5 * time.Second
+		cluster := clustertest.NewCluster(t, 2)
+		cache := cachetest.Caches(cluster, "c", slowly(300*time.Millisecond), &peercache.Options{OriginLag: lag})[0]
+		key := clustertest.OwnedBy(t, cluster, cache, "hot", 1)
+		time.Sleep(time.Minute)
+		if err := cache.Remove(t.Context(), key); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(lag)
+		var o outcomes
+		for range 200 {
+			time.Sleep(time.Millisecond)
+			o.get(t, cache, key)
+		}
+		if o.callers.Wait(); len(o.served) != 200 || cache.Stats().PeerGets != 1 {
+			t.Errorf("%d of 200 Gets were served, by %d requests, want all by one", len(o.served), cache.Stats().PeerGets)
+		}
+	})
+}
+
+func TestOnlyEntriesWithoutKnownChangeAreStaleAfterFirstLag(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lag, load = 5 * time.Second, 100 * time.Millisecond
+		cache := cachetest.Caches(clustertest.NewCluster(t, 1), "c", slowly(load), &peercache.Options{OriginLag: lag, StaleFor: time.Hour})[0]
+		if err := cache.Remove(t.Context(), "changed"); err != nil {
+			t.Fatal(err)
+		}
+		wantAll(t, cache, []string{"changed", "unchanged"})
+		time.Sleep(lag)
+		for key, wait := range map[string]time.Duration{"changed": load, "unchanged": 0} {
+			began := time.Now()
+			if want(t, cache, key, key); time.Since(began) != wait {
+				t.Errorf("Get(%s) took %v, want %v", key, time.Since(began), wait)
+			}
+		}
+		if time.Sleep(load); cache.Stats().Loads != 4 {
+			t.Errorf("%d loads, want two of each key", cache.Stats().Loads)
+		}
+	})
+}

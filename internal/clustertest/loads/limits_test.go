@@ -42,12 +42,11 @@ func TestLoadersThatGoOnRespectMaxLoads(t *testing.T) {
 	const maxLoads = 8
 	for name, c := range map[string]struct {
 		patience, query time.Duration
-		peak            int
 	}{
-		"they get their key":                 {time.Hour, 150 * time.Millisecond, maxLoads},
-		"their queries take almost a second": {time.Hour, 900 * time.Millisecond, maxLoads},
-		"they give up on their key":          {300 * time.Millisecond, 150 * time.Millisecond, maxLoads},
-		"all stall until LoadTimeout":        {time.Hour, 6 * time.Second, maxLoads + 1},
+		"they get their key":                 {time.Hour, 150 * time.Millisecond},
+		"their queries take almost a second": {time.Hour, 900 * time.Millisecond},
+		"they give up on their key":          {300 * time.Millisecond, 150 * time.Millisecond},
+		"all stall until LoadTimeout":        {time.Hour, 6 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -68,29 +67,12 @@ func TestLoadersThatGoOnRespectMaxLoads(t *testing.T) {
 				}
 				callers.Wait()
 				time.Sleep(time.Minute)
-				if queries.most() != c.peak || users.Stats().RunningLoads != 0 {
-					t.Errorf("%d queries ran at once, and %d still do, want %d and 0", queries.most(), users.Stats().RunningLoads, c.peak)
+				if queries.most() != maxLoads || users.Stats().RunningLoads != 0 {
+					t.Errorf("%d queries ran at once, and %d still do, want %d and 0", queries.most(), users.Stats().RunningLoads, maxLoads)
 				}
 			})
 		})
 	}
-}
-
-// The holder of a lock waits for so long that its place goes to a loader that needs the lock.
-func TestLoaderWithLockEndsDeadlock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		slow, lock := peercache.New("slow", slowly(500*time.Millisecond), nil), make(chan struct{}, 1)
-		cache := peercache.New("c", peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
-			lock <- struct{}{}
-			defer func() { <-lock }()
-			return slow.Get(ctx, key)
-		}), &peercache.Options{MaxLoads: 1})
-		var callers sync.WaitGroup
-		for _, key := range []string{"a", "b"} {
-			callers.Go(func() { want(t, cache, key, key) })
-		}
-		callers.Wait()
-	})
 }
 
 func TestHungKeyTakesTwoPlacesAtMost(t *testing.T) {
@@ -194,12 +176,13 @@ func TestCallersTakeTurns(t *testing.T) {
 	}
 }
 
-func TestEndlessGetManyLeavesTheQueue(t *testing.T) {
+func TestAbandonedGetManyLeavesTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cache := peercache.New("c", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 1, LoadTimeout: 2 * time.Second})
-		got, err := cache.GetMany(t.Context(), numbered("k", 1000))
-		if len(got) != 21 || !errors.Is(err, peercache.ErrOverloaded) {
-			t.Errorf("GetMany has %d values and %.100v, want those of LoadTimeout and ErrOverloaded", len(got), err)
+		cache := peercache.New("c", slowly(110*time.Millisecond), &peercache.Options{MaxLoads: 1, LoadTimeout: 2 * time.Second})
+		_, _ = cache.GetMany(within(t, time.Second), numbered("k", 1000))
+		time.Sleep(time.Minute)
+		if s := cache.Stats(); s.Loads != 19 || s.Overloads != 1000-19 {
+			t.Errorf("%d keys were loaded and %d refused, want the 19 that begin within LoadTimeout, and the rest", s.Loads, s.Overloads)
 		}
 	})
 }

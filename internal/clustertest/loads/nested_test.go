@@ -21,8 +21,7 @@ import (
 type folders struct {
 	paths   *peercache.Cache[string]
 	batch   bool
-	working atomic.Int32
-	most    atomic.Int32 // loaders that worked at once
+	queries gauge
 }
 
 func (f *folders) open(opts *peercache.Options) *peercache.Cache[string] {
@@ -34,11 +33,7 @@ func (f *folders) open(opts *peercache.Options) *peercache.Cache[string] {
 	return f.paths
 }
 
-func (f *folders) query() {
-	f.most.Store(max(f.most.Load(), f.working.Add(1)))
-	time.Sleep(5 * time.Millisecond)
-	f.working.Add(-1)
-}
+func (f *folders) query() { f.queries.work(5 * time.Millisecond) }
 
 func (f *folders) load(ctx context.Context, id string) (string, time.Duration, error) {
 	f.query()
@@ -98,7 +93,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 				if c.nodes > 0 {
 					cluster = clustertest.NewCluster(t, c.nodes)
 				}
-				const maxLoads = 32
+				const maxLoads, levels = 32, 8
 				for i := range all {
 					all[i] = &folders{batch: c.batch}
 					opts := &peercache.Options{MaxLoads: maxLoads}
@@ -126,8 +121,8 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 					t.Errorf("all done after %v, want less than 3 s", d)
 				}
 				for _, f := range all {
-					if n := f.most.Load(); n > maxLoads {
-						t.Errorf("%d loaders worked at once, want %d at most", n, maxLoads)
+					if n := f.queries.most(); n > maxLoads+levels {
+						t.Errorf("%d loaders worked at once, want %d at most", n, maxLoads+levels)
 					}
 				}
 			})
@@ -236,7 +231,7 @@ func TestKeyThatNeedsItselfThroughPeerFails(t *testing.T) {
 	})
 }
 
-// If both loads of a cycle run already, neither knows of the other.
+// If both loads of a cycle run already, each learns of the other when that joins it.
 func TestCycleOfTwoCallersEndsAndBlocksNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &needs{of: map[string]string{"a": "b", "b": "a"}}
@@ -245,8 +240,8 @@ func TestCycleOfTwoCallersEndsAndBlocksNoOthers(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, key := range []string{"a", "b"} {
 			wg.Go(func() {
-				if _, err := n.cache.Get(t.Context(), key); err == nil || time.Since(start) > 3*time.Second {
-					t.Errorf("Get(%s): %v after %v, want an error within LoadTimeout", key, err, time.Since(start))
+				if _, err := n.cache.Get(t.Context(), key); err == nil || time.Since(start) > 5*time.Millisecond {
+					t.Errorf("Get(%s): %v after %v, want an error at once", key, err, time.Since(start))
 				}
 			})
 		}
@@ -304,20 +299,21 @@ func TestLoadersThatWaitedKeepToMaxLoads(t *testing.T) {
 	})
 }
 
-// All places may be held by loaders that wait for a lock, whose holder waits for a place.
-func TestLoaderWithLockGoesOnWithoutPlace(t *testing.T) {
+// All other permits may be held by loaders that wait for a lock, whose holder waits for another key.
+func TestLoaderMayHoldLockWhileItGetsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		opts := &peercache.Options{Limiter: peercache.NewLimiter(2)}
 		slow := peercache.New("slow", func(context.Context, string) (string, time.Duration, error) {
-			time.Sleep(50 * time.Millisecond)
+			time.Sleep(500 * time.Millisecond)
 			return "v", -1, nil
-		}, nil)
+		}, opts)
 		lock := make(chan struct{}, 1)
 		cache := peercache.New("c", func(ctx context.Context, _ string) (string, time.Duration, error) {
 			lock <- struct{}{}
 			defer func() { <-lock }()
 			v, err := slow.Get(ctx, "k")
 			return v, time.Minute, err
-		}, &peercache.Options{MaxLoads: 1})
+		}, opts)
 		var wg sync.WaitGroup
 		for i := range 4 {
 			wg.Go(func() { wantGet(t, cache, fmt.Sprint(i), "v") })
@@ -326,38 +322,25 @@ func TestLoaderWithLockGoesOnWithoutPlace(t *testing.T) {
 	})
 }
 
-// The values have come, but another call has the place until the loader's time is up. The loader must not go on
-// working without a place.
-func TestNestedGetManyFailsIfLoaderGetsNoPlaceInTime(t *testing.T) {
+func TestNestedGetEndsWithItsOwnContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const timeout = 900 * time.Millisecond
-		slow := peercache.New("slow", func(context.Context, string) (string, time.Duration, error) {
-			time.Sleep(timeout - 10*time.Millisecond)
-			return "v", -1, nil
-		}, nil)
-		nested := make(chan error, 1)
-		cache := peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
-			if key == "other" {
-				<-ctx.Done()
-				return "", 0, ctx.Err()
+		slow := peercache.New("slow", slowly(time.Second), nil)
+		cache := peercache.New("c", peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
+			brief, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
+			defer cancel()
+			began := time.Now()
+			if _, err := slow.Get(brief, key); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) != 10*time.Millisecond {
+				t.Errorf("the loader's Get: %v after %v, want the end of its context", err, time.Since(began))
 			}
-			_, err := slow.GetMany(ctx, []string{"a", "b"})
-			nested <- err
-			return "", 0, err
-		}, &peercache.Options{MaxLoads: 1, LoadTimeout: timeout})
-		var wg sync.WaitGroup
-		for _, key := range []string{"outer", "other"} {
-			wg.Go(func() { _, _ = cache.Get(t.Context(), key) })
-			time.Sleep(timeout / 2)
-		}
-		wg.Wait()
-		if err := <-nested; !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("the loader's GetMany: %v, want %v", err, context.DeadlineExceeded)
-		}
+			time.Sleep(100 * time.Millisecond)
+			return key, nil
+		}), &peercache.Options{MaxLoads: 1})
+		wantAll(t, cache, numbered("k", 3))
+		time.Sleep(time.Second)
 	})
 }
 
-func TestLoaderWithAnotherContextIsRefused(t *testing.T) {
+func TestLoaderWithAnotherContextTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cache *peercache.Cache[string]
 		cache = peercache.New("c", func(_ context.Context, key string) (string, time.Duration, error) {
@@ -368,9 +351,10 @@ func TestLoaderWithAnotherContextIsRefused(t *testing.T) {
 			return v, time.Minute, err
 		}, &peercache.Options{MaxLoads: 1})
 		start := time.Now()
-		if _, err := cache.Get(t.Context(), "outer"); !errors.Is(err, peercache.ErrOverloaded) || time.Since(start) != time.Second {
-			t.Errorf("Get: %v after %v, want ErrOverloaded after a second in the queue", err, time.Since(start))
+		if _, err := cache.Get(t.Context(), "outer"); err == nil || time.Since(start) != 10*time.Second {
+			t.Errorf("Get: %v after %v, want an error at LoadTimeout", err, time.Since(start))
 		}
+		synctest.Wait()
 		wantGet(t, cache, "inner", "v")
 	})
 }
@@ -406,30 +390,6 @@ func TestBatchLoadersDoNotWaitForEachOther(t *testing.T) {
 			})
 		}
 		wg.Wait()
-	})
-}
-
-func TestWaitingLoadersAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var cache *peercache.Cache[string]
-		cache = peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
-			if key == "slow" {
-				time.Sleep(2 * time.Second)
-				return "v", time.Minute, nil
-			}
-			v, err := cache.Get(ctx, "slow")
-			return v, time.Minute, err
-		}, &peercache.Options{MaxLoads: 2})
-		var wg sync.WaitGroup
-		for i := range 10 { // as many as may run and be queued otherwise
-			wg.Go(func() { wantGet(t, cache, fmt.Sprint(i), "v") })
-			synctest.Wait()
-		}
-		if _, err := cache.Get(t.Context(), "late"); !errors.Is(err, peercache.ErrOverloaded) {
-			t.Errorf("Get while 10 loaders wait: %v, want ErrOverloaded", err)
-		}
-		wg.Wait()
-		wantGet(t, cache, "late", "v")
 	})
 }
 

@@ -1,0 +1,181 @@
+package admission
+
+import (
+	"container/list"
+	"context"
+	"sync"
+	"sync/atomic"
+)
+
+// A Batch is a group of loads. When it is submitted, these are the loads of one caller. When it runs it is one call of the
+// loader, which has one key unless that is a batch loader.
+type Batch struct {
+	ctx          context.Context
+	callerGone   <-chan struct{} // is closed when the caller of many loads has stopped waiting
+	mixesCallers bool
+	keyByKey     bool // even a batch loader gets its keys one by one
+
+	// Guarded by the mutex of the pool. The tickets are constant once the batch runs.
+	tickets               []*ticket
+	state                 state
+	isOverdue             bool
+	hasBegun              bool          // the loader was called for some of its caller's keys
+	queuedAt              int64         // when it was first queued
+	waitingSince          int64         // when it last went to the end of the queue
+	element               *list.Element // in its queue; nil while it is in none
+	work                  work          // that it adds to its queue
+	ownPermit, poolPermit permit
+	startedNested         bool
+
+	// depth is changed with the mutex of the pool held and, once the batch runs, with depthMu too.
+	depthMu sync.Mutex // guards deeper
+	depth   int
+	deeper  chan struct{} // is closed when depth grows; nil while nobody asks
+
+	isDone atomic.Bool
+
+	// The memory of tickets, if there is only one.
+	firstTicket  [1]ticket
+	firstPointer [1]*ticket
+	spareTickets []ticket
+}
+
+// A state says where a batch is.
+type state uint8
+
+const (
+	submitted   state = iota // it is being sorted into one of the other states
+	waitsForKey              // its only load waits until another load of the key has returned
+	queued
+	running
+)
+
+// A ticket stands for a load from its Submit until it is done or refused, in whichever batch it is.
+type ticket struct {
+	load  Load
+	batch *Batch
+	next  *ticket // of the same key
+}
+
+// NewBatch returns an empty batch with room for n loads. ctx is that of their caller, and has the values for the loader.
+// mixesCallers says that the loads are not all for that caller.
+func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
+	b := &Batch{ctx: ctx, mixesCallers: mixesCallers}
+	if b.tickets, b.spareTickets = b.firstPointer[:0], b.firstTicket[:]; n > 1 {
+		b.tickets, b.spareTickets, b.callerGone = make([]*ticket, 0, n), make([]ticket, n), ctx.Done()
+	}
+	return b
+}
+
+// Add adds one of the n loads to a new batch.
+func (b *Batch) Add(l Load) {
+	t := &b.spareTickets[0]
+	t.load, b.spareTickets = l, b.spareTickets[1:]
+	b.adopt(t)
+}
+
+// Len returns the number of loads of a batch that runs.
+func (b *Batch) Len() int { return len(b.tickets) }
+
+// Load returns the i-th load of a batch that runs.
+func (b *Batch) Load(i int) Load { return b.tickets[i].load }
+
+// Context returns the context of the batch's caller, which may have ended. If mixesCallers is true, the loader should get none
+// of its values: they are those of one caller among several.
+func (b *Batch) Context() (_ context.Context, mixesCallers bool) { return b.ctx, b.mixesCallers }
+
+// Depth returns the depth of a batch that runs, and a channel that is closed when [Controller.Deepen] has raised it.
+func (b *Batch) Depth() (depth int, raised <-chan struct{}) {
+	b.depthMu.Lock()
+	defer b.depthMu.Unlock()
+	if b.deeper == nil {
+		b.deeper = make(chan struct{})
+	}
+	return b.depth, b.deeper
+}
+
+// IsDone reports whether [Controller.Done] was called for the batch.
+func (b *Batch) IsDone() bool { return b.isDone.Load() }
+
+func (b *Batch) raiseDepth(depth int) {
+	b.depthMu.Lock()
+	defer b.depthMu.Unlock()
+	if b.depth = depth; b.deeper != nil {
+		close(b.deeper)
+		b.deeper = nil
+	}
+}
+
+func (b *Batch) depthsOfLoads() (least, most int) {
+	least = MaxDepth
+	for _, t := range b.tickets {
+		depth := depthOf(t.load)
+		least, most = min(least, depth), max(most, depth)
+	}
+	return least, most
+}
+
+func (b *Batch) isQueuedWithDeeperLoad() bool {
+	_, most := b.depthsOfLoads()
+	return b.element != nil && most > b.depth
+}
+
+func (b *Batch) loads() []Load {
+	loads := make([]Load, len(b.tickets))
+	for i, t := range b.tickets {
+		loads[i] = t.load
+	}
+	return loads
+}
+
+func (b *Batch) isAbandoned() bool {
+	select {
+	case <-b.callerGone:
+		return true
+	default:
+		return false
+	}
+}
+
+// sibling returns an empty batch of the same caller.
+func (b *Batch) sibling() *Batch {
+	s := &Batch{ctx: b.ctx, callerGone: b.callerGone, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth, queuedAt: b.queuedAt}
+	s.tickets = s.firstPointer[:0]
+	return s
+}
+
+func (b *Batch) adopt(tickets ...*ticket) {
+	for _, t := range tickets {
+		t.batch = b
+	}
+	b.tickets = append(b.tickets, tickets...)
+}
+
+// takeFirst moves the first n loads to a batch of their own.
+func (b *Batch) takeFirst(n int) *Batch {
+	first := b.sibling()
+	first.adopt(b.tickets[:n]...)
+	b.tickets = b.tickets[n:]
+	return first
+}
+
+// takeDeeper moves the loads that are deeper than the batch to a batch of their own. A loader waits for these, even if their
+// first caller has gone.
+func (b *Batch) takeDeeper() *Batch {
+	deeper, all := b.sibling(), b.tickets
+	deeper.callerGone, b.tickets = nil, all[:0]
+	for _, t := range all {
+		if depthOf(t.load) > b.depth {
+			deeper.adopt(t)
+		} else {
+			b.adopt(t)
+		}
+	}
+	return deeper
+}
+
+// absorb adds the loads of another caller's batch.
+func (b *Batch) absorb(other *Batch) {
+	b.adopt(other.tickets...)
+	b.mixesCallers = true
+}

@@ -1,0 +1,167 @@
+package loads_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+func TestLimiterBoundsLoadsOfAllItsCaches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var all gauge
+		opts := &peercache.Options{Limiter: peercache.NewLimiter(10)}
+		began := time.Now()
+		var callers sync.WaitGroup
+		for range 30 {
+			cache := peercache.New("c", measured(&all, 2*time.Millisecond), opts)
+			callers.Go(func() { wantAll(t, cache, numbered("k", 100)) })
+		}
+		if callers.Wait(); all.most() != 10 || time.Since(began) != 600*time.Millisecond {
+			t.Errorf("%d loads ran at once, for %v, want 10 for 600ms", all.most(), time.Since(began))
+		}
+	})
+}
+
+func TestMaxLoadsHoldsBesideLimiter(t *testing.T) {
+	for _, limit := range []int{10, 0, -1} {
+		synctest.Test(t, func(t *testing.T) {
+			var queries gauge
+			cache := peercache.New("c", measured(&queries, time.Millisecond), &peercache.Options{Limiter: peercache.NewLimiter(limit), MaxLoads: 3})
+			if wantAll(t, cache, numbered("k", 20)); queries.most() != 3 {
+				t.Errorf("NewLimiter(%d): %d loads ran at once, want 3", limit, queries.most())
+			}
+		})
+	}
+}
+
+func TestFloodedCacheDoesNotStarveAnother(t *testing.T) {
+	for _, floodLoad := range []time.Duration{20 * time.Millisecond, 2 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			opts := &peercache.Options{Limiter: peercache.NewLimiter(4)}
+			flooded, users := peercache.New("flooded", slowly(floodLoad), opts), peercache.New("users", slowly(2*time.Millisecond), opts)
+			var flood, quiet outcomes
+			for i := range 4000 {
+				if flood.get(t, flooded, strconv.Itoa(i)); i%20 == 0 {
+					quiet.get(t, users, strconv.Itoa(i))
+				}
+				time.Sleep(floodLoad / 20)
+			}
+			flood.callers.Wait()
+			quiet.callers.Wait()
+			if wait := quantile(quiet.served, 1); len(flood.refused) == 0 || len(quiet.refused) > 0 || wait > floodLoad+2*time.Millisecond {
+				t.Errorf("beside loads of %v, of which %d were refused: %d Gets were refused, and one took %v; want none, and the wait for one load",
+					floodLoad, len(flood.refused), len(quiet.refused), wait)
+			}
+		})
+	}
+}
+
+func TestErrorOfLimiterNamesIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		opts := &peercache.Options{Limiter: peercache.NewLimiter(1), LoadTimeout: time.Second}
+		var hung outcomes
+		defer hung.callers.Wait()
+		hung.get(t, peercache.New("hung", slowly(time.Minute), &peercache.Options{Limiter: opts.Limiter, LoadTimeout: time.Hour}), "k")
+		synctest.Wait()
+		_, err := peercache.New("users", slowly(0), opts).Get(t.Context(), "k")
+		if !errors.Is(err, peercache.ErrOverloaded) || !strings.Contains(err.Error(), "Limiter of cache users") {
+			t.Errorf("Get: %v, want ErrOverloaded that names the Limiter", err)
+		}
+	})
+}
+
+func TestLoaderKeepsItsPermitWhileGoroutineGetsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var queries, settingQueries gauge
+		settings := peercache.New("settings", measured(&settingQueries, 20*time.Millisecond), &peercache.Options{MaxLoads: 2})
+		users := peercache.New("users", peercache.TTL(time.Hour, func(ctx context.Context, key string) (_ string, err error) {
+			var parts sync.WaitGroup
+			parts.Go(func() { _, err = settings.Get(ctx, key) })
+			queries.work(10 * time.Millisecond)
+			parts.Wait()
+			return key, err
+		}), &peercache.Options{MaxLoads: 8})
+		// The loaders of settings get no keys, so that cache needs no extra permit.
+		if wantAll(t, users, numbered("k", 40)); queries.most() != 8 || settingQueries.most() != 2 {
+			t.Errorf("%d and %d queries ran at once, want 8 and 2", queries.most(), settingQueries.most())
+		}
+	})
+}
+
+// Each key needs up to two keys of the next level, which is another cache, and gets them on goroutines. Callers ask for keys of all
+// levels at once. So loaders join loads and fetches that are queued, or are running and wait for others in turn, here and at peers.
+func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
+	const levels, width, limit = 5, 6, 2
+	for seed := range uint64(clustertest.FullOr(200, 20)) {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nodes, isBatch := 1+int(seed%3), seed%4 == 0
+				cluster := clustertest.NewCluster(t, nodes)
+				caches, running := make([][levels]*peercache.Cache[string], nodes), make([]gauge, nodes)
+				for node := range nodes {
+					opts := &peercache.Options{Node: cluster.Node(node), Limiter: peercache.NewLimiter(limit)}
+					for level := range levels {
+						load := func(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
+							running[node].add(1)
+							defer running[node].add(-1)
+							var parts sync.WaitGroup
+							values := make(map[string]string)
+							for _, key := range keys {
+								n, _ := strconv.ParseUint(key, 10, 64)
+								rng := rand.New(rand.NewPCG(seed, n*levels+uint64(level)))
+								time.Sleep(time.Duration(rng.IntN(3)) * time.Millisecond)
+								for i := 0; i < 2 && level+1 < levels; i++ {
+									part := strconv.Itoa(rng.IntN(width))
+									parts.Go(func() {
+										if _, err := caches[node][level+1].Get(ctx, part); err != nil {
+											t.Errorf("level %d gets %s: %v", level, part, err)
+										}
+									})
+								}
+								values[key] = key
+							}
+							parts.Wait()
+							return values, time.Hour, nil
+						}
+						caches[node][level] = newEither(fmt.Sprint("level", level), isBatch, load, opts)
+					}
+				}
+				rng, began := rand.New(rand.NewPCG(seed, 0)), time.Now()
+				var o outcomes
+				for range 40 {
+					o.get(t, caches[rng.IntN(nodes)][rng.IntN(levels)], strconv.Itoa(rng.IntN(width)))
+					time.Sleep(time.Duration(rng.IntN(200)) * time.Microsecond)
+				}
+				if o.callers.Wait(); len(o.refused) > 0 || time.Since(began) > 900*time.Millisecond {
+					t.Errorf("%d Gets were refused, and all took %v", len(o.refused), time.Since(began))
+				}
+				for node := range nodes {
+					if n := running[node].most(); n > limit+levels-1 {
+						t.Errorf("node %d ran %d loaders at once, want %d at most", node, n, limit+levels-1)
+					}
+				}
+			})
+		})
+	}
+}
+
+// newEither returns a cache with a batch loader, or with a plain loader that calls it.
+func newEither(name string, isBatch bool, load peercache.BatchLoader[string], opts *peercache.Options) *peercache.Cache[string] {
+	if isBatch {
+		return peercache.NewBatch(name, load, opts)
+	}
+	return peercache.New(name, func(ctx context.Context, key string) (string, time.Duration, error) {
+		values, ttl, err := load(ctx, []string{key})
+		return values[key], ttl, err
+	}, opts)
+}

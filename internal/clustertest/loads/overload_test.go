@@ -1,0 +1,219 @@
+package loads_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// wantAll gets each key on a goroutine of its own, and wants the key as its value.
+func wantAll(t *testing.T, cache *peercache.Cache[string], keys []string) {
+	t.Helper()
+	var o outcomes
+	for _, key := range keys {
+		o.get(t, cache, key)
+	}
+	if o.callers.Wait(); len(o.refused) > 0 {
+		t.Errorf("%d of %d Gets were refused, want none", len(o.refused), len(keys))
+	}
+}
+
+// outcomes say how long callers have waited for their values, or for ErrOverloaded.
+type outcomes struct {
+	callers sync.WaitGroup
+
+	mu              sync.Mutex // guards the fields below
+	served, refused []time.Duration
+}
+
+// get begins a Get, or a GetMany of several keys.
+func (o *outcomes) get(t *testing.T, cache *peercache.Cache[string], keys ...string) {
+	o.callers.Go(func() {
+		began := time.Now()
+		var value string
+		var err error
+		if len(keys) == 1 {
+			value, err = cache.Get(t.Context(), keys[0])
+		} else {
+			var values map[string]string
+			values, err = cache.GetMany(t.Context(), keys)
+			value = values[keys[0]]
+		}
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		switch {
+		case err == nil && value == keys[0]:
+			o.served = append(o.served, time.Since(began))
+		case errors.Is(err, peercache.ErrOverloaded):
+			o.refused = append(o.refused, time.Since(began))
+		default:
+			t.Errorf("Get(%s) = %q, %.200v", keys[0], value, err)
+		}
+	})
+}
+
+func quantile(times []time.Duration, q float64) time.Duration {
+	if len(times) == 0 {
+		return 0
+	}
+	return slices.Sorted(slices.Values(times))[int(q*float64(len(times)-1))]
+}
+
+// measured returns a loader that works for a time on a gauge.
+func measured(queries *gauge, d time.Duration) peercache.Loader[string] {
+	return peercache.TTL(time.Hour, func(_ context.Context, key string) (string, error) {
+		queries.work(d)
+		return key, nil
+	})
+}
+
+func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
+	for name, c := range map[string]struct {
+		maxLoads, gets int
+		load           time.Duration
+	}{
+		"a few quick loads":       {10, 100, 2 * time.Millisecond},
+		"almost a second of them": {10, 4500, 2 * time.Millisecond},
+		"ten rounds":              {3, 30, 500 * time.Millisecond},
+		"slow loads":              {2, 8, 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var queries gauge
+				load := measured(&queries, c.load)
+				cache := peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
+					if key == "first" {
+						time.Sleep(5 * time.Second) // it makes the connection
+					}
+					return load(ctx, key)
+				}, &peercache.Options{MaxLoads: c.maxLoads})
+				want(t, cache, "first", "first")
+				began := time.Now()
+				wantAll(t, cache, numbered("k", c.gets))
+				if took, want := time.Since(began), c.load*time.Duration(c.gets/c.maxLoads); took != want || queries.most() != c.maxLoads {
+					t.Errorf("took %v with %d loads at once, want %v with %d", took, queries.most(), want, c.maxLoads)
+				}
+			})
+		})
+	}
+}
+
+func TestEndOfTooLargeBurstIsRefusedSoon(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cache := peercache.New("c", slowly(20*time.Millisecond), &peercache.Options{MaxLoads: 4})
+		var o outcomes
+		for _, key := range numbered("k", 2000) {
+			o.get(t, cache, key)
+		}
+		o.callers.Wait()
+		if n, wait := len(o.served), quantile(o.refused, 0.95); n < 200 || n > 400 || wait > 100*time.Millisecond {
+			t.Errorf("%d Gets were served, and the others waited %v; want those of one or two seconds, and 100 ms", n, wait)
+		}
+		if s := cache.Stats(); s.Overloads != int64(len(o.refused)) || s.Loads != int64(len(o.served)) {
+			t.Errorf("Stats has %d overloads and %d loads, want %d and %d", s.Overloads, s.Loads, len(o.refused), len(o.served))
+		}
+	})
+}
+
+func TestLastingOverloadIsRefusedAtOnceAndKeepsOriginBusy(t *testing.T) {
+	const maxLoads, overload = 4, 4
+	for name, c := range map[string]struct {
+		load, longestWait time.Duration
+		keys              int // of each caller
+		sharesLimiter     bool
+	}{
+		"quick loads":      {20 * time.Millisecond, 1500 * time.Millisecond, 1, false},
+		"slow loads":       {300 * time.Millisecond, 3600 * time.Millisecond, 1, false},
+		"very slow loads":  {2 * time.Second, 12 * time.Second, 1, false},
+		"GetManys":         {20 * time.Millisecond, 2500 * time.Millisecond, 20, false},
+		"limit of Limiter": {20 * time.Millisecond, 1500 * time.Millisecond, 1, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				opts := &peercache.Options{MaxLoads: maxLoads}
+				if c.sharesLimiter {
+					opts = &peercache.Options{Limiter: peercache.NewLimiter(maxLoads)}
+				}
+				var queries gauge
+				cache := peercache.New("c", measured(&queries, c.load), opts)
+				const rounds = 400
+				var first, later outcomes
+				for i := range rounds * maxLoads * overload / c.keys {
+					o := &later
+					if i*c.keys < rounds*maxLoads {
+						o = &first
+					}
+					o.get(t, cache, numbered(fmt.Sprint(i, "/"), c.keys)...)
+					time.Sleep(c.load * time.Duration(c.keys) / maxLoads / overload)
+				}
+				if s := cache.Stats(); s.Loads < 0.99*rounds*maxLoads || queries.most() != maxLoads {
+					t.Errorf("%d loads, and %d at once, want %d and %d", s.Loads, queries.most(), rounds*maxLoads, maxLoads)
+				}
+				first.callers.Wait()
+				later.callers.Wait()
+				if wait := quantile(later.refused, 0.98); wait > 0 {
+					t.Errorf("2 %% of the refused callers waited %v or more, want no wait", wait)
+				}
+				if wait := quantile(later.served, 1); wait > c.longestWait {
+					t.Errorf("a value took %v, want %v at most", wait, c.longestWait)
+				}
+			})
+		})
+	}
+}
+
+func TestCallerThatJoinsRunningLoadIsNeverRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := clustertest.NewCluster(t, 4)
+		caches := cachetest.Caches(cluster, "c", slowly(2*time.Second), &peercache.Options{MaxLoads: 500})
+		keys := keysOf(t, cluster, caches[0], 0, 500)
+		var o outcomes
+		for _, cache := range caches {
+			for _, key := range keys {
+				o.get(t, cache, key)
+			}
+		}
+		if o.callers.Wait(); len(o.refused) > 0 {
+			t.Errorf("%d Gets of keys that were being loaded were refused", len(o.refused))
+		}
+	})
+}
+
+func TestLoneGetManyIsNotRefusedHoweverLongItTakes(t *testing.T) {
+	for name, owner := range map[string]int{"in this process": 0, "at a peer": 1} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster, origin := clustertest.NewCluster(t, 2), &batchOrigin{delay: 1200 * time.Millisecond}
+				cache := cachetest.CachesBatch(cluster, "c", origin.load, &peercache.Options{MaxLoads: 2, MaxBatch: 50})[0]
+				keys := keysOf(t, cluster, cache, owner, 3000) // 36 seconds
+				if values, err := cache.GetMany(t.Context(), keys); len(values) != len(keys) {
+					t.Errorf("GetMany has %d of %d values, %.200v", len(values), len(keys), err)
+				}
+			})
+		})
+	}
+}
+
+func TestSlowOriginOfOneCacheFailsNoOtherCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := clustertest.NewCluster(t, 2)
+		reports := cachetest.Caches(cluster, "reports", slowly(2*time.Second), nil)[0]
+		users := cachetest.Caches(cluster, "users", slowly(2*time.Millisecond), nil)[0]
+		var flood outcomes
+		defer flood.callers.Wait()
+		for _, key := range keysOf(t, cluster, reports, 1, 1500) {
+			flood.get(t, reports, key)
+		}
+		time.Sleep(50 * time.Millisecond)
+		wantAll(t, users, keysOf(t, cluster, users, 1, 50))
+	})
+}

@@ -1,0 +1,24 @@
+package peercache
+
+import "github.com/peercache/peercache/internal/admission"
+
+// A Limiter limits how many loaders of several caches run at once in this process. Use one when the caches read from the same
+// database, and give it the size of the connection pool, less the connections that the rest of your service needs:
+//
+//	db.SetMaxOpenConns(20)
+//	limiter := peercache.NewLimiter(16)
+//	users := peercache.New("users", loadUser, &peercache.Options{Limiter: limiter})
+//	orders := peercache.New("orders", loadOrder, &peercache.Options{Limiter: limiter})
+//
+// One cache may use the whole limit while the others have nothing to load. When loads have to wait, the cache with the fewest
+// running loads goes next, so a cache that is flooded with misses does not starve the others. Waiting and [ErrOverloaded] work as
+// for [Options].MaxLoads, which still limits each cache.
+//
+// If loaders call Get, the limit can be exceeded by one load for each level of nesting: see [Loader].
+//
+// A Limiter is safe for concurrent use, and needs no Close.
+type Limiter struct{ pool *admission.Pool }
+
+// NewLimiter returns a Limiter that lets maxLoads calls of loaders run at once. With 0 or a negative number there is no limit, as
+// in sql.DB.SetMaxOpenConns.
+func NewLimiter(maxLoads int) *Limiter { return &Limiter{admission.NewPool(maxLoads)} }
