@@ -21,6 +21,9 @@ func (s *trial) use(p *process) {
 		s.attend(p, s.pace, s.readSome)
 	}
 	s.attend(p, 3*s.pace, s.changeSome)
+	if s.sharesLimits {
+		s.attend(p, 2*s.pace, s.floodNeighbour)
+	}
 }
 
 // attend starts a goroutine that calls f at random times.
@@ -103,6 +106,11 @@ func (c *caller) hadHit(key string) bool {
 	return hit
 }
 
+// waitsFor reports whether a load may be a part of the caller's GetMany, which also reloads those of its hits that are about to expire.
+func (c *caller) waitsFor(l *load, isBatch bool) bool {
+	return isBatch && slices.ContainsFunc(l.keys, func(key string) bool { return !c.hadHit(key) })
+}
+
 // read gets one key by Get, or several by GetMany, and checks the call. It returns the sources
 // of the keys that have not failed.
 func (s *trial) read(ctx context.Context, c *cache, keys ...string) map[string]source {
@@ -172,7 +180,7 @@ func (s *trial) explains(ctx context.Context, c *cache, key string, start stamp,
 	case errors.Is(err, peercache.ErrClosed):
 		return c.closing.Load() != nil
 	case errors.Is(err, peercache.ErrOverloaded):
-		return s.options.MaxLoads == fewLoads
+		return s.options.MaxLoads == fewLoads || s.sharesLimits
 	case errors.Is(err, context.DeadlineExceeded):
 		s.mu.Lock()
 		defer s.mu.Unlock()

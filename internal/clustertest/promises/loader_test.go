@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -57,7 +59,6 @@ type load struct {
 	fault         func() error  // nil if it succeeds
 	ttl           time.Duration
 	padding       int
-	placed        bool // it counts against MaxLoads; guarded by the cache's mutex
 }
 
 // load is the loader of all caches. Keys that are not found are left out.
@@ -188,18 +189,36 @@ func (s *trial) readOrigin(ctx context.Context, c *cache, l *load) (map[string]s
 	if len(users) == 0 {
 		return sources, nil
 	}
-	s.place(c, l, false)
-	began := time.Now()
-	got := s.read(ctx, c, users...)
+	got := s.readParts(ctx, c, users)
 	if len(got) < len(users) || ctx.Err() != nil {
 		return nil, clustertest.ErrDown
 	}
-	// If no call has got or given up a place for a second, a loader may go on without one.
-	s.place(c, l, time.Since(began) < time.Second)
 	for user, from := range got {
 		sources[rowOf(user).page()] = from
 	}
 	return sources, nil
+}
+
+// readParts gets the users of pages: by one call or, as with an errgroup, each on a goroutine of its own. Then one more goroutine
+// gets a key of the neighbour.
+func (s *trial) readParts(ctx context.Context, c *cache, users []string) map[string]source {
+	if !s.parallel {
+		return s.read(ctx, c, users...)
+	}
+	var parts sync.WaitGroup
+	each := make([]map[string]source, len(users))
+	for i, user := range users {
+		parts.Go(func() { each[i] = s.read(ctx, c, user) })
+	}
+	if c.process.neighbour != nil {
+		parts.Go(func() { s.readNeighbour(ctx, c.process, users[0]) })
+	}
+	parts.Wait()
+	got := make(map[string]source)
+	for _, one := range each {
+		maps.Copy(got, one)
+	}
+	return got
 }
 
 // readRow returns a row as a load sees it. One that relies on Changed counts with the version that it has read.
@@ -227,7 +246,7 @@ func (s *trial) lifetime(ttl time.Duration) time.Duration {
 // past LoadTimeout, verifies, began within OriginLag, or began before the process was cut off.
 // Invalidations and clients start more, so this is checked where there are none.
 func (s *trial) enter(c *cache, l *load) {
-	s.place(c, l, true)
+	s.countLoader(c, l, 1)
 	single := !s.realTime && !s.history.hasCleared() && s.isFounder(c.process) && !c.process.gone.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -248,7 +267,7 @@ func (l *load) mayRunBeside(earlier *load, lag time.Duration) bool {
 }
 
 func (s *trial) leave(c *cache, l *load) {
-	s.place(c, l, false)
+	s.countLoader(c, l, -1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, key := range l.keys {
@@ -256,19 +275,31 @@ func (s *trial) leave(c *cache, l *load) {
 	}
 }
 
-// place notes whether a load counts against MaxLoads, and checks that limit.
-func (s *trial) place(c *cache, l *load, placed bool) {
+// countLoader notes that a loader begins or ends, and checks MaxLoads and the Limiter. No loader waits for pages, so the loads of
+// these must keep to MaxLoads without the excess of nested loads.
+func (s *trial) countLoader(c *cache, l *load, n int) {
+	s.countSharedLoader(c.process, n)
+	most := s.options.MaxLoads + s.levels()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if l.placed {
-		c.working--
+	if c.working += n; c.working > most {
+		s.errorf("node %d runs %d loaders at once, want at most %d", c.process.index, c.working, most)
 	}
-	if l.placed = placed; !placed {
+	if slices.ContainsFunc(l.keys, func(key string) bool { return !isPage(key) }) {
 		return
 	}
-	if c.working++; c.working > s.options.MaxLoads {
-		s.errorf("node %d runs %d loaders at once, want at most %d", c.process.index, c.working, s.options.MaxLoads)
+	if c.workingOnPages += n; c.workingOnPages > s.options.MaxLoads {
+		s.errorf("node %d runs %d loaders of pages at once, want at most %d", c.process.index, c.workingOnPages, s.options.MaxLoads)
 	}
+}
+
+// levels returns how many levels of nested loads there may be. Pages get users, which is one. But a page may wait for a batch that
+// has its user and other pages, until that batch's cache has found out that its loader gets keys.
+func (s *trial) levels() int {
+	if s.batch {
+		return 1 + s.nodes
+	}
+	return 1
 }
 
 // checkCaller checks that a load has seen a caller's values only if it was for that caller alone.
@@ -280,7 +311,7 @@ func (s *trial) checkCaller(c *cache, l *load, by *caller) {
 		switch {
 		case by.cache != c || !slices.Contains(by.keys, key):
 			s.errorf("node %d loads %s with the context of a Get of %q", c.process.index, key, by.keys)
-		case by.hadHit(key):
+		case by.hadHit(key) && !by.waitsFor(l, s.batch):
 			s.errorf("node %d reloads %s in the background with the context of a Get", c.process.index, key)
 		}
 	}

@@ -20,6 +20,11 @@ type process struct {
 	gone    atomic.Bool // it was killed, or has begun to leave
 	current atomic.Pointer[cache]
 	stats   peercache.NodeStats // the last ones that were checked
+
+	// Only in a trial with shared limits: see neighbour_test.go.
+	limiter   *peercache.Limiter
+	neighbour *peercache.Cache[string]
+	loaders   atomic.Int64 // that run, in all caches
 }
 
 func (p *process) cache() *cache { return p.current.Load() }
@@ -31,6 +36,9 @@ func (s *trial) grow() *process {
 	p := &process{index: i, node: s.cluster.Node(i), started: time.Now()}
 	p.isNew = i == 1 && s.newShare > 0 || i > 1 && s.rng.Float64() < s.newShare
 	s.history.add(p.node)
+	if s.sharesLimits {
+		s.openNeighbour(p)
+	}
 	s.open(p)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,12 +73,13 @@ type cache struct {
 	closing atomic.Pointer[stamp] // just before Close was called
 	closed  atomic.Pointer[stamp] // just after it returned
 
-	mu        sync.Mutex         // guards the fields below
-	working   int                // loaders that count against MaxLoads
-	running   map[string][]*load // by key
-	reloads   reloads
-	stats     peercache.Stats // the last ones that were checked
-	callbacks []callback
+	mu             sync.Mutex         // guards the fields below
+	working        int                // loaders that run
+	workingOnPages int                // those of them that load only pages
+	running        map[string][]*load // by key
+	reloads        reloads
+	stats          peercache.Stats // the last ones that were checked
+	callbacks      []callback
 }
 
 func (c *cache) close(h *history) {
@@ -127,7 +136,7 @@ type typed[V oldValue | newValue] struct{ *peercache.Cache[V] }
 
 func newTyped[V oldValue | newValue](s *trial, c *cache) typed[V] {
 	opts := s.options
-	opts.Node = c.process.node
+	opts.Node, opts.Limiter = c.process.node, c.process.limiter
 	if s.callbacks {
 		opts.OnInvalidate = func(dropped peercache.Invalidation) { s.onInvalidate(c, dropped) }
 	}

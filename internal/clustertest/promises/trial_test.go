@@ -77,6 +77,9 @@ type plan struct {
 	noClear     bool // no writer calls Clear, which would also drop the values whose invalidation a process has missed
 	callbacks   bool // the caches have an OnInvalidate that reads them
 	restarts    int  // of processes that have written, before the trial's readers and writers begin
+
+	sharesLimits bool // each process has a second cache, which shares limits with the first
+	parallel     bool // the loaders of pages get their parts on goroutines
 }
 
 // fewLoads is a MaxLoads that the readers of a trial reach. A key that hangs leaves one of them.
@@ -108,6 +111,8 @@ func randomPlan(seed uint64) plan {
 		},
 	}
 	p.addCostlyParts(seed)
+	more := rand.New(rand.NewPCG(seed, 6))
+	p.sharesLimits, p.parallel = more.IntN(3) == 0, more.IntN(2) == 0
 	p.pace = p.length / 32
 	p.options.OriginLag = oneOf(rng, 0, 0, 0, p.pace, 4*p.pace)
 	p.primary = p.options.OriginLag > 0 && rng.IntN(3) == 0
@@ -156,6 +161,7 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 //
 //   - calls_test.go: each result of a call, and how long the call took,
 //   - loader_test.go: the limits on loads, and the values of their contexts,
+//   - neighbour_test.go: the limits that the cache shares with another one,
 //   - verification_test.go: the loads of VerifyEvery,
 //   - callback_test.go: the calls of OnInvalidate,
 //   - stats_test.go: MaxBytes and the counters,
@@ -230,8 +236,8 @@ func (s *trial) run() {
 		}
 		time.Sleep(hangs * s.options.LoadTimeout) // until all loaders have returned
 		if s.t.Failed() {
-			s.t.Logf("batch loader: %v, primary: %v, callbacks: %v, %+v\nrun it alone with -seeds 1 -seed %d -count 20",
-				s.batch, s.primary, s.callbacks, s.options, s.seed)
+			s.t.Logf("batch loader: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, %+v\nrun it alone with -seeds 1 -seed %d -count 20",
+				s.batch, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.options, s.seed)
 		}
 	}()
 	watcher.Go(func() { s.watch(over) })
