@@ -36,6 +36,7 @@ type Config struct {
 	Batch bool
 
 	// As in store.Config.
+	Pool    *store.Pool
 	Decode  func(bytes string) (store.Ref, error)
 	Measure func(decoded store.Ref, bytes string) uint32
 

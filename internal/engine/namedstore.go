@@ -34,7 +34,7 @@ type namedStore struct {
 
 func newNamedStore(cfg *Config, cluster Cluster, mover *handoff.Mover) *namedStore {
 	n := &namedStore{cfg: cfg, cluster: cluster, mover: mover, counters: new(counters), store: store.New(store.Config{
-		Name: cfg.Name, MaxBytes: cfg.MaxBytes, Replicas: cfg.Replicas,
+		Name: cfg.Name, MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Replicas: cfg.Replicas,
 		CopyTTL: cfg.CopyTTL, StaleFor: cfg.StaleFor, ErrorTTL: cfg.ErrorTTL, OriginLag: cfg.OriginLag,
 		Decode: cfg.Decode, Measure: cfg.Measure, PanicError: cfg.Errors.Panic,
 		Rings: cluster.Rings(), Log: cluster.Protocol(),
