@@ -52,16 +52,16 @@ func (s *Store) Find(key string) (bytes string, goValue Ref, found Finding) {
 }
 
 // isUndisturbed reports whether the role of a record was decided under the current ring, and the process is neither
-// fenced nor cut off.
+// fenced nor cut off, and the store is open.
 func (s *Store) isUndisturbed(rec record, at int64) bool {
-	return s.isStandalone || rec.ring() == s.rings.Load().Version && s.fence.Passes(at)
+	return s.isStandalone || rec.ring() == s.rings.Load().Version && s.fence.Passes(at) && !s.IsClosed()
 }
 
 // Get returns the entry of a key for which Find has returned NeedsCheck, if the entry may be served to a caller in this
 // process at a time. stale says that only StaleFor allows that. Get counts a hit or a miss.
 func (s *Store) Get(key string, at int64) (e Entry, stale, ok bool) {
 	e, stale, ok = s.Look(key, at)
-	if !ok || !s.Ring().Stage.ServesMemory() {
+	if !ok || !s.servesCallers() {
 		s.gets.miss()
 		return Entry{}, false, false
 	}
@@ -74,11 +74,14 @@ func (s *Store) Get(key string, at int64) (e Entry, stale, ok bool) {
 
 // Peek returns the entry of a key if it is fresh, and may be served to a caller in this process. It counts nothing.
 func (s *Store) Peek(key string) (Entry, bool) {
-	if !s.Ring().Stage.ServesMemory() {
+	if !s.servesCallers() {
 		return Entry{}, false
 	}
 	return s.lookFresh(key)
 }
+
+// servesCallers reports whether callers in this process may get entries. A closed store has its entries only for a handoff.
+func (s *Store) servesCallers() bool { return s.Ring().Stage.ServesMemory() && !s.IsClosed() }
 
 // Look returns the entry of a key if it may be served at a time, to a peer at least. It counts nothing.
 func (s *Store) Look(key string, at int64) (e Entry, stale, ok bool) {

@@ -95,5 +95,5 @@ func (s *Store) Reprieve(key string, timedOut bool) (Entry, bool) {
 			}
 		})
 	}
-	return held, ok
+	return held, ok && !s.IsClosed()
 }

@@ -13,9 +13,8 @@ const shardCount = 64
 // shards spread the keys of a store over mutexes, by the hash of the key. Each shard has the calls and tombstones of its
 // keys. The entries are not in the shards but in the LRU, so that a hit takes none of these mutexes.
 type shards struct {
-	seed   maphash.Seed
-	closed atomic.Bool // Close sets it before it takes the mutexes. So Close will find a call that was added while it was false
-	all    [shardCount]shard
+	seed maphash.Seed
+	all  [shardCount]shard
 }
 
 type shard struct {

@@ -19,7 +19,8 @@ type Store struct {
 	memory       memory
 	gets         getCounters
 	staleFor     int64
-	isStandalone bool // the cache has no node: its ring never changes, and it misses no invalidation
+	isStandalone bool        // the cache has no node: its ring never changes, and it misses no invalidation
+	closed       atomic.Bool // set before Close takes the mutexes, so that Close finds each call that was added while it was false
 	rings        *atomic.Pointer[ring.Ring]
 	fence        *invalidation.Fence
 
@@ -72,13 +73,13 @@ func (s *Store) RemoveExpired() { s.memory.RemoveExpired(clock.Now()) }
 
 // Close drops all entries, and ends all calls with ErrClosed.
 func (s *Store) Close() {
-	s.shards.closed.Store(true)
+	s.closed.Store(true)
 	s.endAllCalls()
 	s.memory.Close()
 }
 
 // IsClosed reports whether Close was called.
-func (s *Store) IsClosed() bool { return s.shards.closed.Load() }
+func (s *Store) IsClosed() bool { return s.closed.Load() }
 
 // putLocked stores an entry in place of the key's old one, and reports whether there was room for it. The old entry is
 // dropped in both cases. The caller holds the mutex of the key's shard, or it could undo an invalidation.
