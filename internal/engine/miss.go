@@ -490,15 +490,6 @@ func (m *missPath) previousOwners(r *ring.Ring, load *store.Call, at int64) (own
 	return owners
 }
 
-// peekOrLoad asks previous owners for the entries of loads, and then calls the loader for the keys that they did not have.
-func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.Call, loads []*store.Call) {
-	m.peekAll(byOwner)
-	// A previous owner may have answered too late, or have handed the entry off to this process meanwhile
-	// (TestEntryThatArrivesDuringPeekIsNotLoaded).
-	loads = slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
-	m.loader.start(ctx, loads)
-}
-
 // Step 5 is loader.start in load.go. The rest of this file serves several steps.
 
 // refreshRing returns the current ring. A process that has left other members behind may first ask them for it, until Close at

@@ -28,6 +28,15 @@ const (
 	maxPeekBytes = 8 << 20
 )
 
+// peekOrLoad asks previous owners for the entries of loads, and then calls the loader for the keys that they did not have.
+func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.Call, loads []*store.Call) {
+	m.peekAll(byOwner)
+	// A previous owner may have answered too late, or have handed the entry off to this process meanwhile
+	// (TestEntryThatArrivesDuringPeekIsNotLoaded).
+	loads = slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
+	m.loader.start(ctx, loads)
+}
+
 // peekAll asks peers for the entries of calls, all at the same time, and ends the calls for which a peer has one.
 func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	type found struct {

@@ -25,6 +25,7 @@
 //	HandedOff  MarkHandedOff, while the process leaves      the end of the process; it is served, but not sent again
 //	Copy       a fetch, a load in place of an owner, or     Adopt
 //	           Demote
+//	Lingering  Demote, if the entry is stale                CopyTTL at most
 //
 // In every role it can be evicted, invalidated or replaced. Otherwise its times decide what a Get does with it:
 //

@@ -39,6 +39,10 @@ const (
 	// Copy is the role of a copy of another process's entry, and of a value that was loaded here because no owner could
 	// be asked. Copies are served for CopyTTL at most, are never stale, and are evicted first.
 	Copy
+
+	// Lingering is the role of a stale entry that its holders have accepted. A Copy cannot be stale, so this role takes
+	// its place: the entry is served for CopyTTL at most, is not sent again, and is evicted first.
+	Lingering
 )
 
 // uncheckedRing is a version that no ring has. So the next read of an entry with it checks the entry's role.

@@ -65,7 +65,7 @@ const _ = 1<<(failedReloadsShift-flagsShift) - endOfFlags
 // pack returns the record of an entry, and its terms for the LRU. These keep an entry for as long as it may be served
 // or rescued, and have copies evicted first.
 func pack(e *Entry, cfg *Config) (record, lru.Terms) {
-	terms := lru.Terms{Size: e.charge(), Expires: e.expiresAt, Minor: e.role == Copy}
+	terms := lru.Terms{Size: e.charge(), Expires: e.expiresAt, Minor: e.role == Copy || e.role == Lingering}
 	var margin time.Duration
 	switch {
 	case e.role != Copy:
