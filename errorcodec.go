@@ -27,7 +27,7 @@ func newErrorCodec(cache string, o *Options) (errorCodec, error) {
 	}
 	var logged sync.Map // by the name of the type
 	list, err := causes.New(listed, own, func(name string, err error) {
-		if _, again := logged.LoadOrStore(name, true); !again {
+		if _, again := logged.LoadOrStore(name, true); !again && o.Node != nil {
 			o.Node.logger.Warn("peercache: an error reaches other nodes without its type: let the loader return an error of your own "+
 				"with small and plain fields, or give the type functions with TypeAs in Options.Types", "cache", cache, "type", name, "err", err)
 		}
@@ -48,7 +48,11 @@ func listedErrors(cache string, o *Options) ([]error, error) {
 	listed := slices.Clone(o.Errors)
 	for i, err := range listed {
 		t, ok := err.(*causes.Type) //nolint:errorlint // itself
-		if !ok || o.Node == nil {
+		if !ok {
+			continue
+		}
+		if o.Node == nil { // such a cache serializes only those cached errors that are no plain data
+			listed[i] = t.With(types, func([]codec.Loss) {})
 			continue
 		}
 		losses := newLossLog(cache, o.Node)
