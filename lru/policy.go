@@ -227,6 +227,15 @@ func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 		case small.bytes-int64(n.bytes) > target && small.n > 1:
 			// The small queue is too large even without this entry: its share has shrunk,
 			// or this is the first eviction. The surplus moves to the main queue.
+			//
+			// In a pool, a cache grows and shrinks all the time. Each growth would let entries
+			// into the main queue unchecked, and each shrinking would evict better ones for
+			// them (5 % more misses in BenchmarkTenCaches).
+			if s.member != nil && n.uses() == 0 && s.isColderThanVictimLocked(n, keep, now) {
+				p.recordExit(n.hash, 0, small.n+main.n)
+				p.recordEviction(n.hash, false)
+				return s.evictLocked(r, now)
+			}
 			n.setUses(min(n.uses(), 1))
 			s.moveLocked(mainQueue, r)
 			continue
@@ -254,6 +263,12 @@ func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 		p.recordEviction(n.hash, false)
 		return s.evictLocked(r, now)
 	}
+}
+
+// isColderThanVictimLocked reports whether an entry was requested less often than the next one to evict from the main queue.
+func (s *shard[V]) isColderThanVictimLocked(n *node[V], keep ref, now int64) bool {
+	v := s.victimLocked(keep, now)
+	return v != 0 && !s.slab.node(v).expired(now) && s.policy.sketch.count(n.hash) < s.policy.sketch.count(s.slab.node(v).hash)
 }
 
 // evictVictimLocked removes the entry at v, which is in the main queue.
@@ -307,7 +322,7 @@ func (s *shard[V]) evictLocked(r ref, now int64) space {
 		return s.removeLocked(r, Expired)
 	}
 	if n := s.slab.node(r); s.member != nil && n.queue() != minorQueue {
-		s.member.noteEviction(n.hash, n.bytes, now)
+		s.member.noteEviction(n.hash, n.bytes, s.heatLocked(n) > 1, now)
 	}
 	return s.removeLocked(r, Evicted)
 }

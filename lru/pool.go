@@ -14,20 +14,30 @@ import (
 // needs space takes it from a cache whose coldest bytes are worth less than its own (worth.go), and otherwise evicts its
 // own entries. So the division moves until a byte is worth the same in all caches, which is where the misses are fewest.
 //
-// The pool ranks its caches once in each round. Rounds are its unit of time, too.
+// The pool ranks its caches once in each round.
 
+// The numbers were chosen with BenchmarkTenCaches of internal/clustertest/loads.
 const (
 	// A round ends when the caches have evicted a roundPart of the pool's bytes, or after roundTime. So the division
-	// follows a change of the load soon, whether there are many misses or few. Both numbers, and the quotas below, were
-	// chosen with BenchmarkTenCaches of internal/clustertest/loads, and others like it.
-	roundPart = 32
+	// follows a change of the load soon, whether there are many misses or few.
+	roundPart = 16
 	roundTime = 2 * time.Second
+
+	// The pool's own clock counts turns. A turn passes while a roundPart of the bytes is evicted, or in turnTime. So an
+	// estimate rests on nearly as many events in a quiet process as in a busy one.
+	turnTime = 16 * time.Second
 
 	// The quota of a cache is how many entries others may take from it in a round: twice as many as it has evicted in
 	// the last round, but within these parts of its entries. It begins small, because only evictions show what the
-	// entries are worth.
-	leastQuotaPart = 128
-	mostQuotaPart  = 8
+	// entries are worth. A cache of few entries begins with one, but with no more than a fewEntriesPart.
+	leastQuotaPart = 2048
+	fewEntriesPart = 64
+	mostQuotaPart  = 16
+
+	// A cache that ranks high evicts nothing, and so would never show that its load has changed. Its worth is forgotten
+	// after idleTime without news, once its bytes could have saved forgoneMisses in another cache. To find the worth again
+	// costs it about ten misses.
+	forgoneMisses = 200
 
 	// A cache that has had no Set and hardly a hit for idleTime is idle, and others take from it without a quota. It
 	// leaves most of two minutes for the others to fill the space, and spares a cache whose requests come in bursts.
@@ -35,7 +45,7 @@ const (
 
 	// A cache that is not idle may always have an equal share of the pool divided by floorPart. So a new cache keeps
 	// entries before anything is known about it (arbitrary).
-	floorPart = 8
+	floorPart = 16
 )
 
 // A Pool bounds several caches together: the sum of their charges never exceeds its MaxBytes, and that of their minor
@@ -61,17 +71,29 @@ type Pool struct {
 
 // A round has the ranking that holds until the next round. It is never changed.
 type round struct {
-	number  int64 // 0 until the first Set
-	began   int64
-	ranking []ranked // all members: the idle ones, and then the others with the least worth first
+	hasBegun bool // false until the first Set
+	began    int64
+	turn     float64  // the pool's clock at the beginning
+	demand   float64  // the highest worth among the caches that had to evict for themselves in the last round
+	ranking  []ranked // all members: the idle ones, and then the others with the least worth first
 }
 
+// isLongAfter reports whether the round began idleTime or more after a time.
+func (r *round) isLongAfter(at int64) bool { return float64(r.began)-float64(at) >= float64(idleTime) }
+
+// A ranked member has its standing in a round.
 type ranked struct {
 	*member
 	isIdle bool
 	worth  float64
 	quota  float64 // in entries
 	luck   float64 // from 0 to 1; it rounds the quota up or down at random, which matters for a cache of few entries
+}
+
+// hasToGive reports whether the member has to evict one more entry for a cache of some worth. The closer the two are in
+// worth, the less of the quota counts, so that the division comes to rest.
+func (r *ranked) hasToGive(worth float64) bool {
+	return r.worth < worth && float64(r.given.Load())+r.luck < r.quota*(1-r.worth/worth)
 }
 
 // NewPool returns a pool of maxBytes, without caches. With zero or less, its caches store nothing.
@@ -123,32 +145,35 @@ func (p *Pool) changeRanking(change func(all []ranked) []ranked) {
 // floor returns how many bytes each cache may have in any case.
 func (p *Pool) floor(r *round) int64 { return p.MaxBytes() / floorPart / int64(max(len(r.ranking), 1)) }
 
-// progress returns how much of a round has passed, from 0 to 1.
-func (p *Pool) progress(r *round, now int64) float64 {
+// progress returns how much has passed since a round began, from 0 to 1, if 1 is a roundPart of the bytes or a duration.
+func (p *Pool) progress(r *round, now int64, whole time.Duration) float64 {
 	byBytes := float64(p.evicted.Load()) * roundPart / float64(max(p.MaxBytes(), 1))
-	byTime := (float64(now) - float64(r.began)) / float64(roundTime)
+	byTime := (float64(now) - float64(r.began)) / float64(whole)
 	return min(max(byBytes, byTime), 1)
 }
 
-// time returns the number of rounds that have passed.
-func (p *Pool) time(now int64) float64 {
+// turn reads the pool's clock.
+func (p *Pool) turn(now int64) float64 {
 	r := p.round.Load()
-	return float64(r.number) + p.progress(r, now)
+	return r.turn + p.progress(r, now, turnTime)
 }
 
 // advance begins the next round if that is due, unless another call is doing so. The caller holds no shard's mutex.
 func (p *Pool) advance(now int64) {
 	r := p.round.Load()
-	if r.number > 0 && p.progress(r, now) < 1 || !p.mu.TryLock() {
+	if r.hasBegun && p.progress(r, now, roundTime) < 1 || !p.mu.TryLock() {
 		return
 	}
 	defer p.mu.Unlock()
 	if p.round.Load() != r {
 		return
 	}
-	next := &round{number: r.number + 1, began: now, ranking: make([]ranked, len(r.ranking))}
+	next := &round{hasBegun: true, began: now, turn: p.turn(now), ranking: make([]ranked, len(r.ranking))}
 	for i, old := range r.ranking {
-		next.ranking[i] = old.endRound(r, now)
+		evictedForItself := old.evictions.Load() > old.given.Load()
+		if next.ranking[i] = old.endRound(r, next); evictedForItself {
+			next.demand = max(next.demand, next.ranking[i].worth)
+		}
 	}
 	order := func(r ranked) float64 {
 		if r.isIdle {
@@ -190,7 +215,10 @@ type member struct {
 	// noDonorIn is a round in which a search for a cache of less worth has failed. It is not repeated in that round.
 	noDonorIn atomic.Pointer[round]
 
-	usedAt int64 // the beginning of the last round in which the cache was used; guarded by the pool's mu
+	// Guarded by the pool's mu.
+	usedAt  int64   // the beginning of the last round in which the cache was used
+	newsAt  int64   // the end of the last round in which a ghost came or returned
+	forgone float64 // the misses that its bytes could have saved in another cache since then
 }
 
 func newMember(p *Pool, cache pooled, budget *budgets, isUsed *atomic.Bool) *member {
@@ -204,38 +232,44 @@ func (m *member) noteSet(hash uint32, minor bool, now int64) {
 		m.isUsed.Store(true)
 	}
 	if !minor && !m.ghosts.isEmpty() {
-		m.ghosts.noteSet(hash, m.pool.time(now))
+		m.ghosts.noteSet(hash, m.pool.turn(now))
 	}
 }
 
 // noteEviction is called for each major entry that is evicted.
-func (m *member) noteEviction(hash, bytes uint32, now int64) {
-	if m.evictions.Add(1) <= ghostsPerRound {
-		m.ghosts.add(hash, bytes, m.pool.time(now))
+func (m *member) noteEviction(hash, bytes uint32, isWarm bool, now int64) {
+	if m.evictions.Add(1); m.ghosts.wantsMore() {
+		m.ghosts.add(hash, evictedEntry{bytes, isWarm, m.pool.turn(now)})
 	}
 	m.pool.evicted.Add(int64(bytes))
 }
 
-// endRound returns the member as the round after r ranks it.
-func (m *member) endRound(r *round, now int64) ranked {
+// endRound ends the round r, and returns the member as the next one ranks it.
+func (m *member) endRound(r, next *round) ranked {
 	// The beginning of the round, because no round ends while there is no Set, which may be for hours. A cache that is
 	// wrongly taken for idle shows that by its next use: see lessWorthy.
 	if m.isUsed.Swap(false) {
 		m.usedAt = r.began
 	}
-	next := ranked{
+	m.forgone += float64(m.bytes()) * r.demand * (next.turn - r.turn)
+	if m.ghosts.endRound(next.turn, len(r.ranking)) {
+		m.newsAt, m.forgone = next.began, 0
+	} else if next.isLongAfter(m.newsAt) && m.forgone >= forgoneMisses {
+		m.ghosts.forget()
+	}
+	result := ranked{
 		member: m,
-		isIdle: m.isRetired.Load() || float64(now)-float64(m.usedAt) >= float64(idleTime),
-		worth:  m.ghosts.endRound(float64(r.number + 1)),
+		isIdle: m.isRetired.Load() || next.isLongAfter(m.usedAt),
+		worth:  m.ghosts.worth(),
 		luck:   rand.Float64(),
 	}
 	if evictions := m.evictions.Swap(0); m.bytes() > 0 {
 		entries := float64(m.cache.Len())
-		next.quota = min(max(2*float64(evictions), entries/leastQuotaPart), entries/mostQuotaPart)
+		result.quota = min(max(2*float64(evictions), entries/leastQuotaPart, min(entries/fewEntriesPart, 1)), entries/mostQuotaPart)
 	}
 	m.given.Store(0)
-	m.worth.Store(math.Float64bits(next.worth))
-	return next
+	m.worth.Store(math.Float64bits(result.worth))
+	return result
 }
 
 func (m *member) bytes() int64      { return m.budget.all.used.Load() }
@@ -276,7 +310,6 @@ func (m *member) chooseDonor(missing space, evictable int64) donor {
 }
 
 // lessWorthy returns the first cache of the ranking that is idle, or is worth less than m and has not used up its quota.
-// The closer the two are in worth, the less of the quota counts, so that the division comes to rest.
 func (m *member) lessWorthy(r *round) *member {
 	if m.noDonorIn.Load() == r {
 		return nil
@@ -287,7 +320,7 @@ func (m *member) lessWorthy(r *round) *member {
 		case other.member == m || other.bytes() == 0:
 		case other.isIdle && (!other.isUsed.Load() || other.isRetired.Load()):
 			return other.member
-		case other.worth < worth && other.bytes() > floor && float64(other.given.Load())+other.luck < other.quota*(1-other.worth/worth):
+		case other.bytes() > floor && other.hasToGive(worth):
 			return other.member
 		}
 	}
