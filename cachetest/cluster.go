@@ -64,8 +64,9 @@ type Cluster struct {
 	net      *network
 	log      *testLog
 	bubble   bool
-	loads    gauge // running loads, by name of the cache
-	handlers gauge // running handlers and open connections of the servers, by address
+	options  func(i int, opts *peercache.NodeOptions) // nil if there is none
+	loads    gauge                                    // running loads, by name of the cache
+	handlers gauge                                    // running handlers and open connections of the servers, by address
 
 	mu      sync.Mutex // guards the fields below
 	members []*member
@@ -92,10 +93,19 @@ type member struct {
 // Insecure. Nothing outside the cluster can reach them.
 func NewCluster(tb testing.TB, n int) *Cluster {
 	tb.Helper()
+	return NewClusterWith(tb, n, nil)
+}
+
+// NewClusterWith is [NewCluster] for nodes with options such as MaxBytes or Zone.
+// It calls options before it creates node i, also for nodes that are added
+// later. options may be nil. It must leave Gossip, Network and Serve as they
+// are, and must not call the cluster.
+func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.NodeOptions)) *Cluster {
+	tb.Helper()
 	if n < 0 {
 		tb.Fatalf("cachetest: NewCluster: a cluster of %d nodes is not possible", n)
 	}
-	c := &Cluster{tb: tb, net: newNetwork(), log: &testLog{tb: tb}, bubble: inBubble()}
+	c := &Cluster{tb: tb, net: newNetwork(), log: &testLog{tb: tb}, bubble: inBubble(), options: options}
 	tb.Cleanup(c.stop)
 	if n == 0 {
 		return c
@@ -160,12 +170,12 @@ func (c *Cluster) start() int {
 		served: make(chan struct{}),
 	}
 	logger := slog.New(c.log.handler()).With("node", i)
+	opts := &peercache.NodeOptions{Gossip: m.gossip, Network: h.network(), Logger: logger}
+	if c.options != nil {
+		c.options(i, opts)
+	}
 	var err error
-	m.node, err = peercache.NewNode("http://"+at, &peercache.NodeOptions{
-		Gossip:  m.gossip,
-		Network: h.network(),
-		Logger:  logger,
-	})
+	m.node, err = peercache.NewNode("http://"+at, opts)
 	if err != nil {
 		c.tb.Fatalf("cachetest: node %d: %v", i, err)
 	}
