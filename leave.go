@@ -29,7 +29,8 @@ const _ = uint64(wire.MaxLeaveTime - handoff.Patience - drainTime - 5*time.Secon
 // Leave leaves the cluster. It tells the peers, and hands off this node's entries to the nodes that hold
 // them next, the most used first. The handoff takes the time that it needs, and Gets go on meanwhile. It ends
 // early shortly before ctx's deadline, or if no peer accepts an entry for 5 seconds. That is no error: a
-// warning and [NodeStats].LeftBehind tell how many entries stay behind.
+// warning and [NodeStats].LeftBehind tell how many entries stay behind. The handoff includes the caches that
+// were closed in the last 10 seconds, or are closed meanwhile.
 //
 // Leave ends when all peers have answered that they no longer need this node. If a peer does not answer, or
 // after SetPeers, the node goes on answering for 2 more seconds. When Leave returns, the node no longer answers
@@ -181,6 +182,7 @@ func (d *departure) finish() {
 	if !alone && !d.handedOff {
 		d.handOff(d.work.Context()) // the context has ended, so this only counts and logs that all entries stay behind
 	}
+	d.caches.Stop()
 	if d.ownTransport != nil {
 		d.ownTransport.CloseIdleConnections()
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/store"
 )
@@ -45,6 +46,7 @@ func NewShared(cfg *Config, caches *Caches) *Cache {
 	c.misses = newMissPath(own, c.loader, &caches.failovers, &caches.skips)
 	c.writes = &writePath{own, c.notifier}
 	if !caches.add(c) {
+		own.store.Close() // or its pool would keep it
 		return nil
 	}
 	return c
@@ -66,6 +68,14 @@ func (c *Cache) stores() []*namedStore {
 		all = append(all, g.namedStore)
 	}
 	return all
+}
+
+// apply applies an invalidation to the cache's own store and to those of its guests.
+func (c *Cache) apply(i *invalidation.Invalidation) {
+	c.own.store.Apply(i)
+	for _, g := range c.guests.all() {
+		g.store.Apply(i)
+	}
 }
 
 // Get returns the value of a key for which [store.Store.Find] has had no hit.
@@ -187,10 +197,16 @@ func (c *Cache) Stats() Stats {
 // Resize changes MaxBytes.
 func (c *Cache) Resize(maxBytes int64) { c.guests.resize(maxBytes) }
 
-// Close drops all entries, ends all calls, and frees the name.
+// Close ends all calls, and frees the name. The entries are dropped, at once or when no Leave has come for them: see
+// closed.go.
 func (c *Cache) Close() {
-	c.caches.remove(c)
-	c.own.store.Close()
-	c.guests.dismiss(func(*guest) bool { return true })
+	closed := c.caches.remove(c)
+	c.own.store.CloseKeepingEntries() // first: from now on no guest is added
+	for _, g := range c.guests.all() {
+		g.store.CloseKeepingEntries()
+	}
+	if closed != nil {
+		c.caches.keepForLeave(closed)
+	}
 	c.misses.close() // last: the callers that it wakes find the store closed
 }

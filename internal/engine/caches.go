@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
@@ -19,10 +20,14 @@ type Caches struct {
 	waiting          atomic.Int64 // requests of peers that wait for loads
 	catchingUp       atomic.Int64 // those that wait for invalidations or for the fence
 	failovers, skips atomic.Int64 // see NodeStats
+	leftBehind       atomic.Int64 // entries of closed caches that no Leave has come for
 	notifies         atomic.Bool  // a cache has had an OnInvalidate
 
-	mu     sync.Mutex // guards byName
-	byName map[string]*Cache
+	mu      sync.Mutex // guards the fields below
+	byName  map[string]*Cache
+	closed  []*closedCache // that still have their entries, the latest last; replaced and never changed
+	expiry  *time.Timer    // see expiry.go; nil before Start
+	stopped bool
 }
 
 // NewCaches returns no caches. It does not use the cluster before the first call of a method.
@@ -40,6 +45,26 @@ func NewCaches(cluster Cluster) *Caches {
 // Mover returns what sends the entries of these caches to other processes.
 func (cs *Caches) Mover() *handoff.Mover { return cs.mover }
 
+// Start makes a node's caches drop their expired entries regularly, until Stop.
+func (cs *Caches) Start() {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.expiry = newExpiryTimer(cs)
+}
+
+// Stop is for a node that has left. It stops all timers, and drops the entries of closed caches.
+func (cs *Caches) Stop() {
+	cs.mu.Lock()
+	cs.stopped = true
+	if cs.expiry != nil {
+		cs.expiry.Stop()
+	}
+	cs.mu.Unlock()
+	for _, closed := range cs.takeClosed(func(*closedCache) bool { return true }) {
+		cs.dropClosed(closed, 0) // Leave has counted what it has not handed off
+	}
+}
+
 // add makes a cache available under its name. It returns false if the name is taken.
 func (cs *Caches) add(c *Cache) bool {
 	cs.mu.Lock()
@@ -55,12 +80,18 @@ func (cs *Caches) add(c *Cache) bool {
 	return true
 }
 
-func (cs *Caches) remove(c *Cache) {
+// remove frees the name of a cache, and adds the cache to the closed ones in the same step, so that it misses no
+// invalidation. It returns nil if the cache was removed before.
+func (cs *Caches) remove(c *Cache) *closedCache {
+	closed := newClosedCache(c)
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if cs.byName[c.cfg.Name] == c {
-		delete(cs.byName, c.cfg.Name)
+	if cs.byName[c.cfg.Name] != c {
+		return nil
 	}
+	delete(cs.byName, c.cfg.Name)
+	cs.closed = append(slices.Clip(cs.closed), closed)
+	return closed
 }
 
 // Find returns the cache with a name, or nil.
@@ -70,10 +101,15 @@ func (cs *Caches) Find(name string) *Cache {
 	return cs.byName[name]
 }
 
+// all returns the open caches, and the closed ones that still have their entries.
 func (cs *Caches) all() []*Cache {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	return slices.Collect(maps.Values(cs.byName))
+	all := slices.Collect(maps.Values(cs.byName))
+	for _, closed := range cs.closed {
+		all = append(all, closed.Cache)
+	}
+	return all
 }
 
 // stores returns the stores of all caches and of their guests.
@@ -84,16 +120,19 @@ func (cs *Caches) stores() (all []*namedStore) {
 	return all
 }
 
-// Apply applies an invalidation to the cache of that name, if there is one, and to its guests. It does not call the
+// Apply applies an invalidation to the caches of that name, open or closed, and to their guests. It does not call the
 // user's code.
 func (cs *Caches) Apply(i *invalidation.Invalidation) {
-	c := cs.Find(i.Cache)
-	if c == nil {
-		return
+	cs.mu.Lock()
+	open, allClosed := cs.byName[i.Cache], cs.closed
+	cs.mu.Unlock()
+	if open != nil {
+		open.apply(i)
 	}
-	c.own.store.Apply(i)
-	for _, g := range c.guests.all() {
-		g.store.Apply(i)
+	for _, closed := range allClosed {
+		if closed.cfg.Name == i.Cache {
+			closed.apply(i)
+		}
 	}
 }
 
@@ -125,7 +164,9 @@ func (cs *Caches) DropAll() {
 		for _, n := range c.stores() {
 			n.store.RemovePrefixLocally("")
 		}
-		c.notifier.notifyLater(nil, "")
+		if !c.own.store.IsClosed() {
+			c.notifier.notifyLater(nil, "")
+		}
 	}
 }
 
@@ -153,13 +194,14 @@ func (cs *Caches) Notifies() bool { return cs.notifies.Load() }
 func (cs *Caches) Waiting() int64 { return cs.catchingUp.Load() + cs.waiting.Load() }
 
 // NodeStats are the share of the caches in peercache.NodeStats, which documents the fields.
-type NodeStats struct{ Failovers, Skips, Tombstones int64 }
+type NodeStats struct{ Failovers, Skips, Tombstones, Bytes, LeftBehind int64 }
 
 // Stats returns the current statistics.
 func (cs *Caches) Stats() NodeStats {
-	s := NodeStats{Failovers: cs.failovers.Load(), Skips: cs.skips.Load()}
+	s := NodeStats{Failovers: cs.failovers.Load(), Skips: cs.skips.Load(), LeftBehind: cs.leftBehind.Load()}
 	for _, n := range cs.stores() {
 		s.Tombstones += n.store.Tombstones()
+		s.Bytes += n.store.Bytes()
 	}
 	return s
 }

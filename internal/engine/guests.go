@@ -32,7 +32,7 @@ const (
 //   - The stand-in sends the value to the key's owners, and keeps a copy.
 //
 // The cache and its guests share MaxBytes. The limit of each guest grows with its entries, and the
-// cache has the rest, at least half.
+// cache has the rest, at least half. Under a limit of the node, each guest competes for memory like a cache.
 type guests struct {
 	host *namedStore
 	list atomic.Pointer[[]*guest] // nil in nearly all caches; replaced and never changed
@@ -122,10 +122,13 @@ func (gs *guests) resize(maxBytes int64) {
 }
 
 // usage returns MaxBytes, and the entries and bytes that the cache and its guests hold. No limit moves meanwhile,
-// so that the sum is within MaxBytes.
+// so that the sum is within MaxBytes. The entries of a closed cache do not count.
 func (gs *guests) usage() (maxBytes, entries, bytes int64) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
+	if gs.host.store.IsClosed() {
+		return gs.maxBytes, 0, 0
+	}
 	entries, bytes = int64(gs.host.store.Len()), gs.host.store.Bytes()
 	for _, g := range gs.all() {
 		entries += int64(g.store.Len())

@@ -71,6 +71,14 @@ func (s *Store) Resize(maxBytes int64) { s.memory.Resize(maxBytes, clock.Now()) 
 // RemoveExpired drops the entries that can no longer be served. It takes time that grows with the store.
 func (s *Store) RemoveExpired() { s.memory.RemoveExpired(clock.Now()) }
 
+// CloseKeepingEntries is Close, but the entries stay for a handoff until Close is called too. They are served to no caller,
+// invalidations still drop them, and they are the first that other stores of the pool evict.
+func (s *Store) CloseKeepingEntries() {
+	s.closed.Store(true)
+	s.endAllCalls()
+	s.memory.Retire()
+}
+
 // Close drops all entries, and ends all calls with ErrClosed.
 func (s *Store) Close() {
 	s.closed.Store(true)
@@ -78,7 +86,7 @@ func (s *Store) Close() {
 	s.memory.Close()
 }
 
-// IsClosed reports whether Close was called.
+// IsClosed reports whether Close or CloseKeepingEntries was called.
 func (s *Store) IsClosed() bool { return s.closed.Load() }
 
 // putLocked stores an entry in place of the key's old one, and reports whether there was room for it. The old entry is
