@@ -39,6 +39,7 @@
 package peercache
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -145,6 +146,9 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 	if cfg.Errors, err = newErrorCodec(name, &o); err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
+	if o.Node != nil {
+		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
+	}
 	cfg.Fingerprint = codec.fingerprint ^ load.keys
 	cfg.Decode, cfg.Measure, cfg.Load, cfg.Batch = codec.decode, codec.measure, load.each(codec), load.batch
 	c := &Cache[V]{codec: codec, node: o.Node}
@@ -158,6 +162,14 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 		c.node.list(c)
 	}
 	return c
+}
+
+// cacheLimit returns the limit of a cache whose MaxBytes the user has set to maxBytes. node may be nil.
+func cacheLimit(node *Node, maxBytes int64) int64 {
+	if node == nil || node.memory == nil {
+		return cmp.Or(maxBytes, defaultMaxBytes)
+	}
+	return min(cmp.Or(maxBytes, node.opts.MaxBytes), node.opts.MaxBytes)
 }
 
 // Get returns the value of a key: from this process's memory, from the process that owns the key, or from the loader.
@@ -335,17 +347,16 @@ func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 }
 
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
-// returns when the cache is within the new limit. 0 means the default of 64 MiB, and a negative number stores
-// nothing. Other processes keep their limits.
-func (c *Cache[V]) Resize(maxBytes int64) {
-	if maxBytes == 0 {
-		maxBytes = defaultMaxBytes
-	}
-	c.core.Resize(maxBytes)
-}
+// returns when the cache is within the new limit. 0 means the default of 64 MiB or, on a node with
+// [NodeOptions].MaxBytes, no limit but the node's. A negative number stores nothing. Other processes keep their limits.
+func (c *Cache[V]) Resize(maxBytes int64) { c.core.Resize(cacheLimit(c.node, maxBytes)) }
 
-// Close drops all entries in this process, cancels the contexts of its running loads, and frees the cache's name on
-// the node. Waiting callers and later calls get [ErrClosed]. A second Close does nothing.
+// Close ends the cache in this process: it cancels the contexts of its running loads, and frees the cache's name on
+// the node. Waiting callers and later calls get [ErrClosed], and Stats reports no entries. Close does not wait, and a
+// second Close does nothing.
+//
+// In a cluster, the node keeps the entries for 10 more seconds, so that a [Node.Leave] which begins in that time or is
+// running still hands them off. If none does, they are dropped, and [NodeStats].LeftBehind counts them.
 //
 // Most programs never call Close. It is required only for a cache that has [Options].VerifyEvery and no node.
 func (c *Cache[V]) Close() {

@@ -21,6 +21,7 @@ import (
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 )
 
@@ -43,6 +44,7 @@ type Node struct {
 	events       *report.Events
 	secrets      *transport.Secrets // nil without a secret and TLS
 	ownTransport *http.Transport    // nil if the options have one
+	memory       *store.Pool        // of all caches; nil without NodeOptions.MaxBytes
 	made         int64              // by package clock
 
 	// ctx ends when the node has left. It is the context of work, and so of everything that the node does as a member.
@@ -117,7 +119,11 @@ func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 		n.ownTransport = transport.NewRoundTripper(o.Network.Dial)
 		n.opts.Transport = n.ownTransport
 	}
+	if o.MaxBytes > 0 {
+		n.memory = store.NewPool(o.MaxBytes)
+	}
 	n.connect()
+	n.caches.Start()
 	return n, nil
 }
 

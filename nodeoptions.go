@@ -26,9 +26,9 @@ const defaultLeaveTimeout = 15 * time.Second
 const defaultCluster = "peercache"
 
 // NodeOptions configures a node. A nil *NodeOptions, and the zero value of each field, mean the defaults. [NewNode]
-// copies the struct. Most services set three fields:
+// copies the struct. Most services set four fields:
 //
-//	&peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true}
+//	&peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true, MaxBytes: 256 << 20}
 //
 // The other fields are for special cases:
 //
@@ -96,6 +96,16 @@ type NodeOptions struct {
 	// If the URL's address is not one of this machine's, as behind NAT, set the host of Gossip to 0.0.0.0 or [::].
 	// The node then listens at the URL's port on all addresses.
 	Serve bool
+
+	// MaxBytes limits the memory of all caches of this node together, at every moment. It counts what
+	// [Options].MaxBytes counts. Set it to half of the memory that the process may use, and leave the MaxBytes of the
+	// caches at 0, which then means no limit of their own. A cache that does set one stays within that too. Default
+	// none: each cache has only its own limit. NewNode rejects a negative number.
+	//
+	// Any cache may use the memory that is free. When none is, it goes where it saves the most loads: a cache whose
+	// evicted entries are soon requested again grows at the cost of one whose evicted entries are not. All loads count
+	// the same, however long they take. A cache that has hardly been used for 30 seconds loses its entries first.
+	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, by which nodes discover each other and detect
 	// failures. It uses both TCP and UDP. Default the host of the node's URL, with port 7946. Port 0 picks a free
@@ -181,6 +191,9 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 	}
 	if o.LeaveTimeout = cmp.Or(o.LeaveTimeout, defaultLeaveTimeout); o.LeaveTimeout < 0 {
 		return o, nil, fmt.Errorf("peercache: NodeOptions.LeaveTimeout is %v: set a positive time, or 0 for %v", o.LeaveTimeout, defaultLeaveTimeout)
+	}
+	if o.MaxBytes < 0 {
+		return o, nil, fmt.Errorf("peercache: NodeOptions.MaxBytes is %d: set a positive number, or 0 for no limit of the node", o.MaxBytes)
 	}
 	if o.Gossip == "" {
 		o.Gossip = net.JoinHostPort(u.Hostname(), membership.DefaultPort)

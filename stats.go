@@ -44,7 +44,7 @@ type Stats struct {
 	Expirations int64 // entries dropped because they had expired
 	Entries     int64 // entries held now, copies, remembered "not found" and remembered errors included
 	Bytes       int64 // keys, values and bookkeeping held now, at most MaxBytes
-	MaxBytes    int64 // the limit now, as Resize may have changed it
+	MaxBytes    int64 // the limit now, as Resize may have changed it; at most the node's
 
 	RunningLoads int64 // calls of the loader that run now, without those that wait for other keys
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
@@ -109,11 +109,14 @@ type NodeStats struct {
 	FailedPeers    int64         // members that died or were cut off; the node goes on trying to reach them
 	RingDigest     uint64        // identifies the members and the owner of each key; all members that agree have the same; 0 on a node that is no member
 
+	Bytes    int64 // held now by all caches together, also by those that were just closed
+	MaxBytes int64 // the limit of Bytes, as in NodeOptions; 0 if there is none
+
 	// CutOff is how long this process has known that it is cut off from all its peers, and 0 if it is not. Meanwhile it
 	// misses their Removes, and so loads a value again when that is 10 seconds old.
 	CutOff time.Duration
 
-	LeftBehind      int64 // entries that this node failed to hand off: their holder had no room, or Leave ended first
+	LeftBehind      int64 // entries that this node failed to hand off: their holder had no room, Leave ended first, or none followed a Close
 	PeersLeftBehind int64 // the same of peers that have left; each tells one node, because its own statistics end with it
 
 	Tripped     int64 `json:"-"` // Deprecated: Use BreakerTrips.
@@ -158,8 +161,12 @@ func (n *Node) Stats() NodeStats {
 		LogEntries:     inv.LogEntries,
 		LogBytes:       inv.LogBytes,
 	}
+	s.Bytes, s.MaxBytes = caches.Bytes, n.opts.MaxBytes
+	if n.memory != nil {
+		s.Bytes = n.memory.Bytes() // of one instant, so that it never exceeds the limit
+	}
 	moves := n.caches.Mover().Stats()
-	s.LeftBehind, s.PeersLeftBehind = moves.LeftBehind, moves.PeersLeftBehind
+	s.LeftBehind, s.PeersLeftBehind = moves.LeftBehind+caches.LeftBehind, moves.PeersLeftBehind
 	if g := n.gossiping(); g != nil {
 		gossip := g.Stats()
 		s.Health, s.Rejected, s.FailedPeers, s.URLConflicts = gossip.Health, gossip.Rejected, gossip.FailedPeers, gossip.URLConflicts
