@@ -18,6 +18,9 @@ import (
 // standInTime is how long a process counts as a stand-in after it was asked to be one. It is longer than most loads take.
 const standInTime = time.Minute
 
+// maxStaleness caps how long ago a peer's entry is taken to have expired, so that no time overflows (arbitrary: a century).
+const maxStaleness = 100 * 365 * 24 * time.Hour
+
 // A namedStore is a store as the cluster sees it: under the name of a cache, and the fingerprint of one type of values. It is
 // that of a cache, or of one of its guests. It converts entries to and from their form on the wire, and implements
 // [handoff.Cache].
@@ -93,12 +96,40 @@ func (n *namedStore) entryOfPeer(bytes string, notFound bool, from int64, ttl ti
 	return store.NewNotFoundWith(err, uint32(len(bytes))+2*errorOverhead, bytes, expiresAt)
 }
 
-// toWire returns an exported entry as it is sent. The TTL of a copy is that at its owner.
-func toWire(key []byte, x *store.Exported) *wire.Entry {
-	return &wire.Entry{
-		Key: key, Value: wire.Bytes(x.Entry.Bytes()), NotFound: x.Entry.IsNotFound(), Version: x.Version.ToWire(),
-		TtlMs: uint64(max(x.Entry.ExpiresAt()-clock.Now(), 0) / int64(time.Millisecond)),
+// A peerEntry is a [wire.Entry] of a push, or a [wire.Answer] to a Peek.
+type peerEntry interface {
+	GetValue() []byte
+	GetTtlMs() uint64
+	GetStaleMs() uint64
+	GetProvisional() bool
+}
+
+// entryFromMemoryOfPeer is entryOfPeer for an entry whose times the peer has read at readAt, or later. It may be stale.
+func (n *namedStore) entryFromMemoryOfPeer(theirs peerEntry, notFound bool, readAt int64) store.Entry {
+	ttl := wire.Duration(theirs.GetTtlMs())
+	if theirs.GetStaleMs() > 0 {
+		readAt, ttl = readAt-int64(min(wire.Duration(theirs.GetStaleMs()), maxStaleness)), 0
 	}
+	e := n.entryOfPeer(wire.String(theirs.GetValue()), notFound, readAt, ttl)
+	if theirs.GetProvisional() {
+		e.MarkProvisional()
+	}
+	return e
+}
+
+// toWire returns an exported entry as it is sent, or nil if it has less than a millisecond to live. The TTL of a copy is that at
+// its owner.
+func (n *namedStore) toWire(key []byte, x *store.Exported) *wire.Entry {
+	entry := &wire.Entry{Value: wire.Bytes(x.Entry.Bytes()), NotFound: x.Entry.IsNotFound(), Version: x.Version.ToWire(), Provisional: x.Provisional}
+	switch left := x.Entry.ExpiresAt() - clock.Now(); {
+	case left >= int64(time.Millisecond):
+		entry.Key, entry.TtlMs = key, uint64(left/int64(time.Millisecond))
+	case n.cfg.StaleFor > 0 && !x.Provisional && !x.Entry.IsNotFound() && !x.Entry.IsCopy():
+		entry.StaleKey, entry.StaleMs = key, max(ceilMs(-left), 1)
+	default:
+		return nil
+	}
+	return entry
 }
 
 // standIn notes that this process loads keys in place of their owners: see guests.
@@ -141,28 +172,31 @@ func (n *namedStore) replicate(key string, replaced bool) {
 
 // The methods of [handoff.Cache].
 
-func (n *namedStore) Hash(key string) uint64                     { return n.store.Hash(key) }
-func (n *namedStore) Replicas() int                              { return n.cfg.Replicas }
-func (n *namedStore) Len() int                                   { return n.store.HeldLen() }
-func (n *namedStore) Entries(minHeat int) iter.Seq2[string, int] { return n.store.ToHandOff(minHeat) }
-func (n *namedStore) Copies() iter.Seq[string]                   { return n.store.Copies() }
-func (n *namedStore) Adopt(key string)                           { n.store.Adopt(key) }
-func (n *namedStore) Delivered(entries int)                      { n.counters.mine().handedOff.Add(int64(entries)) }
+func (n *namedStore) Hash(key string) uint64   { return n.store.Hash(key) }
+func (n *namedStore) Replicas() int            { return n.cfg.Replicas }
+func (n *namedStore) Len() int                 { return n.store.HeldLen() }
+func (n *namedStore) Copies() iter.Seq[string] { return n.store.Copies() }
+func (n *namedStore) Adopt(key string)         { n.store.Adopt(key) }
+func (n *namedStore) Delivered(entries int)    { n.counters.mine().handedOff.Add(int64(entries)) }
+
+func (n *namedStore) Entries(minHeat int, stale bool) iter.Seq2[string, int] {
+	if stale {
+		return n.store.StaleToHandOff(minHeat)
+	}
+	return n.store.ToHandOff(minHeat)
+}
 
 func (n *namedStore) Export(key string, why handoff.Reason) *wire.Entry {
 	exported, ok := n.store.Export(key)
 	switch {
 	case !ok && why == handoff.Replaced && !n.store.Has(key):
 		return &wire.Entry{Key: wire.Bytes(key)} // without a TTL: the holders drop their stale values
-	case !ok, exported.Stale:
+	case !ok:
 		return nil
 	case exported.Entry.IsCopy() && (why != handoff.Rescued || n.cluster.State().Fenced):
 		return nil
 	}
-	if entry := toWire(wire.Bytes(key), &exported); entry.GetTtlMs() > 0 {
-		return entry
-	}
-	return nil
+	return n.toWire(wire.Bytes(key), &exported)
 }
 
 func (n *namedStore) Push(ctx context.Context, peer string, push *wire.Push, timeout time.Duration) (*wire.Response, error) {
@@ -173,17 +207,17 @@ func (n *namedStore) Push(ctx context.Context, peer string, push *wire.Push, tim
 }
 
 func (n *namedStore) Demote(entry *wire.Entry, still func() bool) {
-	if entry.GetTtlMs() > 0 {
+	if !entry.SaysToForget() {
 		n.store.Demote(sentOf(entry), still)
 	}
 }
 
 func (n *namedStore) Retire(entry *wire.Entry) {
-	if entry.GetTtlMs() > 0 {
+	if !entry.SaysToForget() {
 		n.store.MarkHandedOff(sentOf(entry))
 	}
 }
 
 func sentOf(entry *wire.Entry) store.Sent {
-	return store.Sent{Key: wire.String(entry.GetKey()), Bytes: wire.String(entry.GetValue()), NotFound: entry.GetNotFound()}
+	return store.Sent{Key: entry.AnyKey(), Bytes: wire.String(entry.GetValue()), NotFound: entry.GetNotFound()}
 }

@@ -34,10 +34,33 @@ func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.C
 	// A previous owner may have answered too late, or have handed the entry off to this process meanwhile
 	// (TestEntryThatArrivesDuringPeekIsNotLoaded).
 	loads = slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
+	if m.cfg.StaleFor > 0 {
+		loads = m.serveStale(ctx, loads)
+	}
 	m.loader.start(ctx, loads)
 }
 
-// peekAll asks peers for the entries of calls, all at the same time, and ends the calls for which a peer has one.
+// serveStale ends the loads whose keys have a stale value by now, and returns the other loads. The callers get that value at
+// once, as they would have from its previous owner, and a new load replaces it in the background.
+func (m *missPath) serveStale(ctx context.Context, loads []*store.Call) []*store.Call {
+	var reloads []*store.Call
+	loads = slices.DeleteFunc(loads, func(load *store.Call) bool {
+		key := load.Key()
+		ended, wantsReload := load.EndWithStale()
+		if !wantsReload {
+			return ended
+		}
+		if reload, isNew, _ := m.store.Join(key, store.How{Source: store.Load, Own: m.store.Ring().Stage.KeepsFullTTL()}); isNew {
+			reloads = append(reloads, reload)
+		}
+		return true
+	})
+	m.loader.startWithoutValues(ctx, reloads)
+	return loads
+}
+
+// peekAll asks peers for the entries of calls, all at the same time, and ends the calls for which a peer has a fresh one.
+// For a load, it stores a stale one.
 func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	type found struct {
 		calls   []*store.Call
@@ -52,6 +75,7 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 			peek := &wire.Peek{Keys: make([][]byte, len(chunk))}
 			for i, c := range chunk {
 				peek.Keys[i] = wire.Bytes(c.Key())
+				peek.Stale = peek.GetStale() || c.IsLoad() && n.cfg.StaleFor > 0
 			}
 			if n.cluster.Go(func() {
 				answers, _ := n.peek(n.cluster.Lifetime(), peer, peek, until) // after an error the keys are loaded or fetched
@@ -69,10 +93,10 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	}
 }
 
-// endWithPeeked ends a call with a peer's entry, unless that is stale or outdated.
+// endWithPeeked ends a call with a peer's entry, unless that is outdated. It only stores a stale entry.
 func (n *namedStore) endWithPeeked(c *store.Call, a *wire.Answer) {
-	if a.GetTtlMs() == 0 {
-		return
+	if a.GetTtlMs() == 0 && (a.GetStaleMs() == 0 || !c.IsLoad()) {
+		return // an earlier release does not say for how long a value has been stale
 	}
 	r := store.Result{Entry: n.entryOfPeek(a), CameAt: clock.Now(), Counter: &n.counters.mine().hedgeWins}
 	if c.IsLoad() {
@@ -85,7 +109,7 @@ func (n *namedStore) endWithPeeked(c *store.Call, a *wire.Answer) {
 }
 
 func (n *namedStore) entryOfPeek(a *wire.Answer) store.Entry {
-	return n.entryOfPeer(wire.String(a.GetValue()), a.GetStatus() == wire.Status_NOT_FOUND, clock.Now(), wire.Duration(a.GetTtlMs()))
+	return n.entryFromMemoryOfPeer(a, a.GetStatus() == wire.Status_NOT_FOUND, clock.Now())
 }
 
 // lookUp returns the entry of a key from this process's memory, or from the owner's if this process has only a copy or nothing.
@@ -106,7 +130,7 @@ func (m *missPath) lookUp(ctx context.Context, key string) (e store.Entry, ok bo
 		e, _, ok = m.store.Look(key, clock.Now())
 	}
 	owner := r.Owner(m.Hash(key))
-	if ok && !e.IsCopy() || owner == ring.NoOwner || r.IsSelf(owner) {
+	if ok && e.IsHeld() || owner == ring.NoOwner || r.IsSelf(owner) {
 		return e, ok, nil
 	}
 	ctx, stop := m.untilClose(ctx)
@@ -158,7 +182,7 @@ func (n *namedStore) peek(ctx context.Context, peer string, peek *wire.Peek, unt
 		}
 		switch a.GetStatus() {
 		case wire.Status_OK, wire.Status_NOT_FOUND:
-			a.TtlMs -= min(a.GetTtlMs(), took)
+			makeOlder(a, took)
 			entries = append(entries, a)
 		case wire.Status_LARGE:
 			large.Keys, indexes = append(large.Keys, peek.GetKeys()[a.GetIndex()]), append(indexes, a.GetIndex())
@@ -170,12 +194,24 @@ func (n *namedStore) peek(ctx context.Context, peer string, peek *wire.Peek, unt
 	start = clock.Now()
 	more, err := n.peek(ctx, peer, large, until)
 	for _, a := range entries { // which have waited for the large ones
-		a.TtlMs -= min(a.GetTtlMs(), ceilMs(clock.Now()-start))
+		makeOlder(a, ceilMs(clock.Now()-start))
 	}
 	for _, a := range more {
 		a.Index = indexes[a.GetIndex()]
 	}
 	return append(entries, more...), err
+}
+
+// makeOlder changes the times of an answer for ms milliseconds that have passed. A fresh entry may become stale.
+func makeOlder(a *wire.Answer, ms uint64) {
+	switch ttl := a.GetTtlMs(); {
+	case ttl > ms:
+		a.TtlMs -= ms
+	case ttl > 0:
+		a.TtlMs, a.StaleMs = 0, ms-ttl+1
+	case a.GetStaleMs() > 0:
+		a.StaleMs = max(a.GetStaleMs(), a.GetStaleMs()+ms) // a peer's number may overflow
+	}
 }
 
 // ceilMs returns nanoseconds as milliseconds, rounded up: an entry must not outlive that of its sender.
@@ -197,8 +233,8 @@ func (n *namedStore) answerPeek(peek *wire.Peek) *wire.Response {
 		if !ok || exported.Entry.IsCopy() {
 			continue
 		}
-		entry := toWire(key, &exported)
-		if (exported.Stale || entry.GetTtlMs() == 0) && !peek.GetStale() {
+		entry := n.toWire(key, &exported)
+		if entry == nil || entry.IsStale() && !peek.GetStale() {
 			continue
 		}
 		if len(entry.GetValue()) > wire.LargeValue && !peek.GetLarge() {
@@ -208,7 +244,10 @@ func (n *namedStore) answerPeek(peek *wire.Peek) *wire.Response {
 		if size += len(entry.GetValue()); size > maxPeekBytes && len(resp.GetAnswers()) > 0 {
 			break
 		}
-		a := &wire.Answer{Index: uint32(i), Value: entry.GetValue(), TtlMs: entry.GetTtlMs(), Version: entry.GetVersion()}
+		a := &wire.Answer{
+			Index: uint32(i), Value: entry.GetValue(), Version: entry.GetVersion(),
+			TtlMs: entry.GetTtlMs(), StaleMs: entry.GetStaleMs(), Provisional: entry.GetProvisional(),
+		}
 		if hasRequired {
 			a.Version = peek.GetApplied()
 		}

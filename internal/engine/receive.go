@@ -55,8 +55,8 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 	n.mover.PeerLeftBehind(push.GetLeftBehind())
 	keys, bytes := make([]string, len(push.GetEntries())), 0
 	for i, entry := range push.GetEntries() {
-		keys[i] = wire.String(entry.GetKey())
-		bytes += store.EntryOverhead + len(entry.GetKey()) + len(entry.GetValue())
+		keys[i] = entry.AnyKey()
+		bytes += store.EntryOverhead + len(keys[i]) + len(entry.GetValue())
 	}
 	proofs, coversHorizon := n.store.PushProofs(keys, senderApplied)
 	if refusal == wire.Status_BEHIND || !coversHorizon {
@@ -67,15 +67,15 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 	// When the sender read the TTLs, by this process's clock, or earlier: see wire.Push.
 	readAt := min(clock.After(int64(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
 	holdings := n.mover.Holdings()
-	receipt := &wire.Receipt{Ring: holdings.Ring()}
+	receipt := &wire.Receipt{Ring: holdings.Ring(), TakesStale: true}
 	for i, entry := range push.GetEntries() {
 		switch key := keys[i]; {
 		case wire.CheckKey(key) != nil || wire.CheckValue(len(entry.GetValue())) != nil ||
 			len(entry.GetVersion().GetBoots()) > invalidation.MaxVersions:
 		case push.GetHoldersOnly() && !holdings.Include(n, key):
 			receipt.Declined = append(receipt.Declined, uint32(i))
-		case entry.GetTtlMs() == 0:
-			n.store.Forget(key) // the sender's last load has left no entry
+		case entry.SaysToForget():
+			n.store.Forget(key)
 		case !n.receiveEntry(entry, proofs[i], readAt):
 			receipt.Dropped++
 		}
@@ -85,8 +85,8 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 
 // receiveEntry stores a pushed entry whose TTL counts from readAt, unless it is outdated. It returns false if there is no room.
 func (n *namedStore) receiveEntry(entry *wire.Entry, proof store.Proof, readAt int64) bool {
-	key := wire.String(entry.GetKey())
-	r := store.Result{Entry: n.entryOfPeer(wire.String(entry.GetValue()), entry.GetNotFound(), readAt, wire.Duration(entry.GetTtlMs()))}
+	key := entry.AnyKey()
+	r := store.Result{Entry: n.entryFromMemoryOfPeer(entry, entry.GetNotFound(), readAt)}
 	proof = proof.OfEntry(invalidation.ParseVersionVector(entry.GetVersion()), int(min(entry.GetHeat(), math.MaxInt16))-1)
 	verdict := n.store.Accept(key, &r, &proof)
 	if verdict == store.Outdated {

@@ -220,6 +220,11 @@ type behavior func(ctx context.Context, push *wire.Push) (*wire.Response, error)
 const peerClock = 42
 
 func accepts(context.Context, *wire.Push) (*wire.Response, error) {
+	return &wire.Response{Mark: peerClock, Receipt: &wire.Receipt{TakesStale: true}}, nil
+}
+
+// skipsStale is a peer of the release before stale entries were sent.
+func skipsStale(context.Context, *wire.Push) (*wire.Response, error) {
 	return &wire.Response{Mark: peerClock, Receipt: new(wire.Receipt)}, nil
 }
 
@@ -275,6 +280,7 @@ type state string
 
 const (
 	isEntry   state = "an entry"
+	isStale   state = "a stale entry"
 	isCopy    state = "a copy"
 	isRetired state = "retired"
 	isExpired state = "expired" // Len counts it, and Entries skips it
@@ -315,7 +321,10 @@ func (c *fakeCache) Len() (n int) {
 	return n
 }
 
-func (c *fakeCache) Entries(minHeat int) iter.Seq2[string, int] {
+func (c *fakeCache) Entries(minHeat int, stale bool) iter.Seq2[string, int] {
+	if stale {
+		return c.walk(isStale, minHeat)
+	}
 	return c.walk(isEntry, minHeat)
 }
 
@@ -351,6 +360,8 @@ func (c *fakeCache) Export(key string, why Reason) *wire.Entry {
 		return &wire.Entry{Key: []byte(key)}
 	case !ok, it.state == isCopy && why != Rescued, c.process.protocol.Fence().IsUp():
 		return nil
+	case it.state == isStale:
+		return &wire.Entry{StaleKey: []byte(key), Value: c.value, StaleMs: 1000}
 	}
 	return &wire.Entry{Key: []byte(key), Value: c.value, TtlMs: 1000}
 }
@@ -374,7 +385,7 @@ func (c *fakeCache) Push(ctx context.Context, peer string, push *wire.Push, time
 	defer p.mu.Unlock()
 	for i, entry := range push.GetEntries() {
 		if err == nil && !slices.Contains(resp.GetReceipt().GetDeclined(), uint32(i)) {
-			record.accepted = append(record.accepted, string(entry.GetKey()))
+			record.accepted = append(record.accepted, entry.AnyKey())
 		}
 	}
 	return resp, err
@@ -388,17 +399,17 @@ func (c *fakeCache) Delivered(n int) {
 
 func (c *fakeCache) Demote(entry *wire.Entry, still func() bool) {
 	if still() {
-		c.change(string(entry.GetKey()), isEntry, isCopy)
+		c.change(entry.AnyKey(), isCopy, isEntry, isStale)
 	}
 }
 
-func (c *fakeCache) Retire(entry *wire.Entry) { c.change(string(entry.GetKey()), isEntry, isRetired) }
-func (c *fakeCache) Adopt(key string)         { c.change(key, isCopy, isEntry) }
+func (c *fakeCache) Retire(entry *wire.Entry) { c.change(entry.AnyKey(), isRetired, isEntry, isStale) }
+func (c *fakeCache) Adopt(key string)         { c.change(key, isEntry, isCopy) }
 
-func (c *fakeCache) change(key string, from, to state) {
+func (c *fakeCache) change(key string, to state, from ...state) {
 	c.process.mu.Lock()
 	defer c.process.mu.Unlock()
-	if it := c.items[key]; it.state == from {
+	if it := c.items[key]; slices.Contains(from, it.state) {
 		c.items[key] = item{to, it.heat}
 	}
 }

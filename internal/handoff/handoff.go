@@ -21,6 +21,8 @@
 // When a peer restarts, [Mover.Met] marks all slots for it. A value that was just loaded or set needs no sweep:
 // [Mover.Place] queues its key at once.
 //
+// Stale entries move too, after the fresh ones: while the origin is down, they are all that a cache has.
+//
 // A process that receives an entry relies on the sending process to reach the other holders, unless the rings of the
 // two processes name different holders: see [Mover.Spread].
 //
@@ -80,8 +82,9 @@ type Cache interface {
 	Len() int
 
 	// Entries iterates over the keys and heats of the entries whose heat is at least minHeat. The heat of an entry
-	// counts its recent requests. Entries skips copies, and entries that Retire was called for.
-	Entries(minHeat int) iter.Seq2[string, int]
+	// counts its recent requests. Entries yields either the fresh entries or the stale ones. It skips copies, and
+	// entries that Retire was called for.
+	Entries(minHeat int, stale bool) iter.Seq2[string, int]
 
 	// Copies iterates over the keys of the copies.
 	Copies() iter.Seq[string]
@@ -107,7 +110,7 @@ type Cache interface {
 	Adopt(key string)
 }
 
-// A Reason says why an entry is sent. It decides what Export returns if the cache has no fresh entry for the key.
+// A Reason says why an entry is sent. It decides what Export returns if the cache has no entry for the key.
 type Reason uint8
 
 // The reasons.
@@ -265,7 +268,7 @@ func (m *Mover) PassOn(c Cache, key string) {
 //  3. The rings agree that D and B are the holders. D is not a new holder to B or C, so neither sends it the entry
 //     (TestHolderUnknownToSenderGetsEntries).
 func (m *Mover) Spread(c Cache, entry *wire.Entry) {
-	e := queuedEntry{cache: c, key: wire.String(entry.GetKey()), heat: entry.GetHeat()}
+	e := queuedEntry{cache: c, key: entry.AnyKey(), heat: entry.GetHeat(), isStale: entry.IsStale()}
 	e.slot = slotOf(c, e.key)
 	if entry.GetHolders() == m.view.Load().digestOfHolders(e.slot, c.Replicas()) {
 		return

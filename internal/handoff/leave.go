@@ -18,11 +18,12 @@ const reportTimeout = 50 * time.Millisecond
 
 // The reasons why entries stay behind.
 var (
-	errNoTime     = errors.New("the time is over: give Leave or Run more time")
-	errNoProgress = errors.New("their next holders accepted nothing for 5 s")
-	errNoPeer     = errors.New("no other node stays")
-	errRefused    = errors.New("their next holders have no such cache")
-	errPeerFull   = errors.New("their next holders are full of hotter entries: raise MaxBytes, or start new nodes before old ones stop")
+	errNoTime       = errors.New("the time is over: give Leave or Run more time")
+	errNoProgress   = errors.New("their next holders accepted nothing for 5 s")
+	errNoPeer       = errors.New("no other node stays")
+	errRefused      = errors.New("their next holders have no such cache")
+	errTakesNoStale = errors.New("they are stale, and their next holders run an earlier release, which takes only fresh entries")
+	errPeerFull     = errors.New("their next holders are full of hotter entries: raise MaxBytes, or start new nodes before old ones stop")
 )
 
 // leaveHeatSteps makes a leaving process send its hottest entries first. The process walks its caches once for each
@@ -36,16 +37,19 @@ type leaveState struct {
 	gone     []string // peers that have turned out to be leaving too, or dead
 	answered int64    // entries for which all their peers have answered
 	refused  int64    // answered entries whose last answer was a permanent refusal
+	refusal  error    // the reason for the last of these refusals
 	progress int64    // answers, one for each entry and peer: see watchProgress
 }
 
-// recordAnswerLocked counts a peer's answer for an entry that a sweep has found.
-func (l *leaveState) recordAnswerLocked(e *queuedEntry, refused bool) {
+// recordAnswerLocked counts a peer's answer for an entry that a sweep has found. refusal is why the peer will never
+// take the entry, or nil.
+func (l *leaveState) recordAnswerLocked(e *queuedEntry, refusal error) {
 	l.progress++
 	if e.unanswered == 0 {
 		l.answered++
-		if refused {
+		if refusal != nil {
 			l.refused++
+			l.refusal = refusal
 		}
 	}
 }
@@ -64,9 +68,9 @@ func (m *Mover) BeginLeave() {
 // Leaving reports whether BeginLeave was called.
 func (m *Mover) Leaving() bool { return m.view.Load().leaving }
 
-// Leave hands off the entries of this process, the hottest first. It returns when their holders have answered, when ctx
-// ends, or when no peer has answered for any entry for the time of Patience. It counts and logs the entries that stay
-// behind. Afterwards the Mover is stopped.
+// Leave hands off the entries of this process, the hottest first and the stale ones last. It returns when their holders
+// have answered, when ctx ends, or when no peer has answered for any entry for the time of Patience. It counts and logs
+// the entries that stay behind. Afterwards the Mover is stopped.
 func (m *Mover) Leave(ctx context.Context) {
 	m.BeginLeave()
 	var total int64
@@ -163,7 +167,7 @@ func (m *Mover) handOff(ctx context.Context, total int64) (left int64, cause err
 			sweepFinished = m.sweep(ctx, leaveHeatSteps...)
 			m.mu.Lock()
 		case m.leave.refused > 0:
-			return m.leave.refused, errRefused
+			return m.leave.refused, m.leave.refusal
 		default:
 			return 0, errPeerFull // Leave logs this reason only if peers have dropped entries
 		}
@@ -174,7 +178,7 @@ func (m *Mover) handOff(ctx context.Context, total int64) (left int64, cause err
 // each peer that still needs it.
 func (m *Mover) countUnsentLocked() (n int64) {
 	for _, o := range m.outboxes {
-		n += o.deferred + int64(len(o.queue))
+		n += o.deferred + o.deferredStale + int64(len(o.queue))
 	}
 	return n
 }

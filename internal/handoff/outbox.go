@@ -34,6 +34,8 @@ type queuedEntry struct {
 	why   Reason
 	heat  uint32 // the field Heat of wire.Entry: see foundBySweep
 
+	isStale bool // when the sweep found it
+
 	// holders is the field Holders of wire.Entry, computed from the view in which the entry's peers were chosen.
 	holders uint64
 
@@ -70,15 +72,15 @@ type outbox struct {
 	retryDelay time.Duration // the last delay after a failure; only the sending goroutine uses it
 
 	// Guarded by the Mover's mutex.
-	boot          uint64         // the peer's boot ID, 0 if unknown
-	slotsToSweep  marks          // the slots in which the peer may lack entries, for the next sweep
-	slotsInSweep  marks          // the slots that the current sweep has taken over from slotsToSweep
-	declines      declineState   // the slots in which the peer has declined entries
-	queue         []*queuedEntry // begins with the batch that is being sent
-	queuedBySweep int            // entries in the queue for which foundBySweep is true
-	deferred      int64          // entries that were left to the next sweep
-	sending       bool           // the sending goroutine is running
-	down          bool           // the last request has failed
+	boot                    uint64         // the peer's boot ID, 0 if unknown
+	slotsToSweep            marks          // the slots in which the peer may lack entries, for the next sweep
+	slotsInSweep            marks          // the slots that the current sweep has taken over from slotsToSweep
+	declines                declineState   // the slots in which the peer has declined entries
+	queue                   []*queuedEntry // begins with the batch that is being sent
+	queuedBySweep           int            // entries in the queue for which foundBySweep is true
+	deferred, deferredStale int64          // fresh and stale entries that were left to the next sweep
+	sending                 bool           // the sending goroutine is running
+	down                    bool           // the last request has failed
 }
 
 func newOutbox(m *Mover, peer string) *outbox {
@@ -120,7 +122,14 @@ func (o *outbox) enqueueLocked(e *queuedEntry) {
 // deferToSweepLocked marks the slot of an entry, so that the next sweep queues the entry again.
 func (o *outbox) deferToSweepLocked(e *queuedEntry) {
 	o.slotsToSweep.add(e.slot, e.cache.Replicas())
-	o.deferred++
+	*o.deferredCountLocked(e.isStale)++
+}
+
+func (o *outbox) deferredCountLocked(stale bool) *int64 {
+	if stale {
+		return &o.deferredStale
+	}
+	return &o.deferred
 }
 
 // run is the sending goroutine. It sends batch after batch, until the queue is empty.
@@ -200,12 +209,12 @@ func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) 
 			continue
 		}
 		e.unanswered--
-		e.receiptMissing = e.receiptMissing || !result.hasReceipt
+		e.receiptMissing = e.receiptMissing || !result.hasReceipt || result.isSkipped(i)
 		if e.unanswered == 0 && e.nonHolderView != nil && !e.isQueuedAgain && result.entries[i] != nil {
 			givenUp = append(givenUp, i)
 		}
 		if e.foundBySweep() && m.leave != nil {
-			m.leave.recordAnswerLocked(e, result.refused)
+			m.leave.recordAnswerLocked(e, result.refusal(i))
 		}
 	}
 	return givenUp

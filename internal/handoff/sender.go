@@ -3,6 +3,7 @@ package handoff
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/address"
@@ -33,6 +34,7 @@ type sender struct {
 
 	peerClock   uint64                     // the peer's clock reading (Mark) in its last response, 0 if unknown
 	peerClockAt int64                      // when that response arrived, by package clock
+	takesStale  bool                       // its last response has said that it understands stale entries
 	watermarks  invalidation.VersionVector // the peer's watermarks, from the last response in which it refused entries
 }
 
@@ -44,6 +46,7 @@ type pushResult struct {
 	dropped    int           // accepted entries for which the peer had no room
 	hasReceipt bool          // the response had a wire.Receipt, or there was nothing to send
 	ring       uint64        // the field Ring of the receipt
+	takesStale bool          // the peer understands stale entries; otherwise it has got none, or has skipped them
 	refused    bool          // the peer takes no entries of this cache: see isPermanentRefusal
 }
 
@@ -68,13 +71,14 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, holdersOnly
 	// invalidations that they cover. Later invalidations are in the versions of the entries.
 	push := &wire.Push{Applied: applied(), HoldersOnly: holdersOnly}
 	start, size := clock.Now(), 0
+	sendsStale := s.takesStale
 	var indexes []int // for each entry of the push, its index in the batch
 	for i := 0; i < len(batch) && size < fullPushBytes; i++ {
 		entry := c.Export(batch[i].key, batch[i].why)
-		if result.entries = append(result.entries, entry); entry != nil {
+		if result.entries = append(result.entries, entry); entry != nil && (sendsStale || !entry.IsStale()) {
 			entry.Heat, entry.Holders = batch[i].heat, batch[i].holders
 			push.Entries, indexes = append(push.Entries, entry), append(indexes, i)
-			size += len(entry.GetKey()) + len(entry.GetValue())
+			size += len(entry.AnyKey()) + len(entry.GetValue())
 		}
 	}
 	if len(indexes) < len(result.entries) && !protocol.Fence().Open(clock.Now()) {
@@ -82,15 +86,20 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, holdersOnly
 	}
 	var resp *wire.Response
 	switch {
-	case len(indexes) == 0:
+	case !slices.ContainsFunc(result.entries, func(e *wire.Entry) bool { return e != nil }):
 		result.hasReceipt = true
 		return result, nil
-	case err == nil:
+	case err != nil:
+	case len(indexes) == 0: // there are only stale entries, and the peer would skip them
+		result.hasReceipt = true
+		return result, nil
+	default:
 		resp, err = s.request(ctx, c, push, size, start)
 	}
 	if result.refused = isPermanentRefusal(err); result.refused {
 		return result, nil
 	}
+	result.takesStale = sendsStale && s.takesStale // another process may have answered at the peer's URL
 	result.read(resp.GetReceipt(), indexes)
 	return result, err
 }
@@ -104,8 +113,28 @@ func (result *pushResult) read(receipt *wire.Receipt, indexes []int) {
 			result.declined[indexes[i]] = true
 		}
 	}
-	result.accepted = len(indexes) - len(result.declined)
+	for _, i := range indexes {
+		if !result.declined[i] && !result.isSkipped(i) {
+			result.accepted++
+		}
+	}
 	result.dropped = int(min(receipt.GetDropped(), uint32(result.accepted)))
+}
+
+// isSkipped reports whether the i-th entry of the batch is stale, and the peer takes no such entries.
+func (result *pushResult) isSkipped(i int) bool {
+	return !result.takesStale && result.entries[i].IsStale()
+}
+
+// refusal returns why the peer will never take the i-th entry of the batch, or nil.
+func (result *pushResult) refusal(i int) error {
+	switch {
+	case result.refused:
+		return errRefused
+	case result.isSkipped(i):
+		return errTakesNoStale
+	}
+	return nil
 }
 
 // declineAll makes the result that of a peer which has declined all entries.
@@ -160,6 +189,7 @@ func (s *sender) request(ctx context.Context, c Cache, push *wire.Push, size int
 	push.Mark, push.MarkAgeMs = s.peerClock, uint64(max(at-s.peerClockAt, 0)/int64(time.Millisecond))
 	resp, err := c.Push(ctx, s.peer, push, pushTimeout+transport.TransferTime(size))
 	s.peerClock, s.peerClockAt = resp.GetMark(), clock.Now() // 0 after an error: the peer may restart, with another clock
+	s.takesStale = resp.GetReceipt().GetTakesStale()
 	if refused := resp.GetSync(); refused != nil {
 		theirs, _ := invalidation.ParseSummary(refused.GetApplied())
 		s.watermarks = theirs.Listed()

@@ -36,7 +36,7 @@ func (m *Mover) wakeLocked() {
 	}
 }
 
-// sweepInBackground runs one sweep of a process that is not leaving. The order of the entries does not matter here: if
+// sweepInBackground runs one sweep of a process that is not leaving. The heat of the entries does not matter here: if
 // a new owner needs an entry before it arrives, the owner asks the previous owner for it.
 func (m *Mover) sweepInBackground(ctx context.Context) {
 	if sleep(ctx, sweepDelay) {
@@ -52,7 +52,8 @@ func (m *Mover) sweepInBackground(ctx context.Context) {
 }
 
 // sweep sends the entries in the slots that peers may lack. It walks the caches once for each of the heats, and sends
-// the entries that have at least that heat. It reports whether it finished before ctx ended.
+// the fresh entries that have at least that heat. Then it does the same for the stale entries, which include those that
+// have expired meanwhile. It reports whether it finished before ctx ended.
 //
 // If the ring changes meanwhile, the sweep goes on with the new ring. The change marks slots for the next sweep, which
 // finds the entries that this sweep had already passed.
@@ -66,8 +67,10 @@ func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 	})
 	m.mu.Unlock()
 	slices.SortFunc(caches, bySize) // small caches first: a large one may use up the time of a leave
-	for _, heat := range heats {
-		m.walk(ctx, caches, heat)
+	for _, stale := range []bool{false, true} {
+		for _, heat := range heats {
+			m.walk(ctx, caches, heat, stale)
+		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -80,23 +83,23 @@ func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 	return true
 }
 
-// walk queues the entries that peers may lack and whose heat is at least minHeat. It then waits until each of these
-// entries has been sent, or left to the next sweep.
-func (m *Mover) walk(ctx context.Context, caches []Cache, minHeat int) {
+// walk queues the fresh or the stale entries that peers may lack and whose heat is at least minHeat. It then waits until
+// each of these entries has been sent, or left to the next sweep.
+func (m *Mover) walk(ctx context.Context, caches []Cache, minHeat int, stale bool) {
 	m.mu.Lock()
 	for _, o := range m.outboxes {
-		o.deferred = 0 // this walk finds the deferred entries, and would count them twice
+		*o.deferredCountLocked(stale) = 0 // this walk finds the deferred entries, and would count them twice
 	}
 	m.mu.Unlock()
 	for _, c := range caches {
 		if ctx.Err() != nil {
 			return
 		}
-		for key, heat := range c.Entries(minHeat) {
+		for key, heat := range c.Entries(minHeat, stale) {
 			if ctx.Err() != nil {
 				return
 			}
-			m.enqueueIfLacking(ctx, queuedEntry{cache: c, key: key, slot: slotOf(c, key), heat: 1 + uint32(heat)})
+			m.enqueueIfLacking(ctx, queuedEntry{cache: c, key: key, slot: slotOf(c, key), heat: 1 + uint32(heat), isStale: stale})
 		}
 	}
 	m.mu.Lock()

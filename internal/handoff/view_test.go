@@ -42,7 +42,7 @@ func TestOnlyNewHoldersLackHeldEntries(t *testing.T) {
 }
 
 func TestSenselessReceiptIsIgnored(t *testing.T) {
-	var result pushResult
+	result := pushResult{entries: make([]*wire.Entry, 6)}
 	result.read(&wire.Receipt{Declined: []uint32{1, 1, 3, 1<<32 - 1}, Dropped: 1<<32 - 1}, []int{0, 4, 5})
 	if result.accepted != 2 || result.dropped != 2 || len(result.declined) != 1 || !result.declined[4] {
 		t.Errorf("the answer is %+v, want entry 4 declined, and the other two dropped", result)

@@ -43,6 +43,8 @@ type Proof struct {
 
 	call *Call // that a fetched or peeked value ends
 
+	isStale bool // a peeked or pushed value has expired; Accept sets it
+
 	// Of a push.
 	senderApplied  *invalidation.Summary // see [Store.PushProofs]
 	horizonVersion uint64                // of a horizon that senderApplied is known to cover
@@ -115,8 +117,8 @@ func (p Proof) OfEntry(version invalidation.VersionVector, heat int) Proof {
 type Verdict uint8
 
 const (
-	// Accepted means that the value is current. It has ended the proof's call, if there is one. It is stored, unless it is
-	// transient or only looked up.
+	// Accepted means that the value is current. It has ended the proof's call, if there is one and the value is not stale. It is
+	// stored, unless it is transient or only looked up.
 	Accepted Verdict = iota
 
 	// Outdated means that the value may be older than an invalidation, and is not stored. The callers of a fetch get it all
@@ -124,7 +126,8 @@ const (
 	Outdated
 
 	// Needless means that the store has no use for the value: its call has ended, its Set is applied already, the store has
-	// an entry that lives at least as long or has too few bytes for this one, the value has expired, or the store is closed.
+	// an entry that lives at least as long or has too few bytes for this one, the value may not even be served stale, or the
+	// store is closed.
 	Needless
 
 	// NoRoom means that a pushed entry could only be stored in place of entries that are used more often.
@@ -134,12 +137,12 @@ const (
 // Accept takes the value of a key that comes from another process or from a Set. r has its entry, and what else the callers
 // of the proof's call get. Accept may change r.
 func (s *Store) Accept(key string, r *Result, p *Proof) Verdict {
-	if p.origin == pushed {
+	if p.origin == pushed || p.origin == peeked {
 		at := clock.Now()
-		if r.Entry.expiresAt <= at {
+		if p.isStale = r.Entry.expiresAt <= at; p.isStale && (!r.Entry.canBeStale() || r.Entry.expiresAt+s.staleFor <= at) {
 			return Needless
 		}
-		if p.heat >= 0 && !s.memory.MakeRoom(key, r.Entry.charge(), p.heat, at) {
+		if p.origin == pushed && p.heat >= 0 && !s.memory.MakeRoom(key, r.Entry.charge(), p.heat, at) {
 			return NoRoom
 		}
 	}
@@ -188,13 +191,19 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 		s.putReceivedLocked(sh, key, &r.Entry)
 		return Accepted, wakeUp{}
 	}
+	if p.isStale && s.hasLaterLocked(key, &r.Entry) {
+		return Needless, wakeUp{}
+	}
 	// The value may be newer than invalidations that have not arrived here. They are applied to the key now. Otherwise a call
 	// that began earlier could replace the value by an older one (TestPeekedValueSupersedesOlderFetches).
 	if !tombstone.Merge(p.tombstoneAtStart).Covers(p.version) {
 		s.invalidateLocked(key, s.missingLast(p.version), p.call)
 	}
-	if p.call != nil {
+	if p.call != nil && !p.isStale {
 		return Accepted, s.endWithPeersValueLocked(p.call, r)
+	}
+	if p.call != nil { // it goes on, because another peer may have a fresh value
+		r.Entry.epoch = p.call.epoch
 	}
 	if s.outlivesLocked(key, &r.Entry) || !s.putReceivedLocked(sh, key, &r.Entry) {
 		return Needless, wakeUp{}
@@ -267,6 +276,14 @@ func (s *Store) endWithPeersValueLocked(c *Call, r *Result) wakeUp {
 func (s *Store) outlivesLocked(key string, e *Entry) bool {
 	held, stale, ok := s.Look(key, clock.Now())
 	return ok && !stale && held.role != Copy && held.expiresAt >= e.expiresAt
+}
+
+// hasLaterLocked reports whether a key has an entry that a stale one must not replace: a value or "not found" that expires no
+// earlier, even one that is stale too or is a Copy.
+func (s *Store) hasLaterLocked(key string, e *Entry) bool {
+	rec, dropAt, ok := s.memory.PeekTerms(key, clock.Now())
+	held := rec.unpack(dropAt, &s.cfg)
+	return ok && held.kind != Failure && held.role != Lingering && held.expiresAt >= e.expiresAt
 }
 
 // putReceivedLocked stores the entry of a Set or a push, and reports whether there was room for it.

@@ -12,14 +12,14 @@ import (
 
 // An Exported is an entry on its way to another process.
 type Exported struct {
-	Entry   Entry
-	Stale   bool
-	Version invalidation.VersionVector // the invalidations that the entry is newer than: the receiver's proof
+	Entry       Entry
+	Provisional bool                       // it must never be served stale: see changes
+	Version     invalidation.VersionVector // the invalidations that the entry is newer than: the receiver's proof
 }
 
 // Export returns the entry of a key for another process. Beside the entries that may be served, it returns those that
 // are doubted during a cut-off, because a peer that gets one is a peer again. It also returns a Copy that is no longer
-// served, which is worth sending if its owner has died.
+// served, which is worth sending if its owner has died, and a stale value that this process only keeps for its holders.
 func (s *Store) Export(key string) (Exported, bool) {
 	version := s.tombstones.version(key) // before the entry, which a later invalidation would have dropped
 	if !s.cfg.Log.AppliedAll(version) {
@@ -27,19 +27,43 @@ func (s *Store) Export(key string) (Exported, bool) {
 		// exported all the same, because the invalidation may never arrive (TestHintOfOwnerStopsNoReplication).
 		version = slices.DeleteFunc(slices.Clone(version), func(id invalidation.ID) bool { return !s.cfg.Log.Applied(id) })
 	}
-	e, stale, ok := s.lookAlsoAtDoubted(key, clock.Now())
-	return Exported{e, stale, version}, ok || e.role == Copy
+	at := clock.Now()
+	e, isServedStale, ok := s.lookAlsoAtDoubted(key, at)
+	if e.role == Entrusted && e.isStale(at) && !isServedStale { // this process is not in the key's preference list
+		ok = !s.isBehindFence(&e, at)
+	}
+	// A Lingering entry would undo a load of its new owner that has found the key to be deleted.
+	return Exported{e, e.provisional, version}, ok && e.role != Lingering || e.role == Copy
 }
 
-// HeldLen returns the number of entries that are no copies.
+// isStale reports whether the entry is a value that has expired at a time, and that only StaleFor keeps.
+func (e *Entry) isStale(at int64) bool { return e.expiresAt <= at && e.canBeStale() }
+
+// IsHeld reports whether this process answers for the entry. Otherwise the key's owner has the same one, or a later one.
+func (e *Entry) IsHeld() bool { return e.role != Copy && e.role != Lingering }
+
+// MarkProvisional makes an entry one that is never served stale, as the peer has it from which it comes.
+func (e *Entry) MarkProvisional() { e.provisional = true }
+
+// HeldLen returns the number of entries that are neither copies nor Lingering.
 func (s *Store) HeldLen() int { return s.memory.MajorLen() }
 
-// ToHandOff iterates over the keys and heats of the Owned and Entrusted entries whose heat is at least minHeat. The heat of
-// an entry counts its recent requests.
-func (s *Store) ToHandOff(minHeat int) iter.Seq2[string, int] {
+// ToHandOff iterates over the keys and heats of the fresh Owned and Entrusted entries whose heat is at least minHeat. The heat
+// of an entry counts its recent requests.
+func (s *Store) ToHandOff(minHeat int) iter.Seq2[string, int] { return s.toHandOff(minHeat, false) }
+
+// StaleToHandOff is ToHandOff for the stale entries.
+func (s *Store) StaleToHandOff(minHeat int) iter.Seq2[string, int] { return s.toHandOff(minHeat, true) }
+
+func (s *Store) toHandOff(minHeat int, stale bool) iter.Seq2[string, int] {
 	return func(yield func(string, int) bool) {
-		for e, heat := range s.memory.Hot(minHeat, clock.Now()) {
-			if e.Value.role() != HandedOff && !yield(e.Key, heat) {
+		if stale && s.staleFor == 0 {
+			return
+		}
+		at := clock.Now()
+		for found, heat := range s.memory.Hot(minHeat, at) {
+			e := found.Value.unpack(found.Terms.Expires, &s.cfg)
+			if e.role != HandedOff && e.isStale(at) == stale && !yield(found.Key, heat) {
 				return
 			}
 		}
@@ -65,13 +89,14 @@ type Sent struct {
 }
 
 func (sent Sent) matches(e *Entry) bool {
-	return e.role != Copy && e.kind != Failure && e.IsNotFound() == sent.NotFound && e.bytes == sent.Bytes
+	return e.IsHeld() && e.kind != Failure && e.IsNotFound() == sent.NotFound && e.bytes == sent.Bytes
 }
 
-// Demote turns an entry that its holders have accepted into a Copy, if still returns true. still is called with a lock
-// held, so that no push of the key comes between it and the change.
+// Demote turns an entry that its holders have accepted into a Copy, or makes it Lingering if it is stale. It does so only
+// if still returns true. still is called with a lock held, so that no push of the key comes between it and the change.
 //
-// The Copy is kept for a moment even if CopyTTL keeps none, because a peer may have asked the new owner just before.
+// The entry is kept for a moment even if CopyTTL keeps no copies, because a peer may have asked the new owner just before, or
+// may not know the new ring yet.
 func (s *Store) Demote(sent Sent, still func() bool) {
 	at, sh := clock.Now(), s.shards.of(sent.Key)
 	sh.mu.Lock()
@@ -81,8 +106,13 @@ func (s *Store) Demote(sent Sent, still func() bool) {
 	}
 	matches := false
 	fits := s.update(sent.Key, at, func(e *Entry) {
-		if matches = sent.matches(e); matches {
-			e.makeCopy(clock.After(at, s.cfg.fallbackTTL()))
+		until := clock.After(at, s.cfg.fallbackTTL())
+		switch matches = sent.matches(e); {
+		case !matches:
+		case e.isStale(at): // it is dropped StaleFor after expiresAt
+			e.role, e.expiresAt = Lingering, min(e.expiresAt, until-s.staleFor)
+		default:
+			e.makeCopy(until)
 		}
 	})
 	if matches && !fits {
@@ -99,10 +129,10 @@ func (s *Store) MarkHandedOff(sent Sent) {
 	})
 }
 
-// Entrust gives the entry of a key the role Entrusted, unless it is a Copy.
+// Entrust gives the entry of a key the role Entrusted, unless it is a Copy or Lingering.
 func (s *Store) Entrust(key string) {
 	s.update(key, clock.Now(), func(e *Entry) {
-		if e.role != Copy {
+		if e.IsHeld() {
 			e.role = Entrusted
 		}
 	})
@@ -115,6 +145,22 @@ func (s *Store) Adopt(key string) {
 			e.role, e.reloadAt, e.ring = Owned, e.expiresAt, uncheckedRing
 		}
 	})
+}
+
+// EndWithStale ends a load that has not begun with the key's stale value, if there is one, and reports whether it has.
+// wantsReload says that the caller should start another load, which replaces the value.
+func (c *Call) EndWithStale() (ended, wantsReload bool) {
+	var woken wakeUp
+	var r Result
+	c.shard.mu.Lock()
+	at := clock.Now()
+	if e, stale, ok := c.store.Look(c.key, at); ok && stale {
+		r.Entry, c.storesResult, wantsReload = e, false, e.WantsReload(at)
+		woken, ended = c.endLocked(&r, c.store.cfg.copyTTL())
+	}
+	c.shard.mu.Unlock()
+	woken.wake(&r)
+	return ended, ended && wantsReload
 }
 
 // Forget drops the entry of a key, because the last load of its owner has left none. That is no invalidation: the calls of

@@ -964,10 +964,12 @@ type Answer struct {
 	Index         uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // of the key in the request
 	Status        Status                 `protobuf:"varint,2,opt,name=status,proto3,enum=peercache.wire.v1.Status" json:"status,omitempty"`
 	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	TtlMs         uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // remaining; 0: use the value and do not store it
-	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`                 // of an error, at most 1 KiB
-	Version       *VersionVector         `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`           // of the value: the invalidations that had been applied to the key when it was loaded or set
-	Hot           bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                  // earlier releases set it; it is ignored
+	TtlMs         uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`       // remaining; 0: use the value and do not store it
+	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`                       // of an error, at most 1 KiB
+	Version       *VersionVector         `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`                 // of the value: the invalidations that had been applied to the key when it was loaded or set
+	Hot           bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                        // earlier releases set it; it is ignored
+	StaleMs       uint64                 `protobuf:"varint,8,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // to a Peek: as in Entry. Earlier releases send 0 with a stale value
+	Provisional   bool                   `protobuf:"varint,9,opt,name=provisional,proto3" json:"provisional,omitempty"`        // to a Peek: as in Entry
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1047,6 +1049,20 @@ func (x *Answer) GetVersion() *VersionVector {
 func (x *Answer) GetHot() bool {
 	if x != nil {
 		return x.Hot
+	}
+	return false
+}
+
+func (x *Answer) GetStaleMs() uint64 {
+	if x != nil {
+		return x.StaleMs
+	}
+	return 0
+}
+
+func (x *Answer) GetProvisional() bool {
+	if x != nil {
+		return x.Provisional
 	}
 	return false
 }
@@ -1522,6 +1538,7 @@ type Receipt struct {
 	// The digest of the table by which the receiver has decided. It would decline the same entries until that changes.
 	// Earlier releases send 0.
 	Ring          uint64 `protobuf:"fixed64,3,opt,name=ring,proto3" json:"ring,omitempty"`
+	TakesStale    bool   `protobuf:"varint,4,opt,name=takes_stale,json=takesStale,proto3" json:"takes_stale,omitempty"` // the receiver understands Entry.stale_key. Earlier releases skip such entries
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1577,18 +1594,30 @@ func (x *Receipt) GetRing() uint64 {
 	return 0
 }
 
+func (x *Receipt) GetTakesStale() bool {
+	if x != nil {
+		return x.TakesStale
+	}
+	return false
+}
+
 // An Entry is a value on its way from one process's memory to another's.
 type Entry struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value    []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	TtlMs    uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // 0: the sender has loaded the key and kept nothing, so the receiver's entry is outdated
+	TtlMs    uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // 0 with a key: the sender has loaded the key and kept nothing, so the receiver's entry is outdated
 	NotFound bool                   `protobuf:"varint,4,opt,name=not_found,json=notFound,proto3" json:"not_found,omitempty"`
 	Version  *VersionVector         `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	Heat     uint32                 `protobuf:"varint,6,opt,name=heat,proto3" json:"heat,omitempty"` // 1 + its recent requests, by which a full receiver admits it; 0: it is stored like a loaded value
 	// In a Push of a cache with replicas: the sum of consistenthash.Hash(0, URL) of the key's holders by the sender's
 	// ring. The sender sees to these nodes. A receiver that has other holders sends them the entry. 0: unknown.
-	Holders       uint64 `protobuf:"fixed64,7,opt,name=holders,proto3" json:"holders,omitempty"`
+	Holders uint64 `protobuf:"fixed64,7,opt,name=holders,proto3" json:"holders,omitempty"`
+	// A stale value has its key here, and neither key nor ttl_ms. Earlier releases skip an entry without a key. With a key,
+	// they would take it for the order to drop their entry.
+	StaleKey      []byte `protobuf:"bytes,8,opt,name=stale_key,json=staleKey,proto3" json:"stale_key,omitempty"`
+	StaleMs       uint64 `protobuf:"varint,9,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // with stale_key: how long ago the value has expired, at least 1
+	Provisional   bool   `protobuf:"varint,10,opt,name=provisional,proto3" json:"provisional,omitempty"`       // the value was loaded within OriginLag after an invalidation, and is never served stale
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1670,6 +1699,27 @@ func (x *Entry) GetHolders() uint64 {
 		return x.Holders
 	}
 	return 0
+}
+
+func (x *Entry) GetStaleKey() []byte {
+	if x != nil {
+		return x.StaleKey
+	}
+	return nil
+}
+
+func (x *Entry) GetStaleMs() uint64 {
+	if x != nil {
+		return x.StaleMs
+	}
+	return 0
+}
+
+func (x *Entry) GetProvisional() bool {
+	if x != nil {
+		return x.Provisional
+	}
+	return false
 }
 
 // A Sync says which invalidations the sender has applied, and asks for those it lacks.
@@ -2270,7 +2320,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"MinVersion\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12:\n" +
-	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xe0\x01\n" +
+	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\x9d\x02\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x121\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x19.peercache.wire.v1.StatusR\x06status\x12\x14\n" +
@@ -2278,7 +2328,9 @@ const file_wire_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12\x12\n" +
 	"\x04text\x18\x05 \x01(\tR\x04text\x12:\n" +
 	"\aversion\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\x12\x10\n" +
-	"\x03hot\x18\a \x01(\bR\x03hot\"\xa2\x01\n" +
+	"\x03hot\x18\a \x01(\bR\x03hot\x12\x19\n" +
+	"\bstale_ms\x18\b \x01(\x04R\astaleMs\x12 \n" +
+	"\vprovisional\x18\t \x01(\bR\vprovisional\"\xa2\x01\n" +
 	"\x03Set\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x10\n" +
@@ -2317,11 +2369,13 @@ const file_wire_proto_rawDesc = "" +
 	"\vleft_behind\x18\a \x01(\x04R\n" +
 	"leftBehind\"\x1d\n" +
 	"\x05Guest\x12\x14\n" +
-	"\x05users\x18\x01 \x03(\x06R\x05users\"S\n" +
+	"\x05users\x18\x01 \x03(\x06R\x05users\"t\n" +
 	"\aReceipt\x12\x1a\n" +
 	"\bdeclined\x18\x01 \x03(\rR\bdeclined\x12\x18\n" +
 	"\adropped\x18\x02 \x01(\rR\adropped\x12\x12\n" +
-	"\x04ring\x18\x03 \x01(\x06R\x04ring\"\xcd\x01\n" +
+	"\x04ring\x18\x03 \x01(\x06R\x04ring\x12\x1f\n" +
+	"\vtakes_stale\x18\x04 \x01(\bR\n" +
+	"takesStale\"\xa7\x02\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
@@ -2329,7 +2383,11 @@ const file_wire_proto_rawDesc = "" +
 	"\tnot_found\x18\x04 \x01(\bR\bnotFound\x12:\n" +
 	"\aversion\x18\x05 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\x12\x12\n" +
 	"\x04heat\x18\x06 \x01(\rR\x04heat\x12\x18\n" +
-	"\aholders\x18\a \x01(\x06R\aholders\"\x92\x01\n" +
+	"\aholders\x18\a \x01(\x06R\aholders\x12\x1b\n" +
+	"\tstale_key\x18\b \x01(\fR\bstaleKey\x12\x19\n" +
+	"\bstale_ms\x18\t \x01(\x04R\astaleMs\x12 \n" +
+	"\vprovisional\x18\n" +
+	" \x01(\bR\vprovisional\"\x92\x01\n" +
 	"\x04Sync\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1c\n" +
 	"\tbootstrap\x18\x02 \x01(\bR\tbootstrap\x120\n" +

@@ -1,0 +1,70 @@
+package handoff
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestStaleEntriesGoLast(t *testing.T) {
+	inBubble(t, "ab", func(t *testing.T, p *process) {
+		c, keys := p.newCache(0), keysOwnedBy("a", "ab", 4)
+		slices.Sort(keys) // a cache is walked in this order
+		for i, it := range []item{{isStale, 0}, {isStale, 9}, {isEntry, 0}, {isEntry, 2}} {
+			c.storeAs(it, keys[i:i+1])
+		}
+		p.leaveWithin(time.Minute, 0)
+		if got, want := p.received("b"), []string{keys[3], keys[2], keys[1], keys[0]}; !slices.Equal(got, want) {
+			t.Errorf("b got the keys %v, want %v", got, want)
+		}
+		p.wantLeftBehind(0, nil)
+	})
+}
+
+func TestStaleAndFreshEntriesThatStayBehindCountOnce(t *testing.T) {
+	inBubble(t, "ab", func(_ *testing.T, p *process) {
+		p.setPeers("b", fails(errBroken))
+		c, keys := p.newCache(0), keysOwnedBy("a", "ab", 9)
+		c.storeAs(item{isEntry, 8}, keys[:2])
+		c.storeAs(item{isStale, 8}, keys[2:5])
+		c.storeAs(item{state: isExpired}, keys[5:])
+		p.leaveWithin(time.Minute, Patience)
+		p.wantLeftBehind(5, errNoProgress)
+	})
+}
+
+func TestEarlierReleaseIsSentNoStaleEntries(t *testing.T) {
+	for _, peer := range []behavior{skipsStale, givesNoReceipt} {
+		inBubble(t, "a", func(t *testing.T, p *process) {
+			p.setPeers("b", peer)
+			c, keys := p.newCache(0), keysOwnedBy("b", "ab", 5)
+			stale := c.storeAs(item{state: isStale}, keys[:3])
+			c.store(keys[3:])
+			p.setRing("ab")
+			elapse(time.Minute)
+			p.wantSilence()
+			c.wantState(isStale, stale)
+
+			p.leaveWithin(time.Minute, 0)
+			p.wantLeftBehind(len(stale), errTakesNoStale)
+			if got := p.received("b"); len(got) == 0 || slices.ContainsFunc(got, func(key string) bool { return slices.Contains(stale, key) }) {
+				t.Errorf("b got the keys %v, want only %v", got, keys[3:])
+			}
+		})
+	}
+}
+
+func TestStaleEntryStaysIfEarlierReleaseHasTakenOverURL(t *testing.T) {
+	inBubble(t, "ab", func(t *testing.T, p *process) {
+		c, keys := p.newCache(0), keysOwnedBy("b", "ab", 2)
+		c.load(keys[:1])
+		elapse(0)
+		p.setPeers("b", skipsStale)
+		p.Place(c, c.storeAs(item{state: isStale}, keys[1:])[0], Held)
+		elapse(time.Minute)
+		c.wantState(isStale, keys[1:])
+		if _, delivered := c.counters(); delivered != 1 {
+			t.Errorf("%d entries count as delivered, want only the fresh one", delivered)
+		}
+	})
+}
