@@ -64,10 +64,16 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: n.cluster.Protocol().Watermarks().ToWire()}}
 	}
 	n.makeRoomInGuest(bytes)
-	// When the sender read the TTLs, by this process's clock, or earlier: see wire.Push.
-	readAt := min(clock.After(int64(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
 	holdings := n.mover.Holdings()
 	receipt := &wire.Receipt{Ring: holdings.Ring(), TakesStale: true}
+	// Twice the bytes, because another push may come at the same time. Only the entries of a sweep have a heat.
+	isShort := len(keys) > 0 && push.GetEntries()[0].GetHeat() > 0 && !n.store.HasRoom(2*int64(bytes))
+	if isShort && n.mover.ExpectsRoom() && push.GetCanWait() {
+		receipt.Wait = true
+		return &wire.Response{Mark: uint64(clock.Now()), Receipt: receipt}
+	}
+	// When the sender read the TTLs, by this process's clock, or earlier: see wire.Push.
+	readAt := min(clock.After(int64(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
 	for i, entry := range push.GetEntries() {
 		switch key := keys[i]; {
 		case wire.CheckKey(key) != nil || wire.CheckValue(len(entry.GetValue())) != nil ||

@@ -49,6 +49,7 @@ type process struct {
 	lifetime   context.Context
 	end        context.CancelFunc
 	goroutines sync.WaitGroup
+	roundTrip  time.Duration // to all peers
 
 	mu        sync.Mutex // guards the fields below, and those of the caches
 	allCaches []Cache
@@ -97,6 +98,8 @@ func (p *process) Rings() *atomic.Pointer[ring.Ring] { return &p.rings }
 func (p *process) Protocol() *invalidation.Protocol  { return p.protocol }
 func (p *process) Lifetime() context.Context         { return p.lifetime }
 func (p *process) Logger() *slog.Logger              { return slog.New(slog.NewTextHandler(p, nil)) }
+
+func (p *process) RoundTrip(string) time.Duration { return p.roundTrip }
 
 func (p *process) Healthy(peer string) bool {
 	p.mu.Lock()

@@ -15,6 +15,8 @@
 //	outbox.go    sends a peer's queue in batches; after a failure it marks their slots again
 //	sender.go    reads the entries of a batch from their cache, and makes the request
 //	declines.go  entries that a peer has declined wait until one of the two rings changes
+//	pace.go      a background sweep gives way to Gets
+//	room.go      a full process that is handing off entries makes its peers wait for the room
 //	leave.go     a leaving process sweeps by the ring without itself, the hottest entries first
 //	rescue.go    sends copies, which happens only when their owner is dead
 //
@@ -58,6 +60,9 @@ type Cluster interface {
 
 	// Healthy reports whether no query to a peer has failed since the peer last answered.
 	Healthy(peer string) bool
+
+	// RoundTrip returns how long a message to a peer and its answer take on the network.
+	RoundTrip(peer string) time.Duration
 
 	// Lifetime returns a context that ends when the process has left the cluster. The context's cause is an error that
 	// says so.
@@ -138,6 +143,11 @@ type Mover struct {
 	cancelSweep func()                   // ends the background sweep; nil if none is running
 	leave       *leaveState              // nil until BeginLeave
 	stopped     bool
+
+	// Times of package clock.
+	sweepBegan   int64 // the last sweep
+	freesUntil   int64 // until then this process counts as freeing memory: see room.go
+	hurriesUntil int64 // until then the handoff does not give way to Gets
 }
 
 // New returns a Mover. The function caches must return all caches of the process, in a slice that the Mover may
@@ -146,6 +156,7 @@ func New(cluster Cluster, caches func() []Cache) *Mover {
 	m := &Mover{
 		cluster: cluster, caches: caches, largePushPermits: make(chan struct{}, maxLargePushes),
 		outboxes: make(map[string]*outbox), lastQueued: make(map[entryID]*queuedEntry),
+		sweepBegan: clock.Past, freesUntil: clock.Past, hurriesUntil: clock.Past,
 	}
 	m.changed.L = &m.mu
 	m.view.Store(emptyView())
@@ -183,7 +194,11 @@ func (m *Mover) updateViewLocked() {
 		}
 	}
 	for _, replicas := range m.replicaCounts() {
-		for i, slots := range to.lacking(from, replicas) {
+		lacking, givesUp := to.lacking(from, replicas)
+		if givesUp {
+			m.noteFreeingLocked()
+		}
+		for i, slots := range lacking {
 			m.outboxLocked(to.url(i)).slotsToSweep.byReplicas[replicas].addAll(slots)
 		}
 	}
@@ -256,6 +271,7 @@ func (m *Mover) PassOn(c Cache, key string) {
 	for _, o := range m.appendHoldersLocked(buf[:0], slot, c.Replicas()) {
 		o.slotsToSweep.add(slot, c.Replicas())
 	}
+	m.noteFreeingLocked()
 	m.wakeLocked()
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -39,6 +40,8 @@ type leaveState struct {
 	refused  int64    // answered entries whose last answer was a permanent refusal
 	refusal  error    // the reason for the last of these refusals
 	progress int64    // answers, one for each entry and peer: see watchProgress
+
+	waitsUntil int64 // until then batches may wait for room at a peer, by package clock
 }
 
 // recordAnswerLocked counts a peer's answer for an entry that a sweep has found. refusal is why the peer will never
@@ -60,7 +63,7 @@ func (m *Mover) BeginLeave() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.leave == nil {
-		m.leave = new(leaveState)
+		m.leave = &leaveState{waitsUntil: clock.Past}
 		m.updateViewLocked()
 	}
 }
@@ -145,6 +148,10 @@ func (m *Mover) handOff(ctx context.Context, total int64) (left int64, cause err
 	m.cluster.Go(func() { m.watchProgress(ctx, cancel) })
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.leave.waitsUntil = clock.Never
+	if deadline, ok := ctx.Deadline(); ok { // the other half is for the hottest entries, which displace colder ones
+		m.leave.waitsUntil = clock.After(clock.Now(), time.Until(deadline)/2)
+	}
 	// slotsInSweep is not empty if BeginLeave has cancelled a background sweep.
 	needsSweep := func(o *outbox) bool { return o.needsSweepLocked() || !o.slotsInSweep.isEmpty() }
 	waits := func(o *outbox) bool { return !o.slotsToSweep.isEmpty() || len(o.queue) > 0 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -63,7 +64,7 @@ func (e *queuedEntry) id() entryID { return entryID{e.cache, e.key} }
 func (e *queuedEntry) foundBySweep() bool { return e.heat > 0 }
 
 // An outbox sends entries to one peer, one request at a time. So Gets compete with at most one handoff request for the
-// network path to the peer, and the handoff is as fast as the peer and the network allow.
+// network path to the peer.
 type outbox struct {
 	mover      *Mover
 	sender     sender
@@ -161,14 +162,39 @@ func (o *outbox) nextBatch() []*queuedEntry {
 	return batch
 }
 
-// sendBatch sends as many entries from the start of a batch as fit into a request, and removes them from the queue if
-// the peer answers. It returns an error if the outbox should wait before it sends more.
+// sendBatch sends as many entries from the start of a batch as fit into a request, and rests if they give way to Gets.
+// If the peer has no room yet, it sends them again. It returns an error if the outbox should wait before it sends more.
 func (o *outbox) sendBatch(batch []*queuedEntry) error {
-	m, v := o.mover, o.mover.view.Load()
-	result, err := o.sender.push(o.ctx, batch, !v.leaving && batch[0].why != Rescued)
-	if err != nil {
-		return err
+	m, roundTrip := o.mover, o.mover.cluster.RoundTrip(o.sender.peer)
+	for firstSent := clock.Now(); ; {
+		m.mu.Lock()
+		v, isPaced, canWait := m.view.Load(), m.isPacedLocked(batch), m.canWaitForRoomLocked(batch, firstSent)
+		m.mu.Unlock()
+		terms := pushTerms{holdersOnly: !v.leaving && batch[0].why != Rescued, canWait: canWait, fullBytes: fullPushBytes}
+		if isPaced {
+			batch, terms.fullBytes = batch[:min(len(batch), pacedSize(wire.MaxKeys, roundTrip))], pacedSize(fullPushBytes, roundTrip)
+		}
+		began := time.Now()
+		result, err := o.sender.push(o.ctx, batch, terms)
+		if err != nil {
+			return err
+		}
+		if !result.mustWait {
+			if o.finishBatch(batch, result, v); isPaced {
+				sleep(o.ctx, restAfter(time.Since(began), roundTrip))
+			}
+			return nil
+		}
+		if !sleep(o.ctx, roomRetryDelay) {
+			return o.ctx.Err()
+		}
 	}
+}
+
+// finishBatch acts on the peer's answer to a request that was sent under the view v, and removes its entries from the
+// queue.
+func (o *outbox) finishBatch(batch []*queuedEntry, result pushResult, v *view) {
+	m := o.mover
 	if !result.hasReceipt && !v.leaving && batch[0].why != Rescued && v.age() < ringSettleTime {
 		result.declineAll()
 	}
@@ -189,7 +215,6 @@ func (o *outbox) sendBatch(batch []*queuedEntry) error {
 	if result.accepted > 0 {
 		o.retryDelay = 0
 	}
-	return nil
 }
 
 // recordResult records the peer's answer for each entry of a batch that was sent under the view v. It returns the
@@ -216,6 +241,9 @@ func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) 
 		if e.foundBySweep() && m.leave != nil {
 			m.leave.recordAnswerLocked(e, result.refusal(i))
 		}
+	}
+	if len(givenUp) > 0 && batch[0].foundBySweep() {
+		m.noteFreeingLocked()
 	}
 	return givenUp
 }

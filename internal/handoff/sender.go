@@ -38,6 +38,13 @@ type sender struct {
 	watermarks  invalidation.VersionVector // the peer's watermarks, from the last response in which it refused entries
 }
 
+// pushTerms say how a batch is sent.
+type pushTerms struct {
+	holdersOnly bool // the peer may decline the entries of which it is not a holder
+	canWait     bool // the peer may ask for the batch again in a moment, when it has room
+	fullBytes   int  // the size from which no more entries are added
+}
+
 // A pushResult is the outcome of one request, for as many entries from the start of a batch as the request has covered.
 type pushResult struct {
 	entries    []*wire.Entry // what Export has returned for each covered entry; nil if there was nothing to send
@@ -47,20 +54,21 @@ type pushResult struct {
 	hasReceipt bool          // the response had a wire.Receipt, or there was nothing to send
 	ring       uint64        // the field Ring of the receipt
 	takesStale bool          // the peer understands stale entries; otherwise it has got none, or has skipped them
+	mustWait   bool          // the peer has no room yet, and has taken no entry
 	refused    bool          // the peer takes no entries of this cache: see isPermanentRefusal
 }
 
-// push sends as many entries from the start of a batch as fit into a request. If holdersOnly is true, the peer may
-// decline the entries of which it is not a holder. If the peer's clock is unknown, push first asks for it with a probe.
-func (s *sender) push(ctx context.Context, batch []*queuedEntry, holdersOnly bool) (result pushResult, err error) {
+// push sends as many entries from the start of a batch as fit into a request. If the peer's clock is unknown, push
+// first asks for it with a probe.
+func (s *sender) push(ctx context.Context, batch []*queuedEntry, terms pushTerms) (result pushResult, err error) {
 	err = s.abridgedFirst(func(applied func() *wire.VersionVector) error {
-		result, err = s.pushOnce(ctx, batch, holdersOnly, applied)
+		result, err = s.pushOnce(ctx, batch, terms, applied)
 		return err
 	})
 	return result, err
 }
 
-func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, holdersOnly bool, applied func() *wire.VersionVector) (result pushResult, err error) {
+func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushTerms, applied func() *wire.VersionVector) (result pushResult, err error) {
 	c, protocol := batch[0].cache, s.mover.cluster.Protocol()
 	if s.peerClock == 0 {
 		if _, err = s.request(ctx, c, &wire.Push{Applied: applied()}, 0, 0); err != nil && !isPermanentRefusal(err) {
@@ -69,11 +77,11 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, holdersOnly
 	}
 	// The watermarks are read before the entries. The peer takes them as proof that no entry is older than the
 	// invalidations that they cover. Later invalidations are in the versions of the entries.
-	push := &wire.Push{Applied: applied(), HoldersOnly: holdersOnly}
+	push := &wire.Push{Applied: applied(), HoldersOnly: terms.holdersOnly, CanWait: terms.canWait}
 	start, size := clock.Now(), 0
 	sendsStale := s.takesStale
 	var indexes []int // for each entry of the push, its index in the batch
-	for i := 0; i < len(batch) && size < fullPushBytes; i++ {
+	for i := 0; i < len(batch) && size < terms.fullBytes; i++ {
 		entry := c.Export(batch[i].key, batch[i].why)
 		if result.entries = append(result.entries, entry); entry != nil && (sendsStale || !entry.IsStale()) {
 			entry.Heat, entry.Holders = batch[i].heat, batch[i].holders
@@ -100,6 +108,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, holdersOnly
 		return result, nil
 	}
 	result.takesStale = sendsStale && s.takesStale // another process may have answered at the peer's URL
+	result.mustWait = terms.canWait && resp.GetReceipt().GetWait()
 	result.read(resp.GetReceipt(), indexes)
 	return result, err
 }

@@ -59,6 +59,7 @@ func (m *Mover) sweepInBackground(ctx context.Context) {
 // finds the entries that this sweep had already passed.
 func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 	m.mu.Lock()
+	m.sweepBegan = clock.Now()
 	for _, o := range m.outboxes {
 		o.slotsInSweep.take(&o.slotsToSweep)
 	}

@@ -77,9 +77,11 @@ func (v *view) digestOfHolders(slot, replicas int) (digest uint64) {
 // If this process holds a slot in neither view, any entries that it has there are left over from an earlier handoff:
 // their holders had no such cache, or ran an earlier release and gave no receipt. So all holders of such a slot count
 // as lacking it, and are offered the entries again.
-func (v *view) lacking(from *view, replicas int) map[int]slotSet {
+//
+// givesUp reports whether this process has held a slot that it no longer holds.
+func (v *view) lacking(from *view, replicas int) (_ map[int]slotSet, givesUp bool) {
 	if v.table.Len() == 0 {
-		return nil
+		return nil, false
 	}
 	former := make([]int, v.table.Len())
 	for i := range former {
@@ -89,7 +91,9 @@ func (v *view) lacking(from *view, replicas int) map[int]slotSet {
 	var bufs [2][ring.MaxPreferred]int
 	for slot := range consistenthash.Slots {
 		had, has := from.appendHolders(bufs[0][:0], slot, replicas), v.appendHolders(bufs[1][:0], slot, replicas)
-		leftOver := from.self >= 0 && !slices.Contains(had, from.self) && !slices.Contains(has, v.self)
+		held, holds := slices.Contains(had, from.self), slices.Contains(has, v.self)
+		leftOver := from.self >= 0 && !held && !holds
+		givesUp = givesUp || held && !holds
 		for _, i := range has {
 			if i != v.self && (leftOver || !slices.Contains(had, former[i])) {
 				sets[i].add(slot)
@@ -102,5 +106,5 @@ func (v *view) lacking(from *view, replicas int) map[int]slotSet {
 			lacking[i] = set
 		}
 	}
-	return lacking
+	return lacking, givesUp
 }

@@ -48,6 +48,9 @@ func (e *Entry) MarkProvisional() { e.provisional = true }
 // HeldLen returns the number of entries that are neither copies nor Lingering.
 func (s *Store) HeldLen() int { return s.memory.MajorLen() }
 
+// HasRoom reports whether so many more bytes fit in place of copies and expired entries alone.
+func (s *Store) HasRoom(bytes int64) bool { return s.memory.MakeRoom("", bytes, 0, clock.Now()) }
+
 // ToHandOff iterates over the keys and heats of the fresh Owned and Entrusted entries whose heat is at least minHeat. The heat
 // of an entry counts its recent requests.
 func (s *Store) ToHandOff(minHeat int) iter.Seq2[string, int] { return s.toHandOff(minHeat, false) }

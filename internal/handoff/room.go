@@ -1,0 +1,47 @@
+package handoff
+
+import (
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// A rollout starts a new process, and stops an old one a moment later. If the caches are nearly full, the entries of the
+// old process fit only after the processes that stay have handed off theirs to the new one. So a full process that is
+// still freeing memory asks the sender of a push to wait, instead of dropping or evicting entries
+// (TestFullCachesSurviveRolloutWithSlowNewProcess).
+
+const (
+	// roomPatience is how long a process counts as freeing memory after it has last done so, and how long one batch waits
+	// for room at most. Two full processes may wait for each other so long. It must be well below Patience.
+	roomPatience = 2 * time.Second
+
+	// roomRetryDelay is the pause before a batch that waits for room is sent again. In that time the peer hands off a
+	// few full batches.
+	roomRetryDelay = 50 * time.Millisecond
+)
+
+// ExpectsRoom reports whether this process is handing off entries that it will then give up. Call it when a push finds
+// no room. If the result is true, the handoff no longer gives way to Gets for a while, because a peer waits for it.
+func (m *Mover) ExpectsRoom() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := clock.Now()
+	hasWork := func(o *outbox) bool {
+		return !o.slotsToSweep.isEmpty() || !o.slotsInSweep.isEmpty() || o.declines.cancelWatch != nil
+	}
+	if now >= m.freesUntil || !m.anyLocked(hasWork) {
+		return false
+	}
+	m.hurriesUntil = clock.After(now, roomPatience)
+	return true
+}
+
+// noteFreeingLocked notes that this process has given up entries, or has just got a reason to.
+func (m *Mover) noteFreeingLocked() { m.freesUntil = clock.After(clock.Now(), roomPatience) }
+
+// canWaitForRoomLocked reports whether a batch that was first sent at a time may wait for room at its peer.
+func (m *Mover) canWaitForRoomLocked(batch []*queuedEntry, firstSent int64) bool {
+	now := clock.Now()
+	return batch[0].foundBySweep() && now < clock.After(firstSent, roomPatience) && (m.leave == nil || now < m.leave.waitsUntil)
+}

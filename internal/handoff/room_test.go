@@ -1,0 +1,66 @@
+package handoff
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// hasNoRoomYet asks the sender to wait, and drops the entries if the sender cannot.
+func hasNoRoomYet(ctx context.Context, push *wire.Push) (*wire.Response, error) {
+	if !push.GetCanWait() {
+		return drops(wire.MaxKeys)(ctx, push)
+	}
+	return &wire.Response{Mark: peerClock, Receipt: &wire.Receipt{Wait: true}}, nil
+}
+
+func TestLeaveWaitsUntilPeerHasRoom(t *testing.T) {
+	inBubble(t, "ab", func(t *testing.T, p *process) {
+		p.setPeers("b", hasNoRoomYet)
+		time.AfterFunc(time.Second-time.Millisecond, func() { p.setPeers("b", accepts) })
+		c := p.newCache(0)
+		keys := c.store(keysOwnedBy("a", "ab", 3))
+		p.leaveWithin(time.Minute, time.Second)
+		p.wantLeftBehind(0, nil)
+		if _, delivered := c.counters(); delivered != len(keys) {
+			t.Errorf("%d entries count as delivered, want %d", delivered, len(keys))
+		}
+	})
+}
+
+func TestLeaveWaitsForRoomOnlyForAWhile(t *testing.T) {
+	for timeout, want := range map[time.Duration]time.Duration{time.Minute: roomPatience, time.Second: time.Second / 2} {
+		inBubble(t, "ab", func(_ *testing.T, p *process) {
+			p.setPeers("b", hasNoRoomYet)
+			p.newCache(0).store(keysOwnedBy("a", "ab", 3))
+			p.leaveWithin(timeout, want)
+			p.wantLeftBehind(3, errPeerFull)
+		})
+	}
+}
+
+func TestProcessExpectsRoomOnlyWhileItGivesUpEntries(t *testing.T) {
+	for name, tt := range map[string]struct {
+		replicas int
+		peer     behavior
+		after    time.Duration
+		want     bool
+	}{
+		"before the sweep":      {0, accepts, 0, true},
+		"after the sweep":       {0, accepts, sweepDelay, false},
+		"slow peer":             {0, after(900*time.Millisecond, accepts), roomPatience + 500*time.Millisecond, true},
+		"peer accepts nothing":  {0, hangs, roomPatience, false},
+		"entries stay replicas": {1, hangs, 0, false},
+	} {
+		inBubble(t, "a", func(t *testing.T, p *process) {
+			p.setPeers("b", tt.peer)
+			p.newCache(tt.replicas).store(keysOwnedBy("b", "ab", 3*wire.MaxKeys))
+			p.setRing("ab")
+			if elapse(tt.after); p.ExpectsRoom() != tt.want {
+				t.Errorf("%s: ExpectsRoom = %t, want %t", name, !tt.want, tt.want)
+			}
+		})
+	}
+}
