@@ -29,8 +29,9 @@ type Options struct {
 	// Node is this process's place in a cluster. Nil makes a cache for this process alone.
 	Node *peercache.Node
 
-	// MaxBytes limits what this process holds for the cluster, versions and chunks together. Default 256 MiB; a
-	// negative number stores nothing. Each reader holds ReadAhead + 1 chunks besides.
+	// MaxBytes limits what this process holds for the cluster, versions and chunks together. Default 256 MiB, or
+	// no limit but the node's if [peercache.NodeOptions].MaxBytes is set. A negative number stores nothing. Each
+	// reader holds ReadAhead + 1 chunks besides, and a request to [Cache.Handler] up to eight more.
 	MaxBytes int64
 
 	// TTL is how long Open may return a version without asking the source. Give files that never change a long TTL.
@@ -71,7 +72,8 @@ type Options struct {
 
 	// Local is for a Source of your own that may have other files in each process, as during a deploy. Each process
 	// then calls Stat itself, and reads a chunk itself if the chunk's owner cannot. A source from [FS] is always
-	// local. With a Node, a sixteenth of MaxBytes is set aside for these versions and chunks.
+	// local. With a Node, a sixteenth of MaxBytes is set aside for these versions and chunks. The node
+	// does not count that part against its own MaxBytes.
 	Local bool
 
 	// Logger gets the errors that [Cache.Handler] does not show to its clients, one a second at most. Default
@@ -87,6 +89,11 @@ func (o *Options) withDefaults() Options {
 	}
 	if opts.ChunkSize < 0 || opts.ChunkSize > maxChunkSize {
 		panic(fmt.Sprintf("blob: Options.ChunkSize is %d: it may be up to %d bytes, or 0 for the default", opts.ChunkSize, maxChunkSize))
+	}
+	if opts.Node != nil {
+		if ofNode := opts.Node.Stats().MaxBytes; ofNode > 0 {
+			opts.MaxBytes = min(cmp.Or(opts.MaxBytes, ofNode), ofNode)
+		}
 	}
 	opts.MaxBytes = cmp.Or(opts.MaxBytes, defaultMaxBytes)
 	opts.TTL = cmp.Or(opts.TTL, defaultTTL)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net/http"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
 )
@@ -33,6 +35,23 @@ func TestVersionsAndChunksShareMaxBytes(t *testing.T) {
 	}
 	if s := c.Stats(); s.Loads != 2*count || s.MaxBytes != mib {
 		t.Errorf("Stats has %d loads and MaxBytes %d, want %d with the Stats, and %d", s.Loads, s.MaxBytes, 2*count, mib)
+	}
+}
+
+func TestCacheRespectsMaxBytesOfNode(t *testing.T) {
+	for _, c := range []struct{ node, cache, want int64 }{{0, 0, 256 * mib}, {1024 * mib, 0, 1024 * mib}, {mib, 0, mib}, {mib, 8 * mib, mib}, {8 * mib, mib, mib}} {
+		for _, local := range []bool{false, true} {
+			node, err := peercache.NewNode("http://127.0.0.1:7947", &peercache.NodeOptions{MaxBytes: c.node, Logger: slog.New(slog.DiscardHandler)})
+			must(t, err)
+			o := newOrigin()
+			files := blob.New("files", o, &blob.Options{Node: node, MaxBytes: c.cache, ChunkSize: 64 << 10, Local: local})
+			wantFile(t, files, "f", o.put("f", 2*mib))
+			if s := files.Stats(); s.MaxBytes != c.want || s.Bytes > c.want || s.Bytes < mib/2 {
+				t.Errorf("%+v, local %v: the cache holds %d of %d bytes", c, local, s.Bytes, s.MaxBytes)
+			}
+			files.Close()
+			must(t, node.Leave(t.Context()))
+		}
 	}
 }
 
