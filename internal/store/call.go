@@ -201,7 +201,8 @@ func (c *Call) IsTooOldFor(came int64) bool {
 	if c.IsLoad() || c.lag == nil || came <= c.lag.began || came < c.lag.until {
 		return false
 	}
-	return c.entry.expiresAt <= came
+	hasFailed := c.err != nil && c.entry.kind != NotFound // an error has no TTL
+	return hasFailed || c.entry.expiresAt <= came
 }
 
 // An Attachment is memory that the caller who has started a fetch needs for it, such as a request. It is recycled together with
