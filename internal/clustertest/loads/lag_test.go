@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -435,6 +436,37 @@ func TestOnlyEntriesWithoutKnownChangeAreStaleAfterFirstLag(t *testing.T) {
 		}
 		if time.Sleep(load); cache.Stats().Loads != 4 {
 			t.Errorf("%d loads, want two of each key", cache.Stats().Loads)
+		}
+	})
+}
+
+// The owner has got the Remove late, so its lag still lasts when that of the asker has ended.
+func TestCallerAsksAgainIfSharedAnswerExpiredBeforeItCame(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lag = 5 * time.Second
+		var loads atomic.Int64
+		cluster := clustertest.NewCluster(t, 2)
+		cache := cachetest.Caches(cluster, "c", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
+			defer time.Sleep(time.Second)
+			return fmt.Sprint("load ", loads.Add(1)), nil
+		}), &peercache.Options{OriginLag: lag})[0]
+		key := clustertest.OwnedBy(t, cluster, cache, "hot", 1)
+		time.Sleep(time.Minute)
+		cluster.Delay(1, 80*time.Millisecond)
+		removed := time.Now()
+		if err := cache.Remove(t.Context(), key); err != nil {
+			t.Fatal(err)
+		}
+		cluster.Delay(1, 0)
+		time.Sleep(time.Until(removed.Add(lag + time.Millisecond)))
+		var callers sync.WaitGroup
+		callers.Go(func() { want(t, cache, key, "load 1") })
+		time.Sleep(500 * time.Millisecond)
+		for range 10 {
+			callers.Go(func() { want(t, cache, key, "load 2") })
+		}
+		if callers.Wait(); cache.Stats().PeerGets != 2 {
+			t.Errorf("%d requests, want 2: the late callers share one", cache.Stats().PeerGets)
 		}
 	})
 }
