@@ -46,7 +46,7 @@ type Stats struct {
 	Bytes       int64 // keys, values and bookkeeping held now, at most MaxBytes
 	MaxBytes    int64 // the limit now, as Resize may have changed it; at most the node's
 
-	RunningLoads int64 // calls of the loader that run now, without those that wait for other keys
+	RunningLoads int64 // calls of the loader that run now, also those that wait for other keys
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
 	MaxLoads     int64 // the limit, as in Options; math.MaxInt32 if there is none
 

@@ -5,16 +5,30 @@ import (
 	"errors"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache"
 )
 
-// In a trial with shared limits each process has a second cache, the neighbour. It is flooded with misses, and has the same Limiter as
-// the cache that the trial checks.
+// In a trial with shared limits each process has a second cache, the neighbour. It is flooded with misses, and shares a Limiter and the
+// memory of the node with the cache that the trial checks.
 
-// sharedLoads is the limit of that Limiter: one more than a cache with few loads can use alone.
-const sharedLoads = fewLoads + 1
+const (
+	// sharedLoads is the limit of that Limiter: one more than a cache with few loads can use alone.
+	sharedLoads = fewLoads + 1
+
+	// sharedBytes is the limit of the node. It has room for about twenty values of the neighbour.
+	sharedBytes = 12 << 10
+)
+
+func (p *plan) setNodeOptions(_ int, opts *peercache.NodeOptions) {
+	if p.sharesLimits {
+		opts.MaxBytes = sharedBytes
+	}
+}
+
+func neighbourValue(key string) string { return key + strings.Repeat(".", 400) }
 
 func (s *trial) openNeighbour(p *process) {
 	p.limiter = peercache.NewLimiter(sharedLoads)
@@ -22,7 +36,7 @@ func (s *trial) openNeighbour(p *process) {
 		s.countSharedLoader(p, 1)
 		defer s.countSharedLoader(p, -1)
 		time.Sleep(s.work / 2)
-		return key, s.pace, nil
+		return neighbourValue(key), 4 * s.pace, nil
 	}, &peercache.Options{Node: p.node, Limiter: p.limiter, LoadTimeout: s.options.LoadTimeout})
 }
 
@@ -46,8 +60,8 @@ func (s *trial) floodNeighbour(rng *rand.Rand, c *cache) {
 func (s *trial) readNeighbour(ctx context.Context, p *process, keys ...string) {
 	values, err := p.neighbour.GetMany(ctx, keys)
 	for _, key := range keys {
-		if v, ok := values[key]; v != key && (ok || ctx.Err() == nil && !errors.Is(err, peercache.ErrOverloaded)) {
-			s.errorf("node %d: the neighbour has %q for %s: %v", p.index, v, key, err)
+		if v, ok := values[key]; v != neighbourValue(key) && (ok || ctx.Err() == nil && !errors.Is(err, peercache.ErrOverloaded)) {
+			s.errorf("node %d: the neighbour has %.20q for %s: %v", p.index, v, key, err)
 		}
 	}
 }

@@ -35,6 +35,9 @@ func (s *trial) checkStats(p *process) {
 	if st.Bytes < 0 || st.Bytes > max(st.MaxBytes, 0) {
 		s.errorf("node %d holds %d bytes, want at most %d", p.index, st.Bytes, st.MaxBytes)
 	}
+	if s.sharesLimits && (node.Bytes < 0 || node.Bytes > sharedBytes) {
+		s.errorf("node %d holds %d bytes in all caches, want at most %d", p.index, node.Bytes, sharedBytes)
+	}
 	if st.Hits > st.Gets {
 		s.errorf("node %d counts %d hits in %d Gets", p.index, st.Hits, st.Gets)
 	}

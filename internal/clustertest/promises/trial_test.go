@@ -112,7 +112,7 @@ func randomPlan(seed uint64) plan {
 	}
 	p.addCostlyParts(seed)
 	more := rand.New(rand.NewPCG(seed, 6))
-	p.sharesLimits, p.parallel = more.IntN(3) == 0, more.IntN(2) == 0
+	p.sharesLimits, p.parallel = more.IntN(3) == 0 && p.name != burstSplit, more.IntN(2) == 0 // that scenario needs room for old values
 	p.pace = p.length / 32
 	p.options.OriginLag = oneOf(rng, 0, 0, 0, p.pace, 4*p.pace)
 	p.primary = p.options.OriginLag > 0 && rng.IntN(3) == 0
@@ -202,7 +202,7 @@ func newTrial(t *testing.T, seed uint64, p plan) *trial {
 		seed:    seed,
 		rng:     rand.New(rand.NewPCG(seed, 1)),
 		rand:    rand.New(rand.NewPCG(seed, 2)),
-		cluster: clustertest.NewCluster(t, p.nodes),
+		cluster: cachetest.NewClusterWith(t, p.nodes, p.setNodeOptions),
 		history: newHistory(),
 		setting: make(map[row]bool),
 	}
