@@ -6,6 +6,7 @@ package node
 import (
 	"context"
 	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -30,8 +31,34 @@ const (
 	Typed    = "typed"     // like Copies, with structs; only for Owner, Get and Remove, and not counted in Loads
 )
 
-// A record is a value of the cache Typed.
-type record struct{ Text string }
+// A record is a value of the cache Typed. It has the kinds of fields that most structs have, whose bytes and
+// fingerprint a new release must keep.
+type record struct {
+	Text    string
+	ID      uuid
+	Parent  uuid // always zero
+	Created time.Time
+	Banned  bool `json:"-"`
+	Tags    []string
+	Meta    map[string]any
+}
+
+// A uuid has the methods of those of the common libraries.
+type uuid [16]byte
+
+func (u uuid) MarshalText() ([]byte, error)   { return hex.AppendEncode(nil, u[:]), nil }
+func (u uuid) MarshalBinary() ([]byte, error) { return u[:], nil }
+
+func (u *uuid) UnmarshalText(text []byte) error {
+	data, err := hex.AppendDecode(nil, text)
+	copy(u[:], data)
+	return err
+}
+
+func (u *uuid) UnmarshalBinary(data []byte) error {
+	copy(u[:], data)
+	return nil
+}
 
 // An Op names the method of the node or the cache that a Request calls.
 type Op string
@@ -126,7 +153,10 @@ func (p *program) load(_ context.Context, key string) (string, time.Duration, er
 }
 
 func loadRecord(_ context.Context, key string) (record, time.Duration, error) {
-	return record{key + ", load " + rand.Text()}, time.Hour, nil
+	return record{
+		Text: key + ", load " + rand.Text(), ID: uuid([]byte(rand.Text())), Created: time.Now().In(time.FixedZone("NPT", 20_700)), Banned: true,
+		Tags: []string{key}, Meta: map[string]any{"id": int64(1<<60 + 1), "number": json.Number("12")},
+	}, time.Hour, nil
 }
 
 func (p *program) answer(ctx context.Context, req Request) Reply {
@@ -199,7 +229,7 @@ func (p *program) callTyped(ctx context.Context, req Request) (map[string]string
 		if err != nil {
 			return nil, err
 		}
-		results[key] = r.Text
+		results[key] = fmt.Sprint(r)
 	}
 	return results, nil
 }
