@@ -79,7 +79,7 @@ func (l *lossLog) add(losses []codec.Loss, changed string) {
 		switch first.Kind {
 		case codec.Changed:
 			message = changed
-		case codec.Equivalent:
+		case codec.Equivalent, codec.Converted:
 			level = slog.LevelInfo
 		}
 		l.logger.Log(context.Background(), level, message, "cache", l.cache, "field", strings.Join(paths, " "), "type", first.Type.String())
@@ -108,8 +108,8 @@ func (l *lossLog) keepNew(losses []codec.Loss) (unseen []codec.Loss) {
 }
 
 const (
-	changedByMarshalers = "peercache: a value is changed by the functions that marshal it: " +
-		"give the type exact ones with TypeAs in Options.Types, or, if it is yours, tag the field `peercache:\"-\"` to accept that"
+	changedByMarshalers = "peercache: a value is changed by the Marshal and Unmarshal methods of its type: " +
+		"give the type functions with TypeAs in Options.Types, or, if it is yours, tag the field `peercache:\"-\"` to accept that"
 	changedByJSON = "peercache: a value is changed by encoding/json: " +
 		"remove Options.Codec to use the default serialization, or, if the type is yours, tag the field `peercache:\"-\"` to accept that"
 )
@@ -119,6 +119,7 @@ var lossMessages = map[codec.LossKind]string{
 	codec.EntryLost: "peercache: a value loses the entries of a map whose keys have this type: list the type with TypeOf in Options.Types, or give the struct around the map functions with TypeAs",
 	codec.NotDerived: "peercache: a value's field arrives as zero, because it is tagged `json:\"-\"` and UnmarshalJSON does not restore it: " +
 		"give the type functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
+	codec.Converted: "peercache: a value is changed by the functions that Options.Types has for its type",
 	codec.Equivalent: "peercache: a value arrives with other unexported fields, but is equal by its own Equal or Cmp method: " +
 		"if that is not enough, give the type functions with TypeAs in Options.Types",
 }

@@ -26,8 +26,8 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 // serialization. Use it for a type of another package that New rejects, or that the log says is changed:
 //
 //	peercache.TypeAs(
-//		func(u currency.Unit) ([]byte, error) { return []byte(u.String()), nil },
-//		func(b []byte) (currency.Unit, error) { return currency.ParseISO(string(b)) },
+//		func(h unique.Handle[string]) ([]byte, error) { return []byte(h.Value()), nil },
+//		func(b []byte) (unique.Handle[string], error) { return unique.Make(string(b)), nil },
 //	)
 //
 // The functions replace T's own Marshal methods, and serve T wherever it stands: as the whole value, in a field,

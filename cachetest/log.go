@@ -22,10 +22,7 @@ func (l *testLog) handler() slog.Handler {
 	if !testing.Testing() {
 		return nodeHandler{Handler: slog.DiscardHandler}
 	}
-	if testing.Verbose() {
-		return nodeHandler{Handler: slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo})}
-	}
-	return nodeHandler{Handler: slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelWarn}), onlyLosses: true}
+	return nodeHandler{slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo}), !testing.Verbose()}
 }
 
 func (l *testLog) Write(line []byte) (int, error) {

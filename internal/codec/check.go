@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // A fault says why the values of a type cannot be encoded.
@@ -63,8 +66,20 @@ type checker struct {
 // A place is where a shape stands in a type.
 type place struct {
 	path   string       // "" above the first struct
-	holder reflect.Type // the nearest struct above, or nil
+	holder reflect.Type // see within
 	above
+}
+
+// within returns the place of a struct's fields. Its holder is the type to which the user could give functions: the
+// nearest struct that another package can name, or else the outermost one.
+func (at place) within(s *shape) place {
+	first, _ := utf8.DecodeRuneInString(s.t.Name())
+	isNamable := unicode.IsUpper(first) && !strings.Contains(s.t.PkgPath()+"/", "/internal/") && !at.isPrivate
+	if at.holder == nil || isNamable {
+		at.holder = s.t
+	}
+	at.path = cmp.Or(at.path, nameOf(s.t))
+	return at
 }
 
 // above is what the shapes above a place mean for it.
@@ -84,12 +99,13 @@ func (c *checker) visit(s *shape, at place) {
 	}
 	c.seen[checked{s, at.above}] = true
 	at.isDerived = at.isDerived || s.hasUnmarshaler
+	at.isPrivate = at.isPrivate && !s.hasPair // marshalers say that their type can be copied
 	c.parts(s, at)
 }
 
 func (c *checker) parts(s *shape, at place) {
 	if s.kind == structKind {
-		at.path = cmp.Or(at.path, nameOf(s.t))
+		at = at.within(s)
 	}
 	switch {
 	case s.fault != nil:
@@ -104,14 +120,14 @@ func (c *checker) parts(s *shape, at place) {
 		}
 	}
 	for _, f := range s.fields {
-		c.visit(f.shape, place{at.path + "." + f.name, s.t, above{at.isPrivate || f.private, at.isDerived}})
+		c.visit(f.shape, place{at.path + "." + f.name, at.holder, above{at.isPrivate || f.private, at.isDerived}})
 	}
 	c.visit(s.key, at)
 	c.visit(s.elem, at)
 	if c.isShallow {
 		return
 	}
-	at.isPrivate = false // marshalers and Options.Types say that their types can be copied
+	at.isPrivate = false // and so does the user of a listed type
 	c.visit(s.preferred, at)
 	for _, m := range s.members {
 		c.visit(m.shape, at)
@@ -132,7 +148,7 @@ func (c *checker) drop(path string, isExported bool) {
 func refusal(s *shape, f fault, at place) *RefusedError {
 	path, holder := cmp.Or(at.path, s.t.String()), at.holder
 	if f.field != "" {
-		path, holder = path+"."+f.field, s.t
+		path += "." + f.field
 	}
 	fix := fmt.Sprintf("give %v functions with TypeAs in Options.Types", cmp.Or(holder, s.t))
 	if holder != nil {

@@ -77,8 +77,10 @@ func (e *encoder) pair(s *shape, v reflect.Value) error {
 		return nil
 	case err != nil:
 		return err
-	case (e.compares || e.trials > 0) && !isBuiltIn(s.pair):
-		e.compare(v, arrived)
+	case s.pair.hasMethods() && (e.compares || e.trials > 0):
+		e.compare(v, arrived, Changed)
+	case e.compares && !isBuiltIn(s.pair):
+		e.compare(v, arrived, Converted)
 	}
 	e.bytes(data, false)
 	return nil
@@ -103,7 +105,7 @@ func (e *encoder) preferred(s *shape, v reflect.Value) error {
 		return err
 	}
 	e.rewind(before)
-	e.compare(v, arrived)
+	e.compare(v, arrived, Changed)
 	e.uint(byFallback)
 	e.bytes(data, false)
 	return nil

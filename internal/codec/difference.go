@@ -2,6 +2,7 @@ package codec
 
 import (
 	"reflect"
+	"slices"
 	"time"
 )
 
@@ -12,20 +13,20 @@ import (
 // Differences returns the parts in which a value and its decoded copy differ. Both are pointers of one type.
 func Differences(loaded, decoded any) []Loss {
 	a := audit{root: nameOf(reflect.TypeOf(loaded).Elem())}
-	a.compare(reflect.ValueOf(loaded).Elem(), reflect.ValueOf(decoded).Elem())
+	a.compare(reflect.ValueOf(loaded).Elem(), reflect.ValueOf(decoded).Elem(), Changed)
 	return a.losses
 }
 
 // differ reports whether an addressable value has changed in its decoded copy.
 func differ(loaded, decoded reflect.Value) bool {
 	var a audit
-	a.compare(loaded, decoded)
+	a.compare(loaded, decoded, Changed)
 	return a.changes > 0
 }
 
 // compare notes the parts in which an addressable value and its decoded copy differ.
-func (a *audit) compare(loaded, decoded reflect.Value) {
-	d := differences{audit: a, of: loaded.Type()}
+func (a *audit) compare(loaded, decoded reflect.Value, kind LossKind) {
+	d := differences{audit: a, kind: kind, of: loaded.Type()}
 	d.value(shapeOf(loaded.Type(), whole), loaded, decoded)
 }
 
@@ -33,6 +34,7 @@ func (a *audit) compare(loaded, decoded reflect.Value) {
 // the shared objects of the program that a value may point to.
 type differences struct {
 	audit     *audit
+	kind      LossKind
 	of        reflect.Type
 	isPrivate bool // the current part is beneath an unexported field
 	met       map[encounter]bool
@@ -66,7 +68,7 @@ func (d *differences) value(s *shape, a, b reflect.Value) {
 // expect notes a difference unless ok, and returns ok.
 func (d *differences) expect(ok bool) bool {
 	if !ok {
-		d.audit.note(Changed, d.of)
+		d.audit.note(d.kind, d.of)
 	}
 	return ok
 }
@@ -77,8 +79,12 @@ func (d *differences) object(s *shape, a, b reflect.Value) {
 	losses, changes := len(d.audit.losses), d.audit.changes
 	d.fields(s, a, b)
 	if d.audit.changes > changes && hasUnexportedData(s.t) && !containsLock(s.t) && callsItselfEqual(a, b) {
+		found := slices.Clone(d.audit.losses[losses:])
 		d.audit.losses, d.audit.changes = d.audit.losses[:losses], changes
-		d.audit.note(Equivalent, s.t)
+		for _, loss := range found {
+			loss.Kind = Equivalent
+			d.audit.add(loss)
+		}
 	}
 }
 

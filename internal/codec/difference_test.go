@@ -38,8 +38,9 @@ func TestComparisonNamesWhatMarshalersChange(t *testing.T) {
 	loses(t, &row{Meta: option[map[string]any]{map[string]any{"id": 1, "name": "a"}, true}},
 		`changed row.Meta.value["id"] codec.option[map[string]interface {}]`)
 	loses(t, &option[time.Time]{time.Unix(1, 0).In(location(t, "Asia/Tokyo")), true}, "changed option[time.Time].value codec.option[time.Time]")
-	loses(t, &[]fraction{{4, 2}}, "equivalent slice codec.fraction")
-	loses(t, &[]fraction{{4, 2}, {5, 2}, {7, 2}}, "equivalent slice codec.fraction", "changed slice.a codec.fraction", "changed slice.b codec.fraction")
+	loses(t, &[]fraction{{4, 2}, {6, 3}}, "equivalent slice.a codec.fraction", "equivalent slice.b codec.fraction")
+	loses(t, &[]fraction{{4, 2}, {5, 2}, {7, 2}}, "equivalent slice.a codec.fraction", "equivalent slice.b codec.fraction",
+		"changed slice.a codec.fraction", "changed slice.b codec.fraction")
 
 	var unsampled Report
 	if _, err := codecOf[fraction](t).Encode(fraction{5, 2}, limit, &unsampled); err != nil || unsampled.Losses != nil {

@@ -22,6 +22,7 @@ const (
 	EntryLost                  // an entry of a map is left out, because the type of its key is lost
 	Changed                    // marshalers, or a codec of the user's, change it
 	Equivalent                 // the same, but the Equal or Cmp method of its type finds no difference
+	Converted                  // the functions of a Type change it, which their author may intend
 	NotDerived                 // it is not encoded, and UnmarshalJSON does not restore it
 )
 
@@ -39,19 +40,21 @@ type audit struct {
 	root    string // the name of the whole value
 	path    path   // to the current part
 	losses  []Loss // without repetitions
-	changes int    // counts all losses that are not Equivalent
+	changes int    // counts the losses, apart from those that are Equivalent or Converted
 }
 
 // note adds a loss of the current part.
 func (a *audit) note(kind LossKind, t reflect.Type) {
-	if kind != Equivalent {
+	if kind != Equivalent && kind != Converted {
 		a.changes++
 	}
-	if len(a.losses) == maxLosses {
-		return
+	if len(a.losses) < maxLosses {
+		a.add(Loss{kind, a.path.format(a.root, true), a.path.format(a.root, false), t})
 	}
-	field := a.path.format(a.root, false)
-	if !slices.ContainsFunc(a.losses, func(l Loss) bool { return l.Kind == kind && l.Field == field && l.Type == t }) {
-		a.losses = append(a.losses, Loss{kind, a.path.format(a.root, true), field, t})
+}
+
+func (a *audit) add(loss Loss) {
+	if !slices.ContainsFunc(a.losses, func(l Loss) bool { return l.Kind == loss.Kind && l.Field == loss.Field && l.Type == loss.Type }) {
+		a.losses = append(a.losses, loss)
 	}
 }

@@ -175,6 +175,9 @@ func (p *pair) covers(t reflect.Type) (covers, isEmbedded bool) {
 	return true, marshaler != t && p.isOf(marshaler) || unmarshaler != t && p.isOf(unmarshaler)
 }
 
+// hasMethods is false for the functions of a [Type].
+func (p *pair) hasMethods() bool { return p.marshaler.in != nil }
+
 func (p *pair) isOf(t reflect.Type) bool { return p.marshaler.isOf(t) && p.unmarshaler.isOf(t) }
 
 func (m method) isOf(t reflect.Type) bool { return reflect.PointerTo(t).Implements(m.in) }

@@ -212,6 +212,21 @@ func TestFunctionsServeACacheOfStrings(t *testing.T) {
 	})
 }
 
+func TestFunctionsThatLeaveAPartOutCauseNoWarning(t *testing.T) {
+	types := []peercache.Type{peercache.TypeAs(
+		func(stock) ([]byte, error) { return nil, nil },
+		func([]byte) (stock, error) { return stock{}, nil },
+	)}
+	synctest.Test(t, func(t *testing.T) {
+		node, log := loggingNode(t)
+		log.Infos = true
+		getItems(t, peercache.New("items", loadItem, &peercache.Options{Node: node, Types: types}), 1, 3)
+		if log.Count("INFO", "item.Stock.count") != 1 || log.Count("WARN") > 0 {
+			t.Errorf("the log has %q, want the field once, and no warning", log.Lines())
+		}
+	})
+}
+
 func TestUnusableTypesPanicWithoutNode(t *testing.T) {
 	for want, create := range map[string]func(){
 		"in Options.Types, element 0": func() { peercache.New("c", constant("a"), &peercache.Options{Types: make([]peercache.Type, 1)}) },
