@@ -39,7 +39,7 @@ type leaveState struct {
 	answered int64    // entries for which all their peers have answered
 	refused  int64    // answered entries whose last answer was a permanent refusal
 	refusal  error    // the reason for the last of these refusals
-	progress int64    // answers, one for each entry and peer: see watchProgress
+	progress int64    // answers, one for each entry and peer, and requests to wait: see watchProgress
 
 	waitsUntil int64 // until then batches may wait for room at a peer, by package clock
 }

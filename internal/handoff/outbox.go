@@ -185,7 +185,7 @@ func (o *outbox) sendBatch(batch []*queuedEntry) error {
 			}
 			return nil
 		}
-		if !sleep(o.ctx, roomRetryDelay) {
+		if !m.awaitRoomAtPeer(o.ctx) {
 			return o.ctx.Err()
 		}
 	}

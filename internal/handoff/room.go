@@ -1,6 +1,7 @@
 package handoff
 
 import (
+	"context"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -13,8 +14,9 @@ import (
 
 const (
 	// roomPatience is how long a process counts as freeing memory after it has last done so, and how long one batch waits
-	// for room at most. Two full processes may wait for each other so long. It must be well below Patience.
-	roomPatience = 2 * time.Second
+	// for room at most. Two full processes may wait for each other so long. With 2 seconds, a rollout on a machine
+	// that was short of processors lost up to 8 % of the entries.
+	roomPatience = 5 * time.Second
 
 	// roomRetryDelay is the pause before a batch that waits for room is sent again. In that time the peer hands off a
 	// few full batches.
@@ -39,6 +41,17 @@ func (m *Mover) ExpectsRoom() bool {
 
 // noteFreeingLocked notes that this process has given up entries, or has just got a reason to.
 func (m *Mover) noteFreeingLocked() { m.freesUntil = clock.After(clock.Now(), roomPatience) }
+
+// awaitRoomAtPeer pauses before a batch is sent again whose peer has no room yet. It returns false if ctx has ended.
+func (m *Mover) awaitRoomAtPeer(ctx context.Context) bool {
+	m.mu.Lock()
+	if m.leave != nil { // the peer answers, so the leave must not lose its Patience
+		m.leave.progress++
+		m.changed.Broadcast()
+	}
+	m.mu.Unlock()
+	return sleep(ctx, roomRetryDelay)
+}
 
 // canWaitForRoomLocked reports whether a batch that was first sent at a time may wait for room at its peer.
 func (m *Mover) canWaitForRoomLocked(batch []*queuedEntry, firstSent int64) bool {

@@ -56,7 +56,7 @@ func TestProcessExpectsRoomOnlyWhileItGivesUpEntries(t *testing.T) {
 	} {
 		inBubble(t, "a", func(t *testing.T, p *process) {
 			p.setPeers("b", tt.peer)
-			p.newCache(tt.replicas).store(keysOwnedBy("b", "ab", 3*wire.MaxKeys))
+			p.newCache(tt.replicas).store(keysOwnedBy("b", "ab", 8*wire.MaxKeys))
 			p.setRing("ab")
 			if elapse(tt.after); p.ExpectsRoom() != tt.want {
 				t.Errorf("%s: ExpectsRoom = %t, want %t", name, !tt.want, tt.want)
