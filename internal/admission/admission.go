@@ -44,6 +44,9 @@ type Load interface {
 
 	// RaiseDepth makes Depth at least so great.
 	RaiseDepth(depth int)
+
+	// IsInBackground reports whether no caller waits for the load, because the key has a value that is still served.
+	IsInBackground() bool
 }
 
 // A Reason says why loads are refused.

@@ -3,6 +3,7 @@ package admission
 import (
 	"container/list"
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -126,6 +127,10 @@ func (b *Batch) loads() []Load {
 		loads[i] = t.load
 	}
 	return loads
+}
+
+func (b *Batch) isInBackground() bool {
+	return !slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.load.IsInBackground() })
 }
 
 func (b *Batch) isAbandoned() bool {

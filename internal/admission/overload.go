@@ -28,6 +28,10 @@ const (
 	// by this factor.
 	margin = 1.5
 
+	// backgroundFactor is how many times sooner a load is refused for which no caller waits (arbitrary, and more than margin). Its
+	// key keeps its value and is tried again later, so such loads must leave room in the queue for misses.
+	backgroundFactor = 2
+
 	// reviewInterval is how often a queue is searched for batches that would wait too long. It is also how long a pace is measured
 	// before it counts: a busy process may not get to run its loads for some tens of milliseconds.
 	reviewInterval = 100 * time.Millisecond
@@ -61,7 +65,9 @@ func (c *Controller) wouldWaitTooLongLocked(b *Batch, ahead work, interval float
 	// batch before its last.
 	ownCalls, othersCalls := max(c.callsOf(c.workOf(b)), 1), int64(c.callsOf(ahead))
 	beforeFirst, beforeLast := min(othersCalls, int64(ahead.callers)), min(othersCalls, int64(ahead.callers)*int64(ownCalls))
-
+	if b.isInBackground() {
+		beforeFirst, beforeLast = backgroundFactor*beforeFirst, backgroundFactor*beforeLast
+	}
 	if float64(beforeFirst)*interval > max(float64(c.cfg.LoadTimeout)/margin, float64(acceptableWait)) {
 		return true
 	}

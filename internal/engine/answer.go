@@ -330,7 +330,7 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	case stale:
 		// A load and not a fetch: two nodes that take each other for the owner would answer each other's fetches with their
 		// stale values.
-		if c, isNew, _ := g.store.Join(key, store.How{Source: store.Load, Own: g.store.Ring().Stage.KeepsFullTTL()}); isNew {
+		if c, isNew, _ := g.store.Join(key, store.How{Source: store.Load, Own: g.store.Ring().Stage.KeepsFullTTL(), InBackground: true}); isNew {
 			newLoad = c
 		}
 	case !g.owns(key):

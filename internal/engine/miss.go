@@ -113,7 +113,7 @@ func (m *missPath) checkMemory(key string, reloads *newCalls) (store.Entry, bool
 	switch {
 	case !ok || !e.WantsReload(at):
 	case stale:
-		if c, owner, isNew, _ := m.join(context.Background(), key, store.How{}); isNew {
+		if c, owner, isNew, _ := m.join(context.Background(), key, store.How{InBackground: true}); isNew {
 			reloads.add(c, owner)
 		}
 	case m.owns(key): // only the owner refreshes ahead, so that there is one load in the cluster

@@ -50,7 +50,7 @@ func (m *missPath) serveStale(ctx context.Context, loads []*store.Call) []*store
 		if !wantsReload {
 			return ended
 		}
-		if reload, isNew, _ := m.store.Join(key, store.How{Source: store.Load, Own: m.store.Ring().Stage.KeepsFullTTL()}); isNew {
+		if reload, isNew, _ := m.store.Join(key, store.How{Source: store.Load, Own: m.store.Ring().Stage.KeepsFullTTL(), InBackground: true}); isNew {
 			reloads = append(reloads, reload)
 		}
 		return true

@@ -48,13 +48,14 @@ type Call struct {
 
 	// The fields below come last because the goroutine that ends a fetch does not read them. It ends all fetches from one peer,
 	// and each cache line that it has to take from the caller's processor delays all of them.
-	minVersion invalidation.VersionVector // the key's tombstone when the call began
-	outerLoads atomic.Pointer[[]uint64]   // see nested.go; nil while no loader waits for the call
-	leader     atomic.Pointer[Call]       // the load that this one follows, or nil
-	trace      atomic.Pointer[[]byte]
-	cancel     func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex
-	watchers   *watch // guarded by the shard's mutex
-	attachment Attachment
+	minVersion   invalidation.VersionVector // the key's tombstone when the call began
+	outerLoads   atomic.Pointer[[]uint64]   // see nested.go; nil while no loader waits for the call
+	leader       atomic.Pointer[Call]       // the load that this one follows, or nil
+	inBackground atomic.Bool                // see IsInBackground
+	trace        atomic.Pointer[[]byte]
+	cancel       func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex
+	watchers     *watch // guarded by the shard's mutex
+	attachment   Attachment
 }
 
 // Key returns the key of the call. Unlike the string that a caller has passed to Join, it may be kept.
@@ -69,6 +70,9 @@ func (c *Call) MinVersion() invalidation.VersionVector { return c.minVersion }
 
 // RefreshesAhead reports whether the call is one that [Store.RefreshAhead] or [Store.ReloadEarly] has started.
 func (c *Call) RefreshesAhead() bool { return c.refreshesAhead }
+
+// IsInBackground reports whether the call replaces an entry that is still served, and no caller has joined it to wait for it.
+func (c *Call) IsInBackground() bool { return c.inBackground.Load() }
 
 // ReplacesEntry reports whether the key had an entry, perhaps a stale one, when the call began.
 func (c *Call) ReplacesEntry() bool { return c.replacesEntry }

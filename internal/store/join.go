@@ -61,6 +61,9 @@ type How struct {
 	// Verifies marks a private load whose result is only compared with the entry.
 	Verifies bool
 
+	// InBackground says that the caller has a stale value, and does not wait for the call.
+	InBackground bool
+
 	// OuterLoads identifies the loads that wait for the caller, the outermost first: see [Call.NestIn].
 	OuterLoads []uint64
 }
@@ -103,6 +106,9 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	}
 	if running != nil && (caller != LoaderGetMany || follows) {
 		running.reusable, running.isOwn, running.ring = false, running.isOwn || how.Own, min(running.ring, how.Ring)
+		if !how.InBackground && running.IsInBackground() {
+			running.inBackground.Store(false)
+		}
 		if follows {
 			running = s.followLocked(running)
 		}
@@ -116,7 +122,9 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		sh.calls.addPrivate(c)
 		return c, true, nil
 	}
-	c.replacesEntry = hasRecord
+	if c.replacesEntry = hasRecord; how.InBackground {
+		c.inBackground.Store(true)
+	}
 	sh.calls.addJoinable(c)
 	return c, true, nil
 }

@@ -51,6 +51,7 @@ func (c *Call) Lead(follower *Call) {
 
 func (c *Call) leadLocked(follower *Call) {
 	c.followers = append(c.followers, follower)
+	c.inBackground.Store(false)
 	follower.leader.Store(c) // first, so that this load gets a depth that the follower is given meanwhile
 	c.RaiseDepth(follower.Depth())
 }

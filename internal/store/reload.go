@@ -32,6 +32,7 @@ func (s *Store) RefreshAhead(key string, at int64) *Call {
 	}
 	c := s.newCallLocked(sh, Load.table(), hash, key)
 	c.isOwn, c.refreshesAhead, c.replacesEntry = true, true, true
+	c.inBackground.Store(true)
 	sh.calls.addJoinable(c)
 	return c
 }
@@ -64,6 +65,7 @@ func (s *Store) ReloadEarly(key string, source Source, valuesBefore, notFoundBef
 	}
 	c := s.newCallLocked(sh, source.table(), hash, key)
 	c.isOwn, c.refreshesAhead, c.replacesEntry, c.reusable = source == Load, true, true, false
+	c.inBackground.Store(true)
 	sh.calls.addJoinable(c)
 	return c
 }

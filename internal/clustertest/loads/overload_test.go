@@ -217,3 +217,25 @@ func TestSlowOriginOfOneCacheFailsNoOtherCache(t *testing.T) {
 		wantAll(t, users, keysOf(t, cluster, users, 1, 50))
 	})
 }
+
+func TestReloadsOfStaleValuesLeaveRoomForMisses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cache := peercache.New("c", slowly(20*time.Millisecond), &peercache.Options{MaxLoads: 4, StaleFor: time.Hour})
+		old := numbered("old", 4000)
+		if _, err := cache.GetMany(t.Context(), old); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Hour)
+		var o outcomes
+		for i, key := range old { // five times as many as the origin can take
+			if want(t, cache, key, key); i%20 == 0 {
+				o.get(t, cache, fmt.Sprint("new", i))
+			}
+			time.Sleep(time.Millisecond)
+		}
+		if o.callers.Wait(); len(o.refused) > 0 || cache.Stats().Overloads == 0 {
+			t.Errorf("%d misses and %d loads in all were refused, want only reloads", len(o.refused), cache.Stats().Overloads)
+		}
+		time.Sleep(time.Minute)
+	})
+}
