@@ -120,7 +120,10 @@ func (n *namedStore) entryFromMemoryOfPeer(theirs peerEntry, notFound bool, read
 // toWire returns an exported entry as it is sent, or nil if it has less than a millisecond to live. The TTL of a copy is that at
 // its owner.
 func (n *namedStore) toWire(key []byte, x *store.Exported) *wire.Entry {
-	entry := &wire.Entry{Value: wire.Bytes(x.Entry.Bytes()), NotFound: x.Entry.IsNotFound(), Version: x.Version.ToWire(), Provisional: x.Provisional}
+	entry := &wire.Entry{
+		Value: wire.Bytes(x.Entry.Bytes()), NotFound: x.Entry.IsNotFound(), Version: x.Version.ToWire(),
+		Provisional: x.Provisional, Settled: !x.Provisional,
+	}
 	switch left := x.Entry.ExpiresAt() - clock.Now(); {
 	case left >= int64(time.Millisecond):
 		entry.Key, entry.TtlMs = key, uint64(left/int64(time.Millisecond))

@@ -94,6 +94,9 @@ func (n *namedStore) receiveEntry(entry *wire.Entry, proof store.Proof, readAt i
 	key := entry.AnyKey()
 	r := store.Result{Entry: n.entryFromMemoryOfPeer(entry, entry.GetNotFound(), readAt)}
 	proof = proof.OfEntry(invalidation.ParseVersionVector(entry.GetVersion()), int(min(entry.GetHeat(), math.MaxInt16))-1)
+	if entry.GetSettled() {
+		proof = proof.Settled()
+	}
 	verdict := n.store.Accept(key, &r, &proof)
 	if verdict == store.Outdated {
 		n.counters.mine().staleRejected.Add(1)

@@ -95,6 +95,24 @@ func TestProvisionalEntryIsNeverStaleAfterItHasMoved(t *testing.T) {
 	})
 }
 
+// The receiver has just emptied its caches, as a process does that joins. An earlier release does not say what an entry is.
+func TestEntryThatMovesWithinLagBecomesStaleOnlyIfSenderKnowsItIsSettled(t *testing.T) {
+	for isSettled, want := range map[bool]string{true: "v", false: ""} {
+		synctest.Test(t, func(t *testing.T) {
+			from := newLoneProcess(t, withStaleFor(time.Hour))
+			to := newLoneProcess(t, func(cfg *Config) { cfg.StaleFor, cfg.OriginLag = time.Hour, time.Minute })
+			to.cache.Store().RemovePrefixLocally("")
+			plant(from.cache, "k", "v", time.Second)
+			entry := from.cache.own.Export("k", handoff.Held)
+			entry.Settled = entry.GetSettled() && isSettled
+			pushTo(to, entry)
+			if time.Sleep(time.Second); valueOfK(to) != want {
+				t.Errorf("settled: %t: the value is %q after its TTL, want %q", isSettled, valueOfK(to), want)
+			}
+		})
+	}
+}
+
 func TestDemotedStaleValueLingersForCopyTTLAndIsNotSentAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newLoneProcess(t, withStaleFor(time.Hour))

@@ -43,7 +43,8 @@ type Proof struct {
 
 	call *Call // that a fetched or peeked value ends
 
-	isStale bool // a peeked or pushed value has expired; Accept sets it
+	isStale   bool // a peeked or pushed value has expired; Accept sets it
+	isSettled bool // see [Proof.Settled]
 
 	// Of a push.
 	senderApplied  *invalidation.Summary // see [Store.PushProofs]
@@ -110,6 +111,15 @@ func (s *Store) PushProofs(keys []string, senderApplied invalidation.Summary) (p
 // negative if the sender has told none.
 func (p Proof) OfEntry(version invalidation.VersionVector, heat int) Proof {
 	p.version, p.heat = version.Merge(p.version), heat
+	return p
+}
+
+// Settled completes a proof with the sender's word that the entry is not provisional. A stale entry needs no such word.
+//
+// Otherwise this process has to guess from the changes that it knows. One that has just joined has emptied its caches, which
+// counts as a change of all keys. It would so serve none of these entries stale (TestStaleValuesSurviveRolloutAndLiveNoLonger).
+func (p Proof) Settled() Proof {
+	p.isSettled = true
 	return p
 }
 
@@ -188,7 +198,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 		// The Set's invalidation takes two hops and its value one, so the invalidation is applied to the key now. But the old
 		// entry is replaced and not dropped first: the key keeps its heat, and no reader misses (TestSetKeepsHeatOfItsKey).
 		s.supersedeLocked(key, p.version, nil)
-		s.putReceivedLocked(sh, key, &r.Entry)
+		s.putReceivedLocked(sh, key, &r.Entry, false)
 		return Accepted, wakeUp{}
 	}
 	if p.isStale && s.hasLaterLocked(key, &r.Entry) {
@@ -205,7 +215,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 	if p.call != nil { // it goes on, because another peer may have a fresh value
 		r.Entry.epoch = p.call.epoch
 	}
-	if s.outlivesLocked(key, &r.Entry) || !s.putReceivedLocked(sh, key, &r.Entry) {
+	if s.outlivesLocked(key, &r.Entry) || !s.putReceivedLocked(sh, key, &r.Entry, p.isSettled || p.isStale) {
 		return Needless, wakeUp{}
 	}
 	return Accepted, wakeUp{}
@@ -289,8 +299,12 @@ func (s *Store) hasLaterLocked(key string, e *Entry) bool {
 // putReceivedLocked stores the entry of a Set or a push, and reports whether there was room for it.
 //
 // Perhaps only an older ring has this process in the key's preference list. So the first read checks the entry's role.
-func (s *Store) putReceivedLocked(sh *shard, key string, e *Entry) bool {
+func (s *Store) putReceivedLocked(sh *shard, key string, e *Entry, isSettled bool) bool {
 	e.ring = uncheckedRing
 	sh.tombstones.noteReceived(key, e.identity())
+	if isSettled { // putLocked would guess whether it is provisional
+		rec, terms := pack(e, &s.cfg)
+		return s.memory.Set(key, clock.Now(), rec, terms)
+	}
 	return s.putLocked(key, e, clock.Now())
 }

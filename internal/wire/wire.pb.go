@@ -1635,6 +1635,7 @@ type Entry struct {
 	StaleKey      []byte `protobuf:"bytes,8,opt,name=stale_key,json=staleKey,proto3" json:"stale_key,omitempty"`
 	StaleMs       uint64 `protobuf:"varint,9,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // with stale_key: how long ago the value has expired, at least 1
 	Provisional   bool   `protobuf:"varint,10,opt,name=provisional,proto3" json:"provisional,omitempty"`       // the value was loaded within OriginLag after an invalidation, and is never served stale
+	Settled       bool   `protobuf:"varint,11,opt,name=settled,proto3" json:"settled,omitempty"`               // it is not provisional. Earlier releases set neither, and the receiver has to guess
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1735,6 +1736,13 @@ func (x *Entry) GetStaleMs() uint64 {
 func (x *Entry) GetProvisional() bool {
 	if x != nil {
 		return x.Provisional
+	}
+	return false
+}
+
+func (x *Entry) GetSettled() bool {
+	if x != nil {
+		return x.Settled
 	}
 	return false
 }
@@ -2394,7 +2402,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04ring\x18\x03 \x01(\x06R\x04ring\x12\x1f\n" +
 	"\vtakes_stale\x18\x04 \x01(\bR\n" +
 	"takesStale\x12\x12\n" +
-	"\x04wait\x18\x05 \x01(\bR\x04wait\"\xa7\x02\n" +
+	"\x04wait\x18\x05 \x01(\bR\x04wait\"\xc1\x02\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
@@ -2406,7 +2414,8 @@ const file_wire_proto_rawDesc = "" +
 	"\tstale_key\x18\b \x01(\fR\bstaleKey\x12\x19\n" +
 	"\bstale_ms\x18\t \x01(\x04R\astaleMs\x12 \n" +
 	"\vprovisional\x18\n" +
-	" \x01(\bR\vprovisional\"\x92\x01\n" +
+	" \x01(\bR\vprovisional\x12\x18\n" +
+	"\asettled\x18\v \x01(\bR\asettled\"\x92\x01\n" +
 	"\x04Sync\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1c\n" +
 	"\tbootstrap\x18\x02 \x01(\bR\tbootstrap\x120\n" +

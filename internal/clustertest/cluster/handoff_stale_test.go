@@ -54,8 +54,11 @@ func TestStaleValuesSurviveRolloutAndLiveNoLonger(t *testing.T) {
 	for replicas := range 2 {
 		synctest.Test(t, func(t *testing.T) {
 			const staleFor = 2 * time.Minute
-			c, o, began := clustertest.NewCluster(t, 3), new(outage), time.Now()
-			first := cachetest.Caches(c, "c", o.load, &peercache.Options{StaleFor: staleFor, Replicas: replicas})[0]
+			c, o := clustertest.NewCluster(t, 3), new(outage)
+			opts := &peercache.Options{StaleFor: staleFor, Replicas: replicas, OriginLag: 5 * time.Second}
+			first := cachetest.Caches(c, "c", o.load, opts)[0]
+			time.Sleep(opts.OriginLag) // but the new processes get their entries within the lag of their start
+			began := time.Now()
 			keys := o.begin(t, first, 100)
 			if err := first.Remove(t.Context(), keys[0]); err != nil {
 				t.Fatal(err)
