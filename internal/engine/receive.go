@@ -68,8 +68,8 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 	receipt := &wire.Receipt{Ring: holdings.Ring(), TakesStale: true}
 	// Twice the bytes, because another push may come at the same time. Only the entries of a sweep have a heat.
 	isShort := len(keys) > 0 && push.GetEntries()[0].GetHeat() > 0 && !n.store.HasRoom(2*int64(bytes))
-	if isShort && n.mover.ExpectsRoom() && push.GetCanWait() {
-		receipt.Wait = true
+	if isShort && n.mover.ExpectsRoom() && push.GetCanRepeat() {
+		receipt.NoRoomYet = true
 		return &wire.Response{Mark: uint64(clock.Now()), Receipt: receipt}
 	}
 	// When the sender read the TTLs, by this process's clock, or earlier: see wire.Push.

@@ -10,10 +10,10 @@ import (
 
 // hasNoRoomYet asks the sender to wait, and drops the entries if the sender cannot.
 func hasNoRoomYet(ctx context.Context, push *wire.Push) (*wire.Response, error) {
-	if !push.GetCanWait() {
+	if !push.GetCanRepeat() {
 		return drops(wire.MaxKeys)(ctx, push)
 	}
-	return &wire.Response{Mark: peerClock, Receipt: &wire.Receipt{Wait: true}}, nil
+	return &wire.Response{Mark: peerClock, Receipt: &wire.Receipt{NoRoomYet: true}}, nil
 }
 
 func TestLeaveWaitsUntilPeerHasRoom(t *testing.T) {

@@ -77,7 +77,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 	}
 	// The watermarks are read before the entries. The peer takes them as proof that no entry is older than the
 	// invalidations that they cover. Later invalidations are in the versions of the entries.
-	push := &wire.Push{Applied: applied(), HoldersOnly: terms.holdersOnly, CanWait: terms.canWait}
+	push := &wire.Push{Applied: applied(), HoldersOnly: terms.holdersOnly, CanRepeat: terms.canWait}
 	start, size := clock.Now(), 0
 	sendsStale := s.takesStale
 	var indexes []int // for each entry of the push, its index in the batch
@@ -108,7 +108,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 		return result, nil
 	}
 	result.takesStale = sendsStale && s.takesStale // another process may have answered at the peer's URL
-	result.mustWait = terms.canWait && resp.GetReceipt().GetWait()
+	result.mustWait = terms.canWait && resp.GetReceipt().GetNoRoomYet()
 	result.read(resp.GetReceipt(), indexes)
 	return result, err
 }

@@ -1402,7 +1402,7 @@ type Push struct {
 	HoldersOnly   bool   `protobuf:"varint,5,opt,name=holders_only,json=holdersOnly,proto3" json:"holders_only,omitempty"`
 	Guest         *Guest `protobuf:"bytes,6,opt,name=guest,proto3" json:"guest,omitempty"`                              // set if the sender's own values have another type
 	LeftBehind    uint64 `protobuf:"varint,7,opt,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"` // in the last Push of a leaving process, to one peer: the entries that it could not hand off
-	CanWait       bool   `protobuf:"varint,8,opt,name=can_wait,json=canWait,proto3" json:"can_wait,omitempty"`          // the sender can repeat the Push in a moment: see Receipt.wait
+	CanRepeat     bool   `protobuf:"varint,8,opt,name=can_repeat,json=canRepeat,proto3" json:"can_repeat,omitempty"`    // the sender can repeat the Push in a moment: see Receipt.no_room_yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1486,9 +1486,9 @@ func (x *Push) GetLeftBehind() uint64 {
 	return 0
 }
 
-func (x *Push) GetCanWait() bool {
+func (x *Push) GetCanRepeat() bool {
 	if x != nil {
-		return x.CanWait
+		return x.CanRepeat
 	}
 	return false
 }
@@ -1547,8 +1547,8 @@ type Receipt struct {
 	// Earlier releases send 0.
 	Ring       uint64 `protobuf:"fixed64,3,opt,name=ring,proto3" json:"ring,omitempty"`
 	TakesStale bool   `protobuf:"varint,4,opt,name=takes_stale,json=takesStale,proto3" json:"takes_stale,omitempty"` // the receiver understands Entry.stale_key. Earlier releases skip such entries
-	// Only after can_wait: the receiver has taken none of the entries. It is full, but is handing off entries of its own.
-	Wait          bool `protobuf:"varint,5,opt,name=wait,proto3" json:"wait,omitempty"`
+	// Only after can_repeat: the receiver has taken none of the entries. It is full, but is handing off entries of its own.
+	NoRoomYet     bool `protobuf:"varint,5,opt,name=no_room_yet,json=noRoomYet,proto3" json:"no_room_yet,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1611,9 +1611,9 @@ func (x *Receipt) GetTakesStale() bool {
 	return false
 }
 
-func (x *Receipt) GetWait() bool {
+func (x *Receipt) GetNoRoomYet() bool {
 	if x != nil {
-		return x.Wait
+		return x.NoRoomYet
 	}
 	return false
 }
@@ -2383,7 +2383,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05large\x18\x02 \x01(\bR\x05large\x12\x14\n" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\x12:\n" +
-	"\aapplied\x18\x04 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\"\xb9\x02\n" +
+	"\aapplied\x18\x04 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\"\xbd\x02\n" +
 	"\x04Push\x122\n" +
 	"\aentries\x18\x01 \x03(\v2\x18.peercache.wire.v1.EntryR\aentries\x12:\n" +
 	"\aapplied\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x12\n" +
@@ -2392,17 +2392,18 @@ const file_wire_proto_rawDesc = "" +
 	"\fholders_only\x18\x05 \x01(\bR\vholdersOnly\x12.\n" +
 	"\x05guest\x18\x06 \x01(\v2\x18.peercache.wire.v1.GuestR\x05guest\x12\x1f\n" +
 	"\vleft_behind\x18\a \x01(\x04R\n" +
-	"leftBehind\x12\x19\n" +
-	"\bcan_wait\x18\b \x01(\bR\acanWait\"\x1d\n" +
+	"leftBehind\x12\x1d\n" +
+	"\n" +
+	"can_repeat\x18\b \x01(\bR\tcanRepeat\"\x1d\n" +
 	"\x05Guest\x12\x14\n" +
-	"\x05users\x18\x01 \x03(\x06R\x05users\"\x88\x01\n" +
+	"\x05users\x18\x01 \x03(\x06R\x05users\"\x94\x01\n" +
 	"\aReceipt\x12\x1a\n" +
 	"\bdeclined\x18\x01 \x03(\rR\bdeclined\x12\x18\n" +
 	"\adropped\x18\x02 \x01(\rR\adropped\x12\x12\n" +
 	"\x04ring\x18\x03 \x01(\x06R\x04ring\x12\x1f\n" +
 	"\vtakes_stale\x18\x04 \x01(\bR\n" +
-	"takesStale\x12\x12\n" +
-	"\x04wait\x18\x05 \x01(\bR\x04wait\"\xc1\x02\n" +
+	"takesStale\x12\x1e\n" +
+	"\vno_room_yet\x18\x05 \x01(\bR\tnoRoomYet\"\xc1\x02\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
