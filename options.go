@@ -109,7 +109,7 @@ type Options struct {
 	//
 	// Removed entries, local copies and "not found" answers are never served stale. Stale entries are kept only by
 	// the key's owner and the two processes that are next in line for the key (three if Replicas is 2). The other
-	// processes get the stale value from them.
+	// processes get the stale value from them. Stale entries are handed off like fresh ones, so a deploy keeps them.
 	StaleFor time.Duration
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
