@@ -43,9 +43,11 @@ type Options struct {
 	Node *Node
 
 	// MaxBytes limits the memory of this cache in this process, at every moment. It counts keys, values and
-	// bookkeeping, and a Go value counts with all the heap that it keeps alive. Each cache has its own limit, so add
-	// up the limits of all caches when you size a process. Default 64 MiB. With a negative number, the cache stores
-	// nothing.
+	// bookkeeping, and a Go value counts with all the heap that it keeps alive. Default 64 MiB. With a negative number,
+	// the cache stores nothing.
+	//
+	// A service with several caches should set [NodeOptions].MaxBytes instead, which limits all of them together. On
+	// such a node, 0 means that the cache has no limit of its own, and any other number is its upper bound.
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour: a longer TTL from a
