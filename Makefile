@@ -39,7 +39,7 @@ gen_dir  := $(CURDIR)/.bin/protoc-gen-go-$(PROTOC_GEN_GO)
 vuln_dir := $(CURDIR)/.bin/govulncheck-$(GOVULNCHECK)
 api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
-.PHONY: all test test-newer race lint fmt vuln api modules bench bench-store bench-peers bench-deploys fuzz cover gen protoc require release clean help
+.PHONY: all test test-newer race lint fmt vuln api modules realtypes bench bench-store bench-peers bench-deploys fuzz cover gen protoc require release clean help
 
 all: lint test ## lint and test: the default
 
@@ -89,6 +89,10 @@ api: $(api_dir)/apidiff ## check that the API of all modules is compatible with 
 modules: ## test the modules beside the root; discovery, invalidation and telemetry under the race detector
 	@for dir in $(MODULES); do echo "$$dir:"; (cd $$dir && go mod tidy -diff && \
 		case $$dir in discovery/*|invalidation/*|telemetry/*) $(call race,./...,unwatched) ;; *) go test -vet=off -p 1 ./... ;; esac) || exit 1; done
+
+# This module is not in MODULES: it is never released, and its libraries take minutes to compile.
+realtypes: $(lint_dir)/golangci-lint ## lint and run the tests with the types of pgx, GORM, ent, Kubernetes and others
+	cd internal/realtypes && go mod tidy -diff && go test -vet=off . -full && $< run -c $(CURDIR)/.golangci.yml .
 
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)

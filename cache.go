@@ -74,15 +74,15 @@ import (
 // [ByteView] are stored as they are. A string that a loader returns is copied once, because it may be part of a
 // larger string; apart from that, strings and ByteViews are not copied.
 //
-// The default serialization needs no tags or registration, and is exact: it preserves invalid UTF-8, NaN, the
+// The default serialization needs no tags or registration, and is exact: it preserves unexported fields, NaN, the
 // difference between nil and empty, and time zones. These are the exceptions, and [Values] has the details:
 //
-//   - A type that has both a Marshal and an Unmarshal method is serialized by these methods, and loses what they
-//     leave out. JSON is preferred, then text, then binary. A protocol buffer message is serialized as a protocol
-//     buffer.
-//   - In an interface, only the predeclared types, time.Time, and unnamed slices and maps of these keep their type.
-//     Other types come back as encoding/json would decode them into an interface. The node logs that once for each
-//     type.
+//   - A struct with unexported fields and its own Marshal and Unmarshal methods is serialized by these methods, and
+//     loses what they leave out. Binary and gob methods are preferred, then text, then JSON. The node unmarshals such
+//     bytes once more before it sends them, compares a sample with the originals, and logs each field that differs.
+//   - In an interface, the predeclared types, time.Time, unnamed slices and maps of these, and the types of
+//     [Options].Types keep their type. Most other types come back as encoding/json would decode them into an
+//     interface. The node logs that once for each type.
 //   - A field tagged `peercache:"-"` comes back as zero. So does a field tagged `json:"-"` if it is unexported or
 //     contains a pointer, map or interface. Other fields tagged `json:"-"` are serialized.
 //   - A value that contains a cycle is an error in a cache with a node.
@@ -104,10 +104,10 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 // New panics on mistakes in the program:
 //
 //   - load is nil, the name is invalid, or the node already has a cache of that name.
-//   - Replicas is not 0 to 2, OriginLag is over a minute, an element of Errors is invalid, or Codec has only one of
-//     its two functions.
-//   - There is no Codec, and V contains something that cannot be serialized, such as an unexported field or a
-//     function. The message names the field. New checks this even without a node, so that a unit test finds it.
+//   - Replicas is not 0 to 2, OriginLag is over a minute, an element of Errors or Types is invalid, or Codec has
+//     only one of its two functions.
+//   - There is no Codec, and V contains something that cannot be serialized, such as a function. The message
+//     names the field and the fix. New checks this even without a node, so that a unit test finds it.
 //
 // A new version of your program may change V. During the deploy, neither version gets a value that the other has
 // serialized, each version loads a key once, and Set, Remove, RemovePrefix and Clear reach both. The cache detects
