@@ -32,7 +32,8 @@ const (
 //   - The stand-in sends the value to the key's owners, and keeps a copy.
 //
 // The cache and its guests share MaxBytes. The limit of each guest grows with its entries, and the
-// cache has the rest, at least half. Under a limit of the node, each guest competes for memory like a cache.
+// cache has the rest, at least half. If the cache has no limit but the node's, each guest competes for
+// the node's memory like a cache.
 type guests struct {
 	host *namedStore
 	list atomic.Pointer[[]*guest] // nil in nearly all caches; replaced and never changed
@@ -134,6 +135,9 @@ func (gs *guests) usage() (maxBytes, entries, bytes int64) {
 		entries += int64(g.store.Len())
 		bytes += g.store.Bytes()
 	}
+	if gs.hasOnlyLimitOfNodeLocked() { // bytes may move from one store to the next while they are read
+		bytes = min(bytes, gs.maxBytes)
+	}
 	return gs.maxBytes, entries, bytes
 }
 
@@ -141,7 +145,7 @@ func (gs *guests) usage() (maxBytes, entries, bytes int64) {
 func (gs *guests) makeRoom(g *guest, bytes int) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	if need := g.store.Bytes() + int64(bytes); need > g.limit {
+	if need := g.store.Bytes() + int64(bytes); need > min(g.limit, g.wanted) {
 		g.wanted = need + gs.maxBytes/32 // so that few requests change the limits (arbitrary)
 		gs.limitLocked()
 	}
@@ -160,9 +164,19 @@ func (gs *guests) limitLocked() {
 		rest, all := gs.maxBytes, gs.all()
 		for _, g := range all {
 			limit := min(g.wanted, gs.maxBytes/2/int64(len(all)))
-			rest -= limit
+			if gs.hasOnlyLimitOfNodeLocked() {
+				limit = gs.maxBytes
+			} else {
+				rest -= limit
+			}
 			set(g.store, &g.limit, limit)
 		}
 		set(gs.host.store, &gs.hostLimit, rest)
 	}
+}
+
+// hasOnlyLimitOfNodeLocked reports whether the pool of the node keeps all stores within MaxBytes.
+func (gs *guests) hasOnlyLimitOfNodeLocked() bool {
+	pool := gs.host.cfg.Pool
+	return pool != nil && gs.maxBytes >= pool.MaxBytes()
 }

@@ -203,6 +203,28 @@ func TestValuesOfOtherTypeCountAgainstMaxBytesOfNode(t *testing.T) {
 	})
 }
 
+func TestValuesOfOtherTypeMayUseAllFreeMemoryOfNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 800 // of 1 KiB: over half of the memory
+		c := clusterWithMaxBytes(t, 2, 1<<20)
+		host := peercache.New("texts", loaderOfSize(1000, time.Hour), &peercache.Options{Node: c.Node(0)})
+		newer := peercache.New("texts", peercache.TTL(time.Hour, func(context.Context, string) ([2]string, error) {
+			return [2]string{strings.Repeat("x", 1000)}, nil
+		}), &peercache.Options{Node: c.Node(1)})
+		for i := range keys {
+			if err := newer.Set(t.Context(), clustertest.OwnedBy(t, c, host, fmt.Sprint(i, "-"), 0), [2]string{strings.Repeat("x", 1000)}, time.Hour); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := host.Stats().Entries; got != keys {
+			t.Errorf("the owner holds %d of %d values", got, keys)
+		}
+		if host.Resize(1 << 19); host.Stats().Bytes > 1<<19 || host.Stats().Bytes < 1<<17 {
+			t.Errorf("with a limit of its own of 512 KiB, the cache holds %d bytes", host.Stats().Bytes)
+		}
+	})
+}
+
 func TestQuietCachesLetExpiredEntriesGo(t *testing.T) {
 	for _, joined := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
