@@ -7,8 +7,8 @@ import (
 
 // A store drops expired entries as it stores new ones. This file drops those of a node's caches that store nothing.
 
-// expiryInterval is the time between two passes over all entries of a node. A pass takes about 10 ns for each entry that
-// stays, so ten million entries cost a three-hundredth of a core.
+// expiryInterval is the time between two passes over all entries of a node. A pass takes up to 30 ns for each entry that
+// stays, so ten million entries cost a hundredth of a core.
 const expiryInterval = 30 * time.Second
 
 // newExpiryTimer returns the timer of the passes. It does not keep the caches alive, because a node that has never
