@@ -112,6 +112,9 @@ type NodeStats struct {
 	Bytes    int64 // held now by all caches together, also by those that were just closed
 	MaxBytes int64 // the limit of Bytes, as in NodeOptions; 0 if there is none
 
+	RunningLoads int64 // calls of loaders that run now under the Limiters of the caches; a Limiter without a limit does not count
+	MaxLoads     int64 // the sum of the limits of these Limiters; 0 if there is none
+
 	// CutOff is how long this process has known that it is cut off from all its peers, and 0 if it is not. Meanwhile it
 	// misses their Removes, and so loads a value again when that is 10 seconds old.
 	CutOff time.Duration
@@ -161,6 +164,7 @@ func (n *Node) Stats() NodeStats {
 		LogEntries:     inv.LogEntries,
 		LogBytes:       inv.LogBytes,
 	}
+	s.RunningLoads, s.MaxLoads = caches.RunningLoads, caches.MaxLoads
 	s.Bytes, s.MaxBytes = caches.Bytes, n.opts.MaxBytes
 	if n.memory != nil {
 		s.Bytes = n.memory.Bytes() // of one instant, so that it never exceeds the limit

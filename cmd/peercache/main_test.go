@@ -130,6 +130,23 @@ func TestStatusSaysHowOftenTheCacheDiffered(t *testing.T) {
 	}
 }
 
+func TestStatusShowsTotalsOfEachProcess(t *testing.T) {
+	const answer = `{"OK": true, "Verdict": "Well.", "Nodes": [{"URL": "http://old"},
+		{"URL": "http://a", "Stats": {"Bytes": 1024, "MaxBytes": 2097152, "RunningLoads": 3, "MaxLoads": 16}},
+		{"URL": "http://b", "Stats": {"Bytes": 5}}]}`
+	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, answer) }))
+	defer page.Close()
+	var out bytes.Buffer
+	const want = `
+PROCESS   ALL CACHES          LOADS UNDER LIMITERS
+http://a  1.0 KiB of 2.0 MiB  3 of 16
+http://b  5 B                 -
+`
+	if code := run(t.Context(), []string{"status", page.URL}, &out, &out); code != exitOK || !strings.HasSuffix(out.String(), want) {
+		t.Errorf("exit status %d, want 0 and %s\n%s", code, want, &out)
+	}
+}
+
 func TestVerifyExplainsAnEarlierRelease(t *testing.T) {
 	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.PostFormValue("key") != "" {

@@ -28,6 +28,7 @@ func showCluster(ctx context.Context, p *page, out io.Writer) (well bool, err er
 			URL, Zone, State, Error string
 			Share                   float64
 			NotAsked                []string
+			Stats                   struct{ Bytes, MaxBytes, RunningLoads, MaxLoads int64 }
 			Caches                  []struct {
 				Name  string
 				Stats struct{ Gets, Hits, Loads, LoadErrors, Overloads, Entries, Bytes int64 }
@@ -72,6 +73,22 @@ func showCluster(ctx context.Context, p *page, out io.Writer) (well bool, err er
 				c.Name, s.Gets, s.Hits, percent(s.Hits, s.Gets), s.Loads, s.LoadErrors, s.Overloads, s.Entries, size(s.Bytes))
 		}
 		fmt.Fprintln(table)
+	}
+	header := "\nPROCESS\tALL CACHES\tLOADS UNDER LIMITERS\n"
+	for _, n := range cluster.Nodes {
+		s := n.Stats
+		if s.Bytes == 0 && s.MaxBytes == 0 && s.MaxLoads == 0 { // also if it has not answered, or runs an earlier release
+			continue
+		}
+		memory, loads := size(s.Bytes), "-"
+		if s.MaxBytes > 0 {
+			memory += " of " + size(s.MaxBytes)
+		}
+		if s.MaxLoads > 0 {
+			loads = fmt.Sprintf("%d of %d", s.RunningLoads, s.MaxLoads)
+		}
+		fmt.Fprintf(table, "%s%s\t%s\t%s\n", header, n.URL, memory, loads)
+		header = ""
 	}
 	return cluster.OK, table.Flush()
 }

@@ -2,11 +2,13 @@ package engine
 
 import (
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 )
@@ -194,7 +196,10 @@ func (cs *Caches) Notifies() bool { return cs.notifies.Load() }
 func (cs *Caches) Waiting() int64 { return cs.catchingUp.Load() + cs.waiting.Load() }
 
 // NodeStats are the share of the caches in peercache.NodeStats, which documents the fields.
-type NodeStats struct{ Failovers, Skips, Tombstones, Bytes, LeftBehind int64 }
+type NodeStats struct {
+	Failovers, Skips, Tombstones, LeftBehind int64
+	Bytes, RunningLoads, MaxLoads            int64
+}
 
 // Stats returns the current statistics.
 func (cs *Caches) Stats() NodeStats {
@@ -203,5 +208,24 @@ func (cs *Caches) Stats() NodeStats {
 		s.Tombstones += n.store.Tombstones()
 		s.Bytes += n.store.Bytes()
 	}
+	for limiter := range cs.limiters() {
+		if running, limit := limiter.Usage(); limit > 0 {
+			s.RunningLoads += int64(running)
+			s.MaxLoads += int64(min(limit, math.MaxInt32)) // so that the sum cannot overflow
+		}
+	}
 	return s
+}
+
+// limiters returns the set of the Limiters that open caches use.
+func (cs *Caches) limiters() map[*admission.Pool]bool {
+	set := make(map[*admission.Pool]bool)
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	for _, c := range cs.byName {
+		if limiter := c.Limiter(); limiter != nil {
+			set[limiter] = true
+		}
+	}
+	return set
 }
