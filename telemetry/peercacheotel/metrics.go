@@ -54,7 +54,7 @@ var counted = map[string]string{
 	"hedges": "key", "handoff_hits": "key", "failovers": "key", "loads_waiting": "key",
 	"entries": "entry", "handed_off": "entry", "evictions": "entry", "expirations": "entry",
 	"verified": "entry", "mismatches": "entry", "unstable": "entry", "left_behind": "entry", "peers_left_behind": "entry",
-	"loads_running": "call", "loads_limit": "call", "invalidations_partial": "call",
+	"loads_running": "call", "loads_limit": "call", "node_loads_running": "call", "node_loads_limit": "call", "invalidations_partial": "call",
 	"peers": "peer", "peers_failed": "peer", "breakers_open": "peer",
 	"invalidations_pending": "invalidation", "timeouts": "request", "url_conflicts": "url",
 }

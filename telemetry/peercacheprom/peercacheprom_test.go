@@ -40,6 +40,38 @@ func TestMetricsFollowTheConventions(t *testing.T) {
 	})
 }
 
+func TestMetricsHaveTheTotalsOfTheNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewClusterWith(t, 1, func(_ int, opts *peercache.NodeOptions) { opts.MaxBytes = 1 << 20 })
+		opts, bytes := &peercache.Options{Limiter: peercache.NewLimiter(5)}, int64(0)
+		for _, name := range []string{"users", "orders"} {
+			cache := cachetest.Caches(c, name, load, opts)[0]
+			_, _ = cache.Get(t.Context(), "k")
+			bytes += cache.Stats().Bytes
+		}
+		for _, name := range []string{"users", "orders"} {
+			cache := cachetest.Caches(c, name, load, opts)[0]
+			go func() { _, _ = cache.Get(t.Context(), "running") }()
+		}
+		synctest.Wait()
+		r := prometheus.NewPedanticRegistry()
+		r.MustRegister(peercacheprom.New(c.Node(0)))
+		families, err := r.Gather()
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := make(map[string]int64)
+		for _, f := range families {
+			got[f.GetName()] = int64(f.GetMetric()[0].GetGauge().GetValue())
+		}
+		for name, want := range map[string]int64{"size_bytes": bytes, "limit_bytes": 1 << 20, "loads_running": 2, "loads_limit": 5} {
+			if name = "peercache_node_" + name; got[name] != want {
+				t.Errorf("%s is %d, want %d", name, got[name], want)
+			}
+		}
+	})
+}
+
 func TestMetricsHaveTheStatistics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := cachetest.NewCluster(t, 1)
