@@ -22,8 +22,8 @@
 // Each process logs the address of its page for operators, which shows all of them. Stop one with Ctrl-C or
 // SIGTERM: it first hands its entries off to the others.
 //
-// Each flag can also be set by an environment variable: ADDR, PEERS, URL, GOSSIP, SEEDS, OPS, DB and SECRET_FILE. The
-// secret itself is only read from PEERCACHE_SECRET or a file, because every user of a machine can read the flags
+// Each flag can also be set by an environment variable: ADDR, PEERS, URL, GOSSIP, SEEDS, OPS, DB, CACHE_MIB and SECRET_FILE.
+// The secret itself is only read from PEERCACHE_SECRET or a file, because every user of a machine can read the flags
 // of its processes. deploy/ has the files for docker compose and Kubernetes.
 //
 //   - main.go: the flags; starts and stops the process.
@@ -43,6 +43,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -88,6 +89,8 @@ type config struct {
 	ops    string   // host:port for operators
 	db     string   // file of the database
 	secret []byte
+
+	cacheBytes int64 // memory of all caches together
 }
 
 // parseConfig reads the flags, and environment variables for flags that are not
@@ -102,10 +105,16 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 	seeds := flags.String("seeds", getenv("SEEDS"), "gossip `addresses` of other processes, separated by commas")
 	flags.StringVar(&c.ops, "ops", cmp.Or(getenv("OPS"), "127.0.0.1:0"), "serve metrics and the status page on `host:port`, which only operators may reach")
 	flags.StringVar(&c.db, "db", cmp.Or(getenv("DB"), filepath.Join(os.TempDir(), "peercache-service.db")), "`file` of the database")
+	cacheMiB := flags.String("cache-mib", cmp.Or(getenv("CACHE_MIB"), "64"), "`mebibytes` for all caches together: half of the memory that the process may use")
 	secretFile := flags.String("secret-file", getenv("SECRET_FILE"), "`file` with the secret that all processes share (default $PEERCACHE_SECRET)")
 	if err := flags.Parse(args); err != nil {
 		return c, err
 	}
+	mib, err := strconv.ParseInt(*cacheMiB, 10, 32)
+	if err != nil || mib <= 0 {
+		return c, fmt.Errorf("-cache-mib or CACHE_MIB is %q: set a positive number, such as 128", *cacheMiB)
+	}
+	c.cacheBytes = mib << 20
 	c.seeds = strings.FieldsFunc(*seeds, func(r rune) bool { return r == ',' || r == ' ' })
 	secret := getenv("PEERCACHE_SECRET")
 	if *secretFile != "" {
@@ -138,18 +147,21 @@ func run(ctx context.Context, c config, logger *slog.Logger) error {
 		url = "http://" + c.peers
 	}
 	node, err := peercache.NewNode(url, &peercache.NodeOptions{
-		Cluster: "users",
-		Secret:  c.secret, // without a secret, only loopback addresses are allowed
-		Serve:   c.peers != "",
-		Gossip:  c.gossip,
-		Logger:  logger,
+		Cluster:  "users",
+		Secret:   c.secret, // without a secret, only loopback addresses are allowed
+		Serve:    c.peers != "",
+		Gossip:   c.gossip,
+		MaxBytes: c.cacheBytes,
+		Logger:   logger,
 	})
 	if err != nil {
 		return err
 	}
+	// Give each further cache of this database the same Limiter. Then the loads of all of them leave connections for the writes.
+	limiter := peercache.NewLimiter(maxConnections * 3 / 4)
 	s := &service{
 		store: store,
-		users: peercache.NewKeyedBatch("users", store.load, &peercache.Options{Node: node, NotFoundTTL: time.Second, MaxBatch: maxIDs}),
+		users: peercache.NewKeyedBatch("users", store.load, &peercache.Options{Node: node, Limiter: limiter, NotFoundTTL: time.Second, MaxBatch: maxIDs}),
 		ready: func() bool { return ctx.Err() == nil && isClosed(node.Ready()) },
 	}
 

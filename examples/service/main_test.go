@@ -277,6 +277,14 @@ func TestFlagsOverrideEnvironment(t *testing.T) {
 		":4|http://u|:5|in the file|d"; got != want {
 		t.Errorf("from flags: %s, want %s", got, want)
 	}
+	if c, err := parseConfig([]string{"-cache-mib", "128"}, getenv); err != nil || c.cacheBytes != 128<<20 {
+		t.Errorf("-cache-mib 128 gives %d bytes and the error %v", c.cacheBytes, err)
+	}
+	for _, wrong := range []string{"0", "128Mi"} {
+		if _, err := parseConfig([]string{"-cache-mib", wrong}, getenv); err == nil {
+			t.Errorf("-cache-mib %s is no error", wrong)
+		}
+	}
 	if _, err := parseConfig([]string{"-secret-file", file + "x"}, getenv); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("parseConfig with a missing secret file = %v, want os.ErrNotExist", err)
 	}

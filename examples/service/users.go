@@ -20,6 +20,9 @@ const userTTL = 10 * time.Minute
 // maxIDs is the most users in one query. SQLite limits the parameters of a statement.
 const maxIDs = 500
 
+// maxConnections is the size of the pool of connections to the database.
+const maxConnections = 16
+
 // A UserID is the key of the cache. A struct, such as one with a tenant and an ID, would work in the same way.
 type UserID string
 
@@ -46,6 +49,7 @@ func openStore(ctx context.Context, file string, logger *slog.Logger) (*store, e
 	if err != nil {
 		return nil, fmt.Errorf("database %s: %w", file, err)
 	}
+	db.SetMaxOpenConns(maxConnections)
 	if _, err := db.ExecContext(ctx, schema); err != nil {
 		return nil, errors.Join(fmt.Errorf("database %s: %w", file, err), db.Close())
 	}

@@ -17,9 +17,11 @@ services:
       SEEDS: users # the name of the service stands for the addresses of all its containers
       OPS: :6060
       DB: /data/users.db
+      CACHE_MIB: 128 # NodeOptions.MaxBytes: half of the limit below
+      GOMEMLIMIT: 230MiB # nine tenths of it
     ports: ["127.0.0.1:8081-8083:8080", "127.0.0.1:6061-6063:6060"]
     volumes: ["data:/data"]
-    deploy: {replicas: 3}
+    deploy: {replicas: 3, resources: {limits: {memory: 256M}}}
     stop_grace_period: 30s # Run needs a second or two to hand off the entries, 15 s at worst; then come open requests
 volumes:
   data: {}

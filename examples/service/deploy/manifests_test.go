@@ -33,8 +33,8 @@ func TestComposeStartsThreeProcesses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := users.GetScale(); n != 3 || len(users.Environment) != 6 {
-		t.Errorf("%d processes with %d variables, want 3 with 6", n, len(users.Environment))
+	if n := users.GetScale(); n != 3 || len(users.Environment) != 8 {
+		t.Errorf("%d processes with %d variables, want 3 with 8", n, len(users.Environment))
 	}
 	if _, err := os.Stat(users.Build.Context + "/" + users.Build.Dockerfile); err != nil {
 		t.Error(err)
@@ -128,5 +128,13 @@ func TestServiceServesPeersAtTheDeclaredPort(t *testing.T) {
 	container := decode(t, manifests(t)["example"])["Deployment/users"].(*appsv1.Deployment).Spec.Template.Spec.Containers[0]
 	if !slices.Contains(container.Env, corev1.EnvVar{Name: "PEERS", Value: ":7947"}) {
 		t.Errorf("the environment is %v, want PEERS=:7947", container.Env)
+	}
+}
+
+func TestCachesGetHalfOfTheMemory(t *testing.T) {
+	container := decode(t, manifests(t)["example"])["Deployment/users"].(*appsv1.Deployment).Spec.Template.Spec.Containers[0]
+	want := corev1.EnvVar{Name: "CACHE_MIB", Value: fmt.Sprint(container.Resources.Limits.Memory().Value() / 2 >> 20)}
+	if !slices.Contains(container.Env, want) {
+		t.Errorf("the environment is %v, want %s=%s", container.Env, want.Name, want.Value)
 	}
 }
