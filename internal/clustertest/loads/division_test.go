@@ -1,3 +1,7 @@
+// These tests compute on one goroutine. The race detector would take a minute for them, and find nothing.
+
+//go:build !race
+
 package loads_test
 
 import (
@@ -130,24 +134,45 @@ func missesInLRUs(mix []demand, trace []get, pool *lru.Pool, limits []int64) (mi
 	return misses
 }
 
-// bestDivision returns the limits with the fewest misses. It measures each cache at many sizes, and then finds the best
-// sum by dynamic programming.
+// A fixed division gives each cache a number of units.
+const units, unitBytes = 128, sharedBytes / 128
+
+// missCurve returns the misses of one cache for each number of units. It measures sizes that are an eighth apart, and
+// interpolates between them. Just below the size at which all keys fit, it measures each.
+func missCurve(mix []demand, trace []get, cache int) (curve []int) {
+	own := slices.DeleteFunc(slices.Clone(trace), func(g get) bool { return g.cache != cache })
+	measure := func(size int) int {
+		return missesInLRUs(mix, own, nil, slices.Repeat([]int64{int64(size) * unitBytes}, len(mix)))
+	}
+	curve = []int{measure(0)}
+	for from := 0; from < units && curve[from] > 0; from = len(curve) - 1 {
+		to := min(from+1+from/8, units)
+		misses := measure(to)
+		for size := from + 1; size < to; size++ {
+			if misses == 0 {
+				curve = append(curve, measure(size))
+			} else {
+				curve = append(curve, curve[from]+(misses-curve[from])*(size-from)/(to-from))
+			}
+		}
+		curve = append(curve, misses)
+	}
+	return curve
+}
+
+// bestDivision returns the limits with the fewest misses, by dynamic programming.
 func bestDivision(mix []demand, trace []get) []int64 {
-	const units = 128
 	type division struct {
 		misses int
 		limits []int64
 	}
 	best := make([]division, units+1) // of the caches so far, by the units that they may have
 	for cache := range mix {
-		own := slices.DeleteFunc(slices.Clone(trace), func(g get) bool { return g.cache != cache })
 		next := slices.Repeat([]division{{misses: math.MaxInt}}, units+1)
-		for size, misses := 0, 1; size <= units && misses > 0; size += 1 + size/clustertest.FullOr(32, 8) {
-			limit := int64(size) * sharedBytes / units
-			misses = missesInLRUs(mix, own, nil, slices.Repeat([]int64{limit}, len(mix)))
+		for size, misses := range missCurve(mix, trace, cache) {
 			for sum := size; sum <= units; sum++ {
 				if others := best[sum-size]; others.misses+misses < next[sum].misses {
-					next[sum] = division{others.misses + misses, append(slices.Clip(others.limits), limit)}
+					next[sum] = division{others.misses + misses, append(slices.Clip(others.limits), int64(size)*unitBytes)}
 				}
 			}
 		}
