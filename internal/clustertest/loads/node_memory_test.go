@@ -28,9 +28,9 @@ func nodeWithMaxBytes(t *testing.T, maxBytes int64) *peercache.Node {
 	return node
 }
 
-func clusterWithMaxBytes(t *testing.T, nodes int, maxBytes int64) *cachetest.Cluster {
+func pairWithMaxBytes(t *testing.T, maxBytes int64) *cachetest.Cluster {
 	t.Helper()
-	c := cachetest.NewClusterWith(t, nodes, func(_ int, opts *peercache.NodeOptions) { opts.MaxBytes = maxBytes })
+	c := cachetest.NewClusterWith(t, 2, func(_ int, opts *peercache.NodeOptions) { opts.MaxBytes = maxBytes })
 	c.Jitter(cachetest.All, clustertest.Jitter)
 	return c
 }
@@ -60,7 +60,7 @@ func TestNodeRejectsNegativeMaxBytes(t *testing.T) {
 func TestCachesStayWithinMaxBytesOfNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 256 << 10
-		c := clusterWithMaxBytes(t, 2, maxBytes)
+		c := pairWithMaxBytes(t, maxBytes)
 		var callers sync.WaitGroup
 		for i := range 5 {
 			caches := cachetest.Caches(c, fmt.Sprint("cache", i), loaderOfSize(10<<(3*i), time.Hour), &peercache.Options{Replicas: i % 2})
@@ -161,7 +161,7 @@ func TestLargeValueIsCachedInFullNode(t *testing.T) {
 // The caches are of very different sizes, so that equal shares would not hold them.
 func TestHandoffEvictsNothingWhileNodeHasRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := clusterWithMaxBytes(t, 2, 4<<20)
+		c := pairWithMaxBytes(t, 4<<20)
 		sizes := []int{3000, 300, 30, 3}
 		var caches [][]*peercache.Cache[string]
 		for i, keys := range sizes {
@@ -182,7 +182,7 @@ func TestHandoffEvictsNothingWhileNodeHasRoom(t *testing.T) {
 func TestValuesOfOtherTypeCountAgainstMaxBytesOfNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 1 << 20
-		c := clusterWithMaxBytes(t, 2, maxBytes)
+		c := pairWithMaxBytes(t, maxBytes)
 		host := peercache.New("texts", loaderOfSize(1000, time.Hour), &peercache.Options{Node: c.Node(0)})
 		other := peercache.New("other", loaderOfSize(1000, time.Hour), &peercache.Options{Node: c.Node(0)})
 		peercache.New("other", loaderOfSize(1000, time.Hour), &peercache.Options{Node: c.Node(1), MaxBytes: -1})
@@ -206,7 +206,7 @@ func TestValuesOfOtherTypeCountAgainstMaxBytesOfNode(t *testing.T) {
 func TestValuesOfOtherTypeMayUseAllFreeMemoryOfNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const keys = 800 // of 1 KiB: over half of the memory
-		c := clusterWithMaxBytes(t, 2, 1<<20)
+		c := pairWithMaxBytes(t, 1<<20)
 		host := peercache.New("texts", loaderOfSize(1000, time.Hour), &peercache.Options{Node: c.Node(0)})
 		newer := peercache.New("texts", peercache.TTL(time.Hour, func(context.Context, string) ([2]string, error) {
 			return [2]string{strings.Repeat("x", 1000)}, nil
