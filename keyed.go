@@ -103,7 +103,7 @@ func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	if err != nil {
 		return v, textError(key, err)
 	}
-	bytes, decoded, found := c.cache.store.Find(text.String())
+	bytes, decoded, found := c.cache.store.Find(text.Lend())
 	if found == store.Hit {
 		return c.cache.codec.value(bytes, decoded), nil
 	}

@@ -14,6 +14,7 @@
 package cachetest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -173,6 +174,7 @@ func (c *Cluster) start() int {
 	opts := &peercache.NodeOptions{Gossip: m.gossip, Network: h.network(), Logger: logger}
 	if c.options != nil {
 		c.options(i, opts)
+		opts.Logger = slog.New(nodeHandler{Handler: cmp.Or(opts.Logger, slog.Default()).Handler()})
 	}
 	var err error
 	m.node, err = peercache.NewNode("http://"+at, opts)

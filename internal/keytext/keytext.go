@@ -109,8 +109,12 @@ type Text[K comparable] struct {
 	buf    []byte
 }
 
-// String returns the text. Its bytes change after Release.
-func (t *Text[K]) String() string { return unsafe.String(unsafe.SliceData(t.buf), len(t.buf)) }
+// String returns a copy of the text.
+func (t *Text[K]) String() string { return string(t.buf) }
+
+// Lend returns the text without a copy. Package unsafe forbids changing bytes while a string of them exists, and they
+// change after Release. So pass the result only to a function that neither keeps it nor gives it to another goroutine.
+func (t *Text[K]) Lend() string { return unsafe.String(unsafe.SliceData(t.buf), len(t.buf)) }
 
 // Check returns an error if the text stands for another key. Only a marshaler of the user's can cause that.
 func (t *Text[K]) Check() error {

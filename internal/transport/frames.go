@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"sync/atomic"
-	"unsafe"
 
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -165,14 +163,5 @@ func (f *frameReader) finish() ([]byte, error) {
 
 // grown returns a copy of the beginning of that frame, with room for the next step.
 func (f *frameReader) grown(begun []byte) []byte {
-	return append(uncleared(min(f.size, len(begun)+max(f.received, largeStep))), begun...)
-}
-
-// uncleared returns an empty slice with room for n bytes. Unlike make, a strings.Builder does not clear its
-// memory first. That makes fetches of 1 MiB a tenth faster.
-func uncleared(n int) []byte {
-	var b strings.Builder
-	b.Grow(n)
-	b.WriteByte(0) // an empty string need not have an address
-	return unsafe.Slice(unsafe.StringData(b.String()), n)[:0]
+	return append(make([]byte, 0, min(f.size, len(begun)+max(f.received, largeStep))), begun...)
 }

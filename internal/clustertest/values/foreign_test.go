@@ -124,6 +124,18 @@ func TestClusterOfATestComparesEveryValue(t *testing.T) {
 	})
 }
 
+func TestClusterOfATestComparesEveryValueWithAnyLogger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := new(clustertest.Warnings)
+		c := cachetest.NewClusterWith(t, 1, func(_ int, opts *peercache.NodeOptions) { opts.Logger = slog.New(log) })
+		cache := cachetest.Caches(c, "items", loadItem, nil)[0]
+		getItems(t, cache, 101, 250)
+		if getItems(t, cache, -1, -1); log.Count("item.Stock.count") != 1 {
+			t.Errorf("the log has %q, want the one changed value", log.Lines())
+		}
+	})
+}
+
 func TestUnreadableValueIsOneFailedLoad(t *testing.T) {
 	ownJSON := peercache.Codec{Marshal: func(v any) ([]byte, error) { return json.Marshal(v) }, Unmarshal: json.Unmarshal}
 	for name, c := range map[string]struct {
