@@ -124,8 +124,8 @@ type Options struct {
 	// value whose load began at least OriginLag after the call, or a value from a Set.
 	//
 	// A process assumes that all keys have changed when it creates the cache, so all that it loads in the first OriginLag expires
-	// at the end of that time. Set StaleFor too if the origin cannot take these reloads at once. Such entries may be served stale,
-	// because no change of them is known.
+	// at the end of that time. StaleFor applies to such entries, because no change of them is known. But a process that joins
+	// others empties its caches, which counts as a Clear: what it loads in the OriginLag after that is never served stale.
 	//
 	// To serve no old value even during the lag, let the loader read from the primary when [Changed] says so.
 	OriginLag time.Duration
