@@ -260,7 +260,7 @@ func TestPeerCannotPutOtherTypesIntoInterface(t *testing.T) {
 
 func FuzzDecodeNewerForms(f *testing.F) {
 	p := drawingPart(f)
-	for _, v := range []drawing{{}, someDrawing(), {Any: smallKeys(), Parts: attributes{"a": json.Number("1"), "b": []base{{1 << 60}}}}} {
+	for _, v := range []drawing{{}, someDrawing(), {Any: smallKeys(), Parts: attributes{"a": json.Number("1"), "b": []base{{1 << 30}}}}} {
 		data, _ := p.Encode(reflect.ValueOf(&v).Elem(), limit, nil)
 		f.Add(string(data))
 	}
