@@ -48,7 +48,7 @@ type Cache struct {
 	made     chan struct{}    // closed when the fields above are set
 
 	fetching atomic.Int64 // chunks that readers in this process wait for, or fetch in advance
-	changes  changes
+	changes  *changes     // a pointer, so that a Cache stays comparable
 	handler  *handler
 }
 
@@ -66,7 +66,7 @@ func New(name string, src Source, opts *Options) *Cache {
 	o := opts.withDefaults()
 	fsys, isFS := src.(*fsSource)
 	o.Local = o.Local || isFS
-	c := &Cache{opts: o, fsys: fsys, loader: newLoader(src, &o), made: make(chan struct{})}
+	c := &Cache{opts: o, fsys: fsys, loader: newLoader(src, &o), made: make(chan struct{}), changes: new(changes)}
 	defer close(c.made)
 	shared := o.ofEntries()
 	shared.OnInvalidate = c.invalidated
