@@ -76,7 +76,7 @@ func (c *cluster) ExpectJoin() {
 }
 
 // An invalidationHost is a node as package invalidation sees it. It implements [invalidation.Environment]. The caches
-// provide Apply, Notify, NotifyLater and DropAll.
+// provide Apply, Notify, NotifyLater, DropAll and DropAllAtJoin.
 type invalidationHost struct {
 	*engine.Caches
 	work          *workGroup           // of the member

@@ -123,9 +123,9 @@ type Options struct {
 	// processes have the option, a Get that starts OriginLag or more after such a call has returned nil gets either a
 	// value whose load began at least OriginLag after the call, or a value from a Set.
 	//
-	// A process assumes that all keys have changed when it creates the cache, so all that it loads in the first OriginLag expires
-	// at the end of that time. StaleFor applies to such entries, because no change of them is known. But a process that joins
-	// others empties its caches, which counts as a Clear: what it loads in the OriginLag after that is never served stale.
+	// A process assumes that all keys have changed when it creates the cache and when it joins others. So all that it loads in
+	// the next OriginLag expires at the end of that time. Set StaleFor too if the origin cannot take these reloads at once: such
+	// entries may be served stale, because no change of them is known.
 	//
 	// To serve no old value even during the lag, let the loader read from the primary when [Changed] says so.
 	OriginLag time.Duration

@@ -65,7 +65,7 @@ func (o *stageOwner) becomeNonMemberLocked(next *ring.Ring) {
 // becomeMemberLocked publishes the ring of a process that has joined, or whose URL another process has given up. The
 // process begins with empty caches, because it may have missed invalidations.
 func (o *stageOwner) becomeMemberLocked(next *ring.Ring) {
-	o.caches.DropAll()
+	o.caches.DropAllAtJoin()
 	o.invalidations.BecomeMember()
 	o.current.storeLocked(next)
 	o.caches.Mover().RingChanged()

@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
 )
 
 // Caches are the caches of one node, by name. Peers and invalidations find a cache here. Its methods are safe for
@@ -161,10 +162,15 @@ func (cs *Caches) findNotified(name string) *Cache {
 }
 
 // DropAll drops everything in all caches. The caller may hold locks: the user's code hears of it on a goroutine.
-func (cs *Caches) DropAll() {
+func (cs *Caches) DropAll() { cs.dropAll(func(s *store.Store) { s.RemovePrefixLocally("") }) }
+
+// DropAllAtJoin is DropAll for a process that joins others: see [store.Store.DropAllAtJoin].
+func (cs *Caches) DropAllAtJoin() { cs.dropAll((*store.Store).DropAllAtJoin) }
+
+func (cs *Caches) dropAll(drop func(*store.Store)) {
 	for _, c := range cs.all() {
 		for _, n := range c.stores() {
-			n.store.RemovePrefixLocally("")
+			drop(n.store)
 		}
 		if !c.own.store.IsClosed() {
 			c.notifier.notifyLater(nil, "")

@@ -155,6 +155,13 @@ func (p *process) DropAll() {
 	}
 }
 
+// DropAllAtJoin is like DropAll.
+func (p *process) DropAllAtJoin() {
+	if p.sim.fault != keepsAll {
+		p.caches.DropAllAtJoin()
+	}
+}
+
 func (p *process) known() slots {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -350,7 +350,7 @@ func (a *antiEntropy) request(peer string, theirs VersionVector) (*syncResult, e
 			}
 			return s, nil
 		}
-		p.log.bootstrap(s.start, resp.GetSync().GetForgotten(), p.env.DropAll)
+		p.log.bootstrap(s.start, resp.GetSync().GetForgotten(), p.env.DropAllAtJoin)
 	}
 }
 

@@ -142,6 +142,7 @@ func (e environment) DropAll() {
 	e.drops++
 }
 
+func (e environment) DropAllAtJoin()            { e.DropAll() }
 func (e environment) Notify(*Invalidation)      {}
 func (e environment) NotifyLater(*Invalidation) {}
 func (e environment) ForgetTombstones(int64)    {}

@@ -67,6 +67,9 @@ type Environment interface {
 	// DropAll drops everything in all caches, in-flight calls included.
 	DropAll()
 
+	// DropAllAtJoin is DropAll for a process that has just met its cluster, and so has not missed any invalidation in particular.
+	DropAllAtJoin()
+
 	// ForgetTombstones prunes the tombstones from before a time, and passes them to
 	// [Protocol.Pruned].
 	ForgetTombstones(before int64)

@@ -116,8 +116,8 @@ func (p Proof) OfEntry(version invalidation.VersionVector, heat int) Proof {
 
 // Settled completes a proof with the sender's word that the entry is not provisional. A stale entry needs no such word.
 //
-// Otherwise this process has to guess from the changes that it knows. One that has just joined has emptied its caches, which
-// counts as a change of all keys. It would so serve none of these entries stale (TestStaleValuesSurviveRolloutAndLiveNoLonger).
+// Otherwise this process has to guess from the changes that it knows. One that has emptied its caches because it missed
+// invalidations counts that as a change of all keys, and would so serve none of these entries stale.
 func (p Proof) Settled() Proof {
 	p.isSettled = true
 	return p

@@ -35,18 +35,17 @@ const (
 // invalidations are kept. Tombstones cannot serve for that: they have only the last time, may be pruned early, and do
 // not exist in a cache without a node.
 //
-// A store in a cluster also assumes that all keys have changed when it was made, because the processes before it may have changed
-// any. Entries that are loaded within that lag expire at its end too, all at once. But few of them have in fact changed, so they
-// may be served stale, and a process that has just warmed up does not send all its traffic to the origin.
+// A store in a cluster also assumes that all keys have changed when it was made, and again when its process joins others, because
+// these may have changed any. Entries that are loaded within that lag expire at its end too, all at once. But few of them have in
+// fact changed, so they may be served stale, and a process that has just warmed up does not send all its traffic to the origin.
 type changes struct {
 	lag  time.Duration
 	seed maphash.Seed
-
-	log       Log
-	assumedAt int64 // when all keys are assumed to have changed; clock.Past in a cache without a node
+	log  Log
 
 	keys     [shardCount]changeList[uint64] // by the hash of the key
 	prefixes changeList[string]
+	assumed  changeList[struct{}] // of all keys
 }
 
 // A changeList has the changes of keys or of prefixes, in the order in which this process has learned of them.
@@ -66,11 +65,18 @@ func newChanges(lag time.Duration, log Log, isStandalone bool) *changes {
 	if lag <= 0 {
 		return nil
 	}
-	c := &changes{lag: lag, seed: maphash.MakeSeed(), log: log, assumedAt: clock.Now()}
-	if isStandalone {
-		c.assumedAt = clock.Past
+	c := &changes{lag: lag, seed: maphash.MakeSeed(), log: log}
+	if !isStandalone {
+		c.addAssumed()
 	}
 	return c
+}
+
+// addAssumed notes that any key may have changed just now, although no change is known.
+func (c *changes) addAssumed() {
+	if c != nil {
+		c.assumed.add(struct{}{}, invalidation.Now(), c.obsoleteUpTo(clock.Now()))
+	}
 }
 
 // addKey notes that a key is invalidated now. The caller must call it before it supersedes the key's calls, so that the
@@ -125,7 +131,7 @@ func (c *changes) limitOfLoad(key string, version invalidation.VersionVector) (l
 	switch lagEnded := at - int64(c.lag); {
 	case c.earliest(key, c.obsoleteUpTo(at), at) <= lagEnded:
 		followsLag = knownLag
-	case c.obsoleteUpTo(at) < c.assumedAt && c.assumedAt <= lagEnded:
+	case c.earliestAssumed(c.obsoleteUpTo(at), at) <= lagEnded:
 		followsLag = assumedLag
 	}
 	return limit, followsLag
@@ -159,10 +165,7 @@ func (c *changes) limit(key string, at int64, slack time.Duration) *lagLimit {
 	if first == clock.Never {
 		kind = assumedLag
 	}
-	if c.assumedAt > after {
-		first = min(first, c.assumedAt)
-	}
-	if first == clock.Never {
+	if first = min(first, c.earliestAssumed(after, at)); first == clock.Never {
 		return nil
 	}
 	return &lagLimit{kind: kind, began: at, until: max(clock.After(first, c.lag), at)}
@@ -189,12 +192,17 @@ func (c *changes) earliest(key string, after, at int64) int64 {
 		c.prefixes.earliest(func(prefix string) bool { return strings.HasPrefix(key, prefix) }, after, obsolete))
 }
 
+// earliestAssumed is earliest for the assumed changes.
+func (c *changes) earliestAssumed(after, at int64) int64 {
+	return c.assumed.earliest(func(struct{}) bool { return true }, after, c.obsoleteUpTo(at))
+}
+
 // A lagKind says what has started an OriginLag.
 type lagKind uint8
 
 const (
 	noLag      lagKind = iota
-	assumedLag         // the start of the store, at which no change of the key is known
+	assumedLag         // the start of the store or a join of its process, at which no change of the key is known
 	knownLag           // an invalidation of the key
 )
 

@@ -71,6 +71,15 @@ func (s *Store) RemoveLocally(keys []string) { s.removeKeys(keys, nil) }
 // RemovePrefixLocally drops all keys that begin with prefix, or everything if that is "", without a tombstone.
 func (s *Store) RemovePrefixLocally(prefix string) { s.removePrefix(prefix, invalidation.ID{}) }
 
+// DropAllAtJoin drops everything, in a process that joins others and does not know what they have changed. With an OriginLag
+// that counts as an assumed change of all keys, where RemovePrefixLocally would be a known one: see changes.
+func (s *Store) DropAllAtJoin() {
+	s.tombstones.bulkMu.Lock()
+	defer s.tombstones.bulkMu.Unlock()
+	s.changes.addAssumed()
+	s.hidePrefixLocked("", invalidation.ID{})
+}
+
 // SetLocally replaces the entry of a key in a cache that no other process shares. A node that has left keeps the entry as
 // a Copy.
 func (s *Store) SetLocally(key string, e *Entry) {
@@ -124,8 +133,7 @@ func (s *Store) removePrefix(prefix string, id invalidation.ID) {
 	}
 }
 
-// hidePrefix is removePrefix without the sweep, and reports whether a sweep is due. It holds the mutexes of all shards,
-// because a caller that sees the new tombstone must not find an old entry or call (TestSeenClearHidesOlderValues).
+// hidePrefix is removePrefix without the sweep, and reports whether a sweep is due. 
 func (s *Store) hidePrefix(prefix string, id invalidation.ID) (sweeps bool) {
 	s.tombstones.bulkMu.Lock()
 	defer s.tombstones.bulkMu.Unlock()
@@ -133,6 +141,12 @@ func (s *Store) hidePrefix(prefix string, id invalidation.ID) (sweeps bool) {
 		return false
 	}
 	s.changes.addPrefix(prefix)
+	return s.hidePrefixLocked(prefix, id)
+}
+
+// hidePrefixLocked is the part of hidePrefix that drops entries and calls. The caller holds bulkMu. It takes the mutexes of all
+// shards, because a caller that sees the new tombstone must not find an old entry or call (TestSeenClearHidesOlderValues).
+func (s *Store) hidePrefixLocked(prefix string, id invalidation.ID) (sweeps bool) {
 	s.shards.lock(allShards)
 	defer s.shards.unlock(allShards)
 	for i := range s.shards.all {

@@ -440,6 +440,32 @@ func TestOnlyEntriesWithoutKnownChangeAreStaleAfterFirstLag(t *testing.T) {
 	})
 }
 
+// A process empties its caches when it joins others. That is no known change of any key.
+func TestWarmUpAfterJoinIsStaleAfterFirstLag(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lag, load = 5 * time.Second, 100 * time.Millisecond
+		cluster := clustertest.NewCluster(t, 2)
+		opts := &peercache.Options{OriginLag: lag, StaleFor: time.Hour}
+		if err := cachetest.Caches(cluster, "c", slowly(load), opts)[0].Remove(t.Context(), "long ago"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Minute)
+		added := cluster.Add()
+		cluster.Converge()
+		cache := cachetest.Caches(cluster, "c", slowly(load), opts)[added]
+		key := clustertest.OwnedBy(t, cluster, cache, "warm", added)
+		want(t, cache, key, key)
+		time.Sleep(lag)
+		began := time.Now()
+		if want(t, cache, key, key); time.Since(began) != 0 {
+			t.Errorf("the Get waited for %v, want the stale value at once", time.Since(began))
+		}
+		if time.Sleep(2 * load); cache.Stats().Loads != 2 {
+			t.Errorf("%d loads, want the first and one after the lag", cache.Stats().Loads)
+		}
+	})
+}
+
 // The owner has got the Remove late, so its lag still lasts when that of the asker has ended.
 func TestCallerAsksAgainIfSharedAnswerExpiredBeforeItCame(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
