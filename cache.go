@@ -185,7 +185,7 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	bytes, decoded, found := c.store.Find(key)
 	if found == store.Hit { // most Gets end here
-		return c.codec.value(bytes, decoded), nil
+		return c.codec.value(bytes, decoded)
 	}
 	return c.getInFlight(ctx, key, found)
 }
@@ -212,7 +212,8 @@ func (c *Cache[V]) Peek(key string) (V, bool) {
 		var zero V
 		return zero, false
 	}
-	return c.codec.value(v.Bytes, v.Decoded), true
+	value, err := c.codec.value(v.Bytes, v.Decoded)
+	return value, err == nil
 }
 
 // An Entry is a cached value with its remaining lifetime, as [Cache.Lookup] returns it.
@@ -237,7 +238,11 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 	if !ok {
 		return e, false, err
 	}
-	return Entry[V]{c.codec.value(v.Bytes, v.Decoded), ttl}, true, nil
+	value, err := c.codec.value(v.Bytes, v.Decoded)
+	if err != nil {
+		return e, false, err
+	}
+	return Entry[V]{value, ttl}, true, nil
 }
 
 // Set replaces the value of a key in the whole cluster. Call it after you have written v to the origin, to save the

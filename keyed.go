@@ -105,7 +105,7 @@ func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	}
 	bytes, decoded, found := c.cache.store.Find(text.Lend())
 	if found == store.Hit {
-		return c.cache.codec.value(bytes, decoded), nil
+		return c.cache.codec.value(bytes, decoded)
 	}
 	if err := text.Check(); err != nil { // not for a hit, because UnmarshalText may allocate
 		return v, textError(key, err)

@@ -2,6 +2,7 @@ package peercache
 
 import (
 	"context"
+	"strings"
 
 	"github.com/peercache/peercache/internal/store"
 )
@@ -25,12 +26,21 @@ func (c *Cache[V]) getInFlight(ctx context.Context, key string, found store.Find
 		var zero V
 		return zero, err
 	}
-	return c.codec.value(v.Bytes, v.Decoded), nil
+	return c.codec.value(v.Bytes, v.Decoded)
 }
 
 // getManyInFlight calls found for each of the keys that has a value. Each miss shares the call of its key with the callers of
 // Get, and the new calls go together: in one request to each owner, and in one call of a batch loader. It returns an error for
 // each key that has failed, in the order of the keys.
 func (c *Cache[V]) getManyInFlight(ctx context.Context, keys []string, found func(key string, v V)) []error {
-	return c.core.GetMany(ctx, keys, func(key string, v store.Value) { found(key, c.codec.value(v.Bytes, v.Decoded)) })
+	var unreadable []error
+	errs := c.core.GetMany(ctx, keys, func(key string, stored store.Value) {
+		v, err := c.codec.value(stored.Bytes, stored.Decoded)
+		if err != nil {
+			unreadable = append(unreadable, &PeerError{Peer: c.store.Ring().URL, Key: strings.Clone(key), Err: err})
+			return
+		}
+		found(key, v)
+	})
+	return append(errs, unreadable...)
 }

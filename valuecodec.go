@@ -23,9 +23,9 @@ type valueCodec[V any] struct {
 	// fingerprint is equal in processes that can decode each other's values.
 	fingerprint uint64
 
-	encode func(v V) (string, error)               // nil in a cache of Go values without a node
-	value  func(bytes string, decoded store.Ref) V // the inverse of pack
-	equal  func(a, b *V) bool                      // in all that is serialized
+	encode func(v V) (string, error)                        // nil in a cache of Go values without a node
+	value  func(bytes string, decoded store.Ref) (V, error) // the inverse of pack
+	equal  func(a, b *V) bool                               // in all that is serialized
 
 	// The rest is nil if V is bytes itself: there is nothing to decode, or to store beside the bytes.
 	box     func(v V) store.Ref
@@ -77,19 +77,19 @@ var bytesCodecs = []any{
 	valueCodec[ByteView]{
 		fingerprint: codec.BytesFingerprint,
 		encode:      func(v ByteView) (string, error) { return v.s, nil },
-		value:       func(bytes string, _ store.Ref) ByteView { return ByteView{bytes} },
+		value:       func(bytes string, _ store.Ref) (ByteView, error) { return ByteView{bytes}, nil },
 		equal:       func(a, b *ByteView) bool { return *a == *b },
 	},
 	valueCodec[string]{
 		fingerprint: codec.BytesFingerprint,
 		encode:      func(v string) (string, error) { return v, nil },
-		value:       func(bytes string, _ store.Ref) string { return bytes },
+		value:       func(bytes string, _ store.Ref) (string, error) { return bytes, nil },
 		equal:       func(a, b *string) bool { return *a == *b },
 	},
 	valueCodec[[]byte]{
 		fingerprint: codec.BytesFingerprint,
 		encode:      func(v []byte) (string, error) { return string(v), nil },
-		value:       func(bytes string, _ store.Ref) []byte { return []byte(bytes) },
+		value:       func(bytes string, _ store.Ref) ([]byte, error) { return []byte(bytes), nil },
 		equal:       func(a, b *[]byte) bool { return string(*a) == string(*b) },
 	},
 }
@@ -165,14 +165,14 @@ func (r *valueReader[V]) readOwn(bytes string) (v *V, err error) {
 func goCodec[V any](fingerprint uint64, decode func(string, *V) error, size func(any, string) codec.Size) valueCodec[V] {
 	f := valueCodec[V]{fingerprint: fingerprint}
 	f.box = func(v V) store.Ref { return store.Ref(&v) }
-	f.value = func(_ string, decoded store.Ref) V { return *(*V)(decoded) }
+	f.value = func(_ string, decoded store.Ref) (V, error) { return *(*V)(decoded), nil }
 	f.size = func(decoded store.Ref, bytes string) codec.Size { return size((*V)(decoded), bytes) }
 	kind := reflect.TypeFor[V]().Kind()
 	direct := kind == reflect.Pointer || kind == reflect.Map
 	if direct {
 		f.box = func(v V) store.Ref { return *(*store.Ref)(unsafe.Pointer(&v)) }
-		f.value = func(_ string, decoded store.Ref) V { return *(*V)(unsafe.Pointer(&decoded)) }
-		f.size = func(decoded store.Ref, bytes string) codec.Size { return size(f.value("", decoded), bytes) }
+		f.value = func(_ string, decoded store.Ref) (V, error) { return *(*V)(unsafe.Pointer(&decoded)), nil }
+		f.size = func(decoded store.Ref, bytes string) codec.Size { return size(*(*V)(unsafe.Pointer(&decoded)), bytes) }
 	}
 	f.decode = func(bytes string) (store.Ref, error) {
 		v := new(V)
@@ -240,7 +240,8 @@ func (f *valueCodec[V]) equalOfRefs() func(a, b store.Ref) bool {
 		return nil
 	}
 	return func(a, b store.Ref) bool {
-		x, y := f.value("", a), f.value("", b)
-		return f.equal(&x, &y)
+		x, errX := f.value("", a)
+		y, errY := f.value("", b)
+		return errX == nil && errY == nil && f.equal(&x, &y)
 	}
 }
