@@ -23,12 +23,25 @@ func ExampleNewKeyed() {
 	ctx, key := context.Background(), pageKey{"acme", "docs/start"}
 	fmt.Println(pages.Get(ctx, key))
 	fmt.Println(pages.Key(key))
-	if err := pages.Cache().RemovePrefix(ctx, pages.Prefix(key, 1)); err != nil { // all pages of the tenant
+	if err := pages.RemovePrefix(ctx, pages.Prefix(key, 1)); err != nil { // all pages of the tenant
 		log.Fatal(err)
 	}
 	// Output:
 	// docs/start of acme <nil>
 	// acme/docs%2Fstart
+}
+
+// A program that does not have the cache names its keys by their texts.
+func ExampleKeyText() {
+	type pageKey struct {
+		Tenant string
+		Path   string
+	}
+	fmt.Println(peercache.KeyText(pageKey{"acme", "docs/start"}))
+	fmt.Println(peercache.KeyPrefix(pageKey{Tenant: "acme"}, 1))
+	// Output:
+	// acme/docs%2Fstart
+	// acme/
 }
 
 // A RateLimitError is an error with data.

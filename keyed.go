@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"reflect"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/keytext"
@@ -21,8 +22,8 @@ import (
 //	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, renderPage), nil)
 //	page, err := pages.Get(ctx, pageKey{"acme", "docs/start"})
 //
-// The process that runs the loader receives only the key, so K must hold all parameters of a load. All methods are
-// safe for concurrent use. [Keyed.Cache] gives access to Clear, RemovePrefix, Stats and the other methods of a Cache.
+// The process that runs the loader receives only the key, so K must hold all parameters of a load. A Keyed has all
+// methods of a Cache, and they are safe for concurrent use.
 //
 // # Key types
 //
@@ -38,7 +39,7 @@ import (
 //
 // The cache converts each key to a string, its text: the fields in order, joined by "/". Within a field, "/" is
 // written as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". A text must have 1 to 1,024 bytes.
-// Errors, the status page and Keyed.Cache identify a key by its text.
+// Errors, the status page and RemovePrefix identify a key by its text, which [KeyText] returns.
 //
 // If a new version of your program changes K, the two versions share no values, just as if V had changed: see [New].
 // But if they give a key different texts, a Remove by one version misses the entry of the other. Call Clear after
@@ -88,11 +89,7 @@ func newKeyed[K comparable, V any](name string, hasLoader bool) *Keyed[K, V] {
 	if !hasLoader {
 		panic(fmt.Sprintf("peercache: NewKeyed(%q) needs a loader", name))
 	}
-	keys, err := keytext.New[K]()
-	if err != nil {
-		panic(fmt.Sprintf("peercache: NewKeyed(%q): %v", name, err))
-	}
-	return &Keyed[K, V]{keys: keys}
+	return &Keyed[K, V]{keys: formatOf[K](fmt.Sprintf("NewKeyed(%q)", name))}
 }
 
 // Get returns the value of a key, as [Cache.Get] does. Converting the key allocates nothing on a cache hit, apart
@@ -130,6 +127,18 @@ func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 	return values, joinBriefly(append(errs, failed...))
 }
 
+// Peek returns the value of a key if it is in this process's memory, as [Cache.Peek] does.
+func (c *Keyed[K, V]) Peek(key K) (V, bool) { return c.cache.Peek(c.Key(key)) }
+
+// Lookup returns the cached entry of a key and never calls the loader, as [Cache.Lookup] does.
+func (c *Keyed[K, V]) Lookup(ctx context.Context, key K) (e Entry[V], ok bool, err error) {
+	text, err := c.text(key)
+	if err != nil {
+		return e, false, err
+	}
+	return c.cache.Lookup(ctx, text)
+}
+
 // Set replaces the value of a key in all processes, as [Cache.Set] does.
 func (c *Keyed[K, V]) Set(ctx context.Context, key K, v V, ttl time.Duration) error {
 	text, err := c.text(key)
@@ -141,6 +150,102 @@ func (c *Keyed[K, V]) Set(ctx context.Context, key K, v V, ttl time.Duration) er
 
 // Remove deletes keys in all processes, as [Cache.Remove] does.
 func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
+	texts, invalid := c.texts(keys)
+	err := c.cache.Remove(ctx, texts...)
+	if invalid == nil {
+		return err
+	}
+	return errors.Join(invalid, err)
+}
+
+// RemovePrefix deletes the keys whose texts begin with prefix in all processes, as [Cache.RemovePrefix] does.
+// [Keyed.Prefix] returns the prefix of the keys that have the same first fields.
+func (c *Keyed[K, V]) RemovePrefix(ctx context.Context, prefix string) error {
+	return c.cache.RemovePrefix(ctx, prefix)
+}
+
+// Clear deletes all keys in all processes, as [Cache.Clear] does.
+func (c *Keyed[K, V]) Clear(ctx context.Context) error { return c.cache.Clear(ctx) }
+
+// Verify returns the keys whose cached values differ from the origin's, as [Cache.Verify] does. They are sorted by
+// their texts. If no keys are given, it checks all that are in this process's memory.
+func (c *Keyed[K, V]) Verify(ctx context.Context, keys ...K) (differing []K, err error) {
+	texts, invalid := c.texts(keys)
+	if invalid != nil && len(texts) == 0 {
+		return nil, invalid // without texts, all keys would be checked
+	}
+	texts, err = c.cache.Verify(ctx, texts...)
+	if differing = slices.Collect(c.keysOf(slices.Values(texts))); invalid == nil {
+		return differing, err
+	}
+	return differing, errors.Join(invalid, err)
+}
+
+// Keys iterates over the keys whose values are in this process's memory, as [Cache.Keys] does.
+func (c *Keyed[K, V]) Keys() iter.Seq[K] { return c.keysOf(c.cache.Keys()) }
+
+// Owner returns the URL of the node that owns a key, as [Cache.Owner] does.
+func (c *Keyed[K, V]) Owner(key K) string { return c.cache.Owner(c.Key(key)) }
+
+// Name returns the name given to NewKeyed.
+func (c *Keyed[K, V]) Name() string { return c.cache.Name() }
+
+// Stats returns the statistics of the cache in this process.
+func (c *Keyed[K, V]) Stats() Stats { return c.cache.Stats() }
+
+// Resize changes [Options].MaxBytes for this process, as [Cache.Resize] does.
+func (c *Keyed[K, V]) Resize(maxBytes int64) { c.cache.Resize(maxBytes) }
+
+// Close ends the cache in this process, as [Cache.Close] does.
+func (c *Keyed[K, V]) Close() { c.cache.Close() }
+
+// Key returns the text of a key, as [KeyText] does.
+func (c *Keyed[K, V]) Key(key K) string {
+	text, _ := c.keys.Text(key)
+	return text
+}
+
+// Prefix returns the prefix of all keys whose first n fields equal those of key, as [KeyPrefix] does:
+//
+//	err := pages.RemovePrefix(ctx, pages.Prefix(pageKey{Tenant: "acme"}, 1))
+func (c *Keyed[K, V]) Prefix(key K, n int) string { return c.keys.Prefix(key, n) }
+
+// Cache returns the underlying cache, for code that has the texts of keys, or that takes an [AnyCache]. Its keys are
+// the texts that [Keyed.Key] returns. A Get with any other string fails.
+func (c *Keyed[K, V]) Cache() *Cache[V] { return c.cache }
+
+// KeyText returns the text by which a [Keyed] cache knows a key. It is for programs that remove keys of a cache which
+// they do not have themselves:
+//
+//	peercache.KeyText(pageKey{"acme", "docs/start"}) // "acme/docs%2Fstart"
+//
+// If MarshalText fails, or UnmarshalText does not restore the key, KeyText returns "", which is not a valid key in any
+// cache. It panics if K is not a valid key type, as [NewKeyed] does.
+func KeyText[K comparable](key K) string {
+	text, _ := formatOf[K]("KeyText").Text(key)
+	return text
+}
+
+// KeyPrefix returns the prefix for RemovePrefix that matches all keys of a [Keyed] cache whose first n fields equal
+// those of key. The other fields of key do not matter:
+//
+//	peercache.KeyPrefix(pageKey{Tenant: "acme"}, 1) // "acme/"
+//
+// n must be at least 1, and less than the number of fields. Otherwise, or if one of the n fields has no text,
+// KeyPrefix returns "", which RemovePrefix rejects. It panics if K is not a valid key type, as [NewKeyed] does.
+func KeyPrefix[K comparable](key K, n int) string { return formatOf[K]("KeyPrefix").Prefix(key, n) }
+
+// formatOf returns the format of K, or panics in the name of the function that the user has called.
+func formatOf[K comparable](caller string) *keytext.Format[K] {
+	format, err := keytext.Of[K]()
+	if err != nil {
+		panic(fmt.Sprintf("peercache: %s: %v", caller, err))
+	}
+	return format
+}
+
+// texts returns the texts of the keys that have one, and an error for the others.
+func (c *Keyed[K, V]) texts(keys []K) ([]string, error) {
 	var errs []error
 	texts := make([]string, 0, len(keys))
 	for _, key := range keys {
@@ -150,37 +255,20 @@ func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 			texts = append(texts, text)
 		}
 	}
-	err := c.cache.Remove(ctx, texts...)
-	if len(errs) == 0 {
-		return err
+	return texts, joinBriefly(errs)
+}
+
+// keysOf iterates over the keys that have some texts. It leaves out the texts of no key, which a Set through
+// [Keyed.Cache] can store.
+func (c *Keyed[K, V]) keysOf(texts iter.Seq[string]) iter.Seq[K] {
+	return func(yield func(K) bool) {
+		for text := range texts {
+			if key, err := c.keys.Parse(text); err == nil && !yield(key) {
+				return
+			}
+		}
 	}
-	return errors.Join(joinBriefly(errs), err)
 }
-
-// Key returns the text of a key, for use with the methods of [Keyed.Cache]. If MarshalText fails, or UnmarshalText
-// does not restore the key, Key returns "", which is not a valid key in any cache.
-func (c *Keyed[K, V]) Key(key K) string {
-	text, _ := c.keys.Text(key)
-	return text
-}
-
-// Prefix returns the prefix for [Cache.RemovePrefix] that matches all keys whose first n fields equal those of key:
-//
-//	prefix := pages.Prefix(pageKey{Tenant: "acme"}, 1) // "acme/"
-//	err := pages.Cache().RemovePrefix(ctx, prefix)
-//
-// n must be at least 1, and less than the number of fields. Otherwise Prefix returns "", which RemovePrefix rejects.
-func (c *Keyed[K, V]) Prefix(key K, n int) string {
-	parts := strings.SplitAfter(c.Key(key), "/")
-	if n < 1 || n >= len(parts) {
-		return ""
-	}
-	return strings.Join(parts[:n], "")
-}
-
-// Cache returns the underlying cache, for the methods that Keyed lacks, such as RemovePrefix, Clear, Stats and Close.
-// Its keys are the texts that [Keyed.Key] returns. A Get with any other string fails.
-func (c *Keyed[K, V]) Cache() *Cache[V] { return c.cache }
 
 func (c *Keyed[K, V]) text(key K) (string, error) {
 	text, err := c.keys.Text(key)

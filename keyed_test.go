@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"reflect"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -78,6 +80,117 @@ func TestTypedKeyReachesLoaderAtEveryNode(t *testing.T) {
 	})
 }
 
+func TestKeyedHasAllMethodsOfCache(t *testing.T) {
+	keyed := reflect.TypeFor[*peercache.Keyed[string, int]]()
+	for want := range reflect.TypeFor[*peercache.Cache[int]]().Methods() {
+		got, ok := keyed.MethodByName(want.Name)
+		if !ok {
+			t.Errorf("Keyed has no method %s", want.Name)
+			continue
+		}
+		if !slices.Equal(slices.Collect(got.Type.Ins())[1:], slices.Collect(want.Type.Ins())[1:]) ||
+			!slices.Equal(slices.Collect(got.Type.Outs()), slices.Collect(want.Type.Outs())) {
+			t.Errorf("%s is a %v, want the parameters and results of %v", want.Name, got.Type, want.Type)
+		}
+	}
+}
+
+func TestKeyedIsReadWithoutLoads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx, key := cachetest.NewCluster(t, 3), t.Context(), docKey{"acme", "a/b", 1}
+		all := cachetest.CachesKeyed(c, "docs", describeKey[docKey], &peercache.Options{CopyTTL: -1})
+		if _, ok, err := all[0].Lookup(ctx, key); ok || err != nil {
+			t.Errorf("Lookup before the load = %v, %v, want nothing", ok, err)
+		}
+		want, err := all[0].Get(ctx, key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, docs := range all {
+			if e, ok, err := docs.Lookup(ctx, key); e.Value != want || e.TTL < 50*time.Minute || !ok || err != nil {
+				t.Errorf("Lookup at node %d = %v, %v, %v, want %q for an hour", i, e, ok, err, want)
+			}
+			owns := docs.Owner(key) == c.Node(i).Self().URL
+			v, peeked := docs.Peek(key)
+			if listed := slices.Equal(slices.Collect(docs.Keys()), []docKey{key}); peeked != owns || listed != owns || owns && v != want {
+				t.Errorf("node %d: Peek = %q, %v; listed: %v; want the key only at its owner: %v", i, v, peeked, listed, owns)
+			}
+			if loaded := docs.Stats().Loads == 1; loaded != owns {
+				t.Errorf("node %d has %d loads, and owns the key: %v", i, docs.Stats().Loads, owns)
+			}
+		}
+	})
+}
+
+func TestKeyedIsEmptiedResizedAndClosed(t *testing.T) {
+	docs, ctx := peercache.NewKeyed("docs", describeKey[docKey], nil), t.Context()
+	keys := []docKey{{"a", "x", 1}, {"a", "y", 1}, {"ab", "x", 1}}
+	if _, err := docs.GetMany(ctx, keys); err != nil || docs.Name() != "docs" {
+		t.Fatal(err, docs.Name())
+	}
+	if err := docs.Cache().Set(ctx, "no key", "v", 0); err != nil {
+		t.Fatal(err)
+	}
+	if err := docs.RemovePrefix(ctx, peercache.KeyPrefix(docKey{Tenant: "a"}, 1)); err != nil || !slices.Equal(slices.Collect(docs.Keys()), keys[2:]) {
+		t.Errorf("RemovePrefix = %v and leaves %v, want %v", err, slices.Collect(docs.Keys()), keys[2:])
+	}
+	if err := docs.Clear(ctx); err != nil || docs.Stats().Entries != 0 {
+		t.Errorf("Clear = %v and leaves %d entries", err, docs.Stats().Entries)
+	}
+	if docs.Resize(12345); docs.Stats().MaxBytes != 12345 {
+		t.Errorf("MaxBytes = %d after Resize(12345)", docs.Stats().MaxBytes)
+	}
+	docs.Close()
+	if _, err := docs.Get(ctx, keys[0]); !errors.Is(err, peercache.ErrClosed) {
+		t.Errorf("Get after Close: %v, want ErrClosed", err)
+	}
+}
+
+func TestKeyedVerifyReturnsTypedKeys(t *testing.T) {
+	var version atomic.Int32
+	c, ctx := peercache.NewKeyed("levels", peercache.KeyedTTL(time.Hour, func(_ context.Context, l level) (int32, error) {
+		return int32(l) * version.Load(), nil
+	}), nil), t.Context()
+	if _, err := c.GetMany(ctx, []level{0, 1}); err != nil {
+		t.Fatal(err)
+	}
+	version.Add(1) // which changes the value of key 1 only
+	for _, tt := range []struct {
+		keys, want []level
+		fails      bool
+	}{{nil, []level{1}, false}, {[]level{0}, nil, false}, {[]level{7, 1}, []level{1}, true}, {[]level{7}, nil, true}} {
+		if got, err := c.Verify(ctx, tt.keys...); !slices.Equal(got, tt.want) || (err != nil) != tt.fails {
+			t.Errorf("Verify(%d) = %d, %v, want %d, and an error: %v", tt.keys, got, err, tt.want, tt.fails)
+		}
+	}
+}
+
+func TestKeyPrefixLooksOnlyAtItsFields(t *testing.T) {
+	type key struct {
+		Tenant string
+		Level  level
+		Page   int
+	}
+	for _, tt := range []struct {
+		level level
+		n     int
+		want  string
+	}{{1, 0, ""}, {1, 1, "a%2F/"}, {1, 2, "a%2F/high/"}, {1, 3, ""}, {7, 1, "a%2F/"}, {7, 2, ""}} {
+		if got := peercache.KeyPrefix(key{"a/", tt.level, 1}, tt.n); got != tt.want {
+			t.Errorf("KeyPrefix of %d fields with level %d = %q, want %q", tt.n, tt.level, got, tt.want)
+		}
+	}
+}
+
+func TestKeyTextPanicsForTypeThatCannotBeKey(t *testing.T) {
+	defer func() {
+		if got := fmt.Sprint(recover()); !strings.Contains(got, "peercache: KeyText: field Price") {
+			t.Errorf("panic %q, want the names of the function and the field", got)
+		}
+	}()
+	peercache.KeyText(struct{ Price float64 }{})
+}
+
 func TestTextThatIsNoKeyFailsAlone(t *testing.T) {
 	single := peercache.NewKeyed("ids", describeKey[int], nil)
 	batch := peercache.NewKeyedBatch("ids", func(_ context.Context, ids []int) (map[int]string, time.Duration, error) {
@@ -115,7 +228,8 @@ func TestKeyWithoutOwnTextIsAnError(t *testing.T) {
 	c, ctx := peercache.NewKeyed("levels", describeKey[level], nil), t.Context()
 	_, get := c.Get(ctx, 7)
 	values, many := c.GetMany(ctx, []level{1, 7})
-	for _, err := range []error{get, many, c.Set(ctx, 7, "v", 0), c.Remove(ctx, 7, 1)} {
+	_, _, lookup := c.Lookup(ctx, 7)
+	for _, err := range []error{get, many, lookup, c.Set(ctx, 7, "v", 0), c.Remove(ctx, 7, 1)} {
 		if !strings.Contains(fmt.Sprint(err), "UnmarshalText must undo MarshalText") {
 			t.Errorf("got %v, want an error with the cure", err)
 		}

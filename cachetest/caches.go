@@ -14,13 +14,13 @@ type cacheSpec interface {
 	start(node *peercache.Node)
 }
 
-// A cacheSpecOf is the cacheSpec of a Cache[V]. The cluster's mutex guards
-// caches.
-type cacheSpecOf[V any] struct {
+// A cacheSpecOf is the cacheSpec of caches of type C: a *Cache or a *Keyed. The
+// cluster's mutex guards caches.
+type cacheSpecOf[C any] struct {
 	name   string
-	create func(opts *peercache.Options) *peercache.Cache[V]
+	create func(opts *peercache.Options) C
 	opts   peercache.Options
-	caches []*peercache.Cache[V]
+	caches []C
 }
 
 // Caches creates a cache on every node, including killed ones, and returns the
@@ -29,17 +29,13 @@ type cacheSpecOf[V any] struct {
 //
 // A second call with the same name creates nothing and ignores load and opts:
 // it returns the current list, which includes the caches of nodes added since.
-// The same name with another V fails the test.
+// The same name with another type of keys or values fails the test.
 //
 // opts may be nil. It is copied, and its Node is ignored.
 func Caches[V any](c *Cluster, name string, load peercache.Loader[V], opts *peercache.Options) []*peercache.Cache[V] {
 	c.tb.Helper()
-	return caches(c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Cache[V] {
-		return peercache.New(name, func(ctx context.Context, key string) (V, time.Duration, error) {
-			c.loads.begin(name)
-			defer c.loads.end(name)
-			return load(ctx, key)
-		}, opts)
+	return caches[V](c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Cache[V] {
+		return peercache.New(name, watched(c, name, load), opts)
 	})
 }
 
@@ -47,19 +43,45 @@ func Caches[V any](c *Cluster, name string, load peercache.Loader[V], opts *peer
 // [peercache.NewBatch] does.
 func CachesBatch[V any](c *Cluster, name string, load peercache.BatchLoader[V], opts *peercache.Options) []*peercache.Cache[V] {
 	c.tb.Helper()
-	return caches(c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Cache[V] {
-		return peercache.NewBatch(name, func(ctx context.Context, keys []string) (map[string]V, time.Duration, error) {
-			c.loads.begin(name)
-			defer c.loads.end(name)
-			return load(ctx, keys)
-		}, opts)
+	return caches[V](c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Cache[V] {
+		return peercache.NewBatch(name, watched(c, name, load), opts)
 	})
 }
 
-// caches is the common part of Caches and CachesBatch.
-func caches[V any](c *Cluster, name string, noLoader bool, opts *peercache.Options,
-	create func(opts *peercache.Options) *peercache.Cache[V],
-) []*peercache.Cache[V] {
+// CachesKeyed is [Caches] for typed keys, as [peercache.NewKeyed] takes them.
+func CachesKeyed[K comparable, V any](c *Cluster, name string, load func(ctx context.Context, key K) (V, time.Duration, error),
+	opts *peercache.Options,
+) []*peercache.Keyed[K, V] {
+	c.tb.Helper()
+	return caches[V](c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Keyed[K, V] {
+		return peercache.NewKeyed(name, watched(c, name, load), opts)
+	})
+}
+
+// CachesKeyedBatch is [Caches] for a loader that takes many typed keys at once,
+// as [peercache.NewKeyedBatch] does.
+func CachesKeyedBatch[K comparable, V any](c *Cluster, name string, load func(ctx context.Context, keys []K) (map[K]V, time.Duration, error),
+	opts *peercache.Options,
+) []*peercache.Keyed[K, V] {
+	c.tb.Helper()
+	return caches[V](c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Keyed[K, V] {
+		return peercache.NewKeyedBatch(name, watched(c, name, load), opts)
+	})
+}
+
+// watched returns a loader of any kind whose calls the cluster knows of, so that
+// it can name those that outlast the test.
+func watched[In, Out any](c *Cluster, name string, load func(context.Context, In) (Out, time.Duration, error),
+) func(context.Context, In) (Out, time.Duration, error) {
+	return func(ctx context.Context, in In) (Out, time.Duration, error) {
+		c.loads.begin(name)
+		defer c.loads.end(name)
+		return load(ctx, in)
+	}
+}
+
+// caches is the common part of Caches and its variants.
+func caches[V, C any](c *Cluster, name string, noLoader bool, opts *peercache.Options, create func(opts *peercache.Options) C) []C {
 	c.tb.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -67,16 +89,16 @@ func caches[V any](c *Cluster, name string, noLoader bool, opts *peercache.Optio
 		if !spec.isNamed(name) {
 			continue
 		}
-		p, ok := spec.(*cacheSpecOf[V])
+		p, ok := spec.(*cacheSpecOf[C])
 		if !ok {
-			c.tb.Fatalf("cachetest: cache %q has values of another type than %T", name, *new(V))
+			c.tb.Fatalf("cachetest: cache %q has another type of keys, or values of another type than %T", name, *new(V))
 		}
 		return slices.Clone(p.caches)
 	}
 	if noLoader {
 		c.tb.Fatalf("cachetest: cache %q needs a loader", name)
 	}
-	p := &cacheSpecOf[V]{name: name, create: create}
+	p := &cacheSpecOf[C]{name: name, create: create}
 	if opts != nil {
 		p.opts = *opts
 	}
@@ -92,9 +114,9 @@ func (c *Cluster) addLocked(spec cacheSpec) {
 	c.specs = append(c.specs, spec)
 }
 
-func (p *cacheSpecOf[V]) isNamed(name string) bool { return p.name == name }
+func (p *cacheSpecOf[C]) isNamed(name string) bool { return p.name == name }
 
-func (p *cacheSpecOf[V]) start(node *peercache.Node) {
+func (p *cacheSpecOf[C]) start(node *peercache.Node) {
 	opts := p.opts
 	opts.Node = node
 	p.caches = append(p.caches, p.create(&opts))

@@ -5,8 +5,8 @@ import "github.com/peercache/peercache"
 // Each runs a service's own set-up function on every node, also on those that are added later, before they join. It
 // returns a function that gives the result for the i-th node.
 //
-// Use it for caches with typed keys, and for loaders that read other caches of their own node. The cluster closes
-// the caches of its nodes at the end of the test. setUp must not call the cluster.
+// Use it for a service that creates its caches itself, and for loaders that read other caches of their own node. The
+// cluster closes the caches of its nodes at the end of the test. setUp must not call the cluster.
 func Each[S any](c *Cluster, setUp func(node *peercache.Node) S) func(i int) S {
 	c.tb.Helper()
 	spec := &setUpSpec[S]{setUp: setUp}

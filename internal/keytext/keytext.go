@@ -28,6 +28,21 @@ type Format[K comparable] struct {
 	texts     sync.Pool
 }
 
+// formats has a *Format[K] for each reflect.Type of a K for which Of was called.
+var formats sync.Map
+
+// Of is like [New], but makes the format of each type only once.
+func Of[K comparable]() (*Format[K], error) {
+	if known, ok := formats.Load(reflect.TypeFor[K]()); ok {
+		return known.(*Format[K]), nil
+	}
+	f, err := New[K]()
+	if err == nil {
+		formats.Store(reflect.TypeFor[K](), f)
+	}
+	return f, err
+}
+
 // New returns the format of K. The error names the first part of K that cannot be spelled.
 func New[K comparable]() (*Format[K], error) {
 	fields, err := fieldsOf(reflect.TypeFor[K]())
@@ -68,6 +83,28 @@ func (f *Format[K]) Text(key K) (string, error) {
 		return "", err
 	}
 	return string(t.buf), nil
+}
+
+// Prefix returns the text with which the keys begin whose first n fields are those of key. It returns "" if one of these
+// fields has no text of its own, or if they are none or all. It calls no marshaler of the other fields, which callers
+// leave zero: not every type has a text for that.
+func (f *Format[K]) Prefix(key K, n int) string {
+	if n < 1 || n >= len(f.fields) {
+		return ""
+	}
+	t := f.take()
+	defer t.Release()
+	t.key = key
+	var prefix []byte
+	for i, field := range f.fields[:n] {
+		part, err := field.appendText(nil, t.values[i])
+		parsed := reflect.New(field.t).Elem()
+		if err != nil || field.parse(string(part), parsed) != nil || !parsed.Equal(t.values[i]) {
+			return ""
+		}
+		prefix = append(append(prefix, part...), '/')
+	}
+	return string(prefix)
 }
 
 // Parse returns the key that has a text. It refuses other spellings, such as 007 for 7: a Remove of the key would
