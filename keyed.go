@@ -28,9 +28,9 @@ import (
 // # Key types
 //
 // K is a string, integer or bool type, a type with MarshalText and UnmarshalText methods (such as a UUID), or a
-// struct whose fields have such types. time.Time is not allowed, because equal instants can have different texts: use
-// an integer, such as Unix seconds. Floats, pointers, arrays and nested structs are not allowed either, unless their
-// type has the two methods.
+// struct or array of such types. Structs may be nested or embedded, and the zero value is a key like any other.
+// time.Time is not allowed, because equal instants can have different texts: use an integer, such as Unix seconds.
+// Floats, pointers and interfaces are not allowed either, unless their type has the two methods.
 //
 // UnmarshalText must restore a key that is == to the original. A key for which it does not is an error, although Get
 // skips that check on a cache hit.
@@ -38,7 +38,10 @@ import (
 // # The text of a key
 //
 // The cache converts each key to a string, its text: the fields in order, joined by "/". Within a field, "/" is
-// written as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". A text must have 1 to 1,024 bytes.
+// written as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". An array of bytes is one field, in
+// lower-case hexadecimal. A nested struct or another array counts as its fields or elements. A text that would be empty
+// is "%". A text has at most 1,024 bytes.
+//
 // Errors, the status page and RemovePrefix identify a key by its text, which [KeyText] returns.
 //
 // If a new version of your program changes K, the two versions share no values, just as if V had changed: see [New].
@@ -231,8 +234,9 @@ func KeyText[K comparable](key K) string {
 //
 //	peercache.KeyPrefix(pageKey{Tenant: "acme"}, 1) // "acme/"
 //
-// n must be at least 1, and less than the number of fields. Otherwise, or if one of the n fields has no text,
-// KeyPrefix returns "", which RemovePrefix rejects. It panics if K is not a valid key type, as [NewKeyed] does.
+// Fields are counted as in the text, so a nested struct counts as its own fields. n must be at least 1, and less than
+// the number of fields. Otherwise, or if one of the n fields has no text, KeyPrefix returns "", which RemovePrefix
+// rejects. It panics if K is not a valid key type, as [NewKeyed] does.
 func KeyPrefix[K comparable](key K, n int) string { return formatOf[K]("KeyPrefix").Prefix(key, n) }
 
 // formatOf returns the format of K, or panics in the name of the function that the user has called.

@@ -2,6 +2,8 @@ package peercache_test
 
 import (
 	"context"
+	"crypto/sha256"
+	"database/sql"
 	"errors"
 	"fmt"
 	"maps"
@@ -78,6 +80,39 @@ func TestTypedKeyReachesLoaderAtEveryNode(t *testing.T) {
 			t.Errorf("Get by the text = %q, %v, want the value of the Set", v, err)
 		}
 	})
+}
+
+func wantKeyInCluster[K comparable](t *testing.T, key K) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		var zero K
+		var loads atomic.Int32
+		all := cachetest.CachesKeyed(cachetest.NewCluster(t, 3), "keys", func(_ context.Context, k K) (bool, time.Duration, error) {
+			loads.Add(1)
+			return k == key, time.Hour, nil
+		}, nil)
+		for round := range int32(2) {
+			for i, c := range all {
+				if got, err := c.GetMany(t.Context(), []K{key, zero}); !maps.Equal(got, map[K]bool{key: true, zero: false}) || err != nil {
+					t.Errorf("%T at node %d: GetMany = %v, %v, want the loader to get both keys as they are", key, i, got, err)
+				}
+			}
+			if err := all[0].Remove(t.Context(), zero); err != nil || loads.Load() != 2+round {
+				t.Errorf("%T: Remove = %v after %d loads, want %d", key, err, loads.Load(), 2+round)
+			}
+		}
+	})
+}
+
+func TestCommonKeysAndTheirZeroValuesWorkInCluster(t *testing.T) {
+	type params struct {
+		docKey
+		Name sql.NullString
+	}
+	wantKeyInCluster(t, sha256.Sum256([]byte("token")))
+	wantKeyInCluster(t, params{docKey{"a", "b", 1}, sql.NullString{String: "a/b", Valid: true}})
+	wantKeyInCluster(t, struct{ Category string }{"%"})
+	wantKeyInCluster(t, netip.IPv6Loopback())
 }
 
 func TestKeyedHasAllMethodsOfCache(t *testing.T) {
@@ -269,6 +304,11 @@ func TestOtherKeyTypeGetsNoForeignValue(t *testing.T) {
 
 func TestKeyedHitAllocatesOnceAtMost(t *testing.T) {
 	wantHitAllocs(t, docKey{"acme", "a/b", 42}, 0)
+	wantHitAllocs(t, "", 0)
+	wantHitAllocs(t, struct {
+		docKey
+		Sum [32]byte
+	}{}, 0)
 	wantHitAllocs(t, struct {
 		Tenant string
 		From   netip.Addr

@@ -3,6 +3,7 @@ package keytext
 import (
 	"bytes"
 	"encoding"
+	"encoding/hex"
 	"fmt"
 	"reflect"
 	"strconv"
@@ -18,14 +19,15 @@ const (
 	signed
 	unsigned
 	boolean
+	byteArray
 	marshaled
 )
 
-// A field is one part of a key's text: a field of a struct, or the whole key.
+// A field is one part of a key's text: the whole key, or a field of a struct or an element of an array at any depth.
 type field struct {
-	name   string // "" for the whole key
+	name   string // the path to it, such as "Name.Valid"; "" for the whole key
 	t      reflect.Type
-	offset uintptr
+	offset uintptr // from the start of the key
 	kind   kind
 }
 
@@ -34,30 +36,46 @@ type textPair interface {
 	encoding.TextUnmarshaler
 }
 
-const allowed = "a key is a string, an integer, a bool, a type with MarshalText and UnmarshalText, or a flat struct of these"
+const allowed = "a key is a string, an integer, a bool, a type with MarshalText and UnmarshalText, or a struct or array of these"
 
-func fieldsOf(t reflect.Type) (fields []field, err error) {
-	if t.Kind() != reflect.Struct || hasPair(t) {
-		kind, err := kindOf(t)
-		if err != nil {
+// fieldsOf returns the fields of a type of keys, in the order of their texts.
+func fieldsOf(key reflect.Type) (fields []field, err error) {
+	for _, f := range (field{t: key}).flatten() {
+		switch f.kind, err = kindOf(f.t); {
+		case err != nil && f.name == "":
 			return nil, fmt.Errorf("the key %w", err)
+		case err != nil:
+			return nil, fmt.Errorf("field %s of the key %v %w", f.name, key, err)
 		}
-		return []field{{t: t, kind: kind}}, nil
-	}
-	for f := range t.Fields() {
-		if f.Name == "_" { // == ignores it too
-			continue
-		}
-		kind, err := kindOf(f.Type)
-		if err != nil {
-			return nil, fmt.Errorf("field %s of the key %v %w", f.Name, t, err)
-		}
-		fields = append(fields, field{f.Name, f.Type, f.Offset, kind})
+		fields = append(fields, f)
 	}
 	if len(fields) == 0 {
-		return nil, fmt.Errorf("the key %v has no fields: %s", t, allowed)
+		return nil, fmt.Errorf("the key %v has no fields: %s", key, allowed)
 	}
 	return fields, nil
+}
+
+// flatten returns the fields of which f consists, without their kinds. That is f itself if it is spelled as a whole.
+func (f field) flatten() (fields []field) {
+	switch {
+	case hasPair(f.t) || isByteArray(f.t):
+		return []field{f}
+	case f.t.Kind() == reflect.Struct:
+		for inner := range f.t.Fields() {
+			if inner.Name != "_" { // == ignores it too
+				name := strings.TrimPrefix(f.name+"."+inner.Name, ".")
+				fields = append(fields, field{name: name, t: inner.Type, offset: f.offset + inner.Offset}.flatten()...)
+			}
+		}
+		return fields
+	case f.t.Kind() == reflect.Array:
+		for i := range f.t.Len() {
+			name := fmt.Sprintf("%s[%d]", f.name, i)
+			fields = append(fields, field{name: name, t: f.t.Elem(), offset: f.offset + uintptr(i)*f.t.Elem().Size()}.flatten()...)
+		}
+		return fields
+	}
+	return []field{f}
 }
 
 func kindOf(t reflect.Type) (kind, error) {
@@ -66,6 +84,8 @@ func kindOf(t reflect.Type) (kind, error) {
 		return 0, fmt.Errorf("is a %v, whose equal instants have different texts: use an integer, such as Unix seconds", t)
 	case hasPair(t):
 		return marshaled, nil
+	case isByteArray(t):
+		return byteArray, nil
 	case t.Kind() == reflect.String:
 		return verbatim, nil
 	case t.Kind() == reflect.Bool:
@@ -76,6 +96,10 @@ func kindOf(t reflect.Type) (kind, error) {
 		return unsigned, nil
 	}
 	return 0, fmt.Errorf("is a %v: %s", t, allowed)
+}
+
+func isByteArray(t reflect.Type) bool {
+	return t.Kind() == reflect.Array && t.Elem().Kind() == reflect.Uint8
 }
 
 // isTime reports whether t is time.Time, or has its marshalers by embedding it.
@@ -103,10 +127,14 @@ func hasPair(t reflect.Type) bool {
 
 // describe names what the field's text means. The package of a type does not count: it may move.
 func (f field) describe() string {
-	if f.kind == marshaled {
+	switch f.kind {
+	case marshaled:
 		return "text of " + f.t.Name()
+	case byteArray:
+		return fmt.Sprintf("[%d]byte", f.t.Len())
+	default:
+		return f.t.Kind().String()
 	}
-	return f.t.Kind().String()
 }
 
 func (f field) wrap(err error) error {
@@ -127,6 +155,8 @@ func (f field) appendText(dst []byte, v reflect.Value) ([]byte, error) {
 		return strconv.AppendUint(dst, v.Uint(), 10), nil
 	case boolean:
 		return strconv.AppendBool(dst, v.Bool()), nil
+	case byteArray:
+		return hex.AppendEncode(dst, v.Bytes()), nil
 	default:
 		pair, _ := reflect.TypeAssert[textPair](v.Addr())
 		text, err := pair.MarshalText()
@@ -180,8 +210,18 @@ func (f field) parse(part string, v reflect.Value) error {
 		b, err := strconv.ParseBool(part)
 		v.SetBool(b)
 		return err
+	case byteArray:
+		if len(part) != hex.EncodedLen(v.Len()) {
+			return fmt.Errorf("it has %d bytes, and not %d hexadecimal digits", len(part), hex.EncodedLen(v.Len()))
+		}
+		_, err := hex.Decode(v.Bytes(), []byte(part))
+		return err
 	default:
 		pair, _ := reflect.TypeAssert[textPair](v.Addr())
-		return pair.UnmarshalText([]byte(part))
+		if err := pair.UnmarshalText([]byte(part)); err == nil || part != "" {
+			return err
+		}
+		v.SetZero() // many types write their zero value as "", and refuse to read that. The callers check that it fits
+		return nil
 	}
 }

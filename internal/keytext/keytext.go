@@ -2,6 +2,9 @@
 //
 // The text of a key is its fields in order, joined by "/". Within a field, "/" is written %2F and "%" is written %25.
 // People, SQL triggers and scripts can write such a text, and the keys with equal leading fields share a prefix.
+//
+// A nested struct or an array counts as its fields or elements, but an array of bytes is one field, in hexadecimal.
+// Texts are in the memory of running clusters and in the triggers of databases, so that of a key never changes.
 package keytext
 
 import (
@@ -14,6 +17,9 @@ import (
 
 	"github.com/zeebo/xxh3"
 )
+
+// emptyText stands for the text "", which no cache takes as a key. No other key has it, because it is no valid escape.
+const emptyText = "%"
 
 var (
 	errEscape    = errors.New(`"%" begins neither %2F nor %25`)
@@ -182,10 +188,16 @@ func (t *Text[K]) spell() (err error) {
 			return field.wrap(err)
 		}
 	}
+	if len(t.buf) == 0 {
+		t.buf = append(t.buf, emptyText...)
+	}
 	return nil
 }
 
 func (t *Text[K]) parse(text string) error {
+	if text == emptyText {
+		text = ""
+	}
 	fields := t.format.fields
 	if n := strings.Count(text, "/") + 1; n != len(fields) {
 		return fmt.Errorf(`it has %d parts between "/", and a key has %d`, n, len(fields))

@@ -1,6 +1,7 @@
 package keytext
 
 import (
+	"database/sql"
 	"errors"
 	"net/netip"
 	"strings"
@@ -63,14 +64,101 @@ func TestTextIsFieldsJoinedBySlashes(t *testing.T) {
 	wantText(t, struct{ A, B string }{}, "/")
 }
 
+// A digest has marshalers, which count for more than its being an array of bytes.
+type digest [2]byte
+
+func (d digest) MarshalText() ([]byte, error)     { return d[:], nil }
+func (d *digest) UnmarshalText(text []byte) error { copy(d[:], text); return nil }
+
+func wantReleased[K comparable](t *testing.T, key K, text string, fingerprint uint64) {
+	t.Helper()
+	wantText(t, key, text)
+	if got := formatOf[K](t).Fingerprint(); got != fingerprint {
+		t.Errorf("the fingerprint of %T is %#x, want %#x", key, got, fingerprint)
+	}
+}
+
+// The texts and fingerprints are those of commit 7a8ba1e.
+func TestKeysOfReleaseKeepTextsAndFingerprints(t *testing.T) {
+	wantReleased(t, "a/%", "a%2F%25", 0xa8dafdde6c9275c3)
+	wantReleased(t, int64(-7), "-7", 0x9de638a108dfae3b)
+	wantReleased(t, digest{'a', '/'}, "a%2F", 0x8056097b591d5969)
+	wantReleased(t, struct{ netip.Addr }{netip.IPv6Loopback()}, "::1", 0xa876998d6291b196)
+	wantReleased(t, composite{Tenant: "%", region: region{"eu"}, Draft: true}, "%25//eu/0/0/true", 0xeee148f24e2b1f24)
+	wantReleased(t, struct {
+		Sum  digest
+		From netip.Addr
+	}{Sum: digest{'a', 'b'}}, "ab/", 0xad66323dca3a75d7)
+}
+
+// A nested has fields at several depths, of which some are unexported.
+type nested struct {
+	ID uint8
+	composite
+	name  sql.NullString
+	Sum   [3]byte
+	Range [2]struct{ from, to int16 }
+}
+
+func TestNestedFieldsAndArraysHaveTexts(t *testing.T) {
+	key := nested{1, composite{Tenant: "acme", ID: 2}, sql.NullString{String: "a/b", Valid: true}, [3]byte{0, '/', 0xff}, [2]struct{ from, to int16 }{{3, 4}, {5, 6}}}
+	wantText(t, key, "1/acme///2/0/false/a%2Fb/true/002fff/3/4/5/6")
+	wantText(t, [2]byte{0xab, 1}, "ab01")
+	wantText(t, [2]string{"a/", "b"}, "a%2F/b")
+	if got := formatOf[nested](t).Prefix(key, 2); got != "1/acme/" {
+		t.Errorf("the prefix of two fields is %q, want the first field of the embedded struct as the second", got)
+	}
+	for _, text := range []string{"AB01", "ab0", "ab0102", "ab0x", "%"} {
+		if key, err := formatOf[[2]byte](t).Parse(text); err == nil {
+			t.Errorf("Parse(%q) = %v, want an error", text, key)
+		}
+	}
+}
+
+// A required writes its zero value as "", and refuses to read that.
+type required string
+
+func (r required) MarshalText() ([]byte, error) { return []byte(r), nil }
+
+func (r *required) UnmarshalText(text []byte) error {
+	if *r = required(text); len(text) == 0 {
+		return errors.New("missing")
+	}
+	return nil
+}
+
+func wantZeroText[K comparable](t *testing.T, text string) {
+	t.Helper()
+	var zero K
+	wantText(t, zero, text)
+	if key, err := formatOf[K](t).Parse(text); key != zero || err != nil {
+		t.Errorf("Parse(%q) = %v, %v, want the zero %T", text, key, err, zero)
+	}
+	if _, err := formatOf[K](t).Parse(""); err == nil {
+		t.Errorf("the zero %T has the empty text too", zero)
+	}
+}
+
+func TestZeroKeyHasText(t *testing.T) {
+	wantZeroText[string](t, "%")
+	wantZeroText[struct{ Category string }](t, "%")
+	wantZeroText[netip.Addr](t, "%")
+	wantZeroText[required](t, "%")
+	wantZeroText[struct{ A, B required }](t, "/")
+	wantZeroText[[2]byte](t, "0000")
+	wantText(t, "%", "%25")
+}
+
 // awkward makes short strings of the bytes that the format uses itself.
 var awkward = rapid.OneOf(rapid.StringOfN(rapid.RuneFrom([]rune("/%2F5f")), 0, 6, -1), rapid.Map(rapid.SliceOf(rapid.Byte()), func(b []byte) string { return string(b) }))
 
 // If each text leads back to its key, no two keys share one.
 func TestKeysComeBackEqual(t *testing.T) {
-	f := formatOf[composite](t)
+	f := formatOf[nested](t)
 	rapid.Check(t, func(t *rapid.T) {
-		key := composite{
+		key := nested{ID: rapid.Uint8().Draw(t, "outer"), Sum: rapid.Make[[3]byte]().Draw(t, "sum")}
+		key.name.String, key.Range[1].from = awkward.Draw(t, "name"), rapid.Int16().Draw(t, "from")
+		key.composite = composite{
 			Tenant: awkward.Draw(t, "tenant"), path: awkward.Draw(t, "path"), region: region{awkward.Draw(t, "region")},
 			ID: rapid.Int8().Draw(t, "id"), Page: rapid.Uint64().Draw(t, "page"), Draft: rapid.Bool().Draw(t, "draft"),
 		}
@@ -133,15 +221,17 @@ func TestUnusableKeyTypeNamesItsField(t *testing.T) {
 	wantRefused[struct{ *region }](t, "field region")
 	wantRefused[struct{}](t, "no fields")
 	wantRefused[struct{ At time.Time }](t, "field At")
-	wantRefused[struct{ Sum [4]byte }](t, "field Sum")
-	wantRefused[struct{ Inner struct{ A int } }](t, "field Inner")
-	wantRefused[struct{ Inner composite }](t, "field Inner")
+	wantRefused[struct{ Inner struct{} }](t, "no fields")
+	wantRefused[struct{ Deleted sql.NullTime }](t, "field Deleted.Time of the key")
+	wantRefused[struct{ Corners [2]struct{ X float32 } }](t, "field Corners[0].X of the key")
 }
 
 func TestFingerprintSeesOrderAndKinds(t *testing.T) {
 	seen := make(map[uint64]int)
 	for i, fingerprint := range []uint64{
 		formatOf[string](t).Fingerprint(), formatOf[int64](t).Fingerprint(), formatOf[int32](t).Fingerprint(),
+		formatOf[[4]byte](t).Fingerprint(), formatOf[[5]byte](t).Fingerprint(), formatOf[[2]string](t).Fingerprint(),
+		formatOf[struct{ A struct{ From, To string } }](t).Fingerprint(), formatOf[struct{ B struct{ From, To string } }](t).Fingerprint(),
 		formatOf[region](t).Fingerprint(), formatOf[folded](t).Fingerprint(),
 		formatOf[struct{ From, To string }](t).Fingerprint(), formatOf[struct{ To, From string }](t).Fingerprint(),
 	} {
