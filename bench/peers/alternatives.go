@@ -22,6 +22,10 @@ type alternative struct {
 	// alternatives.
 	structs bool
 
+	// batches means that the client has getMany. The rows of GetMany include only
+	// such alternatives.
+	batches bool
+
 	// serve starts the server, in a separate process or in this one, which then
 	// only serves.
 	serve func(ctx context.Context, j job) (*server, error)
@@ -50,15 +54,15 @@ func (a alternative) available() error {
 var alternatives = []alternative{
 	{name: echo, serve: serveEcho, dial: dialEcho},
 	{name: echoTLS, sealed: true, serve: serveEchoTLS, dial: dialEchoTLS},
-	{name: ours, serve: serveStream, dial: dialStream},
+	{name: ours, batches: true, serve: serveStream, dial: dialStream},
 	{name: oursHTTP, serve: servePlain, dial: dialStream},
-	{name: oursTLS, sealed: true, serve: serveSealed, dial: dialSealed},
+	{name: oursTLS, sealed: true, batches: true, serve: serveSealed, dial: dialSealed},
 	{name: oursStruct, structs: true, serve: serveStream, dial: dialStream},
 	{name: oursTLSStruct, sealed: true, structs: true, serve: serveSealed, dial: dialSealed},
-	{name: rueidisName, serve: serveRedis, dial: dialRueidis, missing: redisMissing},
+	{name: rueidisName, batches: true, serve: serveRedis, dial: dialRueidis, missing: redisMissing},
 	{name: rueidisJSON, structs: true, serve: serveRedis, dial: dialRueidisJSON, missing: redisMissing},
-	{name: goRedis, serve: serveRedis, dial: dialGoRedis, missing: redisMissing},
-	{name: memcached, serve: serveMemcached, dial: dialMemcached, missing: memcachedMissing},
+	{name: goRedis, batches: true, serve: serveRedis, dial: dialGoRedis, missing: redisMissing},
+	{name: memcached, batches: true, serve: serveMemcached, dial: dialMemcached, missing: memcachedMissing},
 	{name: group, serve: serveGroup, dial: dialGroup},
 	{name: netHTTP, serve: serveHTTP, dial: dialHTTP},
 }
@@ -94,6 +98,10 @@ type client struct {
 	// get returns the length of a key's value.
 	get func(ctx context.Context, key string) (int, error)
 
+	// getMany gets keys in one call, as a map. It returns the sum of the lengths
+	// of the values.
+	getMany func(ctx context.Context, keys []string) (int, error)
+
 	// put stores a value. Nil means that the server loads values itself.
 	put func(ctx context.Context, key, value string) error
 
@@ -104,6 +112,14 @@ type client struct {
 
 // newValue returns a value of the row's size.
 func (j job) newValue() string { return strings.Repeat("v", j.Size) }
+
+// totalSize returns the sum of the lengths of the values of a getMany.
+func totalSize[V any](values map[string]V, size func(V) int) (total int) {
+	for _, v := range values {
+		total += size(v)
+	}
+	return total
+}
 
 // userOf returns a struct whose encoding in peercache is as long as a value, and sizeOf reads that length from a field.
 func userOf(value string) *user.User { return user.New(value[user.Fixed:]) }

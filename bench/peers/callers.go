@@ -16,7 +16,7 @@ type burst struct {
 
 // A sample holds the measurements of a burst.
 type sample struct {
-	Gets    int64   // successful Gets
+	Gets    int64   // successful Gets; a GetMany counts once for each key
 	Seconds float64 // duration of the burst
 	Latency histogram
 	Failed  int64
@@ -78,6 +78,18 @@ func (j job) check(size int, err error) error {
 	return err
 }
 
+// request gets keys with one call: a Get, or in a row of batches a GetMany.
+func (j job) request(ctx context.Context, from *client, keys []string) error {
+	if j.Batch == 0 {
+		return j.check(from.get(ctx, keys[0]))
+	}
+	size, err := from.getMany(ctx, keys)
+	if want := len(keys) * j.Size; err == nil && size != want {
+		return fmt.Errorf("values have %d bytes, want %d", size, want)
+	}
+	return err
+}
+
 // A caller holds the measurements of one calling goroutine.
 type caller struct {
 	gets, failed int64
@@ -110,8 +122,8 @@ func (b burst) run(ctx context.Context, j job, c *client, keys []string) sample 
 	return s
 }
 
-// run repeatedly requests the keys whose index modulo the number of callers is
-// i.
+// run divides the keys into requests, and repeats those whose index modulo the
+// number of callers is i.
 func (c *caller) run(ctx context.Context, j job, from *client, keys []string, i int, over *atomic.Bool) {
 	// In a service, each request has a context of its own that can end. Watching it
 	// has a cost in all libraries.
@@ -120,23 +132,25 @@ func (c *caller) run(ctx context.Context, j job, from *client, keys []string, i 
 	// Reading the clock takes up to 70 ns, a tenth of the fastest Get. With
 	// many callers, timing one Get in eight is enough.
 	timed := int64(min(j.Callers, 8))
-	for at := i; !over.Load() || c.gets+c.failed == 0; at += j.Callers { // a busy machine may start this caller late
-		if at >= len(keys) {
+	n := max(j.Batch, 1) // keys in a request
+	// A busy machine may start this caller late. It still makes one request.
+	for at, calls := i, int64(0); !over.Load() || calls == 0; at, calls = at+j.Callers, calls+1 {
+		if (at+1)*n > len(keys) {
 			at = i
 		}
 		var err error
-		if (c.gets+c.failed)%timed == 0 {
+		if calls%timed == 0 {
 			begin := time.Now()
-			err = j.check(from.get(ctx, keys[at]))
+			err = j.request(ctx, from, keys[at*n:][:n])
 			c.latency.add(time.Since(begin))
 		} else {
-			err = j.check(from.get(ctx, keys[at]))
+			err = j.request(ctx, from, keys[at*n:][:n])
 		}
 		if err != nil {
-			c.failed++
+			c.failed += int64(n)
 			c.err = err
 			continue
 		}
-		c.gets++
+		c.gets += int64(n)
 	}
 }

@@ -23,6 +23,7 @@ type job struct {
 	Size        int // of values, in bytes
 	Structs     bool
 	Callers     int
+	Batch       int // keys in each GetMany; 0 for single Gets
 	Keys        int
 	Heap        int // additional MiB in memory
 

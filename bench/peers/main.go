@@ -1,15 +1,18 @@
 // Peers compares a fetch from a peer in peercache with fetches from the servers
 // of other libraries. It prints the results as Markdown tables:
 //
-//	go run ./peers          # all rows, in about 13 minutes
+//	go run ./peers          # all rows, in about 14 minutes
 //	go run ./peers -short   # a smoke test, some seconds
 //	go run ./peers -rows 100Bx256,100Bx64 -stores peercache,rueidis
 //
-// A row is a size of values and a number of callers. Each alternative has two
-// processes on loopback: a server that holds the values, and a client that
-// requests them and keeps nothing. So the garbage of one alternative does not
-// affect another. All alternatives take turns: in each round, each runs for a
-// moment while the others wait.
+// A row is a size of values and a number of callers. In the rows many-100Bx8 and
+// many-1KiBx8, each call gets 100 keys, by GetMany or MGET. Each key counts as a
+// Get there, and the latency is that of a whole call.
+//
+// Each alternative has two processes on loopback: a server that holds the
+// values, and a client that requests them and keeps nothing. So the garbage of
+// one alternative does not affect another. All alternatives take turns: in each
+// round, each runs for a moment while the others wait.
 //
 // The tables show medians over the rounds, and the ratio to rueidis as the
 // median of the ratios within rounds. On a machine with other work, the ratios

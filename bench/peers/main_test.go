@@ -114,6 +114,22 @@ func TestStructsAreComparedWithBytes(t *testing.T) {
 	}
 }
 
+func TestGetManyIsMeasuredWhereClientsHaveIt(t *testing.T) {
+	stores := []string{ours}
+	if redisMissing() == nil && memcachedMissing() == nil {
+		stores = append(stores, rueidisName, goRedis, memcached)
+	}
+	out := output(t, "-short", "-heap", "1", "-rows", "many-100Bx8", "-stores", echo+","+strings.Join(stores, ","))
+	if !strings.Contains(out, "\n## GetMany of 100 keys of 100 B, 8 callers\n") || strings.Contains(out, echo) {
+		t.Errorf("want a table of GetMany without %s:\n%s", echo, out)
+	}
+	for _, name := range stores {
+		if row := cells(t, out, name); row[1] == "0" {
+			t.Errorf("row of %s: %q, want Gets", name, row)
+		}
+	}
+}
+
 func TestLargeValuesArriveComplete(t *testing.T) {
 	// A Get of a value with another length fails, and then the program returns an error.
 	out := output(t, "-short", "-heap", "1", "-rows", "1MiBx1", "-stores", echo+","+echoTLS+","+ours+","+netHTTP)
@@ -191,7 +207,7 @@ func TestRunRejectsInvalidArguments(t *testing.T) {
 }
 
 func TestRowsAreNamedAfterSizeAndCallers(t *testing.T) {
-	want := []string{"100Bx256", "100Bx64", "100Bx16", "100Bx1", "300Bx256", "1KiBx256", "64KiBx64", "64KiBx4", "64KiBx1", "1MiBx64", "1MiBx4", "1MiBx1"}
+	want := []string{"100Bx256", "100Bx64", "100Bx16", "100Bx1", "300Bx256", "1KiBx256", "64KiBx64", "64KiBx4", "64KiBx1", "1MiBx64", "1MiBx4", "1MiBx1", "many-100Bx8", "many-1KiBx8"}
 	if d := cmp.Diff(want, names(rows)); d != "" {
 		t.Errorf("names (-want +got):\n%s", d)
 	}
@@ -206,8 +222,8 @@ func TestRowsAreNamedAfterSizeAndCallers(t *testing.T) {
 
 func TestEveryCallerHasItsOwnKeys(t *testing.T) {
 	for _, r := range rows {
-		if got := r.keys(); got < r.callers || got*r.size > 64<<20 {
-			t.Errorf("%s: %d keys, want one for each caller at least and 64 MiB of values at most", r.name(), got)
+		if got := r.keys(); got < r.callers*max(r.batch, 1) || got*r.size > 64<<20 {
+			t.Errorf("%s: %d keys, want a request for each caller at least and 64 MiB of values at most", r.name(), got)
 		}
 	}
 }

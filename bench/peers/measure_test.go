@@ -95,6 +95,27 @@ func TestCallersRequestTheirOwnKeys(t *testing.T) {
 	})
 }
 
+func TestGetManyCountsEachKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		j := job{Size: 3, Callers: 2, Batch: 2}
+		c := &client{getMany: func(_ context.Context, keys []string) (int, error) {
+			time.Sleep(2 * time.Millisecond)
+			switch strings.Join(keys, "") {
+			case "ab": // of the first caller
+				return 6, nil
+			case "cd":
+				return 3, nil // a value is missing
+			}
+			t.Errorf("GetMany(%q), want ab or cd", keys)
+			return 0, nil
+		}}
+		s := burst{Time: 5 * time.Millisecond}.run(t.Context(), j, c, []string{"a", "b", "c", "d", "e"})
+		if want := "values have 3 bytes, want 6"; s.Gets != 6 || s.Failed != 6 || s.Error != want {
+			t.Errorf("%d Gets, %d failed with %q, want 6, and 6 with %q", s.Gets, s.Failed, s.Error, want)
+		}
+	})
+}
+
 func TestFillReturnsKeysOfServer(t *testing.T) {
 	j := job{Size: 3, Callers: 1, Keys: 2}
 	held := make(map[string]string)

@@ -37,6 +37,10 @@ func dialMemcached(_ context.Context, j job) (*client, error) {
 			}
 			return len(it.Value), nil
 		},
+		getMany: func(_ context.Context, keys []string) (int, error) {
+			items, err := c.GetMulti(keys)
+			return totalSize(items, func(it *memcache.Item) int { return len(it.Value) }), err
+		},
 		put: func(_ context.Context, key, value string) error {
 			return c.Set(&memcache.Item{Key: key, Value: []byte(value)})
 		},

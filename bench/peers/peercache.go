@@ -128,6 +128,10 @@ func open[V any](node *peercache.Node, url string, load func(key string) (string
 			}
 			return size(v), nil
 		},
+		getMany: func(ctx context.Context, keys []string) (int, error) {
+			values, err := cache.GetMany(ctx, keys)
+			return totalSize(values, size), err
+		},
 		owns: func(key string) bool { return cache.Owner(key) == url },
 	}
 }

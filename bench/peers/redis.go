@@ -36,6 +36,14 @@ func dialGoRedis(ctx context.Context, j job) (*client, error) {
 			value, err := c.Get(ctx, key).Result()
 			return len(value), err
 		},
+		getMany: func(ctx context.Context, keys []string) (int, error) {
+			list, err := c.MGet(ctx, keys...).Result()
+			values := make(map[string]string, len(list))
+			for i, v := range list {
+				values[keys[i]], _ = v.(string) // nil for a missing key
+			}
+			return totalSize(values, func(v string) int { return len(v) }), err
+		},
 		put: func(ctx context.Context, key, value string) error { return c.Set(ctx, key, value, 0).Err() },
 	}, nil
 }
@@ -49,6 +57,13 @@ func dialRueidis(_ context.Context, j job) (*client, error) {
 		get: func(ctx context.Context, key string) (int, error) {
 			value, err := c.Do(ctx, c.B().Get().Key(key).Build()).ToString()
 			return len(value), err
+		},
+		getMany: func(ctx context.Context, keys []string) (int, error) {
+			values, err := rueidis.MGet(c, ctx, keys)
+			return totalSize(values, func(m rueidis.RedisMessage) int {
+				value, _ := m.ToString() // empty for a missing key
+				return len(value)
+			}), err
 		},
 		put: func(ctx context.Context, key, value string) error {
 			return c.Do(ctx, c.B().Set().Key(key).Value(value).Build()).Error()

@@ -14,6 +14,7 @@ import (
 type row struct {
 	size    int // in bytes
 	callers int
+	batch   int  // keys in each GetMany; 0 for single Gets
 	sealed  bool // include encrypted alternatives
 	structs bool // include those whose values are structs
 }
@@ -32,15 +33,26 @@ var rows = []row{
 	{size: 1 << 20, callers: 64},
 	{size: 1 << 20, callers: 4},
 	{size: 1 << 20, callers: 1, sealed: true},
+	{size: 100, callers: 8, batch: 100, sealed: true},
+	{size: 1 << 10, callers: 8, batch: 100, sealed: true},
 }
 
 // name returns the row's name on the command line.
-func (r row) name() string { return r.unit("") + "x" + strconv.Itoa(r.callers) }
+func (r row) name() string {
+	name := r.unit("") + "x" + strconv.Itoa(r.callers)
+	if r.batch > 0 {
+		return "many-" + name
+	}
+	return name
+}
 
 func (r row) label() string { return r.name() }
 
 // title returns the title of the row's table.
 func (r row) title() string {
+	if r.batch > 0 {
+		return fmt.Sprintf("GetMany of %d keys of %s, %d callers", r.batch, r.unit(" "), r.callers)
+	}
 	if r.callers == 1 {
 		return r.unit(" ") + ", 1 caller"
 	}
@@ -58,11 +70,11 @@ func (r row) unit(space string) string {
 }
 
 // keys returns the number of keys. Their values take at most 16 MiB, unless
-// there are more callers: each has a key of its own, because most libraries send
+// there are more callers: each has keys of its own, because most libraries send
 // a single request for callers that wait for the same key.
 func (r row) keys() int {
 	const most, held = 1024, 16 << 20
-	return max(min(most, held/r.size), r.callers)
+	return max(min(most, held/r.size), r.callers*max(r.batch, 1))
 }
 
 // A pair is the server and the client of an alternative.
@@ -90,7 +102,7 @@ func (p *plan) turns(ctx context.Context, r row) (samples []series, err error) {
 	for round := range p.rounds + 1 {
 		i := 0
 		for _, a := range p.stores {
-			if a.sealed && !r.sealed || a.structs && !r.structs {
+			if a.sealed && !r.sealed || a.structs && !r.structs || r.batch > 0 && !a.batches {
 				continue
 			}
 			if round == 0 {
@@ -119,7 +131,7 @@ func (p *plan) turns(ctx context.Context, r row) (samples []series, err error) {
 
 // job returns the job for both processes of a pair.
 func (p *plan) job(a alternative, r row) job {
-	return job{Alternative: a.name, Size: r.size, Structs: a.structs, Callers: r.callers, Keys: r.keys(), Heap: p.heap}
+	return job{Alternative: a.name, Size: r.size, Structs: a.structs, Callers: r.callers, Batch: r.batch, Keys: r.keys(), Heap: p.heap}
 }
 
 // start starts both processes. The caller must call stop even if start fails.
