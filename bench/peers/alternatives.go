@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"github.com/peercache/peercache/bench/internal/daemon"
 	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/user"
 )
@@ -91,6 +92,14 @@ type server struct {
 	address string
 	pid     int    // of the process that does the work
 	stop    func() // stops the server; nil if it ends with this process
+}
+
+// serverOf returns the server that is a separate program.
+func serverOf(d *daemon.Server, err error) (*server, error) {
+	if err != nil {
+		return nil, err
+	}
+	return &server{address: d.Address, pid: d.PID, stop: d.Stop}, nil
 }
 
 // A client requests values. Its functions are safe for concurrent use.

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/peercache/peercache/bench/internal/latency"
 )
 
 // A burst makes a client run for a time.
@@ -18,7 +20,7 @@ type burst struct {
 type sample struct {
 	Gets    int64   // successful Gets; a GetMany counts once for each key
 	Seconds float64 // duration of the burst
-	Latency histogram
+	Latency latency.Histogram
 	Failed  int64
 	Error   string  // of one failed Get
 	CPU     float64 // seconds of both processes, measured by the parent; 0 if the system does not provide them
@@ -94,7 +96,7 @@ func (j job) request(ctx context.Context, from *client, keys []string) error {
 type caller struct {
 	gets, failed int64
 	err          error // of the last failed Get
-	latency      histogram
+	latency      latency.Histogram
 }
 
 // run makes all callers request keys until the time is over.
@@ -114,7 +116,7 @@ func (b burst) run(ctx context.Context, j job, c *client, keys []string) sample 
 	for i := range callers {
 		s.Gets += callers[i].gets
 		s.Failed += callers[i].failed
-		s.Latency.merge(callers[i].latency)
+		s.Latency.Merge(callers[i].latency)
 		if err := callers[i].err; err != nil {
 			s.Error = err.Error()
 		}
@@ -142,7 +144,7 @@ func (c *caller) run(ctx context.Context, j job, from *client, keys []string, i 
 		if calls%timed == 0 {
 			begin := time.Now()
 			err = j.request(ctx, from, keys[at*n:][:n])
-			c.latency.add(time.Since(begin))
+			c.latency.Add(time.Since(begin))
 		} else {
 			err = j.request(ctx, from, keys[at*n:][:n])
 		}

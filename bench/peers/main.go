@@ -26,8 +26,7 @@
 //
 //   - alternatives.go: the alternatives, and the names of their files.
 //   - child.go: a process that serves or requests, and its parent's side.
-//   - callers.go, histogram.go: the Gets of a client, and their
-//     measurement.
+//   - callers.go: the Gets of a client, and their measurement.
 //   - rows.go, report.go: the rows and their tables.
 package main
 

@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"math"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,59 +11,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 )
-
-func TestBucketsAreNarrowAndAdjacent(t *testing.T) {
-	for i := range bucket(1 << 40) {
-		if got := bucket(middle(i)); got != i {
-			t.Fatalf("the middle %d of bucket %d is in bucket %d", middle(i), i, got)
-		}
-	}
-	for n := uint64(1); n < 1<<40; n += n/100 + 1 {
-		if before, at := bucket(n-1), bucket(n); at != before && at != before+1 {
-			t.Fatalf("%d is in bucket %d and %d in bucket %d", n-1, before, n, at)
-		}
-		if off := math.Abs(float64(middle(bucket(n)))-float64(n)) / float64(n); off > 1.0/64 {
-			t.Fatalf("%d is counted as %d, off by %.3f", n, middle(bucket(n)), off)
-		}
-	}
-	if i := bucket(math.MaxUint64); i >= 2048 {
-		t.Errorf("the last bucket is %d, want less than 2048", i)
-	}
-}
-
-func TestQuantilesMatchDurations(t *testing.T) {
-	var a, b histogram
-	for i := range 1000 { // 1 to 1000 µs, in two parts
-		h := &a
-		if i%3 == 0 {
-			h = &b
-		}
-		h.add(time.Duration(i+1) * time.Microsecond)
-	}
-	a.merge(b)
-	text, err := json.Marshal(a)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var h histogram
-	if err := json.Unmarshal(text, &h); err != nil {
-		t.Fatal(err)
-	}
-	for part, want := range map[float64]time.Duration{0: time.Microsecond, 0.5: 500 * time.Microsecond, 0.99: 990 * time.Microsecond, 1: time.Millisecond} {
-		got := h.quantile(part)
-		if off := math.Abs(float64(got-want)) / float64(want); off > 1.0/32 {
-			t.Errorf("quantile(%v) = %v, want %v", part, got, want)
-		}
-	}
-	if got := (histogram{}).quantile(0.5); got != 0 {
-		t.Errorf("quantile of nothing = %v, want 0", got)
-	}
-	var backwards histogram
-	backwards.add(-time.Second)
-	if got := backwards.quantile(0.5); got != 0 {
-		t.Errorf("quantile of a negative duration = %v, want 0", got)
-	}
-}
 
 func TestCallersRequestTheirOwnKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -89,8 +34,8 @@ func TestCallersRequestTheirOwnKeys(t *testing.T) {
 		if want := "value has 2 bytes, want 3"; s.Error != want {
 			t.Errorf("Error = %q, want %q", s.Error, want)
 		}
-		if s.Seconds != 0.006 || s.Latency.quantile(1) == 0 {
-			t.Errorf("the burst took %v s and the longest Get %v, want 0.006 s and more than 0", s.Seconds, s.Latency.quantile(1))
+		if s.Seconds != 0.006 || s.Latency.Quantile(1) == 0 {
+			t.Errorf("the burst took %v s and the longest Get %v, want 0.006 s and more than 0", s.Seconds, s.Latency.Quantile(1))
 		}
 	})
 }

@@ -6,14 +6,16 @@ import (
 	"time"
 
 	"github.com/bradfitz/gomemcache/memcache"
+
+	"github.com/peercache/peercache/bench/internal/daemon"
 )
 
 // This file uses memcached through the most common Go client.
 
-func memcachedMissing() error { return daemonMissing("memcached", "memcached") }
+func memcachedMissing() error { return daemon.Missing("memcached") }
 
 func serveMemcached(ctx context.Context, _ job) (*server, error) {
-	return serveDaemon(ctx, "memcached", func(port string) []string {
+	return serverOf(daemon.Start(ctx, "memcached", func(port string) []string {
 		arguments := []string{
 			"-l", "127.0.0.1", "-p", port, "-U", "0",
 			"-m", "256", "-I", "2m", // the default item limit of 1 MiB is too small for a value of 1 MiB and its key
@@ -22,7 +24,7 @@ func serveMemcached(ctx context.Context, _ job) (*server, error) {
 			arguments = append(arguments, "-u", "root") // memcached runs as root only with this flag
 		}
 		return arguments
-	})
+	}))
 }
 
 func dialMemcached(_ context.Context, j job) (*client, error) {

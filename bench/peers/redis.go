@@ -6,6 +6,7 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
 
+	"github.com/peercache/peercache/bench/internal/daemon"
 	"github.com/peercache/peercache/bench/internal/user"
 )
 
@@ -14,17 +15,9 @@ import (
 // each processor. rueidis sends the commands of all callers over a few
 // connections.
 
-func redisMissing() error { return daemonMissing("redis-server", "redis-server") }
+func redisMissing() error { return daemon.Missing("redis-server") }
 
-func serveRedis(ctx context.Context, _ job) (*server, error) {
-	return serveDaemon(ctx, "redis-server", func(port string) []string {
-		return []string{
-			"--bind", "127.0.0.1", "--port", port,
-			"--save", "", "--appendonly", "no", // nothing on disk
-			"--daemonize", "no",
-		}
-	})
-}
+func serveRedis(ctx context.Context, _ job) (*server, error) { return serverOf(daemon.Redis(ctx)) }
 
 func dialGoRedis(ctx context.Context, j job) (*client, error) {
 	c := redis.NewClient(&redis.Options{Addr: j.Server})

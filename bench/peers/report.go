@@ -102,8 +102,8 @@ func cpuPerGet(samples []sample) float64 {
 	return cpu / gets
 }
 
-func (s sample) p50() float64 { return micros(s.Latency.quantile(0.50)) }
-func (s sample) p99() float64 { return micros(s.Latency.quantile(0.99)) }
+func (s sample) p50() float64 { return micros(s.Latency.Quantile(0.50)) }
+func (s sample) p99() float64 { return micros(s.Latency.Quantile(0.99)) }
 
 func micros(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
 

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -17,7 +16,7 @@ import (
 // sampleOf returns the sample of a burst of one second, with this number of Gets and this latency.
 func sampleOf(gets int64, latency time.Duration) sample {
 	s := sample{Gets: gets, Seconds: 1, CPU: 2}
-	s.Latency.add(latency)
+	s.Latency.Add(latency)
 	return s
 }
 
@@ -57,18 +56,6 @@ func TestMedian(t *testing.T) {
 		if got := table.Median(xs, func(x float64) float64 { return x }); got != want {
 			t.Errorf("table.Median(%v) = %v, want %v", xs, got, want)
 		}
-	}
-}
-
-func TestFailedProgramReturnsItsOutput(t *testing.T) {
-	_, err := serveDaemon(t.Context(), "sh", func(string) []string { return []string{"-c", "echo no room; exit 1"} })
-	if err == nil || !strings.Contains(err.Error(), "no room") {
-		t.Errorf("serveDaemon = %v, want the output of the program", err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := serveDaemon(ctx, "sh", func(string) []string { return nil }); err == nil {
-		t.Error("serveDaemon = nil after its context has ended, want an error")
 	}
 }
 

@@ -1,16 +1,17 @@
-package main
+// Package latency collects the durations of calls, and gives their quantiles.
+package latency
 
 import (
 	"math/bits"
 	"time"
 )
 
-// A histogram counts durations in nanoseconds. Each power of two has 32
+// A Histogram counts durations in nanoseconds. Each power of two has 32
 // buckets, as in HdrHistogram (http://hdrhistogram.org), so a bucket is at most
-// 1/32 as wide as its values. The zero value is empty. A histogram is not safe
+// 1/32 as wide as its values. The zero value is empty. A Histogram is not safe
 // for concurrent use: each caller has its own, and they are merged later. Its
 // JSON form is a list.
-type histogram []int64
+type Histogram []int64
 
 const (
 	subBits    = 5
@@ -30,13 +31,15 @@ func middle(index int) uint64 {
 	return first + uint64(1)<<shift/2
 }
 
-func (h *histogram) add(d time.Duration) {
+// Add counts a duration.
+func (h *Histogram) Add(d time.Duration) {
 	i := bucket(uint64(max(d, 0)))
 	h.grow(i + 1)
 	(*h)[i]++
 }
 
-func (h *histogram) merge(from histogram) {
+// Merge adds the counts of another Histogram.
+func (h *Histogram) Merge(from Histogram) {
 	h.grow(len(from))
 	for i, n := range from {
 		(*h)[i] += n
@@ -44,15 +47,15 @@ func (h *histogram) merge(from histogram) {
 }
 
 // grow makes room for n buckets.
-func (h *histogram) grow(n int) {
+func (h *Histogram) grow(n int) {
 	if n > len(*h) {
 		*h = append(*h, make([]int64, n-len(*h))...)
 	}
 }
 
-// quantile returns the duration that the given part of the durations does not
+// Quantile returns the duration that the given part of the durations does not
 // exceed, with an error of at most 1/64. Without durations it returns 0.
-func (h histogram) quantile(part float64) time.Duration {
+func (h Histogram) Quantile(part float64) time.Duration {
 	var all int64
 	for _, n := range h {
 		all += n

@@ -1,4 +1,7 @@
-package main
+// Package daemon runs servers that are separate programs: redis-server and
+// memcached. A benchmark starts one in a child (see package program), which
+// stops it when the child's own parent ends.
+package daemon
 
 import (
 	"bytes"
@@ -9,26 +12,39 @@ import (
 	"time"
 )
 
-// This file runs servers that are separate programs: redis-server and
-// memcached. The child that starts one waits for it, and stops it when the
-// child's own parent ends.
+// starting limits the time until a program listens. It normally takes
+// milliseconds.
+const starting = 15 * time.Second
 
-// daemonMissing returns an error if a program is not installed.
-func daemonMissing(program, install string) error {
+// A Server is a running program.
+type Server struct {
+	Address string
+	PID     int
+	Stop    func() // ends the program and waits for it
+}
+
+// Missing returns an error if a program is not installed.
+func Missing(program string) error {
 	if _, err := exec.LookPath(program); err != nil {
-		return fmt.Errorf("%s is not in PATH (on Debian: apt-get install %s)", program, install)
+		return fmt.Errorf("%s is not in PATH (on Debian: apt-get install %s)", program, program)
 	}
 	return nil
 }
 
-// serveDaemon starts a program on a free port of loopback and returns when it
-// listens there. arguments returns the program's arguments for a port. The
-// returned server's stop ends the program.
-func serveDaemon(ctx context.Context, program string, arguments func(port string) []string) (*server, error) {
+// Redis starts a redis-server that keeps nothing on disk, with further arguments.
+func Redis(ctx context.Context, more ...string) (*Server, error) {
+	return Start(ctx, "redis-server", func(port string) []string {
+		return append([]string{"--bind", "127.0.0.1", "--port", port, "--save", "", "--appendonly", "no", "--daemonize", "no"}, more...)
+	})
+}
+
+// Start starts a program on a free port of loopback and returns when it
+// listens there. arguments returns the program's arguments for a port.
+func Start(ctx context.Context, program string, arguments func(port string) []string) (*Server, error) {
 	// Use a port that was free a moment ago, because these programs do not
 	// report a port that they choose themselves. If another process takes the
 	// port in between, the program ends with an error.
-	l, err := listen(ctx)
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp4", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
@@ -61,13 +77,13 @@ func serveDaemon(ctx context.Context, program string, arguments func(port string
 		stop()
 		return nil, fmt.Errorf("%s does not listen at %s: %s", program, address, bytes.TrimSpace(output.Bytes()))
 	}
-	return &server{address: address, pid: command.Process.Pid, stop: stop}, nil
+	return &Server{Address: address, PID: command.Process.Pid, Stop: stop}, nil
 }
 
 // listens waits until a connection to address succeeds. It returns false if
 // ended is closed or a timeout passes before that.
 func listens(ctx context.Context, address string, ended <-chan struct{}) bool {
-	ctx, cancel := context.WithTimeout(ctx, starting/2)
+	ctx, cancel := context.WithTimeout(ctx, starting)
 	defer cancel()
 	again := time.NewTicker(10 * time.Millisecond)
 	defer again.Stop()
