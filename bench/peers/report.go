@@ -92,7 +92,7 @@ func cpuRatio(mine, other []sample) string {
 	return fmt.Sprintf(", CPU for each %.2f", cpuPerGet(mine)/cpuPerGet(other))
 }
 
-// cpuPerGet returns CPU seconds. Their clock is coarse, so this is the mean of all rounds.
+// cpuPerGet returns CPU seconds. Few rounds have a garbage collection, so this is the mean of all.
 func cpuPerGet(samples []sample) float64 {
 	var gets, cpu float64
 	for _, x := range samples {
