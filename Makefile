@@ -24,11 +24,14 @@ MODULES := bench blob/s3 discovery/consul discovery/etcd examples/postgres examp
 # The commits whose programs must still compile, the oldest first. The tests of rollouts read the same file.
 RELEASED := $(shell cat .ci/released)
 
-# The directory of the access traces for bench-store. Without it, only artificial traces are replayed.
+# The directory of the access traces for bench-store and bench-service. Without it, only artificial traces are replayed.
 TRACES :=
 
-# A commit whose peercache bench-store and bench-peers measure beside this one, in the same run.
+# A commit whose peercache bench-service, bench-store and bench-peers measure beside this one, in the same run.
 WITH :=
+
+# Further flags for these three: make bench-service FLAGS='-workloads fits -processes 4'.
+FLAGS :=
 
 # The directory for the diagrams and series of bench-deploys. Without it, only tables are printed.
 SVG :=
@@ -39,7 +42,7 @@ gen_dir  := $(CURDIR)/.bin/protoc-gen-go-$(PROTOC_GEN_GO)
 vuln_dir := $(CURDIR)/.bin/govulncheck-$(GOVULNCHECK)
 api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
-.PHONY: all test test-newer race lint fmt vuln api modules realtypes bench bench-store bench-peers bench-deploys fuzz cover gen protoc require release clean help
+.PHONY: all test test-newer race lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz cover gen protoc require release clean help
 
 all: lint test ## lint and test: the default
 
@@ -97,6 +100,9 @@ realtypes: $(lint_dir)/golangci-lint ## lint and run the tests with the types of
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)
 
+bench-service: ## compare a whole service with Redis, otter and groupcache (TRACES=dir, WITH=commit); apt-get install redis-server
+	$(call compare,service) $(if $(TRACES),-traces $(abspath $(TRACES)))
+
 bench-store: ## compare the store with other libraries: hit ratios (TRACES=dir), speed (WITH=commit), memory
 	cd bench && go run ./hitratio -synthetic $(if $(TRACES),-traces $(abspath $(TRACES)))
 	$(call compare,store)
@@ -108,7 +114,7 @@ bench-peers: ## compare a fetch from a peer with Redis, memcached and others; ap
 compare = $(if $(WITH),other=$$(mktemp -d) && trap 'rm -rf "$$other"' EXIT && \
 	git archive -o "$$other/tar" '$(WITH)' && tar -xf "$$other/tar" -C "$$other" --exclude=bench && cp -R bench "$$other" && \
 	go build -C "$$other/bench" -mod=mod -o '../bin/$(WITH)' ./$(1) &&) \
-	cd bench && go run ./$(1) $(if $(WITH),-with "$$other"/'bin/$(WITH)')
+	cd bench && go run ./$(1) $(if $(WITH),-with "$$other"/'bin/$(WITH)') $(FLAGS)
 
 bench-deploys: ## measure the cost of restarts, failures, joins and writes for a shared cache (SVG=dir for diagrams)
 	cd bench && go run ./deploys $(if $(SVG),-svg $(abspath $(SVG)))

@@ -3,6 +3,9 @@
 //
 //	make bench-store bench-peers TRACES=dir > tables.md
 //	go run -C bench ./plots ../docs/benchmarks < tables.md
+//
+// From the tables of service, alone or after the others, it writes service.svg.
+// That picture has a row of charts for each table with Gets.
 package main
 
 import (
@@ -35,7 +38,14 @@ func run(args []string, in io.Reader) error {
 		return err
 	}
 	t := parse(string(text))
-	grids := map[string]plot.Grid{"speed.svg": speed(t), "hitratio.svg": hitRatio(t)}
+	grids := make(map[string]plot.Grid)
+	whole := service(t)
+	if len(whole.Charts) > 0 {
+		grids["service.svg"] = whole
+	}
+	if len(whole.Charts) == 0 || t.has("A hit:") {
+		grids["speed.svg"], grids["hitratio.svg"] = speed(t), hitRatio(t)
+	}
 	if t.err != nil {
 		return t.err
 	}
@@ -49,6 +59,30 @@ func run(args []string, in io.Reader) error {
 		}
 	}
 	return nil
+}
+
+func service(t *tables) plot.Grid {
+	const loads = "loads, %"
+	grid := plot.Grid{Title: "A whole service, with structs of 1 KiB: shorter is better"}
+	for _, x := range t.all {
+		scene, ok := strings.CutPrefix(x.title, "## A service: ")
+		if !ok || len(x.rows) < 2 || !slices.Contains(x.rows[0], loads) {
+			continue
+		}
+		var names []string
+		for _, row := range x.rows[2:] { // below the names of the columns and the line
+			names = append(names, row[0])
+		}
+		chart := func(title, unit, column string, decimals int) plot.Chart {
+			return plot.Chart{Title: title, Unit: unit, Bars: bars(names, decimals, func(name string) float64 { return t.numberIn(x, name, column) })}
+		}
+		grid.Charts = append(grid.Charts, []plot.Chart{
+			chart(strings.ToUpper(scene[:1])+scene[1:], "CPU time of a request, µs", "CPU, µs", 0),
+			chart("", "loads per 100 Gets", loads, 1),
+			chart("", "removed values served, per million Gets", "old values per million", 0),
+		})
+	}
+	return grid
 }
 
 func speed(t *tables) plot.Grid {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -48,6 +49,39 @@ func TestMissingTableChangesNoPicture(t *testing.T) {
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
 		t.Errorf("files %v, error %v, want none", files, err)
+	}
+}
+
+func TestTablesOfServiceAloneGiveItsPicture(t *testing.T) {
+	const tables = `
+## A service: small values, 4 processes
+
+|  | loads, % | CPU, µs | old values per million |
+|---|--:|--:|--:|
+| peercache | 1.04 | 29.4 | 0 |
+| redis | 1.26 | 84.0 | 2700 |
+
+## A service: only changes, 4 processes
+
+|  | CPU, µs |
+|---|--:|
+| peercache | 175.0 |
+`
+	dir := t.TempDir()
+	if err := run([]string{dir}, strings.NewReader(tables)); err != nil {
+		t.Fatal(err)
+	}
+	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
+		t.Errorf("files %v, error %v, want one", files, err)
+	}
+	svg, err := os.ReadFile(filepath.Join(dir, "service.svg"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for text, want := range map[string]bool{"Small values, 4 processes": true, "29": true, "1.3": true, "2,700": true, "175": false} {
+		if got := strings.Contains(string(svg), ">"+text+"<"); got != want {
+			t.Errorf("the picture shows %q: %v, want %v", text, got, want)
+		}
 	}
 }
 

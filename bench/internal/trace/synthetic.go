@@ -57,17 +57,19 @@ func Synthetic(accesses int) []Trace {
 	return traces
 }
 
-// ranks returns a function that draws 0 to zipfKeys-1, with a probability of k
-// that is proportional to (k+1)^-s. math/rand.Zipf requires s > 1.
-func ranks(random *rand.Rand, s float64) func() uint64 {
-	sums := make([]float64, zipfKeys)
+func ranks(random *rand.Rand, s float64) func() uint64 { return Zipf(random, s, zipfKeys) }
+
+// Zipf returns a function that draws 0 to keys-1, with a probability of k that is
+// proportional to (k+1)^-s. math/rand.Zipf requires s > 1.
+func Zipf(random *rand.Rand, s float64, keys int) func() uint64 {
+	sums := make([]float64, keys)
 	sum := 0.0
 	for k := range sums {
 		sum += math.Pow(float64(k+1), -s)
 		sums[k] = sum
 	}
 	return func() uint64 {
-		return uint64(min(sort.SearchFloat64s(sums, random.Float64()*sum), zipfKeys-1))
+		return uint64(min(sort.SearchFloat64s(sums, random.Float64()*sum), keys-1))
 	}
 }
 

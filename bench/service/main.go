@@ -1,0 +1,213 @@
+// Service measures caches in a whole service: several processes that answer requests at a
+// fixed rate, change some rows, and load from an origin that takes 2 ms. It prints the results
+// as Markdown tables:
+//
+//	go run ./service -traces DIR   # everything, in about 45 minutes
+//	go run ./service -short        # a smoke test, some seconds
+//	go run ./service -workloads fits -processes 4 -stores peercache,redis-csc
+//
+// A scene is a workload, a number of processes and a share of changes, and has a table. Each
+// store has processes of its own. The stores take turns: in each round, each answers the same
+// requests while the others wait. ../README.md describes the method and the columns.
+//
+// The program starts redis-server from PATH. If that is missing, it says so and leaves out
+// the stores that need it. CPU time and memory are measured on Linux only.
+//
+// The files:
+//
+//   - workloads.go: the requests.
+//   - turns.go, cluster.go: the rounds of a scene, and the processes of one store.
+//   - child.go, serve.go: one process, and how it answers and measures requests.
+//   - origin.go: the database, which also tells whether a value is old.
+//   - stores.go: the caches, and the names of their files.
+//   - report.go: the tables.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/peercache/peercache/bench/internal/daemon"
+	"github.com/peercache/peercache/bench/internal/program"
+)
+
+func main() { program.Main("service", work, run) }
+
+// A plan holds the settings of the command line.
+type plan struct {
+	out, warn io.Writer
+
+	workloads  []workload
+	processes  []int
+	writes     []float64 // in percent; none: the share of each workload
+	contenders []contender
+	traces     string // a directory
+
+	rate           int // requests per second, of all processes together
+	callers        int // in each process; 0: the requests come at their rate
+	starts, rounds int
+	settle         time.Duration
+	warm           int // requests
+	lead, turn     time.Duration
+
+	mib      int // the limit of the cache in each process
+	replicas int
+	profiles string // a directory
+}
+
+func run(ctx context.Context, args []string, out, warn io.Writer) error {
+	p := &plan{out: out, warn: warn}
+	if err := p.parse(args); err != nil {
+		return err
+	}
+	if p.leaveOutMissing(); len(p.contenders) == 0 || len(p.workloads) == 0 {
+		return errors.New("nothing is left to measure")
+	}
+	if p.profiles != "" {
+		if err := os.MkdirAll(p.profiles, 0o777); err != nil {
+			return err
+		}
+	}
+	scenes, err := p.scenes()
+	if err != nil {
+		return err
+	}
+	for _, s := range scenes {
+		all, err := p.measure(ctx, s)
+		if err != nil {
+			return fmt.Errorf("%s: %w", s.title(), err)
+		}
+		report(p.out, s, all)
+	}
+	return nil
+}
+
+// parse fills the plan from the command line.
+func (p *plan) parse(args []string) error {
+	flags := flag.NewFlagSet("service", flag.ContinueOnError)
+	flags.SetOutput(p.warn)
+	p.workloads, p.processes = slices.Clone(workloads), []int{4, 16}
+	chosen := stores
+	var limits []float64
+	var builds []program.Build
+	listFlag(flags, &chosen, "stores", "`stores` to measure: "+names(stores)+"; default all", oneOf(stores))
+	listFlag(flags, &p.workloads, "workloads", "`workloads` to measure: "+names(workloads)+"; default all", oneOf(workloads))
+	listFlag(flags, &p.processes, "processes", "`numbers` of processes; default 4,16", strconv.Atoi)
+	listFlag(flags, &p.writes, "writes", "`percentages` of the requests that change a row; default 1 for fits, 2 for cluster and oltp", between(0, 100))
+	listFlag(flags, &limits, "memlimit", "also measure peercache with a GOMEMLIMIT of these `multiples` of MaxBytes", between(1, 100))
+	program.BuildsFlag(flags, &builds)
+	flags.StringVar(&p.traces, "traces", "", "`directory` that has "+oltpFile+", for the workload oltp")
+	flags.IntVar(&p.rate, "rate", 8000, "`requests` per second, of all processes together")
+	flags.IntVar(&p.callers, "callers", 0, "make the same requests at full speed, by this `number` of callers in each process")
+	flags.IntVar(&p.starts, "starts", 1, "how often the processes are started; each start has its own rounds")
+	flags.IntVar(&p.rounds, "rounds", 5, "`number` of rounds")
+	flags.DurationVar(&p.settle, "settle", time.Minute, "the pause after the start; for a minute after a join, peercache asks previous owners before it loads")
+	flags.IntVar(&p.warm, "warm", 200_000, "`number` of requests at full speed before the first round")
+	flags.DurationVar(&p.lead, "lead", 3*time.Second, "how long a store runs before each turn, unmeasured")
+	flags.DurationVar(&p.turn, "time", 4*time.Second, "the length of a turn")
+	flags.IntVar(&p.mib, "mib", 64, "MaxBytes of each process, in `MiB`; the artificial working sets grow with it")
+	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache")
+	flags.StringVar(&p.profiles, "profile", "", "write CPU profiles of the turns of peercache to this `directory`, which costs CPU time")
+	short := flags.Bool("short", false, "run a smoke test: small caches, three processes and one short round, unless other flags say otherwise")
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+	if flags.NArg() > 0 {
+		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
+	}
+	if *short {
+		if err := shorten(flags); err != nil {
+			return err
+		}
+	}
+	p.contenders = contenders(chosen, builds, limits)
+	switch {
+	case min(p.rate, p.starts, p.rounds, p.mib, slices.Min(p.processes)) < 1 || p.turn <= 0:
+		return errors.New("-rate, -starts, -rounds, -mib, -processes and -time must be positive")
+	case min(p.callers, p.warm) < 0 || min(p.settle, p.lead) < 0:
+		return errors.New("-callers, -warm, -settle and -lead must not be negative")
+	case p.replicas < 0 || p.replicas > 2:
+		return errors.New("-replicas must be 0, 1 or 2")
+	}
+	return nil
+}
+
+// shorten gives the flags that the command line has not set the values of a smoke test.
+func shorten(flags *flag.FlagSet) error {
+	values := map[string]string{"processes": "3", "rate": "2000", "rounds": "1", "settle": "0", "warm": "1000", "lead": "0", "time": "200ms", "mib": "1"}
+	flags.Visit(func(f *flag.Flag) { delete(values, f.Name) })
+	for name, value := range values {
+		if err := flags.Set(name, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// leaveOutMissing removes what this machine cannot measure, and says so.
+func (p *plan) leaveOutMissing() {
+	missing := func(name string, why error) bool {
+		if why != nil {
+			fmt.Fprintf(p.warn, "service: NOT MEASURED: %s: %v\n", name, why)
+			fmt.Fprintf(p.out, "\n**Not measured: %s: %v.**\n", name, why)
+		}
+		return why != nil
+	}
+	p.contenders = slices.DeleteFunc(p.contenders, func(c contender) bool {
+		return c.needsRedis && missing(c.name, daemon.Missing("redis-server"))
+	})
+	p.workloads = slices.DeleteFunc(p.workloads, func(w workload) bool {
+		return w.file != "" && p.traces == "" && missing(w.name, fmt.Errorf("-traces must name a directory that has %s", w.file))
+	})
+}
+
+// listFlag defines a flag whose value is a list, separated by commas.
+func listFlag[T any](flags *flag.FlagSet, list *[]T, name, usage string, parse func(string) (T, error)) {
+	flags.Func(name, usage, func(text string) error {
+		*list = nil
+		for item := range strings.SplitSeq(text, ",") {
+			v, err := parse(item)
+			if err != nil {
+				return err
+			}
+			*list = append(*list, v)
+		}
+		return nil
+	})
+}
+
+// between returns a parser of the numbers from least to most.
+func between(least, most float64) func(string) (float64, error) {
+	return func(text string) (float64, error) {
+		if v, err := strconv.ParseFloat(text, 64); err == nil && v >= least && v <= most {
+			return v, nil
+		}
+		return 0, fmt.Errorf("want numbers from %g to %g", least, most)
+	}
+}
+
+// oneOf returns a parser of the names of these items.
+func oneOf[T fmt.Stringer](all []T) func(string) (T, error) {
+	return func(name string) (item T, err error) {
+		if i := slices.IndexFunc(all, func(x T) bool { return x.String() == name }); i >= 0 {
+			return all[i], nil
+		}
+		return item, fmt.Errorf("unknown name %q; want %s", name, names(all))
+	}
+}
+
+func names[T fmt.Stringer](all []T) string {
+	list := make([]string, len(all))
+	for i, x := range all {
+		list[i] = x.String()
+	}
+	return strings.Join(list, ",")
+}

@@ -1,0 +1,221 @@
+//go:build unix
+
+package main
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
+	"github.com/peercache/peercache/bench/internal/user"
+)
+
+func newOrigin(t *testing.T, rows int) *origin {
+	t.Helper()
+	db, err := createOrigin(rows)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := errors.Join(db.unlink(), db.close()); err != nil {
+			t.Error(err)
+		}
+	})
+	return db
+}
+
+func TestValueIsOldOnlyAfterItsRemovalHasSucceeded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// This cache forgets nothing, and has no value of row 3.
+		s := &server{origin: newOrigin(t, 4), cache: &cache{
+			get: func(_ context.Context, key string) (*user.User, source, error) {
+				row, err := rowOf(key)
+				return &user.User{ID: idOf(row%3, 0)}, source(row), err
+			},
+			remove: func(_ context.Context, key string) error {
+				if key == keyOf(2) {
+					return errors.New("refused")
+				}
+				time.Sleep(15 * time.Millisecond)
+				return nil
+			},
+		}}
+		got := s.serve(t.Context(), batch{Interval: 10 * time.Millisecond, Requests: []request{
+			1 | isChange,
+			1 | isHot, // overlaps the removal
+			1 | isHot, // old
+			2 | isChange,
+			2 | isHot, // the removal has failed
+			0,
+			3,
+		}})
+		want := counts{Requests: 7, Failed: 2, Error: "the value of user:3 is that of row 0", Gets: 4, Local: 1, Old: 1, Hot: 3, HotFar: 2}
+		if d := cmp.Diff(want, got, cmpopts.IgnoreFields(counts{}, "Latency")); d != "" {
+			t.Errorf("counts (-want +got):\n%s", d)
+		}
+	})
+}
+
+func TestRequestsArriveWhileEarlierOnesWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newOrigin(t, 1)
+		s := &server{origin: db, cache: &cache{get: func(_ context.Context, key string) (*user.User, source, error) {
+			u, err := db.load(key)
+			return u, fromOrigin, err
+		}}}
+		for want, b := range map[time.Duration]batch{
+			900*time.Microsecond + queryTime: {Interval: 100 * time.Microsecond},
+			5 * queryTime:                    {Callers: 2},
+		} {
+			b.Requests = make([]request, 10)
+			begin, loads := time.Now(), db.loads()
+			got := s.serve(t.Context(), b)
+			if took := time.Since(begin); took != want || got.Time != 10*queryTime || db.loads()-loads != 10 {
+				t.Errorf("%d callers: %d loads took %v, and their sum is %v, want 10, %v and %v", b.Callers, db.loads()-loads, took, got.Time, want, 10*queryTime)
+			}
+		}
+	})
+}
+
+func TestOriginsOfOneFileShareVersions(t *testing.T) {
+	a := newOrigin(t, 2)
+	b, err := openOrigin(a.path, 2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.close() //nolint:errcheck // only unmaps
+	first, second := a.change(1), b.change(1)
+	b.confirm(1, second)
+	a.confirm(1, first)
+	if got := b.confirmed(1); got != 2 || a.latest(1) != 2 || a.latest(0) != 0 {
+		t.Errorf("confirmed %d, latest %d, of another row %d, want 2, 2 and 0", got, a.latest(1), a.latest(0))
+	}
+}
+
+// planOf returns the plan of a command line.
+func planOf(t *testing.T, args string) *plan {
+	t.Helper()
+	p := &plan{warn: io.Discard}
+	if err := p.parse(strings.Fields(args)); err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+func TestScenesHaveTheirRateAndShareOfChanges(t *testing.T) {
+	scenes, err := planOf(t, "-workloads fits,removes -processes 4 -writes 0,10 -rounds 2 -warm 0").scenes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, s := range scenes {
+		var changes, hot int64
+		for _, r := range s.turns[1] {
+			if r&isChange != 0 {
+				changes++
+			}
+			if r&isHot != 0 && r.row() < 2*hottest {
+				hot++
+			}
+		}
+		n := int64(len(s.turns[1]))
+		got = append(got, fmt.Sprintf("%s: %d, %d, %d; %.0f, %.0f", s.title(), len(s.warm), len(s.leads[1]), n, percent(changes, n), percent(hot, n)/10))
+	}
+	want := []string{ // requests to warm up, of a lead-in and of a turn; percent of changes, and tenths that are hot
+		"values that fit into each process, 4 processes, 0 % changes: 120000, 24000, 32000; 0, 4",
+		"values that fit into each process, 4 processes, 10 % changes: 120000, 24000, 32000; 10, 4",
+		"only changes, 4 processes: 0, 1500, 2000; 100, 4",
+	}
+	if d := cmp.Diff(want, got); d != "" {
+		t.Errorf("scenes (-want +got):\n%s", d)
+	}
+}
+
+func TestTraceIsReplayedOnlyOnce(t *testing.T) {
+	var file bytes.Buffer
+	w := gzip.NewWriter(&file)
+	fmt.Fprintln(w, "7 30 0 0") // 30 rows
+	dir := t.TempDir()
+	if err := errors.Join(w.Close(), os.WriteFile(filepath.Join(dir, oltpFile), file.Bytes(), 0o666)); err != nil {
+		t.Fatal(err)
+	}
+	p := planOf(t, "-workloads oltp -writes 0 -warm 10 -rate 10 -lead 0 -time 1s -rounds 2")
+	p.traces = dir
+	if scenes, err := p.scenes(); err != nil || scenes[0].turns[1][0].row() != 20 {
+		t.Errorf("scenes = %v, want that the second turn begins with row 20", err)
+	}
+	p.rounds++
+	if _, err := p.scenes(); err == nil || !strings.Contains(err.Error(), "has 30 accesses, and the run needs 40") {
+		t.Errorf("scenes = %v, want that the trace is too short", err)
+	}
+}
+
+func TestTablesHaveMediansLessTheHarness(t *testing.T) {
+	of := func(name string, old int64, cpu ...float64) series {
+		s := series{name: name}
+		for _, seconds := range cpu {
+			c := counts{Requests: 1e6, Gets: 1e6, Local: 9e5, Hot: 10, HotFar: 1, Time: time.Minute}
+			s.samples = append(s.samples, sample{counts: c, loads: 2e4, cpu: seconds})
+		}
+		s.samples[0].Old, s.samples[0].Failed = old, 3e4*old
+		return s
+	}
+	var out bytes.Buffer
+	report(&out, &scene{workload: workloads[0], processes: 4}, []series{of("harness", 0, 1, 2, 3), of(ours, 0, 11, 32, 23), of("redis", 1, 41, 42, 103)})
+	want := `
+## A service: values that fit into each process, 4 processes, 1 % changes
+
+|  | loads, % | local, % | hot and remote, % | mean, µs | p50, µs | p99, µs | CPU, µs | resident, MiB | old values per million |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+| peercache | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 | 20.0 |  | 0 |
+| redis (1 % failed) | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 | 40.0 |  | 1 |
+
+The CPU times do not include the 2.0 µs that the benchmark itself takes for a request.
+
+Ratios within rounds, as median (least to most):
+
+|  | loads, % | mean, µs | CPU, µs | resident, MiB |
+|---|--:|--:|--:|--:|
+| peercache / redis | 1.00 (1.00 to 1.00) | 1.00 (1.00 to 1.00) | 0.25 (0.20 to 0.75) |  |
+`
+	if d := cmp.Diff(want, out.String()); d != "" {
+		t.Errorf("tables (-want +got):\n%s", d)
+	}
+}
+
+func TestTimeOfRemoveIsDividedByPeers(t *testing.T) {
+	of := func(name string, cpu float64) series {
+		return series{name, []sample{{counts: counts{Requests: 1e6}, cpu: cpu}}}
+	}
+	var out bytes.Buffer
+	report(&out, &scene{workload: workload{removes: true}, processes: 4}, []series{of("harness", 10), of(ours, 160), of("redis", 60)})
+	if want := "| peercache | 150.0 | 50.0 |\n| redis | 50.0 |  |\n"; !strings.Contains(out.String(), want) {
+		t.Errorf("no rows\n%sin\n%s", want, &out)
+	}
+}
+
+func TestCodecKeepsEveryField(t *testing.T) {
+	want := user.New(strings.Repeat("b", valueSize-user.Fixed))
+	encoded := encode(want)
+	got, err := decode(encoded)
+	if d := cmp.Diff(want, got); err != nil || d != "" {
+		t.Errorf("decode = %v (-want +got):\n%s", err, d)
+	}
+	for n := range len(encoded) {
+		if _, err := decode(encoded[:n]); err == nil {
+			t.Fatalf("decode of %d of %d bytes = nil, want an error", n, len(encoded))
+		}
+	}
+}

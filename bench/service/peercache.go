@@ -1,0 +1,54 @@
+package main
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"time"
+
+	"github.com/peercache/peercache"
+
+	"github.com/peercache/peercache/bench/internal/user"
+)
+
+// openPeercache opens a cache with the default options, on a node that joins by gossip. This file
+// also has to compile with earlier commits of the library, for -with.
+func openPeercache(ctx context.Context, j job, db *origin) (*cache, error) {
+	l, err := listen(ctx)
+	if err != nil {
+		return nil, err
+	}
+	node, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Gossip: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return nil, err
+	}
+	mux := http.NewServeMux()
+	mux.Handle(node.Handler())
+	serveHTTP(l, mux)
+	load := func(_ context.Context, key string) (*user.User, error) { return db.load(key) }
+	users := peercache.New("users", peercache.TTL(lifetime, load), &peercache.Options{Node: node, MaxBytes: j.MaxBytes, Replicas: j.Replicas})
+	if err := node.Join(ctx, j.Earlier...); err != nil {
+		return nil, err
+	}
+	self := node.Self().URL
+	return &cache{
+		get: func(ctx context.Context, key string) (*user.User, source, error) {
+			// Get does not tell where a value came from. Peek is no use of the entry, and its time counts against peercache.
+			from := fromMemory
+			if _, held := users.Peek(key); !held {
+				if from = fromAnotherProcess; users.Owner(key) == self {
+					from = fromOrigin
+				}
+			}
+			u, err := users.Get(ctx, key)
+			return u, from, err
+		},
+		remove:  func(ctx context.Context, key string) error { return users.Remove(ctx, key) },
+		address: node.GossipAddr(),
+		meet: func(addresses []string) {
+			for len(node.Peers()) != len(addresses) { // the parent ends a process that takes too long
+				time.Sleep(10 * time.Millisecond)
+			}
+		},
+	}, nil
+}

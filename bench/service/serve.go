@@ -1,0 +1,154 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/peercache/peercache/bench/internal/latency"
+)
+
+// A batch is a list of requests, and says when they arrive.
+type batch struct {
+	Requests []request
+
+	// The first request arrives after Delay, and the others at each Interval, whether the earlier
+	// ones are answered or not. If Callers is not 0, so many goroutines make them at full speed instead.
+	Delay, Interval time.Duration
+	Callers         int
+
+	Profile string // the beginning of the path of a CPU profile; "" for none
+}
+
+// counts are the measurements of requests. All but Requests and Failed count only successful Gets.
+type counts struct {
+	Requests, Failed int64
+	Error            string // of one failed request
+
+	Gets, Local int64
+	Old         int64 // the value was older than a change that had returned before the Get began
+	Hot, HotFar int64 // Gets of the hottest rows, and those of them that went to another process
+	Time        time.Duration
+	Latency     latency.Histogram
+}
+
+func (c *counts) add(more counts) {
+	c.Requests += more.Requests
+	c.Failed += more.Failed
+	c.Error = cmp.Or(c.Error, more.Error)
+	c.Gets += more.Gets
+	c.Local += more.Local
+	c.Old += more.Old
+	c.Hot += more.Hot
+	c.HotFar += more.HotFar
+	c.Time += more.Time
+	c.Latency.Merge(more.Latency)
+}
+
+// A server answers the requests of one process, one batch at a time.
+type server struct {
+	cache  *cache
+	origin *origin
+
+	mu     sync.Mutex // guards the field below
+	counts counts
+}
+
+// maxRunning bounds the memory of a process whose store cannot keep up. Arbitrary: two seconds of requests.
+const maxRunning = 4096
+
+// serve answers the requests of a batch, and returns their counts.
+func (s *server) serve(ctx context.Context, b batch) counts {
+	var wg sync.WaitGroup
+	if b.Callers > 0 {
+		for first := range b.Callers {
+			wg.Go(func() {
+				for i := first; i < len(b.Requests); i += b.Callers {
+					s.handle(ctx, b.Requests[i])
+				}
+			})
+		}
+	} else {
+		running := make(chan struct{}, maxRunning)
+		begin := time.Now().Add(b.Delay)
+		for i, r := range b.Requests {
+			time.Sleep(time.Until(begin.Add(time.Duration(i) * b.Interval)))
+			running <- struct{}{}
+			wg.Go(func() {
+				s.handle(ctx, r)
+				<-running
+			})
+		}
+	}
+	wg.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	served := s.counts
+	s.counts = counts{}
+	return served
+}
+
+// handle answers one request. As in an HTTP server, the request has a context of its own that can end.
+func (s *server) handle(ctx context.Context, r request) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var err error
+	if r&isChange != 0 {
+		err = s.change(ctx, r.row())
+	} else {
+		err = s.read(ctx, r)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counts.Requests++
+	if err != nil {
+		s.counts.Failed++
+		s.counts.Error = err.Error()
+	}
+}
+
+// change changes a row, and then removes its key.
+func (s *server) change(ctx context.Context, row int) error {
+	version := s.origin.change(row)
+	if err := s.cache.remove(ctx, keyOf(row)); err != nil {
+		return err
+	}
+	s.origin.confirm(row, version)
+	return nil
+}
+
+// read gets a row, and counts how that went.
+func (s *server) read(ctx context.Context, r request) error {
+	key, confirmed := keyOf(r.row()), s.origin.confirmed(r.row())
+	begin := time.Now()
+	u, from, err := s.cache.get(ctx, key)
+	took := time.Since(begin)
+	if err != nil {
+		return err
+	}
+	row, version := identify(u)
+	if row != r.row() {
+		return fmt.Errorf("the value of %s is that of row %d", key, row)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := &s.counts
+	c.Gets++
+	c.Time += took
+	c.Latency.Add(took)
+	if from == fromMemory {
+		c.Local++
+	}
+	if version < confirmed {
+		c.Old++
+	}
+	if r&isHot != 0 {
+		c.Hot++
+		if from == fromAnotherProcess {
+			c.HotFar++
+		}
+	}
+	return nil
+}

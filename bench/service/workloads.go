@@ -1,0 +1,189 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/bench/internal/trace"
+)
+
+// A workload says which rows the requests are for.
+type workload struct {
+	name, title string
+	writes      float64 // the percentage of requests that change their row
+
+	// The rows come from a trace in this file, or else from a Zipf distribution over so many
+	// rows for each 64 MiB of a process's cache.
+	file string
+	rows int
+
+	everywhere bool // every process reads every row before the first round; otherwise one process does
+	removes    bool // all requests are changes, whatever -writes says
+}
+
+const oltpFile = "arc-oltp.gz" // a database server: N. Megiddo, D. S. Modha, ARC, FAST 2003
+
+var workloads = []workload{
+	{name: "fits", title: "values that fit into each process", writes: 1, rows: 30_000, everywhere: true},
+	{name: "cluster", title: "values that fit only into the cluster", writes: 2, rows: 200_000},
+	{name: "oltp", title: "the trace of a database server", writes: 2, file: oltpFile},
+	{name: "removes", title: "only changes", writes: 100, rows: 30_000, removes: true},
+}
+
+func (w workload) String() string { return w.name }
+
+const (
+	// skew is the exponent of the Zipf distribution, as in YCSB (B. F. Cooper et al., SoCC 2010).
+	skew = 0.99
+
+	// hottest is the number of rows that count as hot. Arbitrary.
+	hottest = 50
+
+	// removesSlower divides the rate of the workload removes. A change involves every process,
+	// so that two cores cannot serve 16 processes at the whole rate.
+	removesSlower = 16
+)
+
+// A request reads or changes a row. Its highest bits are flags, and the others are the number of the row.
+type request uint32
+
+const (
+	isChange request = 1 << 31
+	isHot    request = 1 << 30 // the row is one of the hottest
+)
+
+func (r request) row() int { return int(r &^ (isChange | isHot)) }
+
+// A scene is what one table measures. All stores get its requests.
+type scene struct {
+	workload
+	processes int
+	rate      int // requests per second, of all processes together
+	callers   int // as in the plan
+
+	allRows      int
+	warm         []request
+	leads, turns [][]request // by round
+}
+
+func (s *scene) title() string {
+	title := fmt.Sprintf("%s, %d processes", s.workload.title, s.processes)
+	if !s.removes {
+		title += fmt.Sprintf(", %g %% changes", s.writes)
+	}
+	if s.callers > 0 {
+		title += ", at full speed"
+	}
+	return title
+}
+
+// scenes returns all scenes. So a fault in any of them shows before the first is measured.
+func (p *plan) scenes() ([]*scene, error) {
+	var all []*scene
+	for _, w := range p.workloads {
+		shares := p.writes
+		if shares == nil || w.removes {
+			shares = []float64{w.writes}
+		}
+		for _, processes := range p.processes {
+			for _, w.writes = range shares {
+				s, err := p.newScene(w, processes)
+				if err != nil {
+					return nil, fmt.Errorf("%s: %w", w.name, err)
+				}
+				all = append(all, s)
+			}
+		}
+	}
+	return all, nil
+}
+
+func (p *plan) newScene(w workload, processes int) (*scene, error) {
+	s := &scene{workload: w, processes: processes, rate: p.rate, callers: p.callers}
+	warm := p.warm
+	if w.removes {
+		s.rate, warm = max(s.rate/removesSlower, 1), min(warm, 1000) // enough to open the connections
+	}
+	within := func(d time.Duration) int { return int(d.Seconds() * float64(s.rate)) }
+	lead, turn := within(p.lead), max(within(p.turn), 1)
+	accesses, err := p.accesses(w, warm+p.rounds*(lead+turn))
+	if err != nil {
+		return nil, err
+	}
+	s.allRows = accesses.Objects
+	rest := requestsOf(accesses, w.writes)
+	take := func(n int) (taken []request) {
+		taken, rest = rest[:n], rest[n:]
+		return taken
+	}
+	s.warm = append(s.preload(), take(warm)...)
+	for range p.rounds {
+		s.leads, s.turns = append(s.leads, take(lead)), append(s.turns, take(turn))
+	}
+	return s, nil
+}
+
+// accesses returns n accesses of a workload. They are the same at every call.
+func (p *plan) accesses(w workload, n int) (trace.Trace, error) {
+	if w.file != "" {
+		t, err := trace.Read(filepath.Join(p.traces, w.file))
+		if err == nil && len(t.Accesses) < n { // a second pass would find every row in the cache
+			err = fmt.Errorf("the trace has %d accesses, and the run needs %d: lower -warm, -rounds, -lead, -time or -rate", len(t.Accesses), n)
+		}
+		return t.Head(n), err
+	}
+	t := trace.Trace{Objects: w.rows * p.mib / 64, Accesses: make([]uint32, n)}
+	rank := trace.Zipf(rand.New(rand.NewPCG(1, 1)), skew, t.Objects)
+	for i := range t.Accesses {
+		t.Accesses[i] = uint32(rank())
+	}
+	return t, nil
+}
+
+// requestsOf turns a percentage of the accesses into changes, and marks the hottest rows.
+func requestsOf(t trace.Trace, writes float64) []request {
+	counts, byHeat := make([]int, t.Objects), make([]int, t.Objects)
+	for _, row := range t.Accesses {
+		counts[row]++
+	}
+	for row := range byHeat {
+		byHeat[row] = row
+	}
+	slices.SortStableFunc(byHeat, func(a, b int) int { return cmp.Compare(counts[b], counts[a]) })
+	flags := make([]request, t.Objects)
+	for _, row := range byHeat[:min(hottest, t.Objects)] {
+		flags[row] = isHot
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	requests := make([]request, len(t.Accesses))
+	for i, row := range t.Accesses {
+		requests[i] = request(row) | flags[row]
+		if 100*random.Float64() < writes {
+			requests[i] |= isChange
+		}
+	}
+	return requests
+}
+
+// preload returns reads of all rows of an artificial workload, in random order. A service that has
+// run for some time has seen its rare rows too, but a Zipf distribution takes millions of requests for that.
+func (s *scene) preload() []request {
+	if s.file != "" || s.removes {
+		return nil
+	}
+	readers := 1
+	if s.everywhere {
+		readers = s.processes // consecutive requests go to different processes
+	}
+	var requests []request
+	for _, row := range rand.New(rand.NewPCG(1, 3)).Perm(s.allRows) {
+		for range readers {
+			requests = append(requests, request(row))
+		}
+	}
+	return requests
+}
