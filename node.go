@@ -14,6 +14,8 @@ import (
 	"slices"
 	"sync"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
@@ -136,6 +138,7 @@ func (n *Node) connect() {
 	n.discovery = &discovery{boot: n.self.Boot, current: n.current, roster: n.roster}
 
 	n.handshake, n.failures = new(handshake), new(peerFailures)
+	clients := new(clientServer)
 	n.requests = transport.New(transport.Config{
 		URL:          n.self.URL,
 		Server:       n.handshake,
@@ -145,6 +148,7 @@ func (n *Node) connect() {
 		Context:      n.ctx,
 		Go:           n.work.Go,
 		Refusing:     n.failures.connectionRefused,
+		AcceptClient: clients.accept,
 	})
 	n.senders = &senders{current: n.current, member: sender{n.requests, n.work}, newNonMember: n.newNonMember}
 
@@ -176,6 +180,11 @@ func (n *Node) connect() {
 	n.reporter = &reporter{
 		self: n.self, current: n.current, roster: n.roster, discovery: n.discovery, senders: n.senders, caches: n.caches,
 		peers: n.Peers, figures: n.figures, verifierOf: n.verifierOf,
+	}
+	*clients = clientServer{
+		cluster: n.opts.Cluster, servesClients: n.secrets != nil || n.opts.Insecure, refused: n.handshake.Refused,
+		current: n.current, ready: n.Ready(), peers: n.Peers, mayBeSplit: n.mayBeSplit,
+		caches: n.caches, invalidations: n.invalidations, reports: n.reporter, room: semaphore.NewWeighted(maxBytesOfAllClients),
 	}
 	n.invalidations.UseJudge(n.failures)
 	n.invalidations.WatchIsolation(&cutOffWatch{

@@ -38,6 +38,8 @@ const defaultCluster = "peercache"
 //   - very large caches: LeaveTimeout
 //   - logs and traces: Logger, Tracer
 //   - custom networking: Transport, Network
+//
+// [Dial] takes the same struct, so that a job can share the configuration of its service.
 type NodeOptions struct {
 	// Cluster is the name of the cluster. Only nodes with the same name talk to each other. Give each service its own
 	// name if services can reach each other. Otherwise two services with the same Secret merge their clusters and
@@ -83,7 +85,8 @@ type NodeOptions struct {
 	// Insecure lets the node run without a Secret or TLS where that is otherwise an error: on addresses other than
 	// loopback, and with SetPeers. Set it only if something else, such as a firewall, keeps outsiders away from the
 	// node's URL and its gossip port. Without a Secret, gossip is neither encrypted nor authenticated. Without a
-	// Secret and TLS, neither are requests.
+	// Secret and TLS, neither are requests, and anyone who reaches the node's URL, also through a reverse proxy, can
+	// remove keys with [Dial].
 	Insecure bool
 
 	// Serve makes the node run its own HTTP server for peers, at its URL, from Join or SetPeers until it has left.
@@ -176,15 +179,12 @@ type Network struct {
 
 // withDefaults checks the options of a node with a URL. It returns a copy with the defaults filled in, and apart from
 // it the secrets, nil if there are none.
-func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.Secrets, _ error) {
+func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.Secrets, err error) {
 	if opts != nil {
 		o = *opts
 	}
-	if o.Cluster == "" {
-		o.Cluster = defaultCluster
-	}
-	if !validName.MatchString(o.Cluster) {
-		return o, nil, fmt.Errorf("peercache: NodeOptions.Cluster %q is not 1 to 64 of A-Z a-z 0-9 . _ -", o.Cluster)
+	if o.Cluster, err = o.clusterName(); err != nil {
+		return o, nil, err
 	}
 	if o.Weight == 0 {
 		o.Weight = 1
@@ -231,6 +231,15 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 		o.Logger = slog.Default()
 	}
 	return o, secrets, nil
+}
+
+// clusterName returns Cluster or its default.
+func (opts *NodeOptions) clusterName() (string, error) {
+	name := cmp.Or(opts.Cluster, defaultCluster)
+	if !validName.MatchString(name) {
+		return "", fmt.Errorf("peercache: NodeOptions.Cluster %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name)
+	}
+	return name, nil
 }
 
 // advertised returns the parts of AdvertiseGossip, which are zero if they are not set.

@@ -36,15 +36,7 @@ func (w *writePath) remove(ctx context.Context, keys []string) error {
 		w.notifier.notify(keys, "")
 		return nil
 	}
-	p := w.cluster.Protocol()
-	recipients, deadline := p.Recipients(), ackDeadline()
-	var list []*invalidation.Invalidation
-	for chunk := range slices.Chunk(keys, wire.MaxKeys) {
-		i := p.Draw(w.cfg.Name, chunk)
-		p.Apply(i)
-		list = append(list, i)
-	}
-	return p.Publish(ctx, recipients, list, deadline)
+	return PublishRemove(ctx, w.cluster.Protocol(), w.cfg.Name, keys)
 }
 
 func (w *writePath) removePrefix(ctx context.Context, prefix string) error {
@@ -56,12 +48,7 @@ func (w *writePath) removePrefix(ctx context.Context, prefix string) error {
 		w.notifier.notify(nil, prefix)
 		return nil
 	}
-	p := w.cluster.Protocol()
-	recipients, deadline := p.Recipients(), ackDeadline()
-	i := p.Draw(w.cfg.Name, nil)
-	i.Prefix = strings.Clone(prefix)
-	p.Apply(i)
-	return p.Publish(ctx, recipients, []*invalidation.Invalidation{i}, deadline)
+	return PublishRemovePrefix(ctx, w.cluster.Protocol(), w.cfg.Name, prefix)
 }
 
 func (w *writePath) set(ctx context.Context, key string, value store.Value, ttl time.Duration) error {
@@ -87,6 +74,27 @@ func (w *writePath) prepareForPeers(ctx context.Context) bool {
 	w.cluster.ExpectJoin()
 	w.cluster.Refresh(ctx)
 	return true
+}
+
+// PublishRemove drops keys from the cache of a name in all processes. This process need not have such a cache.
+func PublishRemove(ctx context.Context, p *invalidation.Protocol, cache string, keys []string) error {
+	recipients, deadline := p.Recipients(), ackDeadline()
+	var list []*invalidation.Invalidation
+	for chunk := range slices.Chunk(keys, wire.MaxKeys) {
+		i := p.Draw(cache, chunk)
+		p.Apply(i)
+		list = append(list, i)
+	}
+	return p.Publish(ctx, recipients, list, deadline)
+}
+
+// PublishRemovePrefix is [PublishRemove] for all keys that begin with prefix, which may be "".
+func PublishRemovePrefix(ctx context.Context, p *invalidation.Protocol, cache, prefix string) error {
+	recipients, deadline := p.Recipients(), ackDeadline()
+	i := p.Draw(cache, nil)
+	i.Prefix = strings.Clone(prefix)
+	p.Apply(i)
+	return p.Publish(ctx, recipients, []*invalidation.Invalidation{i}, deadline)
 }
 
 func ackDeadline() int64 { return clock.After(clock.Now(), invalidation.AckTimeout) }

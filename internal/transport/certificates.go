@@ -15,6 +15,8 @@ import (
 // ownCertificates stands for them where processes name the secrets that they know.
 const ownCertificates = "certificates"
 
+var errAnyServer = errors.New("peercache: NodeOptions.TLS would accept every server: set VerifyConnection, or do not set InsecureSkipVerify")
+
 // WithCertificates returns the secrets of a process with certificates of its own. c is its
 // NodeOptions.TLS, which may be changed afterwards. Requests are then authenticated by the
 // certificates, and a secret only protects gossip. If c also accepts clients without a
@@ -24,14 +26,19 @@ func (s *Secrets) WithCertificates(c *tls.Config) (*Secrets, error) {
 	if err != nil {
 		return nil, err
 	}
+	return s.withOwn(own, c.ClientAuth == tls.VerifyClientCertIfGiven), nil
+}
+
+// withOwn returns the secrets for a configuration that is complete. secretToo keeps the secrets of s for requests.
+func (s *Secrets) withOwn(own *tls.Config, secretToo bool) *Secrets {
 	with := &Secrets{trusts: []*trust{{id: ownCertificates, own: own}}}
 	if s != nil {
 		with.gossip = s.gossip
-		if c.ClientAuth == tls.VerifyClientCertIfGiven {
+		if secretToo {
 			with.trusts = append(with.trusts, s.trusts...)
 		}
 	}
-	return with, nil
+	return with
 }
 
 // ownConfig returns the user's configuration with the parts that peercache decides. It is for
@@ -52,7 +59,7 @@ func ownConfig(c *tls.Config) (*tls.Config, error) {
 		return nil, errors.New("peercache: NodeOptions.TLS would accept every client: " +
 			"set ClientCAs, or VerifyConnection and tls.RequireAnyClientCert")
 	case c.InsecureSkipVerify && !verifies:
-		return nil, errors.New("peercache: NodeOptions.TLS would accept every server: set VerifyConnection, or do not set InsecureSkipVerify")
+		return nil, errAnyServer
 	case c.GetConfigForClient != nil:
 		return nil, errors.New("peercache: NodeOptions.TLS has GetConfigForClient, which is not used: " +
 			"set GetCertificate and VerifyConnection for what changes")
@@ -61,6 +68,11 @@ func ownConfig(c *tls.Config) (*tls.Config, error) {
 	default:
 		c.ClientAuth = tls.RequireAndVerifyClientCert
 	}
+	return withProtocol(c), nil
+}
+
+// withProtocol sets the parts of a configuration that are the same at both ends, and returns it.
+func withProtocol(c *tls.Config) *tls.Config {
 	c.MinVersion = cmp.Or(c.MinVersion, c.MaxVersion, tls.VersionTLS13)
 	c.NextProtos = []string{alpn}
 	verify := c.VerifyConnection
@@ -72,7 +84,7 @@ func ownConfig(c *tls.Config) (*tls.Config, error) {
 	}
 	c.SessionTicketsDisabled, c.ClientSessionCache = true, nil // a resumed session skips VerifyPeerCertificate
 	c.DynamicRecordSizingDisabled = true                       // as for secrets
-	return c, nil
+	return c
 }
 
 // ownClientConfig returns the user's configuration to connect to the peer at a URL with.

@@ -110,6 +110,9 @@ func (p *peer) upgrade(ctx context.Context, steps *watchdog, large bool) (body i
 		if resp.Header.Get(secretHeader) == secretAnother {
 			return nil, nil, fmt.Errorf("%w: it answers the upgrade with %s", errOtherSecret, resp.Status)
 		}
+		if t.ofClient && resp.StatusCode == http.StatusMisdirectedRequest { // it does not know clientHeader
+			return nil, nil, ErrTooOld
+		}
 		return nil, nil, fmt.Errorf("%w: %w", errPost, newHTTPError(resp))
 	}
 	body, writable := resp.Body.(io.ReadWriteCloser)
@@ -176,8 +179,12 @@ func (t *Transport) explain(peer string, err error) error {
 // cluster. HTTP/2 is off: its streams share one lock and one flow control for each connection,
 // which costs more here than it saves.
 func NewRoundTripper(dial func(ctx context.Context, network, addr string) (net.Conn, error)) *http.Transport {
+	return newRoundTripper(&dialer{connect: dial})
+}
+
+func newRoundTripper(d *dialer) *http.Transport {
 	return &http.Transport{
-		DialContext:         (&dialer{connect: dial}).dial,
+		DialContext:         d.dial,
 		TLSHandshakeTimeout: bodyTimeout, // requests give up earlier if the peer is silent
 		TLSNextProto:        map[string]func(string, *tls.Conn) http.RoundTripper{},
 		DisableCompression:  true,
@@ -194,6 +201,7 @@ const maxAddrs = 4
 type dialer struct {
 	connect func(ctx context.Context, network, addr string) (net.Conn, error) // to an IP address
 	names   address.Names
+	turns   *rotation // nil: the addresses of a name are tried in the resolver's order
 }
 
 // dial looks up the host of addr and tries its addresses one after the other. It never dials an
@@ -206,6 +214,9 @@ func (d *dialer) dial(ctx context.Context, network, addr string) (net.Conn, erro
 	ips, err := d.names.Lookup(ctx, host)
 	if err != nil {
 		return nil, err
+	}
+	if d.turns != nil {
+		ips = d.turns.next(addr, ips)
 	}
 	var errs []error
 	for _, ip := range ips[:min(len(ips), maxAddrs)] {

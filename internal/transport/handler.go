@@ -25,6 +25,7 @@ func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	p := &postReply{
 		transport: t,
+		accept:    t.acceptor(r),
 		w:         w,
 		control:   http.NewResponseController(w),
 		ctx:       ctx,
@@ -78,7 +79,7 @@ func (t *Transport) refuse(r *http.Request) (status int, text string) {
 		return http.StatusMethodNotAllowed, "POST only"
 	case r.Header.Get("Origin") != "" || r.Header.Get("Sec-Fetch-Site") != "":
 		return http.StatusForbidden, "not for browsers"
-	case !strings.EqualFold(r.Host, t.host):
+	case !strings.EqualFold(r.Host, t.host) && !t.isFromClient(r):
 		return http.StatusMisdirectedRequest, "the Host header does not match this node's URL"
 	case !strings.EqualFold(strings.TrimSpace(mediaType), wire.ContentType):
 		return http.StatusUnsupportedMediaType, "the Content-Type must be " + wire.ContentType
@@ -126,7 +127,7 @@ func (t *Transport) upgrade(w http.ResponseWriter, r *http.Request) {
 	}
 	early, _ := rest.Peek(rest.Reader.Buffered())
 	s := newServerConn(t, conn, bytes.Clone(early))
-	s.addr, s.lane = r.RemoteAddr, r.Header.Get(laneHeader)
+	s.addr, s.lane, s.accept = r.RemoteAddr, r.Header.Get(laneHeader), t.acceptor(r)
 	if secret != "" {
 		if err := s.secure(secret); err != nil { // never: accept returned it
 			_ = conn.Close()

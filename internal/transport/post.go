@@ -181,6 +181,9 @@ func (p *peer) post(ctx context.Context, body io.Reader) (*http.Request, error) 
 		return nil, err
 	}
 	r.Header.Set("Content-Type", wire.ContentType)
+	if p.transport.ofClient {
+		r.Header.Set(clientHeader, "1")
+	}
 	// All requests may be repeated. This header says so to http.Transport, which then tries
 	// again if an idle connection turns out to be closed. It is not sent.
 	r.Header["Idempotency-Key"] = nil

@@ -19,6 +19,7 @@ const flushBytes = 1 << 20
 // A postReply answers one POST. Only the goroutine of its handler writes to the peer.
 type postReply struct {
 	transport *Transport
+	accept    acceptFunc
 	w         http.ResponseWriter
 	control   *http.ResponseController
 	ctx       context.Context // ends with the handler
@@ -54,9 +55,8 @@ func (p *postReply) read(body io.ReadCloser, req *wire.Request) error {
 
 // serve has the request answered, and returns when the answer is sent.
 func (p *postReply) serve(req *wire.Request) {
-	server := p.transport.config.Server
-	p.next = &wire.Response{Hello: server.Hello()}
-	session, status, text := server.Accept(req.GetHello())
+	p.next = &wire.Response{Hello: p.transport.config.Server.Hello()}
+	session, status, text := p.accept(req.GetHello())
 	if status != wire.Status_OK {
 		p.w.Header().Set("Connection", "close") // another process may listen here too
 	}

@@ -62,6 +62,9 @@ var (
 type Secrets struct {
 	trusts []*trust // that requests are accepted with, the primary one first
 	gossip [][]byte // keys, by secret
+
+	// ofClient accepts any process with the secret as the server, because a client's URL may stand for all members.
+	ofClient bool
 }
 
 // A trust is derived from one secret, or has the user's own certificates.
@@ -261,7 +264,7 @@ func (s *Secrets) clientConfig(secretID, url string) (*tls.Config, error) {
 		return t.ownClientConfig(url)
 	}
 	return t.config(func(got string) error {
-		if got != url {
+		if got != url && !s.ofClient {
 			return fmt.Errorf("peercache: the node that answers for %s is %.512q", url, got)
 		}
 		return nil

@@ -22,6 +22,7 @@ var errRefused = errors.New("peercache: the hello was refused")
 type serverConn struct {
 	writer
 	transport *Transport
+	accept    acceptFunc
 	conn      net.Conn
 	addr      string       // of the peer, for the log
 	tls       *securedConn // conn, if there is a secret
@@ -54,7 +55,7 @@ type serverConn struct {
 
 // newServerConn returns a connection on which early has arrived already.
 func newServerConn(t *Transport, conn net.Conn, early []byte) *serverConn {
-	s := &serverConn{transport: t, conn: conn, src: conn, ended: t.config.Context}
+	s := &serverConn{transport: t, accept: t.config.Server.Accept, conn: conn, src: conn, ended: t.config.Context}
 	s.w = conn
 	s.readSet = clock.Now()
 	s.writeSet = s.readSet
@@ -112,7 +113,7 @@ func (s *serverConn) introduce() error {
 	var session Session
 	status, text := wire.Status_BAD_REQUEST, "the hello and the certificate name different nodes"
 	if s.proven == "" || s.proven == req.GetHello().GetUrl() {
-		session, status, text = s.transport.config.Server.Accept(req.GetHello())
+		session, status, text = s.accept(req.GetHello())
 	}
 	s.send(&wire.Response{Hello: s.transport.config.Server.Hello(), Status: status, Text: wire.Clip(text)})
 	s.flush()

@@ -26,7 +26,7 @@
 // enforces all its time limits (timeouts.go). breaker.go keeps queries from peers that fail.
 // horizon.go tells the peer which invalidations it must have applied.
 // records.go has the records of TLS. handler.go receives HTTP requests. post.go and
-// post_server.go are the two ends of a plain POST.
+// post_server.go are the two ends of a plain POST. nonpeer.go has what is different for a peercache.Client.
 package transport
 
 import (
@@ -69,6 +69,9 @@ type Config struct {
 	// Refusing is called whenever the URL of a peer refuses a connection. again says that it has refused the one
 	// before too. It must not block. Nil if nothing needs to know.
 	Refusing func(peer string, again bool)
+
+	// AcceptClient is [Server.Accept] for a peercache.Client. If it is nil, a client is treated like any other process.
+	AcceptClient func(hello *wire.Hello) (Session, wire.Status, string)
 }
 
 // A Transport sends requests to peers and serves theirs. All its methods are safe for
@@ -76,6 +79,7 @@ type Config struct {
 type Transport struct {
 	config     Config
 	host       string // of the URL, with its port
+	ofClient   bool   // see NewForClient
 	breakers   breakers
 	handshakes handshakes
 	held       heldValues

@@ -53,6 +53,7 @@ const (
 	Status_UNREACHABLE   Status = 15 // the asker does not answer at its URL
 	Status_LARGE         Status = 16 // ask for the value again, on a connection for large ones; the answer's value, if any, is a ticket for it
 	Status_OTHER_TYPE    Status = 17 // this node's cache has values of another type, so that it cannot load the key; with a value: that is stale
+	Status_FORBIDDEN     Status = 18 // this node serves no clients, because it has no secret and no TLS, and is not Insecure
 )
 
 // Enum value maps for Status.
@@ -76,6 +77,7 @@ var (
 		15: "UNREACHABLE",
 		16: "LARGE",
 		17: "OTHER_TYPE",
+		18: "FORBIDDEN",
 	}
 	Status_value = map[string]int32{
 		"OK":            0,
@@ -96,6 +98,7 @@ var (
 		"UNREACHABLE":   15,
 		"LARGE":         16,
 		"OTHER_TYPE":    17,
+		"FORBIDDEN":     18,
 	}
 )
 
@@ -204,6 +207,7 @@ type Request struct {
 	//	*Request_Members
 	//	*Request_Report
 	//	*Request_Announce
+	//	*Request_Remove
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -378,6 +382,15 @@ func (x *Request) GetAnnounce() *Announce {
 	return nil
 }
 
+func (x *Request) GetRemove() *Remove {
+	if x != nil {
+		if x, ok := x.Op.(*Request_Remove); ok {
+			return x.Remove
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -422,6 +435,10 @@ type Request_Announce struct {
 	Announce *Announce `protobuf:"bytes,18,opt,name=announce,proto3,oneof"`
 }
 
+type Request_Remove struct {
+	Remove *Remove `protobuf:"bytes,19,opt,name=remove,proto3,oneof"`
+}
+
 func (*Request_Get) isRequest_Op() {}
 
 func (*Request_Set) isRequest_Op() {}
@@ -442,6 +459,8 @@ func (*Request_Report) isRequest_Op() {}
 
 func (*Request_Announce) isRequest_Op() {}
 
+func (*Request_Remove) isRequest_Op() {}
+
 // A Response is all or a part of the answer to a request. A Get has one Answer for each
 // key, in any order, in any number of responses. A Peek has one response, with an Answer
 // for each entry that was found.
@@ -458,6 +477,7 @@ type Response struct {
 	List          []*Member              `protobuf:"bytes,11,rep,name=list,proto3" json:"list,omitempty"`       // all members that the sender knows: the answer to a Members
 	Report        [][]byte               `protobuf:"bytes,12,rep,name=report,proto3" json:"report,omitempty"`   // the answer to a Report: JSON, as package report has it
 	Receipt       *Receipt               `protobuf:"bytes,13,opt,name=receipt,proto3" json:"receipt,omitempty"` // the answer to a Push; earlier releases send none, and may have dropped any entry
+	Removal       *Removal               `protobuf:"bytes,14,opt,name=removal,proto3" json:"removal,omitempty"` // the answer to a Remove
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -565,6 +585,13 @@ func (x *Response) GetReport() [][]byte {
 func (x *Response) GetReceipt() *Receipt {
 	if x != nil {
 		return x.Receipt
+	}
+	return nil
+}
+
+func (x *Response) GetRemoval() *Removal {
+	if x != nil {
+		return x.Removal
 	}
 	return nil
 }
@@ -2089,7 +2116,7 @@ func (x *Announce) GetState() State {
 }
 
 // A Members asks for the members of the cluster. A process sends it that has left, and so gets no
-// gossip.
+// gossip. A client sends it too, and is answered with only some URLs, in Response.members.
 type Members struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2274,12 +2301,181 @@ func (x *Report) GetVerify() bool {
 	return false
 }
 
+// A Remove asks a member to make an invalidation in the request's cache, under an ID of its own. Only clients send it. The member
+// answers when its peers have acknowledged, or their time is over. Response.members has the URLs of some members.
+type Remove struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keys          [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	Clear         bool                   `protobuf:"varint,2,opt,name=clear,proto3" json:"clear,omitempty"`  // every key of the cache
+	Prefix        []byte                 `protobuf:"bytes,3,opt,name=prefix,proto3" json:"prefix,omitempty"` // every key that begins with it; one of keys, clear and prefix is set
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Remove) Reset() {
+	*x = Remove{}
+	mi := &file_wire_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Remove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Remove) ProtoMessage() {}
+
+func (x *Remove) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Remove.ProtoReflect.Descriptor instead.
+func (*Remove) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Remove) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *Remove) GetClear() bool {
+	if x != nil {
+		return x.Clear
+	}
+	return false
+}
+
+func (x *Remove) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+// A Removal is the outcome of a Remove.
+type Removal struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Unacknowledged []*Unacknowledged      `protobuf:"bytes,1,rep,name=unacknowledged,proto3" json:"unacknowledged,omitempty"`
+	// The member has lost all its peers, which may be alive. The client should send the Remove to them too.
+	CutOff        bool `protobuf:"varint,2,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Removal) Reset() {
+	*x = Removal{}
+	mi := &file_wire_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Removal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Removal) ProtoMessage() {}
+
+func (x *Removal) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Removal.ProtoReflect.Descriptor instead.
+func (*Removal) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *Removal) GetUnacknowledged() []*Unacknowledged {
+	if x != nil {
+		return x.Unacknowledged
+	}
+	return nil
+}
+
+func (x *Removal) GetCutOff() bool {
+	if x != nil {
+		return x.CutOff
+	}
+	return false
+}
+
+// An Unacknowledged is a member that has not acknowledged an invalidation in time.
+type Unacknowledged struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // why, at most 1 KiB
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Unacknowledged) Reset() {
+	*x = Unacknowledged{}
+	mi := &file_wire_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Unacknowledged) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Unacknowledged) ProtoMessage() {}
+
+func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Unacknowledged.ProtoReflect.Descriptor instead.
+func (*Unacknowledged) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Unacknowledged) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *Unacknowledged) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 var File_wire_proto protoreflect.FileDescriptor
 
 const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"wire.proto\x12\x11peercache.wire.v1\"\xd9\x05\n" +
+	"wire.proto\x12\x11peercache.wire.v1\"\x8e\x06\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x05hello\x18\x02 \x01(\v2\x18.peercache.wire.v1.HelloR\x05hello\x12\x14\n" +
@@ -2299,8 +2495,9 @@ const file_wire_proto_rawDesc = "" +
 	"\x05probe\x18\x0f \x01(\v2\x18.peercache.wire.v1.ProbeH\x00R\x05probe\x126\n" +
 	"\amembers\x18\x10 \x01(\v2\x1a.peercache.wire.v1.MembersH\x00R\amembers\x123\n" +
 	"\x06report\x18\x11 \x01(\v2\x19.peercache.wire.v1.ReportH\x00R\x06report\x129\n" +
-	"\bannounce\x18\x12 \x01(\v2\x1b.peercache.wire.v1.AnnounceH\x00R\bannounceB\x04\n" +
-	"\x02op\"\xb2\x03\n" +
+	"\bannounce\x18\x12 \x01(\v2\x1b.peercache.wire.v1.AnnounceH\x00R\bannounce\x123\n" +
+	"\x06remove\x18\x13 \x01(\v2\x19.peercache.wire.v1.RemoveH\x00R\x06removeB\x04\n" +
+	"\x02op\"\xe8\x03\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x05hello\x18\x02 \x01(\v2\x18.peercache.wire.v1.HelloR\x05hello\x121\n" +
@@ -2313,7 +2510,8 @@ const file_wire_proto_rawDesc = "" +
 	" \x01(\x06R\x04mark\x12-\n" +
 	"\x04list\x18\v \x03(\v2\x19.peercache.wire.v1.MemberR\x04list\x12\x16\n" +
 	"\x06report\x18\f \x03(\fR\x06report\x124\n" +
-	"\areceipt\x18\r \x01(\v2\x1a.peercache.wire.v1.ReceiptR\areceiptJ\x04\b\x06\x10\aJ\x04\b\a\x10\b\"\xcd\x01\n" +
+	"\areceipt\x18\r \x01(\v2\x1a.peercache.wire.v1.ReceiptR\areceipt\x124\n" +
+	"\aremoval\x18\x0e \x01(\v2\x1a.peercache.wire.v1.RemovalR\aremovalJ\x04\b\x06\x10\aJ\x04\b\a\x10\b\"\xcd\x01\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x10\n" +
@@ -2456,7 +2654,17 @@ const file_wire_proto_rawDesc = "" +
 	"\x06Report\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x19\n" +
 	"\bhot_keys\x18\x02 \x01(\bR\ahotKeys\x12\x16\n" +
-	"\x06verify\x18\x03 \x01(\bR\x06verify*\x92\x02\n" +
+	"\x06verify\x18\x03 \x01(\bR\x06verify\"J\n" +
+	"\x06Remove\x12\x12\n" +
+	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x14\n" +
+	"\x05clear\x18\x02 \x01(\bR\x05clear\x12\x16\n" +
+	"\x06prefix\x18\x03 \x01(\fR\x06prefix\"m\n" +
+	"\aRemoval\x12I\n" +
+	"\x0eunacknowledged\x18\x01 \x03(\v2!.peercache.wire.v1.UnacknowledgedR\x0eunacknowledged\x12\x17\n" +
+	"\acut_off\x18\x02 \x01(\bR\x06cutOff\"6\n" +
+	"\x0eUnacknowledged\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text*\xa1\x02\n" +
 	"\x06Status\x12\x06\n" +
 	"\x02OK\x10\x00\x12\r\n" +
 	"\tNOT_FOUND\x10\x01\x12\r\n" +
@@ -2480,7 +2688,8 @@ const file_wire_proto_rawDesc = "" +
 	"\vUNREACHABLE\x10\x0f\x12\t\n" +
 	"\x05LARGE\x10\x10\x12\x0e\n" +
 	"\n" +
-	"OTHER_TYPE\x10\x11*D\n" +
+	"OTHER_TYPE\x10\x11\x12\r\n" +
+	"\tFORBIDDEN\x10\x12*D\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aJOINING\x10\x01\x12\n" +
@@ -2502,34 +2711,37 @@ func file_wire_proto_rawDescGZIP() []byte {
 }
 
 var file_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_wire_proto_goTypes = []any{
-	(Status)(0),           // 0: peercache.wire.v1.Status
-	(State)(0),            // 1: peercache.wire.v1.State
-	(*Request)(nil),       // 2: peercache.wire.v1.Request
-	(*Response)(nil),      // 3: peercache.wire.v1.Response
-	(*Hello)(nil),         // 4: peercache.wire.v1.Hello
-	(*VersionVector)(nil), // 5: peercache.wire.v1.VersionVector
-	(*Detail)(nil),        // 6: peercache.wire.v1.Detail
-	(*Get)(nil),           // 7: peercache.wire.v1.Get
-	(*MinVersion)(nil),    // 8: peercache.wire.v1.MinVersion
-	(*Answer)(nil),        // 9: peercache.wire.v1.Answer
-	(*Set)(nil),           // 10: peercache.wire.v1.Set
-	(*Invalidate)(nil),    // 11: peercache.wire.v1.Invalidate
-	(*Invalidation)(nil),  // 12: peercache.wire.v1.Invalidation
-	(*Peek)(nil),          // 13: peercache.wire.v1.Peek
-	(*Push)(nil),          // 14: peercache.wire.v1.Push
-	(*Guest)(nil),         // 15: peercache.wire.v1.Guest
-	(*Receipt)(nil),       // 16: peercache.wire.v1.Receipt
-	(*Entry)(nil),         // 17: peercache.wire.v1.Entry
-	(*Sync)(nil),          // 18: peercache.wire.v1.Sync
-	(*SyncResponse)(nil),  // 19: peercache.wire.v1.SyncResponse
-	(*Range)(nil),         // 20: peercache.wire.v1.Range
-	(*Probe)(nil),         // 21: peercache.wire.v1.Probe
-	(*Announce)(nil),      // 22: peercache.wire.v1.Announce
-	(*Members)(nil),       // 23: peercache.wire.v1.Members
-	(*Member)(nil),        // 24: peercache.wire.v1.Member
-	(*Report)(nil),        // 25: peercache.wire.v1.Report
+	(Status)(0),            // 0: peercache.wire.v1.Status
+	(State)(0),             // 1: peercache.wire.v1.State
+	(*Request)(nil),        // 2: peercache.wire.v1.Request
+	(*Response)(nil),       // 3: peercache.wire.v1.Response
+	(*Hello)(nil),          // 4: peercache.wire.v1.Hello
+	(*VersionVector)(nil),  // 5: peercache.wire.v1.VersionVector
+	(*Detail)(nil),         // 6: peercache.wire.v1.Detail
+	(*Get)(nil),            // 7: peercache.wire.v1.Get
+	(*MinVersion)(nil),     // 8: peercache.wire.v1.MinVersion
+	(*Answer)(nil),         // 9: peercache.wire.v1.Answer
+	(*Set)(nil),            // 10: peercache.wire.v1.Set
+	(*Invalidate)(nil),     // 11: peercache.wire.v1.Invalidate
+	(*Invalidation)(nil),   // 12: peercache.wire.v1.Invalidation
+	(*Peek)(nil),           // 13: peercache.wire.v1.Peek
+	(*Push)(nil),           // 14: peercache.wire.v1.Push
+	(*Guest)(nil),          // 15: peercache.wire.v1.Guest
+	(*Receipt)(nil),        // 16: peercache.wire.v1.Receipt
+	(*Entry)(nil),          // 17: peercache.wire.v1.Entry
+	(*Sync)(nil),           // 18: peercache.wire.v1.Sync
+	(*SyncResponse)(nil),   // 19: peercache.wire.v1.SyncResponse
+	(*Range)(nil),          // 20: peercache.wire.v1.Range
+	(*Probe)(nil),          // 21: peercache.wire.v1.Probe
+	(*Announce)(nil),       // 22: peercache.wire.v1.Announce
+	(*Members)(nil),        // 23: peercache.wire.v1.Members
+	(*Member)(nil),         // 24: peercache.wire.v1.Member
+	(*Report)(nil),         // 25: peercache.wire.v1.Report
+	(*Remove)(nil),         // 26: peercache.wire.v1.Remove
+	(*Removal)(nil),        // 27: peercache.wire.v1.Removal
+	(*Unacknowledged)(nil), // 28: peercache.wire.v1.Unacknowledged
 }
 var file_wire_proto_depIdxs = []int32{
 	4,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
@@ -2544,40 +2756,43 @@ var file_wire_proto_depIdxs = []int32{
 	23, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
 	25, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
 	22, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
-	4,  // 12: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
-	0,  // 13: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
-	9,  // 14: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
-	19, // 15: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
-	24, // 16: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
-	16, // 17: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
-	1,  // 18: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
-	6,  // 19: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
-	8,  // 20: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
-	5,  // 21: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
-	0,  // 22: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
-	5,  // 23: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 24: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
-	12, // 25: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	24, // 26: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
-	5,  // 27: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	17, // 28: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 29: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	15, // 30: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	5,  // 31: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 32: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	20, // 33: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 34: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	12, // 35: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	20, // 36: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 37: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 38: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	1,  // 39: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 40: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	26, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
+	4,  // 13: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
+	0,  // 14: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
+	9,  // 15: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
+	19, // 16: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
+	24, // 17: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
+	16, // 18: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
+	27, // 19: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
+	1,  // 20: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
+	6,  // 21: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
+	8,  // 22: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
+	5,  // 23: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
+	0,  // 24: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
+	5,  // 25: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 26: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	12, // 27: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	24, // 28: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	5,  // 29: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	17, // 30: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 31: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	15, // 32: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	5,  // 33: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 34: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	20, // 35: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 36: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	12, // 37: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	20, // 38: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 39: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 40: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	1,  // 41: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 42: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	28, // 43: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -2596,6 +2811,7 @@ func file_wire_proto_init() {
 		(*Request_Members)(nil),
 		(*Request_Report)(nil),
 		(*Request_Announce)(nil),
+		(*Request_Remove)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2603,7 +2819,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   24,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

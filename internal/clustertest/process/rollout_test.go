@@ -34,17 +34,28 @@ type limits struct {
 	// skipsHandoffs says that a process of the release may keep entries that are not steady, if its ring changes twice
 	// in half a second. Their next owner asks for them at a Get.
 	skipsHandoffs bool
+
+	// noClients says that the release has no Dial, and refuses clients.
+	noClients bool
 }
 
 // limitsOf has the limits by commit. A release that is missing here has none.
 var limitsOf = map[string]limits{
-	"79cda21f3d2c6dfdeec97dc8a3907dd191d8eb8b": {ownStructs: true, skipsHandoffs: true},
+	"79cda21f3d2c6dfdeec97dc8a3907dd191d8eb8b": {ownStructs: true, skipsHandoffs: true, noClients: true},
+	"7a8ba1e355634789e5375fb0d3bfaafe2cac8097": {noClients: true},
 }
 
 func rollFrom(t *testing.T, commit string) {
 	t.Helper()
 	program := buildReleased(t, commit)
 	for name, secret := range map[string]string{"with a secret": rand.Text(), "without a secret": ""} {
+		t.Run("client "+name, func(t *testing.T) {
+			if !limitsOf[commit].noClients {
+				t.Skip("the release serves clients")
+			}
+			t.Parallel()
+			checkClient(t, program, secret)
+		})
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			// On an overloaded machine a peer may be silent for 300 ms. Then keys are rightly loaded

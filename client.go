@@ -1,0 +1,221 @@
+package peercache
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// maxBytesOfClient bounds the requests that a client has under way, by [wire.Remove.Cost]. Further calls wait. It is enough for 256
+// calls with few keys, or for 200,000 short keys (arbitrary).
+const maxBytesOfClient = 16 << 20
+
+// A Client removes keys from the caches of a cluster without being a member. It is for programs that change the origin and do
+// not read from the caches: jobs, workers, migrations and other services. Make one with [Dial].
+//
+// A client needs no port, no loader and no type of values. It owns no keys, and the members keep nothing about it, so it may
+// end at any time. It sends each call to one member, which removes the keys in the whole cluster. If that member has left, dies
+// or is silent, the client repeats the call at another member, so [Options].OnInvalidate may hear of a key twice.
+//
+// All its methods are safe for concurrent use. A program needs only one client for each cluster.
+type Client struct {
+	work         *workGroup // of the connections; Close stops it
+	contacts     *contacts
+	ownTransport *http.Transport     // nil if the options have one
+	room         *semaphore.Weighted // of maxBytesOfClient
+}
+
+// Dial connects to a cluster, and returns when one of its members has answered. ctx bounds only that wait. Call
+// [Client.Close] when the client is no longer needed.
+//
+// urls are the URLs that some members have given to [NewNode], such as "http://10.0.0.5:7070", and not their gossip addresses. One
+// URL is enough, and its host may stand for all members, as a DNS name with several addresses or a load balancer does. The
+// client learns of other members with each answer. But a deploy may replace them all between two calls, so give a client that
+// lives long such a name, or URLs that stay.
+//
+// Of opts, which may be nil, Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and Network, and ignores the rest. So a job
+// can share the configuration of its service. Cluster and the Secret or TLS must fit those of the members. With TLS, the members'
+// certificates must be valid for the hosts of urls, or for ServerName. Members without a Secret and TLS serve clients only if
+// they are Insecure, also on loopback. Whoever has the Secret or the certificate can also join the cluster, and then read and
+// write all values.
+//
+// Dial returns an error if a URL or an option is malformed, or if no member lets the client in. The error has the reason for each
+// URL: for example, nothing answers there, the secret differs, or the member runs a release without Dial. That takes about a
+// second if the URLs refuse connections, and some seconds if they are silent.
+func Dial(ctx context.Context, urls []string, opts *NodeOptions) (*Client, error) {
+	c, err := newClient(urls, cmp.Or(opts, new(NodeOptions)))
+	if err != nil {
+		return nil, err
+	}
+	if _, err := c.contacts.ask(ctx, &wire.Request{Op: &wire.Request_Members{Members: new(wire.Members)}}); err != nil {
+		_ = c.Close() // never fails
+		return nil, fmt.Errorf("peercache: Dial: %w", err)
+	}
+	return c, nil
+}
+
+// newClient checks the arguments of Dial. It does no I/O.
+func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
+	if len(rawURLs) == 0 {
+		return nil, errors.New("peercache: Dial needs the URL of at least one member")
+	}
+	urls := make([]string, len(rawURLs))
+	for i, raw := range rawURLs {
+		u, err := address.Normalize(raw)
+		if err != nil {
+			return nil, fmt.Errorf("%w (Dial takes the URLs of members, such as http://10.0.0.5:7070)", err)
+		}
+		urls[i] = u.String()
+	}
+	cluster, err := opts.clusterName()
+	if err != nil {
+		return nil, err
+	}
+	secrets, err := transport.NewClientSecrets(opts.Secret, opts.AlternateSecret, opts.TLS, cluster)
+	if err != nil {
+		return nil, err
+	}
+	network := cmp.Or(opts.Network, (*Network)(membership.SystemNetwork()))
+	if network.Dial == nil {
+		return nil, errors.New("peercache: NodeOptions.Network needs Dial")
+	}
+	c := &Client{work: newWorkGroup(), room: semaphore.NewWeighted(maxBytesOfClient)}
+	roundTripper := opts.Transport
+	if roundTripper == nil {
+		c.ownTransport = transport.NewClientRoundTripper(network.Dial)
+		roundTripper = c.ownTransport
+	}
+	open := c.work.Context()
+	c.contacts = &contacts{given: urls, open: open, requests: transport.NewForClient(open, cluster, secrets, roundTripper, c.work.Go)}
+	return c, nil
+}
+
+// Remove deletes keys from the cache of that name in all processes of the cluster. Change the origin first, and call Remove after
+// the commit. For a [Keyed] cache, [KeyText] returns the text of a key.
+//
+// When Remove returns nil, all that [Cache.Remove] promises holds: no member serves the old values any more. Otherwise the error
+// is one of these:
+//
+//   - A [*PartialError] names the members that have not acknowledged within 2 seconds. All others have dropped the keys. There is
+//     no need to retry, because a member goes on delivering, also after the client has ended.
+//   - A key is invalid. The other keys are still removed.
+//   - No member has a cache of that name.
+//   - No member has confirmed the call, because none could be reached or ctx has ended. The keys may still be cached, and the
+//     client does not try again later, so repeat the call or fail the job. The client can still be used.
+//   - [ErrClosed] after Close.
+func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error {
+	var invalid []error
+	valid := make([][]byte, 0, len(keys))
+	for _, key := range keys {
+		if err := wire.CheckKey(key); err != nil {
+			invalid = append(invalid, fmt.Errorf("%w (in Remove of %s)", err, wire.Quote(key)))
+			continue
+		}
+		valid = append(valid, wire.Bytes(key))
+	}
+	var removes []*wire.Remove
+	for chunk := range slices.Chunk(valid, wire.MaxKeys) {
+		removes = append(removes, &wire.Remove{Keys: chunk})
+	}
+	err := c.sendAll(ctx, cache, removes...)
+	if len(invalid) == 0 {
+		return err
+	}
+	return errors.Join(joinBriefly(invalid), err)
+}
+
+// RemovePrefix deletes all keys that begin with prefix from the cache of that name, as [Cache.RemovePrefix] does. Its guarantees and
+// errors are those of [Client.Remove]. The empty prefix is an error: use [Client.Clear].
+func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
+	if err := wire.CheckKey(prefix); err != nil {
+		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
+	}
+	return c.sendAll(ctx, cache, &wire.Remove{Prefix: wire.Bytes(prefix)})
+}
+
+// Clear deletes all keys from the cache of that name. Its guarantees and errors are those of [Client.Remove].
+func (c *Client) Clear(ctx context.Context, cache string) error {
+	return c.sendAll(ctx, cache, &wire.Remove{Clear: true})
+}
+
+// Close closes the client's connections. Calls that are running and later calls return [ErrClosed]. It always returns nil, also
+// the second time.
+func (c *Client) Close() error {
+	c.work.stop()
+	c.work.wait()
+	if c.ownTransport != nil {
+		c.ownTransport.CloseIdleConnections()
+	}
+	return nil
+}
+
+// sendAll sends the requests of one call at the same time, so that they share the wait for a silent member. It returns a
+// *PartialError only if a member has taken each of them, because that error tells the caller not to retry.
+func (c *Client) sendAll(ctx context.Context, cache string, removes ...*wire.Remove) error {
+	if c.work.Context().Err() != nil {
+		return ErrClosed
+	}
+	if err := checkCacheName(cache); err != nil {
+		return err
+	}
+	var mu sync.Mutex // guards silent
+	silent := make(map[string]error)
+	sending, ctx := errgroup.WithContext(ctx)
+	for _, remove := range removes {
+		cost := min(remove.Cost(), maxBytesOfClient)
+		if err := c.room.Acquire(ctx, cost); err != nil {
+			return cmp.Or(sending.Wait(), unconfirmed(cache, err))
+		}
+		sending.Go(func() error {
+			defer c.room.Release(cost)
+			removal, err := c.send(ctx, cache, remove)
+			mu.Lock()
+			defer mu.Unlock()
+			for _, member := range removal.GetUnacknowledged() {
+				silent[member.GetUrl()] = errors.New(member.GetText())
+			}
+			return err
+		})
+	}
+	if err := sending.Wait(); err != nil || len(silent) == 0 {
+		return err
+	}
+	return &PartialError{Peers: silent}
+}
+
+// send has a member make one invalidation.
+func (c *Client) send(ctx context.Context, cache string, remove *wire.Remove) (*wire.Removal, error) {
+	resp, err := c.contacts.ask(ctx, &wire.Request{Cache: cache, Op: &wire.Request_Remove{Remove: remove}})
+	switch {
+	case errors.Is(err, ErrClosed):
+		return nil, ErrClosed
+	case err != nil:
+		return nil, unconfirmed(cache, err)
+	case resp.GetStatus() == wire.Status_UNKNOWN_CACHE:
+		return nil, fmt.Errorf("peercache: no member has a cache named %q: use the name that the service passes to New", cache)
+	}
+	return resp.GetRemoval(), nil
+}
+
+func unconfirmed(cache string, cause error) error {
+	return fmt.Errorf("peercache: the removal from cache %q is not confirmed: %w", cache, cause)
+}
+
+func checkCacheName(name string) error {
+	if !validName.MatchString(name) {
+		return fmt.Errorf("peercache: %.80q is not the name of a cache, which has 1 to 64 of A-Z a-z 0-9 . _ -", name)
+	}
+	return nil
+}

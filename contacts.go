@@ -1,0 +1,180 @@
+package peercache
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// How a [Client] finds a member that answers.
+
+const (
+	// askRounds is how often a request tries each URL. A URL may stand for many members, and each new connection may arrive at
+	// another. If a load balancer picks at random and one member of three is gone, one request in 6,000 fails.
+	askRounds = 8
+
+	// The pause between two rounds doubles from firstRoundPause to maxRoundPause. Together they take 0.8 s, in which a member
+	// that has just started can join (arbitrary).
+	firstRoundPause = 10 * time.Millisecond
+	maxRoundPause   = 250 * time.Millisecond
+
+	// askPatience is the time after which no further round begins. Rounds are slow if URLs are silent (arbitrary).
+	askPatience = 5 * time.Second
+
+	// attemptTimeout is how long a member may work on a request. It needs 2 s for silent peers, and longer only if its
+	// OnInvalidate is slow. The transport gives up a silent member much earlier.
+	attemptTimeout = 10 * time.Second
+
+	// mostFailuresNamed is how many URLs the text of an error names (arbitrary).
+	mostFailuresNamed = 5
+)
+
+var errAttemptTimeout = fmt.Errorf("the member has not finished within %v: its Options.OnInvalidate may hang", attemptTimeout)
+
+// contacts are the URLs at which a client may find members. Its methods are safe for concurrent use.
+type contacts struct {
+	given    []string        // to Dial
+	open     context.Context // ends with Close
+	requests *transport.Transport
+
+	mu      sync.Mutex // guards the fields below
+	last    string     // has answered last; "" before the first answer
+	learned []string   // from that answer; replaced, never changed
+}
+
+// ask sends a request to one URL after the other, and returns the first answer of a member. Its status is OK or UNKNOWN_CACHE. The
+// error is ErrClosed or an *unreachedError.
+//
+// A member that has lost all its peers may be the only survivor, or be cut off from the members that serve the users. So its
+// answer counts only if no other URL answers in that round (TestClientLooksBeyondMemberThatIsCutOff).
+func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, error) {
+	failures := new(unreachedError)
+	began, wait := clock.Now(), firstRoundPause
+	for round := 1; ; round++ {
+		var lone *wire.Response
+		var loneURL string
+		for _, url := range c.inOrder() {
+			resp, err := c.try(ctx, url, req)
+			switch {
+			case err == nil && resp.GetRemoval().GetCutOff():
+				lone, loneURL = resp, url
+			case err == nil:
+				c.noteAnswer(url, resp.GetMembers())
+				return resp, nil
+			case c.open.Err() != nil:
+				return nil, ErrClosed
+			case ctx.Err() != nil:
+				failures.interrupted = ctx.Err()
+				return nil, failures
+			default:
+				failures.note(url, err)
+			}
+		}
+		if lone != nil {
+			c.noteAnswer(loneURL, lone.GetMembers())
+			return lone, nil
+		}
+		if round == askRounds || failures.areFinal() || time.Duration(clock.Now()-began) > askPatience {
+			return nil, failures
+		}
+		_ = pause(ctx, wait) // if ctx ends, the next attempt says so
+		wait = min(2*wait, maxRoundPause)
+	}
+}
+
+// inOrder returns each URL once. The one that has answered last comes first, because the client has a connection to it. The given
+// URLs come before the learned ones, which the client's network may not reach.
+func (c *contacts) inOrder() (urls []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, url := range slices.Concat([]string{c.last}, c.given, c.learned) {
+		if url != "" && !slices.Contains(urls, url) {
+			urls = append(urls, url)
+		}
+	}
+	return urls
+}
+
+// try sends a request to one URL.
+func (c *contacts) try(ctx context.Context, url string, req *wire.Request) (*wire.Response, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	attempt, cancel := context.WithTimeoutCause(ctx, attemptTimeout, errAttemptTimeout)
+	defer cancel()
+	resp, err := c.requests.Call(attempt, url, req)
+	if err == nil || resp.GetStatus() == wire.Status_UNKNOWN_CACHE {
+		return resp, nil
+	}
+	if ctx.Err() == nil {
+		c.requests.Retain(func(other string) bool { return other != url }) // a new connection may arrive at another member
+	}
+	if transport.IsTooOld(err) {
+		return nil, transport.ErrTooOld
+	}
+	if transport.IsStranger(err) { // the keys of a secret are derived with the name of the cluster
+		return nil, fmt.Errorf("%w; fix: give Dial the same NodeOptions.Cluster, Secret and TLS as the members", err)
+	}
+	return nil, err
+}
+
+// noteAnswer remembers who has answered, and the members that it has named.
+func (c *contacts) noteAnswer(url string, members []string) {
+	members = slices.DeleteFunc(members[:min(len(members), maxContacts)], func(member string) bool { return !address.IsNormal(member) })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.last, c.learned = url, members
+}
+
+// An unreachedError says that no member has answered a request, and why.
+type unreachedError struct {
+	urls        []string // in the order of their first failures
+	errs        []error  // the last of each URL
+	interrupted error    // of the caller's context, nil if that has not ended
+}
+
+func (e *unreachedError) note(url string, err error) {
+	if i := slices.Index(e.urls, url); i >= 0 {
+		e.errs[i] = err
+		return
+	}
+	e.urls, e.errs = append(e.urls, url), append(e.errs, err)
+}
+
+// areFinal reports whether all URLs have refused the client's credentials, which another round would not change.
+func (e *unreachedError) areFinal() bool {
+	return !slices.ContainsFunc(e.errs, func(err error) bool {
+		refused, ok := errors.AsType[*wire.RefusedError](err)
+		return !transport.IsStranger(err) && (!ok || refused.Status != wire.Status_FORBIDDEN && refused.Status != wire.Status_WRONG_CLUSTER)
+	})
+}
+
+func (e *unreachedError) Error() string {
+	var reasons []string
+	if e.interrupted != nil {
+		reasons = append(reasons, e.interrupted.Error())
+	}
+	for i, url := range e.urls[:min(len(e.urls), mostFailuresNamed)] {
+		reasons = append(reasons, url+": "+strings.TrimPrefix(e.errs[i].Error(), "peercache: "))
+	}
+	if more := len(e.urls) - mostFailuresNamed; more > 0 {
+		reasons = append(reasons, fmt.Sprintf("and %d more URLs", more))
+	}
+	return "no member has served the client: " + strings.Join(reasons, "; ")
+}
+
+func (e *unreachedError) Unwrap() []error {
+	if e.interrupted == nil {
+		return e.errs
+	}
+	return append([]error{e.interrupted}, e.errs...)
+}

@@ -1,0 +1,62 @@
+package peercache_test
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// A job has changed a user in the database, and removes it from the caches of the service. It needs the service's options and the
+// name of the cache, but no port, no loader and no type.
+func ExampleDial() {
+	ctx := context.Background()
+	opts := &peercache.NodeOptions{Cluster: "users", Secret: []byte(rand.Text())} // the same in the service and the job
+	url, users, stop := exampleService(*opts)                                     // such as "http://users-peers:7070"
+	defer stop()
+
+	client, err := peercache.Dial(ctx, []string{url}, opts)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer client.Close()
+	fmt.Println(client.Remove(ctx, "users", "gopher")) // after the commit
+	fmt.Println(client.Remove(ctx, "uesrs", "gopher"))
+
+	_, cached := users.Peek("gopher")
+	fmt.Println("still cached:", cached)
+	// Output:
+	// <nil>
+	// peercache: no member has a cache named "uesrs": use the name that the service passes to New
+	// still cached: false
+}
+
+// exampleService starts a service of one process, whose cache "users" has the key "gopher".
+func exampleService(opts peercache.NodeOptions) (url string, users *peercache.Cache[string], stop func()) {
+	ctx, mux := context.Background(), http.NewServeMux()
+	server := httptest.NewServer(mux)
+	opts.Logger = slog.New(slog.DiscardHandler)
+	node, err := peercache.NewNode(server.URL, &opts)
+	if err != nil {
+		panic(err)
+	}
+	mux.Handle(node.Handler())
+	load := func(_ context.Context, id string) (string, error) { return "the " + id, nil }
+	users = peercache.New("users", peercache.TTL(time.Minute, load), &peercache.Options{Node: node})
+	if err := node.SetPeers(node.Self()); err != nil {
+		panic(err)
+	}
+	if _, err := users.Get(ctx, "gopher"); err != nil {
+		panic(err)
+	}
+	return server.URL, users, func() {
+		_ = node.Leave(ctx) // it is alone
+		server.Close()
+	}
+}

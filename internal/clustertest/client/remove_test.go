@@ -1,0 +1,225 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+func TestClientRemovesFromAllMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newService(t, 3, nil)
+		client := s.dial(s.urls[0])
+		longest := "b" + strings.Repeat("\xff", wire.MaxKey-1)
+		for name, test := range map[string]struct {
+			call func() error
+			left string
+		}{
+			"Remove":       {func() error { return client.Remove(t.Context(), "c", "a1", longest) }, "a2"},
+			"no keys":      {func() error { return client.Remove(t.Context(), "c") }, "a1a2b\xff"},
+			"RemovePrefix": {func() error { return client.RemovePrefix(t.Context(), "c", "a") }, "b\xff"},
+			"Clear":        {func() error { return client.Clear(t.Context(), "c") }, ""},
+		} {
+			keys := []string{"a1", "a2", longest}
+			for _, key := range keys {
+				s.change(key, 0, 1, 2)
+			}
+			if err := test.call(); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+			for i, cache := range s.caches {
+				left := ""
+				for _, key := range keys {
+					if _, ok := cache.Peek(key); ok {
+						left += key[:2]
+					}
+				}
+				if left != test.left {
+					t.Errorf("after %s, member %d has %q, want %q", name, i, left, test.left)
+				}
+			}
+		}
+	})
+}
+
+func TestClientRefusesInvalidArgumentsAndRemovesOtherKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newService(t, 2, nil)
+		client := s.dial(s.urls[0])
+		s.change("k", 0, 1)
+		wantError(t, client.RemovePrefix(t.Context(), "c", ""), "Clear removes all keys")
+		wantError(t, client.Clear(t.Context(), ""), "not the name of a cache")
+		wantError(t, client.Remove(t.Context(), "c/d", "k"), "not the name of a cache")
+		if _, ok := s.caches[0].Peek("k"); !ok {
+			t.Error("an invalid call has removed the key")
+		}
+		keys := []string{"", "k", strings.Repeat("x", wire.MaxKey+1)}
+		got, want := client.Remove(t.Context(), "c", keys...), s.caches[0].Remove(t.Context(), keys[0], keys[2])
+		if got == nil || got.Error() != want.Error() {
+			t.Errorf("Remove of invalid keys = %v, want the error of a cache: %v", got, want)
+		}
+		s.wantCurrent("k", 0, 1)
+	})
+}
+
+func TestClientNeedsSomeMemberWithTheCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newService(t, 3, nil)
+		client := s.dial(s.urls[0])
+		wantError(t, client.Remove(t.Context(), "typo", "k"), `no member has a cache named "typo"`)
+		wantError(t, client.Clear(t.Context(), "typo"), `no member has a cache named "typo"`)
+		s.caches[0].Close()
+		s.checkRemove(client, 1, 2)
+		s.caches[1].Close()
+		s.checkRemove(client, 2)
+		s.Pause(2)
+		if err := client.Remove(t.Context(), "c", "k"); !errors.Is(err, peercache.ErrPartial) {
+			t.Errorf("while the only member with the cache hangs, Remove = %v, want ErrPartial", err)
+		}
+	})
+}
+
+// The requests of a call with many keys wait for the silent member together.
+func TestPartialErrorOfClientNamesSilentMemberAndDeliveryOutlivesClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newService(t, 3, nil)
+		client := s.dial(s.urls[0])
+		keys := make([]string, 5*wire.MaxKeys+1)
+		for i := range keys {
+			keys[i] = fmt.Sprint("k", i)
+		}
+		for _, cache := range s.caches {
+			if _, err := cache.GetMany(t.Context(), keys); err != nil {
+				t.Fatal(err)
+			}
+		}
+		wantEmpty := func(member int) {
+			t.Helper()
+			if n := s.caches[member].Stats().Entries; n != 0 {
+				t.Errorf("member %d still has %d entries", member, n)
+			}
+		}
+		s.Pause(2)
+		began := time.Now()
+		err := client.Remove(t.Context(), "c", keys...)
+		partial, ok := errors.AsType[*peercache.PartialError](err)
+		if !ok || len(partial.Peers) != 1 || partial.Peers[s.urls[2]] == nil || time.Since(began) > 2100*time.Millisecond {
+			t.Errorf("Remove = %v after %v, want a PartialError that names only %s after 2 s", err, time.Since(began), s.urls[2])
+		}
+		wantEmpty(0)
+		wantEmpty(1)
+		_ = client.Close()
+		s.Resume(2)
+		time.Sleep(time.Second)
+		wantEmpty(2)
+	})
+}
+
+func TestClientLeavesNoTraceInCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &clustertest.Warnings{Infos: true}
+		s := newServiceWith(t, 2, nil, func(o *peercache.NodeOptions) { o.Secret, o.Logger = []byte(secret), slog.New(log) })
+		time.Sleep(time.Minute)
+		peers, lines := s.Node(1).Peers(), log.Lines()
+		const jobs = 20
+		for range jobs {
+			client := s.dial(s.urls[0])
+			s.checkRemove(client, 0, 1)
+			_ = client.Close()
+		}
+		time.Sleep(time.Minute)
+		for i := range s.caches {
+			if got := clustertest.Invalidators(s.Node(i)); len(got) != 1 || got[clustertest.MemberOf(s.Node(0)).Boot] != jobs {
+				t.Errorf("member %d has the watermarks %v, want only that of member 0, at %d", i, got, jobs)
+			}
+			if stats := s.Node(i).Stats(); stats.Strangers != 0 || stats.ProtocolErrors != 0 {
+				t.Errorf("member %d has counted strangers or errors: %+v", i, stats)
+			}
+		}
+		if diff := cmp.Diff(peers, s.Node(1).Peers()) + cmp.Diff(lines, log.Lines()); diff != "" {
+			t.Errorf("the members or their log have changed:\n%s", diff)
+		}
+	})
+}
+
+// There are more callers than a member works on at once.
+func TestManyGoroutinesShareClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var removed atomic.Int64
+		s := newService(t, 2, &peercache.Options{OnInvalidate: func(i peercache.Invalidation) { removed.Add(int64(len(i.Keys))) }})
+		client := s.dial(s.urls[0])
+		const callers = 1500
+		var calls sync.WaitGroup
+		for i := range callers {
+			calls.Go(func() {
+				if err := client.Remove(t.Context(), "c", fmt.Sprint("k", i)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		calls.Wait()
+		if got := removed.Load(); got != 2*callers {
+			t.Errorf("the two members have dropped %d keys, want %d", got, 2*callers)
+		}
+	})
+}
+
+func TestCloseAndContextEndWaitingCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newService(t, 2, nil)
+		client := s.dial(s.urls[0])
+		s.Pause(1)
+		short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		began := time.Now()
+		for _, when := range []string{"ends", "has ended"} {
+			if err := client.Remove(short, "c", "k"); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, peercache.ErrPartial) {
+				t.Errorf("Remove with a context that %s = %v, want its error, and no promise of a delivery", when, err)
+			}
+		}
+		time.AfterFunc(100*time.Millisecond, func() { _ = client.Close() })
+		for _, err := range []error{client.Remove(t.Context(), "c", "k"), client.RemovePrefix(t.Context(), "c", "k"), client.Clear(t.Context(), "c")} {
+			if !errors.Is(err, peercache.ErrClosed) {
+				t.Errorf("a call of a closed client returns %v, want ErrClosed", err)
+			}
+		}
+		if took := time.Since(began); took > 250*time.Millisecond {
+			t.Errorf("the calls took %v, want them to end at once", took)
+		}
+		if err := client.Close(); err != nil {
+			t.Errorf("the second Close = %v", err)
+		}
+	})
+}
+
+func TestClusterOfCachetestDials(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewClusterWith(t, 3, func(_ int, o *peercache.NodeOptions) { o.Insecure = true })
+		caches := cachetest.Caches(c, "c", clustertest.ValueOf, nil)
+		first, second := c.Dial(nil), c.Dial(nil)
+		c.Kill(0)
+		for _, client := range []*peercache.Client{first, second} {
+			clustertest.WantValue(t, caches[2], "k")
+			if err := client.Remove(t.Context(), "c", "k"); err != nil {
+				t.Error(err)
+			}
+			if _, ok := caches[2].Peek("k"); ok {
+				t.Error("the key is still there")
+			}
+		}
+	})
+}
