@@ -11,12 +11,14 @@ const usage = `usage:
   peercache status [-json] URL
   peercache key [-json] URL CACHE KEY
   peercache verify [-json] URL CACHE KEY
-  peercache remove [-json] URL CACHE KEY...
-  peercache remove [-json] -prefix URL CACHE PREFIX
-  peercache clear [-json] URL CACHE
+  peercache remove [-json] [-dial] URL CACHE KEY...
+  peercache remove [-json] [-dial] -prefix URL CACHE PREFIX
+  peercache clear [-json] [-dial] URL CACHE
   peercache version [-json]
 
-URL is the page of package status, such as ` + exampleURL + "\n"
+URL is the page of package status, such as ` + exampleURL + `
+With -dial, it is the URL of a member, or several with commas, such as http://10.0.0.5:7070,
+and the environment has the cluster's ` + envSecret + ` and ` + envCluster + ".\n"
 
 // operands has the operands of each command. One that ends in dots may be repeated.
 var operands = map[string]string{
@@ -33,6 +35,7 @@ var operands = map[string]string{
 type command struct {
 	name     string // a key of operands, or "help"
 	json     bool
+	dial     bool // act as a client of the cluster, and not through a page
 	operands []string
 }
 
@@ -47,6 +50,8 @@ func parse(args []string) (command, error) {
 			literal = true
 		case isFlag(arg, "json"):
 			c.json = true
+		case isFlag(arg, "dial"):
+			c.dial = true
 		case isFlag(arg, "prefix"):
 			prefix = true
 		case isFlag(arg, "h", "help"), arg == "help":
@@ -66,10 +71,13 @@ func parse(args []string) (command, error) {
 	if prefix && c.name != "remove" {
 		return c, fmt.Errorf("-prefix is a flag of remove, not of %s", c.name)
 	}
+	if c.dial && c.name != "remove" && c.name != "clear" {
+		return c, fmt.Errorf("-dial is a flag of remove and clear, not of %s", c.name)
+	}
 	if prefix {
 		c.name += " -prefix"
 	}
-	if i := slices.IndexFunc(args, func(arg string) bool { return isFlag(arg, "json", "prefix", "help") }); i >= 0 && !literal {
+	if i := slices.IndexFunc(args, func(arg string) bool { return isFlag(arg, "json", "dial", "prefix", "help") }); i >= 0 && !literal {
 		return c, fmt.Errorf("the flag %s must stand before the URL; if it is a key, put -- before the URL", args[i])
 	}
 	c.operands = args

@@ -160,25 +160,33 @@ func verify(ctx context.Context, p *page, params url.Values, out io.Writer) (fre
 }
 
 func remove(ctx context.Context, p *page, params url.Values, out io.Writer) (done bool, err error) {
-	var removal struct {
-		Done           bool
-		Unacknowledged map[string]string
-	}
-	if err := p.send(ctx, http.MethodPost, params, &removal); err != nil {
+	var r removal
+	if err := p.send(ctx, http.MethodPost, params, &r); err != nil {
 		return false, err
 	}
-	if removal.Done {
-		fmt.Fprintln(out, "removed from all processes")
-		return true, nil
-	}
-	if len(removal.Unacknowledged) == 0 {
+	if !r.Done && len(r.Unacknowledged) == 0 {
 		return false, p.isOther("the answer confirms no removal")
 	}
-	fmt.Fprintln(out, "removed, but these processes have not acknowledged and may serve old values:")
-	for _, peer := range slices.Sorted(maps.Keys(removal.Unacknowledged)) {
-		fmt.Fprintf(out, "  %s: %s\n", peer, removal.Unacknowledged[peer])
+	r.show(out)
+	return r.Done, nil
+}
+
+// A removal is the outcome of remove or clear, with the fields of the page's answer.
+type removal struct {
+	Cache          string
+	Done           bool
+	Unacknowledged map[string]string `json:",omitempty"` // why, by the URL of the process
+}
+
+func (r removal) show(out io.Writer) {
+	if r.Done {
+		fmt.Fprintln(out, "removed from all processes")
+		return
 	}
-	return false, nil
+	fmt.Fprintln(out, "removed, but these processes have not acknowledged and may serve old values:")
+	for _, peer := range slices.Sorted(maps.Keys(r.Unacknowledged)) {
+		fmt.Fprintf(out, "  %s: %s\n", peer, r.Unacknowledged[peer])
+	}
 }
 
 // percent returns a share, or a dash if there is nothing to share.
