@@ -37,6 +37,9 @@ const _ = uint64(wire.MaxLeaveTime - handoff.Patience - drainTime - 5*time.Secon
 // peers. (Timers of the gossip library end within 2 seconds, loads within LoadTimeout.) Call it before
 // http.Server.Shutdown.
 //
+// If the node has made invalidations that no other process has got, for example because its seeds are wrong, Leave logs a
+// warning. A program that only removes keys should not join at all, but use [Dial].
+//
 // The node's caches can still be used until the process ends: the node is no longer a member, but still
 // uses the cluster. Its Gets ask the owners, and keep nothing in memory. Its Sets, Removes and Clears reach
 // all members, also those that have joined since, and a [*PartialError] names those that do not acknowledge
@@ -73,6 +76,7 @@ func (n *Node) Leave(ctx context.Context) error {
 
 // depart does the work of the first Leave, which was called at a time.
 func (n *Node) depart(ctx context.Context, at int64) error {
+	expectsOthers := n.expectsOthers() // before the leave, which makes the node forget
 	n.stages.apply(lifecycle.LeaveCalled)
 	d := &departure{
 		gossip:  n.gossiping(), // no Join can start gossip from now on
@@ -80,11 +84,25 @@ func (n *Node) depart(ctx context.Context, at int64) error {
 	}
 	err := d.drain(ctx)
 	d.finish()
+	if lost := n.invalidations.Unheard(); lost > 0 && expectsOthers {
+		n.logger.Warn("peercache: this node leaves with invalidations that no other process has got: others may go on serving the old values",
+			"url", n.self.URL, "n", lost, "fix", "check the seeds or peers, and repeat the Removes; a job that only removes keys should use Dial")
+	}
 	if n.rings.hasBeenActive() {
 		n.logger.Info("peercache: left the cluster", "url", n.self.URL, "took", time.Duration(clock.Now()-at))
 	}
 	close(n.left)
 	return err
+}
+
+// expectsOthers reports whether there may be other processes that need this node's invalidations. There are none if the node was
+// started as the only one, or if the others have left in order.
+func (n *Node) expectsOthers() bool {
+	if n.discovery.isIdle() || len(n.invalidations.Recipients().Peers) > 0 || n.mayBeSplit() || n.invalidations.Fence().IsCutOff() {
+		return true
+	}
+	g, hasMetOthers := n.gossiping(), n.requests.Reached() || n.handshake.wasReached()
+	return g != nil && g.SeedsFail() && !hasMetOthers
 }
 
 // awaitLeave waits for a Leave that is running, and cuts it short when ctx ends.

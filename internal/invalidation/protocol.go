@@ -123,6 +123,7 @@ type Protocol struct {
 	fence       *Fence
 	isolation   isolation
 	antiEntropy antiEntropy
+	unheard     unheard
 
 	mayBeSplit func() bool  // see WatchSplits
 	splits     atomic.Int64 // responses in which a peer has said so
@@ -278,18 +279,23 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 		p.env.Notify(i)
 	}
 	err := acks.result(p.await(ctx, carrier, acks, deadline))
-	switch left := time.Duration(deadline - clock.Now()); {
-	case err == nil:
-	case ctx.Err() != nil && left > 0: // the caller has chosen not to wait, and no peer is late yet
-		time.AfterFunc(left, func() {
-			if acks.result(errNotYet) != nil {
-				p.partialErrors.Add(1)
-			}
-		})
-	default:
-		p.partialErrors.Add(1)
+	if left := time.Duration(deadline - clock.Now()); err != nil && ctx.Err() != nil && left > 0 {
+		// The caller has chosen not to wait, and no peer is late yet.
+		time.AfterFunc(left, func() { p.noteOutcome(list, acks.result(errNotYet)) })
+	} else {
+		p.noteOutcome(list, err)
 	}
 	return err
+}
+
+// noteOutcome counts a call of Publish whose peers have all acknowledged or have had their time.
+func (p *Protocol) noteOutcome(list []*Invalidation, err error) {
+	if err != nil {
+		p.partialErrors.Add(1)
+	}
+	for _, i := range list {
+		p.unheard.noteReturned(i.Seq)
+	}
 }
 
 // await waits for the acknowledgements of a call. It returns the error of the peers that have been silent so far.
@@ -338,6 +344,11 @@ func (p *Protocol) invalidate(c Carrier, peer string, messages []*wire.Invalidat
 	}}}, attemptTimeout)
 	if len(resp.GetMembers()) > 0 {
 		members = Recipients{Peers: resp.GetMembers()}
+	}
+	if err == nil {
+		for _, m := range messages {
+			p.unheard.noteHeard(m.GetSeq())
+		}
 	}
 	return members, err
 }
@@ -403,6 +414,7 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		}
 		resp.Sync = p.log.respond(theirs, beyond, op.Sync.GetBootstrap())
 		resp.Sync.MayBeSplit = p.mayBeSplit()
+		p.unheard.noteHeard(resp.GetSync().GetDrawn())
 		p.outbox.retryNow(peer)
 		switch {
 		case resp.GetSync().GetDiffers(): // the peer repeats the request

@@ -65,6 +65,7 @@ type Gossip struct {
 	heardAt atomic.Int64 // see HeardAt
 
 	seedsSilent atomic.Bool // this process has never met another, and its seeds neither answer nor refuse
+	seedsFail   atomic.Bool // see SeedsFail
 
 	wg sync.WaitGroup // all goroutines but memberlist's, the sockets' and two in leave.go
 	mu struct {       // guards wg's Add against its Wait; the member list has a mutex of its own

@@ -47,6 +47,7 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 		a.setContact(addr)
 	}
 	o := g.trySeeds(ctx, seeds, contact)
+	g.seedsFail.Store(o.err != nil)
 	leaving := !g.host.UnlessLeaving(func() {})
 	switch {
 	case o.err == nil, !g.Alone(), leaving:

@@ -74,6 +74,7 @@ func (g *Gossip) reconnect(seeds []Seed) {
 			}
 		}
 		met = met || !g.Alone()
+		g.seedsFail.Store(silent != nil)
 		g.seedsSilent.Store(!met && silent != nil && !isAbsent(silent))
 		if !met && silent != nil && (!isAbsent(silent) || time.Since(began) > seedsExpected) && g.ctx.Err() == nil {
 			g.warnOfSeeds(seeds, silent)
@@ -195,3 +196,7 @@ func (g *Gossip) MayBeSplit(d time.Duration) bool {
 	}
 	return false
 }
+
+// SeedsFail reports whether the last attempt to reach the seeds has failed, in any way. It is false without seeds, and if they are
+// only this process itself.
+func (g *Gossip) SeedsFail() bool { return g.seedsFail.Load() }
