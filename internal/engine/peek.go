@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -14,7 +15,7 @@ import (
 )
 
 // A Peek asks a peer for the entries in its memory, and causes no load there. A load asks the previous owners of its key in
-// this way, a hedged request asks a replica, and Lookup asks the owner. This file has both sides.
+// this way, a hedged request asks a replica, and Lookup asks the owner, or the next one. This file has both sides.
 
 const (
 	// peekTimeout bounds how long a load waits for previous owners, in addition to the way there and back. They answer within a
@@ -135,7 +136,7 @@ func (m *missPath) lookUp(ctx context.Context, key string) (e store.Entry, ok bo
 	}
 	ctx, stop := m.untilClose(ctx)
 	defer stop()
-	theirs, found, err := m.lookUpAt(ctx, owner, key)
+	theirs, found, err := m.lookUpAtOwners(ctx, r, key)
 	if m.store.IsClosed() {
 		return store.Entry{}, false, store.ErrClosed
 	}
@@ -147,17 +148,38 @@ func (m *missPath) lookUp(ctx context.Context, key string) (e store.Entry, ok bo
 	return theirs, found, err
 }
 
-// lookUpAt returns the entry of a key in the memory of its owner.
+// lookUpAtOwners returns the entry of a key in the memory of its first owner. If that owner does not respond or has left, it asks the
+// next one, which has a replica, or has loaded the key or taken a Set in the first one's place. If that fails too, the error is
+// that of the first.
+func (n *namedStore) lookUpAtOwners(ctx context.Context, r *ring.Ring, key string) (e store.Entry, ok bool, err error) {
+	var silent error
+	for _, owner := range r.Owners(n.Hash(key), maxAttempts) {
+		if r.IsSelf(owner) {
+			e, _, ok = n.store.Look(key, clock.Now())
+			return e, ok && e.IsHeld(), nil
+		}
+		e, ok, err = n.lookUpAt(ctx, owner, key)
+		switch {
+		case err == nil:
+			return e, ok, nil
+		case ctx.Err() != nil:
+			return e, false, ctx.Err()
+		case silent == nil && !wire.HasLeft(err):
+			silent = n.cfg.Errors.Peer(owner, strings.Clone(key), err) // a copy, so that the caller's key may stay on its stack
+		}
+	}
+	return e, false, silent
+}
+
+// lookUpAt returns the entry of a key in the memory of an owner. A refusal is no error, unless the owner has left.
 func (n *namedStore) lookUpAt(ctx context.Context, owner, key string) (e store.Entry, ok bool, err error) {
 	required, keyBytes := n.store.Version(key), []byte(key)
 	peek := &wire.Peek{Keys: [][]byte{keyBytes}, Stale: true, Applied: required.ToWire()}
 	answers, err := n.peek(ctx, owner, peek, clock.After(clock.Now(), fetchMargin))
 	_, refused := errors.AsType[*wire.RefusedError](err)
 	switch {
-	case err != nil && ctx.Err() != nil:
-		return e, false, ctx.Err()
-	case err != nil && !refused:
-		return e, false, n.cfg.Errors.Peer(owner, string(keyBytes), err)
+	case err != nil && (!refused || wire.HasLeft(err)):
+		return e, false, err
 	case len(answers) == 0:
 		return e, false, nil
 	}

@@ -3,6 +3,8 @@ package cluster_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -72,13 +74,61 @@ func TestLookupFindsOwnersEntryWithoutLoad(t *testing.T) {
 	})
 }
 
-func TestLookupWithoutOwnerReturnsCopyOrError(t *testing.T) {
+// keyOwnedInOrder returns a key of the cache "c" whose first two owners are these nodes.
+func keyOwnedInOrder(t *testing.T, c *cachetest.Cluster, first, second int) string {
+	t.Helper()
+	owners, want := clustertest.Owners(c.Node(0).Peers(), "c"), []string{c.Node(first).Self().URL, c.Node(second).Self().URL}
+	for i := range 10_000 {
+		if key := fmt.Sprint("k", i); slices.Equal(owners(key, 2), want) {
+			return key
+		}
+	}
+	t.Fatalf("no key of %q within 10,000", want)
+	return ""
+}
+
+// All of this happens before gossip has dropped the owner. Node 1 is the next owner, and node 2 keeps no copies.
+func TestLookupTurnsToNextOwner(t *testing.T) {
+	for name, fail := range map[string]func(*cachetest.Cluster, int){"killed": (*cachetest.Cluster).Kill, "hung": (*cachetest.Cluster).Pause} {
+		for replicas := range 2 {
+			t.Run(fmt.Sprint(name, ", replicas ", replicas), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c, origin := clustertest.NewCluster(t, 3), new(clustertest.Origin)
+					caches := cachetest.Caches(c, "c", origin.Load, &peercache.Options{CopyTTL: -1, Replicas: replicas})
+					key := keyOwnedInOrder(t, c, 0, 1)
+					want := func(when string, found bool) {
+						t.Helper()
+						loads := origin.Total()
+						for _, node := range []int{2, 1} {
+							e, ok, err := caches[node].Lookup(t.Context(), key)
+							if ok != found || err != nil || ok && (e.Value != "value of "+key || e.TTL < time.Minute) || origin.Total() != loads {
+								t.Errorf("%s, node %d: Lookup = %v, %t, %v after %d loads, want %t and none", when, node, e, ok, err, origin.Total()-loads, found)
+							}
+						}
+					}
+					clustertest.WantValue(t, caches[0], key)
+					time.Sleep(time.Second) // for the replica
+					fail(c, 0)
+					want("at first", replicas > 0)
+					clustertest.WantValue(t, caches[2], key)
+					want("after a Get", true)
+					short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+					defer cancel()
+					_ = caches[2].Remove(short, key) // the owner does not acknowledge
+					want("after a Remove", false)
+				})
+			})
+		}
+	}
+}
+
+func TestLookupWithoutOwnersReturnsCopyOrError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
+		c := clustertest.NewCluster(t, 4)
 		caches := cachetest.Caches(c, "c", clustertest.ValueOf, nil)
-		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
+		key := keyOwnedInOrder(t, c, 0, 3)
 		clustertest.WantValue(t, caches[1], key)
-		c.Partition([]int{0}, []int{1, 2})
+		c.Partition([]int{0, 3}, []int{1, 2})
 		if e, ok, err := caches[1].Lookup(t.Context(), key); !ok || err != nil || e.TTL <= 0 || e.TTL > 10*time.Second {
 			t.Errorf("with a copy, Lookup returns %v, %t, %v, want the copy with its own TTL", e, ok, err)
 		}
