@@ -79,6 +79,19 @@ func TestStoresCacheAndFollowChanges(t *testing.T) {
 	}
 }
 
+func TestStoresWithRoomForAllRowsBeginWithAllRows(t *testing.T) {
+	if daemon.Missing("redis-server") != nil {
+		t.Skip("needs redis-server")
+	}
+	const chosen = "redis-csc-big,otter"
+	out := output(t, "-workloads", "fits", "-writes", "0", "-warm", "0", "-processes", "2", "-mib", "4", "-stores", chosen)
+	for name := range strings.SplitSeq(chosen, ",") {
+		if local := figure(t, out, name, "local, %"); local < 95 {
+			t.Errorf("%s answers %v %% of the Gets locally, want all", name, local)
+		}
+	}
+}
+
 func TestOtherBuildsAndLimitsAreMeasuredBeside(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {

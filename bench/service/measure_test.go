@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -131,11 +132,11 @@ func TestScenesHaveTheirRateAndShareOfChanges(t *testing.T) {
 			}
 		}
 		n := int64(len(s.turns[1]))
-		got = append(got, fmt.Sprintf("%s: %d, %d, %d; %.0f, %.0f", s.title(), len(s.warm), len(s.leads[1]), n, percent(changes, n), percent(hot, n)/10))
+		got = append(got, fmt.Sprintf("%s: %d, %d, %d; %.0f, %.0f", s.title(), len(slices.Concat(s.warm...)), len(s.leads[1]), n, percent(changes, n), percent(hot, n)/10))
 	}
 	want := []string{ // requests to warm up, of a lead-in and of a turn; percent of changes, and tenths that are hot
-		"values that fit into each process, 4 processes, 0 % changes: 120000, 24000, 32000; 0, 4",
-		"values that fit into each process, 4 processes, 10 % changes: 120000, 24000, 32000; 10, 4",
+		"values that fit into each process, 4 processes, 0 % changes: 150000, 24000, 32000; 0, 4",
+		"values that fit into each process, 4 processes, 10 % changes: 150000, 24000, 32000; 10, 4",
 		"only changes, 4 processes: 0, 1500, 2000; 100, 4",
 	}
 	if d := cmp.Diff(want, got); d != "" {

@@ -89,8 +89,10 @@ func (p *plan) takeTurns(ctx context.Context, s *scene, entrants []contender) (s
 		return nil, ctx.Err()
 	}
 	for _, c := range clusters {
-		if _, err := c.serve(batch{Requests: s.warm, Callers: warmCallers}); err != nil {
-			return nil, err
+		for _, requests := range s.warm {
+			if _, err := c.serve(batch{Requests: requests, Callers: warmCallers}); err != nil {
+				return nil, err
+			}
 		}
 	}
 	samples = make([][]sample, len(clusters))

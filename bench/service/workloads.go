@@ -66,7 +66,7 @@ type scene struct {
 	callers   int // as in the plan
 
 	allRows      int
-	warm         []request
+	warm         [][]request // each list is answered before the next begins
 	leads, turns [][]request // by round
 }
 
@@ -120,7 +120,7 @@ func (p *plan) newScene(w workload, processes int) (*scene, error) {
 		taken, rest = rest[:n], rest[n:]
 		return taken
 	}
-	s.warm = append(s.preload(), take(warm)...)
+	s.warm = append(s.preload(), take(warm))
 	for range p.rounds {
 		s.leads, s.turns = append(s.leads, take(lead)), append(s.turns, take(turn))
 	}
@@ -171,19 +171,23 @@ func requestsOf(t trace.Trace, writes float64) []request {
 
 // preload returns reads of all rows of an artificial workload, in random order. A service that has
 // run for some time has seen its rare rows too, but a Zipf distribution takes millions of requests for that.
-func (s *scene) preload() []request {
+func (s *scene) preload() [][]request {
 	if s.file != "" || s.removes {
 		return nil
 	}
-	readers := 1
-	if s.everywhere {
-		readers = s.processes // consecutive requests go to different processes
-	}
-	var requests []request
+	var once, byAll []request
 	for _, row := range rand.New(rand.NewPCG(1, 3)).Perm(s.allRows) {
-		for range readers {
-			requests = append(requests, request(row))
+		once = append(once, request(row))
+	}
+	if !s.everywhere {
+		return [][]request{once}
+	}
+	// This is a second pass, because a client of Redis keeps no value that it has loaded itself: its SET
+	// invalidates the key.
+	for _, r := range once {
+		for range s.processes { // consecutive requests go to different processes
+			byAll = append(byAll, r)
 		}
 	}
-	return requests
+	return [][]request{once, byAll}
 }
