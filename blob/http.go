@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"syscall"
 
 	"github.com/zeebo/xxh3"
 )
@@ -218,9 +219,37 @@ func (s *httpSource) get(ctx context.Context, name string, header http.Header) (
 	client.CheckRedirect = s.checkRedirect
 	resp, err := client.Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
-		return nil, fmt.Errorf("blob: GET at %s: %w", u.Host, notEOF(failed.Err)) // without the query, which may have a signature
+		err = failed.Err // without the URL, whose query may have a signature
 	}
-	return resp, err
+	if err != nil {
+		return nil, transportError(u.Host, err)
+	}
+	resp.Body = transportBody{resp.Body, u.Host}
+	return resp, nil
+}
+
+// transportError returns the error for a request or a body that has failed. It is a [net.Error], so that the call is
+// retried like any broken connection: the errors of HTTP/2, such as a reset stream, have no type that would tell.
+func transportError(host string, err error) error {
+	// A missing socket, or a connection that a firewall forbids, must not be taken for a missing or forbidden file.
+	if _, isOfSystem := errors.AsType[syscall.Errno](err); isOfSystem && isFinal(err) {
+		err = errors.New(err.Error())
+	}
+	return fmt.Errorf("blob: %w", &url.Error{Op: http.MethodGet, URL: host, Err: notEOF(err)})
+}
+
+// A transportBody is the body of a response, whose errors are those of transportError.
+type transportBody struct {
+	io.ReadCloser
+	host string
+}
+
+func (b transportBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err != nil && err != io.EOF { //nolint:errorlint // only io.EOF itself is the end of the body
+		err = transportError(b.host, err)
+	}
+	return n, err
 }
 
 // checkRedirect removes the Referer, which has the query of the base.

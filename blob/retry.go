@@ -22,9 +22,9 @@ const (
 	firstWait   = 50 * time.Millisecond
 	longestWait = 2 * time.Second
 
-	// fewAttempts take a third of a second at most, and briefAttempts three seconds.
-	fewAttempts   = 4
-	briefAttempts = 7
+	// maxUnknownErrors ends the attempts if the errors are neither final nor known to pass. The waits between four
+	// attempts take a third of a second at most.
+	maxUnknownErrors = 4
 
 	// An attempt that delivers nothing for a part of LoadTimeout has stalled. After two stalls the origin may just be
 	// slow, so the next attempt is left alone. The time of a stall does not count, so that a slow origin still gets all
@@ -35,11 +35,11 @@ const (
 
 var errStalled = errors.New("blob: the source has stalled")
 
-// A persistence is how often a call is made if its failure usually passes.
+// A persistence is the number of attempts that a call gets if its errors usually pass.
 type persistence int
 
 const (
-	briefly   persistence = briefAttempts // the caller can still answer with an error
+	briefly   persistence = 7             // within about three seconds: the caller can still answer with an error
 	patiently persistence = math.MaxInt32 // until LoadTimeout: an error would cut a download
 )
 
@@ -53,7 +53,7 @@ type attempt func(ctx context.Context, progress func()) error
 func retry(ctx context.Context, timeout time.Duration, p persistence, try attempt) error {
 	var waits backoff
 	deadline := time.Now().Add(timeout)
-	for attempts, stalls := 1, 0; ; attempts++ {
+	for attempts, stalls, unknown := 1, 0, 0; ; attempts++ {
 		stall := 2 * timeout // after the deadline
 		if stalls < maxStalls {
 			stall = timeout / stallShare
@@ -66,8 +66,11 @@ func retry(ctx context.Context, timeout time.Duration, p persistence, try attemp
 			stalls, deadline = stalls+1, deadline.Add(stall)
 			continue
 		}
+		if !usuallyPasses(err) {
+			unknown++
+		}
 		asked := retryAfter(err)
-		if asked == 0 && (attempts >= int(p) || attempts >= fewAttempts && !usuallyPasses(err)) {
+		if asked == 0 && (attempts >= int(p) || unknown >= maxUnknownErrors) {
 			return err
 		}
 		if wait := asked + waits.next(); time.Until(deadline) <= wait || !sleep(ctx, wait) {

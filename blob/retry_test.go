@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
@@ -105,6 +106,40 @@ func TestPassingFaultsAreRetried(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The errors of HTTP/2 have no exported types. Those of a transport may wrap errors about its own files and sockets.
+func TestEveryFailureOfTransportIsRetried(t *testing.T) {
+	for _, cause := range []error{
+		errors.New("stream error: stream ID 1; INTERNAL_ERROR; received from peer"),
+		&net.OpError{Op: "dial", Net: "unix", Err: syscall.ENOENT},
+		&net.OpError{Op: "dial", Net: "tcp", Err: syscall.EPERM},
+	} {
+		for _, fault := range []fault{
+			func(*http.Request, *http.Response) (*http.Response, error) { return nil, cause },
+			halfAnd(func(context.Context) io.Reader { return iotest.ErrReader(cause) }),
+		} {
+			for _, o := range []*flaky{failing(1, 6, fault), failing(2, 10, fault)} {
+				synctest.Test(t, func(t *testing.T) {
+					wantFile(t, blob.New("files", sourceAt(t, o), nil), "f", content(1, 100_000))
+				})
+			}
+		}
+	}
+}
+
+func TestUnknownErrorIsRetriedAlsoAfterOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := failing(2, 8, status(http.StatusBadGateway))
+		outage := o.pick
+		o.pick = func(n int64) fault {
+			if n == 9 {
+				return status(http.StatusNoContent)
+			}
+			return outage(n)
+		}
+		wantFile(t, blob.New("files", sourceAt(t, o), nil), "f", content(1, 100_000))
+	})
 }
 
 func TestRetriesAreBounded(t *testing.T) {
