@@ -71,7 +71,9 @@ func New(name string, src Source, opts *Options) *Cache {
 	shared := o.ofEntries()
 	shared.OnInvalidate = c.invalidated
 	if o.Node != nil && o.Local {
+		shared.Limiter = peercache.NewLimiter(o.MaxLoads) // MaxLoads is for both caches together
 		own := o.ofEntries()
+		own.Limiter = shared.Limiter
 		own.Node, own.MaxBytes = nil, cmp.Or(o.MaxBytes/localShare, -1) // 0 would be the default
 		shared.MaxBytes -= o.MaxBytes / localShare
 		c.versions = peercache.New(name, c.loader.load, &own)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/testflag"
 )
 
@@ -234,6 +235,26 @@ func TestReadsWaitForTheirTurn(t *testing.T) {
 		if _, sent := o.cost(); o.top != 2 || sent != 30*400 {
 			t.Errorf("the origin sent %d bytes, %d chunks at once; want %d and 2", sent, o.top, 30*400)
 		}
+	})
+}
+
+// A local source in a cluster has a cache for versions beside that for chunks.
+func TestStatsAndReadsOfLocalSourceShareMaxLoads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newOrigin()
+		o.delay = 500 * time.Millisecond
+		o.put("f", 10)
+		o.put("other", 10)
+		c := blob.New("files", o, &blob.Options{Node: cachetest.NewCluster(t, 1).Node(0), Local: true, MaxLoads: 1})
+		var reader sync.WaitGroup
+		reader.Go(func() { wantFile(t, c, "f", content(1, 10)) })
+		synctest.Wait()
+		began := time.Now()
+		open(t, c, "other")
+		if got := time.Since(began); got != o.delay {
+			t.Errorf("Open took %v, want the %v for which the read has the only permit", got, o.delay)
+		}
+		reader.Wait()
 	})
 }
 
