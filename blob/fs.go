@@ -101,7 +101,7 @@ func (s *fsSource) ReadRange(_ context.Context, name, version string, offset, le
 	current := timeAndSize(stat)
 	switch {
 	case !strings.HasPrefix(version, hashPrefix):
-	case length == stat.Size():
+	case length == stat.Size() && readErr == nil:
 		if current = hashVersion(xxh3.Hash128(data)); current != version {
 			s.hashes.Remove(name) // the file may have been overwritten, with the same time
 		}

@@ -108,6 +108,38 @@ func TestFileWithoutTimeHasVersionOfContent(t *testing.T) {
 	}
 }
 
+// A failingDisk has files that cannot be read while err is set.
+type failingDisk struct {
+	fs.FS
+	err error
+}
+
+type failingFile struct {
+	fs.File
+	err error
+}
+
+func (d *failingDisk) Open(name string) (fs.File, error) {
+	f, err := d.FS.Open(name)
+	if err != nil || d.err == nil {
+		return f, err
+	}
+	return failingFile{f, d.err}, nil
+}
+
+func (f failingFile) Read([]byte) (int, error) { return 0, f.err }
+
+func TestFailedReadOfHashedFileIsNoChange(t *testing.T) {
+	disk := &failingDisk{FS: fstest.MapFS{"f": {Data: content(1, 10)}}}
+	src := blob.FS(disk)
+	info, err := src.Stat(t.Context(), "f")
+	must(t, err)
+	disk.err = errors.New("input/output error")
+	if _, err := src.ReadRange(t.Context(), "f", info.Version, 0, 10); !errors.Is(err, disk.err) {
+		t.Errorf("ReadRange() = %v, want the error of the disk", err)
+	}
+}
+
 func TestFSReadsFilesThatCannotSeek(t *testing.T) {
 	var archive bytes.Buffer
 	w := zip.NewWriter(&archive)
