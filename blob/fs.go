@@ -127,7 +127,7 @@ func hashVersion(sum xxh3.Uint128) string { return fmt.Sprintf("%s%x", hashPrefi
 
 // hash returns the version of the file that stat describes. Unless again is set, it may return an earlier result.
 func (s *fsSource) hash(name string, stat fs.FileInfo, again bool) (string, error) {
-	if known, ok := s.hashes.Get(name, 0); ok && !again && looksSame(known.stat, stat) {
+	if known, ok := s.hashes.Get(name, 0); ok && !again && looksSame(known.stat, stat) && changeTime(known.stat) == changeTime(stat) {
 		return known.version, nil
 	}
 	if stat.Size() <= maxHashed {
