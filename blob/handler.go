@@ -67,10 +67,10 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		case errors.Is(err, ErrChanged) && opens < maxOpens:
 			continue
 		default:
-			status := statusFor(err)
-			if status != http.StatusNotFound {
+			if !errors.Is(err, fs.ErrNotExist) && checkName(name) == nil { // otherwise the mistake is the client's
 				h.log(r.Context(), "blob: a file cannot be served", err)
 			}
+			status := statusFor(err)
 			http.Error(w, http.StatusText(status), status)
 		}
 		return

@@ -177,6 +177,17 @@ func TestErrorsOfHandlerHideTextOfOrigin(t *testing.T) {
 	}
 }
 
+func TestVersionThatIsTooLongIsLoggedAndBadNameIsNot(t *testing.T) {
+	var log strings.Builder
+	c := blob.New("files", described{Version: strings.Repeat("v", 1000)}, &blob.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	ask(t, c, "GET /")
+	ask(t, c, "GET /"+strings.Repeat("n", 1000))
+	ask(t, c, "GET /f")
+	if got := log.String(); !strings.Contains(got, "hash the version") || strings.Count(got, "\n") != 1 {
+		t.Errorf("the log is %q, want one line, with the fix", got)
+	}
+}
+
 func TestFileThatChangedBeforeRequestIsServedAnew(t *testing.T) {
 	const size = 3000 // 30 chunks: more than a request looks up
 	for name, cached := range map[string][]string{
