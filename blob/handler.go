@@ -27,14 +27,16 @@ const (
 )
 
 // Handler returns a handler that serves the files. The name of a file is the request's path without its first slash;
-// use [http.StripPrefix] to serve them below a directory. There are no listings and no index pages.
+// use [http.StripPrefix] to serve them below a directory. It makes no listings and no index pages.
 //
-// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. It sends an ETag,
-// Last-Modified and the headers of [Info]. Content-Type, Content-Disposition and Cache-Control stay as they are if your
-// middleware has set them. A file without a type gets that of its extension, or application/octet-stream.
+// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. It sends an ETag, the
+// headers of [Info], and Last-Modified unless the time is a placeholder. Content-Type, Content-Disposition and
+// Cache-Control stay as they are if your middleware has set them. A file without a type gets that of its extension, or
+// application/octet-stream.
 //
-// For a GET, it sends no status before it knows that the file can be read. If the file has changed, it serves the new
-// version. A HEAD reads no chunk. If a read fails later, the response is shorter than its Content-Length.
+// For a GET, it sends no status before it knows that the file can be read. If the file has changed, and the old version
+// is not in memory, it serves the new one. If a read fails later, the response is shorter than its Content-Length. A
+// HEAD reads no chunk.
 //
 // An error is 404 for a missing file or an invalid name, 403 for [fs.ErrPermission], 405 for another method, 503 for
 // [peercache.ErrOverloaded], and otherwise 502. Its text goes to [Options].Logger, and never to the client.
@@ -85,11 +87,7 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, name string) (ha
 	}
 	response := newResponse(w, f, h.checker)
 	describe(response.Header(), name, f.version)
-	modified := f.Info().ModTime
-	if isAncient(modified) { // a client would validate new content with it
-		modified = time.Time{}
-	}
-	http.ServeContent(response, r, "", modified, f)
+	http.ServeContent(response, r, "", lastModified(f.Info()), f)
 	return response.finish()
 }
 
@@ -135,7 +133,19 @@ func describe(header http.Header, name string, v *version) {
 	}
 }
 
-// etagOf returns a strong ETag. It is the origin's own if possible, so that clients can change between the two.
+// lastModified returns the zero time in place of a placeholder. The next version of the file has the same placeholder,
+// so If-Modified-Since and If-Range would take it for the old one. The first second of a year may also be a true time,
+// and counts as a placeholder only if the source has doubted it too.
+func lastModified(info Info) time.Time {
+	isDoubted := info.Guessed || strings.HasPrefix(info.Version, hashPrefix)
+	if isAncient(info.ModTime) || isDoubted && isPlaceholder(info.ModTime) {
+		return time.Time{}
+	}
+	return info.ModTime
+}
+
+// etagOf returns a strong ETag. It is the origin's own if possible, so that what a client has cached stays valid
+// when it moves between the origin and this handler.
 func etagOf(v *version) string {
 	tag := v.Info.Version
 	if len(tag) > 2 && tag[0] == '"' && tag[len(tag)-1] == '"' {

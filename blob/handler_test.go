@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"testing/iotest"
 	"testing/synctest"
 	"time"
@@ -118,6 +119,16 @@ func TestHeadersOfMiddlewareStay(t *testing.T) {
 func TestPlaceholderTimeValidatesNothing(t *testing.T) {
 	c := blob.New("files", described{Size: 1, Version: "1", ModTime: time.Unix(1, 0)}, nil)
 	wantResponse(t, ask(t, c, "GET /f", "If-Modified-Since", lastYear.Format(http.TimeFormat)), http.StatusOK, content(0, 1))
+
+	bazel := time.Date(2010, time.January, 1, 0, 0, 0, 0, time.UTC)
+	for _, src := range []blob.Source{
+		blob.FS(fstest.MapFS{"f": {Data: content(0, 10), ModTime: bazel}}),
+		described{Size: 10, Version: "1", ModTime: bazel, Guessed: true},
+	} {
+		c, date := blob.New("files", src, nil), bazel.Format(http.TimeFormat)
+		wantResponse(t, ask(t, c, "GET /f", "If-Modified-Since", date), http.StatusOK, content(0, 10))
+		wantResponse(t, ask(t, c, "GET /f", "If-Range", date, "Range", "bytes=5-"), http.StatusOK, content(0, 10))
+	}
 }
 
 func TestHandlerReadsOnlyChunksThatItSends(t *testing.T) {
