@@ -123,6 +123,10 @@ func (s *source) get(ctx context.Context, name string, in *awss3.GetObjectInput)
 	if meaning := meaningOf(err); meaning != nil {
 		return nil, fmt.Errorf("s3: %w: %w", meaning, err)
 	}
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+		// The error is about a file of the client, such as its token. Wrapped, it would turn every object into a 404 or 403.
+		return nil, errors.New("s3: " + err.Error())
+	}
 	return nil, fmt.Errorf("s3: %w", err)
 }
 

@@ -285,6 +285,21 @@ func TestReadOutlastsRetriesOfClient(t *testing.T) {
 	}), "f", content(1, 200))
 }
 
+func TestMissingFileOfClientIsNoMissingObject(t *testing.T) {
+	for _, cause := range []error{fs.ErrNotExist, fs.ErrPermission} {
+		client := failingClient{fmt.Errorf("get credentials: %w", &fs.PathError{Op: "open", Path: "token", Err: cause})}
+		if _, err := s3.New(client, bucket, "").Stat(t.Context(), "f"); err == nil || errors.Is(err, cause) || !strings.Contains(err.Error(), "token") {
+			t.Errorf("Stat() = %v, want an error that names the token, and does not wrap %q", err, cause)
+		}
+	}
+}
+
+type failingClient struct{ err error }
+
+func (c failingClient) GetObject(context.Context, *awss3.GetObjectInput, ...func(*awss3.Options)) (*awss3.GetObjectOutput, error) {
+	return nil, c.err
+}
+
 func TestStoreThatIgnoresHeadersMixesNothing(t *testing.T) {
 	for ignored, want := range map[string]error{"If-Match": blob.ErrChanged, "Range": errors.ErrUnsupported, "ETag": errors.ErrUnsupported} {
 		var requests atomic.Int64
