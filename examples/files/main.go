@@ -13,6 +13,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"log"
 	"net/http"
@@ -50,10 +51,18 @@ func main() {
 		StaleFor:    10 * time.Minute, // cached files stay available while the origin is not
 		Replicas:    1,                // a crash of one process costs the origin nothing
 	})
-	http.Handle("/", files.Handler())
 
-	go func() { log.Fatal(http.ListenAndServe(*web, nil)) }()
-	if err := node.Run(ctx, flag.Args()...); err != nil { // joins, waits for Ctrl-C or SIGTERM, leaves
+	server := &http.Server{Addr: *web, Handler: files.Handler(), ReadHeaderTimeout: 5 * time.Second}
+	go func() {
+		if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
+			log.Fatal(err)
+		}
+	}()
+	err = node.Run(ctx, flag.Args()...) // joins, waits for Ctrl-C or SIGTERM, leaves
+
+	// Running downloads go on, because a node that has left still reads from its peers. A second signal ends them.
+	stop()
+	if err := errors.Join(err, server.Shutdown(context.Background())); err != nil {
 		log.Fatal(err)
 	}
 }
