@@ -24,7 +24,7 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// localShare is the part of MaxBytes for the versions of a local source: by default, room for some 40,000 names.
+// The versions of a local source get 1/localShare of MaxBytes: by default, room for some 40,000 names.
 const localShare = 16
 
 // ErrChanged means that the source no longer has the version that a [File] reads. Open the file again.
@@ -40,8 +40,8 @@ type Cache struct {
 
 	entries *peercache.Cache[entry]
 
-	// versions is entries, unless a local source is shared. Then it is a cache without a node, which also has the chunks
-	// that their owners could not read.
+	// versions is the same cache as entries, except for a local source in a cluster. Then it is a cache without a node,
+	// which also holds the chunks that this process had to read itself because their owners could not.
 	versions *peercache.Cache[entry]
 
 	previous *previousRelease // nil without a node
@@ -88,7 +88,8 @@ func New(name string, src Source, opts *Options) *Cache {
 }
 
 // Open returns the version of a file that was current at most [Options].TTL ago, plus Options.StaleFor. It reads no
-// chunk, but a [SmallFileSource] sends a file of up to 64 KiB with its version. ctx also limits all reads of the file.
+// chunk, but a [SmallFileSource] sends a file of up to 64 KiB and one chunk with its version. ctx also limits all reads
+// of the file.
 //
 // Errors are of type [*fs.PathError]. At every node, they wrap [fs.ErrNotExist] if the source has no such file,
 // [fs.ErrPermission] if it refuses access, and [fs.ErrInvalid] if the name is empty or too long. They wrap
@@ -104,7 +105,7 @@ func (c *Cache) Open(ctx context.Context, name string) (*File, error) {
 	return newFile(ctx, c, name, e), nil
 }
 
-// version returns an entry that has a version.
+// version returns the entry of a version's key. Its Version is not nil.
 func (c *Cache) version(ctx context.Context, key string) (entry, error) {
 	e, err := getInTurn(ctx, c.versions, key, c.opts.LoadTimeout)
 	switch {

@@ -14,7 +14,8 @@ import (
 // one for each failed read would be a storm.
 
 const (
-	// With two mirrors that are picked at random, so many calls of Stat find the refused version 7 times in 8.
+	// probes is how often the source is asked whether it still reports a refused version as current. If requests reach
+	// one of two mirrors at random, three probes show that 7 times in 8.
 	probes = 3
 
 	// For conflictMemory after it has seen mirrors differ, a process sends one Remove in removeEvery. Files that really
@@ -52,6 +53,8 @@ func (c *Cache) refused(ctx context.Context, name string, v *version) error {
 	return ErrChanged
 }
 
+// forgetIfGone removes a refused version from the cluster. If the source still reports that version as current, it notes
+// a conflict between mirrors instead.
 func (c *Cache) forgetIfGone(ctx context.Context, name string, v *version) {
 	isCached := func() bool {
 		e, err := c.version(ctx, versionKey(name))
@@ -74,7 +77,9 @@ func (c *Cache) forgetIfGone(ctx context.Context, name string, v *version) {
 		return
 	}
 	_ = c.entries.Remove(ctx, versionKey(name)) // a peer that does not acknowledge in time gets the removal later
-	if isCached() {                             // the owner of the version always reaches the same mirror
+
+	// The probes may all have reached one mirror, while the owner of the version reaches another.
+	if isCached() {
 		c.changes.noteConflict()
 	}
 }

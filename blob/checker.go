@@ -15,8 +15,8 @@ const (
 	// may still have all chunks (arbitrary).
 	statPatience = 2 * time.Second
 
-	// A file that was sent whole is taken to be in the cluster's memory for wholeFor, if it is small enough to fit. The
-	// notes of that take wholeBytes: room for some 1,000 files (both arbitrary).
+	// After a file was sent whole, the checker assumes for wholeFor that the cluster has all its chunks, if the file is
+	// small enough to fit. The list of these files takes wholeBytes: room for some 1,000 (both arbitrary).
 	wholeFor   = time.Minute
 	wholeBytes = 256 << 10
 )
@@ -27,8 +27,8 @@ const (
 type checker struct {
 	cache *Cache
 
-	// whole has the files that were recently sent whole. Their chunks are not looked up, which spares the source a
-	// Stat for each long download. And Get, unlike Lookup, leaves local copies of the chunks of a popular file.
+	// whole has the files that were recently sent whole. The checker skips them, which spares the source a Stat for
+	// each long download. It also lets a popular file have local copies of its chunks: Get stores them, Lookup does not.
 	whole    *lru.Cache[struct{}]
 	maxWhole int64 // the largest such file
 	began    time.Time
@@ -72,7 +72,8 @@ func (c *checker) checkRange(f *File, offset, length int64) error {
 	return nil
 }
 
-// checkAnyRange is checkRange for ranges that are not known. It fetches nothing, and changes nothing in f.
+// checkAnyRange is checkRange for a request with several ranges, which ServeContent does not tell. It asks the source
+// unless this process has the whole file. It changes nothing in f, which another goroutine reads meanwhile.
 func (c *checker) checkAnyRange(f *File) error {
 	if f.size <= f.chunkSize || c.isWhole(f) {
 		return nil

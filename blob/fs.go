@@ -73,7 +73,8 @@ func (s *fsSource) Stat(_ context.Context, name string) (Info, error) {
 	info := Info{Size: size, ModTime: modified, ContentType: mime.TypeByExtension(path.Ext(name))}
 	isFixed, fresh := isPlaceholder(modified), isFresh(modified, time.Now())
 	if isFixed || size <= maxHashed && (fresh || modified.Nanosecond() == 0) {
-		// A build may be copied over a file, with the same placeholder. An embed.FS has no times, and never changes.
+		// A new build may be copied over the file and have the same placeholder, so each Stat hashes a small file again.
+		// An embed.FS has no times at all, and never changes.
 		again := isFixed && !modified.IsZero() && size <= maxHashed
 		info.Version, err = s.hash(name, stat, again)
 		return info, err
@@ -156,7 +157,9 @@ func (s *fsSource) hashNow(name string, stat fs.FileInfo) (string, error) {
 		return "", errors.New("blob: the file changes while it is read: replace files by renaming")
 	}
 	version := hashVersion(hash.Sum128())
-	if stat.Size() > maxHashed || began.Sub(stat.ModTime()).Abs() >= settleTime { // otherwise a write may leave the time as it is
+	// A file that was just written may be written again and keep its time, so its hash is not remembered. That of a large
+	// file is, because each of its chunks would otherwise read the whole file.
+	if stat.Size() > maxHashed || began.Sub(stat.ModTime()).Abs() >= settleTime {
 		s.hashes.Set(name, 0, hashed{frozen(stat), version}, lru.Terms{Size: hashBytes, Expires: math.MaxInt64})
 	}
 	return version, nil
@@ -167,7 +170,7 @@ func (s *fsSource) forgetHashes(names []string, prefix string) {
 	for _, name := range names {
 		s.hashes.Remove(name)
 	}
-	if len(names) == 0 && !strings.Contains(prefix, separator) { // otherwise it is one of chunks
+	if len(names) == 0 && !strings.Contains(prefix, separator) { // a prefix with the separator matches only chunks
 		s.hashes.RemovePrefix(prefix)
 	}
 }

@@ -26,7 +26,7 @@ const (
 	// bytes, also for a large file. They take less time than a second request would.
 	maxSmallFile = 64 << 10
 
-	// nonces is how many there are: as many as fit into six characters of a key.
+	// nonces is the number of different random values of version.Nonce: as many as fit into six characters of a key.
 	nonces = keyBase * keyBase * keyBase * keyBase * keyBase * keyBase
 )
 
@@ -124,7 +124,8 @@ func (l *loader) version(ctx context.Context, name string, smallFile int64) (ent
 		e.Version.Nonce = strconv.FormatUint(xxh3.Hash(content), keyBase)
 	default:
 		e.Version.Nonce = strconv.FormatInt(rand.Int64N(nonces), keyBase)
-		// A file that was just written soon has a version that is certain. Until then, its readers could get mixed chunks.
+		// The version of a file that was just written becomes certain after settleTime. Until the source is asked again,
+		// readers could get mixed chunks, so ask soon.
 		ttl = min(ttl, max(time.Since(info.ModTime).Abs(), settleTime))
 	}
 	return e, ttl, nil

@@ -67,7 +67,7 @@ type Options struct {
 
 	// LoadTimeout is how long the source may take for a chunk or a Stat, retries included. A call that delivers
 	// nothing for a quarter of this time is canceled and repeated, twice at most, and that time does not count.
-	// Default 30 seconds.
+	// Default 30 seconds, also if negative.
 	LoadTimeout time.Duration
 
 	// Local is for a Source of your own that may have other files in each process, as during a deploy. Each process

@@ -9,7 +9,8 @@ import (
 	"unsafe"
 )
 
-// multipartStart is more than the header of the first part of a response with several ranges.
+// multipartStart is how much of a response with several ranges is read before its status is sent. It is more than the
+// header of the first part, so that the first chunk has been read by then.
 const multipartStart = 32 << 10
 
 // A response stands between [http.ServeContent] and the client. ServeContent knows preconditions and ranges, but it
@@ -42,8 +43,8 @@ func (r *response) Write(p []byte) (int, error) {
 	return r.w.Write(p)
 }
 
-// WriteString implements [io.StringWriter] without a copy, because a Writer must not modify its argument. That of
-// net/http would make a system call for each 4 KiB.
+// WriteString implements [io.StringWriter] without a copy, which is safe because a Writer must not modify its
+// argument. It calls Write, because the WriteString of net/http makes a system call for each 4 KiB.
 func (r *response) WriteString(s string) (int, error) {
 	return r.Write(unsafe.Slice(unsafe.StringData(s), len(s)))
 }
@@ -109,10 +110,11 @@ func (r *response) begin() {
 		// ServeContent leaves it out beside a Content-Encoding. A client needs it to notice a cut.
 		header.Set("Content-Length", strconv.FormatInt(r.file.size, 10))
 	}
-	isFile := r.status == http.StatusOK || r.status == http.StatusNotModified || r.header["Content-Range"] != nil && r.status == http.StatusPartialContent
+	// The body of a multipart response or of an error is not the file, and needs its own Content-Type.
+	isFile := r.status == http.StatusOK || r.status == http.StatusPartialContent && r.header["Content-Range"] != nil
 	for key, values := range r.header {
-		mayBeSet := key == "Content-Disposition" || key == "Cache-Control" || key == "Content-Type" && isFile
-		if !mayBeSet || header[key] == nil {
+		middlewareWins := key == "Content-Disposition" || key == "Cache-Control" || key == "Content-Type" && isFile
+		if !middlewareWins || header[key] == nil {
 			header[key] = values
 		}
 	}

@@ -7,7 +7,8 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// untilContextEnds is the patience of a read. Its caller may have sent a part of the file, and could only cut it.
+// untilContextEnds is how long a read waits for a permit of MaxLoads. Its caller may already have sent a part of the
+// file, so an error would cut a download.
 const untilContextEnds = math.MaxInt64
 
 // A window has the chunk that a reader is at, and the fetches of the next ones. The zero value is empty. A
