@@ -41,7 +41,7 @@ type cacheReport struct {
 	Name       string
 	Stats      Stats
 	HotKeys    []report.HotKey `json:",omitempty"`
-	Mismatched [][]byte        `json:",omitempty"` // keys, the latest first
+	Mismatched [][]byte        `json:",omitempty"` // keys, the latest first; long ones are shortened
 }
 
 // A reporter is a node as package status sees it, here or through a peer.
@@ -183,7 +183,7 @@ func (n *Node) figures(keys bool) []any {
 		if core := n.caches.Find(c.Name()); keys && core != nil {
 			part.HotKeys = core.HotKeys()
 			for _, key := range verifierOf(c).Mismatched() {
-				part.Mismatched = append(part.Mismatched, []byte(key))
+				part.Mismatched = append(part.Mismatched, []byte(wire.Shorten(key)))
 			}
 		}
 		parts = append(parts, part)

@@ -18,6 +18,7 @@ type Batch struct {
 
 	// Guarded by the mutex of the pool. The tickets are constant once the batch runs.
 	tickets               []*ticket
+	weight                int // of the tickets: see weightOf
 	state                 state
 	isOverdue             bool
 	hasBegun              bool          // the loader was called for some of its caller's keys
@@ -152,24 +153,32 @@ func (b *Batch) sibling() *Batch {
 func (b *Batch) adopt(tickets ...*ticket) {
 	for _, t := range tickets {
 		t.batch = b
+		b.weight += weightOf(t.load)
 	}
 	b.tickets = append(b.tickets, tickets...)
+}
+
+// takeAll empties the batch. The result shares its memory with the tickets that the batch adopts next.
+func (b *Batch) takeAll() []*ticket {
+	all := b.tickets
+	b.tickets, b.weight = all[:0], 0
+	return all
 }
 
 // takeFirst moves the first n loads to a batch of their own.
 func (b *Batch) takeFirst(n int) *Batch {
 	first := b.sibling()
 	first.adopt(b.tickets[:n]...)
-	b.tickets = b.tickets[n:]
+	b.tickets, b.weight = b.tickets[n:], b.weight-first.weight
 	return first
 }
 
 // takeDeeper moves the loads that are deeper than the batch to a batch of their own. A loader waits for these, even if their
 // first caller has gone.
 func (b *Batch) takeDeeper() *Batch {
-	deeper, all := b.sibling(), b.tickets
-	deeper.callerGone, b.tickets = nil, all[:0]
-	for _, t := range all {
+	deeper := b.sibling()
+	deeper.callerGone = nil
+	for _, t := range b.takeAll() {
 		if depthOf(t.load) > b.depth {
 			deeper.adopt(t)
 		} else {

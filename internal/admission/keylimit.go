@@ -63,9 +63,7 @@ func (l keyLimit) remove(t *ticket) *ticket {
 func (c *Controller) limitKeysLocked(b *Batch) (suspects *Batch) {
 	var hanging []Load
 	var waiting []string
-	all := b.tickets
-	b.tickets = all[:0]
-	for _, t := range all {
+	for _, t := range b.takeAll() {
 		key, to := t.load.Key(), b
 		first := c.keys[key]
 		switch k := loadsFrom(first); {

@@ -42,7 +42,7 @@ func LongestWait(loadTimeout time.Duration) time.Duration { return max(loadTimeo
 
 // workOf returns the work of one batch.
 func (c *Controller) workOf(b *Batch) work {
-	w := work{callers: 1, keys: b.Len(), mergeableKeys: b.Len()}
+	w := work{callers: 1, keys: b.Len(), weight: b.weight, mergeableKeys: b.Len()}
 	if b.keyByKey {
 		w.calls, w.mergeableKeys = b.Len(), 0
 	}

@@ -16,6 +16,9 @@ const (
 	maxCountedKeys = MaxQueuedKeys / 4
 )
 
+// weightOf returns as how many keys a load counts against MaxQueuedKeys: one for each KiB of its key.
+func weightOf(l Load) int { return max((len(l.Key())+1023)/1024, 1) }
+
 // A queue holds the batches of one cache that wait for permits: for each depth, in the order in which they began to wait.
 // The zero value is empty.
 type queue struct {
@@ -33,6 +36,7 @@ type level struct {
 type work struct {
 	callers int // batches
 	keys    int
+	weight  int // of the keys
 
 	// A batch needs calls of its own, or has keys that can share a call with those of other batches.
 	calls, mergeableKeys int
@@ -40,7 +44,7 @@ type work struct {
 
 func (w work) plus(other work, sign int) work {
 	return work{
-		callers: w.callers + sign*other.callers, keys: w.keys + sign*other.keys,
+		callers: w.callers + sign*other.callers, keys: w.keys + sign*other.keys, weight: w.weight + sign*other.weight,
 		calls: w.calls + sign*other.calls, mergeableKeys: w.mergeableKeys + sign*other.mergeableKeys,
 	}
 }
@@ -86,7 +90,7 @@ func (q *queue) count(b *Batch, sign int) {
 	l := q.levels[b.depth]
 	l.work = l.work.plus(b.work, sign)
 	q.keys += sign * b.work.keys
-	q.countedKeys += sign * min(b.work.keys, maxCountedKeys)
+	q.countedKeys += sign * min(b.work.weight, maxCountedKeys)
 }
 
 // head returns the first batch of a depth, or nil.

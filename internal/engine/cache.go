@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // A Cache connects the store of one cache with its paths. All methods are safe for concurrent use, and peercache.Cache
@@ -157,11 +158,11 @@ func (c *Cache) Keys() iter.Seq[string] {
 	}
 }
 
-// HotKeys returns the keys that most of the recent requests were for.
+// HotKeys returns the keys that most of the recent requests were for. Long keys are shortened.
 func (c *Cache) HotKeys() (all []report.HotKey) {
 	c.own.store.Sweep()
 	for _, hot := range c.own.store.HotKeys(report.MaxHotKeys) {
-		all = append(all, report.HotKey{Key: []byte(hot.Key), Share: hot.Share})
+		all = append(all, report.HotKey{Key: []byte(wire.Shorten(hot.Key)), Share: hot.Share})
 	}
 	return all
 }

@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
@@ -12,8 +11,8 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A request has wire.MaxKeys keys at most. If a GetMany has more for one peer, it sends a group of requests at once, and the
-// peer gathers their loads again. This file has both sides.
+// A request has wire.MaxKeys keys at most, and fewer if they are long. If a GetMany has more for one peer, it sends a group of requests
+// at once, and the peer gathers their loads again. This file has both sides.
 
 const (
 	// maxGroupBytes bounds the keys of a group of requests: half of what a connection queues.
@@ -28,7 +27,7 @@ const (
 func (m *missPath) groupSize(routes []route) int {
 	longest := 1
 	for _, r := range routes {
-		longest = max(longest, len(r.call.Key()))
+		longest = max(longest, min(len(r.key()), wire.MaxKey)) // a request with long keys is no larger
 	}
 	queued := queuedPerPermit * min(m.cfg.MaxLoads, transport.MaxGroupSize)
 	return min(transport.MaxGroupSize, queued, maxGroupBytes/wire.MaxKeys/longest)
@@ -37,8 +36,13 @@ func (m *missPath) groupSize(routes []route) int {
 // sendInGroups sends a peer a group of at most size requests, and does not wait. If routes are left, the next group follows
 // when the peer has answered. So a GetMany is one caller in the peer's queue, however long it is.
 func (m *missPath) sendInGroups(ctx context.Context, to step, routes []route, size int) {
-	n := min(len(routes), size*wire.MaxKeys)
-	chunks := slices.Collect(slices.Chunk(routes[:n], wire.MaxKeys))
+	var chunks [][]route
+	n := 0 // routes in the chunks
+	for chunk := range wire.Chunks(routes, route.key) {
+		if chunks, n = append(chunks, chunk), n+len(chunk); len(chunks) == size {
+			break
+		}
+	}
 	group := &requestGroup{running: len(chunks), ended: func(unanswered []route) {
 		// Close has ended all fetches. The first group is sent even then, because a request must follow Cluster.Admit
 		// (TestAdmittedGroupIsSentEvenIfCacheCloses).

@@ -259,6 +259,8 @@ type route struct {
 	detour     *detour // nil while the fetch is at its first owner, where most fetches end
 }
 
+func (r route) key() string { return r.call.Key() }
+
 // A detour is the rest of a route whose first owner has not served it.
 type detour struct {
 	ring      *ring.Ring
@@ -297,7 +299,7 @@ func (m *missPath) askOwners(ctx context.Context, routes []route) {
 		switch {
 		case next.peer == "":
 			m.loadInPlaceOfOwners(ctx, next, routes)
-		case len(routes) > wire.MaxKeys:
+		case wire.Fitting(routes, route.key) < len(routes):
 			m.sendInGroups(ctx, next, routes, m.groupSize(routes))
 		default:
 			m.send(m.newRequest(ctx, next, routes))

@@ -25,7 +25,7 @@ type notifier struct {
 
 	mu      sync.Mutex // guards the fields below
 	queue   []droppedKeys
-	keys    int  // in the queue; a prefix counts as one
+	keys    int  // in the queue, by wire.TotalWeight
 	running bool // a goroutine works through the queue
 
 	// told has the latest invalidations of notifyOnce, and toldBefore the ones before those. The channel is nil once the
@@ -88,7 +88,7 @@ func (n *notifier) notifyLater(keys []string, prefix string) {
 		return
 	}
 	n.mu.Lock()
-	n.queue, n.keys = append(n.queue, droppedKeys{keys, prefix}), n.keys+max(len(keys), 1)
+	n.queue, n.keys = append(n.queue, droppedKeys{keys, prefix}), n.keys+wire.TotalWeight(keys, prefix)
 	if n.keys > maxUnnotifiedKeys {
 		n.queue, n.keys = []droppedKeys{{}}, 1
 	}

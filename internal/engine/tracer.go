@@ -62,6 +62,17 @@ func newTracer(cfg *Config) *tracer {
 	return &tracer{cfg.Tracer, cfg.Name}
 }
 
+// Start is that of the user's Tracer, which sees only the beginnings of long keys.
+func (t *tracer) Start(ctx context.Context, s Span) (context.Context, func(error)) {
+	if slices.ContainsFunc(s.Keys, func(key string) bool { return len(key) > wire.MaxKey }) {
+		s.Keys = slices.Clone(s.Keys) // the loader may get the same slice
+		for i, key := range s.Keys {
+			s.Keys[i] = wire.Shorten(key)
+		}
+	}
+	return t.Tracer.Start(ctx, s)
+}
+
 // startGet begins the span of a Get that waits for calls: those that it has started, and those of others that it has joined.
 func (t *tracer) startGet(ctx context.Context, started, joined []*store.Call) (context.Context, func(error)) {
 	s := Span{Operation: SpanGet, Cache: t.cache}

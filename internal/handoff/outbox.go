@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// backlogLimit is the length of a queue at which a sweep or a rescue waits. It is two full batches: one is being
+	// backlogLimit is the weight of a queue at which a sweep or a rescue waits. It is two full batches: one is being
 	// sent, and the next is ready.
 	backlogLimit = 2 * wire.MaxKeys
 
@@ -78,6 +78,7 @@ type outbox struct {
 	slotsInSweep            marks          // the slots that the current sweep has taken over from slotsToSweep
 	declines                declineState   // the slots in which the peer has declined entries
 	queue                   []*queuedEntry // begins with the batch that is being sent
+	queueWeight             int            // of the keys in the queue: see wire.Weight
 	queuedBySweep           int            // entries in the queue for which foundBySweep is true
 	deferred, deferredStale int64          // fresh and stale entries that were left to the next sweep
 	sending                 bool           // the sending goroutine is running
@@ -91,7 +92,7 @@ func newOutbox(m *Mover, peer string) *outbox {
 }
 
 func (o *outbox) needsSweepLocked() bool   { return !o.down && !o.slotsToSweep.isEmpty() }
-func (o *outbox) isBackloggedLocked() bool { return !o.down && len(o.queue) >= backlogLimit }
+func (o *outbox) isBackloggedLocked() bool { return !o.down && o.queueWeight >= backlogLimit }
 
 // awaitRoomLocked waits until the outbox is not backlogged or ctx ends, and unlocks the mutex meanwhile.
 func (o *outbox) awaitRoomLocked(ctx context.Context) {
@@ -104,11 +105,11 @@ func (o *outbox) awaitRoomLocked(ctx context.Context) {
 // peer is down, it leaves the entry to the next sweep instead. Entries with the reasons Replaced and Rescued are queued
 // even for a peer that is down, because a sweep finds neither missing entries nor copies.
 func (o *outbox) enqueueLocked(e *queuedEntry) {
-	if o.down && e.why == Held || len(o.queue) >= maxQueue {
+	if o.down && e.why == Held || o.queueWeight >= maxQueue {
 		o.deferToSweepLocked(e)
 		return
 	}
-	o.queue = append(o.queue, e)
+	o.queue, o.queueWeight = append(o.queue, e), o.queueWeight+wire.Weight(e.key)
 	e.references++
 	if e.foundBySweep() {
 		o.queuedBySweep++
@@ -271,6 +272,7 @@ func (o *outbox) dequeue(batch []*queuedEntry) {
 		if e.foundBySweep() {
 			o.queuedBySweep--
 		}
+		o.queueWeight -= wire.Weight(e.key)
 		o.mover.releaseLocked(e)
 	}
 	clear(batch)
@@ -311,7 +313,7 @@ func (o *outbox) markDown(err error) bool {
 		return false
 	}
 	queue := o.queue
-	o.down, o.queue, o.queuedBySweep = true, nil, 0
+	o.down, o.queue, o.queueWeight, o.queuedBySweep = true, nil, 0, 0
 	for _, e := range queue {
 		o.enqueueLocked(e)
 		m.releaseLocked(e)
@@ -340,7 +342,7 @@ func (o *outbox) closeLocked() {
 	for _, e := range o.queue {
 		o.mover.releaseLocked(e)
 	}
-	o.queue, o.queuedBySweep = nil, 0
+	o.queue, o.queueWeight, o.queuedBySweep = nil, 0, 0
 	delete(o.mover.outboxes, o.sender.peer)
 	o.mover.changed.Broadcast()
 }

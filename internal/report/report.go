@@ -121,6 +121,6 @@ const MaxHotKeys = 10
 
 // A HotKey is a key that many of the recent requests to a process were for.
 type HotKey struct {
-	Key   []byte  // any bytes, which a string in JSON could not have
+	Key   []byte  // any bytes, which a string in JSON could not have; a long key is shortened
 	Share float64 // of the recent requests that the process answered from memory, 0 to 1
 }

@@ -147,7 +147,7 @@ func (m *memory) noteWriteLocked(key string) {
 }
 
 // drop does the work of dropIfRemoved, or that of noteWriteLocked if isWrite is true. It reports whether it has added a
-// key to a set of rewritten keys that now has maxRewritten or more.
+// key to a set of rewritten keys that now has maxRewritten or more. A key of several KiB lowers that limit, as if all were so long.
 func (m *memory) drop(key string, isWrite bool) (full bool) {
 	if m.pending.Load().latest(key) == 0 {
 		return false
@@ -167,7 +167,7 @@ func (m *memory) drop(key string, isWrite bool) (full bool) {
 		r.afterRemoval = make(map[string]uint64)
 	}
 	r.afterRemoval[strings.Clone(key)] = latest
-	return len(r.afterRemoval) >= maxRewritten
+	return len(r.afterRemoval)*max(len(key)>>10, 1) >= maxRewritten
 }
 
 // removePrefixLocked makes a prefix pending, so that no read finds its old records any more. The caller holds the

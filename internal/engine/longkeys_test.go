@@ -1,0 +1,23 @@
+package engine
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/peercache/peercache/internal/wire"
+)
+
+func TestLongKeysFillQueueOfSlowCallbackSooner(t *testing.T) {
+	long := strings.Repeat("k", wire.MaxLongKey)
+	n := &notifier{start: func(func()) {}, callback: func([]string, string) {}}
+	for i := range maxUnnotifiedKeys/wire.Weight(long) + 1 {
+		if i%2 == 0 {
+			n.notifyLater([]string{long}, "")
+		} else {
+			n.notifyLater(nil, long)
+		}
+	}
+	if told := n.take(); len(told) != 1 || told[0].keys != nil || told[0].prefix != "" {
+		t.Errorf("%d calls wait, want one for all keys", len(told))
+	}
+}
