@@ -31,7 +31,8 @@ import (
 //   - A key in vs is cached for ttl, even if err is not nil.
 //   - If err is nil, a key that is missing from vs is "not found". That answer is cached for Options.NotFoundTTL.
 //   - If err is not nil, every key that is missing from vs fails with err. To give each key its own error, return
-//     [KeyErrors]. An err that joins several errors means "not found" only if each of them is or wraps [ErrNotFound].
+//     [KeyErrors]. An err that joins several errors means "not found" only if each of them is or wraps [ErrNotFound]
+//     or an error of Options.NotFound.
 //
 // The loader must not modify keys or vs after it has returned. The rules for ttl, ctx and panics are those of a
 // Loader.
@@ -68,8 +69,8 @@ func (e KeyErrors[K]) Error() string {
 }
 
 // each returns the loader for the engine.
-func (load BatchLoader[V]) each(f valueCodec[V]) loadFunc {
-	return batch[string, V]{load, func(text string) (string, error) { return text, nil }}.each(f)
+func (load BatchLoader[V]) each(results *resultMaker[V]) loadFunc {
+	return batch[string, V]{load, func(text string) (string, error) { return text, nil }}.each(results)
 }
 
 // A batch is a batch loader with keys of any type.
@@ -79,7 +80,7 @@ type batch[K comparable, V any] struct {
 }
 
 // each returns the loader for the engine.
-func (b batch[K, V]) each(f valueCodec[V]) loadFunc {
+func (b batch[K, V]) each(results *resultMaker[V]) loadFunc {
 	return func(ctx context.Context, texts []string) []engine.Loaded {
 		all, keys := make([]engine.Loaded, len(texts)), make([]K, len(texts))
 		// A Remove may have come between two loads of a key that waited in the queue.
@@ -93,16 +94,17 @@ func (b batch[K, V]) each(f valueCodec[V]) loadFunc {
 			return all
 		}
 		vs, ttl, err := b.load(ctx, distinct)
-		own, rest := splitErrors[K](err)
+		own, rest := splitErrors[K](err, results.errors)
+		withoutValue := results.ofError(0, rest)
 		for i, key := range keys {
 			switch v, ok := vs[key]; {
 			case all[i].Err != nil:
 			case own[key] != nil:
-				all[i].Err = own[key]
+				all[i] = results.ofError(0, own[key])
 			case ok:
-				all[i] = f.loaded(v, ttl, nil)
+				all[i] = results.of(v, ttl, nil)
 			default:
-				all[i].Err = rest
+				all[i] = withoutValue
 			}
 		}
 		return all
@@ -112,14 +114,14 @@ func (b batch[K, V]) each(f valueCodec[V]) loadFunc {
 // splitErrors returns the errors that a batch loader has given single keys, and that of all others without a value.
 // The latter means "not found" only if all its leaves do: the loader may have joined the ErrNotFound of one key and
 // the timeout of another.
-func splitErrors[K comparable](err error) (own KeyErrors[K], rest error) {
+func splitErrors[K comparable](err error, f errorCodec) (own KeyErrors[K], rest error) {
 	own = make(KeyErrors[K])
 	if _, rest = own.takeFrom(err); rest == nil {
 		return own, ErrNotFound
 	}
-	all := leaves(rest)
-	if errors.Is(rest, ErrNotFound) && slices.ContainsFunc(all, func(leaf error) bool { return !errors.Is(leaf, ErrNotFound) }) {
-		rest = &mixedError{rest}
+	all := leaves(rest, f)
+	if f.meansNotFound(rest) && slices.ContainsFunc(all, func(leaf error) bool { return !f.meansNotFound(leaf) }) {
+		rest = &mixedError{f.list.WithoutNotFound(rest)}
 	}
 	if len(all) > largeError {
 		rest = &sharedError{err: rest, text: clip(rest.Error(), wire.MaxText)}
@@ -144,16 +146,16 @@ func (e KeyErrors[K]) takeFrom(err error) (found bool, rest error) {
 	return true, errors.Join(others...)
 }
 
-// leaves returns the errors in the tree of err that wrap no others, or that say themselves that they are ErrNotFound.
-func leaves(err error) (all []error) {
+// leaves returns the errors in the tree of err that wrap no others, or that say themselves that they mean "not found".
+func leaves(err error, f errorCodec) (all []error) {
 	if err == nil {
 		return nil
 	}
-	if own, ok := err.(interface{ Is(error) bool }); ok && own.Is(ErrNotFound) {
+	if own, ok := err.(interface{ Is(error) bool }); ok && own.Is(ErrNotFound) || f.list.IsNotFound(err) {
 		return []error{err}
 	}
 	for _, part := range partsOf(err) {
-		all = append(all, leaves(part)...)
+		all = append(all, leaves(part, f)...)
 	}
 	if len(all) == 0 {
 		return []error{err}

@@ -91,6 +91,7 @@ import (
 type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
 	codec    valueCodec[V]
+	errors   errorCodec
 	core     *engine.Cache
 	verifier *verify.Verifier
 	node     *Node // nil in a cache for this process alone
@@ -104,8 +105,8 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 // New panics on mistakes in the program:
 //
 //   - load is nil, the name is invalid, or the node already has a cache of that name.
-//   - Replicas is not 0 to 2, OriginLag is over a minute, an element of Errors or Types is invalid, or Codec has
-//     only one of its two functions.
+//   - Replicas is not 0 to 2, OriginLag is over a minute, an element of Errors, NotFound or Types is invalid, or
+//     Codec has only one of its two functions.
 //   - There is no Codec, and V contains something that cannot be serialized, such as a function. The message
 //     names the field and the fix. New checks this even without a node, so that a unit test finds it.
 //
@@ -142,16 +143,19 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 	if err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
-	cfg := o.config(name)
-	if cfg.Errors, err = newErrorCodec(name, &o); err != nil {
+	errs, err := newErrorCodec(name, &o)
+	if err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
+	c := &Cache[V]{codec: codec, errors: errs, node: o.Node}
+	cfg := o.config(name)
+	cfg.Errors = errs
 	if o.Node != nil {
 		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
 	}
 	cfg.Fingerprint = codec.fingerprint ^ load.keys
-	cfg.Decode, cfg.Measure, cfg.Load, cfg.Batch = codec.decode, codec.measure, load.each(codec), load.batch
-	c := &Cache[V]{codec: codec, node: o.Node}
+	cfg.Decode, cfg.Measure = codec.decode, codec.measure
+	cfg.Load, cfg.Batch = load.each(&resultMaker[V]{&c.codec, errs}), load.batch
 	if c.node == nil {
 		c.core = engine.New(cfg)
 	} else if c.core = engine.NewShared(cfg, c.node.caches); c.core == nil {
@@ -175,10 +179,10 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 // Get returns the value of a key: from this process's memory, from the process that owns the key, or from the loader.
 // The caller must not modify the value.
 //
-// If the key has no value, the error matches [ErrNotFound]. Always test errors with errors.Is or errors.As, and not
-// with ==. Get returns the loader's own error only if the loader ran in this process. From another process it gets a
-// reconstructed error, wrapped in a [*PeerError] unless it means "not found". [Options].Errors says which errors can
-// still be matched then.
+// If the key has no value, the error matches [ErrNotFound], or is the element of [Options].NotFound that the loader
+// has returned. Test all other errors with errors.Is or errors.As, and not with ==. Get returns the loader's own error
+// only if the loader ran in this process. From another process it gets a reconstructed error, wrapped in a
+// [*PeerError] unless it means "not found". Options.Errors says which errors can still be matched then.
 //
 // If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. If too many loads are waiting,
 // the error matches [ErrOverloaded].
@@ -224,7 +228,7 @@ type Entry[V any] struct {
 
 // Lookup returns the cached entry of a key, with its remaining TTL, and never calls the loader. It looks in this
 // process's memory, and then asks the process that owns the key. ok is false if neither has the key. If the cache
-// holds the answer "not found" for the key, the error matches [ErrNotFound].
+// holds the answer "not found" for the key, the error is that of Get.
 //
 // Unlike Get, Lookup does not fall back to another process: if the owner does not respond and this process has no
 // copy, it returns a [*PeerError]. It stores nothing, and changes none of this process's statistics. So use Get for
@@ -236,7 +240,7 @@ type Entry[V any] struct {
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	v, ttl, ok, err := c.core.Lookup(ctx, key)
 	if !ok {
-		return e, false, err
+		return e, false, c.errors.forCaller(err)
 	}
 	value, err := c.codec.value(v.Bytes, v.Decoded)
 	if err != nil {

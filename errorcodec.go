@@ -18,15 +18,15 @@ import (
 // is sent to a peer.
 type errorCodec struct{ list *causes.List }
 
-// newErrorCodec returns an error if Options.Errors cannot work.
+// newErrorCodec returns an error if Options.Errors or Options.NotFound cannot work.
 func newErrorCodec(cache string, o *Options) (errorCodec, error) {
 	own := map[string]error{"peercache.ErrNotFound": ErrNotFound, "peercache.ErrOverloaded": ErrOverloaded, "peercache.ErrClosed": ErrClosed}
-	listed, err := listedErrors(cache, o)
+	types, err := o.listedTypes()
 	if err != nil {
 		return errorCodec{}, err
 	}
 	var logged sync.Map // by the name of the type
-	list, err := causes.New(listed, own, func(name string, err error) {
+	list, err := causes.New(withTypes(o.Errors, types, cache, o.Node), own, func(name string, err error) {
 		if _, again := logged.LoadOrStore(name, true); !again && o.Node != nil {
 			o.Node.logger.Warn("peercache: an error reaches other nodes without its type: let the loader return an error of your own "+
 				"with small and plain fields, or give the type functions with TypeAs in Options.Types", "cache", cache, "type", name, "err", err)
@@ -35,36 +35,39 @@ func newErrorCodec(cache string, o *Options) (errorCodec, error) {
 	if err != nil {
 		return errorCodec{}, fmt.Errorf("in Options.Errors, %w", err)
 	}
+	notFound := withTypes(o.NotFound, types, cache, o.Node)
+	if i := slices.Index(notFound, ErrNotFound); i >= 0 { // every answer matches it, so all others have to be tried first
+		notFound = append(slices.Delete(notFound, i, i+1), ErrNotFound)
+	}
+	if err := list.DeclareNotFound(notFound); err != nil {
+		return errorCodec{}, fmt.Errorf("in Options.NotFound, %w", err)
+	}
 	return errorCodec{list}, nil
 }
 
-// listedErrors returns Options.Errors, whose types now follow Options.Types. It logs the fields that do not reach
-// other nodes.
-func listedErrors(cache string, o *Options) ([]error, error) {
-	types, err := o.listedTypes()
-	if err != nil {
-		return nil, err
-	}
-	listed := slices.Clone(o.Errors)
+// withTypes returns a copy of a list of errors, whose types now follow Options.Types. It logs the fields that do not reach
+// other nodes. node may be nil.
+func withTypes(errs []error, types *codec.Types, cache string, node *Node) []error {
+	listed := slices.Clone(errs)
 	for i, err := range listed {
 		t, ok := err.(*causes.Type) //nolint:errorlint // itself
 		if !ok {
 			continue
 		}
-		if o.Node == nil { // such a cache serializes only those cached errors that are no plain data
+		if node == nil { // such a cache serializes only those cached errors that are no plain data
 			listed[i] = t.With(types, func([]codec.Loss) {})
 			continue
 		}
-		losses := newLossLog(cache, o.Node)
+		losses := newLossLog(cache, node)
 		t = t.With(types, func(found []codec.Loss) { losses.add(found, changedByMarshalers) })
 		if missing := t.Missing(); len(missing) > 0 {
-			o.Node.logger.Warn("peercache: an error reaches other nodes without some fields: give the error's type, or the field's, functions "+
+			node.logger.Warn("peercache: an error reaches other nodes without some fields: give the error's type, or the field's, functions "+
 				"with TypeAs in Options.Types, or let the loader return an error of your own", "cache", cache, "type", t.Name(),
 				"fields", strings.Join(missing, "; "))
 		}
 		listed[i] = t
 	}
-	return listed, nil
+	return listed
 }
 
 func (errorCodec) Peer(url, key string, err error) error {

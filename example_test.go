@@ -107,6 +107,19 @@ func ExampleLoader() {
 	// 2 kept
 }
 
+// A function of a repository is the loader as it is, with its own error for a missing row.
+func ExampleOptions_repository() {
+	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{
+		NotFound:    []error{errNoRow}, // such as sql.ErrNoRows
+		NotFoundTTL: 10 * time.Second,
+		HideContext: true, // db.User never sees the transaction of a caller
+	})
+
+	_, err := users.Get(context.Background(), "nobody")
+	fmt.Println(err == errNoRow, users.Stats().LoadErrors)
+	// Output: true 0
+}
+
 // Callers of one key share one load.
 func ExampleCache() {
 	release := make(chan struct{})

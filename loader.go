@@ -2,6 +2,7 @@ package peercache
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache/internal/engine"
@@ -26,8 +27,8 @@ import (
 //
 //   - A value is cached for ttl, but no longer than [Options].MaxTTL (an hour by default). A ttl of 0 means MaxTTL.
 //     With a negative ttl, the waiting callers get the value, and it is not cached.
-//   - An error that is or wraps [ErrNotFound] says that the key has no value. That answer is cached for ttl, or for
-//     Options.NotFoundTTL if ttl is 0. With a negative ttl it is not cached.
+//   - An error that is or wraps [ErrNotFound], or an error of Options.NotFound, says that the key has no value. That
+//     answer is cached for ttl, or for Options.NotFoundTTL if ttl is 0. With a negative ttl it is not cached.
 //   - Any other error goes to all waiting callers, in every process. It is cached only if Options.ErrorTTL is set.
 //   - If the loader panics or calls runtime.Goexit, the waiting callers get a [*PanicError].
 //
@@ -40,7 +41,8 @@ import (
 // where the load runs. If a Get or GetMany starts the load in its own process and waits for it, ctx has all values of
 // that caller's context. So a loader that takes a transaction from ctx can cache uncommitted rows, which the whole
 // cluster then serves, even after a rollback. In all other cases ctx has only the trace: in a load for another
-// process, in a background reload, and in a call of a [BatchLoader] that serves several callers.
+// process, in a background reload, and in a call of a [BatchLoader] that serves several callers. With
+// Options.HideContext, ctx always has only the trace.
 //
 // # Loaders that call Get
 //
@@ -70,15 +72,37 @@ type loadFunc = func(ctx context.Context, keys []string) []engine.Loaded
 
 // A loading is a loader of any kind, as the constructors of caches pass it on.
 type loading[V any] struct {
-	each  func(valueCodec[V]) loadFunc
+	each  func(*resultMaker[V]) loadFunc
 	batch bool
 	keys  uint64 // the fingerprint of typed keys, otherwise 0
 }
 
 // each returns the loader for the engine, which calls it with one key.
-func (load Loader[V]) each(f valueCodec[V]) loadFunc {
+func (load Loader[V]) each(results *resultMaker[V]) loadFunc {
 	return func(ctx context.Context, keys []string) []engine.Loaded {
-		v, ttl, err := load(ctx, keys[0])
-		return []engine.Loaded{f.loaded(v, ttl, err)}
+		return []engine.Loaded{results.of(load(ctx, keys[0]))}
 	}
+}
+
+// A resultMaker converts what the loader of a cache returns into results for the engine.
+type resultMaker[V any] struct {
+	values *valueCodec[V]
+	errors errorCodec
+}
+
+// of returns the result for one key.
+func (m *resultMaker[V]) of(v V, ttl time.Duration, err error) engine.Loaded {
+	if err != nil {
+		return m.ofError(ttl, err)
+	}
+	if s, ok := any(&v).(*string); ok {
+		*s = strings.Clone(*s) // a part of a string would keep all of it alive
+	}
+	value, err := m.values.pack(v)
+	return engine.Loaded{Value: value, TTL: ttl, Err: err}
+}
+
+// ofError returns the result for a key that has failed, or has no value.
+func (m *resultMaker[V]) ofError(ttl time.Duration, err error) engine.Loaded {
+	return engine.Loaded{TTL: ttl, Err: m.errors.fromLoader(err)}
 }

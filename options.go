@@ -25,7 +25,8 @@ import (
 //   - Node, to share the cache with other processes
 //   - MaxBytes, to limit its memory
 //   - MaxTTL, if values should live longer than an hour
-//   - NotFoundTTL, to cache that a key has no value
+//   - NotFound, if the loader has an error of its own for a key without a value, and NotFoundTTL, to cache that answer
+//   - HideContext, if contexts may carry a database transaction
 //   - Errors, if callers check for the loader's own errors
 //
 // The other fields are for special cases:
@@ -39,7 +40,8 @@ import (
 // while, as during a deploy: each process applies its own limits to what it holds.
 type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. With nil, the cache serves only this
-	// process. Such a cache runs no background goroutine and needs no Close, unless VerifyEvery is set.
+	// process. Such a cache runs no background goroutine and needs no Close, unless VerifyEvery is set. It logs its
+	// warnings to slog.Default().
 	Node *Node
 
 	// MaxBytes limits the memory of this cache in this process, at every moment. It counts keys, values and
@@ -55,10 +57,39 @@ type Options struct {
 	// negative.
 	MaxTTL time.Duration
 
+	// NotFound lets a function of your repository be a loader as it is. It lists the errors by which the loader says
+	// that a key has no value:
+	//
+	//	NotFound: []error{sql.ErrNoRows}
+	//
+	// If the loader's error is or wraps one of them, the cache treats it like ErrNotFound: it is no failed load, it is
+	// cached for NotFoundTTL, and GetMany leaves the key out. Get and Lookup return the listed error itself in every
+	// process, so == works. That error does not match ErrNotFound. If the loader returns ErrNotFound, or a batch loader
+	// leaves a key out, callers still get ErrNotFound.
+	//
+	// The elements follow the rules of Errors, and need not be listed there too. For an [ErrorType], Get returns the
+	// error of that type. If the loader's error also wraps another element of Errors, Get returns an error that wraps
+	// both.
+	//
+	// During the deploy that adds the option, a process without it still reports such a load as failed. Processes with
+	// the option return the listed error all the same, if the other process has it in Errors or need not list it.
+	NotFound []error
+
 	// NotFoundTTL is how long the cache remembers that a key has no value, so that requests for missing keys do not
-	// all reach the origin. It applies when the loader returns ErrNotFound with a TTL of 0, and when a batch loader
-	// leaves a key out. Default 0: "not found" is not cached. Negative is like 0.
+	// all reach the origin. It applies when the loader returns ErrNotFound or an error of NotFound with a TTL of 0, and
+	// when a batch loader leaves a key out. Default 0: "not found" is not cached. Negative is like 0.
 	NotFoundTTL time.Duration
+
+	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
+	// transaction from the context. Otherwise a Get inside a transaction may cache uncommitted rows, which the whole
+	// cluster then serves, even after a rollback. With HideContext the loader reads committed rows, so such a Get does
+	// not see the writes of its own transaction, and its load needs a second connection from the database's pool.
+	//
+	// The loader's context still has the trace of NodeOptions.Tracer, and still works for [Changed] and nested Gets.
+	//
+	// Default false: a load that a Get starts in its own process has all values of that Get's context. If the loader
+	// then takes a value with the methods Commit and Rollback from it, the cache logs one warning.
+	HideContext bool
 
 	// ErrorTTL protects an origin that is down from a stream of retries. For this long after a load has failed or has
 	// reached LoadTimeout, the key's owner returns the same error to all callers in all processes, and does not call
@@ -282,7 +313,8 @@ func (o *Options) config(name string) *engine.Config {
 		Name: name, Identity: rand.Uint64(),
 		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL, CopyTTL: o.CopyTTL,
 		StaleFor: o.StaleFor, LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
-		OriginLag: o.OriginLag,
+		OriginLag: o.OriginLag, HideContext: o.HideContext,
+		Log: &loaderLog{cache: name, node: o.Node},
 	}
 	if o.Limiter != nil {
 		cfg.Limiter = o.Limiter.pool

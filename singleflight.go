@@ -24,7 +24,7 @@ func (c *Cache[V]) getInFlight(ctx context.Context, key string, found store.Find
 	v, err := c.core.Get(ctx, key, found)
 	if err != nil {
 		var zero V
-		return zero, err
+		return zero, c.errors.forCaller(err)
 	}
 	return c.codec.value(v.Bytes, v.Decoded)
 }
@@ -42,5 +42,5 @@ func (c *Cache[V]) getManyInFlight(ctx context.Context, keys []string, found fun
 		}
 		found(key, v)
 	})
-	return append(errs, unreadable...)
+	return append(c.errors.withoutNotFound(errs), unreadable...)
 }

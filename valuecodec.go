@@ -6,13 +6,10 @@ import (
 	"fmt"
 	"math"
 	"reflect"
-	"strings"
 	"sync/atomic"
-	"time"
 	"unsafe"
 
 	"github.com/peercache/peercache/internal/codec"
-	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -186,18 +183,6 @@ func goCodec[V any](fingerprint uint64, decode func(string, *V) error, size func
 	}
 	f.measure = func(decoded store.Ref, bytes string) uint32 { return uint32(chargeOf(f.size(decoded, bytes))) }
 	return f
-}
-
-// loaded returns the result of a loader for the engine.
-func (f *valueCodec[V]) loaded(v V, ttl time.Duration, err error) engine.Loaded {
-	if err != nil {
-		return engine.Loaded{TTL: ttl, Err: err}
-	}
-	if s, ok := any(&v).(*string); ok {
-		*s = strings.Clone(*s) // a part of a string would keep all of it alive
-	}
-	value, err := f.pack(v)
-	return engine.Loaded{Value: value, TTL: ttl, Err: err}
 }
 
 // pack returns a value for the engine.

@@ -43,47 +43,47 @@ type List struct {
 	standard  map[string]error // by name
 	sentinels map[string]error // by text
 	types     map[string]*Type // by name
+	listed    []error          // the sentinels and types that New was given
+	notFound  []error          // those that DeclareNotFound was given
 	lost      func(typeName string, err error)
 }
 
 // New returns the list of the user's errors, each a sentinel or a [*Type]. own has the library's errors by name. lost is
 // told of an error that travels without its type.
 func New(listed []error, own map[string]error, lost func(typeName string, err error)) (*List, error) {
-	l := &List{standard: maps.Clone(standard), sentinels: make(map[string]error), types: make(map[string]*Type), lost: lost}
+	l := &List{standard: maps.Clone(standard), sentinels: make(map[string]error), types: make(map[string]*Type), listed: listed, lost: lost}
 	maps.Copy(l.standard, own)
-	for i, err := range listed {
+	if err := l.add(listed); err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+// add lets errors keep their identity.
+func (l *List) add(errs []error) error {
+	for i, err := range errs {
 		if err == nil {
-			return nil, fmt.Errorf("element %d is nil", i)
+			return fmt.Errorf("element %d is nil", i)
 		}
 		if t, ok := err.(*Type); ok { //nolint:errorlint // itself
 			if other := l.types[t.name]; other != nil && other.t != t.t {
-				return nil, fmt.Errorf("two types are named %s, and other processes know a type by its name: rename one", t.name)
+				return fmt.Errorf("two types are named %s, and other processes know a type by its name: rename one", t.name)
 			}
 			l.types[t.name] = t
 			continue
 		}
 		text := err.Error()
 		if other := l.sentinels[text]; other != nil && (!errors.Is(err, other) || !errors.Is(other, err)) {
-			return nil, fmt.Errorf("two errors have the text %q, and other processes know an error by its text: change one", text)
+			return fmt.Errorf("two errors have the text %q, and other processes know an error by its text: change one", text)
 		}
 		l.sentinels[text] = err
 	}
-	return l, nil
+	return nil
 }
 
-// Has reports whether err wraps one of the user's errors.
+// Has reports whether err wraps one of the errors that New was given.
 func (l *List) Has(err error) bool {
-	for _, sentinel := range l.sentinels {
-		if errors.Is(err, sentinel) {
-			return true
-		}
-	}
-	for _, t := range l.types {
-		if t.find(err).IsValid() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(l.listed, func(element error) bool { return match(err, element) != nil })
 }
 
 // Describe returns the description of an error. It calls the user's code.

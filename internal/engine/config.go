@@ -46,10 +46,18 @@ type Config struct {
 	LoadTimeout, OriginLag                           time.Duration
 	Replicas, MaxLoads, MaxBatch                     int
 	Limiter                                          *admission.Pool // nil if there is none
+	HideContext                                      bool
 
 	OnInvalidate func(keys []string, prefix string) // nil if there is none; it must copy what it keeps
 	Errors       Errors
-	Tracer       Tracer // nil if nothing is traced
+	Tracer       Tracer    // nil if nothing is traced
+	Log          LoaderLog // nil if nothing is logged
+}
+
+// A LoaderLog is told what may have gone wrong with a loader although no caller gets an error.
+type LoaderLog interface {
+	// TookFromContext is told of a value that the loader has found in its caller's context. It runs on the loader's goroutine.
+	TookFromContext(value any)
 }
 
 // A Loaded is the user's loader's result for one key.

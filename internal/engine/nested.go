@@ -43,7 +43,7 @@ type loaderCallKey struct{}
 func (l *loader) newLoaderCall(b *admission.Batch) (c *loaderCall, cancel func()) {
 	values, mixesCallers := b.Context()
 	// Early reloads go along with the misses of a GetMany, but may have been split from them. Then no caller waits for the call.
-	if values = context.WithoutCancel(values); mixesCallers || allLoads(b, (*store.Call).RefreshesAhead) {
+	if values = context.WithoutCancel(values); l.cfg.HideContext || mixesCallers || allLoads(b, (*store.Call).RefreshesAhead) {
 		values = l.tracer.only(values)
 	}
 	c = &loaderCall{Context: values, loader: l, batch: b}
@@ -56,7 +56,11 @@ func (c *loaderCall) Value(key any) any {
 	if key == (loaderCallKey{}) {
 		return c
 	}
-	return c.Context.Value(key)
+	value := c.Context.Value(key)
+	if log := c.loader.cfg.Log; value != nil && log != nil {
+		log.TookFromContext(value)
+	}
+	return value
 }
 
 // loaderCallOf returns the call whose loader has this context, or one from which it is derived. It returns nil if there is none,
