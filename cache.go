@@ -58,8 +58,9 @@ import (
 // its methods are safe for concurrent use.
 //
 // Do not modify a value that you got from the cache or gave to it. All callers in a process share one value,
-// including the maps, slices and pointers in it. The exception is a V of []byte, which the cache copies on the way in
-// and out.
+// including the maps, slices and pointers in it. If callers do modify values, set [Options].CloneValues. A V of []byte
+// is always copied on the way in and out. It is safe to append to a V that is a slice, and to a slice in a field of a V
+// that is a struct: these have no spare capacity.
 //
 // A key has 1 to 1,024 bytes, which may be any bytes. The cache copies the keys that it keeps, so a key may refer to
 // a buffer that is reused after the call. A serialized value has up to 16 MiB.
@@ -70,9 +71,9 @@ import (
 // # Serialization
 //
 // A cache with a node serializes a value once, when it is loaded or set, and deserializes it once in each process
-// that reads it. A cache without a node serializes nothing, and keeps the loader's own value. []byte, string and
-// [ByteView] are stored as they are. A string that a loader returns is copied once, because it may be part of a
-// larger string; apart from that, strings and ByteViews are not copied.
+// that reads it. A cache without a node and without CloneValues serializes nothing, and keeps the loader's own value.
+// []byte, string and [ByteView] are stored as they are. A string that a loader returns is copied once, because it may
+// be part of a larger string; apart from that, strings and ByteViews are not copied.
 //
 // The default serialization needs no tags or registration, and is exact: it preserves unexported fields, NaN, the
 // difference between nil and empty, and time zones. These are the exceptions, and [Values] has the details:
@@ -85,7 +86,7 @@ import (
 //     interface. The node logs that once for each type.
 //   - A field tagged `peercache:"-"` comes back as zero. So does a field tagged `json:"-"` if it is unexported or
 //     contains a pointer, map or interface. Other fields tagged `json:"-"` are serialized.
-//   - A value that contains a cycle is an error in a cache with a node.
+//   - A value that contains a cycle is an error in a cache with a node or with CloneValues.
 //
 // [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
 type Cache[V any] struct {
@@ -161,7 +162,7 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 	} else if c.core = engine.NewShared(cfg, c.node.caches); c.core == nil {
 		panic(fmt.Sprintf("peercache: the node has a cache named %q already", name))
 	}
-	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, codec.equalOfRefs()), c.core)
+	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, codec.compareRefs()), c.core)
 	if c.node != nil {
 		c.node.list(c)
 	}
@@ -177,7 +178,7 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 }
 
 // Get returns the value of a key: from this process's memory, from the process that owns the key, or from the loader.
-// The caller must not modify the value.
+// The caller must not modify the value, unless the cache has [Options].CloneValues.
 //
 // If the key has no value, the error matches [ErrNotFound], or is the element of [Options].NotFound that the loader
 // has returned. Test all other errors with errors.Is or errors.As, and not with ==. Get returns the loader's own error

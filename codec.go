@@ -20,7 +20,8 @@ import (
 // detect that a deploy changes the format or the type of the values, so give the cache a new name then, such as
 // "users.v2".
 //
-// A cache without a node does not serialize the values that it stores: it keeps the loader's own.
+// A cache without a node does not serialize the values that it stores: it keeps the loader's own, unless it has
+// Options.CloneValues.
 type Codec struct {
 	// Marshal serializes v, which has the cache's value type V. The cache copies the result.
 	Marshal func(v any) ([]byte, error)

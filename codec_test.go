@@ -21,8 +21,16 @@ func TestBytesOfAllKindsHaveOneFingerprint(t *testing.T) {
 
 func formCompares[V any](t *testing.T, c Codec, a, same, other V) {
 	t.Helper()
-	if f, err := codecOf[V]("c", &Options{Codec: c}); err != nil || !f.equal(&a, &same) || f.equal(&a, &other) {
-		t.Errorf("%T: %v is not equal to %v alone, error %v", a, a, same, err)
+	inOrigin := a
+	cache := New("c", func(context.Context, string) (V, time.Duration, error) { return inOrigin, 0, nil }, &Options{Codec: c})
+	if _, err := cache.Get(t.Context(), "k"); err != nil {
+		t.Fatal(err)
+	}
+	for want, v := range []V{same, other} {
+		inOrigin = v
+		if differing, err := cache.Verify(t.Context()); len(differing) != want || err != nil {
+			t.Errorf("%T: with %v cached and %v in the origin, Verify = %q, %v, want %d keys", a, a, v, differing, err, want)
+		}
 	}
 }
 

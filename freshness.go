@@ -39,9 +39,12 @@ func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 // The loader runs in this process, within Options.MaxLoads, and gets no values of ctx except the trace. The error
 // joins one [*PeerError] for each key that could not be loaded. All other keys are still compared.
 //
-// Verify compares the parts of a value that are serialized, by content, so the order of a map makes no difference. In
-// a cache with a node it starts from the stored bytes, and so does not notice that a caller has modified a value that
-// Get returned.
+// Verify compares the parts of a value that are serialized, by content, so the order of a map makes no difference. It
+// logs the fields that differ, at the level Info. If only the order of a slice differs, Verify loads the key up to 32
+// more times, and returns it only if the loader keeps to one order.
+//
+// Verify also finds a value that a caller has modified, because it reads the very value that Get returns. So no caller
+// may modify one while Verify runs. Without a node it finds that only by the comparison with the origin.
 //
 // A value also differs, harmlessly, between a write and its Remove, and during Options.OriginLag. Verify reports such
 // keys, and VerifyEvery does not.

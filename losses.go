@@ -21,10 +21,10 @@ const (
 	maxLogged = 256
 )
 
-// A lossLog tells a node's log which parts of a cache's values or errors do not arrive as they were. It logs each part
+// A lossLog logs which parts of a cache's values or errors do not arrive as they were. It logs each part
 // once, and never its content.
 type lossLog struct {
-	logger      *slog.Logger
+	node        *Node // nil in a cache without one, which serializes its values only for Options.CloneValues
 	cache       string
 	comparesAll bool
 	serialized  atomic.Uint64 // values so far
@@ -44,14 +44,17 @@ type loggedLoss struct {
 type exactingHandler interface{ ComparesEveryValue() }
 
 func newLossLog(cache string, n *Node) *lossLog {
-	_, comparesAll := n.opts.Logger.Handler().(exactingHandler)
-	return &lossLog{logger: n.logger, cache: cache, comparesAll: comparesAll, logged: make(map[loggedLoss]bool)}
+	l := &lossLog{node: n, cache: cache, logged: make(map[loggedLoss]bool)}
+	if n != nil {
+		_, l.comparesAll = n.opts.Logger.Handler().(exactingHandler)
+	}
+	return l
 }
 
 // leftOut logs the fields of a type that no value keeps.
 func (l *lossLog) leftOut(fields []string) {
 	if len(fields) > 0 {
-		l.logger.Warn("peercache: a value's fields arrive as zero, because they are tagged `json:\"-\"` and are not plain data, "+
+		loggerOf(l.node).Warn("peercache: a value's fields arrive as zero, because they are tagged `json:\"-\"` and are not plain data, "+
 			"or are a sync.Map: give their struct functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
 			"cache", l.cache, "fields", strings.Join(fields, " "))
 	}
@@ -82,7 +85,7 @@ func (l *lossLog) add(losses []codec.Loss, changed string) {
 		case codec.Equivalent, codec.Converted:
 			level = slog.LevelInfo
 		}
-		l.logger.Log(context.Background(), level, message, "cache", l.cache, "field", strings.Join(paths, " "), "type", first.Type.String())
+		loggerOf(l.node).Log(context.Background(), level, message, "cache", l.cache, "field", strings.Join(paths, " "), "type", first.Type.String())
 		losses = rest
 	}
 }

@@ -34,7 +34,7 @@ import (
 //   - to protect the origin: Limiter, MaxLoads, MaxBatch, LoadTimeout, ErrorTTL
 //   - to keep serving when the origin or a process fails: StaleFor, Replicas
 //   - to keep values fresh: OriginLag, VerifyEvery, OnInvalidate
-//   - to control how processes share values: CopyTTL, Types, Codec
+//   - to control how callers and processes share values: CloneValues, CopyTTL, Types, Codec
 //
 // All processes must give a cache the same Codec, and should give it the same other options. Those may differ for a
 // while, as during a deploy: each process applies its own limits to what it holds.
@@ -168,7 +168,8 @@ type Options struct {
 	//
 	// A difference counts in Stats.Mismatches only if it is still there after 5 seconds plus OriginLag, and the key
 	// was not set or removed meanwhile. No difference counts while a member is unreachable, or for ten minutes after
-	// a member has failed.
+	// a member has failed. The log names the field that differs. If only the order of a slice differs, as it may with a
+	// query without ORDER BY, the entry counts in Stats.Unstable instead. These loads do not count in Stats.Loads.
 	//
 	// With VerifyEvery, a cache without a node must be closed with Close.
 	VerifyEvery time.Duration
@@ -228,6 +229,15 @@ type Options struct {
 	// Unlike the cache's own entries, your maps may be stale while a process is paused or cut off, for a second after
 	// that, and after Leave. A process that catches up on missed invalidations calls the function in the background.
 	OnInvalidate func(Invalidation)
+
+	// CloneValues is for callers that modify the values that they get, as callers of a Redis client may. Each Get,
+	// GetMany, Peek and Lookup then returns values of its own, and the loader and the caller of Set may go on using
+	// theirs. Default false: all callers in a process share one value, and must not modify it.
+	//
+	// The cache keeps only the serialized value, and deserializes it for each call. So a hit allocates, and takes longer
+	// the larger the value is. The rules of serialization that [Cache] describes then apply without a node too. The
+	// option changes nothing for a V of []byte, string or ByteView, and processes that differ in it still share values.
+	CloneValues bool
 
 	// Types is for values and errors that contain interfaces, or types of other packages that the default
 	// serialization rejects or changes. The panic of New, or a warning in the node's log, tells when you need it.
@@ -331,15 +341,11 @@ func (o *Options) config(name string) *engine.Config {
 	return cfg
 }
 
-// verifyConfig returns the options as the verifier of a cache takes them. equal is as in verify.Config.
-func (o *Options) verifyConfig(cfg *engine.Config, equal func(a, b store.Ref) bool) verify.Config {
-	logger := slog.New(slog.DiscardHandler)
-	if o.Node != nil {
-		logger = o.Node.logger
-	}
+// verifyConfig returns the options as the verifier of a cache takes them. compare is as in verify.Config.
+func (o *Options) verifyConfig(cfg *engine.Config, compare func(a, b store.Ref) (*verify.Difference, error)) verify.Config {
 	return verify.Config{
 		Name: cfg.Name, VerifyEvery: o.VerifyEvery, OriginLag: o.OriginLag, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch, IsBatch: cfg.Batch,
-		Equal: equal, KeyError: cfg.Errors.Peer, PanicError: cfg.Errors.Panic, Logger: logger,
+		Compare: compare, KeyError: cfg.Errors.Peer, PanicError: cfg.Errors.Panic, Logger: func() *slog.Logger { return loggerOf(o.Node) },
 	}
 }
 

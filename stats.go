@@ -18,9 +18,9 @@ type Stats struct {
 	Hits          int64         // of these, answered from this process's memory, copies included
 	CopyHits      int64         // of the hits, from copies of other nodes' entries
 	StaleHits     int64         // of the hits, from expired entries that StaleFor allows
-	Loads         int64         // keys passed to the loader
+	Loads         int64         // keys passed to the loader, but not by Verify and VerifyEvery
 	LoadErrors    int64         // of these, failed; "not found" is no failure
-	LoadCalls     int64         // calls of the loader that have returned; a batch loader gets many keys in each
+	LoadCalls     int64         // calls of the loader that have returned, also those that verify; a batch loader gets many keys in each
 	LoadTime      time.Duration // time spent in these calls
 	Overloads     int64         // keys rejected because they would have waited too long for MaxLoads or the Limiter, or because their loads hang
 	FallbackLoads int64         // keys loaded here because no owner could answer, or its value could not be decoded
@@ -38,7 +38,7 @@ type Stats struct {
 
 	Verified   int64 // entries that VerifyEvery has compared with the origin
 	Mismatches int64 // of these, different, and still so seconds later: a change lacks its Remove
-	Unstable   int64 // entries that could not be compared, because two loads of the key differed from each other
+	Unstable   int64 // entries that could not be compared, because two loads of the key differed from each other, or only in the order of a slice
 
 	Evictions   int64 // entries evicted to make room for others
 	Expirations int64 // entries dropped because they had expired

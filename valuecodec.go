@@ -1,16 +1,19 @@
 package peercache
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"reflect"
+	"slices"
 	"sync/atomic"
 	"unsafe"
 
 	"github.com/peercache/peercache/internal/codec"
 	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/verify"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -20,15 +23,13 @@ type valueCodec[V any] struct {
 	// fingerprint is equal in processes that can decode each other's values.
 	fingerprint uint64
 
-	encode func(v V) (string, error)                        // nil in a cache of Go values without a node
-	value  func(bytes string, decoded store.Ref) (V, error) // the inverse of pack
-	equal  func(a, b *V) bool                               // in all that is serialized
+	pack  func(v V) (store.Value, error)                   // returns a value for the engine
+	value func(bytes string, decoded store.Ref) (V, error) // the inverse of pack
 
 	// The rest is nil if V is bytes itself: there is nothing to decode, or to store beside the bytes.
-	box     func(v V) store.Ref
-	size    func(decoded store.Ref, bytes string) codec.Size
 	decode  func(bytes string) (store.Ref, error)
 	measure func(decoded store.Ref, bytes string) uint32
+	compare func(a, b *V) *codec.Difference // in all that is serialized
 }
 
 // codecOf returns the valueCodec of a cache. The error names a part of V that the default encoding cannot send.
@@ -51,13 +52,13 @@ func codecOf[V any](name string, o *Options) (valueCodec[V], error) {
 	}
 	reader := &valueReader[V]{decode: c.Decode}
 	f := goCodec(c.Fingerprint(), reader.read, types.Measure)
-	f.equal = c.Equal
-	if o.Node == nil {
+	f.compare = c.Compare
+	if o.Node == nil && !o.CloneValues {
 		return f, nil
 	}
 	losses := newLossLog(name, o.Node)
 	losses.leftOut(c.LeftOut())
-	f.encode = func(v V) (string, error) {
+	return f.serializing(o, func(v V) (string, error) {
 		report := codec.Report{Compare: losses.shouldCompare()}
 		bytes, err := c.Encode(v, wire.MaxValue, &report) // which tries all marshalers both ways
 		losses.add(report.Losses, changedByMarshalers)
@@ -65,29 +66,25 @@ func codecOf[V any](name string, o *Options) (valueCodec[V], error) {
 			_, err = reader.readOwn(bytes)
 		}
 		return bytes, err
-	}
-	return f, nil
+	}), nil
 }
 
 // bytesCodecs has a valueCodec[V] for each V that is bytes. In a generic function, they would be compiled again for every V.
 var bytesCodecs = []any{
 	valueCodec[ByteView]{
 		fingerprint: codec.BytesFingerprint,
-		encode:      func(v ByteView) (string, error) { return v.s, nil },
+		pack:        func(v ByteView) (store.Value, error) { return packBytes(v.s, nil) },
 		value:       func(bytes string, _ store.Ref) (ByteView, error) { return ByteView{bytes}, nil },
-		equal:       func(a, b *ByteView) bool { return *a == *b },
 	},
 	valueCodec[string]{
 		fingerprint: codec.BytesFingerprint,
-		encode:      func(v string) (string, error) { return v, nil },
+		pack:        func(v string) (store.Value, error) { return packBytes(v, nil) },
 		value:       func(bytes string, _ store.Ref) (string, error) { return bytes, nil },
-		equal:       func(a, b *string) bool { return *a == *b },
 	},
 	valueCodec[[]byte]{
 		fingerprint: codec.BytesFingerprint,
-		encode:      func(v []byte) (string, error) { return string(v), nil },
-		value:       func(bytes string, _ store.Ref) ([]byte, error) { return []byte(bytes), nil },
-		equal:       func(a, b *[]byte) bool { return string(*a) == string(*b) },
+		pack:        func(v []byte) (store.Value, error) { return packBytes(string(v), nil) },
+		value:       func(bytes string, _ store.Ref) ([]byte, error) { return slices.Clip([]byte(bytes)), nil },
 	},
 }
 
@@ -100,12 +97,12 @@ func foreignCodec[V any](name string, o *Options) valueCodec[V] {
 	}
 	reader := &valueReader[V]{decode: func(bytes string, v *V) error { return c.Unmarshal([]byte(bytes), v) }}
 	f := goCodec(codec.ForeignFingerprint, reader.read, size)
-	f.equal = codec.OpaqueEqual[V](c.Marshal, c.Unmarshal)
-	if o.Node == nil {
+	f.compare = codec.OpaqueCompare[V](c.Marshal, c.Unmarshal)
+	if o.Node == nil && !o.CloneValues {
 		return f
 	}
 	losses := newLossLog(name, o.Node)
-	f.encode = func(v V) (string, error) {
+	return f.serializing(o, func(v V) (string, error) {
 		b, err := c.Marshal(v)
 		bytes := string(b)
 		if err != nil || !isJSON && !reader.hasFailed.Load() {
@@ -116,6 +113,14 @@ func foreignCodec[V any](name string, o *Options) valueCodec[V] {
 			losses.add(codec.Differences(new(v), decoded), changedByJSON)
 		}
 		return bytes, err
+	})
+}
+
+// serializing returns a result of goCodec for a cache that serializes its values with encode.
+func (f valueCodec[V]) serializing(o *Options, encode func(v V) (string, error)) valueCodec[V] {
+	f.pack = func(v V) (store.Value, error) { return packBytes(encode(v)) }
+	if o.CloneValues {
+		return f.cloning(o.Node != nil)
 	}
 	return f
 }
@@ -156,41 +161,69 @@ func (r *valueReader[V]) readOwn(bytes string) (v *V, err error) {
 	return v, r.decode(bytes, v)
 }
 
-// goCodec returns the valueCodec of a type that is not bytes, without its encode.
+// goCodec returns the valueCodec of a type that is not bytes, without its compare. Its pack is that of a cache without a
+// node, which keeps the Go value itself.
 //
 // The reference is a *V. A pointer or a map is its own reference, so that a hit follows one pointer less.
 func goCodec[V any](fingerprint uint64, decode func(string, *V) error, size func(any, string) codec.Size) valueCodec[V] {
 	f := valueCodec[V]{fingerprint: fingerprint}
-	f.box = func(v V) store.Ref { return store.Ref(&v) }
+	kind, clipper := reflect.TypeFor[V]().Kind(), codec.ClipperOf(reflect.TypeFor[V]())
+	box := func(v V) store.Ref { return store.Ref(&v) }
 	f.value = func(_ string, decoded store.Ref) (V, error) { return *(*V)(decoded), nil }
-	f.size = func(decoded store.Ref, bytes string) codec.Size { return size((*V)(decoded), bytes) }
-	kind := reflect.TypeFor[V]().Kind()
+	sizeOf := func(decoded store.Ref, bytes string) codec.Size { return size((*V)(decoded), bytes) }
 	direct := kind == reflect.Pointer || kind == reflect.Map
 	if direct {
-		f.box = func(v V) store.Ref { return *(*store.Ref)(unsafe.Pointer(&v)) }
+		box = func(v V) store.Ref { return *(*store.Ref)(unsafe.Pointer(&v)) }
 		f.value = func(_ string, decoded store.Ref) (V, error) { return *(*V)(unsafe.Pointer(&decoded)), nil }
-		f.size = func(decoded store.Ref, bytes string) codec.Size { return size(*(*V)(unsafe.Pointer(&decoded)), bytes) }
+		sizeOf = func(decoded store.Ref, bytes string) codec.Size { return size(*(*V)(unsafe.Pointer(&decoded)), bytes) }
 	}
+	f.pack = func(v V) (store.Value, error) {
+		decoded := box(v)
+		size := sizeOf(decoded, "")        // first: the spare capacity stays alive
+		if size.Payload >= wire.MaxValue { // certain to be too large for a node, so that a test in one process shows it
+			return store.Value{}, errTooLarge
+		}
+		clipper.Clip(decoded)
+		return store.Value{Decoded: decoded, Size: chargeOf(size)}, nil
+	}
+	// A Codec such as JSON grows each slice as it reads, so the capacity that is clipped off has to be counted.
+	countsSpare := fingerprint == codec.ForeignFingerprint && len(clipper) > 0
 	f.decode = func(bytes string) (store.Ref, error) {
-		v := new(V)
+		var v *V
+		if countsSpare {
+			v = &new(withSpare[V]).v
+		} else {
+			v = new(V)
+		}
 		if err := decode(bytes, v); err != nil {
 			return nil, fmt.Errorf("peercache: cannot decode the value: %w", err)
 		}
 		if direct {
-			return f.box(*v), nil
+			return box(*v), nil
+		}
+		if spare := clipper.Clip(store.Ref(v)); countsSpare {
+			(*withSpare[V])(store.Ref(v)).spare = spare
 		}
 		return store.Ref(v), nil
 	}
-	f.measure = func(decoded store.Ref, bytes string) uint32 { return uint32(chargeOf(f.size(decoded, bytes))) }
+	f.measure = func(decoded store.Ref, bytes string) uint32 {
+		size := sizeOf(decoded, bytes)
+		if countsSpare {
+			size.Heap += (*withSpare[V])(decoded).spare
+		}
+		return uint32(chargeOf(size))
+	}
 	return f
 }
 
-// pack returns a value for the engine.
-func (f *valueCodec[V]) pack(v V) (store.Value, error) {
-	if f.encode == nil {
-		return f.keep(v)
-	}
-	bytes, err := f.encode(v)
+// A withSpare is a value with the bytes of capacity that its slices no longer show. Its address is that of the value.
+type withSpare[V any] struct {
+	v     V
+	spare int64
+}
+
+// packBytes returns the result of an encoder as a value for the engine.
+func packBytes(bytes string, err error) (store.Value, error) {
 	switch {
 	case errors.Is(err, codec.ErrTooLarge):
 		return store.Value{}, errTooLarge
@@ -205,28 +238,20 @@ func (f *valueCodec[V]) pack(v V) (store.Value, error) {
 
 var errTooLarge = fmt.Errorf("peercache: the value has too many bytes: the limit is %d", wire.MaxValue)
 
-// keep is pack in a cache of Go values without a node. It refuses a value that is certain to be too large for a
-// node, so that a test in one process shows it.
-func (f *valueCodec[V]) keep(v V) (store.Value, error) {
-	decoded := f.box(v)
-	size := f.size(decoded, "")
-	if size.Payload >= wire.MaxValue { // an encoding adds at least a byte
-		return store.Value{}, errTooLarge
-	}
-	return store.Value{Decoded: decoded, Size: chargeOf(size)}, nil
-}
-
 // chargeOf returns what a Go value counts against MaxBytes. No cache stores an entry of 4 GiB.
 func chargeOf(size codec.Size) int { return int(min(size.Heap, math.MaxUint32, math.MaxInt)) }
 
-// equalOfRefs returns the function that compares two Go values as the store holds them, nil if V is bytes itself.
-func (f *valueCodec[V]) equalOfRefs() func(a, b store.Ref) bool {
+// compareRefs returns the function that compares two Go values as the store holds them, nil if V is bytes itself.
+func (f *valueCodec[V]) compareRefs() func(a, b store.Ref) (*verify.Difference, error) {
 	if f.decode == nil {
 		return nil
 	}
-	return func(a, b store.Ref) bool {
+	return func(a, b store.Ref) (*verify.Difference, error) {
 		x, errX := f.value("", a)
 		y, errY := f.value("", b)
-		return errX == nil && errY == nil && f.equal(&x, &y)
+		if err := cmp.Or(errX, errY); err != nil {
+			return nil, err
+		}
+		return (*verify.Difference)(f.compare(&x, &y)), nil
 	}
 }

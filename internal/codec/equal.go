@@ -21,31 +21,80 @@ func (c *Codec[V]) Equal(a, b *V) bool {
 	return equal(c.shape, reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem())
 }
 
-// OpaqueEqual returns Equal for values that another codec encodes, which it treats like a pair of marshalers. So the
+// A Difference says how two values differ.
+type Difference struct {
+	Field     string // the path of a part that differs, such as Order.Items.Price; without indexes and keys, which may be personal data
+	OnlyOrder bool   // the values are equal but for the order of the elements in some slices
+}
+
+// Compare returns nil if two values are [Codec.Equal], and otherwise how they differ.
+func (c *Codec[V]) Compare(a, b *V) *Difference {
+	return compare(c.shape, reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem())
+}
+
+// OpaqueCompare returns Compare for values that another codec encodes, which it treats like a pair of marshalers. So the
 // order in which the codec writes a map does not matter, nor do fields that it leaves out.
-func OpaqueEqual[V any](marshal func(v any) ([]byte, error), unmarshal func(data []byte, v any) error) func(a, b *V) bool {
+func OpaqueCompare[V any](marshal func(v any) ([]byte, error), unmarshal func(data []byte, v any) error) func(a, b *V) *Difference {
 	t := reflect.TypeFor[V]()
 	s := &shape{t: t, kind: pairKind, elem: shapeOf(t, opaque), pair: &pair{
 		marshal:   func(p any) ([]byte, error) { return marshal(*p.(*V)) },
 		unmarshal: func(p any, data []byte) error { return unmarshal(data, p) },
 	}}
-	return func(a, b *V) bool { return equal(s, reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem()) }
+	return func(a, b *V) *Difference { return compare(s, reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem()) }
+}
+
+func compare(s *shape, a, b reflect.Value) *Difference {
+	if equal(s, a, b) { // as most values are, and this way is the quickest
+		return nil
+	}
+	first := comparison{shape: s, a: a, b: b}
+	c := comparer{namesFields: true, unequalLists: make(map[encounter]bool)}
+	if !c.all(first) {
+		return &Difference{Field: c.at.format(s.t)}
+	}
+	c = comparer{namesFields: true}
+	onlyOrder := !c.all(first) // otherwise proto.Equal has found a difference that the fields do not show
+	return &Difference{Field: c.at.format(s.t), OnlyOrder: onlyOrder}
 }
 
 func equal(s *shape, a, b reflect.Value) bool {
-	c := comparer{met: make(map[encounter]bool)}
-	return c.all(comparison{s, a, b})
+	return new(comparer).all(comparison{shape: s, a: a, b: b})
 }
 
 // A comparer compares two values. All structs, arrays and interfaces that it meets are addressable.
 type comparer struct {
+	namesFields bool // it keeps track of at
+
+	// unequalLists is nil unless the order of slices is ignored: see order.go. All trials share it. Otherwise they would fail
+	// again on each way to a shared part (TestCompareEndsForLongListsCyclesAndSharedParts).
+	unequalLists map[encounter]bool
+
+	at    *trail       // of the current part; after a comparison that has failed, of the part that differs
 	later []comparison // of the parts beyond a reference, so that the stack stays small
 	met   map[encounter]bool
+	outer *comparer // for which this one tries a comparison, or nil
 }
 
 type comparison struct {
 	shape *shape
 	a, b  reflect.Value
+	at    *trail
+}
+
+// A trail is a path of fields, from its end. Comparisons that wait in comparer.later share its beginning. nil is the whole value.
+type trail struct {
+	field  string
+	before *trail
+}
+
+// format returns the path within a value of a type.
+func (t *trail) format(of reflect.Type) string {
+	var p path
+	for ; t != nil; t = t.before {
+		p.push(step{name: t.field})
+	}
+	slices.Reverse(p)
+	return p.format(nameOf(of), false)
 }
 
 // An encounter is a comparison of two references. Its pointers keep decoded copies alive, whose addresses could be
@@ -57,14 +106,36 @@ type encounter struct {
 }
 
 // all reports whether the values of a comparison are equal in all their parts.
-func (c *comparer) all(next comparison) bool {
-	for c.value(next.shape, next.a, next.b) {
-		if len(c.later) == 0 {
-			return true
+func (c *comparer) all(first comparison) bool {
+	for c.later = append(c.later, first); len(c.later) > 0; {
+		next := c.later[len(c.later)-1]
+		c.later, c.at = c.later[:len(c.later)-1], next.at
+		if !c.value(next.shape, next.a, next.b) {
+			return false
 		}
-		next, c.later = c.later[len(c.later)-1], c.later[:len(c.later)-1]
 	}
-	return false
+	c.at = nil
+	return true
+}
+
+// here returns the comparison of two values at the current path.
+func (c *comparer) here(s *shape, a, b reflect.Value) comparison { return comparison{s, a, b, c.at} }
+
+// postpone leaves a comparison for later.
+func (c *comparer) postpone(s *shape, a, b reflect.Value) { c.later = append(c.later, c.here(s, a, b)) }
+
+// try reports whether the values of some comparisons are equal. A trial that fails leaves no trace.
+func (c *comparer) try(first comparison, others ...comparison) bool {
+	trial := comparer{namesFields: c.namesFields, unequalLists: c.unequalLists, later: others, outer: c}
+	if !trial.all(first) {
+		return false
+	}
+	if c.met == nil {
+		c.met = trial.met
+	} else {
+		maps.Copy(c.met, trial.met)
+	}
+	return true
 }
 
 // value reports whether two values are equal, provided that the parts that it leaves for later are.
@@ -73,7 +144,7 @@ func (c *comparer) value(s *shape, a, b reflect.Value) bool {
 	case arrayKind:
 		return c.elements(s, a, b)
 	case structKind:
-		return !slices.ContainsFunc(s.fields, func(f field) bool { return f.measured && !c.value(f.shape, f.of(a), f.of(b)) })
+		return c.fields(s, a, b)
 	case pointerKind, sliceKind, mapKind:
 		return c.reference(s, a, b)
 	case interfaceKind:
@@ -84,7 +155,7 @@ func (c *comparer) value(s *shape, a, b reflect.Value) bool {
 		if s.nestsTooDeeply(a) != nil || s.nestsTooDeeply(b) != nil { // proto.Equal would not end
 			return c.value(s.elem, a, b)
 		}
-		return proto.Equal(messageOf(a), messageOf(b))
+		return proto.Equal(messageOf(a), messageOf(b)) || c.namesFields && c.value(s.elem, a, b)
 	default:
 		return equalLeaves(s, a, b)
 	}
@@ -111,6 +182,29 @@ func equalLeaves(s *shape, a, b reflect.Value) bool {
 
 func equalFloats(a, b float64) bool { return a == b || math.IsNaN(a) && math.IsNaN(b) }
 
+func (c *comparer) fields(s *shape, a, b reflect.Value) bool {
+	at := c.at
+	for i := range s.fields {
+		f := &s.fields[i]
+		if !s.compares(f) {
+			continue
+		}
+		if c.namesFields {
+			c.at = &trail{f.name, at}
+		}
+		if !c.value(f.shape, f.of(a), f.of(b)) {
+			return false
+		}
+	}
+	c.at = at
+	return true
+}
+
+// compares reports whether a field of the struct s has content. A message notes its size in a field when it is marshaled.
+func (s *shape) compares(f *field) bool {
+	return f.measured && !(s.view == inMessage && (f.name == "sizeCache" || f.name == "XXX_sizecache"))
+}
+
 func (c *comparer) elements(s *shape, a, b reflect.Value) bool {
 	for i := range a.Len() {
 		if !c.value(s.elem, a.Index(i), b.Index(i)) {
@@ -130,14 +224,16 @@ func (c *comparer) reference(s *shape, a, b reflect.Value) bool {
 		return false
 	case !c.isNew(m):
 	case s.kind == pointerKind:
-		c.later = append(c.later, comparison{s.elem, a.Elem(), b.Elem()})
+		c.postpone(s.elem, a.Elem(), b.Elem())
 	case s.kind == mapKind:
 		return c.entries(s, a, b)
+	case c.unequalLists != nil && m.len > 1:
+		return c.unordered(m, a, b)
 	case s.elem.flat:
 		return c.elements(s, a, b)
 	default:
 		for i := range m.len {
-			c.later = append(c.later, comparison{s.elem, a.Index(i), b.Index(i)})
+			c.postpone(s.elem, a.Index(i), b.Index(i))
 		}
 	}
 	return true
@@ -145,8 +241,16 @@ func (c *comparer) reference(s *shape, a, b reflect.Value) bool {
 
 // isNew reports whether two references have to be compared. If they were met before, that comparison decides.
 func (c *comparer) isNew(m encounter) bool {
-	if m.a == m.b || c.met[m] {
+	if m.a == m.b {
 		return false
+	}
+	for by := c; by != nil; by = by.outer {
+		if by.met[m] {
+			return false
+		}
+	}
+	if c.met == nil {
+		c.met = make(map[encounter]bool)
 	}
 	c.met[m] = true
 	return true
@@ -167,13 +271,12 @@ func (c *comparer) entries(s *shape, a, b reflect.Value) bool {
 		digest := digestOf(s.key, key)
 		others := unmatched[digest]
 		i := slices.IndexFunc(others, func(other entry) bool {
-			keys, elems := comparison{s.key, key, other.key}, comparison{s.elem, elem, other.elem}
+			keys, elems := c.here(s.key, key, other.key), c.here(s.elem, elem, other.elem)
 			if len(others) == 1 {
 				c.later = append(c.later, keys, elems)
 				return true
 			}
-			trial := comparer{[]comparison{elems}, maps.Clone(c.met)} // a trial that fails must leave no trace
-			return trial.all(keys)
+			return c.try(keys, elems)
 		})
 		if i < 0 {
 			return false
@@ -235,7 +338,7 @@ func (c *comparer) dynamic(s *shape, a, b reflect.Value) bool {
 		return t == typeIn(b)
 	}
 	if elem := s.shapeWithin(t); !isComposite(a.Elem()) || c.isNew(encounter{elem, boxOf(a), boxOf(b), 1}) {
-		c.later = append(c.later, comparison{elem, copyOf(a.Elem()), copyOf(b.Elem())})
+		c.postpone(elem, copyOf(a.Elem()), copyOf(b.Elem()))
 	}
 	return true
 }

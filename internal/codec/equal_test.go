@@ -174,14 +174,15 @@ func TestOpaqueEqualComparesWhatTheCodecKeeps(t *testing.T) {
 		loadedAt int
 	}
 	cells := func(last float64) map[int]float64 { return map[int]float64{1: 1, 2: 2, 3: 3, 4: 4, 5: 5, 6: last} }
-	byGob := OpaqueEqual[*row](func(v any) ([]byte, error) {
+	byGob := OpaqueCompare[*row](func(v any) ([]byte, error) {
 		var b bytes.Buffer
 		err := gob.NewEncoder(&b).Encode(v)
 		return b.Bytes(), err
 	}, func(data []byte, v any) error { return gob.NewDecoder(bytes.NewReader(data)).Decode(v) })
-	byJSON := OpaqueEqual[*row](json.Marshal, json.Unmarshal)
+	byJSON := OpaqueCompare[*row](json.Marshal, json.Unmarshal)
 	for range 10 { // gob writes a map in any order
-		for name, equal := range map[string]func(a, b **row) bool{"gob": byGob, "JSON": byJSON} {
+		for name, compare := range map[string]func(a, b **row) *Difference{"gob": byGob, "JSON": byJSON} {
+			equal := func(a, b **row) bool { return compare(a, b) == nil }
 			if !equal(new(&row{cells(6), 1}), new(&row{cells(6), 2})) || equal(new(&row{cells(6), 1}), new(&row{cells(7), 1})) {
 				t.Fatalf("%s: the result does not follow the cells alone", name)
 			}

@@ -99,7 +99,7 @@ func (l *loader) run(b *admission.Batch) {
 	if !ok {
 		return // the cache was closed while the loads were queued
 	}
-	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOut(b) }) // context.AfterFunc costs five allocations
+	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOut(c) }) // context.AfterFunc costs five allocations
 	start := clock.Now()
 	var results []store.Result // nil until the function has returned
 	defer func() {             // also when it panics or ends the goroutine
@@ -109,7 +109,7 @@ func (l *loader) run(b *admission.Batch) {
 			results = l.resultsOfPanic(recover(), len(keys))
 		}
 		for i := range results {
-			l.end(callOf(b.Load(i)), &results[i])
+			l.end(c, i, &results[i])
 		}
 	}()
 	results = l.call(c, keys, start)
@@ -126,8 +126,11 @@ func (l *loader) begin(c *loaderCall, cancel func()) ([]string, bool) {
 			return nil, false
 		}
 		keys[i], c.isChanged = load.Key(), c.isChanged || isChanged
+		if onlyVerifies(load) {
+			c.uncounted = append(c.uncounted, i)
+		}
 	}
-	l.counters.mine().loads.Add(int64(len(keys)))
+	l.counters.mine().loads.Add(int64(len(keys) - len(c.uncounted)))
 	return keys, true
 }
 
@@ -150,21 +153,21 @@ func (l *loader) call(c *loaderCall, keys []string, start int64) (results []stor
 	return made
 }
 
-// timeOut ends the loads of a batch at LoadTimeout.
-func (l *loader) timeOut(b *admission.Batch) {
-	l.admission.Overdue(b) // first: the callers may try again at once
+// timeOut ends the loads of a call at LoadTimeout.
+func (l *loader) timeOut(c *loaderCall) {
+	l.admission.Overdue(c.batch) // first: the callers may try again at once
 	err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", l.cfg.LoadTimeout, context.DeadlineExceeded)
-	for i := range b.Len() {
+	for i := range c.batch.Len() {
 		r := store.Result{Err: err}
 		l.rememberFailure(&r)
-		l.end(callOf(b.Load(i)), &r)
+		l.end(c, i, &r)
 	}
 }
 
-// end ends a load that has begun, and tells the other holders of its key of the result.
-func (l *loader) end(load *store.Call, r *store.Result) {
-	hasFailed := r.Failure() != nil
-	if hasFailed {
+// end ends the i-th load of a call that has begun, and tells the other holders of its key of the result.
+func (l *loader) end(c *loaderCall, i int, r *store.Result) {
+	load, hasFailed := callOf(c.batch.Load(i)), r.Failure() != nil
+	if hasFailed && !slices.Contains(c.uncounted, i) {
 		r.Counter = &l.counters.mine().loadErrors
 	}
 	if load.End(r) && !hasFailed && !load.Verifies() {

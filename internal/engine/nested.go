@@ -32,6 +32,7 @@ type loaderCall struct {
 	loader    *loader
 	batch     *admission.Batch
 	isChanged bool        // see Changed; set before the user's function runs
+	uncounted []int       // the indexes of the loads that only verify, and would spoil the hit ratio; set with isChanged
 	hasWaited atomic.Bool // for other keys
 	inputs    store.Inputs
 }
@@ -81,8 +82,10 @@ func Changed(ctx context.Context) bool {
 // OnlyVerifies reports whether ctx is that of a loader whose results are only compared. Tests tell such loads apart.
 func OnlyVerifies(ctx context.Context) bool {
 	c := loaderCallOf(ctx)
-	return c != nil && allLoads(c.batch, func(load *store.Call) bool { return load.Verifies() && !load.HasFollowers() })
+	return c != nil && allLoads(c.batch, onlyVerifies)
 }
+
+func onlyVerifies(load *store.Call) bool { return load.Verifies() && !load.HasFollowers() }
 
 func allLoads(b *admission.Batch, are func(*store.Call) bool) bool {
 	for i := range b.Len() {

@@ -53,6 +53,12 @@ func (s *Store) DecodeApart(e *Entry) (Ref, error) {
 	return s.cfg.Decode(e.bytes)
 }
 
+// Decoded returns the Go value that the callers of this process share, if the entry has that beside its bytes. Callers may be
+// changing it, although they should not.
+func (s *Store) Decoded(e *Entry) (_ Ref, ok bool) {
+	return e.goValue, e.hasGoValue && !s.keepsGoValues()
+}
+
 // A decoding lets the first readers of an entry share one call of the codec.
 type decoding struct {
 	once  sync.Once

@@ -44,7 +44,7 @@ func newFakeCache(keys ...string) *fakeCache {
 // newVerifier returns a Verifier of the cache, which is stopped at the end of the test.
 func (c *fakeCache) newVerifier(t *testing.T, cfg Config) *Verifier {
 	t.Helper()
-	cfg.Name, cfg.MaxLoads, cfg.Logger = "c", 8, slog.New(slog.DiscardHandler)
+	cfg.Name, cfg.MaxLoads, cfg.Logger = "c", 8, func() *slog.Logger { return slog.New(slog.DiscardHandler) }
 	cfg.KeyError = func(_, key string, err error) error { return fmt.Errorf("%s: %w", key, err) }
 	v := New(cfg, c)
 	t.Cleanup(v.Stop)

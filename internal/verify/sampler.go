@@ -24,7 +24,8 @@ const (
 //
 // A difference alone proves nothing: the writer may be about to call Remove. So it counts only if the same entry still
 // differs after confirmTime and OriginLag, and if all members have told their invalidations before and after. A value
-// that differs between two loads, because it has a time or a token in it, is counted apart.
+// that differs between two loads, because it has a time or a token in it, is counted apart. So is one whose lists only
+// have another order: two loads often have the same order by chance.
 //
 // It runs on a timer, which each step sets again, and so has no goroutine in between.
 type sampler struct {
@@ -117,10 +118,11 @@ func (s *sampler) confirm(first *comparison) {
 	if !differs {
 		return
 	}
-	switch stable, err := s.equal(&first.loaded, &second.loaded); {
+	between, err := s.compareEntries(&first.loaded, &second.loaded)
+	switch stable := !second.difference.OnlyOrder && (between == nil || between.OnlyOrder); {
 	case err != nil, stable && !s.isInformed(), !s.stillHolds(first):
 	case stable:
-		s.report(first.key)
+		s.report(first.key, second.difference)
 	default:
 		s.unstable.Add(1)
 	}
@@ -132,10 +134,10 @@ func (s *sampler) check(key string) (_ comparison, differs bool) {
 	if len(checks) == 0 || checks[0].err != nil {
 		return comparison{}, false
 	}
-	if c := &checks[0]; !c.differs && s.stillHolds(c) {
+	if c := &checks[0]; c.difference == nil && s.stillHolds(c) {
 		s.verified.Add(1)
 	}
-	return checks[0], checks[0].differs
+	return checks[0], checks[0].difference != nil
 }
 
 // isInformed asks all members for their invalidations, and reports whether this process now has every one.
@@ -148,7 +150,7 @@ func (s *sampler) isInformed() bool {
 	return true
 }
 
-func (s *sampler) report(key string) {
+func (s *sampler) report(key string, d *Difference) {
 	s.verified.Add(1) // the whole before its part
 	s.mismatches.Add(1)
 	s.mu.Lock()
@@ -156,8 +158,8 @@ func (s *sampler) report(key string) {
 	s.mismatched = append([]string{key}, others[:min(len(others), report.MaxMismatched-1)]...)
 	s.mu.Unlock()
 	if s.warned.Allow() {
-		s.cfg.Logger.Warn("peercache: a cached value differs from the origin: call Remove after each change; "+
-			"the status page has the keys", "cache", s.cfg.Name, "mismatches", s.mismatches.Load())
+		s.cfg.Logger().Warn("peercache: a cached value differs from the origin: call Remove after each change; "+
+			"the status page has the keys", "cache", s.cfg.Name, "field", d.Field, "mismatches", s.mismatches.Load())
 	}
 }
 

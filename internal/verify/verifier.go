@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -52,15 +53,33 @@ type Config struct {
 
 	IsBatch bool // the loader takes many keys in one call
 
-	// Equal compares two Go values. It is nil if the values are bytes, and may call the user's code.
-	Equal func(a, b store.Ref) bool
+	// Compare compares two Go values, and returns no Difference if they are equal. It is nil if the values are bytes, and may call
+	// the user's code.
+	Compare func(a, b store.Ref) (*Difference, error)
 
 	// KeyError returns the error of a key whose load has failed at a node, and PanicError that of user code that has panicked.
 	KeyError   func(url, key string, err error) error
 	PanicError func(value any, stack []byte) error
 
-	Logger *slog.Logger
+	// Logger returns the current logger.
+	Logger func() *slog.Logger
 }
+
+// A Difference has the fields of a codec.Difference, so that one converts to the other.
+type Difference struct {
+	Field     string
+	OnlyOrder bool
+}
+
+// The differences of values that have no fields.
+var (
+	inExistence = &Difference{Field: "(whether the key has a value)"}
+	inBytes     = &Difference{Field: "(the whole value)"}
+)
+
+// orderLoads is how often Verify loads a key again before it believes that the order of a list has changed. Go iterates over a
+// map of three keys in the same order three times out of four, and so 32 times in a row once in 10,000 cases.
+const orderLoads = 32
 
 // A Verifier verifies the entries of one cache. Its methods are safe for concurrent use.
 type Verifier struct {
@@ -87,7 +106,8 @@ func (v *Verifier) Stats() Stats { return v.sampler.stats() }
 func (v *Verifier) Mismatched() []string { return v.sampler.mismatchedKeys() }
 
 // Verify loads again those of the keys that this process holds, or without keys all. It returns the keys whose values differ,
-// sorted, and an error for each that could not be compared.
+// sorted, and an error for each that could not be compared. Only Verify reads the Go values that callers share, if the store has
+// their bytes too: it is for tests, and to read a map that a caller is changing ends the process.
 func (v *Verifier) Verify(ctx context.Context, keys []string) (differing []string, errs []error) {
 	if v.store.IsClosed() {
 		return nil, []error{store.ErrClosed}
@@ -97,16 +117,25 @@ func (v *Verifier) Verify(ctx context.Context, keys []string) (differing []strin
 		keys = slices.Collect(v.store.Keys())
 	}
 	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
+	logged := make(map[Difference]bool)
 	for chunk := range slices.Chunk(keys, v.keysAtOnce()) {
-		comparisons, err := v.compare(ctx, chunk)
+		comparisons, err := v.compareThoroughly(ctx, chunk)
 		if err != nil {
 			return differing, append(errs, err)
 		}
 		for _, c := range comparisons {
+			message := "peercache: Verify has found a value that differs from the origin: call Remove after each change, and do not modify cached values"
+			if c.err == nil && c.difference == nil {
+				c.difference, c.err = v.changeByCaller(&c)
+				message = "peercache: Verify has found a value that a caller has modified: copy it first, or set Options.CloneValues"
+			}
 			if c.err != nil {
 				errs = append(errs, v.cfg.KeyError(v.store.Ring().URL, c.key, c.err))
-			} else if c.differs {
-				differing = append(differing, c.key)
+			} else if d := c.difference; d != nil {
+				if differing = append(differing, c.key); !logged[*d] {
+					logged[*d] = true
+					v.cfg.Logger().Info(message, "cache", v.cfg.Name, "field", d.Field, "only_order", d.OnlyOrder)
+				}
 			}
 		}
 	}
@@ -125,7 +154,7 @@ func (v *Verifier) keysAtOnce() int {
 // VerifyKey compares the entry of one key with the origin. Unlike Verify, it tells an equal entry from a missing one.
 func (v *Verifier) VerifyKey(ctx context.Context, key string) (report.Result, error) {
 	v.cache.WaitForFence(ctx)
-	comparisons, err := v.compare(ctx, []string{key})
+	comparisons, err := v.compareThoroughly(ctx, []string{key})
 	switch {
 	case err != nil:
 		return report.Unknown, err
@@ -137,7 +166,7 @@ func (v *Verifier) VerifyKey(ctx context.Context, key string) (report.Result, er
 	switch c := &comparisons[0]; {
 	case c.err != nil:
 		return report.Unknown, c.err
-	case c.differs:
+	case c.difference != nil:
 		return report.Differs, nil
 	case !v.stillHolds(c):
 		return report.Unknown, errEntryChanged
@@ -157,8 +186,37 @@ type comparer struct {
 type comparison struct {
 	key          string
 	held, loaded store.Entry
-	differs      bool  // and the entry is still there, so that no invalidation came between
-	err          error // of the load, or of the comparison
+	difference   *Difference // nil unless they differ and the entry is still there, so that no invalidation came between
+	err          error       // of the load, or of the comparison
+}
+
+// compareThoroughly is compare, but an entry whose lists only have another order differs only if the loader keeps to its order.
+func (c *comparer) compareThoroughly(ctx context.Context, keys []string) ([]comparison, error) {
+	all, err := c.compare(ctx, keys)
+	for round := 0; round < orderLoads && err == nil; round++ {
+		reordered := make(map[string]*comparison)
+		for i := range all {
+			if one := &all[i]; one.difference != nil && one.difference.OnlyOrder {
+				reordered[one.key] = one
+			}
+		}
+		if len(reordered) == 0 {
+			break
+		}
+		var results map[string]store.Result
+		results, err = c.load(ctx, slices.Sorted(maps.Keys(reordered)))
+		for key, r := range results {
+			one := reordered[key]
+			var between *Difference // the two loads
+			if one.err = r.Failure(); one.err == nil {
+				between, one.err = c.compareEntries(&one.loaded, &r.Entry)
+			}
+			if one.err != nil || between != nil && between.OnlyOrder || !c.stillHolds(one) {
+				one.difference = nil
+			}
+		}
+	}
+	return all, err
 }
 
 // compare compares those of the keys that this process holds. The error is that of ctx, or store.ErrClosed.
@@ -173,7 +231,25 @@ func (c *comparer) compare(ctx context.Context, keys []string) (all []comparison
 			heldKeys, all = append(heldKeys, key), append(all, comparison{key: key, held: held})
 		}
 	}
-	results, err := c.cache.LoadToCompare(ctx, heldKeys)
+	results, err := c.load(ctx, heldKeys)
+	if err != nil {
+		return nil, err
+	}
+	for i := range all {
+		one, r := &all[i], results[all[i].key]
+		if one.loaded, one.err = r.Entry, r.Failure(); one.err == nil {
+			one.difference, one.err = c.compareEntries(&one.held, &one.loaded)
+		}
+		if one.difference != nil && !c.stillHolds(one) {
+			one.difference = nil
+		}
+	}
+	return all, nil
+}
+
+// load returns the results of the loader. The error is that of ctx, or store.ErrClosed.
+func (c *comparer) load(ctx context.Context, keys []string) (map[string]store.Result, error) {
+	results, err := c.cache.LoadToCompare(ctx, keys)
 	switch {
 	case err != nil:
 		return nil, err
@@ -182,14 +258,7 @@ func (c *comparer) compare(ctx context.Context, keys []string) (all []comparison
 	case c.store.IsClosed():
 		return nil, store.ErrClosed
 	}
-	for i := range all {
-		one, r := &all[i], results[all[i].key]
-		if one.loaded, one.err = r.Entry, r.Failure(); one.err == nil {
-			equal, err := c.equal(&one.held, &one.loaded)
-			one.differs, one.err = !equal && err == nil && c.stillHolds(one), err
-		}
-	}
-	return all, nil
+	return results, nil
 }
 
 // stillHolds reports whether the store still has the entry that was compared.
@@ -198,24 +267,43 @@ func (c *comparer) stillHolds(one *comparison) bool {
 	return ok && c.store.AreSame(&now, &one.held)
 }
 
-// equal compares the values of two entries.
-func (c *comparer) equal(a, b *store.Entry) (_ bool, err error) {
+// compareEntries compares the values of two entries, as they were stored.
+func (c *comparer) compareEntries(a, b *store.Entry) (_ *Difference, err error) {
 	switch {
-	case a.IsNotFound() || b.IsNotFound():
-		return a.IsNotFound() == b.IsNotFound(), nil
-	case c.cfg.Equal == nil || a.Bytes() != "" && a.Bytes() == b.Bytes():
-		return a.Bytes() == b.Bytes(), nil
+	case a.IsNotFound() != b.IsNotFound():
+		return inExistence, nil
+	case a.IsNotFound(), a.Bytes() == b.Bytes() && (c.cfg.Compare == nil || a.Bytes() != ""):
+		return nil, nil
+	case c.cfg.Compare == nil:
+		return inBytes, nil
 	}
-	defer func() {
-		if p := recover(); p != nil { // in a marshaler of the user's
-			err = c.cfg.PanicError(p, debug.Stack())
-		}
-	}()
+	defer c.recoverAs(&err)
 	var values [2]store.Ref
 	for i, e := range []*store.Entry{a, b} {
 		if values[i], err = c.store.DecodeApart(e); err != nil {
-			return false, err
+			return nil, err
 		}
 	}
-	return c.cfg.Equal(values[0], values[1]), nil
+	return c.cfg.Compare(values[0], values[1])
+}
+
+// changeByCaller compares the Go value that callers share with the bytes from which it was decoded.
+func (c *comparer) changeByCaller(one *comparison) (_ *Difference, err error) {
+	shared, ok := c.store.Decoded(&one.held)
+	if !ok || !c.stillHolds(one) {
+		return nil, nil
+	}
+	defer c.recoverAs(&err)
+	stored, err := c.store.DecodeApart(&one.held)
+	if err != nil {
+		return nil, err
+	}
+	return c.cfg.Compare(shared, stored)
+}
+
+// recoverAs turns a panic in a marshaler of the user's into an error. It has to be deferred.
+func (c *comparer) recoverAs(err *error) {
+	if p := recover(); p != nil {
+		*err = c.cfg.PanicError(p, debug.Stack())
+	}
 }

@@ -1,0 +1,50 @@
+package peercache
+
+import (
+	"runtime/debug"
+	"unsafe"
+
+	"github.com/peercache/peercache/internal/codec"
+	"github.com/peercache/peercache/internal/store"
+)
+
+// cloning returns the valueCodec for Options.CloneValues, given one that serializes Go values. The cache then holds
+// only serialized values, and each call deserializes its own.
+//
+// A deep copy by reflection would be quicker, but could not know how to copy the unexported fields of a type with Marshal
+// methods. This way a clone is exactly what another process would get.
+//
+// The reference in the store is a *string of the serialized value. It says that these bytes have been deserialized once
+// without an error. So bytes of a peer that cannot be read take the same way as without the option: the key is loaded here.
+func (f valueCodec[V]) cloning(hasNode bool) valueCodec[V] {
+	c := valueCodec[V]{fingerprint: f.fingerprint, compare: f.compare, pack: f.pack}
+	c.value = func(_ string, serialized store.Ref) (v V, err error) {
+		defer func() {
+			if p := recover(); p != nil { // as in the store, for the first reader of a value
+				err = &PanicError{Value: p, Stack: debug.Stack()}
+			}
+		}()
+		decoded, err := f.decode(*(*string)(serialized))
+		if err != nil {
+			return v, err
+		}
+		return f.value("", decoded)
+	}
+	c.decode = func(bytes string) (store.Ref, error) {
+		_, err := c.value("", store.Ref(&bytes))
+		return store.Ref(&bytes), err
+	}
+	c.measure = func(store.Ref, string) uint32 { return uint32(unsafe.Sizeof("")) }
+	if hasNode {
+		return c
+	}
+	c.pack = func(v V) (store.Value, error) { // such a store keeps only the reference
+		packed, err := f.pack(v)
+		if err != nil {
+			return packed, err
+		}
+		serialized, err := c.decode(packed.Bytes)
+		return store.Value{Decoded: serialized, Size: chargeOf(codec.Measure(packed.Bytes, ""))}, err
+	}
+	return c
+}
