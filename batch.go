@@ -34,6 +34,9 @@ import (
 //     [KeyErrors]. An err that joins several errors means "not found" only if each of them is or wraps [ErrNotFound]
 //     or an error of Options.NotFound.
 //
+// Keys that the loader was not asked for are ignored, and cause one warning in the log. That happens if a database
+// ignores case, and returns "ada" for "Ada": then "Ada" is "not found".
+//
 // The loader must not modify keys or vs after it has returned. The rules for ttl, ctx and panics are those of a
 // Loader.
 //
@@ -84,10 +87,10 @@ func (b batch[K, V]) each(results *resultMaker[V]) loadFunc {
 	return func(ctx context.Context, texts []string) []engine.Loaded {
 		all, keys := make([]engine.Loaded, len(texts)), make([]K, len(texts))
 		// A Remove may have come between two loads of a key that waited in the queue.
-		distinct, seen := make([]K, 0, len(texts)), make(map[string]bool, len(texts))
+		distinct, asked := make([]K, 0, len(texts)), make(map[K]bool, len(texts))
 		for i, text := range texts {
-			if keys[i], all[i].Err = b.parse(text); all[i].Err == nil && !seen[text] {
-				distinct, seen[text] = append(distinct, keys[i]), true
+			if keys[i], all[i].Err = b.parse(text); all[i].Err == nil && !asked[keys[i]] {
+				distinct, asked[keys[i]] = append(distinct, keys[i]), true
 			}
 		}
 		if len(distinct) == 0 {
@@ -95,6 +98,9 @@ func (b batch[K, V]) each(results *resultMaker[V]) loadFunc {
 		}
 		vs, ttl, err := b.load(ctx, distinct)
 		own, rest := splitErrors[K](err, results.errors)
+		if n := countOthers(vs, asked) + countOthers(map[K]error(own), asked); n > 0 {
+			results.log.gotOtherKeys(n)
+		}
 		withoutValue := results.ofError(0, rest)
 		for i, key := range keys {
 			switch v, ok := vs[key]; {
@@ -109,6 +115,20 @@ func (b batch[K, V]) each(results *resultMaker[V]) loadFunc {
 		}
 		return all
 	}
+}
+
+// countOthers returns how many keys of a map were not asked for.
+func countOthers[K comparable, V any](returned map[K]V, asked map[K]bool) int {
+	n := len(returned)
+	if n == 0 {
+		return 0
+	}
+	for key := range asked {
+		if _, ok := returned[key]; ok {
+			n--
+		}
+	}
+	return n
 }
 
 // splitErrors returns the errors that a batch loader has given single keys, and that of all others without a value.

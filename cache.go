@@ -93,6 +93,7 @@ type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
 	codec    valueCodec[V]
 	errors   errorCodec
+	log      *loaderLog
 	core     *engine.Cache
 	verifier *verify.Verifier
 	node     *Node // nil in a cache for this process alone
@@ -148,15 +149,15 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 	if err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
-	c := &Cache[V]{codec: codec, errors: errs, node: o.Node}
+	c := &Cache[V]{codec: codec, errors: errs, log: &loaderLog{cache: name, node: o.Node, maxTTL: o.MaxTTL}, node: o.Node}
 	cfg := o.config(name)
-	cfg.Errors = errs
+	cfg.Errors, cfg.Log = errs, c.log
 	if o.Node != nil {
 		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
 	}
 	cfg.Fingerprint = codec.fingerprint ^ load.keys
 	cfg.Decode, cfg.Measure = codec.decode, codec.measure
-	cfg.Load, cfg.Batch = load.each(&resultMaker[V]{&c.codec, errs}), load.batch
+	cfg.Load, cfg.Batch = load.each(&resultMaker[V]{&c.codec, errs, c.log, o.NotFoundTTL}), load.batch
 	if c.node == nil {
 		c.core = engine.New(cfg)
 	} else if c.core = engine.NewShared(cfg, c.node.caches); c.core == nil {
@@ -282,6 +283,7 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 		}
 		return err
 	}
+	c.log.checkTTL(ttl)
 	return partialError(c.core.Set(ctx, key, value, ttl))
 }
 

@@ -75,3 +75,30 @@ func ExampleCache_Verify() {
 	fmt.Println(cache.Verify(ctx))
 	// Output: [tea] <nil>
 }
+
+// A token is cached until shortly before it expires. One that has expired by then is not cached at all.
+func ExampleTTLUntil() {
+	type token struct {
+		Text   string
+		Expiry time.Time
+	}
+	issue := func(audience string) token {
+		fmt.Println("issuing a token for", audience)
+		lifetime := map[string]time.Duration{"billing": 5 * time.Minute, "search": 0}[audience]
+		return token{"secret", time.Now().Add(lifetime)}
+	}
+	tokens := peercache.New("tokens", func(_ context.Context, audience string) (token, time.Duration, error) {
+		t := issue(audience)
+		return t, peercache.TTLUntil(t.Expiry.Add(-10 * time.Second)), nil // callers need a moment to use it
+	}, nil)
+
+	for _, audience := range []string{"billing", "billing", "search", "search"} {
+		if _, err := tokens.Get(context.Background(), audience); err != nil {
+			log.Fatal(err)
+		}
+	}
+	// Output:
+	// issuing a token for billing
+	// issuing a token for search
+	// issuing a token for search
+}

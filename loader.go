@@ -1,7 +1,9 @@
 package peercache
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -26,7 +28,8 @@ import (
 // # Results
 //
 //   - A value is cached for ttl, but no longer than [Options].MaxTTL (an hour by default). A ttl of 0 means MaxTTL.
-//     With a negative ttl, the waiting callers get the value, and it is not cached.
+//     With a negative ttl, the waiting callers get the value, and it is not cached. For a value that expires at a
+//     given time, use [TTLUntil].
 //   - An error that is or wraps [ErrNotFound], or an error of Options.NotFound, says that the key has no value. That
 //     answer is cached for ttl, or for Options.NotFoundTTL if ttl is 0. With a negative ttl it is not cached.
 //   - Any other error goes to all waiting callers, in every process. It is cached only if Options.ErrorTTL is set.
@@ -67,6 +70,20 @@ func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V
 	return KeyedTTL(ttl, load)
 }
 
+// TTLUntil returns the TTL for a value that expires at a given time, such as a token. Use it in a [Loader] or for
+// [Cache.Set], instead of computing the TTL yourself: a result of 0 would mean [Options].MaxTTL, and an expired token
+// would be served for an hour. If the time has come, or is the zero Time, TTLUntil returns a negative TTL, so that the
+// value is not cached. For a lifetime in seconds, pass time.Now().Add(lifetime).
+//
+// Subtract the time for which callers need the value to stay valid. Options.StaleFor serves a value beyond its TTL, so
+// do not set it for such values.
+func TTLUntil(expiry time.Time) time.Duration {
+	if ttl := time.Until(expiry); ttl > 0 {
+		return ttl
+	}
+	return -1
+}
+
 // A loadFunc is either kind of loader as the engine calls it: it returns a result for each key.
 type loadFunc = func(ctx context.Context, keys []string) []engine.Loaded
 
@@ -86,8 +103,10 @@ func (load Loader[V]) each(results *resultMaker[V]) loadFunc {
 
 // A resultMaker converts what the loader of a cache returns into results for the engine.
 type resultMaker[V any] struct {
-	values *valueCodec[V]
-	errors errorCodec
+	values      *valueCodec[V]
+	errors      errorCodec
+	log         *loaderLog
+	notFoundTTL time.Duration
 }
 
 // of returns the result for one key.
@@ -98,11 +117,15 @@ func (m *resultMaker[V]) of(v V, ttl time.Duration, err error) engine.Loaded {
 	if s, ok := any(&v).(*string); ok {
 		*s = strings.Clone(*s) // a part of a string would keep all of it alive
 	}
+	m.log.checkTTL(ttl)
 	value, err := m.values.pack(v)
 	return engine.Loaded{Value: value, TTL: ttl, Err: err}
 }
 
 // ofError returns the result for a key that has failed, or has no value.
 func (m *resultMaker[V]) ofError(ttl time.Duration, err error) engine.Loaded {
-	return engine.Loaded{TTL: ttl, Err: m.errors.fromLoader(err)}
+	if err = m.errors.fromLoader(err); errors.Is(err, ErrNotFound) {
+		m.log.checkTTL(cmp.Or(ttl, m.notFoundTTL))
+	}
+	return engine.Loaded{TTL: ttl, Err: err}
 }

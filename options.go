@@ -53,8 +53,8 @@ type Options struct {
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour: a longer TTL from a
-	// loader or from Set is silently shortened to MaxTTL. A TTL of 0 also means MaxTTL. Default 1 hour, also if
-	// negative.
+	// loader or from Set is shortened to MaxTTL, and the first time that causes a warning in the log. A TTL of 0 also
+	// means MaxTTL: see [TTLUntil] for a TTL that is computed. Default 1 hour, also if negative.
 	MaxTTL time.Duration
 
 	// NotFound lets a function of your repository be a loader as it is. It lists the errors by which the loader says
@@ -133,7 +133,8 @@ type Options struct {
 	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. For this
 	// long after an entry has expired, Get still returns the old value at once, and reloads it in the background
 	// (stale-while-revalidate, stale-if-error). After a failed reload, the next one waits for 100 ms, which doubles
-	// up to 5 seconds. Default 0: expired values are never served. Negative is like 0.
+	// up to 5 seconds. No caller gets the error, so the cache logs it, once a minute at most. Default 0: expired values
+	// are never served. Negative is like 0.
 	//
 	// StaleFor also turns on refresh-ahead, so that a popular entry does not expire at all: if it is requested twice
 	// in the last tenth of its TTL, the owner that loaded it reloads it once. There is no refresh-ahead if the last
@@ -324,7 +325,6 @@ func (o *Options) config(name string) *engine.Config {
 		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL, CopyTTL: o.CopyTTL,
 		StaleFor: o.StaleFor, LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
 		OriginLag: o.OriginLag, HideContext: o.HideContext,
-		Log: &loaderLog{cache: name, node: o.Node},
 	}
 	if o.Limiter != nil {
 		cfg.Limiter = o.Limiter.pool
@@ -345,7 +345,8 @@ func (o *Options) config(name string) *engine.Config {
 func (o *Options) verifyConfig(cfg *engine.Config, compare func(a, b store.Ref) (*verify.Difference, error)) verify.Config {
 	return verify.Config{
 		Name: cfg.Name, VerifyEvery: o.VerifyEvery, OriginLag: o.OriginLag, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch, IsBatch: cfg.Batch,
-		Compare: compare, KeyError: cfg.Errors.Peer, PanicError: cfg.Errors.Panic, Logger: func() *slog.Logger { return loggerOf(o.Node) },
+		Compare: compare, KeyError: cfg.Errors.Peer, PanicError: cfg.Errors.Panic,
+		LoadFailed: cfg.Log.ReloadFailed, Logger: func() *slog.Logger { return loggerOf(o.Node) },
 	}
 }
 

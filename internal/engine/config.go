@@ -56,6 +56,9 @@ type Config struct {
 
 // A LoaderLog is told what may have gone wrong with a loader although no caller gets an error.
 type LoaderLog interface {
+	// ReloadFailed is told of the error of a load or a fetch that was to replace an entry. It neither waits nor runs the user's code.
+	ReloadFailed(err error)
+
 	// TookFromContext is told of a value that the loader has found in its caller's context. It runs on the loader's goroutine.
 	TookFromContext(value any)
 }
@@ -136,4 +139,11 @@ func (c *Config) cappedTTL(ttl time.Duration) time.Duration {
 		return c.MaxTTL
 	}
 	return ttl
+}
+
+// reloadFailed tells the log, if there is one, of an error that no caller gets.
+func (c *Config) reloadFailed(err error) {
+	if c.Log != nil {
+		c.Log.ReloadFailed(err)
+	}
 }

@@ -106,7 +106,7 @@ func (l *loader) run(b *admission.Batch) {
 		l.counters.loadDurations.add(time.Duration(clock.Now() - start))
 		overdue.Stop()
 		if results == nil {
-			results = l.resultsOfPanic(recover(), len(keys))
+			results = l.resultsOfPanic(recover(), b)
 		}
 		for i := range results {
 			l.end(c, i, &results[i])
@@ -175,15 +175,17 @@ func (l *loader) end(c *loaderCall, i int, r *store.Result) {
 	}
 }
 
-// resultsOfPanic returns the results for n keys of a function that has panicked with v, or has ended its goroutine if v is nil. A
-// node also logs the stack, because that is not sent to the peers that asked.
-func (l *loader) resultsOfPanic(v any, n int) []store.Result {
+// resultsOfPanic returns the results for a batch whose function has panicked with v, or has ended its goroutine if v is nil. A
+// node also logs the stack, because that is not sent to the peers that asked. The LoaderLog has that of a reload, once a minute.
+func (l *loader) resultsOfPanic(v any, b *admission.Batch) []store.Result {
 	if v == nil {
 		v = store.ErrGoexit
 	}
 	stack := debug.Stack()
-	l.cluster.Logger().Error("peercache: loader panicked", "cache", l.cfg.Name, "panic", fmt.Sprint(v), "stack", string(stack))
-	return slices.Repeat([]store.Result{{Err: l.cfg.Errors.Panic(v, stack)}}, n)
+	if !allLoads(b, func(load *store.Call) bool { return load.IsInBackground() || onlyVerifies(load) }) {
+		l.cluster.Logger().Error("peercache: loader panicked", "cache", l.cfg.Name, "panic", fmt.Sprint(v), "stack", string(stack))
+	}
+	return slices.Repeat([]store.Result{{Err: l.cfg.Errors.Panic(v, stack)}}, b.Len())
 }
 
 // makeResult sets r to the result of a load that began at start, with how long it is kept.

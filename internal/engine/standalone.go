@@ -17,7 +17,7 @@ import (
 // errNoPeers is the result of a request in a cache without a node. Its ring has no peer, so that none is made.
 var errNoPeers = errors.New("peercache: the cache has no node")
 
-// A standalone is the [Cluster] of a cache without a node: one process that owns all keys, has no peers, and logs nothing.
+// A standalone is the [Cluster] of a cache without a node: one process that owns all keys, has no peers, and has no log of a node.
 type standalone struct {
 	rings    atomic.Pointer[ring.Ring]
 	protocol *invalidation.Protocol

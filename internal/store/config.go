@@ -37,6 +37,10 @@ type Config struct {
 	// PanicError returns the error for a panic in Decode.
 	PanicError func(value any, stack []byte) error
 
+	// ReloadFailed, unless it is nil, is told of the error of a call that is in the background, and so has no caller. It must
+	// neither wait nor run the user's code.
+	ReloadFailed func(err error)
+
 	// Rings holds the current ring, which has the stage of the process. For a store without peers, as in a test, use
 	// [ring.Standalone] or [ring.First], and [invalidation.NewStandalone] as the Log.
 	Rings *atomic.Pointer[ring.Ring]

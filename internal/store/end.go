@@ -115,18 +115,22 @@ func (c *Call) endLocked(r *Result, copyTTL time.Duration) (_ wakeUp, ok bool) {
 	}
 	c.shard.calls.remove(c)
 	c.entry, c.err, c.peer = r.Entry, r.Err, r.Peer
-	woken := wakeUp{call: c, reusable: c.reusable}
+	woken := wakeUp{call: c, reusable: c.reusable, failsUnseen: r.Failure() != nil && c.IsInBackground()}
 	return woken, true
 }
 
 // A wakeUp is the part of the end of a call that needs no mutex. The zero value does nothing.
 type wakeUp struct {
-	call     *Call
-	reusable bool
+	call        *Call
+	reusable    bool
+	failsUnseen bool // no caller has waited for the call
 }
 
 // wake wakes the callers of the call, and ends its followers with the same result.
 func (w wakeUp) wake(r *Result) {
+	if w.failsUnseen && w.call.store.cfg.ReloadFailed != nil && !w.call.store.IsClosed() {
+		w.call.store.cfg.ReloadFailed(r.Err)
+	}
 	switch c := w.call; {
 	case c == nil:
 	case w.reusable:

@@ -131,7 +131,11 @@ func (s *sampler) confirm(first *comparison) {
 // check compares the entry of a key with the origin, and reports whether it differs. It counts one that does not.
 func (s *sampler) check(key string) (_ comparison, differs bool) {
 	checks, _ := s.compare(context.Background(), []string{key}) // none, if the cache is closed
-	if len(checks) == 0 || checks[0].err != nil {
+	if len(checks) == 0 {
+		return comparison{}, false
+	}
+	if err := checks[0].err; err != nil {
+		s.cfg.LoadFailed(err)
 		return comparison{}, false
 	}
 	if c := &checks[0]; c.difference == nil && s.stillHolds(c) {

@@ -61,6 +61,9 @@ type Config struct {
 	KeyError   func(url, key string, err error) error
 	PanicError func(value any, stack []byte) error
 
+	// LoadFailed is told of the error of a key that the sampling could not compare.
+	LoadFailed func(err error)
+
 	// Logger returns the current logger.
 	Logger func() *slog.Logger
 }
