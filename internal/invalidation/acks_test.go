@@ -98,7 +98,7 @@ func TestCallWaitsForAllMembersThatPeersKnow(t *testing.T) {
 	}
 }
 
-func TestClientTakesAcknowledgementAfterItHasGivenUp(t *testing.T) {
+func TestNonMemberTakesAcknowledgementAfterItHasGivenUp(t *testing.T) {
 	a := newAcks("http://a", true, Recipients{Peers: urlsOf("b"), hash: 1}, 1)
 	a.depart("http://b", errLeft)
 	if err := a.result(errNotYet); err == nil || !a.isDone() {

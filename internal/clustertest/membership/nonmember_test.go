@@ -18,7 +18,7 @@ func TestCallerThatGivesUpLeavesNoOldMembers(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := clustertest.NewCluster(t, 2)
 				c.Delay(0, 5*time.Millisecond)
-				client := cachetest.Caches(c, "c", clustertest.ValueOf, nil)[0]
+				left := cachetest.Caches(c, "c", clustertest.ValueOf, nil)[0]
 				if err := c.Node(0).Leave(t.Context()); err != nil {
 					t.Fatal(err)
 				}
@@ -28,11 +28,11 @@ func TestCallerThatGivesUpLeavesNoOldMembers(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), patience)
 				defer cancel()
 				start := time.Now()
-				if err := client.Remove(ctx, "k"); err == nil || time.Since(start) > patience {
+				if err := left.Remove(ctx, "k"); err == nil || time.Since(start) > patience {
 					t.Errorf("Remove = %v after %v, want an error after %v", err, time.Since(start), patience)
 				}
 				member := cachetest.Caches(c, "c", clustertest.ValueOf, nil)[young]
-				clustertest.WantValue(t, client, clustertest.OwnedBy(t, c, member, "k", young))
+				clustertest.WantValue(t, left, clustertest.OwnedBy(t, c, member, "k", young))
 				if n := member.Stats().Served; n != 1 {
 					t.Errorf("the new owner has served %d keys, want 1", n)
 				}
