@@ -60,3 +60,17 @@ func exampleService(opts peercache.NodeOptions) (url string, users *peercache.Ca
 		server.Close()
 	}
 }
+
+// The whole of a job. This example does not run, because its URL is the name of a service on Kubernetes.
+func ExampleClient_Remove() {
+	job := func(ctx context.Context, secret []byte) error {
+		client, err := peercache.Dial(ctx, []string{"http://users-peers:7947"}, &peercache.NodeOptions{Cluster: "users", Secret: secret})
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		// Change the database, and commit. Then:
+		return client.Remove(ctx, "users", "42", "43")
+	}
+	_ = job
+}
