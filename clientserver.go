@@ -33,12 +33,11 @@ const (
 // A clientServer lets clients in and answers them. It keeps nothing for a client, so it is the [transport.Session] of them all.
 type clientServer struct {
 	cluster       string
-	servesClients bool              // the node has a secret or TLS, or is Insecure
-	refused       func(from string) // counts a stranger
+	servesClients bool // the node has a secret or TLS, or is Insecure
 	current       *currentRing
 	ready         <-chan struct{}
 	peers         func() []Peer
-	mayBeSplit    func() bool
+	expectsOthers func() bool
 	caches        *engine.Caches
 	invalidations *invalidation.Protocol
 	reports       report.Source
@@ -53,11 +52,9 @@ func (s *clientServer) accept(hello *wire.Hello) (transport.Session, wire.Status
 	case !s.servesClients:
 		// Peers prove with a token that they reach this node's gossip. A client has nothing by which it differs from a stranger
 		// who comes through a reverse proxy.
-		s.refused("a client")
 		return nil, wire.Status_FORBIDDEN, "this node cannot tell clients from strangers: " +
 			"set NodeOptions.Secret or NodeOptions.TLS in the members and the client, or NodeOptions.Insecure in the members"
 	case hello.GetCluster() != s.cluster:
-		s.refused("a client")
 		return nil, wire.Status_WRONG_CLUSTER, fmt.Sprintf("this node is in cluster %q, not %q: set NodeOptions.Cluster", s.cluster, hello.GetCluster())
 	}
 	status, text := s.refusal()
@@ -110,6 +107,9 @@ func notForClients() *wire.Response {
 
 // contacts returns the URLs of some members. It tells no tokens, with which a client of an Insecure cluster could act as a peer.
 func (s *clientServer) contacts() (urls []string) {
+	if s.isCutOff() {
+		return nil // the client tries all its URLs then, and would come here a second time
+	}
 	peers := s.peers()
 	for _, i := range rand.Perm(len(peers))[:min(len(peers), maxContacts)] {
 		urls = append(urls, peers[i].URL)
@@ -189,7 +189,7 @@ func (s *clientServer) anyMemberHas(ctx context.Context, cache string) bool {
 	return found.Load()
 }
 
-// isCutOff reports whether this process has no peer left, and has lost some that may be alive.
+// isCutOff reports whether this process has no peer, although there may be others: it has lost them, or its seeds fail.
 func (s *clientServer) isCutOff() bool {
-	return len(s.invalidations.Recipients().Peers) == 0 && (s.mayBeSplit() || s.invalidations.Fence().IsCutOff())
+	return len(s.invalidations.Recipients().Peers) == 0 && s.expectsOthers()
 }

@@ -2,7 +2,6 @@ package peercache
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -54,7 +53,7 @@ type contacts struct {
 // ask sends a request to one URL after the other, and returns the first answer of a member. Its status is OK or UNKNOWN_CACHE. The
 // error is ErrClosed or an *unreachedError.
 //
-// A member that has lost all its peers may be the only survivor, or be cut off from the members that serve the users. So its
+// A member that has lost or never found its peers may be the only one, or be cut off from the members that serve the users. So its
 // answer counts only if no other URL answers in that round (TestClientLooksBeyondMemberThatIsCutOff).
 func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, error) {
 	failures := new(unreachedError)
@@ -152,10 +151,7 @@ func (e *unreachedError) note(url string, err error) {
 
 // areFinal reports whether all URLs have refused the client's credentials, which another round would not change.
 func (e *unreachedError) areFinal() bool {
-	return !slices.ContainsFunc(e.errs, func(err error) bool {
-		refused, ok := errors.AsType[*wire.RefusedError](err)
-		return !transport.IsStranger(err) && (!ok || refused.Status != wire.Status_FORBIDDEN && refused.Status != wire.Status_WRONG_CLUSTER)
-	})
+	return !slices.ContainsFunc(e.errs, func(err error) bool { return !transport.IsUnwelcome(err) })
 }
 
 func (e *unreachedError) Error() string {

@@ -182,8 +182,8 @@ func (n *Node) connect() {
 		peers: n.Peers, figures: n.figures, verifierOf: n.verifierOf,
 	}
 	*clients = clientServer{
-		cluster: n.opts.Cluster, servesClients: n.secrets != nil || n.opts.Insecure, refused: n.handshake.Refused,
-		current: n.current, ready: n.Ready(), peers: n.Peers, mayBeSplit: n.mayBeSplit,
+		cluster: n.opts.Cluster, servesClients: n.secrets != nil || n.opts.Insecure,
+		current: n.current, ready: n.Ready(), peers: n.Peers, expectsOthers: n.expectsOthers,
 		caches: n.caches, invalidations: n.invalidations, reports: n.reporter, room: semaphore.NewWeighted(maxBytesOfAllClients),
 	}
 	n.invalidations.UseJudge(n.failures)

@@ -79,6 +79,12 @@ func IsTooOld(err error) bool {
 		ok && refused.Status == wire.Status_WRONG_VERSION && strings.HasPrefix(refused.Text, "the constants of the protocol differ")
 }
 
+// IsUnwelcome reports whether a client's request has failed because the member does not accept its cluster or its credentials.
+func IsUnwelcome(err error) bool {
+	refused, ok := errors.AsType[*wire.RefusedError](err)
+	return IsStranger(err) || ok && isForStranger(refused.Status)
+}
+
 // NewClientSecrets is [NewSecrets] and [Secrets.WithCertificates] for a client. own may be nil, and needs only the settings for
 // the end that connects. Without a secret and own, it returns nil.
 func NewClientSecrets(secret, alternate []byte, own *tls.Config, cluster string) (*Secrets, error) {
@@ -138,10 +144,22 @@ type acceptFunc func(hello *wire.Hello) (Session, wire.Status, string)
 
 // acceptor returns what decides about the hello that comes with an HTTP request.
 func (t *Transport) acceptor(r *http.Request) acceptFunc {
-	if t.isFromClient(r) {
-		return t.config.AcceptClient
+	if !t.isFromClient(r) {
+		return t.config.Server.Accept
 	}
-	return t.config.Server.Accept
+	from := r.RemoteAddr
+	return func(hello *wire.Hello) (Session, wire.Status, string) {
+		session, status, text := t.config.AcceptClient(hello)
+		if isForStranger(status) {
+			t.config.Server.Refused(from)
+		}
+		return session, status, text
+	}
+}
+
+// isForStranger reports whether a status refuses a client for what it is, and not for the state of the member.
+func isForStranger(status wire.Status) bool {
+	return status == wire.Status_FORBIDDEN || status == wire.Status_WRONG_CLUSTER
 }
 
 func (t *Transport) isFromClient(r *http.Request) bool {

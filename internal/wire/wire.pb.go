@@ -2367,7 +2367,7 @@ func (x *Remove) GetPrefix() []byte {
 type Removal struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Unacknowledged []*Unacknowledged      `protobuf:"bytes,1,rep,name=unacknowledged,proto3" json:"unacknowledged,omitempty"`
-	// The member has lost all its peers, which may be alive. The client should send the Remove to them too.
+	// The member has no peer, although there may be others. The client should send the Remove to its other URLs too.
 	CutOff        bool `protobuf:"varint,2,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -109,6 +109,29 @@ func TestClientLooksBeyondMemberThatIsCutOff(t *testing.T) {
 	})
 }
 
+// The first URL is that of a process which has started alone, because its seed is wrong.
+func TestClientLooksBeyondMemberWhoseSeedsFail(t *testing.T) {
+	clustertest.InBubble(t, func(t *testing.T) {
+		opts := peercache.NodeOptions{Cluster: "c", Secret: []byte(secret), Network: clustertest.Network(t)}
+		member, cache := newRealMember(t, opts)
+		lost, lostCache := newUnjoined(t, opts)
+		if err := lost.Join(t.Context(), "127.0.0.1:1"); err != nil {
+			t.Fatal(err)
+		}
+		client, err := peercache.Dial(t.Context(), []string{lost.Self().URL, member.Self().URL}, &opts)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		clustertest.WantValue(t, cache, "k")
+		clustertest.WantValue(t, lostCache, "k")
+		err = client.Remove(t.Context(), "c", "k")
+		if left := cache.Stats().Entries + lostCache.Stats().Entries; left != 0 || err != nil {
+			t.Errorf("Remove = %v, and %d processes still have the key", err, left)
+		}
+	})
+}
+
 func TestClientFailsWhileNoMemberRunsAndThenRecovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newService(t, 2, nil)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -203,6 +204,56 @@ func TestCloseAndContextEndWaitingCall(t *testing.T) {
 		if err := client.Close(); err != nil {
 			t.Errorf("the second Close = %v", err)
 		}
+	})
+}
+
+// A countedConn subtracts itself from open when it is closed.
+type countedConn struct {
+	net.Conn
+	open   *atomic.Int64
+	closed sync.Once
+}
+
+func (c *countedConn) Close() error {
+	c.closed.Do(func() { c.open.Add(-1) })
+	return c.Conn.Close()
+}
+
+func TestClientKeepsOneConnectionUntilClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newService(t, 3, nil)
+		var open, dials atomic.Int64
+		counting := &peercache.Network{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := s.network.Dial(ctx, network, addr)
+			if err != nil {
+				return nil, err
+			}
+			dials.Add(1)
+			open.Add(1)
+			return &countedConn{Conn: conn, open: &open}, nil
+		}}
+		want := func(when string, wantOpen, wantDials int64) {
+			t.Helper()
+			if clustertest.Settle(); open.Load() != wantOpen || dials.Load() != wantDials {
+				t.Errorf("%s, %d of %d connections are open, want %d of %d", when, open.Load(), dials.Load(), wantOpen, wantDials)
+			}
+		}
+		_, err := s.dialWith(peercache.NodeOptions{Secret: []byte(otherSecret), Network: counting}, s.urls...)
+		wantError(t, err, "NodeOptions.Secret")
+		want("after a Dial with a wrong secret", 0, 3)
+		client, err := s.dialWith(peercache.NodeOptions{Secret: []byte(secret), Network: counting}, s.urls...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range 3 {
+			s.checkRemove(client, 0, 1, 2)
+		}
+		want("after some calls", 1, 4)
+		time.Sleep(2 * time.Minute)
+		want("after a long pause", 0, 4)
+		s.checkRemove(client, 0, 1, 2)
+		_ = client.Close()
+		want("after Close", 0, 5)
 	})
 }
 
