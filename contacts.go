@@ -2,6 +2,7 @@ package peercache
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -165,7 +166,16 @@ func (e *unreachedError) Error() string {
 	if more := len(e.urls) - mostFailuresNamed; more > 0 {
 		reasons = append(reasons, fmt.Sprintf("and %d more URLs", more))
 	}
+	if len(e.errs) > 0 && !slices.ContainsFunc(e.errs, isFromNode) {
+		reasons = append(reasons, "check that the members run, and that these are the URLs that they give to NewNode, not their gossip addresses")
+	}
 	return "no member has served the client: " + strings.Join(reasons, "; ")
+}
+
+// isFromNode reports whether the error of an attempt shows that a node is at the URL.
+func isFromNode(err error) bool {
+	_, refused := errors.AsType[*wire.RefusedError](err)
+	return refused || transport.IsUnwelcome(err) || transport.IsTooOld(err) || errors.Is(err, errAttemptTimeout)
 }
 
 func (e *unreachedError) Unwrap() []error {

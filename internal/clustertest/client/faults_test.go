@@ -149,7 +149,7 @@ func TestClientFailsWhileNoMemberRunsAndThenRecovers(t *testing.T) {
 		s.Kill(1)
 		wantError(t, client.Clear(t.Context(), "c"), "not confirmed", "refused")
 		_, err = s.dialWith(peercache.NodeOptions{Secret: []byte(secret)}, s.urls...)
-		wantError(t, err, "Dial", s.urls[0], "refused")
+		wantError(t, err, "Dial", s.urls[0], "refused", "not their gossip addresses")
 	})
 }
 
