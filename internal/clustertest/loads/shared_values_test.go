@@ -106,11 +106,12 @@ func TestClonedValuesAreSharedWithNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster, ctx := clustertest.NewCluster(t, 2), t.Context()
 		for name, codec := range map[string]peercache.Codec{"default": {}, "json": peercache.JSON} {
-			var loaded *account
+			var loaded atomic.Pointer[account]
 			load, opts := returning(func() *account {
 				time.Sleep(time.Second)
-				loaded = newAccount()
-				return loaded
+				a := newAccount()
+				loaded.Store(a)
+				return a
 			}), &peercache.Options{CloneValues: true, Codec: codec}
 			for i, cache := range append(cachetest.Caches(cluster, name, load, opts), peercache.New(name, load, opts)) {
 				use := func(how string, got *account, err error) {
@@ -128,7 +129,7 @@ func TestClonedValuesAreSharedWithNobody(t *testing.T) {
 					})
 				}
 				waiters.Wait()
-				loaded.spoil()
+				loaded.Load().spoil()
 				own := newAccount()
 				use("Set", own, cache.Set(ctx, "set", own, 0))
 				for _, key := range []string{"loaded", "set", "loaded", "set"} {
