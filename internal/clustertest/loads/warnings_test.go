@@ -91,6 +91,22 @@ func TestFailedReloadOfReplicaIsLogged(t *testing.T) {
 	})
 }
 
+// A process that is cut off loads an old value again. If that fails, the caller gets the old value and no error.
+func TestFailedReloadOfCutOffProcessIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, origin := new(warningLog), new(clustertest.Origin)
+		cluster := cachetest.NewClusterWith(t, 3, func(_ int, opts *peercache.NodeOptions) { opts.Logger = log.logger() })
+		cache := cachetest.Caches(cluster, "c", origin.Load, nil)[0]
+		key := clustertest.OwnedBy(t, cluster, cache, "k", 0)
+		clustertest.WantValue(t, cache, key)
+		origin.Fail(clustertest.ErrDown)
+		cluster.Partition([]int{0})
+		time.Sleep(30 * time.Second)
+		clustertest.WantValue(t, cache, key)
+		log.want(t, 1, reloadFailed, "origin down")
+	})
+}
+
 func TestFailedChecksAreLoggedOnceAMinute(t *testing.T) {
 	withAndWithoutNode(t, func(t *testing.T, node *peercache.Node, log *warningLog) {
 		cache := peercache.New("c", failingAfterFirst(func(context.Context) error { panic("no client") }), &peercache.Options{Node: node, VerifyEvery: time.Second})
