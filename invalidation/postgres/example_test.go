@@ -34,6 +34,27 @@ func ExampleReplication() {
 	// Output: <nil>
 }
 
+// A change of a product drops all pages of its category, and all searches.
+func ExampleTable_prefixes() {
+	searches := peercache.New("searches", peercache.TTL(time.Hour, loadUser), nil)
+	type listKey struct {
+		Category string
+		Page     int
+	}
+	lists := peercache.NewKeyed("lists", peercache.KeyedTTL(time.Hour, func(context.Context, listKey) ([]string, error) {
+		return nil, nil // a service: SELECT ... WHERE category = $1 LIMIT 20 OFFSET $2
+	}), nil)
+	tables := []postgres.Table{
+		{Name: "products", Cache: lists.Cache(), Prefixes: func(row postgres.Row) []string {
+			return []string{lists.Prefix(listKey{Category: row("category")}, 1)}
+		}},
+		{Name: "products", Cache: searches, Prefixes: func(postgres.Row) []string { return []string{""} }},
+	}
+
+	fmt.Println(tables[0].Prefixes(func(string) string { return "books" }), lists.Key(listKey{"books", 3}))
+	// Output: [books/] books/3
+}
+
 func ExampleTable_TriggerSQL() {
 	fmt.Print(postgres.Table{Name: "users"}.TriggerSQL("id", "team"))
 	// Output:

@@ -71,15 +71,21 @@ const (
 const cureGenerated = "it is generated, so make the keys of the columns that it is computed from"
 
 // A Cache is the part of a [peercache.Cache] that a [Follower] uses. It must be
-// comparable, as pointers are.
+// comparable, as pointers are. For a [peercache.Keyed], pass what its method Cache
+// returns, and make the keys with its methods Key and Prefix.
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
 }
 
+// A prefixRemover is a Cache that can serve [Table].Prefixes.
+type prefixRemover interface {
+	RemovePrefix(ctx context.Context, prefix string) error
+}
+
 // A Row returns the text of a column as PostgreSQL prints it: "" for NULL, a uuid in
-// lower case, a time as in "2026-01-31 12:00:00+00". It is valid until [Table].Keys
-// returns.
+// lower case, a time as in "2026-01-31 12:00:00+00". It is valid until the function
+// that got it returns.
 //
 // The database finds a row by other spellings too, but a cache removes only the exact
 // key. So give a key one form before Get, and return that form from Keys.
@@ -87,7 +93,7 @@ type Row func(column string) string
 
 // A Table says which keys of a cache depend on the rows of a table. If several
 // caches do, or if a cache depends on several tables, there is a Table for each
-// pair.
+// pair. A Table needs Keys, Prefixes or both.
 type Table struct {
 	Schema string // default "public"
 	Name   string // as in the catalog: without quotes, and usually in lower case
@@ -104,6 +110,20 @@ type Table struct {
 	// If Keys asks for a column that the server has not sent, the whole cache is
 	// cleared, and the log says how to make the server send it.
 	Keys func(Row) []string
+
+	// Prefixes is for lists and searches, whose keys cannot be told from a row. It returns
+	// prefixes, and all keys that begin with one of them are removed. With keys such as
+	// "books/page/3", this drops all pages of a product's category:
+	//
+	//	Prefixes: func(row postgres.Row) []string { return []string{row("category") + "/"} }
+	//
+	// It is called like Keys, so a row that moves drops the lists of its old and of its new
+	// category. The empty prefix clears the cache, which suits searches that any row may
+	// match.
+	//
+	// Cache must have the method RemovePrefix of [peercache.Cache]. A prefix costs each
+	// process a scan of that cache's keys, so keep lists in a cache of their own.
+	Prefixes func(Row) []string
 }
 
 // name returns the quoted name for SQL.
@@ -143,6 +163,8 @@ type Stats struct {
 	Clears        int64 // calls of Clear
 	PartialErrors int64 // calls that some peers have not acknowledged in time
 
+	RemovedPrefixes int64 // calls of RemovePrefix
+
 	// Lag is how long the oldest part of the server's log has been waiting for [Replication]
 	// to read it. It is measured once a second. It is 0 for [Notifications], and while
 	// Connected is false.
@@ -172,14 +194,15 @@ type Follower struct {
 
 	logged map[advice]bool // for the goroutine that reads
 
-	lag           atomic.Int64 // a time.Duration
-	connected     atomic.Bool
-	connections   atomic.Int64
-	changes       atomic.Int64
-	removes       atomic.Int64
-	removedKeys   atomic.Int64
-	clears        atomic.Int64
-	partialErrors atomic.Int64
+	lag             atomic.Int64 // a time.Duration
+	connected       atomic.Bool
+	connections     atomic.Int64
+	changes         atomic.Int64
+	removes         atomic.Int64
+	removedKeys     atomic.Int64
+	removedPrefixes atomic.Int64
+	clears          atomic.Int64
+	partialErrors   atomic.Int64
 }
 
 type tableName struct{ schema, name string }
@@ -224,8 +247,11 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 		return &pgconn.DeadlineContextWatcherHandler{Conn: conn.Conn()}
 	}
 	for _, t := range tables {
-		if t.Name == "" || t.Cache == nil || t.Keys == nil {
-			panic(fmt.Sprintf("peercache: postgres: the table %q needs Name, Cache and Keys", t.Name))
+		if t.Name == "" || t.Cache == nil || t.Keys == nil && t.Prefixes == nil {
+			panic(fmt.Sprintf("peercache: postgres: the table %q needs Name, Cache and Keys or Prefixes", t.Name))
+		}
+		if _, ok := t.Cache.(prefixRemover); !ok && t.Prefixes != nil {
+			panic(fmt.Sprintf("peercache: postgres: the table %q has Prefixes, so its Cache, a %T, needs the method RemovePrefix", t.Name, t.Cache))
 		}
 		t = t.withDefaults()
 		name := tableName{t.Schema, t.Name}
@@ -271,7 +297,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			// far. Other errors cause no Clear: loads would fail while the server is down.
 			q := newQueue()
 			f.allChanged(q)
-			_ = f.removeAll(ctx, q.take().keys) // the next connection begins with a Clear too
+			_ = f.removeAll(ctx, q.take().caches) // the next connection begins with a Clear too
 			followed = false
 		}
 		select {
@@ -285,14 +311,15 @@ func (f *Follower) Run(ctx context.Context) error {
 // Stats returns the statistics. It is safe for concurrent use.
 func (f *Follower) Stats() Stats {
 	return Stats{
-		Connected:     f.connected.Load(),
-		Connections:   f.connections.Load(),
-		Changes:       f.changes.Load(),
-		Removes:       f.removes.Load(),
-		RemovedKeys:   f.removedKeys.Load(),
-		Clears:        f.clears.Load(),
-		PartialErrors: f.partialErrors.Load(),
-		Lag:           time.Duration(f.lag.Load()),
+		Connected:       f.connected.Load(),
+		Connections:     f.connections.Load(),
+		Changes:         f.changes.Load(),
+		Removes:         f.removes.Load(),
+		RemovedKeys:     f.removedKeys.Load(),
+		RemovedPrefixes: f.removedPrefixes.Load(),
+		Clears:          f.clears.Load(),
+		PartialErrors:   f.partialErrors.Load(),
+		Lag:             time.Duration(f.lag.Load()),
 	}
 }
 
@@ -326,22 +353,30 @@ func (f *Follower) tableChanged(q *queue, xid uint32, table tableName) {
 	}
 }
 
-// rowChanged queues the keys that depend on a row. find returns the text of a
-// column. If the server has not sent it, cure says how to make it do so.
+// rowChanged queues the keys and prefixes that depend on a row. find returns the text
+// of a column. If the server has not sent it, cure says how to make it do so.
 func (f *Follower) rowChanged(q *queue, xid uint32, table tableName, find func(column string) (text, cure string)) {
 	f.changes.Add(1)
 	for _, t := range f.tables[table] {
 		complete := true
-		keys := t.Keys(func(name string) string {
+		row := func(name string) string {
 			text, cure := find(name)
 			if cure != "" {
 				complete = false
 				f.logOnce(slog.LevelWarn, "clearing the cache at each change, because a column is missing: "+cure, table, name)
 			}
 			return text
-		})
+		}
+		var keys, prefixes []string
+		if t.Keys != nil {
+			keys = t.Keys(row)
+		}
+		if t.Prefixes != nil {
+			prefixes = t.Prefixes(row)
+		}
 		if complete {
 			q.add(t.Cache, xid, keys)
+			q.addPrefixes(t.Cache, xid, prefixes)
 		} else {
 			q.addAll(t.Cache, xid)
 		}

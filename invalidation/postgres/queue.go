@@ -1,20 +1,32 @@
 package postgres
 
-import "sync"
+import (
+	"strings"
+	"sync"
+)
 
 const (
-	// maxQueued is the maximum number of waiting keys of a cache. Beyond it the
-	// whole cache is cleared instead, which costs loads, but neither memory nor
-	// time. Arbitrary: at 1,024 bytes each, the keys take 10 MB.
-	maxQueued = 10_000
+	// maxQueued and maxQueuedBytes limit the waiting keys of a cache. Beyond them the
+	// whole cache is cleared instead, which costs loads, but neither memory nor time.
+	// Both are arbitrary.
+	maxQueued      = 10_000
+	maxQueuedBytes = 16 << 20
+
+	// maxPrefixes is the same limit for prefixes. It is lower, because each prefix needs
+	// a message of its own to every peer. Arbitrary.
+	maxPrefixes = 100
 
 	// maxKey is the length of the longest key that a cache can hold.
 	maxKey = 1024
+
+	// maxPrefix is the length to which longer prefixes are cut. Every release of
+	// peercache accepts it, and a shorter prefix only removes more.
+	maxPrefix = 1024
 )
 
-// A queue holds the keys of changed rows until they are removed. With it, the
-// Follower can always read from its connection: keys that arrive during one Remove
-// go out with the next. A queue is safe for concurrent use. Create it with
+// A queue holds the keys and prefixes of changed rows until they are removed. With
+// it, the Follower can always read from its connection: keys that arrive during one
+// Remove go out with the next. A queue is safe for concurrent use. Create it with
 // newQueue.
 type queue struct {
 	ready chan struct{} // holds a token while the queue is not empty
@@ -23,47 +35,68 @@ type queue struct {
 	changes changes
 }
 
-// changes are keys to be removed.
+// changes are what is to be removed.
 type changes struct {
-	keys map[Cache]map[string]struct{} // nil keys: clear the cache
-	xids []uint32                      // the transactions that changed the rows, if they may not be visible yet
+	caches map[Cache]*removal
+	xids   []uint32 // the transactions that changed the rows, if they may not be visible yet
+}
+
+// A removal is what is to be removed from one cache.
+type removal struct {
+	all            bool // clear the cache; the other fields are then empty
+	keys, prefixes map[string]struct{}
+	keyBytes       int
 }
 
 func newQueue() *queue {
-	return &queue{ready: make(chan struct{}, 1), changes: changes{keys: make(map[Cache]map[string]struct{})}}
+	return &queue{ready: make(chan struct{}, 1), changes: changes{caches: make(map[Cache]*removal)}}
 }
 
 // add queues keys whose rows a transaction has changed. xid is 0 if the change is
 // visible.
 func (q *queue) add(c Cache, xid uint32, keys []string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	waiting, ok := q.changes.keys[c]
-	if ok && waiting == nil {
-		q.wakeLocked(xid)
-		return // the Clear has not begun yet, so it covers this change
-	}
 	for _, key := range keys {
 		if key == "" || len(key) > maxKey {
 			continue
 		}
-		if waiting == nil {
-			waiting = make(map[string]struct{})
-			q.changes.keys[c] = waiting
-		}
-		waiting[key] = struct{}{}
-		q.wakeLocked(xid)
+		q.update(c, xid, func(r *removal) (fits bool) {
+			if _, ok := r.keys[key]; !ok {
+				r.keys[key] = struct{}{}
+				r.keyBytes += len(key)
+			}
+			return len(r.keys) <= maxQueued && r.keyBytes <= maxQueuedBytes
+		})
 	}
-	if len(waiting) > maxQueued {
-		q.changes.keys[c] = nil
+}
+
+// addPrefixes is like add for prefixes. All keys begin with the empty prefix.
+func (q *queue) addPrefixes(c Cache, xid uint32, prefixes []string) {
+	for _, prefix := range prefixes {
+		q.update(c, xid, func(r *removal) (fits bool) {
+			r.prefixes[strings.Clone(prefix[:min(len(prefix), maxPrefix)])] = struct{}{}
+			return prefix != "" && len(r.prefixes) <= maxPrefixes
+		})
 	}
 }
 
 // addAll queues a Clear of a cache.
 func (q *queue) addAll(c Cache, xid uint32) {
+	q.update(c, xid, func(*removal) (fits bool) { return false })
+}
+
+// update lets add extend the removal of a cache. If add reports that its change does
+// not fit, the removal becomes a Clear.
+func (q *queue) update(c Cache, xid uint32, add func(*removal) (fits bool)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.changes.keys[c] = nil
+	r := q.changes.caches[c]
+	if r == nil {
+		r = &removal{keys: make(map[string]struct{}), prefixes: make(map[string]struct{})}
+		q.changes.caches[c] = r
+	}
+	if !r.all && !add(r) { // a queued Clear has not begun yet, so it covers this change
+		*r = removal{all: true}
+	}
 	q.wakeLocked(xid)
 }
 
@@ -82,7 +115,7 @@ func (q *queue) take() changes {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	taken := q.changes
-	q.changes = changes{keys: make(map[Cache]map[string]struct{})}
+	q.changes = changes{caches: make(map[Cache]*removal)}
 	return taken
 }
 

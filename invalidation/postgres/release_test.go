@@ -54,6 +54,29 @@ func followTriggers(t *testing.T, triggers string) {
 	}
 }
 
+func TestTriggersOfEachReleaseServePrefixes(t *testing.T) {
+	for commit, triggers := range map[string]string{"79cda21": firstSQL, "7a8ba1e": secondSQL} {
+		t.Run(commit, func(t *testing.T) {
+			db := newDatabase(t)
+			db.exec("CREATE TABLE accounts (id text PRIMARY KEY, team text); INSERT INTO accounts VALUES ('a', 'red');" + triggers)
+			orders, teams := new(fakeCache), new(fakeCache)
+			start(t, Notifications(db.config(), []Table{
+				{Name: "accounts", Cache: orders, Prefixes: below("id")},
+				{Name: "accounts", Cache: teams, Prefixes: below("team")}, // these triggers send only the id
+			}, testLog(t)))
+			eventually(t, "the caches are cleared", func() bool { return orders.has(everything) && teams.has(everything) })
+			orders.take()
+			teams.take()
+			db.exec("UPDATE accounts SET id = 'b'")
+			eventually(t, "both prefixes are removed", func() bool { return orders.has("a/*") && orders.has("b/*") })
+			eventually(t, "the cache whose column is missing is cleared", func() bool { return teams.has(everything) })
+			if orders.has(everything) {
+				t.Error("the orders were cleared, although the triggers send their column")
+			}
+		})
+	}
+}
+
 func TestGroupTakesTheLockOfTheRelease(t *testing.T) {
 	db := newDatabase(t)
 	opts := testLog(t)

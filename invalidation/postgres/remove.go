@@ -33,7 +33,7 @@ func (f *Follower) remove(ctx context.Context, q *queue, visible func(context.Co
 				return err
 			}
 		}
-		err := f.removeAll(ctx, changed.keys)
+		err := f.removeAll(ctx, changed.caches)
 		_, isPartial := errors.AsType[*peercache.PartialError](err)
 		switch {
 		case ctx.Err() != nil:
@@ -44,25 +44,29 @@ func (f *Follower) remove(ctx context.Context, q *queue, visible func(context.Co
 			// Not tried again, because the cache goes on telling the peers until they
 			// acknowledge or are gone.
 			f.log.Warn("some peers have not acknowledged yet that rows have changed", "err", err)
-		case behind && !isPartial && len(changed.keys) > 0:
+		case behind && !isPartial && len(changed.caches) > 0:
 			f.log.Info("all peers acknowledge again that rows have changed")
 		}
 		behind = isPartial
 	}
 }
 
-// removeAll removes keys from all caches at the same time. If the error is a
+// removeAll makes the calls for all caches at the same time. If the error is a
 // [*peercache.PartialError], there is no other one.
-func (f *Follower) removeAll(ctx context.Context, keys map[Cache]map[string]struct{}) error {
+func (f *Follower) removeAll(ctx context.Context, caches map[Cache]*removal) error {
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
-	errs := make(chan error, len(keys))
-	for c, keys := range keys {
-		go func() { errs <- f.removeFrom(ctx, c, keys) }()
+	var calls []func() error
+	for c, r := range caches {
+		calls = append(calls, f.callsFor(ctx, c, r)...)
+	}
+	errs := make(chan error, len(calls))
+	for _, call := range calls {
+		go func() { errs <- call() }()
 	}
 	var partial error
 	var others []error
-	for range keys {
+	for range calls {
 		err := <-errs
 		if _, ok := errors.AsType[*peercache.PartialError](err); ok {
 			f.partialErrors.Add(1)
@@ -74,13 +78,26 @@ func (f *Follower) removeAll(ctx context.Context, keys map[Cache]map[string]stru
 	return cmp.Or(errors.Join(others...), partial)
 }
 
-// removeFrom removes keys from a cache, or all if keys is nil.
-func (f *Follower) removeFrom(ctx context.Context, c Cache, keys map[string]struct{}) error {
-	if keys == nil {
-		defer f.clears.Add(1)
-		return c.Clear(ctx)
+// callsFor returns the calls of a cache that carry out a removal.
+func (f *Follower) callsFor(ctx context.Context, c Cache, r *removal) (calls []func() error) {
+	if r.all {
+		calls = append(calls, func() error {
+			defer f.clears.Add(1)
+			return c.Clear(ctx)
+		})
 	}
-	defer f.removes.Add(1)
-	defer f.removedKeys.Add(int64(len(keys)))
-	return c.Remove(ctx, slices.Collect(maps.Keys(keys))...)
+	if len(r.keys) > 0 {
+		calls = append(calls, func() error {
+			defer f.removes.Add(1)
+			defer f.removedKeys.Add(int64(len(r.keys)))
+			return c.Remove(ctx, slices.Collect(maps.Keys(r.keys))...)
+		})
+	}
+	for prefix := range r.prefixes {
+		calls = append(calls, func() error {
+			defer f.removedPrefixes.Add(1)
+			return c.(prefixRemover).RemovePrefix(ctx, prefix) // newFollower has checked the type
+		})
+	}
+	return calls
 }

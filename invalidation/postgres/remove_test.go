@@ -41,6 +41,11 @@ func (c *fakeCache) Remove(ctx context.Context, keys ...string) error {
 
 func (c *fakeCache) Clear(ctx context.Context) error { return c.Remove(ctx, everything) }
 
+// RemovePrefix is recorded as a Remove of the prefix and an asterisk.
+func (c *fakeCache) RemovePrefix(ctx context.Context, prefix string) error {
+	return c.Remove(ctx, prefix+everything)
+}
+
 // take returns the calls since the last take.
 func (c *fakeCache) take() []string {
 	c.mu.Lock()
@@ -189,16 +194,16 @@ func TestTooManyKeysCauseClear(t *testing.T) {
 	for i := range maxQueued {
 		q.add(cache, 0, []string{fmt.Sprint(i)})
 	}
-	if keys := q.take().keys[cache]; len(keys) != maxQueued {
+	if keys := q.take().caches[cache].keys; len(keys) != maxQueued {
 		t.Errorf("%d keys are queued after %d, want them", len(keys), maxQueued)
 	}
 	for i := range maxQueued + 1 {
 		q.add(cache, 0, []string{fmt.Sprint(i)})
 	}
-	if keys, ok := q.take().keys[cache]; !ok || keys != nil {
-		t.Errorf("%d keys are queued after %d, want a Clear", len(keys), maxQueued+1)
+	if r := q.take().caches[cache]; !r.all || r.keys != nil {
+		t.Errorf("%d keys are queued after %d, want a Clear", len(r.keys), maxQueued+1)
 	}
-	if keys := q.take().keys; len(keys) != 0 {
-		t.Errorf("%d caches are queued after a take, want none", len(keys))
+	if caches := q.take().caches; len(caches) != 0 {
+		t.Errorf("%d caches are queued after a take, want none", len(caches))
 	}
 }

@@ -16,7 +16,7 @@ const maxName = 63
 // peercache_truncate, or replace them. Of the Table, only Schema and Name are
 // used.
 //
-// The columns are those that [Table].Keys asks for. They travel in the
+// The columns are those that [Table].Keys and Prefixes ask for. They are sent in the
 // notification, which has less than 8000 bytes. If they do not fit, the
 // notification says only that the table has changed, and the caches that depend on
 // it are cleared.
