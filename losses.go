@@ -21,8 +21,8 @@ const (
 	maxLogged = 256
 )
 
-// A lossLog logs which parts of a cache's values or errors do not arrive as they were. It logs each part
-// once, and never its content.
+// A lossLog logs which parts of a cache's values or errors do not arrive as they were. It logs each part once, by its
+// path and never with its content. The path has the beginnings of the keys of maps.
 type lossLog struct {
 	node        *Node // nil in a cache without one, which serializes its values only for Options.CloneValues
 	cache       string
@@ -120,7 +120,7 @@ const (
 var lossMessages = map[codec.LossKind]string{
 	codec.TypeLost:  "peercache: a value in an interface loses its type: list the type with TypeOf in Options.Types",
 	codec.EntryLost: "peercache: a value loses the entries of a map whose keys have this type: list the type with TypeOf in Options.Types, or give the struct around the map functions with TypeAs",
-	codec.NotDerived: "peercache: a value's field arrives as zero, because it is tagged `json:\"-\"` and UnmarshalJSON does not restore it: " +
+	codec.NotDerived: "peercache: a value's field arrives as zero or changed, because it is tagged `json:\"-\"` and UnmarshalJSON does not restore it: " +
 		"give the type functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
 	codec.Converted: "peercache: a value is changed by the functions that Options.Types has for its type",
 	codec.Equivalent: "peercache: a value arrives with other unexported fields, but is equal by its own Equal or Cmp method: " +

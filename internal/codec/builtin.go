@@ -24,6 +24,7 @@ var builtInTypes = map[string]reflect.Type{
 	"!ECDSA":   reflect.TypeFor[*ecdsa.PrivateKey](),
 	"!ed25519": reflect.TypeFor[ed25519.PublicKey](),
 	"!ED25519": reflect.TypeFor[ed25519.PrivateKey](),
+	"!cert":    reflect.TypeFor[*x509.Certificate](),
 	"!form":    reflect.TypeFor[url.Values](),
 }
 

@@ -45,7 +45,7 @@ func (d *decoder) derived(s *shape, v reflect.Value) {
 func (a *audit) compareDerived(s *shape, loaded, decoded reflect.Value) {
 	w := droppedFields{}
 	w.visit = func(deriving *shape, loaded, decoded reflect.Value) {
-		if decoded.IsZero() && !loaded.IsZero() {
+		if !loaded.IsZero() && (decoded.IsZero() || differ(loaded, decoded)) {
 			a.path = w.path
 			a.note(NotDerived, deriving.t)
 		}

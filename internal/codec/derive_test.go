@@ -72,6 +72,24 @@ func TestFieldThatIsNotRestoredIsALoss(t *testing.T) {
 	loses(t, &panics, "underived policy.Count codec.policy")
 }
 
+// An extensible collects the keys that it does not know, which its own JSON lacks.
+type extensible struct {
+	ID    string
+	Extra map[string]any `json:"-"`
+}
+
+func (e *extensible) UnmarshalJSON(data []byte) error {
+	err := json.Unmarshal(data, &e.Extra)
+	e.ID, _ = e.Extra["ID"].(string)
+	delete(e.Extra, "ID")
+	return err
+}
+
+func TestFieldThatIsRestoredWronglyIsALoss(t *testing.T) {
+	loses(t, &extensible{"a", map[string]any{"x": 1.0}}, "underived extensible.Extra codec.extensible")
+	loses(t, &extensible{"a", map[string]any{}})
+}
+
 func TestSharedPartsAreNotSpelledOutWithoutBound(t *testing.T) {
 	v := policy{Count: new(0)}
 	for levels := 1; levels <= 200; levels++ {

@@ -7,6 +7,7 @@ import (
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/rsa"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -292,4 +293,10 @@ func FuzzUnmarshalAny(f *testing.F) {
 			t.Errorf("got %s, want what encoding/json decodes, with more digits", again)
 		}
 	})
+}
+
+func TestCertificateKeepsItsTypeInInterface(t *testing.T) {
+	v := map[string]any{"leaf": &x509.Certificate{Raw: []byte{1}, SerialNumber: big.NewInt(7), PublicKey: smallKeys()[0]}}
+	survives(t, v)
+	loses(t, &v)
 }
