@@ -22,6 +22,9 @@ const (
 	// maxOpens ends a request for a file that changes faster than it can be read (arbitrary).
 	maxOpens = 3
 
+	// maxRanges bounds the ranges of one request. Each may cost a whole chunk, for a single byte that is sent (arbitrary).
+	maxRanges = 32
+
 	// logEvery keeps an outage from writing a line for each request.
 	logEvery = time.Second
 )
@@ -29,10 +32,10 @@ const (
 // Handler returns a handler that serves the files. The name of a file is the request's path without its first slash;
 // use [http.StripPrefix] to serve them below a directory. It makes no listings and no index pages.
 //
-// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. It sends an ETag, the
-// headers of [Info], and Last-Modified unless the time is a placeholder. Content-Type, Content-Disposition and
-// Cache-Control stay as they are if your middleware has set them. A file without a type gets that of its extension, or
-// application/octet-stream.
+// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. A request with
+// more than 32 ranges gets the whole file. It sends an ETag, the headers of [Info], and Last-Modified unless the time is
+// a placeholder. Content-Type, Content-Disposition and Cache-Control stay as they are if your middleware has set them, but
+// an error has "no-store". A file without a type gets that of its extension, or application/octet-stream.
 //
 // For a GET, it sends no status before it knows that the file can be read. If the file has changed, and the old version
 // is not in memory, it serves the new one. If a read fails later, the response is shorter than its Content-Length. A
@@ -60,6 +63,10 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	name := strings.TrimPrefix(r.URL.Path, "/")
+	if strings.Count(r.Header.Get("Range"), ",") >= maxRanges { // RFC 9110, section 14.2, allows to ignore them
+		r = r.Clone(r.Context())
+		r.Header.Del("Range")
+	}
 	for opens := 1; ; opens++ {
 		hasBegun, err := h.serve(w, r, name)
 		switch {
@@ -73,6 +80,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				h.log(r.Context(), "blob: a file cannot be served", err)
 			}
 			status := statusFor(err)
+			w.Header().Set("Cache-Control", "no-store") // that of a middleware is meant for the file
 			http.Error(w, http.StatusText(status), status)
 		}
 		return

@@ -82,6 +82,23 @@ func TestHandlerAnswersConditionsAndRanges(t *testing.T) {
 	wantResponse(t, ask(t, blob.New("files", described{}, nil), "GET /empty"), http.StatusOK, nil)
 }
 
+func TestRequestWithManyRangesGetsWholeFile(t *testing.T) {
+	c := blob.New("files", described{Size: 1000, Version: "1"}, &blob.Options{ChunkSize: 64})
+	if w := ask(t, c, "GET /f", "Range", "bytes=0-0"+strings.Repeat(",9-9", 31)); w.Code != http.StatusPartialContent {
+		t.Errorf("status %d for 32 ranges, want 206", w.Code)
+	}
+	wantResponse(t, ask(t, c, "GET /f", "Range", "bytes=0-0"+strings.Repeat(",9-9", 32)), http.StatusOK, content(0, 1000))
+}
+
+func TestErrorIsNotCachedAsLongAsFile(t *testing.T) {
+	w := httptest.NewRecorder()
+	w.Header().Set("Cache-Control", "max-age=31536000")
+	blob.New("files", blob.FS(fstest.MapFS{}), nil).Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/missing", nil))
+	if got := w.Header().Get("Cache-Control"); w.Code != http.StatusNotFound || got != "no-store" {
+		t.Errorf("status %d with Cache-Control %q, want 404 with no-store", w.Code, got)
+	}
+}
+
 func TestHandlerSendsHeadersOfOrigin(t *testing.T) {
 	want := headerOf("ETag", `"1"`, "Content-Type", "text/css", "Content-Encoding", "br", "Content-Disposition", "attachment",
 		"Content-Language", "de", "Cache-Control", "max-age=60", "Last-Modified", lastYear.Format(http.TimeFormat),
