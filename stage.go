@@ -92,8 +92,8 @@ type stateReader struct {
 
 // state returns the whole state. It raises the fence if the process has paused and has not noticed that yet.
 func (r stateReader) state() lifecycle.State {
-	s, fence := r.stageAndURL(), r.invalidations.Fence()
-	s.Fenced, s.CutOff, s.Bootstrapping = !fence.Open(clock.Now()), fence.IsCutOff(), r.invalidations.Bootstrapping()
+	s := r.stageAndURL()
+	s.Fenced, s.Bootstrapping = !r.invalidations.Fence().Open(clock.Now()), r.invalidations.Bootstrapping()
 	return s
 }
 

@@ -20,12 +20,12 @@ const (
 
 // Rescue saves the entries of a dead peer, one that has refused a connection, as far as this process has copies of
 // them. The copies are as current as the entries were, because invalidations reach copies too. Each copy goes to the
-// next owner of its key, which all processes ask from now on. Copies take at most an eighth of a process's memory, and
-// only some of them are of the dead peer's keys. So the next owners get few bytes, however large the cluster is.
+// next owner of its key, which all processes ask from now on. A process has at most one copy of each of the dead peer's
+// entries, and these are spread over all next owners. So none of them gets more than the dead peer had, however large the
+// cluster is.
 //
-// A rescued copy becomes an entry, which lives longer than a copy. So Rescue must be called only if the peer is known
-// to be dead: a peer that is merely cut off may go on invalidating its keys. For the same reason, Rescue does nothing
-// unless this process is in contact with the remaining peers.
+// A rescued copy becomes an entry. A peer that is merely cut off may go on invalidating its keys, so Rescue is not for a peer
+// that is only silent. For the same reason, Rescue does nothing unless this process is in contact with the remaining peers.
 func (m *Mover) Rescue(dead string) {
 	r, isDead := m.cluster.Rings().Load(), func(n consistenthash.Node) bool { return n.ID == dead }
 	from := r.Table

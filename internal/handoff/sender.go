@@ -213,5 +213,6 @@ func isPermanentRefusal(err error) bool {
 	return ok && refused.Status != wire.Status_BEHIND && refused.Status != wire.Status_BUSY && !isGone(err)
 }
 
-// isGone reports whether a peer is leaving, has left or is dead.
+// isGone reports whether a peer is leaving, has left or refuses connections. The last is no proof of its end. But a leaving
+// process cannot wait for a proof, and a mistake costs only loads.
 func isGone(err error) bool { return wire.HasLeft(err) || address.Refused(err) }

@@ -10,10 +10,6 @@ type State struct {
 	// Meanwhile it trusts nothing that it stored before the pause.
 	Fenced bool
 
-	// CutOff is set while the process has lost all its peers at once. It then reloads its entries every few seconds,
-	// because it hears of no Remove. That changes no answer to a peer: a peer that gets through ends the cut-off.
-	CutOff bool
-
 	// Bootstrapping is set in a new process until a peer has told it which invalidations came before it.
 	Bootstrapping bool
 

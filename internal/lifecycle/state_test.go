@@ -42,7 +42,6 @@ func TestRefusalsAreThoseOfTheTable(t *testing.T) {
 
 		{State{Stage: Active, Fenced: true}, member, answers{ok, behind, behind, behind, behind, ok}},
 		{State{Stage: Active, Bootstrapping: true}, member, answers{ok, ok, ok, ok, behind, ok}},
-		{State{Stage: Active, CutOff: true}, member, answers{ok, ok, ok, ok, ok, ok}},
 		{State{Stage: Joining, YieldsURL: true}, member, answers{busy, ok, ok, ok, busy, busy}},
 
 		// Two reasons at once.
