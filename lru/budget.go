@@ -96,11 +96,20 @@ type budgets struct {
 	// pool has the budgets of the cache's Pool, or is nil. Space is reserved there first and released there last, so that
 	// the caches together never count more bytes than the pool.
 	pool *budgets
+
+	// minorFillsRoom says that minor only counts, and may be exceeded, here and in the pool: see spare.go.
+	minorFillsRoom bool
 }
 
 // reserve reserves need in all budgets, or nothing. It returns the part of need that is
 // not free, or zero if it succeeded. Parts of need that are 0 or less need no space.
 func (b *budgets) reserve(need space) (short space) {
+	if b.minorFillsRoom && need.minor > 0 {
+		if short = b.reserve(space{all: need.all}); short == (space{}) {
+			b.countMinor(need.minor)
+		}
+		return short
+	}
 	if b.pool == nil {
 		return b.reserveOwn(need)
 	}
@@ -129,6 +138,14 @@ func (b *budgets) reserveOwn(need space) (short space) {
 
 // reserveFree reserves the free part of most.
 func (b *budgets) reserveFree(most space) space {
+	if b.minorFillsRoom && most.minor > 0 {
+		got := b.reserveFree(space{all: most.all})
+		if got.all == most.all { // only then, so that the caller can tell whether its entry would be a surplus
+			b.countMinor(most.minor)
+			got.minor = most.minor
+		}
+		return got
+	}
 	if b.pool != nil {
 		most = b.pool.reserveFree(most)
 	}
@@ -155,7 +172,7 @@ func (b *budgets) release(r space) {
 // while MinorBytes would be exceeded, and major ones after that. For a major entry, minor
 // entries are evicted as long as the cache has any. If they are all in other shards, only
 // gather can evict them, and reserveLocked returns false. The same holds if another cache
-// of the pool has to make the space.
+// of the pool has to make the space. With MinorFillsRoom, spare.go chooses the entries.
 //
 // The space of evicted entries stays reserved for the new one, so that most insertions do not
 // write to the budgets, which all processors share.
@@ -171,9 +188,12 @@ func (c *Cache[V]) reserveLocked(s *shard[V], need space, keep ref, now int64) b
 			break
 		}
 		var freed space
-		if short.minor > 0 || need.minor <= 0 && c.budget.minor.used.Load() > 0 {
+		switch {
+		case c.budget.minorFillsRoom:
+			freed = c.evictByShareLocked(s, need, need.minus(have), false, keep, now)
+		case short.minor > 0 || need.minor <= 0 && c.budget.minor.used.Load() > 0:
 			freed = s.evictMinorLocked(keep, now)
-		} else {
+		default:
 			freed = s.evictMajorLocked(need.all, keep, now)
 		}
 		if freed == (space{}) {
@@ -225,19 +245,10 @@ func (c *Cache[V]) gather(need space, home int, keep ref, now int64) (ok bool, p
 		}
 		var freed space
 		s.mu.Lock()
-		if need.minor == 0 || have.minor < need.minor {
-			freed = s.evictMinorLocked(kept, now)
-		}
-		withoutMinor++
-		if freed.minor > 0 {
-			withoutMinor = 0
-		}
-		// The minor budget may be reserved for an entry that is not stored yet, or used by
-		// keep. So after a full round without a minor entry, continue as if there were
-		// none.
-		if freed == (space{}) && have.minor == need.minor &&
-			(need.minor > 0 || withoutMinor >= len(c.shards) || c.budget.minor.used.Load() == 0) {
-			freed = s.evictMajorLocked(0, kept, now)
+		if c.budget.minorFillsRoom {
+			freed = c.evictByShareLocked(s, need, need.minus(have), empty >= len(c.shards), kept, now)
+		} else {
+			freed = c.evictMinorFirstLocked(s, need, have, &withoutMinor, kept, now)
 		}
 		pending = append(pending, s.takePendingLocked()...)
 		s.mu.Unlock()
@@ -254,6 +265,25 @@ func (c *Cache[V]) gather(need space, home int, keep ref, now int64) (ok bool, p
 	return false, pending
 }
 
+// evictMinorFirstLocked evicts one entry of s for gather, in a cache without MinorFillsRoom. It updates withoutMinor.
+func (c *Cache[V]) evictMinorFirstLocked(s *shard[V], need, have space, withoutMinor *int, keep ref, now int64) (freed space) {
+	if need.minor == 0 || have.minor < need.minor {
+		freed = s.evictMinorLocked(keep, now)
+	}
+	*withoutMinor++
+	if freed.minor > 0 {
+		*withoutMinor = 0
+	}
+	// The minor budget may be reserved for an entry that is not stored yet, or used by
+	// keep. So after a full round without a minor entry, continue as if there were
+	// none.
+	if freed == (space{}) && have.minor == need.minor &&
+		(need.minor > 0 || *withoutMinor >= len(c.shards) || c.budget.minor.used.Load() == 0) {
+		freed = s.evictMajorLocked(0, keep, now)
+	}
+	return freed
+}
+
 // gatherFromPool adds to have as much of need as is free, or as other caches of the pool have to give, and appends to
 // pending. evictable is how many bytes this cache could free itself.
 func (c *Cache[V]) gatherFromPool(need, have space, evictable int64, pending []notification[V], now int64) (space, []notification[V]) {
@@ -263,7 +293,7 @@ func (c *Cache[V]) gatherFromPool(need, have space, evictable int64, pending []n
 			break
 		}
 		missing := need.minus(have)
-		if from.member == nil || from.minorOnly != c.budget.pool.minor.isShort(missing.minor) {
+		if from.member == nil || from.minorOnly || c.budget.pool.minor.isShort(missing.minor) {
 			if from = c.member.chooseDonor(missing, evictable); from.member == nil {
 				break
 			}
@@ -272,7 +302,9 @@ func (c *Cache[V]) gatherFromPool(need, have space, evictable int64, pending []n
 		if notify != nil {
 			pending = append(pending, notification[V]{ofOtherCache: notify})
 		}
-		if !evicted {
+		if evicted {
+			from.member.given.Add(1)
+		} else {
 			from = donor{}
 			failures++
 		}
@@ -282,7 +314,11 @@ func (c *Cache[V]) gatherFromPool(need, have space, evictable int64, pending []n
 
 // evictForOther implements [pooled].
 func (c *Cache[V]) evictForOther(minorOnly bool, now int64) (evicted bool, notify func()) {
-	for _, minor := range [...]bool{true, false} {
+	order := [...]bool{true, false}
+	if c.budget.minorFillsRoom { // minor entries that are in use go last
+		order = [...]bool{false, true}
+	}
+	for _, minor := range order {
 		if minor && c.budget.minor.used.Load() == 0 || !minor && minorOnly {
 			continue
 		}
@@ -290,9 +326,12 @@ func (c *Cache[V]) evictForOther(minorOnly bool, now int64) (evicted bool, notif
 			s := &c.shards[int(c.nextToEvict.Add(1))&(len(c.shards)-1)]
 			var freed space
 			s.mu.Lock()
-			if minor {
+			switch {
+			case minor:
 				freed = s.evictMinorLocked(0, now)
-			} else {
+			case c.budget.minorFillsRoom:
+				freed = c.evictByShareLocked(s, space{}, space{}, false, 0, now)
+			default:
 				freed = s.evictMajorLocked(0, 0, now)
 			}
 			c.budget.release(freed)
@@ -301,7 +340,6 @@ func (c *Cache[V]) evictForOther(minorOnly bool, now int64) (evicted bool, notif
 			if freed == (space{}) {
 				continue
 			}
-			c.member.given.Add(1)
 			if pending != nil {
 				notify = func() { c.notify(pending) }
 			}
@@ -315,8 +353,8 @@ func (c *Cache[V]) evictForOther(minorOnly bool, now int64) (evicted bool, notif
 // entries first. It locks each shard at least once. A call that has read the old bound
 // makes its reservation before it unlocks its shard, so shrink sees it.
 func (c *Cache[V]) shrink(now int64) (pending []notification[V]) {
-	over := func(b *budget) bool { return b.used.Load() > b.max.Load() }
 	all, minor := &c.budget.all, &c.budget.minor
+	over := func(b *budget) bool { return b.isExceededWith(0) && (b == all || !c.budget.minorFillsRoom) }
 	for empty, next := 0, 0; empty < maxEmptyRounds*len(c.shards); next++ {
 		if next >= len(c.shards) && !over(all) && !over(minor) {
 			break

@@ -38,5 +38,5 @@
 //
 // Entries may be marked as minor, such as copies of data that is stored elsewhere. They
 // have a smaller bound of their own within MaxBytes, and are evicted before all others: see
-// [Terms].
+// [Terms]. With [Options].MinorFillsRoom they also use all space that major entries leave free.
 package lru

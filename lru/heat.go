@@ -36,7 +36,8 @@ func (s *shard[V]) heatLocked(n *node[V]) int { return s.policy.sketch.count(n.h
 
 // MakeRoom prepares the Set of a major entry with a Size and a heat, as [Cache.Hot] reports it. If the cache is
 // full, it evicts entries that have expired or are colder. It reports false if it finds too few of these: then the
-// entry is not worth storing. Minor entries count as free space, because the Set evicts them. Nothing is reserved.
+// entry is not worth storing. Minor entries count as free space: the Set evicts them or, with MinorFillsRoom,
+// MakeRoom does. Nothing is reserved.
 //
 // In a full [Pool], the colder entries may be those of another cache. Nothing is evicted if another cache would have to
 // make the space for the Set in any case.
@@ -44,6 +45,9 @@ func (c *Cache[V]) MakeRoom(key string, size int64, heat int, now int64) bool {
 	need := charge(key, size)
 	if !c.fits(need, Terms{}) {
 		return false
+	}
+	if c.budget.minorFillsRoom { // the Set would spare those that are in use
+		c.evictMinorUntilFree(need, now)
 	}
 	isShortIn := func(b *budgets) bool { return b.all.isShort(need - c.budget.minor.used.Load()) }
 	isShort := func() bool { return isShortIn(&c.budget) }

@@ -51,6 +51,11 @@ type Options[V any] struct {
 	// negative, the cache stores no minor entries.
 	MinorBytes int64
 
+	// MinorFillsRoom makes MinorBytes the share that minor entries may take from major ones, and
+	// no bound. Beyond that share they use free space, displace nothing, and are evicted first.
+	// Within it, those that are in use stay. The same holds for their share of a Pool.
+	MinorFillsRoom bool
+
 	// Pool, if it is not nil, bounds this cache together with others. MaxBytes and MinorBytes
 	// hold too, and count as no more than the pool's. The pool refers to the cache until
 	// [Cache.Close].
@@ -112,6 +117,8 @@ type Terms struct {
 	// minor ones if MinorBytes would be exceeded, and major ones otherwise. So minor
 	// entries displace major ones, but by no more than MinorBytes. Without that, a cache
 	// full of major entries could never store a minor one.
+	//
+	// [Options].MinorFillsRoom changes these rules.
 	Minor bool
 }
 
@@ -172,6 +179,7 @@ func New[V any](opts Options[V]) *Cache[V] {
 		onDeparture: opts.OnDeparture,
 		minorBytes:  opts.MinorBytes,
 	}
+	c.budget.minorFillsRoom = opts.MinorFillsRoom
 	if opts.Pool != nil {
 		c.member = newMember(opts.Pool, c, &c.budget, &c.sampler.hasNew)
 		c.budget.pool = &opts.Pool.budget

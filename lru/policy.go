@@ -115,6 +115,8 @@ type policy struct {
 
 	victim ref // the last one that was spared
 	spared int // how many times in a row
+
+	minorAge int // see evictUnusedMinorLocked
 }
 
 // start begins recording, at the first eviction.

@@ -49,7 +49,7 @@ const (
 )
 
 // A Pool bounds several caches together: the sum of their charges never exceeds its MaxBytes, and that of their minor
-// entries never exceeds an eighth of it. A cache joins by [Options].Pool. The caches may have different types of values,
+// entries never exceeds an eighth of it, except by [Options].MinorFillsRoom. A cache joins by [Options].Pool. The caches may have different types of values,
 // but must use the same clock.
 //
 // Any cache may use the free space. When there is none, the bytes go where they save the most misses. A cache whose
@@ -190,7 +190,7 @@ func (p *Pool) advance(now int64) {
 type pooled interface {
 	Len() int
 
-	// evictForOther evicts one entry, a minor one if there is any, and reports whether it found one. The caller has to
+	// evictForOther evicts one entry, chosen as for a major entry of its own, and reports whether it found one. The caller has to
 	// call notify, unless that is nil, when it holds no more locks.
 	evictForOther(minorOnly bool, now int64) (evicted bool, notify func())
 
@@ -278,15 +278,23 @@ func (m *member) minorBytes() int64 { return m.budget.minor.used.Load() }
 // A donor is a cache that has to evict for another one.
 type donor struct {
 	member    *member // nil if there is none
-	minorOnly bool    // it is the pool's bound of the minor entries that is reached
+	minorOnly bool    // it is the bound or the share of the minor entries that is reached
 }
 
 // chooseDonor returns the cache that has to make the missing space for an entry of m, or none if m has to do that itself.
 // evictable is how many bytes m could free itself.
 func (m *member) chooseDonor(missing space, evictable int64) donor {
 	switch {
-	case m.budget.all.isShort(missing.all) || m.budget.minor.isShort(missing.minor):
+	case m.budget.all.isShort(missing.all):
 		return donor{} // its own bound is reached
+	case m.budget.minorFillsRoom:
+		if holder := m.surplusHolder(missing); holder == m {
+			return donor{}
+		} else if holder != nil {
+			return donor{holder, true}
+		}
+	case m.budget.minor.isShort(missing.minor):
+		return donor{}
 	case m.pool.budget.minor.isShort(missing.minor):
 		return donor{m.minorDonor(missing.minor), true}
 	}
@@ -350,7 +358,7 @@ func (m *member) minorDonor(need int64) (most *member) {
 // makeRoom is the part of [Cache.MakeRoom] for a pool that has fewer than need bytes free.
 func (m *member) makeRoom(need int64, isShort func() bool, heat int, now int64) bool {
 	m.pool.advance(now)
-	if m.chooseDonor(space{all: need}, m.bytes()).member != nil {
+	if from := m.chooseDonor(space{all: need}, m.bytes()); from.member != nil && !from.minorOnly {
 		return true
 	}
 	for isShort() { // minor entries count as free space in other caches too

@@ -33,7 +33,7 @@ type shard[V any] struct {
 
 	// Pads the shard to nine lines. The next shard's mutex is then on another line, and the
 	// mutexes of many shards are not all in the same few sets of the processor's cache.
-	_ [88]byte
+	_ [80]byte
 }
 
 // A notification is a call of OnDeparture that is still to be made.
