@@ -23,7 +23,7 @@
 // If this process has the value in memory and it has not expired, Get returns it. Otherwise all callers of the key
 // share one in-flight call, and each caller waits only as long as its own context allows. If this process owns the
 // key, it runs the loader. If not, it sends the key to the owner over HTTP, and the owner answers from its memory or
-// runs the loader. This process then keeps a local copy of the value for a short time. Finding the owner needs no
+// runs the loader. This process then keeps a local copy of the value. Finding the owner needs no
 // request, because all processes compute it from the same list of members.
 //
 // If the owner is dead or does not respond, all processes ask the same second node, which takes over as the owner. If

@@ -92,8 +92,8 @@ func (e *PeerError) Unwrap() error { return e.Err }
 // reader may see the old value, wait or fail the request. Otherwise it is enough to log the error.
 //
 // Until such a peer gets the message, it may serve the old value, both to its own callers and to other processes. It
-// serves a local copy for [Options].CopyTTL at most, and an entry that it owns or replicates until the TTL and
-// Options.StaleFor have passed. The calling process does not read the affected keys from these peers.
+// serves a local copy for about 10 seconds or for [Options].CopyTTL, and an entry that it owns or replicates until the
+// TTL and Options.StaleFor have passed. The calling process does not read the affected keys from these peers.
 type PartialError struct {
 	Peers map[string]error // each peer's URL, and why it has not acknowledged; never empty, and no error is nil
 }

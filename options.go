@@ -1,6 +1,7 @@
 package peercache
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"math"
@@ -119,12 +120,15 @@ type Options struct {
 	// reports it as an error if the loader's error also matches an element of Errors.
 	Errors []error
 
-	// CopyTTL is how long, at most, this process serves its local copy of a value that it fetched from the key's
-	// owner (a near cache). A longer time saves requests to peers. Set, Remove, RemovePrefix and Clear drop copies
-	// too. Default 10 seconds.
+	// CopyTTL limits how long this process serves its local copy of a value that it fetched from the key's owner (a
+	// near cache). Most services leave it at 0: Set, Remove, RemovePrefix and Clear drop copies too.
 	//
-	// An expired copy is no longer served, but stays in memory while there is room, to restore the entry if its owner
-	// dies.
+	// With 0, a copy lives as long as the owner's entry while all is well. Copies end within 10 seconds when a process
+	// joins, leaves or fails, or when there are signs that invalidations do not arrive. A positive CopyTTL is a hard
+	// limit instead: no copy is served for longer.
+	//
+	// Copies use all of MaxBytes that is free. In a full cache they take an eighth at most. An expired copy stays in
+	// memory while there is room, to restore the entry if its owner dies.
 	//
 	// A negative duration turns copies off. Even then, a value that this process had to load itself, because no owner
 	// responded, is kept for a second.
@@ -278,7 +282,7 @@ const (
 	longest = math.MaxInt64 / 4
 )
 
-// withDefaults returns a copy of o with the defaults filled in.
+// withDefaults returns a copy of o with the defaults filled in, except that of CopyTTL, which is no plain duration.
 func (o *Options) withDefaults() Options {
 	var opts Options
 	if o != nil {
@@ -299,9 +303,6 @@ func (o *Options) withDefaults() Options {
 		opts.MaxTTL = defaultMaxTTL
 	}
 	opts.MaxTTL = min(opts.MaxTTL, longest)
-	if opts.CopyTTL == 0 {
-		opts.CopyTTL = defaultCopyTTL
-	}
 	if opts.LoadTimeout <= 0 {
 		opts.LoadTimeout = defaultLoadTimeout
 	}
@@ -322,7 +323,8 @@ func (o *Options) withDefaults() Options {
 func (o *Options) config(name string) *engine.Config {
 	cfg := &engine.Config{
 		Name: name, Identity: rand.Uint64(),
-		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL, CopyTTL: o.CopyTTL,
+		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL,
+		CopyTTL: cmp.Or(o.CopyTTL, defaultCopyTTL), CopiesLast: o.CopyTTL == 0,
 		StaleFor: o.StaleFor, LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
 		OriginLag: o.OriginLag, HideContext: o.HideContext,
 	}

@@ -24,7 +24,7 @@ import (
 //  1. The request names a cache and a type of values. Without a store for both, it is refused.
 //  2. It is refused if the state of this process does not allow it: [lifecycle.State.Refusal] has the table. It is also refused if
 //     this process has not applied the invalidations that the peer relies on, which the peer names in its horizon.
-//  3. A Peek is answered from memory (peek.go). The values of a Set or a Push are stored (receive.go).
+//  3. A Peek is answered from memory (peek.go, confirm.go). The values of a Set or a Push are stored (receive.go).
 //  4. A Get first waits for invalidations of its keys that the peer has applied and this process has not.
 //  5. Each key of the Get is answered from memory if it is there.
 //  6. Otherwise the key is loaded, if this process is among its owners, and answered when the load ends.
@@ -43,6 +43,9 @@ const (
 	// maxHitBytes bounds the values whose TTLs Hits counts from one time. They fit one write: after a write that waits for the
 	// peer, the TTLs of further values would be too long.
 	maxHitBytes = 4 * wire.LargeValue
+
+	// keysAtOnce is how many keys of one request are looked up together, so that the processor fetches their memory in parallel.
+	keysAtOnce = 32
 )
 
 // A Session answers one peer's requests about entries. It implements [transport.Session], but its Do takes only Set, Peek and Push.
@@ -134,6 +137,9 @@ func (s *Session) peek(n *namedStore, peek *wire.Peek) *wire.Response {
 	}
 	if !s.protocol.Covers(s.horizon) {
 		return &wire.Response{Status: wire.Status_BEHIND}
+	}
+	if len(peek.GetCopiedKeys()) > 0 {
+		return n.answerConfirmation(peek)
 	}
 	return n.answerPeek(peek)
 }
@@ -280,7 +286,14 @@ func (g getAnswerer) answer(q *transport.Get, r transport.Reply) {
 	isBusy := g.cache.waitingKeys.Load() >= maxWaitingKeys
 	var loading, newLoads []*store.Call
 	var indexes []int // of the keys of loading
+	var isAnswered keySet
+	if len(q.Keys) > 1 && !q.CachedOnly {
+		g.answerHits(q.Keys, r, &isAnswered)
+	}
 	for i, key := range q.Keys {
+		if isAnswered.has(i) {
+			continue
+		}
 		a, load, newLoad := g.answerKey(q, wire.String(key), isBusy)
 		if newLoad != nil {
 			newLoads = append(newLoads, newLoad)
@@ -311,6 +324,40 @@ func (g getAnswerer) answer(q *transport.Get, r transport.Reply) {
 		load.Watch(pending, indexes[i])
 	}
 }
+
+// answerHits answers those keys that are plain hits, and adds them to answered. It looks up several at a time, as [Session.Hits] does.
+func (g getAnswerer) answerHits(keys [][]byte, r transport.Reply, answered *keySet) {
+	type hit struct {
+		bytes string
+		ttl   time.Duration
+	}
+	var room [keysAtOnce]string
+	for first := 0; first < len(keys); first += keysAtOnce {
+		some := room[:min(keysAtOnce, len(keys)-first)]
+		for i := range some {
+			some[i] = wire.String(keys[first+i])
+		}
+		var hits [keysAtOnce]hit
+		var served int64
+		g.store.UseHits(some, wire.LargeValue, maxHitBytes, func(i int, bytes string, ttl time.Duration) {
+			hits[i] = hit{bytes, ttl}
+			served++
+		})
+		g.counters.mine().served.Add(served) // before the answers, after which the peer may read the statistics
+		for i, h := range hits[:len(some)] {
+			if h.ttl > 0 {
+				r.Answer(first+i, g.limitTTL(transport.Answer{Value: h.bytes, TTL: h.ttl}))
+				answered.add(first + i)
+			}
+		}
+	}
+}
+
+// A keySet is a set of the indexes of a request's keys.
+type keySet [wire.MaxKeys / 64]uint64
+
+func (s *keySet) add(i int)      { s[i/64] |= 1 << (i % 64) }
+func (s *keySet) has(i int) bool { return s[i/64]&(1<<(i%64)) != 0 }
 
 // answerKey returns the answer to a key, or the load whose result will be the answer. newLoad is a load that the caller has to run:
 // the same one, or one that replaces the entry in the background. If isBusy is set, too many keys of peers wait already, and no
@@ -413,7 +460,7 @@ func (g getAnswerer) limitTTL(a transport.Answer) transport.Answer {
 // answerMiss is answerKey for a key that is not in memory.
 func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at int64) (a transport.Answer, load, newLoad *store.Call) {
 	r, how := g.store.Ring(), g.howToJoin(q.Within, len(q.Keys) > 1 || q.Group.Size > 1)
-	how.Source, how.Own = store.Load, r.Stage.KeepsFullTTL()
+	how.Source, how.Own, how.ForPeer = store.Load, r.Stage.KeepsFullTTL(), true
 	if q.StandIn {
 		g.standIn()
 	}

@@ -3,7 +3,8 @@ package engine
 import (
 	"context"
 	"errors"
-	"maps"
+	"iter"
+	"slices"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/store"
@@ -39,32 +40,63 @@ func (w *waiter) justWaits(c *store.Call, isNew bool) bool {
 	return w.loader == nil && (isNew || c.IsLoad() || w.path.cfg.OriginLag == 0)
 }
 
-// awaitOne is awaitAll for one call, and sets dst to its result.
-func (w waiter) awaitOne(ctx context.Context, key string, c *store.Call, dst *store.Result) {
-	results := make(map[string]store.Result, 1)
-	w.awaitAll(ctx, map[string]*store.Call{key: c}, results)
-	*dst = results[key]
+// An awaitedCall is the call of one of a waiter's keys.
+type awaitedCall struct {
+	key   string
+	call  *store.Call
+	isNew bool // the waiter has started the call, and does not use it after its end
 }
 
-// awaitAll waits for calls that are running, and adds their results to results.
+// awaitOne is awaitEach for one call, and sets dst to its result.
+func (w waiter) awaitOne(ctx context.Context, key string, c *store.Call, dst *store.Result) {
+	var result store.Result
+	w.awaitEach(ctx, []awaitedCall{{key: key, call: c}}, func(_ string, r *store.Result) { result = *r })
+	*dst = result
+}
+
+// awaitAll is awaitEach for calls by their keys, and adds their results to results.
 func (w *waiter) awaitAll(ctx context.Context, calls map[string]*store.Call, results map[string]store.Result) {
+	awaited := make([]awaitedCall, 0, len(calls))
+	for key, c := range calls {
+		awaited = append(awaited, awaitedCall{key: key, call: c})
+	}
+	w.awaitEach(ctx, awaited, func(key string, r *store.Result) { results[key] = *r })
+}
+
+// awaitEach waits for calls that are running, and calls done with the result of each key. r is valid until done returns.
+func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(key string, r *store.Result)) {
+	r := new(store.Result)
 	for len(calls) > 0 {
-		w.loader.beforeWait()
-		if w.loader != nil {
-			w.path.loader.deepen(maps.Values(calls))
+		if w.loader.beforeWait(); w.loader != nil {
+			w.path.loader.deepen(callsOf(calls))
 		}
-		open := make(map[string]*store.Call)
-		for key, c := range calls {
-			switch hasEnded := c.WaitUnless(ctx, w.deepened); {
-			case hasEnded && !w.mustAskAgain(c):
-				results[key] = c.Result()
+		var open []awaitedCall
+		for _, a := range slices.Backward(calls) { // a peer answers in order, so the caller sleeps once and not for each key
+			*r = store.Result{}
+			switch hasEnded := a.call.HasEnded() || a.call.WaitUnless(ctx, w.deepened); {
+			case hasEnded && !w.mustAskAgain(a.call):
+				if a.call.CopyResult(r); a.isNew && w.loader == nil {
+					a.call.Release()
+				}
 			case ctx.Err() != nil:
-				results[key] = store.Result{Err: ctx.Err()}
+				r.Err = ctx.Err()
 			default:
-				open[key] = c
+				open = append(open, a)
+				continue
+			}
+			done(a.key, r)
+		}
+		calls = w.renew(ctx, open, done)
+	}
+}
+
+func callsOf(awaited []awaitedCall) iter.Seq[*store.Call] {
+	return func(yield func(*store.Call) bool) {
+		for _, a := range awaited {
+			if !yield(a.call) {
+				return
 			}
 		}
-		calls = w.renew(ctx, open, results)
 	}
 }
 
@@ -78,30 +110,29 @@ func (w *waiter) mustAskAgain(c *store.Call) bool {
 	return !errors.Is(r.Err, ErrOverloaded) && !errors.Is(r.Err, context.DeadlineExceeded)
 }
 
-// renew returns the calls to wait for in place of those that have not given the caller a result. Keys that fail are added to results.
-func (w *waiter) renew(ctx context.Context, calls map[string]*store.Call, results map[string]store.Result) map[string]*store.Call {
+// renew returns the calls to wait for in place of those that have not given the caller a result. It calls done for the keys that fail.
+func (w *waiter) renew(ctx context.Context, calls []awaitedCall, done func(key string, r *store.Result)) (renewed []awaitedCall) {
 	if len(calls) == 0 {
 		return nil
 	}
 	m := w.path
 	w.how.OuterLoads, w.deepened = w.loader.outerLoads()
-	renewed := make(map[string]*store.Call, len(calls))
 	var toRun newCalls
-	for key, c := range calls {
+	for _, a := range calls {
 		var owner string
 		var isNew bool
 		var err error
-		if !c.IsLoad() {
-			c, owner, isNew, err = m.join(ctx, key, w.how)
-		} else if err = m.checkNested(w.how.OuterLoads, key); err == nil {
-			c.NestIn(w.how.OuterLoads)
+		if !a.call.IsLoad() {
+			a.call, owner, isNew, err = m.join(ctx, a.key, w.how)
+		} else if err = m.checkNested(w.how.OuterLoads, a.key); err == nil {
+			a.call.NestIn(w.how.OuterLoads)
 		}
 		if err != nil {
-			results[key] = store.Result{Err: err}
+			done(a.key, &store.Result{Err: err})
 			continue
 		}
-		if renewed[key] = c; isNew {
-			toRun.add(c, owner)
+		if renewed = append(renewed, awaitedCall{a.key, a.call, isNew}); isNew {
+			toRun.add(a.call, owner)
 		}
 	}
 	m.run(ctx, &toRun)

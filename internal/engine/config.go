@@ -45,6 +45,7 @@ type Config struct {
 	MaxTTL, NotFoundTTL, ErrorTTL, CopyTTL, StaleFor time.Duration
 	LoadTimeout, OriginLag                           time.Duration
 	Replicas, MaxLoads, MaxBatch                     int
+	CopiesLast                                       bool            // CopyTTL was not set: see store.Config
 	Limiter                                          *admission.Pool // nil if there is none
 	HideContext                                      bool
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -15,7 +16,8 @@ import (
 
 // This file tells the way of a Get that is no plain hit, from top to bottom:
 //
-//  1. Memory may have an entry after all: one that is stale, "not found", not yet decoded, or from before a change of the ring.
+//  1. Memory may have an entry after all: one that is stale, "not found", not yet decoded, from before a change of the ring,
+//     or a copy that has outlived CopyTTL (confirm.go).
 //  2. Otherwise the caller joins the key's in-flight call, or starts one, and waits for it. The call is a fetch if another
 //     process owns the key, and a load if this one does.
 //  3. A fetch asks the owners of the key in order, two at most. An owner that is unreachable, silent or refuses is passed over.
@@ -47,10 +49,14 @@ type missPath struct {
 	loader *loader
 	tracer *tracer // nil if nothing is traced
 	hedger hedger
+	copies confirmer
 	unable unablePeers
 
 	failovers, skips *atomic.Int64 // of the node: see NodeStats
 	codecWarnings    clock.Limiter
+
+	// spareManyGets are earlier calls of GetMany. A new one would allocate more for each key than a small value takes.
+	spareManyGets sync.Pool
 
 	open  context.Context // ends at Close
 	close context.CancelFunc
@@ -58,7 +64,7 @@ type missPath struct {
 
 func newMissPath(n *namedStore, l *loader, failovers, skips *atomic.Int64) *missPath {
 	m := &missPath{namedStore: n, fence: n.cluster.Protocol().Fence(), loader: l, tracer: newTracer(n.cfg), failovers: failovers, skips: skips}
-	m.hedger.named = n
+	m.hedger.named, m.copies.named = n, n
 	m.open, m.close = context.WithCancel(context.Background())
 	return m
 }
@@ -111,6 +117,8 @@ func (m *missPath) checkMemory(key string, reloads *newCalls) (store.Entry, bool
 	at := clock.Now()
 	e, stale, ok := m.store.Get(key, at)
 	switch {
+	case e.WantsConfirmation():
+		m.copies.add(key)
 	case !ok || !e.WantsReload(at):
 	case stale:
 		if c, owner, isNew, _ := m.join(context.Background(), key, store.How{InBackground: true}); isNew {
@@ -291,12 +299,7 @@ func (m *missPath) askOwners(ctx context.Context, routes []route) {
 	if len(routes) == 0 {
 		return
 	}
-	byStep, admitted := make(map[step][]route, 1), make(map[string]bool, 1)
-	for _, r := range routes {
-		next := m.nextStep(&r, admitted)
-		byStep[next] = append(byStep[next], r)
-	}
-	for next, routes := range byStep {
+	for next, routes := range m.byNextStep(routes) {
 		switch {
 		case next.peer == "":
 			m.loadInPlaceOfOwners(ctx, next, routes)
@@ -306,6 +309,20 @@ func (m *missPath) askOwners(ctx context.Context, routes []route) {
 			m.send(m.newRequest(ctx, next, routes))
 		}
 	}
+}
+
+// byNextStep returns copies of routes, in their order, by the steps that they take next.
+func (m *missPath) byNextStep(routes []route) map[step][]route {
+	byStep, admitted := make(map[step][]route, 1), make(map[string]bool, 1)
+	for len(routes) > 0 {
+		first, n := &routes[0], 1
+		next := m.nextStep(first, admitted)
+		for first.detour == nil && n < len(routes) && routes[n].detour == nil && routes[n].firstOwner == first.firstOwner {
+			n++ // it takes the same step
+		}
+		byStep[next], routes = append(byStep[next], routes[:n]...), routes[n:]
+	}
+	return byStep
 }
 
 // askOwnerOf is askOwners for one route, and allocates nothing at the first owner. It returns the request, if there is one. If

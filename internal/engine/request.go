@@ -149,6 +149,7 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 			return false
 		}
 	}
+	isFromOwner := q.routes[i].detour == nil
 	q.routes[i].call = nil
 	notFound := a.Status == wire.Status_NOT_FOUND
 	if r.Err != nil && !notFound {
@@ -160,6 +161,9 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 		r.Entry.MakeTransient()
 	}
 	proof := store.FetchProof(c)
+	if isFromOwner {
+		proof = store.OwnerProof(c)
+	}
 	m.store.Accept(key, &r, &proof)
 	if isUnable {
 		m.reloadAtStandIn(ctx, key)

@@ -15,7 +15,7 @@ import (
 // Anti-entropy: how a process finds the invalidations that it missed. Once a second, and at
 // once with a peer that it has just met, it sends its watermarks, and receives the
 // invalidations that the peer has applied beyond them. After a while without invalidations
-// all processes are equal, and send nothing.
+// all processes are equal, and send nothing, unless their copies rely on the [Calm].
 
 const (
 	// SyncInterval is how often a process syncs with another one, each time a random one. An
@@ -96,6 +96,7 @@ func (a *antiEntropy) tick() {
 	}
 	a.mu.Unlock()
 	a.protocol.isolation.check() // here, because run may be waiting for silent peers
+	a.protocol.checkCalm()
 	a.wake()
 }
 
@@ -159,7 +160,7 @@ func (a *antiEntropy) run() {
 			switch {
 			case p.isolation.isSearching():
 				a.syncAll(p.Recipients().Peers)
-			case p.log.needsSync() || p.registry.Load() || p.fence.movedWithin(rejoinTime):
+			case p.log.needsSync() || p.registry.Load() || p.fence.movedWithin(rejoinTime) || p.calm.isReliedOn():
 				a.syncRandom()
 			}
 			a.skipGaps()
@@ -277,7 +278,12 @@ var errDoubtful = errors.New("peercache: the peer names invalidations that may n
 
 // sync applies the invalidations that a peer has applied and this process has not. If it
 // returns nil, the peer's new ones are sent here from then on.
-func (a *antiEntropy) sync(peer string) error {
+func (a *antiEntropy) sync(peer string) (err error) {
+	defer func() {
+		if err != nil {
+			a.protocol.calm.Disturb()
+		}
+	}()
 	for theirs := VersionVector(nil); ; {
 		s, err := a.request(peer, theirs)
 		if err != nil {

@@ -121,6 +121,7 @@ type Protocol struct {
 	judged      judgedPeers
 	rollCall    rollCall
 	fence       *Fence
+	calm        *Calm
 	isolation   isolation
 	antiEntropy antiEntropy
 	unheard     unheard
@@ -139,7 +140,7 @@ func New(env Environment, url string, boot uint64) *Protocol {
 	p.log.notifyLater = env.NotifyLater
 	p.outbox.protocol = p
 	p.antiEntropy.protocol, p.antiEntropy.soonAt = p, clock.Now()
-	p.fence = newFence(p.antiEntropy.fenceRaised)
+	p.fence, p.calm = newFence(p.antiEntropy.fenceRaised), newCalm()
 	p.isolation.fence, p.isolation.syncedAt = p.fence, clock.Past
 	p.SetMembers(nil)
 	return p

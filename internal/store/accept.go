@@ -41,7 +41,8 @@ type Proof struct {
 	// have been pruned since.
 	tombstoneAtStart invalidation.VersionVector
 
-	call *Call // that a fetched or peeked value ends
+	call        *Call // that a fetched or peeked value ends
+	isFromOwner bool  // of a fetch: the key's first owner has answered
 
 	isStale   bool // a peeked or pushed value has expired; Accept sets it
 	isSettled bool // see [Proof.Settled]
@@ -58,6 +59,9 @@ type Proof struct {
 // FetchProof returns the proof for a peer's answer to a fetch. The request has named [Call.MinVersion] and this process's
 // horizon, and a peer answers only if it has applied both. So the value is current unless an invalidation has come since.
 func FetchProof(fetch *Call) Proof { return Proof{origin: fetched, call: fetch} }
+
+// OwnerProof is FetchProof for the answer of the key's first owner. Only such a Copy may last: see lasting.go.
+func OwnerProof(fetch *Call) Proof { return Proof{origin: fetched, call: fetch, isFromOwner: true} }
 
 // PeekProof returns the proof for an entry of a version from a peer's memory, with which a fetch or a load is to end. The
 // request has named this process's horizon.
@@ -181,7 +185,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 		if s.isOutdatedLocked(p, nil) {
 			verdict = Outdated
 		}
-		return verdict, s.endWithPeersValueLocked(p.call, r)
+		return verdict, s.endWithPeersValueLocked(p, r)
 	}
 	tombstone := s.tombstones.versionLocked(sh, key)
 	if p.origin == set && tombstone.Covers(p.version) {
@@ -210,7 +214,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 		s.invalidateLocked(key, s.missingLast(p.version), p.call)
 	}
 	if p.call != nil && !p.isStale {
-		return Accepted, s.endWithPeersValueLocked(p.call, r)
+		return Accepted, s.endWithPeersValueLocked(p, r)
 	}
 	if p.call != nil { // it goes on, because another peer may have a fresh value
 		r.Entry.epoch = p.call.epoch
@@ -271,11 +275,15 @@ func (s *Store) isOutdatedLocked(p *Proof, tombstone invalidation.VersionVector)
 	return true
 }
 
-// endWithPeersValueLocked ends a call with a value that a peer has sent. For a fetch, the entry is a Copy.
-func (s *Store) endWithPeersValueLocked(c *Call, r *Result) wakeUp {
+// endWithPeersValueLocked ends the call of a proof with a value that a peer has sent. For a fetch, the entry is a Copy.
+func (s *Store) endWithPeersValueLocked(p *Proof, r *Result) wakeUp {
+	c := p.call
 	if !c.IsLoad() {
 		r.Entry.makeCopy(clock.After(r.CameAt, s.cfg.copyTTL()))
 		r.Entry.transient = r.Entry.transient || s.cfg.CopyTTL < 0
+	}
+	if p.isFromOwner {
+		s.letLast(&r.Entry)
 	}
 	woken, _ := c.endLocked(r, s.cfg.copyTTL())
 	return woken

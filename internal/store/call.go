@@ -35,6 +35,7 @@ type Call struct {
 	reusable     bool      // only its first caller and that caller's request refer to it, so that Release may recycle it
 	hasEnded     bool      // it has its result
 	isOwn        bool      // a load by a process in the key's preference list, whose entry is Owned and no Copy
+	isAwaited    bool      // a caller in this process waits for the value, and not only peers
 	followsLag   lagKind   // of the OriginLag that has ended just before this load began: see [Inputs]
 	ring         uint32    // the oldest ring by which a caller joined: under a newer one the entry's role is checked again
 	next         *Call     // in the same bucket of its table
@@ -233,13 +234,13 @@ func (c *Call) Retain() {
 }
 
 // Release is for the caller that has started a fetch, and has read its result. It recycles the call unless something
-// else may still refer to it, and reports whether it did. The caller must not use the call afterwards.
+// else may still refer to it. The caller must not use the call afterwards.
 //
 // With recycled calls a Get from a peer allocates nothing but key and value, and uses memory that is in the processor's
 // cache. That saves a fifth of its time.
-func (c *Call) Release() bool {
+func (c *Call) Release() {
 	if !c.reusable { // this cannot change any more
-		return false
+		return
 	}
 	spare := c.store.spareFetches
 	if c.attachment != nil {
@@ -247,5 +248,4 @@ func (c *Call) Release() bool {
 	}
 	*c = Call{done: c.done, attachment: c.attachment}
 	spare.Put(c)
-	return true
 }

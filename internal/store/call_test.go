@@ -115,8 +115,10 @@ func TestFetchIsRecycledOnlyIfNothingElseRefersToIt(t *testing.T) {
 		fetch := start(t, s, "k", aFetch)
 		tt.event(s, fetch)
 		accept(s, "k", resultOf(s, "v", time.Hour), FetchProof(fetch))
-		if got := fetch.Wait(t.Context()) && fetch.Release(); got != tt.want {
-			t.Errorf("%s: Release = %t, want %t", name, got, tt.want)
+		fetch.Wait(t.Context())
+		fetch.Release()
+		if got := fetch.Key() == ""; got != tt.want {
+			t.Errorf("%s: the call is recycled = %t, want %t", name, got, tt.want)
 		}
 	}
 }

@@ -25,6 +25,9 @@ type Config struct {
 	CopyTTL, StaleFor, ErrorTTL, OriginLag time.Duration
 	Replicas                               int
 
+	// CopiesLast lets copies outlive CopyTTL while all is well: see lasting.go.
+	CopiesLast bool
+
 	// Pool bounds this store together with the others of its node. It is nil if the node has no MaxBytes.
 	Pool *Pool
 
@@ -76,6 +79,9 @@ type Log interface {
 
 	// Fence returns what says whether the process was paused or is cut off, and so may have missed invalidations.
 	Fence() *invalidation.Fence
+
+	// Calm returns what says since when all invalidations seem to arrive.
+	Calm() *invalidation.Calm
 }
 
 // A Ref stands for a Go value. Only the functions of a [Config] know its type. An interface would need a second word,

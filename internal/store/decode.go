@@ -24,11 +24,17 @@ func (s *Store) Value(key string, e *Entry) (Value, error) {
 
 func (s *Store) decodeShared(key string, e *Entry) (Value, error) {
 	d := e.decoding
+	if d == undecoded {
+		var decoded Ref
+		if d, decoded = s.joinDecoding(key, e); d == nil {
+			return Value{Decoded: decoded}, nil
+		}
+	}
 	d.run(e.bytes, &s.cfg, !e.transient)
 	keeps := d.err == nil
 	if keeps && !e.transient {
 		keeps = s.update(key, clock.Now(), func(stored *Entry) {
-			if stored.decoding == d {
+			if stored.awaitsDecodingOf(e.bytes) {
 				stored.goValue, stored.goValueSize, stored.hasGoValue, stored.decoding = d.value, d.size, true, nil
 			}
 		})
@@ -37,11 +43,34 @@ func (s *Store) decodeShared(key string, e *Entry) (Value, error) {
 		sh := s.shards.of(key)
 		sh.mu.Lock()
 		defer sh.mu.Unlock()
-		if rec, dropAt, ok := s.memory.PeekTerms(key, clock.Past); ok && rec.unpack(dropAt, &s.cfg).decoding == d { // and no newer entry
+		rec, dropAt, ok := s.memory.PeekTerms(key, clock.Past)
+		if stored := rec.unpack(dropAt, &s.cfg); ok && stored.awaitsDecodingOf(e.bytes) { // and no newer entry
 			s.memory.Remove(key)
 		}
 	}
 	return Value{Decoded: d.value}, d.err
+}
+
+// awaitsDecodingOf reports whether the entry has these bytes, and no Go value for them yet.
+func (e *Entry) awaitsDecodingOf(bytes string) bool { return e.decoding != nil && e.bytes == bytes }
+
+// joinDecoding returns the decoding that the readers of an entry share, and gives the entry in memory one if it has none. If another
+// reader has decoded the entry meanwhile, it returns only the Go value.
+func (s *Store) joinDecoding(key string, e *Entry) (shared *decoding, decoded Ref) {
+	own := new(decoding)
+	ok := s.update(key, clock.Now(), func(stored *Entry) {
+		if shared = own; stored.kind != HasValue || stored.bytes != e.bytes {
+			return
+		}
+		if stored.decoding == undecoded {
+			stored.decoding = own
+		}
+		shared, decoded = stored.decoding, stored.goValue
+	})
+	if !ok {
+		return own, nil
+	}
+	return shared, decoded
 }
 
 // DecodeApart returns the Go value of an entry without changing the store, so that the entry takes no more memory
@@ -66,6 +95,10 @@ type decoding struct {
 	value Ref
 	err   error
 }
+
+// undecoded is the decoding of all entries for which no caller in this process has asked yet. It is never run. Most entries of a
+// large cluster are only read by peers, and so save an object on the heap.
+var undecoded = new(decoding)
 
 // run decodes bytes the first time that it is called, and measures the value if asked to.
 //

@@ -1,7 +1,11 @@
 package store
 
 import (
+	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/peercache/peercache/internal/clock"
 )
@@ -13,7 +17,7 @@ func TestDecodedValueStaysCharged(t *testing.T) {
 		cfg.Measure = func(Ref, string) uint32 { return size }
 	})
 	setBytes(s, "k", "v")
-	want := s.Bytes() - attachmentSize + size
+	want := s.Bytes() + size
 	for range 2 {
 		e, _ := s.Peek("k")
 		if v, err := s.Value("k", &e); err != nil || v.Decoded == nil || *(*string)(v.Decoded) != "v" {
@@ -24,4 +28,30 @@ func TestDecodedValueStaysCharged(t *testing.T) {
 			t.Errorf("after a read and a change of the record, the entry is charged %d bytes, want %d", got, want)
 		}
 	}
+}
+
+func TestFirstReadersOfEntryShareOneDecoding(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var decodings atomic.Int32
+		s, _ := newMember(func(cfg *Config) {
+			cfg.Decode = func(bytes string) (Ref, error) {
+				decodings.Add(1)
+				runtime.Gosched()
+				return Ref(&bytes), nil
+			}
+		})
+		setBytes(s, "k", "v")
+		e, _ := s.Peek("k") // all have read the entry before the first decodes it
+		var readers sync.WaitGroup
+		for range 20 {
+			readers.Go(func() {
+				if v, err := s.Value("k", new(e)); err != nil || *(*string)(v.Decoded) != "v" {
+					t.Errorf("Value = %+v, %v, want v", v, err)
+				}
+			})
+		}
+		if readers.Wait(); decodings.Load() != 1 {
+			t.Errorf("%d decodings, want one", decodings.Load())
+		}
+	})
 }

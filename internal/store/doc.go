@@ -4,6 +4,7 @@
 //
 //	read.go        Find, Get and Look decide whether an entry may be served
 //	reload.go      when an entry that is still served is loaded again
+//	lasting.go     when a Copy is served for longer than CopyTTL
 //	decode.go      the first reader of a serialized value decodes it for all
 //	join.go        Join finds or starts the in-flight call of a key (call.go); nested.go has the loaders that wait for it
 //	end.go         End stores the result of a call, and wakes its callers
@@ -32,7 +33,7 @@
 //	time       of      from then on
 //	reloadAt   others  a Get starts a load in the background. That is before expiresAt for refresh-ahead, and after
 //	                   it if the last reload has failed
-//	copyUntil  a Copy  it is not served. It stays in memory until expiresAt, in case its owner dies
+//	copyUntil  a Copy  it is not served, unless it lasts. It stays in memory until expiresAt, in case its owner dies
 //	expiresAt  all     it is stale: a value that is no Copy is served for StaleFor longer, and then dropped.
 //	                   Anything else is dropped at once
 //

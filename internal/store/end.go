@@ -110,6 +110,9 @@ func (c *Call) endLocked(r *Result, copyTTL time.Duration) (_ wakeUp, ok bool) {
 	if c.IsLoad() && !c.isOwn {
 		r.Entry.makeCopy(clock.After(clock.Now(), copyTTL))
 	}
+	if c.isAwaited && r.Entry.decoding == undecoded { // so that the callers share one, also if the entry is not stored
+		r.Entry.decoding = new(decoding)
+	}
 	if c.storesResult {
 		c.store.settleLocked(c, r)
 	}

@@ -37,7 +37,8 @@ const (
 	HandedOff
 
 	// Copy is the role of a copy of another process's entry, and of a value that was loaded here because no owner could
-	// be asked. Copies are served for CopyTTL at most, are never stale, and are evicted first.
+	// be asked. Copies are served for CopyTTL, unless they last (lasting.go). They are never stale, and are minor entries
+	// of the LRU.
 	Copy
 
 	// Lingering is the role of a stale entry that its holders have accepted. A Copy cannot be stale, so this role takes
@@ -77,6 +78,8 @@ type Entry struct {
 	transient     bool  // it is for the callers that wait for it, and is not stored
 	provisional   bool  // it may be from before a change that the origin did not show yet, and so is never stale
 	wasRequested  bool  // between reloadAt and expiresAt: the second request starts the refresh-ahead
+	lasts         bool  // of a Copy: it may be served after copyUntil while all is well
+	isUnconfirmed bool  // of a Copy that is served only for that reason; a record does not have it
 	failedReloads uint8 // in a row
 }
 
@@ -98,7 +101,7 @@ func (s *Store) NewEntry(v Value, expiresAt int64) Entry {
 	}
 	e.bytes, e.size = v.Bytes, uint32(len(v.Bytes))
 	if s.cfg.Decode != nil {
-		e.decoding = new(decoding)
+		e.decoding = undecoded
 	}
 	return e
 }
@@ -174,7 +177,9 @@ func (e *Entry) TTLForPeer(at int64) time.Duration {
 func (e *Entry) RemainingTTL(at int64) time.Duration { return e.ttlUntil(e.FreshUntil(), at) }
 
 func (e *Entry) ttlUntil(end, at int64) time.Duration {
-	if e.transient {
+	// A peer's short copy of an unconfirmed one could be rescued in its place, if the owner has died
+	// (TestDeathCausesNoLoadsOfCopiedKeys).
+	if e.transient || e.isUnconfirmed {
 		return 0
 	}
 	return time.Duration(max(end-at, 0)).Truncate(time.Millisecond)
@@ -190,7 +195,7 @@ func (e *Entry) RefreshAhead(last time.Duration) {
 
 // makeCopy turns the entry into a Copy that is served until a time at most.
 func (e *Entry) makeCopy(until int64) {
-	e.copyUntil, e.role = min(e.FreshUntil(), until), Copy
+	e.copyUntil, e.role, e.lasts = min(e.FreshUntil(), until), Copy, false
 }
 
 // expireWithLag makes the entry expire at the end of an OriginLag at the latest. After a known change it is provisional, and so is
@@ -225,7 +230,7 @@ func (s *Store) AreSame(a, b *Entry) bool {
 func (e *Entry) charge() int64 {
 	n := int64(unsafe.Sizeof(record{})) + int64(e.size) + int64(e.goValueSize)
 	switch {
-	case e.decoding != nil:
+	case e.decoding != nil && e.decoding != undecoded:
 		n += attachmentSize
 	case e.remembered != nil:
 		n += attachmentSize + int64(e.remembered.size)

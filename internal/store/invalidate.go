@@ -133,7 +133,7 @@ func (s *Store) removePrefix(prefix string, id invalidation.ID) {
 	}
 }
 
-// hidePrefix is removePrefix without the sweep, and reports whether a sweep is due. 
+// hidePrefix is removePrefix without the sweep, and reports whether a sweep is due.
 func (s *Store) hidePrefix(prefix string, id invalidation.ID) (sweeps bool) {
 	s.tombstones.bulkMu.Lock()
 	defer s.tombstones.bulkMu.Unlock()

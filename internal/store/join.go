@@ -64,9 +64,15 @@ type How struct {
 	// InBackground says that the caller has a stale value, and does not wait for the call.
 	InBackground bool
 
+	// ForPeer says that the value is for the request of a peer, and so is not decoded here.
+	ForPeer bool
+
 	// OuterLoads identifies the loads that wait for the caller, the outermost first: see [Call.NestIn].
 	OuterLoads []uint64
 }
+
+// decodes reports whether the caller is going to decode the value.
+func (how *How) decodes() bool { return !how.ForPeer && !how.InBackground }
 
 // Join returns the call for which a caller has to wait after a miss. If isNew is true, the caller has to run the call,
 // and to end it with [Call.End] or [Store.Accept]. The only error is ErrClosed.
@@ -82,7 +88,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	}
 	if how.Private {
 		c = s.newCallLocked(sh, how.Source.table(), hash, key)
-		c.isOwn, c.onlyVerifies = how.Own, how.Verifies
+		c.isOwn, c.onlyVerifies, c.isAwaited = how.Own, how.Verifies, how.decodes()
 		c.NestIn(how.OuterLoads)
 		sh.calls.addPrivate(c)
 		return c, true, nil
@@ -106,6 +112,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	}
 	if running != nil && (caller != LoaderGetMany || follows) {
 		running.reusable, running.isOwn, running.ring = false, running.isOwn || how.Own, min(running.ring, how.Ring)
+		running.isAwaited = running.isAwaited || how.decodes()
 		if !how.InBackground && running.IsInBackground() {
 			running.inBackground.Store(false)
 		}
@@ -116,7 +123,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		return running, false, nil
 	}
 	c = s.newCallLocked(sh, table, hash, key)
-	c.isOwn, c.ring = how.Own, how.Ring
+	c.isOwn, c.ring, c.isAwaited = how.Own, how.Ring, how.decodes()
 	c.NestIn(how.OuterLoads)
 	if running != nil {
 		sh.calls.addPrivate(c)

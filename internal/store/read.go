@@ -162,6 +162,9 @@ func (s *Store) check(key string, rec record, dropAt, at int64) (e Entry, stale,
 
 func (s *Store) checkAlsoDoubted(key string, rec record, dropAt, at int64) (e Entry, stale, ok bool) {
 	e = rec.unpack(dropAt, &s.cfg)
+	if e.role == Copy && e.copyUntil <= at && s.outlastsCopyTTL(&e) {
+		e.copyUntil, e.isUnconfirmed = min(e.expiresAt, clock.After(at, ConfirmationTime)), true
+	}
 	if e.role == Copy && e.copyUntil <= at || e.kind == Failure || s.isBehindFence(&e, at) {
 		return e, false, false
 	}
@@ -206,7 +209,7 @@ func (s *Store) reconsiderRole(key string, e Entry, r *ring.Ring, at int64) (_ E
 			e.ring = r.Version
 			e.makeCopy(clock.After(r.LeftAt, s.cfg.copyTTL()))
 		case e.role == Copy || e.role == Entrusted || preferredUntil == clock.Never:
-			e.ring = r.Version
+			e.ring, e.lasts = r.Version, false
 		case preferredUntil <= at:
 			e.ring = r.Version
 			e.makeCopy(clock.After(at, s.cfg.copyTTL()))

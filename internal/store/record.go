@@ -56,6 +56,7 @@ const (
 	noBytesFlag             // Entry.bytes is empty although Entry.size is not 0
 	requestedFlag
 	provisionalFlag
+	lastsFlag
 
 	endOfFlags
 )
@@ -96,6 +97,9 @@ func pack(e *Entry, cfg *Config) (record, lru.Terms) {
 	if e.provisional {
 		flags |= provisionalFlag
 	}
+	if e.lasts {
+		flags |= lastsFlag
+	}
 	return record{
 		data: unsafe.StringData(e.bytes), ref: ref,
 		sizeRing: uint64(e.size) | uint64(e.ring)<<32,
@@ -118,6 +122,7 @@ func (rec record) unpack(dropAt int64, cfg *Config) Entry {
 		hasGoValue:    rec.has(goValueFlag),
 		provisional:   rec.has(provisionalFlag),
 		wasRequested:  rec.has(requestedFlag),
+		lasts:         rec.has(lastsFlag),
 		failedReloads: uint8(rec.rest>>failedReloadsShift) & maxFailedReloads,
 	}
 	switch {
@@ -140,8 +145,11 @@ func (rec record) unpack(dropAt int64, cfg *Config) Entry {
 }
 
 // isFreshValue reports whether a record that the LRU drops at dropAt has a value that is fresh at a time, wants no
-// reload, and is not provisional. It may return false for a Copy in the last staleFor of its life.
+// reload, and is not provisional.
 func (rec record) isFreshValue(dropAt, at, staleFor int64) bool {
+	if rec.role() == Copy { // which is never stale
+		staleFor = 0
+	}
 	return dropAt-int64(max(rec.margin(), 0))-at > staleFor && !rec.has(kindMask|provisionalFlag)
 }
 

@@ -25,6 +25,7 @@ type Store struct {
 	fence        *invalidation.Fence
 
 	cfg        Config
+	calm       *invalidation.Calm
 	ringSeed   uint64 // of the hash that finds the owners of a key
 	changes    *changes
 	tombstones tombstones
@@ -41,13 +42,14 @@ type Store struct {
 // New returns an empty store.
 func New(cfg Config) *Store {
 	s := &Store{
-		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool})),
+		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, MinorFillsRoom: true})),
 		gets:         newGetCounters(),
 		staleFor:     int64(cfg.StaleFor),
 		isStandalone: cfg.Rings.Load().Stage == lifecycle.Standalone,
 		rings:        cfg.Rings,
 		fence:        cfg.Log.Fence(),
 		cfg:          cfg,
+		calm:         cfg.Log.Calm(),
 		ringSeed:     consistenthash.Seed(cfg.Name),
 	}
 	s.shards.seed = maphash.MakeSeed()

@@ -24,6 +24,7 @@ var self = consistenthash.Node{ID: "self"}
 // A fakeLog is the Log of a process that gets the invalidations of each peer in order, and whose fence is down.
 type fakeLog struct {
 	fence *invalidation.Fence
+	calm  *invalidation.Calm
 
 	// afterIncludes, unless it is nil, is called when Includes has read the horizon.
 	afterIncludes func()
@@ -35,6 +36,7 @@ type fakeLog struct {
 }
 
 func (l *fakeLog) Fence() *invalidation.Fence      { return l.fence }
+func (l *fakeLog) Calm() *invalidation.Calm        { return l.calm }
 func (l *fakeLog) Applied(id invalidation.ID) bool { return l.AppliedAll(versionVector{id}) }
 func (l *fakeLog) Reached(id invalidation.ID) bool { return l.Applied(id) }
 func (l *fakeLog) Evicted(version versionVector)   { l.Pruned(version) }
@@ -96,7 +98,8 @@ func newStandalone(options ...func(*Config)) *Store {
 }
 
 func newOnRing(r *ring.Ring, options ...func(*Config)) (*Store, *fakeLog) {
-	log := &fakeLog{fence: invalidation.NewStandalone().Fence()}
+	protocol := invalidation.NewStandalone()
+	log := &fakeLog{fence: protocol.Fence(), calm: protocol.Calm()}
 	cfg := Config{Name: "c", MaxBytes: 64 << 20, CopyTTL: testCopyTTL, Rings: new(atomic.Pointer[ring.Ring]), Log: log}
 	cfg.Rings.Store(r)
 	for _, option := range options {

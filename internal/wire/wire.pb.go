@@ -471,13 +471,14 @@ type Response struct {
 	Status        Status                 `protobuf:"varint,3,opt,name=status,proto3,enum=peercache.wire.v1.Status" json:"status,omitempty"` // of the request as a whole
 	Text          string                 `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`                                    // for people, at most 1 KiB
 	Answers       []*Answer              `protobuf:"bytes,5,rep,name=answers,proto3" json:"answers,omitempty"`
-	Members       []string               `protobuf:"bytes,8,rep,name=members,proto3" json:"members,omitempty"`  // URLs of all members that the sender knows: in the answer to an Invalidate if their hash differs, and to a Sync of an unknown process
-	Sync          *SyncResponse          `protobuf:"bytes,9,opt,name=sync,proto3" json:"sync,omitempty"`        // the answer to a Sync; with only the watermarks, to a Push or Set that is refused as BEHIND
-	Mark          uint64                 `protobuf:"fixed64,10,opt,name=mark,proto3" json:"mark,omitempty"`     // the sender's clock, in the answer to a Push; the next Push returns it
-	List          []*Member              `protobuf:"bytes,11,rep,name=list,proto3" json:"list,omitempty"`       // all members that the sender knows: the answer to a Members
-	Report        [][]byte               `protobuf:"bytes,12,rep,name=report,proto3" json:"report,omitempty"`   // the answer to a Report: JSON, as package report has it
-	Receipt       *Receipt               `protobuf:"bytes,13,opt,name=receipt,proto3" json:"receipt,omitempty"` // the answer to a Push; earlier releases send none, and may have dropped any entry
-	Removal       *Removal               `protobuf:"bytes,14,opt,name=removal,proto3" json:"removal,omitempty"` // the answer to a Remove
+	Members       []string               `protobuf:"bytes,8,rep,name=members,proto3" json:"members,omitempty"`              // URLs of all members that the sender knows: in the answer to an Invalidate if their hash differs, and to a Sync of an unknown process
+	Sync          *SyncResponse          `protobuf:"bytes,9,opt,name=sync,proto3" json:"sync,omitempty"`                    // the answer to a Sync; with only the watermarks, to a Push or Set that is refused as BEHIND
+	Mark          uint64                 `protobuf:"fixed64,10,opt,name=mark,proto3" json:"mark,omitempty"`                 // the sender's clock, in the answer to a Push; the next Push returns it
+	List          []*Member              `protobuf:"bytes,11,rep,name=list,proto3" json:"list,omitempty"`                   // all members that the sender knows: the answer to a Members
+	Report        [][]byte               `protobuf:"bytes,12,rep,name=report,proto3" json:"report,omitempty"`               // the answer to a Report: JSON, as package report has it
+	Receipt       *Receipt               `protobuf:"bytes,13,opt,name=receipt,proto3" json:"receipt,omitempty"`             // the answer to a Push; earlier releases send none, and may have dropped any entry
+	Removal       *Removal               `protobuf:"bytes,14,opt,name=removal,proto3" json:"removal,omitempty"`             // the answer to a Remove
+	Confirmed     []bool                 `protobuf:"varint,15,rep,packed,name=confirmed,proto3" json:"confirmed,omitempty"` // for each of Peek.copied_keys: the sender has that value. Earlier releases send none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -592,6 +593,13 @@ func (x *Response) GetReceipt() *Receipt {
 func (x *Response) GetRemoval() *Removal {
 	if x != nil {
 		return x.Removal
+	}
+	return nil
+}
+
+func (x *Response) GetConfirmed() []bool {
+	if x != nil {
+		return x.Confirmed
 	}
 	return nil
 }
@@ -1348,11 +1356,16 @@ func (x *Invalidation) GetMaxAgeMs() uint64 {
 
 // A Peek asks for entries in memory and causes no load.
 type Peek struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keys          [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	Large         bool                   `protobuf:"varint,2,opt,name=large,proto3" json:"large,omitempty"`    // answer large values too: this is a connection for them
-	Stale         bool                   `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`    // answer stale values too, without a TTL
-	Applied       *VersionVector         `protobuf:"bytes,4,opt,name=applied,proto3" json:"applied,omitempty"` // if the receiver has applied all of it, that is the version of its answers
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Keys    [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	Large   bool                   `protobuf:"varint,2,opt,name=large,proto3" json:"large,omitempty"`    // answer large values too: this is a connection for them
+	Stale   bool                   `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`    // answer stale values too, without a TTL
+	Applied *VersionVector         `protobuf:"bytes,4,opt,name=applied,proto3" json:"applied,omitempty"` // if the receiver has applied all of it, that is the version of its answers
+	// In place of keys: the sender serves copies of these keys, and asks whether the receiver still has their values. Each
+	// counts as a request for its key. Earlier releases see a Peek without keys.
+	CopiedKeys [][]byte `protobuf:"bytes,5,rep,name=copied_keys,json=copiedKeys,proto3" json:"copied_keys,omitempty"`
+	// For each of copied_keys: XXH3-64 of the first 64 KiB of the value, with its length as the seed; 0 for "not found".
+	Digests       []uint64 `protobuf:"fixed64,6,rep,packed,name=digests,proto3" json:"digests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1411,6 +1424,20 @@ func (x *Peek) GetStale() bool {
 func (x *Peek) GetApplied() *VersionVector {
 	if x != nil {
 		return x.Applied
+	}
+	return nil
+}
+
+func (x *Peek) GetCopiedKeys() [][]byte {
+	if x != nil {
+		return x.CopiedKeys
+	}
+	return nil
+}
+
+func (x *Peek) GetDigests() []uint64 {
+	if x != nil {
+		return x.Digests
 	}
 	return nil
 }
@@ -2497,7 +2524,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x06report\x18\x11 \x01(\v2\x19.peercache.wire.v1.ReportH\x00R\x06report\x129\n" +
 	"\bannounce\x18\x12 \x01(\v2\x1b.peercache.wire.v1.AnnounceH\x00R\bannounce\x123\n" +
 	"\x06remove\x18\x13 \x01(\v2\x19.peercache.wire.v1.RemoveH\x00R\x06removeB\x04\n" +
-	"\x02op\"\xe8\x03\n" +
+	"\x02op\"\x86\x04\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x05hello\x18\x02 \x01(\v2\x18.peercache.wire.v1.HelloR\x05hello\x121\n" +
@@ -2511,7 +2538,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x04list\x18\v \x03(\v2\x19.peercache.wire.v1.MemberR\x04list\x12\x16\n" +
 	"\x06report\x18\f \x03(\fR\x06report\x124\n" +
 	"\areceipt\x18\r \x01(\v2\x1a.peercache.wire.v1.ReceiptR\areceipt\x124\n" +
-	"\aremoval\x18\x0e \x01(\v2\x1a.peercache.wire.v1.RemovalR\aremovalJ\x04\b\x06\x10\aJ\x04\b\a\x10\b\"\xcd\x01\n" +
+	"\aremoval\x18\x0e \x01(\v2\x1a.peercache.wire.v1.RemovalR\aremoval\x12\x1c\n" +
+	"\tconfirmed\x18\x0f \x03(\bR\tconfirmedJ\x04\b\x06\x10\aJ\x04\b\a\x10\b\"\xcd\x01\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x10\n" +
@@ -2576,12 +2604,15 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"min_age_ms\x18\a \x01(\x04R\bminAgeMs\x12\x1c\n" +
 	"\n" +
-	"max_age_ms\x18\b \x01(\x04R\bmaxAgeMs\"\x82\x01\n" +
+	"max_age_ms\x18\b \x01(\x04R\bmaxAgeMs\"\xbd\x01\n" +
 	"\x04Peek\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05large\x18\x02 \x01(\bR\x05large\x12\x14\n" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\x12:\n" +
-	"\aapplied\x18\x04 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\"\xbd\x02\n" +
+	"\aapplied\x18\x04 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1f\n" +
+	"\vcopied_keys\x18\x05 \x03(\fR\n" +
+	"copiedKeys\x12\x18\n" +
+	"\adigests\x18\x06 \x03(\x06R\adigests\"\xbd\x02\n" +
 	"\x04Push\x122\n" +
 	"\aentries\x18\x01 \x03(\v2\x18.peercache.wire.v1.EntryR\aentries\x12:\n" +
 	"\aapplied\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x12\n" +

@@ -22,7 +22,7 @@ func TestCopyExpiresWithItsEntry(t *testing.T) {
 	}{
 		{"the entry ends before the copy", 5 * time.Second, 0, 0, 2 * time.Second, 5 * time.Second},
 		{"CopyTTL ends the copy", time.Hour, 0, 3 * time.Second, 2 * time.Second, 5 * time.Second},
-		{"default CopyTTL", time.Hour, 0, 0, 2 * time.Second, 12 * time.Second},
+		{"by default the entry ends the copy", time.Minute, 0, 0, 2 * time.Second, time.Minute},
 		{"MaxTTL ends both", time.Hour, 4 * time.Second, 0, 2 * time.Second, 4 * time.Second},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -170,7 +170,7 @@ func keyOf(t *testing.T, c *cachetest.Cluster) (string, []int) {
 func joinedByFive(t *testing.T) (*cachetest.Cluster, []*peercache.Cache[string], []string) {
 	t.Helper()
 	c := clustertest.NewCluster(t, 1)
-	caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
+	caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: 10 * time.Second})
 	keys := make([]string, 200)
 	for i := range keys {
 		keys[i] = fmt.Sprint("key-", i)

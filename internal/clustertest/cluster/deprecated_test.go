@@ -15,7 +15,6 @@ func TestHotTTLAppliesUnlessCopyTTLIsSet(t *testing.T) {
 		hotTTL, copyTTL time.Duration
 		want            time.Duration // how long a copy is served
 	}{
-		{0, 0, 10 * time.Second},
 		{3 * time.Second, 0, 3 * time.Second},
 		{time.Minute, 0, time.Minute},
 		{-1, 0, 0},

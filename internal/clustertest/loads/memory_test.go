@@ -172,7 +172,7 @@ func TestEntriesLoadedTogetherExpireApart(t *testing.T) {
 	})
 }
 
-func TestCopiesAreBoundedAndEvictedFirst(t *testing.T) {
+func TestCopiesBeyondTheirShareAreEvictedFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 256 << 10
 		c := clustertest.NewCluster(t, 5)
@@ -202,8 +202,8 @@ func TestCopiesAreBoundedAndEvictedFirst(t *testing.T) {
 		if owned != 0 {
 			t.Errorf("%d own entries gave way to copies, want none", owned)
 		}
-		if copies == 0 || copies*len(value) > maxBytes/8 {
-			t.Errorf("%d copies of %d bytes are held, want some and at most %d bytes", copies, len(value), maxBytes/8)
+		if bytes := caches[0].Stats().Bytes; bytes < maxBytes*9/10 || bytes > maxBytes {
+			t.Errorf("the cache has %d bytes with %d copies, want nearly %d", bytes, copies, maxBytes)
 		}
 	})
 }

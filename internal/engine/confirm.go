@@ -1,0 +1,116 @@
+package engine
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zeebo/xxh3"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A process asks the owners about those of its copies that are still in use after CopyTTL: see lasting.go in package store. It does
+// so in the background, for many keys at once, and no value is sent. For the owner, each key counts as a request. This file has
+// both sides.
+
+const (
+	// confirmationDelay is for how long keys are collected. It leaves the answer two thirds of the time for which the copies wait.
+	confirmationDelay = store.ConfirmationTime / 3
+
+	// maxUnconfirmedBytes bounds the memory of the collected keys, each with unconfirmedOverhead: about 100,000 keys a second. A copy
+	// beyond that ends, and is fetched again.
+	maxUnconfirmedBytes = 8 << 20
+	unconfirmedOverhead = 64
+)
+
+// A confirmer collects the copies of one cache whose owners have to be asked.
+type confirmer struct {
+	named *namedStore
+
+	mu      sync.Mutex // guards the fields below
+	waiting []store.Unconfirmed
+	bytes   int
+}
+
+// add has the owner of a key asked soon, unless another caller has done so.
+func (c *confirmer) add(key string) {
+	u, mustAsk := c.named.store.AwaitConfirmation(strings.Clone(key))
+	if !mustAsk {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.bytes += len(key) + unconfirmedOverhead; c.bytes > maxUnconfirmedBytes {
+		return
+	}
+	if c.waiting = append(c.waiting, u); len(c.waiting) == 1 {
+		time.AfterFunc(confirmationDelay, c.askOwners)
+	}
+}
+
+// askOwners asks about all collected copies. A slow owner delays no other.
+func (c *confirmer) askOwners() {
+	c.mu.Lock()
+	waiting := c.waiting
+	c.waiting, c.bytes = nil, 0
+	c.mu.Unlock()
+	n := c.named
+	r, byOwner := n.store.Ring(), make(map[string][]*store.Unconfirmed)
+	for i := range waiting {
+		owner := r.Owner(n.Hash(waiting[i].Key))
+		byOwner[owner] = append(byOwner[owner], &waiting[i])
+	}
+	for owner, copies := range byOwner {
+		if owner != ring.NoOwner && owner != r.URL && !n.store.IsClosed() {
+			n.cluster.Go(func() { n.confirmAt(owner, copies) })
+		}
+	}
+}
+
+// confirmAt asks an owner about copies, and lets those last whose values it has.
+func (n *namedStore) confirmAt(owner string, copies []*store.Unconfirmed) {
+	for chunk := range slices.Chunk(copies, wire.MaxKeys) {
+		peek := &wire.Peek{CopiedKeys: make([][]byte, len(chunk)), Digests: make([]uint64, len(chunk))}
+		for i, u := range chunk {
+			peek.CopiedKeys[i], peek.Digests[i] = wire.Bytes(u.Key), digestOf(u.Bytes, u.NotFound)
+		}
+		asked := clock.Now()
+		resp, err := n.request(n.cluster.Lifetime(), owner, &wire.Request{Op: &wire.Request_Peek{Peek: peek}}, store.ConfirmationTime-confirmationDelay)
+		if err != nil {
+			return // the copies end
+		}
+		for i, isSame := range resp.GetConfirmed() {
+			if isSame && i < len(chunk) {
+				n.store.Confirm(chunk[i], asked)
+			}
+		}
+	}
+}
+
+// answerConfirmation tells a peer for each of its copies whether this process has the same value.
+func (n *namedStore) answerConfirmation(peek *wire.Peek) *wire.Response {
+	keys, digests := peek.GetCopiedKeys(), peek.GetDigests()
+	if len(keys) > wire.MaxKeys || len(keys) != len(digests) {
+		return &wire.Response{Status: wire.Status_BAD_REQUEST}
+	}
+	resp, at := &wire.Response{Confirmed: make([]bool, len(keys))}, clock.Now()
+	for i, key := range keys {
+		e, stale, ok := n.store.Use(wire.String(key), at)
+		resp.Confirmed[i] = ok && !stale && e.IsHeld() && digestOf(e.Bytes(), e.IsNotFound()) == digests[i]
+	}
+	return resp
+}
+
+// digestOf returns the digest of an entry, as wire.proto defines it. It reads only the beginning of a large value, because the owner
+// computes it on the goroutine that reads all requests of a peer.
+func digestOf(bytes string, notFound bool) uint64 {
+	if notFound {
+		return 0
+	}
+	return xxh3.HashStringSeed(bytes[:min(len(bytes), wire.LargeValue)], uint64(len(bytes)))
+}

@@ -1,0 +1,78 @@
+package store
+
+import (
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// This file lets a Copy last beyond CopyTTL, in a cache with Config.CopiesLast.
+//
+// Invalidations reach copies as they reach the owner's entry. So a Copy that has come from the key's owner stays good for its whole
+// TTL, if the ring stays the same and nothing disturbs the [invalidation.Calm]. Otherwise it ends at CopyTTL, like any other.
+//
+// But the owner has to know that the key is in use, or it would evict the entry of the hottest key. So the first Get after CopyTTL
+// has the owner asked, in the background, whether it still has that value:
+//
+//  1. A read after copyUntil returns the Copy, and says that it [Entry.WantsConfirmation].
+//  2. AwaitConfirmation makes it an ordinary Copy that ends after ConfirmationTime.
+//  3. Confirm makes it last again. If the owner has another value or none, or does not answer, nothing has to be done.
+
+// ConfirmationTime is how long a Copy is served while its owner is asked.
+const ConfirmationTime = 3 * time.Second
+
+// WantsConfirmation reports whether the entry is a Copy that has outlived CopyTTL, and whose owner has not been asked since.
+func (e *Entry) WantsConfirmation() bool { return e.isUnconfirmed }
+
+// letLast marks a Copy that has just come from the key's owner.
+func (s *Store) letLast(e *Entry) {
+	if e.lasts = s.cfg.CopiesLast && !e.transient && e.copyUntil < e.expiresAt; e.lasts {
+		s.calm.RelyUntil(e.expiresAt)
+	}
+}
+
+// outlastsCopyTTL reports whether a Copy whose copyUntil has passed may still be served.
+func (s *Store) outlastsCopyTTL(e *Entry) bool {
+	return e.lasts && e.ring == s.Ring().Version && s.calm.HasLastedSince(e.copyUntil-int64(s.cfg.CopyTTL))
+}
+
+// serveUntil moves the end of a Copy to about a time, but not beyond its expiry. It keeps to the times that a record can hold
+// exactly, so that the expiry and the identity of the entry stay the same.
+func (e *Entry) serveUntil(until int64) {
+	margin := time.Duration(max(e.expiresAt-until, 0)) + marginUnit - 1
+	e.copyUntil = e.expiresAt - int64(margin.Truncate(marginUnit))
+}
+
+// An Unconfirmed is a Copy whose owner has to be asked.
+type Unconfirmed struct {
+	Key, Bytes string
+	NotFound   bool
+
+	identity identity
+	ring     uint32
+}
+
+// AwaitConfirmation is for a key whose entry wants a confirmation. Of concurrent callers one gets true, and has to ask the owner.
+// The result refers to key.
+func (s *Store) AwaitConfirmation(key string) (u Unconfirmed, mustAsk bool) {
+	at := clock.Now()
+	kept := s.update(key, at, func(e *Entry) {
+		if mustAsk = e.role == Copy && e.copyUntil <= at && s.outlastsCopyTTL(e); mustAsk {
+			e.lasts = false
+			e.serveUntil(clock.After(at, ConfirmationTime))
+			u = Unconfirmed{key, e.bytes, e.IsNotFound(), e.identity(), e.ring}
+		}
+	})
+	return u, kept && mustAsk
+}
+
+// Confirm notes that the owner had the value of a Copy at a time or later. It does nothing if the Copy is gone or replaced, or if
+// the ring has changed.
+func (s *Store) Confirm(u *Unconfirmed, at int64) {
+	s.update(u.Key, clock.Now(), func(e *Entry) {
+		if e.role == Copy && e.identity() == u.identity && e.ring == u.ring {
+			e.lasts = true
+			e.serveUntil(clock.After(at, s.cfg.CopyTTL))
+		}
+	})
+}
