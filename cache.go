@@ -62,8 +62,9 @@ import (
 // is always copied on the way in and out. It is safe to append to a V that is a slice, and to a slice in a field of a V
 // that is a struct: these have no spare capacity.
 //
-// A key has 1 to 1,024 bytes, which may be any bytes. The cache copies the keys that it keeps, so a key may refer to
-// a buffer that is reused after the call. A serialized value has up to 16 MiB.
+// A key has 1 to 16,384 bytes, which may be any bytes. Other keys get [ErrInvalidKey]. A key over 1,024 bytes may be a
+// token, so errors, logs, traces and the status page show only its first 32 bytes. The cache copies the keys that it
+// keeps, so a key may refer to a buffer that is reused after the call. A serialized value has up to 16 MiB.
 //
 // Entries expire up to 5 % early, at random, so that entries that were loaded together do not expire together. They
 // never expire late, except that a local copy of a peer's entry counts its TTL from the moment of its arrival.
@@ -296,7 +297,8 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // an error, but the other keys are still removed.
 //
 // One call with many keys is cheaper than many calls. Each process drops up to 1,024 keys of a call atomically, so a
-// loader cannot compute one of those keys from the old value of another.
+// loader cannot compute one of those keys from the old value of another. A key over 1,024 bytes counts as one key for
+// each 960 bytes.
 //
 // # If a process does not acknowledge
 //
@@ -343,7 +345,7 @@ func (c *Cache[V]) Clear(ctx context.Context) error {
 //
 //	err := pages.RemovePrefix(ctx, "tenant/7/") // drops "tenant/7/home", but not "tenant/70/home"
 //
-// A prefix has 1 to 1,024 bytes. The empty prefix is an error: use [Cache.Clear].
+// A prefix has 1 to 16,384 bytes. The empty prefix is an error: use [Cache.Clear].
 //
 // RemovePrefix costs more than Remove, because each process scans all keys that it holds. A scan takes about 0.1 s
 // for a million keys, and the process keeps serving meanwhile. Calls in quick succession share one scan. Their keys

@@ -340,21 +340,21 @@ func TestLoadEndsAtLoadTimeout(t *testing.T) {
 func TestLimitsOfKeysAndValuesAreChecked(t *testing.T) {
 	var calls atomic.Int32
 	cache := peercache.New("c", clustertest.Constant(&calls, "v", time.Minute), &peercache.Options{MaxBytes: 64 << 20})
-	for _, key := range []string{"", strings.Repeat("x", 1025)} {
-		if _, err := cache.Get(t.Context(), key); err == nil || !strings.Contains(err.Error(), "1024") {
+	for _, key := range []string{"", strings.Repeat("x", 16<<10+1)} {
+		if _, err := cache.Get(t.Context(), key); !errors.Is(err, peercache.ErrInvalidKey) || !strings.Contains(err.Error(), "16384") {
 			t.Errorf("Get of a key of %d bytes: %v, want an error that tells the limit", len(key), err)
 		}
-		if err := cache.Set(t.Context(), key, "v", 0); err == nil || !strings.Contains(err.Error(), "1024") {
+		if err := cache.Set(t.Context(), key, "v", 0); !errors.Is(err, peercache.ErrInvalidKey) || !strings.Contains(err.Error(), "16384") {
 			t.Errorf("Set of a key of %d bytes: %v, want an error that tells the limit", len(key), err)
 		}
-		if err := cache.Remove(t.Context(), key); err == nil || !strings.Contains(err.Error(), "1024") {
+		if err := cache.Remove(t.Context(), key); !errors.Is(err, peercache.ErrInvalidKey) || !strings.Contains(err.Error(), "16384") {
 			t.Errorf("Remove of a key of %d bytes: %v, want an error that tells the limit", len(key), err)
 		}
 	}
 	if n := calls.Load(); n != 0 {
 		t.Errorf("%d loads, want none", n)
 	}
-	for _, key := range []string{"x", strings.Repeat("x", 1024)} {
+	for _, key := range []string{"x", strings.Repeat("x", 16<<10)} {
 		if _, err := cache.Get(t.Context(), key); err != nil {
 			t.Errorf("Get of a key of %d bytes: %v", len(key), err)
 		}

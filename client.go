@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -110,7 +109,7 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 //
 //   - A [*PartialError] names the members that have not acknowledged within 2 seconds. All others have dropped the keys. There is
 //     no need to retry, because a member goes on delivering, also after the client has ended.
-//   - A key is invalid. The other keys are still removed.
+//   - A key is invalid: [ErrInvalidKey]. The other keys are still removed.
 //   - No member has a cache of that name.
 //   - No member has confirmed the call, because none could be reached or ctx has ended. The keys may still be cached, and the
 //     client does not try again later, so repeat the call or fail the job. The client can still be used.
@@ -126,7 +125,7 @@ func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error
 		valid = append(valid, wire.Bytes(key))
 	}
 	var removes []*wire.Remove
-	for chunk := range slices.Chunk(valid, wire.MaxKeys) {
+	for chunk := range wire.Chunks(valid, wire.String) {
 		removes = append(removes, &wire.Remove{Keys: chunk})
 	}
 	err := c.sendAll(ctx, cache, removes...)

@@ -20,7 +20,10 @@ type errorCodec struct{ list *causes.List }
 
 // newErrorCodec returns an error if Options.Errors or Options.NotFound cannot work.
 func newErrorCodec(cache string, o *Options) (errorCodec, error) {
-	own := map[string]error{"peercache.ErrNotFound": ErrNotFound, "peercache.ErrOverloaded": ErrOverloaded, "peercache.ErrClosed": ErrClosed}
+	own := map[string]error{
+		"peercache.ErrNotFound": ErrNotFound, "peercache.ErrOverloaded": ErrOverloaded, "peercache.ErrClosed": ErrClosed,
+		"peercache.ErrInvalidKey": ErrInvalidKey,
+	}
 	types, err := o.listedTypes()
 	if err != nil {
 		return errorCodec{}, err
@@ -115,6 +118,9 @@ func (f errorCodec) Decode(a *transport.Answer) error {
 	case wire.Status_OVERLOADED, wire.Status_BUSY:
 		return f.list.Error(a.Value, a.Text, ErrOverloaded)
 	case wire.Status_LOAD_FAILED:
+		if isKeyUnknownToRelease(a.Text) {
+			return nil
+		}
 		return f.list.Error(a.Value, a.Text, nil)
 	case wire.Status_PANICKED:
 		if a.Value != "" {

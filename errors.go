@@ -32,6 +32,10 @@ var (
 	// time. Use errors.As with a [*PartialError] to learn which peers.
 	ErrPartial = errors.New("peercache: some peers did not acknowledge")
 
+	// ErrInvalidKey says that a key or prefix is empty or has more than 16 KiB, or that a key of a [Keyed] cache has no
+	// text. Nothing was loaded or changed for that key. If keys come from your users, an HTTP service should answer 400.
+	ErrInvalidKey = wire.ErrInvalidKey
+
 	// ErrClosed is returned by a cache after Close.
 	ErrClosed = store.ErrClosed
 )
@@ -69,7 +73,8 @@ func ErrorType[E error]() error {
 // because of [Options].MaxLoads, or it timed out. The cache did not retry elsewhere. [Cache.GetMany] returns a
 // PeerError for every failed key, even if the load ran in this process.
 //
-// Its text contains the key and the peer's URL, so do not show it to the users of your service.
+// Its text contains the peer's URL and up to 128 bytes of the key, so do not show it to the users of your service. Of a
+// key over 1,024 bytes, it has only the first 32.
 type PeerError struct {
 	Peer string // URL of the node where the load failed; in GetMany it may be this node's, or "" without a node
 	Key  string

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache/internal/keytext"
@@ -32,15 +33,15 @@ import (
 // time.Time is not allowed, because equal instants can have different texts: use an integer, such as Unix seconds.
 // Floats, pointers and interfaces are not allowed either, unless their type has the two methods.
 //
-// UnmarshalText must restore a key that is == to the original. A key for which it does not is an error, although Get
-// skips that check on a cache hit.
+// UnmarshalText must restore a key that is == to the original. A key for which it does not gets ErrInvalidKey, although
+// Get skips that check on a cache hit.
 //
 // # The text of a key
 //
 // The cache converts each key to a string, its text: the fields in order, joined by "/". Within a field, "/" is
 // written as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". An array of bytes is one field, in
 // lower-case hexadecimal. A nested struct or another array counts as its fields or elements. A text that would be empty
-// is "%". A text has at most 1,024 bytes.
+// is "%". A key whose text has more than 16,384 bytes gets [ErrInvalidKey].
 //
 // Errors, the status page and RemovePrefix identify a key by its text, which [KeyText] returns.
 //
@@ -282,15 +283,39 @@ func (c *Keyed[K, V]) text(key K) (string, error) {
 	return text, nil
 }
 
-// textError is for a key whose marshalers have failed. Their error is none of a load: it must not look like "not found".
-func textError[K comparable](key K, err error) error {
-	return fmt.Errorf("peercache: the key %s has no text: %w", wire.Quote(fmt.Sprint(key)), &mixedError{err})
+// textError is for a key whose marshalers have failed.
+func textError[K comparable](key K, cause error) error {
+	return invalidKeyError(fmt.Sprint(key), "has no text", cause)
 }
 
 func (c *Keyed[K, V]) parse(text string) (K, error) {
 	key, err := c.keys.Parse(text)
 	if err != nil {
-		return key, fmt.Errorf("peercache: %s is not the text of a %v, as Keyed.Key returns it: %w", wire.Quote(text), reflect.TypeFor[K](), &mixedError{err})
+		return key, invalidKeyError(text, fmt.Sprintf("is not the text of a %v, as Keyed.Key returns it", reflect.TypeFor[K]()), err)
 	}
 	return key, nil
+}
+
+// invalidKeyError returns an [ErrInvalidKey] that wraps the error of a marshaler or parser. That is no error of a load, so it
+// must not look like "not found". Its text is left out for a long key, because it may quote the key.
+func invalidKeyError(key, fault string, cause error) error {
+	text := cause.Error()
+	if len(key) > wire.MaxKey || len(text) > wire.MaxKey {
+		text = "the reason is not shown, because it may quote the key"
+	}
+	return fmt.Errorf("%w: %s %s: %w", ErrInvalidKey, wire.Quote(key), fault, &retoldError{mixedError{cause}, text})
+}
+
+// A retoldError is a mixedError with another text.
+type retoldError struct {
+	mixedError
+	text string
+}
+
+func (e *retoldError) Error() string { return e.text }
+
+// isKeyUnknownToRelease reports whether the text of a peer's error is the one with which an earlier release says that it cannot
+// read the text of a typed key, such as the "%" of a zero value. That is no answer of the origin, so the next owner is asked.
+func isKeyUnknownToRelease(text string) bool {
+	return strings.HasPrefix(text, `peercache: "`) && strings.Contains(text, ", as Keyed.Key returns it: ")
 }

@@ -72,7 +72,7 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	now := clock.Now()
 	for peer, calls := range byPeer {
 		until := clock.After(now, peekTimeout+n.cluster.RoundTrip(peer))
-		for chunk := range slices.Chunk(calls, wire.MaxKeys) {
+		for chunk := range wire.Chunks(calls, (*store.Call).Key) {
 			peek := &wire.Peek{Keys: make([][]byte, len(chunk))}
 			for i, c := range chunk {
 				peek.Keys[i] = wire.Bytes(c.Key())

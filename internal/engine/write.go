@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"time"
 
@@ -30,7 +29,7 @@ func (w *writePath) remove(ctx context.Context, keys []string) error {
 		return nil
 	}
 	if !w.prepareForPeers(ctx) {
-		for chunk := range slices.Chunk(keys, wire.MaxKeys) { // so that other calls wait for no more keys than that
+		for chunk := range wire.KeyChunks(keys) { // so that other calls wait for no more keys than that
 			w.store.RemoveLocally(chunk)
 		}
 		w.notifier.notify(keys, "")
@@ -80,7 +79,7 @@ func (w *writePath) prepareForPeers(ctx context.Context) bool {
 func PublishRemove(ctx context.Context, p *invalidation.Protocol, cache string, keys []string) error {
 	recipients, deadline := p.Recipients(), ackDeadline()
 	var list []*invalidation.Invalidation
-	for chunk := range slices.Chunk(keys, wire.MaxKeys) {
+	for chunk := range wire.KeyChunks(keys) {
 		i := p.Draw(cache, chunk)
 		p.Apply(i)
 		list = append(list, i)

@@ -35,10 +35,22 @@ func (i *Invalidation) size() int {
 	return n
 }
 
+// weight returns as how many keys the invalidation counts in a message, at least 1.
+func (i *Invalidation) weight() int { return wire.TotalWeight(i.Keys, i.Prefix) }
+
 func (i *Invalidation) toWire() *wire.Invalidation {
-	w := &wire.Invalidation{Boot: i.Boot, Seq: i.Seq, Cache: i.Cache, Clear: len(i.Keys) == 0 && i.Prefix == "", Prefix: wire.Bytes(i.Prefix)}
+	w := &wire.Invalidation{Boot: i.Boot, Seq: i.Seq, Cache: i.Cache, Clear: len(i.Keys) == 0 && i.Prefix == ""}
+	if len(i.Prefix) > wire.MaxKey {
+		w.Keys = appendPieces(nil, i.ID, i.Prefix, endsPrefix)
+	} else {
+		w.Prefix = wire.Bytes(i.Prefix)
+	}
 	for _, key := range i.Keys {
-		w.Keys = append(w.Keys, wire.Bytes(key))
+		if len(key) > wire.MaxKey {
+			w.Keys = appendPieces(w.Keys, i.ID, key, endsKey)
+		} else {
+			w.Keys = append(w.Keys, wire.Bytes(key))
+		}
 	}
 	return w
 }
@@ -53,25 +65,19 @@ func parseInvalidations(list []*wire.Invalidation) ([]*Invalidation, error) {
 	keys := 0
 	for i, w := range list {
 		hasKeys, hasPrefix := len(w.GetKeys()) > 0, len(w.GetPrefix()) > 0
-		if w.GetSeq() == 0 || !validCache.MatchString(w.GetCache()) || hasKeys && hasPrefix || w.GetClear() == (hasKeys || hasPrefix) {
+		if w.GetSeq() == 0 || !validCache.MatchString(w.GetCache()) || hasKeys && hasPrefix || w.GetClear() == (hasKeys || hasPrefix) ||
+			len(w.GetPrefix()) > wire.MaxKey {
 			return nil, fmt.Errorf("%w: the ID, cache or keys of invalidation %d of %d", wire.ErrMalformed, i, len(list))
 		}
 		if keys += len(w.GetKeys()); keys > maxSyncKeys {
 			return nil, fmt.Errorf("%w: invalidations of more than %d keys", wire.ErrMalformed, maxSyncKeys)
 		}
 		in := NewInvalidation(ID{w.GetBoot(), w.GetSeq()}, w.GetCache(), nil)
+		var err error
 		if hasPrefix {
 			in.Prefix = wire.String(w.GetPrefix())
-			if err := wire.CheckKey(in.Prefix); err != nil {
-				return nil, err
-			}
-		}
-		for _, k := range w.GetKeys() {
-			key := wire.String(k)
-			if err := wire.CheckKey(key); err != nil {
-				return nil, err
-			}
-			in.Keys = append(in.Keys, key)
+		} else if in.Keys, in.Prefix, err = joinPieces(in.ID, w.GetKeys()); err != nil {
+			return nil, err
 		}
 		parsed[i] = in
 	}

@@ -156,8 +156,8 @@ func (q *queue) next() (batch []delivery, before int, mustSync uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	n, keys := 0, 0
-	for n < len(q.deliveries) && keys+max(len(q.deliveries[n].Keys), 1) <= wire.MaxKeys {
-		keys += max(len(q.deliveries[n].Keys), 1)
+	for n < len(q.deliveries) && keys+q.deliveries[n].weight() <= wire.MaxKeys {
+		keys += q.deliveries[n].weight()
 		n++
 	}
 	q.busy = n > 0 || q.mustSync > 0

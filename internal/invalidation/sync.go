@@ -103,10 +103,10 @@ type syncResponse struct {
 
 // add adds an invalidation, and reports whether there was room.
 func (r *syncResponse) add(i *Invalidation) bool {
-	if r.keys+len(i.Keys)+1 > maxSyncKeys || r.bytes+i.size() > maxSyncBytes {
+	if r.keys+i.weight()+1 > maxSyncKeys || r.bytes+i.size() > maxSyncBytes {
 		return false
 	}
-	r.keys += len(i.Keys) + 1
+	r.keys += i.weight() + 1
 	r.bytes += i.size()
 	r.Invalidations = append(r.Invalidations, i.toAgedWire(r.now))
 	return true

@@ -42,7 +42,7 @@ var mayImport = map[string]string{
 	"internal/verify":       "internal/clock internal/report internal/store",
 	"internal/engine": "consistenthash internal/admission internal/clock internal/errorsize internal/handoff internal/invalidation internal/lifecycle internal/report " +
 		"internal/ring internal/store internal/stripe internal/transport internal/wire",
-	"status":              ". internal/report",
+	"status":              ". internal/report internal/wire",
 	"bench/internal/user": "internal/codec", // its test checks the size of an encoding, which the API does not tell
 }
 

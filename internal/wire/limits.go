@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// Quote returns a key as it appears in logs and errors: escaped, and cut after 128 bytes.
+// Quote returns a key as it appears in logs and errors: escaped, and cut after 128 bytes, or shortened if it is long.
 func Quote(key string) string {
 	const most = 128
-	if len(key) <= most {
+	if key = Shorten(key); len(key) <= most {
 		return fmt.Sprintf("%q", key)
 	}
 	return fmt.Sprintf("%q…", key[:most])
@@ -21,13 +21,16 @@ func Clip(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), MaxText)], "?") // which is no longer than the bytes it replaces
 }
 
-// CheckKey returns an error for a key that is empty or longer than [MaxKey].
+// ErrInvalidKey is peercache.ErrInvalidKey.
+var ErrInvalidKey = errors.New("peercache: invalid key")
+
+// CheckKey returns an [ErrInvalidKey] for a key that is empty or longer than [MaxLongKey].
 func CheckKey(key string) error {
 	if key == "" {
-		return errors.New("peercache: the key is empty: keys have 1 to 1024 bytes")
+		return fmt.Errorf("%w: the key is empty: keys have 1 to %d bytes", ErrInvalidKey, MaxLongKey)
 	}
-	if len(key) > MaxKey {
-		return fmt.Errorf("peercache: the key has %d bytes: keys have 1 to %d bytes", len(key), MaxKey)
+	if len(key) > MaxLongKey {
+		return fmt.Errorf("%w: the key has %d bytes: keys have 1 to %d bytes", ErrInvalidKey, len(key), MaxLongKey)
 	}
 	return nil
 }

@@ -15,8 +15,8 @@ func (r *Remove) Check() error {
 	switch {
 	case hasKeys && hasPrefix || r.GetClear() == (hasKeys || hasPrefix):
 		return errors.New("a Remove needs exactly one of keys, prefix and clear")
-	case len(r.GetKeys()) > MaxKeys:
-		return fmt.Errorf("more than %d keys", MaxKeys)
+	case Fitting(r.GetKeys(), String) < len(r.GetKeys()):
+		return fmt.Errorf("keys that weigh more than %d", MaxKeys)
 	case hasPrefix:
 		return CheckKey(String(r.GetPrefix()))
 	}

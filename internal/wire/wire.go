@@ -20,9 +20,9 @@ const ContentType = "application/x-peercache"
 // The limits. They are checked where data enters: in the calls of the user, and in the frames of a
 // peer.
 const (
-	MaxKey   = 1 << 10  // bytes of a key
+	MaxKey   = 1 << 10  // bytes of a key that all releases take; longer ones are in longkeys.go
 	MaxValue = 16 << 20 // bytes of a value: half a frame, so that others fit beside it
-	MaxKeys  = 1 << 10  // keys of one request; longer calls are split
+	MaxKeys  = 1 << 10  // keys of one request, by their Weight; longer calls are split
 	MaxFrame = 32 << 20 // bytes of a frame
 	MaxText  = 1 << 10  // bytes of an error's text
 	MaxTrace = 256      // bytes of a span that travels to a peer

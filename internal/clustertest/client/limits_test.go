@@ -52,7 +52,7 @@ func TestMemberRefusesOtherRequestsOfClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServiceWith(t, 1, nil, insecure)
 		s.change("k", 0)
-		key, tooLong := [][]byte{[]byte("k")}, make([]byte, wire.MaxKey+1)
+		key, tooLong := [][]byte{[]byte("k")}, make([]byte, wire.MaxLongKey+1)
 		for name, req := range map[string]*wire.Request{
 			"Get":             {Cache: "c", Op: &wire.Request_Get{Get: &wire.Get{Keys: key}}},
 			"Peek":            {Cache: "c", Op: &wire.Request_Peek{Peek: &wire.Peek{Keys: key}}},
@@ -68,6 +68,7 @@ func TestMemberRefusesOtherRequestsOfClients(t *testing.T) {
 			"long key":        removeRequest("c", &wire.Remove{Keys: [][]byte{key[0], tooLong}}),
 			"long prefix":     removeRequest("c", &wire.Remove{Prefix: tooLong}),
 			"many keys":       removeRequest("c", &wire.Remove{Keys: slices.Repeat(key, wire.MaxKeys+1)}),
+			"many long keys":  removeRequest("c", &wire.Remove{Keys: slices.Repeat([][]byte{tooLong[1:]}, 100)}),
 			"malformed cache": removeRequest("c\n", &wire.Remove{Clear: true}),
 		} {
 			if resp := post(t, s.Node(0), req); resp.GetStatus() != wire.Status_BAD_REQUEST {

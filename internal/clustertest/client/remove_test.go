@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,12 +26,14 @@ func TestClientRemovesFromAllMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newService(t, 3, nil)
 		client := s.dial(s.urls[0])
-		longest := "b" + strings.Repeat("\xff", wire.MaxKey-1)
+		longest := "b" + strings.Repeat("\xff", wire.MaxLongKey-1)
 		for name, test := range map[string]struct {
 			call func() error
 			left string
 		}{
-			"Remove":       {func() error { return client.Remove(t.Context(), "c", "a1", longest) }, "a2"},
+			"Remove": {func() error {
+				return client.Remove(t.Context(), "c", append(slices.Repeat([]string{longest}, 100), "a1")...)
+			}, "a2"},
 			"no keys":      {func() error { return client.Remove(t.Context(), "c") }, "a1a2b\xff"},
 			"RemovePrefix": {func() error { return client.RemovePrefix(t.Context(), "c", "a") }, "b\xff"},
 			"Clear":        {func() error { return client.Clear(t.Context(), "c") }, ""},
@@ -68,7 +71,7 @@ func TestClientRefusesInvalidArgumentsAndRemovesOtherKeys(t *testing.T) {
 		if _, ok := s.caches[0].Peek("k"); !ok {
 			t.Error("an invalid call has removed the key")
 		}
-		keys := []string{"", "k", strings.Repeat("x", wire.MaxKey+1)}
+		keys := []string{"", "k", strings.Repeat("x", wire.MaxLongKey+1)}
 		got, want := client.Remove(t.Context(), "c", keys...), s.caches[0].Remove(t.Context(), keys[0], keys[2])
 		if got == nil || got.Error() != want.Error() {
 			t.Errorf("Remove of invalid keys = %v, want the error of a cache: %v", got, want)

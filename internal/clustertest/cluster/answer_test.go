@@ -29,9 +29,9 @@ func TestPeersAgreeOnEveryKey(t *testing.T) {
 	}
 	keys := []string{
 		"a b", "a+b", "a/b", "..", ".", "/", "%2F", "%", "?x=y", "#", "\r\nX: y", "\x00", "\xff\xfe", "�", "é", "e\u0301",
-		strings.Repeat("x", 1024), string(random),
+		strings.Repeat("x", 1024), strings.Repeat("x", 16<<10), string(random),
 	}
-	bad := map[string]string{"": "empty", strings.Repeat("x", 1025): "1024"}
+	bad := map[string]string{"": "empty", strings.Repeat("x", 16<<10+1): "16384"}
 	for _, nodes := range []int{1, 2, 4} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -42,7 +42,7 @@ func TestPeersAgreeOnEveryKey(t *testing.T) {
 				want := make(map[string]string)
 				for _, suffix := range []string{"", "1", "2"} {
 					for _, key := range keys {
-						if key += suffix; len(key) <= 1024 {
+						if key += suffix; len(key) <= 16<<10 {
 							all = append(all, key)
 							want[key] = "value of " + key
 						}

@@ -118,7 +118,7 @@ func TestResponseHasIDOfItsRequest(t *testing.T) {
 			t.Errorf("request %d is answered %v, want %v", id, m, c.want)
 		}
 	}
-	ask(8, get("set", "", strings.Repeat("x", 1025)))
+	ask(8, get("set", "", strings.Repeat("x", wire.MaxLongKey+1)))
 	got := make(map[uint32]*wire.Answer)
 	for len(got) < 3 {
 		m := r.next(t)

@@ -190,7 +190,7 @@ func TestInvalidRequestGetsItsStatus(t *testing.T) {
 			t.Errorf("%s: %v, want %v and no answer", c.name, answers, c.want)
 		}
 	}
-	req := get("", "k", strings.Repeat("x", 1025))
+	req := get("", "k", strings.Repeat("x", wire.MaxLongKey+1))
 	req.Hello = good
 	_, answers := s.post(t, frame(t, req), nil)
 	got := make(map[uint32]wire.Status)
