@@ -167,6 +167,8 @@ func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
 	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, codec.compareRefs()), c.core)
 	if c.node != nil {
 		c.node.list(c)
+	} else {
+		listWithoutNode(c)
 	}
 	return c
 }

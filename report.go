@@ -119,19 +119,22 @@ func reportParts(resp *wire.Response, err error) ([][]byte, error) {
 
 // answer answers a wire.Report.
 func (p *reporter) answer(req *wire.Request) *wire.Response {
+	return answerReport(req.GetReport(), p.caches.Find(req.GetCache()), p.verifierOf(req.GetCache()), p.figures)
+}
+
+// answerReport answers with the figures of a process, or with the state of a key in the cache c. c and its verifier are nil if
+// the process has no cache of the name.
+func answerReport(q *wire.Report, c *engine.Cache, verifier *verify.Verifier, figures func(keys bool) []any) *wire.Response {
 	var parts []any
-	if key := string(req.GetReport().GetKey()); key != "" {
-		c, verifier := p.caches.Find(req.GetCache()), p.verifierOf(req.GetCache())
-		if c == nil || verifier == nil {
-			return &wire.Response{Status: wire.Status_UNKNOWN_CACHE}
-		}
-		if req.GetReport().GetVerify() {
-			parts = append(parts, verifyKey(verifier, key))
-		} else {
-			parts = append(parts, c.Describe(key))
-		}
-	} else {
-		parts = p.figures(req.GetReport().GetHotKeys())
+	switch key := string(q.GetKey()); {
+	case key == "":
+		parts = figures(q.GetHotKeys())
+	case c == nil || verifier == nil:
+		return &wire.Response{Status: wire.Status_UNKNOWN_CACHE}
+	case q.GetVerify():
+		parts = append(parts, verifyKey(verifier, key))
+	default:
+		parts = append(parts, c.Describe(key))
 	}
 	resp := new(wire.Response)
 	for _, part := range parts {
@@ -174,14 +177,28 @@ func (n *Node) figures(keys bool) []any {
 	for _, b := range n.invalidations.Backlogs() {
 		about.Unacknowledged = append(about.Unacknowledged, report.Backlog(b))
 	}
-	parts := []any{about}
+	var caches []reportedCache
 	for c := range n.Caches() {
-		if len(parts) > maxReported {
-			break
-		}
+		caches = append(caches, c.(reportedCache))
+	}
+	return reportOf(about, caches, keys)
+}
+
+// A reportedCache is a *Cache of some type.
+type reportedCache interface {
+	AnyCache
+	ownCore() *engine.Cache
+}
+
+func (c *Cache[V]) ownCore() *engine.Cache { return c.core }
+
+// reportOf returns the parts of the report of a process with some caches.
+func reportOf(about nodeReport, caches []reportedCache, keys bool) []any {
+	parts := []any{about}
+	for _, c := range caches[:min(len(caches), maxReported)] {
 		part := cacheReport{Name: c.Name(), Stats: c.Stats()}
-		if core := n.caches.Find(c.Name()); keys && core != nil {
-			part.HotKeys = core.HotKeys()
+		if keys {
+			part.HotKeys = c.ownCore().HotKeys()
 			for _, key := range verifierOf(c).Mismatched() {
 				part.Mismatched = append(part.Mismatched, []byte(wire.Shorten(key)))
 			}

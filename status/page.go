@@ -42,7 +42,7 @@ func hash(text string) string {
 
 func (h *handler) writePage(w http.ResponseWriter, status int, a answer) {
 	var names []string
-	for c := range h.node.Caches() {
+	for _, c := range h.caches() {
 		names = append(names, c.Name())
 	}
 	var b strings.Builder
@@ -115,7 +115,7 @@ func (v view) Rows() []row {
 	}
 	rows := make([]row, len(v.Nodes))
 	for i, n := range v.Nodes {
-		r := row{node: n, Self: n.URL == v.Self, Text: string(n.State), Agrees: "yes"}
+		r := row{node: n, Self: n.URL == v.Self && n.State != report.NoNode, Text: string(n.State), Agrees: "yes"}
 		if by := v.avoidedBy(n.URL); len(by) > 1 && len(by) == answers {
 			r.Avoided = "all others"
 		} else {

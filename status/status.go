@@ -62,17 +62,23 @@ const maxForm = 1 << 20
 
 // Handler returns the page of a node's cluster. It works at any path, and also before the node has joined
 // and after it has left. opts may be nil.
+//
+// If n is nil, as in local development, the page shows the open caches of this process that have no node. Of several
+// with the same name, it shows and changes only the newest.
 func Handler(n *peercache.Node, opts *Options) http.Handler {
-	h := &handler{node: n, source: report.Of(n)}
+	h, self := &handler{node: n, source: report.WithoutNode}, report.ThisProcess
+	if n != nil {
+		h.source, self = report.Of(n), n.Self().URL
+	}
 	if opts != nil {
 		h.opts = *opts
 	}
-	h.observer = newObserver(h.source, n.Self().URL, h.opts.ShowKeys)
+	h.observer = newObserver(h.source, self, h.opts.ShowKeys)
 	return http.NewCrossOriginProtection().Handler(h)
 }
 
 type handler struct {
-	node     *peercache.Node
+	node     *peercache.Node // may be nil
 	source   report.Source
 	opts     Options
 	observer *observer
@@ -161,10 +167,21 @@ func (h *handler) answer(w http.ResponseWriter, r *http.Request) (a answer, err 
 	return a, err
 }
 
-// cache returns the cache with a name.
-func (h *handler) cache(name string) (peercache.AnyCache, error) {
-	var names []string
+// caches returns the caches of this process, by name.
+func (h *handler) caches() (all []report.Cache) {
+	if h.node == nil {
+		return report.WithoutNode.Caches()
+	}
 	for c := range h.node.Caches() {
+		all = append(all, c)
+	}
+	return all
+}
+
+// cache returns the cache with a name.
+func (h *handler) cache(name string) (report.Cache, error) {
+	var names []string
+	for _, c := range h.caches() {
 		if c.Name() == name {
 			return c, nil
 		}
@@ -206,7 +223,7 @@ type removal struct {
 	Unacknowledged map[string]string `json:",omitempty"` // the error of each process that has not, by URL; delivery continues
 }
 
-func remove(ctx context.Context, c peercache.AnyCache, form url.Values) (*removal, error) {
+func remove(ctx context.Context, c report.Cache, form url.Values) (*removal, error) {
 	var err error
 	switch keys, prefix, clearing := form["key"], form.Get("prefix"), form.Get("clear") == "all"; {
 	case len(keys) > 0 && prefix == "" && !clearing:

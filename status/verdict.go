@@ -62,6 +62,8 @@ func (c *cluster) judge() {
 	case !c.OK:
 		c.Verdict = c.Problems[0]
 		return
+	case c.count(report.NoNode) == 1:
+		c.Verdict = "All is well. This process has no node, so it shares its caches with no other."
 	case active == 1:
 		c.Verdict = "All is well in the only process."
 	default:

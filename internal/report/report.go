@@ -12,6 +12,28 @@ import (
 // Of returns the Source of a *peercache.Node. Package peercache sets it.
 var Of func(node any) Source
 
+// WithoutNode has the caches of this process that have no node. Package peercache sets it.
+var WithoutNode Process
+
+// ThisProcess stands for the URL of a process without a node.
+const ThisProcess = "this process"
+
+// A Process is a process without a node. It is the only member of its cluster.
+type Process interface {
+	Source
+
+	// Caches returns the open caches, by name.
+	Caches() []Cache
+}
+
+// A Cache is the part of a peercache.AnyCache by which the page changes it.
+type Cache interface {
+	Name() string
+	Remove(ctx context.Context, keys ...string) error
+	RemovePrefix(ctx context.Context, prefix string) error
+	Clear(ctx context.Context) error
+}
+
 // A Source is a node that tells of its cluster.
 type Source interface {
 	// Members returns the processes that the node knows, itself and those that have failed among them,
@@ -49,6 +71,7 @@ type State string
 
 // The states of a process.
 const (
+	NoNode  State = "no node"    // only the process itself
 	Alone   State = "not joined" // only the process itself
 	Joining State = "joining"
 	Active  State = "active"
