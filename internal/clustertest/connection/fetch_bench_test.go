@@ -29,6 +29,19 @@ func BenchmarkFetch(b *testing.B) {
 	})
 }
 
+// BenchmarkFetchMany is BenchmarkFetch for a GetMany of 100 keys of 100 bytes.
+func BenchmarkFetchMany(b *testing.B) {
+	n, keys := fetchPair(b, 100)
+	b.ReportAllocs()
+	cpu := cpuTime(b)
+	for b.Loop() {
+		if _, err := n.cache.GetMany(b.Context(), keys[:100]); err != nil {
+			b.Fatal(err)
+		}
+	}
+	b.ReportMetric(float64(cpuTime(b)-cpu)/float64(b.N), "cpu-ns/op")
+}
+
 // BenchmarkFetchFromProcess has the peer in another process, to compare it with other
 // servers.
 func BenchmarkFetchFromProcess(b *testing.B) {
