@@ -74,6 +74,7 @@ type Options struct {
 	//
 	// During the deploy that adds the option, a process without it still reports such a load as failed. Processes with
 	// the option return the listed error all the same, if the other process has it in Errors or need not list it.
+	// From a release without Errors, they recognize it by its text, unless the loader has wrapped it.
 	NotFound []error
 
 	// NotFoundTTL is how long the cache remembers that a key has no value, so that requests for missing keys do not

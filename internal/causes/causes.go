@@ -171,6 +171,9 @@ func (e *remote) As(target any) bool {
 
 // decode leaves out what this process does not know, or cannot read.
 func (e *remote) decode() {
+	if e.description == "" && e.is == nil {
+		e.add(e.list.notFoundWithText(e.text))
+	}
 	c := new(wire.Cause)
 	if e.description == "" || len(e.description) > 2*MaxBytes || proto.Unmarshal(wire.Bytes(e.description), c) != nil {
 		return

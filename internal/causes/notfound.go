@@ -37,6 +37,15 @@ func (l *List) IsNotFound(err error) bool {
 	})
 }
 
+// notFoundWithText returns the declared sentinel with a text, or nil. The first release describes no errors, so the text is all
+// that its processes tell of a failed load.
+func (l *List) notFoundWithText(text string) error {
+	if sentinel := l.sentinels[text]; sentinel != nil && l.IsNotFound(sentinel) {
+		return sentinel
+	}
+	return nil
+}
+
 // HasMoreThan reports whether err wraps a listed error that part, which is one of its causes, does not wrap.
 func (l *List) HasMoreThan(err, part error) bool {
 	return slices.ContainsFunc(l.listed, func(element error) bool { return match(err, element) != nil && match(part, element) == nil })
