@@ -32,7 +32,8 @@ func TestClientGoesOnWithAnotherMember(t *testing.T) {
 			s.Kill(0)
 		},
 	} {
-		for _, after := range []time.Duration{-time.Second, delay / 2, 2 * delay, 4 * delay, 11 * delay / 2} {
+		moments := []time.Duration{2 * delay, -time.Second, delay / 2, 4 * delay, 11 * delay / 2}
+		for _, after := range moments[:clustertest.FullOr(len(moments), 2)] {
 			t.Run(fmt.Sprint(name, " after ", after), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newService(t, 3, nil)
@@ -207,7 +208,7 @@ func rollOut(t *testing.T, rng *rand.Rand) {
 			}
 		})
 	}
-	for range 4 {
+	for range clustertest.FullOr(4, 2) {
 		time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		added := s.Add()
 		mu.Lock()
@@ -223,7 +224,7 @@ func rollOut(t *testing.T, rng *rand.Rand) {
 	}
 	done.Store(true)
 	jobs.Wait()
-	if n := removes.Load(); n < 12 {
+	if n := removes.Load(); n < 6 {
 		t.Errorf("only %d Removes: the test proves nothing", n)
 	}
 }

@@ -89,12 +89,13 @@ func TestMemberBoundsWaitingRequestsOfClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServiceWith(t, 2, nil, insecure)
 		s.Pause(1)
-		const requests, most = 1100, 1024
+		const requests, most = 70, 64 // each counts as 1 MiB
+		keys := slices.Repeat([][]byte{make([]byte, wire.MaxKey)}, wire.MaxKeys-64)
 		var busy atomic.Int64
 		var all sync.WaitGroup
 		for range requests {
 			all.Go(func() {
-				if post(t, s.Node(0), removeRequest("c", &wire.Remove{Clear: true})).GetStatus() == wire.Status_BUSY {
+				if post(t, s.Node(0), removeRequest("c", &wire.Remove{Keys: keys})).GetStatus() == wire.Status_BUSY {
 					busy.Add(1)
 				}
 			})

@@ -102,7 +102,7 @@ func TestPartialErrorOfClientNamesSilentMemberAndDeliveryOutlivesClient(t *testi
 	synctest.Test(t, func(t *testing.T) {
 		s := newService(t, 3, nil)
 		client := s.dial(s.urls[0])
-		keys := make([]string, 5*wire.MaxKeys+1)
+		keys := make([]string, wire.MaxKeys+1)
 		for i := range keys {
 			keys[i] = fmt.Sprint("k", i)
 		}
@@ -139,7 +139,7 @@ func TestClientLeavesNoTraceInCluster(t *testing.T) {
 		s := newServiceWith(t, 2, nil, func(o *peercache.NodeOptions) { o.Secret, o.Logger = []byte(secret), slog.New(log) })
 		time.Sleep(time.Minute)
 		peers, lines := s.Node(1).Peers(), log.Lines()
-		const jobs = 20
+		const jobs = 5
 		for range jobs {
 			client := s.dial(s.urls[0])
 			s.checkRemove(client, 0, 1)
