@@ -22,9 +22,9 @@ import (
 
 // The places of a piece.
 const (
-	notLast      = '+'
-	endsKey      = 'k'
-	endsPrefix   = 'p'
+	notLast    = '+'
+	endsKey    = 'k'
+	endsPrefix = 'p'
 )
 
 const markStart = "peercache-piece/"

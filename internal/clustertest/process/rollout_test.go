@@ -58,28 +58,38 @@ func rollFrom(t *testing.T, commit string) {
 		})
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			// On an overloaded machine a peer may be silent for 300 ms. Then keys are rightly loaded
-			// again, and a Set may act as a Remove. Only a rollout in which the nodes have counted such
-			// a stall is repeated. A fault between the versions fails all attempts.
-			const attempts = 5
-			for attempt := 1; ; attempt++ {
-				r := &rollout{t: t, program: program, limits: limitsOf[commit], cluster: rand.Text(), secret: secret, moves: make(map[move]int)}
-				err := r.run(clustertest.FullOr(4, 2))
-				stalls := r.stalls()
-				for _, p := range r.members {
-					if err := p.stop(); err != nil {
-						t.Error(err)
-					}
-				}
-				if err == nil {
-					return
-				}
-				if stalls == 0 || attempt == attempts {
-					t.Fatal(err)
-				}
-				t.Logf("repeating the rollout, because the nodes counted %d stalls: %v", stalls, err)
-			}
+			repeatAfterStalls(t, rollout{program: program, limits: limitsOf[commit], secret: secret}, func(r *rollout) error {
+				return r.run(clustertest.FullOr(4, 2))
+			})
 		})
+	}
+}
+
+// repeatAfterStalls runs a test in a new cluster with the program, limits and secret of setUp.
+//
+// On an overloaded machine a peer may be silent for 300 ms. Then keys are rightly loaded
+// again, and a Set may act as a Remove. Only a rollout in which the nodes have counted such
+// a stall is repeated. A fault between the versions fails all attempts.
+func repeatAfterStalls(t *testing.T, setUp rollout, run func(*rollout) error) {
+	t.Helper()
+	const attempts = 5
+	for attempt := 1; ; attempt++ {
+		r := setUp
+		r.t, r.cluster, r.moves = t, rand.Text(), make(map[move]int)
+		err := run(&r)
+		stalls := r.stalls()
+		for _, p := range r.members {
+			if err := p.stop(); err != nil {
+				t.Error(err)
+			}
+		}
+		if err == nil {
+			return
+		}
+		if stalls == 0 || attempt == attempts {
+			t.Fatal(err)
+		}
+		t.Logf("repeating the rollout, because the nodes counted %d stalls: %v", stalls, err)
 	}
 }
 
