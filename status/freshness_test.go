@@ -156,7 +156,7 @@ func TestVerifyHasTheGuardsOfActions(t *testing.T) {
 			{allowed, "cache=users&verify=KEY", []string{"Sec-Fetch-Site", "cross-site"}, http.StatusForbidden},
 			{allowed, "cache=others&verify=KEY", nil, http.StatusNotFound},
 			{allowed, "cache=users&verify=", nil, http.StatusBadRequest},
-			{allowed, "cache=users&verify=" + strings.Repeat("k", 1025), nil, http.StatusBadRequest},
+			{allowed, "cache=users&verify=" + strings.Repeat("k", 16<<10+1), nil, http.StatusBadRequest},
 			{allowed, "cache=users&verify=KEY&verify=b", nil, http.StatusBadRequest},
 			{allowed, "cache=users&verify=KEY&key=KEY", nil, http.StatusBadRequest},
 			{allowed, "cache=users&verify=KEY&clear=all", nil, http.StatusBadRequest},

@@ -5,10 +5,11 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/wire"
 )
 
-// maxKey is the greatest length of a key.
-const maxKey = 1024
+// maxKey is the greatest length of a key in a report. Processes shorten longer keys before they report them.
+const maxKey = wire.MaxKey
 
 // A hotKey is a key of which the processes answer many requests from memory.
 type hotKey struct {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // The page is complete without its script, which only replaces the parts marked data-live by newer ones.
@@ -28,6 +29,7 @@ var (
 
 	page = template.Must(template.New("page").Funcs(template.FuncMap{
 		"age": age, "count": count, "host": host, "percent": percent, "rate": rate, "size": size,
+		"shortened": wire.IsShortened,
 	}).Parse(pageHTML))
 
 	// policy allows this script, this style, and requests to the page itself.

@@ -43,6 +43,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // Options configure the page. A nil *Options and the zero value mean a page that only shows figures.
@@ -54,10 +55,11 @@ type Options struct {
 	// ShowKeys shows the keys of most requests, and those that differed from the origin. It allows to look
 	// up a key: which processes hold it, for how long, and whether their values are equal. Values are never
 	// shown. A key that is looked up is a part of the address, and so may appear in the logs of a proxy.
+	// A key over 1,024 bytes may be a token, so the page shows only its first 32 bytes, its length and a digest.
 	ShowKeys bool
 }
 
-// maxForm bounds the body of a POST: some hundred keys of the greatest length.
+// maxForm bounds the body of a POST: some hundred keys of 1 KiB, or twenty of the greatest length.
 const maxForm = 1 << 20
 
 // Handler returns the page of a node's cluster. It works at any path, and also before the node has joined
@@ -255,7 +257,7 @@ func (r *removal) Peers() []string { return slices.Sorted(maps.Keys(r.Unacknowle
 // A key says which processes hold a key.
 type key struct {
 	Cache     string
-	Key       string
+	Key       string // shortened if it is long
 	Processes []holder
 	types     int // of the values that are held
 }
@@ -279,7 +281,7 @@ func (h *handler) lookUp(ctx context.Context, cache, name string) (*key, error) 
 	if _, err := h.cache(cache); err != nil {
 		return nil, err
 	}
-	k := &key{Cache: cache, Key: name}
+	k := &key{Cache: cache, Key: wire.Shorten(name)}
 	owners := h.source.Owners(cache, name)
 	members := h.source.Members()
 	sortOwnersFirst(members, owners)
@@ -299,8 +301,8 @@ func (h *handler) lookUp(ctx context.Context, cache, name string) (*key, error) 
 }
 
 func checkKey(name string) error {
-	if name == "" || len(name) > maxKey {
-		return &fault{http.StatusBadRequest, fmt.Sprintf("the key has %d bytes: keys have 1 to 1024 bytes", len(name))}
+	if name == "" || len(name) > wire.MaxLongKey {
+		return &fault{http.StatusBadRequest, fmt.Sprintf("the key has %d bytes: keys have 1 to %d bytes", len(name), wire.MaxLongKey)}
 	}
 	return nil
 }

@@ -7,12 +7,13 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // A verification says whether the processes hold the value that the origin has for a key.
 type verification struct {
 	Cache     string
-	Key       string        `json:",omitempty"` // empty without Options.ShowKeys
+	Key       string        `json:",omitempty"` // empty without Options.ShowKeys; shortened if it is long
 	Result    report.Result // the worst of the processes'
 	Summary   string        // a sentence or two
 	Processes []check       // the owner first, then replicas
@@ -38,7 +39,7 @@ func (h *handler) verify(ctx context.Context, cache, name string) (*verification
 	sortOwnersFirst(members, owners)
 	v := &verification{Cache: cache, Processes: make([]check, len(members))}
 	if h.opts.ShowKeys {
-		v.Key = name
+		v.Key = wire.Shorten(name)
 	}
 	askAll(ctx, h.source, members, report.Question{Cache: cache, Key: name, Verify: true}, func(i int, parts [][]byte, err error) {
 		c := check{URL: members[i].URL, Role: role(members[i].URL, owners)}
