@@ -235,9 +235,9 @@ type Entry[V any] struct {
 // process's memory, and then asks the process that owns the key. ok is false if neither has the key. If the cache
 // holds the answer "not found" for the key, the error is that of Get.
 //
-// Unlike Get, Lookup does not fall back to another process: if the owner does not respond and this process has no
-// copy, it returns a [*PeerError]. It stores nothing, and changes none of this process's statistics. So use Get for
-// ordinary reads.
+// If the owner does not respond, Lookup asks the process that is next in line for the key, as Get does. If that does
+// not respond either, and this process has no copy, it returns a [*PeerError] that names the owner. Lookup stores
+// nothing, and changes none of this process's statistics. So use Get for ordinary reads.
 //
 // If this process has only a local copy, Lookup still asks the owner, because the copy does not know the entry's
 // remaining TTL. If the owner then has no entry or does not respond, Lookup returns the copy, with the time until the

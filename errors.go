@@ -36,7 +36,7 @@ var (
 	// text. Nothing was loaded or changed for that key. If keys come from your users, an HTTP service should answer 400.
 	ErrInvalidKey = wire.ErrInvalidKey
 
-	// ErrClosed is returned by a cache after Close.
+	// ErrClosed is returned by a cache or a [Client] after Close.
 	ErrClosed = store.ErrClosed
 )
 
@@ -92,7 +92,8 @@ func (e *PeerError) Error() string {
 func (e *PeerError) Unwrap() error { return e.Err }
 
 // A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear within 2 seconds,
-// or before the caller's context ended. The call has taken effect in the calling process and in all other peers.
+// or before the caller's context ended. The call has taken effect in the calling process and in all other peers. For a
+// [Client], the calling process is the member that has acted for it.
 // There is no need to retry: delivery continues until the peers acknowledge or leave, for ten minutes at most. If no
 // reader may see the old value, wait or fail the request. Otherwise it is enough to log the error.
 //

@@ -346,7 +346,7 @@ func ExampleNode_Run_kubernetes() {
 	_ = start
 }
 
-// A node that has left is a client of the cluster: its caches ask the other nodes.
+// A node that has left still uses the cluster: its caches ask the other nodes.
 func ExampleNode_Leave() {
 	node, stop := exampleNode()
 	defer stop()

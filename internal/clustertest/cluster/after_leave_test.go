@@ -18,7 +18,7 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-func TestNodeRemainsClientAfterLeave(t *testing.T) {
+func TestNodeStillUsesClusterAfterLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
@@ -59,7 +59,7 @@ func TestNodeRemainsClientAfterLeave(t *testing.T) {
 }
 
 // The others have a node in their lists until SetPeers is called again.
-func TestClientOfRegistryDoesNotAskItself(t *testing.T) {
+func TestNonMemberOfRegistryDoesNotAskItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := clustertest.NewBareNodes(t, 3)
 		b.SetPeers()
@@ -69,7 +69,7 @@ func TestClientOfRegistryDoesNotAskItself(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 3 {
-			time.Sleep(2 * time.Second) // long enough for the client to ask for the members again
+			time.Sleep(2 * time.Second) // long enough for the node that has left to ask for the members again
 			if err := caches[0].Remove(t.Context(), "k"); err != nil {
 				t.Errorf("Remove: %v", err)
 			}
@@ -77,7 +77,7 @@ func TestClientOfRegistryDoesNotAskItself(t *testing.T) {
 				key := fmt.Sprint(i)
 				clustertest.WantValue(t, caches[0], key)
 				if owner := caches[0].Owner(key); owner == b.Nodes[0].Self().URL {
-					t.Errorf("the owner of %s is the client itself", key)
+					t.Errorf("the owner of %s is the node that has left", key)
 				}
 			}
 		}
@@ -87,7 +87,7 @@ func TestClientOfRegistryDoesNotAskItself(t *testing.T) {
 	})
 }
 
-func TestClientReachesMembersThatJoinedLater(t *testing.T) {
+func TestNonMemberReachesMembersThatJoinedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		var row atomic.Int64
@@ -122,7 +122,7 @@ func TestClientReachesMembersThatJoinedLater(t *testing.T) {
 	})
 }
 
-func TestClientRestsBetweenCalls(t *testing.T) {
+func TestNonMemberRestsBetweenCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)
@@ -142,7 +142,7 @@ func TestClientRestsBetweenCalls(t *testing.T) {
 	})
 }
 
-func TestLeaveWithEndedContextStopsClient(t *testing.T) {
+func TestLeaveWithEndedContextStopsNonMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
@@ -174,7 +174,7 @@ func TestLeaveWithEndedContextStopsClient(t *testing.T) {
 	})
 }
 
-func TestRemoveIsPartialIfClientFindsNoMember(t *testing.T) {
+func TestRemoveIsPartialIfNonMemberFindsNoMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, nil)

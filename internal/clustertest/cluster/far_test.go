@@ -60,7 +60,7 @@ func TestFarNodeSharesItsKeys(t *testing.T) {
 	})
 }
 
-func TestFarClientLearnsOfNewMembers(t *testing.T) {
+func TestFarNonMemberLearnsOfNewMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		cachetest.Caches(c, "c", clustertest.ValueOf, nil)

@@ -244,7 +244,7 @@ func (s *trial) lifetime(ttl time.Duration) time.Duration {
 
 // enter checks that a load may begin. A key has one load at a time, beside at most one that is
 // past LoadTimeout, verifies, began within OriginLag, or began before the process was cut off.
-// Invalidations and clients start more, so this is checked where there are none.
+// Invalidations and non-members start more, so this is checked where there are none.
 func (s *trial) enter(c *cache, l *load) {
 	s.countLoader(c, l, 1)
 	single := !s.realTime && !s.history.hasCleared() && s.isFounder(c.process) && !c.process.gone.Load()
