@@ -30,7 +30,8 @@ func TestChangedRowsAreRemoved(t *testing.T) {
 			{"UPDATE users SET name = 'Ada Lovelace'", "a"},
 			{"UPDATE users SET id = 'b'", "a b"},
 			{"DELETE FROM users", "b"},
-			{"INSERT INTO users VALUES ('" + long(maxKey+1) + "'), ('c')", "c"},
+			{"INSERT INTO users VALUES (''), ('c')", "c"},
+			{"INSERT INTO users VALUES ('" + long(2000) + "')", long(2000)},
 			{"TRUNCATE users", everything},
 		} {
 			// Both rows of an update may be removed one after the other.

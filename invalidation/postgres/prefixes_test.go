@@ -170,3 +170,16 @@ func TestPrefixesNeedRemovePrefix(t *testing.T) {
 	}()
 	Notifications(config, []Table{{Name: "users", Cache: plain, Prefixes: below("id")}}, nil)
 }
+
+func TestTooManyBytesOfKeysCauseClear(t *testing.T) {
+	cache, q := new(fakeCache), newQueue()
+	for keys, want := range map[int]bool{maxQueuedBytes / maxKey: false, maxQueuedBytes/maxKey + 1: true} {
+		for i := range keys {
+			key := fmt.Sprintf("%0*d", maxKey, i)
+			q.add(cache, 0, []string{key, key}) // counts once
+		}
+		if got := q.take().caches[cache].all; got != want {
+			t.Errorf("%d keys of %d bytes cause a Clear: %t, want %t", keys, maxKey, got, want)
+		}
+	}
+}

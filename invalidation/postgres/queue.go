@@ -17,7 +17,7 @@ const (
 	maxPrefixes = 100
 
 	// maxKey is the length of the longest key that a cache can hold.
-	maxKey = 1024
+	maxKey = 16 << 10
 
 	// maxPrefix is the length to which longer prefixes are cut. Every release of
 	// peercache accepts it, and a shorter prefix only removes more.
