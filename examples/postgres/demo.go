@@ -2,168 +2,168 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/invalidation/postgres"
+
+	"github.com/peercache/peercache/examples/postgres/shop"
 )
 
+// changeTimeout is how long an instance may serve an old value after a change by plain
+// SQL. It is much shorter than the TTL, so only a notification can bring the new value.
+// It is arbitrary: a change takes milliseconds, or about a quarter of a second after a
+// lost connection.
+const changeTimeout = 10 * time.Second
+
+// The paths that the demo reads most.
 const (
-	// changeTimeout is how long a node may serve an old value before the check
-	// fails. It is much shorter than userTTL, so only a notification can bring
-	// the new value. It is arbitrary: a change takes milliseconds, or about a
-	// quarter of a second after a lost connection.
-	changeTimeout = 10 * time.Second
-
-	// crowd is the number of rows that one transaction changes.
-	crowd = 500
+	teaPath    = "/products/1"
+	drinksPath = "/categories/drinks"
 )
 
-// A demo runs all cases against a database.
+// A demo changes the data of a shop in several ways, and checks what its instances answer.
 type demo struct {
-	out      io.Writer
-	db       *database
-	table    *userTable
-	services []*service
-	follower *postgres.Follower
+	out       io.Writer
+	db        *schema
+	opts      *peercache.NodeOptions
+	instances []*instance
 
 	failed bool // whether a check failed
 }
 
-// run runs all cases. It returns an error if a case could not be completed.
+// run runs all steps. It returns an error if a step could not be completed.
 func (d *demo) run(ctx context.Context) error {
-	if err := d.follow(ctx); err != nil {
-		return err
-	}
-	for _, runCase := range []func(context.Context) error{d.read, d.write, d.crowd, d.lose} {
-		if err := runCase(ctx); err != nil {
+	for _, step := range []func(context.Context) error{d.warm, d.buy, d.rollBack, d.sale, d.follow, d.write, d.lose} {
+		if err := step(ctx); err != nil {
 			return err
 		}
 	}
-	stats := d.follower.Stats()
-	fmt.Fprintf(d.out, "\n%d changes caused %d calls of Remove and %d of Clear, on %d connections; %d queries\n",
-		stats.Changes, stats.Removes, stats.Clears, stats.Connections, d.table.queries.Load())
+	s := d.followerStats()
+	fmt.Fprintf(d.out, "\nThe followers turned %d changes into %d calls of Remove, %d of RemovePrefix and %d of Clear.\n",
+		s.Changes, s.Removes, s.RemovedPrefixes, s.Clears)
 	if d.failed {
-		fmt.Fprintln(d.out, "FAILED: a node served an old value for too long")
+		fmt.Fprintln(d.out, "FAILED: a node served a wrong value")
 	} else {
 		fmt.Fprintln(d.out, "all nodes served every change")
 	}
 	return nil
 }
 
-// follow waits until the follower is connected and has cleared the cache.
+func (d *demo) warm(ctx context.Context) error {
+	var loads int64
+	for _, in := range d.instances {
+		if err := in.shop.Warm(ctx); err != nil {
+			return err
+		}
+	}
+	for _, in := range d.instances {
+		loads += in.loads()
+	}
+	fmt.Fprintf(d.out, "\nAll nodes warm their caches with 2 lists and 4 products, which takes %d loads.\n", loads)
+	return d.check(ctx, drinksPath, "tea 300 x2, coffee 400 x9, cocoa 500 x9")
+}
+
+func (d *demo) buy(ctx context.Context) error {
+	fmt.Fprintln(d.out, "\nA customer buys the last tea: a transaction, and then Remove.")
+	if err := d.check(ctx, "/orders/1", "404"); err != nil {
+		return err
+	}
+	if _, err := d.instances[0].request(ctx, http.MethodPost, "/orders?product=1&quantity=2"); err != nil {
+		return err
+	}
+	return errors.Join(
+		d.check(ctx, "/orders/1", "600 x2"),
+		d.check(ctx, teaPath, "tea 300 x0"),
+		d.check(ctx, drinksPath, "coffee 400 x9, cocoa 500 x9"),
+	)
+}
+
+func (d *demo) rollBack(ctx context.Context) error {
+	fmt.Fprintln(d.out, "\nA transaction adds an order, reads it through the cache, and is rolled back.")
+	// An order is loaded in the transaction's process only if that owns the key, so the steps are
+	// repeated until that has happened.
+	errRollBack := errors.New("roll back")
+	in, db := d.instances[0], shop.Postgres{Pool: d.db.pool}
+	var order shop.Order
+	for before := in.loads(); in.loads() == before; {
+		err := db.InTransaction(ctx, func(ctx context.Context) (err error) {
+			if order, err = db.AddOrder(ctx, shop.Order{Product: 2, Quantity: 1, Cents: 400}); err != nil {
+				return err
+			}
+			_, _ = in.shop.Order(ctx, order.ID) // the check below shows what this has cached
+			return errRollBack
+		})
+		if !errors.Is(err, errRollBack) {
+			return err
+		}
+	}
+	return d.check(ctx, fmt.Sprintf("/orders/%d", order.ID), "404")
+}
+
+func (d *demo) sale(ctx context.Context) error {
+	fmt.Fprintln(d.out, "\nA job lowers the prices of drinks to 350, and removes their keys through Dial.")
+	if err := shop.RunSale(ctx, shop.Postgres{Pool: d.db.pool}, []string{d.instances[1].url}, d.opts, "drinks", 350); err != nil {
+		return err
+	}
+	return d.check(ctx, drinksPath, "cocoa 350 x9, coffee 350 x9")
+}
+
+// follow starts the followers, and waits until one has connected and cleared the caches.
 func (d *demo) follow(ctx context.Context) error {
+	const caches = 3
+	for _, in := range d.instances {
+		in.follow(ctx)
+	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	if err := poll(ctx, func() bool { return d.follower.Stats().Clears > 0 }); err != nil {
-		return fmt.Errorf("the follower is not connected: %w", err)
+	if err := poll(ctx, func() bool { return d.followerStats().Clears >= caches }); err != nil {
+		return fmt.Errorf("no follower is connected: %w", err)
 	}
 	return nil
 }
 
-// read makes all nodes read the same user.
-func (d *demo) read(ctx context.Context) error {
-	const id, name = "ada", "Ada Byron"
-	before := d.table.queries.Load()
-	ok := true
-	for _, s := range d.services {
-		got, err := lookup(ctx, s, id)
-		if err != nil {
-			return err
-		}
-		ok = ok && got == name
-	}
-	// Usually one query. If a node gets no processor time for 300 ms, the next
-	// one loads in its place.
-	queries := d.table.queries.Load() - before
-	d.report(ok, "%d nodes read %s: %q, queries: %d", len(d.services), id, name, queries)
-	return nil
-}
-
-// write changes rows with every kind of statement.
 func (d *demo) write(ctx context.Context) error {
-	for _, c := range []struct{ sql, id, name string }{
-		{"UPDATE users SET name = 'Ada Lovelace' WHERE id = 'ada'", "ada", "Ada Lovelace"},
-		{"INSERT INTO users VALUES ('edsger', 'Edsger Dijkstra')", "edsger", "Edsger Dijkstra"},
-		{"UPDATE users SET id = 'hopper' WHERE id = 'grace'", "grace", ""},
-		{"DELETE FROM users WHERE id = 'edsger'", "edsger", ""},
-		{"TRUNCATE users", "ada", ""},
+	fmt.Fprintln(d.out, "\nThe nodes now follow the database, and somebody changes it with plain SQL.")
+	for _, c := range []struct{ sql, path, want string }{
+		{"UPDATE products SET stock = 5 WHERE name = 'tea'", drinksPath, "tea 300 x5, cocoa 350 x9, coffee 350 x9"},
+		{"UPDATE products SET category = 'food' WHERE name = 'cocoa'", drinksPath, "tea 300 x5, coffee 350 x9"},
+		{"INSERT INTO products VALUES (5, 'food', 'bread', 200, 3)", "/products/5", "bread 200 x3"},
+		{"DELETE FROM products WHERE name = 'cake'", "/categories/food", "bread 200 x3, cocoa 350 x9"},
+		{"TRUNCATE orders", "/orders/1", "404"},
 	} {
-		if err := d.change(ctx, c.sql, c.id, c.name); err != nil {
+		if err := d.change(ctx, c.sql, c.path, c.want); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// crowd changes many rows in one transaction. Each row causes a notification,
-// and there are far fewer calls of Remove.
-func (d *demo) crowd(ctx context.Context) error {
-	if _, err := d.db.pool.Exec(ctx, "INSERT INTO users SELECT 'user' || n, 'old' FROM generate_series(1, $1::int) AS n", crowd); err != nil {
-		return err
-	}
-	ids := make([]string, crowd)
-	for i := range ids {
-		ids[i] = fmt.Sprintf("user%d", i+1)
-	}
-	waiting, cancel := context.WithTimeout(ctx, 2*changeTimeout)
-	defer cancel()
-	if !d.everywhere(waiting, ids, "old") {
-		return fmt.Errorf("the nodes do not serve %d new rows: %w", crowd, waiting.Err())
-	}
-	removes := d.follower.Stats().Removes
-	if _, err := d.db.pool.Exec(ctx, "UPDATE users SET name = 'new'"); err != nil {
-		return err
-	}
-	committed := time.Now()
-	ok := d.everywhere(waiting, ids, "new")
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	d.report(ok, "UPDATE of %d rows: %s, %d calls of Remove", crowd, seen(committed), d.follower.Stats().Removes-removes)
-	return nil
-}
-
-// lose ends the follower's connection, and changes a row before the follower is
-// connected again.
+// lose ends the followers' connections, and changes a row before one is connected again.
 func (d *demo) lose(ctx context.Context) error {
-	const id = "user1"
-	if err := d.warm(ctx, id); err != nil {
-		return err
-	}
-	before := d.follower.Stats()
+	fmt.Fprintln(d.out, "\nThe server ends the followers' connections, so that a notification is lost.")
 	ended, err := d.db.endFollowing(ctx)
 	if err != nil {
 		return err
 	}
 	if ended == 0 {
-		return errors.New("the follower's connection was not found on the server")
+		return errors.New("the followers' connections were not found on the server")
 	}
-	fmt.Fprintf(d.out, "        the server ended the follower's connection\n")
-	if err := d.change(ctx, "UPDATE users SET name = 'unheard' WHERE id = 'user1'", id, "unheard"); err != nil {
-		return err
-	}
-	waiting, cancel := context.WithTimeout(ctx, changeTimeout)
-	defer cancel()
-	reconnected := poll(waiting, func() bool {
-		now := d.follower.Stats()
-		return now.Connections > before.Connections && now.Clears > before.Clears
-	}) == nil
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	d.report(reconnected, "the follower is connected again and has cleared the cache")
-	return d.change(ctx, "UPDATE users SET name = 'heard' WHERE id = 'user1'", id, "heard")
+	return errors.Join(
+		d.change(ctx, "UPDATE products SET name = 'green tea' WHERE id = 1", teaPath, "green tea 300 x5"),
+		d.change(ctx, "UPDATE products SET name = 'black tea' WHERE id = 1", teaPath, "black tea 300 x5"),
+	)
 }
 
-// change makes all nodes cache a user, changes its row by SQL, and waits until
-// all nodes serve the new name. An empty name means that the user no longer
-// exists.
-func (d *demo) change(ctx context.Context, sql, id, name string) error {
-	if err := d.warm(ctx, id); err != nil {
+// change makes all instances cache a path, executes a statement, and waits until they have the new answer.
+func (d *demo) change(ctx context.Context, sql, path, want string) error {
+	if _, err := d.differing(ctx, path, want); err != nil {
 		return err
 	}
 	if _, err := d.db.pool.Exec(ctx, sql); err != nil {
@@ -172,60 +172,96 @@ func (d *demo) change(ctx context.Context, sql, id, name string) error {
 	committed := time.Now()
 	waiting, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	ok := d.everywhere(waiting, []string{id}, name)
-	if err := ctx.Err(); err != nil {
+	_ = poll(waiting, func() bool { // the check below reports what is wrong
+		other, err := d.differing(waiting, path, want)
+		return err == nil && other == ""
+	})
+	fmt.Fprintf(d.out, "        %s, and %.1f ms later:\n", sql, float64(time.Since(committed))/float64(time.Millisecond))
+	return d.check(ctx, path, want)
+}
+
+// check reports whether all instances have the wanted answer now.
+func (d *demo) check(ctx context.Context, path, want string) error {
+	other, err := d.differing(ctx, path, want)
+	switch {
+	case err != nil:
 		return err
-	}
-	d.report(ok, "%s: %s", sql, seen(committed))
-	return nil
-}
-
-// warm makes all nodes cache a user, or that it does not exist.
-func (d *demo) warm(ctx context.Context, id string) error {
-	for _, s := range d.services {
-		if _, err := lookup(ctx, s, id); err != nil {
-			return err
-		}
+	case other != "":
+		d.failed = true
+		fmt.Fprintf(d.out, "FAILED  GET %s: %s, want %s\n", path, other, want)
+	default:
+		fmt.Fprintf(d.out, "ok      GET %s: %s\n", path, want)
 	}
 	return nil
 }
 
-// everywhere waits until all nodes serve this name for all ids, and reports
-// whether they do. It gives up when ctx ends.
-func (d *demo) everywhere(ctx context.Context, ids []string, name string) bool {
-	for _, s := range d.services {
-		for _, id := range ids {
-			err := poll(ctx, func() bool {
-				got, err := lookup(ctx, s, id)
-				return err == nil && got == name
-			})
-			if err != nil {
-				return false
-			}
+// differing asks all instances for a path. It returns an answer that is not the wanted one, or "".
+func (d *demo) differing(ctx context.Context, path, want string) (other string, _ error) {
+	for _, in := range d.instances {
+		got, err := in.request(ctx, http.MethodGet, path)
+		if err != nil {
+			return "", err
+		}
+		if got != want {
+			other = fmt.Sprintf("%q", got)
 		}
 	}
-	return true
+	return other, nil
 }
 
-// lookup returns the name that a node serves, or "" for a user that does not
-// exist.
-func lookup(ctx context.Context, s *service, id string) (string, error) {
-	u, err := s.users.Get(ctx, id)
-	if errors.Is(err, peercache.ErrNotFound) {
-		return "", nil
+// followerStats returns the sum of the statistics of all followers.
+func (d *demo) followerStats() (sum postgres.Stats) {
+	for _, in := range d.instances {
+		s := in.follower.Stats()
+		sum.Changes += s.Changes
+		sum.Removes += s.Removes
+		sum.RemovedPrefixes += s.RemovedPrefixes
+		sum.Clears += s.Clears
 	}
-	return u.Name, err
+	return sum
 }
 
-// seen describes how long after the commit all nodes served a change.
-func seen(committed time.Time) string {
-	return fmt.Sprintf("served by all nodes after %.1f ms", float64(time.Since(committed))/float64(time.Millisecond))
-}
-
-func (d *demo) report(ok bool, format string, args ...any) {
-	verdict := "ok"
-	if !ok {
-		verdict, d.failed = "FAILED", true
+// loads returns the number of keys that the instance has loaded.
+func (in *instance) loads() (n int64) {
+	for cache := range in.node.Caches() {
+		n += cache.Stats().Loads
 	}
-	fmt.Fprintf(d.out, "%-6s  %s\n", verdict, fmt.Sprintf(format, args...))
+	return n
+}
+
+// request sends a request to the instance, and returns its answer in short: "404", or the name,
+// price and number of each product or order, as in "tea 300 x2".
+func (in *instance) request(ctx context.Context, method, path string) (string, error) {
+	r, err := http.NewRequestWithContext(ctx, method, in.url+path, nil)
+	if err != nil {
+		return "", err
+	}
+	response, err := http.DefaultClient.Do(r)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	switch {
+	case err != nil:
+		return "", err
+	case response.StatusCode == http.StatusNotFound:
+		return "404", nil
+	case response.StatusCode != http.StatusOK:
+		return "", fmt.Errorf("%s %s: %s", method, path, response.Status)
+	case !strings.HasPrefix(string(body), "["):
+		body = fmt.Appendf(nil, "[%s]", body)
+	}
+	var items []struct {
+		Name                   string
+		Cents, Stock, Quantity int
+	}
+	if err := json.Unmarshal(body, &items); err != nil {
+		return "", err
+	}
+	short := make([]string, len(items))
+	for i, item := range items {
+		short[i] = strings.TrimSpace(fmt.Sprintf("%s %d x%d", item.Name, item.Cents, item.Stock+item.Quantity))
+	}
+	return strings.Join(short, ", "), nil
 }

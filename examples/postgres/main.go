@@ -1,15 +1,12 @@
-// The postgres example invalidates a cache from the change stream of its
-// database. A row may be changed by this program, by another one or by a person
-// in psql: no process serves the old row for longer than a notification takes.
+// The postgres example is a shop with three caches in front of PostgreSQL. Package
+// shop is the service, and the part to copy. This package runs it:
 //
 //	go run .
 //
-// A trigger notifies the key of every row that changes (LISTEN and NOTIFY of
-// PostgreSQL). A follower on one of three nodes removes the notified keys from
-// all of them. The program reads and changes users, and measures how long the
-// nodes serve the old values. Then it ends the follower's connection, and
-// checks that a change is served even if its notification was lost. The exit
-// status is 0 only if all changes were served.
+// The program starts three nodes, and changes the data in the ways of a real service:
+// by a request, by a transaction that is rolled back, by a job, and by plain SQL that
+// the nodes learn of from the database. After each change it asks all nodes over HTTP.
+// The exit status is 0 only if all of them served every change.
 //
 // Without -dsn and without PGHOST in the environment, the program starts its
 // own server in a temporary directory. Otherwise it uses a schema of its own,
@@ -17,14 +14,14 @@
 //
 // The files:
 //
-//   - users.go: the table, how it is read, and which keys depend on it.
-//   - service.go: runs a node.
+//   - instance.go: starts and stops what one process of the shop has.
 //   - demo.go: the changes and their checks.
-//   - server.go, database.go: start a server, and create the schema.
+//   - server.go, schema.go: start a server, and create the tables.
 package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"flag"
 	"fmt"
@@ -35,7 +32,8 @@ import (
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/peercache/peercache/invalidation/postgres"
+
+	"github.com/peercache/peercache/examples/postgres/shop"
 )
 
 // Exit statuses.
@@ -45,13 +43,14 @@ const (
 	exitInterrupted = 130 // ended by Ctrl-C, as in a shell
 )
 
-// nodes is the number of nodes that share the cache: one that owns a key, one
-// that holds a copy, and one that runs the follower, in any combination.
+// nodes is the number of nodes that share the caches: one that owns a key, one
+// that holds a copy, and one that changes the row, in any combination.
 const nodes = 3
 
 func main() {
 	dsn := flag.String("dsn", "", "use the server at this `address`, such as postgres://user@host/database;\nif neither this nor PGHOST is set, start one")
-	verbose := flag.Bool("v", false, "show the logs of the nodes and the follower")
+	verbose := flag.Bool("v", false, "show the logs of the nodes and the followers")
+	stay := flag.Bool("stay", false, "after the checks, keep serving until Ctrl-C")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		fmt.Fprintf(os.Stderr, "unexpected argument %q\n", flag.Arg(0))
@@ -67,7 +66,7 @@ func main() {
 	if *verbose {
 		level = slog.LevelDebug
 	}
-	ok, err := run(ctx, *dsn, os.Stdout, slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level})))
+	ok, err := run(ctx, *dsn, *stay, os.Stdout, slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level})))
 	interrupted := ctx.Err() != nil
 	stop()
 	switch {
@@ -82,8 +81,8 @@ func main() {
 }
 
 // run starts the database and the nodes, and runs the demo. It reports whether
-// all checks passed.
-func run(ctx context.Context, dsn string, out io.Writer, log *slog.Logger) (ok bool, err error) {
+// all checks passed. With stay, it returns only when ctx ends.
+func run(ctx context.Context, dsn string, stay bool, out io.Writer, log *slog.Logger) (ok bool, err error) {
 	stop := func() error { return nil }
 	if dsn == "" && os.Getenv("PGHOST") == "" {
 		own, err := startServer(ctx)
@@ -98,32 +97,28 @@ func run(ctx context.Context, dsn string, out io.Writer, log *slog.Logger) (ok b
 	if err != nil {
 		return false, err
 	}
-	db, err := openDatabase(ctx, config)
+	db, err := createSchema(ctx, config)
 	if err != nil {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, db.close(ctx)) }()
-	fmt.Fprintf(out, "PostgreSQL %s, %d nodes\n\n", db.version, nodes)
-	table := &userTable{pool: db.pool}
-	services, err := startServices(ctx, nodes, table, log)
+	fmt.Fprintf(out, "PostgreSQL %s, %d nodes\n", db.version, nodes)
+	opts := shop.NodeOptions([]byte(rand.Text()), log) // a service reads its secret from its configuration
+	instances, err := startInstances(ctx, nodes, db, opts)
 	if err != nil {
 		return false, err
 	}
-	defer func() { err = errors.Join(err, stopServices(ctx, services)) }()
+	defer func() { err = errors.Join(err, stopInstances(ctx, instances)) }()
 
-	// One node runs the follower; any will do. Here it is the last one to
-	// start, so the others learn of changes only from their peers.
-	follower := postgres.Notifications(db.following(),
-		[]postgres.Table{usersTable(db.schema, services[nodes-1].users)}, &postgres.Options{Logger: log})
-	following, cancel := context.WithCancel(ctx)
-	followed := make(chan error, 1)
-	go func() { followed <- follower.Run(following) }()
-	defer func() {
-		cancel()
-		err = errors.Join(err, <-followed)
-	}()
-
-	d := &demo{out: out, db: db, table: table, services: services, follower: follower}
-	err = d.run(ctx)
-	return !d.failed, err
+	d := &demo{out: out, db: db, opts: opts, instances: instances}
+	if err := d.run(ctx); err != nil {
+		return false, err
+	}
+	if stay {
+		fmt.Fprintf(out, "\nServing until Ctrl-C. The tables are in the schema %s. Try:\n", db.name)
+		fmt.Fprintf(out, "  curl '%s/orders' -d 'product=1&quantity=1'\n", instances[0].url)
+		fmt.Fprintf(out, "  curl '%s%s'\n", instances[1].url, drinksPath)
+		<-ctx.Done()
+	}
+	return !d.failed, nil
 }

@@ -2,14 +2,16 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"log/slog"
 	"os"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/peercache/peercache/examples/postgres/shop"
 )
 
 // newServer starts a PostgreSQL server for a test. It skips the test if
@@ -42,7 +44,7 @@ func testLog(t *testing.T) *slog.Logger {
 
 func TestNodesServeDatabaseChanges(t *testing.T) {
 	s := newServer(t)
-	ok, err := run(t.Context(), s.dsn(), t.Output(), testLog(t))
+	ok, err := run(t.Context(), s.dsn(), false, t.Output(), testLog(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,14 +66,14 @@ func TestNodesServeDatabaseChanges(t *testing.T) {
 	}
 }
 
-// This shows that the demo really depends on the notifications.
-func TestNodesServeOldRowWithoutFollower(t *testing.T) {
+// This shows that the checks of the demo can fail: a change is served only if somebody removes its keys.
+func TestNodesServeOldRowWithoutRemove(t *testing.T) {
 	s := newServer(t)
 	config, err := pgxpool.ParseConfig(s.dsn())
 	if err != nil {
 		t.Fatal(err)
 	}
-	db, err := openDatabase(t.Context(), config)
+	db, err := createSchema(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,26 +82,33 @@ func TestNodesServeOldRowWithoutFollower(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	table := &userTable{pool: db.pool}
-	services, err := startServices(t.Context(), nodes, table, testLog(t))
+	opts := shop.NodeOptions([]byte(rand.Text()), testLog(t))
+	instances, err := startInstances(t.Context(), nodes, db, opts)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() {
-		if err := stopServices(t.Context(), services); err != nil {
+		if err := stopInstances(t.Context(), instances); err != nil {
 			t.Error(err)
 		}
 	}()
-	d := &demo{out: t.Output(), db: db, table: table, services: services}
-	if err := d.warm(t.Context(), "ada"); err != nil {
+	d := &demo{out: t.Output(), db: db, opts: opts, instances: instances}
+	if err := d.warm(t.Context()); err != nil || d.failed {
+		t.Fatalf("warm = %v, and a check failed: %t", err, d.failed)
+	}
+
+	tables, wrong := shop.Postgres{Pool: db.pool}, shop.NodeOptions([]byte(rand.Text()), testLog(t))
+	if err := shop.RunSale(t.Context(), tables, []string{instances[0].url}, wrong, "drinks", 100); err == nil {
+		t.Error("RunSale with a wrong secret = nil, want an error")
+	}
+	if products, err := tables.Products(t.Context(), []int64{1}); products[1].Cents != 300 || err != nil {
+		t.Errorf("after the job has failed, the database has %+v, %v, want the old price", products, err)
+	}
+
+	if _, err := tables.CapPrices(t.Context(), "drinks", 100); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := db.pool.Exec(t.Context(), "UPDATE users SET name = 'Ada Lovelace' WHERE id = 'ada'"); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	if d.everywhere(ctx, []string{"ada"}, "Ada Lovelace") {
-		t.Error("the nodes serve the new row without a notification")
+	if err := d.check(t.Context(), teaPath, "tea 100 x2"); err != nil || !d.failed {
+		t.Errorf("check = %v, and failed: %t, want that it finds the old price", err, d.failed)
 	}
 }

@@ -9,22 +9,23 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/peercache/peercache/examples/postgres/shop"
 )
 
-// A database is a schema for one run, so that the run's table cannot collide
-// with another of the same name. The pool's connections find its tables without
-// naming the schema.
-type database struct {
+// A schema has the tables of one run, so that they cannot collide with others of
+// the same names. The pool's connections find them without naming the schema.
+type schema struct {
 	pool    *pgxpool.Pool
-	schema  string // its name
+	name    string
 	version string // of the server
 }
 
-// openDatabase creates the schema and its table. It changes config. The caller
-// must close the database.
-func openDatabase(ctx context.Context, config *pgxpool.Config) (*database, error) {
-	db := &database{schema: fmt.Sprintf("peercache_example_%08x", rand.Uint32())}
-	config.ConnConfig.RuntimeParams["search_path"] = db.schema
+// createSchema creates a schema with the tables and some products. It changes
+// config. The caller must close the schema.
+func createSchema(ctx context.Context, config *pgxpool.Config) (*schema, error) {
+	db := &schema{name: fmt.Sprintf("peercache_example_%08x", rand.Uint32())}
+	config.ConnConfig.RuntimeParams["search_path"] = db.name
 	var err error
 	if db.pool, err = pgxpool.NewWithConfig(ctx, config); err != nil {
 		return nil, err
@@ -34,10 +35,10 @@ func openDatabase(ctx context.Context, config *pgxpool.Config) (*database, error
 		return nil, err
 	}
 	for _, sql := range []string{
-		"CREATE SCHEMA " + pgx.Identifier{db.schema}.Sanitize(),
-		createUsers,
-		usersTable(db.schema, nil).TriggerSQL("id"),
-		"INSERT INTO users VALUES ('ada', 'Ada Byron'), ('grace', 'Grace Murray')",
+		"CREATE SCHEMA " + pgx.Identifier{db.name}.Sanitize(),
+		shop.TablesSQL,
+		shop.TriggersSQL(db.name),
+		"INSERT INTO products VALUES (1, 'drinks', 'tea', 300, 2), (2, 'drinks', 'cocoa', 500, 9), (3, 'drinks', 'coffee', 400, 9), (4, 'food', 'cake', 600, 9)",
 	} {
 		if _, err := db.pool.Exec(ctx, sql); err != nil {
 			return nil, errors.Join(err, db.close(ctx))
@@ -46,19 +47,19 @@ func openDatabase(ctx context.Context, config *pgxpool.Config) (*database, error
 	return db, nil
 }
 
-// following returns the follower's configuration. Its connections have the
+// following returns the followers' configuration. Their connections have the
 // schema's name as application name, so that the demo finds them among all
 // connections of the server.
-func (db *database) following() *pgx.ConnConfig {
+func (db *schema) following() *pgx.ConnConfig {
 	config := db.pool.Config().ConnConfig
-	config.RuntimeParams["application_name"] = db.schema
+	config.RuntimeParams["application_name"] = db.name
 	return config
 }
 
-// endFollowing ends the follower's connections. It waits until they are closed
+// endFollowing ends the followers' connections. It waits until they are closed
 // and returns their number.
-func (db *database) endFollowing(ctx context.Context) (int, error) {
-	rows, err := db.pool.Query(ctx, "SELECT pid FROM pg_stat_activity WHERE application_name = $1", db.schema)
+func (db *schema) endFollowing(ctx context.Context) (int, error) {
+	rows, err := db.pool.Query(ctx, "SELECT pid FROM pg_stat_activity WHERE application_name = $1", db.name)
 	if err != nil {
 		return 0, err
 	}
@@ -81,10 +82,10 @@ func (db *database) endFollowing(ctx context.Context) (int, error) {
 
 // close drops the schema, and waits until all connections have been returned to
 // the pool.
-func (db *database) close(ctx context.Context) error {
+func (db *schema) close(ctx context.Context) error {
 	defer db.pool.Close()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
-	_, err := db.pool.Exec(ctx, "DROP SCHEMA IF EXISTS "+pgx.Identifier{db.schema}.Sanitize()+" CASCADE")
+	_, err := db.pool.Exec(ctx, "DROP SCHEMA IF EXISTS "+pgx.Identifier{db.name}.Sanitize()+" CASCADE")
 	return err
 }
