@@ -102,7 +102,7 @@ func TestCopiesEndWithinTenSecondsOfDisturbance(t *testing.T) {
 		"its zone is cut off":       {6, func(c *cachetest.Cluster) { c.Partition([]int{0, 2}) }},
 		"its messages take long":    {3, func(c *cachetest.Cluster) { c.Delay(0, 4*time.Second) }},
 		"one of two is cut off":     {2, func(c *cachetest.Cluster) { c.Partition([]int{0}) }},
-		"its owner leaves in order": {3, func(c *cachetest.Cluster) { go c.Node(1).Leave(t.Context()) }}, //nolint:errcheck // the ring changes in any case
+		"its owner leaves in order": {3, leaveInBackground},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -271,4 +271,8 @@ func TestHottestCopiesStayInFullCacheWithReplicas(t *testing.T) {
 			t.Error("want 2 % at most")
 		}
 	})
+}
+
+func leaveInBackground(c *cachetest.Cluster) {
+	go func() { _ = c.Node(1).Leave(context.Background()) }() // the ring changes in any case
 }
