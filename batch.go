@@ -61,7 +61,8 @@ func (e KeyErrors[K]) Error() string {
 	var all []string
 	for key, err := range e {
 		if err != nil {
-			all = append(all, fmt.Sprintf("key %s: %v", wire.Quote(fmt.Sprint(key)), err))
+			text := fmt.Sprint(key)
+			all = append(all, fmt.Sprintf("key %s: %s", wire.Quote(text), wire.ShortenIn(fmt.Sprint(err), text)))
 		}
 	}
 	if len(all) == 0 {

@@ -82,10 +82,11 @@ type PeerError struct {
 }
 
 func (e *PeerError) Error() string {
+	cause := wire.ShortenIn(fmt.Sprint(e.Err), e.Key)
 	if e.Peer == "" {
-		return fmt.Sprintf("peercache: key %s: %v", wire.Quote(e.Key), e.Err)
+		return fmt.Sprintf("peercache: key %s: %s", wire.Quote(e.Key), cause)
 	}
-	return fmt.Sprintf("peercache: key %s at %s: %v", wire.Quote(e.Key), e.Peer, e.Err)
+	return fmt.Sprintf("peercache: key %s at %s: %s", wire.Quote(e.Key), e.Peer, cause)
 }
 
 // Unwrap returns Err.

@@ -37,14 +37,14 @@ func loggerOf(n *Node) *slog.Logger {
 
 // ReloadFailed logs the error of a load that no caller gets, once a minute at most. It does not wait for the logger or for
 // the error's methods: its caller may be reading the answers of a peer.
-func (l *loaderLog) ReloadFailed(err error) {
+func (l *loaderLog) ReloadFailed(key string, err error) {
 	if l.failures.Add(1); l.failureLines.Allow() {
-		go l.logFailure(err, l.failures.Swap(0))
+		go l.logFailure(key, err, l.failures.Swap(0))
 	}
 }
 
-func (l *loaderLog) logFailure(err error, failures int64) {
-	level, attrs := slog.LevelWarn, []any{"cache", l.cache, "err", clip(fmt.Sprint(err), wire.MaxText), "failures", failures}
+func (l *loaderLog) logFailure(key string, err error, failures int64) {
+	level, attrs := slog.LevelWarn, []any{"cache", l.cache, "err", clip(wire.ShortenIn(fmt.Sprint(err), key), wire.MaxText), "failures", failures}
 	if panicked := panicIn(err); panicked != nil {
 		level, attrs = slog.LevelError, append(attrs, "stack", string(panicked.Stack))
 	}

@@ -158,7 +158,7 @@ func verifyKey(v *verify.Verifier, key string) report.Check {
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return report.Check{Result: result, Error: "the load has not ended within " + report.VerifyTime.String()}
 	default:
-		text, _, _ := strings.Cut(err.Error(), "\n") // without the stack of a panic
+		text, _, _ := strings.Cut(wire.ShortenIn(err.Error(), key), "\n") // without the stack of a panic
 		return report.Check{Result: result, Error: cmp.Or(text[:min(len(text), maxErrorText)], "the load has failed")}
 	}
 }

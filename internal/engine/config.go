@@ -58,7 +58,7 @@ type Config struct {
 // A LoaderLog is told what may have gone wrong with a loader although no caller gets an error.
 type LoaderLog interface {
 	// ReloadFailed is told of the error of a load or a fetch that was to replace an entry. It neither waits nor runs the user's code.
-	ReloadFailed(err error)
+	ReloadFailed(key string, err error)
 
 	// TookFromContext is told of a value that the loader has found in its caller's context. It runs on the loader's goroutine.
 	TookFromContext(value any)
@@ -143,8 +143,8 @@ func (c *Config) cappedTTL(ttl time.Duration) time.Duration {
 }
 
 // reloadFailed tells the log, if there is one, of an error that no caller gets.
-func (c *Config) reloadFailed(err error) {
+func (c *Config) reloadFailed(key string, err error) {
 	if c.Log != nil {
-		c.Log.ReloadFailed(err)
+		c.Log.ReloadFailed(key, err)
 	}
 }

@@ -156,7 +156,7 @@ func (m *missPath) waitForFence(ctx context.Context) bool {
 func (m *missPath) serveMemoryIfFailed(key string, r *store.Result) {
 	if err := r.Failure(); err != nil && !errors.Is(err, context.Canceled) {
 		if e, ok := m.store.Reprieve(key, errors.Is(err, context.DeadlineExceeded)); ok {
-			m.cfg.reloadFailed(err)
+			m.cfg.reloadFailed(key, err)
 			*r = store.Result{Entry: e}
 		}
 	}

@@ -42,7 +42,7 @@ type Config struct {
 
 	// ReloadFailed, unless it is nil, is told of the error of a call that is in the background, and so has no caller. It must
 	// neither wait nor run the user's code.
-	ReloadFailed func(err error)
+	ReloadFailed func(key string, err error)
 
 	// Rings holds the current ring, which has the stage of the process. For a store without peers, as in a test, use
 	// [ring.Standalone] or [ring.First], and [invalidation.NewStandalone] as the Log.

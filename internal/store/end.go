@@ -132,7 +132,7 @@ type wakeUp struct {
 // wake wakes the callers of the call, and ends its followers with the same result.
 func (w wakeUp) wake(r *Result) {
 	if w.failsUnseen && w.call.store.cfg.ReloadFailed != nil && !w.call.store.IsClosed() {
-		w.call.store.cfg.ReloadFailed(r.Err)
+		w.call.store.cfg.ReloadFailed(w.call.key, r.Err)
 	}
 	switch c := w.call; {
 	case c == nil:

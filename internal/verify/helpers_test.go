@@ -46,7 +46,7 @@ func (c *fakeCache) newVerifier(t *testing.T, cfg Config) *Verifier {
 	t.Helper()
 	cfg.Name, cfg.MaxLoads, cfg.Logger = "c", 8, func() *slog.Logger { return slog.New(slog.DiscardHandler) }
 	cfg.KeyError = func(_, key string, err error) error { return fmt.Errorf("%s: %w", key, err) }
-	cfg.LoadFailed = func(error) {}
+	cfg.LoadFailed = func(string, error) {}
 	v := New(cfg, c)
 	t.Cleanup(v.Stop)
 	return v

@@ -135,7 +135,7 @@ func (s *sampler) check(key string) (_ comparison, differs bool) {
 		return comparison{}, false
 	}
 	if err := checks[0].err; err != nil {
-		s.cfg.LoadFailed(err)
+		s.cfg.LoadFailed(key, err)
 		return comparison{}, false
 	}
 	if c := &checks[0]; c.difference == nil && s.stillHolds(c) {

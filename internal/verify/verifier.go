@@ -62,7 +62,7 @@ type Config struct {
 	PanicError func(value any, stack []byte) error
 
 	// LoadFailed is told of the error of a key that the sampling could not compare.
-	LoadFailed func(err error)
+	LoadFailed func(key string, err error)
 
 	// Logger returns the current logger.
 	Logger func() *slog.Logger

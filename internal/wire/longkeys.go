@@ -87,6 +87,28 @@ func Shorten(key string) string {
 	return fmt.Sprintf("%s… (%d bytes, SHA-256 %x)", strings.ToValidUTF8(key[:shownBytes], "?"), len(key), sum[:4])
 }
 
+// ShortenIn returns a text in which a long key is shortened wherever the text quotes it, whole or cut off. It is for the errors of
+// loaders: that of an HTTP client, for example, has the URL.
+func ShortenIn(text, key string) string {
+	if len(key) <= MaxKey {
+		return text
+	}
+	var b strings.Builder
+	for {
+		i := strings.Index(text, key[:shownBytes+1])
+		if i < 0 {
+			return b.String() + text
+		}
+		b.WriteString(text[:i] + Shorten(key))
+		text = text[i:]
+		n := 0
+		for n < min(len(text), len(key)) && text[n] == key[n] {
+			n++
+		}
+		text = text[n:]
+	}
+}
+
 var shortenedEnd = regexp.MustCompile(`… \(\d+ bytes, SHA-256 [0-9a-f]{8}\)$`)
 
 // IsShortened reports whether a text looks like what [Shorten] makes of a long key.

@@ -40,3 +40,21 @@ func TestOnlyLongKeysAreShortened(t *testing.T) {
 		t.Errorf("a long key is shown as %q, want %q, and another one differently", got, want)
 	}
 }
+
+func TestLongKeyIsShortenedWhereTextQuotesIt(t *testing.T) {
+	key := "https://example.com/?signature=" + strings.Repeat("s", 2000)
+	short := wire.Shorten(key)
+	for text, want := range map[string]string{
+		"no key":                      "no key",
+		"Get " + key + ": " + key:     "Get " + short + ": " + short,
+		"cut off: " + key[:1000]:      "cut off: " + short,
+		"shortened already: " + short: "shortened already: " + short,
+	} {
+		if got := wire.ShortenIn(text, key); got != want {
+			t.Errorf("got %.200q, want %q", got, want)
+		}
+	}
+	if got := wire.ShortenIn(key, key[:wire.MaxKey]); got != key {
+		t.Errorf("a key that is not long is changed to %.200q", got)
+	}
+}

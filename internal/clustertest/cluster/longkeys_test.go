@@ -168,10 +168,10 @@ func TestErrorsAndSpansHaveOnlyTheBeginningOfLongKey(t *testing.T) {
 			if got != key {
 				t.Errorf("the loader gets a key of %d bytes, want %d", len(got), len(key))
 			}
-			return "", 0, clustertest.ErrDown
+			return "", 0, fmt.Errorf("get %s: %w", got, clustertest.ErrDown)
 		}, nil)
 		numbers := cachetest.CachesKeyed(c, "numbers", func(_ context.Context, n int) (int, time.Duration, error) { return n, 0, nil }, nil)
-		texts := []string{peercache.KeyErrors[string]{key: clustertest.ErrDown}.Error(), down[0].Remove(ctx, strings.Repeat(key, 9)).Error()}
+		texts := []string{peercache.KeyErrors[string]{key: errors.New(key)}.Error(), down[0].Remove(ctx, strings.Repeat(key, 9)).Error()}
 		for i := range 2 {
 			_, failed := down[i].GetMany(ctx, []string{key})
 			_, invalid := numbers[i].Cache().Get(ctx, key) // the error of strconv quotes the key

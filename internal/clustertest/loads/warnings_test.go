@@ -2,6 +2,7 @@ package loads_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -199,5 +200,20 @@ func TestBatchLoaderThatReturnsOtherKeysCausesOneWarning(t *testing.T) {
 				log.want(t, min(i, 1), "WARN", "not asked for", "cache="+name)
 			}
 		}
+	})
+}
+
+func TestLogOfFailedReloadHasOnlyTheBeginningOfLongKey(t *testing.T) {
+	withAndWithoutNode(t, func(t *testing.T, node *peercache.Node, log *warningLog) {
+		token := strings.Repeat("t", 1100)
+		load := failingAfterFirst(func(context.Context) error { return errors.New("cannot check " + token + ": origin down") })
+		cache := peercache.New("c", load, &peercache.Options{Node: node, StaleFor: time.Hour})
+		for range 2 {
+			clustertest.WantValue(t, cache, token)
+			time.Sleep(2 * time.Minute)
+		}
+		synctest.Wait()
+		log.want(t, 1, reloadFailed, token[:32]+"…", "origin down")
+		log.want(t, 0, token[:33])
 	})
 }
