@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -74,7 +73,7 @@ func (c *confirmer) askOwners() {
 
 // confirmAt asks an owner about copies, and lets those last whose values it has.
 func (n *namedStore) confirmAt(owner string, copies []*store.Unconfirmed) {
-	for chunk := range slices.Chunk(copies, wire.MaxKeys) {
+	for chunk := range wire.Chunks(copies, func(u *store.Unconfirmed) string { return u.Key }) {
 		peek := &wire.Peek{CopiedKeys: make([][]byte, len(chunk)), Digests: make([]uint64, len(chunk))}
 		for i, u := range chunk {
 			peek.CopiedKeys[i], peek.Digests[i] = wire.Bytes(u.Key), digestOf(u.Bytes, u.NotFound)
