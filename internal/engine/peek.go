@@ -27,6 +27,11 @@ const (
 
 	// maxPeekBytes bounds the answer to a Peek. Entries beyond it are loaded.
 	maxPeekBytes = 8 << 20
+
+	// maxPeekedKeyBytes bounds the keys for which one caller asks one peer. The others are loaded or fetched. A gigabit link could not
+	// carry more within peekTimeout, and they would fill the connection's queue, which then refuses Gets
+	// (TestCallsWithManyLongKeysAreSplit with -full).
+	maxPeekedKeyBytes = 8 << 20
 )
 
 // peekOrLoad asks previous owners for the entries of loads, and then calls the loader for the keys that they did not have.
@@ -71,11 +76,14 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	waiting := 0
 	now := clock.Now()
 	for peer, calls := range byPeer {
-		until := clock.After(now, peekTimeout+n.cluster.RoundTrip(peer))
+		until, keyBytes := clock.After(now, peekTimeout+n.cluster.RoundTrip(peer)), 0
 		for chunk := range wire.Chunks(calls, (*store.Call).Key) {
+			if keyBytes >= maxPeekedKeyBytes {
+				break
+			}
 			peek := &wire.Peek{Keys: make([][]byte, len(chunk))}
 			for i, c := range chunk {
-				peek.Keys[i] = wire.Bytes(c.Key())
+				peek.Keys[i], keyBytes = wire.Bytes(c.Key()), keyBytes+len(c.Key())
 				peek.Stale = peek.GetStale() || c.IsLoad() && n.cfg.StaleFor > 0
 			}
 			if n.cluster.Go(func() {
