@@ -55,7 +55,8 @@ func newLossLog(cache string, n *Node) *lossLog {
 func (l *lossLog) leftOut(fields []string) {
 	if len(fields) > 0 {
 		loggerOf(l.node).Warn("peercache: a value's fields arrive as zero, because they are tagged `json:\"-\"` and are not plain data, "+
-			"or are a sync.Map: give their struct functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
+			"or are a sync.Map: if that is intended, as for a secret, add the tag `peercache:\"-\"`; "+
+			"to send them, remove the json tag, or give their struct functions with TypeAs in Options.Types",
 			"cache", l.cache, "fields", strings.Join(fields, " "))
 	}
 }

@@ -52,6 +52,10 @@ func ParseSeeds(seeds []string) ([]Seed, error) {
 }
 
 func notAddress(seed string) error {
+	if seed == "" { // to ignore it would let a process whose variable is missing run alone
+		return errors.New(`peercache: seed "" is not a host:port: is its variable unset? To start the first process of a cluster, pass no seed, ` +
+			"as strings.Fields does for an empty text")
+	}
 	return fmt.Errorf("peercache: seed %q is not a host:port: seeds are addresses of NodeOptions.Gossip of other nodes, such as 10.0.0.5:7946", seed)
 }
 
