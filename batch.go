@@ -19,12 +19,12 @@ import (
 //		return users, time.Hour, err
 //	}
 //
-// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns. For a single Get, the
-// loader gets one key. When loads are queued because of [Options].MaxLoads, one call may combine the keys of several
-// callers. No call has more than Options.MaxBatch keys.
+// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns. For a single Get, the loader
+// gets one key. When loads are queued because of [Options].MaxLoads or Options.Limiter, one call may combine the keys
+// of several callers. No call has more than Options.MaxBatch keys.
 //
-// Keys that are requested together stay in one call: a GetMany that has to load a key also reloads those of its other
-// keys that are in the last twentieth of their TTL. It does not wait for their new values.
+// To keep keys that are requested together in one call, a GetMany that has to load some of its keys also reloads the
+// others if they are in the last 5 % of their TTL. It returns their cached values, and does not wait for the new ones.
 //
 // The results decide what happens to each key:
 //
@@ -35,7 +35,7 @@ import (
 //     or an error of Options.NotFound.
 //
 // Keys that the loader was not asked for are ignored, and cause one warning in the log. That happens if a database
-// ignores case, and returns "ada" for "Ada": then "Ada" is "not found".
+// ignores case, and returns "ada" for "Ada": the key "Ada" then counts as "not found".
 //
 // The loader must not modify keys or vs after it has returned. The rules for ttl, ctx and panics are those of a
 // Loader.

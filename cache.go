@@ -18,13 +18,20 @@
 // and the other nodes are a node's peers. Consistent hashing makes one node the owner of each key. Concurrent misses
 // for a key, in any process, cause one call of the loader, at the owner. Remove drops the key in all processes.
 //
+// A job or worker that changes the origin, but reads no cache, needs no node: it removes keys through [Dial].
+//
+// # Several caches
+//
+// Limits apply to each cache by default. To limit the memory of all caches of a process together, set
+// [NodeOptions].MaxBytes. To let them share one pool of database connections, give them the same [Limiter].
+//
 // # The path of a Get
 //
 // If this process has the value in memory and it has not expired, Get returns it. Otherwise all callers of the key
-// share one in-flight call, and each caller waits only as long as its own context allows. If this process owns the
-// key, it runs the loader. If not, it sends the key to the owner over HTTP, and the owner answers from its memory or
-// runs the loader. This process then keeps a local copy of the value. Finding the owner needs no
-// request, because all processes compute it from the same list of members.
+// share one in-flight call, and each caller waits only as long as its own context allows. If this process owns the key,
+// it runs the loader. If not, it sends the key to the owner over HTTP, and the owner answers from its memory or runs
+// the loader. This process then keeps a local copy of the value, so its next Get is a cache hit. Finding the owner
+// needs no request, because all processes compute it from the same list of members.
 //
 // If the owner is dead or does not respond, all processes ask the same second node, which takes over as the owner. If
 // that fails too, the loader runs in the calling process. An error from the loader causes no such retry: it is
@@ -62,19 +69,20 @@ import (
 // is always copied on the way in and out. It is safe to append to a V that is a slice, and to a slice in a field of a V
 // that is a struct: these have no spare capacity.
 //
-// A key has 1 to 16,384 bytes, which may be any bytes. Other keys get [ErrInvalidKey]. A key over 1,024 bytes may be a
-// token, so errors, logs, traces and the status page show only its first 32 bytes. The cache copies the keys that it
-// keeps, so a key may refer to a buffer that is reused after the call. A serialized value has up to 16 MiB.
+// A key has 1 to 16,384 bytes, which may be any bytes. A call with an empty or longer key returns [ErrInvalidKey]. A
+// serialized value has up to 16 MiB. The cache copies the keys that it keeps, so a key may refer to a buffer that is
+// reused after the call. A key over 1,024 bytes may be a credential, such as an access token, so errors, logs, traces
+// and the status page show only its first 32 bytes, its length and a digest.
 //
 // Entries expire up to 5 % early, at random, so that entries that were loaded together do not expire together. They
 // never expire late, except that a local copy of a peer's entry counts its TTL from the moment of its arrival.
 //
 // # Serialization
 //
-// A cache with a node serializes a value once, when it is loaded or set, and deserializes it once in each process
-// that reads it. A cache without a node and without CloneValues serializes nothing, and keeps the loader's own value.
-// []byte, string and [ByteView] are stored as they are. A string that a loader returns is copied once, because it may
-// be part of a larger string; apart from that, strings and ByteViews are not copied.
+// A cache with a node serializes a value once, when it is loaded or set, and deserializes it once in each process that
+// reads it, or for each call with CloneValues. A cache without a node and without CloneValues serializes nothing, and
+// keeps the loader's own value. []byte, string and [ByteView] are stored as they are. A string that a loader returns is
+// copied once, because it may be part of a larger string; apart from that, strings and ByteViews are not copied.
 //
 // The default serialization needs no tags or registration, and is exact: it preserves unexported fields, NaN, the
 // difference between nil and empty, and time zones. These are the exceptions, and [Values] has the details:
@@ -85,9 +93,10 @@ import (
 //   - In an interface, the predeclared types, time.Time, unnamed slices and maps of these, and the types of
 //     [Options].Types keep their type. Most other types come back as encoding/json would decode them into an
 //     interface. The node logs that once for each type.
-//   - A field tagged `peercache:"-"` comes back as zero. So does a field tagged `json:"-"` if it is unexported or
-//     contains a pointer, map or interface. Other fields tagged `json:"-"` are serialized.
-//   - A value that contains a cycle is an error in a cache with a node or with CloneValues.
+//   - A field tagged `peercache:"-"` is not serialized, and comes back as zero. So does a field tagged `json:"-"` if it
+//     is unexported or contains a pointer, map or interface. Other fields tagged `json:"-"` are serialized.
+//   - A value that contains a cycle cannot be serialized. In a cache with a node or with CloneValues, its load or Set
+//     fails.
 //
 // [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
 type Cache[V any] struct {
@@ -240,8 +249,8 @@ type Entry[V any] struct {
 // nothing, and changes none of this process's statistics. So use Get for ordinary reads.
 //
 // If this process has only a local copy, Lookup still asks the owner, because the copy does not know the entry's
-// remaining TTL. If the owner then has no entry or does not respond, Lookup returns the copy, with the time until the
-// copy expires.
+// remaining TTL. If the owner then has no entry or does not respond, Lookup returns the copy. Its TTL is then the time
+// until the copy ends or has to be confirmed by the owner: at most Options.CopyTTL, or 10 seconds by default.
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	v, ttl, ok, err := c.core.Lookup(ctx, key)
 	if !ok {
@@ -258,9 +267,9 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // next load. If several writers may change the same data, prefer [Cache.Remove]: of two concurrent Sets, the one with
 // the older value may arrive last and win.
 //
-// Set stores v in the process that owns the key, and then makes all other processes drop their values. v also
-// replaces the result of a load that is in progress. ttl is treated like a loader's: 0 means [Options].MaxTTL, which
-// is also the upper limit. A negative ttl removes the key.
+// Set stores v in the process that owns the key, and then makes all other processes drop their values. v also replaces
+// the result of a load that is in progress. ttl is treated like the TTL of a loader: 0 means [Options].MaxTTL, which is
+// also the upper limit. A negative ttl removes the key.
 //
 // When Set returns nil, no member of the cluster serves the old value: a later Get in any process returns v, or the
 // value of a later load or Set. Once Set has returned, v cannot overwrite the effect of a later Set or Remove. Set
@@ -299,21 +308,21 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // an error, but the other keys are still removed.
 //
 // One call with many keys is cheaper than many calls. Each process drops up to 1,024 keys of a call atomically, so a
-// loader cannot compute one of those keys from the old value of another. A key over 1,024 bytes counts as one key for
-// each 960 bytes.
+// loader cannot compute one of those keys from the old value of another. Toward that limit, a key over 1,024 bytes
+// counts as one key for each 960 bytes.
 //
 // # If a process does not acknowledge
 //
-// Remove waits up to 2 seconds, and then returns a [*PartialError] that names the processes that have not
-// acknowledged. These may still serve the old value. There is no need to retry, because delivery continues in the
+// Remove waits up to 2 seconds, and then returns a [*PartialError] that names the processes that have not acknowledged.
+// Those processes may still serve the old value. There is no need to retry, because delivery continues in the
 // background. A later Get in the calling process does not return the old value.
 //
 // ctx limits only the wait. Even if ctx has already ended, Remove deletes the keys in this process and sends the
 // removal to the others. If it stops waiting because of ctx, the *PartialError also matches ctx.Err().
 //
 // With gossip, a process that was killed delays Remove by half a second at most and causes no error, once its URL and
-// its gossip port both refuse connections. A process that is merely silent causes the *PartialError until gossip
-// drops it from the members, which also ends the waits for it that are in progress.
+// its gossip port both refuse connections. A process that hangs, or whose machine has vanished, causes a *PartialError
+// until gossip drops it from the members. At that moment, calls that are still waiting for it stop waiting.
 //
 // The members are the processes that are known to the caller, or to a process that acknowledged. Remove does not wait
 // for a process that is cut off and considered dead. That process learns of the removals that it missed within
@@ -363,8 +372,11 @@ func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 }
 
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
-// returns when the cache is within the new limit. 0 means the default of 64 MiB or, on a node with
-// [NodeOptions].MaxBytes, no limit but the node's. A negative number stores nothing. Other processes keep their limits.
+// returns when the cache is within the new limit. Other processes keep their limits.
+//
+// maxBytes has the same meaning as the option: 0 is the default of 64 MiB, and with a negative number the cache stores
+// nothing. If the node has [NodeOptions].MaxBytes, 0 means that only the node's limit applies, and a larger number than
+// that limit has the same effect.
 func (c *Cache[V]) Resize(maxBytes int64) { c.core.Resize(cacheLimit(c.node, maxBytes)) }
 
 // Close ends the cache in this process: it cancels the contexts of its running loads, and frees the cache's name on
@@ -372,7 +384,8 @@ func (c *Cache[V]) Resize(maxBytes int64) { c.core.Resize(cacheLimit(c.node, max
 // second Close does nothing.
 //
 // In a cluster, the node keeps the entries for 10 more seconds, so that a [Node.Leave] which begins in that time or is
-// running still hands them off. If none does, they are dropped, and [NodeStats].LeftBehind counts them.
+// running can still hand them off to other nodes. Without such a Leave they are dropped, and [NodeStats].LeftBehind
+// counts them.
 //
 // Most programs never call Close. It is required only for a cache that has [Options].VerifyEvery and no node.
 func (c *Cache[V]) Close() {

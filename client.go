@@ -24,9 +24,10 @@ const maxBytesOfClient = 16 << 20
 // A Client removes keys from the caches of a cluster without being a member. It is for programs that change the origin and do
 // not read from the caches: jobs, workers, migrations and other services. Make one with [Dial].
 //
-// A client needs no port, no loader and no type of values. It owns no keys, and the members keep nothing about it, so it may
-// end at any time. It sends each call to one member, which removes the keys in the whole cluster. If that member has left, dies
-// or is silent, the client repeats the call at another member, so [Options].OnInvalidate may hear of a key twice.
+// A client needs no port, no loader and no value type. It owns no keys, and the members keep no state about it, so its
+// process may exit at any time. It sends each call to one member, which removes the keys in the whole cluster. If that
+// member has left, dies or does not respond, the client repeats the call at another member. So [Options].OnInvalidate
+// may be called twice for a key.
 //
 // All its methods are safe for concurrent use. A program needs only one client for each cluster.
 type Client struct {
@@ -36,23 +37,32 @@ type Client struct {
 	room         *semaphore.Weighted // of maxBytesOfClient
 }
 
-// Dial connects to a cluster, and returns when one of its members has answered. ctx bounds only that wait. Call
-// [Client.Close] when the client is no longer needed.
+// Dial connects to a cluster, and returns a [Client] when one of the members has answered:
 //
-// urls are the URLs that some members have given to [NewNode], such as "http://10.0.0.5:7070", and not their gossip addresses. One
-// URL is enough, and its host may stand for all members, as a DNS name with several addresses or a load balancer does. The
-// client learns of other members with each answer. But a deploy may replace them all between two calls, so give a client that
-// lives long such a name, or URLs that stay.
+//	client, err := peercache.Dial(ctx, []string{"http://10.0.0.5:7070"}, &peercache.NodeOptions{Secret: secret})
+//	if err != nil {
+//		return err
+//	}
+//	defer client.Close()
+//	return client.Remove(ctx, "users", "gopher")
 //
-// Of opts, which may be nil, Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and Network, and ignores the rest. So a job
-// can share the configuration of its service. Cluster and the Secret or TLS must fit those of the members. With TLS, the members'
-// certificates must be valid for the hosts of urls, or for ServerName. Members without a Secret and TLS serve clients only if
-// they are Insecure, also on loopback. Whoever has the Secret or the certificate can also join the cluster, and then read and
-// write all values.
+// ctx limits only Dial itself, and not the life of the client.
 //
-// Dial returns an error if a URL or an option is malformed, or if no member lets the client in. The error has the reason for each
-// URL: for example, nothing answers there, the secret differs, or the member runs a release without Dial. That takes about a
-// second if the URLs refuse connections, and some seconds if they are silent.
+// urls are the URLs that members have passed to [NewNode], and not their gossip addresses. One URL is enough, because
+// the client learns of the other members with each answer. The host of a URL may also be a load balancer, or a DNS name
+// with the addresses of all members. Prefer such a name, or other URLs that do not change, for a client that runs for a
+// long time: a deploy may replace all members between two calls.
+//
+// opts may be nil. Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and Network, and ignores the other
+// fields, so a job can share the configuration of its service. Cluster, and Secret or TLS, must match those of the
+// members. With TLS, the members' certificates must be valid for the hosts of urls, or for ServerName. Members that
+// have neither Secret nor TLS accept clients only if they have set Insecure, even on loopback. Note that a program with
+// the Secret or the certificate could also join the cluster, and then read and write all values.
+//
+// Dial returns an error if a URL or an option is malformed, or if no member accepts the client. The error gives the
+// reason for each URL: for example, nothing answers there, the secret differs, or the member runs a release of
+// peercache without Dial. Dial fails after about a second if the URLs refuse connections, and after some seconds if
+// they do not respond.
 func Dial(ctx context.Context, urls []string, opts *NodeOptions) (*Client, error) {
 	c, err := newClient(urls, cmp.Or(opts, new(NodeOptions)))
 	if err != nil {
@@ -101,14 +111,15 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 	return c, nil
 }
 
-// Remove deletes keys from the cache of that name in all processes of the cluster. Change the origin first, and call Remove after
-// the commit. For a [Keyed] cache, [KeyText] returns the text of a key.
+// Remove deletes keys from the named cache in all processes of the cluster. Change the origin first, and call Remove
+// after the commit. For a [Keyed] cache, [KeyText] returns the text of a key.
 //
-// When Remove returns nil, all that [Cache.Remove] promises holds: no member serves the old values any more. Otherwise the error
-// is one of these:
+// When Remove returns nil, the guarantees of [Cache.Remove] hold: no member serves the old values any more. Otherwise
+// the error is one of these:
 //
-//   - A [*PartialError] names the members that have not acknowledged within 2 seconds. All others have dropped the keys. There is
-//     no need to retry, because a member goes on delivering, also after the client has ended.
+//   - A [*PartialError] names the members that have not acknowledged within 2 seconds. All other members have dropped
+//     the keys. There is no need to retry, because the cluster goes on delivering the removal, even after the client
+//     has exited.
 //   - A key is invalid: [ErrInvalidKey]. The other keys are still removed.
 //   - No member has a cache of that name.
 //   - No member has confirmed the call, because none could be reached or ctx has ended. The keys may still be cached, and the
@@ -135,8 +146,8 @@ func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error
 	return errors.Join(joinBriefly(invalid), err)
 }
 
-// RemovePrefix deletes all keys that begin with prefix from the cache of that name, as [Cache.RemovePrefix] does. Its guarantees and
-// errors are those of [Client.Remove]. The empty prefix is an error: use [Client.Clear].
+// RemovePrefix deletes all keys that begin with prefix from the named cache, as [Cache.RemovePrefix] does. Its
+// guarantees and errors are those of [Client.Remove]. The empty prefix is an error: use [Client.Clear].
 func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
@@ -144,13 +155,14 @@ func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 	return c.sendAll(ctx, cache, &wire.Remove{Prefix: wire.Bytes(prefix)})
 }
 
-// Clear deletes all keys from the cache of that name. Its guarantees and errors are those of [Client.Remove].
+// Clear deletes all keys from the named cache, in all processes of the cluster. Its guarantees and errors are those of
+// [Client.Remove].
 func (c *Client) Clear(ctx context.Context, cache string) error {
 	return c.sendAll(ctx, cache, &wire.Remove{Clear: true})
 }
 
-// Close closes the client's connections. Calls that are running and later calls return [ErrClosed]. It always returns nil, also
-// the second time.
+// Close closes the client's connections. Calls that are running and later calls return [ErrClosed]. Close always
+// returns nil, and may be called more than once.
 func (c *Client) Close() error {
 	c.work.stop()
 	c.work.wait()

@@ -23,17 +23,21 @@ var (
 	ErrNotFound = store.ErrNotFound
 
 	// ErrOverloaded says that the cache refused a load to protect the origin. An HTTP service should answer 503. Get
-	// returns it when the key needs a new load, [Options].MaxLoads or Options.Limiter is reached, and the load would
-	// wait too long; and when the key's owner has no memory for more requests. A loader may return it too. errors.Is finds it in every process. The
-	// cache does not retry in another process, because that would put the same load on the origin.
+	// returns it if the key needs a new load, and that load would wait too long because [Options].MaxLoads or
+	// Options.Limiter is reached. Get also returns it if the key's owner has no memory for more requests, and a loader
+	// may return it too.
+	//
+	// errors.Is finds it in every process. The cache does not retry in another process, because that would put the same
+	// load on the origin.
 	ErrOverloaded = engine.ErrOverloaded
 
 	// ErrPartial matches the error of a Set, Remove, RemovePrefix or Clear that some peers have not acknowledged in
 	// time. Use errors.As with a [*PartialError] to learn which peers.
 	ErrPartial = errors.New("peercache: some peers did not acknowledge")
 
-	// ErrInvalidKey says that a key or prefix is empty or has more than 16 KiB, or that a key of a [Keyed] cache has no
-	// text. Nothing was loaded or changed for that key. If keys come from your users, an HTTP service should answer 400.
+	// ErrInvalidKey says that a key or prefix is empty or has more than 16 KiB, or that a key of a [Keyed] cache cannot
+	// be converted to its text and back. Nothing was loaded or changed for that key. If keys come from your users, an
+	// HTTP service should answer 400.
 	ErrInvalidKey = wire.ErrInvalidKey
 
 	// ErrClosed is returned by a cache or a [Client] after Close.
@@ -48,19 +52,20 @@ var (
 // The fields are serialized like the values of a [Cache] without a Codec, and with its Options.Types, up to 32 KiB in
 // total. Tag a field `peercache:"-"` to leave it out.
 //
-// A field that cannot be serialized, such as an *http.Response, is zero in other processes. With a node, New logs a
-// warning that names it. To send it, give its type or E functions with [TypeAs], or let the loader return an error of
-// your own with the data that callers need. If E has such a field and its own Marshal and Unmarshal methods, these
-// serialize E.
+// A field that cannot be serialized, such as an *http.Response, is zero in other processes. If the cache has a node,
+// New logs a warning that names the field. To send the field, use [TypeAs] for its type or for E. Or let the loader
+// return an error type of your own, with only the data that callers need. If E has such a field and also its own
+// Marshal and Unmarshal methods, the cache serializes E with those methods.
 //
-// A field of type error is sent in the same way as the loader's error. If it holds an error of Options.Errors, or one
-// that need not be listed, it arrives as that error. Any other arrives as a substitute, which has the same text, wraps
-// the same listed errors, and gives the same answers to Timeout and Temporary.
+// A field of type error is sent in the same way as the loader's error. If the field holds an error of Options.Errors,
+// or one of the errors that need not be listed there, it arrives as that error. Any other error arrives as a
+// substitute, which has the same text, wraps the same listed errors, and gives the same answers to Timeout and
+// Temporary.
 //
 // Processes identify E by its package and name, and each field by its name. So two versions of a program may differ
 // in the fields of E: a field that the sender's version lacks is zero.
 //
-// ErrorType panics if E is an interface, or is no struct and cannot be serialized.
+// ErrorType panics if E is an interface, or if E is not a struct and cannot be serialized.
 func ErrorType[E error]() error {
 	t, err := causes.NewType(reflect.TypeFor[E]())
 	if err != nil {
@@ -70,11 +75,11 @@ func ErrorType[E error]() error {
 }
 
 // A PeerError reports that a load failed in another process: the loader returned an error there, the load was refused
-// because of [Options].MaxLoads, or it timed out. The cache did not retry elsewhere. [Cache.GetMany] returns a
-// PeerError for every failed key, even if the load ran in this process.
+// because of [Options].MaxLoads or Options.Limiter, or it timed out. The cache did not retry elsewhere. [Cache.GetMany]
+// returns a PeerError for every failed key, even if the load ran in this process.
 //
 // Its text contains the peer's URL and up to 128 bytes of the key, so do not show it to the users of your service. Of a
-// key over 1,024 bytes, it has only the first 32.
+// key over 1,024 bytes, the text shows only the first 32 bytes. The field Key always has the whole key.
 type PeerError struct {
 	Peer string // URL of the node where the load failed; in GetMany it may be this node's, or "" without a node
 	Key  string
@@ -92,15 +97,17 @@ func (e *PeerError) Error() string {
 // Unwrap returns Err.
 func (e *PeerError) Unwrap() error { return e.Err }
 
-// A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear within 2 seconds,
-// or before the caller's context ended. The call has taken effect in the calling process and in all other peers. For a
-// [Client], the calling process is the member that has acted for it.
+// A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear within 2 seconds, or
+// before the caller's context ended. The call has taken effect in the calling process and in all other peers. For a
+// call of a [Client], "the calling process" is the member that the client sent the call to.
+//
 // There is no need to retry: delivery continues until the peers acknowledge or leave, for ten minutes at most. If no
 // reader may see the old value, wait or fail the request. Otherwise it is enough to log the error.
 //
 // Until such a peer gets the message, it may serve the old value, both to its own callers and to other processes. It
-// serves a local copy for about 10 seconds or for [Options].CopyTTL, and an entry that it owns or replicates until the
-// TTL and Options.StaleFor have passed. The calling process does not read the affected keys from these peers.
+// may serve an entry that it owns or replicates until the TTL and [Options].StaleFor have passed. Its local copies end
+// within 10 seconds of a change of the members or of a failed exchange with a peer, or after Options.CopyTTL if that is
+// set. The calling process does not read the affected keys from these peers.
 type PartialError struct {
 	Peers map[string]error // each peer's URL, and why it has not acknowledged; never empty, and no error is nil
 }

@@ -36,15 +36,16 @@ func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 // keys are given, it checks all of those. It skips stale entries, and entries that are removed while it runs. It
 // changes no entry.
 //
-// The loader runs in this process, within Options.MaxLoads, and gets no values of ctx except the trace. The error
-// joins one [*PeerError] for each key that could not be loaded. All other keys are still compared.
+// The loader runs in this process, within Options.MaxLoads and Options.Limiter, and gets no values of ctx except the
+// trace. The error joins one [*PeerError] for each key that could not be loaded. All other keys are still compared.
 //
 // Verify compares the parts of a value that are serialized, by content, so the order of a map makes no difference. It
 // logs the fields that differ, at the level Info. If only the order of a slice differs, Verify loads the key up to 32
-// more times, and returns it only if the loader keeps to one order.
+// more times, and reports the key only if all these loads return the same order.
 //
-// Verify also finds a value that a caller has modified, because it reads the very value that Get returns. So no caller
-// may modify one while Verify runs. Without a node it finds that only by the comparison with the origin.
+// Verify also finds a value that a caller has modified by mistake, because it reads the same value that Get returns.
+// For that reason, modifying a value while Verify runs is a data race. In a cache without a node, such a value shows
+// only as a difference from the origin.
 //
 // A value also differs, harmlessly, between a write and its Remove, and during Options.OriginLag. Verify reports such
 // keys, and VerifyEvery does not.

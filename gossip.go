@@ -17,31 +17,43 @@ import (
 
 // How a node joins a cluster by gossip. Package membership runs the gossip, and tells the node whom it has found.
 
-// Join starts gossip and enters the cluster. Seeds are the gossip addresses of other nodes, as
-// host:port; the default port is 7946. A DNS name stands for all its addresses, and is looked up
-// again for as long as the node runs.
+// Join starts gossip, and makes the node a member of the cluster. Call [Node.Leave] before the process exits, or use
+// [Node.Run], which does both. Without [NodeOptions].Serve, a server with [Node.Handler] must be listening before Join.
 //
-// Join tries each seed once, for 2 seconds in all or until ctx ends. It is not an error if none
-// answers: Join logs that and goes on trying in the background until Leave. So all nodes may
-// start at the same time, and the first may start alone. If the node's own host name is not known
-// yet, Join waits for it first, for 10 seconds at most.
+// seeds are the gossip addresses of other nodes, as host:port. The default port is 7946. A DNS name stands for all its
+// addresses, and is resolved again for as long as the node runs.
 //
-// If seeds time out and none answers, a cluster may be there that the network does not let this node reach
-// yet. Join returns all the same, but [Node.Ready] waits until a seed answers, for 10 seconds at most.
-// Seeds that refuse the connection, and names that do not exist, hold nothing up.
+// Normally Join returns within milliseconds: an active member connects to this node's URL to check it, and then all
+// members start to send the node requests for its keys. Members that do not respond delay Join by 2 seconds at most. If
+// there is no active member yet, the node becomes active at once.
 //
-// Join returns an error where waiting would not help: a malformed seed, a second Join, a Join after
-// SetPeers or Leave, a gossip address that cannot be bound, a URL at which [NodeOptions.Serve] cannot listen,
-// or gossip that cannot be protected: with TLS and no Secret, and with a Secret under GODEBUG=fips140=only.
-// These errors leave the node as it was. It is also an error if no seed lets this node in and one of them has
-// another secret, or has none while this node has one, or the reverse. The node has left then.
+// # If the cluster cannot be reached
 //
-// The node enters the ring when an active member has connected to its URL and found it there, which
-// takes milliseconds; if there is no such member, at once. So without Serve, a server with the node's
-// [Node.Handler] must listen before Join. Join returns when the members have the node in their rings too;
-// silent ones delay that by 2 seconds at most. If the member does not find the node, Join still returns
-// nil. A warning once a minute says what the member found instead, and the node enters the ring
-// when that is fixed. [Node.Ready] tells when.
+// Join tries each seed once, for 2 seconds in total or until ctx ends. It is not an error if no seed answers: Join logs
+// that, returns nil, and the node keeps trying in the background until Leave. So all nodes may start at the same time,
+// and the first may start alone.
+//
+// If no seed answers and some time out, a cluster may exist that this node cannot reach yet. Join still returns nil,
+// but [Node.Ready] waits until a seed answers, for 10 seconds at most. Seeds that refuse the connection, and names that
+// do not exist, cause no such wait.
+//
+// If the member that checks this node's URL does not find the node there, Join also returns nil, but the node owns no
+// keys and is not Ready. It logs a warning once a minute with what the member found instead, and becomes active when
+// that is fixed.
+//
+// If the node's own host name cannot be resolved yet, Join first waits for that, for 10 seconds at most.
+//
+// # Errors
+//
+// Join returns an error only if waiting would not help. After these errors, the node is as it was before the call:
+//
+//   - A seed is malformed.
+//   - Join, SetPeers or Leave was called before.
+//   - The node cannot listen at its gossip address or, with Serve, at its URL.
+//   - Gossip cannot be protected: the node has TLS but no Secret, or it has a Secret under GODEBUG=fips140=only.
+//
+// Join also fails if no seed accepts this node, and one of them has a different secret. That includes the case that
+// only one of the two sides has a secret. After this error the node has left, and cannot join again.
 func (n *Node) Join(ctx context.Context, seeds ...string) error {
 	parsed, err := membership.ParseSeeds(seeds)
 	if err != nil {
@@ -66,16 +78,17 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error {
 	return nil
 }
 
-// Run joins the cluster, waits until ctx ends, and leaves within [NodeOptions.LeaveTimeout]. It is [Node.Join] and
+// Run joins the cluster, waits until ctx ends, and then leaves within [NodeOptions].LeaveTimeout. It is [Node.Join] and
 // [Node.Leave] in one call, for the main function of a service or for an errgroup.
 //
-// With [NodeOptions.Serve], Run is all that the node needs. Otherwise start the server with the node's
-// [Node.Handler] before Run, because peers connect to it. Then call http.Server.Shutdown after Run has
-// returned, because the node answers peers while it leaves.
+// With NodeOptions.Serve, Run is all that the node needs. Otherwise start the server with [Node.Handler] before Run,
+// because peers connect to it. Call http.Server.Shutdown only after Run has returned, because the node answers peers
+// while it leaves.
 //
-// Run returns nil after an orderly end, also if ctx ends while the node joins. If Join fails, Run returns
-// its error at once, and if the leave is not complete in time, context.DeadlineExceeded. If Leave
-// is called meanwhile, Run returns nil when the node has left.
+// Run returns nil after the node has left in an orderly way, even if ctx ended while the node was still joining. If
+// Join fails, Run returns that error at once. If leaving takes longer than LeaveTimeout, Run returns
+// context.DeadlineExceeded. If another goroutine calls Leave, Run returns nil when the node has left. If the node had
+// left before Run was called, Run returns an error.
 func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	select {
 	case <-n.left:

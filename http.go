@@ -16,19 +16,20 @@ import (
 // The handler, and the meaning of each request of a peer. Package transport receives the requests
 // and sends the answers.
 
-// Handler returns the handler that answers this node's peers, and the pattern to mount it at, which
-// is made of the path of the node's URL:
+// Handler returns the HTTP handler that answers this node's peers, and the pattern to mount it at. Use it if your
+// service should have one port for users and peers. A node with [NodeOptions].Serve does not need it.
 //
 //	mux.Handle(node.Handler())
 //
-// It is for a service that wants one port for users and peers. A node with [NodeOptions.Serve] does not need it.
+// The pattern is a single path below the path of the node's URL. It matches no subtree, so it does not conflict with
+// other routes.
 //
-// The pattern matches a single path and no subtree, so that it fits beside any other route. Peers
-// upgrade their connections, so that one carries all their requests. The server's timeouts do not
-// apply to an upgraded connection, and it ends with Leave, not with http.Server.Shutdown.
-// Middleware around the handler should let it hijack the connection. Otherwise each request is a
-// POST of its own, whose answer must not be held back, and peers try the upgrade again after a
-// minute.
+// Each peer upgrades its HTTP connection, and sends all its requests over it. The server's timeouts do not apply to an
+// upgraded connection, and Leave closes it, not http.Server.Shutdown.
+//
+// So middleware around the handler should let it hijack the connection. With a Secret or TLS that is required. Without
+// them, peers fall back to one POST for each request, and try the upgrade again after a minute. The middleware must
+// then not buffer the responses.
 func (n *Node) Handler() (pattern string, h http.Handler) {
 	return "POST " + n.url.Path + transport.Path, n.requests
 }

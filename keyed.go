@@ -33,15 +33,15 @@ import (
 // time.Time is not allowed, because equal instants can have different texts: use an integer, such as Unix seconds.
 // Floats, pointers and interfaces are not allowed either, unless their type has the two methods.
 //
-// UnmarshalText must restore a key that is == to the original. A key for which it does not gets ErrInvalidKey, although
-// Get skips that check on a cache hit.
+// UnmarshalText must restore a key that is == to the original. Otherwise calls with that key return [ErrInvalidKey].
+// Get skips this check on a cache hit.
 //
 // # The text of a key
 //
-// The cache converts each key to a string, its text: the fields in order, joined by "/". Within a field, "/" is
-// written as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". An array of bytes is one field, in
-// lower-case hexadecimal. A nested struct or another array counts as its fields or elements. A text that would be empty
-// is "%". A key whose text has more than 16,384 bytes gets [ErrInvalidKey].
+// The cache converts each key to a string, its text: the fields in order, joined by "/". Within a field, "/" is written
+// as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". An array of bytes is one field, in lower-case
+// hexadecimal. A nested struct or another array counts as its fields or elements. The text of a key that would
+// otherwise be empty, such as "", is "%". A key whose text has more than 16,384 bytes gets [ErrInvalidKey].
 //
 // Errors, the status page and RemovePrefix identify a key by its text, which [KeyText] returns.
 //
@@ -218,8 +218,8 @@ func (c *Keyed[K, V]) Prefix(key K, n int) string { return c.keys.Prefix(key, n)
 // the texts that [Keyed.Key] returns. A Get with any other string fails.
 func (c *Keyed[K, V]) Cache() *Cache[V] { return c.cache }
 
-// KeyText returns the text by which a [Keyed] cache knows a key. It is for programs that remove keys of a cache which
-// they do not have themselves:
+// KeyText returns the text by which a [Keyed] cache knows a key. It is for programs that remove keys without having the
+// cache, such as a job with a [Client]:
 //
 //	peercache.KeyText(pageKey{"acme", "docs/start"}) // "acme/docs%2Fstart"
 //
@@ -235,9 +235,9 @@ func KeyText[K comparable](key K) string {
 //
 //	peercache.KeyPrefix(pageKey{Tenant: "acme"}, 1) // "acme/"
 //
-// Fields are counted as in the text, so a nested struct counts as its own fields. n must be at least 1, and less than
-// the number of fields. Otherwise, or if one of the n fields has no text, KeyPrefix returns "", which RemovePrefix
-// rejects. It panics if K is not a valid key type, as [NewKeyed] does.
+// Fields are counted as they appear in the key's text, so each field of a nested struct counts as one. n must be at
+// least 1, and less than the number of fields. Otherwise, or if one of the n fields cannot be converted to text and
+// back, KeyPrefix returns "", which RemovePrefix rejects. It panics if K is not a valid key type, as [NewKeyed] does.
 func KeyPrefix[K comparable](key K, n int) string { return formatOf[K]("KeyPrefix").Prefix(key, n) }
 
 // formatOf returns the format of K, or panics in the name of the function that the user has called.

@@ -2,8 +2,9 @@ package peercache
 
 import "github.com/peercache/peercache/internal/admission"
 
-// A Limiter limits how many loaders of several caches run at once in this process. Use one when the caches read from the same
-// database, and give it the size of the connection pool, less the connections that the rest of your service needs:
+// A Limiter limits how many loaders of several caches run at once in this process. Use one when the caches read from
+// the same database, and set its limit to the size of the connection pool, minus the connections that the rest of your
+// service needs:
 //
 //	db.SetMaxOpenConns(20)
 //	limiter := peercache.NewLimiter(16)
@@ -19,6 +20,6 @@ import "github.com/peercache/peercache/internal/admission"
 // A Limiter is safe for concurrent use, and needs no Close.
 type Limiter struct{ pool *admission.Pool }
 
-// NewLimiter returns a Limiter that lets maxLoads calls of loaders run at once. With 0 or a negative number there is no limit, as
-// in sql.DB.SetMaxOpenConns.
+// NewLimiter returns a Limiter that lets at most maxLoads loader calls run at once. A call of a batch loader counts as
+// one. With 0 or a negative number there is no limit, as in sql.DB.SetMaxOpenConns.
 func NewLimiter(maxLoads int) *Limiter { return &Limiter{admission.NewPool(maxLoads)} }

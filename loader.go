@@ -52,12 +52,15 @@ import (
 // A loader may call Get or GetMany, on its own cache or on another, also from several goroutines. It should pass on ctx, or a
 // context derived from ctx, which tells the cache that the second load is nested in the first.
 //
-// A loader counts against Options.MaxLoads and Options.Limiter until it returns, also while it waits for a nested Get. So that
-// such loaders cannot block the loads that they wait for, nested loads go first, and each level of nesting may exceed the limit
-// by one load. For example, if pages get users and users get nothing, a limit of 16 allows 17 loads at once. A key whose load needs
-// that same key is an error.
+// A loader counts against Options.MaxLoads and Options.Limiter until it returns, also while it waits for a nested Get.
+// To prevent a deadlock, nested loads go to the front of the queue, and each level of nesting may exceed the limit by
+// one load. For example, if the loader of pages gets users, and the loader of users calls no Get, a limit of 16 allows
+// 17 loads at once.
 //
-// With an unrelated context, outer loads can use up the limit and then wait until LoadTimeout for inner loads that cannot start.
+// If the loader passes an unrelated context instead, outer loads can use up the limit, and then wait until LoadTimeout
+// for inner loads that cannot start.
+//
+// If the load of a key needs that same key, directly or through other loaders, the nested Get returns an error.
 type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration, err error)
 
 // TTL returns a Loader that calls load, and caches every value for ttl:
@@ -75,8 +78,8 @@ func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V
 // would be served for an hour. If the time has come, or is the zero Time, TTLUntil returns a negative TTL, so that the
 // value is not cached. For a lifetime in seconds, pass time.Now().Add(lifetime).
 //
-// Subtract the time for which callers need the value to stay valid. Options.StaleFor serves a value beyond its TTL, so
-// do not set it for such values.
+// If callers need the value to stay valid for a while after Get, subtract that time from expiry. Options.StaleFor
+// serves a value beyond its TTL, so do not set it for such values.
 func TTLUntil(expiry time.Time) time.Duration {
 	if ttl := time.Until(expiry); ttl > 0 {
 		return ttl

@@ -27,17 +27,30 @@ import (
 	"github.com/peercache/peercache/internal/transport"
 )
 
-// A Peer is a node of the cluster as the cluster sees it.
+// A Peer describes one node of a cluster. [Node.Peers] returns the current ones, and [Node.SetPeers] takes a list.
 type Peer struct {
-	URL    string // where its peers reach it, and its identity
-	Zone   string // where it stands, "" if that does not matter
-	Weight int    // its share of the keys relative to others, 1 to 100; 0 means 1
+	URL    string // the URL at which other nodes reach it, which also identifies it
+	Zone   string // its rack or availability zone, as in NodeOptions.Zone; may be ""
+	Weight int    // its share of the keys relative to other nodes, 1 to 100; 0 means 1
 }
 
-// A Node is this process's place in a cluster. Make one with [NewNode], and create the caches that use it.
-// Then call [Node.Run], or [Node.Join] and [Node.Leave], or tell it its peers with [Node.SetPeers].
-// With [NodeOptions.Serve] it listens for its peers itself; otherwise mount its [Node.Handler] on a server.
-// All its methods are safe for concurrent use.
+// A Node connects the caches of this process with those of the other processes of a service. A process normally has one
+// node, which all its caches share:
+//
+//	node, err := peercache.NewNode("http://:7070", &peercache.NodeOptions{Secret: secret, Serve: true})
+//	if err != nil {
+//		return err
+//	}
+//	users := peercache.New("users", loadUser, &peercache.Options{Node: node})
+//	go serve(users)
+//	return node.Run(ctx, "users.internal:7946") // until ctx ends
+//
+// [Node.Run] finds the other nodes by gossip. It is [Node.Join] and [Node.Leave] in one call. If your platform already
+// knows all processes, call [Node.SetPeers] instead of Join.
+//
+// With [NodeOptions].Serve, the node runs its own HTTP server for its peers. Otherwise mount [Node.Handler] on yours.
+//
+// All methods of a Node are safe for concurrent use.
 type Node struct {
 	opts         NodeOptions
 	self         membership.Member
@@ -80,13 +93,17 @@ type Node struct {
 	listed   map[AnyCache]struct{} // the caches that are open
 }
 
-// NewNode returns a node whose peers reach it at rawURL, an http or https URL with a host and
-// optionally a port and a path. The URL is the node's identity. It is normalized, so that all
-// spellings of an address are one node. "http://:8080" stands for this machine's private address:
-// the environment's POD_IP or else the only private address of its interfaces. NewNode does no I/O.
+// NewNode returns a node that its peers reach at rawURL, such as "http://10.0.0.5:7070". opts may be nil. NewNode does
+// no I/O: the node contacts others only after [Node.Run], [Node.Join] or [Node.SetPeers].
 //
-// It returns an error if the URL is malformed or an option is out of range. It also does if the URL or
-// gossip has an address other than loopback, and [NodeOptions] has neither Secret, TLS nor Insecure.
+// rawURL is an http or https URL, with an optional port and path. If it has no host, as in "http://:7070", NewNode
+// fills in this machine's private address: the environment variable POD_IP, or else the only private address of the
+// network interfaces. The URL identifies the node in the cluster. NewNode normalizes it, so that different spellings of
+// one URL mean the same node.
+//
+// NewNode returns an error if the URL is malformed or an option is out of range. It also returns an error if the node
+// would be unprotected: its URL or gossip address is not a loopback address, and [NodeOptions] has none of Secret, TLS
+// and Insecure.
 func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 	u, err := address.Own(rawURL)
 	if err != nil {
@@ -193,14 +210,16 @@ func (n *Node) connect() {
 	n.invalidations.WatchSplits(n.mayBeSplit)
 }
 
-// Ready returns a channel that is closed once the members have this node in their rings: they ask it for its
-// keys, and hand off entries to it when they leave. Members that do not answer delay that by 2 seconds at most.
-// SetPeers closes the channel at once. It stays closed after Leave. The example is a handler for readiness probes.
+// Ready returns a channel that is closed once the node is an active member of its cluster. From then on, the other
+// members ask it for the keys that it owns, and hand off entries to it when they leave. Use the channel in a readiness
+// probe, as the example does.
+//
+// Members that do not respond delay readiness by 2 seconds at most, and [Node.Join] lists the other delays. SetPeers
+// closes the channel at once. The channel stays closed after Leave.
 func (n *Node) Ready() <-chan struct{} { return n.rings.whenReady() }
 
-// Peers returns the active members of the cluster sorted by URL. This node is among them from when
-// it is [Node.Ready] until it leaves. Before Join they are this node alone, after Leave there are
-// none.
+// Peers returns the active members of the cluster, sorted by URL. The list includes this node from the moment it is
+// [Node.Ready] until it leaves. Before Join, the list has only this node. After Leave, it is empty.
 func (n *Node) Peers() []Peer {
 	r := n.current.load()
 	if r.Stage.HasGivenUpKeys() || r.Stage == lifecycle.LeftLast {
@@ -221,7 +240,8 @@ func (n *Node) Self() Peer {
 // Cluster returns the name of the cluster, as in NodeOptions.
 func (n *Node) Cluster() string { return n.opts.Cluster }
 
-// GossipAddr returns the host:port that other nodes pass to Join, "" before Join.
+// GossipAddr returns the node's gossip address as host:port, which other nodes can pass to Join as a seed. It returns
+// "" before Join, and for a node that uses SetPeers.
 func (n *Node) GossipAddr() string {
 	g := n.gossiping()
 	if g == nil {
@@ -233,7 +253,8 @@ func (n *Node) GossipAddr() string {
 // gossiping returns the node's gossip, nil before Join.
 func (n *Node) gossiping() *membership.Gossip { return n.discovery.gossiping() }
 
-// An AnyCache is a [Cache] of any type, for exporters, status pages and tools.
+// An AnyCache is a [Cache] with any value type. It is for code that handles all caches alike, such as a metrics
+// exporter or a status page. For a [Keyed] cache, use [Keyed.Cache].
 type AnyCache interface {
 	Name() string
 	Stats() Stats
@@ -243,7 +264,7 @@ type AnyCache interface {
 	Clear(ctx context.Context) error
 }
 
-// Caches iterates over the node's caches in the order of their names.
+// Caches iterates over the node's open caches, in the order of their names.
 func (n *Node) Caches() iter.Seq[AnyCache] {
 	n.mu.Lock()
 	defer n.mu.Unlock()

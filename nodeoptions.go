@@ -39,6 +39,12 @@ const defaultCluster = "peercache"
 //   - logs and traces: Logger, Tracer
 //   - custom networking: Transport, Network
 //
+// For numbers and durations, NewNode rejects negative values, and zero means:
+//
+//	MaxBytes      no limit for the node; each cache has its own
+//	Weight        1
+//	LeaveTimeout  15 seconds
+//
 // [Dial] takes the same struct, so that a job can share the configuration of its service.
 type NodeOptions struct {
 	// Cluster is the name of the cluster. Only nodes with the same name talk to each other. Give each service its own
@@ -100,14 +106,16 @@ type NodeOptions struct {
 	// The node then listens at the URL's port on all addresses.
 	Serve bool
 
-	// MaxBytes limits the memory of all caches of this node together, at every moment. It counts what
-	// [Options].MaxBytes counts. Set it to half of the memory that the process may use, and leave the MaxBytes of the
-	// caches at 0, which then means no limit of their own. A cache that does set one stays within that too. Default
-	// none: each cache has only its own limit. NewNode rejects a negative number.
+	// MaxBytes limits the memory of all caches of this node together, at every moment. Like [Options].MaxBytes, it
+	// counts keys, values and bookkeeping. Set it to half of the memory that the process may use, and leave
+	// Options.MaxBytes at 0, so that only the node's limit applies. A cache that does set Options.MaxBytes stays within
+	// both limits. Default 0: the node has no limit, and each cache has its own, 64 MiB by default. NewNode rejects a
+	// negative number.
 	//
-	// Any cache may use the memory that is free. When none is, it goes where it saves the most loads: a cache whose
-	// evicted entries are soon requested again grows at the cost of one whose evicted entries are not. All loads count
-	// the same, however long they take. A cache that has hardly been used for 30 seconds loses its entries first.
+	// Any cache may use the free memory. When the limit is reached, memory moves to the cache in which it saves the
+	// most loads: a cache whose evicted entries are soon requested again grows, and a cache whose evicted entries are
+	// not requested again shrinks. All loads count the same, however long they take. A cache that has hardly been used
+	// for 30 seconds loses its entries first.
 	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, by which nodes discover each other and detect
@@ -121,13 +129,14 @@ type NodeOptions struct {
 	// Gossip, with 0.0.0.0 or [::] replaced by the host of the node's URL.
 	AdvertiseGossip string
 
-	// Zone names the node's rack or availability zone. Set it together with [Options].Replicas: the owner of a key
-	// and the nodes that back it up are chosen from different zones where possible. Default none.
+	// Zone names the node's rack or availability zone. Set it together with [Options].Replicas: the owner of a key and
+	// the nodes that back it up are chosen from different zones where possible. A name has up to 64 bytes. Default
+	// none.
 	Zone string
 
-	// Weight is the node's share of the keys relative to other nodes. Raise it for a process that has more memory
-	// than the others. Default 1, so a Weight of 0 does not make a node that owns no keys. NewNode rejects numbers
-	// below 0 or above 100.
+	// Weight is the node's share of the keys relative to other nodes. Raise it for a process that has more memory than
+	// the others. Default 1, so a Weight of 0 does not make a node that owns no keys: for a job that only removes keys,
+	// use [Dial]. NewNode rejects numbers below 0 or above 100.
 	Weight int
 
 	// LeaveTimeout is how long [Node.Run] may take to leave the cluster after its context has ended. In that time the

@@ -37,8 +37,24 @@ import (
 //   - to keep values fresh: OriginLag, VerifyEvery, OnInvalidate
 //   - to control how callers and processes share values: CloneValues, CopyTTL, Types, Codec
 //
-// All processes must give a cache the same Codec, and should give it the same other options. Those may differ for a
-// while, as during a deploy: each process applies its own limits to what it holds.
+// For numbers and durations, zero and negative values mean:
+//
+//	field        zero                                     negative
+//	MaxBytes     64 MiB, or NodeOptions.MaxBytes if set   the cache stores nothing
+//	MaxTTL       1 hour                                   like zero
+//	NotFoundTTL  "not found" is not cached                like zero
+//	MaxLoads     256                                      no limit
+//	MaxBatch     no limit                                 like zero
+//	LoadTimeout  10 seconds                               like zero
+//	ErrorTTL     errors are not cached                    like zero
+//	StaleFor     expired values are not served            like zero
+//	Replicas     no replicas                              New panics
+//	OriginLag    the origin does not lag                  like zero
+//	VerifyEvery  never                                    like zero
+//	CopyTTL      a copy lives as long as the entry        no local copies
+//
+// All processes must give a cache the same Codec, and should give it the same other options. The other options may
+// differ for a while, as during a deploy: each process applies its own limits to what it holds.
 type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. With nil, the cache serves only this
 	// process. Such a cache runs no background goroutine and needs no Close, unless VerifyEvery is set. It logs its
@@ -50,7 +66,8 @@ type Options struct {
 	// the cache stores nothing.
 	//
 	// A service with several caches should set [NodeOptions].MaxBytes instead, which limits all of them together. On
-	// such a node, 0 means that the cache has no limit of its own, and any other number is its upper bound.
+	// such a node, 0 means that only the node's limit applies, and with a positive number the cache stays within both
+	// limits.
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour: a longer TTL from a
@@ -58,23 +75,24 @@ type Options struct {
 	// means MaxTTL: see [TTLUntil] for a TTL that is computed. Default 1 hour, also if negative.
 	MaxTTL time.Duration
 
-	// NotFound lets a function of your repository be a loader as it is. It lists the errors by which the loader says
-	// that a key has no value:
+	// NotFound lists your own errors that mean "this key has no value". Set it to use a function of your repository as
+	// the loader, without translating its errors to [ErrNotFound]:
 	//
 	//	NotFound: []error{sql.ErrNoRows}
 	//
-	// If the loader's error is or wraps one of them, the cache treats it like ErrNotFound: it is no failed load, it is
-	// cached for NotFoundTTL, and GetMany leaves the key out. Get and Lookup return the listed error itself in every
-	// process, so == works. That error does not match ErrNotFound. If the loader returns ErrNotFound, or a batch loader
-	// leaves a key out, callers still get ErrNotFound.
+	// If the loader's error is or wraps one of them, the cache treats it like ErrNotFound: the load does not count as
+	// failed, the answer is cached for NotFoundTTL, and GetMany leaves the key out. Get and Lookup return the listed
+	// error itself in every process, so == works. That error does not match ErrNotFound. If the loader returns
+	// ErrNotFound, or a batch loader leaves a key out, callers still get ErrNotFound.
 	//
-	// The elements follow the rules of Errors, and need not be listed there too. For an [ErrorType], Get returns the
-	// error of that type. If the loader's error also wraps another element of Errors, Get returns an error that wraps
-	// both.
+	// As in Errors, an element is a sentinel error or an [ErrorType]. It need not be listed in Errors too. For an
+	// ErrorType, Get returns the loader's error of that type. If the loader's error also wraps an element of Errors,
+	// Get returns an error that wraps both, so == does not work for it.
 	//
-	// During the deploy that adds the option, a process without it still reports such a load as failed. Processes with
-	// the option return the listed error all the same, if the other process has it in Errors or need not list it.
-	// From a release without Errors, they recognize it by its text, unless the loader has wrapped it.
+	// During the deploy that adds this option, an old process still reports such a load as failed. A new process that
+	// gets this failure from an old one returns the listed error anyway, if the old process has the error in Errors, or
+	// if it is one of the errors that need not be listed there. If the old process runs a release of peercache that has
+	// no Errors option, the new process recognizes the error by its text, unless the loader has wrapped it.
 	NotFound []error
 
 	// NotFoundTTL is how long the cache remembers that a key has no value, so that requests for missing keys do not
@@ -89,8 +107,9 @@ type Options struct {
 	//
 	// The loader's context still has the trace of NodeOptions.Tracer, and still works for [Changed] and nested Gets.
 	//
-	// Default false: a load that a Get starts in its own process has all values of that Get's context. If the loader
-	// then takes a value with the methods Commit and Rollback from it, the cache logs one warning.
+	// Default false: if the loader runs in the process that called Get, its context has all values of that Get's
+	// context. If the loader then reads a value from it that looks like a transaction, because it has the methods
+	// Commit and Rollback, the cache logs one warning.
 	HideContext bool
 
 	// ErrorTTL protects an origin that is down from a stream of retries. For this long after a load has failed or has
@@ -109,30 +128,36 @@ type Options struct {
 	//
 	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
-	// These need not be listed: ErrNotFound, ErrOverloaded, ErrClosed, sql.ErrNoRows, fs.ErrNotExist,
-	// fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
+	// These errors need not be listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
+	// fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
 	//
-	// The same holds for an error that is cached, by ErrorTTL or as "not found", unless it is plain data. An error that
-	// refers to a map, a function or a lock, as one with its *http.Request does, could keep any amount of memory
-	// alive. The cache keeps only its text and the listed errors that it wraps.
+	// Even a listed error may arrive wrapped, so do not compare it with ==. Processes identify a sentinel by its text,
+	// and New panics if two have the same text. GetMany normally leaves out a key that is not found, but reports it as
+	// an error if the loader's error also matches an element of Errors.
 	//
-	// Even a listed error may arrive wrapped, so do not compare it with ==. Processes identify a sentinel by its
-	// text, and New panics if two have the same text. GetMany normally leaves out a key that is not found, but
-	// reports it as an error if the loader's error also matches an element of Errors.
+	// The list also matters within one process, for errors that are cached by ErrorTTL or as "not found". The cache
+	// keeps such an error as it is only if the error is plain data. An error that refers to a map, a function or a
+	// lock, for example through an *http.Request, could keep any amount of memory alive. Of such an error, the cache
+	// keeps only the text and the listed errors that it wraps.
 	Errors []error
 
 	// CopyTTL limits how long this process serves its local copy of a value that it fetched from the key's owner (a
 	// near cache). Most services leave it at 0: Set, Remove, RemovePrefix and Clear drop copies too.
 	//
-	// With 0, a copy lives as long as the owner's entry while all is well. Copies end within 10 seconds when a process
-	// joins, leaves or fails, or when there are signs that invalidations do not arrive. A positive CopyTTL is a hard
-	// limit instead: no copy is served for longer.
+	// Default 0: a copy lives as long as the owner's entry, but ends within 10 seconds if a process joins, leaves or
+	// fails, or if there are signs that removals do not arrive. A positive CopyTTL is a hard limit instead: no copy is
+	// served for longer. A negative CopyTTL turns copies off.
 	//
-	// Copies use all of MaxBytes that is free. In a full cache they take an eighth at most. An expired copy stays in
-	// memory while there is room, to restore the entry if its owner dies.
+	// Copies may use all of MaxBytes that is free. In a full cache they take an eighth of MaxBytes at most, and a
+	// single value that is larger than that eighth gets no copy. A copy that is no longer served stays in memory while
+	// there is room, to restore the entry if its owner dies.
 	//
-	// A negative duration turns copies off. Even then, a value that this process had to load itself, because no owner
-	// responded, is kept for a second.
+	// With the default, the owner may evict its entry and later load a different value, without any Remove. A copy that
+	// is in use then follows within 13 seconds. A copy that was not read for longer may be served once more, and for 3
+	// seconds after that.
+	//
+	// If this process had to load a value itself because no owner responded, it keeps the value for CopyTTL at most:
+	// for 10 seconds by default, and for one second if CopyTTL is negative.
 	CopyTTL time.Duration
 
 	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. For this
@@ -160,9 +185,10 @@ type Options struct {
 	// processes have the option, a Get that starts OriginLag or more after such a call has returned nil gets either a
 	// value whose load began at least OriginLag after the call, or a value from a Set.
 	//
-	// A process assumes that all keys have changed when it creates the cache and when it joins others. So all that it loads in
-	// the next OriginLag expires at the end of that time. Set StaleFor too if the origin cannot take these reloads at once: such
-	// entries may be served stale, because no change of them is known.
+	// When a process creates the cache or joins a cluster, it cannot know which keys have just changed, and assumes
+	// that all have. So every value that it loads within the next OriginLag expires at the end of that period. If the
+	// origin cannot take all those reloads at once, set StaleFor too. Unlike the values of keys that are known to have
+	// changed, these values may be served stale.
 	//
 	// To serve no old value even during the lag, let the loader read from the primary when [Changed] says so.
 	OriginLag time.Duration
@@ -192,19 +218,21 @@ type Options struct {
 	// MaxLoads protects the origin by limiting how many calls of this cache's loader run concurrently in this
 	// process. Default 256. A negative number means no limit.
 	//
-	// A load that finds the limit reached waits for its turn. Its callers get ErrOverloaded only if that wait would be too long:
-	// over a second and also over ten times as long as their own loads take, or close to LoadTimeout. A caller that joins a
-	// running load is never refused.
+	// When the limit is reached, further loads wait in a queue. Get returns ErrOverloaded only if its load would wait
+	// too long: more than a second and also more than ten times as long as the load itself is expected to take, or
+	// almost until LoadTimeout. A Get of a key that is already being loaded shares that load, and is never refused.
 	//
-	// The cache predicts the wait from how fast its queue moves, so under lasting overload the error comes at once. A GetMany takes
-	// turns with other callers, one call of the loader at a time, and waiting for its own calls does not count. No load waits
-	// longer than LoadTimeout (or a second, if that is more) for its turn, and a queue takes no more callers once it has 65,536 keys.
+	// The cache predicts the wait from how fast the queue moves, so under sustained overload Get fails at once. A large
+	// GetMany does not block the queue: it alternates with the other callers, one call of the loader at a time. The
+	// time that it waits for its own earlier calls does not count as waiting. No load waits in the queue for longer
+	// than LoadTimeout, or a second if that is more. A queue that holds 65,536 keys refuses further callers.
 	//
 	// If loaders call Get, the limit can be exceeded by one load for each level of nesting: see [Loader].
 	MaxLoads int
 
-	// Limiter limits the concurrent loads of several caches together, for caches that share one pool of database connections. A
-	// load needs room in both the Limiter and MaxLoads. Default none.
+	// Limiter limits the concurrent loads of several caches together. Set it for caches that share one pool of database
+	// connections. A load starts only when both the Limiter and the cache's MaxLoads allow it. Default nil: only
+	// MaxLoads applies.
 	Limiter *Limiter
 
 	// MaxBatch limits the number of keys in one call of a batch loader, for an origin that accepts only so many. A
@@ -224,9 +252,9 @@ type Options struct {
 	// nil. It is also called when the cache drops everything for safety. Calls may overlap, come twice, or tell of
 	// keys that were never cached. Default none.
 	//
-	// The function may read from any cache, also the keys that it is told of, and then gets the new values. Gets do
-	// not wait for it. The writer does: if the function takes 2 seconds in any process, the writer's call returns a
-	// PartialError. So it should return within milliseconds.
+	// The function should return within milliseconds. Gets do not wait for it, but the Set or Remove does, and returns
+	// a PartialError if the function takes 2 seconds in any process. The function may read from any cache. If it reads
+	// the keys that it was called with, it gets their new values.
 	//
 	// To remove keys from another cache, the function should pass a context that has ended. Otherwise two processes
 	// may each wait here for the other's acknowledgement, and both time out. It is simpler and cheaper if the writer
@@ -236,13 +264,15 @@ type Options struct {
 	// that, and after Leave. A process that catches up on missed invalidations calls the function in the background.
 	OnInvalidate func(Invalidation)
 
-	// CloneValues is for callers that modify the values that they get, as callers of a Redis client may. Each Get,
-	// GetMany, Peek and Lookup then returns values of its own, and the loader and the caller of Set may go on using
-	// theirs. Default false: all callers in a process share one value, and must not modify it.
+	// CloneValues is for callers that modify the values that they get, as callers of a Redis client may. Get, GetMany,
+	// Peek and Lookup then return a separate copy to each caller. The loader and the caller of Set may also go on
+	// modifying the values that they gave to the cache. Default false: all callers in a process share one value, and
+	// must not modify it.
 	//
-	// The cache keeps only the serialized value, and deserializes it for each call. So a hit allocates, and takes longer
-	// the larger the value is. The rules of serialization that [Cache] describes then apply without a node too. The
-	// option changes nothing for a V of []byte, string or ByteView, and processes that differ in it still share values.
+	// The cache keeps only the serialized value, and deserializes it for each call. So a hit allocates, and takes
+	// longer the larger the value is. The rules of serialization that [Cache] describes then apply without a node too.
+	// The option changes nothing for a V of []byte, string or ByteView, and processes with and without it can share a
+	// cache.
 	CloneValues bool
 
 	// Types is for values and errors that contain interfaces, or types of other packages that the default
@@ -252,8 +282,9 @@ type Options struct {
 	//
 	//	Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeAs(marshalUnit, parseUnit)}
 	//
-	// The order does not matter, and caches may share a list. To add or remove a type that the values can contain
-	// counts as a change of V: see [New]. With a Codec, Types applies only to Errors.
+	// The order does not matter, and caches may share a list. Adding or removing a type that the values can contain
+	// counts as a change of V, so the old and the new version of the program share no values: see [New]. With a Codec,
+	// Types applies only to Errors.
 	Types []Type
 
 	// Codec replaces the default serialization, which [Cache] describes. Set it if you want a particular format. If

@@ -26,19 +26,25 @@ var (
 	errNotReached = errors.New("set NodeOptions.Serve, or have a server listen there with Node.Handler mounted; check the URL's port, logins, proxies and firewalls")
 )
 
-// SetPeers tells the node its peers, itself among them. It replaces Join on platforms that know all
-// nodes. Call it again with every change. All nodes should get the same list.
+// SetPeers gives the node the list of all nodes of the cluster, including itself. Use it instead of [Node.Join] if your
+// platform or a service registry knows all processes. Call it again whenever the list changes. All nodes should get the
+// same list.
 //
-// SetPeers returns an error if the list is empty, as after a failed look-up, if it has a malformed or
-// repeated peer, or if this node is missing in it: the node would refuse the requests of the others.
-// The last good list then stays in use. With [NodeOptions.Serve], it also returns an error if the node cannot
-// begin to listen at its URL. It waits for the URL's host name as Join does.
+// SetPeers needs Secret, TLS or Insecure in [NodeOptions], even on loopback: without gossip, the node has no other way
+// to tell its peers from outsiders. If the node's own host name cannot be resolved yet, SetPeers waits for that as Join
+// does.
 //
-// After Join or Leave, SetPeers always returns an error. It also needs one of Secret, TLS and Insecure
-// in [NodeOptions], because without gossip the node cannot tell its peers from strangers otherwise.
+// SetPeers returns an error in these cases, and the last valid list stays in use:
 //
-// Only one process at a time may have a URL. (A restart that hands over its listening socket needs
-// Join, by which the two find each other.)
+//   - The list is empty, as it may be after a failed lookup.
+//   - A peer is malformed, or is listed twice.
+//   - This node is not in the list. It would then refuse the requests of the other nodes.
+//   - The node has NodeOptions.Serve, and cannot listen at its URL.
+//   - The node has none of Secret, TLS and Insecure.
+//   - Join or Leave was called before.
+//
+// Only one process at a time may use a URL. A restart in which the old process passes its listening socket to the new
+// one needs Join, because the two processes find each other by gossip.
 func (n *Node) SetPeers(peers ...Peer) error {
 	members := make([]membership.Member, 0, len(peers))
 	seen := make(map[string]bool, len(peers))

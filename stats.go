@@ -7,51 +7,54 @@ import (
 	"github.com/peercache/peercache/internal/verify"
 )
 
-// Stats are the statistics of a cache since it was made. The fields are read one after the other,
-// not at one instant. Counters never fall.
+// Stats are the statistics of one cache in this process, since the cache was created. Counters never decrease. The
+// fields are read one after the other, so they are not an atomic snapshot.
 //
-// Each process counts its own. The hit ratio of the whole cluster, which is the share of Gets that did not
-// reach the origin, is 1 - (sum of Loads) / (sum of Gets) over all processes. Hits / Gets is the share that
-// this process answered from its own memory. LoadTime / LoadCalls is the mean duration of a call of the loader.
+// Three ratios are the most useful:
+//
+//   - Hits / Gets is the share of Gets that this process answered from its own memory.
+//   - 1 - (sum of Loads) / (sum of Gets), summed over all processes, is the share of Gets that did not reach the
+//     origin. That is the hit ratio of the whole cluster.
+//   - LoadTime / LoadCalls is the mean duration of a call of the loader.
 type Stats struct {
 	Gets          int64         // keys requested by Get and GetMany
-	Hits          int64         // of these, answered from this process's memory, copies included
-	CopyHits      int64         // of the hits, from copies of other nodes' entries
-	StaleHits     int64         // of the hits, from expired entries that StaleFor allows
-	Loads         int64         // keys passed to the loader, but not by Verify and VerifyEvery
-	LoadErrors    int64         // of these, failed; "not found" is no failure
-	LoadCalls     int64         // calls of the loader that have returned, also those that verify; a batch loader gets many keys in each
-	LoadTime      time.Duration // time spent in these calls
-	Overloads     int64         // keys rejected because they would have waited too long for MaxLoads or the Limiter, or because their loads hang
-	FallbackLoads int64         // keys loaded here because no owner could answer, or its value could not be decoded
+	Hits          int64         // Gets answered from this process's memory, including local copies
+	CopyHits      int64         // Hits answered from local copies of other nodes' entries
+	StaleHits     int64         // Hits answered from expired entries, as StaleFor allows
+	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery
+	LoadErrors    int64         // Loads that failed; "not found" is not a failure
+	LoadCalls     int64         // finished calls of the loader, including those of Verify and VerifyEvery; a batch counts once
+	LoadTime      time.Duration // total duration of the LoadCalls
+	Overloads     int64         // keys refused because the wait for MaxLoads or the Limiter was too long, or earlier loads of the key hang
+	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized
 	PeerGets      int64         // keys requested from peers
-	PeerErrors    int64         // of these, not answered: the peer failed, timed out or refused
+	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused
 	Served        int64         // keys that peers requested from this process
 
 	HandoffHits       int64 // loads avoided because a previous owner had the entry in memory
 	Hedges            int64 // keys requested from a replica too, because their owner was slow
-	HedgeWins         int64 // of these, answered by the replica first
-	HandedOff         int64 // entries sent to other nodes, as new owners or replicas
-	StaleRejected     int64 // entries from other nodes rejected because they were older than an invalidation
-	Superseded        int64 // loads and fetches overtaken by a Set, Remove, RemovePrefix or Clear
-	LateInvalidations int64 // keys invalidated because a peer's request showed that an invalidation had been missed
+	HedgeWins         int64 // Hedges that the replica answered first
+	HandedOff         int64 // entries sent to nodes that have become their owners or replicas
+	StaleRejected     int64 // entries from other nodes that were rejected because they were older than a removal of their key
+	Superseded        int64 // loads and fetches whose result was not stored, because their key was set or removed meanwhile
+	LateInvalidations int64 // keys dropped because a peer's request showed that this process had missed their removal
 
 	Verified   int64 // entries that VerifyEvery has compared with the origin
-	Mismatches int64 // of these, different, and still so seconds later: a change lacks its Remove
-	Unstable   int64 // entries that could not be compared, because two loads of the key differed from each other, or only in the order of a slice
+	Mismatches int64 // Verified entries that differed, and still did seconds later: a write was not followed by a Remove
+	Unstable   int64 // entries that could not be compared: two loads of the key differed, or only the order of a slice differed
 
 	Evictions   int64 // entries evicted to make room for others
 	Expirations int64 // entries dropped because they had expired
-	Entries     int64 // entries held now, copies, remembered "not found" and remembered errors included
+	Entries     int64 // entries held now, including local copies, cached "not found" answers and cached errors
 	Bytes       int64 // keys, values and bookkeeping held now, at most MaxBytes
-	MaxBytes    int64 // the limit now, as Resize may have changed it; at most the node's
+	MaxBytes    int64 // the current limit, as set by Options or Resize; at most NodeOptions.MaxBytes if that is set
 
-	RunningLoads int64 // calls of the loader that run now, also those that wait for other keys
+	RunningLoads int64 // calls of the loader that are running now, including those that wait for a nested Get
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
-	MaxLoads     int64 // the limit, as in Options; math.MaxInt32 if there is none
+	MaxLoads     int64 // Options.MaxLoads or its default; math.MaxInt32 if there is no limit
 
-	LoadDurations  Histogram // of the LoadCalls
-	FetchDurations Histogram // of about one in 16 requests for values to peers, with the loads that these wait for
+	LoadDurations  Histogram // durations of the LoadCalls
+	FetchDurations Histogram // durations of about one in 16 requests for values to peers, including any load at the peer
 
 	HotHits   int64 `json:"-"` // Deprecated: Use CopyHits.
 	LoadNanos int64 `json:"-"` // Deprecated: Use LoadTime.
@@ -81,46 +84,50 @@ func statsOf(s engine.Stats, v verify.Stats) Stats {
 	}.withDeprecated()
 }
 
-// NodeStats are the statistics of a node since it was made, and its current state.
+// NodeStats are the statistics of a node since it was created, and its current state.
+//
+// An invalidation is a call of Set, Remove, RemovePrefix or Clear, which is sent to all members. Each process keeps a
+// log of recent invalidations, from which other processes get the ones that they have missed.
 type NodeStats struct {
 	Peers          int64         // active members, as in Node.Peers
-	RingVersion    int64         // views of the cluster built so far
-	Health         int64         // gossip's measure of its own slowness: 0 is best, see Lifeguard (Dadgar et al., 2018)
+	RingVersion    int64         // times that this node has computed its view of the members and of the owners of keys
+	Health         int64         // how slow gossip finds this process itself: 0 is best, see Lifeguard (Dadgar et al., 2018)
 	Failovers      int64         // keys whose owner was asked and failed to answer
 	Skips          int64         // keys whose owner was not asked because its circuit breaker was open
 	Breakers       int64         // peers whose circuit breaker is open now
 	BreakerTrips   int64         // times that a circuit breaker has opened
 	Timeouts       int64         // requests abandoned because the peer sent nothing for too long
-	Connections    int64         // open connections for requests to peers; those of plain HTTP are not counted
+	Connections    int64         // open upgraded connections for requests to peers; connections for plain POSTs are not counted
 	ProtocolErrors int64         // connections closed because the peer sent malformed messages
-	Rejected       int64         // times that a member was kept out of the ring; the log has the reasons
-	URLConflicts   int64         // URLs shared by several live processes: for seconds after a restart, otherwise a mistake
+	Rejected       int64         // times that a process was not accepted as an owner of keys; the node's Logger gets the reasons
+	URLConflicts   int64         // URLs used by several live processes: normal for seconds after a restart, otherwise a mistake
 	PartialErrors  int64         // calls of Set, Remove, RemovePrefix and Clear that not all peers acknowledged in time
-	Pending        int64         // invalidations not yet acknowledged, counted once for each peer
-	Recovered      int64         // missed invalidations that another peer provided later
-	Skipped        int64         // missed invalidations that no peer has
-	Flushes        int64         // times that caches were emptied because no log had their missed invalidations
-	Pauses         int64         // times that the process paused or its clock jumped, by over 1.5 s; it syncs before it serves from memory again
-	Lag            time.Duration // how long invalidations have been known to be missing; 0 if none are
-	LogEntries     int64         // invalidations in the log
-	LogBytes       int64         // memory of these
+	Pending        int64         // invalidations that peers have not acknowledged yet, counted once for each peer
+	Recovered      int64         // invalidations that this process missed, and got from a peer later
+	Skipped        int64         // invalidations that this process missed, and that no reachable peer had
+	Flushes        int64         // times that caches were emptied, because no peer's log still had the invalidations that they had missed
+	Pauses         int64         // times that the process was paused or its clock jumped by over 1.5 s; it then catches up before it serves from memory
+	Lag            time.Duration // for how long this process has known that it misses invalidations; 0 if it misses none
+	LogEntries     int64         // invalidations in this process's log
+	LogBytes       int64         // memory that the log uses
 	Tombstones     int64         // keys, in all caches, whose recent invalidations are remembered
 	Strangers      int64         // packets, connections and requests refused because they came from outside the cluster
-	FailedPeers    int64         // members that died or were cut off; the node goes on trying to reach them
-	RingDigest     uint64        // identifies the members and the owner of each key; all members that agree have the same; 0 on a node that is no member
+	FailedPeers    int64         // members that died or were cut off, and that the node is still trying to reach
+	RingDigest     uint64        // hash of the members and the owners of all keys, equal on all nodes that agree; 0 if this node is not a member
 
-	Bytes    int64 // held now by all caches together, also by those that were just closed
-	MaxBytes int64 // the limit of Bytes, as in NodeOptions; 0 if there is none
+	Bytes    int64 // memory held now by all caches together, including caches that were just closed
+	MaxBytes int64 // NodeOptions.MaxBytes, the limit of Bytes; 0 if there is none
 
-	RunningLoads int64 // calls of loaders that run now under the Limiters of the caches; a Limiter without a limit does not count
-	MaxLoads     int64 // the sum of the limits of these Limiters; 0 if there is none
+	RunningLoads int64 // loader calls running now under the Limiters of the node's caches, except Limiters without a limit
+	MaxLoads     int64 // the sum of the limits of those Limiters; 0 if there is none
 
-	// CutOff is how long this process has known that it is cut off from all its peers, and 0 if it is not. Meanwhile it
-	// misses their Removes, and so loads a value again when that is 10 seconds old.
+	// CutOff is how long this process has known that it is cut off from all its peers, and 0 if it is not. While it is
+	// cut off, it misses the Removes of other processes, so it reloads each requested value that is over 10 seconds
+	// old.
 	CutOff time.Duration
 
-	LeftBehind      int64 // entries that this node failed to hand off: their holder had no room, Leave ended first, or none followed a Close
-	PeersLeftBehind int64 // the same of peers that have left; each tells one node, because its own statistics end with it
+	LeftBehind      int64 // entries not handed off: the receiver had no room, Leave ran out of time, or no Leave followed a Close
+	PeersLeftBehind int64 // the LeftBehind of peers that have left; each reports it to one node, because its own statistics end
 
 	Tripped     int64 `json:"-"` // Deprecated: Use BreakerTrips.
 	Silences    int64 `json:"-"` // Deprecated: Use Timeouts.
@@ -178,14 +185,14 @@ func (n *Node) Stats() NodeStats {
 	return s.withDeprecated()
 }
 
-// A Histogram counts durations by their length. The difference of two histograms, count by count, has
-// the durations between them.
+// A Histogram counts durations in buckets. Its counts only grow. To get the durations of an interval, subtract the
+// counts at its start from the counts at its end.
 type Histogram struct {
-	// Counts has a count for each of the Bounds: of the durations up to it that are longer than the bound
-	// before. The last count is of those that are longer than all bounds.
+	// Counts[i] is the number of durations that are longer than Bounds()[i-1], and at most Bounds()[i]. The buckets are
+	// not cumulative. The last element counts the durations that are longer than all bounds.
 	Counts [len(engine.DurationBounds) + 1]int64
 
-	Sum time.Duration // of all durations
+	Sum time.Duration // total of all durations
 }
 
 // Bounds returns the upper bounds of all Counts but the last: 100 µs, 250 µs, 500 µs, 1 ms and so on, up

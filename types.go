@@ -15,9 +15,9 @@ type Type struct{ listed codec.Type }
 //
 //	opts := &peercache.Options{Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeOf[*Polygon]()}}
 //
-// That works for an any, and for an interface with methods, which New otherwise rejects. T must be exactly the type in
-// the interface: Circle, *Circle and []Circle are three types. Its values are serialized by the usual rules. New
-// panics if that is impossible, or if T is itself an interface.
+// That works for fields of type any, and also for interfaces with methods, which New otherwise rejects. T must be
+// exactly the type in the interface: Circle, *Circle and []Circle are three types. Its values are serialized by the
+// usual rules. New panics if that is impossible, or if T is itself an interface.
 //
 // Processes identify T by its package and name.
 func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
@@ -30,14 +30,14 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 //		func(b []byte) (unique.Handle[string], error) { return unique.Make(string(b)), nil },
 //	)
 //
-// The functions replace T's own Marshal methods, and serve T wherever it stands: as the whole value, in a field,
-// behind a pointer, in a map, in an interface, or in an error of [Options].Errors. They cannot reach a T inside a type
-// that is serialized by its own Marshal methods, or in a field that a tag leaves out. If T is an interface, they serve
-// the places that are declared with that interface.
+// The functions replace T's own Marshal methods, and are used wherever a T occurs: as the whole value, in a field,
+// behind a pointer, in a map, in an interface, or in an error of [Options].Errors. They are not used for a T inside a
+// type that is serialized by its own Marshal methods, or in a field that a tag leaves out. If T is an interface, they
+// are used for the fields and elements that are declared with that interface type.
 //
-// Both functions are called concurrently. The zero value of T, such as a nil pointer, is sent without them. unmarshal
-// may keep its argument. The cache cannot detect that a deploy changes the format that they use, so give it a new
-// name then. TypeAs panics if a function is nil.
+// Both functions are called concurrently. The zero value of T, such as a nil pointer, is serialized without calling
+// them. unmarshal may keep its argument. The cache cannot detect that a deploy changes the format of the two functions,
+// so give the cache a new name after such a change. TypeAs panics if a function is nil.
 func TypeAs[T any](marshal func(T) ([]byte, error), unmarshal func([]byte) (T, error)) Type {
 	if marshal == nil || unmarshal == nil {
 		panic(fmt.Sprintf("peercache: TypeAs[%v] needs both functions", reflect.TypeFor[T]()))
