@@ -39,8 +39,8 @@ func Caches[V any](c *Cluster, name string, load peercache.Loader[V], opts *peer
 	})
 }
 
-// CachesBatch is [Caches] for a loader that takes many keys at once, as
-// [peercache.NewBatch] does.
+// CachesBatch is like [Caches], but creates the caches with
+// [peercache.NewBatch].
 func CachesBatch[V any](c *Cluster, name string, load peercache.BatchLoader[V], opts *peercache.Options) []*peercache.Cache[V] {
 	c.tb.Helper()
 	return caches[V](c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Cache[V] {
@@ -48,7 +48,8 @@ func CachesBatch[V any](c *Cluster, name string, load peercache.BatchLoader[V], 
 	})
 }
 
-// CachesKeyed is [Caches] for typed keys, as [peercache.NewKeyed] takes them.
+// CachesKeyed is like [Caches], but creates the caches with
+// [peercache.NewKeyed].
 func CachesKeyed[K comparable, V any](c *Cluster, name string, load func(ctx context.Context, key K) (V, time.Duration, error),
 	opts *peercache.Options,
 ) []*peercache.Keyed[K, V] {
@@ -58,8 +59,8 @@ func CachesKeyed[K comparable, V any](c *Cluster, name string, load func(ctx con
 	})
 }
 
-// CachesKeyedBatch is [Caches] for a loader that takes many typed keys at once,
-// as [peercache.NewKeyedBatch] does.
+// CachesKeyedBatch is like [Caches], but creates the caches with
+// [peercache.NewKeyedBatch].
 func CachesKeyedBatch[K comparable, V any](c *Cluster, name string, load func(ctx context.Context, keys []K) (map[K]V, time.Duration, error),
 	opts *peercache.Options,
 ) []*peercache.Keyed[K, V] {

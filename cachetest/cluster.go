@@ -4,13 +4,27 @@
 // [Cluster.Partition], [Cluster.Delay], [Cluster.Jitter] and [Cluster.Lose]
 // inject faults.
 //
-// It works best in a bubble of testing/synctest. There, the seconds that gossip
-// needs to detect a failure pass in milliseconds, and a test can measure time
-// exactly. Outside a bubble, a cluster runs in real time. Clusters share
-// nothing, so tests may run in parallel.
+//	synctest.Test(t, func(t *testing.T) {
+//		c := cachetest.NewCluster(t, 3)
+//		users := cachetest.Caches(c, "users", loadUser, nil)
+//		c.Kill(1)
+//		u, err := users[0].Get(t.Context(), "gopher")
+//		// ...
+//	})
 //
-// A cluster stops at the end of its test. In a bubble, create the values that
-// nodes and test share, the loader above all, inside the same bubble.
+// [Caches] creates a cache on every node. To run your service's own set-up code
+// on every node instead, use [Each]. To test a job that removes keys, use
+// [Cluster.Dial].
+//
+// The package works best inside synctest.Test (a "bubble"), where time is
+// simulated. There, the seconds that gossip needs to detect a failure pass in
+// milliseconds, and a test can measure time exactly. Outside a bubble, a
+// cluster runs in real time. Clusters share nothing, so tests may run in
+// parallel.
+//
+// A cluster stops at the end of its test. In a bubble, everything that the
+// nodes share with the test must be created inside that bubble, above all the
+// loader and its channels.
 package cachetest
 
 import (
@@ -97,10 +111,10 @@ func NewCluster(tb testing.TB, n int) *Cluster {
 	return NewClusterWith(tb, n, nil)
 }
 
-// NewClusterWith is [NewCluster] for nodes with options such as MaxBytes or Zone.
-// It calls options before it creates node i, also for nodes that are added
-// later. options may be nil. It must leave Gossip, Network and Serve as they
-// are, and must not call the cluster.
+// NewClusterWith is [NewCluster] for nodes with options such as MaxBytes or
+// Zone. It calls options before it creates node i, also for nodes that are
+// added later. options may be nil. The function must not change the fields
+// Gossip, Network and Serve, and must not call the cluster's methods.
 func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.NodeOptions)) *Cluster {
 	tb.Helper()
 	if n < 0 {

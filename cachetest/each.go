@@ -2,11 +2,14 @@ package cachetest
 
 import "github.com/peercache/peercache"
 
-// Each runs a service's own set-up function on every node, also on those that are added later, before they join. It
-// returns a function that gives the result for the i-th node.
+// Each calls setUp once for every node of the cluster. A node that is added later gets its call before it joins. Each
+// returns a function that gives setUp's result for the i-th node:
+//
+//	service := cachetest.Each(c, func(node *peercache.Node) *Service { return NewService(db, node) })
+//	u, err := service(0).User(ctx, "gopher")
 //
 // Use it for a service that creates its caches itself, and for loaders that read other caches of their own node. The
-// cluster closes the caches of its nodes at the end of the test. setUp must not call the cluster.
+// cluster closes the caches of its nodes at the end of the test. setUp must not call the cluster's methods.
 func Each[S any](c *Cluster, setUp func(node *peercache.Node) S) func(i int) S {
 	c.tb.Helper()
 	spec := &setUpSpec[S]{setUp: setUp}

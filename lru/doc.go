@@ -10,9 +10,10 @@
 //
 // # Bounds
 //
-// The caller states the size of each value. The sum of the charges (key, value and
-// [Overhead]) never exceeds MaxBytes, however many goroutines use the cache. The exception
-// is [Cache.Resize], which needs a moment to evict entries down to a smaller bound.
+// The caller states the size of each value. An entry is charged the length of its key, the
+// size of its value, and [Overhead]. The sum of these charges never exceeds MaxBytes,
+// however many goroutines use the cache. The exception is [Cache.Resize], which needs a
+// moment to evict entries down to a smaller bound.
 //
 // Keys are spread over shards, each with its own mutex. [Cache.Get] and [Cache.Peek] take it
 // only if another call is changing the same shard at that moment. The bounds apply to the
@@ -36,7 +37,11 @@
 // (Megiddo and Modha, FAST 2003). A frequency sketch decides on admission to the main queue,
 // as in TinyLFU (Einziger, Friedman and Manes, ACM Transactions on Storage 13(4), 2017).
 //
-// Entries may be marked as minor, such as copies of data that is stored elsewhere. They
-// have a smaller bound of their own within MaxBytes, and are evicted before all others: see
-// [Terms]. With [Options].MinorFillsRoom they also use all space that major entries leave free.
+// # Minor entries
+//
+// An entry can be given low priority, for example because it is a copy of data that is
+// stored elsewhere. This package calls such an entry minor, and all others major. By
+// default, minor entries have a smaller bound of their own within MaxBytes, and are evicted
+// before major ones: see [Terms]. With [Options].MinorFillsRoom they may also use all space
+// that major entries leave free, and those that are in use are not evicted first.
 package lru

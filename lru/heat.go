@@ -13,10 +13,13 @@ import (
 // nearly always while a hundredth of the entries are colder.
 const maxSamples = 8
 
-// Hot iterates over the major entries that have not expired at now and have at least minHeat, in no particular
-// order, with their heat. The heat of an entry estimates its recent requests: from 0 to 3 in a cache that has never
-// been full, and up to 18 otherwise. Like [Cache.All], Hot holds no lock while the loop's body runs, and its memory
-// does not grow with the entries.
+// Hot iterates over the major entries that have not expired at now and whose heat is at least minHeat, in no particular
+// order. It yields each entry with its heat, which is an estimate of how often the entry was requested recently: from 0
+// to 3 in a cache that has never been full, and up to 18 otherwise. Like [Cache.All], Hot holds no lock while the
+// loop's body runs, and its memory use does not grow with the number of entries.
+//
+// Hot, [Cache.MakeRoom] and [Cache.Warm] are for moving entries from one cache to another without displacing more
+// popular ones.
 func (c *Cache[V]) Hot(minHeat int, now int64) iter.Seq2[Entry[V], int] {
 	return func(yield func(Entry[V], int) bool) {
 		for i := range c.shards {
@@ -34,13 +37,15 @@ func (c *Cache[V]) Hot(minHeat int, now int64) iter.Seq2[Entry[V], int] {
 // heatLocked returns the heat of a major entry. Its own counter has the uses that the sketch has not counted yet.
 func (s *shard[V]) heatLocked(n *node[V]) int { return s.policy.sketch.count(n.hash) + n.uses() }
 
-// MakeRoom prepares the Set of a major entry with a Size and a heat, as [Cache.Hot] reports it. If the cache is
-// full, it evicts entries that have expired or are colder. It reports false if it finds too few of these: then the
-// entry is not worth storing. Minor entries count as free space: the Set evicts them or, with MinorFillsRoom,
-// MakeRoom does. Nothing is reserved.
+// MakeRoom makes space for a major entry that comes from another cache, and reports whether the entry is worth a Set.
+// size is the entry's Terms.Size, and heat is what [Cache.Hot] reported for it. If the cache is full, MakeRoom evicts
+// entries that have expired or have less heat, and returns false if there are too few of those. It reserves nothing, so
+// a concurrent Set may take the space.
 //
-// In a full [Pool], the colder entries may be those of another cache. Nothing is evicted if another cache would have to
-// make the space for the Set in any case.
+// Minor entries count as free space: the following Set evicts them or, with MinorFillsRoom, MakeRoom does.
+//
+// In a full [Pool], the evicted entries may belong to another cache. MakeRoom evicts nothing if the pool would take the
+// space for the Set from another cache anyway.
 func (c *Cache[V]) MakeRoom(key string, size int64, heat int, now int64) bool {
 	need := charge(key, size)
 	if !c.fits(need, Terms{}) {
@@ -112,7 +117,8 @@ func (c *Cache[V]) evictColder(s *shard[V], heat int, now int64) (evicted, looke
 	return coldest != 0, looked
 }
 
-// Warm raises the heat of key's major entry to the one that it had in another cache, as far as this one counts.
+// Warm raises the heat of key's major entry to heat, which [Cache.Hot] reported for it in another cache, or to the
+// highest heat that this cache can record. Call it after the Set of an entry that was moved.
 func (c *Cache[V]) Warm(key string, heat int) {
 	if heat <= 0 {
 		return

@@ -57,10 +57,10 @@ type HotKey struct {
 	Share float64 // of the recent Gets that found an entry, 0 to 1
 }
 
-// HotKeys returns up to n keys that the largest shares of the recent Gets were for, the largest first.
-// It estimates the shares from 256 of the last 8,000 Gets, or so, that found an entry. Keys that have no
-// entry any more are left out. [Cache.Hottest] serves another purpose: it selects the entries that are
-// worth keeping, however many these are.
+// HotKeys returns up to n of the most requested keys, the most requested first. It estimates each
+// key's share from a sample: 256 of about the last 8,000 Gets that found an entry. Keys that no
+// longer have an entry are left out. To select the entries that are worth keeping, however many
+// there are, use [Cache.Hottest] instead.
 func (c *Cache[V]) HotKeys(n int) []HotKey {
 	counts := make(map[uint64]int)
 	total := 0

@@ -51,20 +51,24 @@ type Options[V any] struct {
 	// negative, the cache stores no minor entries.
 	MinorBytes int64
 
-	// MinorFillsRoom makes MinorBytes the share that minor entries may take from major ones, and
-	// no bound. Beyond that share they use free space, displace nothing, and are evicted first.
-	// Within it, those that are in use stay. The same holds for their share of a Pool.
+	// MinorFillsRoom lets minor entries exceed MinorBytes while the cache has free space.
+	// MinorBytes is then only the share of a full cache that minor entries may take from
+	// major ones. Minor entries beyond that share displace nothing, and are evicted first.
+	// Within the share, minor entries that are in use are kept. In a Pool, the same rules
+	// apply to the pool's share for minor entries. A single minor entry must still fit into
+	// MinorBytes.
 	MinorFillsRoom bool
 
-	// Pool, if it is not nil, bounds this cache together with others. MaxBytes and MinorBytes
-	// hold too, and count as no more than the pool's. The pool refers to the cache until
-	// [Cache.Close].
+	// Pool, if it is not nil, is a bound that this cache shares with other caches. MaxBytes
+	// and MinorBytes still apply, and are lowered to the pool's bounds if they are larger.
+	// So set MaxBytes too: with zero, the cache stores nothing. The pool keeps a reference
+	// to the cache until [Cache.Close].
 	Pool *Pool
 
 	// Shards is the number of independently locked parts, rounded up to a power of two.
-	// Zero or less means the larger of 16 for each of GOMAXPROCS and one for each 4 MiB of
-	// MaxBytes, but at most 1,024 and at most one for each MiB. In a Pool, MaxBytes counts
-	// here as at most an eighth of the pool's.
+	// With zero or less, the cache chooses the larger of 16 * GOMAXPROCS and one shard for
+	// each 4 MiB of MaxBytes, but at most 1,024 shards, and at most one for each MiB. In a
+	// Pool, that calculation uses at most an eighth of the pool's MaxBytes.
 	Shards int
 
 	// OnDeparture, if it is not nil, is called once for each entry that has left the cache,
@@ -450,8 +454,9 @@ func (c *Cache[V]) Bytes() int64 {
 	return c.budget.all.used.Load()
 }
 
-// MinorBytes returns how much of MinorBytes is in use, counted as for [Cache.Bytes]. It
-// takes no lock.
+// MinorBytes returns how many bytes the minor entries use, counted as for [Cache.Bytes].
+// With [Options].MinorFillsRoom, that may be more than Options.MinorBytes. It takes no
+// lock.
 func (c *Cache[V]) MinorBytes() int64 {
 	return c.budget.minor.used.Load()
 }

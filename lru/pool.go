@@ -48,14 +48,16 @@ const (
 	floorPart = 16
 )
 
-// A Pool bounds several caches together: the sum of their charges never exceeds its MaxBytes, and that of their minor
-// entries never exceeds an eighth of it, except by [Options].MinorFillsRoom. A cache joins by [Options].Pool. The caches may have different types of values,
-// but must use the same clock.
+// A Pool is a memory bound that several caches share. A cache joins it through [Options].Pool. The sum of the charges
+// of all its caches never exceeds the pool's MaxBytes. Their minor entries together are bounded by an eighth of
+// MaxBytes, which caches with Options.MinorFillsRoom may exceed while there is free space. The caches may have
+// different value types, but must use the same clock.
 //
-// Any cache may use the free space. When there is none, the bytes go where they save the most misses. A cache whose
-// evicted entries are soon set again grows at the cost of one whose evicted entries are not. A cache that has had no
-// Set and hardly a hit for 30 seconds loses its entries first. The pool does that work in the calls of Set. So a call to
-// one cache may evict entries of another, and run that cache's OnDeparture.
+// Any cache may use the free space. When the pool is full, space moves to the cache in which it saves the most misses:
+// a cache whose evicted entries are soon set again grows, and a cache whose evicted entries are not set again shrinks.
+// A cache that has had no Set and hardly a hit for 30 seconds loses its entries first. The pool has no goroutine, and
+// does this work within calls of Set. So a call to one cache may evict entries of another cache, and run that cache's
+// OnDeparture.
 //
 // All methods are safe for concurrent use.
 type Pool struct {

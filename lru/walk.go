@@ -88,8 +88,9 @@ func (c *Cache[V]) RemoveFunc(f func(key string, v V) bool) int {
 	return removed
 }
 
-// RemoveExpired removes the entries that have expired at now. It looks at all entries, a few at a time, and other calls may
-// use the cache meanwhile. A cache that gets Sets removes its expired entries without that.
+// RemoveExpired removes the entries that have expired at now. It looks at all entries, a few at a
+// time, and other calls may use the cache meanwhile. Only a cache that rarely gets a Set needs it,
+// because each Set removes some expired entries too.
 func (c *Cache[V]) RemoveExpired(now int64) {
 	var expired []ref
 	for i := range c.shards {
@@ -129,10 +130,11 @@ func (c *Cache[V]) RemovePrefix(prefix string) int {
 	return removed
 }
 
-// KeysFunc iterates over the keys that match selects, expired or not, in no particular order. It copies only
-// these, and so is several times faster than [Cache.All]. match runs with a shard locked: it must be fast, must
-// not call the cache, and must neither keep nor change its argument. No lock is held while the loop's body
-// runs. A key that is added during the iteration may be missed.
+// KeysFunc iterates over the keys for which match returns true, expired or not, in no particular
+// order. It copies only those keys, and so is several times faster than [Cache.All]. match runs
+// with a shard locked: it must be fast, must not call the cache, and must neither keep nor change
+// its argument. No lock is held while the loop's body runs. A key that is added during the
+// iteration may be missed.
 func (c *Cache[V]) KeysFunc(match func(key []byte) bool) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		var key []byte

@@ -2,17 +2,18 @@
 //
 //	mux.Handle("/debug/peercache/", status.Handler(node, nil))
 //
-// The page begins with a verdict in one sentence. Below it are the processes, the load on the origin,
-// the hits, invalidations that are not acknowledged, differences from the origin, hot keys, events and memory. The
-// process asks its peers for their figures over the connections that they have anyway, so one process is enough to see all.
+// The page begins with a verdict: one sentence that says whether the cluster is healthy. Below it are the processes,
+// the load on the origin, the hits, unacknowledged removals, values that differ from the origin, hot keys, recent
+// events and memory. The process that serves the page collects the statistics of its peers over their existing
+// connections, so you need to reach only one process.
 //
-// Everybody who reaches the address can read the page. Access control is yours: mount the handler on a
-// port that only operators reach, or behind your own login, as you would net/http/pprof.
+// The page has no login, so everybody who reaches the address can read it. Mount the handler on a port that only
+// operators reach, or behind your own login, as you would net/http/pprof.
 //
 // # For programs
 //
-// The same address answers programs that send "Accept: application/json", or add format=json to the
-// query. Durations are in nanoseconds. New fields may be added; none is renamed or removed.
+// The same address returns JSON to clients that send "Accept: application/json", or add format=json to the query.
+// Durations are in nanoseconds. New fields may be added; none is renamed or removed.
 //
 //	GET                       the verdict, and the figures of each process
 //	GET ?cache=C&key=K        which processes hold it; needs Options.ShowKeys
@@ -21,9 +22,9 @@
 //	POST cache=C&clear=all    removes all keys
 //	POST cache=C&verify=K     compares the key with the origin, at each process that holds it
 //
-// A POST has its parameters in the body, as a form. The answer to a removal comes when all processes have
-// acknowledged it, with status 200, or after 2 seconds with status 202 if some have not. Other answers are
-// errors, as text. The command peercache sends these requests:
+// A POST has its parameters in the body, as a form. A removal returns status 200 when all processes have acknowledged
+// it. If some have not after 2 seconds, it returns status 202. Any other status is an error, with a text as its body.
+// The command peercache sends these requests:
 //
 //	go run github.com/peercache/peercache/cmd/peercache@latest status http://10.0.0.5:6060/debug/peercache/
 //
@@ -46,27 +47,29 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// Options configure the page. A nil *Options and the zero value mean a page that only shows figures.
+// Options configure the page. A nil *Options and the zero value mean a read-only page that shows no keys.
 type Options struct {
-	// Actions allows to remove keys, to clear caches, and to compare a key with the origin: by POST only,
-	// and not from pages of other sites.
+	// Actions lets users of the page remove keys, clear caches, and compare a key with the origin. These actions need a
+	// POST, and are refused if a browser sends them from a page of another site. Default false.
 	Actions bool
 
-	// ShowKeys shows the keys of most requests, and those that differed from the origin. It allows to look
-	// up a key: which processes hold it, for how long, and whether their values are equal. Values are never
-	// shown. A key that is looked up is a part of the address, and so may appear in the logs of a proxy.
-	// A key over 1,024 bytes may be a token, so the page shows only its first 32 bytes, its length and a digest.
+	// ShowKeys shows the most requested keys, and the keys whose values differed from the origin. It also lets users
+	// look up a key: which processes hold it, for how long, and whether their values are equal. Values are never shown.
+	// Default false, because keys may contain personal data.
+	//
+	// A key that is looked up is part of the URL, so it may appear in the logs of a proxy. A key over 1,024 bytes may
+	// be a credential, so the page shows only its first 32 bytes, its length and a digest.
 	ShowKeys bool
 }
 
 // maxForm bounds the body of a POST: some hundred keys of 1 KiB, or twenty of the greatest length.
 const maxForm = 1 << 20
 
-// Handler returns the page of a node's cluster. It works at any path, and also before the node has joined
-// and after it has left. opts may be nil.
+// Handler returns the handler that serves the status page of n's cluster. It works at any path, and also before the
+// node has joined and after it has left. opts may be nil.
 //
-// If n is nil, as in local development, the page shows the open caches of this process that have no node. Of several
-// with the same name, it shows and changes only the newest.
+// If n is nil, as in local development, the page shows the open caches of this process that have no node. If several of
+// those caches have the same name, the page shows and changes only the newest.
 func Handler(n *peercache.Node, opts *Options) http.Handler {
 	h, self := &handler{node: n, source: report.WithoutNode}, report.ThisProcess
 	if n != nil {

@@ -20,16 +20,16 @@ func (v ByteView) String() string { return v.s }
 // At returns the byte at index i.
 func (v ByteView) At(i int) byte { return v.s[i] }
 
-// Slice returns the bytes from one index up to, and without, another one.
+// Slice returns the bytes v[from:to], without a copy.
 func (v ByteView) Slice(from, to int) ByteView { return ByteView{v.s[from:to]} }
 
-// SliceFrom returns the bytes from an index on.
+// SliceFrom returns the bytes v[from:], without a copy.
 func (v ByteView) SliceFrom(from int) ByteView { return ByteView{v.s[from:]} }
 
 // Copy copies as many bytes into dest as fit, and returns their number.
 func (v ByteView) Copy(dest []byte) int { return copy(dest, v.s) }
 
-// Equal reports whether both have the same bytes.
+// Equal reports whether v and b2 have the same bytes.
 func (v ByteView) Equal(b2 ByteView) bool { return v == b2 }
 
 // EqualString reports whether s has the same bytes.

@@ -16,7 +16,7 @@
 //   - Values expire if the getter says so: see [Expire].
 //   - Values can be removed, in all processes: see [Group.Remove].
 //   - A deploy keeps the cache: Run, or Leave at the end of each process, hands off its values.
-//   - If the process that owns a key is dead, slow or paused, another one takes its place.
+//   - If the process that owns a key is dead, slow or paused, another process loads the key instead.
 //
 // New code can use peercache itself, with the same node: pass HTTPPool.Node to peercache.New.
 //
@@ -26,23 +26,28 @@
 // neither remove values nor authenticate peers. During the rollout each version asks the other,
 // is refused, and loads the value itself.
 //
-// As in the original, a getter that fails on another process runs again in the one that asked, so
-// that callers get its own errors. An exception is [peercache.ErrNotFound], which travels between
-// processes.
+// As in the original, a getter that fails on another process runs again in the process that asked, so
+// that callers get the getter's original error. The exception is [peercache.ErrNotFound], which is sent
+// between processes.
 //
-// A getter can rely only on its key. No header reaches it from another process, and its context is never
-// of the caller's type. Put parameters into the key: peercache.NewKeyed takes a struct as the key.
+// A getter can rely only on its key. No header reaches it from another process, and its context never
+// has the concrete type of the caller's context. Put parameters into the key: peercache.NewKeyed takes
+// a struct as the key.
 //
-// The context of a getter has the values of the caller's context and not its end: a value is loaded
-// to the end, also if all callers leave. A getter that panics causes a [*peercache.PanicError].
+// A getter that runs in the caller's process gets the values of the caller's context, but not its
+// deadline or cancellation: a load runs to its end even if all callers give up. A getter that panics
+// causes a [*peercache.PanicError].
 //
-// Eviction keeps the values that are likely to be used again, not the most recent ones. A group's size also
-// counts 104 bytes for each value. Copies of values that other processes own are
-// kept for 10 seconds and take an eighth of the size. Keys that are empty or longer than 1,024 bytes,
-// and values over 16 MiB, are loaded at each Get and not stored.
+// Eviction keeps the values that are likely to be used again, not the most recent ones. Each value
+// counts 104 bytes of bookkeeping against the group's size. Keys that are empty or longer than 1,024
+// bytes, and values over 16 MiB, are loaded at each Get and not stored.
+//
+// A process keeps local copies of values that other processes own. A copy lives as long as the owner's
+// value, but ends within 10 seconds if a process joins, leaves or fails. Copies may use all free space
+// of the group, and an eighth of its size when it is full.
 //
 // A program cannot choose which process owns a key, because the cluster does. So it cannot implement
-// [PeerPicker]. An [AtomicInt] is no integer type: write stats.Gets.Get() where a program has
+// [PeerPicker]. An [AtomicInt] is not an integer type: write stats.Gets.Get() where a program has
 // int64(stats.Gets).
 package groupcache
 
@@ -62,7 +67,7 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// Context is the type that getters of old programs name.
+// Context is an alias of context.Context, for programs that still write groupcache.Context.
 type Context = context.Context
 
 // A Getter loads the value of a key.
@@ -78,7 +83,8 @@ type GetterFunc func(ctx context.Context, key string, dest Sink) error
 // Get calls f.
 func (f GetterFunc) Get(ctx context.Context, key string, dest Sink) error { return f(ctx, key, dest) }
 
-// Limits of peercache for what it stores.
+// Longer keys and larger values are not stored. maxValue is the limit of peercache. maxKey is lower
+// than peercache's limit, and is the longest key that all of its releases accept.
 const (
 	maxKey   = 1024
 	maxValue = 16 << 20
@@ -334,10 +340,11 @@ func (v *largeValueError) Error() string {
 	return fmt.Sprintf("groupcache: the value has %d bytes, and %d can be shared", v.value.Len(), maxValue)
 }
 
-// Remove deletes keys from the group in all processes. Change the data first, and then call Remove: when it
-// returns nil, a later Get in any process returns a value whose load began after the call. A
-// [*peercache.PartialError] names the processes that have not acknowledged within 2 seconds. The rest is as
-// for Remove of a [peercache.Cache]. Before the pool has peers, Remove returns nil and tells them later.
+// Remove deletes keys from the group in all processes. Change the data first, and then call Remove:
+// when it returns nil, a later Get in any process returns a value whose load began after the call. A
+// [*peercache.PartialError] names the processes that have not acknowledged within 2 seconds.
+// [peercache.Cache.Remove] has the details. If the pool has no peers yet, Remove returns nil, and the
+// peers get the removal when they are set.
 func (g *Group) Remove(ctx context.Context, keys ...string) error {
 	g.registry.mu.Lock()
 	if g.shared.Load() == nil && len(g.removed) <= maxRemoved {

@@ -20,20 +20,21 @@ const defaultBasePath = "/_groupcache/"
 // An HTTPPool connects this process with its peers, the other processes that have the same groups. It is
 // the handler of their requests. Set its fields before the first call of Set or Node.
 type HTTPPool struct {
-	// Context returns the context that a getter gets when a peer has asked for the value. The request has
-	// the pool's URL, and none of the peer's headers. By default, the context has no values. If Transport
-	// is set too, a warning says that the two cannot carry parameters.
+	// Context returns the context that a getter gets when a peer has asked for the value. The request
+	// has the pool's URL, and none of the peer's headers. By default, the context has no values.
+	// Programs written for the original may use Context and Transport together to pass parameters in
+	// headers. That does not work here, so setting both logs a warning.
 	Context func(*http.Request) context.Context
 
-	// Transport returns what carries the requests to peers. It is called once. See Transport in
-	// [peercache.NodeOptions], which is also the default.
+	// Transport returns the http.RoundTripper for requests to peers. It is called once. The
+	// requirements and the default are those of [peercache.NodeOptions].Transport.
 	Transport func(context.Context) http.RoundTripper
 
-	// NodeOptions are the options of the node that this process is. Processes on several machines need
-	// the same Secret, or another protection.
+	// NodeOptions are the options of this process's peercache node. Processes on several machines need
+	// the same Secret, or TLS or Insecure.
 	//
-	// Without one, the processes of one user on a machine share a secret that they store in the user's
-	// cache directory, if their URLs have loopback addresses such as localhost.
+	// Processes whose URLs have loopback addresses, such as localhost, need none of these. If they run
+	// as the same user, they share a secret that they store in that user's cache directory.
 	NodeOptions peercache.NodeOptions
 
 	registry *registry
@@ -143,12 +144,13 @@ func (p *HTTPPool) logger() *slog.Logger {
 	return slog.Default()
 }
 
-// Node returns the peercache node that this process is. Call its Run, or Join and Leave, instead of Set: then
-// the processes find each other, and hand off their values when they end. On one machine, each process needs a
-// port of its own in NodeOptions.Gossip then. The node also has the members and the statistics.
+// Node returns this process's peercache node. Call its Run, or Join and Leave, instead of Set: then the
+// processes find each other, and hand off their values when they end. Processes on the same machine
+// then need different ports in NodeOptions.Gossip. The node also reports the members and the statistics
+// of the cluster.
 //
-// The first call makes the node from the pool's fields. It panics if they are wrong, and if self is not an
-// address that only this machine reaches and NodeOptions has no Secret, TLS or Insecure.
+// The first call makes the node from the pool's fields. It panics if they are invalid. It also panics
+// if the pool's URL is not a loopback address, and NodeOptions has none of Secret, TLS and Insecure.
 func (p *HTTPPool) Node() *peercache.Node {
 	p.warnOfHeaders()
 	p.making.Lock()

@@ -43,8 +43,8 @@ func (NoPeers) PickPeer(string) (peer ProtoGetter, ok bool) { return nil, false 
 
 func (NoPeers) useNoPeersOrHTTPPool() {}
 
-// RegisterPeerPicker says that the process has no peers, which is also the default. A later NewHTTPPool
-// panics, as does RegisterPeerPicker after it.
+// RegisterPeerPicker declares that the process has no peers, which is also the default. It never calls its
+// argument. A process may call only one of RegisterPeerPicker and NewHTTPPool: the second call panics.
 func RegisterPeerPicker(func() PeerPicker) { process.newPool("", nil) }
 
 // RegisterPerGroupPeerPicker is RegisterPeerPicker with a function that gets the name of a group.
@@ -53,8 +53,8 @@ func RegisterPerGroupPeerPicker(func(groupName string) PeerPicker) { process.new
 // PickPeer returns the process that owns a key and true, or nil and false if that is this process. All
 // processes with the same peers and groups pick the same one. The peer prints as its URL.
 //
-// Each group has its own owners, and PickPeer tells those of the group whose name sorts first. The peer's Get
-// is right for every group: it asks the real owner, as [Group.Get] does.
+// A key has a different owner in each group, and PickPeer returns its owner in the group whose name sorts
+// first. The peer's Get still works for every group, because it asks the real owner, as [Group.Get] does.
 func (p *HTTPPool) PickPeer(key string) (peer ProtoGetter, ok bool) {
 	node := p.node.Load()
 	if node == nil {

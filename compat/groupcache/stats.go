@@ -8,21 +8,22 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// Stats are the figures of a [Group] in this process since it was made. They are live, also in a copy.
+// Stats are the statistics of a [Group] in this process since it was created. Each field reads the
+// current value, even in a copy of the struct.
 type Stats struct {
 	Gets           AtomicInt // calls of Get, without those of peers
-	CacheHits      AtomicInt // of these, answered from this process's memory
+	CacheHits      AtomicInt // Gets answered from this process's memory
 	PeerLoads      AtomicInt // values that peers have sent
 	PeerErrors     AtomicInt // requests that peers have not answered, or answered with an error
 	Loads          AtomicInt // Gets - CacheHits
-	LoadsDeduped   AtomicInt // of these, not answered by the load of another caller
+	LoadsDeduped   AtomicInt // Loads that did not share the load of another caller
 	LocalLoads     AtomicInt // calls of the getter that returned a value
 	LocalLoadErrs  AtomicInt // calls of the getter that failed
 	ServerRequests AtomicInt // values that peers have asked for
 }
 
-// An AtomicInt is a figure that may change at any time. It is printed as a number, also in JSON. The zero
-// value is a counter for the program's own use.
+// An AtomicInt is an int64 that is safe for concurrent use. It is printed as a number, also in JSON.
+// The zero value is a counter for the program's own use.
 type AtomicInt struct {
 	own  int64        //nolint:modernize // an atomic.Int64 must not be copied, and programs copy Stats
 	read func() int64 // returns a figure of Stats
@@ -36,7 +37,7 @@ func (i *AtomicInt) Get() int64 {
 	return atomic.LoadInt64(&i.own)
 }
 
-// Add adds n. The figures in the [Stats] of a group ignore it.
+// Add adds n. It has no effect on the fields of a group's [Stats].
 func (i *AtomicInt) Add(n int64) { atomic.AddInt64(&i.own, n) }
 
 // String returns the present value in decimal.
@@ -89,18 +90,19 @@ func (g *Group) figures() peercache.Stats {
 	return s
 }
 
-// A CacheType selects the figures that [Group.CacheStats] returns.
+// A CacheType selects the statistics that [Group.CacheStats] returns.
 type CacheType int
 
 const (
-	// MainCache are the values that this process owns. Its size includes the HotCache.
+	// MainCache is the part of a group with the values that this process owns. Its size includes the
+	// HotCache.
 	MainCache CacheType = iota + 1
 
-	// HotCache are copies of values that other processes own.
+	// HotCache is the part of a group with local copies of values that other processes own.
 	HotCache
 )
 
-// CacheStats are the figures of a part of a [Group].
+// CacheStats are the statistics of a part of a [Group].
 type CacheStats struct {
 	Bytes     int64 // keys, values and bookkeeping
 	Items     int64 // values
@@ -109,8 +111,8 @@ type CacheStats struct {
 	Evictions int64 // values dropped to make room for others
 }
 
-// CacheStats returns the figures of a part of the group in this process. Those of the HotCache are only
-// its Gets and Hits.
+// CacheStats returns the statistics of a part of the group in this process. For the HotCache, only Gets
+// and Hits are filled in.
 func (g *Group) CacheStats(which CacheType) CacheStats {
 	s := g.figures()
 	hits := s.Hits - s.CopyHits

@@ -60,9 +60,10 @@ type Options struct {
 	// Follow renews every third of TTL. Minimum 1 second, default 10 seconds.
 	TTL time.Duration
 
-	// Logger receives the first of several failures in a row and the success
-	// that ends them, instances that cannot be used, peers that disappear
-	// together, and the absence of this node from Consul's answers. Default slog.Default().
+	// Logger receives the first failure of a series of failed requests, and the
+	// success that ends the series. It also gets a message for an instance that
+	// cannot be used, for peers that disappear together, and when this node is
+	// missing from Consul's answers. Default slog.Default().
 	Logger *slog.Logger
 }
 
@@ -89,12 +90,13 @@ type Options struct {
 //     second, and then less and less often, at least every ten seconds. An
 //     answer counts as failed if Consul has left out instances that the
 //     client's token may not read.
-//   - A peer that is missing from an answer is normally removed at once. It is
-//     kept for 90 seconds if Consul may only have lost its state, which
-//     processes and agents restore within about a minute. Consul may have lost
-//     its state if the previous query failed, if the index went backwards, if
-//     this node is missing too, or if several peers are missing and they are
-//     more than half of the others. After an outage the 90 seconds start again.
+//   - A peer that is missing from an answer is normally removed at once. But
+//     Consul may merely have lost its state, which processes and agents restore
+//     within about a minute. If Follow suspects that, it keeps the peer for 90
+//     seconds. It does so if the previous query failed, if the index went
+//     backwards, if this node is missing too, or if several peers are missing
+//     and they are more than half of the others. After an outage the 90 seconds
+//     start again.
 //   - If the agent has lost the registration, Follow registers the node again
 //     within a third of TTL.
 //   - Instances whose metadata does not describe a node are ignored, and logged

@@ -23,7 +23,9 @@ const channel = "peercache"
 // replica gets no notifications. The Follower refuses a pooler that shares
 // connections between transactions.
 //
-// Notifications panics if config is nil, or if a table lacks a part.
+// Notifications panics if config is nil, tables is empty, or a [Table] is incomplete:
+// each needs Name, Cache, and Keys or Prefixes. With Prefixes, its Cache must have the
+// method RemovePrefix.
 func Notifications(config *pgx.ConnConfig, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
 	f.follow = f.listen

@@ -15,13 +15,14 @@
 // replica that lags would return the old row again, so a cache whose loader reads
 // from one needs [peercache.Options].OriginLag. See also [peercache.Changed].
 //
-// Changes are missed while the connection is down. So the Follower clears the
-// caches each time it has connected. Until then, they may serve old values, for
-// MaxTTL at most.
+// Changes are missed while the connection is down. So the Follower clears the caches
+// each time it has connected. Until then, the caches may serve old values, for as long
+// as their TTL and StaleFor allow.
 //
-// Migrations change rows without a report. So the Follower checks the tables every
-// second, and clears the caches of one that was altered. It refuses a set-up that
-// would lose changes, and logs the cure.
+// A schema migration can change rows without PostgreSQL reporting them. So the Follower
+// checks the tables every second, and clears the caches that depend on a table that was
+// altered. It does not follow with a set-up that would lose changes, but logs how to
+// fix the set-up.
 //
 // The oldest supported server is PostgreSQL 14.
 package postgres
@@ -71,8 +72,8 @@ const (
 const cureGenerated = "it is generated, so make the keys of the columns that it is computed from"
 
 // A Cache is the part of a [peercache.Cache] that a [Follower] uses. It must be
-// comparable, as pointers are. For a [peercache.Keyed], pass what its method Cache
-// returns, and make the keys with its methods Key and Prefix.
+// comparable, as pointers are. For a [peercache.Keyed], pass the result of its Cache
+// method, and build keys and prefixes with its Key and Prefix methods.
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
@@ -87,8 +88,9 @@ type prefixRemover interface {
 // lower case, a time as in "2026-01-31 12:00:00+00". It is valid until the function
 // that got it returns.
 //
-// The database finds a row by other spellings too, but a cache removes only the exact
-// key. So give a key one form before Get, and return that form from Keys.
+// The database also finds a row by other spellings of its key, such as 007 for 7, but a
+// cache removes only the exact key. So normalize keys before you call Get, and return
+// the same form from [Table].Keys.
 type Row func(column string) string
 
 // A Table says which keys of a cache depend on the rows of a table. If several
@@ -100,9 +102,9 @@ type Table struct {
 
 	Cache Cache
 
-	// Keys returns the keys that depend on a row. It is called with each row as it
-	// was before its change, and as it is after. Keys that no cache can hold are
-	// ignored. Calls come one after the other.
+	// Keys returns the keys that depend on a row. It is called with each row as it was
+	// before its change, and as it is after. Invalid keys, which are empty or too long,
+	// are ignored. Calls are never concurrent.
 	//
 	// An entry that was loaded by another spelling of its key, such as 007 or a uuid
 	// in upper case, is not removed, and no warning says so. See [Row].
@@ -111,9 +113,9 @@ type Table struct {
 	// cleared, and the log says how to make the server send it.
 	Keys func(Row) []string
 
-	// Prefixes is for lists and searches, whose keys cannot be told from a row. It returns
-	// prefixes, and all keys that begin with one of them are removed. With keys such as
-	// "books/page/3", this drops all pages of a product's category:
+	// Prefixes is for lists and searches, whose keys cannot be computed from a row. It
+	// returns prefixes, and all keys that begin with one of them are removed. With keys
+	// such as "books/page/3", this drops all pages of a product's category:
 	//
 	//	Prefixes: func(row postgres.Row) []string { return []string{row("category") + "/"} }
 	//
@@ -139,12 +141,15 @@ func (t Table) withDefaults() Table {
 
 // Options configures a [Follower]. A nil *Options means the defaults.
 type Options struct {
-	// Group lets every process of a cluster run a Follower, of which only one follows
-	// the database at a time. The others wait, and one of them takes over when its
-	// connection ends, or within half a minute if it is paused or its machine has vanished.
-	// Processes that it cannot reach learn of changes when it can again.
-	// Give each cluster that uses a database its own name. Default "": the Follower does
-	// not wait for others.
+	// Group lets every process of a cluster run a Follower, while only one Follower of
+	// the group reads from the database at a time. Give each cluster that uses a
+	// database its own group name. Default "": the Follower does not coordinate with
+	// others.
+	//
+	// A waiting Follower takes over when the connection of the active one ends, or
+	// within half a minute if the active one is paused or its machine has vanished. A
+	// process that the active Follower cannot reach gets the removals when it can be
+	// reached again.
 	Group string
 
 	// Logger receives lost connections, and problems with tables and peers.
@@ -152,14 +157,14 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Stats has the statistics of a [Follower]. All but Connected and Lag count from
-// its creation.
+// Stats are the statistics of a [Follower]. All fields except Connected and Lag are
+// counters since its creation.
 type Stats struct {
-	Connected     bool  // whether changes are being followed now, and not by another Follower of the group
-	Connections   int64 // how many times that began
-	Changes       int64 // reported rows, an update counting twice, and truncated tables
+	Connected     bool  // this Follower is following changes now; false while it waits in a Group
+	Connections   int64 // times that it has begun to follow
+	Changes       int64 // changed rows and truncated tables; an update counts as two rows
 	Removes       int64 // calls of Remove
-	RemovedKeys   int64 // keys of these calls
+	RemovedKeys   int64 // keys passed to Remove
 	Clears        int64 // calls of Clear
 	PartialErrors int64 // calls that some peers have not acknowledged in time
 
@@ -174,9 +179,9 @@ type Stats struct {
 // A Follower removes the keys of changed rows from caches while [Follower.Run]
 // runs. Create it with [Notifications] or [Replication].
 //
-// One Follower is enough for a whole cluster, because a Remove reaches every
-// process. Several remove the same keys again, and each clears the caches when it
-// connects. [Options].Group avoids that.
+// One Follower is enough for a whole cluster, because a Remove reaches every process.
+// With several Followers, each removes the same keys again, and each clears the caches
+// when it connects. [Options].Group avoids that.
 type Follower struct {
 	config *pgx.ConnConfig
 	tables map[tableName][]Table
@@ -264,10 +269,10 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 	return f
 }
 
-// Run follows the changes until ctx ends, and then returns nil. It reconnects
-// when the connection is lost, and logs why. While the set-up would lose changes, it
-// logs the cure and keeps trying. It returns [peercache.ErrClosed] if a cache was
-// closed.
+// Run follows the changes until ctx ends, and then returns nil. It reconnects when the
+// connection is lost, and logs why. If the set-up would lose changes, for example
+// because a trigger is missing, Run logs how to fix it and keeps trying. It returns
+// [peercache.ErrClosed] if a cache was closed.
 //
 // Run blocks. Call it once at a time, on its own goroutine. To stop, end ctx,
 // wait for Run, and then call [peercache.Node.Leave].

@@ -14,19 +14,20 @@ import (
 )
 
 // Replication returns a Follower that reads the changes of a publication by logical
-// replication. The publication has all of the tables, all their rows and all operations:
+// replication. The publication must include every table of tables, with all rows and
+// all operations:
 //
 //	CREATE PUBLICATION users_cache FOR TABLE users, teams;
 //
-// The server needs wal_level=logical, a free replication slot and a free WAL sender,
-// and the user of config the attribute REPLICATION. config is made by
+// The server needs wal_level=logical, a free replication slot and a free WAL sender.
+// The user of config needs the attribute REPLICATION. config is made by
 // [pgx.ParseConfig], and must lead to the primary server itself, not to a pooler.
 //
 // The slot is temporary: the server drops it when the connection ends. So the slot
 // of a process that has died never fills the server's disk. The Follower never
 // counts as a synchronous standby.
 //
-// Replication panics if config is nil, or if a table lacks a part.
+// Replication panics for the same invalid arguments as [Notifications].
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
 	f.follow = func(ctx context.Context) error { return f.replicate(ctx, publication) }

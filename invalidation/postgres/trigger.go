@@ -16,13 +16,14 @@ const maxName = 63
 // peercache_truncate, or replace them. Of the Table, only Schema and Name are
 // used.
 //
-// The columns are those that [Table].Keys and Prefixes ask for. They are sent in the
-// notification, which has less than 8000 bytes. If they do not fit, the
-// notification says only that the table has changed, and the caches that depend on
-// it are cleared.
+// columns must name every column that [Table].Keys and Prefixes read. They are sent in
+// the notification, which has less than 8000 bytes. If they do not fit, the
+// notification says only that the table has changed, and the caches that depend on it
+// are cleared.
 //
-// If one of the columns is renamed or dropped, writes still succeed. Each then clears
-// the caches, with a warning, until the statements are executed with the new columns.
+// If one of the columns is renamed or dropped, writes still succeed. Each write then
+// clears the caches, with a warning, until the statements are executed with the new
+// columns.
 //
 // The owner of the table executes the statements. They have no parameters, so they can
 // be part of a migration.

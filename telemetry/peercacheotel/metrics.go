@@ -12,13 +12,13 @@ import (
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 )
 
-// Metrics returns the metrics of a node for a reader of OpenTelemetry:
+// Metrics returns a producer of the metrics of a node and its caches, to pass to an OpenTelemetry reader:
 //
 //	metric.NewPeriodicReader(exporter, metric.WithProducer(peercacheotel.Metrics(node)))
 //
-// They are those of telemetry/peercacheprom, with the same names, and with units. Give the MeterProvider a
-// resource with service.instance.id, as the example does. The default resource has none, and then all
-// processes write to the same series.
+// The metrics are those of telemetry/peercacheprom, with the same names, and with units. Give the
+// MeterProvider a resource with service.instance.id, as the example does. The default resource has none, and
+// then all processes write to the same series.
 func Metrics(node *peercache.Node) sdkmetric.Producer {
 	return newProducer(peercacheprom.New(node))
 }

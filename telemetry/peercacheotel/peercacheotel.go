@@ -1,5 +1,5 @@
-// Package peercacheotel follows Gets through a peercache cluster with OpenTelemetry, and hands the
-// statistics of a node to its metrics.
+// Package peercacheotel connects peercache to OpenTelemetry. [Metrics] exports the statistics of a node, and
+// [NewTracer] traces Gets across the processes of a cluster:
 //
 //	node, err := peercache.NewNode(url, &peercache.NodeOptions{
 //		Tracer: peercacheotel.NewTracer(otel.GetTracerProvider(), nil),
@@ -21,16 +21,17 @@ import (
 
 // Options configures a tracer. Nil and the zero value mean the defaults.
 type Options struct {
-	// Keys adds the keys to the spans, ten at most, and the texts of errors, which often quote a key. They may
-	// be personal data. Default off: a span that fails has only the type of its error.
+	// Keys adds up to ten keys to each span, and also the texts of errors, which often quote a key. Default
+	// false, because keys may contain personal data: a span that fails then has only the type of its error.
 	Keys bool
 }
 
 // maxKeys bounds how many keys a span has.
 const maxKeys = 10
 
-// NewTracer returns a tracer for [peercache.NodeOptions]. All nodes of a cluster should have one: spans of
-// a node without it are missing from the trace. Gets that memory answers have no span.
+// NewTracer returns a tracer for [peercache.NodeOptions]. All nodes of a cluster should have one: spans of a
+// node without it are missing from the trace. A Get that is answered from the process's own memory has no
+// span.
 func NewTracer(provider trace.TracerProvider, opts *Options) peercache.Tracer {
 	t := &tracer{tracer: provider.Tracer("github.com/peercache/peercache")}
 	if opts != nil {

@@ -2,7 +2,8 @@
 //
 //	prometheus.MustRegister(peercacheprom.New(node))
 //
-// The README beside this file lists the metrics. alerts.yml and dashboard.json use them.
+// The module's README lists the metrics. The module also has alerting rules (alerts.yml) and a Grafana dashboard
+// (dashboard.json).
 package peercacheprom
 
 import (
@@ -20,8 +21,9 @@ func New(node *peercache.Node) prometheus.Collector {
 	return &collector{node: node}
 }
 
-// NewCache returns a collector for a cache that has no node. It has the metrics with the label cache. Any number of
-// these may be registered, also beside the collector of a node, if the names of all caches differ.
+// NewCache returns a collector for a cache that has no node. It exports the per-cache metrics, which have the label
+// "cache". You may register several such collectors, also together with the collector of a node, as long as all caches
+// have different names.
 func NewCache(cache peercache.AnyCache) prometheus.Collector { return &cacheCollector{cache: cache} }
 
 type cacheCollector struct {
