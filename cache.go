@@ -69,10 +69,10 @@ import (
 // is always copied on the way in and out. It is safe to append to a V that is a slice, and to a slice in a field of a V
 // that is a struct: these have no spare capacity.
 //
-// A key has 1 to 16,384 bytes, which may be any bytes. A call with an empty or longer key returns [ErrInvalidKey]. A
-// serialized value has up to 16 MiB. The cache copies the keys that it keeps, so a key may refer to a buffer that is
-// reused after the call. A key over 1,024 bytes may be a credential, such as an access token, so errors, logs, traces
-// and the status page show only its first 32 bytes, its length and a digest.
+// A key has 1 to 16,384 bytes, which may be any bytes. An empty or longer key causes [ErrInvalidKey]. A serialized
+// value has up to 16 MiB. The cache copies the keys that it keeps, so a key may refer to a buffer that is reused after
+// the call. A key over 1,024 bytes may be a credential, such as an access token, so errors, logs, traces and the status
+// page show only its first 32 bytes, its length and a digest.
 //
 // Entries expire up to 5 % early, at random, so that entries that were loaded together do not expire together. They
 // never expire late, except that a local copy of a peer's entry counts its TTL from the moment of its arrival.

@@ -60,7 +60,8 @@ import (
 // If the loader passes an unrelated context instead, outer loads can use up the limit, and then wait until LoadTimeout
 // for inner loads that cannot start.
 //
-// If the load of a key needs that same key, directly or through other loaders, the nested Get returns an error.
+// If the load of a key needs that same key, directly or through other loaders that pass on their ctx, the nested Get
+// returns an error.
 type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration, err error)
 
 // TTL returns a Loader that calls load, and caches every value for ttl:

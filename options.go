@@ -154,7 +154,7 @@ type Options struct {
 	//
 	// With the default, the owner may evict its entry and later load a different value, without any Remove. A copy that
 	// is in use then follows within 13 seconds. A copy that was not read for longer may be served once more, and for 3
-	// seconds after that.
+	// seconds after that. This check compares only the length and the first 64 KiB of the serialized values.
 	//
 	// If this process had to load a value itself because no owner responded, it keeps the value for CopyTTL at most:
 	// for 10 seconds by default, and for one second if CopyTTL is negative.
