@@ -10,9 +10,10 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// maxReferred is how many processes one call sends invalidations to because peers have named
-// them, and how many queues there may be for such processes: each is sent requests
-// (arbitrary: five times as many as a cluster is designed for).
+// maxReferred bounds the peers that this process does not know itself, and sends invalidations to only
+// because acknowledgements name them. It applies both to the peers of one call and to the number of queues,
+// so that a faulty peer cannot cause unbounded requests (arbitrary: five times as many as a cluster is
+// designed for).
 const maxReferred = 1000
 
 // acks counts the acknowledgements of a Set, Remove or Clear.
@@ -22,10 +23,10 @@ const maxReferred = 1000
 // and waited for too. So a process that has just joined receives them from a caller that has
 // not heard of it.
 //
-// If the caller is a non-member, known holds the members that it knew last. A non-member waits for the members that
-// acknowledgements name, and for the acknowledgement of at least one member: without any, it does not know who the
-// members are. If no further acknowledgement can come, the call ends. The call fails if a process that has left has not
-// acknowledged, because the last member to leave keeps its entries.
+// A caller that is joining or has left (a non-member) may have an outdated list in known. So it waits for an
+// acknowledgement from at least one member, and then for the members that the acknowledgements name. If all
+// peers that it waits for have left and no member has acknowledged, the call ends with an error. It must not
+// succeed, because the last member to leave keeps its entries, and may still serve the old value.
 type acks struct {
 	self      string               // the URL of the caller, "" if another process may have it by now
 	nonMember bool                 // the caller is joining or has left
@@ -52,8 +53,8 @@ type pendingAck struct {
 	err      error // of the last attempt, nil before that ended
 }
 
-// newAcks returns the acknowledgements of a number of invalidations that the known peers are
-// sent. The caller sets send.
+// newAcks returns the acks of a call that sends the given number of invalidations to each known peer. The
+// caller must set the field send.
 func newAcks(self string, nonMember bool, known Recipients, invalidations int) *acks {
 	a := &acks{self: self, nonMember: nonMember, hash: known.hash, expected: invalidations, known: known.Peers, done: make(chan struct{})}
 	a.waiting = make(map[string]*pendingAck, len(known.Peers))
@@ -119,9 +120,9 @@ func (a *acks) depart(peer string, err error) {
 	a.endLocked()
 }
 
-// release stops waiting for a peer that has ended, or that the cluster has dropped. If a later acknowledgement names
-// its URL, the call sends the invalidations there again: a successor may have synced with that member before the
-// member had them.
+// release stops waiting for a peer that has ended, or that the cluster has dropped. If another member's
+// acknowledgement later names the peer's URL, the call sends the invalidations there again. A new process at
+// that URL may have synced with that member before the invalidations arrived there.
 func (a *acks) release(peer string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -160,8 +161,8 @@ func (a *acks) listSentLocked() {
 	}
 }
 
-// referredLocked returns those of a peer's members that are not sent the invalidations yet,
-// and waits for them from now on.
+// referredLocked takes the members that an acknowledgement names, and returns those to which the call has not
+// sent its invalidations yet. The call waits for them from now on.
 func (a *acks) referredLocked(members []string) (referred []string) {
 	a.listSentLocked()
 	for _, peer := range members {

@@ -2,19 +2,21 @@ package invalidation
 
 import "slices"
 
-// Bounds of sequence numbers. A peer with a bug may name invalidations that do not exist. If this
-// process took them for applied, it would miss the real ones with these numbers. If it waited for
-// them, it would not answer others. So each process is the authority on its own numbers: in the
-// response to a Sync it says which it has drawn last. From then on,
+// This file protects a process from sequence numbers that do not exist, which a peer with a bug may name. If
+// this process counted them as applied, it would later ignore the real invalidations with those numbers. If
+// it waited for them, it would stop answering its peers.
 //
-//   - a number far beyond that is refused, until its process has been asked again;
-//   - a number slightly beyond may be real, and is accepted. If it is not, its process learns of it
-//     by a Sync, and leaves out all numbers up to it;
-//   - if a far number was accepted before its process was heard, everything from that process is
-//     forgotten, and all entries with it.
+// So each process is the authority on its own numbers: its response to a Sync says which number it has drawn
+// last. Once this process has heard that from a process P:
 //
-// No process is the authority on the numbers of one that is gone. They are accepted, and do no harm: they
-// are skipped like other gaps.
+//   - A number of P that is far higher (see maxJump) is refused until P has been asked again.
+//   - A number that is slightly higher may be real, and is accepted. If it is not real, P learns of it by a
+//     Sync, and never uses the numbers up to it.
+//   - If a far higher number was accepted before P was heard, this process forgets all that it knows of P's
+//     invalidations, and drops all entries.
+//
+// Nobody can be asked about the numbers of a process that is gone. They are accepted, which does no harm:
+// they are skipped like other gaps.
 
 // maxJump is how far a number may be beyond the last one that is known: more than a process draws
 // while a message is on its way. A process that has missed so many has to ask anyway, since no log
@@ -24,9 +26,9 @@ const maxJump = 1 << 20
 // jumps reports whether a number is too far beyond another.
 func jumps(from, to uint64) bool { return to > from && to-from > maxJump }
 
-// hear notes the last ID that a peer has drawn, and its own watermark, as the peer itself says. It reports
-// whether this process has accepted a number far beyond that ID. Then the caller must flush, because the log
-// of the peer's invalidations cannot be trusted.
+// hear records what a peer says about itself: the last ID that it has drawn, and its watermark for its own
+// invalidations. It reports whether this process had accepted a number far beyond that ID. In that case hear
+// resets what the log knows of the peer's invalidations, and the caller must flush.
 func (l *log) hear(peer string, own ID, watermark uint64) (misled bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -89,7 +91,7 @@ func (l *log) jumping(ids []ID) (far []ID) {
 	return far
 }
 
-// word returns the last ID that a peer has drawn, as it has said itself.
+// word returns the last ID that a peer has drawn, according to that peer's latest response to a Sync.
 func (l *log) word(peer string) ID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,8 +130,8 @@ func (p *Protocol) Believes(id ID, peer string) bool {
 	return false
 }
 
-// misled reports whether this process believes far higher numbers of a peer than the peer's watermarks
-// have. Then it has to hear the peer.
+// misled reports whether this process has accepted sequence numbers of a peer that are far beyond the peer's
+// own summary. It must then sync with that peer, so that log.hear corrects them.
 func (p *Protocol) misled(peer string, theirs Summary) bool {
 	p.log.mu.Lock()
 	var far []uint64
@@ -143,8 +145,10 @@ func (p *Protocol) misled(peer string, theirs Summary) bool {
 	return slices.ContainsFunc(far, func(boot uint64) bool { return !p.registry.Load() && p.env.Counts(peer, boot) })
 }
 
-// leaveOut makes this process draw no number up to seq, because a peer takes that for real. The numbers
-// count as applied. A far one is ignored: the peer forgets it when it hears the last number drawn here.
+// leaveOut makes this process continue its numbering after seq, because a peer believes that the
+// invalidations up to seq exist, and would ignore new ones with those numbers. The unused numbers count as
+// applied. If seq is far ahead, leaveOut does nothing: the peer discards that number when it hears which one
+// was really drawn last.
 func (l *log) leaveOut(seq uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

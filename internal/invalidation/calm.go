@@ -10,12 +10,15 @@ import (
 // relianceStep is what RelyUntil adds to a time, so that most calls write nothing (arbitrary).
 const relianceStep = 10 * time.Second
 
-// A Calm knows since when there has been no sign that invalidations may not arrive. Only for so long may a process serve its
-// copies of other processes' entries without asking their owners.
+// A Calm records the last time at which there was a sign that invalidations may not be arriving. A local copy of a
+// peer's entry may be served beyond its first 10 seconds only if there has been no such sign since it was fetched or
+// confirmed.
 //
-// The signs are: a sync fails, an invalidation is known to be missing here for a whole SyncInterval, or a peer has not acknowledged
-// one within AckTimeout. A process that gets no invalidations cannot tell whether there are none. So it goes on syncing with random
-// peers for as long as any copy relies on the calm.
+// The signs are: a sync fails, this process has known for a whole SyncInterval that it misses an invalidation, or a
+// peer has not acknowledged one within AckTimeout.
+//
+// A process that receives no invalidations cannot tell whether there are none, or whether they are lost. So it keeps
+// syncing with random peers for as long as any copy relies on the Calm.
 type Calm struct {
 	disturbedAt atomic.Int64
 	reliedUntil atomic.Int64
@@ -49,7 +52,8 @@ func (c *Calm) isReliedOn() bool { return c.reliedUntil.Load() > clock.Now() }
 // Calm returns the calm of the process.
 func (p *Protocol) Calm() *Calm { return p.calm }
 
-// checkCalm looks for the signs that last. It is called once in each SyncInterval.
+// checkCalm disturbs the Calm if an invalidation has been missing or unacknowledged for too long. It is called once in
+// each SyncInterval.
 func (p *Protocol) checkCalm() {
 	lags := p.log.lag() >= SyncInterval
 	for _, b := range p.outbox.backlogs() {

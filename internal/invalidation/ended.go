@@ -10,15 +10,17 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A member that is proven to have ended serves nothing, so no call has to wait for it, although gossip will count it
-// as a member for some more seconds. It is no recipient of new invalidations.
+// This file keeps calls from waiting for dead members. A process has "ended" if it is proven dead: its URL and its
+// gossip port both refuse connections. Gossip counts it as a member for some more seconds, but it serves nothing, so it
+// is not a recipient of new invalidations.
 //
-// A successor may have its URL before gossip has told this process. So each request names the ended processes. The
-// peer leaves them out of the members in its acknowledgement, unless it knows a successor. Then the call sends the
-// invalidation to that URL after all (TestRemoveReachesSuccessorOfEndedProcess).
+// A new process (a successor) may already listen at the same URL, without this process knowing. So each request lists
+// the processes that the sender has left out as ended. The receiver normally leaves them out of the members in its
+// acknowledgement too. If it knows a successor, it keeps that URL in the list, and the caller then sends the
+// invalidation there after all (TestRemoveReachesSuccessorOfEndedProcess).
 
-// maxEnded is how many ended processes of a request a peer looks at: more than a cluster is designed for. The others
-// stay among the members that it names.
+// maxEnded is how many ended processes of a request a peer looks at: more than a cluster is designed for. Any further
+// ones stay among the members in its acknowledgement.
 const maxEnded = 256
 
 // namingTime is how long requests go on naming an ended process after gossip has dropped it here. Peers drop it a little
@@ -47,8 +49,8 @@ type noJudge struct{}
 func (noJudge) Ended(string) (End, bool)         { return End{}, false }
 func (noJudge) HasSuccessor(string, uint64) bool { return true }
 
-// judgedPeers are the URLs of the recipients on which there has been a verdict. So the Judge need not be asked about
-// any other. The zero value is empty.
+// judgedPeers are the URLs of the recipients that the Judge has declared ended at some time. Only these need a call of
+// the Judge, which keeps the common case cheap. The zero value is empty.
 type judgedPeers struct {
 	urls atomic.Pointer[[]string] // nil nearly always; replaced, never changed
 	mu   sync.Mutex               // held while urls is replaced

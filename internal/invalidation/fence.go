@@ -37,13 +37,14 @@ const (
 // stopped waiting for it, and may have removed keys that it still holds. So it must ask them
 // before it serves from memory.
 //
-// While the fence is down, memory may be served until a time that a ticker moves forward. So
-// one comparison tells a hit whether the process has been running. The first to notice a
-// pause, a Get or the ticker, raises the fence.
+// The fence is "up" while memory must not be served. While it is down, a ticker keeps moving a
+// deadline forward, and memory may be served until that deadline. If the process is paused, the
+// deadline passes, so a cache hit detects a pause with one comparison. A Get or the ticker,
+// whichever notices first, then raises the fence.
 //
 // If no peer responds, the process is partitioned, perhaps for hours. It then may serve values that
-// it has loaded since the pause, as any partitioned process does. The others stay behind the fence
-// until peers have responded.
+// it has loaded since the pause, as any partitioned process does. Older values are not served until
+// peers have responded.
 //
 // A process that is cut off from all its peers (isolation.go) has a second rule: it doubts values that are older than
 // a few seconds. For both rules, each value has the [Epoch] in which its load began.
@@ -68,8 +69,9 @@ type Fence struct {
 	stopped bool
 }
 
-// An Epoch is a period of the process's life, modulo 2^16: an entry has no room for more. Values that peers have sent
-// have epoch 0, that of the start.
+// An Epoch numbers a period of the process's life, modulo 2^16, because an entry has no room for
+// more bits. A new epoch begins after each pause, and every epochTime while the process is cut off.
+// Values that peers have sent have epoch 0, as if they had been loaded when the process started.
 type Epoch uint16
 
 func newFence(raised func()) *Fence {
@@ -141,8 +143,9 @@ func (f *Fence) leadLocked() time.Duration {
 	return time.Duration(f.wall().Round(0).UnixNano() - clock.Now())
 }
 
-// Passes reports whether all of memory may be served at a time. If not, ask Open, which raises the
-// fence after a pause, and Doubts. Passes takes two loads and is inlined into the path of a hit.
+// Passes reports whether all of memory may be served at a time. If not, the caller must call Open,
+// which raises the fence after a pause, and then Doubts. Passes takes two loads and is inlined into
+// the path of a hit.
 func (f *Fence) Passes(at int64) bool { return at <= f.until.Load() && !f.cutOff.Load() }
 
 // Open reports whether the fence is down, and raises it after a pause.
@@ -193,8 +196,10 @@ func (f *Fence) Older(a, b Epoch) Epoch {
 	return a
 }
 
-// Reprieve returns the epoch for a doubted value whose reload has failed. It delays the next reload by some seconds, and
-// by longer if the callers have waited for this one until it timed out.
+// Reprieve returns a new epoch for a value that Doubts has rejected and whose reload has failed.
+// With that epoch, the value is trusted again for retryEpochs, which delays the next reload. If the
+// reload timed out, so that its callers waited in vain, the value is trusted for the full
+// trustedEpochs.
 func (f *Fence) Reprieve(timedOut bool) Epoch {
 	age := min(trustedEpochs-retryEpochs, f.cutEpochs.Load()-f.pausedIn.Load())
 	if timedOut {
@@ -222,7 +227,8 @@ func (f *Fence) setCutOff(cutOff bool) (changed bool) {
 	return f.cutOff.Swap(cutOff) != cutOff
 }
 
-// beginEpochsLocked lets n epochs pass. It goes past those in which the values from peers would seem to be new.
+// beginEpochsLocked advances the epoch by n. It skips the epochs below trustedEpochs, also after a
+// wraparound: values from peers have epoch 0, and would look recent in them.
 func (f *Fence) beginEpochsLocked(n int64) {
 	if next := f.Epoch() + Epoch(n); next < trustedEpochs {
 		n += int64(trustedEpochs - next)
@@ -257,7 +263,9 @@ func (f *Fence) IsUp() bool { return f.until.Load() == math.MinInt64 }
 // Epoch returns the current epoch.
 func (f *Fence) Epoch() Epoch { return Epoch(f.count.Load() + f.cutEpochs.Load()) }
 
-// unanswered notes that too few peers have responded since count pauses had been found.
+// unanswered notes that too few peers have responded to lower the fence, so that values loaded
+// since the pause may be served. count is the number of pauses at the time when the peers were
+// asked. After a further pause, unanswered does nothing.
 func (f *Fence) unanswered(count int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -266,9 +274,9 @@ func (f *Fence) unanswered(count int64) {
 	}
 }
 
-// lower lowers the fence and reports whether it did. Its caller has asked peers for missed
-// invalidations when count pauses had been found. After another pause since then, the
-// process has to ask again.
+// lower lowers the fence, and reports whether it did. The caller has asked peers for missed
+// invalidations, and count is the number of pauses at the time when it asked. If there has been
+// another pause since then, the fence stays up, and the caller has to ask again.
 func (f *Fence) lower(count int64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -8,11 +8,14 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// The horizon has, for each process, the number up to which tombstones may have been pruned here. Those invalidations
-// may be of any key, and requests no longer name them. So only a peer that has applied all of them may answer.
+// A fetch normally names the invalidations of its key, so that the peer does not answer with an older value. After
+// their tombstones are pruned, it no longer can. The horizon replaces them: for each process of the cluster, it is the
+// sequence number up to which this process may have pruned tombstones. Any of those invalidations may have been for the
+// requested key, so a peer may answer only if it has applied all of them.
 //
-// What a peer has applied stays applied. So a peer that has answered under one version of the horizon is only told the
-// changes since that version, and processes that ended long ago cost nothing.
+// The horizon has a version. A peer that has answered under one version has applied everything up to that horizon, and
+// that stays true. So later requests carry only the changes since that version, and processes that ended long ago cost
+// no bytes.
 
 // evictionLead is how old an invalidation must be before the horizon may include it without need: see log.evict.
 // Healthy peers have it after a millisecond, and the others sync once in that time.
@@ -24,8 +27,8 @@ type horizonChange struct{ version, boot uint64 }
 // HorizonVersion returns a number that grows whenever the horizon changes. It is 0 while the horizon is empty.
 func (p *Protocol) HorizonVersion() uint64 { return p.log.horizonVersion.Load() }
 
-// Horizon returns the part of the horizon that has changed since a version, and the current version. The part is nil if
-// that is the same.
+// Horizon returns the part of the horizon that has changed after the version since, and the current version. The part
+// is nil if since is the current version.
 func (p *Protocol) Horizon(since uint64) (*wire.VersionVector, uint64) {
 	if p.HorizonVersion() == since {
 		return nil, since
@@ -56,16 +59,18 @@ func (l *log) horizon(since uint64) (Summary, uint64) {
 	return l.summaryLocked(changed), l.horizonVersion.Load()
 }
 
-// prune raises the horizon to the IDs of tombstones that have been pruned. Those beyond all that has
-// arrived from their process do not count: only minimum versions have named them. No call has returned
-// nil for them, or this process would have them. Perhaps they do not exist.
+// prune raises the horizon to the IDs of tombstones that have been pruned. It ignores an ID that is higher than every
+// invalidation that has arrived from its process. Such an ID is known only from the minimum version in a peer's
+// request, and may not exist. Ignoring it is safe: if its call had returned nil, the invalidation would have arrived
+// here.
 func (l *log) prune(pruned VersionVector) {
 	l.raiseToArrived(pruned, func(*progress) uint64 { return 0 })
 }
 
 // evict is prune for a cache whose tombstones are full, so that each new invalidation evicts an old one. If the horizon
-// moved by one each time, each Remove would cost bytes on all connections of the cluster. So it moves ahead, to all
-// that was applied evictionLead ago, and then rests (TestEvictionsSeldomChangeHorizon).
+// moved by one each time, each Remove would cost bytes on all connections of the cluster. So evict moves the horizon in
+// one step to the watermark of evictionLead ago, and the next evictions leave it unchanged
+// (TestEvictionsSeldomChangeHorizon).
 func (l *log) evict(pruned VersionVector) {
 	l.raiseToArrived(pruned, func(p *progress) uint64 { return p.earlier.before })
 }

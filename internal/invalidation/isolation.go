@@ -33,8 +33,8 @@ type Surroundings interface {
 	// HeardAt returns when gossip last had a round trip with another process, or clock.Past.
 	HeardAt() int64
 
-	// Lost returns how many peers may be alive: the members, and those that have disappeared without a word since about
-	// the last contact, unless they are proven to have ended.
+	// Lost returns how many peers may still be alive: the members, and the peers that have disappeared without leaving
+	// since about lastContact. Peers that are proven dead do not count.
 	Lost(lastContact int64) int
 
 	// CutOff is called when this process has noticed that it is cut off from so many peers, and Reconnected when it no

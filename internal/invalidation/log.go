@@ -29,11 +29,14 @@ const (
 	// applied too, and requested once more: a process always tracks all of its own.
 	maxOutOfOrder = 1 << 12
 
-	// MaxBoots bounds the processes whose IDs are told apart and sent, dead ones included:
-	// 200 of them restarted twenty times (arbitrary). Beyond it, the process that was heard of
-	// longest ago is retired: only its watermark is kept, for maxRetired processes (1.5 MiB;
-	// years of deploys). Peers may have retired others. Their responses must not make
-	// invalidations seem missing here, or all would drop everything, over and over.
+	// MaxBoots bounds the processes, dead ones included, whose progress the log tracks and lists in
+	// messages: 200 processes, restarted twenty times (arbitrary). Beyond it, the process that was
+	// heard of longest ago is "retired": the log keeps only its watermark and its skipped numbers,
+	// for up to maxRetired processes (1.5 MiB; years of deploys).
+	//
+	// The watermark must be kept because a peer may have retired different processes, and still
+	// list this one. Its invalidations would then seem to be missing here, and processes would
+	// empty their caches over and over.
 	MaxBoots   = 1 << 12
 	maxRetired = 1 << 16
 )
@@ -237,9 +240,10 @@ func (l *log) watermarksLocked() VersionVector {
 	return all
 }
 
-// since returns the invalidations of a cache in the log from a time on, the oldest first.
-// The horizon covers earlier ones, and those that the log has lost, from then on: the cache
-// has no tombstones of them.
+// since returns the invalidations of a cache that arrived at the time at or later, the oldest
+// first. It is for a new cache, which makes tombstones of them. That cache has no tombstones for
+// earlier invalidations, or for those that the log has pruned, so since raises the horizon to cover
+// them.
 func (l *log) since(cache string, at int64) []*Invalidation {
 	l.mu.Lock()
 	defer l.mu.Unlock()

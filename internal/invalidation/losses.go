@@ -21,12 +21,13 @@ const (
 	maxSyncCaches = 2 * wire.MaxKeys
 )
 
-// A loss is a range of invalidations that a log no longer has.
+// A loss is a range of one process's invalidations that a peer has applied, but has pruned from its log.
 type loss struct {
 	seqRange
-	caches []string // that they may be of; none: of any. Earlier releases name none
+	caches []string // the caches that the invalidations may have been for; empty if unknown, as always from earlier releases
 
-	// skipped are the numbers that the peer which reports the loss has skipped. To empty caches does not make up for them.
+	// skipped are the numbers in the range that the reporting peer has skipped. They stay skipped here after the caches
+	// are emptied.
 	skipped seqSet
 }
 
@@ -52,8 +53,8 @@ func parseLosses(list []*wire.Range, applied Summary) (losses []loss, err error)
 	return losses, nil
 }
 
-// loseLocked notes that the log lacks an invalidation, or several up to it, of one of these caches. Without caches, it
-// may be of any.
+// loseLocked notes that the log no longer has p's invalidations up to seq, and that these were for the given caches.
+// Without caches, they may have been for any cache.
 func (l *log) loseLocked(p *progress, seq uint64, caches ...string) {
 	p.logPruned = max(p.logPruned, seq)
 	if len(caches) == 0 {
@@ -79,14 +80,14 @@ func (l *log) loseLocked(p *progress, seq uint64, caches ...string) {
 	}
 }
 
-// forgetLostLocked forgets of which caches the pruned invalidations of a process are.
+// forgetLostLocked forgets which caches the pruned invalidations of a process were for.
 func (l *log) forgetLostLocked(p *progress) {
 	l.lostCaches -= len(p.lost)
 	p.lost, p.lostOfAny = nil, p.logPruned
 }
 
-// cachesOf returns the caches that the invalidations after from and up to last may be of. It returns nil if that is
-// not known.
+// cachesOf returns the caches that the invalidations after from and up to last may have been for. It returns nil if
+// that is not known.
 func (p *progress) cachesOf(from, last uint64) []string {
 	if p.lostOfAny > from {
 		return nil
@@ -123,7 +124,8 @@ func (l *log) missing(losses []loss) (left []loss) {
 	return left
 }
 
-// narrow replaces the losses whose caches are not known by those of another peer that knows them.
+// narrow replaces each loss whose caches are unknown with a loss from others for the same process, if that loss names
+// its caches. others come from another peer. Then fewer caches have to be emptied.
 func narrow(losses, others []loss) {
 	named := make(map[uint64]loss)
 	for _, r := range others {
@@ -138,8 +140,9 @@ func narrow(losses, others []loss) {
 	}
 }
 
-// flush makes losses count as applied, and empties their caches. If those of one are not known, it calls dropAll, which
-// must drop everything. First it raises the horizon, so that only peers that have applied the ranges may answer a fetch.
+// flush makes losses count as applied, and empties their caches. If the caches of any loss are unknown, it calls
+// dropAll, which must drop everything. First it raises the horizon, so that only peers that have applied the ranges may
+// answer a fetch.
 func (l *log) flush(losses []loss, dropAll func()) {
 	var last VersionVector
 	for _, r := range losses {

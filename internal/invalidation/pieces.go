@@ -8,8 +8,9 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// In a message, a long key or prefix is cut into pieces, which stand in the list of keys. To an earlier release these are
-// ordinary keys of which it has no entries. It applies the invalidation, keeps it in its log, and passes it on unchanged in
+// Earlier releases refuse a whole message of invalidations if one key has more than wire.MaxKey bytes. So a longer key
+// or prefix is cut into pieces, which are sent in the message's list of keys. An earlier release takes the pieces for
+// ordinary keys that it has not cached. It applies the invalidation, keeps it in its log, and passes it on unchanged in
 // syncs. So no process has to know which release a peer runs, or will run.
 //
 // A new field for long keys would not do:
@@ -18,9 +19,10 @@ import (
 //  2. process B, of an earlier release, logs the invalidation without the field that it does not know;
 //  3. C syncs with B, takes the invalidation for applied, and keeps its old value (TestLongKeysPassThroughRelease).
 //
-// A piece is the mark of its invalidation, one byte for its place, and up to wire.PieceBytes of the key.
+// A piece consists of the marker of its invalidation (see pieceMark), one byte that says whether it is the last piece,
+// and up to wire.PieceBytes of the key.
 
-// The places of a piece.
+// The byte after the marker: more pieces follow, or this piece ends a key, or it ends a prefix.
 const (
 	notLast    = '+'
 	endsKey    = 'k'
@@ -31,13 +33,14 @@ const markStart = "peercache-piece/"
 
 var errPieces = fmt.Errorf("%w: the pieces of a long key in an invalidation", wire.ErrMalformed)
 
-// pieceMark returns how the pieces of an invalidation begin. Keys may have any bytes, so the mark has the invalidation's ID:
-// a key exists before the ID is drawn, and the boot ID in it is a random number of 64 bits.
+// pieceMark returns the marker with which all pieces of an invalidation begin. A user's key may contain any bytes, so a
+// fixed marker could collide with one. The marker therefore contains the invalidation's ID, which is drawn after the
+// key exists, and includes a random boot ID of 64 bits.
 func pieceMark(id ID) []byte {
 	return fmt.Appendf(nil, "%s%016x/%016x/", markStart, id.Boot, id.Seq)
 }
 
-// appendPieces appends the pieces of a long key or prefix to the keys of a message. end is the place of the last one.
+// appendPieces appends the pieces of a long key or prefix to the keys of a message. end is endsKey or endsPrefix.
 func appendPieces(keys [][]byte, id ID, long string, end byte) [][]byte {
 	mark, rest := pieceMark(id), wire.Bytes(long)
 	for ; len(rest) > wire.PieceBytes; rest = rest[wire.PieceBytes:] {
@@ -46,8 +49,9 @@ func appendPieces(keys [][]byte, id ID, long string, end byte) [][]byte {
 	return append(keys, slices.Concat(mark, []byte{end}, rest))
 }
 
-// joinPieces returns the keys of an invalidation, given those of its message. If these are the pieces of a prefix, it returns
-// that instead. The result weighs as much as the list is long, so it fits the messages that pass it on.
+// joinPieces is the inverse of appendPieces. It takes the list of keys in a message, and returns the original keys, or
+// the original prefix if the list has the pieces of one. It accepts only the way in which appendPieces cuts a key. So
+// the result has the same wire.Weight as the list, and still fits into a message when it is passed on.
 func joinPieces(id ID, list [][]byte) (keys []string, prefix string, err error) {
 	var mark, long []byte
 	for i, key := range list {

@@ -1,40 +1,52 @@
-// Package invalidation makes every process of a cluster apply a Set, Remove or Clear, even if
-// messages are lost or late.
+// Package invalidation makes every process of a cluster apply a Set, Remove, RemovePrefix or Clear, even if
+// messages are lost or late. Each such call is an invalidation. No clocks are compared, there is no leader,
+// and processes need not agree on the members.
 //
-// An invalidation has an ID and goes to all members. A process that applies it drops the
-// key, supersedes the key's in-flight calls, and keeps the ID as the key's tombstone for a
-// minute. A fetch sends the key's tombstone as the minimum version, and the peer applies the
-// part that it lacks before it answers. So no process gets a removed value from a peer that
-// the invalidation itself has not reached.
+// # How it works
 //
-// After a minute tombstones are pruned, and fetches no longer name their IDs. Instead a
-// process tells its peers its horizon, up to which it may have pruned. A peer answers only
-// if it has applied all invalidations up to that: the log has each process's watermark, up
-// to which its invalidations are applied. No clocks are compared, there is no leader, and
-// processes need not agree on their rings.
+// Each process numbers its invalidations 1, 2, 3 and so on. An [ID] is that sequence number together with the
+// boot ID, a random number that identifies the process. To "draw" an ID means to take the next number.
 //
-// The way of an invalidation:
+// An invalidation is sent to all members. A process that applies it drops the key, discards the results of
+// the key's in-flight calls, and keeps the ID for a minute as the key's tombstone. When the process later
+// fetches the key from a peer, it sends the tombstone along as the minimum version. If the peer has not
+// applied those IDs yet, it drops the key before it answers. So a process never gets a removed value back
+// from a peer that the invalidation has not reached.
 //
-//   - The caller takes the [Recipients] when its call begins (recipients.go), draws an ID and
-//     applies the invalidation in its own process (log.go, watermark.go), and publishes it.
-//   - A queue for each recipient sends it until the peer has applied it (outbox.go, queue.go).
-//     The call waits for all acknowledgements, also of members that only a recipient knows
-//     (acks.go). It does not wait for a member that has ended (ended.go), or that the cluster has
-//     dropped meanwhile (rollcall.go).
-//   - A process that missed it syncs: once a second with a random peer, and at once when it
-//     meets one (antientropy.go). The two compare their logs (sync.go). If no log has it any more,
-//     the process empties its cache (losses.go). If no peer has it at all, the process skips it, and
-//     remembers that (skipped.go).
-//   - Messages say what their sender has applied in a [Summary], whose size does not grow with the age of
-//     the cluster (summary.go). Neither does that of the horizon (horizon.go).
-//   - A process that did not run for a while raises its [Fence], and serves nothing from
-//     memory before it has synced (fence.go). One that has lost all its peers doubts its
-//     memory (isolation.go).
-//   - A peer may name invalidations that do not exist. Their own process contradicts it
-//     (bounds.go).
+// After a minute, tombstones are pruned, and fetches no longer carry their IDs. Two numbers for each process
+// of the cluster take over:
 //
-// The process around the protocol is its [Environment]: it owns the caches with their
-// tombstones, sends the requests, and knows the members of the cluster.
+//   - The watermark: this process has applied (or skipped) all invalidations of that process up to here.
+//   - The horizon: this process may have pruned the tombstones of that process's invalidations up to here.
+//
+// A fetch carries the caller's horizons. The peer answers only if its watermarks have reached them.
+//
+// # The path of an invalidation
+//
+//   - The caller takes the [Recipients] when its call begins (recipients.go), draws an ID, applies the
+//     invalidation in its own process (log.go, watermark.go), and publishes it.
+//   - A queue for each recipient resends it until that peer has applied it (outbox.go, queue.go). The call
+//     waits for all acknowledgements, including those of members that only a recipient knows (acks.go). It
+//     does not wait for a member that is proven dead (ended.go), or that the cluster has dropped meanwhile
+//     (rollcall.go).
+//   - A process that missed it gets it by a sync, in which two processes compare their logs (sync.go). A
+//     process syncs once a second with a random peer, and at once with a peer that it has just met
+//     (antientropy.go). If all logs have pruned the invalidation, the process empties its cache (losses.go).
+//     If no peer ever got it, the process skips it, and remembers the gap (skipped.go).
+//
+// # Other parts
+//
+//   - A [Summary] tells a peer which invalidations the sender has applied. Its size does not grow with the
+//     age of the cluster (summary.go), and neither does the size of the horizon in a fetch (horizon.go).
+//   - A process that was paused raises its [Fence], and serves nothing from memory until it has synced
+//     (fence.go). A process that has lost all its peers reloads older values (isolation.go).
+//   - Local copies outlive 10 seconds only while invalidations seem to arrive (calm.go).
+//   - Long keys are sent in pieces, so that earlier releases pass them on (pieces.go).
+//   - A faulty peer may name invalidations that do not exist. The process that is said to have made them
+//     corrects that (bounds.go).
+//
+// The process around the protocol is its [Environment]: it owns the caches with their tombstones, sends the
+// requests, and knows the members of the cluster.
 package invalidation
 
 import (
@@ -80,8 +92,8 @@ type Environment interface {
 	// Alive reports whether the process with this boot ID is a member.
 	Alive(boot uint64) bool
 
-	// Counts reports whether the process with this boot ID is the member with this URL. Several may
-	// listen at a URL, but one of them counts.
+	// Counts reports whether the process with this boot ID is the member with this URL. During a restart,
+	// several processes may listen at one URL, but only one of them is the member.
 	Counts(peer string, boot uint64) bool
 
 	// AllowsUnverified reports whether requests may go to a URL that only a peer has named. They
@@ -92,12 +104,13 @@ type Environment interface {
 	Carrier
 }
 
-// A Carrier carries requests to peers, until it ends. Two Carriers can be compared.
+// A Carrier sends requests to peers until its context ends. A process uses one Carrier while it is a member,
+// and another while it is not. Carriers must be comparable with ==.
 type Carrier interface {
 	// Call sends a request to a peer. An answer other than OK is a [*wire.RefusedError].
 	Call(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error)
 
-	// Context ends with the Carrier, that of the [Environment] when this process has left. Its
+	// Context returns the Carrier's lifetime. For the [Environment], it ends when this process has left. Its
 	// cause says why.
 	Context() context.Context
 
@@ -171,16 +184,19 @@ func (p *Protocol) Start() {
 	})
 }
 
-// Stop ends that, and lowers the fence for good. Call it when the process leaves.
+// Stop ends the syncs and the watch for pauses, and lowers the fence for good. Call it when the process
+// leaves.
 func (p *Protocol) Stop() {
 	p.fence.stop()
 	p.antiEntropy.stop()
 }
 
-// BecomeNonMember notes that this process is not a member, because it is joining or has left: the members send it no
-// invalidations. It still sends its own, by c, but for no longer than AckTimeout. The members that it knows may all be
-// gone by then. So a call of Publish needs at least one acknowledgement, and waits for the members that the
-// acknowledgements name, but for no other.
+// BecomeNonMember notes that this process is not a member, because it is joining or has left. The members
+// then send it no invalidations. It still sends its own through c, but retries for AckTimeout at most.
+//
+// Its list of members may be out of date, and all of them may be gone. So Publish does not wait for everyone
+// on that list. It needs at least one acknowledgement, and then waits for the members that the
+// acknowledgements name.
 func (p *Protocol) BecomeNonMember(c Carrier) { p.nonMember.Store(&c) }
 
 // BecomeMember undoes BecomeNonMember.
@@ -215,8 +231,9 @@ func (p *Protocol) SetMembers(others []string) {
 // Members returns the URLs of the other members. The caller must not change the slice.
 func (p *Protocol) Members() []string { return p.members.Load().Peers }
 
-// Recipients returns the members, and the processes that are alive though gossip has lost
-// them, without those that have ended. Take it when a Set, Remove or Clear begins, and pass it to Publish.
+// Recipients returns the processes that must acknowledge a new invalidation: the members that are not proven
+// dead, and the processes that gossip has lost but that have synced recently. Call it when a Set, Remove,
+// RemovePrefix or Clear begins, and pass the result to Publish.
 func (p *Protocol) Recipients() Recipients {
 	members := *p.members.Load() // first: see recentMembers.setMembers
 	return p.withoutEnded(members).With(p.returning())
@@ -289,7 +306,8 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 	return err
 }
 
-// noteOutcome counts a call of Publish whose peers have all acknowledged or have had their time.
+// noteOutcome updates the statistics for a call of Publish, once all peers have acknowledged or the deadline
+// has passed.
 func (p *Protocol) noteOutcome(list []*Invalidation, err error) {
 	if err != nil {
 		p.partialErrors.Add(1)
@@ -299,7 +317,8 @@ func (p *Protocol) noteOutcome(list []*Invalidation, err error) {
 	}
 }
 
-// await waits for the acknowledgements of a call. It returns the error of the peers that have been silent so far.
+// await waits for the acknowledgements of a call. It returns the error to report for each peer that has
+// neither acknowledged nor failed: errNotYet, or the reason why the wait ended early.
 func (p *Protocol) await(ctx context.Context, carrier Carrier, acks *acks, deadline int64) (silent error) {
 	select {
 	case <-acks.done:
@@ -452,17 +471,18 @@ func (p *Protocol) Applied(id ID) bool { return p.log.applied(id) }
 // tombstone has been pruned. To apply them again would drop values that were stored since.
 func (p *Protocol) AppliedAll(v VersionVector) bool { return p.log.appliedAll(v) }
 
-// SyncSoon starts a sync with a peer whose request shows that this process has missed
-// invalidations. It starts one in 250 ms at most.
+// SyncSoon starts a sync with a peer whose request shows that this process has missed invalidations. It
+// starts at most one sync every 250 ms, and ignores the calls in between.
 func (p *Protocol) SyncSoon(peer string) { p.antiEntropy.syncSoon(peer) }
 
 // CatchUp syncs with a peer and waits for it, for a process that joins. If it returns nil,
 // the peer sends this process its own new invalidations from then on.
 func (p *Protocol) CatchUp(peer string) error { return p.antiEntropy.sync(peer) }
 
-// CatchUpWithAll syncs with all recipients and waits for it. It reports whether this process has all invalidations of the
-// cluster now. It cannot tell if it or a recipient may be cut off from others: one that has joined meanwhile has never met
-// these (TestJoinDuringSplitIsNoMismatch).
+// CatchUpWithAll syncs with all recipients and waits for it. It reports whether this process has all
+// invalidations of the cluster now. It reports false if this process or a recipient may be cut off from other
+// processes. The recipients are asked because this process may have joined after the partition, and so know
+// nothing of the other side (TestJoinDuringSplitIsNoMismatch).
 func (p *Protocol) CatchUpWithAll() bool {
 	if p.mayBeSplit() {
 		return false

@@ -150,8 +150,9 @@ func (q *queue) deliver() {
 	}
 }
 
-// next returns the deliveries that are sent next, as many as fit a request, how many were
-// removed before them, and mustSync. If there is nothing to do, the calling goroutine must end.
+// next returns the oldest deliveries, as many as fit into one request. It also returns the current values of
+// q.removed and q.mustSync, which attempt needs to update the queue afterwards. If there is nothing to do,
+// next marks the queue as not busy, and the calling goroutine must end.
 func (q *queue) next() (batch []delivery, before int, mustSync uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -236,8 +237,9 @@ func (q *queue) excuse(err error) (longestPause time.Duration, emptied bool) {
 	return longestPause, len(q.deliveries) == 0 && q.mustSync == 0
 }
 
-// leftUpTo returns the time up to which the peer needs no invalidations that were queued for it, because it has left.
-// An attempt to reach the peer has just failed with err. left says that gossip or the registry reports the leave.
+// leftUpTo decides which queued invalidations can be dropped because the peer has left: those that were
+// queued at or before upTo. clock.Past means none, and clock.Never all. An attempt to reach the peer has just
+// failed with err. left reports whether gossip or the registry says that the peer has left.
 //
 // If the peer does not answer, that report alone is no proof. The peer may have been partitioned while it was leaving,
 // and still be serving. Or it has restarted, and gossip does not know that yet. So one of these must hold too:
@@ -252,7 +254,8 @@ func (q *queue) leftUpTo(err error) (upTo int64, left bool) {
 	says := ok && refused.Status == wire.Status_DRAINING
 	switch {
 	case says && (left || p.env.Counts(q.peer, refused.Boot)):
-		// The word of the process that answers is enough, unless another process listens at the URL too, and is the member.
+		// The process at the URL says that it has left. That is enough, unless a second process listens at
+		// the same URL and is the member.
 		return clock.Never, left
 	case says && !slices.Contains(p.Members(), q.peer):
 		// Only another member has named it, which did not know yet that it had left. If another process had its URL now,

@@ -39,11 +39,11 @@ func (r Recipients) With(others []string) Recipients {
 }
 
 const (
-	// RecentTime is how long a process that has synced receives invalidations although gossip
-	// has lost it. It may have been paused, and serves from memory after the response, while
-	// gossip takes a tenth of a second to have it back. It syncs with some peer each second.
-	// RecentTime is no longer than gossip takes to detect a death. So a process that dies after
-	// a sync makes no more calls partial than any other that dies.
+	// RecentTime is how long a process that has synced receives invalidations although gossip has
+	// lost it. Such a process may have been paused. It serves from memory as soon as its sync has a
+	// response, but gossip needs another tenth of a second to count it as a member again. It syncs
+	// with some peer each second. RecentTime is no longer than gossip takes to detect a death. So a
+	// process that dies just after a sync causes no more PartialErrors than any other death.
 	RecentTime = 3 * time.Second
 
 	// maxFormer is how many former members are remembered: more than a cluster is designed for

@@ -8,9 +8,10 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// A call does not wait for a silent process once that is no member any more: a call that began now would not wait for
-// it either. But it is not enough that this process has dropped it. Other members may still reach it, or know a
-// successor at its URL, and they would name it in their acknowledgements. So a roll call asks them first.
+// A call that is waiting for a silent peer stops waiting when the cluster has dropped that peer, because a call that
+// began now would not wait for it either. But it is not enough that this process has dropped the peer. Other members
+// may still reach it, or know a new process at its URL, and a new call would learn that from their acknowledgements. So
+// this process first asks all members whom they know. That is a roll call.
 
 const (
 	// reviewInterval is how often a call that still waits looks whether its silent peers are members. Healthy peers

@@ -70,9 +70,8 @@ func (l *log) skip(gaps []seqRange) {
 	}
 }
 
-// passLocked moves the watermark of a process to the end of a range, if it is not there yet. The numbers of the range
-// count as applied from then on, apart from the doubtful ones. Those stay or become skipped, unless they are applied
-// here.
+// passLocked raises the watermark of the process r.boot to r.last, unless it is already higher. The numbers in r count
+// as applied from then on, except those in doubtful. A doubtful number that is not applied here is recorded as skipped.
 func (l *log) passLocked(r seqRange, doubtful seqSet) {
 	before := l.watermarkLocked(r.boot)
 	if before >= r.last && len(l.skipped[r.boot]) == 0 {

@@ -10,8 +10,10 @@ import (
 // longAgo is the age of an invalidation whose time is unknown. Nothing cares about a greater one.
 const longAgo = 10 * TombstoneTTL
 
-// A Span says when an invalidation happened, by this process's clock: its call had not returned nil before Earliest,
-// and it had begun at Latest. For a member that acknowledges it, both are the time of its arrival.
+// A Span bounds the time of an invalidation, on this process's clock. OriginLag needs it. The invalidation's call had
+// not returned nil before Earliest, and had begun by Latest. If this process received the invalidation directly, both
+// are the time of its arrival. If it got the invalidation later by a sync, they are computed from the age that the peer
+// reports.
 type Span struct{ Earliest, Latest int64 }
 
 // Now returns the span of an invalidation whose call is running.
@@ -20,7 +22,7 @@ func Now() Span {
 	return Span{at, at}
 }
 
-// Join returns the span that has this one and another, which may be nil.
+// Join returns the smallest span that covers s and other. other may be nil.
 func (s Span) Join(other *Span) *Span {
 	if other != nil {
 		s = Span{min(s.Earliest, other.Earliest), max(s.Latest, other.Latest)}
@@ -31,7 +33,8 @@ func (s Span) Join(other *Span) *Span {
 // IsLate reports whether the call may have returned before this process learned of the invalidation.
 func (i *Invalidation) IsLate() bool { return i.When.Earliest < i.at }
 
-// toAgedWire is toWire for a peer that may have missed the call. The invalidation may have arrived since now.
+// toAgedWire is like toWire, and adds the invalidation's age at the time now, for a peer that gets it late by a sync.
+// The age is never negative, although the invalidation may have arrived after the caller read now.
 func (i *Invalidation) toAgedWire(now int64) *wire.Invalidation {
 	w := i.toWire()
 	w.MinAgeMs = uint64(time.Duration(max(now-i.When.Latest, 0)) / time.Millisecond)

@@ -15,16 +15,17 @@ import (
 
 // Syncs, Sets and pushes tell the peer which invalidations their sender has. A list of all processes that have ever
 // invalidated a key would grow with each deploy. So these messages usually carry an abridged summary: a list of the
-// processes that are running, and one digest of all others. Those others have ended, so their numbers no longer change,
-// and all members have the same. If the receiver's digest differs all the same, it refuses the request, and the sender
-// repeats it with the whole list (TestCostsDoNotGrowWithRestarts).
+// processes that are running, and one digest of all others. Those other processes have ended, so their watermarks no
+// longer change, and are normally equal on all members. If the receiver computes a different digest, it refuses the
+// request, and the sender repeats it with the whole list (TestCostsDoNotGrowWithRestarts).
 
 // maxNotedPeers bounds the peers whose processes an abridged summary lists (arbitrary: five times as many as a cluster is
 // designed for). The invalidations of further ones only cause repeated requests.
 const maxNotedPeers = 1000
 
-// A Summary describes a set of invalidations: for each process, all numbers up to one, apart from those that were
-// skipped. It has what a process has applied, or what it needs its peers to have applied. The zero value is empty.
+// A Summary describes a set of invalidations: for each process, all sequence numbers up to some number, except those
+// that were skipped. A process uses it to say what it has applied, or what it needs a peer to have applied. The zero
+// value is empty.
 type Summary struct {
 	listed VersionVector // sorted by boot ID
 
@@ -199,13 +200,16 @@ func (r seqRange) hash() uint64 {
 	return xxh3.Hash(b[:])
 }
 
-// understandsLocked reports whether this process can tell all that a peer's summary stands for. It can for an abridged
-// one if the two processes agree on all processes that are not listed.
+// understandsLocked reports whether this process can interpret a peer's summary. It always can if the summary is
+// complete. An abridged summary has only a digest for the processes that it does not list, so that digest must equal
+// this process's own.
 func (l *log) understandsLocked(theirs Summary) bool {
 	return !theirs.abridged || l.restLocked(theirs.listed) == theirs.rest
 }
 
-// readLocked returns the part of one process in a peer's summary that this process understands.
+// readLocked returns the watermark and the skipped numbers that a peer's summary has for one process. understandsLocked
+// must be true for the summary. So for a process that an abridged summary does not list, the peer's numbers are those
+// of this process.
 func (l *log) readLocked(theirs Summary, boot uint64) (upTo uint64, skipped seqSet) {
 	if upTo = theirs.of(boot); upTo > 0 || !theirs.abridged {
 		return upTo, theirs.skipped[boot]
@@ -213,8 +217,9 @@ func (l *log) readLocked(theirs Summary, boot uint64) (upTo uint64, skipped seqS
 	return l.watermarkLocked(boot), l.skipped[boot]
 }
 
-// comparedLocked iterates over the processes about which this process and a peer may disagree, if it understands the
-// peer's summary. For an abridged summary, that does not take longer with each process that has ended.
+// comparedLocked iterates over the processes about whose invalidations this process and a peer may disagree.
+// understandsLocked must be true for the summary. For an abridged summary, these are only the listed and the unsettled
+// processes, so the cost does not grow with the number of processes that have ended.
 func (l *log) comparedLocked(theirs Summary) iter.Seq2[uint64, *progress] {
 	if !theirs.abridged {
 		return maps.All(l.boots)
@@ -273,8 +278,9 @@ func (l *log) coversLocked(s Summary) bool {
 	return true
 }
 
-// appliedFor returns the whole summary of what is applied, for a peer that has told its own watermarks. First come the
-// processes that the peer tells apart, which may be retired here. The others follow, up to MaxBoots.
+// appliedFor returns the unabridged summary of what is applied here, for a peer whose watermarks are theirs. It
+// includes every process that the peer lists, even if that process is retired here. Other processes are added until the
+// summary has MaxBoots.
 func (l *log) appliedFor(theirs VersionVector) Summary {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -23,9 +23,12 @@ const (
 	maxBeyond = 2 * MaxBoots
 )
 
-// respond returns the response to a peer that has applied theirs, and the ranges beyond its watermarks: the
-// invalidations that are applied here and may not be there. A peer that bootstraps gets its starting point instead:
-// before all invalidations that have tombstones.
+// respond returns the response to a Sync: the invalidations that are applied here, and that the peer may
+// lack. theirs has the peer's watermarks, and beyond has the ranges that the peer has applied out of order,
+// above its watermarks.
+//
+// A peer that has just started (bootstrap) gets starting watermarks instead. They lie before all
+// invalidations that still have tombstones, so that its next sync fetches those.
 func (l *log) respond(theirs Summary, beyond []seqRange, bootstrap bool) *wire.SyncResponse {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -52,7 +55,8 @@ func (l *log) respond(theirs Summary, beyond []seqRange, bootstrap bool) *wire.S
 	return r.SyncResponse
 }
 
-// differingLocked returns what is applied here of the processes about which a peer may disagree, and of this one.
+// differingLocked returns the summary of this process's watermarks for itself, and for the processes about
+// which the peer may disagree.
 func (l *log) differingLocked(theirs Summary) Summary {
 	var watermarks VersionVector
 	for boot, p := range l.comparedLocked(theirs) {
@@ -169,7 +173,8 @@ func (p *progress) entriesAfter(from uint64) iter.Seq[uint64] {
 	}
 }
 
-// startLocked returns for each process the last ID before the log's entries from a time on.
+// startLocked returns the watermarks with which a new process starts. For each process, that is the watermark
+// here, lowered to just before its first invalidation that arrived at the time at or later.
 func (l *log) startLocked(at int64) VersionVector {
 	start := l.watermarksLocked()
 	first := make(map[uint64]uint64)

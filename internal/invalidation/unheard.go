@@ -2,8 +2,9 @@ package invalidation
 
 import "sync/atomic"
 
-// An unheard counts the invalidations of this process that no other process has got. A peer that has one of them also gets the
-// earlier ones, because it syncs when it sees a gap. So two sequence numbers are enough. The zero value is ready.
+// An unheard counts the invalidations of this process that no other process has received, so that Leave can warn of
+// them. A peer that has received one invalidation also gets all earlier ones, because it syncs when it sees a gap. So
+// two sequence numbers are enough. The zero value is ready.
 type unheard struct {
 	returned atomic.Uint64 // the last whose call has returned; a call that still waits may yet be acknowledged
 	heard    atomic.Uint64 // the last that a peer has acknowledged, or has synced with
