@@ -2,9 +2,9 @@ package transport
 
 import "github.com/peercache/peercache/internal/clock"
 
-// A backlog has the answers that loads have left while the queue of their connection was full. They move to the queue
-// a batch at a time. So each write has its own deadline, a value is freed once it is written, and answers from memory
-// need not wait for all of them.
+// A backlog holds the answers of loads that finished while the write queue of their connection was full. The answers
+// move to the queue one batch at a time. That way each write has its own deadline, a value is freed as soon as it is
+// written, and answers from memory do not wait behind the whole backlog.
 type backlog struct {
 	answers []backloggedAnswer // the oldest first
 	bytes   int
@@ -30,7 +30,8 @@ func (b *backlog) add(id uint64, index int, a Answer) {
 	b.bytes += b.answers[len(b.answers)-1].size()
 }
 
-// moveTo moves the next batch to a queue. It does so also if that is full: answers from memory could keep it full.
+// moveTo moves the next batch to a queue. It does so even if the queue is full, because answers from memory could
+// otherwise keep the backlog waiting forever.
 func (b *backlog) moveTo(q *queue) {
 	if b.empty() {
 		return

@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// directBytes is how many bytes of requests may be unanswered for a caller to write its
-	// request itself. So many fit the buffers of a TCP connection, even if the peer has stopped
-	// reading, so that the caller does not block. That saves the switch to another goroutine, a
-	// third of the time of a lone request. Beyond directBytes, one goroutine sends requests in
-	// large writes.
+	// directBytes is the limit of unanswered request bytes up to which a caller writes its request
+	// itself. That many bytes fit into the buffers of a TCP connection even if the peer has stopped
+	// reading, so the caller cannot block. Writing directly saves a switch to another goroutine,
+	// which is a third of the time of a single request. Beyond directBytes, the writing goroutine
+	// sends the requests in large writes.
 	directBytes = 16 << 10
 
 	// indexBits are the low bits of a request's ID: its index in pending.

@@ -28,8 +28,9 @@ func (c *clientConn) count(err error) {
 	}
 }
 
-// promisedAnswers is how many answers are passed on before the requests of their callers are written. More
-// would leave the peer idle meanwhile: with 256 callers that costs 6 % of the speed.
+// promisedAnswers is how many answers the reader passes on before it writes the new requests of the callers
+// that it has woken: see promise. With a larger number the peer would be idle meanwhile, which costs 6 % of
+// the speed with 256 callers.
 const promisedAnswers = 64
 
 // receive passes on answers until q has ended or, if rests is true, no goroutine reads any more.
@@ -66,9 +67,10 @@ func (c *clientConn) receive(q *Query) (rests bool, err error) {
 	}
 }
 
-// promise keeps callers from writing their requests, unless one is writing, until writePromised does. So
-// the next requests of all callers that the answers of one read wake go out in one write. A lone caller
-// writes at once.
+// promise makes the reader responsible for the next write, and reports whether it did. Callers then only
+// queue their requests, until the reader calls writePromised. One read often wakes many callers, and this way
+// all their next requests go out in one write. promise returns false if a goroutine is already writing, or if
+// only one request is pending: a lone caller should write at once.
 func (c *clientConn) promise() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -79,7 +81,8 @@ func (c *clientConn) promise() bool {
 	return true
 }
 
-// writePromised lets the callers run that were woken, and writes their requests.
+// writePromised yields the processor, so that the woken callers can queue their next requests, and then
+// writes these.
 func (c *clientConn) writePromised() {
 	runtime.Gosched()
 	c.mu.Lock()
@@ -107,8 +110,9 @@ func (c *clientConn) dispatch(frame []byte, owned, mayRest bool) (ended *Query, 
 		return nil, false, nil // the request has ended
 	}
 	query, call := r.query, r.call
-	// If this process was stopped, the answer may have come long ago. One sweep may have run since
-	// then (TestValueExpiresWhileProcessIsStopped).
+	// The value's TTL counts from the arrival of the answer. If this process was paused, that may be long
+	// ago, and one sweep may have run since. So use the time of the sweep before that
+	// (TestValueExpiresWhileProcessIsStopped).
 	came := c.earlier
 	c.learnLocked(r, resp.status)
 	r.left -= len(resp.answers)

@@ -9,16 +9,18 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// maxHeld bounds the bytes of the values that are held for one peer, and those in the backlog of one connection. They
-// are no copies, but their cache may have dropped them. It has room for 32 of the largest values (arbitrary).
+// maxHeld bounds the bytes of the values that are held for one peer, and also those in the backlog of one connection.
+// Holding a value does not copy it, but keeps it in memory after its cache has dropped it. The limit has room for 32 of
+// the largest values (arbitrary).
 const maxHeld = 32 * wire.MaxValue
 
-// heldValues are large values that peers have asked for on the connection for small ones. Such a peer gets
-// Status_LARGE and a ticket, with which it asks again on the connection for large values.
+// heldValues keeps large values until the peer that asked for them fetches them. A peer does not know a value's size in
+// advance, so it asks on the connection for small values. It gets Status_LARGE and a ticket, and asks again with that
+// ticket on a connection for large values.
 //
-// Without a ticket the session has to find the value once more. Its cache may have evicted it by then, and loads it
-// again (TestLargeValuesAreLoadedOnce). With one, the value is the late answer to the first request. So it needs no
-// invalidation, like any answer that is on its way.
+// Without a ticket, the session would have to look the key up again. The cache may have evicted the value by then, and
+// would load it a second time (TestLargeValuesAreLoadedOnce). A held value is simply the delayed answer to the first
+// request. So an invalidation need not drop it, just as it does not drop an answer that is on the network.
 type heldValues struct {
 	limit int // maxHeld, except in tests
 

@@ -6,9 +6,10 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// Before a peer serves a request about values, it must have applied the sender's horizon: see [Server]. If it has not,
-// it refuses the request as BEHIND. So each request that it serves proves that it has, and later requests tell that
-// process only what has changed since.
+// The horizon is the set of invalidations whose tombstones this process may have pruned: see package invalidation. A
+// peer must have applied all of them before it serves a request about values, and otherwise refuses the request with
+// Status_BEHIND. So each request that a peer serves proves that it has applied the horizon that was sent before that
+// request. From then on, this process sends that peer only the changes of the horizon.
 
 // untold is a version that no horizon has: the peer has to be told.
 const untold = math.MaxUint64

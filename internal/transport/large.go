@@ -83,8 +83,9 @@ func (q *Query) hasTicket() bool { return q.Extras != nil && q.Extras.ticket != 
 
 func (l *largeQuery) Answer(_ int, a *Answer) { l.of.Asker.Answer(l.i, a) }
 
-// End tries a ticket once more, on the connection for small values, if the other one was silent. A peer that loads
-// hundreds of large values may be too busy to accept a connection in time. Its callers would load them all again.
+// End finishes the request for one large value. If the connection for large values timed out, End first tries the
+// ticket once more on the connection for small values. A peer that is loading hundreds of large values may be too busy
+// to accept a new connection in time, and without the retry this process would load all those values again.
 func (l *largeQuery) End(err error) {
 	if l.large && l.hasTicket() && errors.Is(err, errSilent) {
 		again := l.of.newLargeQuery(l.peer, l.i, l.Extras.ticket)
@@ -113,8 +114,8 @@ func (ls *largeQueries) enter(l *largeQuery) bool {
 	return true
 }
 
-// leave notes that a request has ended, and returns the next one to send, or nil. After a failure it drops those that
-// wait: one round after the other would wait for a silent peer.
+// leave notes that a request has ended, and returns the next one to send, or nil. After a failure, it drops all waiting
+// requests and returns their number. Otherwise each group of them would wait in turn for the timeout of a silent peer.
 func (ls *largeQueries) leave(failed bool) (next *largeQuery, dropped int) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

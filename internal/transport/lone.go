@@ -6,13 +6,15 @@ import (
 	"time"
 )
 
-// A lone caller reads its answer itself. That saves the switch from the reading goroutine, a quarter
-// of the time of a small request.
+// If only one request is pending on a connection, its caller (a "lone caller") reads the answer
+// itself. That saves a switch from the connection's reading goroutine to the caller, which is a
+// quarter of the time of a small request.
 //
-// When the last pending request is answered, the reading goroutine rests, and no goroutine reads. If a
-// caller that can read sends the next request, it reads until it has its answer. Any other request wakes
-// the reading goroutine, and so does the next sweep: the peer may have closed the connection. A sweep also
-// ends the reading of a caller, because its answer will take long.
+// When the last pending request has been answered, the reading goroutine "rests": it stops reading,
+// and nobody reads the connection. If the next request has Query.Reads set, its caller reads until
+// it has its answer. Any other request wakes the reading goroutine. So does the next sweep (see
+// timeouts.go), because the peer may have closed the connection. A sweep also hands the reading
+// back from a lone caller to the goroutine: an answer that has not come by then is slow anyway.
 
 // A reader is the goroutine that reads a connection. Only this one uses in and resp.
 type reader uint8
@@ -23,7 +25,8 @@ const (
 	loneCaller
 )
 
-// errInterrupted ends the reading by one goroutine, and not the connection.
+// errInterrupted makes the goroutine that is reading stop. The connection stays open, and another
+// goroutine continues.
 var errInterrupted = errors.New("another goroutine reads on")
 
 // Receive may be called after [Transport.Ask] if Reads is set, by the same goroutine. It reads answers,
@@ -66,7 +69,8 @@ func (c *clientConn) resumeLocked(err error) {
 	c.resume <- err // there is room: the goroutine takes it before it rests again
 }
 
-// rest ends the reading by this goroutine if no request is pending. Another one may begin at once.
+// rest makes the calling goroutine give up the role of the reader if no request is pending, and
+// reports whether it did. Another goroutine may start to read at once.
 func (c *clientConn) rest() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -20,20 +20,22 @@ import (
 // peers, with these differences:
 //
 //   - A client has no URL, and serves nothing.
-//   - The URL that it connects to may be a name or a load balancer for all members. So a member does not compare the Host header
-//     with its own URL, and the client does not compare that URL with the certificate that is derived from the secret.
+//   - The URL that a client connects to may be a load balancer, or a DNS name for all members. So a member does not
+//     compare the Host header with its own URL. Nor does the client compare the URL with the one in the member's
+//     certificate, if that certificate is derived from the secret.
 //   - The member gives it a session of another kind, which cannot read or set values.
 
 const (
-	// clientHeader marks the HTTP requests of a client. Browsers do not let a page set a header that begins with "Sec-". So
-	// these requests need not pass the check of the Host header, which is against DNS rebinding.
+	// clientHeader marks the HTTP requests of a client. Browsers do not let a page set a header that begins with
+	// "Sec-". So a request with this header does not come from a web page, and may skip the check of the Host header,
+	// which protects against DNS rebinding.
 	clientHeader = "Sec-Peercache-Client"
 
 	// clientName stands in a client's hello and certificate, in the place of a URL.
 	clientName = "client"
 )
 
-// ErrTooOld says that a member runs a release that knows no clients.
+// ErrTooOld says that a member runs a release of peercache that does not support Dial.
 var ErrTooOld = errors.New("the member is too old for Dial: upgrade peercache in the service first")
 
 // NewForClient returns the transport of a client of a cluster. ctx and spawn are as Context and Go in a [Config]. It logs nothing,
@@ -157,7 +159,8 @@ func (t *Transport) acceptor(r *http.Request) acceptFunc {
 	}
 }
 
-// isForStranger reports whether a status refuses a client for what it is, and not for the state of the member.
+// isForStranger reports whether a status refuses a client because of its credentials or its cluster's name, and not
+// because of the member's current state.
 func isForStranger(status wire.Status) bool {
 	return status == wire.Status_FORBIDDEN || status == wire.Status_WRONG_CLUSTER
 }

@@ -18,9 +18,12 @@ const (
 	// maxInFlight bounds the queries that are under way to one peer.
 	maxInFlight = 4096
 
-	// maxExpected is the most connections for large values. A key that was large is asked for on an idle one. With a
-	// single connection, one core copies all values: four callers of 1 MiB are a tenth slower. A peer of an earlier release
-	// has to queue these values, and refuses beyond maxQueued. So only values of up to a quarter of wire.MaxValue count.
+	// maxExpected limits the connections for large values to one peer. A key whose last value was large is
+	// requested directly on an idle one. Several connections let several cores copy values: with only one,
+	// four callers of 1 MiB values are a tenth slower.
+	//
+	// Only values of up to a quarter of wire.MaxValue are requested this way, because a peer of an earlier
+	// release has to queue them, and refuses requests beyond maxQueued.
 	maxExpected = 4
 
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.
@@ -42,7 +45,7 @@ const (
 // errPost says that a peer's requests go by plain HTTP, each in a POST.
 var errPost = errors.New("the connection is not upgraded")
 
-// A peer is this process's way to one of its peers: a connection for small values, a few for
+// A peer holds this process's connections to one other process: a connection for small values, a few for
 // large values as they are needed, and plain HTTP if the connections cannot be upgraded.
 type peer struct {
 	transport  *Transport
@@ -129,9 +132,10 @@ func (p *peer) ask(q *Query) {
 	p.connector(q.large).ask(q)
 }
 
-// askAsLarge sends a query for one key by an idle connection for large values if its value is probably large,
-// and reports whether it did. That saves a round trip. It does if the key's last value was large. It also does if
-// another key's was, and the query is alone.
+// askAsLarge sends a query for one key directly on an idle connection for large values, if the value is
+// probably large, and reports whether it did. That saves the round trip for Status_LARGE. A value is probably
+// large if the key's last value was. If no other query is pending (alone), it is enough that another key's
+// value was large.
 func (p *peer) askAsLarge(q *Query, alone bool) bool {
 	if p.connector(true).live.Load() == nil {
 		return false

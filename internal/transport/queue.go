@@ -14,10 +14,11 @@ const (
 	// only referred to, and is a piece of its own in the system call that writes.
 	copiedValue = 8 << 10
 
-	// leadBytes is how many bytes of a write precede such a value at least; heartbeats fill up. The value
-	// and the kernel's buffer often both begin a page. AMD's Zen 3 copies several times more slowly if the
-	// destination is a few bytes further into its page than the source (glibc bug 30994). That would cost
-	// a fetch of 1 MiB a third of its speed.
+	// leadBytes is the least number of bytes that precede a referred value in a write. The queue
+	// pads with heartbeats if necessary. The reason is speed: the value and the kernel's buffer
+	// often both begin at the start of a page. AMD's Zen 3 copies several times more slowly if the
+	// destination is only a few bytes further into its page than the source (glibc bug 30994). That
+	// would cost a fetch of 1 MiB a third of its speed.
 	leadBytes = 64
 
 	// maxQueued is how many bytes may wait for a peer before a connection takes no more requests. Two of

@@ -218,9 +218,9 @@ func (s *Secrets) ids() []string {
 // choose returns which of the secrets that a client offers is used: this process's primary one
 // if the client knows it, otherwise the alternate. It reports false if they share none.
 //
-// Offer and choice travel before anything is encrypted. An attacker gains nothing by changing
-// them: each side makes the other prove that it knows the secret that seems to be chosen, and
-// accepts every secret that it would choose or offer.
+// The offer and the choice are sent before anything is encrypted. An attacker gains nothing by
+// changing them: each side makes the other prove that it knows the secret that seems to be chosen,
+// and accepts every secret that it would choose or offer.
 func (s *Secrets) choose(offered []string) (id string, ok bool) {
 	for _, t := range s.trusts {
 		if slices.Contains(offered, t.id) {

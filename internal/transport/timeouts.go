@@ -59,8 +59,9 @@ const (
 	// fifteenth of silenceTimeout.
 	sweepInterval = 20 * time.Millisecond
 
-	// doubtTime is the last part of silenceTimeout, in which the reading goroutine looks for bytes
-	// that a busy process has not read. One read would do, but its deadline may pass before it
+	// doubtTime is the last part of silenceTimeout. In it, the reading goroutine checks whether the
+	// peer's answer has arrived, and this process was only too busy to read it. It reads doubtReads
+	// times. One read would be enough, but on a busy process its deadline may pass before it even
 	// begins.
 	doubtTime  = 20 * time.Millisecond
 	doubtReads = 2
@@ -113,8 +114,8 @@ func (c *clientConn) sweep() {
 	if reads != c.reads || c.used == 0 || c.unsentLocked() {
 		c.reads, c.heardAt, c.doubt = reads, now, 0
 	}
-	// By the last sweep's time: if this process was stopped, an answer that has arrived gets one more
-	// sweep to be read.
+	// Queries are overdue by the time of the previous sweep, and not by now. If this process was
+	// paused, an answer that has already arrived then gets one more sweep to be read.
 	overdue, largest := c.overdueLocked(c.earlier)
 	if silent := time.Duration(now - c.heardAt); c.doubt == 0 && silent >= silenceTimeout-doubtTime+TransferTime(largest).Truncate(sweepInterval) {
 		c.doubtLocked()
@@ -141,9 +142,10 @@ func (c *clientConn) sweep() {
 	}
 }
 
-// stoppedLocked returns for how long this process has not run since the last sweep. That is no silence of
-// the peer: on the same machine, the peer did not run either. So a sweep counts for 40 ms at most, and a
-// process that gets a tenth of a processor still gives up a dead peer within a second.
+// stoppedLocked returns for how long this process has not run since the last sweep. That time does
+// not count as silence of the peer, which may be on the same machine, and may not have run either.
+// So the time between two sweeps counts as 40 ms of silence at most. A process that gets only a
+// tenth of a processor still gives up a dead peer within a second.
 func (c *clientConn) stoppedLocked(now int64) time.Duration {
 	return max(time.Duration(now-c.coarse)-2*sweepInterval, 0)
 }

@@ -3,30 +3,42 @@
 // which peer to ask and what a request means: it implements [Server], [Session] and [Asker].
 //
 // One connection carries many requests to a peer at once. It begins as a POST with "Upgrade:
-// peercache/1", so that it needs no port of its own and works on every server that has the
-// handler mounted. After the 101 both sides send frames. Requests have IDs, and their answers
-// come in any order. Values over 64 KiB use other connections. If a proxy refuses the upgrade,
-// each request is a POST of its own, unless there is a secret or TLS.
+// peercache/1", so that it needs no port of its own and works on every server that has the handler
+// mounted. After the 101 both sides send frames. Requests have IDs, and their answers come in any
+// order. Values over 64 KiB use separate connections, so that they do not delay small ones. If a
+// proxy refuses the upgrade, each request is a POST of its own. With a secret or TLS there is no
+// such fallback, and the requests fail.
 //
-// A query passes through these files:
+// # The path of a query
 //
-//   - query.go, peer.go: Ask finds the connection to the peer. If there is none, dial.go and
-//     tls.go make it, and the query waits for that.
-//   - client.go: the caller's goroutine queues the request, and writes it itself if little is
-//     under way. codec.go encodes it, and queue.go collects requests for one write.
-//   - server.go: at the peer, the goroutine that reads the connection gives the request to the
-//     session. session.go takes the answers: at once if they are in memory, otherwise from the
-//     goroutine that has loaded them. The asker gets heartbeats meanwhile. Gets that arrive
-//     together are looked up together (group.go). Answers wait in backlog.go while the peer reads
-//     earlier ones. A large value waits in held.go until the peer asks for it again (large.go).
-//   - client_read.go: the goroutine that reads the answers gives them to the Asker. A lone
-//     caller reads its answer itself (lone.go).
+// A [Query] asks a peer for the values of keys. Every other request is a "call". A query passes
+// through these files:
 //
-// So a query has no goroutine, timer or context of its own. One timer for each connection
-// enforces all its time limits (timeouts.go). breaker.go keeps queries from peers that fail.
-// horizon.go tells the peer which invalidations it must have applied.
-// records.go has the records of TLS. handler.go receives HTTP requests. post.go and
-// post_server.go are the two ends of a plain POST. nonpeer.go has what is different for a peercache.Client.
+//   - query.go, peer.go: Ask finds the connection to the peer. If there is none, dial.go and tls.go
+//     open one, and the query waits for that.
+//   - client.go: the caller's goroutine queues the request, and writes it itself if the connection
+//     is nearly idle. codec.go encodes it, and queue.go collects several requests for one write.
+//   - server.go: at the peer, the goroutine that reads the connection passes the request to the
+//     [Session]. Gets that arrive together are looked up together (group.go).
+//   - session.go: the Session answers at once if a value is in memory, and otherwise from the
+//     goroutine that has loaded it. Until then the asking process gets heartbeats. Answers wait in
+//     backlog.go while it is still reading earlier ones. A large value waits in held.go until it is
+//     requested again on a connection for large values (large.go).
+//   - client_read.go: the goroutine that reads the answers passes them to the [Asker]. If only one
+//     request is pending, its caller reads the answer itself (lone.go).
+//
+// So a query needs no goroutine, timer or context of its own. One timer for each connection
+// enforces all its time limits (timeouts.go).
+//
+// # Other files
+//
+//   - breaker.go has the circuit breakers, which keep queries away from failing peers.
+//   - horizon.go tells a peer which invalidations it must have applied before it may answer.
+//   - handler.go receives HTTP requests. post.go and post_server.go are the two ends of a plain
+//     POST.
+//   - secret.go and certificates.go set up TLS, and records.go buffers its records.
+//   - cure.go adds advice to errors, which says how to fix the set-up.
+//   - nonpeer.go has what is different for a peercache.Client.
 package transport
 
 import (
@@ -47,7 +59,8 @@ import (
 // Path is where the handler is mounted, below the path of the process's URL.
 const Path = "/_peercache/v1"
 
-// A Config has the parts that a [Transport] works with. All but Secrets are needed.
+// A Config has the parts that a [Transport] works with. Secrets, Brief, Refusing and AcceptClient
+// are optional.
 type Config struct {
 	URL          string            // of this process, normalized
 	Server       Server            // the process itself
@@ -66,8 +79,8 @@ type Config struct {
 	// if the process has left.
 	Go func(f func()) bool
 
-	// Refusing is called whenever the URL of a peer refuses a connection. again says that it has refused the one
-	// before too. It must not block. Nil if nothing needs to know.
+	// Refusing is called whenever the URL of a peer refuses a connection. again is true if the
+	// previous connection was refused too. It must not block. Nil if nothing needs to know.
 	Refusing func(peer string, again bool)
 
 	// AcceptClient is [Server.Accept] for a peercache.Client. If it is nil, a client is treated like any other process.
@@ -128,10 +141,10 @@ func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*
 	return t.peer(peer).call(ctx, req, size)
 }
 
-// Probe asks which process answers at a URL, and whether it accepts this hello, within 5
-// seconds. It makes a connection for that: an existing one may belong to a process that no
-// longer has the URL. Circuit breakers have no part in it. If no request reaches a peer there, the
-// error says what people can do about it.
+// Probe asks which process answers at a URL, and whether it accepts this hello, within 5 seconds.
+// It makes a connection for that: an existing one may belong to a process that no longer has the
+// URL. Circuit breakers have no part in it. If the request reaches no peer there, the error says
+// how to fix that.
 func (t *Transport) Probe(ctx context.Context, url string, hello *wire.Hello) (boot uint64, status wire.Status, text string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -168,8 +181,8 @@ func (t *Transport) Probe(ctx context.Context, url string, hello *wire.Hello) (b
 // Reached reports whether any peer has ever answered a request, other than a probe.
 func (t *Transport) Reached() bool { return t.reached.Load() }
 
-// Failure returns why the last connection to a peer, or the last POST, has failed, and what people can do
-// about it. It returns nil if none has.
+// Failure returns why the last connection to a peer, or the last POST, has failed, and how to fix
+// that. It returns nil if none has.
 func (t *Transport) Failure() error {
 	if err := t.failure.Load(); err != nil {
 		return WithCure(*err)
@@ -187,8 +200,8 @@ func (t *Transport) Healthy(peer string) bool { return !t.peer(peer).failing.Loa
 // Avoided returns the URLs of the peers whose circuit breaker is open.
 func (t *Transport) Avoided() []string { return t.breakers.opened() }
 
-// RoundTrip returns how long a message to a peer and its answer take on their way, measured when the
-// connection was made. Without a connection it is the time that a new one may take.
+// RoundTrip returns the round-trip time to a peer, as measured when the connection was opened. If
+// there is no connection, it returns AnswerTimeout, which allows for opening one.
 func (t *Transport) RoundTrip(peer string) time.Duration {
 	if c := t.peer(peer).connectors[0].live.Load(); c != nil {
 		return c.roundTrip
@@ -225,7 +238,7 @@ func (t *Transport) Retain(known func(peer string) bool) {
 	}
 }
 
-// peer returns the way to a peer, a new one if there is none.
+// peer returns the connections and the state for a peer's URL, and creates them if necessary.
 func (t *Transport) peer(url string) *peer {
 	if p := (*t.peers.Load())[url]; p != nil {
 		return p

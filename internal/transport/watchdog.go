@@ -9,8 +9,8 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// A watchdog ends a context when a peer does not take its next step in time. It watches what no sweep
-// does: the making of a connection, and a POST.
+// A watchdog cancels a context if a peer takes too long for one step of an exchange. It covers the two cases
+// in which there is no upgraded connection with its own timer: opening a connection, and a plain POST.
 type watchdog struct {
 	end   context.CancelCauseFunc
 	timer *time.Timer
@@ -32,7 +32,8 @@ func (w *watchdog) allow(limit time.Duration) {
 	w.timer.Reset(limit - clock.ConfirmTime)
 }
 
-// rest ends a step. This process works until the next one begins.
+// rest stops the timer until the next call of allow, for a time in which this process is working, and not
+// waiting for the peer.
 func (w *watchdog) rest() {
 	w.until.Store(clock.Never)
 	w.timer.Stop()

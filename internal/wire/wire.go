@@ -28,7 +28,7 @@ const (
 	MaxTrace = 256      // bytes of a span that travels to a peer
 )
 
-// LargeValue is the size beyond which a value travels on a connection for large ones, so that it
+// LargeValue is the size beyond which a value is sent on a connection for large values, so that it
 // does not delay small values. 64 KiB take half a millisecond on a gigabit link.
 const LargeValue = 64 << 10
 
