@@ -13,14 +13,15 @@ import (
 )
 
 const (
-	// admissionPatience is how long after its first contact a process waits until a member
-	// says whether it reaches the process: members may all be busy, or dying. Entering
-	// unchecked loses nothing: the process holds no entries, so it may load any key.
+	// admissionPatience is how long a joining process waits, from its first contact with a seed,
+	// for a member to say whether it can reach the process's URL. All members may be busy or dying,
+	// so after that time the process becomes active without the check. That loses nothing: the
+	// process holds no entries, so it may load any key.
 	admissionPatience = time.Second
 
-	// refusalTTL is how long one refusal keeps a process out of the ring. The member that
-	// refused may have died since, or be ill itself. While peers do not reach the process,
-	// one of them says so every second or two.
+	// refusalTTL is how long a process stays out of the ring after a member has said that it cannot
+	// reach the process. The refusal expires because that member may have died since, or be faulty
+	// itself. If the process really is unreachable, some member says so again every second or two.
 	refusalTTL = 10 * time.Second
 
 	// The pause between two attempts is admissionFirst, and doubles up to admissionRetry. It
@@ -34,12 +35,15 @@ const (
 	// may take some seconds (arbitrary).
 	yieldNoticed = 8 * time.Second
 
-	// knownPatience is how long after its first contact silent members keep a process from being ready. They may be
-	// dead, and gossip needs longer to find that out. The rest of 2 seconds is for the contact.
+	// knownPatience is how long a joining process waits, from its first contact, for all members to
+	// confirm that it is in their rings. After that it is ready anyway: silent members may be dead,
+	// and gossip needs longer to find that out. Node.Ready promises 2 seconds, which leaves 100 ms
+	// for the first contact.
 	knownPatience = 1900 * time.Millisecond
 
-	// successorPatience is how long a process waits until members no longer take it for an earlier one with its URL: the
-	// time of gossip and of a ring. Silent members use it up, and so do those of earlier releases.
+	// successorPatience is how long a process that takes over the URL of an earlier process waits
+	// for the members to learn of the change. It is enough for gossip and for building a ring. The
+	// process waits for all of it if a member is silent, or runs an earlier release.
 	successorPatience = 500 * time.Millisecond
 
 	// maxVouching is how many joining processes a process connects back to at a time
@@ -47,11 +51,10 @@ const (
 	maxVouching = 32
 )
 
-// An admission makes a process that has joined active. If peers did not reach the process at
-// its URL, every request for its keys would fail. So an active member connects to the URL
-// first, and must find this very process there. It does not if the handler is not mounted,
-// if the server does not listen yet, if the port is wrong, because of address translation,
-// or if another process has the same URL.
+// An admission makes a process that has joined active. If peers did not reach the process at its
+// URL, every request for its keys would fail. So an active member connects to the URL first, and
+// must find this process there. That check fails if the handler is not mounted, the server does not
+// listen yet, the port is wrong, the address is translated, or another process has the same URL.
 type admission struct {
 	gossip  *Gossip
 	contact chan string   // room for one: the gossip address of the seed that answered first, "" if none did
@@ -70,7 +73,8 @@ func newAdmission(g *Gossip) *admission {
 	return &admission{gossip: g, contact: make(chan string, 1), active: make(chan struct{}), known: make(chan struct{}), refused: make(chan struct{}), reach: reach}
 }
 
-// restartPatience lets the time begin for which silent members may keep this process from being ready.
+// restartPatience restarts knownPatience, the time for which this process waits for silent members
+// before it is ready.
 func (a *admission) restartPatience() { a.knownBy.Store(clock.After(clock.Now(), knownPatience)) }
 
 // setContact tells that a seed has answered, or with "" that none will. Only the first call
@@ -138,8 +142,8 @@ func (a *admission) run() {
 	}
 }
 
-// yields reports whether another live process has this process's URL. It logs that, because only people
-// know whether this process is to replace the other.
+// yields reports whether another live process has this process's URL. It logs that, because only
+// the operator knows whether this process is meant to replace the other.
 func (a *admission) yields() bool {
 	if !a.gossip.members.yields() {
 		a.yielding = time.Time{}
@@ -223,9 +227,9 @@ func (a *admission) awaitRings() {
 	}
 }
 
-// activate puts this process into the ring, unless it has begun to leave. Its own ring comes
-// first: if others asked it for keys before it knows the previous owners, it would load
-// values that it could get from these.
+// activate puts this process into the ring, unless it has begun to leave. It builds its own ring
+// before it tells the others. If they asked it for keys before it knew the previous owners of those
+// keys, it would load values that it could have fetched from them.
 func (a *admission) activate() bool {
 	g := a.gossip
 	// Inside UnlessLeaving, because the state of leaving must be set after this one.

@@ -49,9 +49,10 @@ func (g *Gossip) announceSoon() {
 // of setState must not call UpdateNode themselves: it takes the lock that memberlist holds
 // during our callbacks.
 //
-// It also announces this process to those that do not know it. Without a secret, one packet can evict
-// a process: a suspicion with the highest number there is, which memberlist 0.7.0 cannot deny. The
-// others forget the process after a minute. Then they take it back if its number has risen again.
+// It also announces this process again if another process does not know it. That recovers from an
+// eviction: without a secret, one packet can suspect this process with the highest possible
+// incarnation number, which memberlist 0.7.0 cannot refute. The other members forget the process
+// after a minute, and then accept it again if it announces a new incarnation.
 func (g *Gossip) announceChanges() {
 	var again <-chan time.Time
 	for {
@@ -76,9 +77,9 @@ func (g *Gossip) announceChanges() {
 	}
 }
 
-// announce has memberlist tell others this process's state. If isNew, it does so only if they
-// have not been told yet. It returns false if it must be called again: that UpdateNode has
-// returned proves nothing:
+// announce has memberlist tell others this process's state. If isNew is true, it does so only if
+// they have not been told yet. It returns false if the state was not announced, and announce must
+// be called again. UpdateNode can lose the update without an error, in this race:
 //
 //	UpdateNode                             a packet: "you are suspected"
 //	takes the meta data and incarnation 7
@@ -103,12 +104,14 @@ func (g *Gossip) announce(isNew bool) bool {
 	return g.members.announced()
 }
 
-// tellRetry is the pause before a peer is told again that could not be told, mostly because gossip has not
-// named this process to it yet (arbitrary: gossip takes a tenth of a second).
+// tellRetry is the pause before a failed request of tell is repeated. The usual reason for a
+// failure is that the peer has not heard of this process by gossip yet (arbitrary: gossip takes a
+// tenth of a second).
 const tellRetry = 25 * time.Millisecond
 
-// tell tells each of the others the state of this process by a request, which arrives sooner than gossip. It
-// returns true as soon as all have heeded it, and false when the time is over.
+// tell sends this process's state to every other member in a direct request, which arrives sooner
+// than gossip. It returns true as soon as all have answered that their rings reflect the state, and
+// false if that takes longer than limit.
 func (g *Gossip) tell(s State, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(g.ctx, limit)
 	defer cancel()
@@ -136,9 +139,10 @@ func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bo
 	return ctx.Err() == nil
 }
 
-// Heed answers the request of a peer that tells its state. It returns true when the host has members that
-// respect it, and false if gossip does not know the peer, or if ctx ends or this process leaves meanwhile. A
-// nil *Gossip knows none.
+// Heed handles the request in which a peer announces its state (see tell). It waits until the Host
+// has installed a list of members that reflects the state, and then returns true. It returns false
+// if gossip does not know the peer, if ctx ends, or if this process leaves meanwhile. On a nil
+// *Gossip it returns false.
 func (g *Gossip) Heed(ctx context.Context, hello *wire.Hello, s State) bool {
 	if g == nil || s < Joining || s > Gone {
 		return false

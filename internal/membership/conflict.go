@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// conflictRetry is how long an answer counts: the server of one process may end or
-	// start while both live.
+	// conflictRetry is how often a URL with several processes is probed again. The answer can
+	// change while both processes live, because the HTTP server of either may stop or start.
 	conflictRetry = 5 * time.Second
 
 	// A death is noticed long before conflictNoticed. A conflict that lasts longer is a
@@ -97,8 +97,10 @@ func (g *Gossip) yieldURL() {
 	known := make(chan struct{})
 	g.run(func() {
 		defer close(known)
-		// It may be dead; this process may even have its address. Or it is joining too. If it has joined,
-		// others may not have known that yet.
+		// Do not yield if the other process does not answer: it may be dead, and this process may
+		// even have its gossip address now. Nor yield if it is still joining too. Its state is
+		// checked only after the exchange, because it may have become active without this process
+		// knowing.
 		if n, _ := g.join([]string{addr}); n == 0 || g.members.isJoining(name) {
 			g.members.yieldTo("")
 		}
@@ -112,9 +114,10 @@ func (g *Gossip) yieldURL() {
 	}
 }
 
-// answering returns the boot ID of the process that answers at a URL, also if it refuses. Several may
-// accept connections from one listening socket. If the first has left or yields, others are tried, but
-// for the expected one.
+// answering returns the boot ID of the process that answers at a URL, even if that process refuses
+// the request. Several processes may accept connections from one listening socket. So if the
+// process that answers has left or yields the URL, answering connects again to find another, up to
+// sharedDials times. It does not if that process has the expected boot ID.
 func answering(ctx context.Context, host Host, url string, expected uint64) (boot uint64, err error) {
 	for range sharedDials {
 		// The hello says that this process is active, whatever it is: a process that is asked

@@ -11,18 +11,19 @@ const (
 	// second for five processes, and more for hundreds.
 	leaveTimeout = 5 * time.Second
 
-	// leavingTime is how long others are told that this process is leaving before they are
-	// told that it has left, unless all have answered: three rounds, after which they pass it on
-	// themselves. A member that misses it takes the leave for a death, and goes on trying this
-	// process's address.
+	// leavingTime is how long gossip spreads the state Leaving before memberlist announces that
+	// this process is gone, unless all members have confirmed the state sooner. That is three
+	// rounds of gossip, after which the members pass it on themselves. A member that misses the
+	// state takes the leave for a death, and keeps trying this process's address.
 	leavingTime = 3 * gossipInterval
 
-	// goneTime is how long others have to answer that they take this process for no member. They build a
-	// ring within ringLatest.
+	// goneTime is how long this process waits for the other members to confirm that they no longer
+	// count it as a member. They build a new ring within ringLatest.
 	goneTime = 500 * time.Millisecond
 
-	// lastRound is how long gossip still tells that this process has left if all members have answered:
-	// one round, so that memberlist does not probe it, and for processes that have heard of it and not met it.
+	// lastRound is how long gossip keeps announcing the leave after all members have confirmed it.
+	// One round is needed so that their memberlists stop probing this process, and for processes
+	// that have heard of this one but have not met it.
 	lastRound = gossipInterval * 3 / 2
 
 	// latecomerPause is how often this process looks whether gossip has named a process that has met it
@@ -35,13 +36,16 @@ const (
 	leavingTries = 3
 )
 
-// Leave tells the others that this process leaves, and returns when enough of them have been
-// told, or when there are no others. That takes 5 seconds at most, plus the time of meanwhile.
-// Leave calls meanwhile once the others know that this process is leaving. They still send it
-// requests then. Stop waits for meanwhile. Leave fails only if ctx ends first, or after Stop.
+// Leave takes this process out of the cluster in three steps. It tells the other members that the
+// process is leaving, calls meanwhile, and then tells them that the process has left. During
+// meanwhile, the members still send it requests. Stop waits for meanwhile.
 //
-// heeded says that all others have answered: before meanwhile, that they have a ring without this
-// process, and after it, that they take this process for no member. Otherwise some may still ask it.
+// Leave returns when enough members have been told, or when there are no others. That takes 5
+// seconds at most, plus the time of meanwhile. It fails only if ctx ends first, or after Stop.
+//
+// heeded is true if all members have confirmed both steps: that their rings are without this
+// process, and that they no longer count it as a member. Otherwise some of them may still send it
+// requests.
 func (g *Gossip) Leave(ctx context.Context, meanwhile func()) (heeded bool, err error) {
 	g.setState(Leaving)
 	type result struct {
@@ -154,9 +158,10 @@ func (g *Gossip) tellLeaving(limit time.Duration) (spent time.Duration, heeded, 
 	return spent, false, true
 }
 
-// tellGone tells all processes that have met this one that it has left, also those that meet it meanwhile. Then it
-// withdraws, so that no other meets it. It returns false if some have not answered within goneTime. It does not
-// withdraw then: these name this process in acknowledgements, so that processes that join have to meet it.
+// tellGone tells all processes that have met this one that it has left, also those that meet it
+// meanwhile. Then it withdraws, so that no other meets it. It returns false if some have not
+// answered within goneTime. It does not withdraw then, because the silent members still name this
+// process in their acknowledgements, and joining processes must then be able to meet it.
 //
 // To tell the members of one moment is not enough, because requests overtake gossip:
 //

@@ -11,14 +11,15 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// A member counts only after this process has met it: the member was at the other end of a stream,
-// whichever of the two opened it, and said that it is the process with this boot ID. Packets can be
-// recorded and sent again, and then tell of processes that have left or died. Without a secret, anyone can
-// make them.
+// A process that gossip names becomes a member only after this process has "met" it: the two had a TCP
+// stream, opened by either of them, on which the other process stated its boot ID. UDP packets are not proof
+// enough. They can be recorded and replayed, and then name processes that have left or died. Without a
+// secret, anyone can forge them.
 //
-// So two processes that exchange member lists have met, and send each other invalidations at once. If
-// that took another stream, one lost packet could delay it by a second. Meanwhile, a process that joins
-// would become active and miss them (TestNothingRemovedIsServedAfterJoinWithPacketLoss).
+// The stream on which two processes exchange member lists counts as a meeting, so they send each other
+// invalidations at once. If a meeting needed another stream, one lost packet could delay it by a second.
+// Meanwhile, a joining process would become active and miss invalidations
+// (TestNothingRemovedIsServedAfterJoinWithPacketLoss).
 
 const (
 	// maxMeetings is how many members are met at a time (arbitrary: with 200 members, each of which
@@ -30,12 +31,12 @@ const (
 	meetRetry    = 50 * time.Millisecond
 	maxMeetRetry = 2 * time.Second
 
-	// answerTTL is for how long an answer counts that comes before the first message about its process:
-	// gossip takes less than a second. It must be shorter than gossipToTheDead: until then, memberlist
-	// itself refuses recorded messages about a process that is gone.
+	// answerTTL is how long a meeting is remembered if gossip has not named the other process yet. Gossip
+	// takes less than a second. answerTTL must be shorter than gossipToTheDead, because only for that long
+	// does memberlist itself reject replayed messages about a process that is gone.
 	answerTTL = 10 * time.Second
 
-	// meetPatience is how long a joining process waits for the members of which its first contact tells:
+	// meetPatience is how long a joining process waits to meet the members that its first seed has named:
 	// four round trips of 200 ms, and some more.
 	meetPatience = time.Second
 )
@@ -114,9 +115,12 @@ func (l *memberList) noteAnswer(boot uint64, from net.Addr) error {
 // errWithdrawn refuses a stream.
 var errWithdrawn = errors.New("this process has left")
 
-// withdraw makes this process meet no more others, if all that have met it are among told, by name. It reports
-// whether they are. A process that has answered and that gossip has not named yet is waited for, for leavingTime. By
-// then gossip has told it that this process is leaving.
+// withdraw makes this process refuse further meetings, and reports whether it did. told has the names of the
+// processes that know that this process has left. withdraw fails if a known process that is not gone is
+// missing from told.
+//
+// It also fails for leavingTime after a meeting with a process that gossip has not named yet, and that
+// therefore cannot be told. After that time, gossip has told that process that this one is leaving.
 func (l *memberList) withdraw(told map[string]bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -134,8 +138,8 @@ func (l *memberList) withdraw(told map[string]bool) bool {
 	return true
 }
 
-// isFrom reports whether an answer with the boot ID of p is from p. Without a secret, any process can say
-// that it is p: so it must be where p is.
+// isFrom reports whether an answer with the boot ID of p is from p. Without a secret, any process can claim
+// p's boot ID, so the answer must also come from p's IP address.
 func (l *memberList) isFrom(a answer, p peerRecord) bool {
 	at, err := netip.ParseAddrPort(p.addr)
 	return l.authenticated || err == nil && at.Addr().Unmap() == a.from

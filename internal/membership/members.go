@@ -132,10 +132,12 @@ func (l *memberList) token(url string) uint64 {
 	return found.Token
 }
 
-// rival returns the process to which this one yields its URL if that process is alive. To a process
-// that is joining, it is one that has joined before: perhaps the process that this one replaces, if the
-// two share a listening socket. That one may still have to be met. To an active process, the rival is the
-// one that answers at the URL.
+// rival returns another process with this process's URL, to which this process must yield the URL if the
+// other is alive.
+//
+// While this process is joining, the rival is any other process with that URL, even one that is not met yet.
+// It may be the process that this one replaces, if the two share a listening socket. Once this process is
+// active, the rival is only a member that answers at the URL.
 func (l *memberList) rival() (name, addr string, found bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -2,11 +2,15 @@
 // one. It is the only package that imports memberlist, which gossips by the SWIM protocol
 // with the extensions of Lifeguard.
 //
-// It decides which processes are members, which of several processes with one URL counts,
-// and when this process may own keys. Rings, requests to peers and invalidations are left
-// to the node around it, its [Host].
+// It decides which processes are members, which process is the member if several have the same URL,
+// and when this process may own keys. The node around it, its [Host], builds the ring (the
+// assignment of keys to members), sends requests to peers, and handles invalidations.
 //
-// An event of memberlist travels like this:
+// As in memberlist, a "packet" is a UDP message of gossip, and a "stream" is a TCP connection of
+// gossip. A member has "failed" if gossip has dropped it although it did not leave, and it has
+// "ended" if it is proven dead (verdict.go).
+//
+// An event of memberlist passes through these files:
 //
 //	gossip.go    memberlist reports that a process joined, changed or is gone
 //	members.go   the member list copies it: nothing may wait in memberlist's callbacks
@@ -42,7 +46,8 @@ import (
 // A State is where a process stands in its life as a member.
 type State uint8
 
-// The states of a member. Their numbers travel in gossip and in hellos between peers.
+// The states of a member. Their numbers are sent in gossip and in the handshakes between peers, so
+// they must not change.
 const (
 	Joining State = iota + 1 // gossips, but is not in the ring yet
 	Active                   // in the ring
@@ -56,7 +61,7 @@ type Member struct {
 	Zone   string
 	Weight int    // 1 to 100
 	Boot   uint64 // its boot ID: random, new at each start
-	Token  uint64 // random: who knows it has it from gossip; 0 if there is no gossip
+	Token  uint64 // random, and sent only by gossip, so a peer that presents it takes part in gossip; 0 without gossip
 	State  State
 }
 
@@ -82,7 +87,8 @@ func SystemNetwork() *Network {
 	}
 }
 
-// A Config is what [New] needs. All fields but Keys and the two to advertise are required.
+// A Config is what [New] needs. All fields are required, except Keys, AdvertiseHost and
+// AdvertisePort.
 type Config struct {
 	Cluster string   // clusters with different names never merge
 	Bind    string   // host:port for gossip, TCP and UDP; port 0 picks one that is free for both
@@ -92,8 +98,9 @@ type Config struct {
 	Logger  *slog.Logger
 	Host    Host
 
-	// Where others reach Bind. By default the port is the bound one, and so is the host, unless that
-	// stands for all addresses: then it is the host of the URL.
+	// AdvertiseHost and AdvertisePort are the address at which other processes reach Bind. They
+	// default to the bound host and port. If the bound host is 0.0.0.0 or [::], the default is the
+	// host of the URL.
 	AdvertiseHost string
 	AdvertisePort uint16
 }
@@ -101,14 +108,14 @@ type Config struct {
 // A Host is the node around a [Gossip]. Its methods are called from several goroutines,
 // never from memberlist's callbacks.
 type Host interface {
-	// Install makes members, sorted by URL, the process's view of the cluster. Calls of Install
-	// and Meet do not overlap, and none has older members than the one before. If the member with
-	// this process's URL has another boot ID, this process yields to it: requests to the URL are
-	// for the other one.
+	// Install makes members, sorted by URL, the process's view of the cluster. Calls of Install and
+	// Meet do not overlap, and a call never has an older list of members than the previous call. If
+	// the member with this process's URL has another boot ID, this process "yields" the URL:
+	// requests to it are meant for the other process.
 	Install(members []Member)
 
-	// Meet makes this process send its invalidations to members that are new, before Install
-	// has a ring with them: they may hold values already.
+	// Meet makes this process send its invalidations to new members at once, before Install has put
+	// them into a ring. They may already hold values.
 	Meet(urls []string)
 
 	// UnlessLeaving runs f and returns true, unless the process has begun to leave. The
@@ -128,15 +135,16 @@ type Host interface {
 	// process at its URL, or does not accept its requests.
 	Probe(ctx context.Context, url string, as State) (boot uint64, err error)
 
-	// Announce tells a peer the state of this process in a request. It returns nil if the peer has
-	// answered that its ring respects the state: see [Gossip.Heed].
+	// Announce sends a peer a request with the state of this process. It returns nil once the peer
+	// has answered that its ring reflects that state: see [Gossip.Heed].
 	Announce(ctx context.Context, url string, s State) error
 
 	// Judged notes that [Gossip.Ended] may have another result for a URL now. It must not block.
 	Judged(url string)
 
-	// Refused notes a packet or a connection from an address that was refused, because no process
-	// of the cluster sends such a one. There may be many thousands in a second.
+	// Refused reports a packet or a connection that was refused because it cannot be from a process
+	// of this cluster. from is the sender's address. There may be many thousands of calls in a
+	// second.
 	Refused(from string)
 }
 

@@ -8,24 +8,27 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// The configuration of memberlist. A death is noticed after the time until a member probes,
-// one probe interval, and the suspicion: about 3 s with up to ten members. It cannot be
-// noticed sooner than the longest pause that is to be forgiven, and requests do not wait
-// for it.
+// The configuration of memberlist. To notice a death takes the time until some member probes the
+// dead one, plus one probe interval, plus the time for which a member is only suspected. That is
+// about 3 s with up to ten members. It cannot be shorter than the longest pause that a live process
+// should survive. Requests do not wait for it: they have their own timeouts and circuit breakers.
 const (
-	// A quarter of the suspicion: while that lasts, a member is probed four more times.
+	// A quarter of the time for which a member is suspected, so that it is probed four more times
+	// before it is declared dead.
 	probeInterval = 500 * time.Millisecond
-	// At most 0.4 of the interval. A helper that is asked for an indirect probe waits this
-	// long after the first probe has failed. Its "no" must arrive within the interval, or
-	// every death makes this process doubt its own health.
+	// At most 0.4 of probeInterval. After a direct probe has failed, other members are asked to
+	// probe, and each of them waits this long too. Their negative answers must arrive within the
+	// interval. Otherwise Lifeguard takes every death for a sign that this process itself is
+	// unhealthy.
 	probeTimeout = 200 * time.Millisecond
-	// Helpers per failed probe, memberlist's default: one may be ill itself.
+	// How many other members are asked to probe after a failed probe. It is memberlist's default,
+	// and more than one because a member that is asked may be faulty itself.
 	indirectChecks = 3
 	// 2 s to deny a suspicion with up to ten members, 4 s with a hundred: longer than a
 	// garbage collection or a throttled container pauses.
 	suspicionMult = 4
-	// A suspicion that no other member shares takes three times that: a lone observer is
-	// more likely to be ill than the member it observes.
+	// If no other member confirms a suspicion, it lasts three times as long: a member that alone
+	// misses another is more likely to be the faulty one.
 	suspicionMaxMult = 3
 	// A starved process probes every 2 s at worst, and still notices deaths.
 	awarenessMaxMult = 4

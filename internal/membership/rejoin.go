@@ -14,13 +14,15 @@ const (
 	// first segment is lost waits for a second. At most 16 run at once: each ends within twice streamTimeout.
 	rejoinPause = 250 * time.Millisecond
 
-	// maxRejoins is how many of these attempts may succeed in a row without bringing the member back. Two are enough
-	// for a live one: it hears of its death, and then denies it. One that a stranger has evicted cannot deny it, and
-	// has to be forgotten first (TestEvictedProcessReturns).
+	// maxRejoins is how many exchanges of member lists may succeed in a row without bringing the member back. A live
+	// member needs two: in the first it learns that it was declared dead, and in the second it refutes that. A member
+	// that a forged packet has evicted cannot refute it (see announceChanges), and can return only after all members
+	// have forgotten it (TestEvictedProcessReturns).
 	maxRejoins = 8
 )
 
-// notePacket has a failed member tried soon if a packet has come from its address.
+// notePacket is called for each packet. If the packet comes from the address of a failed member, rejoinRevived contacts
+// that member soon.
 func (g *Gossip) notePacket(from net.Addr) {
 	g.udp.notePacket()
 	udp, ok := from.(*net.UDPAddr)

@@ -10,11 +10,11 @@ import (
 
 // Gossip needs seconds to drop a member, and never learns whether the member has died or is only cut off. This file
 // finds proof that a process has ended: its URL and its gossip port both refuse connections, so its machine is there
-// and the process is not. One closed port proves nothing. A sidecar before the URL may be restarting, or the service
-// may have closed its HTTP server while the node still runs (TestOneClosedPortProvesNoEnd).
+// and the process is not. One closed port proves nothing. A sidecar proxy in front of the URL may be restarting, or the
+// service may have closed its HTTP server while the node still runs (TestOneClosedPortProvesNoEnd).
 //
 // The verdict is about one boot ID, and is remembered for as long as the process is a member or a failed member. It is
-// taken back if that very process answers again: a firewall that rejects both ports looks like an end.
+// revoked if the same process answers again, because a firewall that rejects both ports looks like a death.
 
 // reexaminePause is how often a process that seems to have ended is tried again while gossip still has it as a member.
 // After a real end that is for a few seconds. It is arbitrary: as often as gossip probes.
@@ -24,8 +24,8 @@ const reexaminePause = probeInterval
 type End struct {
 	Boot uint64
 
-	// Checked is a time, by package clock, after which the URL of the process has refused a connection. A successor at
-	// that URL has begun to listen later.
+	// Checked is the time at which the check began, by package clock. The URL refused a connection after that time, so
+	// any new process at that URL began to listen later.
 	Checked int64
 }
 
