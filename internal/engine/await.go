@@ -10,12 +10,15 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// A waiter is one caller that waits for the calls of its keys. Most just wait until each has ended. Two events make a waiter act:
+// A waiter is one caller that waits for the in-flight calls of its keys. Usually it just waits until each call has
+// ended. Two events make it act earlier, or join a call again:
 //
-//   - The caller is a loader, and its own load has become deeper, because a more deeply nested loader has joined it. The calls that
-//     the caller waits for have to become deeper too, or they might never get a permit. A load in this process is told so. For a
-//     fetch, the waiter joins the key again, which tells the owner by a new request.
-//   - The answer to a fetch is from an OriginLag that had ended when the caller came. The waiter joins the key again.
+//   - The caller is itself a loader, and the nesting depth of its load has grown, because a more deeply nested loader
+//     now waits for that load. The calls that the caller waits for need the greater depth too, or they might never get
+//     a permit of the concurrency limit. The waiter raises the depth of a load in this process directly. For a fetch it
+//     joins the key again, which tells the owner in a new request.
+//   - A fetch returns a value that was valid only until the end of an OriginLag, and the caller arrived after that end.
+//     The waiter joins the key again.
 type waiter struct {
 	path     *missPath
 	loader   *loaderCall     // nil unless a loader has called Get

@@ -12,6 +12,7 @@
 //	await.go        a caller that may have to join its calls again: a loader, or one at the end of an OriginLag
 //	request.go      one request to an owner, and its answers; groups.go has those of a long GetMany, for both sides
 //	peek.go         asks peers for the entries in their memory, and answers such requests
+//	confirm.go      asks owners whether the local copies that are in use still have the right value
 //	hedge.go        asks a replica if the owner is slow
 //	load.go         calls the user's loader, within the limits of package admission
 //	remembered.go   the form in which the loader's errors are kept
@@ -22,5 +23,7 @@
 //	guests.go       values of another type than the cache's, during a deploy; guest.go has those of one type
 //	notifier.go     calls OnInvalidate
 //	cache.go        connects all this for one cache; caches.go has the caches of a node
+//	closed.go       keeps the entries of a closed cache for a Leave that may follow
+//	expiry.go       drops the expired entries of caches that are not in use
 //	standalone.go   the cluster of a cache without a node
 package engine

@@ -14,7 +14,7 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// This file tells the way of a Get that is no plain hit, from top to bottom:
+// This file has the path of a Get that is not a plain cache hit, from top to bottom:
 //
 //  1. Memory may have an entry after all: one that is stale, "not found", not yet decoded, from before a change of the ring,
 //     or a copy that has outlived CopyTTL (confirm.go).
@@ -35,8 +35,8 @@ import (
 //
 // Whichever step has the value ends the call. The store then keeps the value, and wakes all callers.
 //
-// No goroutine follows a fetch along this way: that was tried, and takes 3.9 times the CPU time. The caller sends the first
-// request, and each answer drives the next step.
+// A fetch has no goroutine of its own, because that takes 3.9 times the CPU time. The caller sends the first request,
+// and each answer drives the next step.
 
 // maxAttempts is how many owners a fetch asks before it loads by itself. A third attempt would add one more timeout to the
 // wait. It would help only if two nodes died within the few seconds that gossip needs to notice.

@@ -6,17 +6,20 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// This file lets a Copy last beyond CopyTTL, in a cache with Config.CopiesLast.
+// This file lets a Copy be served for longer than Config.CopyTTL. It applies if the user has not set Options.CopyTTL:
+// then Config.CopiesLast is true, and Config.CopyTTL is 10 seconds.
 //
-// Invalidations reach copies as they reach the owner's entry. So a Copy that has come from the key's owner stays good for its whole
-// TTL, if the ring stays the same and nothing disturbs the [invalidation.Calm]. Otherwise it ends at CopyTTL, like any other.
+// Invalidations reach copies as they reach the owner's entry. So a Copy that has come from the key's owner stays valid
+// for its whole TTL ("lasts"), if the ring stays the same and nothing disturbs the [invalidation.Calm]. Otherwise it
+// ends at CopyTTL, like any other.
 //
-// But the owner has to know that the key is in use, or it would evict the entry of the hottest key. So the first Get after CopyTTL
-// has the owner asked, in the background, whether it still has that value:
+// But the owner has to know that the key is in use, or it would evict the entry of the hottest key. So the first Get
+// after CopyTTL starts a background request that asks the owner whether it still has that value:
 //
 //  1. A read after copyUntil returns the Copy, and says that it [Entry.WantsConfirmation].
 //  2. AwaitConfirmation makes it an ordinary Copy that ends after ConfirmationTime.
-//  3. Confirm makes it last again. If the owner has another value or none, or does not answer, nothing has to be done.
+//  3. Confirm makes it last again. If the owner has another value or none, or does not answer, Confirm is not called,
+//     and the Copy ends.
 
 // ConfirmationTime is how long a Copy is served while its owner is asked.
 const ConfirmationTime = 3 * time.Second
