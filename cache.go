@@ -250,7 +250,7 @@ type Entry[V any] struct {
 //
 // If this process has only a local copy, Lookup still asks the owner, because the copy does not know the entry's
 // remaining TTL. If the owner then has no entry or does not respond, Lookup returns the copy. Its TTL is then the time
-// until the copy ends or has to be confirmed by the owner: at most Options.CopyTTL, or 10 seconds by default.
+// until the copy ends or is next compared with the owner's entry: at most Options.CopyTTL, or 10 seconds by default.
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	v, ttl, ok, err := c.core.Lookup(ctx, key)
 	if !ok {
@@ -280,7 +280,9 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 //   - The owner does not accept v, because it has failed or does not consider itself the owner, and neither does the
 //     process that is next in line for the key.
 //   - v cannot be serialized, or is over the limit of 16 MiB. Set then returns that error.
-//   - Possibly, if ctx ends before the owner has v, or if v does not fit into Options.MaxBytes.
+//   - v does not fit into Options.MaxBytes. That is no error.
+//
+// If ctx ends before the owner has v, the old value is removed all the same, and v may or may not be stored.
 func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) error {
 	if ttl < 0 {
 		return c.Remove(ctx, key)

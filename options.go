@@ -24,7 +24,7 @@ import (
 // Most services set only these:
 //
 //   - Node, to share the cache with other processes
-//   - MaxBytes, to limit its memory
+//   - MaxBytes, to limit its memory, unless [NodeOptions].MaxBytes limits all caches together
 //   - MaxTTL, if values should live longer than an hour
 //   - NotFound, if the loader has an error of its own for a key without a value, and NotFoundTTL, to cache that answer
 //   - HideContext, if contexts may carry a database transaction
