@@ -43,7 +43,6 @@ func withOldCopy(t *testing.T, nodes int, o *versionedOrigin, opts *peercache.Op
 	t.Helper()
 	cluster := clustertest.NewCluster(t, nodes)
 	caches := cachetest.Caches(cluster, "c", o.load, opts)
-	time.Sleep(5 * time.Minute) // the processes no longer sync because of their joins
 	key := clustertest.OwnedBy(t, cluster, caches[0], "k", 1)
 	versionAt(t, caches[0], key)
 	time.Sleep(time.Minute)
@@ -53,7 +52,7 @@ func withOldCopy(t *testing.T, nodes int, o *versionedOrigin, opts *peercache.Op
 func TestCopyLastsWhileAllIsWell(t *testing.T) {
 	for _, every := range []time.Duration{100 * time.Millisecond, 15 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			o := &versionedOrigin{ttl: 10 * time.Minute}
+			o := &versionedOrigin{ttl: 5 * time.Minute}
 			_, caches, key := withOldCopy(t, 3, o, nil)
 			for range 3 * time.Minute / every {
 				versionAt(t, caches[0], key)
@@ -159,7 +158,7 @@ func TestProcessThatNoInvalidationReachesServesOldCopyForTenSecondsAtMost(t *tes
 		key := clustertest.OwnedBy(t, cluster, caches[0], "k", 1)
 		versionAt(t, caches[0], key)
 		blocked.Store(new(strings.TrimPrefix(cluster.Node(0).Self().URL, "http://")))
-		time.Sleep(10 * time.Minute)
+		time.Sleep(3 * time.Minute)
 		o.version.Store(1)
 		if _, ok := errors.AsType[*peercache.PartialError](caches[2].Remove(t.Context(), key)); !ok {
 			t.Fatal("the Remove has reached all processes")
@@ -252,13 +251,14 @@ func TestHottestCopiesStayInFullCacheWithReplicas(t *testing.T) {
 		caches := cachetest.Caches(clustertest.NewCluster(t, 3), "c", o.load, &peercache.Options{MaxBytes: 2 << 20, Replicas: 1})
 		ranks := rand.NewZipf(rand.New(rand.NewPCG(3, 4)), 1.1, 1, 1_000_000)
 		var gets, missed int
-		for step := range 40_000 {
+		steps := clustertest.FullOr(40_000, 20_000)
+		for step := range steps {
 			if step%200 == 0 {
 				time.Sleep(100 * time.Millisecond)
 			}
 			cache, rank := caches[step%len(caches)], ranks.Uint64()
 			key := strconv.FormatUint(rank, 10)
-			if step >= 20_000 && rank < 50 {
+			if step >= steps/2 && rank < 50 {
 				gets++
 				if _, ok := cache.Peek(key); !ok {
 					missed++

@@ -83,6 +83,12 @@ func comeAndGo() error {
 	if err := visits(ctx, stay, n); err != nil {
 		return err
 	}
+	// On a busy machine, some guests end before their leaves are heard. Gossip then has to drop them one after the other.
+	for deadline := time.Now().Add(2 * time.Minute); len(stay.Peers()) > 1; <-time.After(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			return fmt.Errorf("peers are %v, want only the node that stays", stay.Peers())
+		}
+	}
 	// Gossip ends up to five seconds after a Leave that was cut short.
 	g, d := fewest(func(g, d int, unchanged time.Duration) bool {
 		return g <= goroutines && d <= descriptors || unchanged > 6*time.Second
