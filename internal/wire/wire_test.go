@@ -144,8 +144,10 @@ func TestMessageOverTheLimitIsNotFramed(t *testing.T) {
 	}
 }
 
-// allocated returns the bytes that f allocates.
+// allocated returns the bytes that a second call of f allocates. The first call is not
+// counted, because protobuf builds its descriptors at the first use in a process.
 func allocated(f func()) uint64 {
+	f()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	f()
