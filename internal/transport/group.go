@@ -12,6 +12,11 @@ import (
 // maxGroup bounds the Gets of a group (arbitrary).
 const maxGroup = 32
 
+// manyKeys is the number of keys from which the answers to one request are written at once, even if more requests have
+// arrived. The peer then works on these answers while this process serves the next request. Otherwise the two processes
+// take turns, which costs concurrent calls of GetMany a tenth of their rate.
+const manyKeys = 32
+
 // A group is Gets that have arrived in a row, and differ only in their key. The name and the keys are parts
 // of the frames.
 type group struct {
@@ -30,6 +35,9 @@ func (s *serverConn) serveGet() {
 	if len(q.Keys) != 1 || len(g.ids) == 0 && !s.in.ready() {
 		s.reply.id = q.id
 		s.session.Get(&q.Get, &s.reply)
+		if len(q.Keys) >= manyKeys {
+			s.flush()
+		}
 		return
 	}
 	g.like.Cache, g.like.Fingerprint = q.Cache, q.Fingerprint

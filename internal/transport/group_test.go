@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -116,4 +117,37 @@ func TestGroupsEndBeforeTheNextRead(t *testing.T) {
 			t.Errorf("the largest group has %d keys, want %d", most, maxGroup)
 		}
 	})
+}
+
+// Nobody reads the pipe, so the connection stops at its first write.
+func TestAnswersToManyKeysGoOutBeforeTheNextRequestIsServed(t *testing.T) {
+	for keys, want := range map[int]int32{manyKeys - 1: 3, manyKeys: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			var served atomic.Int32
+			p := newCluster(t).start("10.0.0.1:80", nil, nil)
+			p.get = func(q *Get, r Reply) {
+				served.Add(1)
+				for i, key := range q.Keys {
+					r.Answer(i, answerFor(string(key)))
+				}
+			}
+			var requests []byte
+			for id := range uint64(3) {
+				requests = appendGet(requests, id+1, &Query{Cache: "a", Keys: slices.Repeat([]string{"key"}, keys)})
+			}
+			near, far := net.Pipe()
+			defer near.Close()
+			s := newServerConn(p.Transport, far, requests)
+			s.session = p
+			go func() {
+				for s.serveNext() == nil {
+					continue
+				}
+			}()
+			synctest.Wait()
+			if got := served.Load(); got != want {
+				t.Errorf("of 3 requests with %d keys each, %d were served before the first write, want %d", keys, got, want)
+			}
+		})
+	}
 }
