@@ -37,7 +37,7 @@ func (b *backlog) moveTo(q *queue) {
 		return
 	}
 	now, copied, before := clock.Now(), len(q.buf), b.bytes
-	for !b.empty() && before-b.bytes < maxBatch && len(q.buf)-copied < maxBuffer {
+	for !b.empty() && before-b.bytes < maxBatch && len(q.buf)-copied < maxCopied {
 		next := &b.answers[0]
 		q.answer(next.id, next.index, next.at(now))
 		b.bytes -= next.size()

@@ -42,7 +42,7 @@ func TestHeartbeatsMoveLargeValueFromStartOfWrite(t *testing.T) {
 }
 
 func TestQueueHoldsFourValuesOf64KiB(t *testing.T) {
-	for size, want := range map[int]int{wire.LargeValue: 4, copiedValue: maxBuffer / copiedValue, 1 << 20: 1} {
+	for size, want := range map[int]int{wire.LargeValue: 4, copiedValue: maxCopied / copiedValue, 1 << 20: 1} {
 		var q queue
 		n := 0
 		for ; !q.full(); n++ {
