@@ -96,7 +96,8 @@ var headlines = []struct{ readme, page, there string }{
 	{`(\S+) Removes failed`, "deploys.md", `kill -9. \|(?:[^|]+\|){3} (\S+) \| \d+ \(`},
 	{`at about (\S+) ms of CPU time`, "deploys.md", `plan with (\S+) ms`},
 	{`the kill cost (\S+) loads`, "deploys.md", `kill-replica.svg\) \|(?:[^|]+\|){4} (\S+) \|`},
-	{`\[(\S+) times as many\]`, "benchmarks.md", `answers (\S+) times as many Gets per second as rueidis`},
+	{`a request takes (\S+) times the CPU time`, "benchmarks.md", `takes peercache (\S+) times the CPU time of Redis`},
+	{`\[about (\S+) times .MaxBytes`, "benchmarks.md", `takes about (\S+) times .MaxBytes`},
 	{`up to (\S+) processes`, "operations.md", `made for up to (\S+) processes`},
 }
 
