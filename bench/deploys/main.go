@@ -2,7 +2,7 @@
 // they share. It compares peercache and groupcache, and prints the results as
 // Markdown tables:
 //
-//	go run ./deploys             # everything, in about 25 minutes
+//	go run ./deploys             # everything, in about 45 minutes
 //	go run ./deploys -svg DIR    # also pictures and time series, two files for each scenario
 //	go run ./deploys -short      # a smoke test, less than a minute
 //	go run ./deploys -only kill,join -rate 4000
