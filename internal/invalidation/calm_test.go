@@ -1,0 +1,78 @@
+package invalidation
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// editResponses sets the function that sees, and may change, each response.
+func (c *cluster) editResponses(edit func(from, to string, m *wire.Response)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.edit = edit
+}
+
+func TestQuietProcessSyncsOnlyWhileCopiesRelyOnCalm(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, _ := newCluster(t)
+		syncsWithin := func(d time.Duration) (n int) {
+			c.editResponses(func(_, to string, m *wire.Response) {
+				if to == a.url && m.GetSync() != nil {
+					n++
+				}
+			})
+			time.Sleep(d)
+			c.editResponses(nil)
+			return n
+		}
+		time.Sleep(2 * rejoinTime)
+		if n := syncsWithin(time.Minute); n != 0 {
+			t.Fatalf("%d syncs in a minute without copies, want 0", n)
+		}
+		a.Calm().RelyUntil(clock.After(clock.Now(), time.Minute))
+		if n, want := syncsWithin(time.Minute), int(time.Minute/SyncInterval)*3/4; n < want {
+			t.Errorf("%d syncs in the minute in which a copy lives, want at least %d", n, want)
+		}
+		time.Sleep(relianceStep + SyncInterval)
+		if n := syncsWithin(time.Minute); n != 0 {
+			t.Errorf("%d syncs in a minute after the copy has expired, want 0", n)
+		}
+	})
+}
+
+func TestEachSignOfLostInvalidationsDisturbsCalm(t *testing.T) {
+	for name, tt := range map[string]struct {
+		event       func(c *cluster, a *process)
+		isDisturbed bool
+	}{
+		"a Remove succeeds": {func(c *cluster, a *process) { _ = a.remove(c.t.Context(), "k") }, false},
+		"syncs fail":        {func(c *cluster, _ *process) { c.down.Store(true) }, true},
+		"an invalidation is missing, and no peer has it": {func(_ *cluster, a *process) { applyAll(a.log, third, 2) }, true},
+		"a peer answers syncs, and acknowledges nothing": {func(c *cluster, a *process) {
+			c.editResponses(func(_, _ string, m *wire.Response) {
+				if m.GetSync() == nil {
+					m.Status = wire.Status_OVERLOADED
+				}
+			})
+			_ = a.remove(c.t.Context(), "k")
+		}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, a, _ := newCluster(t)
+				a.Calm().RelyUntil(clock.After(clock.Now(), time.Hour))
+				time.Sleep(time.Minute)
+				before := clock.Now()
+				tt.event(c, a)
+				time.Sleep(3 * SyncInterval)
+				if got := !a.Calm().HasLastedSince(before); got != tt.isDisturbed {
+					t.Errorf("the calm is disturbed: %v, want %v", got, tt.isDisturbed)
+				}
+			})
+		})
+	}
+}
