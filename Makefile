@@ -61,7 +61,9 @@ race: ## run the tests in random order under the race detector
 	$(call race,$(PKG))
 
 # These tests compute on one goroutine. The race detector would take minutes for them, and find nothing.
-sequential := ^Test(Policy|HeapMatches|ChargesMatch|LoopLarger|LoopHits|CacheMatchesMap|RecencyGrows|MovingSet)
+sequential := ^Test(Policy|HeapMatches|ChargesMatch|LoopLarger|LoopHits|CacheMatchesMap|RecencyGrows|MovingSet
+sequential := $(sequential)|BusyCacheGetsBytes|ScanTakesLittle|MinorEntries|RemovePrefixRemovesOnlyKeysThat|RemovedEntriesFree
+sequential := $(sequential)|HottestOfCopies|HottestUses|VictimIsNot|EvictionChecks|SlabMatchesMap|PermanentEntries)
 
 # Tests of clusters build thousands of hash tables, which never change afterwards. Watching
 # that would double their time. The tests of consistenthash itself do watch it.
