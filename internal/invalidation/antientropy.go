@@ -318,7 +318,7 @@ func (a *antiEntropy) sync(peer string) (err error) {
 func (a *antiEntropy) request(peer string, theirs VersionVector) (*syncResult, error) {
 	p := a.protocol
 	for whole := false; ; {
-		bootstrap, asked := p.log.bootstrapping(), clock.Now()
+		bootstrap, asked, digest := p.log.bootstrapping(), clock.Now(), p.log.currentDigest()
 		var applied Summary
 		if whole || bootstrap {
 			applied = p.AppliedFor(theirs)
@@ -348,7 +348,7 @@ func (a *antiEntropy) request(peer string, theirs VersionVector) (*syncResult, e
 			p.splits.Add(1)
 		}
 		a.hear(peer, s)
-		s.unknown = len(resp.GetMembers()) > 0
+		s.unknown, s.digestBefore = len(resp.GetMembers()) > 0, digest
 		if !bootstrap {
 			if ask := p.doubt(s.ids()); ask != "" {
 				a.syncNext(ask)

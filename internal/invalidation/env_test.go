@@ -23,6 +23,7 @@ type cluster struct {
 	t        testing.TB
 	down     atomic.Bool // no process reaches another
 	refusing atomic.Bool // peers refuse connections, as if nothing listened there
+	slow     atomic.Bool // a response takes 10 ms to arrive
 
 	mu        sync.Mutex // guards the fields below
 	processes []*process
@@ -200,6 +201,9 @@ func (e environment) Call(ctx context.Context, peer string, req *wire.Request) (
 		}
 	}
 	resp := travel(c.t, processes[i].Serve(travel(c.t, req, new(wire.Request)), e.url), new(wire.Response))
+	if c.slow.Load() {
+		time.Sleep(10 * time.Millisecond)
+	}
 	c.mu.Lock()
 	if c.edit != nil {
 		c.edit(peer, e.url, resp)

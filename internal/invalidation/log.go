@@ -52,6 +52,10 @@ type log struct {
 	horizonVersion            atomic.Uint64 // changes whenever the horizon does
 	recovered, skips, flushes atomic.Int64  // see Stats
 
+	// merging lets one merge run at a time. A process that joins or resumes syncs with all peers at once, and would
+	// otherwise apply each missed invalidation once for each of them. It is taken before the locks of the stores.
+	merging sync.Mutex
+
 	mu              sync.Mutex // guards the fields below; a leaf: stores call raiseHorizon under theirs
 	seq             uint64     // of the last ID that was drawn here
 	boots           map[uint64]*progress
@@ -348,6 +352,13 @@ func (l *log) needsSync() bool {
 		}
 	}
 	return !l.bootstrapped.Load() || clock.After(l.changedAt, TombstoneTTL) > now
+}
+
+// currentDigest returns a number that changes whenever a watermark or the set of skipped numbers does.
+func (l *log) currentDigest() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.digest
 }
 
 // empty reports whether there never was an invalidation.

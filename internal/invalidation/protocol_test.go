@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -489,6 +490,52 @@ func TestSyncFailsWhileInvalidationIsMissing(t *testing.T) {
 		b.Apply(slow)
 		if err := paused.CatchUp(b.url); err != nil || paused.holds("k1") || paused.holds("k2") {
 			t.Errorf("CatchUp = %v after the Set, and the process holds a removed key: %v, %v", err, paused.holds("k1"), paused.holds("k2"))
+		}
+	})
+}
+
+// A response may bring nothing new only because another sync has been faster. The sync must still go on to its end:
+// a process lowers its fence when one returns nil.
+func TestSyncThatAnotherOvertakesGoesOnToItsEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		last := ID{1000, 2 * maxSyncKeys} // four responses
+		for seq := range last.Seq {
+			applyAll(a.log, last.Boot, seq+1)
+		}
+		c.slow.Store(true)
+		var syncs sync.WaitGroup
+		for range 2 {
+			syncs.Go(func() {
+				if err := b.CatchUp(a.url); err != nil || !b.Applied(last) {
+					t.Errorf("CatchUp = %v, Applied(%v) = %v, want nil and true", err, last, b.Applied(last))
+				}
+			})
+			time.Sleep(time.Millisecond)
+		}
+		syncs.Wait()
+	})
+}
+
+// The same if it is the writer that is faster: a sync makes it deliver what it has queued.
+func TestSyncThatDeliveriesOvertakeGoesOnToItsEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		last := ID{1000, 2 * maxSyncKeys}
+		for seq := range last.Seq {
+			applyAll(a.log, last.Boot, seq+1)
+		}
+		c.mu.Lock()
+		c.edit = func(_, to string, m *wire.Response) {
+			for _, i := range m.GetSync().GetInvalidations() {
+				if to == b.url {
+					applyAll(b.log, i.GetBoot(), i.GetSeq())
+				}
+			}
+		}
+		c.mu.Unlock()
+		if err := b.CatchUp(a.url); err != nil || !b.Applied(last) {
+			t.Errorf("CatchUp = %v, Applied(%v) = %v, want nil and true", err, last, b.Applied(last))
 		}
 	})
 }

@@ -250,6 +250,12 @@ type syncResult struct {
 	unknown       bool          // the peer does not know this process, and sends it no invalidations
 	incomplete    bool          // the peer has applied more beyond its watermarks
 	own           ID            // the last that the peer has drawn
+	digestBefore  uint64        // of the log here, when the request was made
+}
+
+// isCutShort reports whether the response had no room for all invalidations up to the peer's watermarks.
+func (s *syncResult) isCutShort() bool {
+	return slices.ContainsFunc(s.through, func(id ID) bool { return id.Seq < s.applied.of(id.Boot) })
 }
 
 // ids returns all IDs in the response.
@@ -324,7 +330,12 @@ func rangesToWire(ranges []seqRange) []*wire.Range {
 
 // merge applies a peer's response. It returns the ranges that are neither applied here nor
 // in the peer's log, and whether to ask the peer again for more.
+//
+// The peer is asked again only after progress, so that one that repeats itself is not asked forever. Progress need not be
+// made here: another sync, or the writer itself, may have brought the same invalidations while the response was on its way.
 func (l *log) merge(s *syncResult) (missing []loss, again bool) {
+	l.merging.Lock()
+	defer l.merging.Unlock()
 	progress := false
 	for _, i := range s.invalidations {
 		if i.Boot != l.boot && !l.applied(i.ID) {
@@ -350,5 +361,6 @@ func (l *log) merge(s *syncResult) (missing []loss, again bool) {
 		}
 		progress = progress || l.digest != before
 	}
+	progress = progress || l.digest != s.digestBefore && s.isCutShort()
 	return missing, progress && (s.incomplete || !l.coversLocked(s.applied))
 }

@@ -3,6 +3,8 @@ package invalidation
 import (
 	"fmt"
 	"math"
+	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +19,7 @@ func merge(t *testing.T, l *log, w *wire.SyncResponse) (missing []loss, more boo
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.digestBefore = l.currentDigest()
 	return l.merge(s)
 }
 
@@ -30,6 +33,42 @@ func TestLogsAgreeAfterSync(t *testing.T) {
 		if got := l.watermarks(); got.Of(other) != 3 || got.Of(third) != 2 {
 			t.Errorf("%s has the watermarks %v, want 3 of %d and 2 of %d", name, got, other, third)
 		}
+	}
+}
+
+// A process that joins or resumes syncs with all peers at once, and each sends the same invalidations.
+func TestOverlappingSyncsApplyEachInvalidationOnce(t *testing.T) {
+	peer := newTestLog()
+	applyAll(peer, other, 1, 2, 3)
+	l := newTestLog()
+	var mu sync.Mutex
+	var applied, notified []uint64
+	record := func(list *[]uint64) func(*Invalidation) {
+		return func(i *Invalidation) {
+			time.Sleep(time.Millisecond) // as a RemovePrefix in a large cache does, it lets the other syncs run
+			mu.Lock()
+			defer mu.Unlock()
+			*list = append(*list, i.Seq)
+		}
+	}
+	l.toCache, l.notifyLater = record(&applied), record(&notified)
+
+	responses := make([]*syncResult, 8)
+	for i := range responses {
+		var err error
+		if responses[i], err = parseSyncResponse(peer.respond(l.appliedFor(nil), nil, false)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var syncs sync.WaitGroup
+	for _, response := range responses {
+		syncs.Go(func() { l.merge(response) })
+	}
+	syncs.Wait()
+
+	want := []uint64{1, 2, 3}
+	if !slices.Equal(applied, want) || !slices.Equal(notified, want) || l.recovered.Load() != 3 {
+		t.Errorf("applied %v, notified of %v and counted %d as recovered, want each of %v once", applied, notified, l.recovered.Load(), want)
 	}
 }
 
