@@ -127,7 +127,7 @@ func (s *source) get(ctx context.Context, name string, in *awss3.GetObjectInput)
 		// The error is about a file of the client, such as its token. Wrapped, it would turn every object into a 404 or 403.
 		return nil, errors.New("s3: " + err.Error())
 	}
-	return nil, fmt.Errorf("s3: %w", err)
+	return nil, fmt.Errorf("s3: %w", withRetryAfter(err))
 }
 
 // meaningOf returns the sentinel for an error of the SDK, or nil. A missing bucket is a mistake in the set-up, and not a

@@ -285,6 +285,32 @@ func TestReadOutlastsRetriesOfClient(t *testing.T) {
 	}), "f", content(1, 200))
 }
 
+// The cache reads the wait from the method RetryAfter of an error: see blob.Source.
+func TestErrorTellsRetryAfter(t *testing.T) {
+	const date = "Mon, 02 Jan 2006 15:04:05 GMT" // the store's clock may be far from this one
+	for header, want := range map[string]time.Duration{
+		"7": 7 * time.Second, "Mon, 02 Jan 2006 15:05:05 GMT": time.Minute, "": 0, "-1": 0, "soon": 0,
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Date", date)
+			w.Header().Set("Retry-After", header)
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}))
+		t.Cleanup(server.Close)
+		client, _ := newClient(t, server.URL, secret)
+		_, err := s3.New(client, bucket, "").Stat(t.Context(), "f")
+		var got time.Duration
+		var asks interface{ RetryAfter() time.Duration }
+		if errors.As(err, &asks) {
+			got = asks.RetryAfter()
+		}
+		var status interface{ HTTPStatusCode() int }
+		if got != want || !errors.As(err, &status) || status.HTTPStatusCode() != http.StatusServiceUnavailable {
+			t.Errorf("Retry-After %q: the error %v asks for a wait of %v, want status 503 and %v", header, err, got, want)
+		}
+	}
+}
+
 func TestMissingFileOfClientIsNoMissingObject(t *testing.T) {
 	for _, cause := range []error{fs.ErrNotExist, fs.ErrPermission} {
 		client := failingClient{fmt.Errorf("get credentials: %w", &fs.PathError{Op: "open", Path: "token", Err: cause})}
