@@ -78,13 +78,13 @@ func dateOf(header http.Header) time.Time {
 	return time.Now()
 }
 
-// contentRange returns the offset of a partial response and the size of its file, or -1 for both.
-func contentRange(header http.Header) (first, size int64) {
-	var last int64
+// contentRange returns the offsets of the first and the last byte of a partial response, and the size of its file, or -1
+// for all three.
+func contentRange(header http.Header) (first, last, size int64) {
 	if _, err := fmt.Sscanf(header.Get("Content-Range"), "bytes %d-%d/%d", &first, &last, &size); err != nil {
-		return -1, -1
+		return -1, -1, -1
 	}
-	return first, size
+	return first, last, size
 }
 
 // A statusError is a response that has no file. It has the methods that [Source] describes.

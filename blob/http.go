@@ -70,7 +70,7 @@ func (s *httpSource) StatAndRead(ctx context.Context, name string, limit int64) 
 	switch resp.StatusCode {
 	case http.StatusOK:
 	case http.StatusPartialContent:
-		first, size = contentRange(resp.Header)
+		first, _, size = contentRange(resp.Header)
 	case http.StatusRequestedRangeNotSatisfiable: // the file is empty
 		size = -1
 	default:
@@ -128,22 +128,29 @@ func (s *httpSource) ReadRange(ctx context.Context, name, version string, offset
 	if strings.HasPrefix(version, hashPrefix) {
 		return s.readRangeOfWhole(ctx, name, version, offset, length)
 	}
+	return openRange(offset, length, func(offset, length int64) (io.ReadCloser, int64, error) {
+		return s.getRange(ctx, name, version, offset, length)
+	})
+}
+
+// getRange makes one request for a range of a version. It is a [rangeRequest].
+func (s *httpSource) getRange(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, int64, error) {
 	header := rangeHeader(offset, length)
 	if isETag(version) {
 		header.Set("If-Match", version)
 	}
 	resp, err := s.get(ctx, name, header)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	if err := skipTo(resp, version, offset, length); err != nil {
 		drain(resp)
-		return nil, err
+		return nil, 0, err
 	}
-	return struct {
-		io.Reader
-		io.Closer
-	}{io.LimitReader(resp.Body, length), resp.Body}, nil
+	if first, last, _ := contentRange(resp.Header); resp.StatusCode == http.StatusPartialContent && first <= last {
+		length = min(length, last-first+1)
+	}
+	return resp.Body, length, nil
 }
 
 // readRangeOfWhole is ReadRange for a version that is a hash.
@@ -170,7 +177,7 @@ func skipTo(resp *http.Response, version string, offset, length int64) error {
 	switch resp.StatusCode {
 	case http.StatusOK:
 	case http.StatusPartialContent:
-		if first, size = contentRange(resp.Header); first != offset || size < 0 {
+		if first, _, size = contentRange(resp.Header); first != offset || size < 0 {
 			return fmt.Errorf("blob: the server sent the range %q, want %d bytes at offset %d", resp.Header.Get("Content-Range"), length, offset)
 		}
 	case http.StatusPreconditionFailed, http.StatusRequestedRangeNotSatisfiable:

@@ -88,7 +88,10 @@ func TestWrongAnswersOfServerAreErrors(t *testing.T) {
 		"503 Service Unavailable":  {http.StatusServiceUnavailable, "", "0123456789"},
 		`the range "bytes 1-9/10"`: {http.StatusPartialContent, "bytes 1-9/10", "0123456789"},
 		`the range ""`:             {http.StatusPartialContent, "", "0123456789"},
-		"returned 5 bytes":         {http.StatusPartialContent, "bytes 0-4/100000", "01234"},
+		"returned 5 bytes":         {http.StatusPartialContent, "bytes 0-99999/100000", "01234"},
+		"at offset 5":              {http.StatusPartialContent, "bytes 0-4/100000", "01234"}, // also when asked for the rest
+		"returned 3 bytes":         {http.StatusPartialContent, "bytes 0-4/100000", "012"},
+		"returned 0 bytes":         {http.StatusPartialContent, "bytes 0--1/100000", ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			src := sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
@@ -159,6 +162,13 @@ func TestFilesOfPlainServersAreRead(t *testing.T) {
 		"only a weak ETag": func(w http.ResponseWriter, r *http.Request, _ int, data []byte) {
 			w.Header().Set("ETag", `W/"v"`)
 			http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(data))
+		},
+		"ranges of 7 bytes at most": func(w http.ResponseWriter, r *http.Request, version int, data []byte) {
+			var first, last int
+			if _, err := fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &first, &last); err == nil {
+				r.Header.Set("Range", fmt.Sprintf("bytes=%d-%d", first, min(last, first+6)))
+			}
+			likeNginx(w, r, lastYear.Add(time.Duration(version)*time.Second), data)
 		},
 		"416 for an empty file": func(w http.ResponseWriter, r *http.Request, version int, data []byte) {
 			if len(data) == 0 && r.Header.Get("Range") != "" {
@@ -239,5 +249,22 @@ func TestBaseMustBeURL(t *testing.T) {
 		if _, err := blob.HTTP(base, nil); err == nil {
 			t.Errorf("HTTP(%q) = nil, want an error", base)
 		}
+	}
+}
+
+func TestChangeBetweenShortenedRangesIsSeen(t *testing.T) {
+	version := 0
+	src := sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("If-Match")
+		r.Header.Set("Range", fmt.Sprintf("bytes=%d-%d", 10*version, 10*version+9))
+		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, version))
+		http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content(version, 20)))
+		version++
+	}))
+	body, err := src.ReadRange(t.Context(), "f", `"0"`, 0, 20)
+	must(t, err)
+	defer body.Close()
+	if got, err := io.ReadAll(body); !errors.Is(err, blob.ErrChanged) || !bytes.Equal(got, content(0, 20)[:10]) {
+		t.Errorf("read %d bytes, error %v; want the first 10 of the old file, and ErrChanged", len(got), err)
 	}
 }
