@@ -7,6 +7,8 @@ import (
 	"iter"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -350,6 +352,11 @@ func (c *fakeCache) walk(s state, minHeat int) iter.Seq2[string, int] {
 			c.process.mu.Unlock()
 			if matches && !yield(key, it.heat) {
 				return
+			}
+			// An outbox begins to send while the sweep goes on, so its batches may be of any size. Without this, a test
+			// that expects one full batch would fail only on a busy machine.
+			if matches && rand.N(4) == 0 {
+				runtime.Gosched()
 			}
 		}
 	}

@@ -48,8 +48,9 @@ func TestLateAnswerMakesNoCopyAfterRingHasChanged(t *testing.T) {
 			t.Fatal("a owns none of the keys again: the test proves nothing")
 		}
 		elapse(time.Minute)
-		if got := p.batchesTo("c"); len(got) == 0 || len(got[0].accepted) != len(keys) {
-			t.Fatal("c has not accepted the first push: the test proves nothing")
+		accepted := p.received("c") // in one batch or more: all were queued before the ring changed
+		if slices.ContainsFunc(regained, func(key string) bool { return !slices.Contains(accepted, key) }) {
+			t.Fatal("c has not accepted all keys that a owns again: the test proves nothing")
 		}
 		c.wantState(isEntry, regained)
 		c.wantState(isCopy, slices.DeleteFunc(keys, func(key string) bool { return slices.Contains(regained, key) }))

@@ -34,9 +34,9 @@ func TestLeaveWaitsForRoomOnlyForAWhile(t *testing.T) {
 	for timeout, want := range map[time.Duration]time.Duration{time.Minute: roomPatience, time.Second: time.Second / 2} {
 		inBubble(t, "ab", func(_ *testing.T, p *process) {
 			p.setPeers("b", hasNoRoomYet)
-			p.newCache(0).store(keysOwnedBy("a", "ab", 3))
+			p.newCache(0).store(keysOwnedBy("a", "ab", 1)) // so there is one batch: each may wait
 			p.leaveWithin(timeout, want)
-			p.wantLeftBehind(3, errPeerFull)
+			p.wantLeftBehind(1, errPeerFull)
 		})
 	}
 }
