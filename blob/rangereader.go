@@ -47,7 +47,7 @@ func (r *rangeReader) Read(p []byte) (int, error) {
 	}
 	n, err := r.body.Read(p[:min(int64(len(p)), r.bodyEnd-r.offset)])
 	r.offset += int64(n)
-	if err == io.EOF && r.offset == r.bodyEnd { //nolint:errorlint // only io.EOF itself is the end of the body
+	if err == io.EOF && r.offset == r.bodyEnd {
 		err = nil
 	}
 	return n, err

@@ -194,7 +194,7 @@ func (p *process) batchesTo(peer string) []recordedPush {
 
 // received returns the keys that a peer has accepted, in order, each as often as it was accepted.
 func (p *process) received(peer string) (keys []string) {
-	for _, push := range p.pushesTo(peer) {
+	for _, push := range p.batchesTo(peer) {
 		keys = append(keys, push.accepted...)
 	}
 	return keys
