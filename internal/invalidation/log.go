@@ -41,8 +41,8 @@ const (
 	maxRetired = 1 << 16
 )
 
-// A log has the invalidations that one process knows. Its methods neither block nor call the
-// network.
+// A log has the invalidations that one process knows. Its methods do not call the network, and wait
+// only for locks.
 type log struct {
 	boot        uint64
 	toCache     func(*Invalidation) // applies it to the cache of that name, if there is one
