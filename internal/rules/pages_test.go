@@ -20,6 +20,16 @@ func flat(text string) string {
 	return b.String()
 }
 
+// readPage returns the text of a file, whose name is relative to the root of the repository.
+func readPage(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(path.Join("../..", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
 // The modules beside this one check their own pages.
 func isPage(name string) bool { return name == "README.md" || path.Dir(name) == "docs" }
 
@@ -102,13 +112,7 @@ var headlines = []struct{ readme, page, there string }{
 }
 
 func TestFiguresOfReadmeEqualThoseOfPages(t *testing.T) {
-	read := func(name string) string {
-		text, err := os.ReadFile(path.Join("../..", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return strings.Join(strings.Fields(string(text)), " ")
-	}
+	read := func(name string) string { return strings.Join(strings.Fields(readPage(t, name)), " ") }
 	readme := read("README.md")
 	unchecked := []byte(readme)
 	for _, h := range headlines {
@@ -137,11 +141,7 @@ func TestFiguresOfReadmeEqualThoseOfPages(t *testing.T) {
 }
 
 func TestExplainedLogLinesAreLogged(t *testing.T) {
-	page, err := os.ReadFile("../../docs/troubleshooting.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, table, _ := strings.Cut(string(page), "## Lines in the log")
+	_, table, _ := strings.Cut(readPage(t, "docs/troubleshooting.md"), "## Lines in the log")
 	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \|`).FindAllStringSubmatch(table, -1)
 	if len(rows) < 10 {
 		t.Fatalf("%d rows: the test proves nothing", len(rows))

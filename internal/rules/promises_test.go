@@ -2,27 +2,18 @@ package rules_test
 
 import (
 	"go/ast"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// The table at the end of docs/guarantees.md has one row for each promise, which names the tests of that promise.
+// internal/clustertest/README.md has one row for each promise of docs/guarantees.md, which names the tests of that promise.
 // A row repeats the number and the title, so that it cannot end up beside another promise when the numbers change.
 func TestEachPromiseNamesTestsThatExist(t *testing.T) {
-	page, err := os.ReadFile("../../docs/guarantees.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	const heading = "## The tests of each promise"
-	text, table, ok := strings.Cut(string(page), heading)
-	if !ok {
-		t.Fatalf("docs/guarantees.md has no section %q", heading)
-	}
-	promises := promiseTitles(text)
-	rows := regexp.MustCompile(`(?m)^\| ([^|\n]*)\|(.*)$`).FindAllStringSubmatch(table, -1)
+	const table = "internal/clustertest/README.md"
+	promises := promiseTitles(readPage(t, "docs/guarantees.md"))
+	rows := regexp.MustCompile(`(?m)^\| ([^|\n]*)\|(.*)$`).FindAllStringSubmatch(readPage(t, table), -1)
 	if len(promises) < 10 || len(rows) == 0 {
 		t.Fatalf("%d promises and %d rows: the test proves nothing", len(promises), len(rows))
 	}
@@ -34,20 +25,20 @@ func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 		title, names := strings.TrimSpace(row[1]), quoted.FindAllStringSubmatch(row[2], -1)
 		rowsOf[title]++
 		if !slices.Contains(promises, title) {
-			t.Errorf("docs/guarantees.md has a row for %q, but no promise with that number and title", title)
+			t.Errorf("%s has a row for %q, but docs/guarantees.md has no promise with that number and title", table, title)
 		}
 		if len(names) == 0 {
-			t.Errorf("docs/guarantees.md names no test for %q, want at least one in backticks", title)
+			t.Errorf("%s names no test for %q, want at least one in backticks", table, title)
 		}
 		for _, name := range names {
 			if !tests[name[1]] {
-				t.Errorf("docs/guarantees.md names %s for %q, but no test has exactly that name", name[1], title)
+				t.Errorf("%s names %s for %q, but no test has exactly that name", table, name[1], title)
 			}
 		}
 	}
 	for _, title := range promises {
 		if n := rowsOf[title]; n != 1 {
-			t.Errorf("docs/guarantees.md has %d rows of tests for %q, want 1", n, title)
+			t.Errorf("%s has %d rows of tests for %q, want 1", table, n, title)
 		}
 	}
 }
