@@ -14,7 +14,8 @@
 //
 // [Caches] creates a cache on every node. To run your service's own set-up code
 // on every node instead, use [Each]. To test a job that removes keys, use
-// [Cluster.Dial].
+// [Cluster.Dial]. If your service calls SetPeers, as it does with etcd or
+// Consul, start the cluster with [NewRegistryCluster].
 //
 // The package works best inside synctest.Test (a "bubble"), where time is
 // simulated. There, the seconds that gossip needs to detect a failure pass in
@@ -77,6 +78,7 @@ const (
 type Cluster struct {
 	tb       testing.TB
 	net      *network
+	registry *registry // nil if the nodes gossip
 	log      *testLog
 	bubble   bool
 	options  func(i int, opts *peercache.NodeOptions) // nil if there is none
@@ -117,11 +119,7 @@ func NewCluster(tb testing.TB, n int) *Cluster {
 // Gossip, Network and Serve, and must not call the cluster's methods.
 func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.NodeOptions)) *Cluster {
 	tb.Helper()
-	if n < 0 {
-		tb.Fatalf("cachetest: NewCluster: a cluster of %d nodes is not possible", n)
-	}
-	c := &Cluster{tb: tb, net: newNetwork(), log: &testLog{tb: tb}, bubble: inBubble(), options: options}
-	tb.Cleanup(c.stop)
+	c := newCluster(tb, n, options, nil)
 	if n == 0 {
 		return c
 	}
@@ -140,6 +138,53 @@ func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.No
 		tb.Fatalf("cachetest: %v", err)
 	}
 	c.Converge()
+	return c
+}
+
+// NewRegistryCluster is [NewClusterWith] for a service that finds its peers in
+// a registry such as etcd or Consul. The nodes do not gossip. A simulated
+// registry lists them, and each node passes that list to
+// [peercache.Node.SetPeers] whenever it changes:
+//
+//   - A node that is added is listed at once, and a node whose Leave is called
+//     is taken off the list. The other nodes learn of it within 0.2 seconds,
+//     each at another time.
+//   - A node that is killed, paused or cut off stays listed for 10 seconds, until
+//     its lease expires. Invalidations return a [*peercache.PartialError] in
+//     that time.
+//   - A node that cannot reach the registry keeps its last list. When it is
+//     back, it is listed again. If its lease had expired, it removes no peer
+//     from its list for 20 seconds, because those may have had the same outage.
+//
+// In a partitioned cluster, the registry belongs to the group of nodes that
+// Partition did not name. So a Partition that names all nodes is an outage of
+// the registry. [Cluster.Lose] with a share of 1 also cuts a node off from the
+// registry. Smaller losses and delays affect only the traffic between nodes.
+//
+// options may be nil. A node that has neither Secret nor TLS gets Insecure,
+// because SetPeers needs one of the three.
+func NewRegistryCluster(tb testing.TB, n int, options func(i int, opts *peercache.NodeOptions)) *Cluster {
+	tb.Helper()
+	c := newCluster(tb, n, options, newRegistry())
+	for range n {
+		c.registry.renew(c.Node(c.start()).Self()) // all are listed first, so that each builds only one ring
+	}
+	for i := range n {
+		c.join(i)
+	}
+	c.Converge()
+	return c
+}
+
+// newCluster returns a cluster that has not started its n nodes yet. r may be
+// nil.
+func newCluster(tb testing.TB, n int, options func(i int, opts *peercache.NodeOptions), r *registry) *Cluster {
+	tb.Helper()
+	if n < 0 {
+		tb.Fatalf("cachetest: NewCluster: a cluster of %d nodes is not possible", n)
+	}
+	c := &Cluster{tb: tb, net: newNetwork(), registry: r, log: &testLog{tb: tb}, bubble: inBubble(), options: options}
+	tb.Cleanup(c.stop)
 	return c
 }
 
@@ -190,6 +235,9 @@ func (c *Cluster) start() int {
 		c.options(i, opts)
 		opts.Logger = slog.New(nodeHandler{Handler: cmp.Or(opts.Logger, slog.Default()).Handler()})
 	}
+	if c.registry != nil && len(opts.Secret) == 0 && opts.TLS == nil {
+		opts.Insecure = true
+	}
 	var err error
 	m.node, err = peercache.NewNode("http://"+at, opts)
 	if err != nil {
@@ -235,10 +283,23 @@ func (c *Cluster) newServer(name string, h http.Handler, logger *slog.Logger) *h
 	}
 }
 
-// join lets a node join through nodes that it can reach, if there are any.
+// join lets a node find its peers, by the registry or by gossip.
 func (c *Cluster) join(i int) {
 	c.tb.Helper()
 	m := c.member(i)
+	var err error
+	if c.registry != nil {
+		err = c.registry.follow(m)
+	} else {
+		err = m.node.Join(c.tb.Context(), c.seeds(m)...)
+	}
+	if err != nil {
+		c.tb.Fatalf("cachetest: node %d: %v", i, err)
+	}
+}
+
+// seeds returns the gossip addresses of nodes that m can reach, if there are any.
+func (c *Cluster) seeds(m *member) []string {
 	_, _, group := m.host.state()
 	var seeds, unreachable []string
 	for _, other := range c.all() {
@@ -254,9 +315,7 @@ func (c *Cluster) join(i int) {
 	if len(seeds) == 0 {
 		seeds = unreachable // the node joins them when it can reach them
 	}
-	if err := m.node.Join(c.tb.Context(), seeds[:min(len(seeds), maxSeeds)]...); err != nil {
-		c.tb.Fatalf("cachetest: node %d: %v", i, err)
-	}
+	return seeds[:min(len(seeds), maxSeeds)]
 }
 
 // member returns the i-th member. An index out of range fails the test.
@@ -280,6 +339,9 @@ func (c *Cluster) all() []*member {
 // stop is the test's cleanup.
 func (c *Cluster) stop() {
 	c.tb.Helper()
+	if c.registry != nil {
+		c.registry.stop()
+	}
 	members := c.all()
 	for _, m := range members {
 		for cache := range m.node.Caches() {

@@ -10,7 +10,7 @@ import (
 // nodes, and fails the test if that fails. The client is closed at the end of the test.
 //
 // As in production, nodes serve a client only if they have a Secret or TLS, or are Insecure. So create the cluster with
-// [NewClusterWith], and pass the same Secret here:
+// [NewRegistryCluster], or with [NewClusterWith] and the same Secret that you pass here:
 //
 //	secret := []byte(rand.Text())
 //	c := cachetest.NewClusterWith(t, 3, func(_ int, opts *peercache.NodeOptions) { opts.Secret = secret })

@@ -125,6 +125,9 @@ func (c *Cluster) changeLink(i int, set func(*link)) {
 // departed nodes must have disappeared from all lists of peers. In a
 // partitioned cluster, each group must agree on its own members. After a minute
 // Converge fails the test and prints which peers each node sees.
+//
+// In a cluster of [NewRegistryCluster], only the nodes that reach the registry
+// must agree. The others keep their last list.
 func (c *Cluster) Converge() {
 	c.tb.Helper()
 	for deadline := time.Now().Add(convergeTimeout); ; {
@@ -149,7 +152,8 @@ type view struct {
 func (v view) differs() bool { return !v.ready || !slices.Equal(v.sees, v.want) }
 
 // views returns the views of all nodes that have to agree: those that are
-// neither killed nor paused and have not left.
+// neither killed nor paused, have not left, and reach the registry if there is
+// one.
 func (c *Cluster) views() []view {
 	var views []view
 	var groups []int // groups[i] is the group of views[i]
@@ -158,6 +162,9 @@ func (c *Cluster) views() []view {
 		killed, paused, group := m.host.state()
 		peers := m.node.Peers()
 		if killed || paused || len(peers) == 0 { // no peers: the node has left
+			continue
+		}
+		if c.registry != nil && !m.host.reachesRegistry() {
 			continue
 		}
 		v := view{index: i}
