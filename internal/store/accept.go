@@ -289,11 +289,11 @@ func (s *Store) endWithPeersValueLocked(p *Proof, r *Result) wakeUp {
 	return woken
 }
 
-// outlivesLocked reports whether a key has an entry that a pushed one must not replace: it is fresh, is no Copy, and lives at
+// outlivesLocked reports whether a key has an entry that a pushed one must not replace: it is fresh, is held here, and lives at
 // least as long.
 func (s *Store) outlivesLocked(key string, e *Entry) bool {
 	held, stale, ok := s.Look(key, clock.Now())
-	return ok && !stale && held.role != Copy && held.expiresAt >= e.expiresAt
+	return ok && !stale && held.IsHeld() && held.expiresAt >= e.expiresAt
 }
 
 // hasLaterLocked reports whether a key has an entry that a stale one must not replace: a value or "not found" that expires no
@@ -301,7 +301,7 @@ func (s *Store) outlivesLocked(key string, e *Entry) bool {
 func (s *Store) hasLaterLocked(key string, e *Entry) bool {
 	rec, dropAt, ok := s.memory.PeekTerms(key, clock.Now())
 	held := rec.unpack(dropAt, &s.cfg)
-	return ok && held.kind != Failure && held.role != Lingering && held.expiresAt >= e.expiresAt
+	return ok && held.kind != Failure && held.role.may(beExported) && held.expiresAt >= e.expiresAt
 }
 
 // putReceivedLocked stores the entry of a Set or a push, and reports whether there was room for it.

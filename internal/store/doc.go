@@ -28,7 +28,8 @@
 //	           Demote
 //	Lingering  Demote, if the entry is stale                CopyTTL at most
 //
-// In every role it can be evicted, invalidated or replaced. Otherwise its times decide what a Get does with it:
+// In every role it can be evicted, invalidated or replaced. The table rights in entry.go says what else each role allows.
+// Within that, its times decide what a Get does with it:
 //
 //	time       of      from then on
 //	reloadAt   others  a Get starts a load in the background. That is before expiresAt for refresh-ahead, and after

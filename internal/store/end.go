@@ -76,7 +76,7 @@ func (c *Call) EndFromMemory(counter *atomic.Int64) bool {
 	var woken wakeUp
 	r := Result{Counter: counter}
 	c.shard.mu.Lock()
-	if e, ok := c.store.lookFresh(c.key); ok && e.role != Copy {
+	if e, ok := c.store.lookFresh(c.key); ok && e.IsHeld() {
 		r.Entry, c.storesResult = e, false
 		woken, _ = c.endLocked(&r, c.store.cfg.copyTTL())
 	}
@@ -200,7 +200,7 @@ func (s *Store) hasBetterLocked(c *Call, copied *Entry) bool {
 	at := clock.Now()
 	held, stale, ok := s.check(c.key, rec, dropAt, at)
 	isSame := copied.transient && held.kind == HasValue && copied.kind == HasValue && held.bytes == copied.bytes
-	return ok && dropAt > at && (!stale && (held.role != Copy || !c.IsLoad()) || isSame)
+	return ok && dropAt > at && (!stale && (held.IsHeld() || !c.IsLoad()) || isSame)
 }
 
 // endAllCalls ends all calls with ErrClosed, and then the contexts of their loaders. The store is closed already.

@@ -46,6 +46,33 @@ const (
 	Lingering
 )
 
+// A right is something that may happen to an entry, depending on its role.
+type right uint8
+
+const (
+	beServed     right = 1 << iota // a read returns it, if its times and the fence allow that
+	skipCheck                      // while it is fresh, Find and UseHits return it without calling [Store.check]
+	beStale                        // it is served for StaleFor after its expiry
+	beReloaded                     // a load in this process replaces it from reloadAt on
+	beHeld                         // this process answers for it, and so it is a major entry of the LRU
+	beExported                     // a peer may get it, in a push or by asking for it
+	awaitHandoff                   // a sweep over the store sends it to its next holders
+	becomeCopy                     // a read makes it a Copy once the key is another process's
+)
+
+// rights says what may happen to the entries of each role. A role without a row has no rights, and so is not served. A rule
+// that concerns a single role names that role; every other rule asks this table.
+var rights = [maxRoles]right{
+	Owned:     beServed | skipCheck | beExported | beStale | beReloaded | becomeCopy | beHeld | awaitHandoff,
+	Entrusted: beServed | skipCheck | beExported | beStale | beReloaded | beHeld | awaitHandoff,
+	HandedOff: beServed | skipCheck | beExported | beStale | beReloaded | becomeCopy | beHeld,
+	Copy:      beServed | skipCheck | beExported,
+	Lingering: beServed | beStale | beReloaded | becomeCopy,
+}
+
+// may reports whether the role has all of some rights.
+func (r Role) may(wanted right) bool { return rights[r]&wanted == wanted }
+
 // uncheckedRing is a version that no ring has. So the next read of an entry with it checks the entry's role.
 const uncheckedRing = 0
 
@@ -162,12 +189,12 @@ func (e *Entry) FreshUntil() int64 {
 }
 
 // WantsReload reports whether a request at a time should start a load that replaces the entry.
-func (e *Entry) WantsReload(at int64) bool { return e.role != Copy && e.reloadAt <= at }
+func (e *Entry) WantsReload(at int64) bool { return e.role.may(beReloaded) && e.reloadAt <= at }
 
 // TTLForPeer returns for how long after a time a peer may keep a copy of the entry. The copy expires when the entry may
 // be reloaded. Otherwise the owner would not notice that a key is hot in other processes.
 func (e *Entry) TTLForPeer(at int64) time.Duration {
-	if e.role != Copy && e.reloadAt < e.expiresAt {
+	if e.role.may(beReloaded) && e.reloadAt < e.expiresAt {
 		return e.ttlUntil(e.reloadAt, at)
 	}
 	return e.RemainingTTL(at)
@@ -209,7 +236,7 @@ func (e *Entry) expireWithLag(kind lagKind, until int64) {
 }
 
 // canBeStale reports whether the entry may be served after its expiry, if its cache has a StaleFor.
-func (e *Entry) canBeStale() bool { return e.kind == HasValue && e.role != Copy && !e.provisional }
+func (e *Entry) canBeStale() bool { return e.kind == HasValue && e.role.may(beStale) && !e.provisional }
 
 // An identity tells an entry from the earlier and later entries of its key. A record has no room for a serial number,
 // so the identity is made of the expiry: two entries of a key do not expire in the same nanosecond.

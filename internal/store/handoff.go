@@ -33,14 +33,14 @@ func (s *Store) Export(key string) (Exported, bool) {
 		ok = !s.isBehindFence(&e, at)
 	}
 	// A Lingering entry would undo a load of its new owner that has found the key to be deleted.
-	return Exported{e, e.provisional, version}, ok && e.role != Lingering || e.role == Copy
+	return Exported{e, e.provisional, version}, (ok || e.role == Copy) && e.role.may(beExported)
 }
 
 // isStale reports whether the entry is a value that has expired at a time, and that only StaleFor keeps.
 func (e *Entry) isStale(at int64) bool { return e.expiresAt <= at && e.canBeStale() }
 
 // IsHeld reports whether this process answers for the entry. Otherwise the key's owner has the same one, or a later one.
-func (e *Entry) IsHeld() bool { return e.role != Copy && e.role != Lingering }
+func (e *Entry) IsHeld() bool { return e.role.may(beHeld) }
 
 // MarkProvisional makes an entry one that is never served stale, as the peer has it from which it comes.
 func (e *Entry) MarkProvisional() { e.provisional = true }
@@ -66,7 +66,7 @@ func (s *Store) toHandOff(minHeat int, stale bool) iter.Seq2[string, int] {
 		at := clock.Now()
 		for found, heat := range s.memory.Hot(minHeat, at) {
 			e := found.Value.unpack(found.Terms.Expires, &s.cfg)
-			if e.role != HandedOff && e.isStale(at) == stale && !yield(found.Key, heat) {
+			if e.role.may(awaitHandoff) && e.isStale(at) == stale && !yield(found.Key, heat) {
 				return
 			}
 		}

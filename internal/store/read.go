@@ -165,7 +165,7 @@ func (s *Store) checkAlsoDoubted(key string, rec record, dropAt, at int64) (e En
 	if e.role == Copy && e.copyUntil <= at && s.outlastsCopyTTL(&e) {
 		e.copyUntil, e.isUnconfirmed = min(e.expiresAt, clock.After(at, ConfirmationTime)), true
 	}
-	if e.role == Copy && e.copyUntil <= at || e.kind == Failure || s.isBehindFence(&e, at) {
+	if !e.role.may(beServed) || e.role == Copy && e.copyUntil <= at || e.kind == Failure || s.isBehindFence(&e, at) {
 		return e, false, false
 	}
 	r := s.Ring()
@@ -208,7 +208,7 @@ func (s *Store) reconsiderRole(key string, e Entry, r *ring.Ring, at int64) (_ E
 		case hasLeft:
 			e.ring = r.Version
 			e.makeCopy(clock.After(r.LeftAt, s.cfg.copyTTL()))
-		case e.role == Copy || e.role == Entrusted || preferredUntil == clock.Never:
+		case !e.role.may(becomeCopy) || preferredUntil == clock.Never:
 			e.ring, e.lasts = r.Version, false
 		case preferredUntil <= at:
 			e.ring = r.Version

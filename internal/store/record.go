@@ -48,7 +48,9 @@ type recordFlags uint16
 const (
 	kindMask  recordFlags = 3
 	roleShift             = 2
-	roleMask  recordFlags = 7 << roleShift
+	roleMask  recordFlags = (maxRoles - 1) << roleShift
+
+	maxRoles = 8
 )
 
 const (
@@ -57,6 +59,7 @@ const (
 	requestedFlag
 	provisionalFlag
 	lastsFlag
+	checkFlag // the role needs a check at each read; a hit tests it with the other flags, and so need not look up the role's rights
 
 	endOfFlags
 )
@@ -66,7 +69,7 @@ const _ = 1<<(failedReloadsShift-flagsShift) - endOfFlags
 // pack returns the record of an entry, and its terms for the LRU. These keep an entry for as long as it may be served
 // or rescued, and have copies evicted first.
 func pack(e *Entry, cfg *Config) (record, lru.Terms) {
-	terms := lru.Terms{Size: e.charge(), Expires: e.expiresAt, Minor: e.role == Copy || e.role == Lingering}
+	terms := lru.Terms{Size: e.charge(), Expires: e.expiresAt, Minor: !e.IsHeld()}
 	var margin time.Duration
 	switch {
 	case e.role != Copy:
@@ -99,6 +102,9 @@ func pack(e *Entry, cfg *Config) (record, lru.Terms) {
 	}
 	if e.lasts {
 		flags |= lastsFlag
+	}
+	if !e.role.may(beServed | skipCheck) {
+		flags |= checkFlag
 	}
 	return record{
 		data: unsafe.StringData(e.bytes), ref: ref,
@@ -145,12 +151,12 @@ func (rec record) unpack(dropAt int64, cfg *Config) Entry {
 }
 
 // isFreshValue reports whether a record that the LRU drops at dropAt has a value that is fresh at a time, wants no
-// reload, and is not provisional.
+// reload, is not provisional, and has a role that needs no check.
 func (rec record) isFreshValue(dropAt, at, staleFor int64) bool {
 	if rec.role() == Copy { // which is never stale
 		staleFor = 0
 	}
-	return dropAt-int64(max(rec.margin(), 0))-at > staleFor && !rec.has(kindMask|provisionalFlag)
+	return dropAt-int64(max(rec.margin(), 0))-at > staleFor && !rec.has(kindMask|provisionalFlag|checkFlag)
 }
 
 // value returns the value of a record whose kind is HasValue. ok is false if that has yet to be decoded.

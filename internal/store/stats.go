@@ -70,7 +70,7 @@ func (s *Store) MostUsedKeys(n int) []string { return keysOf(s.memory.Hottest(n,
 
 // MostUsedOwnKeys is MostUsedKeys for the keys that are wanted, and whose entries are no copies.
 func (s *Store) MostUsedOwnKeys(n int, wanted func(key string) bool) []string {
-	return keysOf(s.memory.HottestOf(n, clock.Now(), func(key string, rec record) bool { return rec.role() != Copy && wanted(key) }))
+	return keysOf(s.memory.HottestOf(n, clock.Now(), func(key string, rec record) bool { return rec.role().may(beReloaded) && wanted(key) }))
 }
 
 func keysOf(entries []lru.Entry[record]) []string {

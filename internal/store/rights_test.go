@@ -1,0 +1,40 @@
+package store
+
+import (
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+func TestEveryRoleHasRights(t *testing.T) {
+	for role := range Role(countConstants(t, "Role")) {
+		if rights[role] == 0 {
+			t.Errorf("role %d has no row in the table of rights", role)
+		}
+	}
+}
+
+func TestNoReadServesRoleWithoutRights(t *testing.T) {
+	const newRole = Role(maxRoles - 1)
+	for role, want := range map[Role]bool{Owned: true, newRole: false} {
+		member, _ := newMember()
+		for _, s := range []*Store{member, newStandalone()} {
+			setBytes(s, "k", "v")
+			s.update("k", clock.Now(), func(e *Entry) { e.role = role })
+			served := make(map[string]bool)
+			_, _, found := s.Find("k")
+			served["Find"], served["UseHits"], served["Has"] = found == Hit, false, s.Has("k")
+			s.UseHits([]string{"k"}, 100, 100, func(int, string, time.Duration) { served["UseHits"] = true })
+			_, _, served["Get"] = s.Get("k", clock.Now())
+			_, _, served["Use"] = s.Use("k", clock.Now())
+			_, served["Peek"] = s.Peek("k")
+			_, served["Export"] = s.Export("k")
+			for read, got := range served {
+				if got != want {
+					t.Errorf("%s serves an entry of role %d: %t, want %t", read, role, got, want)
+				}
+			}
+		}
+	}
+}
