@@ -311,8 +311,7 @@ func (s *Store) putReceivedLocked(sh *shard, key string, e *Entry, isSettled boo
 	e.ring = uncheckedRing
 	sh.tombstones.noteReceived(key, e.identity())
 	if isSettled { // putLocked would guess whether it is provisional
-		rec, terms := pack(e, &s.cfg)
-		return s.memory.Set(key, clock.Now(), rec, terms)
+		return s.setLocked(key, e, clock.Now())
 	}
 	return s.putLocked(key, e, clock.Now())
 }

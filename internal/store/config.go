@@ -44,6 +44,11 @@ type Config struct {
 	// neither wait nor run the user's code.
 	ReloadFailed func(key string, err error)
 
+	// TooLarge, unless it is nil, is told of each value that is not stored because its entry alone is charged size bytes, and the
+	// store has only limit. It is not told of copies, nor by a store that may hold nothing. It runs under the mutex of a shard, and so
+	// must neither wait nor run the user's code.
+	TooLarge func(size, limit int64)
+
 	// Rings holds the current ring, which has the stage of the process. For a store without peers, as in a test, use
 	// [ring.Standalone] or [ring.First], and [invalidation.NewStandalone] as the Log.
 	Rings *atomic.Pointer[ring.Ring]

@@ -25,6 +25,7 @@ type Store struct {
 	fence        *invalidation.Fence
 
 	cfg        Config
+	maxBytes   atomic.Int64 // that of cfg, until Resize
 	calm       *invalidation.Calm
 	ringSeed   uint64 // of the hash that finds the owners of a key
 	changes    *changes
@@ -52,6 +53,7 @@ func New(cfg Config) *Store {
 		calm:         cfg.Log.Calm(),
 		ringSeed:     consistenthash.Seed(cfg.Name),
 	}
+	s.maxBytes.Store(cfg.MaxBytes)
 	s.shards.seed = maphash.MakeSeed()
 	s.tombstones.shards, s.tombstones.log = &s.shards, cfg.Log
 	if cfg.Replicas == 0 {
@@ -68,7 +70,10 @@ func (s *Store) Ring() *ring.Ring { return s.rings.Load() }
 func (s *Store) Hash(key string) uint64 { return consistenthash.Hash(s.ringSeed, key) }
 
 // Resize changes how many bytes the entries may take, and evicts entries if they take more.
-func (s *Store) Resize(maxBytes int64) { s.memory.Resize(maxBytes, clock.Now()) }
+func (s *Store) Resize(maxBytes int64) {
+	s.maxBytes.Store(maxBytes)
+	s.memory.Resize(maxBytes, clock.Now())
+}
 
 // RemoveExpired drops the entries that can no longer be served. It takes time that grows with the store.
 func (s *Store) RemoveExpired() { s.memory.RemoveExpired(clock.Now()) }
@@ -95,8 +100,28 @@ func (s *Store) IsClosed() bool { return s.closed.Load() }
 // dropped in both cases. The caller holds the mutex of the key's shard, or it could undo an invalidation.
 func (s *Store) putLocked(key string, e *Entry, at int64) bool {
 	e.provisional = e.provisional || s.changes.mayHaveLagged(key, e.expiresAt, at)
+	return s.setLocked(key, e, at)
+}
+
+// setLocked is putLocked for an entry of which the caller knows whether it is provisional.
+func (s *Store) setLocked(key string, e *Entry, at int64) bool {
 	rec, terms := pack(e, &s.cfg)
-	return s.memory.Set(key, at, rec, terms)
+	if s.memory.Set(key, at, rec, terms) {
+		return true
+	}
+	s.reportIfTooLarge(key, e)
+	return false
+}
+
+// reportIfTooLarge calls Config.TooLarge if an entry that was not stored is a value that could never fit.
+func (s *Store) reportIfTooLarge(key string, e *Entry) {
+	size, limit := int64(len(key))+lru.Overhead+e.charge(), s.maxBytes.Load()
+	if s.cfg.Pool != nil {
+		limit = min(limit, s.cfg.Pool.MaxBytes())
+	}
+	if s.cfg.TooLarge != nil && e.kind == HasValue && e.IsHeld() && limit > 0 && size > limit {
+		s.cfg.TooLarge(size, limit)
+	}
 }
 
 // update makes change alter the entry of a key in one step, and reports whether the key has an entry afterwards. change
