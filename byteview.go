@@ -3,6 +3,9 @@ package peercache
 import (
 	"io"
 	"strings"
+
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/valuecodec"
 )
 
 // A ByteView is an immutable sequence of bytes. Use it instead of []byte as the value type of a cache to avoid a copy
@@ -32,3 +35,6 @@ func (v ByteView) WriteTo(w io.Writer) (int64, error) {
 	}
 	return int64(n), err
 }
+
+// byteViews stores a ByteView as its bytes, without a copy.
+var byteViews = valuecodec.OfBytes(ByteView.String, func(bytes string, _ store.Ref) (ByteView, error) { return ByteView{bytes}, nil })

@@ -51,12 +51,18 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 	"regexp"
 	"slices"
 	"time"
 
+	"github.com/peercache/peercache/internal/cachelog"
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/errorcodec"
+	"github.com/peercache/peercache/internal/loaders"
+	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/valuecodec"
 	"github.com/peercache/peercache/internal/verify"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -101,9 +107,9 @@ import (
 // [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
 type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
-	codec    valueCodec[V]
-	errors   errorCodec
-	log      *loaderLog
+	codec    valuecodec.Codec[V]
+	errors   *errorcodec.Codec
+	log      *cachelog.Log
 	core     *engine.Cache
 	verifier *verify.Verifier
 	node     *Node // nil in a cache for this process alone
@@ -134,7 +140,7 @@ func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 	if load == nil {
 		panic(fmt.Sprintf("peercache: New(%q) needs a loader", name))
 	}
-	return newCache(name, opts, loading[V]{each: load.each})
+	return newCache(name, opts, 0, loaders.Single(load))
 }
 
 // NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader].
@@ -142,44 +148,58 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 	if load == nil {
 		panic(fmt.Sprintf("peercache: NewBatch(%q) needs a loader", name))
 	}
-	return newCache(name, opts, loading[V]{each: load.each, batch: true})
+	return newCache(name, opts, 0, loaders.Batch[KeyErrors[string]](load, func(text string) (string, error) { return text, nil }))
 }
 
-// newCache is the common part of all constructors.
-func newCache[V any](name string, opts *Options, load loading[V]) *Cache[V] {
+// newCache is the common part of all constructors. keyType is the fingerprint of typed keys, otherwise 0.
+func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Loader[V]) *Cache[V] {
 	if !validName.MatchString(name) {
 		panic(fmt.Sprintf("peercache: cache name %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name))
 	}
 	o := opts.withDefaults()
-	codec, err := codecOf[V](name, &o)
-	if err != nil {
+	c := &Cache[V]{log: o.log(name), node: o.Node}
+	var err error
+	if c.codec, c.errors, err = codecsOf[V](&o, c.log); err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
-	errs, err := newErrorCodec(name, &o)
-	if err != nil {
-		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
-	}
-	c := &Cache[V]{codec: codec, errors: errs, log: &loaderLog{cache: name, node: o.Node, maxTTL: o.MaxTTL}, node: o.Node}
 	cfg := o.config(name)
-	cfg.Errors, cfg.Log = errs, c.log
+	cfg.Errors, cfg.Log = c.errors, c.log
 	if o.Node != nil {
 		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
 	}
-	cfg.Fingerprint = codec.fingerprint ^ load.keys
-	cfg.Decode, cfg.Measure = codec.decode, codec.measure
-	cfg.Load, cfg.Batch = load.each(&resultMaker[V]{&c.codec, errs, c.log, o.NotFoundTTL}), load.batch
+	cfg.Fingerprint = c.codec.Fingerprint() ^ keyType
+	cfg.Decode, cfg.Measure = c.codec.StoreFuncs()
+	load.Configure(cfg, &c.codec, c.errors, c.log)
 	if c.node == nil {
 		c.core = engine.New(cfg)
 	} else if c.core = engine.NewShared(cfg, c.node.caches); c.core == nil {
 		panic(fmt.Sprintf("peercache: the node has a cache named %q already", name))
 	}
-	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, codec.compareRefs()), c.core)
+	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, c.codec.CompareFunc()), c.core)
 	if c.node != nil {
 		c.node.list(c)
 	} else {
 		listWithoutNode(c)
 	}
 	return c
+}
+
+// log returns the log of a cache with these options.
+func (o *Options) log(name string) *cachelog.Log {
+	cfg := cachelog.Config{Cache: name, MaxTTL: o.MaxTTL, Logger: func() *slog.Logger { return loggerOf(o.Node) }, StackOfPanic: stackOfPanic}
+	if o.Node != nil {
+		cfg.Handler = o.Node.opts.Logger.Handler()
+	}
+	return cachelog.New(cfg)
+}
+
+// loggerOf returns the logger of a cache's node, which may be nil. Do not keep the result: a program may set the default
+// logger after it has created its caches.
+func loggerOf(n *Node) *slog.Logger {
+	if n == nil {
+		return slog.Default()
+	}
+	return n.logger
 }
 
 // cacheLimit returns the limit of a cache whose MaxBytes the user has set to maxBytes. node may be nil.
@@ -203,7 +223,7 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	bytes, decoded, found := c.store.Find(key)
 	if found == store.Hit { // most Gets end here
-		return c.codec.value(bytes, decoded)
+		return c.codec.Unpack(bytes, decoded)
 	}
 	return c.getInFlight(ctx, key, found)
 }
@@ -219,7 +239,7 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, error) {
 	values := make(map[string]V, len(keys))
 	errs := c.getManyInFlight(ctx, keys, func(key string, v V) { values[key] = v })
-	return values, joinBriefly(errs)
+	return values, manyerrors.Join(errs)
 }
 
 // Peek returns the value of a key if it is in this process's memory and has not expired. It asks no other process,
@@ -230,7 +250,7 @@ func (c *Cache[V]) Peek(key string) (V, bool) {
 		var zero V
 		return zero, false
 	}
-	value, err := c.codec.value(v.Bytes, v.Decoded)
+	value, err := c.codec.Unpack(v.Bytes, v.Decoded)
 	return value, err == nil
 }
 
@@ -254,9 +274,9 @@ type Entry[V any] struct {
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	v, ttl, ok, err := c.core.Lookup(ctx, key)
 	if !ok {
-		return e, false, c.errors.forCaller(err)
+		return e, false, c.errors.ForCaller(err)
 	}
-	value, err := c.codec.value(v.Bytes, v.Decoded)
+	value, err := c.codec.Unpack(v.Bytes, v.Decoded)
 	if err != nil {
 		return e, false, err
 	}
@@ -290,14 +310,14 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 	if err := wire.CheckKey(key); err != nil {
 		return err
 	}
-	value, err := c.codec.pack(v)
+	value, err := c.codec.Pack(v)
 	if err != nil { // the origin has changed all the same
 		if removed := c.Remove(ctx, key); removed != nil {
 			return errors.Join(err, removed)
 		}
 		return err
 	}
-	c.log.checkTTL(ttl)
+	c.log.CheckTTL(ttl)
 	return partialError(c.core.Set(ctx, key, value, ttl))
 }
 
@@ -344,7 +364,7 @@ func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	if err == ErrClosed { //nolint:errorlint // itself, as from all other calls
 		return err
 	}
-	return errors.Join(joinBriefly(errs), partialError(err))
+	return errors.Join(manyerrors.Join(errs), partialError(err))
 }
 
 // Clear deletes all keys from the cache in all processes of the cluster. Its guarantees and errors are those of

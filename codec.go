@@ -8,6 +8,10 @@ import (
 
 	"github.com/golang/protobuf/proto"
 	"google.golang.org/protobuf/protoadapt"
+
+	"github.com/peercache/peercache/internal/cachelog"
+	"github.com/peercache/peercache/internal/errorcodec"
+	"github.com/peercache/peercache/internal/valuecodec"
 )
 
 // A Codec replaces the default serialization of values. Most caches need none. Set [Options].Codec if you want a
@@ -88,4 +92,25 @@ func checkCodec(c Codec) {
 	if (c.Marshal == nil) != (c.Unmarshal == nil) {
 		panic(errors.New("peercache: Options.Codec needs both Marshal and Unmarshal"))
 	}
+}
+
+// codecsOf returns the codecs for the values and the errors of a cache. The error names an option, or a part of V, that cannot work.
+func codecsOf[V any](o *Options, log *cachelog.Log) (values valuecodec.Codec[V], errs *errorcodec.Codec, err error) {
+	types, err := o.listedTypes()
+	if err != nil {
+		return values, nil, err
+	}
+	values, err = valuecodec.New[V](&valuecodec.Config{
+		Marshal: o.Codec.Marshal, Unmarshal: o.Codec.Unmarshal, Types: types, CloneValues: o.CloneValues,
+		HasNode: o.Node != nil, Log: log, ByteViews: byteViews, PanicError: publicErrors{}.Panic,
+	})
+	if err != nil {
+		return values, nil, err
+	}
+	cfg := &errorcodec.Config{Errors: o.Errors, NotFound: o.NotFound, Types: types, Public: publicErrors{}}
+	if o.Node != nil {
+		cfg.Log = log
+	}
+	errs, err = errorcodec.New(cfg)
+	return values, errs, err
 }

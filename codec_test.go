@@ -11,11 +11,11 @@ import (
 )
 
 func TestBytesOfAllKindsHaveOneFingerprint(t *testing.T) {
-	s, err1 := codecOf[string]("c", new(Options))
-	b, err2 := codecOf[[]byte]("c", new(Options))
-	v, err3 := codecOf[ByteView]("c", new(Options))
-	if err1 != nil || err2 != nil || err3 != nil || s.fingerprint != b.fingerprint || b.fingerprint != v.fingerprint {
-		t.Errorf("string, []byte and ByteView: %d, %d and %d", s.fingerprint, b.fingerprint, v.fingerprint)
+	s, _, err1 := codecsOf[string](new(Options), nil)
+	b, _, err2 := codecsOf[[]byte](new(Options), nil)
+	v, _, err3 := codecsOf[ByteView](new(Options), nil)
+	if err1 != nil || err2 != nil || err3 != nil || s.Fingerprint() != b.Fingerprint() || b.Fingerprint() != v.Fingerprint() {
+		t.Errorf("string, []byte and ByteView: %d, %d and %d", s.Fingerprint(), b.Fingerprint(), v.Fingerprint())
 	}
 }
 

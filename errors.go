@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache/internal/causes"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -163,3 +164,32 @@ func (e *PanicError) Unwrap() error {
 	err, _ := e.Value.(error)
 	return err
 }
+
+// publicErrors implements errorcodec.PublicErrors.
+type publicErrors struct{}
+
+func (publicErrors) Peer(url, key string, err error) error {
+	return &PeerError{Peer: url, Key: key, Err: err}
+}
+
+func (publicErrors) Panic(value any, stack []byte) error {
+	return &PanicError{Value: value, Stack: stack}
+}
+
+func (publicErrors) FindPanic(err error) (value any, found error) {
+	if panicked, ok := errors.AsType[*PanicError](err); ok {
+		return panicked.Value, panicked
+	}
+	return nil, nil
+}
+
+// stackOfPanic returns the stack of the PanicError in the tree of err, if there is one.
+func stackOfPanic(err error) (stack []byte, ok bool) {
+	if panicked, ok := errors.AsType[*PanicError](err); ok {
+		return panicked.Stack, true
+	}
+	return nil, false
+}
+
+// joinBriefly joins the errors of a Client's keys.
+func joinBriefly(errs []error) error { return manyerrors.Join(errs) }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/verify"
 )
 
@@ -51,7 +52,7 @@ func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 // keys, and VerifyEvery does not.
 func (c *Cache[V]) Verify(ctx context.Context, keys ...string) (differing []string, err error) {
 	differing, errs := c.verifier.Verify(ctx, keys)
-	return differing, joinBriefly(errs)
+	return differing, manyerrors.Join(errs)
 }
 
 func (c *Cache[V]) ownVerifier() *verify.Verifier { return c.verifier }

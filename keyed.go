@@ -7,10 +7,12 @@ import (
 	"iter"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/peercache/peercache/internal/errorcodec"
 	"github.com/peercache/peercache/internal/keytext"
+	"github.com/peercache/peercache/internal/loaders"
+	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -57,13 +59,13 @@ type Keyed[K comparable, V any] struct {
 // and also if K is not a valid key type: see [Keyed]. The message names the field.
 func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, key K) (V, time.Duration, error), opts *Options) *Keyed[K, V] {
 	c := newKeyed[K, V](name, load != nil)
-	c.cache = newCache(name, opts, loading[V]{keys: c.keys.Fingerprint(), each: Loader[V](func(ctx context.Context, text string) (v V, _ time.Duration, _ error) {
+	c.cache = newCache(name, opts, c.keys.Fingerprint(), loaders.Single(func(ctx context.Context, text string) (v V, _ time.Duration, _ error) {
 		key, err := c.parse(text)
 		if err != nil {
 			return v, 0, err
 		}
 		return load(ctx, key)
-	}).each})
+	}))
 	return c
 }
 
@@ -71,7 +73,7 @@ func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, k
 // [BatchLoader].
 func NewKeyedBatch[K comparable, V any](name string, load func(ctx context.Context, keys []K) (map[K]V, time.Duration, error), opts *Options) *Keyed[K, V] {
 	c := newKeyed[K, V](name, load != nil)
-	c.cache = newCache(name, opts, loading[V]{keys: c.keys.Fingerprint(), batch: true, each: batch[K, V]{load, c.parse}.each})
+	c.cache = newCache(name, opts, c.keys.Fingerprint(), loaders.Batch[KeyErrors[K]](load, c.parse))
 	return c
 }
 
@@ -106,7 +108,7 @@ func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	}
 	bytes, decoded, found := c.cache.store.Find(text.Lend())
 	if found == store.Hit {
-		return c.cache.codec.value(bytes, decoded)
+		return c.cache.codec.Unpack(bytes, decoded)
 	}
 	if err := text.Check(); err != nil { // not for a hit, because UnmarshalText may allocate
 		return v, textError(key, err)
@@ -128,7 +130,7 @@ func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 	}
 	values := make(map[K]V, len(keys))
 	failed := c.cache.getManyInFlight(ctx, texts, func(text string, v V) { values[byText[text]] = v })
-	return values, joinBriefly(append(errs, failed...))
+	return values, manyerrors.Join(append(errs, failed...))
 }
 
 // Peek returns the value of a key if it is in this process's memory, as [Cache.Peek] does.
@@ -260,7 +262,7 @@ func (c *Keyed[K, V]) texts(keys []K) ([]string, error) {
 			texts = append(texts, text)
 		}
 	}
-	return texts, joinBriefly(errs)
+	return texts, manyerrors.Join(errs)
 }
 
 // keysOf iterates over the keys that have some texts. It leaves out the texts of no key, which a Set through
@@ -303,19 +305,5 @@ func invalidKeyError(key, fault string, cause error) error {
 	if len(key) > wire.MaxKey || len(text) > wire.MaxKey {
 		text = "the reason is not shown, because it may quote the key"
 	}
-	return fmt.Errorf("%w: %s %s: %w", ErrInvalidKey, wire.Quote(key), fault, &retoldError{mixedError{cause}, text})
-}
-
-// A retoldError is a mixedError with another text.
-type retoldError struct {
-	mixedError
-	text string
-}
-
-func (e *retoldError) Error() string { return e.text }
-
-// isKeyUnknownToRelease reports whether the text of a peer's error is the one with which an earlier release says that it cannot
-// read the text of a typed key, such as the "%" of a zero value. That is no answer of the origin, so the next owner is asked.
-func isKeyUnknownToRelease(text string) bool {
-	return strings.HasPrefix(text, `peercache: "`) && strings.Contains(text, ", as Keyed.Key returns it: ")
+	return fmt.Errorf("%w: %s %s: %w", ErrInvalidKey, wire.Quote(key), fault, errorcodec.Retell(cause, text))
 }

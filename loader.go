@@ -1,13 +1,8 @@
 package peercache
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"strings"
 	"time"
-
-	"github.com/peercache/peercache/internal/engine"
 )
 
 // A Loader reads the value of a key from the origin, such as a database, after a cache miss:
@@ -86,50 +81,4 @@ func TTLUntil(expiry time.Time) time.Duration {
 		return ttl
 	}
 	return -1
-}
-
-// A loadFunc is either kind of loader as the engine calls it: it returns a result for each key.
-type loadFunc = func(ctx context.Context, keys []string) []engine.Loaded
-
-// A loading is a loader of any kind, as the constructors of caches pass it on.
-type loading[V any] struct {
-	each  func(*resultMaker[V]) loadFunc
-	batch bool
-	keys  uint64 // the fingerprint of typed keys, otherwise 0
-}
-
-// each returns the loader for the engine, which calls it with one key.
-func (load Loader[V]) each(results *resultMaker[V]) loadFunc {
-	return func(ctx context.Context, keys []string) []engine.Loaded {
-		return []engine.Loaded{results.of(load(ctx, keys[0]))}
-	}
-}
-
-// A resultMaker converts what the loader of a cache returns into results for the engine.
-type resultMaker[V any] struct {
-	values      *valueCodec[V]
-	errors      errorCodec
-	log         *loaderLog
-	notFoundTTL time.Duration
-}
-
-// of returns the result for one key.
-func (m *resultMaker[V]) of(v V, ttl time.Duration, err error) engine.Loaded {
-	if err != nil {
-		return m.ofError(ttl, err)
-	}
-	if s, ok := any(&v).(*string); ok {
-		*s = strings.Clone(*s) // a part of a string would keep all of it alive
-	}
-	m.log.checkTTL(ttl)
-	value, err := m.values.pack(v)
-	return engine.Loaded{Value: value, TTL: ttl, Err: err}
-}
-
-// ofError returns the result for a key that has failed, or has no value.
-func (m *resultMaker[V]) ofError(ttl time.Duration, err error) engine.Loaded {
-	if err = m.errors.fromLoader(err); errors.Is(err, ErrNotFound) {
-		m.log.checkTTL(cmp.Or(ttl, m.notFoundTTL))
-	}
-	return engine.Loaded{TTL: ttl, Err: err}
 }

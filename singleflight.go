@@ -24,9 +24,9 @@ func (c *Cache[V]) getInFlight(ctx context.Context, key string, found store.Find
 	v, err := c.core.Get(ctx, key, found)
 	if err != nil {
 		var zero V
-		return zero, c.errors.forCaller(err)
+		return zero, c.errors.ForCaller(err)
 	}
-	return c.codec.value(v.Bytes, v.Decoded)
+	return c.codec.Unpack(v.Bytes, v.Decoded)
 }
 
 // getManyInFlight calls found for each of the keys that has a value. Each miss shares the call of its key with the callers of
@@ -35,12 +35,12 @@ func (c *Cache[V]) getInFlight(ctx context.Context, key string, found store.Find
 func (c *Cache[V]) getManyInFlight(ctx context.Context, keys []string, found func(key string, v V)) []error {
 	var unreadable []error
 	errs := c.core.GetMany(ctx, keys, func(key string, stored store.Value) {
-		v, err := c.codec.value(stored.Bytes, stored.Decoded)
+		v, err := c.codec.Unpack(stored.Bytes, stored.Decoded)
 		if err != nil {
 			unreadable = append(unreadable, &PeerError{Peer: c.store.Ring().URL, Key: strings.Clone(key), Err: err})
 			return
 		}
 		found(key, v)
 	})
-	return append(c.errors.withoutNotFound(errs), unreadable...)
+	return append(c.errors.WithoutNotFound(errs), unreadable...)
 }

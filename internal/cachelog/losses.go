@@ -1,4 +1,4 @@
-package peercache
+package cachelog
 
 import (
 	"context"
@@ -21,11 +21,10 @@ const (
 	maxLogged = 256
 )
 
-// A lossLog logs which parts of a cache's values or errors do not arrive as they were. It logs each part once, by its
+// Losses logs which parts of a cache's values or errors do not arrive as they were. It logs each part once, by its
 // path and never with its content. The path has the beginnings of the keys of maps.
-type lossLog struct {
-	node        *Node // nil in a cache without one, which serializes its values only for Options.CloneValues
-	cache       string
+type Losses struct {
+	cfg         *Config
 	comparesAll bool
 	serialized  atomic.Uint64 // values so far
 
@@ -43,33 +42,37 @@ type loggedLoss struct {
 // the handler, because that reaches all caches of a node without an option that only tests would use.
 type exactingHandler interface{ ComparesEveryValue() }
 
-func newLossLog(cache string, n *Node) *lossLog {
-	l := &lossLog{node: n, cache: cache, logged: make(map[loggedLoss]bool)}
-	if n != nil {
-		_, l.comparesAll = n.opts.Logger.Handler().(exactingHandler)
-	}
-	return l
+// NewLosses returns a log for the values of the cache, or for one type of its errors.
+func (l *Log) NewLosses() *Losses {
+	_, comparesAll := l.cfg.Handler.(exactingHandler)
+	return &Losses{cfg: &l.cfg, comparesAll: comparesAll, logged: make(map[loggedLoss]bool)}
 }
 
-// leftOut logs the fields of a type that no value keeps.
-func (l *lossLog) leftOut(fields []string) {
+// LeftOut logs the fields of a type that no value keeps.
+func (l *Losses) LeftOut(fields []string) {
 	if len(fields) > 0 {
-		loggerOf(l.node).Warn("peercache: a value's fields arrive as zero, because they are tagged `json:\"-\"` and are not plain data, "+
+		l.cfg.Logger().Warn("peercache: a value's fields arrive as zero, because they are tagged `json:\"-\"` and are not plain data, "+
 			"or are a sync.Map: if that is intended, as for a secret, add the tag `peercache:\"-\"`; "+
 			"to send them, remove the json tag, or give their struct functions with TypeAs in Options.Types",
-			"cache", l.cache, "fields", strings.Join(fields, " "))
+			"cache", l.cfg.Cache, "fields", strings.Join(fields, " "))
 	}
 }
 
-// shouldCompare counts a value, and reports whether to compare it with its decoded copy.
-func (l *lossLog) shouldCompare() bool {
+// ShouldCompare counts a value, and reports whether to compare it with its decoded copy.
+func (l *Losses) ShouldCompare() bool {
 	n := l.serialized.Add(1)
 	return l.comparesAll || n <= firstCompared || n%comparedEvery == 0
 }
 
+// Add logs what the default serialization has lost of one value.
+func (l *Losses) Add(losses []codec.Loss) { l.add(losses, changedByMarshalers) }
+
+// AddOfJSON logs what encoding/json has lost of one value.
+func (l *Losses) AddOfJSON(losses []codec.Loss) { l.add(losses, changedByJSON) }
+
 // add logs those losses of one value that are new, with one line for each kind and type. changed is the message for
 // the kind codec.Changed, whose fix depends on the codec.
-func (l *lossLog) add(losses []codec.Loss, changed string) {
+func (l *Losses) add(losses []codec.Loss, changed string) {
 	for losses = l.keepNew(losses); len(losses) > 0; {
 		first, paths, rest := losses[0], []string(nil), losses[:0]
 		for _, loss := range losses {
@@ -86,13 +89,13 @@ func (l *lossLog) add(losses []codec.Loss, changed string) {
 		case codec.Equivalent, codec.Converted:
 			level = slog.LevelInfo
 		}
-		loggerOf(l.node).Log(context.Background(), level, message, "cache", l.cache, "field", strings.Join(paths, " "), "type", first.Type.String())
+		l.cfg.Logger().Log(context.Background(), level, message, "cache", l.cfg.Cache, "field", strings.Join(paths, " "), "type", first.Type.String())
 		losses = rest
 	}
 }
 
 // keepNew returns the losses that are not logged yet, and notes them as logged.
-func (l *lossLog) keepNew(losses []codec.Loss) (unseen []codec.Loss) {
+func (l *Losses) keepNew(losses []codec.Loss) (unseen []codec.Loss) {
 	if len(losses) == 0 {
 		return nil
 	}
@@ -109,6 +112,23 @@ func (l *lossLog) keepNew(losses []codec.Loss) (unseen []codec.Loss) {
 		}
 	}
 	return unseen
+}
+
+// ErrorLosesType logs that the errors of a listed type are sent without that type, because one could not be serialized.
+func (l *Log) ErrorLosesType(name string, cause error) {
+	if _, again := l.lostErrorTypes.LoadOrStore(name, true); !again {
+		l.cfg.Logger().Warn("peercache: an error reaches other nodes without its type: let the loader return an error of your own "+
+			"with small and plain fields, or give the type functions with TypeAs in Options.Types", "cache", l.cfg.Cache, "type", name, "err", cause)
+	}
+}
+
+// ErrorLosesFields logs the fields of a listed type of errors that are never sent.
+func (l *Log) ErrorLosesFields(name string, fields []string) {
+	if len(fields) > 0 {
+		l.cfg.Logger().Warn("peercache: an error reaches other nodes without some fields: give the error's type, or the field's, functions "+
+			"with TypeAs in Options.Types, or let the loader return an error of your own", "cache", l.cfg.Cache, "type", name,
+			"fields", strings.Join(fields, "; "))
+	}
 }
 
 const (

@@ -1,4 +1,4 @@
-package peercache
+package valuecodec
 
 import (
 	"runtime/debug"
@@ -8,7 +8,7 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// cloning returns the valueCodec for Options.CloneValues, given one that serializes Go values. The cache then holds
+// cloning returns the Codec for Options.CloneValues, given one that serializes Go values. The cache then holds
 // only serialized values, and each call deserializes its own.
 //
 // A deep copy by reflection would be quicker, but could not know how to copy the unexported fields of a type with Marshal
@@ -16,12 +16,12 @@ import (
 //
 // The reference in the store is a *string of the serialized value. It says that these bytes have been deserialized once
 // without an error. So bytes of a peer that cannot be read take the same way as without the option: the key is loaded here.
-func (f valueCodec[V]) cloning(hasNode bool) valueCodec[V] {
-	c := valueCodec[V]{fingerprint: f.fingerprint, compare: f.compare, pack: f.pack}
+func (f Codec[V]) cloning(cfg *Config) Codec[V] {
+	c := Codec[V]{fingerprint: f.fingerprint, compare: f.compare, pack: f.pack}
 	c.value = func(_ string, serialized store.Ref) (v V, err error) {
 		defer func() {
 			if p := recover(); p != nil { // as in the store, for the first reader of a value
-				err = &PanicError{Value: p, Stack: debug.Stack()}
+				err = cfg.PanicError(p, debug.Stack())
 			}
 		}()
 		decoded, err := f.decode(*(*string)(serialized))
@@ -35,7 +35,7 @@ func (f valueCodec[V]) cloning(hasNode bool) valueCodec[V] {
 		return store.Ref(&bytes), err
 	}
 	c.measure = func(store.Ref, string) uint32 { return uint32(unsafe.Sizeof("")) }
-	if hasNode {
+	if cfg.HasNode {
 		return c
 	}
 	c.pack = func(v V) (store.Value, error) { // such a store keeps only the reference

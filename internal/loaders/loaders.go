@@ -1,0 +1,72 @@
+// Package loaders adapts the user's loaders to the engine, which knows neither the type of the keys nor that of the values, and takes
+// one result for each key.
+//
+//	loaders.go  a loader of single keys, and the result of one key
+//	batch.go    a batch loader, and which of its errors belongs to which key
+package loaders
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/peercache/peercache/internal/cachelog"
+	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/errorcodec"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/valuecodec"
+)
+
+// A loadFunc is a loader as the engine calls it: see [engine.Config].Load.
+type loadFunc = func(ctx context.Context, keys []string) []engine.Loaded
+
+// A Loader is a user's loader of any kind.
+type Loader[V any] struct {
+	bind    func(*resultMaker[V]) loadFunc
+	isBatch bool
+}
+
+// Single returns the Loader for a function that reads one key.
+func Single[V any](load func(ctx context.Context, key string) (V, time.Duration, error)) Loader[V] {
+	return Loader[V]{bind: func(results *resultMaker[V]) loadFunc {
+		return func(ctx context.Context, keys []string) []engine.Loaded {
+			return []engine.Loaded{results.of(load(ctx, keys[0]))}
+		}
+	}}
+}
+
+// Configure makes l the loader of a cache's engine.
+func (l Loader[V]) Configure(cfg *engine.Config, values *valuecodec.Codec[V], errs *errorcodec.Codec, log *cachelog.Log) {
+	cfg.Load, cfg.Batch = l.bind(&resultMaker[V]{values, errs, log, cfg.NotFoundTTL}), l.isBatch
+}
+
+// A resultMaker converts what the loader of a cache returns into results for the engine.
+type resultMaker[V any] struct {
+	values      *valuecodec.Codec[V]
+	errors      *errorcodec.Codec
+	log         *cachelog.Log
+	notFoundTTL time.Duration
+}
+
+// of returns the result for one key.
+func (r *resultMaker[V]) of(v V, ttl time.Duration, err error) engine.Loaded {
+	if err != nil {
+		return r.ofError(ttl, err)
+	}
+	if s, ok := any(&v).(*string); ok {
+		*s = strings.Clone(*s) // a part of a string would keep all of it alive
+	}
+	r.log.CheckTTL(ttl)
+	value, err := r.values.Pack(v)
+	return engine.Loaded{Value: value, TTL: ttl, Err: err}
+}
+
+// ofError returns the result for a key that has failed, or has no value.
+func (r *resultMaker[V]) ofError(ttl time.Duration, err error) engine.Loaded {
+	if err = r.errors.FromLoader(err); errors.Is(err, store.ErrNotFound) {
+		r.log.CheckTTL(cmp.Or(ttl, r.notFoundTTL))
+	}
+	return engine.Loaded{TTL: ttl, Err: err}
+}
