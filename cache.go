@@ -52,13 +52,13 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
-	"regexp"
 	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/cachelog"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/errorcodec"
+	"github.com/peercache/peercache/internal/figures"
 	"github.com/peercache/peercache/internal/loaders"
 	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/store"
@@ -115,8 +115,6 @@ type Cache[V any] struct {
 	node     *Node // nil in a cache for this process alone
 }
 
-var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
-
 // New returns a cache that calls load on a cache miss. opts may be nil. To share the cache with other processes, set
 // [Options].Node, and use the same name in all of them. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
 //
@@ -153,7 +151,7 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 
 // newCache is the common part of all constructors. keyType is the fingerprint of typed keys, otherwise 0.
 func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Loader[V]) *Cache[V] {
-	if !validName.MatchString(name) {
+	if !wire.IsName(name) {
 		panic(fmt.Sprintf("peercache: cache name %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name))
 	}
 	o := opts.withDefaults()
@@ -172,14 +170,14 @@ func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Lo
 	load.Configure(cfg, &c.codec, c.errors, c.log)
 	if c.node == nil {
 		c.core = engine.New(cfg)
-	} else if c.core = engine.NewShared(cfg, c.node.caches); c.core == nil {
+	} else if c.core = engine.NewShared(cfg, c.node.core.Caches()); c.core == nil {
 		panic(fmt.Sprintf("peercache: the node has a cache named %q already", name))
 	}
 	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, c.codec.CompareFunc()), c.core)
 	if c.node != nil {
-		c.node.list(c)
+		c.node.listed.Add(c.forStatusPage())
 	} else {
-		listWithoutNode(c)
+		figures.AddWithoutNode(c, (*Cache[V]).forStatusPage)
 	}
 	return c
 }
@@ -412,7 +410,7 @@ func (c *Cache[V]) Resize(maxBytes int64) { c.core.Resize(cacheLimit(c.node, max
 // Most programs never call Close. It is required only for a cache that has [Options].VerifyEvery and no node.
 func (c *Cache[V]) Close() {
 	if c.node != nil {
-		c.node.unlist(c)
+		c.node.listed.Remove(c.core)
 	}
 	c.verifier.Stop()
 	c.core.Close()
@@ -420,10 +418,6 @@ func (c *Cache[V]) Close() {
 
 // Name returns the name given to New.
 func (c *Cache[V]) Name() string { return c.core.Name() }
-
-// Owner returns the URL of the node that owns a key, which is the node that normally loads and stores it. Until this
-// process has joined a cluster, that is its own URL. A cache without a node returns "".
-func (c *Cache[V]) Owner(key string) string { return c.core.Owner(key) }
 
 // Keys iterates over the keys whose values are in this process's memory, including local copies of peers' entries.
 // The 10,000 most used keys come first, roughly in order of use, with local copies last among them. The rest follow

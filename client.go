@@ -5,21 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"sync"
-
-	"golang.org/x/sync/errgroup"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/client"
+	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
-
-// maxBytesOfClient bounds the requests that a client has under way, by [wire.Remove.Cost]. Further calls wait. It is enough for 256
-// calls with few keys, or for 200,000 short keys (arbitrary).
-const maxBytesOfClient = 16 << 20
 
 // A Client removes keys from the caches of a cluster without being a member. It is for programs that change the origin and do
 // not read from the caches: jobs, workers, migrations and other services. Make one with [Dial].
@@ -30,12 +22,7 @@ const maxBytesOfClient = 16 << 20
 // may be called twice for a key.
 //
 // All its methods are safe for concurrent use. A program needs only one client for each cluster.
-type Client struct {
-	work         *workGroup // of the connections; Close stops it
-	contacts     *contacts
-	ownTransport *http.Transport     // nil if the options have one
-	room         *semaphore.Weighted // of maxBytesOfClient
-}
+type Client struct{ core *client.Client }
 
 // Dial connects to a cluster, and returns a [Client] when one of the members has answered:
 //
@@ -68,7 +55,7 @@ func Dial(ctx context.Context, urls []string, opts *NodeOptions) (*Client, error
 	if err != nil {
 		return nil, err
 	}
-	if _, err := c.contacts.ask(ctx, &wire.Request{Op: &wire.Request_Members{Members: new(wire.Members)}}); err != nil {
+	if err := c.core.Reach(ctx); err != nil {
 		_ = c.Close() // never fails
 		return nil, fmt.Errorf("peercache: Dial: %w", err)
 	}
@@ -96,19 +83,11 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	network := cmp.Or(opts.Network, (*Network)(membership.SystemNetwork()))
+	network := opts.Network.orSystem()
 	if network.Dial == nil {
 		return nil, errors.New("peercache: NodeOptions.Network needs Dial")
 	}
-	c := &Client{work: newWorkGroup(), room: semaphore.NewWeighted(maxBytesOfClient)}
-	roundTripper := opts.Transport
-	if roundTripper == nil {
-		c.ownTransport = transport.NewClientRoundTripper(network.Dial)
-		roundTripper = c.ownTransport
-	}
-	open := c.work.Context()
-	c.contacts = &contacts{given: urls, open: open, requests: transport.NewForClient(open, cluster, secrets, roundTripper, c.work.Go)}
-	return c, nil
+	return &Client{client.New(urls, cluster, secrets, opts.Transport, network.Dial)}, nil
 }
 
 // Remove deletes keys from the named cache in all processes of the cluster. Change the origin first, and call Remove
@@ -139,11 +118,11 @@ func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error
 	for chunk := range wire.Chunks(valid, wire.String) {
 		removes = append(removes, &wire.Remove{Keys: chunk})
 	}
-	err := c.sendAll(ctx, cache, removes...)
+	err := partialError(c.core.Send(ctx, cache, removes...))
 	if len(invalid) == 0 {
 		return err
 	}
-	return errors.Join(joinBriefly(invalid), err)
+	return errors.Join(manyerrors.Join(invalid), err)
 }
 
 // RemovePrefix deletes all keys that begin with prefix from the named cache, as [Cache.RemovePrefix] does. Its
@@ -152,81 +131,18 @@ func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
 	}
-	return c.sendAll(ctx, cache, &wire.Remove{Prefix: wire.Bytes(prefix)})
+	return partialError(c.core.Send(ctx, cache, &wire.Remove{Prefix: wire.Bytes(prefix)}))
 }
 
 // Clear deletes all keys from the named cache, in all processes of the cluster. Its guarantees and errors are those of
 // [Client.Remove].
 func (c *Client) Clear(ctx context.Context, cache string) error {
-	return c.sendAll(ctx, cache, &wire.Remove{Clear: true})
+	return partialError(c.core.Send(ctx, cache, &wire.Remove{Clear: true}))
 }
 
 // Close closes the client's connections. Calls that are running and later calls return [ErrClosed]. Close always
 // returns nil, and may be called more than once.
 func (c *Client) Close() error {
-	c.work.stop()
-	c.work.wait()
-	if c.ownTransport != nil {
-		c.ownTransport.CloseIdleConnections()
-	}
-	return nil
-}
-
-// sendAll sends the requests of one call at the same time, so that they share the wait for a silent member. It returns a
-// *PartialError only if a member has taken each of them, because that error tells the caller not to retry.
-func (c *Client) sendAll(ctx context.Context, cache string, removes ...*wire.Remove) error {
-	if c.work.Context().Err() != nil {
-		return ErrClosed
-	}
-	if err := checkCacheName(cache); err != nil {
-		return err
-	}
-	var mu sync.Mutex // guards silent
-	silent := make(map[string]error)
-	sending, ctx := errgroup.WithContext(ctx)
-	for _, remove := range removes {
-		cost := min(remove.Cost(), maxBytesOfClient)
-		if err := c.room.Acquire(ctx, cost); err != nil {
-			return cmp.Or(sending.Wait(), unconfirmed(cache, err))
-		}
-		sending.Go(func() error {
-			defer c.room.Release(cost)
-			removal, err := c.send(ctx, cache, remove)
-			mu.Lock()
-			defer mu.Unlock()
-			for _, member := range removal.GetUnacknowledged() {
-				silent[member.GetUrl()] = errors.New(member.GetText())
-			}
-			return err
-		})
-	}
-	if err := sending.Wait(); err != nil || len(silent) == 0 {
-		return err
-	}
-	return &PartialError{Peers: silent}
-}
-
-// send has a member make one invalidation.
-func (c *Client) send(ctx context.Context, cache string, remove *wire.Remove) (*wire.Removal, error) {
-	resp, err := c.contacts.ask(ctx, &wire.Request{Cache: cache, Op: &wire.Request_Remove{Remove: remove}})
-	switch {
-	case errors.Is(err, ErrClosed):
-		return nil, ErrClosed
-	case err != nil:
-		return nil, unconfirmed(cache, err)
-	case resp.GetStatus() == wire.Status_UNKNOWN_CACHE:
-		return nil, fmt.Errorf("peercache: no member has a cache named %q: use the name that the service passes to New", cache)
-	}
-	return resp.GetRemoval(), nil
-}
-
-func unconfirmed(cache string, cause error) error {
-	return fmt.Errorf("peercache: the removal from cache %q is not confirmed: %w", cache, cause)
-}
-
-func checkCacheName(name string) error {
-	if !validName.MatchString(name) {
-		return fmt.Errorf("peercache: %.80q is not the name of a cache, which has 1 to 64 of A-Z a-z 0-9 . _ -", name)
-	}
+	c.core.Close()
 	return nil
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/peercache/peercache/internal/causes"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
-	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -190,6 +189,3 @@ func stackOfPanic(err error) (stack []byte, ok bool) {
 	}
 	return nil, false
 }
-
-// joinBriefly joins the errors of a Client's keys.
-func joinBriefly(errs []error) error { return manyerrors.Join(errs) }

@@ -2,11 +2,9 @@ package peercache
 
 import (
 	"context"
-	"time"
 
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/manyerrors"
-	"github.com/peercache/peercache/internal/verify"
 )
 
 // Freshness up to the origin: for origins that lag, and for changes that lack their Remove. docs/freshness.md tells
@@ -53,30 +51,4 @@ func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 func (c *Cache[V]) Verify(ctx context.Context, keys ...string) (differing []string, err error) {
 	differing, errs := c.verifier.Verify(ctx, keys)
 	return differing, manyerrors.Join(errs)
-}
-
-func (c *Cache[V]) ownVerifier() *verify.Verifier { return c.verifier }
-
-// verifierOf returns the verifier of the node's cache with a name, or nil if there is no such cache.
-func (n *Node) verifierOf(name string) *verify.Verifier {
-	for c := range n.Caches() {
-		if c.Name() == name {
-			return verifierOf(c)
-		}
-	}
-	return nil
-}
-
-// verifierOf returns the verifier of a cache that a node lists. Each of those is a *Cache of some type.
-func verifierOf(c AnyCache) *verify.Verifier {
-	return c.(interface{ ownVerifier() *verify.Verifier }).ownVerifier()
-}
-
-// splitTime is how long a member that has failed may be behind a partition, and call Remove there. Invalidations are
-// delivered for as long. After that it counts as dead, or one crash would end VerifyEvery forever.
-const splitTime = 10 * time.Minute
-
-func (n *Node) mayBeSplit() bool {
-	g := n.gossiping()
-	return g != nil && g.MayBeSplit(splitTime)
 }

@@ -2,20 +2,10 @@ package peercache
 
 import (
 	"context"
-	"crypto/fips140"
 	"errors"
-	"fmt"
-	"net"
 
-	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/engine"
-	"github.com/peercache/peercache/internal/invalidation"
-	"github.com/peercache/peercache/internal/membership"
-	"github.com/peercache/peercache/internal/transport"
-	"github.com/peercache/peercache/internal/wire"
 )
-
-// How a node joins a cluster by gossip. Package membership runs the gossip, and tells the node whom it has found.
 
 // Join starts gossip, and makes the node a member of the cluster. Call [Node.Leave] before the process exits, or use
 // [Node.Run], which does both. Without [NodeOptions].Serve, a server with [Node.Handler] must be listening before Join.
@@ -54,29 +44,7 @@ import (
 //
 // Join also fails if no seed accepts this node, and one of them has a different secret. That includes the case that
 // only one of the two sides has a secret. After this error the node has left, and cannot join again.
-func (n *Node) Join(ctx context.Context, seeds ...string) error {
-	parsed, err := membership.ParseSeeds(seeds)
-	if err != nil {
-		return err
-	}
-	if err := n.mayGossip(); err != nil {
-		return err
-	}
-	if err := n.enter(ctx, byGossip); err != nil {
-		return err
-	}
-	n.invalidations.Start()
-	if err := n.gossiping().Enter(ctx, parsed); err != nil {
-		ended, cancel := context.WithCancel(ctx)
-		cancel()
-		_ = n.Leave(ended) // at once; the caller gets the reason
-		return err
-	}
-	if n.current.stage().HasBegunToLeave() { // Leave was called meanwhile
-		return engine.ErrLeft
-	}
-	return nil
-}
+func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.Join(ctx, seeds) }
 
 // Run joins the cluster, waits until ctx ends, and then leaves within [NodeOptions].LeaveTimeout. It is [Node.Join] and
 // [Node.Leave] in one call, for the main function of a service or for an errgroup.
@@ -91,7 +59,7 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error {
 // left before Run was called, Run returns an error.
 func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	select {
-	case <-n.left:
+	case <-n.core.Left():
 		return engine.ErrLeft // long ago; if Leave is called meanwhile, this is an orderly end
 	default:
 	}
@@ -102,7 +70,7 @@ func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	}
 	select {
 	case <-ctx.Done():
-	case <-n.left:
+	case <-n.core.Left():
 		return nil
 	}
 	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.opts.LeaveTimeout)
@@ -110,88 +78,6 @@ func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	return n.Leave(leaving)
 }
 
-// mayGossip returns an error if gossip cannot be protected, or has no port of its own. NewNode cannot tell: SetPeers needs no gossip.
-func (n *Node) mayGossip() error {
-	host, port, _ := net.SplitHostPort(n.opts.Gossip)
-	hasKey := len(n.secrets.GossipKeys()) > 0
-	switch {
-	case n.opts.Serve && port == servedPort(n.url) && (host == n.url.Hostname() || isWildcard(host)):
-		return fmt.Errorf("peercache: the node's URL %s and its gossip at %s have the same port: give the URL another one, "+
-			"or set NodeOptions.Gossip", n.self.URL, n.opts.Gossip)
-	case hasKey && fips140.Enforced():
-		return errors.New("peercache: GODEBUG=fips140=only forbids the encryption of gossip, which picks its own nonces: " +
-			"use fips140=on, or call SetPeers instead of Join")
-	case !hasKey && !n.opts.Insecure && !n.opts.gossipsOnLoopback():
-		return fmt.Errorf("peercache: gossip at %s can be reached by strangers, and NodeOptions.TLS does not protect it: "+
-			"set NodeOptions.Secret too, or call SetPeers instead of Join", n.opts.Gossip)
-	}
-	return nil
-}
-
-func (n *Node) startGossip(ctx context.Context) (*membership.Gossip, error) {
-	host, port, _ := n.opts.advertised() // NewNode has checked it
-	return membership.New(ctx, membership.Config{
-		Cluster: n.opts.Cluster,
-		Bind:    n.opts.Gossip,
-		Self:    n.self,
-		Keys:    n.secrets.GossipKeys(),
-		Network: (*membership.Network)(n.opts.Network),
-		Logger:  n.logger,
-		Host: &gossipHost{
-			stages: n.stages, rings: n.rings, discovery: n.discovery, failures: n.failures,
-			handshake: n.handshake, requests: n.requests, invalidations: n.invalidations,
-		},
-
-		AdvertiseHost: host,
-		AdvertisePort: port,
-	})
-}
-
-// A gossipHost is a node as package membership sees it. It implements [membership.Host].
-type gossipHost struct {
-	stages        *stageOwner
-	rings         *ringBuilder
-	discovery     *discovery
-	failures      *peerFailures
-	handshake     *handshake
-	requests      *transport.Transport // of the member
-	invalidations *invalidation.Protocol
-}
-
-func (h *gossipHost) Install(members []membership.Member) { h.rings.install(members) }
-func (h *gossipHost) Meet(urls []string)                  { h.rings.meet(urls) }
-func (h *gossipHost) Judged(url string)                   { h.failures.verdictChanged(url) }
-func (h *gossipHost) Refused(from string)                 { h.handshake.Refused(from) }
-func (h *gossipHost) UnlessLeaving(f func()) bool         { return h.stages.unlessLeaving(f) }
-
-func (h *gossipHost) Learn(peer string) {
-	if peer == "" {
-		h.invalidations.BootstrapAlone()
-		return
-	}
-	_ = h.invalidations.CatchUp(peer) // if it fails, the protocol repeats it in the background
-}
-
-func (h *gossipHost) Probe(ctx context.Context, url string, as membership.State) (boot uint64, err error) {
-	hello := h.handshake.Hello()
-	hello.State, hello.Token = wire.State(as), h.handshake.Token(url)
-	boot, status, text, err := h.requests.Probe(ctx, url, hello)
-	switch {
-	case err == nil:
-		err = wire.StatusError(status, text)
-	case as == membership.Joining && transport.IsStranger(err):
-		err = wire.StatusError(wire.Status_UNREACHABLE, err.Error()) // the two processes share gossip, but the peer refuses all requests
-	}
-	return boot, err
-}
-
-func (h *gossipHost) Announce(ctx context.Context, url string, s membership.State) error {
-	_, err := h.requests.Call(ctx, url, &wire.Request{Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State(s)}}})
-	if refused, ok := errors.AsType[*wire.RefusedError](err); ok && refused.Status == wire.Status_DRAINING && h.discovery.isMember(url, refused.Boot) {
-		return nil // the peer has left too
-	}
-	if s <= membership.Active && address.Refused(err) {
-		return nil // the peer is dead, and has no ring to update
-	}
-	return err
-}
+// GossipAddr returns the node's gossip address as host:port, which other nodes can pass to Join as a seed. It returns
+// "" before Join, and for a node that uses SetPeers.
+func (n *Node) GossipAddr() string { return n.core.GossipAddr() }

@@ -1,20 +1,16 @@
 package peercache
 
 import (
+	"cmp"
 	"context"
+	"net"
 	"net/http"
-	"slices"
 
-	"github.com/peercache/peercache/internal/engine"
-	"github.com/peercache/peercache/internal/invalidation"
-	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
-	"github.com/peercache/peercache/internal/transport"
-	"github.com/peercache/peercache/internal/wire"
 )
 
-// The handler, and the meaning of each request of a peer. Package transport receives the requests
-// and sends the answers.
+// Nodes reach each other over HTTP. This file has the two places where a program takes part in that: the handler, and the
+// network below it. internal/transport carries the requests, and internal/node/session.go says what each of them means.
 
 // Handler returns the HTTP handler that answers this node's peers, and the pattern to mount it at. Use it if your
 // service should have one port for users and peers. A node with [NodeOptions].Serve does not need it.
@@ -30,86 +26,24 @@ import (
 // So middleware around the handler should let it hijack the connection. With a Secret or TLS that is required. Without
 // them, peers fall back to one POST for each request, and try the upgrade again after a minute. The middleware must
 // then not buffer the responses.
-func (n *Node) Handler() (pattern string, h http.Handler) {
-	return "POST " + n.url.Path + transport.Path, n.requests
+func (n *Node) Handler() (pattern string, h http.Handler) { return n.core.Handler() }
+
+// A Network opens a node's connections in place of the operating system, for example through a user-space VPN, or in
+// the memory of a test. The node resolves host names first, so every address is an IP address with a port. All three
+// functions must be set, and must be safe for concurrent use.
+type Network struct {
+	// Dial connects to addr; network is "tcp". It must return soon after ctx ends.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+
+	// Listen accepts connections for gossip, and for NodeOptions.Serve; network is "tcp". Port 0 picks
+	// a free port, which the listener's Addr returns.
+	Listen func(network, addr string) (net.Listener, error)
+
+	// ListenPacket sends and receives the packets of gossip; network is "udp".
+	ListenPacket func(network, addr string) (net.PacketConn, error)
 }
 
-// A session serves the requests of one peer. The engine answers the requests about entries: Get, Peek, Set and Push.
-type session struct {
-	*engine.Session
-	peer          *wire.Hello
-	states        stateReader
-	roster        *roster
-	discovery     *discovery
-	caches        *engine.Caches
-	invalidations *invalidation.Protocol
-	report        func(*wire.Request) *wire.Response
-}
-
-// newSession returns the session for a peer whose hello was accepted.
-func (n *Node) newSession(peer *wire.Hello) transport.Session {
-	return &session{
-		Session: engine.NewSession(n.caches, peer), peer: peer, states: n.states, roster: n.roster, discovery: n.discovery,
-		caches: n.caches, invalidations: n.invalidations, report: n.reporter.answer,
-	}
-}
-
-// Do implements [transport.Session].
-func (s *session) Do(req *wire.Request, r transport.Reply) {
-	if !s.isAuthor(req) {
-		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: "the ID of the invalidation is another process's"})
-		return
-	}
-	switch req.GetOp().(type) {
-	case *wire.Request_Set, *wire.Request_Peek, *wire.Request_Push:
-		s.Session.Do(req, r)
-	case *wire.Request_Invalidate, *wire.Request_Sync:
-		if refusal := s.states.stageAndURL().Refusal(lifecycle.Invalidate, isFromMember(s.peer)); refusal != wire.Status_OK {
-			r.Respond(&wire.Response{Status: refusal})
-			return
-		}
-		byPrefix := func(i *wire.Invalidation) bool { return len(i.GetPrefix()) > 0 }
-		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || req.GetInvalidate() != nil && s.caches.Notifies()
-		respond(r, slow, func() *wire.Response { return s.invalidations.Serve(req, s.peer.GetUrl()) })
-	case *wire.Request_Members:
-		r.Respond(&wire.Response{List: s.roster.list()})
-	case *wire.Request_Announce:
-		state := membership.State(req.GetAnnounce().GetState())
-		r.Go(func(ctx context.Context, r transport.Reply) { // it waits for a ring
-			resp := new(wire.Response)
-			if !s.discovery.gossiping().Heed(ctx, s.peer, state) {
-				resp.Status = wire.Status_BUSY
-			}
-			r.Respond(resp)
-		})
-	case *wire.Request_Report:
-		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(s.report(req)) })
-	case *wire.Request_Probe:
-		r.Go(func(ctx context.Context, r transport.Reply) { // it may have to connect back
-			status, text := s.discovery.gossiping().Vouch(ctx, s.peer)
-			r.Respond(&wire.Response{Status: status, Text: text})
-		})
-	default:
-		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: "this node does not know the operation"})
-	}
-}
-
-// respond answers with the result of serve. If that may be slow, because it calls the user's code or
-// looks at all keys, it runs on a goroutine of its own: the peer's other requests must not wait.
-func respond(r transport.Reply, slow bool, serve func() *wire.Response) {
-	if slow {
-		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(serve()) })
-		return
-	}
-	r.Respond(serve())
-}
-
-// isAuthor reports whether the IDs of a Set or Invalidate are the peer's own.
-func (s *session) isAuthor(req *wire.Request) bool {
-	if set := req.GetSet(); set != nil {
-		return set.GetBoot() == s.peer.GetBoot()
-	}
-	return !slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), func(i *wire.Invalidation) bool {
-		return i.GetBoot() != s.peer.GetBoot()
-	})
+// orSystem returns the network, or that of the operating system if it is nil.
+func (n *Network) orSystem() *Network {
+	return cmp.Or(n, (*Network)(membership.SystemNetwork()))
 }

@@ -2,7 +2,6 @@ package peercache
 
 import (
 	"cmp"
-	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -17,6 +16,7 @@ import (
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // defaultLeaveTimeout is more than wire.MaxLeaveTime. Orchestrators kill a process about 30 s after
@@ -171,21 +171,6 @@ type NodeOptions struct {
 	Logger *slog.Logger
 }
 
-// A Network opens a node's connections in place of the operating system, for example through a user-space VPN, or in
-// the memory of a test. The node resolves host names first, so every address is an IP address with a port. All three
-// functions must be set, and must be safe for concurrent use.
-type Network struct {
-	// Dial connects to addr; network is "tcp". It must return soon after ctx ends.
-	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-
-	// Listen accepts connections for gossip, and for NodeOptions.Serve; network is "tcp". Port 0 picks
-	// a free port, which the listener's Addr returns.
-	Listen func(network, addr string) (net.Listener, error)
-
-	// ListenPacket sends and receives the packets of gossip; network is "udp".
-	ListenPacket func(network, addr string) (net.PacketConn, error)
-}
-
 // withDefaults checks the options of a node with a URL. It returns a copy with the defaults filled in, and apart from
 // it the secrets, nil if there are none.
 func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.Secrets, err error) {
@@ -231,9 +216,7 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 		return o, nil, fmt.Errorf("peercache: %s with gossip at %s can be reached by strangers: set NodeOptions.Secret or NodeOptions.TLS, "+
 			"or NodeOptions.Insecure if a firewall or the like keeps them out, or use a loopback address such as 127.0.0.1 for both", u, cmp.Or(o.AdvertiseGossip, o.Gossip))
 	}
-	if o.Network == nil {
-		o.Network = (*Network)(membership.SystemNetwork())
-	} else if o.Network.Dial == nil || o.Network.Listen == nil || o.Network.ListenPacket == nil {
+	if o.Network = o.Network.orSystem(); o.Network.Dial == nil || o.Network.Listen == nil || o.Network.ListenPacket == nil {
 		return o, nil, errors.New("peercache: NodeOptions.Network needs Dial, Listen and ListenPacket")
 	}
 	if o.Logger == nil {
@@ -245,7 +228,7 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 // clusterName returns Cluster or its default.
 func (opts *NodeOptions) clusterName() (string, error) {
 	name := cmp.Or(opts.Cluster, defaultCluster)
-	if !validName.MatchString(name) {
+	if !wire.IsName(name) {
 		return "", fmt.Errorf("peercache: NodeOptions.Cluster %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name)
 	}
 	return name, nil
@@ -258,7 +241,7 @@ func (opts *NodeOptions) advertised() (host string, port uint16, err error) {
 	}
 	host, digits, _ := net.SplitHostPort(opts.AdvertiseGossip)
 	number, err := strconv.ParseUint(digits, 10, 16)
-	if err != nil || number == 0 || host != "" && isWildcard(host) || strings.ContainsAny(host, "/ @") {
+	if err != nil || number == 0 || host != "" && address.IsWildcard(host) || strings.ContainsAny(host, "/ @") {
 		return "", 0, fmt.Errorf("peercache: NodeOptions.AdvertiseGossip %q is not a host:port that peers can connect to, "+
 			"such as 10.0.0.5:17946", opts.AdvertiseGossip)
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/figures"
 	"github.com/peercache/peercache/internal/verify"
 )
 
@@ -84,6 +85,11 @@ func statsOf(s engine.Stats, v verify.Stats) Stats {
 	}.withDeprecated()
 }
 
+// forStatusPage returns the cache as the status page sees it.
+func (c *Cache[V]) forStatusPage() figures.Cache {
+	return figures.Cache{Public: c, Core: c.core, Verifier: c.verifier, Stats: func() any { return c.Stats() }}
+}
+
 // NodeStats are the statistics of a node since it was created, and its current state.
 //
 // An invalidation is a call of Set, Remove, RemovePrefix or Clear, which is sent to all members. Each process keeps a
@@ -146,20 +152,21 @@ type NodeStats struct {
 
 // Stats returns the node's statistics.
 func (n *Node) Stats() NodeStats {
-	r, requests, inv, caches := n.current.load(), n.senders.stats(), n.invalidations.Stats(), n.caches.Stats()
+	parts := n.core.Stats()
+	requests, inv, caches, moves, gossip := parts.Requests, parts.Invalidations, parts.Caches, parts.Handoff, parts.Gossip
 	s := NodeStats{
-		Peers:          int64(len(n.Peers())),
-		RingVersion:    int64(r.Version),
-		RingDigest:     r.Digest(),
+		Peers:          parts.Peers,
+		RingVersion:    parts.RingVersion,
+		RingDigest:     parts.RingDigest,
 		Failovers:      caches.Failovers,
 		Skips:          caches.Skips,
 		Tombstones:     caches.Tombstones,
-		Breakers:       int64(len(n.senders.transport().Avoided())),
+		Breakers:       parts.Breakers,
 		BreakerTrips:   requests.BreakerTrips,
 		Timeouts:       requests.Timeouts,
 		Connections:    requests.Connections,
 		ProtocolErrors: requests.ProtocolErrors,
-		Strangers:      n.handshake.strangerCount(),
+		Strangers:      parts.Strangers,
 		PartialErrors:  inv.PartialErrors,
 		Pending:        inv.Pending,
 		Recovered:      inv.Recovered,
@@ -176,12 +183,8 @@ func (n *Node) Stats() NodeStats {
 	if n.memory != nil {
 		s.Bytes = n.memory.Bytes() // of one instant, so that it never exceeds the limit
 	}
-	moves := n.caches.Mover().Stats()
 	s.LeftBehind, s.PeersLeftBehind = moves.LeftBehind+caches.LeftBehind, moves.PeersLeftBehind
-	if g := n.gossiping(); g != nil {
-		gossip := g.Stats()
-		s.Health, s.Rejected, s.FailedPeers, s.URLConflicts = gossip.Health, gossip.Rejected, gossip.FailedPeers, gossip.URLConflicts
-	}
+	s.Health, s.Rejected, s.FailedPeers, s.URLConflicts = gossip.Health, gossip.Rejected, gossip.FailedPeers, gossip.URLConflicts
 	return s.withDeprecated()
 }
 

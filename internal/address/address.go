@@ -224,3 +224,9 @@ func Refused(err error) bool {
 		return IsErrno(err, syscall.ECONNREFUSED)
 	}
 }
+
+// IsWildcard reports whether the host of an address stands for all addresses of the machine.
+func IsWildcard(host string) bool {
+	ip, err := netip.ParseAddr(host)
+	return host == "" || err == nil && ip.IsUnspecified()
+}

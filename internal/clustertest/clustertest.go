@@ -196,7 +196,7 @@ func Owners(peers []peercache.Peer, cache string) func(key string, n int) []stri
 // SetWallClock replaces a node's wall clock. If the new clock shows another time than the old
 // one, the node sees a jump. Only tests need this, so it has no API and uses reflection.
 func SetWallClock(n *peercache.Node, wall func() time.Time) {
-	fence := field(field(reflect.ValueOf(n), "invalidations").Elem(), "fence").Elem()
+	fence := field(field(coreOf(n), "invalidations").Elem(), "fence").Elem()
 	mu := field(fence, "mu").Interface().(*sync.Mutex)
 	mu.Lock()
 	defer mu.Unlock()
@@ -205,8 +205,11 @@ func SetWallClock(n *peercache.Node, wall func() time.Time) {
 
 // MemberOf returns a node as gossip describes it to its peers.
 func MemberOf(n *peercache.Node) membership.Member {
-	return *field(reflect.ValueOf(n), "self").Interface().(*membership.Member)
+	return *field(coreOf(n), "self").Interface().(*membership.Member)
 }
+
+// coreOf returns the *node.Node behind a node.
+func coreOf(n *peercache.Node) reflect.Value { return field(reflect.ValueOf(n), "core").Elem() }
 
 // field returns a pointer to a field of the struct that a pointer points to.
 func field(of reflect.Value, name string) reflect.Value {

@@ -2,7 +2,6 @@ package invalidation
 
 import (
 	"fmt"
-	"regexp"
 
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -55,9 +54,6 @@ func (i *Invalidation) toWire() *wire.Invalidation {
 	return w
 }
 
-// validCache matches the names that a cache may have.
-var validCache = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
-
 // parseInvalidations is the inverse of toWire for a peer's message. The invalidations share
 // the message's memory, which must not change from here on.
 func parseInvalidations(list []*wire.Invalidation) ([]*Invalidation, error) {
@@ -65,7 +61,7 @@ func parseInvalidations(list []*wire.Invalidation) ([]*Invalidation, error) {
 	keys := 0
 	for i, w := range list {
 		hasKeys, hasPrefix := len(w.GetKeys()) > 0, len(w.GetPrefix()) > 0
-		if w.GetSeq() == 0 || !validCache.MatchString(w.GetCache()) || hasKeys && hasPrefix || w.GetClear() == (hasKeys || hasPrefix) ||
+		if w.GetSeq() == 0 || !wire.IsName(w.GetCache()) || hasKeys && hasPrefix || w.GetClear() == (hasKeys || hasPrefix) ||
 			len(w.GetPrefix()) > wire.MaxKey {
 			return nil, fmt.Errorf("%w: the ID, cache or keys of invalidation %d of %d", wire.ErrMalformed, i, len(list))
 		}

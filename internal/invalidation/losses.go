@@ -43,7 +43,7 @@ func ofAnyCache(ranges ...seqRange) []loss {
 // parseLosses returns the pruned ranges of a peer that are not empty. applied is what that peer has applied.
 func parseLosses(list []*wire.Range, applied Summary) (losses []loss, err error) {
 	for _, w := range list {
-		if slices.ContainsFunc(w.GetCaches(), func(name string) bool { return !validCache.MatchString(name) }) {
+		if slices.ContainsFunc(w.GetCaches(), func(name string) bool { return !wire.IsName(name) }) {
 			return nil, fmt.Errorf("%w: the name of a cache in a pruned range", wire.ErrMalformed)
 		}
 		if r, ok := parseRange(w); ok {

@@ -1,15 +1,19 @@
-package peercache
+package node
 
 import (
 	"context"
 	"errors"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -20,19 +24,50 @@ func (noPeerAnswers) RoundTrip(*http.Request) (*http.Response, error) {
 	return nil, errors.New("no peer answers in this test")
 }
 
-// nodeWithPeers returns a node to which SetPeers has named itself and these other URLs. It has no socket.
-func nodeWithPeers(t *testing.T, others ...string) *Node {
+// newTestNode returns a node that has no socket, and reaches no peer.
+func newTestNode(t *testing.T) *Node {
 	t.Helper()
-	n, err := NewNode("http://127.0.0.1:8080", &NodeOptions{Insecure: true, Transport: noPeerAnswers{}, Logger: slog.New(slog.DiscardHandler)})
+	n, err := New(Config{
+		URL: &url.URL{Scheme: "http", Host: "127.0.0.1:8080"}, Cluster: "test", Weight: 1,
+		Insecure: true, Transport: noPeerAnswers{}, Logger: slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = n.Leave(t.Context()) }) // the context has ended, so this stops the node
-	peers := []Peer{n.Self()}
-	for _, url := range others {
-		peers = append(peers, Peer{URL: url})
+	return n
+}
+
+// noErrors stands in for the errors of a cache whose loader never fails.
+type noErrors struct{ engine.Errors }
+
+// newTestCache returns a cache of a node, in which each key has the value "v".
+func newTestCache(n *Node) *engine.Cache {
+	return engine.NewShared(&engine.Config{
+		Name: "c", MaxBytes: 1 << 20, MaxLoads: 1, MaxBatch: 1, MaxTTL: time.Hour, LoadTimeout: time.Second, Errors: noErrors{},
+		Load: func(context.Context, []string) []engine.Loaded {
+			return []engine.Loaded{{Value: store.Value{Bytes: "v"}, TTL: time.Hour}}
+		},
+	}, n.Caches())
+}
+
+// get gets a key as peercache.Cache does after a miss.
+func get(ctx context.Context, c *engine.Cache, key string) error {
+	if errs := c.GetMany(ctx, []string{key}, func(string, store.Value) {}); len(errs) > 0 {
+		return errs[0]
 	}
-	if err := n.SetPeers(peers...); err != nil {
+	return nil
+}
+
+// nodeWithPeers returns a node to which SetPeers has named itself and these other URLs. It has no socket.
+func nodeWithPeers(t *testing.T, others ...string) *Node {
+	t.Helper()
+	n := newTestNode(t)
+	t.Cleanup(func() { _ = n.Leave(t.Context()) }) // the context has ended, so this stops the node
+	members := []membership.Member{{URL: n.self.URL, Weight: 1, State: membership.Active}}
+	for _, url := range others {
+		members = append(members, membership.Member{URL: url, Weight: 1, State: membership.Active})
+	}
+	if err := n.SetPeers(members); err != nil {
 		t.Fatal(err)
 	}
 	return n
@@ -88,9 +123,9 @@ func TestLastMemberRefusesPeersBeforeItsCachesContinueAlone(t *testing.T) {
 func TestLastMemberThatIsExcludedWhileItStopsDropsItsEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := nodeWithPeers(t)
-		c := New("c", func(context.Context, string) (string, time.Duration, error) { return "v", time.Hour, nil }, &Options{Node: n})
+		c := newTestCache(n)
 		defer c.Close()
-		if _, err := c.Get(t.Context(), "k"); err != nil {
+		if err := get(t.Context(), c, "k"); err != nil {
 			t.Fatal(err)
 		}
 		n.work.Go(func() {
@@ -101,7 +136,7 @@ func TestLastMemberThatIsExcludedWhileItStopsDropsItsEntries(t *testing.T) {
 			t.Error(err)
 		}
 		wantStage(t, n, stageView{lifecycle.Left, wire.Status_DRAINING, false, false})
-		if got := c.Stats().Entries; got != 0 {
+		if got := c.Store().Len(); got != 0 {
 			t.Errorf("the cache has %d entries, want none", got)
 		}
 	})

@@ -1,4 +1,4 @@
-package peercache
+package client
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -71,7 +72,7 @@ func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, 
 				c.noteAnswer(url, resp.GetMembers())
 				return resp, nil
 			case c.open.Err() != nil:
-				return nil, ErrClosed
+				return nil, store.ErrClosed
 			case ctx.Err() != nil:
 				failures.interrupted = ctx.Err()
 				return nil, failures
@@ -86,7 +87,7 @@ func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, 
 		if round == askRounds || failures.areFinal() || time.Duration(clock.Now()-began) > askPatience {
 			return nil, failures
 		}
-		_ = pause(ctx, wait) // if ctx ends, the next attempt says so
+		_ = clock.Sleep(ctx, wait) // if ctx ends, the next attempt says so
 		wait = min(2*wait, maxRoundPause)
 	}
 }
@@ -129,7 +130,7 @@ func (c *contacts) try(ctx context.Context, url string, req *wire.Request) (*wir
 
 // noteAnswer remembers who has answered, and the members that it has named.
 func (c *contacts) noteAnswer(url string, members []string) {
-	members = slices.DeleteFunc(members[:min(len(members), maxContacts)], func(member string) bool { return !address.IsNormal(member) })
+	members = slices.DeleteFunc(members[:min(len(members), MaxContacts)], func(member string) bool { return !address.IsNormal(member) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last, c.learned = url, members

@@ -1,4 +1,4 @@
-package peercache
+package node
 
 import (
 	"cmp"
@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"net/url"
 	"syscall"
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // NodeOptions.Serve: where a node listens for its peers. Package transport has the server.
@@ -33,16 +33,16 @@ func (n *Node) listen(ctx context.Context) (net.Listener, error) {
 }
 
 func (n *Node) bindURL(ctx context.Context) (net.Listener, error) {
-	if n.url.Scheme != "http" {
+	if n.opts.URL.Scheme != "http" {
 		return nil, errServeHTTPS
 	}
-	ip, err := membership.LookUpOwn(ctx, n.url.Hostname(), slog.New(detachedHandler{n.logger.Handler(), n.work}))
+	ip, err := membership.LookUpOwn(ctx, n.opts.URL.Hostname(), slog.New(detachedHandler{n.logger.Handler(), n.work}))
 	if err != nil {
 		return nil, err
 	}
-	listener, err := n.opts.Network.Listen("tcp", net.JoinHostPort(ip.String(), servedPort(n.url)))
-	if host, _, _ := net.SplitHostPort(n.opts.Gossip); address.IsErrno(err, syscall.EADDRNOTAVAIL) && isWildcard(host) {
-		listener, err = n.opts.Network.Listen("tcp", net.JoinHostPort(cmp.Or(host, "0.0.0.0"), servedPort(n.url)))
+	listener, err := n.opts.Network.Listen("tcp", net.JoinHostPort(ip.String(), servedPort(n.opts.URL)))
+	if host, _, _ := net.SplitHostPort(n.opts.Gossip); address.IsErrno(err, syscall.EADDRNOTAVAIL) && address.IsWildcard(host) {
+		listener, err = n.opts.Network.Listen("tcp", net.JoinHostPort(cmp.Or(host, "0.0.0.0"), servedPort(n.opts.URL)))
 	}
 	switch {
 	case address.IsErrno(err, syscall.EADDRNOTAVAIL):
@@ -61,7 +61,7 @@ func (n *Node) bindURL(ctx context.Context) (net.Listener, error) {
 // user's handler may call SetPeers (TestLoggerMaySetPeersWhileNameIsAwaited).
 type detachedHandler struct {
 	slog.Handler
-	work *workGroup
+	work *workgroup.Group
 }
 
 func (h detachedHandler) Handle(ctx context.Context, r slog.Record) error {
@@ -80,9 +80,3 @@ func (n *Node) serve(listener net.Listener) {
 
 // servedPort returns the port of an http URL.
 func servedPort(u *url.URL) string { return cmp.Or(u.Port(), "80") }
-
-// isWildcard reports whether the host of an address stands for all addresses of the machine.
-func isWildcard(host string) bool {
-	ip, err := netip.ParseAddr(host)
-	return host == "" || err == nil && ip.IsUnspecified()
-}

@@ -1,14 +1,12 @@
-package peercache
+package node
 
 import (
-	"context"
-	"sync"
-
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // The stage of a node says what the process may do now. Package lifecycle has the stages, and the events that lead from
@@ -18,8 +16,8 @@ import (
 // A stageOwner moves a node through its stages. Gossip causes the events Excluded and Included (ring.go), and Leave
 // causes Excluded and the others (leave.go).
 type stageOwner struct {
-	current       *currentRing // has the stage; its lock serializes the events
-	work          *workGroup   // of the member
+	current       *currentRing     // has the stage; its lock serializes the events
+	work          *workgroup.Group // of the member
 	senders       *senders
 	caches        *engine.Caches
 	invalidations *invalidation.Protocol
@@ -46,7 +44,7 @@ func (o *stageOwner) apply(event lifecycle.Event) {
 	case event == lifecycle.StoppedAnswering:
 		// The stage comes first, so that a goroutine which sees the member's context end also sees that the node has left.
 		o.current.storeLocked(prev.InStage(to, clock.Now()))
-		o.work.stop()
+		o.work.Stop()
 	case to == lifecycle.LeftLast:
 		o.current.storeLocked(prev.InStage(to, o.leaveCalledAt))
 		o.invalidations.SetMembers(nil)
@@ -107,53 +105,3 @@ func (r stateReader) stageAndURL() lifecycle.State {
 	}
 	return s
 }
-
-// A workGroup has the goroutines and the context of a node in one role. The member's group is stopped when the node
-// stops answering peers. The non-member's group is stopped only by a Leave whose context has ended.
-type workGroup struct {
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-
-	mu      sync.Mutex // guards stopped, and is held while running is increased
-	stopped bool
-	running sync.WaitGroup
-}
-
-func newWorkGroup() *workGroup {
-	w := new(workGroup)
-	w.ctx, w.cancel = context.WithCancelCause(context.Background())
-	return w
-}
-
-// Context returns the context that ends when the group is stopped, with the cause [engine.ErrLeft].
-func (w *workGroup) Context() context.Context { return w.ctx }
-
-// Go runs f on a goroutine that wait waits for. It returns false, and does not run f, if the group is stopped.
-func (w *workGroup) Go(f func()) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.stopped {
-		return false
-	}
-	w.running.Go(f)
-	return true
-}
-
-// hold makes wait wait for the calling goroutine too, until that calls release. The group must not be stopped yet.
-func (w *workGroup) hold() (release func()) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.running.Add(1)
-	return w.running.Done
-}
-
-// stop refuses new goroutines, and ends the context.
-func (w *workGroup) stop() {
-	w.mu.Lock()
-	w.stopped = true
-	w.mu.Unlock()
-	w.cancel(engine.ErrLeft)
-}
-
-// wait waits for the goroutines of a group that is stopped.
-func (w *workGroup) wait() { w.running.Wait() }

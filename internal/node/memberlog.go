@@ -1,4 +1,4 @@
-package peercache
+package node
 
 import (
 	"log/slog"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/workgroup"
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 type memberLog struct {
 	url      string // of this node
 	logger   *slog.Logger
-	work     *workGroup // of the member
+	work     *workgroup.Group // of the member
 	departed func(peer string) (at int64, left bool)
 
 	mu      sync.Mutex        // guards the fields below

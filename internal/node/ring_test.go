@@ -1,7 +1,6 @@
-package peercache
+package node
 
 import (
-	"context"
 	"testing"
 	"time"
 )
@@ -9,17 +8,14 @@ import (
 // A ring is built with the lock of the current ring held, for milliseconds. Calls that read the ring do not
 // wait for it.
 func TestReadingRingDoesNotWaitForNewRing(t *testing.T) {
-	n, err := NewNode("http://127.0.0.1:8080", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := New("c", func(context.Context, string) (string, time.Duration, error) { return "v", time.Hour, nil }, &Options{Node: n})
+	n := newTestNode(t)
+	c := newTestCache(n)
 	n.current.lock()
 	defer n.current.unlock()
 	got := make(chan error, 1)
 	go func() {
-		_, err := c.Get(t.Context(), "k")
-		n.Peers()
+		err := get(t.Context(), c, "k")
+		n.Owners()
 		n.Stats()
 		got <- err
 	}()

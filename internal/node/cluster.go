@@ -1,4 +1,4 @@
-package peercache
+package node
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
+	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // What the caches and the invalidation protocol get from their node.
@@ -79,7 +80,7 @@ func (c *cluster) ExpectJoin() {
 // provide Apply, Notify, NotifyLater, DropAll and DropAllAtJoin.
 type invalidationHost struct {
 	*engine.Caches
-	work          *workGroup           // of the member
+	work          *workgroup.Group     // of the member
 	requests      *transport.Transport // of the member
 	current       *currentRing
 	roster        *roster

@@ -1,4 +1,4 @@
-package peercache
+package node
 
 import (
 	"errors"
@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
+	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // What a node does when peers stop answering: it finds out whether a single peer has died or left, and whether the node
@@ -24,7 +25,7 @@ type peerFailures struct {
 	current       *currentRing
 	roster        *roster
 	discovery     *discovery
-	work          *workGroup           // of the member
+	work          *workgroup.Group     // of the member
 	requests      *transport.Transport // of the member
 	mover         *handoff.Mover
 	invalidations *invalidation.Protocol
@@ -120,7 +121,7 @@ func (f *peerFailures) askForMembers(url string) (*wire.Response, error) {
 // peers, and logs when a cut-off begins and ends. It implements [invalidation.Surroundings].
 type cutOffWatch struct {
 	logger    *slog.Logger
-	work      *workGroup // of the member
+	work      *workgroup.Group // of the member
 	current   *currentRing
 	roster    *roster
 	discovery *discovery
@@ -156,4 +157,13 @@ func (w *cutOffWatch) Reconnected(after time.Duration) {
 	w.work.Go(func() {
 		w.logger.Info("peercache: this process is no longer cut off: values keep their TTL again", "after", after.Round(time.Second))
 	})
+}
+
+// splitTime is how long a member that has failed may be behind a partition, and call Remove there. Invalidations are
+// delivered for as long. After that it counts as dead, or one crash would end VerifyEvery forever.
+const splitTime = 10 * time.Minute
+
+func (n *Node) mayBeSplit() bool {
+	g := n.gossiping()
+	return g != nil && g.MayBeSplit(splitTime)
 }

@@ -1,4 +1,4 @@
-package peercache
+package node
 
 import (
 	"context"
@@ -11,9 +11,11 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
+	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // How a process sends requests while it is no member: while it is joining, and from its Leave until it ends, because
@@ -34,10 +36,11 @@ const (
 	refreshTimeout = 1250 * time.Millisecond
 )
 
-// A sender is a transport with the group of goroutines whose end also ends the transport's requests.
+// A sender is a transport with the group of goroutines whose end also ends the transport's requests. The member's group is
+// stopped when the node stops answering peers. The non-member's group is stopped only by a Leave whose context has ended.
 type sender struct {
 	requests *transport.Transport
-	work     *workGroup
+	work     *workgroup.Group
 }
 
 // senders chooses, by the stage of the node, whether a request is sent as a member or as a non-member. The two need
@@ -53,7 +56,7 @@ type senders struct {
 func (s *senders) transport() *transport.Transport { return s.choose().requests }
 
 // work returns the group for goroutines that use that transport.
-func (s *senders) work() *workGroup { return s.choose().work }
+func (s *senders) work() *workgroup.Group { return s.choose().work }
 
 func (s *senders) choose() sender {
 	if s.current.stage().ServesMemory() {
@@ -80,8 +83,8 @@ func (s *senders) refreshMembers(ctx context.Context) {
 // stopNonMember ends all requests that the node has sent as a non-member, and makes later ones fail at once.
 func (s *senders) stopNonMember() {
 	if m := s.nonMember.Load(); m != nil {
-		m.work.stop()
-		m.work.wait()
+		m.work.Stop()
+		m.work.Wait()
 	}
 }
 
@@ -119,11 +122,11 @@ func (n *Node) newNonMember() *nonMember {
 		t.DisableKeepAlives = true // for plain HTTP, and for connections that come too late for their request
 		roundTripper = t
 	}
-	work := newWorkGroup()
+	work := workgroup.New(engine.ErrLeft)
 	requests := transport.New(transport.Config{
 		URL:          n.self.URL,
 		Server:       n.handshake,
-		Secrets:      n.secrets,
+		Secrets:      n.opts.Secrets,
 		RoundTripper: roundTripper,
 		Logger:       n.logger,
 		Brief:        true,

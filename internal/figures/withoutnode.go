@@ -1,4 +1,4 @@
-package peercache
+package figures
 
 import (
 	"cmp"
@@ -12,20 +12,23 @@ import (
 	"weak"
 
 	"github.com/peercache/peercache/internal/clock"
-	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/report"
-	"github.com/peercache/peercache/internal/verify"
-	"github.com/peercache/peercache/internal/wire"
 )
 
 // withoutNode has the caches of this process that have no node, for the status page. No other object knows of them.
 var withoutNode cacheList
 
-func init() { report.WithoutNode = &withoutNode }
+// WithoutNode returns this process as the status page sees it if there is no node. noNode is a zero peercache.NodeStats.
+func WithoutNode(noNode any) report.Process {
+	withoutNode.noNode = noNode
+	return &withoutNode
+}
 
 // A cacheList lists caches without keeping them alive, because most programs never call Close. It implements
 // [report.Process]. The zero value is empty.
 type cacheList struct {
+	noNode any // see WithoutNode
+
 	mu     sync.Mutex // guards the fields below
 	added  int64
 	caches map[int64]listedCache // by their numbers
@@ -33,23 +36,26 @@ type cacheList struct {
 
 type listedCache struct {
 	name   string
-	number int64                // counts the calls of listWithoutNode
+	number int64                // counts the calls of AddWithoutNode
 	made   int64                // by package clock
-	find   func() reportedCache // returns nil if the cache is closed or collected
+	find   func() (Cache, bool) // returns false if the cache is closed or collected
 }
 
-// listWithoutNode adds a new cache to withoutNode.
-func listWithoutNode[V any](c *Cache[V]) {
+// AddWithoutNode lists a new cache that has no node, until the cache is closed or collected. describe must not refer to
+// the cache but by its argument.
+func AddWithoutNode[C any](c *C, describe func(*C) Cache) {
 	pointer := weak.Make(c)
-	runtime.AddCleanup(c, withoutNode.remove, withoutNode.add(c.Name(), func() reportedCache {
-		if c := pointer.Value(); c != nil && !c.store.IsClosed() {
-			return c
+	runtime.AddCleanup(c, withoutNode.remove, withoutNode.add(describe(c).Core.Name(), func() (Cache, bool) {
+		c := pointer.Value()
+		if c == nil {
+			return Cache{}, false
 		}
-		return nil
+		described := describe(c)
+		return described, !described.Core.Store().IsClosed()
 	}))
 }
 
-func (l *cacheList) add(name string, find func() reportedCache) (number int64) {
+func (l *cacheList) add(name string, find func() (Cache, bool)) (number int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.caches == nil {
@@ -67,7 +73,7 @@ func (l *cacheList) remove(number int64) {
 }
 
 // open returns the open caches by name, and the oldest of them. Of several with one name, it returns only the newest.
-func (l *cacheList) open() (caches []reportedCache, oldest listedCache) {
+func (l *cacheList) open() (caches []Cache, oldest listedCache) {
 	l.mu.Lock()
 	all := slices.Collect(maps.Values(l.caches))
 	l.mu.Unlock()
@@ -76,8 +82,8 @@ func (l *cacheList) open() (caches []reportedCache, oldest listedCache) {
 	})
 	oldest.made = clock.Now()
 	for _, listed := range all {
-		c := listed.find()
-		if c == nil || len(caches) > 0 && caches[len(caches)-1].Name() == listed.name {
+		c, isOpen := listed.find()
+		if !isOpen || len(caches) > 0 && caches[len(caches)-1].Core.Name() == listed.name {
 			continue
 		}
 		if caches = append(caches, c); len(caches) == 1 || listed.number < oldest.number {
@@ -91,7 +97,7 @@ func (l *cacheList) open() (caches []reportedCache, oldest listedCache) {
 func (l *cacheList) Caches() (all []report.Cache) {
 	caches, _ := l.open()
 	for _, c := range caches {
-		all = append(all, c)
+		all = append(all, c.Public)
 	}
 	return all
 }
@@ -107,14 +113,9 @@ func (*cacheList) Owners(_, _ string) []string { return []string{report.ThisProc
 // Report implements [report.Source]. The process counts as started with its oldest cache, so that rates are right.
 func (l *cacheList) Report(_ context.Context, _ string, q report.Question) ([][]byte, error) {
 	caches, oldest := l.open()
-	var core *engine.Cache
-	var verifier *verify.Verifier
-	if i := slices.IndexFunc(caches, func(c reportedCache) bool { return c.Name() == q.Cache }); i >= 0 {
-		core, verifier = caches[i].ownCore(), verifierOf(caches[i])
-	}
-	resp := answerReport(&wire.Report{Key: []byte(q.Key), HotKeys: q.Keys, Verify: q.Verify}, core, verifier, func(keys bool) []any {
+	resp := Answer(Request(q), caches, func() Process {
 		about := report.Node{Boot: strconv.FormatInt(oldest.number, 10), Age: time.Duration(clock.Now() - oldest.made)}
-		return reportOf(nodeReport{Node: about}, caches, keys)
+		return Process{Node: about, Stats: l.noNode}
 	})
-	return reportParts(resp, resp.Err())
+	return Parts(resp, resp.Err())
 }

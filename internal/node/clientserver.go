@@ -1,4 +1,4 @@
-package peercache
+package node
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/peercache/peercache/internal/client"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/report"
@@ -17,18 +18,12 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// The member's side of a [Client]. The member makes each invalidation under its own ID, as if its own program had called Remove.
+// The member's side of a peercache.Client. The member makes each invalidation under its own ID, as if its own program had called Remove.
 // So the cluster learns nothing of the client, and promise 7 needs no new mechanism.
 
-const (
-	// maxBytesOfAllClients bounds the requests of clients that a member works on, by [wire.Remove.Cost]. It has room for
-	// four clients that send all they may (arbitrary).
-	maxBytesOfAllClients = 4 * maxBytesOfClient
-
-	// maxContacts is how many members an answer names to a client. That is enough to find one after a zone has failed, and adds
-	// about 500 bytes (arbitrary).
-	maxContacts = 16
-)
+// maxBytesOfAllClients bounds the requests of clients that a member works on, by [wire.Remove.Cost]. It has room for
+// four clients that send all they may (arbitrary).
+const maxBytesOfAllClients = 4 * client.MaxBytes
 
 // A clientServer lets clients in and answers them. It keeps nothing for a client, so it is the [transport.Session] of them all.
 type clientServer struct {
@@ -36,7 +31,6 @@ type clientServer struct {
 	servesClients bool // the node has a secret or TLS, or is Insecure
 	current       *currentRing
 	ready         <-chan struct{}
-	peers         func() []Peer
 	expectsOthers func() bool
 	caches        *engine.Caches
 	invalidations *invalidation.Protocol
@@ -110,16 +104,16 @@ func (s *clientServer) contacts() (urls []string) {
 	if s.isCutOff() {
 		return nil // the client tries all its URLs then, and would come here a second time
 	}
-	peers := s.peers()
-	for _, i := range rand.Perm(len(peers))[:min(len(peers), maxContacts)] {
-		urls = append(urls, peers[i].URL)
+	peers := s.current.owners()
+	for _, i := range rand.Perm(len(peers))[:min(len(peers), client.MaxContacts)] {
+		urls = append(urls, peers[i].ID)
 	}
 	return urls
 }
 
 // startRemove checks a request, and has it answered on a goroutine of its own.
 func (s *clientServer) startRemove(cache string, remove *wire.Remove, r transport.Reply) {
-	if err := errors.Join(checkCacheName(cache), remove.Check()); err != nil {
+	if err := errors.Join(wire.CheckCacheName(cache), remove.Check()); err != nil {
 		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: err.Error()})
 		return
 	}

@@ -1,0 +1,105 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/figures"
+	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/report"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A reporter is a node as package status sees it, here or through a peer.
+type reporter struct {
+	self      membership.Member
+	current   *currentRing
+	roster    *roster
+	discovery *discovery
+	senders   *senders
+	caches    *engine.Caches
+	listed    *figures.OfNode
+	about     func() figures.Process
+}
+
+// Members implements [report.Source].
+func (p *reporter) Members() (all []report.Member) {
+	r := p.current.load()
+	states := map[wire.State]report.State{wire.State_JOINING: report.Joining, wire.State_ACTIVE: report.Active, wire.State_LEAVING: report.Leaving}
+	known := make(map[string]bool)
+	for _, m := range p.roster.list() {
+		known[m.GetUrl()] = true
+		all = append(all, report.Member{URL: m.GetUrl(), Zone: m.GetZone(), State: states[m.GetState()], Share: r.Table.Share(m.GetUrl())})
+	}
+	if !known[p.self.URL] {
+		self := report.Member{URL: p.self.URL, Zone: p.self.Zone, State: report.Alone}
+		if r.Stage.HasStoppedAnswering() {
+			self.State = report.Left
+		}
+		all = append(all, self)
+	}
+	if g := p.discovery.gossiping(); g != nil {
+		for url, ago := range g.Failed() {
+			if !known[url] {
+				all = append(all, report.Member{URL: url, State: report.Failed, FailedFor: ago})
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b report.Member) int { return cmp.Compare(a.URL, b.URL) })
+	return all
+}
+
+// Owners implements [report.Source].
+func (p *reporter) Owners(cache, key string) []string {
+	c := p.caches.Find(cache)
+	if c == nil {
+		return nil
+	}
+	return c.Holders(key)
+}
+
+// Report implements [report.Source].
+func (p *reporter) Report(ctx context.Context, url string, q report.Question) ([][]byte, error) {
+	req := figures.Request(q)
+	if url == p.self.URL {
+		resp := p.answer(req)
+		return figures.Parts(resp, resp.Err())
+	}
+	resp, err := p.senders.transport().Call(ctx, url, req)
+	_, refused := errors.AsType[*wire.RefusedError](err)
+	isPeer := func(owner consistenthash.Node) bool { return owner.ID == url }
+	if err != nil && !refused && !slices.ContainsFunc(p.current.owners(), isPeer) {
+		err = transport.WithCure(err) // peers have been reached before; this one may never be
+	}
+	return figures.Parts(resp, err)
+}
+
+// answer answers a wire.Report.
+func (p *reporter) answer(req *wire.Request) *wire.Response {
+	return figures.Answer(req, p.listed.All(), p.about)
+}
+
+// about returns the report of the node on itself.
+func (n *Node) about() figures.Process {
+	about := figures.Process{
+		Node: report.Node{
+			Boot:     fmt.Sprintf("%016x", n.self.Boot),
+			Age:      time.Duration(clock.Now() - n.made),
+			NotAsked: n.senders.transport().Avoided(),
+			Events:   n.events.List(),
+		},
+		Stats: n.opts.Stats(),
+	}
+	for _, b := range n.invalidations.Backlogs() {
+		about.Unacknowledged = append(about.Unacknowledged, report.Backlog(b))
+	}
+	return about
+}
