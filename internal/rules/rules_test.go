@@ -42,6 +42,11 @@ var mayImport = map[string]string{
 	"internal/verify":       "internal/clock internal/report internal/store",
 	"internal/engine": "consistenthash internal/admission internal/clock internal/errorsize internal/handoff internal/invalidation internal/lifecycle internal/report " +
 		"internal/ring internal/store internal/stripe internal/transport internal/wire",
+	"internal/manyerrors": "internal/wire",
+	"internal/cachelog":   "internal/clock internal/codec internal/manyerrors internal/wire",
+	"internal/valuecodec": "internal/cachelog internal/codec internal/store internal/verify internal/wire",
+	"internal/errorcodec": "internal/cachelog internal/causes internal/codec internal/engine internal/store internal/transport internal/wire",
+	"internal/loaders":    "internal/cachelog internal/engine internal/errorcodec internal/manyerrors internal/store internal/valuecodec internal/wire",
 	"status":              ". internal/report internal/wire",
 	"bench/internal/user": "internal/codec", // its test checks the size of an encoding, which the API does not tell
 }
