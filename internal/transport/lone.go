@@ -77,6 +77,9 @@ func (c *clientConn) rest() bool {
 	if c.used > 0 || c.closed || c.retired || c.conn == nil { // without deadlines a caller could not leave
 		return false
 	}
+	if c.resting { // no sweep would wake the reading goroutine (TestIdleConnectionIsReadAfterLastSweep)
+		return false
+	}
 	c.reader, c.rested = noReader, c.in.reads.Load()
 	return true
 }

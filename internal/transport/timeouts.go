@@ -89,7 +89,9 @@ func (c *clientConn) sweepSoonLocked() {
 
 // sweep enforces all time limits of the connection: the peer must not be silent while a
 // request is pending, no query may take longer than its timeout, and an unused connection is
-// closed. The timer calls it, every sweepInterval while a request is pending.
+// closed. The timer calls it, every sweepInterval while a request is pending. The first sweep that finds
+// none lets the timer rest until the next request. Further sweeps would save a busy connection one Reset
+// in each interval, but wake the process again and again for every peer that it has told of a Remove.
 func (c *clientConn) sweep() {
 	c.mu.Lock()
 	if c.closed {
@@ -124,7 +126,7 @@ func (c *clientConn) sweep() {
 	switch unused := time.Duration(now - c.usedAt); {
 	case c.used == 0 && (c.retired || unused >= idleTimeout):
 		err = errUnused
-	case c.used > 0 || unused < silenceTimeout: // so that the timer does not rest in every short pause
+	case c.used > 0:
 		c.timer.Reset(sweepInterval)
 	default:
 		c.resting = true
