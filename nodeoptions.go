@@ -30,27 +30,16 @@ const defaultCluster = "peercache"
 //
 //	&peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true, MaxBytes: 256 << 20}
 //
-// The other fields are for special cases:
+// The manual [lists all options by need]. [Dial] takes the same struct, so that a job can share the configuration of
+// its service.
 //
-//   - other ports, or mapped ports: Gossip, AdvertiseGossip
-//   - other security: AlternateSecret, TLS, Insecure
-//   - placement of keys: Zone, Weight
-//   - very large caches: LeaveTimeout
-//   - logs and traces: Logger, Tracer
-//   - custom networking: Transport, Network
-//
-// For numbers and durations, NewNode rejects negative values, and zero means:
-//
-//	MaxBytes      no limit for the node; each cache has its own
-//	Weight        1
-//	LeaveTimeout  15 seconds
-//
-// [Dial] takes the same struct, so that a job can share the configuration of its service.
+// [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options-of-a-node
 type NodeOptions struct {
-	// Cluster is the name of the cluster. Only nodes with the same name talk to each other. Give each service its own
-	// name if services can reach each other. Otherwise two services with the same Secret merge their clusters and
-	// caches when one gets an IP address that the other had before. A name has 1 to 64 of A-Z a-z 0-9 . _ and -.
-	// Default "peercache".
+	// Cluster is the name of the cluster. Give each service its own name if services can reach each other. Default
+	// "peercache".
+	//
+	// Only nodes with the same name talk to each other. Two services with the same name and Secret merge their clusters
+	// and caches when one gets an IP address that the other had before. A name has 1 to 64 of A-Z a-z 0-9 . _ and -.
 	Cluster string
 
 	// Secret encrypts and authenticates all traffic between nodes, both gossip and requests. Only nodes with the same
@@ -60,14 +49,18 @@ type NodeOptions struct {
 	// guess it offline. NewNode rejects a secret that has fewer than 16 bytes, or that only repeats a few bytes.
 	Secret []byte
 
-	// AlternateSecret is a second secret that the node accepts, so that you can rotate the secret without downtime.
-	// That takes three rollouts, with Secret and AlternateSecret set to (old, new), then (new, old), then (new,
+	// AlternateSecret is a second secret that the node accepts. Set it while you rotate the secret, which then causes no
+	// downtime. Default none.
+	//
+	// A rotation takes three rollouts, with Secret and AlternateSecret set to (old, new), then (new, old), then (new,
 	// none).
 	AlternateSecret []byte
 
-	// TLS protects the requests between nodes by mutual TLS with your own certificates, instead of by the Secret. It
-	// does not cover gossip, so Run and Join still need a Secret, and SetPeers does not. NewNode copies the
-	// configuration, and returns an error if it would accept any peer without verification. Default none.
+	// TLS is for organizations that issue their own certificates: it protects the requests between nodes by mutual
+	// TLS, instead of by the Secret. Default none.
+	//
+	// TLS does not cover gossip, so Run and Join still need a Secret, and SetPeers does not. NewNode copies the
+	// configuration, and returns an error if it would accept any peer without verification.
 	//
 	// Each node is both a client and a server, so its certificate must allow both uses. Provide it in Certificates,
 	// or through both GetCertificate and GetClientCertificate. TLS runs inside the HTTP connection after an upgrade,
@@ -80,58 +73,60 @@ type NodeOptions struct {
 	// verification yourself, as SPIFFE requires, set VerifyConnection and InsecureSkipVerify, and set ClientAuth to
 	// tls.RequireAnyClientCert.
 	//
-	// Certificates are checked only when a connection is opened. After a certificate has been replaced or has
-	// expired, existing connections may stay open until one of the two nodes leaves.
-	//
-	// To add TLS to a running cluster that has a Secret, roll out twice. In the first rollout, set ClientAuth to
-	// tls.VerifyClientCertIfGiven, which also accepts peers that have only the Secret. In the second, remove that
-	// setting.
+	// Certificates are checked only when a connection is opened. docs/security.md says what follows for certificates
+	// that are renewed or have leaked, and how to add TLS to a running cluster.
 	TLS *tls.Config
 
-	// Insecure lets the node run without a Secret or TLS where that is otherwise an error: on addresses other than
-	// loopback, and with SetPeers. Set it only if something else, such as a firewall, keeps outsiders away from the
-	// node's URL and its gossip port. Without a Secret, gossip is neither encrypted nor authenticated. Without a
-	// Secret and TLS, neither are requests, and anyone who reaches the node's URL, also through a reverse proxy, can
-	// remove keys with [Dial].
+	// Insecure lets the node run without a Secret or TLS. Set it only if something else, such as a firewall, keeps
+	// outsiders away from the node's URL and its gossip port. Default false: a node without a Secret or TLS may use only
+	// loopback addresses, and not SetPeers.
+	//
+	// Without a Secret, gossip is neither encrypted nor authenticated. Without a Secret and TLS, neither are requests,
+	// and anyone who reaches the node's URL, also through a reverse proxy, can remove keys with [Dial].
 	Insecure bool
 
-	// Serve makes the node run its own HTTP server for peers, at its URL, from Join or SetPeers until it has left.
-	// That is the simplest setup: you need not mount [Node.Handler], and peers bypass your middleware. The server
-	// answers only peers, has timeouts, and limits the number of unauthenticated connections. Default false.
+	// Serve makes the node run its own HTTP server for peers. Set it unless the process can have only one port, because
+	// peers then bypass your middleware. Default false: you mount [Node.Handler] on your own server.
 	//
-	// The URL must have its own port, and the scheme http. Secret or TLS still encrypts the traffic. If the URL is
-	// https or the port is in use, Join or SetPeers returns an error, and may be called again.
+	// The server listens at the node's URL, from Join or SetPeers until the node has left. It answers only peers, has
+	// timeouts, and limits the number of unauthenticated connections. The URL must have its own port, and the scheme
+	// http. Secret or TLS still encrypts the traffic. If the URL is https or the port is in use, Join or SetPeers
+	// returns an error, and may be called again.
 	//
-	// If the URL's address is not one of this machine's, as behind NAT, set the host of Gossip to 0.0.0.0 or [::].
-	// The node then listens at the URL's port on all addresses.
+	// If the URL's address is not one of this machine's, as behind NAT, set the host of Gossip to 0.0.0.0 or [::]. The
+	// node then listens at the URL's port on all addresses.
 	Serve bool
 
-	// MaxBytes limits the memory of all caches of this node together, at every moment. Like [Options].MaxBytes, it
-	// counts keys, values and bookkeeping. Set it to half of the memory that the process may use, and leave
-	// Options.MaxBytes at 0, so that only the node's limit applies. A cache that does set Options.MaxBytes stays within
-	// both limits. Default 0: the node has no limit, and each cache has its own, 64 MiB by default. NewNode rejects a
-	// negative number.
+	// MaxBytes limits the memory of all caches of this node together. Set it to half of the memory that the process may
+	// use, and leave [Options].MaxBytes at 0. Default 0: the node has no limit, and each cache has its own. NewNode
+	// rejects a negative number.
 	//
-	// Any cache may use the free memory. When the limit is reached, memory moves to the cache in which it saves the
-	// most loads: a cache whose evicted entries are soon requested again grows, and a cache whose evicted entries are
-	// not requested again shrinks. All loads count the same, however long they take. A cache that has hardly been used
-	// for 30 seconds loses its entries first.
+	// The limit holds at every moment, and counts what Options.MaxBytes counts. Any cache may use the free memory. When
+	// the limit is reached, memory moves to the cache in which it saves the most loads: a cache whose evicted entries
+	// are soon requested again grows, and a cache whose evicted entries are not requested again shrinks. All loads count
+	// the same, however long they take. A cache that has hardly been used for 30 seconds loses its entries first.
 	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, by which nodes discover each other and detect
-	// failures. It uses both TCP and UDP. Default the host of the node's URL, with port 7946. Port 0 picks a free
-	// port, which [Node.GossipAddr] returns.
+	// failures. Set it if several processes run on one machine, or if the port is taken. Default the host of the node's
+	// URL, with port 7946.
+	//
+	// Gossip uses both TCP and UDP. Port 0 picks a free port, which [Node.GossipAddr] returns.
 	Gossip string
 
-	// AdvertiseGossip is the host:port at which peers reach this node's gossip. Set it if that differs from Gossip,
-	// as with a container's mapped port. Both TCP and UDP must be mapped. The host may be left out, as in ":17946".
-	// Without a Secret, the host must have the same IP address as the host of the node's URL. Default the address of
-	// Gossip, with 0.0.0.0 or [::] replaced by the host of the node's URL.
+	// AdvertiseGossip is the host:port at which peers reach this node's gossip. Set it if that differs from Gossip, as
+	// with a container's mapped port. Default the address of Gossip, with 0.0.0.0 or [::] replaced by the host of the
+	// node's URL.
+	//
+	// Both TCP and UDP must be mapped. The host may be left out, as in ":17946". Without a Secret, the host must have
+	// the same IP address as the host of the node's URL.
 	AdvertiseGossip string
 
-	// Zone names the node's rack or availability zone. Set it together with [Options].Replicas: the owner of a key and
-	// the nodes that back it up are chosen from different zones where possible. A name has up to 64 bytes. Default
-	// none.
+	// Zone names the node's rack or availability zone. Set it together with [Options].Replicas, so that entries survive
+	// the loss of a zone. Default none.
+	//
+	// The owner of a key and the nodes that back it up are chosen from different zones where possible. A name has up to
+	// 64 bytes.
 	Zone string
 
 	// Weight is the node's share of the keys relative to other nodes. Raise it for a process that has more memory than
@@ -139,14 +134,15 @@ type NodeOptions struct {
 	// use [Dial]. NewNode rejects numbers below 0 or above 100.
 	Weight int
 
-	// LeaveTimeout is how long [Node.Run] may take to leave the cluster after its context has ended. In that time the
-	// node hands its entries to the other nodes, which takes some seconds for a million entries or a gigabyte. If the
-	// log says that entries were left behind, raise it, together with the time that your platform gives a process
-	// after SIGTERM. Default 15 seconds. NewNode rejects a negative duration.
+	// LeaveTimeout is how long [Node.Run] may take to hand its entries to the other nodes and leave, after its context
+	// has ended. Raise it for a process with more than a million entries or a gigabyte, or if the log says that entries
+	// stay behind. Default 15 seconds. NewNode rejects a negative duration.
+	//
+	// Raise the time that your platform gives a process after SIGTERM along with it.
 	LeaveTimeout time.Duration
 
-	// Transport sends the HTTP requests to peers. By default the node opens its own HTTP/1.1 connections through
-	// Network, and uses no proxy.
+	// Transport sends the HTTP requests to peers. Set it if they must pass a proxy, or need your own settings for https.
+	// Default nil: the node opens its own HTTP/1.1 connections through Network, and uses no proxy.
 	//
 	// A custom Transport must not follow redirects or buffer responses. It should support protocol upgrades as
 	// http.Transport does, with a response body that is also an io.Writer. All requests to a peer then share one
@@ -154,16 +150,21 @@ type NodeOptions struct {
 	// Secret or TLS refuse those, and the node logs a warning.
 	Transport http.RoundTripper
 
-	// Network replaces the operating system's network for all of the node's connections. Default nil.
+	// Network opens all of the node's connections. Set it for a user-space VPN, or for a network in memory. Default nil:
+	// the operating system's network.
 	Network *Network
 
-	// Tracer traces the Gets that miss this process's memory, also across nodes. Cache hits are not traced, and are
-	// no slower with a Tracer. Default none.
+	// Tracer traces the Gets that miss this process's memory, also across nodes. Set it if your service has distributed
+	// traces: the module telemetry/peercacheotel has a Tracer. Default none.
+	//
+	// Cache hits are not traced, and are no slower with a Tracer.
 	Tracer Tracer
 
-	// Logger receives the node's log. Default slog.Default(). Level Info reports members that join, leave, fail or
-	// come back. Warnings report mistakes in the setup, such as a handler that peers cannot reach, and say how to fix
-	// them.
+	// Logger receives the log of the node and its caches. Set it if your service has a logger of its own; zap and
+	// zerolog have handlers for slog. Default slog.Default().
+	//
+	// Level Info reports members that join, leave, fail or come back. Warnings report mistakes in the setup, such as a
+	// handler that peers cannot reach, and say how to fix them.
 	//
 	// Errors that Get returns are logged at level Debug at most. The exceptions are panics in loaders, and faults
 	// that need a person, such as a peer with another secret or codec. Each kind of such a fault is logged once a

@@ -21,110 +21,84 @@ import (
 // Options configures a cache. A nil *Options, and the zero value of each field, mean the defaults. [New] copies the
 // struct.
 //
-// Most services set only these:
-//
-//   - Node, to share the cache with other processes
-//   - MaxBytes, to limit its memory, unless [NodeOptions].MaxBytes limits all caches together
-//   - MaxTTL, if values should live longer than an hour
-//   - NotFound, if the loader has an error of its own for a key without a value, and NotFoundTTL, to cache that answer
-//   - HideContext, if contexts may carry a database transaction
-//   - Errors, if callers check for the loader's own errors
-//
-// The other fields are for special cases:
-//
-//   - to protect the origin: Limiter, MaxLoads, MaxBatch, LoadTimeout, ErrorTTL
-//   - to keep serving when the origin or a process fails: StaleFor, Replicas
-//   - to keep values fresh: OriginLag, VerifyEvery, OnInvalidate
-//   - to control how callers and processes share values: CloneValues, CopyTTL, Types, Codec
-//
-// For numbers and durations, zero and negative values mean:
-//
-//	field        zero                                     negative
-//	MaxBytes     64 MiB, or NodeOptions.MaxBytes if set   the cache stores nothing
-//	MaxTTL       1 hour                                   like zero
-//	NotFoundTTL  "not found" is not cached                like zero
-//	MaxLoads     256                                      no limit
-//	MaxBatch     no limit                                 like zero
-//	LoadTimeout  10 seconds                               like zero
-//	ErrorTTL     errors are not cached                    like zero
-//	StaleFor     expired values are not served            like zero
-//	Replicas     no replicas                              New panics
-//	OriginLag    the origin does not lag                  like zero
-//	VerifyEvery  never                                    like zero
-//	CopyTTL      a copy lives as long as the entry        no local copies
+// Most services set only Node, NotFound, NotFoundTTL and HideContext. The manual [lists all options by need].
 //
 // All processes must give a cache the same Codec, and should give it the same other options. The other options may
 // differ for a while, as during a deploy: each process applies its own limits to what it holds.
+//
+// [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options
 type Options struct {
-	// Node shares the cache with the other processes of the node's cluster. With nil, the cache serves only this
-	// process. Such a cache runs no background goroutine and needs no Close, unless VerifyEvery is set. It logs its
-	// warnings to slog.Default().
+	// Node shares the cache with the other processes of the node's cluster. Default nil: the cache serves only this
+	// process, and logs its warnings to slog.Default().
 	Node *Node
 
-	// MaxBytes limits the memory of this cache in this process, at every moment. It counts keys, values and
-	// bookkeeping, and a Go value counts with all the heap that it keeps alive. Default 64 MiB. With a negative number,
-	// the cache stores nothing.
+	// MaxBytes limits the memory of this cache in this process. Set it in a service with one cache; with several, set
+	// [NodeOptions].MaxBytes instead. Default 64 MiB, or only the node's limit if the node has one. With a negative
+	// number, the cache stores nothing.
 	//
-	// A service with several caches should set [NodeOptions].MaxBytes instead, which limits all of them together. On
-	// such a node, 0 means that only the node's limit applies, and with a positive number the cache stays within both
-	// limits.
+	// The limit holds at every moment. It counts keys, values and bookkeeping, and a Go value counts with all the heap
+	// that it keeps alive. If the node has a limit too, the cache stays within both.
 	MaxBytes int64
 
-	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour: a longer TTL from a
-	// loader or from Set is shortened to MaxTTL, and the first time that causes a warning in the log. A TTL of 0 also
-	// means MaxTTL: see [TTLUntil] for a TTL that is computed. Default 1 hour, also if negative.
+	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour. Default 1 hour, also
+	// if negative.
+	//
+	// A longer TTL from a loader or from Set is shortened to MaxTTL, and the first time that causes a warning in the
+	// log. A TTL of 0 also means MaxTTL: see [TTLUntil] for a TTL that is computed. MaxTTL does not limit StaleFor, so a
+	// value can be served for MaxTTL plus StaleFor.
 	MaxTTL time.Duration
 
 	// NotFound lists your own errors that mean "this key has no value". Set it to use a function of your repository as
-	// the loader, without translating its errors to [ErrNotFound]:
+	// the loader, without translating its errors to [ErrNotFound]. Default none: only ErrNotFound has that meaning.
 	//
 	//	NotFound: []error{sql.ErrNoRows}
 	//
 	// If the loader's error is or wraps one of them, the cache treats it like ErrNotFound: the load does not count as
 	// failed, the answer is cached for NotFoundTTL, and GetMany leaves the key out. Get and Lookup return the listed
-	// error itself in every process, so == works. That error does not match ErrNotFound. If the loader returns
-	// ErrNotFound, or a batch loader leaves a key out, callers still get ErrNotFound.
+	// error itself in every process, so == works. That error does not match ErrNotFound, so callers must test for it. If
+	// the loader returns ErrNotFound, or a batch loader leaves a key out, callers still get ErrNotFound.
 	//
 	// As in Errors, an element is a sentinel error or an [ErrorType]. It need not be listed in Errors too. For an
-	// ErrorType, Get returns the loader's error of that type. If the loader's error also wraps an element of Errors,
-	// Get returns an error that wraps both, so == does not work for it.
+	// ErrorType, Get returns the loader's error of that type. If the loader's error also wraps an element of Errors, Get
+	// returns an error that wraps both, so == does not work for it.
 	//
-	// During the deploy that adds this option, an old process still reports such a load as failed. A new process that
-	// gets this failure from an old one returns the listed error anyway, if the old process has the error in Errors, or
-	// if it is one of the errors that need not be listed there. If the old process runs a release of peercache that has
-	// no Errors option, the new process recognizes the error by its text, unless the loader has wrapped it.
+	// During the deploy that adds an error to NotFound, the old processes still count its loads as failed. A new process
+	// recognizes the error in their answers only if errors.Is would find it there: see Errors.
 	NotFound []error
 
-	// NotFoundTTL is how long the cache remembers that a key has no value, so that requests for missing keys do not
-	// all reach the origin. It applies when the loader returns ErrNotFound or an error of NotFound with a TTL of 0, and
-	// when a batch loader leaves a key out. Default 0: "not found" is not cached. Negative is like 0.
+	// NotFoundTTL is how long the cache remembers that a key has no value. Set it so that requests for missing keys do
+	// not all reach the origin. Default 0, also if negative: "not found" is not cached.
+	//
+	// It applies when the loader returns ErrNotFound or an error of NotFound with a TTL of 0, and when a batch loader
+	// leaves a key out.
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
-	// transaction from the context. Otherwise a Get inside a transaction may cache uncommitted rows, which the whole
-	// cluster then serves, even after a rollback. With HideContext the loader reads committed rows, so such a Get does
-	// not see the writes of its own transaction, and its load needs a second connection from the database's pool.
+	// transaction from the context. Default false: a loader that runs in the process that called Get sees all values of
+	// that Get's context.
 	//
-	// The loader's context still has the trace of NodeOptions.Tracer, and still works for [Changed] and nested Gets.
+	// Without HideContext, a Get inside a transaction may cache uncommitted rows, which the whole cluster then serves,
+	// even after a rollback. The cache logs one warning if a loader reads a value with the methods Commit and Rollback
+	// from its context.
 	//
-	// Default false: if the loader runs in the process that called Get, its context has all values of that Get's
-	// context. If the loader then reads a value from it that looks like a transaction, because it has the methods
-	// Commit and Rollback, the cache logs one warning.
+	// With HideContext, such a Get does not see the writes of its own transaction, and its load needs a second
+	// connection from the database's pool. The loader's context still has the trace of NodeOptions.Tracer, and still
+	// works for [Changed] and nested Gets.
 	HideContext bool
 
-	// ErrorTTL protects an origin that is down from a stream of retries. For this long after a load has failed or has
-	// reached LoadTimeout, the key's owner returns the same error to all callers in all processes, and does not call
-	// the loader. A second is enough. Default 0: every Get after a failure calls the loader again. Negative is like
-	// 0.
+	// ErrorTTL protects an origin that is down from a stream of retries. A second is enough. Default 0, also if
+	// negative: every Get after a failure calls the loader again.
 	//
-	// Set, Remove, RemovePrefix and Clear drop a cached error. ErrOverloaded and panics are never cached. If the key
-	// has a stale value, callers get that value and ErrorTTL does not apply: see StaleFor. A cached error counts
-	// against MaxBytes: see Errors for the form in which it is kept.
+	// For this long after a load has failed or has reached LoadTimeout, the key's owner returns the same error to all
+	// callers in all processes, and does not call the loader. Set, Remove, RemovePrefix and Clear drop a cached error.
+	//
+	// ErrOverloaded and panics are never cached. If the key has a stale value, callers get that value and ErrorTTL does
+	// not apply: see StaleFor. A cached error counts against MaxBytes: see Errors for the form in which it is kept.
 	ErrorTTL time.Duration
 
-	// Errors lists the loader's errors that callers check for with errors.Is or errors.As. The loader often runs in
-	// another process, and an error that is not listed arrives from there as text only, cut to 1,024 bytes. List
-	// sentinel errors as they are, and error types with [ErrorType]:
+	// Errors lists the loader's errors that callers check for with errors.Is or errors.As. Default none: the loader
+	// often runs in another process, and an error that is not listed arrives from there as text only, cut to 1,024
+	// bytes. List sentinel errors as they are, and error types with [ErrorType]:
 	//
 	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
@@ -136,83 +110,69 @@ type Options struct {
 	// an error if the loader's error also matches an element of Errors.
 	//
 	// The list also matters within one process, for errors that are cached by ErrorTTL or as "not found". The cache
-	// keeps such an error as it is only if the error is plain data. An error that refers to a map, a function or a
-	// lock, for example through an *http.Request, could keep any amount of memory alive. Of such an error, the cache
-	// keeps only the text and the listed errors that it wraps.
+	// keeps such an error as it is only if the error is plain data. An error that refers to a map, a function or a lock,
+	// for example through an *http.Request, could keep any amount of memory alive. Of such an error, the cache keeps
+	// only the text and the listed errors that it wraps.
 	Errors []error
 
-	// CopyTTL limits how long this process serves its local copy of a value that it fetched from the key's owner (a
-	// near cache). Most services leave it at 0: Set, Remove, RemovePrefix and Clear drop copies too.
+	// CopyTTL limits how long this process serves its local copy of a value that it fetched from the key's owner (a near
+	// cache). Set it only if you need a hard limit on that time: Set, Remove, RemovePrefix and Clear drop copies too.
+	// Default 0: a copy lives as long as the owner's entry, unless the cluster changes or fails. A negative CopyTTL
+	// turns copies off. The section "Local copies" of docs/usage.md says when a copy ends early, and how much memory
+	// copies take.
 	//
-	// Default 0: a copy lives as long as the owner's entry, but ends within 10 seconds if a process joins, leaves or
-	// fails, or if there are signs that removals do not arrive. A positive CopyTTL is a hard limit instead: no copy is
-	// served for longer. A negative CopyTTL turns copies off.
-	//
-	// Copies may use all of MaxBytes that is free. In a full cache they take an eighth of MaxBytes at most, and a
-	// single value that is larger than that eighth gets no copy. A copy that is no longer served stays in memory while
-	// there is room, to restore the entry if its owner dies.
-	//
-	// With the default, the owner may evict its entry and later load a different value, without any Remove. A copy that
-	// is in use then follows within 13 seconds. A copy that was not read for longer may be served once more, and for 3
-	// seconds after that. This check compares only the length and the first 64 KiB of the serialized values.
-	//
-	// If this process had to load a value itself because no owner responded, it keeps the value for CopyTTL at most:
-	// for 10 seconds by default, and for one second if CopyTTL is negative.
+	// If this process had to load a value itself because no owner responded, it keeps the value for CopyTTL at most: for
+	// 10 seconds by default, and for one second if CopyTTL is negative.
 	CopyTTL time.Duration
 
-	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. For this
-	// long after an entry has expired, Get still returns the old value at once, and reloads it in the background
-	// (stale-while-revalidate, stale-if-error). After a failed reload, the next one waits for 100 ms, which doubles
-	// up to 5 seconds. No caller gets the error, so the cache logs it, once a minute at most. Default 0: expired values
-	// are never served. Negative is like 0.
+	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. Default 0,
+	// also if negative: expired values are never served.
 	//
-	// StaleFor also turns on refresh-ahead, so that a popular entry does not expire at all: if it is requested twice
-	// in the last tenth of its TTL, the owner that loaded it reloads it once. There is no refresh-ahead if the last
-	// load took longer than that tenth, or if the TTL is 100 ms or less. Requests that are answered by a replica (see
-	// Replicas) do not count.
+	// For this long after an entry has expired, Get still returns the old value at once, and reloads it in the
+	// background (stale-while-revalidate, stale-if-error). After a failed reload, the next one waits for 100 ms, which
+	// doubles up to 5 seconds. No caller gets the error or the panic of a reload, so the cache logs it, once a minute at
+	// most. Removed entries, local copies and "not found" answers are never served stale.
 	//
-	// Removed entries, local copies and "not found" answers are never served stale. Stale entries are kept only by
-	// the key's owner and the two processes that are next in line for the key (three if Replicas is 2). The other
-	// processes get the stale value from them. Stale entries are handed off like fresh ones, so a deploy keeps them.
+	// StaleFor also turns on refresh-ahead, so that a popular entry does not expire at all: if it is requested twice in
+	// the last tenth of its TTL, the owner that loaded it reloads it once. There is no refresh-ahead for an entry that
+	// came from a Set or from another process, if the last load took longer than that tenth, or if the TTL is 100 ms or
+	// less. Requests that are answered by a replica (see Replicas) do not count.
+	//
+	// Stale entries are kept only by the key's owner and the two processes that are next in line for the key (three if
+	// Replicas is 2). The other processes get the stale value from them.
 	StaleFor time.Duration
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
-	// Remove. Set it to the longest replication lag that you expect, in all processes. Default 0: the origin does not
-	// lag. Negative is like 0. New panics if it is over a minute, because nodes remember removals only for that long.
+	// Remove. Set it to the longest replication lag that you expect, in all processes. Default 0, also if negative: the
+	// origin does not lag. New panics if it is over a minute, because nodes remember removals only for that long.
 	//
-	// If a load begins less than OriginLag after a Set, Remove, RemovePrefix or Clear of its key, the result is
-	// cached only until that period is over, and is never served stale. So each change costs one extra load. Once all
-	// processes have the option, a Get that starts OriginLag or more after such a call has returned nil gets either a
-	// value whose load began at least OriginLag after the call, or a value from a Set.
+	// If a load begins less than OriginLag after a Set, Remove, RemovePrefix or Clear of its key, the result is cached
+	// only until that period is over, and is never served stale. So the old value is gone OriginLag after the call has
+	// returned nil, and each change costs one extra load. To serve no old value even during the lag, let the loader read
+	// from the primary when [Changed] says so.
 	//
-	// When a process creates the cache or joins a cluster, it cannot know which keys have just changed, and assumes
-	// that all have. So every value that it loads within the next OriginLag expires at the end of that period. If the
-	// origin cannot take all those reloads at once, set StaleFor too. Unlike the values of keys that are known to have
-	// changed, these values may be served stale.
-	//
-	// To serve no old value even during the lag, let the loader read from the primary when [Changed] says so.
+	// A process that has just started cannot know which keys have changed, and loads more often for a while: see
+	// docs/freshness.md.
 	OriginLag time.Duration
 
-	// VerifyEvery finds, in production, writes that were not followed by a Remove. At this interval, the process
-	// reloads one key that it owns, and compares the result with the cached value, as [Cache.Verify] does. It prefers
-	// keys that are in use, and pauses while loads are queued. It only reports, and does not correct the entry.
-	// Default 0: never. Negative is like 0.
+	// VerifyEvery finds, in production, writes that were not followed by a Remove. A second is a good interval. Default
+	// 0, also if negative: never.
 	//
-	// A difference counts in Stats.Mismatches only if it is still there after 5 seconds plus OriginLag, and the key
-	// was not set or removed meanwhile. No difference counts while a member is unreachable, or for ten minutes after
-	// a member has failed. The log names the field that differs. If only the order of a slice differs, as it may with a
-	// query without ORDER BY, the entry counts in Stats.Unstable instead. These loads do not count in Stats.Loads.
+	// At this interval, the process reloads one key that it owns, and compares the result with the cached value, as
+	// [Cache.Verify] does. It prefers keys that are in use, and pauses while loads are queued. It does not correct the
+	// entry, but counts the difference in Stats.Mismatches or Stats.Unstable, and logs the field that differs. These
+	// loads do not count in Stats.Loads. The section "Measure it" of docs/freshness.md says how to read the counts.
 	//
-	// With VerifyEvery, a cache without a node must be closed with Close.
+	// With VerifyEvery, a cache without a node runs a goroutine, and must be closed with Close.
 	VerifyEvery time.Duration
 
-	// Replicas is how many nodes store each entry in addition to its owner, in other zones where possible. Set it to
-	// 1 if the origin cannot take the reloads after a process has crashed, or if one slow process must not delay
-	// Gets. Default 0. New panics unless it is 0, 1 or 2. All nodes should have the same number.
+	// Replicas is how many nodes store each entry in addition to its owner, in other zones where possible. Set it to 1
+	// if the origin cannot take the reloads after a process has crashed, or if one slow process must not delay Gets of
+	// cached keys. Default 0. New panics unless it is 0, 1 or 2. All nodes should have the same number.
 	//
 	// Replicas receive entries in the background, and keep them for the full TTL, within their own MaxBytes. CopyTTL
-	// does not apply to them. A replica answers if the owner has failed, or if the owner has not answered after 5 to
-	// 50 ms, depending on how long fetches usually take.
+	// does not apply to them. A replica answers if the owner has failed, or if the owner has not answered after 5 to 50
+	// ms, depending on how long fetches usually take.
 	Replicas int
 
 	// MaxLoads protects the origin by limiting how many calls of this cache's loader run concurrently in this
@@ -231,54 +191,59 @@ type Options struct {
 	MaxLoads int
 
 	// Limiter limits the concurrent loads of several caches together. Set it for caches that share one pool of database
-	// connections. A load starts only when both the Limiter and the cache's MaxLoads allow it. Default nil: only
-	// MaxLoads applies.
+	// connections. Default nil: only MaxLoads applies.
+	//
+	// A load starts only when both the Limiter and the cache's MaxLoads allow it. A running load is never interrupted,
+	// so give a cache whose loads can be slow a MaxLoads below the Limiter's limit. Otherwise its loads can take the
+	// whole limit, and the other caches wait until one of them ends.
 	Limiter *Limiter
 
-	// MaxBatch limits the number of keys in one call of a batch loader, for an origin that accepts only so many. A
-	// larger GetMany is split into several calls, which run concurrently within MaxLoads. Default 0: no limit.
-	// Negative is like 0.
+	// MaxBatch limits the number of keys in one call of a batch loader. Set it for an origin that accepts only so many.
+	// Default 0, also if negative: no limit. A larger GetMany is split into several calls, which run concurrently within
+	// MaxLoads.
 	MaxBatch int
 
-	// LoadTimeout is how long a call of the loader may take. After that, the loader's context is canceled, and the
-	// waiting callers get an error that matches context.DeadlineExceeded. Default 10 seconds, also if negative.
+	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower it to give up on a
+	// hung one sooner. Default 10 seconds, also if negative.
 	//
-	// A loader that ignores its context keeps counting against MaxLoads until it returns. While two such overdue
-	// loads of one key are running, Gets of that key fail at once with context.DeadlineExceeded.
+	// After that time, the loader's context is canceled, and the waiting callers get an error that matches
+	// context.DeadlineExceeded. A loader that ignores its context keeps counting against MaxLoads until it returns.
+	// While two such overdue loads of one key are running, Gets of that key fail at once with context.DeadlineExceeded.
 	LoadTimeout time.Duration
 
-	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages. It is called
-	// in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped, before that call returns
-	// nil. It is also called when the cache drops everything for safety. Calls may overlap, come twice, or tell of
-	// keys that were never cached. Default none.
+	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages. Default none.
 	//
-	// The function should return within milliseconds. Gets do not wait for it, but the Set or Remove does, and returns
-	// a PartialError if the function takes 2 seconds in any process. The function may read from any cache. If it reads
+	// It is called in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped, before that
+	// call returns nil. It is also called when the cache drops everything for safety. Calls may overlap, come twice, or
+	// tell of keys that were never cached.
+	//
+	// The function should return within milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a
+	// [*PartialError] if the function takes too long in any process. The function may read from any cache. If it reads
 	// the keys that it was called with, it gets their new values.
 	//
-	// To remove keys from another cache, the function should pass a context that has ended. Otherwise two processes
-	// may each wait here for the other's acknowledgement, and both time out. It is simpler and cheaper if the writer
-	// removes from both caches, from the source first.
+	// To remove keys from another cache, the function should pass a context that has ended. Otherwise two processes may
+	// each wait here for the other's acknowledgement, and both time out. It is simpler and cheaper if the writer removes
+	// from both caches, from the source first.
 	//
 	// Unlike the cache's own entries, your maps may be stale while a process is paused or cut off, for a second after
 	// that, and after Leave. A process that catches up on missed invalidations calls the function in the background.
 	OnInvalidate func(Invalidation)
 
-	// CloneValues is for callers that modify the values that they get, as callers of a Redis client may. Get, GetMany,
-	// Peek and Lookup then return a separate copy to each caller. The loader and the caller of Set may also go on
-	// modifying the values that they gave to the cache. Default false: all callers in a process share one value, and
-	// must not modify it.
+	// CloneValues is for callers that modify the values that they get, as callers of a Redis client may. Default false:
+	// all callers in a process share one value, and must not modify it.
 	//
-	// The cache keeps only the serialized value, and deserializes it for each call. So a hit allocates, and takes
-	// longer the larger the value is. The rules of serialization that [Cache] describes then apply without a node too.
-	// The option changes nothing for a V of []byte, string or ByteView, and processes with and without it can share a
-	// cache.
+	// With CloneValues, Get, GetMany, Peek and Lookup return a separate copy to each caller. The loader and the caller
+	// of Set may also go on modifying the values that they gave to the cache. The cache keeps only the serialized value,
+	// and deserializes it for each call. So a hit allocates, and takes longer the larger the value is.
+	//
+	// The rules of serialization that [Cache] describes then apply without a node too. The option changes nothing for a
+	// V of []byte, string or ByteView, and processes with and without it can share a cache.
 	CloneValues bool
 
-	// Types is for values and errors that contain interfaces, or types of other packages that the default
-	// serialization rejects or changes. The panic of New, or a warning in the node's log, tells when you need it.
-	// [TypeOf] lets a type keep its identity in an interface, and [TypeAs] gives a type two functions that serialize
-	// it:
+	// Types is for values and errors that contain interfaces, or types of other packages that the default serialization
+	// rejects or changes. The panic of New, or a warning in the node's log, tells when you need it. Default none.
+	//
+	// [TypeOf] lets a type keep its identity in an interface, and [TypeAs] gives a type two functions that serialize it:
 	//
 	//	Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeAs(marshalUnit, parseUnit)}
 	//
@@ -287,9 +252,11 @@ type Options struct {
 	// Types applies only to Errors.
 	Types []Type
 
-	// Codec replaces the default serialization, which [Cache] describes. Set it if you want a particular format. If
-	// the default only rejects a part of your type, use Types instead. With a Codec, the cache cannot detect that a
-	// deploy changes the type of the values, so such a deploy needs a new cache name: see [New].
+	// Codec replaces the serialization that [Cache] describes. Set it only if you want a particular format: if the cache
+	// rejects just a part of your type, use Types instead. Default none.
+	//
+	// With a Codec, the cache cannot detect that a deploy changes the type of the values, so such a deploy needs a new
+	// cache name: see [New].
 	Codec Codec
 
 	HotTTL time.Duration // Deprecated: Use CopyTTL. HotTTL applies only if CopyTTL is 0.
