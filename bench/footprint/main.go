@@ -1,0 +1,129 @@
+// Footprint measures what peercache adds to a program, and prints the tables of docs/footprint.md. It runs on Linux.
+//
+//	go run ./footprint                      # about six minutes
+//	go run ./footprint -settle 2s -time 1s  # a smoke test
+//
+// It builds a minimal HTTP service three times: without peercache, with one cache, and with one cache on a node. The
+// sources are in testdata, and the versions of the dependencies are those of the root module.
+//
+// Then it starts these programs on loopback, the last one as clusters with a secret. The processes rest for -settle,
+// because a node does extra work for a minute after a join. Early in that time, each gets the same 1,000 keys, so that it
+// has entries, local copies and connections. CPU time, user and system, is counted for -time after the rest. Goroutines
+// and resident memory are those at the end. A run yields the mean of the processes of a cluster, and the table has the
+// median and the range of the runs.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// A setup is a row of the table of idle processes.
+type setup struct {
+	name      string
+	program   string // a file in testdata, without ".go"
+	processes int
+}
+
+var programs = []setup{
+	{"without peercache", "plain", 1},
+	{"with a cache", "local", 1},
+	{"with a cache on a node", "node", 1},
+}
+
+var setups = append(programs[:2:2],
+	setup{"with a node, in a cluster of 3", "node", 3},
+	setup{"with a node, in a cluster of 10", "node", 10},
+)
+
+func main() {
+	runs := flag.Int("runs", 3, "how often to start the processes")
+	settle := flag.Duration("settle", 90*time.Second, "how long the processes rest before the measurement")
+	span := flag.Duration("time", 20*time.Second, "how long CPU time is counted")
+	flag.Parse()
+	if *runs < 1 || *span <= 0 {
+		fmt.Fprintln(os.Stderr, "footprint: -runs and -time must be positive")
+		os.Exit(2)
+	}
+	if err := run(context.Background(), os.Stdout, *runs, *settle, *span); err != nil {
+		fmt.Fprintln(os.Stderr, "footprint:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, out io.Writer, runs int, settle, span time.Duration) error {
+	dir, err := os.MkdirTemp("", "footprint")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+
+	fmt.Fprint(out, "| the service | binary, MB | with `-ldflags='-s -w'`, MB |\n|---|--:|--:|\n")
+	for _, p := range programs {
+		stripped, err := build(ctx, dir, p.program, "-s -w")
+		if err != nil {
+			return err
+		}
+		whole, err := build(ctx, dir, p.program, "")
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(out, "| %s | %.1f | %.1f |\n", p.name, float64(whole)/1e6, float64(stripped)/1e6)
+	}
+
+	var results [][]usage // by run and setup
+	for range runs {
+		result, err := measure(ctx, dir, settle, span)
+		if err != nil {
+			return err
+		}
+		results = append(results, result)
+	}
+	fmt.Fprint(out, "\n| the service | goroutines | resident memory, MiB | CPU time, % of a core |\n|---|--:|--:|--:|\n")
+	for i, s := range setups {
+		var goroutines, memory, cpu []float64
+		for _, result := range results {
+			u := result[i]
+			goroutines, memory, cpu = append(goroutines, u.goroutines), append(memory, u.resident/(1<<20)), append(cpu, 100*u.cores)
+		}
+		fmt.Fprintf(out, "| %s | %s | %s | %s |\n", s.name, summary(goroutines, 0), summary(memory, 0), summary(cpu, 1))
+	}
+	return nil
+}
+
+// build compiles a program of testdata into dir, and returns its size in bytes.
+func build(ctx context.Context, dir, program, ldflags string) (int64, error) {
+	sources, err := filepath.Abs("footprint/testdata")
+	if err != nil {
+		return 0, err
+	}
+	binary := filepath.Join(dir, program)
+	cmd := exec.CommandContext(ctx, "go", "build", "-C", "..", "-ldflags", ldflags, "-o", binary,
+		filepath.Join(sources, "service.go"), filepath.Join(sources, program+".go"))
+	if output, err := cmd.CombinedOutput(); err != nil {
+		return 0, fmt.Errorf("building %s, which works only in the directory bench: %w\n%s", program, err, output)
+	}
+	info, err := os.Stat(binary)
+	if err != nil {
+		return 0, err
+	}
+	return info.Size(), nil
+}
+
+// summary formats the median of values, and their range unless its ends look the same.
+func summary(values []float64, decimals int) string {
+	slices.Sort(values)
+	text := func(i int) string { return fmt.Sprintf("%.*f", decimals, values[i]) }
+	low, median, high := text(0), text(len(values)/2), text(len(values)-1)
+	if low == high {
+		return median
+	}
+	return fmt.Sprintf("%s (%s to %s)", median, low, high)
+}
