@@ -1,0 +1,44 @@
+package rules_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"strings"
+	"testing"
+)
+
+// The comment of an option is the only place that has its default, and docs/usage.md is where users find its name.
+func TestOptionsBeginWithTheirDefaultsAndAreInTheIndex(t *testing.T) {
+	_, index, _ := strings.Cut(readPage(t, "docs/usage.md"), "\n## Options\n")
+	index, _, _ = strings.Cut(index, "\n## ")
+	checked := 0
+	for name, typ := range map[string]string{"options.go": "Options", "nodeoptions.go": "NodeOptions"} {
+		file, err := parser.ParseFile(token.NewFileSet(), name, readPage(t, name), parser.ParseComments|parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for node := range ast.Preorder(file) {
+			spec, ok := node.(*ast.TypeSpec)
+			if !ok || spec.Name.Name != typ {
+				continue
+			}
+			for _, field := range spec.Type.(*ast.StructType).Fields.List {
+				if strings.HasPrefix(field.Comment.Text(), "Deprecated:") {
+					continue
+				}
+				checked++
+				option := field.Names[0].Name
+				if first, _, _ := strings.Cut(field.Doc.Text(), "\n\n"); !strings.Contains(first, "Default") {
+					t.Errorf("the first paragraph of the comment of %s.%s has no default", typ, option)
+				}
+				if !strings.Contains(index, "`"+option+"`") {
+					t.Errorf("the section Options of docs/usage.md lacks %s.%s", typ, option)
+				}
+			}
+		}
+	}
+	if checked < 30 {
+		t.Errorf("only %d options were checked: the test proves nothing", checked)
+	}
+}
