@@ -62,8 +62,9 @@ type Options struct {
 	// ErrorType, Get returns the loader's error of that type. If the loader's error also wraps an element of Errors, Get
 	// returns an error that wraps both, so == does not work for it.
 	//
-	// During the deploy that adds an error to NotFound, the old processes still count its loads as failed. A new process
-	// recognizes the error in their answers only if errors.Is would find it there: see Errors.
+	// During the deploy that adds an error to NotFound, the old processes still treat that error as a failure. A new
+	// process recognizes it in their answers only if they have it in Errors, or if it needs no listing there, like
+	// sql.ErrNoRows.
 	NotFound []error
 
 	// NotFoundTTL is how long the cache remembers that a key has no value. Set it so that requests for missing keys do
