@@ -75,10 +75,14 @@ import (
 // is always copied on the way in and out. It is safe to append to a V that is a slice, and to a slice in a field of a V
 // that is a struct: these have no spare capacity.
 //
-// A key has 1 to 16,384 bytes, which may be any bytes. An empty or longer key causes [ErrInvalidKey]. A serialized
-// value has up to 16 MiB. The cache copies the keys that it keeps, so a key may refer to a buffer that is reused after
-// the call. A key over 1,024 bytes may be a credential, such as an access token, so errors, logs, traces and the status
-// page show only its first 32 bytes, its length and a digest.
+// A key has 1 to 16,384 bytes, which may be any bytes. An empty or longer key causes [ErrInvalidKey]. The cache
+// copies the keys that it keeps, so a key may refer to a buffer that is reused after the call. A key over 1,024 bytes
+// may be a credential, such as an access token, so errors, logs, traces and the status page show only its first 32
+// bytes, its length and a digest.
+//
+// A value that is larger than Options.MaxBytes, or than 16 MiB when serialized, is returned and not cached. The cache
+// logs one warning. Processes send each other no value over 16 MiB, so each process that needs such a value calls the
+// loader itself. Package blob caches files of any size.
 //
 // Entries expire up to 5 % early, at random, so that entries that were loaded together do not expire together. They
 // never expire late, except that a local copy of a peer's entry counts its TTL from the moment of its arrival.
@@ -102,7 +106,7 @@ import (
 //   - A field tagged `peercache:"-"` is not serialized, and comes back as zero. So does a field tagged `json:"-"` if it
 //     is unexported or contains a pointer, map or interface. Other fields tagged `json:"-"` are serialized.
 //   - A value that contains a cycle cannot be serialized. In a cache with a node or with CloneValues, its load or Set
-//     fails.
+//     fails. So does that of a value whose serialization would take more than 1 GiB.
 //
 // [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
 type Cache[V any] struct {
@@ -161,10 +165,11 @@ func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Lo
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
 	cfg := o.config(name)
-	cfg.Errors, cfg.Log = c.errors, c.log
+	cfg.Errors, cfg.Log, cfg.TooLarge = c.errors, c.log, c.log.OverMaxBytes
 	if o.Node != nil {
 		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
 	}
+	c.log.SetMaxBytes(cfg.MaxBytes)
 	cfg.Fingerprint = c.codec.Fingerprint() ^ keyType
 	cfg.Decode, cfg.Measure = c.codec.StoreFuncs()
 	load.Configure(cfg, &c.codec, c.errors, c.log)
@@ -308,7 +313,10 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 	if err := wire.CheckKey(key); err != nil {
 		return err
 	}
-	value, err := c.codec.Pack(v)
+	value, size, err := c.codec.Pack(v)
+	if err == nil {
+		err = wire.CheckValue(size)
+	}
 	if err != nil { // the origin has changed all the same
 		if removed := c.Remove(ctx, key); removed != nil {
 			return errors.Join(err, removed)
@@ -397,7 +405,10 @@ func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 // maxBytes has the same meaning as the option: 0 is the default of 64 MiB, and with a negative number the cache stores
 // nothing. If the node has [NodeOptions].MaxBytes, 0 means that only the node's limit applies, and a larger number than
 // that limit has the same effect.
-func (c *Cache[V]) Resize(maxBytes int64) { c.core.Resize(cacheLimit(c.node, maxBytes)) }
+func (c *Cache[V]) Resize(maxBytes int64) {
+	c.log.SetMaxBytes(maxBytes)
+	c.core.Resize(cacheLimit(c.node, maxBytes))
+}
 
 // Close ends the cache in this process: it cancels the contexts of its running loads, and frees the cache's name on
 // the node. Waiting callers and later calls get [ErrClosed], and Stats reports no entries. Close does not wait, and a

@@ -83,12 +83,9 @@ type GetterFunc func(ctx context.Context, key string, dest Sink) error
 // Get calls f.
 func (f GetterFunc) Get(ctx context.Context, key string, dest Sink) error { return f(ctx, key, dest) }
 
-// Longer keys and larger values are not stored. maxValue is the limit of peercache. maxKey is lower
-// than peercache's limit, and is the longest key that all of its releases accept.
-const (
-	maxKey   = 1024
-	maxValue = 16 << 20
-)
+// Longer keys are not stored. maxKey is lower than peercache's limit, and is the longest key that all of
+// its releases accept.
+const maxKey = 1024
 
 // maxRemoved bounds Group.removed (arbitrary). If there are more keys, the peers drop the whole group.
 const maxRemoved = 1024
@@ -295,9 +292,6 @@ func (g *Group) get(ctx context.Context, key string) (ByteView, error) {
 		g.repeats.Add(1)
 		v, err = g.alone.Get(ctx, key)
 	}
-	if large, ok := errors.AsType[*largeValueError](err); ok {
-		return large.value, nil
-	}
 	return ByteView{v.String()}, err
 }
 
@@ -326,18 +320,7 @@ func (g *Group) load(ctx context.Context, key string) (peercache.ByteView, time.
 	if err := g.getter.Get(ctx, key, dest); err != nil {
 		return peercache.ByteView{}, dest.ttl, err
 	}
-	if v.Len() > maxValue {
-		return peercache.ByteView{}, 0, &largeValueError{v}
-	}
 	return peercache.View(v.s), dest.ttl, nil
-}
-
-// A largeValueError is a value that peercache does not take. As an error, it reaches the callers that wait in
-// this process, and makes those in others load the value themselves.
-type largeValueError struct{ value ByteView }
-
-func (v *largeValueError) Error() string {
-	return fmt.Sprintf("groupcache: the value has %d bytes, and %d can be shared", v.value.Len(), maxValue)
 }
 
 // Remove deletes keys from the group in all processes. Change the data first, and then call Remove:

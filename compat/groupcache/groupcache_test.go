@@ -173,6 +173,9 @@ func TestNilContextNeverEnds(t *testing.T) {
 	}
 }
 
+// maxValue is the size of the largest value that peercache caches.
+const maxValue = 16 << 20
+
 // peercache has limits that groupcache has not.
 func TestNothingIsTooLarge(t *testing.T) {
 	long := strings.Repeat("k", maxKey+1)

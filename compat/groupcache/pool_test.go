@@ -235,7 +235,7 @@ func TestLargeValuesAreLoadedWhereTheyAreUsed(t *testing.T) {
 			return dest.SetString(strings.Repeat("v", maxValue+1))
 		}
 	}, withSecret)
-	for key := 'a'; servers[0].group.Stats.PeerErrors.Get() == 0; key++ {
+	for key := 'a'; servers[1].group.Stats.ServerRequests.Get() == 0; key++ {
 		if n := len(get(t, servers[0].group, string(key))); n != maxValue+1 {
 			t.Fatalf("got %d bytes, want %d", n, maxValue+1)
 		}

@@ -1,8 +1,9 @@
 // Package cachelog logs what goes wrong in a cache although no caller gets an error. It has the texts of these lines, and decides
 // how often each is written. A mistake in the program is logged once for each cache, because it recurs with each load.
 //
-//	loader.go  failed reloads, and mistakes of the loader
-//	losses.go  the parts of values and errors that do not reach other processes as they were
+//	loader.go    failed reloads, and mistakes of the loader
+//	losses.go    the parts of values and errors that do not reach other processes as they were
+//	toolarge.go  values that are too large to be cached
 package cachelog
 
 import (
@@ -34,7 +35,9 @@ type Config struct {
 type Log struct {
 	cfg Config
 
-	warnedOfTransaction, warnedOfTTL, warnedOfKeys atomic.Bool
+	warnedOfTransaction, warnedOfTTL, warnedOfKeys, warnedOfSize atomic.Bool
+
+	storesNothing atomic.Bool // MaxBytes is negative
 
 	lostErrorTypes sync.Map // has the names that are logged
 

@@ -512,6 +512,10 @@ func (p *pendingGet) CallEnded(load *store.Call, i int) {
 		go p.sendError(load, i)
 		return
 	}
+	if isTooLarge(&r.Entry) {
+		p.send(i, tooLargeAnswer(&r.Entry))
+		return
+	}
 	p.send(i, p.answerOf(&r.Entry, r.Entry.TTLForPeer(clock.Now())))
 }
 

@@ -31,14 +31,15 @@ type Config struct {
 	Identity uint64
 
 	// Load calls the user's loader, and returns a result for each key, in their order. Unless Batch is set, it
-	// gets one key.
+	// gets one key. A value over wire.MaxValue must have a negative TTL.
 	Load  func(ctx context.Context, keys []string) []Loaded
 	Batch bool
 
 	// As in store.Config.
-	Pool    *store.Pool
-	Decode  func(bytes string) (store.Ref, error)
-	Measure func(decoded store.Ref, bytes string) uint32
+	Pool     *store.Pool
+	Decode   func(bytes string) (store.Ref, error)
+	Measure  func(decoded store.Ref, bytes string) uint32
+	TooLarge func(size, limit int64)
 
 	// As in peercache.Options, with the defaults filled in.
 	MaxBytes                                         int64

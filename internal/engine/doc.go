@@ -18,6 +18,7 @@
 //	remembered.go   the form in which the loader's errors are kept
 //	nested.go       loaders that get other keys
 //	undecodable.go  loads values again that this process cannot decode
+//	toolarge.go     loads values again that no message can carry
 //	receive.go      stores the entries that a peer sets or pushes
 //	namedstore.go   a store as the cluster sees it, and the sending of its entries to their holders
 //	guests.go       values of another type than the cache's, during a deploy; guest.go has those of one type

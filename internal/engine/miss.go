@@ -28,7 +28,8 @@ import (
 //
 // The result of an owner's load is final: a value, "not found" or the loader's error ends the fetch. So does a timeout of an owner
 // that is alive, and still loads after LoadTimeout. Another process would only put the same load on the origin. Errors are
-// remembered only by the process whose loader returned them, and only with an ErrorTTL.
+// remembered only by the process whose loader returned them, and only with an ErrorTTL. Only a value that no message can
+// carry is loaded again by the asker (toolarge.go).
 //
 // A process that is no member, because it is joining or has left other members behind, skips step 1. Its calls are private: no
 // other caller joins them, and their results are not stored. The last member to leave goes on like a cache without a node.
@@ -51,6 +52,8 @@ type missPath struct {
 	hedger hedger
 	copies confirmer
 	unable unablePeers
+
+	tooLarge tooLargeKeys
 
 	failovers, skips *atomic.Int64 // of the node: see NodeStats
 	codecWarnings    clock.Limiter
@@ -208,8 +211,8 @@ func (m *missPath) traceGet(ctx context.Context, c *store.Call, isNew bool) (con
 	return m.tracer.startGet(ctx, nil, []*store.Call{c})
 }
 
-// join returns the call of a key: a load if this process owns the key, otherwise a fetch whose first owner it returns too. If
-// isNew is true, the caller has to run the call. how says who the caller is.
+// join returns the call of a key: a load if this process owns the key or its value is too large to be sent, otherwise a fetch
+// whose first owner it returns too. If isNew is true, the caller has to run the call. how says who the caller is.
 func (m *missPath) join(ctx context.Context, key string, how store.How) (c *store.Call, owner string, isNew bool, err error) {
 	if err = wire.CheckKey(key); err == nil {
 		if err = ctx.Err(); err == nil {
@@ -230,6 +233,12 @@ func (m *missPath) join(ctx context.Context, key string, how store.How) (c *stor
 		how.Source, how.Ring, how.Own = store.Load, r.Version, r.Stage.KeepsFullTTL()
 	case owner == ring.NoOwner:
 		c, isNew, err = m.joinLoadHere(key, how)
+		return c, owner, isNew, err
+	case m.tooLarge.has(key):
+		how.Ring = r.Version
+		if c, isNew, err = m.joinLoadHere(key, how); isNew {
+			c.Watch(&m.tooLarge, 0)
+		}
 		return c, owner, isNew, err
 	default:
 		how.Source, how.Ring = store.Fetch, r.Version
@@ -272,10 +281,11 @@ func (r route) key() string { return r.call.Key() }
 
 // A detour is the rest of a route whose first owner has not served it.
 type detour struct {
-	ring      *ring.Ring
-	owners    []string // by ring: those that are still to be tried, in order
-	asked     int      // owners so far
-	toStandIn bool     // owners are all processes, of which the first that can load the key stands in for the key's owners
+	ring       *ring.Ring
+	owners     []string // by ring: those that are still to be tried, in order
+	asked      int      // owners so far
+	toStandIn  bool     // owners are all processes, of which the first that can load the key stands in for the key's owners
+	isTooLarge bool     // for a message, as an owner has said. No owners are left then
 }
 
 // newDetour returns the way along the owners of a key, without one that need not be tried again.

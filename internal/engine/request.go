@@ -134,10 +134,15 @@ func (q *request) End(err error) {
 	}
 }
 
-// endFetch ends the i-th fetch with an answer, unless the answer says to ask another process. It reports whether it has.
+// endFetch ends the i-th fetch with an answer, unless the answer says to ask another process or to load the key here. It reports whether it has.
 func (q *request) endFetch(i int, a *transport.Answer) bool {
 	m, ctx, c := q.path, q.Context, q.routes[i].call
 	r, key := store.Result{Peer: q.peer, CameAt: a.Came}, c.Key()
+	if a.TooLarge {
+		m.tooLarge.add(key)
+		q.routes[i].detour = &detour{ring: m.store.Ring(), isTooLarge: true}
+		return false
+	}
 	isUnable := a.Status == wire.Status_OTHER_TYPE
 	if isUnable {
 		if m.unable.add(q.peer, unableTime); a.Value != "" { // a stale value, which the peer cannot replace
@@ -177,6 +182,11 @@ func (q *request) unanswered(err error) (routes []route) {
 	m, peer := q.path, q.peer
 	for _, r := range q.routes {
 		if r.call == nil {
+			continue
+		}
+		if r.detour != nil && r.detour.isTooLarge { // the peer has not failed
+			r.call.Retain()
+			routes = append(routes, r)
 			continue
 		}
 		m.counters.mine().peerErrors.Add(1)

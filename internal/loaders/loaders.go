@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache/internal/errorcodec"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/valuecodec"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // A loadFunc is a loader as the engine calls it: see [engine.Config].Load.
@@ -59,7 +60,11 @@ func (r *resultMaker[V]) of(v V, ttl time.Duration, err error) engine.Loaded {
 		*s = strings.Clone(*s) // a part of a string would keep all of it alive
 	}
 	r.log.CheckTTL(ttl)
-	value, err := r.values.Pack(v)
+	value, size, err := r.values.Pack(v)
+	if size > wire.MaxValue && ttl >= 0 { // also without a node, so that a test in one process shows it
+		r.log.OverMaxValue(size)
+		ttl = -1
+	}
 	return engine.Loaded{Value: value, TTL: ttl, Err: err}
 }
 

@@ -32,11 +32,12 @@ const (
 	tagResponseText    = 4<<3 | byte(delimited)
 	tagResponseAnswers = 5<<3 | byte(delimited)
 
-	tagAnswerIndex  = 1<<3 | byte(varint)
-	tagAnswerStatus = 2<<3 | byte(varint)
-	tagAnswerValue  = 3<<3 | byte(delimited)
-	tagAnswerTTL    = 4<<3 | byte(varint)
-	tagAnswerText   = 5<<3 | byte(delimited)
+	tagAnswerIndex    = 1<<3 | byte(varint)
+	tagAnswerStatus   = 2<<3 | byte(varint)
+	tagAnswerValue    = 3<<3 | byte(delimited)
+	tagAnswerTTL      = 4<<3 | byte(varint)
+	tagAnswerText     = 5<<3 | byte(delimited)
+	tagAnswerTooLarge = 10<<3 | byte(varint)
 )
 
 // sizeField returns the size of a field of n bytes whose tag takes one byte.
@@ -154,6 +155,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.Text != "" {
 		size += sizeField(len(a.Text))
 	}
+	if a.TooLarge {
+		size += 2
+	}
 	if a.Value != "" {
 		size += sizeField(len(a.Value))
 	}
@@ -177,6 +181,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.Text != "" {
 		dst = append(dst, tagAnswerText)
 		dst = protowire.AppendString(dst, a.Text)
+	}
+	if a.TooLarge {
+		dst = append(dst, tagAnswerTooLarge, 1)
 	}
 	if a.Value != "" {
 		dst = append(dst, tagAnswerValue)
@@ -268,6 +275,10 @@ func (a *keyAnswer) parse(b []byte) error {
 		case tagAnswerText:
 			field, n = protowire.ConsumeBytes(b[1:])
 			a.Text = textOf(field)
+			n++
+		case tagAnswerTooLarge:
+			v, n = binary.Uvarint(b[1:])
+			a.TooLarge = v != 0
 			n++
 		default:
 			n = skipField(b)

@@ -71,6 +71,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		{},
 		{1023, Answer{Value: "v", TTL: time.Hour}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "no"}},
+		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "too large", TooLarge: true}},
 		{0, Answer{Status: wire.Status_NOT_FOUND, Text: "gone", TTL: time.Second}},
 		{200, Answer{Value: strings.Repeat("v", 100_000), TTL: time.Millisecond}},
 	} {
@@ -90,6 +91,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		}
 		want := &wire.Response{Id: 300, Answers: []*wire.Answer{{
 			Index: uint32(a.i), Status: a.Status, Value: []byte(a.Value), TtlMs: uint64(a.TTL / time.Millisecond), Text: a.Text,
+			TooLarge: a.TooLarge,
 		}}}
 		if !proto.Equal(&got, want) { // cmp takes a second for the long value
 			t.Errorf("an answer, as the generated code reads it (-want +got):\n%s", cmp.Diff(want, &got, protocmp.Transform()))
@@ -134,7 +136,7 @@ func FuzzResponse(f *testing.F) {
 		for i, a := range m.GetAnswers() {
 			got := r.answers[i]
 			if int64(got.i) != int64(min(a.GetIndex(), wire.MaxKeys)) || got.Value != string(a.GetValue()) ||
-				uint32(got.Status) != uint32(a.GetStatus()) || got.TTL != wire.Duration(a.GetTtlMs()) {
+				uint32(got.Status) != uint32(a.GetStatus()) || got.TTL != wire.Duration(a.GetTtlMs()) || got.TooLarge != a.GetTooLarge() {
 				t.Errorf("answer %d is read as %v, by the generated code as %v", i, got, a)
 			}
 		}

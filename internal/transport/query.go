@@ -85,11 +85,12 @@ type Asker interface {
 // An Answer is a peer's answer to one key. A frame of 2 KiB can hold a thousand of them, so
 // their size in memory matters.
 type Answer struct {
-	Status wire.Status
-	Value  string
-	TTL    time.Duration // remaining, in whole milliseconds; 0: do not store the value
-	Text   string        // of an error, at most wire.MaxText bytes
-	Came   int64         // at the asker: when the answer arrived, or up to two sweeps before; the TTL counts from it
+	Status   wire.Status
+	TooLarge bool // see wire.Answer
+	Value    string
+	TTL      time.Duration // remaining, in whole milliseconds; 0: do not store the value
+	Text     string        // of an error, at most wire.MaxText bytes
+	Came     int64         // at the asker: when the answer arrived, or up to two sweeps before; the TTL counts from it
 }
 
 // begin prepares the query to be sent.

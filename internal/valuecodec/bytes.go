@@ -7,7 +7,6 @@ import (
 
 	"github.com/peercache/peercache/internal/codec"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/wire"
 )
 
 // A BytesCodec is the Codec of a type whose values are bytes. Keep it in a variable: in a generic function, its functions would be
@@ -18,7 +17,7 @@ type BytesCodec struct{ codec any }
 func OfBytes[V any](bytesOf func(v V) string, unpack func(bytes string, _ store.Ref) (V, error)) BytesCodec {
 	return BytesCodec{Codec[V]{
 		fingerprint: codec.BytesFingerprint,
-		pack:        func(v V) (store.Value, error) { return packBytes(bytesOf(v), nil) },
+		pack:        func(v V) (store.Value, int, error) { return packBytes(bytesOf(v), nil) },
 		value:       unpack,
 	}}
 }
@@ -34,18 +33,13 @@ var (
 	)
 )
 
-// packBytes returns the result of an encoder as a value for the engine.
-func packBytes(bytes string, err error) (store.Value, error) {
+// packBytes is [Codec.Pack] for the result of an encoder.
+func packBytes(bytes string, err error) (_ store.Value, size int, _ error) {
 	switch {
 	case errors.Is(err, codec.ErrTooLarge):
-		return store.Value{}, errTooLarge
+		return store.Value{}, 0, fmt.Errorf("peercache: cannot encode a value of more than %d bytes: use package blob for large files", maxEncoded)
 	case err != nil:
-		return store.Value{}, fmt.Errorf("peercache: cannot encode the value: %w", err)
+		return store.Value{}, 0, fmt.Errorf("peercache: cannot encode the value: %w", err)
 	}
-	if err := wire.CheckValue(len(bytes)); err != nil {
-		return store.Value{}, err
-	}
-	return store.Value{Bytes: bytes}, nil
+	return store.Value{Bytes: bytes}, len(bytes), nil
 }
-
-var errTooLarge = fmt.Errorf("peercache: the value has too many bytes: the limit is %d", wire.MaxValue)

@@ -38,13 +38,13 @@ func (f Codec[V]) cloning(cfg *Config) Codec[V] {
 	if cfg.HasNode {
 		return c
 	}
-	c.pack = func(v V) (store.Value, error) { // such a store keeps only the reference
-		packed, err := f.pack(v)
+	c.pack = func(v V) (store.Value, int, error) { // such a store keeps only the reference
+		packed, size, err := f.pack(v)
 		if err != nil {
-			return packed, err
+			return packed, 0, err
 		}
 		serialized, err := c.decode(packed.Bytes)
-		return store.Value{Decoded: serialized, Size: chargeOf(codec.Measure(packed.Bytes, ""))}, err
+		return store.Value{Decoded: serialized, Size: chargeOf(codec.Measure(packed.Bytes, ""))}, size, err
 	}
 	return c
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/peercache/peercache/internal/codec"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/wire"
 )
 
 // goCodec returns the Codec of a type that is not bytes, without its compare. Its pack is that of a cache without a
@@ -27,14 +26,11 @@ func goCodec[V any](fingerprint uint64, decode func(string, *V) error, size func
 		f.value = func(_ string, decoded store.Ref) (V, error) { return *(*V)(unsafe.Pointer(&decoded)), nil }
 		sizeOf = func(decoded store.Ref, bytes string) codec.Size { return size(*(*V)(unsafe.Pointer(&decoded)), bytes) }
 	}
-	f.pack = func(v V) (store.Value, error) {
+	f.pack = func(v V) (store.Value, int, error) {
 		decoded := box(v)
-		size := sizeOf(decoded, "")        // first: the spare capacity stays alive
-		if size.Payload >= wire.MaxValue { // certain to be too large for a node, so that a test in one process shows it
-			return store.Value{}, errTooLarge
-		}
+		size := sizeOf(decoded, "") // first: the spare capacity stays alive
 		clipper.Clip(decoded)
-		return store.Value{Decoded: decoded, Size: chargeOf(size)}, nil
+		return store.Value{Decoded: decoded, Size: chargeOf(size)}, int(min(size.Payload+1, math.MaxInt)), nil // a length takes a byte at least
 	}
 	// A Codec such as JSON grows each slice as it reads, so the capacity that is clipped off has to be counted.
 	countsSpare := fingerprint == codec.ForeignFingerprint && len(clipper) > 0

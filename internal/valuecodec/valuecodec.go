@@ -17,8 +17,11 @@ import (
 	"github.com/peercache/peercache/internal/codec"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/verify"
-	"github.com/peercache/peercache/internal/wire"
 )
+
+// maxEncoded bounds the default serialization of a value (arbitrary). A value in which many strings share their bytes may be small
+// in memory, and its serialization would take all memory of the process.
+const maxEncoded = 1 << 30
 
 // A Config describes the values of one cache.
 type Config struct {
@@ -43,8 +46,8 @@ func (cfg *Config) serializes() bool { return cfg.HasNode || cfg.CloneValues }
 type Codec[V any] struct {
 	fingerprint uint64
 
-	pack  func(v V) (store.Value, error)                   // returns a value for the engine
-	value func(bytes string, decoded store.Ref) (V, error) // the inverse of pack
+	pack  func(v V) (_ store.Value, size int, _ error)     // see Pack
+	value func(bytes string, decoded store.Ref) (V, error) // see Unpack
 
 	// The rest is nil if V is bytes itself: there is nothing to decode, or to store beside the bytes.
 	decode  func(bytes string) (store.Ref, error)
@@ -76,7 +79,7 @@ func New[V any](cfg *Config) (Codec[V], error) {
 	losses.LeftOut(c.LeftOut())
 	return f.serializing(cfg, func(v V) (string, error) {
 		report := codec.Report{Compare: losses.ShouldCompare()}
-		bytes, err := c.Encode(v, wire.MaxValue, &report) // which tries all marshalers both ways
+		bytes, err := c.Encode(v, maxEncoded, &report) // which tries all marshalers both ways
 		losses.Add(report.Losses)
 		if err == nil && reader.hasFailed.Load() {
 			_, err = reader.readOwn(bytes)
@@ -115,15 +118,16 @@ func foreignCodec[V any](cfg *Config) Codec[V] {
 
 // serializing returns a result of goCodec for a cache that serializes its values with encode.
 func (f Codec[V]) serializing(cfg *Config, encode func(v V) (string, error)) Codec[V] {
-	f.pack = func(v V) (store.Value, error) { return packBytes(encode(v)) }
+	f.pack = func(v V) (store.Value, int, error) { return packBytes(encode(v)) }
 	if cfg.CloneValues {
 		return f.cloning(cfg)
 	}
 	return f
 }
 
-// Pack returns a value as the engine takes it.
-func (f *Codec[V]) Pack(v V) (store.Value, error) { return f.pack(v) }
+// Pack returns a value as the engine takes it, and its size in a message. A cache that serializes nothing knows only a lower bound
+// of that size. The value may be too large for a message.
+func (f *Codec[V]) Pack(v V) (_ store.Value, size int, _ error) { return f.pack(v) }
 
 // Unpack is the inverse of Pack. Each cache hit calls it, so it has to be inlined.
 func (f *Codec[V]) Unpack(bytes string, decoded store.Ref) (V, error) { return f.value(bytes, decoded) }

@@ -995,16 +995,19 @@ func (x *MinVersion) GetVersion() *VersionVector {
 
 // An Answer is the answer to one key.
 type Answer struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // of the key in the request
-	Status        Status                 `protobuf:"varint,2,opt,name=status,proto3,enum=peercache.wire.v1.Status" json:"status,omitempty"`
-	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	TtlMs         uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`       // remaining; 0: use the value and do not store it
-	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`                       // of an error, at most 1 KiB
-	Version       *VersionVector         `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`                 // of the value: the invalidations that had been applied to the key when it was loaded or set
-	Hot           bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                        // earlier releases set it; it is ignored
-	StaleMs       uint64                 `protobuf:"varint,8,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // to a Peek: as in Entry. Earlier releases send 0 with a stale value
-	Provisional   bool                   `protobuf:"varint,9,opt,name=provisional,proto3" json:"provisional,omitempty"`        // to a Peek: as in Entry
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Index       uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // of the key in the request
+	Status      Status                 `protobuf:"varint,2,opt,name=status,proto3,enum=peercache.wire.v1.Status" json:"status,omitempty"`
+	Value       []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	TtlMs       uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`       // remaining; 0: use the value and do not store it
+	Text        string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`                       // of an error, at most 1 KiB
+	Version     *VersionVector         `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`                 // of the value: the invalidations that had been applied to the key when it was loaded or set
+	Hot         bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                        // earlier releases set it; it is ignored
+	StaleMs     uint64                 `protobuf:"varint,8,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // to a Peek: as in Entry. Earlier releases send 0 with a stale value
+	Provisional bool                   `protobuf:"varint,9,opt,name=provisional,proto3" json:"provisional,omitempty"`        // to a Peek: as in Entry
+	// With LOAD_FAILED: the loader has returned a value that fits into no message, so the asker should load the key itself.
+	// c2629a8 and the releases before it neither set nor read it.
+	TooLarge      bool `protobuf:"varint,10,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1098,6 +1101,13 @@ func (x *Answer) GetStaleMs() uint64 {
 func (x *Answer) GetProvisional() bool {
 	if x != nil {
 		return x.Provisional
+	}
+	return false
+}
+
+func (x *Answer) GetTooLarge() bool {
+	if x != nil {
+		return x.TooLarge
 	}
 	return false
 }
@@ -2571,7 +2581,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"MinVersion\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12:\n" +
-	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\x9d\x02\n" +
+	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xba\x02\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x121\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x19.peercache.wire.v1.StatusR\x06status\x12\x14\n" +
@@ -2581,7 +2591,9 @@ const file_wire_proto_rawDesc = "" +
 	"\aversion\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\x12\x10\n" +
 	"\x03hot\x18\a \x01(\bR\x03hot\x12\x19\n" +
 	"\bstale_ms\x18\b \x01(\x04R\astaleMs\x12 \n" +
-	"\vprovisional\x18\t \x01(\bR\vprovisional\"\xa2\x01\n" +
+	"\vprovisional\x18\t \x01(\bR\vprovisional\x12\x1b\n" +
+	"\ttoo_large\x18\n" +
+	" \x01(\bR\btooLarge\"\xa2\x01\n" +
 	"\x03Set\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x10\n" +

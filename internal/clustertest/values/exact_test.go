@@ -118,18 +118,6 @@ func TestCycleIsErrorOnlyOnNode(t *testing.T) {
 	})
 }
 
-func TestTooLargeValueFailsWithAndWithoutNode(t *testing.T) {
-	load := constant([]string{strings.Repeat("x", 16<<20)})
-	synctest.Test(t, func(t *testing.T) {
-		for _, node := range []*peercache.Node{nil, clustertest.NewCluster(t, 1).Node(0)} {
-			_, err := peercache.New("c", load, &peercache.Options{Node: node}).Get(t.Context(), "k")
-			if err == nil || !strings.Contains(err.Error(), "16777216") {
-				t.Errorf("with a node: %t: Get: %v, want an error that tells the limit", node != nil, err)
-			}
-		}
-	})
-}
-
 func TestLossesAreLoggedOnce(t *testing.T) {
 	type order struct {
 		Meta   map[string]any

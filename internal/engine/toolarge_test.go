@@ -1,0 +1,35 @@
+package engine
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/peercache/peercache/internal/invalidation"
+)
+
+func TestTooLargeKeysTakeBoundedMemory(t *testing.T) {
+	var s tooLargeKeys
+	for i := range 2000 {
+		key := strconv.Itoa(i) + strings.Repeat("k", 1000)
+		s.add(key)
+		if s.add(key); !s.has(key) {
+			t.Fatalf("key %d is not remembered", i)
+		}
+	}
+	if n := len(s.keys); n < 900 || n > 1000 {
+		t.Errorf("%d keys of 1,000 bytes, want as many as fit into 1 MiB", n)
+	}
+	if s.apply(new(invalidation.Invalidation)); len(s.keys) != 0 || s.bytes.Load() != 0 {
+		t.Errorf("after a Clear: %d keys and %d bytes, want none", len(s.keys), s.bytes.Load())
+	}
+}
+
+func TestInvalidationOfOtherKeysKeepsTooLargeKey(t *testing.T) {
+	var s tooLargeKeys
+	s.add("a/1")
+	s.apply(&invalidation.Invalidation{Keys: []string{"a/2"}})
+	if s.apply(&invalidation.Invalidation{Prefix: "b/"}); !s.has("a/1") {
+		t.Error("the key is forgotten")
+	}
+}
