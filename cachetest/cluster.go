@@ -104,7 +104,8 @@ type member struct {
 //
 // tb's Cleanup stops the nodes and closes their caches, which ends the contexts
 // of running loads. A load that still runs 10 seconds later fails the test.
-// With -v, the test's output contains the nodes' log at level Info and above.
+// With -v, the test's output contains the nodes' log at level Info and above,
+// up to the cleanup. A healthy test logs no warning.
 //
 // The nodes' addresses are in 127.0.0.0/16, so they need neither Secret nor
 // Insecure. Nothing outside the cluster can reach them.
@@ -233,7 +234,7 @@ func (c *Cluster) start() int {
 	opts := &peercache.NodeOptions{Gossip: m.gossip, Network: h.network(), Logger: logger}
 	if c.options != nil {
 		c.options(i, opts)
-		opts.Logger = slog.New(nodeHandler{Handler: cmp.Or(opts.Logger, slog.Default()).Handler()})
+		opts.Logger = slog.New(c.log.wrap(cmp.Or(opts.Logger, slog.Default()).Handler()))
 	}
 	if c.registry != nil && len(opts.Secret) == 0 && opts.TLS == nil {
 		opts.Insecure = true
@@ -350,6 +351,8 @@ func (c *Cluster) stop() {
 			}
 		}
 	}
+	time.Sleep(time.Nanosecond) // in a bubble, the goroutines that are about to log a warning do so first
+	c.log.stopping.Store(true)
 	c.net.restore()
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 )
 
@@ -14,16 +15,23 @@ import (
 type testLog struct {
 	tb testing.TB
 
+	// stopping is set when the cleanup stops the nodes. It gives them no time to
+	// leave, so they would warn of what no test has done wrong.
+	stopping atomic.Bool
+
 	mu    sync.Mutex // guards the fields below; held while logging, so that end waits for running calls
 	ended bool
 }
 
 func (l *testLog) handler() slog.Handler {
 	if !testing.Testing() {
-		return nodeHandler{Handler: slog.DiscardHandler}
+		return l.wrap(slog.DiscardHandler)
 	}
-	return nodeHandler{slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo}), !testing.Verbose()}
+	return nodeHandler{slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo}), l, !testing.Verbose()}
 }
+
+// wrap returns the handler of a node whose lines go to h instead of the test's log.
+func (l *testLog) wrap(h slog.Handler) slog.Handler { return nodeHandler{Handler: h, log: l} }
 
 func (l *testLog) Write(line []byte) (int, error) {
 	l.mu.Lock()
@@ -44,6 +52,7 @@ func (l *testLog) end() {
 // A nodeHandler is the log handler of a node in a test.
 type nodeHandler struct {
 	slog.Handler
+	log *testLog
 
 	// onlyLosses drops all lines but those about values and errors that do not
 	// arrive as they were. These explain a failed test also without -v.
@@ -56,16 +65,16 @@ func (nodeHandler) ComparesEveryValue() {}
 
 func (h nodeHandler) Handle(ctx context.Context, r slog.Record) error {
 	isLoss := strings.HasPrefix(r.Message, "peercache: a value") || strings.HasPrefix(r.Message, "peercache: an error reaches")
-	if h.onlyLosses && !isLoss {
+	if !isLoss && (h.onlyLosses || h.log.stopping.Load()) {
 		return nil
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
 func (h nodeHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return nodeHandler{h.Handler.WithAttrs(attrs), h.onlyLosses}
+	return nodeHandler{h.Handler.WithAttrs(attrs), h.log, h.onlyLosses}
 }
 
 func (h nodeHandler) WithGroup(name string) slog.Handler {
-	return nodeHandler{h.Handler.WithGroup(name), h.onlyLosses}
+	return nodeHandler{h.Handler.WithGroup(name), h.log, h.onlyLosses}
 }
