@@ -3,6 +3,7 @@ package clustertest
 import (
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
@@ -42,4 +43,31 @@ func (d Discovery) NewClusterWith(tb testing.TB, n int, options func(i int, opts
 		return cachetest.NewRegistryCluster(tb, n, options)
 	}
 	return cachetest.NewClusterWith(tb, n, options)
+}
+
+// DropTime returns a time after which the invalidations of a small cluster no longer wait for a node that is silent.
+func (d Discovery) DropTime() time.Duration {
+	if d == Registry {
+		return 14 * time.Second // its lease, and the 3 seconds of promise 9
+	}
+	return 10 * time.Second
+}
+
+// DrainTime returns how long Leave goes on answering requests even if all peers are healthy.
+func (d Discovery) DrainTime() time.Duration {
+	if d == Registry {
+		return 2 * time.Second
+	}
+	return 0
+}
+
+// AddKnown adds a node, and returns its index when the other nodes know it. With gossip that is when it is Ready. A node
+// of a registry is Ready at once, before the list has reached the others.
+func (d Discovery) AddKnown(c *cachetest.Cluster) int {
+	i := c.Add()
+	<-c.Node(i).Ready()
+	if d == Registry {
+		c.Converge()
+	}
+	return i
 }

@@ -50,8 +50,8 @@ func TestLeaveHandsOffCacheThatWasJustClosed(t *testing.T) {
 }
 
 func TestCloseDuringLeaveLosesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, caches, keys, _ := slowPair(t)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c, caches, keys, _ := slowPair(t, discovery)
 		time.AfterFunc(time.Second, caches[0].Close)
 		leaveFirst(t, c)
 		if lost := absent(keys, caches[1]); lost != 0 {

@@ -34,13 +34,15 @@ func (o *countingOrigin) load(ctx context.Context, _ string) (int64, time.Durati
 func (o *countingOrigin) answerWith(answer func(ctx context.Context) error) { o.answer.Store(&answer) }
 
 // cutOffCluster returns the caches of a cluster in which the first process has read some keys, and these keys.
-func cutOffCluster(t *testing.T, nodes int, opts peercache.Options) (*cachetest.Cluster, []*peercache.Cache[int64], *countingOrigin, []string) {
-	c, origin := clustertest.NewCluster(t, nodes), new(countingOrigin)
+func cutOffCluster(t *testing.T, discovery clustertest.Discovery, nodes int, opts peercache.Options,
+) (*cachetest.Cluster, []*peercache.Cache[int64], *countingOrigin, []string) {
+	c, origin := discovery.NewCluster(t, nodes), new(countingOrigin)
 	caches := cachetest.Caches(c, "c", origin.load, &opts)
 	var keys []string
 	for node := range nodes {
 		keys = append(keys, clustertest.OwnedBy(t, c, caches[0], "a", node), clustertest.OwnedBy(t, c, caches[0], "b", node))
 	}
+	time.Sleep(2 * time.Second) // each process has synced with a peer
 	wantVersion(t, caches[0], keys, 0)
 	return c, caches, origin, keys
 }
@@ -72,8 +74,8 @@ func TestCutOffProcessServesNoRemovedValueFor15Seconds(t *testing.T) {
 		"replicas, stale ones": {4, peercache.Options{Replicas: 1, StaleFor: time.Hour}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c, caches, origin, keys := cutOffCluster(t, tt.nodes, tt.opts)
+			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+				c, caches, origin, keys := cutOffCluster(t, discovery, tt.nodes, tt.opts)
 				c.Partition([]int{0})
 				for range 4 {
 					origin.version.Add(1)
@@ -123,8 +125,11 @@ func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c, caches, origin, keys := cutOffCluster(t, tt.nodes, peercache.Options{})
+			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+				if name == "its peers are killed" && discovery == clustertest.Registry {
+					t.Skip("no proof of an end without gossip: see TestProcessWithoutGossipNoticesThatItIsCutOff")
+				}
+				c, caches, origin, keys := cutOffCluster(t, discovery, tt.nodes, peercache.Options{})
 				tt.lose(t, c)
 				for range 60 {
 					time.Sleep(time.Second)
@@ -138,14 +143,15 @@ func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
 }
 
 func TestProofThatComesLaterEndsCutOff(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, _, _, _ := cutOffCluster(t, 3, peercache.Options{})
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c, _, _, _ := cutOffCluster(t, discovery, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		c.Kill(1)
 		c.Kill(2)
 		before := c.Node(0).Stats().CutOff
 		c.Heal()
+		c.Converge() // a list keeps the peers for a while
 		time.Sleep(10 * time.Second)
 		if after := c.Node(0).Stats().CutOff; before == 0 || after != 0 {
 			t.Errorf("cut off for %v, and for %v when the machines of its peers refuse connections, want only the first", before, after)
@@ -169,7 +175,7 @@ func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				tt.opts.MaxTTL = 90 * time.Second
-				c, caches, origin, keys := cutOffCluster(t, 3, tt.opts)
+				c, caches, origin, keys := cutOffCluster(t, clustertest.Gossip, 3, tt.opts)
 				c.Partition([]int{0})
 				time.Sleep(30 * time.Second)
 				wantVersion(t, caches[0], keys, 0)
@@ -203,8 +209,8 @@ func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
 }
 
 func TestCutOffProcessServesItsValueWhenCallerCannotWaitForReload(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, caches, origin, keys := cutOffCluster(t, 3, peercache.Options{})
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c, caches, origin, keys := cutOffCluster(t, discovery, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		origin.version.Add(1)
@@ -223,8 +229,8 @@ func TestCutOffProcessServesItsValueWhenCallerCannotWaitForReload(t *testing.T) 
 }
 
 func TestCutOffProcessDoesNotBringDeletedRowBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, caches, origin, keys := cutOffCluster(t, 3, peercache.Options{})
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c, caches, origin, keys := cutOffCluster(t, discovery, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		for _, want := range []error{peercache.ErrNotFound, clustertest.ErrDown} {
@@ -282,13 +288,14 @@ func TestProcessWithoutGossipNoticesThatItIsCutOff(t *testing.T) {
 
 // Each level is loaded just before the process would stop trusting the level below it.
 func TestCutOffProcessReloadsWhatIsMadeOfOldValues(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, origin := clustertest.NewCluster(t, 3), new(countingOrigin)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c, origin := discovery.NewCluster(t, 3), new(countingOrigin)
 		users := cachetest.Caches(c, "users", origin.load, nil)
 		pages := make([]*peercache.Cache[int64], len(users))
 		for i := range pages {
 			pages[i] = peercache.New("pages", peercache.TTL(time.Hour, users[i].Get), &peercache.Options{Node: c.Node(i)})
 		}
+		time.Sleep(2 * time.Second) // each process has synced with a peer
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		keys := []string{"a", "b"}

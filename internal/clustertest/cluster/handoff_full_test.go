@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -15,9 +14,9 @@ import (
 // The entries of the old process fit only when the two that stay have handed off a quarter of theirs. That takes longer
 // than the leave, because the new process is further away.
 func TestFullCachesSurviveRolloutWithSlowNewProcess(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const nodes, each = 3, 720 // 90 % of 800: with so few keys, the shares of the nodes differ by some percent
-		c := clustertest.NewCluster(t, nodes)
+		c := discovery.NewCluster(t, nodes)
 		caches := cachetest.Caches(c, "c", loaderOf(5<<10), &peercache.Options{MaxBytes: 4 << 20})
 		var keys []string
 		for i := range nodes * each {
@@ -28,7 +27,7 @@ func TestFullCachesSurviveRolloutWithSlowNewProcess(t *testing.T) {
 			}
 			keys = append(keys, key)
 		}
-		<-c.Node(c.Add()).Ready()
+		discovery.AddKnown(c)
 		c.Delay(nodes, 50*time.Millisecond)
 		if err := c.Node(0).Leave(t.Context()); err != nil {
 			t.Fatal(err)

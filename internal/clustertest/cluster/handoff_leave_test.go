@@ -58,9 +58,9 @@ func absent(keys []string, caches ...*peercache.Cache[string]) (n int) {
 }
 
 // slowPair returns two nodes with a round trip of 100 ms. The first has 32 MiB of entries, which take over 3 s.
-func slowPair(t *testing.T) (c *cachetest.Cluster, caches []*peercache.Cache[string], keys, hot []string) {
+func slowPair(t *testing.T, discovery clustertest.Discovery) (c *cachetest.Cluster, caches []*peercache.Cache[string], keys, hot []string) {
 	t.Helper()
-	c = cachetest.NewCluster(t, 2)
+	c = discovery.NewClusterWith(t, 2, nil)
 	caches = cachetest.Caches(c, "c", loaderOf(128<<10), &peercache.Options{MaxBytes: 1 << 30})
 	keys, hot = fillOwn(t, c.Node(0), caches[0], 256)
 	c.Delay(0, 50*time.Millisecond)
@@ -68,8 +68,8 @@ func slowPair(t *testing.T) (c *cachetest.Cluster, caches []*peercache.Cache[str
 }
 
 func TestLeaveUsesItsTimeForHottestEntries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, caches, keys, hot := slowPair(t)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c, caches, keys, hot := slowPair(t, discovery)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		start := time.Now()
@@ -179,12 +179,12 @@ func TestLeaveGivesUpAfter5SecondsOfSilence(t *testing.T) {
 }
 
 func TestRefusalEndsHandoffAndIsCounted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 2)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 2)
 		cache := peercache.New("only-here", loaderOf(10), &peercache.Options{Node: c.Node(0)})
 		fillOwn(t, c.Node(0), cache, 100)
 		start := time.Now()
-		if err := c.Node(0).Leave(t.Context()); err != nil || time.Since(start) > time.Second/2 {
+		if err := c.Node(0).Leave(t.Context()); err != nil || time.Since(start) > discovery.DrainTime()+time.Second/2 {
 			t.Errorf("Leave = %v after %v, want nil without a wait", err, time.Since(start))
 		}
 		if got := c.Node(0).Stats().LeftBehind; got != 100 {
@@ -194,8 +194,8 @@ func TestRefusalEndsHandoffAndIsCounted(t *testing.T) {
 }
 
 func TestFullReceiverKeepsHotEntriesOfBoth(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 2)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", loaderOf(400), &peercache.Options{MaxBytes: 1 << 20}) // room for 2,040
 		keys, hot := fillOwn(t, c.Node(0), caches[0], 2000)
 		others, itsHot := fillOwn(t, c.Node(1), caches[1], 2000)

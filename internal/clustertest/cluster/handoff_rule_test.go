@@ -45,9 +45,9 @@ func TestSilentMemberDelaysReadyBy2Seconds(t *testing.T) {
 // Each old node leaves as soon as its replacement is ready.
 func TestRolloutOfFullCachesLosesLittle(t *testing.T) {
 	clustertest.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		nodes, each := clustertest.FullOr(5, 3), 1920 // 94 % of 2,040
-		c := clustertest.NewCluster(t, nodes)
+		c := discovery.NewCluster(t, nodes)
 		caches := cachetest.Caches(c, "c", loaderOf(400), &peercache.Options{MaxBytes: 1 << 20})
 		var keys []string
 		for i := range nodes * each {
@@ -59,7 +59,7 @@ func TestRolloutOfFullCachesLosesLittle(t *testing.T) {
 			keys = append(keys, key)
 		}
 		for old := range nodes {
-			<-c.Node(c.Add()).Ready()
+			discovery.AddKnown(c)
 			if err := c.Node(old).Leave(t.Context()); err != nil {
 				t.Fatal(err)
 			}

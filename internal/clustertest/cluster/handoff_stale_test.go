@@ -52,9 +52,9 @@ func wantServed(t *testing.T, cache *peercache.Cache[int32], keys []string, want
 
 func TestStaleValuesSurviveRolloutAndLiveNoLonger(t *testing.T) {
 	for replicas := range 2 {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			const staleFor = 2 * time.Minute
-			c, o := clustertest.NewCluster(t, 3), new(outage)
+			c, o := discovery.NewCluster(t, 3), new(outage)
 			opts := &peercache.Options{StaleFor: staleFor, Replicas: replicas, OriginLag: 5 * time.Second}
 			first := cachetest.Caches(c, "c", o.load, opts)[0]
 			time.Sleep(opts.OriginLag) // but the new processes get their entries within the lag of their start

@@ -49,8 +49,8 @@ func reload(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Orig
 }
 
 func TestLeaveCausesNoLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 4)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, manyKeys())
@@ -58,7 +58,7 @@ func TestLeaveCausesNoLoads(t *testing.T) {
 		if err := c.Node(3).Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if d := time.Since(start); d > time.Second/2 {
+		if d := time.Since(start); d > discovery.DrainTime()+time.Second/2 {
 			t.Errorf("Leave took %v, want no waits: all peers have answered", d)
 		}
 		c.Converge()
@@ -73,8 +73,8 @@ func TestLeaveCausesNoLoads(t *testing.T) {
 
 // A peer that is dead, and does not answer, delays a leave by a few seconds.
 func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 4)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		dead, peers := c.Node(2).Self().URL, c.Node(0).Peers()
@@ -100,8 +100,8 @@ func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
 // None of them sends its entries to another one.
 func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
 	clustertest.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 8)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 8)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, manyKeys())
@@ -145,8 +145,8 @@ func TestAllLeaveWithinASecond(t *testing.T) {
 
 // A node may hear too late that another one leaves, and hand off entries to it.
 func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 4)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, manyKeys())
@@ -174,8 +174,8 @@ func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
 // peers that have applied the Remove.
 func TestOldRemoveStopsNoHandoff(t *testing.T) {
 	clustertest.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 4)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		opts := &peercache.Options{CopyTTL: -1, Replicas: 1}
 		caches := cachetest.Caches(c, "c", o.Load, opts)
@@ -262,8 +262,8 @@ func removeAs(t *testing.T, b *clustertest.BareNodes, boot uint64) {
 func TestJoinCausesNoLoads(t *testing.T) {
 	for name, wait := range map[string]time.Duration{"at once": 0, "when entries have followed": 2 * time.Minute} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c := clustertest.NewCluster(t, 3)
+			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+				c := discovery.NewCluster(t, 3)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 				keys := warm(t, caches, o, manyKeys())
@@ -319,8 +319,8 @@ func TestManyJoinsInARowCauseNoLoads(t *testing.T) {
 }
 
 func TestRollingRestartCausesNoLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, manyKeys())
@@ -341,8 +341,8 @@ func TestRollingRestartCausesNoLoads(t *testing.T) {
 
 // The node leaves before its entries have moved to the owners of the last ring.
 func TestLeaveRightAfterJoinCausesNoLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, manyKeys())
@@ -422,8 +422,8 @@ func TestRestartWithoutGossipCausesNoLoads(t *testing.T) {
 
 // While a node leaves, peers get each of its keys once.
 func TestGetsDuringLeaveCauseNoLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		var keys []string
@@ -456,8 +456,8 @@ func TestNewOwnerAsksPreviousOwnersAtOnce(t *testing.T) {
 	clustertest.Slow(t)
 	step := clustertest.FullOr(time.Millisecond, 4*time.Millisecond)
 	for after := 15 * time.Millisecond; after <= 25*time.Millisecond; after += step {
-		synctest.Test(t, func(t *testing.T) {
-			c := clustertest.NewCluster(t, 4)
+		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+			c := discovery.NewCluster(t, 4)
 			o := &clustertest.Origin{}
 			caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 			keys := warm(t, caches, o, 400)
@@ -478,8 +478,8 @@ func TestNewOwnerAsksPreviousOwnersAtOnce(t *testing.T) {
 }
 
 func TestHandoffRestoresNoRemovedEntry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 4)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: 1})
 		keys := warm(t, caches, o, 500)
@@ -538,8 +538,8 @@ func TestCodecThatExitsGoroutineDelaysNoLeave(t *testing.T) {
 
 // The leaving node has a cache that the others lack, as in a deploy that removes one.
 func TestUnknownCacheStopsNoHandoff(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, 300)

@@ -16,8 +16,8 @@ import (
 func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c := clustertest.NewCluster(t, 5)
+			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+				c := discovery.NewCluster(t, 5)
 				o := &clustertest.Origin{}
 				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: replicas})
 				keys := warm(t, caches, o, manyKeys())
@@ -46,8 +46,8 @@ func TestDeathCausesNoLoadsOfCopiedKeys(t *testing.T) {
 }
 
 func testDeathOfCopiedKeys(t *testing.T, asked bool) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 5)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 5)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
 		dead := c.Node(4).Self().URL
@@ -81,8 +81,8 @@ func testDeathOfCopiedKeys(t *testing.T, asked bool) {
 
 // A peer that may be cut off goes on changing its keys: copies of them end with CopyTTL.
 func TestPartitionExtendsNoCopy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 3)
 		var version atomic.Int64
 		load := func(context.Context, string) (string, time.Duration, error) {
 			return fmt.Sprint(version.Load()), time.Hour, nil
@@ -109,8 +109,8 @@ func TestPartitionExtendsNoCopy(t *testing.T) {
 }
 
 func TestSetValuesAreReplicated(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 4)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: 1})
 		for i := range 200 {

@@ -234,9 +234,10 @@ func TestGetBehindVerifyKeepsItsTTL(t *testing.T) {
 }
 
 func TestLateRemoveIsNoMismatch(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		db := new(tagsDB)
-		caches, cluster := tagCaches(t, 3, db.load, peercache.Options{VerifyEvery: 100 * time.Millisecond})
+		cluster := discovery.NewCluster(t, 3)
+		caches := cachetest.Caches(cluster, "tags", db.load, &peercache.Options{VerifyEvery: 100 * time.Millisecond})
 		key := clustertest.OwnedBy(t, cluster, caches[0], "k", 1)
 		for version, fault := range []func(){
 			func() { time.Sleep(4 * time.Second) }, // a slow writer

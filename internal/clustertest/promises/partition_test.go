@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -15,8 +14,8 @@ import (
 )
 
 func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 5)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 5)
 		l := new(versionedOrigin)
 		caches := cachetest.Caches(c, "c", l.load, &peercache.Options{CopyTTL: time.Hour})
 		keys := slices.Concat(keysOfEach(t, c, caches[0], 20)...)
@@ -97,9 +96,9 @@ func TestHungPeerDelaysOnlyRemove(t *testing.T) {
 		"declared dead":     {10 * time.Second, 20},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 				const hung = 2
-				c := clustertest.NewCluster(t, 5)
+				c := discovery.NewCluster(t, 5)
 				l := new(versionedOrigin)
 				caches := cachetest.Caches(c, "c", l.load, &peercache.Options{CopyTTL: time.Hour})
 				keys := slices.Concat(keysOfEach(t, c, caches[0], hang.removes)...)
@@ -165,9 +164,9 @@ func TestHungPeerDelaysOnlyRemove(t *testing.T) {
 // The node missed invalidations whose tombstones have expired on the others. Peers see it as an
 // owner as soon as it is back.
 func TestLongPartitionedNodeServesNothingOld(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const away = 3
-		c := clustertest.NewCluster(t, 4)
+		c := discovery.NewCluster(t, 4)
 		l := new(versionedOrigin)
 		opts := &peercache.Options{CopyTTL: time.Hour}
 		caches := cachetest.Caches(c, "c", l.load, opts)
@@ -177,7 +176,7 @@ func TestLongPartitionedNodeServesNothingOld(t *testing.T) {
 			l.wantLatest(t, i, cache, keys...)
 		}
 		c.Partition([]int{away})
-		time.Sleep(10 * time.Second) // the others have declared it dead
+		time.Sleep(discovery.DropTime()) // the others have declared it dead
 		l.commit(keys...)
 		if err := caches[0].Remove(t.Context(), keys...); err != nil {
 			t.Fatalf("Remove without the node that is dead: %v", err)
@@ -242,9 +241,9 @@ func awaitSight(t *testing.T, c *cachetest.Cluster, pairs ...[2]int) {
 
 // When the cache is created, its node remembers the Remove, but no longer as a recent one.
 func TestNewCacheGetsNoValueRemovedEarlier(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const away = 2
-		c := clustertest.NewCluster(t, 3)
+		c := discovery.NewCluster(t, 3)
 		for i := range 3 {
 			c.Delay(i, 5*time.Millisecond)
 		}
@@ -254,7 +253,7 @@ func TestNewCacheGetsNoValueRemovedEarlier(t *testing.T) {
 		l.wantLatest(t, away, caches[away], keys...)
 		caches[1].Close()
 		c.Partition([]int{away})
-		time.Sleep(10 * time.Second) // the others have declared it dead
+		time.Sleep(discovery.DropTime()) // the others have declared it dead
 		l.commit(keys...)
 		if err := caches[0].Remove(t.Context(), keys...); err != nil {
 			t.Fatalf("Remove without the node that is dead: %v", err)

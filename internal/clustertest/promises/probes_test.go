@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // probe checks the promises that hold without faults and concurrent changes. The cluster has
@@ -142,7 +144,7 @@ func (s *trial) wantSetsToBeStored() {
 		return
 	}
 	s.kill(owner)
-	if s.rng.IntN(2) == 0 { // otherwise a Get or a Set is the first to notice the death
+	if s.rng.IntN(2) == 0 && s.discovery == clustertest.Gossip { // otherwise a Get or a Set is the first to notice the death
 		s.wantRemoveNotToWaitForKilled(writer.cache())
 	}
 	if s.options.Replicas > 0 {
@@ -154,7 +156,7 @@ func (s *trial) wantSetsToBeStored() {
 }
 
 // wantRemoveNotToWaitForKilled is called just after a process was killed. Both of its ports refuse connections, which
-// proves that it has ended.
+// proves that it has ended. With a registry there is no such proof (promise 9).
 func (s *trial) wantRemoveNotToWaitForKilled(c *cache) {
 	start := time.Now()
 	if err := c.Remove(s.t.Context(), "t-unused/0/user"); err != nil || time.Since(start) > 500*time.Millisecond {

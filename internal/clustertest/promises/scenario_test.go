@@ -43,8 +43,12 @@ func randomScenario(rng *rand.Rand) scenario {
 // isFaulty reports whether a node may fail to reach another. If none does, each invalidation
 // must reach all processes, also those that join, leave or have left.
 func (s *trial) isFaulty() bool {
-	return s.realTime || s.history.hasKilled() ||
-		slices.ContainsFunc(s.events, func(e string) bool { return e != "add" && e != "leave" && e != "close" })
+	return s.realTime || s.history.hasKilled() || !s.isHealthy()
+}
+
+// isHealthy reports whether none of the scenario's events is a fault.
+func (s scenario) isHealthy() bool {
+	return !slices.ContainsFunc(s.events, func(e string) bool { return e != "add" && e != "leave" && e != "close" })
 }
 
 // A trouble is an event that has an end.

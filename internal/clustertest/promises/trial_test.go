@@ -39,15 +39,16 @@ func TestPromisesHoldInRandomSchedules(t *testing.T) {
 func TestPromisesHoldInRealTime(t *testing.T) {
 	seed := cmp.Or(*clustertest.Seed, rand.Uint64())
 	newTrial(t, seed, plan{
-		scenario: scenario{name: "real time", events: []string{"close"}, length: clustertest.FullOr(10*time.Second, time.Second)},
-		realTime: true,
-		nodes:    3,
-		users:    4,
-		newShare: 0.5,
-		batch:    seed%2 == 0,
-		pace:     4 * time.Millisecond,
-		work:     time.Millisecond,
-		ttls:     []time.Duration{time.Millisecond, 20 * time.Millisecond, time.Second},
+		scenario:  scenario{name: "real time", events: []string{"close"}, length: clustertest.FullOr(10*time.Second, time.Second)},
+		discovery: discoveryOf(seed),
+		realTime:  true,
+		nodes:     3,
+		users:     4,
+		newShare:  0.5,
+		batch:     seed%2 == 0,
+		pace:      4 * time.Millisecond,
+		work:      time.Millisecond,
+		ttls:      []time.Duration{time.Millisecond, 20 * time.Millisecond, time.Second},
 		options: peercache.Options{
 			MaxBytes: 4 << 10, NotFoundTTL: 10 * time.Millisecond, ErrorTTL: 10 * time.Millisecond, CopyTTL: 5 * time.Millisecond,
 			StaleFor: time.Minute, Replicas: 1, MaxLoads: fewLoads, LoadTimeout: 50 * time.Millisecond,
@@ -59,18 +60,19 @@ func TestPromisesHoldInRealTime(t *testing.T) {
 // A plan has the choices that hold for a whole trial.
 type plan struct {
 	scenario
-	realTime bool
-	nodes    int             // at the start
-	users    int             // of each tenant
-	newShare float64         // of the nodes, those that have the new type of values
-	batch    bool            // the caches have batch loaders
-	primary  bool            // loaders read from the primary if Changed says so; otherwise the origin lags by OriginLag
-	pace     time.Duration   // the longest wait between two calls of one reader
-	work     time.Duration   // the longest of the ordinary loads
-	delay    time.Duration   // of each node without a fault
-	jitter   time.Duration   // the same, on top of clustertest.Jitter
-	ttls     []time.Duration // of loads and Sets
-	options  peercache.Options
+	discovery clustertest.Discovery
+	realTime  bool
+	nodes     int             // at the start
+	users     int             // of each tenant
+	newShare  float64         // of the nodes, those that have the new type of values
+	batch     bool            // the caches have batch loaders
+	primary   bool            // loaders read from the primary if Changed says so; otherwise the origin lags by OriginLag
+	pace      time.Duration   // the longest wait between two calls of one reader
+	work      time.Duration   // the longest of the ordinary loads
+	delay     time.Duration   // of each node without a fault
+	jitter    time.Duration   // the same, on top of clustertest.Jitter
+	ttls      []time.Duration // of loads and Sets
+	options   peercache.Options
 
 	bursts      int  // how many of the random events happen during a burst of writes
 	burstLength int  // the writes of a burst
@@ -89,15 +91,16 @@ func randomPlan(seed uint64) plan {
 	const ms = time.Millisecond
 	rng := rand.New(rand.NewPCG(seed, 0))
 	p := plan{
-		scenario: randomScenario(rng),
-		nodes:    oneOf(rng, 2, 3, 3, 3, 4, 4, 5),
-		users:    oneOf(rng, 1, 2, 3, 6),
-		newShare: oneOf(rng, 0, 0.3, 0.5),
-		batch:    rng.IntN(2) == 0,
-		work:     oneOf(rng, ms, 20*ms, 60*ms),
-		delay:    oneOf(rng, 0, 0, ms, 4*ms),
-		jitter:   oneOf(rng, 0, ms, 8*ms),
-		ttls:     oneOf(rng, []time.Duration{0}, []time.Duration{0, time.Hour, time.Second, -1}, []time.Duration{100 * ms, 500 * ms, 2 * time.Second}),
+		scenario:  randomScenario(rng),
+		discovery: discoveryOf(seed),
+		nodes:     oneOf(rng, 2, 3, 3, 3, 4, 4, 5),
+		users:     oneOf(rng, 1, 2, 3, 6),
+		newShare:  oneOf(rng, 0, 0.3, 0.5),
+		batch:     rng.IntN(2) == 0,
+		work:      oneOf(rng, ms, 20*ms, 60*ms),
+		delay:     oneOf(rng, 0, 0, ms, 4*ms),
+		jitter:    oneOf(rng, 0, ms, 8*ms),
+		ttls:      oneOf(rng, []time.Duration{0}, []time.Duration{0, time.Hour, time.Second, -1}, []time.Duration{100 * ms, 500 * ms, 2 * time.Second}),
 		options: peercache.Options{
 			MaxBytes:    oneOf[int64](rng, 0, 0, 2<<10, 6<<10), // an entry takes about 300 bytes
 			MaxTTL:      oneOf(rng, time.Hour, time.Hour, 2*time.Second),
@@ -119,10 +122,21 @@ func randomPlan(seed uint64) plan {
 	if seed%2 == 0 { // not in all: it asks for invalidations, which could hide that a process misses them
 		p.options.VerifyEvery = min(p.pace, 500*ms)
 	}
+	if p.discovery == clustertest.Registry && !p.isHealthy() { // VerifyEvery blames the Removes of a peer that the list has dropped
+		p.options.VerifyEvery = 0
+	}
 	if p.length > deliveryTime { // after ten minutes of a partition, the writes of the other side rightly count as mismatches
 		p.options.VerifyEvery = 0
 	}
 	return p
+}
+
+// discoveryOf gives two seeds in a row the same discovery, because even and odd seeds differ in other choices.
+func discoveryOf(seed uint64) clustertest.Discovery {
+	if seed/2%2 == 0 {
+		return clustertest.Gossip
+	}
+	return clustertest.Registry
 }
 
 // addCostlyParts gives some plans the parts that take much time. The remainders of the seed choose them, so that
@@ -202,7 +216,7 @@ func newTrial(t *testing.T, seed uint64, p plan) *trial {
 		seed:    seed,
 		rng:     rand.New(rand.NewPCG(seed, 1)),
 		rand:    rand.New(rand.NewPCG(seed, 2)),
-		cluster: cachetest.NewClusterWith(t, p.nodes, p.setNodeOptions),
+		cluster: p.discovery.NewClusterWith(t, p.nodes, p.setNodeOptions),
 		history: newHistory(),
 		setting: make(map[row]bool),
 	}
@@ -253,7 +267,7 @@ func (s *trial) run() {
 	if broken, text := s.history.verdict(); broken > 0 {
 		s.errorf("%d Gets break promises. First, %s", broken, text)
 	}
-	s.t.Logf("%s: %v", s.name, s.history)
+	s.t.Logf("%s, by %s: %v", s.name, s.discovery, s.history)
 }
 
 // watch checks the statistics and updates the history's spans of contact, until the trial is over.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -13,9 +12,9 @@ import (
 
 // The values of both versions do not fit into the old process together.
 func TestTypesShareMaxBytes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const maxBytes = 1 << 20
-		c := clustertest.NewCluster(t, 2)
+		c := discovery.NewCluster(t, 2)
 		text := strings.Repeat("x", 1000)
 		opts := peercache.Options{MaxBytes: maxBytes, CopyTTL: -1, Node: c.Node(0)}
 		before := peercache.New("texts", peercache.TTL(time.Hour, func(context.Context, string) (string, error) { return text, nil }), &opts)
@@ -79,8 +78,8 @@ func TestTypesShareMaxBytes(t *testing.T) {
 
 // A deploy brings a new cache, which the old processes do not have.
 func TestCacheOfFewProcessesLoadsOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 5)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 5)
 		o, keys := newOrigin(func() {}), keysOf(100)
 		a, b := o.newCache(c.Node(0), peercache.Options{}), o.newCache(c.Node(1), peercache.Options{})
 		getAll(t, keys, isNew, a, b)

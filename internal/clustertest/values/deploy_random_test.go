@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -16,11 +15,11 @@ import (
 func TestRandomDeploysLoadOnce(t *testing.T) {
 	clustertest.Slow(t)
 	for seed := range clustertest.FullOr(uint64(30), 2) {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			pick := func(ds ...time.Duration) time.Duration { return ds[rng.IntN(len(ds))] }
 			old, fresh := 1+rng.IntN(7), 1+rng.IntN(4)
-			c := clustertest.NewCluster(t, old+fresh)
+			c := discovery.NewCluster(t, old+fresh)
 			time.Sleep(pick(0, 2*time.Minute)) // after a minute, the last ring is forgotten
 			work := pick(0, time.Millisecond, 300*time.Millisecond, 3*time.Second)
 			o, keys := newOrigin(func() { time.Sleep(work) }), keysOf(100)
@@ -61,7 +60,8 @@ func TestRandomDeploysLoadOnce(t *testing.T) {
 				if change > 1 {
 					after = append(after, o.newCache(c.Node(c.Add()), opts))
 				}
-				if rng.IntN(2) == 0 {
+				// A new process that the lists of its peers lack as yet loads all keys itself.
+				if rng.IntN(2) == 0 || change > 1 && discovery == clustertest.Registry {
 					c.Converge()
 				}
 			}

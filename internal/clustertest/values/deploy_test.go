@@ -15,9 +15,9 @@ import (
 
 func TestFirstNewProcessAmongTenOld(t *testing.T) {
 	clustertest.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const nodes, n = 11, 330
-		c := clustertest.NewCluster(t, nodes)
+		c := discovery.NewCluster(t, nodes)
 		o, keys := newOrigin(func() { time.Sleep(10 * time.Millisecond) }), keysOf(n)
 		var before []*peercache.Cache[product]
 		for i := range nodes - 1 {
@@ -60,9 +60,9 @@ func TestFirstNewProcessAmongTenOld(t *testing.T) {
 // All processes are replaced, one after the other, while all are asked for all keys. Then all are
 // replaced by the old version again.
 func TestRollingDeployLoadsOnceForEachVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		nodes, n := clustertest.FullOr(4, 3), clustertest.FullOr(200, 100)
-		c := clustertest.NewCluster(t, nodes)
+		c := discovery.NewCluster(t, nodes)
 		o, keys := newOrigin(func() { time.Sleep(time.Millisecond) }), keysOf(n)
 		opts := peercache.Options{CopyTTL: -1}
 		before, after := make(map[int]*peercache.Cache[product]), make(map[int]*peercache.Cache[stockProduct])
@@ -147,8 +147,8 @@ func TestStaleValueIsServedToOtherVersion(t *testing.T) {
 
 // Each value has a replica. One of the processes of the other version dies.
 func TestReplicasHelpBothVersions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 5)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 5)
 		o, keys := newOrigin(func() {}), keysOf(200)
 		opts := peercache.Options{Replicas: 1, CopyTTL: -1}
 		var before []*peercache.Cache[product]

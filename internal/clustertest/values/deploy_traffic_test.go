@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -119,9 +118,9 @@ func (tr *traffic) run(ctx context.Context, t *testing.T) {
 
 func TestNothingIsStaleDuringDeploy(t *testing.T) {
 	clustertest.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		nodes := clustertest.FullOr(4, 3)
-		c := clustertest.NewCluster(t, nodes)
+		c := discovery.NewCluster(t, nodes)
 		o := newOrigin(func() { time.Sleep(time.Millisecond) })
 		tr := newTraffic(o)
 		for i := range nodes {
