@@ -38,6 +38,8 @@ type Options struct {
 	//
 	// The limit holds at every moment. It counts keys, values and bookkeeping, and a Go value counts with all the heap
 	// that it keeps alive. If the node has a limit too, the cache stays within both.
+	//
+	// A value that alone is larger than the limit is returned and not cached, and the first one causes a warning in the log.
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour. Default 1 hour, also
