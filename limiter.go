@@ -15,7 +15,8 @@ import "github.com/peercache/peercache/internal/admission"
 // running loads goes next, so a cache that is flooded with misses does not starve the others. Waiting and [ErrOverloaded] work as
 // for [Options].MaxLoads, which still limits each cache.
 //
-// If loaders call Get, the limit can be exceeded by one load for each level of nesting: see [Loader].
+// A loader that waits for a nested Get lends its share of the limit to other loads. The limit can then be exceeded by one load, or
+// twofold if such loaders give up waiting: see [Loader].
 //
 // A Limiter is safe for concurrent use, and needs no Close.
 type Limiter struct{ pool *admission.Pool }

@@ -4,28 +4,28 @@
 // The loads of one caller come as a [Batch] to [Controller.Submit], and go this way:
 //
 //  1. keylimit.go lets each key have two loads at most, so that one key whose loads hang cannot take all permits.
-//  2. A call of the loader needs a permit of its cache, and one of the [Pool] that the cache may share with others. It keeps
-//     both until the loader returns (permits.go).
-//  3. Without permits, the batch waits in its cache's queue (queue.go). pool.go chooses the cache that gets a free permit.
-//  4. A batch that would wait too long is refused (overload.go).
+//  2. A call of the loader needs a permit of its cache, and one of the [Pool] that the cache may share with others (permits.go).
+//  3. Without permits, the batch waits in a queue (queue.go). pool.go chooses the queue that gets a free permit.
+//  4. overload.go chooses the batch of that queue, and refuses those that have waited too long.
 //
 // What gets its permits is passed to [Config].Run, and what is refused to [Config].Refuse.
 //
 // # Nested loads
 //
-// A loader may get other keys, and keeps its permits while it waits for them. So all permits may be held by loaders that wait
-// for loads which need a permit too. Two rules prevent that deadlock:
+// A loader may get other keys. It lends its permits while it waits for them, and reclaims them before it goes on. If any load could
+// borrow them, ever more loaders would begin and wait, and all would be late. So a limit also bounds the calls that run at each depth:
 //
 //   - Each load has a depth, which is greater than that of every loader that waits for it. If a loader begins to wait for a load
 //     that is queued or running already, that load becomes deeper: see [Controller.Deepen].
-//   - Each depth from 1 on has one extra permit.
+//   - A call starts only while fewer calls than the limit run at its depth, whether or not they wait. A pool allows one more.
 //
-// The deepest queued load then lacks a permit only while a load that is at least as deep holds the extra one. All that this
-// load waits for is deeper still, and so is running. Hence it ends.
+// This cannot deadlock. Only loaders that work hold permits. The deepest queued load waits for these, or for calls that are at least
+// as deep as itself. All that those calls wait for is deeper still, and so is running. Hence they end.
 package admission
 
 import (
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -53,10 +53,10 @@ type Load interface {
 type Reason uint8
 
 const (
-	// CacheOverloaded means that the loads would wait too long for a permit of their cache.
+	// CacheOverloaded means that the loads have waited too long for a permit of their cache.
 	CacheOverloaded Reason = iota
 
-	// PoolOverloaded means that their cache has a free permit, and that they would wait too long for one of its pool.
+	// PoolOverloaded means that their cache has a free permit, and that they have waited too long for one of its pool.
 	PoolOverloaded
 
 	// KeyHangs means that LoadsPerKey loads of the key still run after LoadTimeout.
@@ -91,10 +91,8 @@ type Controller struct {
 
 	keys     keyLimit
 	permits  permits
-	queue    queue
-	pace     pace
-	lastTurn uint64      // the pool's count of turns when a queued batch of this cache last started
-	timer    *time.Timer // runs review while the queue has batches; otherwise nil
+	queues   []*queue    // none is empty
+	timer    *time.Timer // runs review while there are queues; otherwise nil
 	refusals []refusal   // that unlock has to report
 }
 
@@ -128,8 +126,9 @@ func (c *Controller) Submit(b *Batch) {
 func (c *Controller) Done(b *Batch) {
 	c.pool.mu.Lock()
 	defer c.unlock()
-	c.permits.release(b.ownPermit)
-	c.pool.releaseLocked(b)
+	c.dropPermitsLocked(b)
+	c.permits.addRunning(b.startDepth, -1)
+	c.pool.permits.addRunning(b.startDepth, -1)
 	c.pool.grantLocked()
 	c.freeKeysLocked(b)
 }
@@ -141,21 +140,11 @@ func (c *Controller) Overdue(b *Batch) {
 	if !b.IsDone() {
 		b.isOverdue = true
 		c.refuseHangingLocked(b)
+		c.pool.grantLocked() // the loader may be waiting in Reclaim
 	}
 }
 
-// Nests notes that a loader of the cache is about to wait for other keys. From then on the cache and its pool have extra
-// permits for nested loads. Until then they need none, because each of their loaders ends by itself.
-func (c *Controller) Nests() {
-	c.pool.mu.Lock()
-	defer c.unlock()
-	if !c.permits.hasExtras {
-		c.permits.hasExtras, c.pool.permits.hasExtras = true, true
-		c.pool.grantLocked()
-	}
-}
-
-// Deepen notes that the Depth of loads may have grown, because a loader has begun to wait for them. Queued loads move ahead.
+// Deepen notes that the Depth of loads may have grown, because a loader has begun to wait for them. Queued loads move to that depth.
 // A running batch tells its loader through [Batch.Depth], and that has to deepen the loads for which it waits in turn.
 func (c *Controller) Deepen(keys []string) {
 	c.pool.mu.Lock()
@@ -167,7 +156,8 @@ func (c *Controller) Deepen(keys []string) {
 func (c *Controller) Busy() (running, queued int, hasPermit bool) {
 	c.pool.mu.Lock()
 	defer c.unlock()
-	return c.permits.held(), c.queue.keys, c.queue.isEmpty() && c.hasPermitsLocked(0)
+	queued, _ = c.queuedLocked()
+	return c.permits.running, queued, queued == 0 && c.canStartLocked(0)
 }
 
 // unlock releases the mutex, and then reports the loads that were refused while it was held.
@@ -211,9 +201,9 @@ func (c *Controller) byDepth(b *Batch) iter.Seq[*Batch] {
 	}
 }
 
-// startOrQueueLocked starts as much of a batch as may run now. The rest is queued, unless it would wait too long.
+// startOrQueueLocked starts as much of a batch as may run now. The rest is queued.
 func (c *Controller) startOrQueueLocked(b *Batch) {
-	for c.hasPermitsLocked(b.depth) { // then no queued batch could have used them
+	for c.canStartLocked(b.depth) { // then no queued batch could have used them
 		if b.Len() <= c.keysPerCall(b) {
 			c.startLocked(b)
 			return
@@ -221,12 +211,8 @@ func (c *Controller) startOrQueueLocked(b *Batch) {
 		c.startLocked(b.takeFirst(c.keysPerCall(b)))
 		b.hasBegun = true
 	}
-	b.queuedAt = clock.Now()
-	if c.queue.isFull() || c.wouldWaitTooLongLocked(b, c.queue.outermost(), c.pace.interval(b.queuedAt)) {
-		c.refuseLocked(b)
-		return
-	}
 	c.enqueueLocked(b)
+	c.makeRoomLocked()
 }
 
 // keysPerCall returns how many keys of a batch the loader can take at once.
@@ -237,86 +223,55 @@ func (c *Controller) keysPerCall(b *Batch) int {
 	return c.maxKeys
 }
 
-func (c *Controller) hasPermitsLocked(depth int) bool {
-	return c.permits.has(depth) && c.pool.permits.has(depth)
+func (c *Controller) canStartLocked(depth int) bool {
+	return c.permits.canStart(depth) && c.pool.permits.canStart(depth)
 }
 
 func (c *Controller) startLocked(b *Batch) {
-	b.state, b.ownPermit = running, c.permits.take(b.depth)
-	c.pool.takeLocked(b)
+	b.state, b.cache, b.startDepth = running, c, b.depth
+	c.takePermitsLocked(b)
+	c.permits.addRunning(b.depth, 1)
+	c.pool.permits.addRunning(b.depth, 1)
 	go c.cfg.Run(b)
 }
 
-// enqueueLocked puts a batch at the end of the queue.
-func (c *Controller) enqueueLocked(b *Batch) {
-	b.state, b.waitingSince = queued, clock.Now()
-	c.queue.push(b, c.workOf(b))
-	c.queueChangedLocked()
-}
-
-// queueChangedLocked keeps what depends on the queue up to date: the pool's list of waiting caches, the timer and the pace.
-func (c *Controller) queueChangedLocked() {
-	switch isEmpty := c.queue.isEmpty(); {
-	case !isEmpty && c.timer == nil:
-		c.pool.addWaitingLocked(c)
-		c.timer = time.AfterFunc(reviewInterval, c.review)
-	case isEmpty && c.timer != nil:
-		c.pool.removeWaitingLocked(c)
-		c.timer.Stop()
-		c.timer = nil
+// takeTurnLocked starts one call of the loader for the next batch of a queue.
+func (c *Controller) takeTurnLocked(q *queue) {
+	now := clock.Now()
+	call := q.next(now)
+	if q.movedAt = now; call != q.begun {
+		q.picks++
 	}
-	switch running := c.permits.held(); {
-	case c.queue.outermost().callers == 0:
-		c.pace = pace{}
-	case !c.pace.isMeasured() && running > 0:
-		c.pace.begin(running, clock.Now())
+	if b, n := call, c.keysPerCall(call); b.Len() > n {
+		call, q.begun = b.takeFirst(n), b
+		q.batches.MoveToBack(b.element) // so that a full queue refuses it last
+		q.recount(b, b.Len())
+	} else {
+		q.begun = b.nextOfSameLoader()
+		q.remove(b)
 	}
-}
-
-// nextLocked returns the queued batch that is to run next, nil if none can have permits. Deeper loads go first: each of them lets
-// a loader go on that holds a permit.
-func (c *Controller) nextLocked() *Batch {
-	for b := range c.queue.heads {
-		if c.hasPermitsLocked(b.depth) {
-			return b
-		}
-	}
-	return nil
-}
-
-// takeTurnLocked starts one call of the loader for the result of nextLocked. If that batch has more keys, these go to the end of
-// the queue, so that a long GetMany takes turns with other callers.
-func (c *Controller) takeTurnLocked(b *Batch) {
-	c.queue.remove(b)
-	call := b
-	if n := c.keysPerCall(b); b.Len() > n {
-		call, b.hasBegun, b.waitingSince = b.takeFirst(n), true, clock.Now()
-		c.queue.push(b, c.workOf(b))
-	}
-	// Nested batches are not merged: the loader of one key could then wait for another key of the same call.
-	for call.depth == 0 {
-		next := c.queue.head(0)
-		if next == nil || call.Len()+next.Len() > min(c.keysPerCall(call), c.keysPerCall(next)) {
-			break
-		}
-		c.queue.remove(next)
-		call.absorb(next)
-	}
-	if call.depth == 0 {
-		c.pace.countTurn()
+	if call.depth == 0 && call.Len() < c.keysPerCall(call) {
+		c.fillLocked(call, now)
 	}
 	c.startLocked(call)
-	c.queueChangedLocked()
 }
 
-// refuseLocked refuses a batch that is in no queue.
-func (c *Controller) refuseLocked(b *Batch) {
-	why := CacheOverloaded
-	if c.permits.has(b.depth) {
-		why = PoolOverloaded
+// fillLocked adds the keys of other callers to a call of a batch loader, while they fit. Nested batches are not merged: the loader
+// of one key could then wait for another key of the same call.
+func (c *Controller) fillLocked(call *Batch, now int64) {
+	for _, isBackground := range []bool{false, true} {
+		for _, q := range slices.Clone(c.queues) {
+			for q.depth == 0 && q.isBackground == isBackground && q.keys > 0 {
+				b := q.next(now)
+				if call.Len()+b.Len() > c.keysPerCall(b) {
+					break
+				}
+				q.movedAt = now
+				q.remove(b)
+				call.absorb(b)
+			}
+		}
 	}
-	c.refusals = append(c.refusals, refusal{b.loads(), why})
-	c.freeKeysLocked(b)
 }
 
 // deepenLocked gives the batches of the keys' loads the depths of these loads.
@@ -340,11 +295,7 @@ func (c *Controller) deepenLocked(keys []string) {
 			continue // a load that was submitted again in the loop above has moved it
 		}
 		deeper := b.takeDeeper()
-		if b.Len() == 0 {
-			c.queue.remove(b)
-		} else {
-			c.queue.update(b, c.workOf(b))
-		}
+		b.queue.recount(b, b.Len())
 		for part := range c.byDepth(deeper) {
 			c.enqueueLocked(part)
 		}

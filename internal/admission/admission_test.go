@@ -13,19 +13,21 @@ import (
 
 // A testLoad is the load of a key.
 type testLoad struct {
-	key   string
-	depth atomic.Int64
+	key          string
+	depth        atomic.Int64
+	inBackground atomic.Bool
 }
 
-// newLoad returns the load of a key. Its depth is the number of the key's leading dots.
+// newLoad returns the load of a key. Its depth is the number of the key's leading dots. It is a reload if the key ends in a tilde.
 func newLoad(key string) *testLoad {
 	l := &testLoad{key: strings.TrimLeft(key, ".")}
+	l.inBackground.Store(strings.HasSuffix(key, "~"))
 	l.RaiseDepth(len(key) - len(l.key))
 	return l
 }
 
 func (l *testLoad) Key() string          { return l.key }
-func (*testLoad) IsInBackground() bool   { return false }
+func (l *testLoad) IsInBackground() bool { return l.inBackground.Load() }
 func (l *testLoad) Depth() int           { return int(l.depth.Load()) }
 func (l *testLoad) RaiseDepth(depth int) { l.depth.Store(max(l.depth.Load(), int64(depth))) }
 
@@ -139,13 +141,49 @@ func TestNoLoadWaitsLongerThanLoadTimeout(t *testing.T) {
 	})
 }
 
-func TestFullQueueRefusesAtOnce(t *testing.T) {
+func TestFullQueueRefusesReloadsAndThenTheOldest(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
-		for i := range 1 + MaxQueuedKeys {
+		for i := range MaxQueuedKeys {
 			r.submit(fmt.Sprint(i))
 		}
+		r.submit("reload~")
+		r.expect("run 0")
 		r.submit("late", ".nested")
-		r.expect("run 0", "overloaded late", "overloaded nested")
+		r.expect("overloaded reload~", "overloaded 1")
+	})
+}
+
+// serve ends the running batch of a key, and expects that of another to run.
+func (r *rig) serve(ends, next string) {
+	r.t.Helper()
+	r.Done(r.batch(ends, 0))
+	r.expect("run " + next)
+}
+
+func TestNewestGoesFirstOnceOldestIsLate(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "b", "c", "d", "e", "f", "g", "h")
+		r.expect("run a")
+		time.Sleep(usualPatience - 1)
+		r.serve("a", "b")
+		time.Sleep(time.Nanosecond)
+		r.serve("b", "h")
+		r.serve("h", "g")
+		r.serve("g", "f")
+		r.serve("f", "c") // the share of the oldest
+	})
+}
+
+func TestReloadWaitsForMissesUntilCallerJoinsIt(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "x~", "y~", "b")
+		r.expect("run a")
+		r.serve("a", "b")
+		r.loads["y~"].inBackground.Store(false)
+		time.Sleep(reviewInterval)
+		r.expect()
+		r.serve("b", "y~")
+		r.serve("y~", "x~")
 	})
 }
 
@@ -164,43 +202,54 @@ func TestOneLongBatchDoesNotFillTheQueue(t *testing.T) {
 	})
 }
 
-func TestEachDepthHasOneExtraPermitOnceLoadersNest(t *testing.T) {
+func TestOnlyDeeperLoadBorrowsPermit(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
-		r.submit("outer", "other", ".a", ".b", "..c")
-		r.expect("run outer")
-		r.Nests()
-		r.expect("run a", "run c")
-		r.Done(r.batch("c", 0))
-		r.expect()
-		r.Done(r.batch("outer", 0))
-		r.expect("run b")
-		r.Done(r.batch("a", 0))
-		r.expect()
-		r.Done(r.batch("b", 0))
-		r.expect("run other")
-	})
-}
-
-func TestNestedLoadTakesNoOtherKeyOfItsCallerPastTheLimit(t *testing.T) {
-	withRig(t, 1, 1, func(r *rig) {
-		r.Nests()
 		r.submit("outer", "a .b c")
-		r.expect("run outer", "run b")
+		r.expect("run outer")
+		r.Lend(r.batch("outer", 0))
+		r.expect("run b")
 		r.Done(r.batch("b", 0))
 		r.expect()
+		r.serve("outer", "a")
 	})
 }
 
-func TestQueuedLoadThatLoaderJoinsGoesFirst(t *testing.T) {
+func TestLoaderReclaimsPermitAtTheEndOfItsLastWait(t *testing.T) {
+	for name, event := range map[string]func(r *rig, outer *Batch){
+		"the borrower returns": func(r *rig, _ *Batch) { r.Done(r.batch("a", 0)) },
+		"it waits again":       (*rig).Lend,
+		"it is overdue":        (*rig).Overdue,
+		"it returns":           (*rig).Done,
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRig(t, 1, 1, func(r *rig) {
+				r.submit("outer", ".middle", "..a", "..b")
+				r.expect("run outer")
+				outer := r.batch("outer", 0)
+				r.Lend(outer)
+				r.Lend(outer)
+				r.Reclaim(r.t.Context(), outer)
+				go func() {
+					r.Reclaim(r.t.Context(), outer)
+					r.note("resumed", nil, nil)
+				}()
+				r.expect("run middle", "run a") // one above the limit
+				event(r, outer)
+				r.expect("resumed")
+			})
+		})
+	}
+}
+
+func TestQueuedLoadThatLoaderJoinsBorrowsItsPermit(t *testing.T) {
 	withRig(t, 1, 3, func(r *rig) {
 		r.submit("outer", "a b c")
 		r.expect("run outer")
-		r.Nests()
+		r.Lend(r.batch("outer", 0))
 		r.join(".b")
 		r.expect("run b")
 		r.Done(r.batch("b", 0))
-		r.Done(r.batch("outer", 0))
-		r.expect("run a c")
+		r.serve("outer", "a c")
 	})
 }
 
@@ -225,9 +274,9 @@ func TestLoadThatWaitsForItsKeyDeepensTheEarlierLoads(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRig(t, 1, 1, func(r *rig) {
-				r.Nests()
 				r.submit("outer", "k", "k")
 				r.expect("run outer")
+				r.Lend(r.batch("outer", 0))
 				deepen(r)
 			})
 		})
@@ -252,22 +301,6 @@ func TestCacheWithFewestRunningLoadsGetsPermitOfPool(t *testing.T) {
 		}
 		time.Sleep(rigTimeout)
 		quiet.expect("pool overloaded z")
-	})
-}
-
-func TestNestedLoadsGoFirstUntilTheyHoldHalfOfPool(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		pool := NewPool(4)
-		outer, inner, quiet := newRig(t, 8, 1, pool), newRig(t, 8, 1, pool), newRig(t, 8, 1, pool)
-		outer.submit("a b c d")
-		outer.expect("run a", "run b", "run c", "run d")
-		quiet.submit("q")
-		inner.submit(".x", ".y", ".z")
-		outer.Done(outer.batch("a", 0))
-		outer.Done(outer.batch("b", 0))
-		inner.expect("run x", "run y")
-		outer.Done(outer.batch("c", 0))
-		quiet.expect("run q")
 	})
 }
 

@@ -13,21 +13,30 @@ import (
 type Batch struct {
 	ctx          context.Context
 	callerGone   <-chan struct{} // is closed when the caller of many loads has stopped waiting
+	outer        *Batch          // whose loader is the caller; nil if that is no loader of this process
 	mixesCallers bool
 	keyByKey     bool // even a batch loader gets its keys one by one
 
 	// Guarded by the mutex of the pool. The tickets are constant once the batch runs.
-	tickets               []*ticket
-	weight                int // of the tickets: see weightOf
-	state                 state
-	isOverdue             bool
-	hasBegun              bool          // the loader was called for some of its caller's keys
-	queuedAt              int64         // when it was first queued
-	waitingSince          int64         // when it last went to the end of the queue
-	element               *list.Element // in its queue; nil while it is in none
-	work                  work          // that it adds to its queue
-	ownPermit, poolPermit permit
-	startedNested         bool
+	tickets  []*ticket
+	weight   int // of the tickets: see weightOf
+	state    state
+	hasBegun bool // the loader was called for some of its keys before it was queued
+
+	// While the batch is queued.
+	queue                    *queue
+	element                  *list.Element
+	queuedKeys, queuedWeight int   // what it adds to the sums of its queue
+	queuedAt, lateAt         int64 // see patience
+
+	// While it runs.
+	cache      *Controller
+	startDepth int
+	waits      int           // calls of Lend that have had no Reclaim yet
+	resumed    chan struct{} // is closed to end the wait in Reclaim; nil while the loader does not wait there
+	hasGivenUp bool          // the context of that wait has ended
+	hasPermits bool
+	isOverdue  bool
 
 	// depth is changed with the mutex of the pool held and, once the batch runs, with depthMu too.
 	depthMu sync.Mutex // guards deeper
@@ -68,6 +77,9 @@ func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 	}
 	return b
 }
+
+// NestIn notes that the caller of a new batch is the loader of another.
+func (b *Batch) NestIn(outer *Batch) { b.outer = outer }
 
 // Add adds one of the n loads to a new batch.
 func (b *Batch) Add(l Load) {
@@ -145,7 +157,7 @@ func (b *Batch) isAbandoned() bool {
 
 // sibling returns an empty batch of the same caller.
 func (b *Batch) sibling() *Batch {
-	s := &Batch{ctx: b.ctx, callerGone: b.callerGone, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth, queuedAt: b.queuedAt}
+	s := &Batch{ctx: b.ctx, callerGone: b.callerGone, outer: b.outer, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth}
 	s.tickets = s.firstPointer[:0]
 	return s
 }

@@ -15,10 +15,10 @@ func TestLongKeysFillQueueSooner(t *testing.T) {
 			r.submit(fmt.Sprintf("%s%04d", pad, i))
 		}
 		r.submit(pad+"pair "+pad+"PAIR", "late")
-		r.expect("run first", "overloaded late")
+		r.expect("run first", "overloaded "+pad+"0000")
 
 		r.Done(r.batch("first", 0))
-		r.expect("run " + pad + "0000")
+		r.expect("run " + pad + "0001")
 		r.submit("fits")
 		r.expect()
 	})

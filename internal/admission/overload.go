@@ -1,88 +1,118 @@
 package admission
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// This file decides which loads are refused. A caller's wait is too long if it is over a second, and also over ten times what
-// the caller's own loads take. So the queue of a quick origin may be long, and that of a slow origin may take long.
+// This file decides which batch of a queue goes next, and which are refused.
 //
-// The wait is predicted from how fast the queue has moved since it was last empty. Under lasting overload, a caller is so refused
-// at once, and those who are let in wait for about a second, or for ten loads. A burst is let in whole. If it turns out to be too
-// large, the next review refuses the callers at its end.
+// A queue is served in order until its oldest batch is late. Then the newest goes first. In order, every caller would wait as long
+// as the queue is, and under overload every load would end after its caller has gone. This way the origin works for callers who
+// have just come, and the excess stays behind. It is served if the queue shrinks again, and refused if the queue keeps growing.
 //
-// An average of earlier loads would decide sooner. But one slow load, such as the first one on a new connection, would then make a
-// cache refuse a burst that takes a few milliseconds.
+// A queue that stays as long as it is has a fixed number of callers, such as a pool of workers. Each one that is served comes back as
+// the newest, so the others would wait forever. Hence the oldest get a share of the turns there, and all turns once their
+// callers have waited for half of LongestWait.
+//
+// Nothing is predicted. A wait that is predicted from the pace of the queue takes a stall of the origin for its lasting speed, and
+// settles at a length that is too long for some deadlines.
 
 const (
-	// acceptableWait is a wait for which no caller is refused (arbitrary: about as long as a person waits for a page).
-	acceptableWait = time.Second
+	// usualPatience is the wait after which a batch is late if its caller's deadline is not known (arbitrary: less than most are).
+	// After longestPatience any batch is, because the callers behind it may have less time (arbitrary).
+	usualPatience   = 100 * time.Millisecond
+	longestPatience = time.Second
 
-	// acceptableLoads is the same in multiples of the time that the caller's own loads take (arbitrary).
-	acceptableLoads = 10
+	// acceptableWait and acceptableRounds are a wait, and a length of the queue in rounds, for which no caller is refused (arbitrary:
+	// longer than the stalls and bursts of a healthy origin).
+	acceptableWait   = 2 * time.Second
+	acceptableRounds = 10
 
-	// margin is the factor by which a prediction may be wrong (arbitrary). A caller that is refused later has waited in vain. So a
-	// caller is let in only if it stays below LoadTimeout by this factor, and is refused later only if its wait has become too long
-	// by this factor.
-	margin = 1.5
+	// oldestShare says that the oldest batch of a steady queue gets one turn in so many. A greater share would cost too much under a
+	// slight overload, which often looks steady (TestOverloadSweep).
+	oldestShare = 4
 
-	// backgroundFactor is how many times sooner a load is refused for which no caller waits (arbitrary, and more than margin). Its
-	// key keeps its value and is tried again later, so such loads must leave room in the queue for misses.
-	backgroundFactor = 2
-
-	// reviewInterval is how often a queue is searched for batches that would wait too long. It is also how long a pace is measured
-	// before it counts: a busy process may not get to run its loads for some tens of milliseconds.
+	// trendInterval is the time over which the growth of a queue is measured, and reviewInterval how often a queue is searched for
+	// batches to refuse (both arbitrary).
+	trendInterval  = time.Second
 	reviewInterval = 100 * time.Millisecond
+
+	// MaxQueuedKeys bounds the memory of a cache's queues, to some tens of megabytes.
+	MaxQueuedKeys = 1 << 16
+
+	// maxCountedKeys is how many keys of one batch count against MaxQueuedKeys at most, so that one GetMany, however long, leaves
+	// room for other callers.
+	maxCountedKeys = MaxQueuedKeys / 4
 )
 
-// LongestWait returns how long a batch stays queued without a call of the loader, at most.
-func LongestWait(loadTimeout time.Duration) time.Duration { return max(loadTimeout, acceptableWait) }
+// weightOf returns as how many keys a load counts against MaxQueuedKeys: one for each KiB of its key.
+func weightOf(l Load) int { return max((len(l.Key())+1023)/1024, 1) }
 
-// workOf returns the work of one batch.
-func (c *Controller) workOf(b *Batch) work {
-	w := work{callers: 1, keys: b.Len(), weight: b.weight, mergeableKeys: b.Len()}
-	if b.keyByKey {
-		w.calls, w.mergeableKeys = b.Len(), 0
+// LongestWait returns how long a batch stays queued at most, if its calls of the loader can all run at once.
+func LongestWait(loadTimeout time.Duration) time.Duration { return max(loadTimeout, time.Second) }
+
+// patience returns the wait after which a batch is late: half of the time that its caller has left. The context of a nested load
+// does not have that caller's deadline, nor does that of a peer's request.
+func (c *Controller) patience(b *Batch) time.Duration {
+	if deadline, ok := b.ctx.Deadline(); ok && b.depth == 0 {
+		return min(time.Until(deadline)/2, longestPatience)
 	}
-	return w
+	if b.outer != nil && c.sharesLimitWith(b.outer.cache) {
+		return longestPatience // that limit lets few loaders wait here, and they end soonest in order
+	}
+	return usualPatience
 }
 
-// callsOf returns about how many calls of the loader some work needs.
-func (c *Controller) callsOf(w work) int { return w.calls + w.mergeableKeys/c.maxKeys }
+// sharesLimitWith reports whether the limit that holds back the loads of this cache is also a limit of another.
+func (c *Controller) sharesLimitWith(other *Controller) bool {
+	return c == other || c.pool == other.pool && c.pool.permits.limit > 0 && c.pool.permits.limit <= c.permits.limit
+}
 
-// wouldWaitTooLongLocked reports whether a batch is to be refused, because of the work of other callers that is ahead of it.
-// interval is the time from one call of the loader to the next, in nanoseconds.
+// next returns the batch that is to have the queue's next turn. A caller that has had a turn is finished first, since a part of
+// its keys is of little use.
+func (q *queue) next(now int64) *Batch {
+	if q.begun != nil {
+		return q.begun
+	}
+	oldest := q.oldest()
+	isUrgent := time.Duration(now-oldest.queuedAt) >= LongestWait(q.cache.cfg.LoadTimeout)/2 && oldest.ctx.Err() == nil
+	if now < oldest.lateAt || q.trend.isSteady() && (isUrgent || q.picks%oldestShare == 0) {
+		return oldest
+	}
+	return q.newest()
+}
+
+// A trend says how the length of a queue changes from one trendInterval to the next. Refused keys count as if they had stayed.
 //
-// That is never so for a nested batch: to refuse it would waste the work of the loaders that wait for it, and their number is
-// limited by their own permits. Nor is it for the rest of a batch that has begun.
-func (c *Controller) wouldWaitTooLongLocked(b *Batch, ahead work, interval float64) bool {
-	if b.depth > 0 || b.hasBegun {
-		return false
-	}
-	// Callers take turns. So each of the others gets one call before the first call of this batch, and no more calls than this
-	// batch before its last.
-	ownCalls, othersCalls := max(c.callsOf(c.workOf(b)), 1), int64(c.callsOf(ahead))
-	beforeFirst, beforeLast := min(othersCalls, int64(ahead.callers)), min(othersCalls, int64(ahead.callers)*int64(ownCalls))
-	if b.isInBackground() {
-		beforeFirst, beforeLast = backgroundFactor*beforeFirst, backgroundFactor*beforeLast
-	}
-	if float64(beforeFirst)*interval > max(float64(c.cfg.LoadTimeout)/margin, float64(acceptableWait)) {
-		return true
-	}
-	// While one load runs, as many calls start as the cache has running.
-	return float64(beforeLast)*interval > float64(acceptableWait) && beforeLast >= acceptableLoads*int64(max(ownCalls, c.permits.held()))
+// Only a new record counts as growth. The queue of a fixed number of callers goes up and down too, but soon sets no more records.
+type trend struct {
+	refused      int     // keys
+	since        int64   // when the present interval began; 0 before the first review
+	length, most int     // at that time, and the record
+	growth       float64 // of the record in the last interval, in rounds
+	keepsGrowing bool    // by more than a round in each of the last two intervals
+	shrinks      bool    // by more than a round in the last interval
 }
 
-// hasWaitedTooLong reports whether a batch has had no turn for LongestWait. The rest of a long batch also ends at that age if its
-// caller has gone.
-func (c *Controller) hasWaitedTooLong(b *Batch, at int64) bool {
-	longest := LongestWait(c.cfg.LoadTimeout)
-	return time.Duration(at-b.waitingSince) >= longest || time.Duration(at-b.queuedAt) >= longest && b.isAbandoned()
+func (t *trend) isSteady() bool { return t.growth == 0 && !t.shrinks }
+
+func (t *trend) measure(q *queue, now int64) {
+	length := q.keys + t.refused
+	if t.since != 0 {
+		if time.Duration(now-t.since) < trendInterval {
+			return
+		}
+		growth := q.rounds(max(length-t.most, 0))
+		t.growth, t.keepsGrowing, t.shrinks = growth, min(t.growth, growth) > 1, q.rounds(t.length-length) > 1
+	}
+	t.since, t.length, t.most = now, length, max(t.most, length)
 }
 
-// review refuses the queued batches that have waited or would wait too long.
+// review refuses the queued batches that have waited too long.
 func (c *Controller) review() {
 	c.pool.mu.Lock()
 	defer c.unlock()
@@ -90,61 +120,63 @@ func (c *Controller) review() {
 		return
 	}
 	c.timer.Reset(reviewInterval)
-	at := clock.Now()
-	c.pace.age(c.permits.held(), at)
-	var late []*Batch
-	var ahead work
-	interval := c.pace.interval(at) / margin
-	for b := range c.queue.all() {
-		if c.hasWaitedTooLong(b, at) || c.wouldWaitTooLongLocked(b, ahead, interval) {
-			late = append(late, b)
-		} else {
-			ahead = ahead.plus(b.work, 1)
+	now := clock.Now()
+	var refused, joined []*Batch
+	for _, q := range c.queues {
+		q.trend.measure(q, now)
+		newerKeys := q.keys
+		for e := q.batches.Front(); e != nil; e = e.Next() {
+			b := e.Value.(*Batch)
+			if newerKeys -= b.Len(); q.isBackground && !b.isInBackground() {
+				joined = append(joined, b)
+			} else if q.hasWaitedTooLong(b, newerKeys, now) {
+				refused = append(refused, b)
+			}
 		}
 	}
-	for _, b := range late {
-		c.queue.remove(b)
-		b.state = submitted
+	for _, b := range joined { // a caller waits for the reload now
+		b.queue.remove(b)
+		c.enqueueLocked(b)
 	}
-	c.queueChangedLocked()
-	for _, b := range late {
-		c.refuseLocked(b)
+	c.refuseLocked(refused...)
+}
+
+// hasWaitedTooLong reports whether a batch is to be refused. newerKeys are those that were queued after it.
+func (q *queue) hasWaitedTooLong(b *Batch, newerKeys int, now int64) bool {
+	waited, timeout, ownRounds := time.Duration(now-b.queuedAt), q.cache.cfg.LoadTimeout, max(q.rounds(b.Len()), 1)
+	if waited >= LongestWait(timeout) {
+		// A long GetMany may wait for others of its size, but not for a queue that stands still, nor without its caller.
+		return time.Duration(now-q.movedAt) >= LongestWait(timeout) || b.isAbandoned() ||
+			b != q.begun && waited.Seconds() >= ownRounds*timeout.Seconds()
+	}
+	return waited >= acceptableWait && b != q.begun && q.trend.keepsGrowing && q.rounds(newerKeys) >= acceptableRounds*ownRounds
+}
+
+// makeRoomLocked refuses the oldest batches of the longest queues, and reloads before all others, until MaxQueuedKeys holds.
+func (c *Controller) makeRoomLocked() {
+	rank := func(q *queue) int {
+		if q.isBackground {
+			return 2*MaxQueuedKeys + q.weight
+		}
+		return q.weight
+	}
+	for _, weight := c.queuedLocked(); weight > MaxQueuedKeys; _, weight = c.queuedLocked() {
+		c.refuseLocked(slices.MaxFunc(c.queues, func(a, b *queue) int { return cmp.Compare(rank(a), rank(b)) }).oldest())
 	}
 }
 
-// A pace says how fast the batches of depth 0 leave a queue. It includes all that slows them: the loader, nested loads, and the
-// other caches of the pool. The zero value is not measured, and predicts no wait.
-type pace struct {
-	since int64
-	turns float64 // calls of the loader that have started since then
-}
-
-func (p *pace) isMeasured() bool { return p.turns > 0 }
-
-// begin begins to measure. The running calls count as turns, as if they were about to end. So an early prediction is too low
-// rather than too high.
-func (p *pace) begin(running int, at int64) { *p = pace{since: at, turns: float64(running)} }
-
-func (p *pace) countTurn() {
-	if p.isMeasured() {
-		p.turns++
+// refuseLocked refuses queued batches.
+func (c *Controller) refuseLocked(batches ...*Batch) {
+	for _, b := range batches {
+		why := CacheOverloaded
+		if c.permits.canStart(b.depth) {
+			why = PoolOverloaded
+		}
+		c.refusals = append(c.refusals, refusal{b.loads(), why})
+		b.queue.trend.refused += b.Len()
+		b.queue.remove(b)
 	}
-}
-
-// age forgets the older half of a long measurement, so that the pace follows an origin that becomes slower or faster. Calls often
-// start and end in waves, so a measurement has to cover several of them.
-func (p *pace) age(running int, at int64) {
-	const waves = 8
-	if elapsed := at - p.since; time.Duration(elapsed) > 2*acceptableWait && p.turns > float64(waves*max(running, 1)) {
-		p.since, p.turns = at-elapsed/2, p.turns/2
+	for _, b := range batches { // only now, because this may submit loads, which change the queues
+		c.freeKeysLocked(b)
 	}
-}
-
-// interval returns the nanoseconds from one call of the loader to the next, 0 if they are not known yet.
-func (p *pace) interval(at int64) float64 {
-	elapsed := time.Duration(at - p.since)
-	if !p.isMeasured() || elapsed < reviewInterval {
-		return 0
-	}
-	return float64(elapsed) / p.turns
 }

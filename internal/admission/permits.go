@@ -1,51 +1,113 @@
 package admission
 
-// permits count the calls of loaders that run, for one cache or for one pool. The zero value has no limit.
+import (
+	"context"
+	"slices"
+)
+
+// permits count the calls of loaders, for one cache or for one pool. The zero value has no limit.
 type permits struct {
-	limit int // 0 or less: none
-	used  int // of limit
-
-	// hasExtras says that each depth from 1 on has one more permit, for when all others are in use.
-	hasExtras   bool
-	extrasInUse map[int]struct{} // by depth
+	limit   int   // 0 or less: none
+	spare   int   // how many more calls than limit may run at one depth
+	used    int   // by the calls that do not wait for other keys
+	running int   // calls that have not returned
+	byDepth []int // of running, by the depth at which they started
 }
 
-// A permit is one of the permits: ordinary, or the depth whose extra permit it is.
-type permit int16
-
-const ordinary permit = 0
-
-// has reports whether a permit is free for a load of a depth.
-func (p *permits) has(depth int) bool {
-	if p.hasOrdinary() {
-		return true
-	}
-	_, isInUse := p.extrasInUse[depth]
-	return depth > 0 && p.hasExtras && !isInUse
+// canStart reports whether a call of a depth may start. The only call of its depth may exceed the limit by one while a loader waits:
+// the permits may be held by loaders that need a lock of the waiting one (TestLoaderMayHoldLockWhileItGetsKey).
+func (p *permits) canStart(depth int) bool {
+	atDepth := p.runningAt(depth)
+	isNeeded := depth > 0 && atDepth == 0 && p.running > p.used
+	return p.limit <= 0 || atDepth-p.spare < p.limit && (p.used < p.limit || p.used == p.limit && isNeeded)
 }
 
-func (p *permits) hasOrdinary() bool { return p.used < p.limit || p.limit <= 0 }
-
-// take takes the permit that has has found.
-func (p *permits) take(depth int) permit {
-	if p.hasOrdinary() {
-		p.used++
-		return ordinary
-	}
-	if p.extrasInUse == nil {
-		p.extrasInUse = make(map[int]struct{})
-	}
-	p.extrasInUse[depth] = struct{}{}
-	return permit(depth)
+// canResume reports whether the loader of a batch, which has lent its permit, may go on. It may exceed the limit by one. Most loaders
+// go on only to return or to get their next key, and to wait for a whole load each time would slow them for nothing.
+func (p *permits) canResume(b *Batch) bool {
+	return p.limit <= 0 || p.used <= p.limit || b.hasGivenUp && p.used/2 < p.limit || b.isOverdue
 }
 
-func (p *permits) release(held permit) {
-	if held == ordinary {
-		p.used--
+func (p *permits) runningAt(depth int) int {
+	if depth >= len(p.byDepth) {
+		return 0
+	}
+	return p.byDepth[depth]
+}
+
+func (p *permits) addRunning(depth, n int) {
+	for len(p.byDepth) <= depth {
+		p.byDepth = append(p.byDepth, 0)
+	}
+	p.byDepth[depth] += n
+	p.running += n
+}
+
+// Lend notes that the loader of a batch is about to wait for other keys, and frees its permits. Each call needs one of Reclaim.
+func (c *Controller) Lend(b *Batch) {
+	c.pool.mu.Lock()
+	defer c.unlock()
+	b.waits++
+	c.dropPermitsLocked(b)
+	c.pool.grantLocked()
+}
+
+// Reclaim notes that a wait of the loader has ended. If the loader waits for nothing else, Reclaim returns when it has its permits
+// again, which it gets before any queued batch does.
+//
+// A Get should not outlast its context. So once ctx has ended, the loader goes on as long as the limits are not exceeded twofold.
+func (c *Controller) Reclaim(ctx context.Context, b *Batch) {
+	c.pool.mu.Lock()
+	if b.waits--; b.waits > 0 || b.IsDone() {
+		c.unlock()
 		return
 	}
-	delete(p.extrasInUse, int(held))
+	resumed := make(chan struct{})
+	b.resumed, b.hasGivenUp = resumed, false
+	c.pool.resuming = append(c.pool.resuming, b)
+	c.pool.grantLocked()
+	c.unlock()
+	select {
+	case <-resumed:
+		return
+	case <-ctx.Done():
+	}
+	c.pool.mu.Lock()
+	b.hasGivenUp = b.hasGivenUp || b.resumed == resumed
+	c.pool.grantLocked()
+	c.unlock()
+	<-resumed
 }
 
-// held returns how many permits are in use.
-func (p *permits) held() int { return p.used + len(p.extrasInUse) }
+func (c *Controller) takePermitsLocked(b *Batch) {
+	b.hasPermits = true
+	c.permits.used++
+	c.pool.permits.used++
+}
+
+// dropPermitsLocked makes a batch neither have permits nor wait for them.
+func (c *Controller) dropPermitsLocked(b *Batch) {
+	if b.hasPermits {
+		b.hasPermits = false
+		c.permits.used--
+		c.pool.permits.used--
+	} else if b.resumed != nil { // on another goroutine of the loader
+		c.pool.resuming = slices.DeleteFunc(c.pool.resuming, func(other *Batch) bool { return other == b })
+		b.resume()
+	}
+}
+
+// tryResumeLocked lets a loader that waits in Reclaim go on if there are permits for it, and reports whether it has.
+func (b *Batch) tryResumeLocked() bool {
+	if !b.cache.permits.canResume(b) || !b.cache.pool.permits.canResume(b) {
+		return false
+	}
+	b.cache.takePermitsLocked(b)
+	b.resume()
+	return true
+}
+
+func (b *Batch) resume() {
+	close(b.resumed)
+	b.resumed = nil
+}

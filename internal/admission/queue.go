@@ -2,123 +2,107 @@ package admission
 
 import (
 	"container/list"
-	"iter"
+	"math/bits"
 	"slices"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
 )
 
-const (
-	// MaxQueuedKeys bounds the memory of a queue, to some tens of megabytes. Most queues are kept far shorter by overload.go,
-	// which needs a moment to find out how long loads take.
-	MaxQueuedKeys = 1 << 16
+// A class says which batches of a cache share a queue. Queues take turns, so a GetMany holds up no caller that needs far less.
+type class struct {
+	depth        int
+	size         int // 0 for one call of the loader, 1 for up to 8, 2 for up to 64, and so on
+	isBackground bool
+}
 
-	// maxCountedKeys is how many keys of one batch count against MaxQueuedKeys at most, so that one GetMany, however long, leaves
-	// room for other callers.
-	maxCountedKeys = MaxQueuedKeys / 4
-)
-
-// weightOf returns as how many keys a load counts against MaxQueuedKeys: one for each KiB of its key.
-func weightOf(l Load) int { return max((len(l.Key())+1023)/1024, 1) }
-
-// A queue holds the batches of one cache that wait for permits: for each depth, in the order in which they began to wait.
-// The zero value is empty.
+// A queue holds batches that wait for permits. It exists while it has any.
 type queue struct {
-	levels      []*level // by depth; the last one is not empty
-	keys        int      // of all batches
-	countedKeys int      // see maxCountedKeys
-}
-
-type level struct {
-	batches list.List // of *Batch
-	work    work      // of all batches
-}
-
-// work is what some batches ask of the loader.
-type work struct {
-	callers int // batches
+	class
+	cache   *Controller
+	batches list.List // of *Batch, the oldest first
+	begun   *Batch    // its caller has had a call of the loader, and needs more; nil if no caller does
 	keys    int
-	weight  int // of the keys
+	weight  int // see Batch.queuedWeight
 
-	// A batch needs calls of its own, or has keys that can share a call with those of other batches.
-	calls, mergeableKeys int
+	lastTurn uint64 // the pool's count of turns at the last one of this queue
+	movedAt  int64  // the time of that turn
+	picks    int    // counts the batches that have had their first turn
+	trend    trend
 }
 
-func (w work) plus(other work, sign int) work {
-	return work{
-		callers: w.callers + sign*other.callers, keys: w.keys + sign*other.keys, weight: w.weight + sign*other.weight,
-		calls: w.calls + sign*other.calls, mergeableKeys: w.mergeableKeys + sign*other.mergeableKeys,
-	}
+// running returns how many calls of the queue's cache and depth run.
+func (q *queue) running() int { return q.cache.permits.runningAt(q.depth) }
+
+// rounds returns how many times over some keys would fill the calls that run.
+func (q *queue) rounds(keys int) float64 {
+	return float64(keys) / float64(q.cache.maxKeys) / float64(max(q.running(), 1))
 }
 
-func (q *queue) isEmpty() bool { return len(q.levels) == 0 }
+func (q *queue) oldest() *Batch { return q.batches.Front().Value.(*Batch) }
+func (q *queue) newest() *Batch { return q.batches.Back().Value.(*Batch) }
 
-func (q *queue) isFull() bool { return q.countedKeys >= MaxQueuedKeys }
-
-// outermost returns the work of the batches of depth 0.
-func (q *queue) outermost() work {
-	if q.isEmpty() {
-		return work{}
-	}
-	return q.levels[0].work
-}
-
-// push adds a batch behind the others of its depth.
-func (q *queue) push(b *Batch, w work) {
-	for len(q.levels) <= b.depth {
-		q.levels = append(q.levels, new(level))
-	}
-	b.element, b.work = q.levels[b.depth].batches.PushBack(b), w
-	q.count(b, 1)
-}
-
-// update notes that a batch has lost some of its loads.
-func (q *queue) update(b *Batch, w work) {
-	q.count(b, -1)
-	b.work = w
-	q.count(b, 1)
-}
-
-func (q *queue) remove(b *Batch) {
-	q.count(b, -1)
-	q.levels[b.depth].batches.Remove(b.element)
-	b.element = nil
-	for !q.isEmpty() && q.levels[len(q.levels)-1].batches.Len() == 0 {
-		q.levels = q.levels[:len(q.levels)-1]
-	}
-}
-
-func (q *queue) count(b *Batch, sign int) {
-	l := q.levels[b.depth]
-	l.work = l.work.plus(b.work, sign)
-	q.keys += sign * b.work.keys
-	q.countedKeys += sign * min(b.work.weight, maxCountedKeys)
-}
-
-// head returns the first batch of a depth, or nil.
-func (q *queue) head(depth int) *Batch {
-	if depth >= len(q.levels) || q.levels[depth].batches.Len() == 0 {
-		return nil
-	}
-	return q.levels[depth].batches.Front().Value.(*Batch)
-}
-
-// heads iterates over the first batch of each depth, the deepest first.
-func (q *queue) heads(yield func(*Batch) bool) {
-	for depth := range slices.Backward(q.levels) {
-		if b := q.head(depth); b != nil && !yield(b) {
-			return
+// nextOfSameLoader returns a neighbor in the queue that the same loader has submitted, on another goroutine. It returns nil if there is none.
+func (b *Batch) nextOfSameLoader() *Batch {
+	for _, e := range []*list.Element{b.element.Prev(), b.element.Next()} {
+		if e != nil && b.outer != nil && e.Value.(*Batch).outer == b.outer {
+			return e.Value.(*Batch)
 		}
 	}
+	return nil
 }
 
-// all iterates over all batches, those of one depth in their order. The body of the loop must not change the queue.
-func (q *queue) all() iter.Seq[*Batch] {
-	return func(yield func(*Batch) bool) {
-		for _, l := range q.levels {
-			for e := l.batches.Front(); e != nil; e = e.Next() {
-				if !yield(e.Value.(*Batch)) {
-					return
-				}
-			}
-		}
+// enqueueLocked puts a batch at the end of the queue of its class.
+func (c *Controller) enqueueLocked(b *Batch) {
+	now := clock.Now()
+	class := class{depth: b.depth, size: (bits.Len(uint((b.Len()-1)/c.keysPerCall(b))) + 2) / 3, isBackground: b.isInBackground()}
+	i := slices.IndexFunc(c.queues, func(q *queue) bool { return q.class == class })
+	if i < 0 {
+		q := &queue{class: class, cache: c, lastTurn: c.pool.turns, movedAt: now}
+		i, c.queues, c.pool.queues = len(c.queues), append(c.queues, q), append(c.pool.queues, q)
 	}
+	if c.timer == nil {
+		c.timer = time.AfterFunc(reviewInterval, c.review)
+	}
+	q := c.queues[i]
+	b.state, b.queuedAt, b.lateAt = queued, now, clock.After(now, c.patience(b))
+	b.queue, b.element = q, q.batches.PushBack(b)
+	if q.recount(b, b.Len()); b.hasBegun && q.begun == nil {
+		q.begun = b
+	}
+}
+
+// recount notes that a batch has so many keys in the queue from now on. With none, the batch leaves the queue.
+func (q *queue) recount(b *Batch, keys int) {
+	weight := 0
+	if keys > 0 {
+		weight = min(b.weight, maxCountedKeys)
+	}
+	q.keys, q.weight = q.keys+keys-b.queuedKeys, q.weight+weight-b.queuedWeight
+	if b.queuedKeys, b.queuedWeight = keys, weight; keys > 0 {
+		return
+	}
+	q.batches.Remove(b.element)
+	if b.state, b.queue, b.element = submitted, nil, nil; q.begun == b {
+		q.begun = nil
+	}
+	if q.batches.Len() > 0 {
+		return
+	}
+	c, isThis := q.cache, func(other *queue) bool { return other == q }
+	c.queues, c.pool.queues = slices.DeleteFunc(c.queues, isThis), slices.DeleteFunc(c.pool.queues, isThis)
+	if len(c.queues) == 0 {
+		c.timer.Stop()
+		c.timer = nil
+	}
+}
+
+func (q *queue) remove(b *Batch) { q.recount(b, 0) }
+
+// queuedLocked returns the sums of the keys and the weights of the cache's queues.
+func (c *Controller) queuedLocked() (keys, weight int) {
+	for _, q := range c.queues {
+		keys, weight = keys+q.keys, weight+q.weight
+	}
+	return keys, weight
 }

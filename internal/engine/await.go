@@ -68,9 +68,13 @@ func (w *waiter) awaitAll(ctx context.Context, calls map[string]*store.Call, res
 
 // awaitEach waits for calls that are running, and calls done with the result of each key. r is valid until done returns.
 func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(key string, r *store.Result)) {
+	if w.loader != nil && len(calls) > 0 {
+		w.loader.beforeWait()
+		defer w.loader.afterWait(ctx)
+	}
 	r := new(store.Result)
 	for len(calls) > 0 {
-		if w.loader.beforeWait(); w.loader != nil {
+		if w.loader != nil {
 			w.path.loader.deepen(callsOf(calls))
 		}
 		var open []awaitedCall

@@ -47,6 +47,11 @@ func (l *loader) start(ctx context.Context, loads []*store.Call) {
 	for _, load := range loads {
 		b.Add(load)
 	}
+	if loads[0].Depth() > 0 {
+		if outer := loaderCallOf(ctx); outer != nil {
+			b.NestIn(outer.batch)
+		}
+	}
 	l.admission.Submit(b)
 }
 
@@ -73,10 +78,10 @@ func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
 	var err error
 	switch why {
 	case admission.CacheOverloaded:
-		err = fmt.Errorf("%w: cache %s has reached MaxLoads (%d), and the load would wait too long", ErrOverloaded, l.cfg.Name, l.cfg.MaxLoads)
+		err = fmt.Errorf("%w: cache %s has reached MaxLoads (%d), and the load has waited too long", ErrOverloaded, l.cfg.Name, l.cfg.MaxLoads)
 	case admission.PoolOverloaded:
 		_, limit := l.cfg.Limiter.Usage()
-		err = fmt.Errorf("%w: the Limiter of cache %s has reached its limit (%d), and the load would wait too long", ErrOverloaded, l.cfg.Name, limit)
+		err = fmt.Errorf("%w: the Limiter of cache %s has reached its limit (%d), and the load has waited too long", ErrOverloaded, l.cfg.Name, limit)
 	case admission.KeyHangs:
 		err = fmt.Errorf("peercache: %d loads of the key still run after LoadTimeout (%v): the loader of cache %s must return when its context ends: %w",
 			admission.LoadsPerKey, l.cfg.LoadTimeout, l.cfg.Name, context.DeadlineExceeded)

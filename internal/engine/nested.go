@@ -16,15 +16,15 @@ import (
 // that the Get finds it there. This has three effects:
 //
 //   - Each nested load knows the outer loads that wait for it, also those of other processes. Their number is its depth, by which
-//     package admission makes sure that it gets a permit although the outer loaders keep theirs.
+//     package admission makes sure that the outer loaders cannot keep it from running.
 //   - A key that needs itself fails at once, because it is among its own outer loads.
 //   - What the loader makes of an old value is trusted no longer than that value: see [store.Inputs].
 //
 // A loader may also join a load that is queued or running already, and that has fewer outer loads. That load then gets the
 // loader's, and passes them on to the calls that its own loader waits for: see await.go.
 
-// A loaderCall is one call of the user's loader, for one key or, of a batch loader, for many. The methods that a Get calls do
-// nothing on nil, which stands for a caller that is no loader.
+// A loaderCall is one call of the user's loader, for one key or, of a batch loader, for many. Nil stands for a caller that is no
+// loader.
 type loaderCall struct {
 	context.Context // has the values for the loader, and does not end. The loaderCall adds itself to them, which saves an allocation
 
@@ -112,16 +112,16 @@ func (c *loaderCall) outerLoads() (_ []uint64, deepened <-chan struct{}) {
 	return outer, deepened
 }
 
-// beforeWait is called when the loader is about to wait for other keys.
+// beforeWait is called when the loader is about to wait for other keys. Each call needs one of afterWait.
 func (c *loaderCall) beforeWait() {
-	if c == nil || c.hasWaited.Swap(true) {
-		return
-	}
-	c.loader.admission.Nests()
-	if c.loader.cfg.Batch {
+	if c.loader.cfg.Batch && !c.hasWaited.Swap(true) {
 		c.startFollowers()
 	}
+	c.loader.admission.Lend(c.batch)
 }
+
+// afterWait returns when the loader may go on. ctx is that of its Get.
+func (c *loaderCall) afterWait(ctx context.Context) { c.loader.admission.Reclaim(ctx, c.batch) }
 
 // startFollowers starts a load for each loader that follows this call. It may be one that this call's loader is about to wait for:
 // see [store.Caller].

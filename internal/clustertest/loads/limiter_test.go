@@ -80,7 +80,7 @@ func TestErrorOfLimiterNamesIt(t *testing.T) {
 	})
 }
 
-func TestLoaderKeepsItsPermitWhileGoroutineGetsKey(t *testing.T) {
+func TestMaxLoadsHoldsWhileGoroutineOfLoaderGetsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var queries, settingQueries gauge
 		settings := peercache.New("settings", measured(&settingQueries, 20*time.Millisecond), &peercache.Options{MaxLoads: 2})
@@ -91,7 +91,6 @@ func TestLoaderKeepsItsPermitWhileGoroutineGetsKey(t *testing.T) {
 			parts.Wait()
 			return key, err
 		}), &peercache.Options{MaxLoads: 8})
-		// The loaders of settings get no keys, so that cache needs no extra permit.
 		if wantAll(t, users, numbered("k", 40)); queries.most() != 8 || settingQueries.most() != 2 {
 			t.Errorf("%d and %d queries ran at once, want 8 and 2", queries.most(), settingQueries.most())
 		}
@@ -112,25 +111,27 @@ func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
 					opts := &peercache.Options{Node: cluster.Node(node), Limiter: peercache.NewLimiter(limit)}
 					for level := range levels {
 						load := func(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
-							running[node].add(1)
-							defer running[node].add(-1)
 							var parts sync.WaitGroup
+							var needed []string
 							values := make(map[string]string)
 							for _, key := range keys {
 								n, _ := strconv.ParseUint(key, 10, 64)
 								rng := rand.New(rand.NewPCG(seed, n*levels+uint64(level)))
-								time.Sleep(time.Duration(rng.IntN(3)) * time.Millisecond)
+								running[node].work(time.Duration(rng.IntN(3)) * time.Millisecond)
 								for i := 0; i < 2 && level+1 < levels; i++ {
-									part := strconv.Itoa(rng.IntN(width))
-									parts.Go(func() {
-										if _, err := caches[node][level+1].Get(ctx, part); err != nil {
-											t.Errorf("level %d gets %s: %v", level, part, err)
-										}
-									})
+									needed = append(needed, strconv.Itoa(rng.IntN(width)))
 								}
 								values[key] = key
 							}
+							for _, part := range needed {
+								parts.Go(func() {
+									if _, err := caches[node][level+1].Get(ctx, part); err != nil {
+										t.Errorf("level %d gets %s: %v", level, part, err)
+									}
+								})
+							}
 							parts.Wait()
+							running[node].work(time.Millisecond)
 							return values, time.Hour, nil
 						}
 						caches[node][level] = newEither(fmt.Sprint("level", level), isBatch, load, opts)
@@ -146,13 +147,55 @@ func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
 					t.Errorf("%d Gets were refused, and all took %v", len(o.refused), time.Since(began))
 				}
 				for node := range nodes {
-					if n := running[node].most(); n > limit+levels-1 {
-						t.Errorf("node %d ran %d loaders at once, want %d at most", node, n, limit+levels-1)
+					if n := running[node].most(); n > limit+1 {
+						t.Errorf("node %d ran %d queries at once, want %d at most", node, n, limit+1)
 					}
 				}
 			})
 		})
 	}
+}
+
+// Each loader gives up on its nested Get, and makes a query instead. The last level is slow, and holds all permits meanwhile.
+func TestLoadersThatGiveUpExceedLimiterTwofoldAtMost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const limit, levels = 4, 4
+		var queries gauge
+		opts := &peercache.Options{Limiter: peercache.NewLimiter(limit)}
+		cache := peercache.New("last", measured(&queries, time.Second), opts)
+		for range levels - 1 {
+			inner := cache
+			cache = peercache.New("outer", peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
+				brief, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+				defer cancel()
+				if _, err := inner.Get(brief, key); err != nil {
+					queries.work(200 * time.Millisecond)
+				}
+				return key, nil
+			}), opts)
+		}
+		wantAll(t, cache, numbered("k", limit))
+		if time.Sleep(time.Minute); queries.most() != 2*limit {
+			t.Errorf("%d queries ran at once, want %d", queries.most(), 2*limit)
+		}
+	})
+}
+
+// A loader that reads rows from an open query holds a connection while it gets other keys.
+func TestLoadersThatHoldConnectionsLeaveTheSpareOnesToNestedLoads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		opts, pool := &peercache.Options{Limiter: peercache.NewLimiter(4)}, make(chan struct{}, 6)
+		withConnection := func(load func(context.Context, string) (string, error)) peercache.Loader[string] {
+			return peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
+				pool <- struct{}{}
+				defer func() { <-pool }()
+				time.Sleep(time.Millisecond)
+				return load(ctx, key)
+			})
+		}
+		users := peercache.New("users", withConnection(func(_ context.Context, key string) (string, error) { return key, nil }), opts)
+		wantAll(t, peercache.New("pages", withConnection(users.Get), opts), numbered("k", 50))
+	})
 }
 
 // newEither returns a cache with a batch loader, or with a plain loader that calls it.

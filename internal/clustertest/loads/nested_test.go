@@ -93,7 +93,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 				if c.nodes > 0 {
 					cluster = clustertest.NewCluster(t, c.nodes)
 				}
-				const maxLoads, levels = 32, 8
+				const maxLoads = 32
 				for i := range all {
 					all[i] = &folders{batch: c.batch}
 					opts := &peercache.Options{MaxLoads: maxLoads}
@@ -121,8 +121,8 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 					t.Errorf("all done after %v, want less than 3 s", d)
 				}
 				for _, f := range all {
-					if n := f.queries.most(); n > maxLoads+levels {
-						t.Errorf("%d loaders worked at once, want %d at most", n, maxLoads+levels)
+					if n := f.queries.most(); n > maxLoads+1 {
+						t.Errorf("%d loaders worked at once, want %d at most", n, maxLoads+1)
 					}
 				}
 			})
@@ -319,6 +319,27 @@ func TestLoaderMayHoldLockWhileItGetsKey(t *testing.T) {
 			wg.Go(func() { wantGet(t, cache, fmt.Sprint(i), "v") })
 		}
 		wg.Wait()
+	})
+}
+
+// Each loader makes a query, gets three children, and makes another query.
+func TestBurstOfTreesUsesAllOfMaxLoads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const maxLoads, trees, queriesPerTree, query = 8, 16, 2 * (1 + 3 + 9 + 27), 5 * time.Millisecond
+		var queries gauge
+		var tree *peercache.Cache[string]
+		tree = peercache.New("tree", peercache.TTL(time.Hour, func(ctx context.Context, path string) (_ string, err error) {
+			if queries.work(query); strings.Count(path, "/") < 3 {
+				_, err = tree.GetMany(ctx, numbered(path+"/", 3))
+			}
+			queries.work(query)
+			return path, err
+		}), &peercache.Options{MaxLoads: maxLoads})
+		began := time.Now()
+		wantAll(t, tree, numbered("root", trees))
+		if took, least := time.Since(began), trees*queriesPerTree*query/maxLoads; took > least*11/10 || queries.most() > maxLoads+1 {
+			t.Errorf("took %v with %d queries at once, want about %v with %d at most", took, queries.most(), least, maxLoads+1)
+		}
 	})
 }
 

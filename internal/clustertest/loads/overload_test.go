@@ -83,6 +83,7 @@ func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
 	}{
 		"a few quick loads":       {10, 100, 2 * time.Millisecond},
 		"almost a second of them": {10, 4500, 2 * time.Millisecond},
+		"six seconds of them":     {4, 1200, 20 * time.Millisecond},
 		"ten rounds":              {3, 30, 500 * time.Millisecond},
 		"slow loads":              {2, 8, 2 * time.Second},
 	} {
@@ -107,16 +108,21 @@ func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
 	}
 }
 
-func TestEndOfTooLargeBurstIsRefusedSoon(t *testing.T) {
+func TestLastingOverloadIsRefusedAfterTwoSecondsAndKeepsOriginBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cache := peercache.New("c", slowly(20*time.Millisecond), &peercache.Options{MaxLoads: 4})
+		const load, maxLoads, rounds = 50 * time.Millisecond, 4, 160
+		cache := peercache.New("c", slowly(load), &peercache.Options{MaxLoads: maxLoads})
 		var o outcomes
-		for _, key := range numbered("k", 2000) {
+		for _, key := range numbered("k", 2*rounds*maxLoads) {
 			o.get(t, cache, key)
+			time.Sleep(load / maxLoads / 2)
+		}
+		if s := cache.Stats(); s.Loads < rounds*maxLoads || s.QueuedLoads > 200 {
+			t.Errorf("%d loads, and %d are queued; want %d, and the excess of about two seconds", s.Loads, s.QueuedLoads, rounds*maxLoads)
 		}
 		o.callers.Wait()
-		if n, wait := len(o.served), quantile(o.refused, 0.95); n < 200 || n > 400 || wait > 100*time.Millisecond {
-			t.Errorf("%d Gets were served, and the others waited %v; want those of one or two seconds, and 100 ms", n, wait)
+		if first, last := quantile(o.refused, 0), quantile(o.refused, 1); first < 2*time.Second || last > 2100*time.Millisecond {
+			t.Errorf("callers were refused after %v to %v, want after two seconds", first, last)
 		}
 		if s := cache.Stats(); s.Overloads != int64(len(o.refused)) || s.Loads != int64(len(o.served)) {
 			t.Errorf("Stats has %d overloads and %d loads, want %d and %d", s.Overloads, s.Loads, len(o.refused), len(o.served))
@@ -124,51 +130,34 @@ func TestEndOfTooLargeBurstIsRefusedSoon(t *testing.T) {
 	})
 }
 
-func TestLastingOverloadIsRefusedAtOnceAndKeepsOriginBusy(t *testing.T) {
-	const maxLoads, overload = 4, 4
-	for name, c := range map[string]struct {
-		load, longestWait time.Duration
-		keys              int // of each caller
-		sharesLimiter     bool
-	}{
-		"quick loads":      {20 * time.Millisecond, 1500 * time.Millisecond, 1, false},
-		"slow loads":       {300 * time.Millisecond, 3600 * time.Millisecond, 1, false},
-		"very slow loads":  {2 * time.Second, 12 * time.Second, 1, false},
-		"GetManys":         {20 * time.Millisecond, 2500 * time.Millisecond, 20, false},
-		"limit of Limiter": {20 * time.Millisecond, 1500 * time.Millisecond, 1, true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				opts := &peercache.Options{MaxLoads: maxLoads}
-				if c.sharesLimiter {
-					opts = &peercache.Options{Limiter: peercache.NewLimiter(maxLoads)}
-				}
-				var queries gauge
-				cache := peercache.New("c", measured(&queries, c.load), opts)
-				const rounds = 400
-				var first, later outcomes
-				for i := range rounds * maxLoads * overload / c.keys {
-					o := &later
-					if i*c.keys < rounds*maxLoads {
-						o = &first
-					}
-					o.get(t, cache, numbered(fmt.Sprint(i, "/"), c.keys)...)
-					time.Sleep(c.load * time.Duration(c.keys) / maxLoads / overload)
-				}
-				if s := cache.Stats(); s.Loads < 0.99*rounds*maxLoads || queries.most() != maxLoads {
-					t.Errorf("%d loads, and %d at once, want %d and %d", s.Loads, queries.most(), rounds*maxLoads, maxLoads)
-				}
-				first.callers.Wait()
-				later.callers.Wait()
-				if wait := quantile(later.refused, 0.98); wait > 0 {
-					t.Errorf("2 %% of the refused callers waited %v or more, want no wait", wait)
-				}
-				if wait := quantile(later.served, 1); wait > c.longestWait {
-					t.Errorf("a value took %v, want %v at most", wait, c.longestWait)
-				}
-			})
-		})
-	}
+func TestLongGetManysWaitForEachOtherWithoutRefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cache := peercache.New("c", slowly(time.Second), &peercache.Options{MaxLoads: 4})
+		var o outcomes
+		for i := range 3 {
+			o.get(t, cache, numbered(fmt.Sprint(i, "/"), 100)...) // 25 seconds each
+		}
+		if o.callers.Wait(); len(o.refused) > 0 {
+			t.Errorf("%d of 3 GetManys were refused, want none", len(o.refused))
+		}
+	})
+}
+
+func TestFloodOfGetsDoesNotStarveGetMany(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cache := peercache.New("c", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 4})
+		var flood, many outcomes
+		for i := range 1000 { // twice the capacity
+			if flood.get(t, cache, fmt.Sprint(i)); i == 300 {
+				many.get(t, cache, numbered("many", 100)...)
+			}
+			time.Sleep(12 * time.Millisecond)
+		}
+		flood.callers.Wait()
+		if many.callers.Wait(); len(many.served) == 0 || many.served[0] > 6*time.Second {
+			t.Errorf("the GetMany was served after %v, want after 5 s, with half of the permits", many.served)
+		}
+	})
 }
 
 func TestCallerThatJoinsRunningLoadIsNeverRefused(t *testing.T) {
