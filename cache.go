@@ -56,6 +56,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/cachelog"
+	"github.com/peercache/peercache/internal/cascade"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/errorcodec"
 	"github.com/peercache/peercache/internal/figures"
@@ -166,6 +167,7 @@ func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Lo
 	}
 	cfg := o.config(name)
 	cfg.Errors, cfg.Log, cfg.TooLarge = c.errors, c.log, c.log.OverMaxBytes
+	cfg.Cascade = cascade.Of[V]()
 	if o.Node != nil {
 		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
 	}

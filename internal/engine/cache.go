@@ -73,6 +73,9 @@ func (c *Cache) stores() []*namedStore {
 
 // apply applies an invalidation to the cache's own store and to those of its guests.
 func (c *Cache) apply(i *invalidation.Invalidation) {
+	for _, implied := range c.cfg.cascade(i) {
+		c.apply(implied)
+	}
 	c.misses.tooLarge.apply(i)
 	c.own.store.Apply(i)
 	for _, g := range c.guests.all() {

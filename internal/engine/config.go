@@ -35,6 +35,9 @@ type Config struct {
 	Load  func(ctx context.Context, keys []string) []Loaded
 	Batch bool
 
+	// Cascade returns the prefixes that a removal of keys by a node drops too: see package cascade. It is nil for most caches.
+	Cascade func(keys []string) (prefixes []string)
+
 	// As in store.Config.
 	Pool     *store.Pool
 	Decode   func(bytes string) (store.Ref, error)

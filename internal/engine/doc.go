@@ -22,6 +22,7 @@
 //	receive.go      stores the entries that a peer sets or pushes
 //	namedstore.go   a store as the cluster sees it, and the sending of its entries to their holders
 //	guests.go       values of another type than the cache's, during a deploy; guest.go has those of one type
+//	cascade.go      the prefixes that a removal of keys drops too
 //	notifier.go     calls OnInvalidate
 //	cache.go        connects all this for one cache; caches.go has the caches of a node
 //	closed.go       keeps the entries of a closed cache for a Leave that may follow

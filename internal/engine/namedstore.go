@@ -49,6 +49,9 @@ func newNamedStore(cfg *Config, cluster Cluster, mover *handoff.Mover) *namedSto
 // applyRecent applies the recent invalidations of the cache to a new store.
 func (n *namedStore) applyRecent() {
 	for _, i := range n.cluster.Protocol().Recent(n.cfg.Name) {
+		for _, implied := range n.cfg.cascade(i) {
+			n.store.ApplyPast(implied)
+		}
 		n.store.ApplyPast(i)
 	}
 }

@@ -23,6 +23,7 @@ var mayImport = map[string]string{
 	"consistenthash":        "",
 	"lru":                   "",
 	"internal/address":      "",
+	"internal/cascade":      "",
 	"internal/clock":        "",
 	"internal/codec":        "",
 	"internal/keytext":      "",
@@ -47,6 +48,7 @@ var mayImport = map[string]string{
 	"internal/valuecodec": "internal/cachelog internal/codec internal/store internal/verify internal/wire",
 	"internal/errorcodec": "internal/cachelog internal/causes internal/codec internal/engine internal/store internal/transport internal/wire",
 	"internal/loaders":    "internal/cachelog internal/engine internal/errorcodec internal/manyerrors internal/store internal/valuecodec internal/wire",
+	"blob":                ". blob/internal/policy lru internal/cascade",
 	"status":              ". internal/report internal/wire",
 	"bench/internal/user": "internal/codec", // its test checks the size of an encoding, which the API does not tell
 }
@@ -54,7 +56,7 @@ var mayImport = map[string]string{
 // testsMayImport lists what the tests of a package may import besides. Most of these tests run clusters, which are
 // quicker if they share tables. Those of verify make a store.
 var testsMayImport = map[string]string{
-	"blob":              "internal/tables",
+	"blob":              "blob/internal/servertest cachetest internal/tables",
 	"cachetest":         "internal/tables",
 	"compat/groupcache": "internal/tables",
 	"status":            "cachetest internal/clustertest",
