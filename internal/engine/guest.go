@@ -31,7 +31,7 @@ type guest struct {
 // newGuest returns a guest that can store nothing until makeRoom is called.
 func newGuest(host *namedStore, fingerprint uint64, makeRoom func(g *guest, bytes int)) *guest {
 	cfg := *host.cfg
-	cfg.Fingerprint, cfg.Load, cfg.Decode, cfg.Tracer = fingerprint, nil, nil, nil
+	cfg.Fingerprint, cfg.Load, cfg.Decode, cfg.Tracer, cfg.TooLarge = fingerprint, nil, nil, nil, nil
 	g := &guest{namedStore: newNamedStore(&cfg, host.cluster, host.mover), users: make(map[uint64]bool)}
 	g.guest, g.makeRoom = g, func(bytes int) { makeRoom(g, bytes) }
 	g.store.Resize(0)
