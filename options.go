@@ -187,19 +187,23 @@ type Options struct {
 	// ms, depending on how long fetches usually take.
 	Replicas int
 
-	// MaxLoads protects the origin by limiting how many calls of this cache's loader run concurrently in this
-	// process. Default 256. A negative number means no limit.
+	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin
+	// can take from one process, or use a Limiter if caches share the origin. Default 256. A negative number means no
+	// limit.
 	//
-	// When the limit is reached, further loads wait in a queue. Get returns ErrOverloaded only if its load would wait
-	// too long: more than a second and also more than ten times as long as the load itself is expected to take, or
-	// almost until LoadTimeout. A Get of a key that is already being loaded shares that load, and is never refused.
+	// When the limit is reached, further loads wait in a queue, and begin in order. Once the oldest load is late, the
+	// newest goes first, so that an overloaded origin still serves as many callers in time as it can. A load is late
+	// after half of its caller's time, but after a second at most. If the caller has no deadline or is in another
+	// process, it is late after 100 ms.
 	//
-	// The cache predicts the wait from how fast the queue moves, so under sustained overload Get fails at once. A large
-	// GetMany does not block the queue: it alternates with the other callers, one call of the loader at a time. The
-	// time that it waits for its own earlier calls does not count as waiting. No load waits in the queue for longer
-	// than LoadTimeout, or a second if that is more. A queue that holds 65,536 keys refuses further callers.
+	// Get returns ErrOverloaded if its load has waited for two seconds, in a queue that keeps growing and holds over ten
+	// times as many loads as may run. Otherwise it returns that error after LoadTimeout, or after a second if that is
+	// more. A caller with a shorter deadline gets the error of its context instead. A Get of a key whose loader is
+	// running shares that load, and is never refused.
 	//
-	// If loaders call Get, the limit can be exceeded by one load for each level of nesting: see [Loader].
+	// A large GetMany takes turns with callers of fewer keys. Behind others of its size, it may wait for one LoadTimeout
+	// for every MaxLoads calls of the loader that it needs. A loader does not count while it waits for a nested Get: see
+	// [Loader].
 	MaxLoads int
 
 	// Limiter limits the concurrent loads of several caches together. Set it for caches that share one pool of database
