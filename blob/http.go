@@ -33,6 +33,9 @@ const (
 // redirect. Names that [fs.ValidPath] rejects, or that have a backslash, do not exist, and neither do those with status
 // 404, 410 or 414. Status 401 and 403 are [fs.ErrPermission].
 //
+// A directory is no file: a name does not exist if its redirects end at a path with a final slash. An index.html that is
+// redirected to its own directory exists if the answer is a file of up to 16 MiB, and can be told from a listing.
+//
 // The version of a file is its ETag. If that is missing or weak, it is the size and Last-Modified. A version that is made
 // of a time is [Info].Guessed if the time is a placeholder or under two seconds ago.
 //
@@ -74,13 +77,13 @@ func (s *httpSource) StatAndRead(ctx context.Context, name string, limit int64) 
 	case http.StatusRequestedRangeNotSatisfiable: // the file is empty
 		size = -1
 	default:
-		defer drain(resp)
-		return Info{}, nil, newStatusError(resp)
+		defer drain(resp.Response)
+		return Info{}, nil, newStatusError(resp.Response)
 	}
 	info := infoOf(resp.Header, size)
-	if first != 0 || size < 0 || info.Version == "" {
+	if first != 0 || size < 0 || info.Version == "" || resp.isIndex {
 		if resp.StatusCode != http.StatusOK {
-			drain(resp)
+			drain(resp.Response)
 			if resp, err = s.getWhole(ctx, name); err != nil {
 				return Info{}, nil, err
 			}
@@ -88,7 +91,7 @@ func (s *httpSource) StatAndRead(ctx context.Context, name string, limit int64) 
 		defer resp.Body.Close()
 		return statWhole(resp, limit)
 	}
-	defer drain(resp)
+	defer drain(resp.Response)
 	if size > limit || resp.ContentLength >= 0 && resp.ContentLength != size { // a server may send less than the range
 		return info, nil, nil
 	}
@@ -99,9 +102,10 @@ func (s *httpSource) StatAndRead(ctx context.Context, name string, limit int64) 
 	return info, content, nil
 }
 
-// statWhole describes a file of which the server has not told the size or the version. The hash is its version.
-func statWhole(resp *http.Response, limit int64) (Info, []byte, error) {
-	content, err := readWhole(resp)
+// statWhole describes a file of which the server has not told the size or the version, or that has to be told from a
+// listing. The hash is its version.
+func statWhole(resp answer, limit int64) (Info, []byte, error) {
+	content, err := resp.readFile()
 	if err != nil {
 		return Info{}, nil, err
 	}
@@ -143,8 +147,8 @@ func (s *httpSource) getRange(ctx context.Context, name, version string, offset,
 	if err != nil {
 		return nil, 0, err
 	}
-	if err := skipTo(resp, version, offset, length); err != nil {
-		drain(resp)
+	if err := skipTo(resp.Response, version, offset, length); err != nil {
+		drain(resp.Response)
 		return nil, 0, err
 	}
 	if first, last, _ := contentRange(resp.Header); resp.StatusCode == http.StatusPartialContent && first <= last {
@@ -160,7 +164,7 @@ func (s *httpSource) readRangeOfWhole(ctx context.Context, name, version string,
 		return nil, err
 	}
 	defer resp.Body.Close()
-	content, err := readWhole(resp)
+	content, err := resp.readFile()
 	switch {
 	case err != nil:
 		return nil, err
@@ -200,39 +204,50 @@ func skipTo(resp *http.Response, version string, offset, length int64) error {
 }
 
 // getWhole returns a response with status 200.
-func (s *httpSource) getWhole(ctx context.Context, name string) (*http.Response, error) {
+func (s *httpSource) getWhole(ctx context.Context, name string) (answer, error) {
 	resp, err := s.get(ctx, name, http.Header{})
 	if err == nil && resp.StatusCode != http.StatusOK {
-		defer drain(resp)
-		return nil, newStatusError(resp)
+		defer drain(resp.Response)
+		return answer{}, newStatusError(resp.Response)
 	}
 	return resp, err
 }
 
-func (s *httpSource) get(ctx context.Context, name string, header http.Header) (*http.Response, error) {
+// get requests a file and follows redirects. If they end at a directory, the error is [fs.ErrNotExist].
+func (s *httpSource) get(ctx context.Context, name string, header http.Header) (answer, error) {
 	if !isInside(name) {
-		return nil, fs.ErrNotExist
+		return answer{}, fs.ErrNotExist
 	}
 	u := s.base
 	u.RawPath = strings.TrimSuffix(u.EscapedPath(), "/") + "/" + escape(name)
 	u.Path, _ = url.PathUnescape(u.RawPath) // it was just escaped
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), http.NoBody)
 	if err != nil {
-		return nil, err
+		return answer{}, err
 	}
 	req.Header = header
 	req.Header.Set("Accept-Encoding", "identity") // sizes and ranges must be those of the file
-	client := *s.client
-	client.CheckRedirect = s.checkRedirect
+	client, reached := *s.client, atFile
+	client.CheckRedirect = func(next *http.Request, via []*http.Request) error {
+		err := s.checkRedirect(next, via)
+		if err == nil {
+			reached = destinationOf(via[len(via)-1].URL, next.URL)
+		}
+		return err
+	}
 	resp, err := client.Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
 		err = failed.Err // without the URL, whose query may have a signature
 	}
 	if err != nil {
-		return nil, transportError(u.Host, err)
+		return answer{}, transportError(u.Host, err)
+	}
+	if reached == atDirectory {
+		drain(resp)
+		return answer{}, fs.ErrNotExist
 	}
 	resp.Body = transportBody{resp.Body, u.Host}
-	return resp, nil
+	return answer{resp, reached == atIndex}, nil
 }
 
 // transportError returns the error for a request or a body that has failed. It is a [net.Error], so that the call is
