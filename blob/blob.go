@@ -21,6 +21,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/peercache/peercache"
 )
 
@@ -47,9 +49,10 @@ type Cache struct {
 	previous *previousRelease // nil without a node
 	made     chan struct{}    // closed when the fields above are set
 
-	fetching atomic.Int64 // chunks that readers in this process wait for, or fetch in advance
-	changes  *changes     // a pointer, so that a Cache stays comparable
-	handler  *handler
+	fetching  atomic.Int64        // chunks that readers in this process wait for, or fetch in advance
+	aheadRoom *semaphore.Weighted // of the chunks that all readers hold besides those that they are at
+	changes   *changes            // a pointer, so that a Cache stays comparable
+	handler   *handler
 }
 
 var _ peercache.AnyCache = (*Cache)(nil)
@@ -68,6 +71,7 @@ func New(name string, src Source, opts *Options) *Cache {
 	o.Local = o.Local || isFS
 	c := &Cache{opts: o, fsys: fsys, loader: newLoader(src, &o), made: make(chan struct{}), changes: new(changes)}
 	defer close(c.made)
+	c.aheadRoom = semaphore.NewWeighted(max(o.MaxBytes/int64(o.ChunkSize), int64(o.ReadAhead)))
 	shared := o.ofEntries()
 	shared.OnInvalidate = c.invalidated
 	if o.Node != nil && o.Local {

@@ -43,7 +43,7 @@ func newChecker(c *Cache) *checker {
 }
 
 // checkRange returns the error that a read of a range would end with, as far as that can be known. It fetches the first
-// chunk that no memory has. The file keeps the chunks that are fetched.
+// chunk that no memory has. The file keeps the chunks that are fetched, as far as there is room for reading ahead.
 func (c *checker) checkRange(f *File, offset, length int64) error {
 	first, last := offset/f.chunkSize, (offset+length-1)/f.chunkSize
 	if length == 0 || first == last || c.isWhole(f) { // the status waits for the first chunk anyway
@@ -59,14 +59,17 @@ func (c *checker) checkRange(f *File, offset, length int64) error {
 			return c.checkVersion(f)
 		}
 		if e, ok, _ := c.cache.entries.Lookup(f.ctx, k.String()); ok && int64(len(e.Value.Data)) == k.length() { // an error is a miss
-			f.window.keep(index, e.Value.Data)
+			f.window.keep(f, index, e.Value.Data)
 			continue
+		}
+		if index == first { // the status waits for this chunk anyway
+			return nil
 		}
 		data, err := new(window).chunk(f, index, index)
 		if err != nil {
 			return f.failed(err)
 		}
-		f.window.keep(index, data)
+		f.window.keep(f, index, data)
 		return nil
 	}
 	return nil

@@ -38,8 +38,9 @@ const (
 // an error has "no-store". A file without a type gets that of its extension, or application/octet-stream.
 //
 // For a GET, it sends no status before it knows that the file can be read. If the file has changed, and the old version
-// is not in memory, it serves the new one. If a read fails later, the response is shorter than its Content-Length. A
-// HEAD reads no chunk.
+// is not in memory, it serves the new one. If a read fails later, it aborts the response by a panic with
+// [http.ErrAbortHandler], as [net/http/httputil.ReverseProxy] does. Without an [http.Server], as in a test with a recorder, it
+// returns instead. A HEAD reads no chunk.
 //
 // An error is 404 for a missing file or an invalid name, 403 for [fs.ErrPermission], 405 for another method, 503 for
 // [peercache.ErrOverloaded], and otherwise 502. Its text goes to [Options].Logger, and never to the client.
@@ -59,7 +60,7 @@ func newHandler(c *Cache) *handler {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
-		http.Error(w, http.StatusText(http.StatusMethodNotAllowed), http.StatusMethodNotAllowed)
+		sendError(w, http.StatusMethodNotAllowed)
 		return
 	}
 	name := strings.TrimPrefix(r.URL.Path, "/")
@@ -73,15 +74,14 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		case err == nil:
 		case hasBegun:
 			h.log(r.Context(), "blob: a download was cut", err)
+			abort(w, r)
 		case errors.Is(err, ErrChanged) && opens < maxOpens:
 			continue
 		default:
 			if !errors.Is(err, fs.ErrNotExist) && checkName(name) == nil { // otherwise the mistake is the client's
 				h.log(r.Context(), "blob: a file cannot be served", err)
 			}
-			status := statusFor(err)
-			w.Header().Set("Cache-Control", "no-store") // that of a middleware is meant for the file
-			http.Error(w, http.StatusText(status), status)
+			sendError(w, statusFor(err))
 		}
 		return
 	}
@@ -107,6 +107,22 @@ func (h *handler) log(ctx context.Context, message string, err error) {
 	if int64(now) >= next && h.nextLog.CompareAndSwap(next, int64(now+logEvery)) {
 		h.cache.opts.Logger.WarnContext(ctx, message, "cache", h.cache.Name(), "err", err)
 	}
+}
+
+// abort makes the client see that a response is incomplete. A body that is shorter than its Content-Length does not do that:
+// Chromium accepts it over HTTP/2, and a middleware that compresses drops the header.
+func abort(w http.ResponseWriter, r *http.Request) {
+	if r.Context().Value(http.ServerContextKey) == nil { // as in a test with a recorder, where nothing would catch the panic
+		return
+	}
+	// This breaks the response even if a middleware swallows the panic. It fails if a middleware hides the server's writer.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0))
+	panic(http.ErrAbortHandler)
+}
+
+func sendError(w http.ResponseWriter, status int) {
+	describeError(w.Header())
+	http.Error(w, http.StatusText(status), status)
 }
 
 func statusFor(err error) int {

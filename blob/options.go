@@ -31,7 +31,7 @@ type Options struct {
 
 	// MaxBytes limits what this process holds for the cluster, versions and chunks together. Default 256 MiB, or
 	// no limit but the node's if [peercache.NodeOptions].MaxBytes is set. A negative number stores nothing. Each
-	// reader holds ReadAhead + 1 chunks besides, and a request to [Cache.Handler] up to eight more.
+	// reader holds one chunk besides, and all readers together up to MaxBytes more: see ReadAhead.
 	MaxBytes int64
 
 	// TTL is how long Open may return a version without asking the source. Give files that never change a long TTL.
@@ -59,6 +59,9 @@ type Options struct {
 
 	// ReadAhead is how many chunks a sequential reader fetches in advance, while MaxLoads leaves room for that.
 	// Default 4; negative means none.
+	//
+	// All readers of the cache together hold at most MaxBytes in advance, or ReadAhead chunks if that is more. A reader
+	// drops its share if it stays at one chunk for a second, and for ten times as long as that chunk took to arrive.
 	ReadAhead int
 
 	// MaxLoads is how many calls of the source this process makes at once. Reads wait for their turn until their

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"net/http"
 	"strconv"
+	"strings"
 	"unsafe"
 )
 
@@ -65,6 +66,7 @@ func (r *response) ReadFrom(body io.Reader) (n int64, err error) {
 // sendRange sends length bytes from the file's offset.
 func (r *response) sendRange(length int64) (int64, error) {
 	f := r.file
+	defer f.window.dropAhead(f) // if the client has gone
 	if err := r.checker.checkRange(f, f.offset, length); err != nil {
 		return 0, err
 	}
@@ -112,11 +114,33 @@ func (r *response) begin() {
 	}
 	// The body of a multipart response or of an error is not the file, and needs its own Content-Type.
 	isFile := r.status == http.StatusOK || r.status == http.StatusPartialContent && r.header["Content-Range"] != nil
+	if r.status >= http.StatusBadRequest {
+		delete(r.header, "Content-Encoding") // the file's; that of a middleware is right
+	}
 	for key, values := range r.header {
 		middlewareWins := key == "Content-Disposition" || key == "Cache-Control" || key == "Content-Type" && isFile
 		if !middlewareWins || header[key] == nil {
 			header[key] = values
 		}
 	}
+	if r.status >= http.StatusBadRequest {
+		describeError(header)
+	}
 	r.w.WriteHeader(r.status)
+}
+
+// describeError keeps browsers and CDNs from storing an error, or from taking it for the file. It also drops the lifetimes that
+// a middleware has set, which are meant for the file. CDNs have headers of their own that override Cache-Control.
+func describeError(header http.Header) {
+	for key := range header {
+		switch key {
+		case "Expires", "Surrogate-Control", "Edge-Control", "X-Accel-Expires", "Content-Disposition":
+			delete(header, key)
+		default:
+			if strings.HasSuffix(key, "-Cache-Control") { // RFC 9213
+				delete(header, key)
+			}
+		}
+	}
+	header.Set("Cache-Control", "no-store")
 }
