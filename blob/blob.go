@@ -2,7 +2,7 @@
 //
 // A file is cut into chunks, of 1 MiB by default, which are spread over all nodes. The cluster reads each chunk from
 // the origin once, for as long as it fits into memory. A reader fetches only the chunks that it needs.
-// [Cache.Handler] serves the files over HTTP.
+// [Cache.SandboxedHandler] serves uploads over HTTP, and [Cache.Handler] your own files.
 //
 // The origin is a [Source]. [FS] and [HTTP] return the common ones, and the module blob/s3 has one for object stores.
 // A [Cache] remembers the current version of each name, and a [File] reads that version only: it gets the version
@@ -59,7 +59,7 @@ var _ peercache.AnyCache = (*Cache)(nil)
 
 // New returns a cache of the files of src. All processes of the cluster call it with the same name, which has 1
 // to 59 of A-Z a-z 0-9 . _ -. A node lists it under that name. It also lists name.info, which stays empty: through
-// it, removals reach processes of the first release of this package.
+// it, removals reach processes of 7a8ba1e.
 //
 // New panics if src is nil, if the name is invalid or taken on the node, or if ChunkSize or Replicas is out of range.
 func New(name string, src Source, opts *Options) *Cache {

@@ -29,13 +29,19 @@ const (
 	logEvery = time.Second
 )
 
-// Handler returns a handler that serves the files. The name of a file is the request's path without its first slash;
-// use [http.StripPrefix] to serve them below a directory. It makes no listings and no index pages.
+// Handler returns a handler for files that the authors of your program wrote: a browser runs their scripts as your service.
+// For files that others have written, such as the uploads in a bucket, use [Cache.SandboxedHandler].
+//
+// The name of a file is the request's path without its first slash; use [http.StripPrefix] to serve them below a directory. The
+// handler makes no listings and no index pages.
 //
 // It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. A request with
 // more than 32 ranges gets the whole file. It sends an ETag, the headers of [Info], and Last-Modified unless the time is
 // a placeholder. Content-Type, Content-Disposition and Cache-Control stay as they are if your middleware has set them, but
 // an error has "no-store". A file without a type gets that of its extension, or application/octet-stream.
+//
+// The Content-Security-Policy and X-Content-Type-Options of a web server or an object store are added to those of your
+// middleware. The handler logs one warning if it serves HTML or SVG without any policy, unless the source is [Options].Local.
 //
 // For a GET, it sends no status before it knows that the file can be read. If the file has changed, and the old version
 // is not in memory, it serves the new one. If a read fails later, it aborts the response by a panic with
@@ -51,16 +57,21 @@ type handler struct {
 	checker *checker
 	began   time.Time
 	nextLog atomic.Int64 // the time since began at which the next error is logged
+
+	hasWarned atomic.Bool // of scripts
 }
 
 func newHandler(c *Cache) *handler {
 	return &handler{cache: c, checker: newChecker(c), began: time.Now()}
 }
 
-func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.answer(w, r, false) }
+
+// answer is ServeHTTP of both handlers.
+func (h *handler) answer(w http.ResponseWriter, r *http.Request, isSandboxed bool) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
-		sendError(w, http.StatusMethodNotAllowed)
+		sendError(w, http.StatusMethodNotAllowed, isSandboxed)
 		return
 	}
 	name := strings.TrimPrefix(r.URL.Path, "/")
@@ -69,7 +80,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		r.Header.Del("Range")
 	}
 	for opens := 1; ; opens++ {
-		hasBegun, err := h.serve(w, r, name)
+		hasBegun, err := h.serve(w, r, name, isSandboxed)
 		switch {
 		case err == nil:
 		case hasBegun:
@@ -81,22 +92,25 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if !errors.Is(err, fs.ErrNotExist) && checkName(name) == nil { // otherwise the mistake is the client's
 				h.log(r.Context(), "blob: a file cannot be served", err)
 			}
-			sendError(w, statusFor(err))
+			sendError(w, statusFor(err), isSandboxed)
 		}
 		return
 	}
 }
 
 // serve answers with the current version of a file. After an error, hasBegun says whether it has sent anything.
-func (h *handler) serve(w http.ResponseWriter, r *http.Request, name string) (hasBegun bool, err error) {
+func (h *handler) serve(w http.ResponseWriter, r *http.Request, name string, isSandboxed bool) (hasBegun bool, err error) {
 	f, err := h.cache.Open(r.Context(), name)
 	if err != nil {
 		return false, err
 	}
-	response := newResponse(w, f, h.checker)
+	response := newResponse(w, f, h.checker, isSandboxed)
 	describe(response.Header(), name, f.version)
 	http.ServeContent(response, r, "", lastModified(f.Info()), f)
-	return response.finish()
+	if hasBegun, err = response.finish(); hasBegun && response.status < http.StatusMultipleChoices {
+		h.warnOfScripts(r.Context(), name, w.Header())
+	}
+	return hasBegun, err
 }
 
 func (h *handler) log(ctx context.Context, message string, err error) {
@@ -120,7 +134,10 @@ func abort(w http.ResponseWriter, r *http.Request) {
 	panic(http.ErrAbortHandler)
 }
 
-func sendError(w http.ResponseWriter, status int) {
+func sendError(w http.ResponseWriter, status int, isSandboxed bool) {
+	if isSandboxed {
+		addSandbox(w.Header(), "")
+	}
 	describeError(w.Header())
 	http.Error(w, http.StatusText(status), status)
 }
@@ -139,13 +156,9 @@ func statusFor(err error) int {
 
 // describe sets the headers of a version.
 func describe(header http.Header, name string, v *version) {
-	contentType := v.Info.ContentType
-	if contentType == "" { // to look at the content would make a HEAD read a chunk
-		contentType = cmp.Or(mime.TypeByExtension(path.Ext(name)), "application/octet-stream")
-	}
 	for _, field := range [...]struct{ key, value string }{
 		{"Etag", etagOf(v)},
-		{"Content-Type", contentType},
+		{"Content-Type", typeOf(name, v)},
 		{"Content-Encoding", v.Info.ContentEncoding},
 		{"Content-Disposition", v.Info.ContentDisposition},
 		{"Content-Language", v.Info.ContentLanguage},
@@ -155,6 +168,14 @@ func describe(header http.Header, name string, v *version) {
 			header[field.key] = []string{field.value}
 		}
 	}
+}
+
+// typeOf returns the Content-Type of a version. It does not look at the content, which would make a HEAD read a chunk.
+func typeOf(name string, v *version) string {
+	if v.Info.ContentType != "" {
+		return v.Info.ContentType
+	}
+	return cmp.Or(mime.TypeByExtension(path.Ext(name)), "application/octet-stream")
 }
 
 // lastModified returns the zero time in place of a placeholder. The next version of the file has the same placeholder,

@@ -14,6 +14,8 @@ import (
 	"syscall"
 
 	"github.com/zeebo/xxh3"
+
+	"github.com/peercache/peercache/blob/internal/policy"
 )
 
 const (
@@ -89,9 +91,11 @@ func (s *httpSource) StatAndRead(ctx context.Context, name string, limit int64) 
 			}
 		}
 		defer resp.Body.Close()
+		policy.Report(ctx, resp.Header)
 		return statWhole(resp, limit)
 	}
 	defer drain(resp.Response)
+	policy.Report(ctx, resp.Header)
 	if size > limit || resp.ContentLength >= 0 && resp.ContentLength != size { // a server may send less than the range
 		return info, nil, nil
 	}

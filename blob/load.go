@@ -16,6 +16,7 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/blob/internal/policy"
 )
 
 const (
@@ -32,8 +33,9 @@ const (
 
 // An entry is a value of the cache: a version, a chunk, or the version of a small file with its only chunk.
 //
-// The type differs from that of the first release of this package, whose keys were others. So neither release loads
-// for the other: see previous.go.
+// The type differs from that of 7a8ba1e, whose keys were others: see previous.go. It also differs from that of c2629a8, which
+// has the same keys but no Policy. So no release takes values from another, and removals reach all
+// (TestReleaseC2629a8SharesRemovalsAndNoValues).
 type entry struct {
 	Version *version
 	Data    string
@@ -41,7 +43,8 @@ type entry struct {
 
 // A version is what the cache knows of a file.
 type version struct {
-	Info Info
+	Info   Info
+	Policy policy.Headers
 
 	// Nonce is set if the version is guessed. It is a part of the keys of the chunks and of the ETag, and differs with
 	// each Stat. So the chunks that were read after one Stat never meet those of the next. For a file that is kept
@@ -96,6 +99,7 @@ func (l *loader) busy() int64 { return l.running.Load() }
 func (l *loader) version(ctx context.Context, name string, smallFile int64) (entry, time.Duration, error) {
 	var info Info
 	var content []byte
+	ctx, reportedPolicy := policy.Collect(ctx)
 	err := retry(ctx, l.timeout, briefly, func(ctx context.Context, _ func()) (err error) {
 		if src, ok := l.src.(SmallFileSource); ok && smallFile > 0 {
 			info, content, err = src.StatAndRead(ctx, name, smallFile)
@@ -117,7 +121,7 @@ func (l *loader) version(ctx context.Context, name string, smallFile int64) (ent
 		return entry{}, 0, fmt.Errorf("blob: %w: the name and its version have %d bytes, and %d are allowed: shorten the name, or hash the version",
 			fs.ErrInvalid, len(name)+len(info.Version), maxNameAndVersion)
 	}
-	e, ttl := entry{Version: &version{Info: info}, Data: string(content)}, l.ttl
+	e, ttl := entry{Version: &version{Info: info, Policy: reportedPolicy()}, Data: string(content)}, l.ttl
 	switch {
 	case !info.Guessed:
 	case int64(len(content)) == info.Size:

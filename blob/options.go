@@ -79,8 +79,8 @@ type Options struct {
 	// does not count that part against its own MaxBytes.
 	Local bool
 
-	// Logger gets the errors that [Cache.Handler] does not show to its clients, one a second at most. Default
-	// slog.Default().
+	// Logger gets the errors that [Cache.Handler] does not show to its clients, one a second at most, and its
+	// warning of scripts. Default slog.Default().
 	Logger *slog.Logger
 }
 

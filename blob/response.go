@@ -1,6 +1,7 @@
 package blob
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"io/fs"
@@ -18,9 +19,10 @@ const multipartStart = 32 << 10
 // sends the status before it reads, drops the errors of reads, and copies all bytes. A response holds the status and the
 // headers back until the file has proved readable, keeps the error, and writes chunks as they are.
 type response struct {
-	w       http.ResponseWriter
-	file    *File
-	checker *checker
+	w           http.ResponseWriter
+	file        *File
+	checker     *checker
+	isSandboxed bool
 
 	header   http.Header
 	status   int
@@ -28,8 +30,8 @@ type response struct {
 	err      error // of a read
 }
 
-func newResponse(w http.ResponseWriter, f *File, c *checker) *response {
-	return &response{w: w, file: f, checker: c, header: make(http.Header)}
+func newResponse(w http.ResponseWriter, f *File, c *checker, isSandboxed bool) *response {
+	return &response{w: w, file: f, checker: c, isSandboxed: isSandboxed, header: make(http.Header)}
 }
 
 // Header implements [http.ResponseWriter].
@@ -108,6 +110,10 @@ func (r *response) begin() {
 	}
 	r.hasBegun = true
 	header := r.w.Header()
+	if r.isSandboxed { // by the type of the file, also for a 304, whose headers replace those that a browser has stored
+		addSandbox(header, cmp.Or(strings.Join(header["Content-Type"], ","), typeOf(r.file.name, r.file.version)))
+	}
+	addPolicy(header, r.file.version.Policy)
 	if r.status == http.StatusOK && r.header["Content-Length"] == nil {
 		// ServeContent leaves it out beside a Content-Encoding. A client needs it to notice a cut.
 		header.Set("Content-Length", strconv.FormatInt(r.file.size, 10))

@@ -1,0 +1,76 @@
+package blob
+
+import (
+	"context"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/peercache/peercache/blob/internal/policy"
+)
+
+// SandboxedHandler returns a handler for files that others have written, such as the uploads in a bucket. For files that the
+// authors of your program wrote, and whose scripts should run, use [Cache.Handler].
+//
+// It answers as Handler does, and adds "Content-Security-Policy: sandbox" and "X-Content-Type-Options: nosniff". A browser
+// then shows an HTML or SVG file without running its scripts or submitting its forms, and does not count it as a page of your
+// service. No policy of the origin or of a middleware before this handler can undo that. Images, audio, video and downloads
+// still work. The [manual] says what happens to PDFs, and what the sandbox does not prevent.
+//
+// [manual]: https://github.com/peercache/peercache/blob/main/docs/files.md#uploads
+func (c *Cache) SandboxedHandler() http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { c.handler.answer(w, r, true) })
+}
+
+// mediaType matches the types of audio and video, but none that a browser might take for markup: no list such as
+// "video/mp4;,text/html", and no "+xml".
+var mediaType = regexp.MustCompile(`^(?i:audio|video)/[\w.-]+ *(;[^,]*|; *codecs="[\w., -]*")?$`)
+
+// addSandbox adds the headers of SandboxedHandler for a file of a type.
+//
+// Audio and video keep their origin. Chromium's player requests the file again, and cannot play it from the opaque origin of
+// a full sandbox. Scripts and forms stay forbidden (TestHandlersInBrowser).
+func addSandbox(header http.Header, contentType string) {
+	sandbox := "sandbox"
+	if mediaType.MatchString(contentType) {
+		sandbox = "sandbox allow-same-origin"
+	}
+	addValue(header, policy.ContentSecurityPolicy, sandbox)
+	header.Set(policy.ContentTypeOptions, "nosniff")
+}
+
+// addPolicy adds the origin's headers after those of a middleware. So an uploader cannot weaken them: a browser enforces every
+// Content-Security-Policy, and only the first X-Content-Type-Options.
+func addPolicy(header http.Header, ofOrigin policy.Headers) {
+	addValue(header, policy.ContentSecurityPolicy, ofOrigin.ContentSecurityPolicy)
+	addValue(header, policy.ContentTypeOptions, ofOrigin.ContentTypeOptions)
+}
+
+// addValue adds a value that is neither empty nor there already. A middleware may share its slice between responses.
+func addValue(header http.Header, key, value string) {
+	if value != "" && !slices.Contains(header[key], value) {
+		header[key] = append(slices.Clip(header[key]), value)
+	}
+}
+
+// warnOfScripts logs, once, that a file from a remote source was sent with a header that lets its scripts run.
+func (h *handler) warnOfScripts(ctx context.Context, name string, sent http.Header) {
+	if h.cache.opts.Local || h.hasWarned.Load() || !mayHaveScripts(sent.Get("Content-Type")) || sent.Get(policy.ContentSecurityPolicy) != "" {
+		return
+	}
+	if h.hasWarned.CompareAndSwap(false, true) {
+		h.cache.opts.Logger.WarnContext(ctx, "blob: Handler serves HTML or SVG without a Content-Security-Policy, so its scripts run as your "+
+			"service: use SandboxedHandler if others can write these files, and otherwise set a policy", "cache", h.cache.Name(), "file", name)
+	}
+}
+
+// mayHaveScripts reports whether a Content-Type is that of HTML or SVG.
+func mayHaveScripts(contentType string) bool {
+	withoutParameters, _, _ := strings.Cut(contentType, ";")
+	switch strings.ToLower(strings.TrimSpace(withoutParameters)) {
+	case "text/html", "application/xhtml+xml", "image/svg+xml":
+		return true
+	}
+	return false
+}
