@@ -24,5 +24,5 @@ func Example() {
 		NotFoundTTL: 5 * time.Second,  // requests for missing files do not all reach S3
 		StaleFor:    10 * time.Minute, // cached files stay available while S3 is not
 	})
-	http.Handle("/files/", http.StripPrefix("/files", files.Handler()))
+	http.Handle("/files/", http.StripPrefix("/files", files.SandboxedHandler()))
 }

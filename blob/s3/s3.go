@@ -16,9 +16,12 @@ import (
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
 	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/smithy-go"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"github.com/peercache/peercache/blob"
+	"github.com/peercache/peercache/blob/internal/policy"
 )
 
 // A Client is the part of the SDK's [*awss3.Client] that a source uses.
@@ -33,7 +36,8 @@ type Client interface {
 // proxy or the store resolves "..".
 //
 // The client needs the permission s3:GetObject. Give it s3:ListBucket too: otherwise S3 refuses access to a missing
-// key, and the error is [fs.ErrPermission] in place of [fs.ErrNotExist].
+// key, and the error is [fs.ErrPermission] in place of [fs.ErrNotExist]. If the store rejects the client's key, signature or
+// token, the error is neither, and the handlers answer 502.
 //
 // The source is a [blob.SmallFileSource].
 func New(client Client, bucket, prefix string) blob.Source {
@@ -80,6 +84,9 @@ func (s *source) StatAndRead(ctx context.Context, name string, limit int64) (blo
 	if info.Version == "" {
 		return blob.Info{}, nil, fmt.Errorf("s3: the store sends no ETag, so versions could be mixed: %w", errors.ErrUnsupported)
 	}
+	if resp, ok := awsmiddleware.GetRawResponse(out.ResultMetadata).(*smithyhttp.Response); ok {
+		policy.Report(ctx, resp.Header)
+	}
 	content, err := io.ReadAll(io.LimitReader(out.Body, limit)) // also of a large object, so that the connection is kept
 	switch {
 	case info.Size > limit:
@@ -116,7 +123,7 @@ func (s *source) get(ctx context.Context, name string, in *awss3.GetObjectInput)
 		return nil, fs.ErrNotExist
 	}
 	in.Bucket, in.Key = &s.bucket, aws.String(s.prefix+name)
-	out, err := s.client.GetObject(ctx, in)
+	out, err := s.client.GetObject(ctx, in, withoutChecksumLog)
 	if err == nil {
 		return out, nil
 	}
@@ -130,13 +137,18 @@ func (s *source) get(ctx context.Context, name string, in *awss3.GetObjectInput)
 	return nil, fmt.Errorf("s3: %w", withRetryAfter(err))
 }
 
+// withoutChecksumLog keeps the SDK from logging a line for each chunk: stores send no checksum for a range.
+func withoutChecksumLog(o *awss3.Options) { o.DisableLogOutputChecksumValidationSkipped = true }
+
 // meaningOf returns the sentinel for an error of the SDK, or nil. A missing bucket is a mistake in the set-up, and not a
-// missing file.
+// missing file. So are credentials that the store does not accept, although their status is that of a forbidden file.
 func meaningOf(err error) error {
 	if refused, ok := errors.AsType[smithy.APIError](err); ok {
 		switch refused.ErrorCode() {
 		case "NoSuchKey", "NotFound", "KeyTooLongError", "XMinioInvalidObjectName", "XMinioInvalidResourceName":
 			return fs.ErrNotExist
+		case "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "InvalidTokenId", "RequestTimeTooSkewed":
+			return nil
 		}
 	}
 	var response interface{ HTTPStatusCode() int }

@@ -169,8 +169,8 @@ func testErrors(t *testing.T, s store) {
 		}
 	}
 	stranger, _ := newClient(t, s.endpoint, "wrong-secret")
-	if _, err := read(t, blob.New("files", s3.New(stranger, bucket, ""), nil), "private"); !errors.Is(err, fs.ErrPermission) {
-		t.Errorf("with a wrong secret: error %v, want ErrPermission", err)
+	if _, err := read(t, blob.New("files", s3.New(stranger, bucket, ""), nil), "private"); errors.Is(err, fs.ErrPermission) || !strings.Contains(fmt.Sprint(err), "SignatureDoesNotMatch") {
+		t.Errorf("with a wrong secret: error %v, want one that says so, and no ErrPermission", err)
 	}
 	if _, err := read(t, blob.New("files", s3.New(s.client, "other", ""), nil), "f"); errors.Is(err, fs.ErrNotExist) || !strings.Contains(fmt.Sprint(err), "NoSuchBucket") {
 		t.Errorf("with a wrong bucket: error %v, want one that says so, and no ErrNotExist", err)

@@ -1,0 +1,81 @@
+package s3_test
+
+import (
+	"bytes"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/smithy-go/logging"
+	"github.com/peercache/peercache/blob"
+
+	"github.com/peercache/peercache/blob/s3"
+)
+
+// get asks the handler of a cache for a file.
+func get(t *testing.T, c *blob.Cache) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	c.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/f", nil))
+	return w
+}
+
+func serveObject(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("ETag", `"1"`)
+	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content(1, 300)))
+}
+
+func TestSDKLogsNothingForChunks(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(serveObject))
+	defer server.Close()
+	var lines atomic.Int64
+	client, _ := newClient(t, server.URL, secret)
+	client = awss3.New(client.Options(), func(o *awss3.Options) { // as with config.LoadDefaultConfig
+		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenSupported
+		o.Logger = logging.LoggerFunc(func(logging.Classification, string, ...any) { lines.Add(1) })
+	})
+	wantFile(t, blob.New("files", s3.New(client, bucket, ""), &blob.Options{ChunkSize: 100}), "f", content(1, 300))
+	if n := lines.Load(); n > 0 {
+		t.Errorf("the SDK has logged %d lines, want none", n)
+	}
+}
+
+func TestRejectedCredentialsAreTheFaultOfTheService(t *testing.T) {
+	for code, want := range map[string]int{
+		"InvalidAccessKeyId": http.StatusBadGateway, "SignatureDoesNotMatch": http.StatusBadGateway, "ExpiredToken": http.StatusBadGateway,
+		"RequestTimeTooSkewed": http.StatusBadGateway, "AccessDenied": http.StatusForbidden, "Unknown": http.StatusForbidden,
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(http.StatusForbidden)
+			fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", code)
+		}))
+		t.Cleanup(server.Close)
+		var log strings.Builder
+		client, _ := newClient(t, server.URL, secret)
+		w := get(t, blob.New("files", s3.New(client, bucket, ""), &blob.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}))
+		if w.Code != want || strings.Contains(w.Body.String(), code) || !strings.Contains(log.String(), code) {
+			t.Errorf("%s: status %d with %q and the log %q, want %d, and the code only in the log", code, w.Code, w.Body, &log, want)
+		}
+	}
+}
+
+func TestPolicyOfStoreReachesClient(t *testing.T) {
+	want := map[string]string{"Content-Security-Policy": "script-src 'none'", "X-Content-Type-Options": "nosniff"}
+	got := get(t, fakeStore(t, func(w http.ResponseWriter, r *http.Request) {
+		for key, value := range want {
+			w.Header().Set(key, value)
+		}
+		serveObject(w, r)
+	})).Header()
+	for key, value := range want {
+		if got.Get(key) != value {
+			t.Errorf("%s is %q, want %q", key, got.Get(key), value)
+		}
+	}
+}
