@@ -52,7 +52,8 @@ func main() {
 		Replicas:    1,                // a crash of one process costs the origin nothing
 	})
 
-	server := &http.Server{Addr: *web, Handler: files.Handler(), ReadHeaderTimeout: 5 * time.Second}
+	// The files may be anybody's, so browsers must not run their scripts. For pages that you wrote, use files.Handler().
+	server := &http.Server{Addr: *web, Handler: files.SandboxedHandler(), ReadHeaderTimeout: 5 * time.Second}
 	go func() {
 		if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
 			log.Fatal(err)
