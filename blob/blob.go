@@ -147,6 +147,12 @@ func (c *Cache) chunk(ctx context.Context, k chunkKey, patience time.Duration) (
 	return e.Data, nil
 }
 
+// isHere reports whether this process has a chunk in memory.
+func (c *Cache) isHere(k chunkKey) bool {
+	_, ok := c.entries.Peek(k.String())
+	return ok
+}
+
 // hasFreePermit estimates whether one more chunk could be loaded without waiting. The owners of the chunks do not say
 // how busy they are. But chunks are spread evenly, so each owner loads about as many as this process does, and about as
 // many as the readers of one process ask for.

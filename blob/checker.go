@@ -52,7 +52,7 @@ func (c *checker) checkRange(f *File, offset, length int64) error {
 	lookups := 0
 	for index := first; index <= last; index++ {
 		k := f.key(index)
-		if c.isHere(k) {
+		if c.cache.isHere(k) {
 			continue
 		}
 		if lookups++; lookups > maxLookups {
@@ -82,7 +82,7 @@ func (c *checker) checkAnyRange(f *File) error {
 		return nil
 	}
 	for index := range (f.size-1)/f.chunkSize + 1 {
-		if !c.isHere(f.key(index)) {
+		if !c.cache.isHere(f.key(index)) {
 			return c.checkVersion(f)
 		}
 	}
@@ -97,11 +97,6 @@ func (c *checker) checkVersion(f *File) error {
 		return f.failed(ErrChanged)
 	}
 	return nil
-}
-
-func (c *checker) isHere(k chunkKey) bool {
-	_, ok := c.cache.entries.Peek(k.String())
-	return ok
 }
 
 // noteWhole notes that all chunks of a file have just been read.

@@ -1,6 +1,7 @@
 package blob_test
 
 import (
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -20,5 +21,37 @@ func BenchmarkHandlerWithWarmSmallFile(b *testing.B) {
 	r := httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/f", nil)
 	for b.Loop() {
 		handler.ServeHTTP(sink{make(http.Header)}, r)
+	}
+}
+
+// The client takes the chunks without copying them, so this shows the handler's own work for each chunk.
+func BenchmarkHandlerWithWarmLargeFile(b *testing.B) {
+	handler := blob.New("files", described{Size: 16 * mib, Version: `"1"`, ModTime: lastYear, ContentType: "a/b"}, nil).Handler()
+	r := httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/f", nil)
+	for b.Loop() {
+		handler.ServeHTTP(sink{make(http.Header)}, r)
+	}
+}
+
+func BenchmarkWarmDownload(b *testing.B) {
+	for name, size := range map[string]int64{"10KiB": 10 << 10, "16MiB": 16 * mib} {
+		b.Run(name, func(b *testing.B) {
+			server := httptest.NewServer(blob.New("files", described{Size: size, Version: `"1"`, ModTime: lastYear, ContentType: "a/b"}, nil).Handler())
+			defer server.Close()
+			req, err := http.NewRequestWithContext(b.Context(), http.MethodGet, server.URL+"/f", http.NoBody)
+			if err != nil {
+				b.Fatal(err)
+			}
+			for b.Loop() {
+				resp, err := server.Client().Do(req)
+				if err != nil {
+					b.Fatal(err)
+				}
+				if n, err := io.Copy(io.Discard, resp.Body); n != size {
+					b.Fatalf("got %d of %d bytes: %v", n, size, err)
+				}
+				resp.Body.Close()
+			}
+		})
 	}
 }

@@ -56,7 +56,7 @@ func addValue(header http.Header, key, value string) {
 
 // warnOfScripts logs, once, that a file from a remote source was sent with a header that lets its scripts run.
 func (h *handler) warnOfScripts(ctx context.Context, name string, sent http.Header) {
-	if h.cache.opts.Local || h.hasWarned.Load() || !mayHaveScripts(sent.Get("Content-Type")) || sent.Get(policy.ContentSecurityPolicy) != "" {
+	if h.cache.opts.Local || h.hasWarned.Load() || !slices.ContainsFunc(sent["Content-Type"], mayHaveScripts) || sent[policy.ContentSecurityPolicy] != nil {
 		return
 	}
 	if h.hasWarned.CompareAndSwap(false, true) {
@@ -67,10 +67,10 @@ func (h *handler) warnOfScripts(ctx context.Context, name string, sent http.Head
 
 // mayHaveScripts reports whether a Content-Type is that of HTML or SVG.
 func mayHaveScripts(contentType string) bool {
-	withoutParameters, _, _ := strings.Cut(contentType, ";")
-	switch strings.ToLower(strings.TrimSpace(withoutParameters)) {
-	case "text/html", "application/xhtml+xml", "image/svg+xml":
-		return true
+	for _, t := range [...]string{"text/html", "application/xhtml+xml", "image/svg+xml"} {
+		if len(contentType) >= len(t) && strings.EqualFold(contentType[:len(t)], t) {
+			return true
+		}
 	}
 	return false
 }

@@ -32,9 +32,11 @@ type window struct {
 	data     string    // of the chunk at index; empty if the window does not have it
 	pausesAt time.Time // when the reader counts as paused; zero if nothing is known of its pace
 
-	mu    sync.Mutex       // guards ahead, which the timer drops
-	ahead map[int64]*fetch // by index
-	timer *time.Timer      // fires at pausesAt if there are chunks ahead
+	timer *time.Timer // fires at pausesAt if there are chunks ahead
+
+	mu      sync.Mutex       // guards the fields below, which the timer resets
+	ahead   map[int64]*fetch // by index
+	covered int64            // the chunks after index and up to this one are in ahead, or were in the memory of this process
 }
 
 // A fetch is the result of asking the cluster for a chunk.
@@ -63,7 +65,7 @@ func (x *fetch) hasFailed() bool {
 }
 
 // chunk returns the chunk with an index. It begins to fetch those after it, up to last, while there are free permits and
-// room.
+// room, unless this process has them.
 func (w *window) chunk(f *File, index, last int64) (string, error) {
 	if f.content != "" {
 		return f.content, nil
@@ -113,6 +115,9 @@ func (w *window) moveTo(f *File, index int64) *fetch {
 			f.cache.aheadRoom.Release(1)
 		}
 	}
+	if index < w.index {
+		w.covered = 0
+	}
 	w.index, w.data = index, ""
 	return current
 }
@@ -120,8 +125,9 @@ func (w *window) moveTo(f *File, index int64) *fetch {
 func (w *window) readAhead(f *File, last int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for i := w.index + 1; i <= last; i++ {
-		if w.ahead[i] != nil {
+	for w.covered = max(w.covered, w.index); w.covered < last; w.covered++ {
+		i := w.covered + 1
+		if w.ahead[i] != nil || f.cache.isHere(f.key(i)) {
 			continue
 		}
 		next := &fetch{done: make(chan struct{})}
@@ -176,6 +182,6 @@ func (w *window) dropAhead(f *File) {
 	defer w.mu.Unlock()
 	if len(w.ahead) > 0 {
 		f.cache.aheadRoom.Release(int64(len(w.ahead)))
-		w.ahead = nil
 	}
+	w.ahead, w.covered = nil, 0
 }
