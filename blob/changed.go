@@ -76,7 +76,8 @@ func (c *Cache) forgetIfGone(ctx context.Context, name string, v *version) {
 	if !c.changes.mayRemove() {
 		return
 	}
-	_ = c.entries.Remove(ctx, versionKey(name)) // a peer that does not acknowledge in time gets the removal later
+	// Other readers of the version may still find all their chunks in memory.
+	_ = c.entries.Remove(ctx, versionKey(name), keepChunks) // a peer that does not acknowledge in time gets the removal later
 
 	// The probes may all have reached one mirror, while the owner of the version reaches another.
 	if isCached() {

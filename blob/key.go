@@ -15,6 +15,8 @@ import (
 //	a.iso\x00v7:2:mh34:2hwcg::5c       a chunk: see chunkKey
 //
 // A name may have any bytes. If it contains \x00, the key of its version is name\x00v.
+//
+// A Remove of a name drops all keys that begin with name\x00 too: see entry.Cascade.
 
 // maxNameAndVersion leaves room for the numbers in a key of 1,024 bytes.
 const maxNameAndVersion = 980
@@ -23,6 +25,7 @@ const (
 	separator     = "\x00"
 	versionSuffix = separator + "v"
 	restatSuffix  = separator + "s"
+	keepChunks    = separator + "k" // the key of no entry: a Remove that names it drops only the versions
 	chunkSuffix   = "c"
 	keyBase       = 36 // of the numbers, to keep them short
 )

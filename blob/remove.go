@@ -3,10 +3,12 @@ package blob
 import (
 	"context"
 	"io/fs"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/cascade"
 )
 
 // maxRemovals bounds the goroutines of one Remove (arbitrary).
@@ -14,7 +16,7 @@ const maxRemovals = 256
 
 // Remove drops the versions and the chunks of files, in all processes. Change the files first: when Remove
 // returns nil, a later Open in any process returns the new versions. Its errors are those of
-// [peercache.Cache.Remove]. An invalid name removes nothing.
+// [peercache.Cache.Remove]. An invalid name removes nothing. [peercache.Client.Remove] has the same effect.
 //
 // Each name costs as much as a call of [Cache.RemovePrefix], so prefer that for many files.
 func (c *Cache) Remove(ctx context.Context, names ...string) error {
@@ -31,6 +33,7 @@ func (c *Cache) Remove(ctx context.Context, names ...string) error {
 		calls.Go(func() error { return c.previous.removeVersions(ctx, names) })
 	}
 	for _, name := range names {
+		// The removal of the name does not cascade without a node, nor in processes of c2629a8.
 		calls.Go(func() error { return c.entries.RemovePrefix(ctx, name+separator) })
 		if c.previous != nil {
 			calls.Go(func() error { return c.previous.removeChunks(ctx, name) })
@@ -63,6 +66,19 @@ func (c *Cache) Clear(ctx context.Context) error {
 	return calls.Wait()
 }
 
+var _ cascade.Value = entry{}
+
+// Cascade makes each process drop the chunks of the files whose names are removed. A [peercache.Client] removes only the names.
+func (entry) Cascade(names cascade.Removed) (prefixes []string) {
+	if slices.Contains(names, keepChunks) {
+		return nil
+	}
+	for _, name := range names {
+		prefixes = append(prefixes, name+separator)
+	}
+	return prefixes
+}
+
 // invalidated is called in every process for each removal from the shared cache.
 func (c *Cache) invalidated(i peercache.Invalidation) {
 	<-c.made // a peer's removal may arrive before New has returned
@@ -78,6 +94,9 @@ func (c *Cache) invalidated(i peercache.Invalidation) {
 	// A cache without a node fails only if it is closed, or for a key that it cannot hold.
 	switch ctx := context.Background(); {
 	case len(i.Keys) > 0:
+		for _, prefix := range (entry{}).Cascade(i.Keys) {
+			_ = c.versions.RemovePrefix(ctx, prefix)
+		}
 		_ = c.versions.Remove(ctx, i.Keys...)
 	case i.Prefix != "":
 		_ = c.versions.RemovePrefix(ctx, i.Prefix)
