@@ -55,6 +55,7 @@ type load struct {
 	changed       bool          // see peercache.Changed
 	verifies      bool          // it is one of VerifyEvery
 	before, after time.Duration // how long it works before and after it reads the origin
+	hasStopped    bool          // it counts as working no more
 	deaf          bool          // it ignores its context
 	fault         func() error  // nil if it succeeds
 	ttl           time.Duration
@@ -189,6 +190,7 @@ func (s *trial) readOrigin(ctx context.Context, c *cache, l *load) (map[string]s
 	if len(users) == 0 {
 		return sources, nil
 	}
+	s.stopWorking(c, l) // it lends its permit
 	got := s.readParts(ctx, c, users)
 	if len(got) < len(users) || ctx.Err() != nil {
 		return nil, clustertest.ErrDown
@@ -246,7 +248,8 @@ func (s *trial) lifetime(ttl time.Duration) time.Duration {
 // past LoadTimeout, verifies, began within OriginLag, or began before the process was cut off.
 // Invalidations and non-members start more, so this is checked where there are none.
 func (s *trial) enter(c *cache, l *load) {
-	s.countLoader(c, l, 1)
+	s.countWorker(c, 1)
+	s.countLoaderOfPages(c, l, 1)
 	single := !s.realTime && !s.history.hasCleared() && s.isFounder(c.process) && !c.process.gone.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -267,7 +270,8 @@ func (l *load) mayRunBeside(earlier *load, lag time.Duration) bool {
 }
 
 func (s *trial) leave(c *cache, l *load) {
-	s.countLoader(c, l, -1)
+	s.stopWorking(c, l)
+	s.countLoaderOfPages(c, l, -1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, key := range l.keys {
@@ -275,31 +279,35 @@ func (s *trial) leave(c *cache, l *load) {
 	}
 }
 
-// countLoader notes that a loader begins or ends, and checks MaxLoads and the Limiter. No loader waits for pages, so the loads of
-// these must keep to MaxLoads without the excess of nested loads.
-func (s *trial) countLoader(c *cache, l *load, n int) {
-	s.countSharedLoader(c.process, n)
-	most := s.options.MaxLoads + s.levels()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.working += n; c.working > most {
-		s.errorf("node %d runs %d loaders at once, want at most %d", c.process.index, c.working, most)
-	}
-	if slices.ContainsFunc(l.keys, func(key string) bool { return !isPage(key) }) {
-		return
-	}
-	if c.workingOnPages += n; c.workingOnPages > s.options.MaxLoads {
-		s.errorf("node %d runs %d loaders of pages at once, want at most %d", c.process.index, c.workingOnPages, s.options.MaxLoads)
+func (s *trial) stopWorking(c *cache, l *load) {
+	if !l.hasStopped {
+		l.hasStopped = true
+		s.countWorker(c, -1)
 	}
 }
 
-// levels returns how many levels of nested loads there may be. Pages get users, which is one. But a page may wait for a batch that
-// has its user and other pages, until that batch's cache has found out that its loader gets keys.
-func (s *trial) levels() int {
-	if s.batch {
-		return 1 + s.nodes
+// countWorker notes that a loader begins, or that it ends or gets other keys. It checks MaxLoads and the Limiter, which a nested load
+// may exceed by one.
+func (s *trial) countWorker(c *cache, n int) {
+	s.countSharedLoader(c.process, n)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.working += n; c.working > s.options.MaxLoads+1 {
+		s.errorf("node %d runs %d loaders at once, want at most %d", c.process.index, c.working, s.options.MaxLoads+1)
 	}
-	return 1
+}
+
+// countLoaderOfPages notes that a loader begins or ends. No loader waits for pages, so the loads of these must keep to MaxLoads even
+// while they wait.
+func (s *trial) countLoaderOfPages(c *cache, l *load, n int) {
+	if slices.ContainsFunc(l.keys, func(key string) bool { return !isPage(key) }) {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.workingOnPages += n; c.workingOnPages > s.options.MaxLoads {
+		s.errorf("node %d runs %d loaders of pages at once, want at most %d", c.process.index, c.workingOnPages, s.options.MaxLoads)
+	}
 }
 
 // checkCaller checks that a load has seen a caller's values only if it was for that caller alone.

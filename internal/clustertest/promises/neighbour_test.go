@@ -42,8 +42,8 @@ func (s *trial) openNeighbour(p *process) {
 
 // countSharedLoader notes that a loader of any cache of a process begins or ends, and checks the Limiter.
 func (s *trial) countSharedLoader(p *process, n int) {
-	if running := int(p.loaders.Add(int64(n))); s.sharesLimits && running > sharedLoads+s.levels() {
-		s.errorf("node %d runs %d loaders of all caches at once, want at most %d", p.index, running, sharedLoads+s.levels())
+	if running := int(p.loaders.Add(int64(n))); s.sharesLimits && running > sharedLoads+1 {
+		s.errorf("node %d runs %d loaders of all caches at once, want at most %d", p.index, running, sharedLoads+1)
 	}
 }
 
