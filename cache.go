@@ -55,6 +55,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/cachelog"
 	"github.com/peercache/peercache/internal/cascade"
 	"github.com/peercache/peercache/internal/engine"
@@ -118,6 +119,8 @@ type Cache[V any] struct {
 	core     *engine.Cache
 	verifier *verify.Verifier
 	node     *Node // nil in a cache for this process alone
+	keys     keyType
+	version  string
 }
 
 // New returns a cache that calls load on a cache miss. opts may be nil. To share the cache with other processes, set
@@ -125,7 +128,7 @@ type Cache[V any] struct {
 //
 // New panics on mistakes in the program:
 //
-//   - load is nil, the name is invalid, or the node already has a cache of that name.
+//   - The name is invalid, or the node already has a cache of that name.
 //   - Replicas is not 0 to 2, OriginLag is over a minute, an element of Errors, NotFound or Types is invalid, or
 //     Codec has only one of its two functions.
 //   - There is no Codec, and V contains something that cannot be serialized, such as a function. The message
@@ -134,33 +137,48 @@ type Cache[V any] struct {
 // A new version of your program may change V. During the deploy, neither version gets a value that the other has
 // serialized, each version loads a key once, and Set, Remove, RemovePrefix and Clear reach both. The cache detects
 // changes to the names or types of the serialized fields, and to the descriptor of a protocol buffer message. It
-// cannot detect changes inside a Codec or inside V's own Marshal methods: after such a change, give the cache a new
-// name.
+// cannot detect changes inside a Codec or inside V's own Marshal methods: after such a change, or one that makes the
+// cached values wrong, change Options.Version.
 //
 // If the node already has peers, they can cause a call of load before New has returned. So if load uses the variable
 // to which you assign New's result, create the cache before the node joins.
+//
+// # Without a loader
+//
+// load may be nil, for a program that reads the origin itself and then calls Set: see [Behind a Get/Set interface]. Get
+// then returns [ErrNotFound] for a key that no process has. Such a miss is no load, and is not cached. The options about
+// the origin have no effect: StaleFor, OriginLag, VerifyEvery, NotFoundTTL, ErrorTTL and the limits on loads. In a process
+// that is cut off from its peers, a value that a cache with a loader would reload is a miss.
+//
+// Processes with and without a loader share no values, as if they had different Versions.
+//
+// [Behind a Get/Set interface]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md
 func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 	if load == nil {
-		panic(fmt.Sprintf("peercache: New(%q) needs a loader", name))
+		return newCache(name, opts, keyType{}, loaders.Loader[V]{})
 	}
-	return newCache(name, opts, 0, loaders.Single(load))
+	return newCache(name, opts, keyType{}, loaders.Single(load))
 }
 
-// NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader].
+// NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader]. It panics if
+// load is nil.
 func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] {
 	if load == nil {
 		panic(fmt.Sprintf("peercache: NewBatch(%q) needs a loader", name))
 	}
-	return newCache(name, opts, 0, loaders.Batch[KeyErrors[string]](load, func(text string) (string, error) { return text, nil }))
+	return newCache(name, opts, keyType{}, loaders.Batch[KeyErrors[string]](load, func(text string) (string, error) { return text, nil }))
 }
 
-// newCache is the common part of all constructors. keyType is the fingerprint of typed keys, otherwise 0.
-func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Loader[V]) *Cache[V] {
+// newCache is the common part of all constructors.
+func newCache[V any](name string, opts *Options, keys keyType, load loaders.Loader[V]) *Cache[V] {
 	if !wire.IsName(name) {
 		panic(fmt.Sprintf("peercache: cache name %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name))
 	}
 	o := opts.withDefaults()
-	c := &Cache[V]{log: o.log(name), node: o.Node}
+	if load.IsNone() {
+		o.clearOriginOptions()
+	}
+	c := &Cache[V]{log: o.log(name), node: o.Node, keys: keys, version: o.Version}
 	var err error
 	if c.codec, c.errors, err = codecsOf[V](&o, c.log); err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
@@ -172,7 +190,8 @@ func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Lo
 		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
 	}
 	c.log.SetMaxBytes(cfg.MaxBytes)
-	cfg.Fingerprint = c.codec.Fingerprint() ^ keyType
+	cfg.Fingerprint = fingerprint(c.codec.Fingerprint()^keys.fingerprint, o.Version, load.IsNone())
+	cfg.CheckRemoval = keys.checkRemoval
 	cfg.Decode, cfg.Measure = c.codec.StoreFuncs()
 	load.Configure(cfg, &c.codec, c.errors, c.log)
 	if c.node == nil {
@@ -187,6 +206,24 @@ func newCache[V any](name string, opts *Options, keyType uint64, load loaders.Lo
 		figures.AddWithoutNode(c, (*Cache[V]).forStatusPage)
 	}
 	return c
+}
+
+// clearOriginOptions turns off the options that are about a loader and its origin. Without a loader they would keep or drop values
+// that nothing replaces.
+func (o *Options) clearOriginOptions() {
+	o.NotFoundTTL, o.ErrorTTL, o.StaleFor, o.OriginLag, o.VerifyEvery, o.Limiter = 0, 0, 0, 0, 0, nil
+}
+
+// fingerprint returns a number that is equal in the processes that may share entries. types is that of the keys and values, and
+// all that c2629a8 and the releases before it know.
+func fingerprint(types uint64, version string, hasNoLoader bool) uint64 {
+	if version != "" {
+		types ^= consistenthash.Seed("version " + version)
+	}
+	if hasNoLoader {
+		types ^= consistenthash.Seed("no loader")
+	}
+	return types
 }
 
 // log returns the log of a cache with these options.
@@ -310,7 +347,7 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // If ctx ends before the owner has v, the old value is removed all the same, and v may or may not be stored.
 func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) error {
 	if ttl < 0 {
-		return c.Remove(ctx, key)
+		return c.remove(ctx, []string{key})
 	}
 	if err := wire.CheckKey(key); err != nil {
 		return err
@@ -320,7 +357,7 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 		err = wire.CheckValue(size)
 	}
 	if err != nil { // the origin has changed all the same
-		if removed := c.Remove(ctx, key); removed != nil {
+		if removed := c.remove(ctx, []string{key}); removed != nil {
 			return errors.Join(err, removed)
 		}
 		return err
@@ -360,6 +397,11 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 //
 // [guarantees]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
+	return c.withUnmatchable(c.remove(ctx, keys), keys, "")
+}
+
+// remove is Remove for any texts, even those of no typed key.
+func (c *Cache[V]) remove(ctx context.Context, keys []string) error {
 	var errs []error
 	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
 		err := wire.CheckKey(key)
@@ -398,7 +440,19 @@ func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
 	}
-	return partialError(c.core.RemovePrefix(ctx, prefix))
+	return c.withUnmatchable(partialError(c.core.RemovePrefix(ctx, prefix)), nil, prefix)
+}
+
+// withUnmatchable returns the error of a removal, and adds one for the texts that no key of a Keyed cache can have. They have been
+// sent all the same, because another version of the program may have other keys.
+func (c *Cache[V]) withUnmatchable(err error, texts []string, prefix string) error {
+	if c.keys.checkRemoval == nil || errors.Is(err, ErrClosed) {
+		return err
+	}
+	if unmatchable := c.keys.checkRemoval(texts, prefix); unmatchable != nil {
+		return errors.Join(unmatchable, err)
+	}
+	return err
 }
 
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and

@@ -441,13 +441,14 @@ func TestClosedCacheReturnsErrClosed(t *testing.T) {
 func TestMisusePanics(t *testing.T) {
 	load := func(context.Context, string) (string, time.Duration, error) { return "", 0, nil }
 	for name, misuse := range map[string]func(){
-		"nil loader":      func() { peercache.New[string]("c", nil, nil) },
-		"nil TTL loader":  func() { peercache.TTL[string](time.Second, nil) },
-		"empty name":      func() { peercache.New("", load, nil) },
-		"long name":       func() { peercache.New(strings.Repeat("x", 65), load, nil) },
-		"slash in name":   func() { peercache.New("a/b", load, nil) },
-		"newline in name": func() { peercache.New("a\n", load, nil) },
-		"half a codec":    func() { peercache.New("c", load, &peercache.Options{Codec: peercache.Codec{Marshal: json.Marshal}}) },
+		"nil batch loader":       func() { peercache.NewBatch[string]("c", nil, nil) },
+		"nil keyed batch loader": func() { peercache.NewKeyedBatch[int, string]("c", nil, nil) },
+		"nil TTL loader":         func() { peercache.TTL[string](time.Second, nil) },
+		"empty name":             func() { peercache.New("", load, nil) },
+		"long name":              func() { peercache.New(strings.Repeat("x", 65), load, nil) },
+		"slash in name":          func() { peercache.New("a/b", load, nil) },
+		"newline in name":        func() { peercache.New("a\n", load, nil) },
+		"half a codec":           func() { peercache.New("c", load, &peercache.Options{Codec: peercache.Codec{Marshal: json.Marshal}}) },
 	} {
 		func() {
 			defer func() {

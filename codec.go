@@ -21,8 +21,7 @@ import (
 //	peercache.Codec{Marshal: msgpack.Marshal, Unmarshal: msgpack.Unmarshal}
 //
 // Both functions are called concurrently. All processes must use the same codec. With a Codec, the cache cannot
-// detect that a deploy changes the format or the type of the values, so give the cache a new name then, such as
-// "users.v2".
+// detect that a deploy changes the format or the type of the values, so change Options.Version then.
 //
 // A cache without a node does not serialize the values that it stores: it keeps the loader's own, unless it has
 // Options.CloneValues.

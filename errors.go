@@ -37,7 +37,8 @@ var (
 
 	// ErrInvalidKey says that a key or prefix is empty or has more than 16 KiB, or that a key of a [Keyed] cache cannot
 	// be converted to its text and back. Nothing was loaded or changed for that key. If keys come from your users, an
-	// HTTP service should answer 400.
+	// HTTP service should answer 400. It is also the error of a removal that no key of a Keyed cache can match: see
+	// [Keyed.RemovePrefix].
 	ErrInvalidKey = wire.ErrInvalidKey
 
 	// ErrClosed is returned by a cache or a [Client] after Close.

@@ -46,6 +46,8 @@ func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 // For that reason, modifying a value while Verify runs is a data race. In a cache without a node, such a value shows
 // only as a difference from the origin.
 //
+// In a cache without a loader, Verify finds only values that a caller has modified, and only if the cache has a node.
+//
 // A value also differs, harmlessly, between a write and its Remove, and during Options.OriginLag. Verify reports such
 // keys, and VerifyEvery does not.
 func (c *Cache[V]) Verify(ctx context.Context, keys ...string) (differing []string, err error) {

@@ -55,11 +55,15 @@ type Keyed[K comparable, V any] struct {
 	keys  *keytext.Format[K]
 }
 
-// NewKeyed is like [New], with keys of type K. load follows the rules of a [Loader]. NewKeyed panics where New does,
-// and also if K is not a valid key type: see [Keyed]. The message names the field.
+// NewKeyed is like [New], with keys of type K. load follows the rules of a [Loader], or is nil. NewKeyed panics where
+// New does, and also if K is not a valid key type: see [Keyed]. The message names the field.
 func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, key K) (V, time.Duration, error), opts *Options) *Keyed[K, V] {
-	c := newKeyed[K, V](name, load != nil)
-	c.cache = newCache(name, opts, c.keys.Fingerprint(), loaders.Single(func(ctx context.Context, text string) (v V, _ time.Duration, _ error) {
+	c := newKeyed[K, V](name)
+	if load == nil {
+		c.cache = newCache(name, opts, c.keyType(), loaders.Loader[V]{})
+		return c
+	}
+	c.cache = newCache(name, opts, c.keyType(), loaders.Single(func(ctx context.Context, text string) (v V, _ time.Duration, _ error) {
 		key, err := c.parse(text)
 		if err != nil {
 			return v, 0, err
@@ -70,10 +74,13 @@ func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, k
 }
 
 // NewKeyedBatch is like [NewKeyed], with a loader that reads many keys in one call. load follows the rules of a
-// [BatchLoader].
+// [BatchLoader], and must not be nil.
 func NewKeyedBatch[K comparable, V any](name string, load func(ctx context.Context, keys []K) (map[K]V, time.Duration, error), opts *Options) *Keyed[K, V] {
-	c := newKeyed[K, V](name, load != nil)
-	c.cache = newCache(name, opts, c.keys.Fingerprint(), loaders.Batch[KeyErrors[K]](load, c.parse))
+	if load == nil {
+		panic(fmt.Sprintf("peercache: NewKeyedBatch(%q) needs a loader", name))
+	}
+	c := newKeyed[K, V](name)
+	c.cache = newCache(name, opts, c.keyType(), loaders.Batch[KeyErrors[K]](load, c.parse))
 	return c
 }
 
@@ -91,10 +98,7 @@ func KeyedTTL[K comparable, V any](ttl time.Duration, load func(ctx context.Cont
 	}
 }
 
-func newKeyed[K comparable, V any](name string, hasLoader bool) *Keyed[K, V] {
-	if !hasLoader {
-		panic(fmt.Sprintf("peercache: NewKeyed(%q) needs a loader", name))
-	}
+func newKeyed[K comparable, V any](name string) *Keyed[K, V] {
 	return &Keyed[K, V]{keys: formatOf[K](fmt.Sprintf("NewKeyed(%q)", name))}
 }
 
@@ -157,7 +161,7 @@ func (c *Keyed[K, V]) Set(ctx context.Context, key K, v V, ttl time.Duration) er
 // Remove deletes keys in all processes, as [Cache.Remove] does.
 func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 	texts, invalid := c.texts(keys)
-	err := c.cache.Remove(ctx, texts...)
+	err := c.cache.remove(ctx, texts)
 	if invalid == nil {
 		return err
 	}
@@ -166,6 +170,10 @@ func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 
 // RemovePrefix deletes the keys whose texts begin with prefix in all processes, as [Cache.RemovePrefix] does.
 // [Keyed.Prefix] returns the prefix of the keys that have the same first fields.
+//
+// If no key of type K can begin with prefix, the error matches [ErrInvalidKey]. For example, the key "a/b" of a
+// Keyed[string, V] has the text "a%2Fb", so its prefix is KeyText("a/"), and not "a/". The removal is sent all the
+// same, because another version of the program may have other keys.
 func (c *Keyed[K, V]) RemovePrefix(ctx context.Context, prefix string) error {
 	return c.cache.RemovePrefix(ctx, prefix)
 }
@@ -217,7 +225,8 @@ func (c *Keyed[K, V]) Key(key K) string {
 func (c *Keyed[K, V]) Prefix(key K, n int) string { return c.keys.Prefix(key, n) }
 
 // Cache returns the underlying cache, for code that has the texts of keys, or that takes an [AnyCache]. Its keys are
-// the texts that [Keyed.Key] returns. A Get with any other string fails.
+// the texts that [Keyed.Key] returns. A Get with any other string fails, and a Remove returns [ErrInvalidKey],
+// as [Keyed.RemovePrefix] does.
 func (c *Keyed[K, V]) Cache() *Cache[V] { return c.cache }
 
 // KeyText returns the text by which a [Keyed] cache knows a key. It is for programs that remove keys without having the
@@ -249,6 +258,28 @@ func formatOf[K comparable](caller string) *keytext.Format[K] {
 		panic(fmt.Sprintf("peercache: %s: %v", caller, err))
 	}
 	return format
+}
+
+// A keyType is what a Cache knows of the keys of the Keyed around it. It is zero for plain strings.
+type keyType struct {
+	fingerprint  uint64
+	checkRemoval func(texts []string, prefix string) error // as in engine.Config
+}
+
+func (c *Keyed[K, V]) keyType() keyType { return keyType{c.keys.Fingerprint(), c.checkRemoval} }
+
+func (c *Keyed[K, V]) checkRemoval(texts []string, prefix string) error {
+	var errs []error
+	for _, text := range texts {
+		if _, err := c.parse(text); err != nil && wire.CheckKey(text) == nil { // other texts have an error already
+			errs = append(errs, err)
+		}
+	}
+	if err := c.keys.CheckPrefix(prefix); err != nil {
+		return invalidKeyError(prefix, fmt.Sprintf("begins the text of no %v; make the prefix with KeyPrefix, "+
+			`or with KeyText if the key is a string, in which "/" is written %%2F`, reflect.TypeFor[K]()), err)
+	}
+	return manyerrors.Join(errs)
 }
 
 // texts returns the texts of the keys that have one, and an error for the others.

@@ -15,7 +15,7 @@ import (
 //
 //   - Hits / Gets is the share of Gets that this process answered from its own memory.
 //   - 1 - (sum of Loads) / (sum of Gets), summed over all processes, is the share of Gets that did not reach the
-//     origin. That is the hit ratio of the whole cluster.
+//     origin. That is the hit ratio of the whole cluster, if the cache has a loader.
 //   - LoadTime / LoadCalls is the mean duration of a call of the loader.
 type Stats struct {
 	Gets          int64         // keys requested by Get and GetMany
@@ -27,7 +27,7 @@ type Stats struct {
 	LoadCalls     int64         // finished calls of the loader, including those of Verify and VerifyEvery; a batch counts once
 	LoadTime      time.Duration // total duration of the LoadCalls
 	Overloads     int64         // keys refused because the wait for MaxLoads or the Limiter was too long, or earlier loads of the key hang
-	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized
+	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized or is over 16 MiB
 	PeerGets      int64         // keys requested from peers
 	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused
 	Served        int64         // keys that peers requested from this process
@@ -87,7 +87,7 @@ func statsOf(s engine.Stats, v verify.Stats) Stats {
 
 // forStatusPage returns the cache as the status page sees it.
 func (c *Cache[V]) forStatusPage() figures.Cache {
-	return figures.Cache{Public: c, Core: c.core, Verifier: c.verifier, Stats: func() any { return c.Stats() }}
+	return figures.Cache{Public: c, Core: c.core, Verifier: c.verifier, Version: c.version, Stats: func() any { return c.Stats() }}
 }
 
 // NodeStats are the statistics of a node since it was created, and its current state.

@@ -37,7 +37,7 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 //
 // Both functions are called concurrently. The zero value of T, such as a nil pointer, is serialized without calling
 // them. unmarshal may keep its argument. The cache cannot detect that a deploy changes the format of the two functions,
-// so give the cache a new name after such a change. TypeAs panics if a function is nil.
+// so change Options.Version after such a change. TypeAs panics if a function is nil.
 func TypeAs[T any](marshal func(T) ([]byte, error), unmarshal func([]byte) (T, error)) Type {
 	if marshal == nil || unmarshal == nil {
 		panic(fmt.Sprintf("peercache: TypeAs[%v] needs both functions", reflect.TypeFor[T]()))

@@ -56,6 +56,8 @@ type nodeReport struct {
 
 type cacheReport struct {
 	Name       string
+	Version    string `json:",omitempty"` // as in peercache.Options
+	NoLoader   bool   `json:",omitempty"`
 	Stats      peercache.Stats
 	HotKeys    []report.HotKey `json:",omitempty"` // only while they travel: the cluster has those of all
 	Mismatched [][]byte        `json:",omitempty"` // keys; likewise
@@ -121,7 +123,7 @@ func (n *node) read(parts [][]byte, keys bool) error {
 		if err := decode(parts, i+1, &n.Caches[i]); err != nil {
 			return err
 		}
-		n.Caches[i].Name = clip(n.Caches[i].Name)
+		n.Caches[i].Name, n.Caches[i].Version = clip(n.Caches[i].Name), clip(n.Caches[i].Version)
 		if !keys {
 			n.Caches[i].HotKeys, n.Caches[i].Mismatched = nil, nil
 		}

@@ -195,6 +195,8 @@ type summary struct {
 	rates                     rates
 	entries, bytes, maxBytes  int64
 	running, queued, maxLoads int64
+	hasLoader                 bool                // in some process
+	versions                  map[string][]string // the URLs of the processes, by their Options.Version
 }
 
 // summaries returns the caches of the cluster, by name.
@@ -204,9 +206,11 @@ func (c *cluster) summaries() []summary {
 		for _, cache := range n.Caches {
 			s := byName[cache.Name]
 			if s == nil {
-				s = &summary{name: cache.Name, rates: c.recent.caches[cache.Name]}
+				s = &summary{name: cache.Name, rates: c.recent.caches[cache.Name], versions: make(map[string][]string)}
 				byName[cache.Name] = s
 			}
+			s.hasLoader = s.hasLoader || !cache.NoLoader
+			s.versions[cache.Version] = append(s.versions[cache.Version], n.URL)
 			s.entries += cache.Stats.Entries
 			s.bytes += cache.Stats.Bytes
 			s.maxBytes += cache.Stats.MaxBytes

@@ -7,9 +7,11 @@ import (
 	"encoding/base64"
 	"fmt"
 	"html/template"
+	"maps"
 	"math"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -192,12 +194,29 @@ func (v view) CacheRows() []cacheRow {
 		if s.maxBytes > 0 {
 			row.FilledWidth = int(100 * min(max(float64(s.bytes)/float64(s.maxBytes), 0), 1))
 		}
-		row.Parts = partsOf(r)
+		if row.Parts = partsOf(r, "peers"); !s.hasLoader {
+			row.Spared, row.Running, row.Parts = "–", "no loader", partsOf(r, "peers, or misses")
+		}
 		row.LoadPlot = v.plot(func(p point) float64 { return p.caches[s.name].loads }, 0)
 		row.HitPlot = v.plot(func(p point) float64 { return p.caches[s.name].hits / p.caches[s.name].gets }, 1)
 		rows = append(rows, row)
 	}
 	return rows
+}
+
+// Versions returns a sentence for each cache whose processes have different Versions, as during a deploy.
+func (v view) Versions() (sentences []string) {
+	for _, s := range v.summaries() {
+		if len(s.versions) < 2 {
+			continue
+		}
+		var each []string
+		for _, version := range slices.Sorted(maps.Keys(s.versions)) {
+			each = append(each, strconv.Quote(version)+" in "+list(s.versions[version]))
+		}
+		sentences = append(sentences, fmt.Sprintf("Cache %s has %d versions in use, which share no values: %s.", s.name, len(each), strings.Join(each, "; ")))
+	}
+	return sentences
 }
 
 // An eventRow is what some processes have logged.
@@ -233,8 +252,8 @@ func (v view) Events() (rows []eventRow) {
 }
 
 // partsOf says where the answers to Gets came from. Gets that share a load or a fetch count as answered
-// by a peer, unless there are more loads.
-func partsOf(r rates) (parts []part) {
+// by a peer, unless there are more loads. peers is the name of that part.
+func partsOf(r rates, peers string) (parts []part) {
 	missed := max(r.gets-r.hits, 0)
 	loaded := min(r.loads, missed)
 	x := 0.0
@@ -245,7 +264,7 @@ func partsOf(r rates) (parts []part) {
 		{"own entries", "own", r.hits - r.copyHits - r.staleHits},
 		{"copies", "copy", r.copyHits},
 		{"expired values", "stale", r.staleHits},
-		{"peers", "peer", missed - loaded},
+		{peers, "peer", missed - loaded},
 		{"loads", "load", loaded},
 	} {
 		share := min(max(p.rate/r.gets, 0), 1)

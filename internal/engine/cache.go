@@ -30,6 +30,8 @@ type Cache struct {
 	gatherer gatherer
 
 	waitingKeys atomic.Int64 // of peers' requests, that wait for loads
+
+	unmatchableWarnings clock.Limiter
 }
 
 // New returns a cache for this process alone.
@@ -55,6 +57,9 @@ func NewShared(cfg *Config, caches *Caches) *Cache {
 
 // Name returns the name of the cache.
 func (c *Cache) Name() string { return c.cfg.Name }
+
+// HasLoader reports whether the cache has a loader.
+func (c *Cache) HasLoader() bool { return c.cfg.HasLoader() }
 
 // Limiter returns the permits that the cache shares with others, nil if it shares none.
 func (c *Cache) Limiter() *admission.Pool { return c.cfg.Limiter }

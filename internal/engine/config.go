@@ -31,12 +31,16 @@ type Config struct {
 	Identity uint64
 
 	// Load calls the user's loader, and returns a result for each key, in their order. Unless Batch is set, it
-	// gets one key. A value over wire.MaxValue must have a negative TTL.
+	// gets one key. A value over wire.MaxValue must have a negative TTL. Load is nil in a cache without a loader.
 	Load  func(ctx context.Context, keys []string) []Loaded
 	Batch bool
 
 	// Cascade returns the prefixes that a removal of keys by a node drops too: see package cascade. It is nil for most caches.
 	Cascade func(keys []string) (prefixes []string)
+
+	// CheckRemoval returns an error if no key of the cache's type has one of the texts or, if there are none, begins with the
+	// prefix. It may call the user's code, and is nil if the keys are strings.
+	CheckRemoval func(texts []string, prefix string) error
 
 	// As in store.Config.
 	Pool     *store.Pool

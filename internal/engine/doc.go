@@ -15,6 +15,7 @@
 //	confirm.go      asks owners whether the local copies that are in use still have the right value
 //	hedge.go        asks a replica if the owner is slow
 //	load.go         calls the user's loader, within the limits of package admission
+//	noloader.go     ends the misses of a cache that has no loader
 //	remembered.go   the form in which the loader's errors are kept
 //	nested.go       loaders that get other keys
 //	undecodable.go  loads values again that this process cannot decode
@@ -23,6 +24,7 @@
 //	namedstore.go   a store as the cluster sees it, and the sending of its entries to their holders
 //	guests.go       values of another type than the cache's, during a deploy; guest.go has those of one type
 //	cascade.go      the prefixes that a removal of keys drops too
+//	unmatchable.go  warns of a client's removal that no key can match
 //	notifier.go     calls OnInvalidate
 //	cache.go        connects all this for one cache; caches.go has the caches of a node
 //	closed.go       keeps the entries of a closed cache for a Leave that may follow

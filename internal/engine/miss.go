@@ -24,7 +24,7 @@ import (
 //     If this process is the next owner, or if none is left, the fetch goes on as a load. In the second case the value is kept
 //     only as a copy, for CopyTTL.
 //  4. For a minute after a change of the ring, a load first asks the previous owners for the entry in their memory.
-//  5. Otherwise the load calls the user's loader (load.go).
+//  5. Otherwise the load calls the user's loader (load.go), if the cache has one (noloader.go).
 //
 // The result of an owner's load is final: a value, "not found" or the loader's error ends the fetch. So does a timeout of an owner
 // that is alive, and still loads after LoadTimeout. Another process would only put the same load on the origin. Errors are
@@ -155,9 +155,10 @@ func (m *missPath) waitForFence(ctx context.Context) bool {
 
 // serveMemoryIfFailed is for a process that is cut off, and so has doubted its entry of a key. If the call that was to replace
 // the entry has failed, or the caller's deadline has passed, the caller gets the entry after all. The process may be the only
-// survivor, and the loads that its doubt causes must not turn into an outage.
+// survivor, and the loads that its doubt causes must not turn into an outage. Without a loader, the caller has a way
+// of its own to the origin, and the entry stays in doubt.
 func (m *missPath) serveMemoryIfFailed(key string, r *store.Result) {
-	if err := r.Failure(); err != nil && !errors.Is(err, context.Canceled) {
+	if err := r.Failure(); err != nil && !errors.Is(err, context.Canceled) && m.cfg.HasLoader() {
 		if e, ok := m.store.Reprieve(key, errors.Is(err, context.DeadlineExceeded)); ok {
 			m.cfg.reloadFailed(key, err)
 			*r = store.Result{Entry: e}
@@ -466,7 +467,7 @@ func (m *missPath) joinLoadHere(key string, how store.How) (load *store.Call, is
 	if how.Source, how.Private = store.Load, !m.store.Ring().Stage.ServesMemory(); how.Private {
 		how.Own = false
 	}
-	if load, isNew, err = m.store.Join(key, how); isNew && isFallback {
+	if load, isNew, err = m.store.Join(key, how); isNew && isFallback && m.cfg.HasLoader() {
 		m.counters.mine().fallbackLoads.Add(1)
 	}
 	return load, isNew, err
@@ -483,7 +484,7 @@ func (m *missPath) askPreviousOwners(ctx context.Context, loads []*store.Call) {
 	m.cluster.ExpectJoin()
 	r := m.store.Ring()
 	if len(r.Recent) == 0 || !r.Stage.ServesMemory() || m.cluster.State().Bootstrapping {
-		m.loader.start(ctx, loads)
+		m.startLoads(ctx, loads)
 		return
 	}
 	at := clock.Now()
@@ -503,7 +504,7 @@ func (m *missPath) askPreviousOwners(ctx context.Context, loads []*store.Call) {
 	if len(asked) > 0 {
 		go m.peekOrLoad(ctx, byOwner, asked) // which peekTimeout bounds
 	}
-	m.loader.start(ctx, rest)
+	m.startLoads(ctx, rest)
 }
 
 // previousOwners returns the recent owners of a key that can be reached, the latest first.

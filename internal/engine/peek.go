@@ -43,7 +43,7 @@ func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.C
 	if m.cfg.StaleFor > 0 {
 		loads = m.serveStale(ctx, loads)
 	}
-	m.loader.start(ctx, loads)
+	m.startLoads(ctx, loads)
 }
 
 // serveStale ends the loads whose keys have a stale value by now, and returns the other loads. The callers get that value at

@@ -149,6 +149,10 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 			a.Status = wire.Status_OK
 		}
 	}
+	if a.Status == wire.Status_OK && a.TTL <= 0 && !m.cfg.HasLoader() {
+		// The value may have expired, in the guest of a process with StaleFor, and nothing would ever replace it.
+		a.Status, a.Value, a.Text, isUnable = wire.Status_NOT_FOUND, "", store.ErrNotFound.Error(), false
+	}
 	if a.Status != wire.Status_OK {
 		if r.Err = m.cfg.Errors.Decode(a); r.Err == nil {
 			return false

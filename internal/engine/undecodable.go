@@ -37,7 +37,7 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 	}
 	if m.codecWarnings.Allow() {
 		m.cluster.Logger().Warn("peercache: cannot decode a peer's value, and loads the key here: "+
-			"if a deploy has changed the Codec or a Marshal method, give the cache a new name",
+			"if a deploy has changed the Codec or a Marshal method, change Options.Version",
 			"cache", m.cfg.Name, "err", cause)
 	}
 	results, calls := make(map[string]store.Result, len(keys)), make(map[string]*store.Call)
@@ -55,7 +55,7 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 			newLoads = append(newLoads, load)
 		}
 	}
-	m.loader.start(ctx, newLoads)
+	m.startLoads(ctx, newLoads)
 	w.awaitAll(ctx, calls, results)
 	return results
 }

@@ -28,6 +28,7 @@ type Cache struct {
 	Public   report.Cache // the *peercache.Cache itself
 	Core     *engine.Cache
 	Verifier *verify.Verifier
+	Version  string
 	Stats    func() any // returns its peercache.Stats, which are only marshaled here
 }
 
@@ -39,6 +40,8 @@ type Process struct {
 
 type cacheReport struct {
 	Name       string
+	Version    string          `json:",omitempty"`
+	NoLoader   bool            `json:",omitempty"`
 	Stats      any             // a peercache.Stats
 	HotKeys    []report.HotKey `json:",omitempty"`
 	Mismatched [][]byte        `json:",omitempty"` // keys, the latest first; long ones are shortened
@@ -86,7 +89,7 @@ func Parts(resp *wire.Response, err error) ([][]byte, error) {
 }
 
 func (c Cache) report(withKeys bool) cacheReport {
-	part := cacheReport{Name: c.Core.Name(), Stats: c.Stats()}
+	part := cacheReport{Name: c.Core.Name(), Version: wire.Clip(c.Version), NoLoader: !c.Core.HasLoader(), Stats: c.Stats()}
 	if withKeys {
 		part.HotKeys = c.Core.HotKeys()
 		for _, key := range c.Verifier.Mismatched() {

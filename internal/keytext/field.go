@@ -186,11 +186,18 @@ func escapeFrom(b []byte, start int) []byte {
 
 var unescaper = strings.NewReplacer("%2F", "/", "%25", "%")
 
+func checkEscapes(part string) error {
+	if strings.Count(part, "%") != strings.Count(part, "%2F")+strings.Count(part, "%25") {
+		return errEscape
+	}
+	return nil
+}
+
 // parse sets v, which is zero, from its part of a text.
 func (f field) parse(part string, v reflect.Value) error {
-	if n := strings.Count(part, "%"); n > 0 {
-		if n != strings.Count(part, "%2F")+strings.Count(part, "%25") {
-			return errEscape
+	if strings.Contains(part, "%") {
+		if err := checkEscapes(part); err != nil {
+			return err
 		}
 		part = unescaper.Replace(part)
 	}

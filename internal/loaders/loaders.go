@@ -23,7 +23,7 @@ import (
 // A loadFunc is a loader as the engine calls it: see [engine.Config].Load.
 type loadFunc = func(ctx context.Context, keys []string) []engine.Loaded
 
-// A Loader is a user's loader of any kind.
+// A Loader is a user's loader of any kind. The zero value stands for a cache without one.
 type Loader[V any] struct {
 	bind    func(*resultMaker[V]) loadFunc
 	isBatch bool
@@ -38,9 +38,14 @@ func Single[V any](load func(ctx context.Context, key string) (V, time.Duration,
 	}}
 }
 
+// IsNone reports whether l is the zero value.
+func (l Loader[V]) IsNone() bool { return l.bind == nil }
+
 // Configure makes l the loader of a cache's engine.
 func (l Loader[V]) Configure(cfg *engine.Config, values *valuecodec.Codec[V], errs *errorcodec.Codec, log *cachelog.Log) {
-	cfg.Load, cfg.Batch = l.bind(&resultMaker[V]{values, errs, log, cfg.NotFoundTTL}), l.isBatch
+	if !l.IsNone() {
+		cfg.Load, cfg.Batch = l.bind(&resultMaker[V]{values, errs, log, cfg.NotFoundTTL}), l.isBatch
+	}
 }
 
 // A resultMaker converts what the loader of a cache returns into results for the engine.

@@ -21,6 +21,7 @@ import (
 var (
 	errEntryChanged = errors.New("the entry was removed or replaced during the load: try again")
 	errGuestEntry   = errors.New("it keeps the entry for processes with another type of values, and cannot load it")
+	errNoLoader     = errors.New("the cache has no loader, so there is no origin to compare with")
 )
 
 // A Cache is what a Verifier needs of a cache.
@@ -30,6 +31,9 @@ type Cache interface {
 	// LoadToCompare calls the loader for keys in this process, within MaxLoads, and waits for the results until ctx ends. The loader
 	// gets none of the values of ctx but the trace. The only error is store.ErrClosed.
 	LoadToCompare(ctx context.Context, keys []string) (map[string]store.Result, error)
+
+	// HasLoader reports whether LoadToCompare may be called.
+	HasLoader() bool
 
 	// HasFreePermit reports whether a load would start without waiting.
 	HasFreePermit() bool
@@ -156,6 +160,9 @@ func (v *Verifier) keysAtOnce() int {
 
 // VerifyKey compares the entry of one key with the origin. Unlike Verify, it tells an equal entry from a missing one.
 func (v *Verifier) VerifyKey(ctx context.Context, key string) (report.Result, error) {
+	if !v.cache.HasLoader() {
+		return report.Unknown, errNoLoader
+	}
 	v.cache.WaitForFence(ctx)
 	comparisons, err := v.compareThoroughly(ctx, []string{key})
 	switch {
@@ -233,6 +240,9 @@ func (c *comparer) compare(ctx context.Context, keys []string) (all []comparison
 			key = strings.Clone(key)
 			heldKeys, all = append(heldKeys, key), append(all, comparison{key: key, held: held})
 		}
+	}
+	if !c.cache.HasLoader() {
+		return all, nil // none differs, but Verify still finds the values that callers have modified
 	}
 	results, err := c.load(ctx, heldKeys)
 	if err != nil {

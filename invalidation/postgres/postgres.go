@@ -36,6 +36,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -198,6 +199,8 @@ type Follower struct {
 	retain  pglogrepl.LSN // maxRetained
 
 	logged map[advice]bool // for the goroutine that reads
+
+	warnedOfKeys sync.Map // has the Caches whose invalid keys are logged
 
 	lag             atomic.Int64 // a time.Duration
 	connected       atomic.Bool

@@ -58,7 +58,9 @@ func (f *Follower) removeAll(ctx context.Context, caches map[Cache]*removal) err
 	defer cancel()
 	var calls []func() error
 	for c, r := range caches {
-		calls = append(calls, f.callsFor(ctx, c, r)...)
+		for _, call := range f.callsFor(ctx, c, r) {
+			calls = append(calls, func() error { return f.withoutInvalidKey(c, call()) })
+		}
 	}
 	errs := make(chan error, len(calls))
 	for _, call := range calls {
@@ -76,6 +78,23 @@ func (f *Follower) removeAll(ctx context.Context, caches map[Cache]*removal) err
 		}
 	}
 	return cmp.Or(errors.Join(others...), partial)
+}
+
+// withoutInvalidKey returns the error of a call without the part that says that no key of the
+// cache has a text. It logs that part, once for each cache: the mistake is in the trigger or the
+// Table, so a new connection and its Clear would not mend it.
+func (f *Follower) withoutInvalidKey(c Cache, err error) error {
+	if !errors.Is(err, peercache.ErrInvalidKey) {
+		return err
+	}
+	if _, again := f.warnedOfKeys.LoadOrStore(c, true); !again {
+		f.log.Warn("a row names a key or prefix that no key of its cache can have, so old values may stay: "+
+			"spell it as peercache.KeyText or peercache.KeyPrefix does", "err", err)
+	}
+	if partial, ok := errors.AsType[*peercache.PartialError](err); ok {
+		return partial
+	}
+	return nil
 }
 
 // callsFor returns the calls of a cache that carry out a removal.

@@ -1,0 +1,30 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/peercache/peercache/internal/store"
+)
+
+// A cache without a loader has only the values that were Set. A miss takes the steps of miss.go like any other, so it finds the
+// owner's entry, a replica, or the entry of a previous owner. Where the loader would be called, the key is not found.
+//
+// Such a cache has a fingerprint of its own. So in a deploy that adds the loader, a new process does not take "not found" from an old
+// owner, and turns to a stand-in that loads the key.
+
+// HasLoader reports whether the cache has a loader.
+func (c *Config) HasLoader() bool { return c.Load != nil }
+
+// startLoads runs new loads, and does not wait for them. Without a loader it ends them as "not found", which takes no permit, and is
+// neither counted nor stored.
+func (m *missPath) startLoads(ctx context.Context, loads []*store.Call) {
+	if m.cfg.HasLoader() {
+		m.loader.start(ctx, loads)
+		return
+	}
+	for _, load := range loads {
+		r := store.Result{Entry: store.NewNotFound(0)}
+		r.Entry.MakeTransient()
+		load.End(&r)
+	}
+}
