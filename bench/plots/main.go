@@ -5,7 +5,7 @@
 //	go run -C bench ./plots ../docs/benchmarks < tables.md
 //
 // From the tables of service, alone or after the others, it writes service.svg.
-// That picture has a row of charts for each table with Gets.
+// That picture has a row of charts for each table of the workload fits.
 package main
 
 import (
@@ -61,26 +61,46 @@ func run(args []string, in io.Reader) error {
 	return nil
 }
 
+// shown are the stores of service.svg, which stands in the README, and their names there.
+var shown = []struct{ row, name string }{
+	{"peercache", "peercache"},
+	{"redis-csc", "Redis with client-side caching"},
+	{"redis", "Redis"},
+	{"otter", "otter with pub/sub"},
+}
+
 func service(t *tables) plot.Grid {
-	const loads = "loads, %"
-	grid := plot.Grid{Title: "A whole service, with structs of 1 KiB: shorter is better"}
+	figures := []struct {
+		unit, column string
+		decimals     int
+	}{
+		{"CPU time of a request, µs", "CPU, µs", 0},
+		{"resident memory, MiB", "resident, MiB", 0},
+		{"loads per 100 Gets", "loads, %", 1},
+		{"old values per million Gets", "old values per million", 0},
+	}
+	grid := plot.Grid{Title: "A service whose values fit into each process: shorter is better", SameNames: true}
+	longest := make([]float64, len(figures))
 	for _, x := range t.all {
-		scene, ok := strings.CutPrefix(x.title, "## A service: ")
-		if !ok || len(x.rows) < 2 || !slices.Contains(x.rows[0], loads) {
+		conditions, ok := strings.CutPrefix(x.title, "## A service: values that fit into each process, ")
+		if !ok {
 			continue
 		}
-		var names []string
-		for _, row := range x.rows[2:] { // below the names of the columns and the line
-			names = append(names, row[0])
+		row := make([]plot.Chart, len(figures))
+		row[0].Title = conditions
+		for i, f := range figures {
+			row[i].Unit = f.unit
+			for _, s := range shown {
+				b := bar(s.name, t.numberIn(x, s.row, f.column), f.decimals)
+				row[i].Bars, longest[i] = append(row[i].Bars, b), max(longest[i], b.Value)
+			}
 		}
-		chart := func(title, unit, column string, decimals int) plot.Chart {
-			return plot.Chart{Title: title, Unit: unit, Bars: bars(names, decimals, func(name string) float64 { return t.numberIn(x, name, column) })}
+		grid.Charts = append(grid.Charts, row)
+	}
+	for _, row := range grid.Charts {
+		for i := range row {
+			row[i].Max = longest[i] // charts below each other have one scale
 		}
-		grid.Charts = append(grid.Charts, []plot.Chart{
-			chart(strings.ToUpper(scene[:1])+scene[1:], "CPU time of a request, µs", "CPU, µs", 0),
-			chart("", "loads per 100 Gets", loads, 1),
-			chart("", "removed values served, per million Gets", "old values per million", 0),
-		})
 	}
 	return grid
 }
@@ -120,14 +140,18 @@ func hitRatio(t *tables) plot.Grid {
 	}}
 }
 
-// bars returns a bar for each library, and marks those of peercache.
+// bars returns a bar for each library.
 func bars(names []string, decimals int, value func(name string) float64) []plot.Bar {
 	all := make([]plot.Bar, len(names))
 	for i, name := range names {
-		v := value(name)
-		all[i] = plot.Bar{Name: name, Value: v, Text: format(v, decimals), Marked: strings.HasPrefix(name, "peercache")}
+		all[i] = bar(name, value(name), decimals)
 	}
 	return all
+}
+
+// bar returns a bar, which is marked if it is peercache's.
+func bar(name string, v float64, decimals int) plot.Bar {
+	return plot.Bar{Name: name, Value: v, Text: format(v, decimals), Marked: strings.HasPrefix(name, "peercache")}
 }
 
 // format writes a number with a comma between the thousands.

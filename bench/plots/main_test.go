@@ -54,12 +54,15 @@ func TestMissingTableChangesNoPicture(t *testing.T) {
 
 func TestTablesOfServiceAloneGiveItsPicture(t *testing.T) {
 	const tables = `
-## A service: small values, 4 processes
+## A service: values that fit into each process, 4 processes
 
-|  | loads, % | CPU, µs | old values per million |
-|---|--:|--:|--:|
-| peercache | 1.04 | 29.4 | 0 |
-| redis | 1.26 | 84.0 | 2700 |
+|  | loads, % | CPU, µs | resident, MiB | old values per million |
+|---|--:|--:|--:|--:|
+| peercache | 1.04 | 29.4 | 304 | 0 |
+| redis | 1.26 | 84.0 | 73 | 2700 |
+| redis-csc | 1.04 | 31.0 | 370 | 114 |
+| otter | 3.70 | 18.0 | 265 | 7 |
+| groupcache | 1.04 | 107.0 | 221 | 0 |
 
 ## A service: only changes, 4 processes
 
@@ -78,9 +81,9 @@ func TestTablesOfServiceAloneGiveItsPicture(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for text, want := range map[string]bool{"Small values, 4 processes": true, "29": true, "1.3": true, "2,700": true, "175": false} {
-		if got := strings.Contains(string(svg), ">"+text+"<"); got != want {
-			t.Errorf("the picture shows %q: %v, want %v", text, got, want)
+	for text, want := range map[string]int{"4 processes": 1, "otter with pub/sub": 1, "29": 1, "304": 1, "1.3": 1, "2,700": 1, "107": 0, "175": 0} {
+		if got := strings.Count(string(svg), ">"+text+"<"); got != want {
+			t.Errorf("the picture shows %q %d times, want %d", text, got, want)
 		}
 	}
 }

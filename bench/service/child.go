@@ -35,6 +35,7 @@ type job struct {
 	Rows      int
 	MaxBytes  int64 // of the cache in each process
 	Replicas  int
+	Garbage   int     // bytes that the service allocates for each request
 	MemLimit  float64 // GOMEMLIMIT as a multiple of MaxBytes; 0 for none
 }
 
@@ -63,7 +64,8 @@ func work(in io.Reader, out io.Writer) error {
 
 // keepRedis runs a Redis server until in ends.
 func keepRedis(maxBytes int64, in io.Reader, answers *json.Encoder) error {
-	server, err := daemon.Redis(context.Background(), "--maxmemory", strconv.FormatInt(maxBytes, 10), "--maxmemory-policy", "allkeys-lfu")
+	const own = 2 << 20 // an empty server and the buffers of its clients count towards the limit
+	server, err := daemon.Redis(context.Background(), "--maxmemory", strconv.FormatInt(own+maxBytes, 10), "--maxmemory-policy", "allkeys-lfu")
 	if err != nil {
 		return err
 	}
@@ -127,7 +129,7 @@ func (j job) start(ctx context.Context, messages *json.Decoder, answers *json.En
 	if c.meet != nil {
 		c.meet(addresses)
 	}
-	return &server{cache: c, origin: db}, answers.Encode(true)
+	return &server{cache: c, origin: db, heap: newServiceHeap(j.Garbage)}, answers.Encode(true)
 }
 
 // answer serves a batch, and sends its counts to the parent.

@@ -27,6 +27,7 @@ type sample struct {
 	counts
 	loads    int64
 	cpu      float64 // seconds; 0 if the system does not tell
+	cores    float64 // that were busy on average, with the harness
 	resident int64   // bytes at the end; 0 if the system does not tell
 }
 
@@ -39,8 +40,8 @@ func (c *cluster) start(ctx context.Context, who contender, j job) (err error) {
 	defer func() { err = errors.Join(err, c.origin.unlink()) }() // the processes keep their mappings
 	j.Origin = c.origin.path
 	var at place
-	if who.needsRedis {
-		if c.redis, err = program.Start(ctx, job{RedisBytes: int64(j.Processes) * (j.MaxBytes - who.clientShare(j))}); err != nil {
+	if who.redisBytes != nil {
+		if c.redis, err = program.Start(ctx, job{RedisBytes: who.redisBytes(j)}); err != nil {
 			return err
 		}
 		if err := c.redis.Answer(starting, &at); err != nil {
@@ -81,10 +82,11 @@ func (c *cluster) serve(b batch) (sample, error) {
 	for i, r := range b.Requests {
 		shares[i%n] = append(shares[i%n], r)
 	}
-	loads, cpu := c.origin.loads(), program.CPUSeconds(c.pids...)
+	begin, loads, cpu := time.Now(), c.origin.loads(), program.CPUSeconds(c.pids...)
 	for i, child := range c.processes {
 		share := b
 		share.Requests, share.Interval, share.Delay = shares[i], time.Duration(n)*b.Interval, time.Duration(i)*b.Interval
+		share.Age = b.Age * float64(i+1) / float64(n)
 		if err := child.Send(share); err != nil {
 			return sample{}, fmt.Errorf("%s: %w", c.name, err)
 		}
@@ -100,6 +102,7 @@ func (c *cluster) serve(b batch) (sample, error) {
 		s.add(part)
 	}
 	s.loads, s.cpu = c.origin.loads()-loads, program.CPUSeconds(c.pids...)-cpu
+	s.cores = s.cpu / time.Since(begin).Seconds()
 	s.resident = program.ResidentBytes(c.pids...)
 	if s.Failed > 0 && s.Failed == s.Requests {
 		return sample{}, fmt.Errorf("%s: no request succeeded: %s", c.name, s.Error)

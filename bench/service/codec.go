@@ -13,7 +13,7 @@ import (
 // decoder copies no string, so that the tables compare caches and not encoding/json.
 
 func encode(u *user.User) string {
-	b := make([]byte, 0, valueSize+64) // numbers have a fixed width here, unlike in valueSize
+	b := make([]byte, 0, len(u.Bio)+user.Fixed+8) // numbers have a fixed width here, unlike in user.Fixed
 	number := func(n int64) { b = binary.LittleEndian.AppendUint64(b, uint64(n)) }
 	text := func(s string) { b = append(binary.LittleEndian.AppendUint16(b, uint16(len(s))), s...) }
 	number(u.ID)

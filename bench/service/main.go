@@ -2,11 +2,11 @@
 // fixed rate, change some rows, and load from an origin that takes 2 ms. It prints the results
 // as Markdown tables:
 //
-//	go run ./service -traces DIR   # everything, in about 45 minutes
+//	go run ./service -traces DIR   # everything, in about 30 minutes
 //	go run ./service -short        # a smoke test, some seconds
 //	go run ./service -workloads fits -processes 4 -stores peercache,redis-csc
 //
-// A scene is a workload, a number of processes and a share of changes, and has a table. Each
+// A scene is a workload, a number of processes and a share of changes, and has a table for each rate. Each
 // store has processes of its own. The stores take turns: in each round, each answers the same
 // requests while the others wait. ../README.md describes the method and the columns.
 //
@@ -18,6 +18,7 @@
 //   - workloads.go: the requests.
 //   - turns.go, cluster.go: the rounds of a scene, and the processes of one store.
 //   - child.go, serve.go: one process, and how it answers and measures requests.
+//   - heap.go: the garbage that a service makes beside its cache.
 //   - origin.go: the database, which also tells whether a value is old.
 //   - stores.go: the caches, and the names of their files.
 //   - report.go: the tables.
@@ -51,14 +52,16 @@ type plan struct {
 	contenders []contender
 	traces     string // a directory
 
-	rate           int // requests per second, of all processes together
-	callers        int // in each process; 0: the requests come at their rate
+	rates          []int // requests per second, of all processes together
+	removes        []int // the same for the workload removes
+	callers        int   // in each process; 0: the requests come at their rate
 	starts, rounds int
 	settle         time.Duration
 	warm           int // requests
 	lead, turn     time.Duration
 
 	mib      int // the limit of the cache in each process
+	garbage  int // KiB for each request
 	replicas int
 	profiles string // a directory
 }
@@ -80,14 +83,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	if err != nil {
 		return err
 	}
-	for _, s := range scenes {
-		all, err := p.measure(ctx, s)
-		if err != nil {
-			return fmt.Errorf("%s: %w", s.title(), err)
-		}
-		report(p.out, s, all)
-	}
-	return nil
+	return p.measure(ctx, scenes)
 }
 
 // parse fills the plan from the command line.
@@ -95,6 +91,7 @@ func (p *plan) parse(args []string) error {
 	flags := flag.NewFlagSet("service", flag.ContinueOnError)
 	flags.SetOutput(p.warn)
 	p.workloads, p.processes = slices.Clone(workloads), []int{4, 16}
+	p.rates, p.removes = []int{4000}, []int{30, 125, 500}
 	chosen := stores
 	var limits []float64
 	var builds []program.Build
@@ -102,18 +99,20 @@ func (p *plan) parse(args []string) error {
 	listFlag(flags, &p.workloads, "workloads", "`workloads` to measure: "+names(workloads)+"; default all", oneOf(workloads))
 	listFlag(flags, &p.processes, "processes", "`numbers` of processes; default 4,16", strconv.Atoi)
 	listFlag(flags, &p.writes, "writes", "`percentages` of the requests that change a row; default 1 for fits, 2 for cluster and oltp", between(0, 100))
+	listFlag(flags, &p.rates, "rate", "`numbers` of requests per second, of all processes together; default 4000", strconv.Atoi)
+	listFlag(flags, &p.removes, "removes", "`numbers` of requests per second in the workload removes; default 30,125,500", strconv.Atoi)
 	listFlag(flags, &limits, "memlimit", "also measure peercache with a GOMEMLIMIT of these `multiples` of MaxBytes", between(1, 100))
 	program.BuildsFlag(flags, &builds)
 	flags.StringVar(&p.traces, "traces", "", "`directory` that has "+oltpFile+", for the workload oltp")
-	flags.IntVar(&p.rate, "rate", 8000, "`requests` per second, of all processes together")
 	flags.IntVar(&p.callers, "callers", 0, "make the same requests at full speed, by this `number` of callers in each process")
 	flags.IntVar(&p.starts, "starts", 1, "how often the processes are started; each start has its own rounds")
 	flags.IntVar(&p.rounds, "rounds", 5, "`number` of rounds")
-	flags.DurationVar(&p.settle, "settle", time.Minute, "the pause after the start; for a minute after a join, peercache asks previous owners before it loads")
+	flags.DurationVar(&p.settle, "settle", time.Minute, "the least time from the start to the first round; for a minute after a join, peercache asks previous owners before it loads")
 	flags.IntVar(&p.warm, "warm", 200_000, "`number` of requests at full speed before the first round")
-	flags.DurationVar(&p.lead, "lead", 3*time.Second, "how long a store runs before each turn, unmeasured")
+	flags.DurationVar(&p.lead, "lead", time.Second, "how long a store runs before each turn, unmeasured")
 	flags.DurationVar(&p.turn, "time", 4*time.Second, "the length of a turn")
 	flags.IntVar(&p.mib, "mib", 64, "MaxBytes of each process, in `MiB`; the artificial working sets grow with it")
+	flags.IntVar(&p.garbage, "garbage", 8, "`KiB` that the service allocates for each request, so that turns include garbage collections")
 	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache")
 	flags.StringVar(&p.profiles, "profile", "", "write CPU profiles of the turns of peercache to this `directory`, which costs CPU time")
 	short := flags.Bool("short", false, "run a smoke test: small caches, three processes and one short round, unless other flags say otherwise")
@@ -130,10 +129,10 @@ func (p *plan) parse(args []string) error {
 	}
 	p.contenders = contenders(chosen, builds, limits)
 	switch {
-	case min(p.rate, p.starts, p.rounds, p.mib, slices.Min(p.processes)) < 1 || p.turn <= 0:
-		return errors.New("-rate, -starts, -rounds, -mib, -processes and -time must be positive")
-	case min(p.callers, p.warm) < 0 || min(p.settle, p.lead) < 0:
-		return errors.New("-callers, -warm, -settle and -lead must not be negative")
+	case min(p.starts, p.rounds, p.mib, slices.Min(slices.Concat(p.rates, p.removes, p.processes))) < 1 || p.turn <= 0:
+		return errors.New("-rate, -removes, -starts, -rounds, -mib, -processes and -time must be positive")
+	case min(p.callers, p.warm, p.garbage) < 0 || min(p.settle, p.lead) < 0:
+		return errors.New("-callers, -warm, -garbage, -settle and -lead must not be negative")
 	case p.replicas < 0 || p.replicas > 2:
 		return errors.New("-replicas must be 0, 1 or 2")
 	}
@@ -142,7 +141,7 @@ func (p *plan) parse(args []string) error {
 
 // shorten gives the flags that the command line has not set the values of a smoke test.
 func shorten(flags *flag.FlagSet) error {
-	values := map[string]string{"processes": "3", "rate": "2000", "rounds": "1", "settle": "0", "warm": "1000", "lead": "0", "time": "200ms", "mib": "1"}
+	values := map[string]string{"processes": "3", "rate": "2000", "removes": "125", "rounds": "1", "settle": "0", "warm": "1000", "lead": "0", "time": "200ms", "mib": "1"}
 	flags.Visit(func(f *flag.Flag) { delete(values, f.Name) })
 	for name, value := range values {
 		if err := flags.Set(name, value); err != nil {
@@ -162,7 +161,7 @@ func (p *plan) leaveOutMissing() {
 		return why != nil
 	}
 	p.contenders = slices.DeleteFunc(p.contenders, func(c contender) bool {
-		return c.needsRedis && missing(c.name, daemon.Missing("redis-server"))
+		return c.redisBytes != nil && missing(c.name, daemon.Missing("redis-server"))
 	})
 	p.workloads = slices.DeleteFunc(p.workloads, func(w workload) bool {
 		return w.file != "" && p.traces == "" && missing(w.name, fmt.Errorf("-traces must name a directory that has %s", w.file))

@@ -83,12 +83,27 @@ func TestStoresWithRoomForAllRowsBeginWithAllRows(t *testing.T) {
 	if daemon.Missing("redis-server") != nil {
 		t.Skip("needs redis-server")
 	}
-	const chosen = "redis-csc-big,otter"
-	out := output(t, "-workloads", "fits", "-writes", "0", "-warm", "0", "-processes", "2", "-mib", "4", "-stores", chosen)
+	const chosen = "redis-csc,otter"
+	out := output(t, "-workloads", "fits", "-writes", "0", "-warm", "0", "-processes", "4", "-mib", "2", "-stores", chosen)
 	for name := range strings.SplitSeq(chosen, ",") {
 		if local := figure(t, out, name, "local, %"); local < 95 {
 			t.Errorf("%s answers %v %% of the Gets locally, want all", name, local)
 		}
+	}
+}
+
+func TestTurnsIncludeGarbageCollections(t *testing.T) {
+	out := output(t, "-workloads", "fits", "-processes", "1", "-garbage", "128", "-warm", "0", "-stores", "groupcache")
+	if n := figure(t, out, "groupcache", "collections"); n == 0 {
+		t.Errorf("no collection in\n%s", out)
+	}
+}
+
+func TestScenesAreMeasuredInTheirOrder(t *testing.T) {
+	out := output(t, "-workloads", "fits", "-processes", "1", "-writes", "50,0", "-starts", "2", "-garbage", "0", "-stores", "groupcache")
+	with, without, _ := strings.Cut(out, " 0 % changes")
+	if some, none := figure(t, with, "groupcache", "loads, %"), figure(t, without, "groupcache", "loads, %"); some == 0 || none != 0 {
+		t.Errorf("loads for %v %% of the Gets with changes and %v %% without, want some and none", some, none)
 	}
 }
 
@@ -125,7 +140,7 @@ func TestMissingRedisAndTraceAreReported(t *testing.T) {
 func TestRunRejectsInvalidArguments(t *testing.T) {
 	for _, args := range []string{
 		"-stores none", "-workloads fits,", "-processes 4,0", "-writes 101", "-writes NaN", "-memlimit 0.5", "-rate 0", "-rounds 0", "-time 0s",
-		"-lead -1s", "-replicas 3", "-mib 0", "-with missing", "-workloads oltp -traces missing", "surplus",
+		"-lead -1s", "-removes 30,0", "-garbage -1", "-replicas 3", "-mib 0", "-with missing", "-workloads oltp -traces missing", "surplus",
 	} {
 		if err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard); err == nil {
 			t.Errorf("run(%q) = nil, want an error", args)

@@ -63,8 +63,11 @@ func TestValueIsOldOnlyAfterItsRemovalHasSucceeded(t *testing.T) {
 			3,
 		}})
 		want := counts{Requests: 7, Failed: 2, Error: "the value of user:3 is that of row 0", Gets: 4, Local: 1, Old: 1, Hot: 3, HotFar: 2}
-		if d := cmp.Diff(want, got, cmpopts.IgnoreFields(counts{}, "Latency")); d != "" {
+		if d := cmp.Diff(want, got, cmpopts.IgnoreFields(counts{}, "Latency", "Removals", "Collections")); d != "" {
 			t.Errorf("counts (-want +got):\n%s", d)
+		}
+		if took := got.Removals.Quantile(0.5).Round(time.Millisecond); took != 15*time.Millisecond {
+			t.Errorf("the median removal took %v, want the 15ms of the one that succeeded", took)
 		}
 	})
 }
@@ -116,28 +119,31 @@ func planOf(t *testing.T, args string) *plan {
 }
 
 func TestScenesHaveTheirRateAndShareOfChanges(t *testing.T) {
-	scenes, err := planOf(t, "-workloads fits,removes -processes 4 -writes 0,10 -rounds 2 -warm 0").scenes()
+	scenes, err := planOf(t, "-workloads fits,removes -processes 4 -writes 0,10 -rounds 2 -warm 0 -removes 500,1000").scenes()
 	if err != nil {
 		t.Fatal(err)
 	}
 	var got []string
 	for _, s := range scenes {
-		var changes, hot int64
-		for _, r := range s.turns[1] {
-			if r&isChange != 0 {
-				changes++
+		for _, at := range s.paces {
+			var changes, hot int64
+			for _, r := range at.turns[1] {
+				if r&isChange != 0 {
+					changes++
+				}
+				if r&isHot != 0 && r.row() < 2*hottest {
+					hot++
+				}
 			}
-			if r&isHot != 0 && r.row() < 2*hottest {
-				hot++
-			}
+			n := int64(len(at.turns[1]))
+			got = append(got, fmt.Sprintf("%s: %d, %d, %d; %.0f, %.0f", s.title(at.rate), len(slices.Concat(s.warm...)), len(at.leads[1]), n, percent(changes, n), percent(hot, n)/10))
 		}
-		n := int64(len(s.turns[1]))
-		got = append(got, fmt.Sprintf("%s: %d, %d, %d; %.0f, %.0f", s.title(), len(slices.Concat(s.warm...)), len(s.leads[1]), n, percent(changes, n), percent(hot, n)/10))
 	}
 	want := []string{ // requests to warm up, of a lead-in and of a turn; percent of changes, and tenths that are hot
-		"values that fit into each process, 4 processes, 0 % changes: 150000, 24000, 32000; 0, 4",
-		"values that fit into each process, 4 processes, 10 % changes: 150000, 24000, 32000; 10, 4",
-		"only changes, 4 processes: 0, 1500, 2000; 100, 4",
+		"values that fit into each process, 4 processes, 0 % changes, 4000 requests a second: 150000, 4000, 16000; 0, 4",
+		"values that fit into each process, 4 processes, 10 % changes, 4000 requests a second: 150000, 4000, 16000; 10, 4",
+		"only changes, 4 processes, 500 requests a second: 0, 500, 2000; 100, 4",
+		"only changes, 4 processes, 1000 requests a second: 0, 1000, 4000; 100, 4",
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Errorf("scenes (-want +got):\n%s", d)
@@ -154,7 +160,7 @@ func TestTraceIsReplayedOnlyOnce(t *testing.T) {
 	}
 	p := planOf(t, "-workloads oltp -writes 0 -warm 10 -rate 10 -lead 0 -time 1s -rounds 2")
 	p.traces = dir
-	if scenes, err := p.scenes(); err != nil || scenes[0].turns[1][0].row() != 20 {
+	if scenes, err := p.scenes(); err != nil || scenes[0].paces[0].turns[1][0].row() != 20 {
 		t.Errorf("scenes = %v, want that the second turn begins with row 20", err)
 	}
 	p.rounds++
@@ -167,48 +173,72 @@ func TestTablesHaveMediansLessTheHarness(t *testing.T) {
 	of := func(name string, old int64, cpu ...float64) series {
 		s := series{name: name}
 		for _, seconds := range cpu {
-			c := counts{Requests: 1e6, Gets: 1e6, Local: 9e5, Hot: 10, HotFar: 1, Time: time.Minute}
-			s.samples = append(s.samples, sample{counts: c, loads: 2e4, cpu: seconds})
+			c := counts{Requests: 1e6, Gets: 1e6, Local: 9e5, Hot: 10, HotFar: 1, Time: time.Minute, Collections: 2}
+			s.samples = append(s.samples, sample{counts: c, loads: 2e4, cpu: seconds, cores: 0.5, resident: int64(len(name)) << 20})
 		}
 		s.samples[0].Old, s.samples[0].Failed = old, 3e4*old
 		return s
 	}
 	var out bytes.Buffer
-	report(&out, &scene{workload: workloads[0], processes: 4}, []series{of("harness", 0, 1, 2, 3), of(ours, 0, 11, 32, 23), of("redis", 1, 41, 42, 103)})
+	s := &scene{workload: workloads[0], processes: 4, paces: []pace{{rate: 100}}}
+	report(&out, s, [][]series{{of("none", 0, 1, 2, 3), of(ours, 0, 11, 32, 23), of("redis", 1, 41, 42, 103)}})
 	want := `
-## A service: values that fit into each process, 4 processes, 1 % changes
+## A service: values that fit into each process, 4 processes, 1 % changes, 100 requests a second
 
-|  | loads, % | local, % | hot and remote, % | mean, µs | p50, µs | p99, µs | CPU, µs | resident, MiB | old values per million |
-|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|
-| peercache | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 | 20.0 |  | 0 |
-| redis (1 % failed) | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 | 40.0 |  | 1 |
+|  | loads, % | local, % | hot and remote, % | mean, µs | p50, µs | p99, µs | Remove p50, ms | busy cores | CPU, µs | resident, MiB | collections | old values per million |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+| peercache | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 |  | 0.50 | 20.0 | 5 | 6 | 0 |
+| redis (1 % failed) | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 |  | 0.50 | 40.0 | 1 | 6 | 1 |
 
-The CPU times do not include the 2.0 µs that the benchmark itself takes for a request.
+CPU time and memory do not include the 2.0 µs for a request and the 4 MiB that the service takes without a cache.
 
 Ratios within rounds, as median (least to most):
 
 |  | loads, % | mean, µs | CPU, µs | resident, MiB |
 |---|--:|--:|--:|--:|
-| peercache / redis | 1.00 (1.00 to 1.00) | 1.00 (1.00 to 1.00) | 0.25 (0.20 to 0.75) |  |
+| peercache / redis | 1.00 (1.00 to 1.00) | 1.00 (1.00 to 1.00) | 0.25 (0.20 to 0.75) | 5.00 (5.00 to 5.00) |
 `
 	if d := cmp.Diff(want, out.String()); d != "" {
 		t.Errorf("tables (-want +got):\n%s", d)
 	}
 }
 
-func TestTimeOfRemoveIsDividedByPeers(t *testing.T) {
+func TestTimeOfRemoveIsDividedByPeersAndComparedAcrossRates(t *testing.T) {
 	of := func(name string, cpu float64) series {
 		return series{name, []sample{{counts: counts{Requests: 1e6}, cpu: cpu}}}
 	}
 	var out bytes.Buffer
-	report(&out, &scene{workload: workload{removes: true}, processes: 4}, []series{of("harness", 10), of(ours, 160), of("redis", 60)})
-	if want := "| peercache | 150.0 | 50.0 |\n| redis | 50.0 |  |\n"; !strings.Contains(out.String(), want) {
-		t.Errorf("no rows\n%sin\n%s", want, &out)
+	report(&out, &scene{workload: workload{removes: true}, processes: 4, paces: []pace{{rate: 30}, {rate: 500}}}, [][]series{
+		{of("harness", 10), of(ours, 160), of("redis", 60)},
+		{of("harness", 5), of(ours, 35), of("redis", 25)},
+	})
+	for _, want := range []string{
+		"| 150.0 | 50.0 |\n| redis |  |  |  | 50.0 |  |\n",
+		"|  | peercache at 30 | peercache at 500 |\n",
+		"| redis at 30 | 3.00 (3.00 to 3.00) | 0.60 (0.60 to 0.60) |\n",
+	} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no rows\n%sin\n%s", want, &out)
+		}
+	}
+}
+
+func TestHotAndColdRowsHaveVariousSizesWithOneMean(t *testing.T) {
+	for _, rows := range []int{hottest, 30_000} {
+		sizes, sum := make([]int, rows), 0
+		for row := range sizes {
+			sizes[row] = sizeOf(row)
+			sum += sizes[row]
+		}
+		least, most, mean := slices.Min(sizes), slices.Max(sizes), sum/rows
+		if least < leastSize || most > mostSize || most < 5*least || max(mean-meanSize, meanSize-mean) > meanSize/50 {
+			t.Errorf("the first %d rows have %d to %d bytes, and %d on average", rows, least, most, mean)
+		}
 	}
 }
 
 func TestCodecKeepsEveryField(t *testing.T) {
-	want := user.New(strings.Repeat("b", valueSize-user.Fixed))
+	want := user.New(strings.Repeat("b", meanSize-user.Fixed))
 	encoded := encode(want)
 	got, err := decode(encoded)
 	if d := cmp.Diff(want, got); err != nil || d != "" {

@@ -17,8 +17,10 @@ const (
 	// queryTime is how long a load takes. Arbitrary: a query by primary key in another zone.
 	queryTime = 2 * time.Millisecond
 
-	// valueSize is the length of a value in peercache's encoding.
-	valueSize = 1 << 10
+	// The lengths of the values in peercache's encoding are spread evenly between these two. A single
+	// length would favour the store whose allocator has a size class that it just fills.
+	leastSize, mostSize = 256, 1792
+	meanSize            = (leastSize + mostSize) / 2
 )
 
 // An origin stands in for the database of a cluster. It has a version of each row, in a file that
@@ -82,9 +84,16 @@ func (o *origin) load(key string) (*user.User, error) {
 	o.queries.Add(1)
 	version := o.latest(row)
 	time.Sleep(queryTime)
-	u := user.New(strings.Repeat("b", valueSize-user.Fixed))
+	u := user.New(strings.Repeat("b", sizeOf(row)-user.Fixed))
 	u.ID = idOf(row, version)
 	return u, nil
+}
+
+// sizeOf returns the length of a row's value. The step is near the golden section of the range, so that
+// the first few rows, which are the hottest, already have about the mean length.
+func sizeOf(row int) int {
+	const step = 950
+	return leastSize + (meanSize-leastSize+row*step)%(mostSize-leastSize+1)
 }
 
 // loads returns the number of loads in all processes.

@@ -11,7 +11,7 @@ import (
 	"github.com/peercache/peercache/bench/internal/user"
 )
 
-// otterOverhead is about what a struct and its entry take beside valueSize.
+// otterOverhead is about what a struct and its entry take beside the length of its encoding.
 const otterOverhead = 200
 
 // openOtter opens a cache of this process alone. After a change, the process publishes the key
@@ -19,13 +19,13 @@ const otterOverhead = 200
 func openOtter(ctx context.Context, j job, db *origin) (*cache, error) {
 	users, err := otter.New(&otter.Options[string, *user.User]{
 		MaximumWeight:    uint64(j.MaxBytes),
-		Weigher:          func(string, *user.User) uint32 { return valueSize + otterOverhead },
+		Weigher:          func(_ string, u *user.User) uint32 { return uint32(len(u.Bio)) + user.Fixed + otterOverhead },
 		ExpiryCalculator: otter.ExpiryWriting[string, *user.User](lifetime),
 	})
 	if err != nil {
 		return nil, err
 	}
-	client, err := dialRedis(j, 0)
+	client, err := dialRedis(j, rueidis.ClientOption{DisableCache: true})
 	if err != nil {
 		return nil, err
 	}

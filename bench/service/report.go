@@ -26,11 +26,20 @@ type column struct {
 	compared bool // the table of ratios has it too
 }
 
-// report prints the tables of a scene. The first series is that of the harness.
-func report(out io.Writer, s *scene, all []series) {
+// report prints the tables of a scene. results has the series of each pace, and the first of these is that of the harness.
+func report(out io.Writer, s *scene, results [][]series) {
+	for i, all := range results {
+		reportPace(out, s, s.paces[i].rate, all)
+	}
+	if s.removes && len(results) > 1 {
+		reportRates(out, s, results)
+	}
+}
+
+func reportPace(out io.Writer, s *scene, rate int, all []series) {
 	overhead, all := all[0], lessHarness(all[1:], all[0])
 	columns := columnsOf(s)
-	fmt.Fprintf(out, "\n## A service: %s\n\n", s.title())
+	fmt.Fprintf(out, "\n## A service: %s\n\n", s.title(rate))
 	head := []string{""}
 	for _, c := range columns {
 		head = append(head, c.name)
@@ -38,7 +47,7 @@ func report(out io.Writer, s *scene, all []series) {
 	if s.removes {
 		head = append(head, "CPU for each peer, µs")
 	} else {
-		head = append(head, "old values per million")
+		head = append(head, "collections", "old values per million")
 	}
 	table.Head(out, head...)
 	for _, x := range all {
@@ -46,25 +55,31 @@ func report(out io.Writer, s *scene, all []series) {
 		for _, c := range columns {
 			cells = append(cells, format(table.Median(x.samples, c.of), c.decimals))
 		}
-		last := ""
 		switch total := x.total(); {
 		case !s.removes: // of all rounds: a median would hide rare ones
-			last = format(math.Ceil(1e6*float64(total.Old)/float64(total.Gets)), 0)
+			cells = append(cells, strconv.FormatInt(total.Collections, 10), format(math.Ceil(1e6*float64(total.Old)/float64(total.Gets)), 0))
 		case strings.HasPrefix(x.name, ours):
-			last = format(table.Median(x.samples, sample.cpuMicros)/float64(s.processes-1), 1)
+			cells = append(cells, format(table.Median(x.samples, sample.cpuMicros)/float64(s.processes-1), 1))
+		default:
+			cells = append(cells, "")
 		}
-		table.Row(out, append(cells, last)...)
+		table.Row(out, cells...)
 	}
 	if cpu := format(table.Median(overhead.samples, sample.cpuMicros), 1); cpu != "" {
-		fmt.Fprintf(out, "\nThe CPU times do not include the %s µs that the benchmark itself takes for a request.\n", cpu)
+		fmt.Fprintf(out, "\nCPU time and memory do not include the %s µs for a request and the %s MiB that the service takes without a cache.\n",
+			cpu, format(table.Median(overhead.samples, sample.residentMiB), 0))
 	}
 	reportRatios(out, slices.DeleteFunc(columns, func(c column) bool { return !c.compared }), all)
 }
 
 func columnsOf(s *scene) []column {
 	cpu := column{"CPU, µs", 1, sample.cpuMicros, true}
+	cores := column{"busy cores", 2, func(x sample) float64 { return known(x.cores) }, false}
+	removal := func(name string, part float64, compared bool) column {
+		return column{name, 2, func(x sample) float64 { return known(micros(x.Removals.Quantile(part))) / 1000 }, compared}
+	}
 	if s.removes {
-		return []column{cpu}
+		return []column{removal("Remove p50, ms", 0.5, true), removal("Remove p99, ms", 0.99, false), cores, cpu}
 	}
 	return []column{
 		{"loads, %", 2, func(x sample) float64 { return percent(x.loads, x.Gets) }, true},
@@ -73,8 +88,10 @@ func columnsOf(s *scene) []column {
 		{"mean, µs", 0, func(x sample) float64 { return micros(x.Time) / float64(x.Gets) }, true},
 		{"p50, µs", 1, func(x sample) float64 { return micros(x.Latency.Quantile(0.5)) }, false},
 		{"p99, µs", 0, func(x sample) float64 { return micros(x.Latency.Quantile(0.99)) }, false},
+		removal("Remove p50, ms", 0.5, false),
+		cores,
 		cpu,
-		{"resident, MiB", 0, func(x sample) float64 { return known(float64(x.resident)) / (1 << 20) }, true},
+		{"resident, MiB", 0, sample.residentMiB, true},
 	}
 }
 
@@ -99,6 +116,29 @@ func reportRatios(out io.Writer, columns []column, all []series) {
 	}
 }
 
+// reportRates prints the CPU time of peercache at each rate, relative to that of each contender at each rate.
+func reportRates(out io.Writer, s *scene, results [][]series) {
+	mine := slices.IndexFunc(results[0], func(x series) bool { return x.name == ours })
+	if mine < 0 {
+		return
+	}
+	fmt.Fprintf(out, "\n## Across rates: %s\n\nThe CPU time of a request with peercache, divided by that of the row, within rounds:\n\n", s)
+	head, net := []string{""}, make([][]series, len(results))
+	for i, at := range s.paces {
+		head, net[i] = append(head, fmt.Sprintf("%s at %d", ours, at.rate)), lessHarness(results[i], results[i][0])
+	}
+	table.Head(out, head...)
+	for other := 1; other < len(net[0]); other++ { // 0 is the harness
+		for i, at := range s.paces {
+			cells := []string{fmt.Sprintf("%s at %d", net[i][other].name, at.rate)}
+			for _, all := range net {
+				cells = append(cells, ratio(all[mine].samples, net[i][other].samples, sample.cpuMicros))
+			}
+			table.Row(out, cells...)
+		}
+	}
+}
+
 // ratio returns the median and the range of the ratios within rounds. It returns "" if a round has none.
 func ratio(mine, other []sample, of func(sample) float64) string {
 	ratios := make([]float64, len(mine))
@@ -110,13 +150,14 @@ func ratio(mine, other []sample, of func(sample) float64) string {
 	return fmt.Sprintf("%.2f (%.2f to %.2f)", table.Median(ratios, func(r float64) float64 { return r }), slices.Min(ratios), slices.Max(ratios))
 }
 
-// lessHarness subtracts the CPU time of the harness in the same round from all samples.
+// lessHarness subtracts the CPU time and the memory of the harness in the same round from all samples.
 func lessHarness(all []series, harness series) []series {
 	all = slices.Clone(all)
 	for i := range all {
 		all[i].samples = slices.Clone(all[i].samples)
 		for round := range all[i].samples {
 			all[i].samples[round].cpu -= harness.samples[round].cpu
+			all[i].samples[round].resident -= harness.samples[round].resident
 		}
 	}
 	return all
@@ -139,6 +180,8 @@ func (s series) total() (total counts) {
 
 // cpuMicros returns the CPU time of a request.
 func (s sample) cpuMicros() float64 { return 1e6 * known(s.cpu) / float64(s.Requests) }
+
+func (s sample) residentMiB() float64 { return known(float64(s.resident)) / (1 << 20) }
 
 // known returns NaN for the 0 of a system that does not tell a figure.
 func known(v float64) float64 {

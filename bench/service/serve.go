@@ -19,10 +19,13 @@ type batch struct {
 	Delay, Interval time.Duration
 	Callers         int
 
+	// If Age is not 0, the process first takes its heap through a garbage collection, and so far towards the next.
+	Age float64
+
 	Profile string // the beginning of the path of a CPU profile; "" for none
 }
 
-// counts are the measurements of requests. All but Requests and Failed count only successful Gets.
+// counts are the measurements of requests. Those of Gets and of removals count only successful ones.
 type counts struct {
 	Requests, Failed int64
 	Error            string // of one failed request
@@ -32,6 +35,9 @@ type counts struct {
 	Hot, HotFar int64 // Gets of the hottest rows, and those of them that went to another process
 	Time        time.Duration
 	Latency     latency.Histogram
+
+	Removals    latency.Histogram
+	Collections int64 // of garbage
 }
 
 func (c *counts) add(more counts) {
@@ -45,12 +51,15 @@ func (c *counts) add(more counts) {
 	c.HotFar += more.HotFar
 	c.Time += more.Time
 	c.Latency.Merge(more.Latency)
+	c.Removals.Merge(more.Removals)
+	c.Collections += more.Collections
 }
 
 // A server answers the requests of one process, one batch at a time.
 type server struct {
 	cache  *cache
 	origin *origin
+	heap   serviceHeap
 
 	mu     sync.Mutex // guards the field below
 	counts counts
@@ -61,6 +70,10 @@ const maxRunning = 4096
 
 // serve answers the requests of a batch, and returns their counts.
 func (s *server) serve(ctx context.Context, b batch) counts {
+	if b.Age > 0 {
+		s.heap.age(b.Age)
+	}
+	before := collections()
 	var wg sync.WaitGroup
 	if b.Callers > 0 {
 		for first := range b.Callers {
@@ -87,6 +100,7 @@ func (s *server) serve(ctx context.Context, b batch) counts {
 	defer s.mu.Unlock()
 	served := s.counts
 	s.counts = counts{}
+	served.Collections = collections() - before
 	return served
 }
 
@@ -94,6 +108,7 @@ func (s *server) serve(ctx context.Context, b batch) counts {
 func (s *server) handle(ctx context.Context, r request) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	s.heap.allocate()
 	var err error
 	if r&isChange != 0 {
 		err = s.change(ctx, r.row())
@@ -112,10 +127,15 @@ func (s *server) handle(ctx context.Context, r request) {
 // change changes a row, and then removes its key.
 func (s *server) change(ctx context.Context, row int) error {
 	version := s.origin.change(row)
+	begin := time.Now()
 	if err := s.cache.remove(ctx, keyOf(row)); err != nil {
 		return err
 	}
+	took := time.Since(begin)
 	s.origin.confirm(row, version)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counts.Removals.Add(took)
 	return nil
 }
 

@@ -11,11 +11,10 @@ import (
 
 // A store is a way to cache the rows of a service. It is used as a careful team would use it.
 type store struct {
-	name       string
-	needsRedis bool
+	name string
 
-	// inClients is the part of each process's MaxBytes that stays in the process. Redis gets the rest.
-	inClients float64
+	// redisBytes returns the memory for the data in the store's Redis server. It is nil if the store needs none.
+	redisBytes func(job) int64
 
 	// open opens the cache of one process, which lives until the process ends.
 	open func(ctx context.Context, j job, db *origin) (*cache, error)
@@ -23,21 +22,19 @@ type store struct {
 
 const ours = "peercache"
 
-// quarter is the part of the memory that redis-csc has in its clients. Arbitrary: redis-csc-big
-// shows what more would gain.
-const quarter = 0.25
-
 var stores = []store{
-	{name: ours, open: openPeercache},                                                   // peercache.go
-	{name: "redis", needsRedis: true, open: openRedis(0)},                               // redis.go
-	{name: "redis-csc", needsRedis: true, inClients: quarter, open: openRedis(quarter)}, // with client-side caching
-	{name: "redis-csc-big", needsRedis: true, open: openRedis(1)},                       // the same with twice the memory
-	{name: "otter", needsRedis: true, open: openOtter},                                  // otter.go
-	{name: "groupcache", open: openGroupcache},                                          // groupcache.go
+	{name: ours, open: openPeercache},                                // peercache.go
+	{name: "redis", redisBytes: allMemory, open: openRedis},          // redis.go
+	{name: "redis-csc", redisBytes: serverShare, open: openRedisCSC}, // rediscsc.go
+	{name: "otter", redisBytes: allMemory, open: openOtter},          // otter.go; its Redis holds nothing
+	{name: "groupcache", open: openGroupcache},                       // groupcache.go
 }
 
-// harness answers every request at once. Its CPU time is that of the benchmark itself, and is
-// subtracted from that of the stores.
+// allMemory returns the limits of the caches of all processes together.
+func allMemory(j job) int64 { return int64(j.Processes) * j.MaxBytes }
+
+// harness answers every request at once. Its CPU time and memory are those of the benchmark itself, and are
+// subtracted from those of the stores.
 var harness = store{name: "harness", open: func(_ context.Context, _ job, db *origin) (*cache, error) {
 	return &cache{
 		get: func(_ context.Context, key string) (*user.User, source, error) {
@@ -49,9 +46,6 @@ var harness = store{name: "harness", open: func(_ context.Context, _ job, db *or
 }}
 
 func (s store) String() string { return s.name }
-
-// clientShare returns the bytes of each process that Redis does not get.
-func (s store) clientShare(j job) int64 { return int64(s.inClients * float64(j.MaxBytes)) }
 
 // A cache is a store in one process. Its functions are safe for concurrent use.
 type cache struct {

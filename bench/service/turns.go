@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -47,87 +48,140 @@ func contenders(chosen []store, builds []program.Build, memLimits []float64) []c
 // cores busy while each request waits for the origin.
 const warmCallers = 64
 
-// measure returns the samples of all contenders in a scene. The first series is that of the harness.
-func (p *plan) measure(ctx context.Context, s *scene) ([]series, error) {
-	entrants := append([]contender{{store: harness}}, p.contenders...)
-	all := make([]series, len(entrants))
-	for range p.starts {
-		samples, err := p.takeTurns(ctx, s, entrants)
-		if err != nil {
-			return nil, err
-		}
-		for i, c := range entrants {
-			all[i] = series{name: c.label(), samples: append(all[i].samples, samples[i]...)}
-		}
-	}
-	return all, nil
-}
-
-// takeTurns starts a cluster for each contender, and returns its samples of all rounds.
-func (p *plan) takeTurns(ctx context.Context, s *scene, entrants []contender) (samples [][]sample, err error) {
-	clusters := make([]*cluster, len(entrants))
-	for i, c := range entrants {
-		clusters[i] = &cluster{name: c.label()}
-	}
+// measure measures the scenes one after the other, and prints their tables. The processes for each
+// start while those before them are measured, so that only the first have to be waited for.
+func (p *plan) measure(ctx context.Context, scenes []*scene) (err error) {
+	var started []*cast // that have not been stopped, the oldest first
 	defer func() {
-		for _, c := range clusters {
+		for _, c := range started {
 			err = errors.Join(err, c.stop())
 		}
 		if ctx.Err() != nil { // the cause of all errors
 			err = ctx.Err()
 		}
 	}()
-	for i, c := range entrants {
-		j := job{Store: c.name, Processes: s.processes, Rows: s.allRows, MaxBytes: int64(p.mib) << 20, Replicas: p.replicas, MemLimit: c.memLimit}
-		if err := clusters[i].start(ctx, c, j); err != nil {
-			return nil, fmt.Errorf("%s: %w", c.label(), err)
+	var waiting []*scene // once for each start
+	for _, s := range scenes {
+		waiting = append(waiting, slices.Repeat([]*scene{s}, p.starts)...)
+	}
+	for _, s := range scenes {
+		results := p.newResults(s)
+		for range p.starts {
+			for ; len(started) < 2 && len(waiting) > 0; waiting = waiting[1:] {
+				c := new(cast)
+				started = append(started, c)
+				if err := p.start(ctx, c, waiting[0]); err != nil {
+					return fmt.Errorf("%s: %w", waiting[0], err)
+				}
+			}
+			c := started[0]
+			started = started[1:]
+			if err := errors.Join(p.takeTurns(ctx, c, s, results), c.stop()); err != nil {
+				return fmt.Errorf("%s: %w", s, err)
+			}
+		}
+		report(p.out, s, results)
+	}
+	return nil
+}
+
+// entrants returns the harness and the contenders.
+func (p *plan) entrants() []contender { return append([]contender{{store: harness}}, p.contenders...) }
+
+// newResults returns an empty series for each pace of a scene and each entrant.
+func (p *plan) newResults(s *scene) [][]series {
+	results := make([][]series, len(s.paces))
+	for i := range results {
+		for _, c := range p.entrants() {
+			results[i] = append(results[i], series{name: c.label()})
+		}
+	}
+	return results
+}
+
+// A cast has a cluster for each entrant of a scene.
+type cast struct {
+	clusters []*cluster
+	settled  time.Time // when the first round may begin
+}
+
+// start starts the clusters of a cast. The caller must stop the cast even if start fails.
+func (p *plan) start(ctx context.Context, c *cast, s *scene) error {
+	for _, who := range p.entrants() {
+		j := job{
+			Store: who.name, Processes: s.processes, Rows: s.allRows, MaxBytes: int64(p.mib) << 20,
+			Replicas: p.replicas, Garbage: p.garbage << 10, MemLimit: who.memLimit,
+		}
+		added := &cluster{name: who.label()}
+		c.clusters = append(c.clusters, added)
+		if err := added.start(ctx, who, j); err != nil {
+			return fmt.Errorf("%s: %w", who.label(), err)
+		}
+	}
+	c.settled = time.Now().Add(p.settle)
+	return nil
+}
+
+func (c *cast) stop() (err error) {
+	for _, each := range c.clusters {
+		err = errors.Join(err, each.stop())
+	}
+	return err
+}
+
+// takeTurns warms the clusters up, and adds their samples of all rounds to results.
+func (p *plan) takeTurns(ctx context.Context, c *cast, s *scene, results [][]series) error {
+	for _, each := range c.clusters {
+		for _, requests := range s.warm {
+			if _, err := each.serve(batch{Requests: requests, Callers: warmCallers}); err != nil {
+				return err
+			}
 		}
 	}
 	select {
-	case <-time.After(p.settle):
+	case <-time.After(time.Until(c.settled)):
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
-	for _, c := range clusters {
-		for _, requests := range s.warm {
-			if _, err := c.serve(batch{Requests: requests, Callers: warmCallers}); err != nil {
-				return nil, err
-			}
+	for _, each := range c.clusters {
+		if _, err := each.serve(batch{Age: 1}); err != nil {
+			return err
 		}
 	}
-	samples = make([][]sample, len(clusters))
 	for round := range p.rounds {
-		for k := range clusters {
-			i := (k + round) % len(clusters) // no store is always the first
-			x, err := p.takeTurn(clusters[i], s, round)
-			if err != nil {
-				return nil, err
+		for n, at := range s.paces {
+			for k := range c.clusters {
+				i := (k + round) % len(c.clusters) // no store is always the first
+				x, err := p.takeTurn(c.clusters[i], s, at, round)
+				if err != nil {
+					return err
+				}
+				results[n][i].samples = append(results[n][i].samples, x)
 			}
-			samples[i] = append(samples[i], x)
 		}
 	}
-	return samples, nil
+	return nil
 }
 
 // takeTurn runs a cluster for one round. Its copies have aged while it waited for the others, so
 // the turn follows a lead-in that is not measured.
-func (p *plan) takeTurn(c *cluster, s *scene, round int) (sample, error) {
-	b := batch{Requests: s.leads[round], Interval: time.Second / time.Duration(s.rate), Callers: s.callers}
+func (p *plan) takeTurn(c *cluster, s *scene, at pace, round int) (sample, error) {
+	b := batch{Requests: at.leads[round], Interval: time.Second / time.Duration(at.rate), Callers: s.callers}
 	if c.name != harness.name { // which has nothing that ages
 		if _, err := c.serve(b); err != nil {
 			return sample{}, err
 		}
 	}
-	if b.Requests = s.turns[round]; c.name == ours && p.profiles != "" {
-		b.Profile = filepath.Join(p.profiles, s.name+"-"+strconv.Itoa(s.processes))
+	if b.Requests = at.turns[round]; c.name == ours && p.profiles != "" {
+		b.Profile = filepath.Join(p.profiles, s.name+"-"+strconv.Itoa(s.processes)+"-"+strconv.Itoa(at.rate))
 	}
 	begin := time.Now()
 	x, err := c.serve(b)
 	if took := time.Since(begin); s.callers == 0 && took > p.turn+p.turn/10+time.Second/10 {
-		fmt.Fprintf(p.warn, "service: %s: %s took %v for a turn of %v: lower -rate\n", s.title(), c.name, took.Round(time.Millisecond), p.turn)
+		fmt.Fprintf(p.warn, "service: %s: %s took %v for a turn of %v: lower the rate\n", s.title(at.rate), c.name, took.Round(time.Millisecond), p.turn)
 	}
 	if x.Failed > 0 {
-		fmt.Fprintf(p.warn, "service: %s: %s: %d of %d requests failed: %s\n", s.title(), c.name, x.Failed, x.Requests, x.Error)
+		fmt.Fprintf(p.warn, "service: %s: %s: %d of %d requests failed: %s\n", s.title(at.rate), c.name, x.Failed, x.Requests, x.Error)
 	}
 	return x, err
 }

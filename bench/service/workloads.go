@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/peercache/peercache/bench/internal/trace"
 )
@@ -42,10 +41,6 @@ const (
 
 	// hottest is the number of rows that count as hot. Arbitrary.
 	hottest = 50
-
-	// removesSlower divides the rate of the workload removes. A change involves every process,
-	// so that two cores cannot serve 16 processes at the whole rate.
-	removesSlower = 16
 )
 
 // A request reads or changes a row. Its highest bits are flags, and the others are the number of the row.
@@ -58,27 +53,37 @@ const (
 
 func (r request) row() int { return int(r &^ (isChange | isHot)) }
 
-// A scene is what one table measures. All stores get its requests.
+// A scene is what one start of the processes measures. All stores get its requests.
 type scene struct {
 	workload
 	processes int
-	rate      int // requests per second, of all processes together
 	callers   int // as in the plan
 
-	allRows      int
-	warm         [][]request // each list is answered before the next begins
+	allRows int
+	warm    [][]request // each list is answered before the next begins
+	paces   []pace
+}
+
+// A pace is a rate at which a scene is measured. It has a table.
+type pace struct {
+	rate         int         // requests per second, of all processes together
 	leads, turns [][]request // by round
 }
 
-func (s *scene) title() string {
-	title := fmt.Sprintf("%s, %d processes", s.workload.title, s.processes)
-	if !s.removes {
-		title += fmt.Sprintf(", %g %% changes", s.writes)
-	}
+func (s *scene) title(rate int) string {
+	title := s.String()
 	if s.callers > 0 {
-		title += ", at full speed"
+		return title + ", at full speed"
 	}
-	return title
+	return fmt.Sprintf("%s, %d requests a second", title, rate)
+}
+
+func (s *scene) String() string {
+	text := fmt.Sprintf("%s, %d processes", s.workload.title, s.processes)
+	if !s.removes {
+		text += fmt.Sprintf(", %g %% changes", s.writes)
+	}
+	return text
 }
 
 // scenes returns all scenes. So a fault in any of them shows before the first is measured.
@@ -103,14 +108,18 @@ func (p *plan) scenes() ([]*scene, error) {
 }
 
 func (p *plan) newScene(w workload, processes int) (*scene, error) {
-	s := &scene{workload: w, processes: processes, rate: p.rate, callers: p.callers}
-	warm := p.warm
+	s := &scene{workload: w, processes: processes, callers: p.callers}
+	rates, warm := p.rates, p.warm
 	if w.removes {
-		s.rate, warm = max(s.rate/removesSlower, 1), min(warm, 1000) // enough to open the connections
+		rates, warm = p.removes, min(warm, 1000) // enough to open the connections
 	}
-	within := func(d time.Duration) int { return int(d.Seconds() * float64(s.rate)) }
-	lead, turn := within(p.lead), max(within(p.turn), 1)
-	accesses, err := p.accesses(w, warm+p.rounds*(lead+turn))
+	lead := func(rate int) int { return int(p.lead.Seconds() * float64(rate)) }
+	turn := func(rate int) int { return max(int(p.turn.Seconds()*float64(rate)), 1) }
+	total := warm
+	for _, rate := range rates {
+		total += p.rounds * (lead(rate) + turn(rate))
+	}
+	accesses, err := p.accesses(w, total)
 	if err != nil {
 		return nil, err
 	}
@@ -121,8 +130,12 @@ func (p *plan) newScene(w workload, processes int) (*scene, error) {
 		return taken
 	}
 	s.warm = append(s.preload(), take(warm))
-	for range p.rounds {
-		s.leads, s.turns = append(s.leads, take(lead)), append(s.turns, take(turn))
+	for _, rate := range rates {
+		at := pace{rate: rate}
+		for range p.rounds {
+			at.leads, at.turns = append(at.leads, take(lead(rate))), append(at.turns, take(turn(rate)))
+		}
+		s.paces = append(s.paces, at)
 	}
 	return s, nil
 }

@@ -9,6 +9,9 @@ import (
 type Grid struct {
 	Title  string
 	Charts [][]Chart
+
+	// SameNames says that the charts of a row have the same bars. Only the first shows their names, which may be longer then.
+	SameNames bool
 }
 
 // A Chart has horizontal bars that begin at 0.
@@ -33,6 +36,7 @@ const (
 	margin    = 16
 	chartHead = 42  // room for the title and the unit
 	barName   = 112 // room before a bar
+	rowName   = 190 // the same with SameNames
 	barText   = 64  // room behind a bar
 	barPitch  = 18
 )
@@ -50,32 +54,43 @@ func (g Grid) Write(w io.Writer) error {
 	d := &drawing{height: tops[len(g.Charts)]}
 	d.begin(margin, g.Title)
 	for i, row := range g.Charts {
-		size := (width - margin) / float64(len(row))
+		left, names := float64(margin), float64(barName)
+		if g.SameNames {
+			left, names = margin+rowName, 0
+		}
+		size := (width - left) / float64(len(row))
 		for k, c := range row {
-			d.chart(c, margin+float64(k)*size, tops[i], size)
+			x := left + float64(k)*size
+			title := x
+			if g.SameNames && k == 0 {
+				title = margin
+			}
+			d.text(title, tops[i]+12, `font-weight="bold"`, c.Title)
+			d.text(x, tops[i]+29, `fill="#555555"`, c.Unit)
+			d.bars(c, x+names, tops[i]+chartHead, size-names-barText, k == 0 || !g.SameNames)
 		}
 	}
 	return d.end(w)
 }
 
-// chart draws a chart with its upper left corner at x and y.
-func (d *drawing) chart(c Chart, x, y, size float64) {
-	d.text(x, y+12, `font-weight="bold"`, c.Title)
-	d.text(x, y+29, `fill="#555555"`, c.Unit)
-	length := scale{hi: c.Max, to: size - barName - barText}
+// bars draws the bars of a chart. The first begins at x and y.
+func (d *drawing) bars(c Chart, x, y, full float64, named bool) {
+	length := scale{hi: c.Max, to: full}
 	for _, b := range c.Bars {
 		length.hi = max(length.hi, b.Value)
 	}
 	for i, b := range c.Bars {
-		top, long, fill := y+chartHead+float64(i)*barPitch, 0.0, "#aaaaaa"
+		top, long, fill := y+float64(i)*barPitch, 0.0, "#aaaaaa"
 		if b.Value > 0 {
 			long = length.at(b.Value)
 		}
 		if b.Marked {
 			fill = color(0)
 		}
-		d.text(x+barName-6, top+10, `text-anchor="end"`, b.Name)
-		fmt.Fprintf(&d.out, `<rect x="%s" y="%s" width="%s" height="12" fill="%s"/>`+"\n", number(x+barName), number(top), number(long), fill)
-		d.text(x+barName+long+4, top+10, "", b.Text)
+		if named {
+			d.text(x-6, top+10, `text-anchor="end"`, b.Name)
+		}
+		fmt.Fprintf(&d.out, `<rect x="%s" y="%s" width="%s" height="12" fill="%s"/>`+"\n", number(x), number(top), number(long), fill)
+		d.text(x+long+4, top+10, "", b.Text)
 	}
 }
