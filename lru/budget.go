@@ -89,6 +89,9 @@ func (b *budget) release(n int64) {
 // isShort reports whether fewer than n bytes are free. It is false if n is 0 or less.
 func (b *budget) isShort(n int64) bool { return n > 0 && b.used.Load()+n > b.max.Load() }
 
+// missing returns how many more bytes would have to be free for n bytes.
+func (b *budget) missing(n int64) int64 { return max(b.used.Load()+n-b.max.Load(), 0) }
+
 // The budgets of a cache or of a [Pool]: one for all entries, and one within it for the minor ones.
 type budgets struct {
 	all, minor budget

@@ -1,17 +1,31 @@
 package lru
 
 import (
+	"cmp"
 	"iter"
 	"math/rand/v2"
+	"slices"
 )
 
 // This file lets entries move from one cache to another with their heat: the number of their recent requests, as
 // far as the policy knows it. A plain Set would store an entry as one that was never used, and a full cache
 // would evict it first.
 
-// maxSamples is how many pages MakeRoom searches for a colder entry before it gives up. With 8 it finds one
-// nearly always while a hundredth of the entries are colder.
-const maxSamples = 8
+const (
+	// A search for colder entries gives up once it has seen maxSamples pages without one, and searchFactor times the bytes
+	// that it needs. With 8 it finds one nearly always while a hundredth of the entries are colder. The factor lets the search
+	// take longer for a large entry (arbitrary).
+	maxSamples   = 8
+	searchFactor = 32
+
+	// The search is over when it has found choiceFactor times the bytes that it needs, so that it can choose the coldest of
+	// them (arbitrary).
+	choiceFactor = 4
+
+	// pageStride is the distance between the pages that are searched, because neighboring pages have entries of the same age. It
+	// is a prime that is larger than any number of pages, so that no page comes twice.
+	pageStride = 1<<31 - 1
+)
 
 // Hot iterates over the major entries that have not expired at now and whose heat is at least minHeat, in no particular
 // order. It yields each entry with its heat, which is an estimate of how often the entry was requested recently: from 0
@@ -39,8 +53,8 @@ func (s *shard[V]) heatLocked(n *node[V]) int { return s.policy.sketch.count(n.h
 
 // MakeRoom makes space for a major entry that comes from another cache, and reports whether the entry is worth a Set.
 // size is the entry's Terms.Size, and heat is what [Cache.Hot] reported for it. If the cache is full, MakeRoom evicts
-// entries that have expired or have less heat, and returns false if there are too few of those. It reserves nothing, so
-// a concurrent Set may take the space.
+// entries that have expired or have less heat. If there are too few of those, it evicts nothing and returns false. It
+// reserves nothing, so a concurrent Set may take the space.
 //
 // Minor entries count as free space: the following Set evicts them or, with MinorFillsRoom, MakeRoom does.
 //
@@ -51,70 +65,124 @@ func (c *Cache[V]) MakeRoom(key string, size int64, heat int, now int64) bool {
 	if !c.fits(need, Terms{}) {
 		return false
 	}
-	if c.budget.minorFillsRoom { // the Set would spare those that are in use
-		c.evictMinorUntilFree(need, now)
-	}
-	isShortIn := func(b *budgets) bool { return b.all.isShort(need - c.budget.minor.used.Load()) }
-	isShort := func() bool { return isShortIn(&c.budget) }
-	isPoolShort := func() bool { return c.member != nil && isShortIn(c.budget.pool) }
-	if !isShort() && !isPoolShort() {
-		return true
-	}
 	s, hash := c.shardOf(key)
 	s.mu.Lock()
 	replaced := s.chargedLocked(s.findLocked(hash, key))
 	s.mu.Unlock()
-	need -= replaced.all - replaced.minor
-	if !c.evictColderWhile(isShort, heat, now) {
+	growth := need - (replaced.all - replaced.minor)
+
+	// First all victims are chosen, and only then evicted.
+	missing := c.budget.all.missing(growth - c.MinorBytes())
+	var missingInPool int64
+	usesPool := false // the pool lacks more than the cache's own bound, and no other cache has to give that
+	if c.member != nil && c.budget.pool.all.missing(growth-c.MinorBytes()) > missing {
+		c.member.pool.advance(now)
+		if usesPool = c.member.majorDonor(growth, c.Bytes()) == nil; usesPool {
+			missingInPool = c.budget.pool.all.missing(growth - c.budget.pool.minor.used.Load())
+		}
+	}
+	own := c.findColder(max(missing, missingInPool), heat, now)
+	if own.bytes < missing {
 		return false
 	}
-	return !isPoolShort() || c.member.makeRoom(need, isPoolShort, heat, now)
-}
-
-// evictColderWhile implements [pooled].
-func (c *Cache[V]) evictColderWhile(isShort func() bool, heat int, now int64) bool {
-	samples := maxSamples
-	if heat <= 0 { // only expired entries are colder
-		samples = 1
+	if own.bytes < missingInPool && !c.member.evictColderOfOther(missingInPool-own.bytes, heat, now) {
+		return false
 	}
-	for failed, at := 0, rand.IntN(len(c.shards)); isShort(); at = (at + 1) & (len(c.shards) - 1) {
-		switch evicted, looked := c.evictColder(&c.shards[at], heat, now); {
-		case evicted:
-			failed = 0
-		case looked:
-			failed += len(c.shards)
-		default: // a cache of few large entries has empty shards
-			failed++
-		}
-		if failed >= samples*len(c.shards) {
-			return false
-		}
+	c.evictVictims(own, now)
+	if c.budget.minorFillsRoom { // the Set would spare those that are in use
+		c.evictMinorUntilFree(growth, now)
+	}
+	if usesPool {
+		c.member.evictMinorOfOthers(growth, now)
 	}
 	return true
 }
 
-// evictColder evicts the coldest major entry of a random page, if it has less than this heat. looked says that the
-// page has major entries.
-func (c *Cache[V]) evictColder(s *shard[V], heat int, now int64) (evicted, looked bool) {
-	s.mu.Lock()
-	defer c.unlockAndNotify(s)
-	if len(s.slab.pages) < 2 { // page 0 is never used
-		return false, false
+// victims are entries of one cache that were chosen for eviction. They may have left the cache since.
+type victims struct {
+	all   []victim
+	bytes int64 // their sum
+}
+
+type victim struct {
+	shard, heat  int
+	at           ref
+	stamp, bytes uint32 // as in the node
+}
+
+// findColder implements [pooled].
+func (c *Cache[V]) findColder(missing int64, heat int, now int64) victims {
+	if missing <= 0 {
+		return victims{}
 	}
-	var coldest ref
-	s.slab.each(1+rand.Uint32N(uint32(len(s.slab.pages)-1)), 1, func(r ref, n *node[V]) {
+	var found victims
+	var seenBytes int64
+	emptyHanded, start := 0, uint64(rand.Uint32())
+	for step, exhausted := uint64(0), 0; exhausted < len(c.shards) && found.bytes < choiceFactor*missing; step++ {
+		shards, before := uint64(len(c.shards)), found.bytes
+		seen, ok := c.searchPage(int((start+step)%shards), start, step/shards, heat, now, &found)
+		if !ok { // a cache of few large entries has empty shards
+			exhausted++
+			continue
+		}
+		if exhausted, seenBytes = 0, seenBytes+seen; seen == 0 || found.bytes > before {
+			continue
+		}
+		// With a heat of 0 only expired entries are colder, and those are rare.
+		if emptyHanded++; heat <= 0 || emptyHanded >= maxSamples && seenBytes >= searchFactor*missing {
+			break
+		}
+	}
+	return found.coldest(missing)
+}
+
+// searchPage adds the major entries of one page to found, if they have expired or have less than a heat. The page is the
+// nth of its shard, in an order that start determines. seen is the sum of the page's major entries, and ok is false if the
+// shard has no nth page.
+func (c *Cache[V]) searchPage(shard int, start, nth uint64, heat int, now int64, found *victims) (seen int64, ok bool) {
+	s := &c.shards[shard]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	pages := uint64(max(len(s.slab.pages)-1, 0)) // page 0 is never used
+	if nth >= pages {
+		return 0, false
+	}
+	s.slab.each(uint32(1+(start/maxShards+nth*pageStride)%pages), 1, func(r ref, n *node[V]) {
 		if n.queue() == minorQueue {
 			return
 		}
-		looked = true
-		if n.expired(now) {
-			coldest, heat = r, 0
-		} else if heat > 0 && s.heatLocked(n) < heat {
-			coldest, heat = r, s.heatLocked(n)
+		seen += int64(n.bytes)
+		v := victim{shard: shard, heat: -1, at: r, stamp: n.stamp, bytes: n.bytes}
+		if !n.expired(now) {
+			if v.heat = s.heatLocked(n); v.heat >= heat {
+				return
+			}
 		}
+		found.all, found.bytes = append(found.all, v), found.bytes+int64(v.bytes)
 	})
-	c.budget.release(s.evictLocked(coldest, now))
-	return coldest != 0, looked
+	return seen, true
+}
+
+// coldest returns the coldest victims that together have so many bytes, or all if they have fewer.
+func (vs victims) coldest(bytes int64) victims {
+	slices.SortFunc(vs.all, func(a, b victim) int { return cmp.Compare(a.heat, b.heat) })
+	var chosen victims
+	for i := 0; i < len(vs.all) && chosen.bytes < bytes; i++ {
+		chosen = victims{vs.all[:i+1], chosen.bytes + int64(vs.all[i].bytes)}
+	}
+	return chosen
+}
+
+// evictVictims implements [pooled].
+func (c *Cache[V]) evictVictims(vs victims, now int64) {
+	for _, v := range vs.all {
+		s := &c.shards[v.shard]
+		s.mu.Lock()
+		if n := s.slab.lookup(v.at); n != nil && n.stamp == v.stamp {
+			c.budget.release(s.evictLocked(v.at, now))
+		}
+		c.unlockAndNotify(s)
+	}
 }
 
 // Warm raises the heat of key's major entry to heat, which [Cache.Hot] reported for it in another cache, or to the

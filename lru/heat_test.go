@@ -96,3 +96,35 @@ func TestMakeRoomTakesUnusedSpaceFirst(t *testing.T) {
 		t.Errorf("an entry that is larger than the cache gets room, or evicts others: %d of 10 are left", c.Len())
 	}
 }
+
+func TestMakeRoomThatFailsEvictsNothing(t *testing.T) {
+	const entries, hot, minor = 1000, 700, 50
+	for _, inPool := range []bool{false, true} {
+		opts := lru.Options[int]{MaxBytes: 100 * entries, MinorFillsRoom: true}
+		if inPool {
+			opts.Pool = lru.NewPool(opts.MaxBytes)
+		}
+		full := lru.New(opts)
+		c := full
+		if inPool {
+			c = lru.New(opts)
+		}
+		for i := range entries {
+			holder, terms := full, evenTerms
+			if i%2 == 0 {
+				holder = c
+			}
+			terms.Minor = i >= entries-minor
+			if holder.Set(evenKey("a", i), 0, i, terms); i < hot {
+				holder.Warm(evenKey("a", i), 3)
+			}
+		}
+		evictions := func() int64 { return full.Stats().Evictions + c.Stats().Evictions }
+		if c.MakeRoom("large", 100*(entries-hot), 2, 0) || evictions() > 0 {
+			t.Errorf("in a pool %t: an entry that needs the space of hotter ones gets room, or has evicted %d", inPool, evictions())
+		}
+		if !c.MakeRoom("large", 100*(entries-hot-10), 2, 0) || len(heats(full, 3))+len(heats(c, 3)) < hot {
+			t.Errorf("in a pool %t: an entry that fits in place of colder ones gets no room, or has evicted hotter ones", inPool)
+		}
+	}
+}

@@ -196,9 +196,10 @@ type pooled interface {
 	// call notify, unless that is nil, when it holds no more locks.
 	evictForOther(minorOnly bool, now int64) (evicted bool, notify func())
 
-	// evictColderWhile evicts entries that have expired or have less than a heat, until isShort returns false. It returns
-	// false if it finds no more such entries before that. The caller holds no lock.
-	evictColderWhile(isShort func() bool, heat int, now int64) bool
+	// findColder looks for major entries that have expired or have less than a heat, and that together have the missing bytes.
+	// It may find fewer. evictVictims evicts them. The caller of both holds no lock.
+	findColder(missing int64, heat int, now int64) victims
+	evictVictims(vs victims, now int64)
 }
 
 // A member is a cache in a pool.
@@ -300,23 +301,28 @@ func (m *member) chooseDonor(missing space, evictable int64) donor {
 	case m.pool.budget.minor.isShort(missing.minor):
 		return donor{m.minorDonor(missing.minor), true}
 	}
+	return donor{member: m.majorDonor(missing.all, evictable)}
+}
+
+// majorDonor is chooseDonor for a full pool in which no minor entry has to go. It returns nil for none.
+func (m *member) majorDonor(missing, evictable int64) *member {
 	r := m.pool.round.Load()
 	if other := m.lessWorthy(r); other != nil {
-		return donor{member: other}
+		return other
 	}
 	floor := m.pool.floor(r)
-	if evictable >= max(floor, missing.all) {
-		return donor{}
+	if evictable >= max(floor, missing) {
+		return nil
 	}
 	// m is below its floor, or all its entries would not make enough space.
 	for _, spared := range [...]int64{floor, 0} {
 		for _, other := range r.ranking {
 			if other.member != m && other.bytes() > spared {
-				return donor{member: other.member}
+				return other.member
 			}
 		}
 	}
-	return donor{}
+	return nil
 }
 
 // lessWorthy returns the first cache of the ranking that is idle, or is worth less than m and has not used up its quota.
@@ -357,30 +363,36 @@ func (m *member) minorDonor(need int64) (most *member) {
 	return most
 }
 
-// makeRoom is the part of [Cache.MakeRoom] for a pool that has fewer than need bytes free.
-func (m *member) makeRoom(need int64, isShort func() bool, heat int, now int64) bool {
-	m.pool.advance(now)
-	if from := m.chooseDonor(space{all: need}, m.bytes()); from.member != nil && !from.minorOnly {
-		return true
+// evictColderOfOther frees the missing bytes in the largest other cache, from entries that have expired or have less than a
+// heat. If it finds too few, it evicts nothing and returns false.
+func (m *member) evictColderOfOther(missing int64, heat int, now int64) bool {
+	other := m.largestOther((*member).bytes)
+	if other == nil {
+		return false
 	}
-	for isShort() { // minor entries count as free space in other caches too
+	colder := other.cache.findColder(missing, heat, now)
+	if colder.bytes < missing {
+		return false
+	}
+	other.cache.evictVictims(colder, now)
+	return true
+}
+
+// evictMinorOfOthers evicts minor entries of other caches until so many bytes are free or in minor entries of m.
+func (m *member) evictMinorOfOthers(bytes, now int64) {
+	for m.pool.budget.all.isShort(bytes - m.minorBytes()) {
 		other := m.largestOther((*member).minorBytes)
 		if other == nil {
-			break
+			return
 		}
 		evicted, notify := other.cache.evictForOther(true, now)
 		if notify != nil {
 			notify()
 		}
 		if !evicted {
-			break
+			return
 		}
 	}
-	if m.cache.evictColderWhile(isShort, heat, now) {
-		return true
-	}
-	other := m.largestOther((*member).bytes)
-	return other != nil && other.cache.evictColderWhile(isShort, heat, now)
 }
 
 // largestOther returns the other cache with the greatest size, or nil if all have the size 0.

@@ -17,8 +17,8 @@ const maxUsers = 1 << 12
 // A guest holds the values of another type than its cache's own. It has no loader, and decodes nothing.
 type guest struct {
 	*namedStore
-	makeRoom func(bytes int) // raises the limit of the store, for entries that are about to be stored
-	usedAt   atomic.Int64    // when a peer last sent a request for it
+	makeRoom func(sizes ...int) // raises the limit of the store, for entries that are about to be stored
+	usedAt   atomic.Int64       // when a peer last sent a request for it
 
 	// Guarded by the mutex of the guests.
 	limit  int64 // the MaxBytes of its entries
@@ -29,11 +29,11 @@ type guest struct {
 }
 
 // newGuest returns a guest that can store nothing until makeRoom is called.
-func newGuest(host *namedStore, fingerprint uint64, makeRoom func(g *guest, bytes int)) *guest {
+func newGuest(host *namedStore, fingerprint uint64, makeRoom func(g *guest, sizes ...int)) *guest {
 	cfg := *host.cfg
 	cfg.Fingerprint, cfg.Load, cfg.Decode, cfg.Tracer, cfg.TooLarge = fingerprint, nil, nil, nil, nil
 	g := &guest{namedStore: newNamedStore(&cfg, host.cluster, host.mover), users: make(map[uint64]bool)}
-	g.guest, g.makeRoom = g, func(bytes int) { makeRoom(g, bytes) }
+	g.guest, g.makeRoom = g, func(sizes ...int) { makeRoom(g, sizes...) }
 	g.store.Resize(0)
 	g.usedAt.Store(clock.Now())
 	return g

@@ -141,11 +141,18 @@ func (gs *guests) usage() (maxBytes, entries, bytes int64) {
 	return gs.maxBytes, entries, bytes
 }
 
-// makeRoom gives a guest room for entries of so many bytes.
-func (gs *guests) makeRoom(g *guest, bytes int) {
+// makeRoom gives a guest room for entries of these sizes. An entry that can never fit into the guest gets none, because
+// the cache would evict its own entries for nothing.
+func (gs *guests) makeRoom(g *guest, sizes ...int) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	if need := g.store.Bytes() + int64(bytes); need > min(g.limit, g.wanted) {
+	need, share := g.store.Bytes(), gs.shareLocked()
+	for _, size := range sizes {
+		if int64(size) <= share {
+			need += int64(size)
+		}
+	}
+	if need > min(g.limit, g.wanted) {
 		g.wanted = need + gs.maxBytes/32 // so that few requests change the limits (arbitrary)
 		gs.limitLocked()
 	}
@@ -161,9 +168,9 @@ func (gs *guests) limitLocked() {
 				s.Resize(limit)
 			}
 		}
-		rest, all := gs.maxBytes, gs.all()
-		for _, g := range all {
-			limit := min(g.wanted, gs.maxBytes/2/int64(len(all)))
+		rest := gs.maxBytes
+		for _, g := range gs.all() {
+			limit := min(g.wanted, gs.shareLocked())
 			if gs.hasOnlyLimitOfNodeLocked() {
 				limit = gs.maxBytes
 			} else {
@@ -173,6 +180,14 @@ func (gs *guests) limitLocked() {
 		}
 		set(gs.host.store, &gs.hostLimit, rest)
 	}
+}
+
+// shareLocked returns how many bytes each guest may have at most.
+func (gs *guests) shareLocked() int64 {
+	if gs.hasOnlyLimitOfNodeLocked() {
+		return gs.maxBytes
+	}
+	return gs.maxBytes / 2 / int64(max(len(gs.all()), 1))
 }
 
 // hasOnlyLimitOfNodeLocked reports whether the pool of the node keeps all stores within MaxBytes.

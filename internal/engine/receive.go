@@ -53,17 +53,18 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 		return &wire.Response{Status: refusal}
 	}
 	n.mover.PeerLeftBehind(push.GetLeftBehind())
-	keys, bytes := make([]string, len(push.GetEntries())), 0
+	keys, sizes, bytes := make([]string, len(push.GetEntries())), make([]int, len(push.GetEntries())), 0
 	for i, entry := range push.GetEntries() {
 		keys[i] = entry.AnyKey()
-		bytes += store.EntryOverhead + len(keys[i]) + len(entry.GetValue())
+		sizes[i] = store.EntryOverhead + len(keys[i]) + len(entry.GetValue())
+		bytes += sizes[i]
 	}
 	proofs, coversHorizon := n.store.PushProofs(keys, senderApplied)
 	if refusal == wire.Status_BEHIND || !coversHorizon {
 		// The watermarks tell the sender of which processes its next attempt has to name the invalidations.
 		return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: n.cluster.Protocol().Watermarks().ToWire()}}
 	}
-	n.makeRoomInGuest(bytes)
+	n.makeRoomInGuest(sizes...)
 	holdings := n.mover.Holdings()
 	receipt := &wire.Receipt{Ring: holdings.Ring(), TakesStale: true}
 	// Twice the bytes, because another push may come at the same time. Only the entries of a sweep have a heat.
@@ -113,9 +114,9 @@ func (n *namedStore) receiveEntry(entry *wire.Entry, proof store.Proof, readAt i
 	return true
 }
 
-// makeRoomInGuest raises the limit of a guest's store, for entries of so many bytes.
-func (n *namedStore) makeRoomInGuest(bytes int) {
+// makeRoomInGuest raises the limit of a guest's store, for entries of these sizes.
+func (n *namedStore) makeRoomInGuest(sizes ...int) {
 	if n.guest != nil {
-		n.guest.makeRoom(bytes)
+		n.guest.makeRoom(sizes...)
 	}
 }

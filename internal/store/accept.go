@@ -156,9 +156,6 @@ func (s *Store) Accept(key string, r *Result, p *Proof) Verdict {
 		if p.isStale = r.Entry.expiresAt <= at; p.isStale && (!r.Entry.canBeStale() || r.Entry.expiresAt+s.staleFor <= at) {
 			return Needless
 		}
-		if p.origin == pushed && p.heat >= 0 && !s.memory.MakeRoom(key, r.Entry.charge(), p.heat, at) {
-			return NoRoom
-		}
 	}
 	var sh *shard
 	if p.call != nil {
@@ -170,7 +167,7 @@ func (s *Store) Accept(key string, r *Result, p *Proof) Verdict {
 	verdict, woken := s.acceptLocked(sh, key, r, p)
 	sh.mu.Unlock()
 	woken.wake(r)
-	if p.origin == pushed && verdict != Outdated {
+	if p.origin == pushed && verdict != Outdated && verdict != NoRoom {
 		s.memory.Warm(key, p.heat)
 	}
 	return verdict
@@ -219,7 +216,14 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 	if p.call != nil { // it goes on, because another peer may have a fresh value
 		r.Entry.epoch = p.call.epoch
 	}
-	if s.outlivesLocked(key, &r.Entry) || !s.putReceivedLocked(sh, key, &r.Entry, p.isSettled || p.isStale) {
+	if s.outlivesLocked(key, &r.Entry) {
+		return Needless, wakeUp{}
+	}
+	// Only now, so that nothing is evicted for a value that is refused (TestOutdatedPushEvictsNothing).
+	if p.origin == pushed && p.heat >= 0 && !s.memory.MakeRoom(key, r.Entry.charge(), p.heat, clock.Now()) {
+		return NoRoom, wakeUp{}
+	}
+	if !s.putReceivedLocked(sh, key, &r.Entry, p.isSettled || p.isStale) {
 		return Needless, wakeUp{}
 	}
 	return Accepted, wakeUp{}

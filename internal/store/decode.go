@@ -14,7 +14,9 @@ var ErrGoexit = errors.New("runtime.Goexit called")
 // Value returns the value of an entry of a key, whose kind is HasValue.
 //
 // The first reader of a serialized value decodes it, and the store then keeps the Go value for all later readers. If
-// there is no room for both forms, or the value cannot be decoded, the store drops the entry.
+// there is no room for both forms, the store keeps the bytes, and each reader decodes them. To drop the entry would be worse:
+// it has evicted others already, and the next Get would load it and evict them again. If the value cannot be decoded, the
+// store drops the entry.
 func (s *Store) Value(key string, e *Entry) (Value, error) {
 	if e.decoding == nil {
 		return Value{Bytes: e.bytes, Decoded: e.goValue}, nil
@@ -31,24 +33,42 @@ func (s *Store) decodeShared(key string, e *Entry) (Value, error) {
 		}
 	}
 	d.run(e.bytes, &s.cfg, !e.transient)
-	keeps := d.err == nil
-	if keeps && !e.transient {
-		keeps = s.update(key, clock.Now(), func(stored *Entry) {
-			if stored.awaitsDecodingOf(e.bytes) {
-				stored.goValue, stored.goValueSize, stored.hasGoValue, stored.decoding = d.value, d.size, true, nil
-			}
-		})
-	}
-	if !keeps {
-		sh := s.shards.of(key)
-		sh.mu.Lock()
-		defer sh.mu.Unlock()
-		rec, dropAt, ok := s.memory.PeekTerms(key, clock.Past)
-		if stored := rec.unpack(dropAt, &s.cfg); ok && stored.awaitsDecodingOf(e.bytes) { // and no newer entry
-			s.memory.Remove(key)
-		}
+	switch {
+	case d.err != nil:
+		s.dropUndecodable(key, e.bytes)
+	case !e.transient:
+		s.keepDecoded(key, e.bytes, d)
 	}
 	return Value{Decoded: d.value}, d.err
+}
+
+// keepDecoded adds the result of a decoding to the entry that has these bytes, if there is room for it.
+func (s *Store) keepDecoded(key, bytes string, d *decoding) {
+	at := clock.Now()
+	hasRoom := s.update(key, at, func(stored *Entry) {
+		if stored.awaitsDecodingOf(bytes) {
+			stored.goValue, stored.goValueSize, stored.hasGoValue, stored.decoding = d.value, d.size, true, nil
+		}
+	})
+	if hasRoom {
+		return
+	}
+	s.update(key, at, func(stored *Entry) {
+		if stored.decoding == d { // which would keep the Go value alive, free of charge
+			stored.decoding = undecoded
+		}
+	})
+}
+
+// dropUndecodable drops the entry of a key if it has these bytes, and is no newer one.
+func (s *Store) dropUndecodable(key, bytes string) {
+	sh := s.shards.of(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	rec, dropAt, ok := s.memory.PeekTerms(key, clock.Past)
+	if stored := rec.unpack(dropAt, &s.cfg); ok && stored.awaitsDecodingOf(bytes) {
+		s.memory.Remove(key)
+	}
 }
 
 // awaitsDecodingOf reports whether the entry has these bytes, and no Go value for them yet.
