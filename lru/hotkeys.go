@@ -29,8 +29,7 @@ const (
 // A sampler has the shards and hashes of the keys that some hits were for. A sample replaces any other
 // one, so that processors do not have to agree on the next place.
 type sampler struct {
-	hits   [samples]atomic.Uint64
-	hasNew atomic.Bool // set by each sample; a Pool resets it, to tell whether the cache is in use
+	hits [samples]atomic.Uint64
 }
 
 // isHit is set in each sample, so that none is 0.
@@ -46,9 +45,6 @@ func selects(hit int64, id queueID, stripe int) bool {
 // busy shards could always replace the samples of the other.
 func (s *sampler) add(shard int, hash uint32) {
 	s.hits[rand.IntN(samples)].Store(isHit | uint64(shard)<<32 | uint64(hash))
-	if !s.hasNew.Load() {
-		s.hasNew.Store(true)
-	}
 }
 
 // A HotKey is a key that many of the recent Gets were for.

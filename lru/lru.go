@@ -141,6 +141,7 @@ type Stats struct {
 // get a value share it.
 type Cache[V any] struct {
 	seed        maphash.Seed
+	hasHit      atomic.Bool // a Pool resets it in each round, to tell whether the cache is in use
 	shards      []shard[V]
 	stripes     []stripe
 	pointers    []bool // see pointerWords
@@ -185,7 +186,7 @@ func New[V any](opts Options[V]) *Cache[V] {
 	}
 	c.budget.minorFillsRoom = opts.MinorFillsRoom
 	if opts.Pool != nil {
-		c.member = newMember(opts.Pool, c, &c.budget, &c.sampler.hasNew)
+		c.member = newMember(opts.Pool, c, &c.budget, &c.hasHit)
 		c.budget.pool = &opts.Pool.budget
 	}
 	for i := range c.shards {
@@ -233,6 +234,7 @@ func (c *Cache[V]) GetTerms(key string, now int64) (v V, expires int64, ok bool)
 	expires, n, st := c.read(s, hash, key, &found)
 	if n != nil && expires > now {
 		n.use(st)
+		raise(&c.hasHit)
 		i, queue := c.stripe(), st.queue()
 		if selects(c.stripes[i].hits[queue].Add(1), queue, i) {
 			c.sampler.add(at, hash)
@@ -261,6 +263,7 @@ func (c *Cache[V]) Use(key string, now int64) (v V, expires int64, ok bool) {
 		return v, 0, false
 	}
 	n.use(st)
+	raise(&c.hasHit)
 	if rand.Uint64()>>sampleShift == 0 {
 		c.sampler.add(at, hash)
 	}

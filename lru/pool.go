@@ -39,13 +39,27 @@ const (
 	// costs it about ten misses.
 	forgoneMisses = 200
 
-	// A cache that has had no Set and hardly a hit for idleTime is idle, and others take from it without a quota. It
-	// leaves most of two minutes for the others to fill the space, and spares a cache whose requests come in bursts.
+	// A cache that has had no Set and no hit for idleTime is idle, and caches of more worth take from it without a quota. That
+	// leaves most of two minutes for them to fill the space.
 	idleTime = 30 * time.Second
 
-	// A cache that is not idle may always have an equal share of the pool divided by floorPart. So a new cache keeps
-	// entries before anything is known about it (arbitrary).
+	// After unusedTime any cache takes from it, even a scan. That spares a cache which is read once a minute, and still leaves
+	// 45 seconds of the two minutes.
+	unusedTime = 75 * time.Second
+
+	// An unused cache keeps one part in remnantPart of the pool, so that a few keys survive however seldom they are read. All
+	// remnants together have one part in allRemnantsPart at most (arbitrary).
+	remnantPart     = 1024
+	allRemnantsPart = 32
+
+	// The floor of a cache is how many bytes it may have whatever its worth, unless it is unused. That is an equal share of the
+	// pool divided by floorPart. So a cache keeps some entries although nothing is known about it (arbitrary).
 	floorPart = 16
+
+	// A cache is small while one part in smallPart of the pool is enough for it, and has that much as its floor. The worth cannot
+	// protect such a cache: it would have to lose its few entries again and again to show that they are needed. The part is a
+	// hundredth, with a margin. A scan outgrows it, and then has the ordinary floor.
+	smallPart = 64
 )
 
 // A Pool is a memory bound that several caches share. A cache joins it through [Options].Pool. The sum of the charges
@@ -55,9 +69,11 @@ const (
 //
 // Any cache may use the free space. When the pool is full, space moves to the cache in which it saves the most misses:
 // a cache whose evicted entries are soon set again grows, and a cache whose evicted entries are not set again shrinks.
-// A cache that has had no Set and hardly a hit for 30 seconds loses its entries first. The pool has no goroutine, and
-// does this work within calls of Set. So a call to one cache may evict entries of another cache, and run that cache's
-// OnDeparture.
+// A cache that has had no Set and no hit for 75 seconds loses its entries first. A cache that is in use and needs less than
+// a 64th of MaxBytes keeps all its entries, unless such caches together have more than half of MaxBytes.
+//
+// The pool has no goroutine, and does this work within calls of Set. So a call to one cache may evict entries of another
+// cache, and run that cache's OnDeparture.
 //
 // All methods are safe for concurrent use.
 type Pool struct {
@@ -73,23 +89,27 @@ type Pool struct {
 
 // A round has the ranking that holds until the next round. It is never changed.
 type round struct {
-	hasBegun bool // false until the first Set
-	began    int64
-	turn     float64  // the pool's clock at the beginning
-	demand   float64  // the highest worth among the caches that had to evict for themselves in the last round
-	ranking  []ranked // all members: the idle ones, and then the others with the least worth first
+	hasBegun  bool // false until the first Set
+	began     int64
+	turn      float64  // the pool's clock at the beginning
+	demand    float64  // the highest worth among the caches that had to evict for themselves in the last round
+	isCrowded bool     // the small caches have more than half of the pool, and so only the ordinary floor
+	ranking   []ranked // all members: the unused ones, the idle ones, and then the others with the least worth first
 }
 
-// isLongAfter reports whether the round began idleTime or more after a time.
-func (r *round) isLongAfter(at int64) bool { return float64(r.began)-float64(at) >= float64(idleTime) }
+// beganAfter reports whether the round began d or more after a time.
+func (r *round) beganAfter(at int64, d time.Duration) bool {
+	return float64(r.began)-float64(at) >= float64(d)
+}
 
 // A ranked member has its standing in a round.
 type ranked struct {
 	*member
-	isIdle bool
-	worth  float64
-	quota  float64 // in entries
-	luck   float64 // from 0 to 1; it rounds the quota up or down at random, which matters for a cache of few entries
+	isIdle   bool
+	isUnused bool // and so also idle
+	worth    float64
+	quota    float64 // in entries
+	luck     float64 // from 0 to 1; it rounds the quota up or down at random, which matters for a cache of few entries
 }
 
 // hasToGive reports whether the member has to evict one more entry for a cache of some worth. The closer the two are in
@@ -126,7 +146,7 @@ func (p *Pool) retire(m *member) {
 			return all
 		}
 		m.isRetired.Store(true)
-		return slices.Insert(slices.Delete(all, i, i+1), 0, ranked{member: m, isIdle: true})
+		return slices.Insert(slices.Delete(all, i, i+1), 0, ranked{member: m, isIdle: true, isUnused: true})
 	})
 }
 
@@ -144,8 +164,10 @@ func (p *Pool) changeRanking(change func(all []ranked) []ranked) {
 	p.round.Store(&next)
 }
 
-// floor returns how many bytes each cache may have in any case.
-func (p *Pool) floor(r *round) int64 { return p.MaxBytes() / floorPart / int64(max(len(r.ranking), 1)) }
+// remnant returns how many bytes an unused cache keeps.
+func (p *Pool) remnant(r *round) int64 {
+	return p.MaxBytes() / max(remnantPart, allRemnantsPart*int64(len(r.ranking)))
+}
 
 // progress returns how much has passed since a round began, from 0 to 1, if 1 is a roundPart of the bytes or a duration.
 func (p *Pool) progress(r *round, now int64, whole time.Duration) float64 {
@@ -171,14 +193,22 @@ func (p *Pool) advance(now int64) {
 		return
 	}
 	next := &round{hasBegun: true, began: now, turn: p.turn(now), ranking: make([]ranked, len(r.ranking))}
+	var bytesOfSmall int64
 	for i, old := range r.ranking {
 		evictedForItself := old.evictions.Load() > old.given.Load()
+		if old.judgeSize(evictedForItself, next); !old.isLarge.Load() {
+			bytesOfSmall += old.bytes()
+		}
 		if next.ranking[i] = old.endRound(r, next); evictedForItself {
 			next.demand = max(next.demand, next.ranking[i].worth)
 		}
 	}
+	next.isCrowded = bytesOfSmall > p.MaxBytes()/2
 	order := func(r ranked) float64 {
-		if r.isIdle {
+		switch {
+		case r.isUnused:
+			return -2
+		case r.isIdle:
 			return -1
 		}
 		return r.worth
@@ -209,7 +239,9 @@ type member struct {
 	budget *budgets // of the cache
 	ghosts ghostSample
 
-	isUsed    *atomic.Bool // a Set or a sampled hit has come in this round
+	hasHit    *atomic.Bool // a hit has come in this round
+	hasSet    atomic.Bool  // a Set has
+	isLarge   atomic.Bool  // it is not small: see smallPart
 	isRetired atomic.Bool
 	evictions atomic.Int64  // of major entries in this round, for whichever cache
 	given     atomic.Int64  // entries evicted for other caches in this round
@@ -219,21 +251,20 @@ type member struct {
 	noDonorIn atomic.Pointer[round]
 
 	// Guarded by the pool's mu.
-	usedAt  int64   // the beginning of the last round in which the cache was used
+	usedAt  int64   // about when the last Set or hit came
+	largeAt int64   // the end of the last round in which the floor of a small cache was not enough
 	newsAt  int64   // the end of the last round in which a ghost came or returned
 	forgone float64 // the misses that its bytes could have saved in another cache since then
 }
 
-func newMember(p *Pool, cache pooled, budget *budgets, isUsed *atomic.Bool) *member {
-	return &member{pool: p, cache: cache, budget: budget, isUsed: isUsed, usedAt: math.MinInt64}
+func newMember(p *Pool, cache pooled, budget *budgets, hasHit *atomic.Bool) *member {
+	return &member{pool: p, cache: cache, budget: budget, hasHit: hasHit, usedAt: math.MinInt64, largeAt: math.MinInt64}
 }
 
 // noteSet is called before each Set, with no lock held.
 func (m *member) noteSet(hash uint32, minor bool, now int64) {
 	m.pool.advance(now)
-	if !m.isUsed.Load() {
-		m.isUsed.Store(true)
-	}
+	raise(&m.hasSet)
 	if !minor && !m.ghosts.isEmpty() {
 		m.ghosts.noteSet(hash, m.pool.turn(now))
 	}
@@ -249,22 +280,26 @@ func (m *member) noteEviction(hash, bytes uint32, isWarm bool, now int64) {
 
 // endRound ends the round r, and returns the member as the next one ranks it.
 func (m *member) endRound(r, next *round) ranked {
-	// The beginning of the round, because no round ends while there is no Set, which may be for hours. A cache that is
-	// wrongly taken for idle shows that by its next use: see lessWorthy.
-	if m.isUsed.Swap(false) {
+	// No round ends while there is no Set, which may be for hours. So the Sets of a round have come near its beginning, but a
+	// hit may have come just now.
+	if m.hasSet.Swap(false) {
 		m.usedAt = r.began
+	}
+	if m.hasHit.Swap(false) {
+		m.usedAt = next.began
 	}
 	m.forgone += float64(m.bytes()) * r.demand * (next.turn - r.turn)
 	if m.ghosts.endRound(next.turn, len(r.ranking)) {
 		m.newsAt, m.forgone = next.began, 0
-	} else if next.isLongAfter(m.newsAt) && m.forgone >= forgoneMisses {
+	} else if next.beganAfter(m.newsAt, idleTime) && m.forgone >= forgoneMisses {
 		m.ghosts.forget()
 	}
 	result := ranked{
-		member: m,
-		isIdle: m.isRetired.Load() || next.isLongAfter(m.usedAt),
-		worth:  m.ghosts.worth(),
-		luck:   rand.Float64(),
+		member:   m,
+		isIdle:   m.isRetired.Load() || next.beganAfter(m.usedAt, idleTime),
+		isUnused: m.isRetired.Load() || next.beganAfter(m.usedAt, unusedTime),
+		worth:    m.ghosts.worth(),
+		luck:     rand.Float64(),
 	}
 	if evictions := m.evictions.Swap(0); m.bytes() > 0 {
 		entries := float64(m.cache.Len())
@@ -273,6 +308,34 @@ func (m *member) endRound(r, next *round) ranked {
 	m.given.Store(0)
 	m.worth.Store(math.Float64bits(result.worth))
 	return result
+}
+
+// judgeSize decides whether the cache is small in the next round. A cache that has needed more stays large until it has lost no
+// entry for a while. So a scan stays large for as long as it goes on. Call judgeSize before endRound.
+func (m *member) judgeSize(evictedForItself bool, next *round) {
+	if evictedForItself || m.isLarge.Load() && m.evictions.Load() > 0 || m.bytes() > m.pool.MaxBytes()/smallPart {
+		m.largeAt = next.began
+	}
+	m.isLarge.Store(!next.beganAfter(m.largeAt, unusedTime))
+}
+
+// floor returns how many bytes the cache may have whatever its worth, unless it is unused.
+func (m *member) floor(r *round) int64 {
+	floor := m.pool.MaxBytes() / floorPart / int64(max(len(r.ranking), 1))
+	if m.isLarge.Load() || r.isCrowded {
+		return floor
+	}
+	return max(floor, m.pool.MaxBytes()/smallPart)
+}
+
+// isUsedInRound reports whether the cache has had a Set or a hit since it was ranked.
+func (m *member) isUsedInRound() bool { return m.hasSet.Load() || m.hasHit.Load() }
+
+// raise sets a flag. It writes only if that is a change, so that all processors keep the flag in their caches.
+func raise(flag *atomic.Bool) {
+	if !flag.Load() {
+		flag.Store(true)
+	}
 }
 
 func (m *member) bytes() int64      { return m.budget.all.used.Load() }
@@ -310,14 +373,13 @@ func (m *member) majorDonor(missing, evictable int64) *member {
 	if other := m.lessWorthy(r); other != nil {
 		return other
 	}
-	floor := m.pool.floor(r)
-	if evictable >= max(floor, missing) {
+	if evictable >= max(m.floor(r), missing) {
 		return nil
 	}
 	// m is below its floor, or all its entries would not make enough space.
-	for _, spared := range [...]int64{floor, 0} {
+	for _, sparesFloor := range [...]bool{true, false} {
 		for _, other := range r.ranking {
-			if other.member != m && other.bytes() > spared {
+			if other.member != m && other.bytes() > 0 && (!sparesFloor || other.bytes() > other.floor(r)) {
 				return other.member
 			}
 		}
@@ -325,18 +387,20 @@ func (m *member) majorDonor(missing, evictable int64) *member {
 	return nil
 }
 
-// lessWorthy returns the first cache of the ranking that is idle, or is worth less than m and has not used up its quota.
+// lessWorthy returns the first cache of the ranking that is unused, or that is above its floor and worth less than m. Unless
+// the latter is idle, it must not have used up its quota.
 func (m *member) lessWorthy(r *round) *member {
 	if m.noDonorIn.Load() == r {
 		return nil
 	}
-	worth, floor := math.Float64frombits(m.worth.Load()), m.pool.floor(r)
+	worth := math.Float64frombits(m.worth.Load())
 	for _, other := range r.ranking {
 		switch {
 		case other.member == m || other.bytes() == 0:
-		case other.isIdle && (!other.isUsed.Load() || other.isRetired.Load()):
+		case other.isRetired.Load(), other.isUnused && !other.isUsedInRound() && other.bytes() > m.pool.remnant(r):
 			return other.member
-		case other.bytes() > floor && other.hasToGive(worth):
+		case other.bytes() <= other.floor(r):
+		case other.isIdle && !other.isUsedInRound() && other.worth < worth, other.hasToGive(worth):
 			return other.member
 		}
 	}
