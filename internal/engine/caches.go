@@ -17,8 +17,9 @@ import (
 // Caches are the caches of one node, by name. Peers and invalidations find a cache here. Its methods are safe for
 // concurrent use.
 type Caches struct {
-	cluster Cluster
-	mover   *handoff.Mover
+	cluster  Cluster
+	mover    *handoff.Mover
+	removals *store.RemovalBudget // of all stores, those of guests and closed caches included
 
 	waiting          atomic.Int64 // requests of peers that wait for loads
 	catchingUp       atomic.Int64 // those that wait for invalidations or for the fence
@@ -35,7 +36,7 @@ type Caches struct {
 
 // NewCaches returns no caches. It does not use the cluster before the first call of a method.
 func NewCaches(cluster Cluster) *Caches {
-	cs := &Caches{cluster: cluster, byName: make(map[string]*Cache)}
+	cs := &Caches{cluster: cluster, removals: store.NewRemovalBudget(store.MaxRemovalBytes), byName: make(map[string]*Cache)}
 	cs.mover = handoff.New(cluster, func() (all []handoff.Cache) {
 		for _, n := range cs.stores() {
 			all = append(all, n)
@@ -75,6 +76,7 @@ func (cs *Caches) add(c *Cache) bool {
 	if cs.byName[c.cfg.Name] != nil {
 		return false
 	}
+	cs.removals.Add(c.own.store)
 	c.own.applyRecent() // under the mutex: a later invalidation finds the cache, and no push finds it without them
 	cs.byName[c.cfg.Name] = c
 	if c.cfg.OnInvalidate != nil {

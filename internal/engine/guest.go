@@ -34,6 +34,9 @@ func newGuest(host *namedStore, fingerprint uint64, makeRoom func(g *guest, size
 	cfg.Fingerprint, cfg.Load, cfg.Decode, cfg.Tracer, cfg.TooLarge = fingerprint, nil, nil, nil, nil
 	g := &guest{namedStore: newNamedStore(&cfg, host.cluster, host.mover), users: make(map[uint64]bool)}
 	g.guest, g.makeRoom = g, func(sizes ...int) { makeRoom(g, sizes...) }
+	if removals := host.store.RemovalBudget(); removals != nil { // nil if the host has just been closed
+		removals.Add(g.store)
+	}
 	g.store.Resize(0)
 	g.usedAt.Store(clock.Now())
 	return g

@@ -167,6 +167,9 @@ func (s *Store) Accept(key string, r *Result, p *Proof) Verdict {
 	verdict, woken := s.acceptLocked(sh, key, r, p)
 	sh.mu.Unlock()
 	woken.wake(r)
+	if p.origin != fetched { // the others may leave a tombstone
+		s.keepRemovalBudget()
+	}
 	if p.origin == pushed && verdict != Outdated && verdict != NoRoom {
 		s.memory.Warm(key, p.heat)
 	}

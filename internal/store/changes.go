@@ -5,7 +5,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
+	"unsafe"
+	"weak"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
@@ -19,6 +22,9 @@ const (
 	// compactionStep is how many changes a full list gives up at once, and how many changes a key or prefix must have to
 	// be merged into one span: see compactLocked.
 	compactionStep = maxChanges / 16
+
+	// cleanUpInterval is how long a change may keep its memory after it has become obsolete (arbitrary).
+	cleanUpInterval = 2 * time.Second
 
 	// peerSlack is how much later than this process a peer may have applied an invalidation whose call returned nil.
 	peerSlack = invalidation.AckTimeout
@@ -46,12 +52,18 @@ type changes struct {
 	keys     [shardCount]changeList[uint64] // by the hash of the key
 	prefixes changeList[string]
 	assumed  changeList[struct{}] // of all keys
+
+	cleansUp atomic.Bool // a timer is set that calls cleanUp
 }
 
 // A changeList has the changes of keys or of prefixes, in the order in which this process has learned of them.
 type changeList[T comparable] struct {
-	mu       sync.Mutex // guards the fields below; no other mutex is locked while it is held
+	account *removalAccount // nil if the list is not counted
+
+	mu       sync.Mutex // guards the fields below; only the account's mutex is locked while it is held
 	all      []change[T]
+	room     int                // the length of the array in which all lies, with the forgotten changes before it
+	bytes    int                // what the account has counted for the list
 	overflow *invalidation.Span // spans the changes that did not fit, and counts as a change of every key; nil if there are none
 }
 
@@ -61,11 +73,15 @@ type change[T comparable] struct {
 	when invalidation.Span
 }
 
-func newChanges(lag time.Duration, log Log, isStandalone bool) *changes {
+func newChanges(lag time.Duration, log Log, account *removalAccount, isStandalone bool) *changes {
 	if lag <= 0 {
 		return nil
 	}
 	c := &changes{lag: lag, seed: maphash.MakeSeed(), log: log}
+	for i := range c.keys {
+		c.keys[i].account = account
+	}
+	c.prefixes.account = account
 	if !isStandalone {
 		c.addAssumed()
 	}
@@ -90,7 +106,7 @@ func (c *changes) addKey(key string) {
 // addPrefix is addKey for all keys that begin with prefix.
 func (c *changes) addPrefix(prefix string) {
 	if c != nil {
-		c.prefixes.add(strings.Clone(prefix), invalidation.Now(), c.obsoleteUpTo(clock.Now()))
+		c.addPrefixAt(prefix, invalidation.Now())
 	}
 }
 
@@ -101,7 +117,7 @@ func (c *changes) addPast(i *invalidation.Invalidation) {
 		return
 	}
 	if len(i.Keys) == 0 {
-		c.prefixes.add(strings.Clone(i.Prefix), i.When, c.obsoleteUpTo(clock.Now()))
+		c.addPrefixAt(i.Prefix, i.When)
 	}
 	for _, key := range i.Keys {
 		c.addKeyAt(key, i.When)
@@ -111,6 +127,50 @@ func (c *changes) addPast(i *invalidation.Invalidation) {
 func (c *changes) addKeyAt(key string, when invalidation.Span) {
 	hash := maphash.String(c.seed, key)
 	c.keys[hash%shardCount].add(hash, when, c.obsoleteUpTo(clock.Now()))
+	c.cleanUpLater()
+}
+
+func (c *changes) addPrefixAt(prefix string, when invalidation.Span) {
+	c.prefixes.add(strings.Clone(prefix), when, c.obsoleteUpTo(clock.Now()))
+	c.cleanUpLater()
+}
+
+// cleanUpLater makes sure that cleanUp is called soon. A list also forgets changes whenever it is used, but a cache may never be
+// used again. The timer does not keep the changes alive.
+func (c *changes) cleanUpLater() {
+	if c.cleansUp.Load() || c.cleansUp.Swap(true) {
+		return
+	}
+	pointer := weak.Make(c)
+	time.AfterFunc(cleanUpInterval, func() {
+		if c := pointer.Value(); c != nil {
+			c.cleanUp()
+		}
+	})
+}
+
+// cleanUp forgets the obsolete changes of keys and prefixes, and comes again while others are left.
+func (c *changes) cleanUp() {
+	c.cleansUp.Store(false) // first: a change that is added behind the loop sets the timer itself
+	obsolete := c.obsoleteUpTo(clock.Now())
+	left := c.prefixes.forget(obsolete)
+	for i := range c.keys {
+		left += c.keys[i].forget(obsolete)
+	}
+	if left > 0 {
+		c.cleanUpLater()
+	}
+}
+
+// shed gives up some of the oldest changes of each list, to free memory.
+func (c *changes) shed() {
+	if c == nil {
+		return
+	}
+	c.prefixes.shed()
+	for i := range c.keys {
+		c.keys[i].shed()
+	}
 }
 
 // obsoleteUpTo returns the time of the latest change whose lag has ended in all processes at a time. Such a change, and
@@ -233,7 +293,51 @@ func (l *changeList[T]) add(of T, when invalidation.Span, obsolete int64) {
 	if len(l.all) == maxChanges {
 		l.compactLocked()
 	}
-	l.all = append(l.all, change[T]{of, when})
+	wasFull := len(l.all) == cap(l.all)
+	if l.all = append(l.all, change[T]{of, when}); wasFull {
+		l.room = cap(l.all)
+	}
+	l.countLocked()
+}
+
+// shed moves the oldest one in shedPart of the changes, rounded up, to overflow, and frees their memory.
+func (l *changeList[T]) shed() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.overflowLocked((len(l.all) + shedPart - 1) / shedPart)
+	l.freeSpareRoomLocked()
+	l.countLocked()
+}
+
+// overflowLocked moves the oldest n changes to overflow.
+func (l *changeList[T]) overflowLocked(n int) {
+	for _, c := range l.all[:n] {
+		l.overflow = c.when.Join(l.overflow)
+	}
+	l.dropOldestLocked(n)
+}
+
+func (l *changeList[T]) dropOldestLocked(n int) {
+	clear(l.all[:n]) // frees the text of prefixes
+	l.all = l.all[n:]
+}
+
+// freeSpareRoomLocked moves the changes into an array of their own size.
+func (l *changeList[T]) freeSpareRoomLocked() {
+	l.all = append([]change[T](nil), l.all...)
+	l.room = cap(l.all)
+}
+
+// countLocked tells the account how much memory the list takes now.
+func (l *changeList[T]) countLocked() {
+	bytes := l.room * int(unsafe.Sizeof(change[T]{}))
+	if prefixes, ok := any(l.all).([]change[string]); ok {
+		for _, c := range prefixes {
+			bytes += len(c.of)
+		}
+	}
+	l.account.add(bytes - l.bytes)
+	l.bytes = bytes
 }
 
 // compactLocked makes room in a full list. It merges the changes of each key or prefix that has at least compactionStep
@@ -255,13 +359,9 @@ func (l *changeList[T]) compactLocked() {
 	for of, when := range joined {
 		l.all = append(l.all, change[T]{of, *when})
 	}
-	if len(joined) > 0 {
-		return
+	if len(joined) == 0 {
+		l.overflowLocked(compactionStep)
 	}
-	for _, c := range l.all[:compactionStep] {
-		l.overflow = c.when.Join(l.overflow)
-	}
-	l.all = l.all[compactionStep:]
 }
 
 // earliest is [changes.earliest] for the changes in one list that match. It first forgets the changes up to obsolete.
@@ -281,13 +381,25 @@ func (l *changeList[T]) earliest(matches func(T) bool, after, obsolete int64) in
 	return first
 }
 
+// forget is forgetLocked, and returns how many changes are left.
+func (l *changeList[T]) forget(upTo int64) (left int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.forgetLocked(upTo)
+	return len(l.all)
+}
+
 // forgetLocked drops the changes at the front of the list, and the overflow, that have happened at upTo or before.
 func (l *changeList[T]) forgetLocked(upTo int64) {
-	for len(l.all) > 0 && l.all[0].when.Latest <= upTo {
-		l.all = l.all[1:]
+	old := 0
+	for old < len(l.all) && l.all[old].when.Latest <= upTo {
+		old++
 	}
-	if len(l.all) == 0 {
-		l.all = nil
+	if old > 0 {
+		if l.dropOldestLocked(old); len(l.all) <= l.room/4 {
+			l.freeSpareRoomLocked()
+		}
+		l.countLocked()
 	}
 	if l.overflow != nil && l.overflow.Latest <= upTo {
 		l.overflow = nil

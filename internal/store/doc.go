@@ -2,17 +2,18 @@
 // invalidations, and the times of recent changes. It owns the locks of all four, and each exported method is a whole
 // operation. It sends no messages and calls no loader: package engine does that.
 //
-//	read.go        Find, Get and Look decide whether an entry may be served
-//	reload.go      when an entry that is still served is loaded again
-//	lasting.go     when a Copy is served for longer than CopyTTL
-//	decode.go      the first reader of a serialized value decodes it for all
-//	join.go        Join finds or starts the in-flight call of a key (call.go); nested.go has the loaders that wait for it
-//	end.go         End stores the result of a call, and wakes its callers
-//	accept.go      Accept decides whether a value from another process, or from a Set, may be stored
-//	invalidate.go  Apply drops keys, supersedes their calls and leaves tombstones (tombstones.go), in one step
-//	handoff.go     Export and the changes of role, for entries that follow the ring
-//	changes.go     the times of invalidations, for an origin that lags; inputs.go limits what is made of old values
-//	entry.go       an entry as code works with it; record.go has its packed form in memory (memory.go)
+//	read.go           Find, Get and Look decide whether an entry may be served
+//	reload.go         when an entry that is still served is loaded again
+//	lasting.go        when a Copy is served for longer than CopyTTL
+//	decode.go         the first reader of a serialized value decodes it for all
+//	join.go           Join finds or starts the in-flight call of a key (call.go); nested.go has the loaders that wait for it
+//	end.go            End stores the result of a call, and wakes its callers
+//	accept.go         Accept decides whether a value from another process, or from a Set, may be stored
+//	invalidate.go     Apply drops keys, supersedes their calls and leaves tombstones (tombstones.go), in one step
+//	handoff.go        Export and the changes of role, for entries that follow the ring
+//	changes.go        the times of invalidations, for an origin that lags; inputs.go limits what is made of old values
+//	removalbudget.go  one limit for the tombstones and changes of all stores of a node
+//	entry.go          an entry as code works with it; record.go has its packed form in memory (memory.go)
 //
 // # The life of an entry
 //

@@ -11,6 +11,7 @@ import (
 
 // Apply applies an invalidation, unless it is applied to its keys already.
 func (s *Store) Apply(i *invalidation.Invalidation) {
+	defer s.keepRemovalBudget()
 	if i.IsLate() {
 		s.changes.addPast(i)
 	}
@@ -39,6 +40,7 @@ func (s *Store) ApplyPast(i *invalidation.Invalidation) {
 // They may be hints: IDs that a peer's request has named, and whose invalidations have not arrived. The store keeps the
 // string of the key.
 func (s *Store) Invalidate(key string, version invalidation.VersionVector) bool {
+	defer s.keepRemovalBudget()
 	sh := s.shards.of(key)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -83,6 +85,7 @@ func (s *Store) DropAllAtJoin() {
 // SetLocally replaces the entry of a key in a cache that no other process shares. A node that has left keeps the entry as
 // a Copy.
 func (s *Store) SetLocally(key string, e *Entry) {
+	defer s.keepRemovalBudget()
 	r, at := s.Ring(), clock.Now()
 	if e.ring = r.Version; !r.Stage.KeepsFullTTL() {
 		e.makeCopy(clock.After(at, s.cfg.copyTTL()))
@@ -100,6 +103,7 @@ func (s *Store) SetLocally(key string, e *Entry) {
 // removeKeys drops keys in one step: no load of one of them begins while memory still has another
 // (TestRemoveOfSeveralKeysIsOneStep).
 func (s *Store) removeKeys(keys []string, version invalidation.VersionVector) {
+	defer s.keepRemovalBudget()
 	involved := s.shards.setOf(keys)
 	s.shards.lock(involved)
 	defer s.shards.unlock(involved)
@@ -128,6 +132,7 @@ func (s *Store) supersedeLocked(key string, version invalidation.VersionVector, 
 // removePrefix drops all keys that begin with prefix, or everything if that is "". It leaves no tombstone for the zero ID.
 // Only the sweep takes time that grows with the store, and Gets go on meanwhile: see memory.
 func (s *Store) removePrefix(prefix string, id invalidation.ID) {
+	defer s.keepRemovalBudget()
 	if s.hidePrefix(prefix, id) {
 		s.memory.sweep()
 	}

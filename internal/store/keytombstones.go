@@ -1,6 +1,7 @@
 package store
 
 import (
+	"maps"
 	"slices"
 	"unsafe"
 
@@ -18,6 +19,9 @@ const (
 	// include the spare capacity of the map or slice (measured: TestTombstonesKeepToTheirBytes).
 	tombstoneOverhead = 160
 	referenceOverhead = 56
+
+	// mapOverhead is the memory of the smallest map, which has room for eight tombstones. It counts on a node of many caches.
+	mapOverhead = 768
 )
 
 // keyTombstones are the tombstones of the single keys of one shard. The shard's mutex guards them. The zero value is
@@ -27,6 +31,7 @@ type keyTombstones struct {
 	order []tombstoneRef // one element for each call of add, the oldest first
 	head  int            // order[:head] is pruned already
 	bytes int            // the memory of byKey and order
+	peak  int            // the most keys that byKey has had, for which it still has room
 }
 
 // A tombstone has the last invalidation of a key by each process that has recently invalidated the key.
@@ -73,7 +78,7 @@ func (t *keyTombstones) received(key string) identity { return t.byKey[key].rece
 // tombstone or from those of other keys. The caller has to add them to the horizon.
 func (t *keyTombstones) add(key string, ids invalidation.VersionVector, at int64) (pruned invalidation.VersionVector) {
 	if t.byKey == nil {
-		t.byKey = make(map[string]tombstone)
+		t.byKey, t.bytes = make(map[string]tombstone), mapOverhead
 	}
 	was, known := t.byKey[key]
 	if known {
@@ -83,10 +88,11 @@ func (t *keyTombstones) add(key string, ids invalidation.VersionVector, at int64
 	stone := tombstone{version: kept, at: at, olderTimes: was.olderTimesAfter(ids, kept)}
 	t.byKey[key] = stone
 	t.bytes += stone.size() + referenceOverhead + len(key) // each reference has a string of its own
-	t.order = append(t.order, tombstoneRef{key, at})
+	t.order, t.peak = append(t.order, tombstoneRef{key, at}), max(t.peak, len(t.byKey))
 	for len(t.byKey) > maxTombstones || t.bytes > maxTombstoneBytes {
 		pruned = append(slices.Clip(pruned), t.pruneOldest()...)
 	}
+	t.freeSpareRoom()
 	return pruned
 }
 
@@ -109,6 +115,31 @@ func (t *keyTombstones) prune(before int64, toHorizon func(invalidation.VersionV
 	for t.head < len(t.order) && t.order[t.head].at < before {
 		toHorizon(t.pruneOldest())
 	}
+	t.freeSpareRoom()
+}
+
+// shed is prune for the oldest one in shedPart of the invalidations, rounded up.
+func (t *keyTombstones) shed(toHorizon func(invalidation.VersionVector)) {
+	for range (len(t.order) - t.head + shedPart - 1) / shedPart {
+		toHorizon(t.pruneOldest())
+	}
+	t.freeSpareRoom()
+}
+
+// freeSpareRoom makes byKey and order anew once a quarter of them is pruned, because neither a map nor a slice shrinks by itself.
+func (t *keyTombstones) freeSpareRoom() {
+	if t.head == len(t.order) { // each tombstone has an element of order
+		*t = keyTombstones{}
+		return
+	}
+	if 4*t.head > len(t.order) {
+		t.order, t.head = slices.Clone(t.order[t.head:]), 0
+	}
+	if 4*len(t.byKey) < 3*t.peak {
+		smaller := make(map[string]tombstone, len(t.byKey)) // maps.Clone would keep the capacity
+		maps.Copy(smaller, t.byKey)
+		t.byKey, t.peak = smaller, len(smaller)
+	}
 }
 
 // pruneOldest removes the oldest element of order. It removes and returns the IDs of that element's key that are at
@@ -118,10 +149,6 @@ func (t *keyTombstones) pruneOldest() invalidation.VersionVector {
 	t.order[t.head] = tombstoneRef{}
 	t.head++
 	t.bytes -= referenceOverhead + len(first.key)
-	if t.head > 64 && 2*t.head > len(t.order) {
-		t.order = append(t.order[:0:0], t.order[t.head:]...)
-		t.head = 0
-	}
 	stone, ok := t.byKey[first.key]
 	if ok && stone.at == first.at {
 		delete(t.byKey, first.key)

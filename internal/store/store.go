@@ -30,6 +30,7 @@ type Store struct {
 	ringSeed   uint64 // of the hash that finds the owners of a key
 	changes    *changes
 	tombstones tombstones
+	removals   *removalAccount // of changes and tombstones
 	shards     shards
 
 	// spareFetches are calls that can be used again. It is nil in a cache with replicas, where a hedged request may
@@ -51,15 +52,16 @@ func New(cfg Config) *Store {
 		fence:        cfg.Log.Fence(),
 		cfg:          cfg,
 		calm:         cfg.Log.Calm(),
+		removals:     new(removalAccount),
 		ringSeed:     consistenthash.Seed(cfg.Name),
 	}
 	s.maxBytes.Store(cfg.MaxBytes)
 	s.shards.seed = maphash.MakeSeed()
-	s.tombstones.shards, s.tombstones.log = &s.shards, cfg.Log
+	s.tombstones.shards, s.tombstones.log, s.tombstones.account = &s.shards, cfg.Log, s.removals
 	if cfg.Replicas == 0 {
 		s.spareFetches = new(sync.Pool)
 	}
-	s.changes = newChanges(cfg.OriginLag, cfg.Log, s.isStandalone)
+	s.changes = newChanges(cfg.OriginLag, cfg.Log, s.removals, s.isStandalone)
 	return s
 }
 
@@ -91,6 +93,7 @@ func (s *Store) Close() {
 	s.closed.Store(true)
 	s.endAllCalls()
 	s.memory.Close()
+	s.leaveRemovalBudget()
 }
 
 // IsClosed reports whether Close or CloseKeepingEntries was called.

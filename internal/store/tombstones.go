@@ -20,7 +20,8 @@ import (
 // The tombstones of single keys are in the shards (keytombstones.go). A bulk invalidation, which is a Clear or a
 // RemovePrefix, has one tombstone for all its keys in this struct. So it costs the same for one key and for a million.
 type tombstones struct {
-	shards *shards
+	shards  *shards
+	account *removalAccount // counts the tombstones of single keys; the few bulk ones take 16 KiB at most
 
 	// log adds the IDs of pruned and evicted tombstones to the horizon of the process. It must be told before the
 	// tombstone disappears for other goroutines. Otherwise a fetch or a push could find an ID in neither place.
@@ -94,7 +95,34 @@ func (t *tombstones) areAppliedLocked(sh *shard, key string, ids invalidation.Ve
 // addLocked adds invalidations to the tombstone of a key. The tombstone keeps the key's string, so the caller must not
 // reuse the memory of that string.
 func (t *tombstones) addLocked(sh *shard, key string, ids invalidation.VersionVector) {
+	before := sh.tombstones.bytes
 	t.log.Evicted(sh.tombstones.add(key, ids, clock.Now()))
+	t.account.add(sh.tombstones.bytes - before)
+}
+
+// shrinkEach calls shrink for the tombstones of each shard, under the shard's mutex.
+func (t *tombstones) shrinkEach(shrink func(*keyTombstones)) {
+	t.shards.each(func(sh *shard) {
+		before := sh.tombstones.bytes
+		shrink(&sh.tombstones)
+		t.account.add(sh.tombstones.bytes - before)
+	})
+}
+
+// shed moves some of the oldest tombstones of single keys into the horizon.
+func (t *tombstones) shed() {
+	t.shrinkEach(func(stones *keyTombstones) { stones.shed(t.log.Evicted) })
+}
+
+// bytes returns the memory of the tombstones of single keys.
+func (t *tombstones) bytes() (n int64) {
+	t.shards.each(func(sh *shard) { n += int64(sh.tombstones.bytes) })
+	return n
+}
+
+// discardKeys drops the tombstones of single keys, and leaves the horizon as it is.
+func (t *tombstones) discardKeys() {
+	t.shrinkEach(func(stones *keyTombstones) { *stones = keyTombstones{} })
 }
 
 // addBulkLocked adds the tombstone of a RemovePrefix, or of a Clear if prefix is "". If there are too many of either, it
@@ -133,7 +161,7 @@ func (t *tombstones) keepPrefixesLocked(all []prefixTombstone, n int, toHorizon 
 // prune moves the invalidations that were applied before a time from the tombstones to the horizon. The IDs of Clears
 // move together, when the last Clear is that old.
 func (t *tombstones) prune(before int64) {
-	t.shards.each(func(sh *shard) { sh.tombstones.prune(before, t.log.Pruned) })
+	t.shrinkEach(func(stones *keyTombstones) { stones.prune(before, t.log.Pruned) })
 	t.bulkMu.Lock()
 	defer t.bulkMu.Unlock()
 	all, old := t.allPrefixes(), 0
