@@ -39,12 +39,12 @@ const (
 	// costs it about ten misses.
 	forgoneMisses = 200
 
-	// A cache that has had no Set and no hit for idleTime is idle, and caches of more worth take from it without a quota. That
+	// A cache that has had no Set and no hit for idleTime is idle, and caches of at least its worth take from it without a quota. That
 	// leaves most of two minutes for them to fill the space.
 	idleTime = 30 * time.Second
 
-	// After unusedTime any cache takes from it, even a scan. That spares a cache which is read once a minute, and still leaves
-	// 45 seconds of the two minutes.
+	// After unusedTime any cache takes from it, also below its floor. That spares a cache which is read once a minute, and still
+	// leaves 45 seconds of the two minutes.
 	unusedTime = 75 * time.Second
 
 	// An unused cache keeps one part in remnantPart of the pool, so that a few keys survive however seldom they are read. All
@@ -387,8 +387,8 @@ func (m *member) majorDonor(missing, evictable int64) *member {
 	return nil
 }
 
-// lessWorthy returns the first cache of the ranking that is unused, or that is above its floor and worth less than m. Unless
-// the latter is idle, it must not have used up its quota.
+// lessWorthy returns the first cache of the ranking that is unused, or is above its floor and has to give to m: because
+// it is idle and worth no more, or because it is worth less and has not used up its quota.
 func (m *member) lessWorthy(r *round) *member {
 	if m.noDonorIn.Load() == r {
 		return nil
@@ -400,7 +400,7 @@ func (m *member) lessWorthy(r *round) *member {
 		case other.isRetired.Load(), other.isUnused && !other.isUsedInRound() && other.bytes() > m.pool.remnant(r):
 			return other.member
 		case other.bytes() <= other.floor(r):
-		case other.isIdle && !other.isUsedInRound() && other.worth < worth, other.hasToGive(worth):
+		case other.isIdle && !other.isUsedInRound() && other.worth <= worth, other.hasToGive(worth):
 			return other.member
 		}
 	}

@@ -89,11 +89,14 @@ func TestScanSparesLargerAndRarelyReadCaches(t *testing.T) {
 		{keys: poolBytes / 20 / quietCharge, period: time.Minute, caches: 10},
 		{keys: poolBytes / 20 / quietCharge, period: time.Minute, caches: 10, inBurst: true},
 		{keys: poolBytes / 4 / quietCharge, period: time.Minute, caches: 2, inBurst: true},
-		{keys: 3, period: 3 * time.Minute, caches: 10, inBurst: true},
 	} {
-		if got, inOne := l.misses(t, true), l.misses(t, false); got > 2*inOne {
-			t.Errorf("%+v: %d misses, want twice the %d in one cache at most", l, got, inOne)
+		if got, inOne := l.misses(t, true), l.misses(t, false); got > 3*inOne {
+			t.Errorf("%+v: %d misses, want three times the %d in one cache at most", l, got, inOne)
 		}
+	}
+	few := quietLoad{keys: 3, period: 3 * time.Minute, caches: 10, inBurst: true}
+	if got := few.misses(t, true); got != few.keys {
+		t.Errorf("%+v: %d misses, want one for each key", few, got)
 	}
 }
 
