@@ -24,7 +24,6 @@
 package admission
 
 import (
-	"iter"
 	"slices"
 	"time"
 
@@ -91,9 +90,8 @@ type Controller struct {
 
 	keys     keyLimit
 	permits  permits
-	queues   []*queue    // none is empty
-	timer    *time.Timer // runs review while there are queues; otherwise nil
-	refusals []refusal   // that unlock has to report
+	queues   []*queue  // none is empty
+	refusals []refusal // that unlock has to report
 }
 
 // A refusal is a call of Config.Refuse.
@@ -171,47 +169,40 @@ func (c *Controller) unlock() {
 }
 
 func (c *Controller) submitLocked(b *Batch) {
-	suspects := c.limitKeysLocked(b)
-	for part := range c.byDepth(suspects) {
-		c.startOrQueueLocked(part)
-	}
-	for part := range c.byDepth(b) {
-		c.startOrQueueLocked(part)
-	}
+	c.byDepth(c.limitKeysLocked(b), c.startOrQueueLocked)
+	c.byDepth(b, c.startOrQueueLocked)
 }
 
-// byDepth iterates over the parts of a batch that is in no queue, and sets their depths. The keys of a batch loader stay together,
+// byDepth calls f for the parts of a batch that is in no queue, and sets their depths. The keys of a batch loader stay together,
 // at the depth of the deepest. Other loads are calls of their own, and must not pass the limit for the sake of another key.
-func (c *Controller) byDepth(b *Batch) iter.Seq[*Batch] {
-	return func(yield func(*Batch) bool) {
-		for b != nil && b.Len() > 0 {
-			var deeper *Batch
-			switch least, most := b.depthsOfLoads(); {
-			case c.cfg.IsBatch || least == most:
-				b.depth = most
-			default:
-				b.depth = least
-				deeper = b.takeDeeper()
-			}
-			if b.Len() > 0 && !yield(b) {
-				return
-			}
-			b = deeper
+func (c *Controller) byDepth(b *Batch, f func(part *Batch)) {
+	for b != nil && b.Len() > 0 {
+		var deeper *Batch
+		least, most := b.depthsOfLoads()
+		if b.depth = most; !c.cfg.IsBatch && least < most {
+			b.depth = least
+			deeper = b.takeDeeper()
 		}
+		if b.Len() > 0 {
+			f(b)
+		}
+		b = deeper
 	}
 }
 
 // startOrQueueLocked starts as much of a batch as may run now. The rest is queued.
 func (c *Controller) startOrQueueLocked(b *Batch) {
+	keys := b.Len()
 	for c.canStartLocked(b.depth) { // then no queued batch could have used them
 		if b.Len() <= c.keysPerCall(b) {
 			c.startLocked(b)
 			return
 		}
 		c.startLocked(b.takeFirst(c.keysPerCall(b)))
-		b.hasBegun = true
 	}
-	c.enqueueLocked(b)
+	if c.enqueueLocked(b); b.Len() < keys {
+		b.queue.begun = b
+	}
 	c.makeRoomLocked()
 }
 
@@ -243,9 +234,8 @@ func (c *Controller) takeTurnLocked(q *queue) {
 		q.picks++
 	}
 	if b, n := call, c.keysPerCall(call); b.Len() > n {
-		call, q.begun = b.takeFirst(n), b
+		call, q.begun = q.takeFrom(b, func() *Batch { return b.takeFirst(n) }), b
 		q.batches.MoveToBack(b.element) // so that a full queue refuses it last
-		q.recount(b, b.Len())
 	} else {
 		q.begun = b.nextOfSameLoader()
 		q.remove(b)
@@ -259,17 +249,15 @@ func (c *Controller) takeTurnLocked(q *queue) {
 // fillLocked adds the keys of other callers to a call of a batch loader, while they fit. Nested batches are not merged: the loader
 // of one key could then wait for another key of the same call.
 func (c *Controller) fillLocked(call *Batch, now int64) {
-	for _, isBackground := range []bool{false, true} {
-		for _, q := range slices.Clone(c.queues) {
-			for q.depth == 0 && q.isBackground == isBackground && q.keys > 0 {
-				b := q.next(now)
-				if call.Len()+b.Len() > c.keysPerCall(b) {
-					break
-				}
-				q.movedAt = now
-				q.remove(b)
-				call.absorb(b)
+	for _, q := range slices.Clone(c.queues) {
+		for q.depth == 0 && q.keys > 0 && !q.yields() {
+			b := q.next(now)
+			if call.Len()+b.Len() > c.keysPerCall(b) {
+				break
 			}
+			q.movedAt = now
+			q.remove(b)
+			call.absorb(b)
 		}
 	}
 }
@@ -291,13 +279,8 @@ func (c *Controller) deepenLocked(keys []string) {
 		}
 	}
 	for _, b := range shallow {
-		if !b.isQueuedWithDeeperLoad() {
-			continue // a load that was submitted again in the loop above has moved it
-		}
-		deeper := b.takeDeeper()
-		b.queue.recount(b, b.Len())
-		for part := range c.byDepth(deeper) {
-			c.enqueueLocked(part)
+		if b.isQueuedWithDeeperLoad() { // unless a load that was submitted again in the loop above has moved it
+			c.byDepth(b.queue.takeFrom(b, b.takeDeeper), c.enqueueLocked)
 		}
 	}
 	if len(shallow) > 0 {

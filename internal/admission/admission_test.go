@@ -141,15 +141,14 @@ func TestNoLoadWaitsLongerThanLoadTimeout(t *testing.T) {
 	})
 }
 
-func TestFullQueueRefusesReloadsAndThenTheOldest(t *testing.T) {
+func TestFullQueueRefusesTheOldest(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
-		for i := range MaxQueuedKeys {
+		for i := range 1 + MaxQueuedKeys {
 			r.submit(fmt.Sprint(i))
 		}
-		r.submit("reload~")
 		r.expect("run 0")
 		r.submit("late", ".nested")
-		r.expect("overloaded reload~", "overloaded 1")
+		r.expect("overloaded 1", "overloaded 2")
 	})
 }
 

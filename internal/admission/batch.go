@@ -4,7 +4,6 @@ import (
 	"container/list"
 	"context"
 	"slices"
-	"sync"
 	"sync/atomic"
 )
 
@@ -12,36 +11,30 @@ import (
 // loader, which has one key unless that is a batch loader.
 type Batch struct {
 	ctx          context.Context
-	callerGone   <-chan struct{} // is closed when the caller of many loads has stopped waiting
-	outer        *Batch          // whose loader is the caller; nil if that is no loader of this process
+	outer        *Batch // whose loader is the caller; nil if that is no loader of this process
 	mixesCallers bool
 	keyByKey     bool // even a batch loader gets its keys one by one
 
 	// Guarded by the mutex of the pool. The tickets are constant once the batch runs.
-	tickets  []*ticket
-	weight   int // of the tickets: see weightOf
-	state    state
-	hasBegun bool // the loader was called for some of its keys before it was queued
+	tickets []*ticket
+	weight  int // of the tickets: see weightOf
+	state   state
+	depth   int
 
 	// While the batch is queued.
-	queue                    *queue
-	element                  *list.Element
-	queuedKeys, queuedWeight int   // what it adds to the sums of its queue
-	queuedAt, lateAt         int64 // see patience
+	queue            *queue
+	element          *list.Element
+	queuedAt, lateAt int64 // see patience
 
 	// While it runs.
 	cache      *Controller
 	startDepth int
+	deeper     chan struct{} // is closed when depth grows; nil while nobody asks
 	waits      int           // calls of Lend that have had no Reclaim yet
 	resumed    chan struct{} // is closed to end the wait in Reclaim; nil while the loader does not wait there
 	hasGivenUp bool          // the context of that wait has ended
 	hasPermits bool
 	isOverdue  bool
-
-	// depth is changed with the mutex of the pool held and, once the batch runs, with depthMu too.
-	depthMu sync.Mutex // guards deeper
-	depth   int
-	deeper  chan struct{} // is closed when depth grows; nil while nobody asks
 
 	isDone atomic.Bool
 
@@ -73,7 +66,7 @@ type ticket struct {
 func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 	b := &Batch{ctx: ctx, mixesCallers: mixesCallers}
 	if b.tickets, b.spareTickets = b.firstPointer[:0], b.firstTicket[:]; n > 1 {
-		b.tickets, b.spareTickets, b.callerGone = make([]*ticket, 0, n), make([]ticket, n), ctx.Done()
+		b.tickets, b.spareTickets = make([]*ticket, 0, n), make([]ticket, n)
 	}
 	return b
 }
@@ -100,8 +93,8 @@ func (b *Batch) Context() (_ context.Context, mixesCallers bool) { return b.ctx,
 
 // Depth returns the depth of a batch that runs, and a channel that is closed when [Controller.Deepen] has raised it.
 func (b *Batch) Depth() (depth int, raised <-chan struct{}) {
-	b.depthMu.Lock()
-	defer b.depthMu.Unlock()
+	b.cache.pool.mu.Lock()
+	defer b.cache.pool.mu.Unlock()
 	if b.deeper == nil {
 		b.deeper = make(chan struct{})
 	}
@@ -112,8 +105,6 @@ func (b *Batch) Depth() (depth int, raised <-chan struct{}) {
 func (b *Batch) IsDone() bool { return b.isDone.Load() }
 
 func (b *Batch) raiseDepth(depth int) {
-	b.depthMu.Lock()
-	defer b.depthMu.Unlock()
 	if b.depth = depth; b.deeper != nil {
 		close(b.deeper)
 		b.deeper = nil
@@ -146,18 +137,9 @@ func (b *Batch) isInBackground() bool {
 	return !slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.load.IsInBackground() })
 }
 
-func (b *Batch) isAbandoned() bool {
-	select {
-	case <-b.callerGone:
-		return true
-	default:
-		return false
-	}
-}
-
 // sibling returns an empty batch of the same caller.
 func (b *Batch) sibling() *Batch {
-	s := &Batch{ctx: b.ctx, callerGone: b.callerGone, outer: b.outer, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth}
+	s := &Batch{ctx: b.ctx, outer: b.outer, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth}
 	s.tickets = s.firstPointer[:0]
 	return s
 }
@@ -189,7 +171,7 @@ func (b *Batch) takeFirst(n int) *Batch {
 // first caller has gone.
 func (b *Batch) takeDeeper() *Batch {
 	deeper := b.sibling()
-	deeper.callerGone = nil
+	deeper.ctx = context.WithoutCancel(b.ctx)
 	for _, t := range b.takeAll() {
 		if depthOf(t.load) > b.depth {
 			deeper.adopt(t)

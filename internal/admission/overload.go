@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -90,9 +89,8 @@ func (q *queue) next(now int64) *Batch {
 //
 // Only a new record counts as growth. The queue of a fixed number of callers goes up and down too, but soon sets no more records.
 type trend struct {
-	refused      int     // keys
 	since        int64   // when the present interval began; 0 before the first review
-	length, most int     // at that time, and the record
+	length, most int     // at that time, and the record; less the keys that were refused since
 	growth       float64 // of the record in the last interval, in rounds
 	keepsGrowing bool    // by more than a round in each of the last two intervals
 	shrinks      bool    // by more than a round in the last interval
@@ -101,42 +99,36 @@ type trend struct {
 func (t *trend) isSteady() bool { return t.growth == 0 && !t.shrinks }
 
 func (t *trend) measure(q *queue, now int64) {
-	length := q.keys + t.refused
 	if t.since != 0 {
 		if time.Duration(now-t.since) < trendInterval {
 			return
 		}
-		growth := q.rounds(max(length-t.most, 0))
-		t.growth, t.keepsGrowing, t.shrinks = growth, min(t.growth, growth) > 1, q.rounds(t.length-length) > 1
+		growth := q.rounds(max(q.keys-t.most, 0))
+		t.growth, t.keepsGrowing, t.shrinks = growth, min(t.growth, growth) > 1, q.rounds(t.length-q.keys) > 1
 	}
-	t.since, t.length, t.most = now, length, max(t.most, length)
+	t.since, t.length, t.most = now, q.keys, max(t.most, q.keys)
 }
 
-// review refuses the queued batches that have waited too long.
-func (c *Controller) review() {
+// review refuses the batches that have waited too long, and moves the reloads that a caller has joined to a queue of misses.
+func (q *queue) review() {
+	c := q.cache
 	c.pool.mu.Lock()
 	defer c.unlock()
-	if c.timer == nil {
+	if q.keys == 0 {
 		return
 	}
-	c.timer.Reset(reviewInterval)
-	now := clock.Now()
-	var refused, joined []*Batch
-	for _, q := range c.queues {
-		q.trend.measure(q, now)
-		newerKeys := q.keys
-		for e := q.batches.Front(); e != nil; e = e.Next() {
-			b := e.Value.(*Batch)
-			if newerKeys -= b.Len(); q.isBackground && !b.isInBackground() {
-				joined = append(joined, b)
-			} else if q.hasWaitedTooLong(b, newerKeys, now) {
-				refused = append(refused, b)
-			}
+	q.timer.Reset(reviewInterval)
+	now, newerKeys := clock.Now(), q.keys
+	q.trend.measure(q, now)
+	var refused []*Batch
+	for e := q.batches.Front(); e != nil; {
+		b := e.Value.(*Batch)
+		if e, newerKeys = e.Next(), newerKeys-b.Len(); q.isBackground && !b.isInBackground() {
+			q.remove(b)
+			c.enqueueLocked(b)
+		} else if q.hasWaitedTooLong(b, newerKeys, now) {
+			refused = append(refused, b)
 		}
-	}
-	for _, b := range joined { // a caller waits for the reload now
-		b.queue.remove(b)
-		c.enqueueLocked(b)
 	}
 	c.refuseLocked(refused...)
 }
@@ -146,22 +138,16 @@ func (q *queue) hasWaitedTooLong(b *Batch, newerKeys int, now int64) bool {
 	waited, timeout, ownRounds := time.Duration(now-b.queuedAt), q.cache.cfg.LoadTimeout, max(q.rounds(b.Len()), 1)
 	if waited >= LongestWait(timeout) {
 		// A long GetMany may wait for others of its size, but not for a queue that stands still, nor without its caller.
-		return time.Duration(now-q.movedAt) >= LongestWait(timeout) || b.isAbandoned() ||
+		return time.Duration(now-q.movedAt) >= LongestWait(timeout) || b.ctx.Err() != nil ||
 			b != q.begun && waited.Seconds() >= ownRounds*timeout.Seconds()
 	}
 	return waited >= acceptableWait && b != q.begun && q.trend.keepsGrowing && q.rounds(newerKeys) >= acceptableRounds*ownRounds
 }
 
-// makeRoomLocked refuses the oldest batches of the longest queues, and reloads before all others, until MaxQueuedKeys holds.
+// makeRoomLocked refuses the oldest batches of the longest queues, until MaxQueuedKeys holds.
 func (c *Controller) makeRoomLocked() {
-	rank := func(q *queue) int {
-		if q.isBackground {
-			return 2*MaxQueuedKeys + q.weight
-		}
-		return q.weight
-	}
 	for _, weight := c.queuedLocked(); weight > MaxQueuedKeys; _, weight = c.queuedLocked() {
-		c.refuseLocked(slices.MaxFunc(c.queues, func(a, b *queue) int { return cmp.Compare(rank(a), rank(b)) }).oldest())
+		c.refuseLocked(slices.MaxFunc(c.queues, func(a, b *queue) int { return a.weight - b.weight }).oldest())
 	}
 }
 
@@ -173,7 +159,8 @@ func (c *Controller) refuseLocked(batches ...*Batch) {
 			why = PoolOverloaded
 		}
 		c.refusals = append(c.refusals, refusal{b.loads(), why})
-		b.queue.trend.refused += b.Len()
+		b.queue.trend.length -= b.Len()
+		b.queue.trend.most -= b.Len()
 		b.queue.remove(b)
 	}
 	for _, b := range batches { // only now, because this may submit loads, which change the queues

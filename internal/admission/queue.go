@@ -23,12 +23,13 @@ type queue struct {
 	batches list.List // of *Batch, the oldest first
 	begun   *Batch    // its caller has had a call of the loader, and needs more; nil if no caller does
 	keys    int
-	weight  int // see Batch.queuedWeight
+	weight  int // of the batches, as they count against MaxQueuedKeys
 
 	lastTurn uint64 // the pool's count of turns at the last one of this queue
 	movedAt  int64  // the time of that turn
 	picks    int    // counts the batches that have had their first turn
 	trend    trend
+	timer    *time.Timer // runs review
 }
 
 // running returns how many calls of the queue's cache and depth run.
@@ -59,45 +60,41 @@ func (c *Controller) enqueueLocked(b *Batch) {
 	i := slices.IndexFunc(c.queues, func(q *queue) bool { return q.class == class })
 	if i < 0 {
 		q := &queue{class: class, cache: c, lastTurn: c.pool.turns, movedAt: now}
+		q.timer = time.AfterFunc(reviewInterval, q.review)
 		i, c.queues, c.pool.queues = len(c.queues), append(c.queues, q), append(c.pool.queues, q)
-	}
-	if c.timer == nil {
-		c.timer = time.AfterFunc(reviewInterval, c.review)
 	}
 	q := c.queues[i]
 	b.state, b.queuedAt, b.lateAt = queued, now, clock.After(now, c.patience(b))
 	b.queue, b.element = q, q.batches.PushBack(b)
-	if q.recount(b, b.Len()); b.hasBegun && q.begun == nil {
-		q.begun = b
-	}
+	q.count(b, 1)
 }
 
-// recount notes that a batch has so many keys in the queue from now on. With none, the batch leaves the queue.
-func (q *queue) recount(b *Batch, keys int) {
-	weight := 0
-	if keys > 0 {
-		weight = min(b.weight, maxCountedKeys)
+func (q *queue) count(b *Batch, sign int) {
+	q.keys += sign * b.Len()
+	q.weight += sign * min(b.weight, maxCountedKeys)
+}
+
+// takeFrom returns the result of take, which moves loads out of a queued batch. If none are left, the batch leaves the queue.
+func (q *queue) takeFrom(b *Batch, take func() *Batch) *Batch {
+	q.count(b, -1)
+	taken := take()
+	if q.count(b, 1); b.Len() == 0 {
+		q.remove(b)
 	}
-	q.keys, q.weight = q.keys+keys-b.queuedKeys, q.weight+weight-b.queuedWeight
-	if b.queuedKeys, b.queuedWeight = keys, weight; keys > 0 {
-		return
-	}
+	return taken
+}
+
+func (q *queue) remove(b *Batch) {
+	q.count(b, -1)
 	q.batches.Remove(b.element)
 	if b.state, b.queue, b.element = submitted, nil, nil; q.begun == b {
 		q.begun = nil
 	}
-	if q.batches.Len() > 0 {
-		return
-	}
-	c, isThis := q.cache, func(other *queue) bool { return other == q }
-	c.queues, c.pool.queues = slices.DeleteFunc(c.queues, isThis), slices.DeleteFunc(c.pool.queues, isThis)
-	if len(c.queues) == 0 {
-		c.timer.Stop()
-		c.timer = nil
+	if c, isThis := q.cache, func(other *queue) bool { return other == q }; q.batches.Len() == 0 {
+		c.queues, c.pool.queues = slices.DeleteFunc(c.queues, isThis), slices.DeleteFunc(c.pool.queues, isThis)
+		q.timer.Stop()
 	}
 }
-
-func (q *queue) remove(b *Batch) { q.recount(b, 0) }
 
 // queuedLocked returns the sums of the keys and the weights of the cache's queues.
 func (c *Controller) queuedLocked() (keys, weight int) {
