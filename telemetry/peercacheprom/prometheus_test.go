@@ -76,7 +76,9 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 	}
 	want := []string{"PeercacheOverloaded", "PeercacheProcessesDisagree"}
 	p.await(t, fmt.Sprint("exactly these alerts fire: ", want), func() bool {
-		go func() { _, _ = users.GetMany(t.Context(), keys) }()
+		for range 5 { // so that the queue keeps growing
+			go func() { _, _ = users.Get(t.Context(), fmt.Sprint(time.Now().UnixNano())) }()
+		}
 		return slices.Equal(p.firing(t), want)
 	})
 
