@@ -104,7 +104,8 @@ type NodeOptions struct {
 	// The limit holds at every moment, and counts what Options.MaxBytes counts. Any cache may use the free memory. When
 	// the limit is reached, memory moves to the cache in which it saves the most loads: a cache whose evicted entries
 	// are soon requested again grows, and a cache whose evicted entries are not requested again shrinks. All loads count
-	// the same, however long they take. A cache that has hardly been used for 30 seconds loses its entries first.
+	// the same, however long they take. A cache that nobody uses loses its entries first, but a small one that is read
+	// once a minute keeps them.
 	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, by which nodes discover each other and detect
