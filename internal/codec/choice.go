@@ -14,6 +14,9 @@ import (
 //
 // A shape prefers 1 or else 2, and keeps 3 for the values that this encoding fails. Examples are a tree whose
 // UnmarshalJSON restores the pointers to the parents, and a struct whose UnmarshalJSON knows the type in its interface.
+//
+// Parts and binary methods make copies. That is wrong for an enum, whose numbers a deploy may change (enum.go), and for a type
+// whose unmarshaler looks up a variable or a constant (restore.go). These try 3 for every value.
 
 func hasPair(t reflect.Type) bool { return fallbackPairOf(t) != nil || bestPairOf(t) != nil }
 
@@ -23,11 +26,15 @@ type choice struct{ shape, parts *shape }
 // withMarshalers begins the shape of a type that has a pair.
 func (p *planner) withMarshalers(s *shape) {
 	t, fallback := s.t, fallbackPairOf(s.t)
-	isBytes := (t.Kind() == reflect.Slice || t.Kind() == reflect.Array) && p.isByte(t.Elem(), s.view)
+	isBytes := (t.Kind() == reflect.Slice || t.Kind() == reflect.Array) && p.isByte(t.Elem(), s.view) && !mayBeConstant(t.Elem())
 	switch {
 	case isBytes && t.Kind() == reflect.Array && t.Len() == 16 && fallback != nil:
 		// A UUID. Its text is exact, and most structs have one, whose fingerprints should survive upgrades.
 		p.withPair(s, fallback)
+	case isEnum(t):
+		p.withPair(s, cmp.Or(fallback, bestPairOf(t)))
+		s.isEnum, s.preferred = true, p.newShape(t, s.view)
+		p.byKind(s.preferred)
 	case isBytes, isScalar(t):
 		p.byKind(s)
 	default:
@@ -38,7 +45,7 @@ func (p *planner) withMarshalers(s *shape) {
 	}
 }
 
-// choose completes that shape.
+// choose gives that shape its preferred one.
 func (p *planner) choose(c choice) {
 	s, t := c.shape, c.shape.t
 	found := checkOwnParts(c.parts)
@@ -46,8 +53,7 @@ func (p *planner) choose(c choice) {
 	switch best := bestPairOf(t); {
 	case fallbackPairOf(t) == nil: // as with gob methods alone. They are used only where the parts do not suffice
 		if usable && !hasField(t, func(f reflect.StructField) bool { return fateOf(t, f) == private }) {
-			*s = *c.parts
-			s.hasPair = true
+			s.preferred = c.parts
 		}
 	case usable && len(found.dropped) == 0 && !s.locked && !hasUnexportedData(t):
 		s.preferred = c.parts
@@ -56,18 +62,37 @@ func (p *planner) choose(c choice) {
 	}
 }
 
+// withLookups completes the shapes of all choices. The lookups of one may lie within the parts of another.
+func (p *planner) withLookups() {
+	for _, c := range p.choices {
+		c.shape.lookups = lookupsOf(c.shape)
+	}
+	for _, c := range p.choices {
+		if s := c.shape; s.pair == gobPair && s.preferred != nil && !s.lookups.exist() { // it needs no fallback
+			*s = *c.parts
+			s.hasPair = true
+		}
+	}
+}
+
 // The first byte of a value whose shape has a preferred one.
 const (
 	byPreferred = iota
 	byFallback
+	byBoth // see restore.go
 )
 
 func (e *encoder) pair(s *shape, v reflect.Value) error {
-	if s.preferred != nil {
-		return e.preferred(s, v)
-	}
-	if !s.locked && v.IsZero() { // many marshalers fail for it, or write what their unmarshalers refuse
-		e.bytes(nil, true)
+	switch {
+	case s.isEnum:
+		e.enum(s, v)
+		return nil
+	case s.preferred != nil && s.lookups.exist():
+		return e.withLookups(s, v)
+	case s.preferred != nil:
+		return e.preferred(s, v, nil)
+	case !s.locked && v.IsZero():
+		e.zero(s, v)
 		return nil
 	}
 	data, arrived, err := s.pair.roundTrip(v)
@@ -86,12 +111,28 @@ func (e *encoder) pair(s *shape, v reflect.Value) error {
 	return nil
 }
 
+// zero encodes the zero value of a pair. Many marshalers fail for it, or write what their unmarshalers refuse. But it may
+// also be the first constant of an enum.
+func (e *encoder) zero(s *shape, v reflect.Value) {
+	if s.lookups.constants {
+		if t := s.pair.try(v); t != nil && t.arrived.IsZero() {
+			e.bytes(t.data, false)
+			return
+		}
+	}
+	e.bytes(nil, true)
+}
+
 // preferred tries the preferred encoding of a value. It uses the fallback if that encoding fails, or if it changes the
-// value and the fallback does not.
-func (e *encoder) preferred(s *shape, v reflect.Value) error {
+// value and the fallback does not. r may be nil.
+func (e *encoder) preferred(s *shape, v reflect.Value, r *restoration) error {
 	before := e.mark()
-	e.uint(byPreferred)
 	e.trials++
+	if r != nil {
+		e.restoration(r)
+	} else {
+		e.uint(byPreferred)
+	}
 	err := e.value(s.preferred, v)
 	e.trials--
 	switch {
@@ -105,10 +146,15 @@ func (e *encoder) preferred(s *shape, v reflect.Value) error {
 		return err
 	}
 	e.rewind(before)
+	e.fallback(v, data, arrived)
+	return nil
+}
+
+// fallback encodes a value by the bytes of its marshaler, which arrive as another value.
+func (e *encoder) fallback(v reflect.Value, data []byte, arrived reflect.Value) {
 	e.compare(v, arrived, Changed)
 	e.uint(byFallback)
 	e.bytes(data, false)
-	return nil
 }
 
 // A mark is the state of an encoder, to which it can return.
@@ -131,8 +177,15 @@ func (e *encoder) rewind(to mark) {
 }
 
 func (d *decoder) pair(s *shape, v reflect.Value) {
+	if s.isEnum {
+		d.enum(s, v)
+		return
+	}
 	if s.preferred != nil {
 		switch d.uint() {
+		case byBoth:
+			d.restored(s, v)
+			return
 		case byPreferred:
 			d.value(s.preferred, v)
 			return

@@ -237,7 +237,7 @@ func TestEncodingOfNewerFormsIsStable(t *testing.T) {
 	if data, err := encode(t, v); err != nil || fmt.Sprintf("%x", data) != want {
 		t.Errorf("got %x, %v, want %s", data, err, want)
 	}
-	if got := partOf(t, reflect.TypeOf(v)).Fingerprint(); got != 0x9599a3887e010603 {
+	if got := partOf(t, reflect.TypeOf(v)).Fingerprint(); got != 0x298026193e39c988 {
 		t.Errorf("the fingerprint is %#x", got)
 	}
 }

@@ -1,9 +1,9 @@
 // Package codec encodes Go values for other processes, compares them, and measures the memory that they keep alive.
 //
 // A type is looked at once (plan.go). The result is a graph of shapes (shape.go), which says what each part of a
-// value is, which fields are encoded (fields.go), and whether marshalers are used (choice.go). Encoding, decoding,
-// comparing, measuring and the fingerprint all follow that graph, so they cannot disagree. types.go has the types that
-// the user lists, and builtin.go those that need no listing.
+// value is, which fields are encoded (fields.go), and whether marshalers are used (choice.go, lookups.go). Encoding,
+// decoding, comparing, measuring and the fingerprint all follow that graph, so they cannot disagree. types.go has the types
+// that the user lists, and builtin.go those that need no listing.
 //
 // Nothing changes in silence. check.go finds what a type cannot encode or drops. The encoder notes what a value loses
 // (loss.go), for which it compares what marshalers return with what they were given (difference.go).
@@ -20,7 +20,8 @@
 //	time.Time       seconds, nanoseconds and zone (time.go)
 //	interface       the code of a type, and a value of it (dynamic.go)
 //	marshalers      0 for the zero value; or n+1 and n bytes (pair.go)
-//	a choice        0 and the preferred encoding; or 1 and that of the marshalers (choice.go)
+//	a choice        0 and the preferred encoding; or 1 and that of the marshalers (choice.go); or 2 and both (restore.go)
+//	enum            1 and its name; or 0 and its value (enum.go)
 //	message         n, and n bytes of protocol buffers (message.go)
 package codec
 

@@ -108,7 +108,8 @@ func (w *droppedFields) elements(s, deriving *shape, a, b reflect.Value) {
 }
 
 func (w *droppedFields) reference(s, deriving *shape, a, b reflect.Value) {
-	if a.IsNil() || b.IsNil() || s.elem.kind < arrayKind || w.visits.raise(referenceTo(s, a), 1) != 0 {
+	// What both values share, an unmarshaler has looked up. It belongs to the program, and must not be written to.
+	if a.IsNil() || b.IsNil() || a.Pointer() == b.Pointer() || s.elem.kind < arrayKind || w.visits.raise(referenceTo(s, a), 1) != 0 {
 		return
 	}
 	switch s.kind {

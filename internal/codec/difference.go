@@ -38,6 +38,8 @@ type differences struct {
 	of        reflect.Type
 	isPrivate bool // the current part is beneath an unexported field
 	met       map[encounter]bool
+
+	samePointers int // that both values have in the same place
 }
 
 func (d *differences) value(s *shape, a, b reflect.Value) {
@@ -56,6 +58,10 @@ func (d *differences) value(s *shape, a, b reflect.Value) {
 		d.expect(equal(s, a, b))
 	case timeKind:
 		d.expect(isSameTime(timeOf(a), timeOf(b)))
+	case locationKind:
+		if d.expect(equalLeaves(s, a, b)) && !a.IsNil() && a.Pointer() == b.Pointer() {
+			d.samePointers++
+		}
 	case otherKind: // functions and channels have no content to compare
 		d.expect(a.IsNil() == b.IsNil())
 	case bytesKind:
@@ -115,6 +121,8 @@ func (d *differences) reference(s *shape, a, b reflect.Value) {
 	m := encounter{s, a.UnsafePointer(), b.UnsafePointer(), 1}
 	if s.kind != pointerKind {
 		m.len = a.Len()
+	} else if m.a == m.b {
+		d.samePointers++
 	}
 	if s.kind != pointerKind && !d.expect(b.Len() == m.len) || m.a == m.b || d.met[m] {
 		return

@@ -32,6 +32,9 @@ type encoder struct {
 	trials int         // the preferred encodings that are being tried: see choice.go
 	begun  []reference // the shareable references that were begun within trials
 
+	tried       []*shape // the pairs above the current part whose lookups were tried: see restore.go
+	hasRestored bool     // visits has a pointer that an unmarshaler restores, which need not be shareable
+
 	hasLostKey bool // the key that was encoded last will not be comparable
 	hasDerived bool // the value has a part whose shape derives
 }
@@ -95,11 +98,7 @@ func (e *encoder) value(s *shape, v reflect.Value) (err error) {
 func (e *encoder) leaf(s *shape, v reflect.Value) {
 	switch s.kind {
 	case boolKind:
-		if v.Bool() {
-			e.uint(1)
-		} else {
-			e.uint(0)
-		}
+		e.bool(v.Bool())
 	case intKind:
 		e.int(v.Int())
 	case uintKind:
@@ -174,6 +173,11 @@ func (e *encoder) reference(s *shape, v reflect.Value) (err error) {
 		case e.trials > 0:
 			e.begun = append(e.begun, r)
 		}
+	} else if e.hasRestored {
+		if visit := e.visits.number(r); visit >= firstDone {
+			e.uint(2*uint64(visit-firstDone) + 1)
+			return nil
+		}
 	}
 	n := r.len
 	switch s.kind {
@@ -245,6 +249,14 @@ func (e *encoder) entry(s *shape, entry reflect.Value) error {
 func (e *encoder) uint(n uint64)   { e.buf = binary.AppendUvarint(e.buf, n) }
 func (e *encoder) int(n int64)     { e.buf = binary.AppendVarint(e.buf, n) }
 func (e *encoder) float(f float64) { e.uint(bits.ReverseBytes64(math.Float64bits(f))) }
+
+func (e *encoder) bool(b bool) {
+	if b {
+		e.uint(1)
+	} else {
+		e.uint(0)
+	}
+}
 
 func (e *encoder) string(s string) {
 	e.uint(uint64(len(s)))

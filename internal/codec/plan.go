@@ -36,6 +36,7 @@ func (ts *Types) plan(t reflect.Type, in view) *shape {
 	for _, c := range p.choices {
 		p.choose(c)
 	}
+	p.withLookups()
 	for _, s := range p.all {
 		s.finish()
 	}
@@ -180,7 +181,7 @@ func (p *planner) withMembers(s *shape) {
 // isByte reports whether the elements of a slice or an array can be copied at once.
 func (p *planner) isByte(t reflect.Type, in view) bool {
 	if in.isOurs() {
-		return t.Kind() == reflect.Uint8 && p.types.functionsOf(t) == nil
+		return t.Kind() == reflect.Uint8 && p.types.functionsOf(t) == nil && !isEnum(t)
 	}
 	return t.Kind() == reflect.Uint8 && fallbackPairOf(t) == nil
 }

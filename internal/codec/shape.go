@@ -18,7 +18,9 @@ type shape struct {
 	dropped []field // of a struct: those that hold data and are not encoded, without the tag peercache:"-". They have no shape
 
 	pair      *pair
-	preferred *shape // of a pair: a more exact encoding of the type. The pair is then only for the values that it fails
+	preferred *shape  // of a pair: a more exact encoding of the type. The pair is then only for the values that it fails
+	isEnum    bool    // of a pair: it is for all values that have a name, and preferred for the others. See enum.go
+	lookups   lookups // of any other pair
 
 	types   *Types   // of an interface
 	members []member // of an interface: those of types that implement it
@@ -31,6 +33,8 @@ type shape struct {
 	hasUnmarshaler bool         // it declares UnmarshalJSON, and has no pair
 	derives        bool         // that method may restore a dropped field: see derive.go
 	locked         bool         // of a pair: the value has a lock, so only its methods may read it
+	mayBeConstant  bool         // see holdsConstants
+	hasKeptBack    bool         // of a struct: a field is tagged peercache:"-"
 	recursive      bool         // a message can contain itself
 	shareable      bool         // a pointer, slice or map is sent once, however often a value refers to it
 	flat           bool         // a value keeps nothing alive beyond its own bytes
@@ -91,6 +95,7 @@ func (s *shape) finish() {
 	if s.least > 0 {
 		return
 	}
+	s.mayBeConstant, s.hasKeptBack = holdsConstants(s), hasField(s.t, isKeptBack)
 	switch s.kind {
 	case arrayKind:
 		s.elem.finish()
@@ -105,7 +110,7 @@ func (s *shape) finish() {
 	case byteArrayKind:
 		s.flat, s.least = true, s.t.Len()
 	default:
-		s.flat = s.kind <= timeKind
+		s.flat = s.kind <= timeKind || s.isEnum && s.preferred.kind <= timeKind
 	}
 	s.least = max(s.least, 1)
 }

@@ -1,6 +1,9 @@
 package codec
 
-import "reflect"
+import (
+	"reflect"
+	"slices"
+)
 
 // A reference identifies a pointer, slice or map within one value. Its address stays valid, because the value
 // keeps it alive and on the heap.
@@ -47,6 +50,14 @@ func (vs *visits) raise(r reference, n int64) (previous int64) {
 		vs.more[r] = n
 	}
 	return previous
+}
+
+// number returns the number of a reference.
+func (vs *visits) number(r reference) int64 {
+	if i := slices.Index(vs.first[:vs.n], r); i >= 0 {
+		return vs.numbers[i]
+	}
+	return vs.more[r]
 }
 
 // forget sets the number of a reference to 0.

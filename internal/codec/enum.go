@@ -1,0 +1,88 @@
+package codec
+
+import (
+	"bytes"
+	"fmt"
+	"math"
+	"reflect"
+	"slices"
+)
+
+// A deploy that inserts a constant into an enum renumbers the constants after it, and no fingerprint can see that. So an
+// enum is encoded by its name, which is what its marshaler writes. A value that has no name, such as an unset zero or
+// a number from a newer database, is encoded as it is.
+//
+// The decoder refuses whatever means something else in its own program, and the cache then loads the key itself.
+
+// isEnum reports whether a type is a boolean, a number or a string that has marshalers. Reflection does not show
+// constants, so that includes amounts and IDs.
+func isEnum(t reflect.Type) bool { return isScalar(t) && hasPair(t) && !isSettled(t) }
+
+func (e *encoder) enum(s *shape, v reflect.Value) {
+	if name, ok := s.pair.nameOf(v); ok {
+		e.uint(byFallback)
+		e.string(name)
+		return
+	}
+	e.uint(byPreferred)
+	e.leaf(s.preferred, v)
+}
+
+func (d *decoder) enum(s *shape, v reflect.Value) {
+	switch d.uint() {
+	case byPreferred:
+		if d.leaf(s.preferred, v); d.err != nil {
+			return
+		}
+		if _, ok := s.pair.nameOf(v); ok {
+			d.fail(fmt.Errorf("a value of %v that has no name in the sender's program has one in this program", s.t))
+		}
+	case byFallback:
+		if name := d.string(); d.err == nil {
+			d.fail(s.pair.setByName(v, name))
+		}
+	default:
+		d.fail(errMalformed)
+	}
+}
+
+// nameOf returns what the marshaler writes for a value of an enum. ok is false unless setByName turns that into the same
+// value. So methods that validate, normalize, round or hide change nothing.
+func (p *pair) nameOf(v reflect.Value) (name string, ok bool) {
+	own := copyOf(v) // a marshaler may change its receiver
+	err := recovered(func() error {
+		data, err := p.marshal(own.Addr().Interface())
+		if err != nil {
+			return err
+		}
+		name = string(data)
+		own.SetZero()
+		return p.setByName(own, name)
+	})
+	return name, err == nil && own.Equal(v) && (!v.CanFloat() || math.Signbit(v.Float()) == math.Signbit(own.Float()))
+}
+
+// setByName unmarshals a name into an addressable value of an enum.
+func (p *pair) setByName(v reflect.Value, name string) error {
+	if err := recovered(func() error { return p.unmarshal(v.Addr().Interface(), []byte(name)) }); err != nil {
+		return err
+	}
+	return p.checkKnown(v, name)
+}
+
+// checkKnown returns an error unless a value has the name from which it was unmarshaled. Many unmarshalers return a default
+// constant, and no error, for a name that they do not know.
+func (p *pair) checkKnown(v reflect.Value, name string) error {
+	return recovered(func() error {
+		again, err := p.marshal(copyOf(v).Addr().Interface())
+		if err == nil && !isSameName(again, name) {
+			return fmt.Errorf("the sender's program has a value of %v that this program does not know", v.Type())
+		}
+		return err
+	})
+}
+
+// isSameName ignores the order of the bytes, because a marshaler may write a set of flags in any order.
+func isSameName(a []byte, b string) bool {
+	return string(a) == b || len(a) == len(b) && bytes.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values([]byte(b))))
+}
