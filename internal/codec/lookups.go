@@ -119,7 +119,7 @@ func isEnumStruct(t reflect.Type) bool {
 		case holdsNoData(t, f):
 		case isInteger(f.Type) && !isSettled(f.Type):
 			integers = append(integers, f.Type)
-		case f.Type.Kind() == reflect.String, f.Type.Kind() == reflect.Bool:
+		case f.Type.Kind() == reflect.String:
 			others++
 		default:
 			return false
