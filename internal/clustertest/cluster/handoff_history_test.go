@@ -67,11 +67,12 @@ var shapes = []struct {
 
 // A history is a cluster that is deployed.
 type history struct {
-	t        *testing.T
-	replicas int
-	pause    time.Duration // after each step
-	wave     int           // nodes that are replaced together
-	started  int           // nodes with new addresses
+	t         *testing.T
+	discovery clustertest.Discovery
+	replicas  int
+	pause     time.Duration // after each step
+	wave      int           // nodes that are replaced together
+	started   int           // nodes with new addresses
 
 	revisions [changingKeys]atomic.Int64 // at the origin
 	removed   [changingKeys]atomic.Int64 // the revision whose Remove has returned
@@ -79,6 +80,7 @@ type history struct {
 
 	mu      sync.Mutex // guards the fields below
 	running []*member  // the oldest first
+	listed  []*member  // by the registry, if there is one
 }
 
 type member struct {
@@ -89,7 +91,10 @@ type member struct {
 
 func runHistory(t *testing.T, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 0))
-	h := &history{t: t, replicas: max(random.IntN(4)-1, 0), wave: 1 + random.IntN(2)}
+	h := &history{t: t, discovery: clustertest.Gossip, replicas: max(random.IntN(4)-1, 0), wave: 1 + random.IntN(2)}
+	if seed%2 == 1 {
+		h.discovery = clustertest.Registry
+	}
 	h.joinNew(1)
 	h.joinNew(2 + random.IntN(2))
 	for key := range historyKeys {
@@ -100,7 +105,7 @@ func runHistory(t *testing.T, seed uint64) {
 	for range clustertest.FullOr(2, 1) {
 		shape := shapes[random.IntN(len(shapes))]
 		h.pause = []time.Duration{0, 0, 30 * time.Millisecond, 200 * time.Millisecond, time.Second}[random.IntN(5)]
-		t.Logf("%s of %d nodes: %d replicas, waves of %d, pauses of %v", shape.name, len(h.members()), h.replicas, h.wave, h.pause)
+		t.Logf("%s of %d nodes by %s: %d replicas, waves of %d, pauses of %v", shape.name, len(h.members()), h.discovery, h.replicas, h.wave, h.pause)
 		shape.run(h)
 	}
 	stop()
@@ -206,11 +211,7 @@ func (h *history) joinNew(n int) {
 func (h *history) join(address string) {
 	m := &member{RealNode: clustertest.NewUnjoined(h.t, address, peercache.NodeOptions{}, clustertest.ValueOf), address: address}
 	m.cache = peercache.New("history", h.load, &peercache.Options{Node: m.Node, Replicas: h.replicas})
-	var seeds []string
-	for _, other := range h.members() {
-		seeds = append(seeds, other.GossipAddr())
-	}
-	if err := m.Join(h.t.Context(), seeds...); err != nil {
+	if err := h.findPeers(m); err != nil {
 		h.t.Error(err)
 		return
 	}
@@ -221,11 +222,52 @@ func (h *history) join(address string) {
 	time.Sleep(h.pause)
 }
 
+// findPeers makes a node join by gossip, or lists it and waits until the others have that list.
+func (h *history) findPeers(m *member) error {
+	if h.discovery == clustertest.Registry {
+		h.relist(func(listed []*member) []*member { return append(listed, m) })
+		err := h.giveList(m)
+		time.Sleep(listDelay)
+		return err
+	}
+	var seeds []string
+	for _, other := range h.members() {
+		seeds = append(seeds, other.GossipAddr())
+	}
+	return m.Join(h.t.Context(), seeds...)
+}
+
+// listDelay is the longest time that a change of the registry's list takes to reach a node. The history has a registry
+// of its own, because the nodes of a cachetest.Cluster cannot restart at their URLs.
+const listDelay = 100 * time.Millisecond
+
+// relist changes the registry's list. Each listed node gets the list after a delay of its own.
+func (h *history) relist(change func(listed []*member) []*member) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.listed = change(h.listed)
+	for _, m := range h.listed {
+		time.AfterFunc(rand.N(listDelay), func() { _ = h.giveList(m) }) // fails if the node has deregistered meanwhile
+	}
+}
+
+func (h *history) giveList(m *member) error {
+	h.mu.Lock()
+	defer h.mu.Unlock() // so that no older list overtakes this one
+	var peers []peercache.Peer
+	for _, listed := range h.listed {
+		peers = append(peers, listed.Self())
+	}
+	return m.SetPeers(peers...)
+}
+
 // leave makes nodes leave at the same time, and ends their processes.
 func (h *history) leave(members ...*member) {
+	isLeaving := func(m *member) bool { return slices.Contains(members, m) }
 	h.mu.Lock()
-	h.running = slices.DeleteFunc(h.running, func(m *member) bool { return slices.Contains(members, m) })
+	h.running = slices.DeleteFunc(h.running, isLeaving)
 	h.mu.Unlock()
+	h.relist(func(listed []*member) []*member { return slices.DeleteFunc(listed, isLeaving) })
 	var leaves sync.WaitGroup
 	for _, m := range members {
 		leaves.Go(func() {

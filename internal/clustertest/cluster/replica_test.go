@@ -94,7 +94,7 @@ func TestPartitionExtendsNoCopy(t *testing.T) {
 				t.Fatalf("Get = %q, %v", v, err)
 			}
 		}
-		c.Partition([]int{0, 1}, []int{2})
+		c.Partition([]int{2})
 		version.Add(1)
 		if err := caches[2].Remove(t.Context(), key); err == nil {
 			t.Error("Remove = nil, want a PartialError")

@@ -26,7 +26,7 @@ func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
 		}
 		readAll()
 		camps := [][]int{{0, 1}, {2, 3, 4}}
-		c.Partition(camps...)
+		c.Partition(camps[0]) // a registry is with the second camp
 		for second := range 60 {
 			// Some keys change on one side only, others on each side in turn. The last change of a
 			// key is at most half a minute before the end.
