@@ -60,8 +60,10 @@ func TestRandomDeploysLoadOnce(t *testing.T) {
 				if change > 1 {
 					after = append(after, o.newCache(c.Node(c.Add()), opts))
 				}
-				// A new process that the lists of its peers lack as yet loads all keys itself.
-				if rng.IntN(2) == 0 || change > 1 && discovery == clustertest.Registry {
+				if change > 1 && discovery == clustertest.Registry {
+					time.Sleep(300 * time.Millisecond) // until its peers list it and it has synced, the new process loads keys again
+				}
+				if rng.IntN(2) == 0 {
 					c.Converge()
 				}
 			}
