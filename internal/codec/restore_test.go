@@ -238,8 +238,12 @@ func FuzzDecodeLookups(f *testing.F) {
 	}
 	p := ratesPart(f, reflect.TypeFor[all]())
 	seed := all{
-		map[textRank][]byteRank{1: {2, 9}}, &invoice{In: euro, Parts: []*invoice{{In: yen}}}, rates{"a": {euro}},
-		rankSet{1: true}, rankedUser{2, "a"}, wallet{yen},
+		Enums:   map[textRank][]byteRank{1: {2, 9}},
+		Invoice: &invoice{In: euro, Parts: []*invoice{{In: yen}}},
+		Rates:   rates{"a": {euro}},
+		Set:     rankSet{1: true},
+		User:    rankedUser{2, "a"},
+		Wallet:  wallet{yen},
 	}
 	data, err := p.Encode(reflect.ValueOf(&seed).Elem(), limit, nil)
 	if err != nil {
