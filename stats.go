@@ -184,7 +184,7 @@ func (n *Node) Stats() NodeStats {
 		s.Bytes = n.memory.Bytes() // of one instant, so that it never exceeds the limit
 	}
 	s.LeftBehind, s.PeersLeftBehind = moves.LeftBehind+caches.LeftBehind, moves.PeersLeftBehind
-	s.Health, s.Rejected, s.FailedPeers, s.URLConflicts = gossip.Health, gossip.Rejected, gossip.FailedPeers, gossip.URLConflicts
+	s.Health, s.Rejected, s.FailedPeers, s.URLConflicts = gossip.Health, gossip.Rejected, parts.FailedPeers, gossip.URLConflicts
 	return s.withDeprecated()
 }
 

@@ -60,9 +60,6 @@ type Session struct {
 
 // NewSession returns a session for a peer that has said hello.
 func NewSession(caches *Caches, peer *wire.Hello) *Session {
-	if peer.GetState() == wire.State_UNKNOWN { // a member's own request: after SetPeers, nothing else tells of a restart
-		caches.mover.Met(peer.GetUrl(), peer.GetBoot())
-	}
 	return &Session{caches: caches, protocol: caches.cluster.Protocol(), peer: peer}
 }
 

@@ -180,13 +180,14 @@ func (cs *Caches) dropAll(drop func(*store.Store)) {
 	}
 }
 
-// Prune prunes the tombstones from before a time, and drops the guests that no living process uses.
-func (cs *Caches) Prune(before int64, alive func(boot uint64) bool) {
+// Prune prunes the tombstones from before a time, and drops the guests that no member uses.
+func (cs *Caches) Prune(before int64) {
+	isMember := cs.cluster.Peers().HasProcess
 	for _, c := range cs.all() {
 		for _, n := range c.stores() {
 			n.store.PruneTombstones(before)
 		}
-		c.guests.dismiss(func(g *guest) bool { return !g.hasUser(alive) && g.unusedFor(guestIdle) })
+		c.guests.dismiss(func(g *guest) bool { return !g.hasUser(isMember) && g.unusedFor(guestIdle) })
 	}
 }
 

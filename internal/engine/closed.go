@@ -45,7 +45,7 @@ func (c *closedCache) held() (n int64) {
 // keepForLeave begins the wait of a cache whose stores were just closed, or drops it if it has nothing that a peer could get.
 // Only one cache of each name waits, so that a program which closes and creates a cache in a loop takes bounded memory.
 func (cs *Caches) keepForLeave(closed *closedCache) {
-	hasPeers := cs.cluster.Rings().Load().Stage.IsMember() && len(cs.cluster.Protocol().Members()) > 0
+	hasPeers := cs.cluster.Rings().Load().Stage.IsMember() && len(cs.cluster.Peers().Others()) > 0
 	if !hasPeers || closed.held() == 0 || !cs.beginWait(closed) {
 		for _, c := range cs.takeClosed(func(c *closedCache) bool { return c == closed }) {
 			cs.dropClosed(c, 0)

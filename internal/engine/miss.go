@@ -512,7 +512,7 @@ func (m *missPath) previousOwners(r *ring.Ring, load *store.Call, at int64) (own
 	if load.RefreshesAhead() {
 		return nil // they have at best the value that this load is to replace
 	}
-	members := m.cluster.Protocol().Members()
+	members := m.cluster.Peers().Others()
 	for _, url := range r.PreviousOwners(m.Hash(load.Key()), peekedOwners, at) {
 		if len(owners) < peekedOwners && !slices.Contains(owners, url) && slices.Contains(members, url) && m.cluster.Healthy(url) {
 			owners = append(owners, url)

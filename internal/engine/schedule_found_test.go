@@ -8,6 +8,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -256,7 +257,7 @@ func TestRemoveIgnoresProcessThatSyncedLongAgo(t *testing.T) {
 		s.away(t, key)
 		s.comesBack(t)
 		s.processes[2].side = 1
-		s.wait(invalidation.RecentTime + time.Millisecond)
+		s.wait(peers.RecentTime + time.Millisecond)
 		s.invalidate(s.processes[0], "Remove", []string{key})
 		s.deliver(t, "invalidate", 1)
 		s.deliver(t, "invalidate answered", 0)

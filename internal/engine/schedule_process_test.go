@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
@@ -34,6 +35,7 @@ type process struct {
 	url    string
 	boot   uint64
 	inv    *invalidation.Protocol
+	table  *peers.Table
 	caches *Caches
 	cache  *Cache
 	tamper *store.Tamperer // of the cache's store
@@ -81,7 +83,8 @@ var slotTables = sync.OnceValue(func() (tables [1 << maxProcesses]*consistenthas
 func newProcess(s *simulation, i int, boot uint64) *process {
 	p := &process{sim: s, slot: i, url: slotURL(i), boot: boot, knows: only(i)}
 	p.life, p.end = context.WithCancelCause(context.Background())
-	p.inv = invalidation.New(p, p.url, boot)
+	p.table = peers.New(peers.Process{URL: p.url, Boot: boot})
+	p.inv = invalidation.New(p, p.table)
 	if s.maxLogEntries > 0 {
 		p.limitLog(s.maxLogEntries)
 	}
@@ -122,10 +125,12 @@ func (p *process) Notify(*invalidation.Invalidation)      {}
 func (p *process) NotifyLater(*invalidation.Invalidation) {}
 func (p *process) ExpectJoin()                            {}
 func (p *process) AllowsUnverified() bool                 { return true }
-func (p *process) Counts(string, uint64) bool             { return true }
+func (p *process) CutOff(int)                             {}
+func (p *process) Reconnected(time.Duration)              {}
+func (p *process) Peers() *peers.View                     { return p.table.View() }
 func (p *process) Context() context.Context               { return p.life }
 func (p *process) Logger() *slog.Logger                   { return slog.New(slog.DiscardHandler) }
-func (p *process) ForgetTombstones(before int64)          { p.caches.Prune(before, p.Alive) }
+func (p *process) ForgetTombstones(before int64)          { p.caches.Prune(before) }
 
 // State is that of a node. So it raises the fence if the process has paused and has not noticed that yet.
 func (p *process) State() lifecycle.State {
@@ -133,12 +138,6 @@ func (p *process) State() lifecycle.State {
 	return lifecycle.State{
 		Stage: p.ring.Load().Stage, Fenced: !fence.Open(clock.Now()), Bootstrapping: p.inv.Bootstrapping(),
 	}
-}
-
-// Departed implements the fault forgetsSyncedPeers. A peer that has left is no recipient, however
-// recently it has synced.
-func (p *process) Departed(peer string) (at int64, left bool) {
-	return clock.Now(), p.sim.fault == forgetsSyncedPeers && !p.known().has(p.sim.slotOf(peer))
 }
 
 // Apply applies an invalidation, unless it stands for lost ones and the fault is keepsAll.
@@ -168,8 +167,19 @@ func (p *process) known() slots {
 	return p.knows
 }
 
+// learn makes the processes of a set the members. With the fault forgetsSyncedPeers, the others count as having left, and so
+// are no recipients, however recently they have synced.
 func (p *process) learn(set slots) {
-	p.inv.SetMembers(p.others(set))
+	var members []peers.Process
+	for _, o := range p.sim.all() {
+		if set.has(o.slot) {
+			members = append(members, peers.Process{URL: o.url, Boot: o.boot, Named: peers.Active})
+		} else if p.sim.fault == forgetsSyncedPeers {
+			p.table.Report(o.url, 0, peers.SaidGoodbye)
+		}
+	}
+	p.table.SetMembers(members)
+	p.inv.Retain()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.knows = set
@@ -192,11 +202,6 @@ func (p *process) told() (set slots) {
 		set |= only(p.sim.slotOf(url))
 	}
 	return set
-}
-
-func (p *process) Alive(boot uint64) bool {
-	known := p.known()
-	return slices.ContainsFunc(p.sim.all(), func(o *process) bool { return o.boot == boot && known.has(o.slot) })
 }
 
 func (p *process) Admit(peer string) bool {

@@ -303,6 +303,7 @@ func (s *schedule) restart(old *process) {
 			p.inv.PeerJoined(q.url)
 			p.syncWith(q.url)
 			if q.known().has(p.slot) {
+				q.learn(q.known()) // the new boot ID
 				q.inv.PeerJoined(p.url)
 			}
 		}

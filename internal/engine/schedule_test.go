@@ -18,6 +18,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/testflag"
 )
@@ -213,7 +214,7 @@ func (s *schedule) resumedLocked(p *process, key string) (floor int) {
 			continue
 		}
 		for i, q := range s.processes {
-			if at, answered := s.answers[[2]*process{p, q}]; answered && op.covers.has(i) && op.doneAt <= clock.After(at, invalidation.RecentTime) {
+			if at, answered := s.answers[[2]*process{p, q}]; answered && op.covers.has(i) && op.doneAt <= clock.After(at, peers.RecentTime) {
 				floor = max(floor, op.n)
 			}
 		}

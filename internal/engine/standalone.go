@@ -9,6 +9,7 @@ import (
 
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -21,10 +22,11 @@ var errNoPeers = errors.New("peercache: the cache has no node")
 type standalone struct {
 	rings    atomic.Pointer[ring.Ring]
 	protocol *invalidation.Protocol
+	peers    *peers.Table // empty
 }
 
 func newStandalone() *standalone {
-	s := &standalone{protocol: invalidation.NewStandalone()}
+	s := &standalone{protocol: invalidation.NewStandalone(), peers: peers.New(peers.Process{})}
 	s.rings.Store(ring.Standalone())
 	return s
 }
@@ -32,6 +34,7 @@ func newStandalone() *standalone {
 func (s *standalone) Rings() *atomic.Pointer[ring.Ring]  { return &s.rings }
 func (s *standalone) Refresh(context.Context) *ring.Ring { return s.rings.Load() }
 func (s *standalone) Protocol() *invalidation.Protocol   { return s.protocol }
+func (s *standalone) Peers() *peers.View                 { return s.peers.View() }
 func (*standalone) State() lifecycle.State               { return lifecycle.State{Stage: lifecycle.Standalone} }
 func (*standalone) Lifetime() context.Context            { return context.Background() }
 func (*standalone) Logger() *slog.Logger                 { return slog.New(slog.DiscardHandler) }

@@ -24,6 +24,7 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/testflag"
 	"github.com/peercache/peercache/internal/wire"
@@ -48,6 +49,7 @@ type process struct {
 	t          *testing.T
 	rings      atomic.Pointer[ring.Ring]
 	protocol   *invalidation.Protocol
+	table      *peers.Table
 	lifetime   context.Context
 	end        context.CancelFunc
 	goroutines sync.WaitGroup
@@ -77,7 +79,8 @@ func inBubble(t *testing.T, nodes string, test func(t *testing.T, p *process)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &process{t: t, peers: make(map[string]behavior)}
 		p.lifetime, p.end = context.WithCancel(t.Context())
-		p.protocol = invalidation.New(environment{process: p}, "a", 1)
+		p.table = peers.New(peers.Process{URL: "a", Boot: 1})
+		p.protocol = invalidation.New(environment{process: p}, p.table)
 		p.protocol.BootstrapAlone()
 		p.Mover = New(p, func() []Cache {
 			p.mu.Lock()
@@ -98,6 +101,7 @@ func inBubble(t *testing.T, nodes string, test func(t *testing.T, p *process)) {
 
 func (p *process) Rings() *atomic.Pointer[ring.Ring] { return &p.rings }
 func (p *process) Protocol() *invalidation.Protocol  { return p.protocol }
+func (p *process) Peers() *peers.View                { return p.table.View() }
 func (p *process) Lifetime() context.Context         { return p.lifetime }
 func (p *process) Logger() *slog.Logger              { return slog.New(slog.NewTextHandler(p, nil)) }
 
@@ -130,9 +134,18 @@ func (p *process) setRing(nodes string) {
 	if old := p.rings.Load(); old != nil {
 		next.Recent = []ring.Recent{{Table: old.Table, Self: old.Self, Until: clock.After(clock.Now(), ring.Grace)}}
 	}
-	p.protocol.SetMembers(strings.Split(strings.ReplaceAll(nodes, "a", ""), ""))
+	p.setMembers(nodes)
 	p.rings.Store(next)
 	p.RingChanged()
+}
+
+// setMembers changes the table of peers, and not the ring.
+func (p *process) setMembers(nodes string) {
+	var members []peers.Process
+	for url := range strings.SplitSeq(nodes, "") {
+		members = append(members, peers.Process{URL: url, Named: peers.Active})
+	}
+	p.table.SetMembers(members)
 }
 
 // editRing replaces the ring by a changed copy, and tells the Mover.

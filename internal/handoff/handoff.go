@@ -20,7 +20,7 @@
 //	leave.go     a leaving process sweeps by the ring without itself, the hottest entries first
 //	rescue.go    sends copies, which happens only when their owner is dead
 //
-// When a peer restarts, [Mover.Met] marks all slots for it. A value that was just loaded or set needs no sweep:
+// When a peer restarts, [Mover.Restarted] marks all slots for it. A value that was just loaded or set needs no sweep:
 // [Mover.Place] queues its key at once.
 //
 // Stale entries move too, after the fresh ones: while the origin is down, they are all that a cache has.
@@ -45,6 +45,7 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -57,6 +58,9 @@ type Cluster interface {
 
 	// Protocol returns the protocol that makes other processes apply invalidations.
 	Protocol() *invalidation.Protocol
+
+	// Peers returns who is, was or may be a peer.
+	Peers() *peers.View
 
 	// Healthy reports whether no query to a peer has failed since the peer last answered.
 	Healthy(peer string) bool
@@ -215,24 +219,18 @@ func (m *Mover) replicaCounts() (counts []int) {
 	return counts
 }
 
-// Met tells the Mover the boot ID of the process at a peer's URL. If the ID differs from the last one, the peer has
-// restarted with empty caches, and is sent all entries of which it is a holder. A boot ID of 0 means unknown, and is
-// ignored.
-func (m *Mover) Met(peer string, boot uint64) {
+// Restarted tells the Mover that a new process with empty caches has the URL of a peer. That process is sent all entries of
+// which it is a holder.
+func (m *Mover) Restarted(peer string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	v := m.view.Load()
-	if i := v.index(peer); boot == 0 || i < 0 || i == v.self {
+	if i := v.index(peer); i < 0 || i == v.self {
 		return
 	}
-	o := m.outboxLocked(peer)
-	if o.boot != 0 && o.boot != boot {
-		o.closeLocked()
-		o = m.outboxLocked(peer)
-		o.slotsToSweep.fill()
-		m.wakeLocked()
-	}
-	o.boot = boot
+	m.outboxLocked(peer).closeLocked()
+	m.outboxLocked(peer).slotsToSweep.fill()
+	m.wakeLocked()
 }
 
 // Holds reports whether this process is a holder of a key.

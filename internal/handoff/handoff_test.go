@@ -103,15 +103,10 @@ func TestRestartedPeerGetsAllItsEntriesAgain(t *testing.T) {
 		c := p.newCache(1)
 		keys := c.store(keysOwnedBy("ab", "abc", 10))
 		c.store(keysOwnedBy("ac", "abc", 10))
-		for _, boot := range []uint64{7, 7, 0, 7} { // the same process, or an unknown one
-			p.Met("b", boot)
-		}
 		elapse(time.Minute)
 		p.wantReceived("b")
 
-		p.Met("b", 8)
-		elapse(time.Minute)
-		p.Met("b", 8)
+		p.Restarted("b")
 		elapse(time.Minute)
 		p.wantReceived("b", keys)
 		p.wantReceived("c")
@@ -120,12 +115,11 @@ func TestRestartedPeerGetsAllItsEntriesAgain(t *testing.T) {
 
 func TestRestartedPeerIsNotKeptWaitingByItsPredecessor(t *testing.T) {
 	inBubble(t, "ab", func(_ *testing.T, p *process) {
-		p.Met("b", 7)
 		p.setPeers("b", hangs)
 		keys := p.newCache(1).load(keysOwnedBy("a", "ab", 3))
 		elapse(time.Minute)
 		p.setPeers("b", accepts)
-		p.Met("b", 8)
+		p.Restarted("b")
 		elapse(sweepDelay)
 		p.wantReceived("b", keys)
 	})
@@ -136,8 +130,7 @@ func TestRestartOutsideOfRingStartsNoSweep(t *testing.T) {
 		c := p.newCache(1)
 		c.store(keysOwnedBy("a", "ab", 3))
 		for _, url := range []string{"a", "z"} {
-			p.Met(url, 7)
-			p.Met(url, 8)
+			p.Restarted(url)
 		}
 		elapse(time.Minute)
 		if walked, _ := c.counters(); walked != 0 {

@@ -73,7 +73,6 @@ type outbox struct {
 	retryDelay time.Duration // the last delay after a failure; only the sending goroutine uses it
 
 	// Guarded by the Mover's mutex.
-	boot                    uint64         // the peer's boot ID, 0 if unknown
 	slotsToSweep            marks          // the slots in which the peer may lack entries, for the next sweep
 	slotsInSweep            marks          // the slots that the current sweep has taken over from slotsToSweep
 	declines                declineState   // the slots in which the peer has declined entries

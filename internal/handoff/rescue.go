@@ -70,8 +70,8 @@ func (m *Mover) awaitRoom(peer string) {
 // isInSync reports whether this process can trust its copies. For that it must sync its invalidations with a peer other
 // than the dead one, unless there is no such peer. And it must not be fenced after a pause.
 func isInSync(cluster Cluster, dead string) bool {
-	protocol := cluster.Protocol()
-	others := slices.DeleteFunc(slices.Clone(protocol.Members()), func(peer string) bool { return peer == dead || !cluster.Healthy(peer) })
+	protocol, members := cluster.Protocol(), cluster.Peers().Others()
+	others := slices.DeleteFunc(slices.Clone(members), func(peer string) bool { return peer == dead || !cluster.Healthy(peer) })
 	synced := slices.ContainsFunc(others[:min(len(others), maxSyncAttempts)], func(peer string) bool { return protocol.CatchUp(peer) == nil })
-	return (synced || len(protocol.Members()) <= 1) && protocol.Fence().Open(clock.Now())
+	return (synced || len(members) <= 1) && protocol.Fence().Open(clock.Now())
 }

@@ -14,9 +14,9 @@ func TestCopiesOfDeadOwnerGoToNextOwners(t *testing.T) {
 	for name, before := range map[string]func(*process){
 		"still in the ring":       func(*process) {},
 		"just dropped":            func(p *process) { p.setRing("ac"); elapse(rescueWindow - time.Millisecond) },
-		"first peer gets no sync": func(p *process) { p.protocol.SetMembers([]string{"b", "c", "d"}); p.setContact("", "bc") },
+		"first peer gets no sync": func(p *process) { p.setMembers("bcd"); p.setContact("", "bc") },
 		"first peers are unhealthy": func(p *process) {
-			p.protocol.SetMembers([]string{"b", "c", "d", "e"})
+			p.setMembers("bcde")
 			p.setContact("cd", "bcd")
 		},
 	} {
@@ -45,7 +45,7 @@ func TestNothingIsRescuedIfCopiesMayBeOutdated(t *testing.T) {
 		"left":                   func(p *process) { p.editRing(func(r *ring.Ring) { r.Stage = lifecycle.LeftLast }) },
 		"other peer has no sync": func(p *process) { p.setContact("", "c") },
 		"other peer unhealthy":   func(p *process) { p.setContact("c", "") },
-		"paused":                 func(p *process) { p.protocol.SetMembers([]string{"b"}); p.raiseFence() },
+		"paused":                 func(p *process) { p.setMembers("b"); p.raiseFence() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, "abc", func(_ *testing.T, p *process) {

@@ -109,3 +109,10 @@ func TestNonMemberTakesAcknowledgementAfterItHasGivenUp(t *testing.T) {
 		t.Errorf("result = %v after its acknowledgement, want nil", err)
 	}
 }
+
+func urlsOf(names ...string) (urls []string) {
+	for _, name := range names {
+		urls = append(urls, "http://"+name)
+	}
+	return urls
+}

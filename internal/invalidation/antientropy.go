@@ -160,7 +160,7 @@ func (a *antiEntropy) run() {
 			switch {
 			case p.isolation.isSearching():
 				a.syncAll(p.Recipients().Peers)
-			case p.log.needsSync() || p.registry.Load() || p.fence.movedWithin(rejoinTime) || p.calm.isReliedOn():
+			case p.log.needsSync() || p.peers.View().NeedsPolling() || p.fence.movedWithin(rejoinTime) || p.calm.isReliedOn():
 				a.syncRandom()
 			}
 			a.skipGaps()
@@ -366,7 +366,7 @@ func (a *antiEntropy) hear(peer string, s *syncResult) {
 	p.log.noteBoot(peer, s.own.Boot)
 	p.log.noteRelease(peer, s.applied)
 	watermark := s.applied.of(s.own.Boot)
-	if p.env.Counts(peer, s.own.Boot) && p.log.hear(peer, s.own, watermark) {
+	if p.peers.View().SpeaksFor(peer, s.own.Boot) && p.log.hear(peer, s.own, watermark) {
 		p.log.flush(ofAnyCache(seqRange{s.own.Boot, 1, watermark}), p.env.DropAll)
 	}
 	for _, id := range s.ids() {
@@ -407,17 +407,17 @@ func (a *antiEntropy) recover(peer string, theirs VersionVector, missing []loss)
 // lossTimeout. If a peer may have had them and cannot send them, this process drops everything.
 func (a *antiEntropy) skipGaps() {
 	p := a.protocol
-	if len(p.log.gaps(GapTimeout, p.env.Alive)) == 0 {
+	if len(p.log.gaps(GapTimeout, p.peers.View().VouchesFor)) == 0 {
 		return
 	}
 	defer p.log.boundSkipped(p.env.DropAll)
 	peers := p.Recipients().Peers
 	responded, incomplete := a.syncAll(peers)
 	if responded == len(peers) {
-		p.log.skip(p.log.gaps(GapTimeout, p.env.Alive))
+		p.log.skip(p.log.gaps(GapTimeout, p.peers.View().VouchesFor))
 		return
 	}
-	late := p.log.gaps(lossTimeout, p.env.Alive)
+	late := p.log.gaps(lossTimeout, p.peers.View().VouchesFor)
 	switch {
 	case len(late) == 0:
 	case incomplete:

@@ -106,7 +106,7 @@ func (p *Protocol) doubt(ids []ID) (ask string) {
 			own := p.log.word(peer)
 			switch {
 			case own.Boot == id.Boot && jumps(own.Seq, id.Seq),
-				own.Boot != id.Boot && !p.registry.Load() && p.env.Counts(peer, id.Boot):
+				own.Boot != id.Boot && p.peers.View().VouchesForAt(peer, id.Boot):
 				return peer
 			}
 		}
@@ -142,7 +142,7 @@ func (p *Protocol) misled(peer string, theirs Summary) bool {
 		}
 	}
 	p.log.mu.Unlock()
-	return slices.ContainsFunc(far, func(boot uint64) bool { return !p.registry.Load() && p.env.Counts(peer, boot) })
+	return slices.ContainsFunc(far, func(boot uint64) bool { return p.peers.View().VouchesForAt(peer, boot) })
 }
 
 // leaveOut makes this process continue its numbering after seq, because a peer believes that the

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -43,7 +44,6 @@ type process struct {
 
 	mu         sync.Mutex // guards the fields below
 	held       map[string]bool
-	leftAt     map[string]int64 // members that were removed
 	drops      int
 	unverified bool // it may send requests to URLs that only a peer has named
 }
@@ -52,12 +52,12 @@ var errLeft = errors.New("the process has left")
 
 // start starts a process that knows no others.
 func (c *cluster) start() *process {
-	p := &process{cluster: c, held: make(map[string]bool), leftAt: make(map[string]int64), unverified: true}
+	p := &process{cluster: c, held: make(map[string]bool), unverified: true}
 	p.life, p.end = context.WithCancelCause(c.t.Context())
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := len(c.processes) + 1
-	p.Protocol = New(environment{p}, fmt.Sprint("http://", n), uint64(n))
+	p.Protocol = New(environment{p}, peers.New(peers.Process{URL: fmt.Sprint("http://", n), Boot: uint64(n)}))
 	c.processes = append(c.processes, p)
 	c.t.Cleanup(p.leave)
 	return p
@@ -69,29 +69,25 @@ func (p *process) leave() {
 	p.work.Wait()
 }
 
-// setMembers calls the protocol as a node does when its members change.
+// setMembers calls the protocol as a node does when its members change. Former members have left.
 func (p *process) setMembers(others ...*process) {
-	before, now := p.Members(), make([]string, len(others))
-	for i, o := range others {
-		now[i] = o.url
+	before := p.peers.View()
+	var now []peers.Process
+	for _, o := range others {
+		now = append(now, peers.Process{URL: o.url, Boot: o.log.boot, Named: peers.Active})
 	}
-	p.SetMembers(now)
-	p.mu.Lock()
-	for _, url := range before {
-		if !slices.Contains(now, url) {
-			p.leftAt[url] = clock.Now()
+	p.peers.SetMembers(now)
+	for _, url := range before.Others() {
+		if !p.peers.View().IsMember(url) {
+			p.peers.Report(url, 0, peers.SaidGoodbye)
 		}
 	}
-	for _, url := range now {
-		delete(p.leftAt, url)
-	}
-	p.mu.Unlock()
-	for _, url := range now {
-		if !slices.Contains(before, url) {
-			p.PeerJoined(url)
+	for _, o := range others {
+		if !before.IsMember(o.url) {
+			p.PeerJoined(o.url)
 		}
 	}
-	p.Retain(func(url string) bool { return slices.Contains(now, url) })
+	p.Retain()
 	if len(now) == 0 {
 		p.BootstrapAlone()
 	}
@@ -146,22 +142,9 @@ func (e environment) DropAll() {
 func (e environment) DropAllAtJoin()            { e.DropAll() }
 func (e environment) Notify(*Invalidation)      {}
 func (e environment) NotifyLater(*Invalidation) {}
+func (e environment) CutOff(int)                {}
+func (e environment) Reconnected(time.Duration) {}
 func (e environment) ForgetTombstones(int64)    {}
-
-func (e environment) Departed(peer string) (at int64, left bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	at, left = e.leftAt[peer]
-	return at, left
-}
-
-func (e environment) Counts(peer string, boot uint64) bool {
-	return peer == fmt.Sprint("http://", boot)
-}
-
-func (e environment) Alive(boot uint64) bool {
-	return slices.Contains(e.Members(), fmt.Sprint("http://", boot))
-}
 
 func (e environment) AllowsUnverified() bool {
 	e.mu.Lock()

@@ -28,25 +28,9 @@ const (
 	minLostPeers = 2
 )
 
-// Surroundings tell a process whether it is alone.
-type Surroundings interface {
-	// HeardAt returns when gossip last had a round trip with another process, or clock.Past.
-	HeardAt() int64
-
-	// Lost returns how many peers may still be alive: the members, and the peers that have disappeared without leaving
-	// since about lastContact. Peers that are proven dead do not count.
-	Lost(lastContact int64) int
-
-	// CutOff is called when this process has noticed that it is cut off from so many peers, and Reconnected when it no
-	// longer is. They must not block.
-	CutOff(lost int)
-	Reconnected(after time.Duration)
-}
-
 // An isolation notices when its process is cut off from all peers.
 type isolation struct {
-	surroundings Surroundings // nil if the process is never taken to be cut off
-	fence        *Fence
+	protocol *Protocol
 
 	mu       sync.Mutex // guards the fields below
 	syncedAt int64      // when a sync last succeeded, or clock.Past
@@ -57,24 +41,20 @@ type isolation struct {
 	contact int64 // its last contact before
 }
 
-// WatchIsolation makes the process notice when it is cut off. Call it before any other method.
-func (p *Protocol) WatchIsolation(s Surroundings) { p.isolation.surroundings = s }
-
 // check is called once in each SyncInterval.
 func (i *isolation) check() {
-	if i.surroundings == nil {
-		return
-	}
-	heardAt := i.surroundings.HeardAt()
+	p := i.protocol
+	heardAt := p.peers.LastContact()
 	i.mu.Lock()
 	syncedAt := i.syncedAt
 	contact, lost := max(syncedAt, heardAt), 0
-	if i.fence.IsCutOff() {
+	if i.protocol.fence.IsCutOff() {
 		contact = i.contact // gossip alone does not end that, because the process has to catch up
 	}
 	i.mu.Unlock()
-	if contact != clock.Past && clock.After(contact, quietTime) < clock.Now() {
-		lost = i.surroundings.Lost(contact)
+	// A non-member has no memory that a cut-off could make stale.
+	if contact != clock.Past && clock.After(contact, quietTime) < clock.Now() && !p.isNonMember() {
+		lost = len(p.peers.View().MayBeAlive(contact))
 	}
 	if lost < minLostPeers {
 		i.end()
@@ -82,13 +62,13 @@ func (i *isolation) check() {
 	}
 	i.mu.Lock()
 	i.searched++
-	begins := i.searched > searches && i.syncedAt == syncedAt && i.fence.setCutOff(true)
+	begins := i.searched > searches && i.syncedAt == syncedAt && i.protocol.fence.setCutOff(true)
 	if begins {
 		i.since, i.contact = clock.Now(), contact
 	}
 	i.mu.Unlock()
 	if begins {
-		i.surroundings.CutOff(lost)
+		i.protocol.env.CutOff(lost)
 	}
 }
 
@@ -111,10 +91,10 @@ func (i *isolation) noteSync() {
 func (i *isolation) end() {
 	i.mu.Lock()
 	i.searched = 0
-	ended, since := i.fence.setCutOff(false), i.since
+	ended, since := i.protocol.fence.setCutOff(false), i.since
 	i.mu.Unlock()
 	if ended {
-		i.surroundings.Reconnected(time.Duration(clock.Now() - since))
+		i.protocol.env.Reconnected(time.Duration(clock.Now() - since))
 	}
 }
 
@@ -122,7 +102,7 @@ func (i *isolation) end() {
 func (i *isolation) duration() time.Duration {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if !i.fence.IsCutOff() {
+	if !i.protocol.fence.IsCutOff() {
 		return 0
 	}
 	return max(time.Duration(clock.Now()-i.since), 1)

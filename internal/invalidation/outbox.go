@@ -79,7 +79,7 @@ func (o *outbox) queue(peer string) *queue {
 	if q := o.queues[peer]; q != nil {
 		return q
 	}
-	q := &queue{outbox: o, peer: peer, retry: make(chan struct{}, 1), unverified: !o.protocol.recent.knows(peer)}
+	q := &queue{outbox: o, peer: peer, retry: make(chan struct{}, 1), unverified: !o.protocol.peers.View().Knows(peer)}
 	if q.unverified {
 		if o.unverified == maxReferred {
 			return nil
@@ -148,7 +148,7 @@ func (o *outbox) retain(known func(peer string) bool) {
 
 // forget forgets the queue of a peer that is no member, if it is empty.
 func (o *outbox) forget(q *queue) {
-	if o.protocol.recent.has(q.peer) {
+	if o.protocol.peers.View().IsMember(q.peer) {
 		return
 	}
 	o.mu.Lock()

@@ -45,8 +45,8 @@
 //   - A faulty peer may name invalidations that do not exist. The process that is said to have made them
 //     corrects that (bounds.go).
 //
-// The process around the protocol is its [Environment]: it owns the caches with their tombstones, sends the
-// requests, and knows the members of the cluster.
+// The process around the protocol is its [Environment]: it owns the caches with their tombstones, and sends the
+// requests. Who is a member, has left or has ended, the protocol reads from the table of package peers.
 package invalidation
 
 import (
@@ -58,6 +58,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -86,20 +87,15 @@ type Environment interface {
 	// [Protocol.Pruned].
 	ForgetTombstones(before int64)
 
-	// Departed reports whether a former member has left on purpose, and when that was noticed.
-	Departed(peer string) (at int64, left bool)
-
-	// Alive reports whether the process with this boot ID is a member.
-	Alive(boot uint64) bool
-
-	// Counts reports whether the process with this boot ID is the member with this URL. During a restart,
-	// several processes may listen at one URL, but only one of them is the member.
-	Counts(peer string, boot uint64) bool
-
 	// AllowsUnverified reports whether requests may go to a URL that only a peer has named. They
 	// may not if peers do not prove their identity and gossip will confirm the URL: otherwise a
 	// peer could make this process send requests anywhere.
 	AllowsUnverified() bool
+
+	// CutOff is called when this process has noticed that it is cut off from so many peers, and Reconnected when it no
+	// longer is. They must not block.
+	CutOff(lost int)
+	Reconnected(after time.Duration)
 
 	Carrier
 }
@@ -126,12 +122,9 @@ type Protocol struct {
 	url         string
 	log         *log
 	outbox      outbox
-	members     atomic.Pointer[Recipients]
-	recent      recentMembers
-	nonMember   atomic.Pointer[Carrier] // nil while this process is a member
-	registry    atomic.Bool             // see UseRegistry
-	judge       Judge
-	judged      judgedPeers
+	peers       *peers.Table
+	known       atomic.Pointer[knownRecipients] // as last computed; nil before that
+	nonMember   atomic.Pointer[Carrier]         // nil while this process is a member
 	rollCall    rollCall
 	fence       *Fence
 	calm        *Calm
@@ -139,42 +132,32 @@ type Protocol struct {
 	antiEntropy antiEntropy
 	unheard     unheard
 
-	mayBeSplit func() bool  // see WatchSplits
-	splits     atomic.Int64 // responses in which a peer has said so
+	splits atomic.Int64 // responses in which a peer has said that the cluster may be split
 
 	started       sync.Once
 	partialErrors atomic.Int64
 }
 
-// New returns the protocol of a process that knows no others yet. It does not use the
-// environment before the first call of a method.
-func New(env Environment, url string, boot uint64) *Protocol {
-	p := &Protocol{env: env, url: url, log: newLog(boot, env.Apply), judge: noJudge{}, mayBeSplit: func() bool { return false }}
+// New returns the protocol of the process that has a table of peers. It does not use the environment before the first call
+// of a method.
+func New(env Environment, table *peers.Table) *Protocol {
+	self := table.Self()
+	p := &Protocol{env: env, url: self.URL, peers: table, log: newLog(self.Boot, env.Apply)}
 	p.log.notifyLater = env.NotifyLater
 	p.outbox.protocol = p
 	p.antiEntropy.protocol, p.antiEntropy.soonAt = p, clock.Now()
 	p.fence, p.calm = newFence(p.antiEntropy.fenceRaised), newCalm()
-	p.isolation.fence, p.isolation.syncedAt = p.fence, clock.Past
-	p.SetMembers(nil)
+	p.isolation.protocol, p.isolation.syncedAt = p, clock.Past
 	return p
 }
 
 // NewStandalone returns the protocol of a process that never has a peer. It has applied no invalidation, and its fence is
 // always down. It has no Environment, so it must not be started, and must not draw or apply invalidations.
 func NewStandalone() *Protocol {
-	p := New(struct{ Environment }{}, "", 0)
+	p := New(struct{ Environment }{}, peers.New(peers.Process{}))
 	p.BootstrapAlone()
 	return p
 }
-
-// UseRegistry notes that the members do not come from gossip but from a registry. That may drop a process
-// which still serves. So a process syncs every second, and is sent invalidations for as long as it does.
-// Call it before SetMembers.
-func (p *Protocol) UseRegistry() { p.registry.Store(true) }
-
-// WatchSplits sets the function that reports whether other processes may be alive, and cut off from this one. Call it
-// before any other method.
-func (p *Protocol) WatchSplits(mayBeSplit func() bool) { p.mayBeSplit = mayBeSplit }
 
 // Start starts to sync with peers and to watch for pauses. Call it when there are peers.
 func (p *Protocol) Start() {
@@ -212,46 +195,6 @@ func (p *Protocol) carrier() Carrier {
 
 func (p *Protocol) isNonMember() bool { return p.nonMember.Load() != nil }
 
-// self returns the URL of this process, "" if another one may have it by now.
-func (p *Protocol) self() string {
-	if p.isNonMember() && !p.registry.Load() {
-		return ""
-	}
-	return p.url
-}
-
-// SetMembers sets the other members, whatever their state. Only one call may run at a time.
-func (p *Protocol) SetMembers(others []string) {
-	p.log.retain(others)
-	p.recent.setMembers(others, p.registry.Load()) // first: see there
-	p.members.Store(newRecipients(p.self(), others))
-	p.forgetJudgedSoon()
-}
-
-// Members returns the URLs of the other members. The caller must not change the slice.
-func (p *Protocol) Members() []string { return p.members.Load().Peers }
-
-// Recipients returns the processes that must acknowledge a new invalidation: the members that are not proven
-// dead, and the processes that gossip has lost but that have synced recently. Call it when a Set, Remove,
-// RemovePrefix or Clear begins, and pass the result to Publish.
-func (p *Protocol) Recipients() Recipients {
-	members := *p.members.Load() // first: see recentMembers.setMembers
-	return p.withoutEnded(members).With(p.returning())
-}
-
-// returning returns the processes that are alive though gossip has lost them.
-func (p *Protocol) returning() []string {
-	alive := p.recent.lostButAlive()
-	if p.registry.Load() {
-		return alive
-	}
-	return slices.DeleteFunc(alive, func(peer string) bool {
-		_, left := p.env.Departed(peer)
-		_, ended := p.judge.Ended(peer)
-		return left || ended
-	})
-}
-
 // PeerJoined notes that a peer has joined or come back. It retries pending invalidations to
 // it, and starts a sync with it.
 func (p *Protocol) PeerJoined(peer string) {
@@ -264,8 +207,12 @@ func (p *Protocol) PeerJoined(peer string) {
 // Backlogs returns what each peer has not acknowledged yet.
 func (p *Protocol) Backlogs() []Backlog { return p.outbox.backlogs() }
 
-// Retain forgets the peers that are not known, unless they have yet to acknowledge something.
-func (p *Protocol) Retain(known func(peer string) bool) { p.outbox.retain(known) }
+// Retain forgets what it keeps for processes that are no members, unless they have yet to acknowledge something.
+func (p *Protocol) Retain() {
+	view := p.peers.View()
+	p.log.retain(view.Others())
+	p.outbox.retain(view.IsMember)
+}
 
 // Draw returns an invalidation with a new ID of this process and copies of the keys. The caller
 // must apply it, or peers would wait for it.
@@ -289,9 +236,9 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 	if now := p.Recipients(); now.hash != known.hash {
 		known = known.With(now.Peers)
 	}
-	acks := newAcks(p.self(), p.isNonMember(), known, len(list))
+	acks := newAcks(p.selfIn(p.peers.View()), p.isNonMember(), known, len(list))
 	carrier := p.carrier()
-	acks.send = func(peers []string) { p.outbox.send(peers, list, acks) }
+	acks.send = func(to []string) { p.outbox.send(to, list, acks) }
 	acks.send(acks.known)
 	for _, i := range list {
 		p.env.Notify(i)
@@ -429,11 +376,11 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		}
 		// First: from here on the peer receives new invalidations, or learns that it does not.
 		// So it misses none that are too new for the response.
-		if !p.recent.noteSync(peer) {
+		if !p.peers.Synced(peer) {
 			resp.Members = p.memberURLs(p.Recipients())
 		}
 		resp.Sync = p.log.respond(theirs, beyond, op.Sync.GetBootstrap())
-		resp.Sync.MayBeSplit = p.mayBeSplit()
+		resp.Sync.MayBeSplit = p.peers.View().MayBeSplit()
 		p.unheard.noteHeard(resp.GetSync().GetDrawn())
 		p.outbox.retryNow(peer)
 		switch {
@@ -484,12 +431,12 @@ func (p *Protocol) CatchUp(peer string) error { return p.antiEntropy.sync(peer) 
 // processes. The recipients are asked because this process may have joined after the partition, and so know
 // nothing of the other side (TestJoinDuringSplitIsNoMismatch).
 func (p *Protocol) CatchUpWithAll() bool {
-	if p.mayBeSplit() {
+	if p.peers.View().MayBeSplit() {
 		return false
 	}
-	peers, splits := p.Recipients().Peers, p.splits.Load()
-	responded, _ := p.antiEntropy.syncAll(peers)
-	return responded == len(peers) && p.splits.Load() == splits && !p.isNonMember() && p.log.lag() == 0
+	recipients, splits := p.Recipients().Peers, p.splits.Load()
+	responded, _ := p.antiEntropy.syncAll(recipients)
+	return responded == len(recipients) && p.splits.Load() == splits && !p.isNonMember() && p.log.lag() == 0
 }
 
 // Bootstrapping reports whether this process has just started, and has not learned from a

@@ -218,7 +218,7 @@ func TestProcessThatSleptReceivesInvalidations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c, a, b := newCluster(t)
-				b.SetMembers(nil)
+				b.peers.SetMembers(nil)
 				time.Sleep(2 * TombstoneTTL)
 				a.store("k")
 				c.down.Store(true)

@@ -169,7 +169,7 @@ func (q *queue) next() (batch []delivery, before int, mustSync uint64) {
 // returns the members that the peer knows.
 func (q *queue) attempt(carrier Carrier, batch []delivery, before int, mustSync uint64) (members Recipients, err error) {
 	p := q.outbox.protocol
-	if !p.recent.knows(q.peer) && !p.env.AllowsUnverified() {
+	if !p.peers.View().Knows(q.peer) && !p.env.AllowsUnverified() {
 		return members, errUnverified // PeerJoined begins the next attempt when gossip names it
 	}
 	if mustSync > 0 {
@@ -219,15 +219,15 @@ func (q *queue) excuse(err error) (longestPause time.Duration, emptied bool) {
 	for _, d := range q.dropUpTo(leftUpTo) {
 		d.call.depart(q.peer, err)
 	}
-	end, ended := p.judge.Ended(q.peer)
-	if ended {
-		for _, d := range q.dropUpTo(max(end.Checked, refusedSince(err))) {
+	ended := p.peers.View().Ended(q.peer)
+	if ended != nil {
+		for _, d := range q.dropUpTo(max(ended.CheckedAt, refusedSince(err))) {
 			d.call.release(q.peer)
 		}
 	}
 	switch longestPause = MaxRetryPause; {
 	case !address.Refused(err):
-	case left || ended: // the next attempts excuse the rest
+	case left || ended != nil: // the next attempts excuse the rest
 		longestPause = FirstRetryPause
 	default: // each refused dial has the peer examined again
 		longestPause = wire.MaxRedialPause
@@ -248,20 +248,21 @@ func (q *queue) excuse(err error) (longestPause time.Duration, emptied bool) {
 //   - The leave was noticed, and the invalidation queued, more than wire.MaxLeaveTime ago. A partitioned peer may serve
 //     for so long, with all its entries still to be handed off.
 func (q *queue) leftUpTo(err error) (upTo int64, left bool) {
-	p, now := q.outbox.protocol, clock.Now()
-	leftAt, left := p.env.Departed(q.peer)
+	view, now := q.outbox.protocol.peers.View(), clock.Now()
+	departed := view.Departed(q.peer)
+	left = departed != nil
 	refused, ok := errors.AsType[*wire.RefusedError](err)
 	says := ok && refused.Status == wire.Status_DRAINING
 	switch {
-	case says && (left || p.env.Counts(q.peer, refused.Boot)):
+	case says && (left || view.SpeaksFor(q.peer, refused.Boot)):
 		// The process at the URL says that it has left. That is enough, unless a second process listens at
 		// the same URL and is the member.
 		return clock.Never, left
-	case says && !slices.Contains(p.Members(), q.peer):
+	case says && !view.IsMember(q.peer):
 		// Only another member has named it, which did not know yet that it had left. If another process had its URL now,
 		// gossip would say so within gossipTime.
 		return now - int64(gossipTime) - 1, left
-	case left && time.Duration(now-leftAt) > wire.MaxLeaveTime:
+	case left && time.Duration(now-departed.DroppedAt) > wire.MaxLeaveTime:
 		return max(now-int64(wire.MaxLeaveTime)-1, refusedSince(err)), left
 	case left:
 		return refusedSince(err), left

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 )
 
 // A call that is waiting for a silent peer stops waiting when the cluster has dropped that peer, because a call that
@@ -37,12 +38,12 @@ func (p *Protocol) releaseDropped(call *acks) {
 	if p.isNonMember() {
 		return // it waits only for members that acknowledgements name
 	}
-	recipients := p.Recipients().Peers
+	recipients, view := p.Recipients().Peers, p.peers.View()
 	for _, w := range call.waitingFor() {
-		if slices.Contains(recipients, w.peer) || !w.referred && !p.recent.knows(w.peer) {
+		if slices.Contains(recipients, w.peer) || !w.referred && !view.Knows(w.peer) {
 			continue
 		}
-		if _, left := p.env.Departed(w.peer); left && !p.registry.Load() {
+		if r := view.Departed(w.peer); r != nil && r.State == peers.Left {
 			continue // it may have been cut off while it was leaving, and still serve: see queue.leftUpTo
 		}
 		if p.rollCall.noneNames(w.peer, w.since) {
@@ -72,10 +73,10 @@ func (r *rollCall) begin() bool {
 // runRollCall sends each recipient a request without invalidations, whose acknowledgement has its members.
 func (p *Protocol) runRollCall() {
 	r, began := &p.rollCall, clock.Now()
-	peers := p.Recipients().Peers
-	answers, errs := make([]Recipients, len(peers)), make([]error, len(peers))
+	asked := p.Recipients().Peers
+	answers, errs := make([]Recipients, len(asked)), make([]error, len(asked))
 	var wg sync.WaitGroup
-	for i, peer := range peers {
+	for i, peer := range asked {
 		wg.Go(func() { answers[i], errs[i] = p.invalidate(p.env, peer, nil) })
 	}
 	wg.Wait()

@@ -34,7 +34,9 @@ const (
 	// A process is also Joining while it yields its URL to another process, for example to its predecessor in a restart.
 	Joining
 
-	// Leaving is the stage of a member that hands off its entries because Leave was called. It still owns its keys.
+	// Leaving is the stage of a member that hands off its entries because Leave was called. It still gets invalidations,
+	// and answers requests for its former keys. With gossip it is in no ring any more, not even its own. With SetPeers
+	// it owns its keys until the list drops it.
 	Leaving
 
 	// Draining is the stage of a leaving process that is no longer a member. It goes on answering peers that have not
@@ -66,7 +68,7 @@ func (s Stage) String() string {
 // owns no keys.
 func (s Stage) ServesMemory() bool { return s != Joining && s != Draining && s != Left }
 
-// IsMember reports whether the process is a member of a cluster: it owns keys, and gets invalidations.
+// IsMember reports whether the process is a member of a cluster: it gets invalidations, and may own keys.
 func (s Stage) IsMember() bool { return s == Active || s == Leaving || s == Stopping }
 
 // SharesCaches reports whether other processes may hold entries of this process's caches, so that a Set or Remove has

@@ -261,13 +261,12 @@ func (g *Gossip) Known() bool { return g.known.Load() }
 
 // Vouch answers the probe of a peer. If the peer is joining, Vouch first connects back to its
 // URL, which takes up to a few seconds. It does so only for processes that gossip knows:
-// otherwise a stranger could have this process send requests anywhere. A nil *Gossip knows
-// none. A joining peer that is answered OK is sent all invalidations from then on.
+// otherwise a stranger could have this process send requests anywhere. A joining peer that is answered OK is sent all invalidations from then on.
 func (g *Gossip) Vouch(ctx context.Context, hello *wire.Hello) (wire.Status, string) {
 	if State(hello.GetState()) != Joining {
 		return wire.Status_OK, ""
 	}
-	if g == nil || !g.members.knows(hello.GetUrl(), hello.GetBoot()) {
+	if !g.members.knows(hello.GetUrl(), hello.GetBoot()) {
 		return wire.Status_BUSY, "gossip does not know this process yet"
 	}
 	defer g.vouching.Add(-1)
@@ -281,7 +280,6 @@ func (g *Gossip) Vouch(ctx context.Context, hello *wire.Hello) (wire.Status, str
 	case boot != hello.GetBoot():
 		return wire.Status_UNREACHABLE, errOtherProcess.Error()
 	}
-	g.introduce(hello.GetUrl())
 	if !g.members.knows(hello.GetUrl(), hello.GetBoot()) {
 		return wire.Status_BUSY, "gossip has dropped this process"
 	}

@@ -139,7 +139,4 @@ func TestVouchConnectsOnlyToKnownProcesses(t *testing.T) {
 			}
 		})
 	}
-	if got, _ := (*Gossip)(nil).Vouch(t.Context(), &wire.Hello{State: wire.State_JOINING}); got != wire.Status_BUSY {
-		t.Errorf("Vouch without gossip = %v, want %v", got, wire.Status_BUSY)
-	}
 }

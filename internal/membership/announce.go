@@ -141,10 +141,9 @@ func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bo
 
 // Heed handles the request in which a peer announces its state (see tell). It waits until the Host
 // has installed a list of members that reflects the state, and then returns true. It returns false
-// if gossip does not know the peer, if ctx ends, or if this process leaves meanwhile. On a nil
-// *Gossip it returns false.
+// if gossip does not know the peer, if ctx ends, or if this process leaves meanwhile.
 func (g *Gossip) Heed(ctx context.Context, hello *wire.Hello, s State) bool {
-	if g == nil || s < Joining || s > Gone {
+	if s < Joining || s > Gone {
 		return false
 	}
 	done := g.members.note(Member{URL: hello.GetUrl(), Boot: hello.GetBoot()}.name(), s)

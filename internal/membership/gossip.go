@@ -62,10 +62,7 @@ type Gossip struct {
 	known    atomic.Bool  // see Known
 	succeeds atomic.Bool  // a member remembers another process with this one's URL: see awaitRings
 
-	heardAt atomic.Int64 // see HeardAt
-
-	seedsSilent atomic.Bool // this process has never met another, and its seeds neither answer nor refuse
-	seedsFail   atomic.Bool // see SeedsFail
+	seedsFail atomic.Bool // see SeedsFail
 
 	wg sync.WaitGroup // all goroutines but memberlist's, the sockets' and two in leave.go
 	mu struct {       // guards wg's Add against its Wait; the member list has a mutex of its own
@@ -189,7 +186,7 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.AddrPort) (*Gossi
 		}
 		return nil, fmt.Errorf("%w: set NodeOptions.Gossip to the URL's host, or to 0.0.0.0 (IPv6: [::]) and a port", err)
 	}
-	members, err := newMemberList(c.Self, s.advertised.String())
+	members, err := newMemberList(c.Self, s.advertised.String(), c.Peers)
 	if err != nil {
 		return nil, err
 	}
@@ -212,21 +209,20 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.AddrPort) (*Gossi
 		calls:      make(chan struct{}, 1),
 		viewing:    make(chan struct{}, 1),
 	}
-	g.heardAt.Store(clock.Past)
 	g.udp = newUDPWatch(g)
 	log.tcpOnly = g.udp.noteTCPOnlyProbe
 	s.received, s.taken = g.notePacket, members.forgetFailed
 	s.answered = func(boot uint64, at net.Addr) error {
 		if boot != c.Self.Boot {
-			g.heardAt.Store(clock.Now())
+			c.Peers.NoteContact()
 			g.udp.noteStream()
 			g.noteAlive(boot)
 		}
 		return members.noteAnswer(boot, at)
 	}
 	s.absent = func(addr string) {
-		for _, url := range members.urlsAt(addr) {
-			g.Examine(url)
+		for _, s := range members.suspects(func(s suspect) bool { return s.addr == addr && s.isMet }) {
+			g.Examine(s.url)
 		}
 	}
 	config, err := g.profile(c.Keys)
@@ -253,33 +249,14 @@ func (g *Gossip) Addr() string { return g.members.addr }
 // other: a process that leaves right after its first contact must say so, or is taken for dead.
 func (g *Gossip) Alone() bool { return len(g.members.addrs()) == 0 }
 
-// HeardAt returns when another process last answered a probe of this one, or was at the other end of a stream. It
-// returns clock.Past if none ever has.
-func (g *Gossip) HeardAt() int64 { return g.heardAt.Load() }
-
-// Departed reports whether the process with this URL has left, and when, by package clock. It
-// returns false if another process with the URL has joined since.
-func (g *Gossip) Departed(url string) (at int64, left bool) { return g.members.departed(url) }
-
-// NoteDeparture notes that a failed member has said since that it has left. It has no effect if the process with
-// this boot ID is not the last one that failed at the URL.
-func (g *Gossip) NoteDeparture(url string, boot uint64) { g.members.noteDeparture(url, boot) }
-
-// Failed returns the members that died or were cut off, and are not back, with the time since then.
-func (g *Gossip) Failed() map[string]time.Duration { return g.members.failedPeers() }
-
-// Token returns the token of the process with this URL, 0 if there is none.
-func (g *Gossip) Token(url string) uint64 { return g.members.token(url) }
-
-// SharesURL reports whether another live process has this one's URL.
-func (g *Gossip) SharesURL() bool { return g.members.sharesURL() }
+// Namesake returns the token of another live process that has this one's URL, if there is one.
+func (g *Gossip) Namesake() (token uint64, found bool) { return g.members.namesake() }
 
 // Stats returns the current statistics.
 func (g *Gossip) Stats() Stats {
 	return Stats{
 		Health:       int64(g.memberlist.GetHealthScore()),
 		Rejected:     g.members.rejected.Load(),
-		FailedPeers:  int64(len(g.members.failedPeers())),
 		URLConflicts: int64(len(g.members.conflicts())),
 	}
 }

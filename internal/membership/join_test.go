@@ -65,11 +65,11 @@ func TestEnterMakesProcessesActive(t *testing.T) {
 			t.Errorf("Leave = %v, and called its function: %t, want nil and true", err, left)
 		}
 		time.Sleep(time.Second)
-		if at, left := all[0].Departed("http://n2"); !left || at == 0 {
-			t.Errorf("Departed = %d, %t, want a time and true", at, left)
+		if r := all[0].members.table.View().Departed("http://n2"); r == nil || r.DroppedAt == 0 {
+			t.Errorf("Departed = %+v, want a record with a time", r)
 		}
-		if s := all[0].Stats(); s != (Stats{}) {
-			t.Errorf("Stats = %+v, want none", s)
+		if s := all[0].Stats(); s != (Stats{}) || len(all[0].members.failedPeers()) > 0 {
+			t.Errorf("Stats = %+v, and %d members have failed, want none", s, len(all[0].members.failedPeers()))
 		}
 	})
 }

@@ -197,7 +197,7 @@ func TestLatecomerIsToldOfLeaveOrMeetsNobody(t *testing.T) {
 					}
 					leaver.Stop()
 					time.Sleep(10 * time.Second)
-					if failed := late.Failed(); len(failed) != 0 {
+					if failed := late.members.failedPeers(); len(failed) != 0 {
 						t.Errorf("to the latecomer %v have failed, want none", failed)
 					}
 				})

@@ -102,6 +102,7 @@ func (l *memberList) noteAnswer(boot uint64, from net.Addr) error {
 		if p.Boot == boot && errors.Is(p.err, errNotMet) && l.isFrom(a, p) && !l.mu.frozen {
 			l.meetLocked(&p)
 			l.mu.peers[name] = p
+			l.reportLocked(p.URL)
 			notify(l.changed)
 		}
 	}
@@ -147,18 +148,8 @@ func (l *memberList) isFrom(a answer, p peerRecord) bool {
 
 func (l *memberList) meetLocked(p *peerRecord) {
 	p.met, p.err = true, nil
-	l.mu.justMet = append(l.mu.justMet, p.URL)
-	l.mu.failed.remove(p.URL, p.addr)
-	delete(l.mu.departed, p.URL)
-}
-
-// takeMet returns the URLs of the members that were met since the last call.
-func (l *memberList) takeMet() []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	urls := l.mu.justMet
-	l.mu.justMet = nil
-	return urls
+	l.forgetFailedLocked(func(url string, m failedMember) bool { return m.boot != p.Boot && (url == p.URL || m.addr == p.addr) })
+	delete(l.mu.failed.byURL, p.URL) // it may be back itself
 }
 
 // isUnmet reports whether the process with this name is still to be met.

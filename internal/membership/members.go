@@ -2,7 +2,6 @@ package membership
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"maps"
 	"net/netip"
@@ -14,6 +13,7 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 )
 
 // A memberList has this process, as it wants to be seen, and all that are believed alive.
@@ -22,6 +22,7 @@ type memberList struct {
 	name          string        // of this process in memberlist
 	addr          string        // of its gossip, as others are told
 	changed       chan struct{} // room for one: has a value after any change; for one reader, never closed
+	table         *peers.Table
 	rejected      atomic.Int64
 	authenticated bool // peers prove their identity: a URL may be at another address than its gossip
 
@@ -35,13 +36,11 @@ type memberList struct {
 		joins     uint64
 		peers     map[string]peerRecord // by name in memberlist, without self
 		failed    failedMembers
-		departed  Departures
-		justMet   []string          // URLs of members that were met since takeMet was called
 		answering map[string]uint64 // the boot ID that answered, by URL, if several processes have the URL
 		answers   map[uint64]answer // the latest of processes that are not among the peers yet, by boot ID
 		yieldsTo  string            // the name of the process that has this one's URL, "" if that is this one
 		heeding   []chan struct{}   // closed when the host has the members of now: see note
-		gone      Departures        // by name: processes that said that they have left before gossip named them
+		gone      map[string]int64  // by name, with the time: processes that said that they have left before gossip named them
 		examining map[string]bool   // the URLs that Gossip.Examine is busy with
 		withdrawn bool              // this process meets no more others
 		frozen    bool              // nothing changes any more
@@ -56,21 +55,25 @@ type peerRecord struct {
 	joined uint64 // counts up: tells which of two joined later
 	met    bool   // it has answered: see meet.go
 	told   State  // its state by its own request, which may be ahead of gossip; 0 if there was none
-	end    *End   // the proof that it has ended, nil if there is none: see verdict.go
 	err    error  // the reason why it is kept out of this ring; nil for most
 }
 
-func newMemberList(self Member, addr string) (*memberList, error) {
+// isNamed reports whether the process is, or may become, a member.
+func (p peerRecord) isNamed() bool { return p.err == nil || errors.Is(p.err, errNotMet) }
+
+func newMemberList(self Member, addr string, table *peers.Table) (*memberList, error) {
 	if err := self.Validate(); err != nil {
 		return nil, err
 	}
-	l := &memberList{name: self.name(), addr: addr, changed: make(chan struct{}, 1)}
+	l := &memberList{name: self.name(), addr: addr, table: table, changed: make(chan struct{}, 1)}
 	l.mu.self = self
 	l.mu.encoded = padded(self.encode())
 	l.mu.peers = make(map[string]peerRecord)
 	l.mu.answering = make(map[string]uint64)
 	l.mu.examining = make(map[string]bool)
 	l.mu.answers = make(map[uint64]answer)
+	l.mu.gone = make(map[string]int64)
+	l.reportLocked(self.URL)
 	return l, nil
 }
 
@@ -81,55 +84,12 @@ func (l *memberList) self() Member {
 	return l.mu.self
 }
 
-// all returns all processes of the cluster that are believed alive, with this one, sorted by
-// URL. The slice is the caller's.
-//
-// A URL appears once. Of several processes with one URL, the one that answered there counts.
-// Before any has answered, it is the one that joined last, as this process saw it: a restart
-// is more likely than a mistake. This process's own URL means this process, unless it yields: see
-// rival.
-func (l *memberList) all() []Member {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	latest := make(map[string]peerRecord, 1+len(l.mu.peers))
-	for _, p := range l.mu.peers {
-		if q, conflict := latest[p.URL]; p.err == nil && (!conflict || l.countsLocked(p, q)) {
-			latest[p.URL] = p
-		}
+// all returns the members, with this process unless it yields its URL, sorted by URL.
+func (l *memberList) all() (list []Member) {
+	for _, r := range l.table.View().Members() {
+		list = append(list, MemberOf(r.Process))
 	}
-	if rival, yields := l.mu.peers[l.mu.yieldsTo]; yields && rival.err == nil {
-		latest[rival.URL] = rival
-	} else {
-		latest[l.mu.self.URL] = peerRecord{Member: l.mu.self}
-	}
-	list := make([]Member, 0, len(latest))
-	for _, p := range latest {
-		list = append(list, p.Member)
-	}
-	slices.SortFunc(list, func(a, b Member) int { return cmp.Compare(a.URL, b.URL) })
 	return list
-}
-
-// countsLocked reports whether p counts, of two processes with one URL.
-func (l *memberList) countsLocked(p, q peerRecord) bool {
-	boot, answered := l.mu.answering[p.URL]
-	return answered && p.Boot == boot || !(answered && q.Boot == boot) && p.joined > q.joined
-}
-
-// token returns the token of the process with this URL, another one rather than this one, or 0.
-func (l *memberList) token(url string) uint64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	var found peerRecord
-	for _, p := range l.mu.peers {
-		if p.URL == url && p.err == nil && (found.URL == "" || l.countsLocked(p, found)) {
-			found = p
-		}
-	}
-	if found.URL == "" && url == l.mu.self.URL {
-		return l.mu.self.Token
-	}
-	return found.Token
 }
 
 // rival returns another process with this process's URL, to which this process must yield the URL if the
@@ -159,6 +119,7 @@ func (l *memberList) yieldTo(name string) {
 	defer l.mu.Unlock()
 	if !l.mu.frozen {
 		l.mu.yieldsTo = name
+		l.reportLocked(l.mu.self.URL)
 	}
 }
 
@@ -177,16 +138,12 @@ func (l *memberList) yields() bool {
 	return alive
 }
 
-// sharesURL reports whether another live process has this one's URL.
-func (l *memberList) sharesURL() bool {
+// namesake is [Gossip.Namesake].
+func (l *memberList) namesake() (token uint64, found bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, p := range l.mu.peers {
-		if p.URL == l.mu.self.URL && p.err == nil {
-			return true
-		}
-	}
-	return false
+	other := l.chosenLocked(l.mu.self.URL)
+	return other.Token, other.URL != ""
 }
 
 // knows reports whether the process with this boot ID is alive and has this URL.
@@ -195,18 +152,6 @@ func (l *memberList) knows(url string, boot uint64) bool {
 	defer l.mu.Unlock()
 	p, known := l.mu.peers[Member{URL: url, Boot: boot}.name()]
 	return known && p.err == nil
-}
-
-// lacks reports whether no other live process has this URL.
-func (l *memberList) lacks(url string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, p := range l.mu.peers {
-		if p.URL == url && p.err == nil {
-			return false
-		}
-	}
-	return true
 }
 
 // find reports whether the process with this name is alive, and how many others are.
@@ -253,6 +198,7 @@ func (l *memberList) setAnswering(url string, boot uint64) {
 	defer l.mu.Unlock()
 	if _, alive := l.mu.peers[Member{URL: url, Boot: boot}.name()]; alive && !l.mu.frozen {
 		l.mu.answering[url] = boot
+		l.reportLocked(url)
 	}
 }
 
@@ -280,6 +226,7 @@ func (l *memberList) setState(s State) bool {
 		return false
 	}
 	l.mu.self, l.mu.encoded = self, padded(self.encode())
+	l.reportLocked(self.URL)
 	return true
 }
 
@@ -324,6 +271,7 @@ func (l *memberList) put(name, addr string, meta []byte, joined bool) (meet bool
 	frozen := l.mu.frozen
 	if !frozen {
 		p, known := l.mu.peers[name]
+		before := p
 		if joined || !known {
 			l.mu.joins++
 			p = peerRecord{joined: l.mu.joins}
@@ -347,6 +295,13 @@ func (l *memberList) put(name, addr string, meta []byte, joined bool) (meet bool
 			p.err, meet = errNotMet, !begun
 		}
 		l.mu.peers[name] = p
+		switch {
+		case p.isNamed():
+			l.reportLocked(p.URL)
+		case known && before.isNamed(): // its meta data have become unusable
+			l.reportLocked(before.URL)
+			l.table.Report(before.URL, before.Boot, peers.Superseded)
+		}
 	}
 	l.mu.Unlock()
 	if frozen || errors.Is(err, errGone) {
@@ -382,18 +337,30 @@ func (l *memberList) drop(name string) {
 }
 
 // noteEndLocked notes how the life of p has ended, which is no longer among the peers.
+// noteEndLocked notes how the life of p has ended, which is no longer among the peers.
 func (l *memberList) noteEndLocked(p peerRecord) {
-	switch {
-	case p.err != nil || l.replacedLocked(p):
-	case p.State == Leaving:
-		l.mu.departed.Add(p.URL, clock.Now())
-	default:
-		l.mu.failed.add(p.URL, failedMember{addr: p.addr, boot: p.Boot, since: clock.Now(), end: p.end})
+	if !p.isNamed() {
+		return
 	}
+	event := peers.Dropped
+	switch {
+	case p.err != nil: // it was never met
+	case p.State == Leaving:
+		event = peers.SaidGoodbye
+	case l.replacedLocked(p):
+		event = peers.Superseded
+	default:
+		l.mu.failed.add(p.URL, failedMember{addr: p.addr, boot: p.Boot, since: clock.Now()})
+	}
+	l.reportLocked(p.URL) // first: if another process has the URL, there must be no moment without a member
+	l.table.Report(p.URL, p.Boot, event)
 }
 
 // errGone keeps a process out that has said that it has left, until memberlist drops it.
 var errGone = errors.New("it has left")
+
+// goneTTL is how long a goodbye is remembered of a process that gossip has not named: far longer than gossip repeats old news.
+const goneTTL = 10 * time.Minute
 
 // note notes the state of the process with this name. The channel is closed when the host has members
 // that respect it. It is nil if the process is not known, or is not leaving and cannot be in a ring yet.
@@ -413,11 +380,14 @@ func (l *memberList) note(name string, s State) <-chan struct{} {
 			p.err = errGone
 		}
 		l.mu.peers[name] = p
+		l.reportLocked(p.URL)
 	} else if len(name) <= maxName {
 		if len(l.mu.gone) >= consistenthash.MaxNodes { // only a peer with a bug says so much
 			clear(l.mu.gone)
 		}
-		l.mu.gone.Add(name, clock.Now())
+		now := clock.Now()
+		maps.DeleteFunc(l.mu.gone, func(_ string, at int64) bool { return time.Duration(now-at) > goneTTL })
+		l.mu.gone[name] = now
 	}
 	done := make(chan struct{})
 	l.mu.heeding = append(l.mu.heeding, done)
@@ -474,29 +444,12 @@ func (l *memberList) replacedLocked(p peerRecord) bool {
 	return false
 }
 
-// departed is [Gossip.Departed].
-func (l *memberList) departed(url string) (at int64, left bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	at, left = l.mu.departed[url]
-	return at, left
-}
-
-// noteDeparture is [Gossip.NoteDeparture].
-func (l *memberList) noteDeparture(url string, boot uint64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if m, failed := l.mu.failed.byURL[url]; failed && m.boot == boot && !l.mu.frozen {
-		delete(l.mu.failed.byURL, url)
-		l.mu.departed.Add(url, clock.Now())
-	}
-}
-
 // dueForReconnect returns the addresses of failed members that this process should try now.
 // ago is the time since the last call.
 func (l *memberList) dueForReconnect(ago time.Duration) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.forgetDepartedLocked()
 	return l.mu.failed.due(clock.Now(), 1+len(l.mu.peers), ago)
 }
 
@@ -507,18 +460,6 @@ func (l *memberList) newFailures() int {
 	n := l.mu.failed.recent
 	l.mu.failed.recent = 0
 	return n
-}
-
-// failedPeers is [Gossip.Failed].
-func (l *memberList) failedPeers() map[string]time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := clock.Now()
-	ago := make(map[string]time.Duration, len(l.mu.failed.byURL))
-	for url, m := range l.mu.failed.byURL {
-		ago[url] = time.Duration(now - m.since)
-	}
-	return ago
 }
 
 // freeze makes everything stay as it is.
@@ -534,21 +475,4 @@ func notify(c chan struct{}) {
 	case c <- struct{}{}:
 	default:
 	}
-}
-
-// Departures are the URLs of processes that have left, with the time (of package clock) at
-// which that was noticed. The zero value is ready.
-type Departures map[string]int64
-
-// departureTTL is how long a departure is remembered, at least: as long as invalidations
-// for a peer that does not acknowledge are retried.
-const departureTTL = 10 * time.Minute
-
-// Add notes that a process has left, and forgets departures that are too old.
-func (d *Departures) Add(url string, at int64) {
-	if *d == nil {
-		*d = make(Departures)
-	}
-	maps.DeleteFunc(*d, func(_ string, since int64) bool { return time.Duration(at-since) > departureTTL })
-	(*d)[url] = at
 }

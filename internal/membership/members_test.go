@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -78,7 +79,7 @@ func TestEachRejectedMemberIsLogged(t *testing.T) {
 // sampleList returns the list of a process that knows no other.
 func sampleList(t *testing.T) *memberList {
 	t.Helper()
-	l, err := newMemberList(sampleMember(), "10.0.0.5:7946")
+	l, err := newMemberList(sampleMember(), "10.0.0.5:7946", peers.New(sampleMember().Process()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,22 +227,22 @@ func TestMemberThatHasLeftStaysOut(t *testing.T) {
 		}
 	}
 	mustPut(t, g.members, old, "10.0.0.2:7946", false)
-	if _, left := g.Departed(old.URL); !left || len(g.members.all()) != 1 || !g.Alone() {
+	if left := g.members.table.View().Departed(old.URL) != nil; !left || len(g.members.all()) != 1 || !g.Alone() {
 		t.Errorf("the members are %s, want only this process", states(g))
 	}
 	next := old
 	next.Boot = 2
 	successor := mustPut(t, g.members, next, "10.0.0.2:7946", true)
-	if _, left := g.Departed(old.URL); left || len(g.members.all()) != 2 {
+	if left := g.members.table.View().Departed(old.URL) != nil; left || len(g.members.all()) != 2 {
 		t.Errorf("the members are %s, want the next process with the URL", states(g))
 	}
 	g.members.drop(successor)
-	if len(g.Failed()) != 1 {
+	if len(g.members.failedPeers()) != 1 {
 		t.Error("the death of the next process was not noticed")
 	}
 	g.members.drop(name)
-	if len(g.Failed()) != 1 || len(g.members.all()) != 1 {
-		t.Errorf("%d members failed, want one", len(g.Failed()))
+	if len(g.members.failedPeers()) != 1 || len(g.members.all()) != 1 {
+		t.Errorf("%d members failed, want one", len(g.members.failedPeers()))
 	}
 }
 

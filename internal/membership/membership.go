@@ -3,8 +3,9 @@
 // with the extensions of Lifeguard.
 //
 // It decides which processes are members, which process is the member if several have the same URL,
-// and when this process may own keys. The node around it, its [Host], builds the ring (the
-// assignment of keys to members), sends requests to peers, and handles invalidations.
+// and when this process may own keys. It reports that to the table of package peers, from which the rest of the node
+// reads it. What it keeps itself is about memberlist and the addresses of gossip. The node around it, its [Host], builds the
+// ring (the assignment of keys to members), and sends requests to peers.
 //
 // As in memberlist, a "packet" is a UDP message of gossip, and a "stream" is a TCP connection of
 // gossip. A member has "failed" if gossip has dropped it although it did not leave, and it has
@@ -14,6 +15,7 @@
 //
 //	gossip.go    memberlist reports that a process joined, changed or is gone
 //	members.go   the member list copies it: nothing may wait in memberlist's callbacks
+//	report.go    and reports it to the table of peers, so that invalidations follow at once
 //	updater.go   waits until gossip is quiet for 20 ms
 //	conflict.go  if several processes have one URL, asks which of them answers there
 //	             Host.Install builds a ring of the members
@@ -41,6 +43,8 @@ import (
 	"context"
 	"log/slog"
 	"net"
+
+	"github.com/peercache/peercache/internal/peers"
 )
 
 // A State is where a process stands in its life as a member.
@@ -63,6 +67,18 @@ type Member struct {
 	Boot   uint64 // its boot ID: random, new at each start
 	Token  uint64 // random, and sent only by gossip, so a peer that presents it takes part in gossip; 0 without gossip
 	State  State
+}
+
+// Process returns a member as the table of peers takes it. Its state must not be Gone.
+func (m Member) Process() peers.Process {
+	named := map[State]peers.State{Joining: peers.Joining, Active: peers.Active, Leaving: peers.Leaving}[m.State]
+	return peers.Process{URL: m.URL, Zone: m.Zone, Weight: m.Weight, Boot: m.Boot, Token: m.Token, Named: named}
+}
+
+// MemberOf is the inverse of [Member.Process] for a process that is no candidate.
+func MemberOf(p peers.Process) Member {
+	state := map[peers.State]State{peers.Joining: Joining, peers.Active: Active, peers.Leaving: Leaving}[p.Named]
+	return Member{URL: p.URL, Zone: p.Zone, Weight: p.Weight, Boot: p.Boot, Token: p.Token, State: state}
 }
 
 // A Network is where connections come from. Its fields are those of the public
@@ -97,6 +113,7 @@ type Config struct {
 	Network *Network
 	Logger  *slog.Logger
 	Host    Host
+	Peers   *peers.Table // of Self; gossip reports each change of a process to it at once
 
 	// AdvertiseHost and AdvertisePort are the address at which other processes reach Bind. They
 	// default to the bound host and port. If the bound host is 0.0.0.0 or [::], the default is the
@@ -108,15 +125,10 @@ type Config struct {
 // A Host is the node around a [Gossip]. Its methods are called from several goroutines,
 // never from memberlist's callbacks.
 type Host interface {
-	// Install makes members, sorted by URL, the process's view of the cluster. Calls of Install and
-	// Meet do not overlap, and a call never has an older list of members than the previous call. If
-	// the member with this process's URL has another boot ID, this process "yields" the URL:
+	// Install builds the ring of a view of the table of peers. Calls do not overlap, and a call never has an older view
+	// than the previous call. If the member with this process's URL has another boot ID, this process "yields" the URL:
 	// requests to it are meant for the other process.
-	Install(members []Member)
-
-	// Meet makes this process send its invalidations to new members at once, before Install has put
-	// them into a ring. They may already hold values.
-	Meet(urls []string)
+	Install(view *peers.View)
 
 	// UnlessLeaving runs f and returns true, unless the process has begun to leave. The
 	// process cannot begin to leave while f runs, so f must not block.
@@ -139,7 +151,7 @@ type Host interface {
 	// has answered that its ring reflects that state: see [Gossip.Heed].
 	Announce(ctx context.Context, url string, s State) error
 
-	// Judged notes that [Gossip.Ended] may have another result for a URL now. It must not block.
+	// Judged notes that a process at a URL was reported to the table as ended, or as alive after all. It must not block.
 	Judged(url string)
 
 	// Refused reports a packet or a connection that was refused because it cannot be from a process
@@ -152,6 +164,5 @@ type Host interface {
 type Stats struct {
 	Health       int64 // 0 is healthy; up to 3 if this process looks starved itself
 	Rejected     int64 // members kept out because of their meta data, each time they changed it
-	FailedPeers  int64 // members that failed and are not back
 	URLConflicts int64 // URLs that several live processes have
 }

@@ -17,6 +17,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/testflag"
 )
 
@@ -55,7 +56,7 @@ type fakeHost struct {
 
 	mu        sync.Mutex // guards the fields below
 	leaving   bool
-	installed []Member
+	installed []*peers.Record
 	learned   []string
 	refused   []string
 }
@@ -66,20 +67,18 @@ func (h *fakeHost) Refused(from string) {
 	h.refused = append(h.refused, from)
 }
 
-func (h *fakeHost) Install(members []Member) {
+func (h *fakeHost) Install(view *peers.View) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.installed = members
+	h.installed = view.Members()
 }
 
 // members returns those that were installed last. Gossip installs them again once they know this process.
-func (h *fakeHost) members() []Member {
+func (h *fakeHost) members() []*peers.Record {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.installed
 }
-
-func (h *fakeHost) Meet([]string) {}
 
 func (h *fakeHost) Judged(string) {}
 
@@ -128,6 +127,7 @@ func testConfig(name string) Config {
 // startTest starts a Gossip that stops when the test ends.
 func startTest(tb testing.TB, c Config) *Gossip {
 	tb.Helper()
+	c.Peers = peers.New(c.Self.Process())
 	g, err := New(tb.Context(), c)
 	if err != nil {
 		tb.Fatal(err)
@@ -139,7 +139,8 @@ func startTest(tb testing.TB, c Config) *Gossip {
 // withoutMemberlist returns a Gossip that knows only what the test puts into its member list.
 func withoutMemberlist(t *testing.T, host Host, log slog.Handler) *Gossip {
 	t.Helper()
-	members, err := newMemberList(Member{URL: "http://127.0.0.1:8080", Weight: 1, State: Joining}, "127.0.0.1:7946")
+	self := Member{URL: "http://127.0.0.1:8080", Weight: 1, State: Joining}
+	members, err := newMemberList(self, "127.0.0.1:7946", peers.New(self.Process()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -148,6 +149,9 @@ func withoutMemberlist(t *testing.T, host Host, log slog.Handler) *Gossip {
 	t.Cleanup(g.end)
 	return g
 }
+
+// failedPeers returns the members that have died or are cut off, as the list has reported them.
+func (l *memberList) failedPeers() []*peers.Record { return l.table.View().Failed() }
 
 // mustPut puts a member that has answered into a list, and returns its name in memberlist.
 func mustPut(t *testing.T, l *memberList, m Member, addr string, joined bool) string {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -75,15 +74,14 @@ func (g *Gossip) reconnect(seeds []Seed) {
 		}
 		met = met || !g.Alone()
 		g.seedsFail.Store(silent != nil)
-		g.seedsSilent.Store(!met && silent != nil && !isAbsent(silent))
+		g.members.table.SetSearching(!met && silent != nil && !isAbsent(silent))
 		if !met && silent != nil && (!isAbsent(silent) || time.Since(began) > seedsExpected) && g.ctx.Err() == nil {
 			g.warnOfSeeds(seeds, silent)
 		}
 	}
 }
 
-// failedMembers are the members that died or were cut off, by URL, without those that said
-// that they leave.
+// failedMembers are the addresses to try again: those of the members that died or were cut off, by URL.
 //
 // The members that remain try a failed one about once an interval together, forever: each of
 // n members does so with a chance of 1/n. The interval is a 60th of the time since the failure,
@@ -103,7 +101,6 @@ type failedMember struct {
 	addr  string // of its gossip
 	boot  uint64
 	since int64 // when it failed, by package clock
-	end   *End  // the proof that it has ended, nil if there is none: see verdict.go
 
 	rejoins int // exchanges of member lists, one after the other, that have not brought it back: see rejoin.go
 }
@@ -140,21 +137,11 @@ func (f *failedMembers) add(url string, m failedMember) {
 	delete(f.byURL, first)
 }
 
-// remove forgets the member with a URL, which is back, and those with its address.
-func (f *failedMembers) remove(url, addr string) {
-	delete(f.byURL, url)
-	for other, m := range f.byURL {
-		if m.addr == addr {
-			delete(f.byURL, other)
-		}
-	}
-}
-
 // forgetFailed forgets the failed members that gossiped at an address, unless they have only just failed.
 func (l *memberList) forgetFailed(addr string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.mu.failed.byURL, func(_ string, m failedMember) bool {
+	l.forgetFailedLocked(func(_ string, m failedMember) bool {
 		return m.addr == addr && time.Duration(clock.Now()-m.since) >= failureShown && !l.mu.frozen
 	})
 }
@@ -179,22 +166,6 @@ func (f *failedMembers) due(at int64, n int, ago time.Duration) []string {
 		addrs[1], addrs[i] = addrs[i], addrs[1]
 	}
 	return addrs
-}
-
-// MayBeSplit reports whether other processes may be alive and cut off: a member has failed within some time and is
-// not back, or this process has never met another and its seeds are silent.
-func (g *Gossip) MayBeSplit(d time.Duration) bool {
-	if g.seedsSilent.Load() && g.Alone() {
-		return true
-	}
-	g.members.mu.Lock()
-	defer g.members.mu.Unlock()
-	for _, m := range g.members.mu.failed.byURL {
-		if time.Duration(clock.Now()-m.since) < d {
-			return true
-		}
-	}
-	return false
 }
 
 // SeedsFail reports whether the last attempt to reach the seeds has failed, in any way. It is false without seeds, and if they are

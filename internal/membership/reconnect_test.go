@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/clock"
 )
 
 func TestFailedMemberIsTriedOnceAnInterval(t *testing.T) {
@@ -79,16 +81,23 @@ func TestFailedMembersAreBounded(t *testing.T) {
 }
 
 func TestFailedMemberIsForgottenWhenBack(t *testing.T) {
-	for name, forget := range map[string]func(*failedMembers){
-		"its URL is back elsewhere": func(f *failedMembers) { f.remove("http://a", "10.0.0.7:7946") },
-		"its address is another's":  func(f *failedMembers) { f.remove("http://z", "10.0.0.1:7946") },
+	for name, back := range map[string]struct {
+		url, addr string
+		boot      uint64
+	}{
+		"it is back itself":         {"http://a", "10.0.0.1:7946", 1},
+		"its URL is back elsewhere": {"http://a", "10.0.0.7:7946", 3},
+		"its address is another's":  {"http://z", "10.0.0.1:7946", 3},
 	} {
-		var f failedMembers
-		f.add("http://a", failedMember{addr: "10.0.0.1:7946"})
-		f.add("http://b", failedMember{addr: "10.0.0.2:7946"})
-		forget(&f)
-		if got, want := f.due(0, 1, 0), []string{"10.0.0.2:7946"}; !slices.Equal(got, want) {
-			t.Errorf("%s: failed members are %v, want %v", name, got, want)
+		l := sampleList(t)
+		l.drop(mustPut(t, l, Member{URL: "http://a", Weight: 1, Boot: 1, State: Active}, "10.0.0.1:7946", true))
+		l.drop(mustPut(t, l, Member{URL: "http://b", Weight: 1, Boot: 2, State: Active}, "10.0.0.2:7946", true))
+		mustPut(t, l, Member{URL: back.url, Weight: 1, Boot: back.boot, State: Active}, back.addr, true)
+		if got, want := l.mu.failed.due(clock.Now(), 1, 0), []string{"10.0.0.2:7946"}; !slices.Equal(got, want) {
+			t.Errorf("%s: the addresses to try are %v, want %v", name, got, want)
+		}
+		if failed := l.failedPeers(); len(failed) != 1 || failed[0].URL != "http://b" {
+			t.Errorf("%s: %d members have failed, want only http://b", name, len(failed))
 		}
 	}
 }

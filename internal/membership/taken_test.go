@@ -36,7 +36,7 @@ func TestAddressOfAnotherClusterIsForgotten(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				before := network.traffic().streams
 				time.Sleep(10 * time.Second)
-				if failed, tries := len(a.Failed()), network.traffic().streams-before; failed != want || (tries > 0) != (want > 0) {
+				if failed, tries := len(a.members.failedPeers()), network.traffic().streams-before; failed != want || (tries > 0) != (want > 0) {
 					t.Errorf("%d failed members, which are tried %d more times, want %d", failed, tries, want)
 				}
 			})

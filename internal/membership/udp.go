@@ -79,7 +79,7 @@ func (w *udpWatch) noteTCPOnlyProbe() {
 // NotifyPingComplete notes a probe that has succeeded by UDP.
 func (w *udpWatch) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {
 	w.probes.Store(0)
-	w.gossip.heardAt.Store(clock.Now())
+	w.gossip.members.table.NoteContact()
 	if g := w.gossip; w.ill.Swap(false) {
 		g.run(func() { g.logger.Info("peercache: gossip gets through by UDP now", "gossip", g.Addr()) })
 	}

@@ -1,10 +1,10 @@
 package membership
 
 import (
-	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 )
 
 const (
@@ -61,7 +61,6 @@ func (u *ringUpdater) run() {
 func (u *ringUpdater) awaitQuiet() bool {
 	latest := time.After(ringLatest)
 	for {
-		u.gossip.introduce(u.gossip.members.takeMet()...)
 		select {
 		case <-u.gossip.members.changed:
 		case <-time.After(ringQuiet):
@@ -74,31 +73,14 @@ func (u *ringUpdater) awaitQuiet() bool {
 	}
 }
 
-// install gives the host the members of now, and returns them. Calls of install and introduce take turns.
-// Otherwise an older list could replace a newer one:
-//
-//  1. one goroutine reads the members;
-//  2. a process joins, is introduced to the host, and becomes active;
-//  3. the host gets the list of step 1, and sends that process no invalidations until the next ring
-//     (TestOlderMembersDoNotUndoAdmission).
-func (g *Gossip) install() []Member {
+// install has the host build a ring of the members of now, and returns them. Calls take turns, so that an older ring never
+// replaces a newer one.
+func (g *Gossip) install() []*peers.Record {
 	g.viewing <- struct{}{}
 	defer func() { <-g.viewing }()
-	members := g.members.all()
-	g.host.Install(members)
-	return members
-}
-
-// introduce has the host send its invalidations to members that its ring may not have yet. It leaves out
-// those that are gone by now, because no later ring may come to drop them:
-//
-//  1. A asks B to connect back, and leaves. B builds a ring without A.
-//  2. B has reached A, and introduces it. From then on B names A in acknowledgements.
-//  3. C joins, never meets A, and its Removes are partial (TestVouchDoesNotUndoLeave).
-func (g *Gossip) introduce(urls ...string) {
-	g.viewing <- struct{}{}
-	defer func() { <-g.viewing }()
-	g.host.Meet(slices.DeleteFunc(urls, g.members.lacks))
+	view := g.members.table.View()
+	g.host.Install(view)
+	return view.Members()
 }
 
 // A failureAlarm counts the failures of the last seconds, to report mass failures. The zero

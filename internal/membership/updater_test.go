@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -43,32 +44,18 @@ func TestMassFailureIsReportedOnce(t *testing.T) {
 // A slowHost takes a while for one call of Install, like a goroutine that waits for a processor.
 type slowHost struct {
 	fakeHost
-	slow       atomic.Bool // the next call of Install is slow
-	recipients []string    // guarded by the mutex
+	slow atomic.Bool // the next call of Install is slow
 }
 
-func (h *slowHost) Install(members []Member) {
+func (h *slowHost) Install(*peers.View) {
 	if h.slow.Swap(false) {
 		time.Sleep(5 * ringQuiet)
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.recipients = nil
-	for _, m := range members {
-		h.recipients = append(h.recipients, m.URL)
-	}
 }
 
-func (h *slowHost) Meet(urls []string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.recipients = append(h.recipients, urls...)
-}
-
-func (h *slowHost) sendsTo(url string) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.Contains(h.recipients, url)
+// sendsTo reports whether a Remove waits for the process with a URL.
+func (g *Gossip) sendsTo(url string) bool {
+	return slices.Contains(g.members.table.View().Awaited(), url)
 }
 
 // A process that was let in may hold values. A list of members from before must not end its invalidations.
@@ -88,7 +75,7 @@ func TestOlderMembersDoNotUndoAdmission(t *testing.T) {
 			t.Fatalf("Vouch = %v %q, want OK", status, text)
 		}
 		for after := time.Duration(0); after < ringLatest; after += time.Millisecond {
-			if !host.sendsTo(self.URL) {
+			if !g.sendsTo(self.URL) {
 				t.Fatalf("%v after its admission, the process is sent no invalidations", after)
 			}
 			time.Sleep(time.Millisecond)
@@ -117,7 +104,7 @@ func TestVouchDoesNotUndoLeave(t *testing.T) {
 		if status, _ := g.Vouch(t.Context(), hello); status != wire.Status_BUSY {
 			t.Errorf("Vouch = %v, want %v", status, wire.Status_BUSY)
 		}
-		if host.sendsTo(self.URL) {
+		if g.sendsTo(self.URL) {
 			t.Error("the process that has left is sent invalidations again")
 		}
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -28,6 +29,7 @@ type cluster struct {
 	logger        *slog.Logger
 	current       *currentRing
 	states        stateReader
+	peers         *peers.Table
 	discovery     *discovery
 	senders       *senders
 	invalidations *invalidation.Protocol
@@ -38,17 +40,18 @@ type cluster struct {
 func (c *cluster) State() lifecycle.State              { return c.states.state() }
 func (c *cluster) Rings() *atomic.Pointer[ring.Ring]   { return c.current.pointer() }
 func (c *cluster) Protocol() *invalidation.Protocol    { return c.invalidations }
+func (c *cluster) Peers() *peers.View                  { return c.peers.View() }
 func (c *cluster) Logger() *slog.Logger                { return c.logger }
 func (c *cluster) Go(f func()) bool                    { return c.senders.work().Go(f) }
 func (c *cluster) Ask(peer string, q *transport.Query) { c.senders.transport().Ask(peer, q) }
 func (c *cluster) RoundTrip(peer string) time.Duration { return c.senders.transport().RoundTrip(peer) }
 
 func (c *cluster) Admit(peer string) bool {
-	return !c.invalidations.HasEnded(peer) && c.senders.transport().Admit(peer)
+	return c.Peers().Ended(peer) == nil && c.senders.transport().Admit(peer)
 }
 
 func (c *cluster) Healthy(peer string) bool {
-	return !c.invalidations.HasEnded(peer) && c.senders.transport().Healthy(peer)
+	return c.Peers().Ended(peer) == nil && c.senders.transport().Healthy(peer)
 }
 
 func (c *cluster) Request(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
@@ -83,13 +86,12 @@ type invalidationHost struct {
 	work          *workgroup.Group     // of the member
 	requests      *transport.Transport // of the member
 	current       *currentRing
-	roster        *roster
+	logger        *slog.Logger
 	discovery     *discovery
 	authenticates bool // the node has a secret or TLS
 }
 
-func (h *invalidationHost) ForgetTombstones(before int64) { h.Prune(before, h.Alive) }
-func (h *invalidationHost) Alive(boot uint64) bool        { return h.roster.alive(boot) }
+func (h *invalidationHost) ForgetTombstones(before int64) { h.Prune(before) }
 func (h *invalidationHost) Context() context.Context      { return h.work.Context() }
 func (h *invalidationHost) Go(f func()) bool              { return h.work.Go(f) }
 
@@ -97,17 +99,23 @@ func (h *invalidationHost) Call(ctx context.Context, peer string, req *wire.Requ
 	return h.requests.Call(ctx, peer, req)
 }
 
-func (h *invalidationHost) Departed(peer string) (at int64, left bool) {
-	return h.discovery.departed(peer)
-}
-
-func (h *invalidationHost) Counts(peer string, boot uint64) bool {
-	return h.discovery.isMember(peer, boot)
-}
-
 // AllowsUnverified is false for a member of a cluster that gossips without a secret or TLS. There, only gossip checks
 // that a URL is at the same address as the process that claims it. A non-member cannot rely on gossip, and has to trust
 // the members.
 func (h *invalidationHost) AllowsUnverified() bool {
-	return h.authenticates || h.discovery.gossiping() == nil || !h.current.stage().ServesMemory()
+	return h.authenticates || !h.discovery.source().ProvesMembers() || !h.current.stage().ServesMemory()
+}
+
+func (h *invalidationHost) CutOff(lost int) {
+	h.work.Go(func() { // a logger may block
+		h.logger.Warn("peercache: this process is cut off from all its peers, and misses their Removes: "+
+			"it loads values again after 10 seconds, until it has a peer", "lost", lost,
+			"fix", "repair the network; if the peers are gone for good, start another process")
+	})
+}
+
+func (h *invalidationHost) Reconnected(after time.Duration) {
+	h.work.Go(func() {
+		h.logger.Info("peercache: this process is no longer cut off: values keep their TTL again", "after", after.Round(time.Second))
+	})
 }

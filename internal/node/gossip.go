@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -26,11 +27,15 @@ func (n *Node) Join(ctx context.Context, seeds []string) error {
 	if err := n.mayGossip(); err != nil {
 		return err
 	}
-	if err := n.enter(ctx, byGossip); err != nil {
+	var g *membership.Gossip
+	if err := n.enter(ctx, byGossip, func(ctx context.Context) (_ source, err error) {
+		g, err = n.startGossip(ctx)
+		return gossipSource{g}, err
+	}); err != nil {
 		return err
 	}
 	n.invalidations.Start()
-	if err := n.gossiping().Enter(ctx, parsed); err != nil {
+	if err := g.Enter(ctx, parsed); err != nil {
 		ended, cancel := context.WithCancel(ctx)
 		cancel()
 		_ = n.Leave(ended) // at once; the caller gets the reason
@@ -61,6 +66,7 @@ func (n *Node) mayGossip() error {
 }
 
 func (n *Node) startGossip(ctx context.Context) (*membership.Gossip, error) {
+	n.peers.SetSource(peers.Gossip)
 	return membership.New(ctx, membership.Config{
 		Cluster: n.opts.Cluster,
 		Bind:    n.opts.Gossip,
@@ -68,8 +74,9 @@ func (n *Node) startGossip(ctx context.Context) (*membership.Gossip, error) {
 		Keys:    n.opts.Secrets.GossipKeys(),
 		Network: n.opts.Network,
 		Logger:  n.logger,
+		Peers:   n.peers,
 		Host: &gossipHost{
-			stages: n.stages, rings: n.rings, discovery: n.discovery, failures: n.failures,
+			stages: n.stages, rings: n.rings, peers: n.peers, failures: n.failures,
 			handshake: n.handshake, requests: n.requests, invalidations: n.invalidations,
 		},
 
@@ -78,22 +85,27 @@ func (n *Node) startGossip(ctx context.Context) (*membership.Gossip, error) {
 	})
 }
 
+// A gossipSource is the [source] of a node that has called Join.
+type gossipSource struct{ *membership.Gossip }
+
+func (s gossipSource) Refused(url string, _ bool) { s.Examine(url) }
+func (gossipSource) ProvesMembers() bool          { return true }
+
 // A gossipHost is a node as package membership sees it. It implements [membership.Host].
 type gossipHost struct {
 	stages        *stageOwner
 	rings         *ringBuilder
-	discovery     *discovery
+	peers         *peers.Table
 	failures      *peerFailures
 	handshake     *handshake
 	requests      *transport.Transport // of the member
 	invalidations *invalidation.Protocol
 }
 
-func (h *gossipHost) Install(members []membership.Member) { h.rings.install(members) }
-func (h *gossipHost) Meet(urls []string)                  { h.rings.meet(urls) }
-func (h *gossipHost) Judged(url string)                   { h.failures.verdictChanged(url) }
-func (h *gossipHost) Refused(from string)                 { h.handshake.Refused(from) }
-func (h *gossipHost) UnlessLeaving(f func()) bool         { return h.stages.unlessLeaving(f) }
+func (h *gossipHost) Install(view *peers.View)    { h.rings.install(view) }
+func (h *gossipHost) Judged(url string)           { h.failures.verdictChanged(url) }
+func (h *gossipHost) Refused(from string)         { h.handshake.Refused(from) }
+func (h *gossipHost) UnlessLeaving(f func()) bool { return h.stages.unlessLeaving(f) }
 
 func (h *gossipHost) Learn(peer string) {
 	if peer == "" {
@@ -118,7 +130,7 @@ func (h *gossipHost) Probe(ctx context.Context, url string, as membership.State)
 
 func (h *gossipHost) Announce(ctx context.Context, url string, s membership.State) error {
 	_, err := h.requests.Call(ctx, url, &wire.Request{Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State(s)}}})
-	if refused, ok := errors.AsType[*wire.RefusedError](err); ok && refused.Status == wire.Status_DRAINING && h.discovery.isMember(url, refused.Boot) {
+	if refused, ok := errors.AsType[*wire.RefusedError](err); ok && refused.Status == wire.Status_DRAINING && h.peers.View().SpeaksFor(url, refused.Boot) {
 		return nil // the peer has left too
 	}
 	if s <= membership.Active && address.Refused(err) {

@@ -3,13 +3,13 @@ package node
 import (
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -24,8 +24,8 @@ type handshake struct {
 	logger        *slog.Logger
 	states        stateReader
 	current       *currentRing
-	history       ringHistory
-	roster        *roster
+	rings         *ringBuilder
+	peers         *peers.Table
 	discovery     *discovery
 	senders       *senders
 	invalidations *invalidation.Protocol
@@ -34,12 +34,6 @@ type handshake struct {
 	reached     atomic.Bool // see wasReached
 	strangers   atomic.Int64
 	strangerLog clock.Limiter
-}
-
-// A ringHistory tells how far a node has ever come in joining. [ringBuilder] implements it.
-type ringHistory interface {
-	knowsPeers() bool
-	hasBeenActive() bool
 }
 
 func (h *handshake) Hello() *wire.Hello {
@@ -68,7 +62,7 @@ func (h *handshake) Accept(peer *wire.Hello) (transport.Session, wire.Status, st
 		return nil, wire.Status_WRONG_VERSION, "the constants of the protocol differ: run the same version of peercache on all nodes"
 	case refusal == wire.Status_BUSY || !h.acceptsToken(peer.GetToken(), state.Stage):
 		// Only a missing token shows a stranger. A wrong token may be that of an earlier process with this URL.
-		if !h.authenticates && peer.GetToken() == 0 && h.history.hasBeenActive() && !h.roster.alive(peer.GetBoot()) {
+		if !h.authenticates && peer.GetToken() == 0 && h.rings.hasBeenActive() && !h.peers.View().HasProcess(peer.GetBoot()) {
 			h.Refused(wire.Clip(peer.GetUrl()))
 		}
 		return nil, wire.Status_BUSY, "the hello is not for this process: connect again"
@@ -77,6 +71,10 @@ func (h *handshake) Accept(peer *wire.Hello) (transport.Session, wire.Status, st
 	}
 	if peer.GetBoot() != h.self.Boot && !h.reached.Load() {
 		h.reached.Store(true)
+	}
+	// A hello without a state comes with the requests of a member, and not with a probe.
+	if peer.GetState() == wire.State_UNKNOWN && h.peers.Greeted(peer.GetUrl(), peer.GetBoot()) {
+		h.senders.work().Go(func() { h.rings.refresh(h.peers.View()) })
 	}
 	return h.newSession(peer), wire.Status_OK, ""
 }
@@ -96,10 +94,10 @@ func (h *handshake) acceptsToken(token uint64, stage lifecycle.Stage) bool {
 		return true
 	case token == 0 && stage.HasStoppedAnswering(): // the only answer is that this process has left, which any peer may know
 		return true
-	case !h.authenticates && (h.discovery.gossiping() != nil || !h.insecure):
+	case !h.authenticates && (h.discovery.source().ProvesMembers() || !h.insecure):
 		return false
 	default:
-		return token == 0 || h.history.knowsPeers() && stage.ServesMemory()
+		return token == 0 || h.rings.knowsPeers() && stage.ServesMemory()
 	}
 }
 
@@ -110,22 +108,23 @@ func (h *handshake) Horizon(since uint64) (*wire.VersionVector, uint64) {
 }
 
 func (h *handshake) IsMember(url string) bool {
-	return slices.Contains(h.invalidations.Members(), url)
+	return h.peers.View().IsMember(url)
 }
 
+// Token returns the token for a hello to a URL. At this process's own URL, a hello is meant for another process there.
 func (h *handshake) Token(url string) uint64 {
-	if g := h.discovery.gossiping(); g != nil && !h.current.stage().HasStoppedAnswering() {
-		if token := g.Token(url); token != 0 {
+	if url == h.self.URL && !h.current.stage().HasStoppedAnswering() {
+		if token, found := h.discovery.source().Namesake(); found {
 			return token
 		}
 	}
-	return h.roster.token(url)
+	return h.peers.View().Token(url)
 }
 
 // lacksToken reports whether a peer would refuse the hello of this process because the token is missing. That happens
 // after Leave was called, when gossip no longer tells this process of new members.
 func (h *handshake) lacksToken(peer string) bool {
-	return !h.authenticates && h.current.stage().HasBegunToLeave() && h.discovery.gossiping() != nil && h.Token(peer) == 0
+	return !h.authenticates && h.current.stage().HasBegunToLeave() && h.discovery.source().ProvesMembers() && h.Token(peer) == 0
 }
 
 // Refused counts a packet, a connection or a request that was refused because it came from outside

@@ -10,7 +10,6 @@ import (
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
-	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/wire"
 	"github.com/peercache/peercache/internal/workgroup"
 )
@@ -56,7 +55,7 @@ func (n *Node) depart(ctx context.Context, at int64) error {
 	expectsOthers := n.expectsOthers() // before the leave, which makes the node forget
 	n.stages.apply(lifecycle.LeaveCalled)
 	d := &departure{
-		gossip:  n.gossiping(), // no Join can start gossip from now on
+		source:  n.discovery.source(), // no Join or SetPeers can start one from now on
 		current: n.current, stages: n.stages, work: n.work, caches: n.caches, invalidations: n.invalidations, ownTransport: n.ownTransport,
 	}
 	err := d.drain(ctx)
@@ -75,11 +74,11 @@ func (n *Node) depart(ctx context.Context, at int64) error {
 // expectsOthers reports whether there may be other processes that need this node's invalidations. There are none if the node was
 // started as the only one, or if the others have left in order.
 func (n *Node) expectsOthers() bool {
-	if n.discovery.isIdle() || len(n.invalidations.Recipients().Peers) > 0 || n.mayBeSplit() || n.invalidations.Fence().IsCutOff() {
+	if n.discovery.isIdle() || len(n.invalidations.Recipients().Peers) > 0 || n.peers.View().MayBeSplit() || n.invalidations.Fence().IsCutOff() {
 		return true
 	}
-	g, hasMetOthers := n.gossiping(), n.requests.Reached() || n.handshake.wasReached()
-	return g != nil && g.SeedsFail() && !hasMetOthers
+	hasMetOthers := n.requests.Reached() || n.handshake.wasReached()
+	return n.discovery.source().SeedsFail() && !hasMetOthers
 }
 
 // awaitLeave waits for a Leave that is running, and cuts it short when ctx ends.
@@ -101,7 +100,7 @@ func (n *Node) awaitLeave(ctx context.Context, cutShort func()) error {
 
 // A departure takes a node from the stage after LeaveCalled to Left or LeftLast.
 type departure struct {
-	gossip        *membership.Gossip // nil unless the node has joined
+	source        source
 	current       *currentRing
 	stages        *stageOwner
 	work          *workgroup.Group // of the member
@@ -117,7 +116,7 @@ func (d *departure) drain(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if d.isAlone() {
+	if d.source.Alone() {
 		return nil
 	}
 	d.caches.Mover().BeginLeave()
@@ -126,9 +125,7 @@ func (d *departure) drain(ctx context.Context) error {
 		d.handOff(ctx)
 		d.stages.apply(lifecycle.Excluded)
 	}
-	if d.gossip == nil {
-		last()
-	} else if heeded, err := d.gossip.Leave(ctx, last); err != nil {
+	if heeded, err := d.source.Leave(ctx, last); err != nil {
 		return err
 	} else if heeded {
 		d.stages.apply(lifecycle.Excluded) // if all members leave together, the peers may be gone before last has run
@@ -164,15 +161,13 @@ func (d *departure) awaitAnswers(ctx context.Context) error {
 // none remain, its caches continue alone, and may trust their entries only as of when the leave began. If all members
 // leave together, all become non-members: two processes that kept their entries would not tell each other of a Remove.
 func (d *departure) finish() {
-	alone := d.current.stage().IsMember() && d.isAlone()
+	alone := d.current.stage().IsMember() && d.source.Alone()
 	if !alone {
 		d.stages.apply(lifecycle.Excluded) // before the member's requests end, so that their callers can go on as a non-member
 	}
 	d.caches.Mover().Stop()
 	d.stages.apply(lifecycle.StoppedAnswering)
-	if d.gossip != nil {
-		d.gossip.Stop()
-	}
+	d.source.Stop()
 	d.work.Wait()
 	if !alone && !d.handedOff {
 		d.handOff(d.work.Context()) // the context has ended, so this only counts and logs that all entries stay behind
@@ -183,12 +178,4 @@ func (d *departure) finish() {
 	}
 	d.stages.apply(lifecycle.Finished)
 	d.invalidations.Stop() // last, because it lowers the fence, and the Gets that wait at the fence then look into memory
-}
-
-// isAlone reports whether there is no other member.
-func (d *departure) isAlone() bool {
-	if d.gossip != nil {
-		return d.gossip.Alone()
-	}
-	return len(d.invalidations.Members()) == 0
 }

@@ -2,12 +2,11 @@ package node
 
 import (
 	"log/slog"
-	"maps"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/workgroup"
 )
 
@@ -18,46 +17,31 @@ const (
 
 	// maxLoggedPeers is how many URLs a line has (arbitrary).
 	maxLoggedPeers = 10
-
-	// maxRememberedFailures is more members than fail in an ordinary week. Beyond it, members that come back
-	// have "joined".
-	maxRememberedFailures = 1024
 )
 
 // A memberLog tells operators which members came and went.
 type memberLog struct {
-	url      string // of this node
-	logger   *slog.Logger
-	work     *workgroup.Group // of the member
-	departed func(peer string) (at int64, left bool)
+	logger *slog.Logger
+	work   *workgroup.Group // of the member
+	peers  *peers.Table
 
-	mu      sync.Mutex        // guards the fields below
-	logged  map[string]uint64 // boot IDs of the active members, by URL, as the log has them
-	current map[string]uint64 // the same now
-	leaving map[string]bool   // the members that leave now, by URL
-	failed  map[string]uint64 // of members that have failed, and may come back
-	waiting bool              // a line will follow
+	mu      sync.Mutex  // guards the fields below
+	logged  *peers.View // as the log has it; nil before the first note
+	current *peers.View // of the ring
+	waiting bool        // a line will follow
 }
 
-// note notes the active members. Changes are logged only once this node is ready.
-func (l *memberLog) note(members []membership.Member, ready bool) {
-	current, leaving := make(map[string]uint64, len(members)), make(map[string]bool)
-	for _, m := range members {
-		switch {
-		case m.URL == l.url:
-		case m.State == membership.Active:
-			current[m.URL] = m.Boot
-		case m.State == membership.Leaving:
-			leaving[m.URL] = true
-		}
-	}
+// note notes the view of a new ring. Changes are logged only once this node is ready.
+func (l *memberLog) note(view *peers.View, ready bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.current, l.leaving = current, leaving
-	if !ready || l.logged == nil { // the line that this node is ready has their number
-		l.logged = current
+	if l.current == nil || !view.IsOlderThan(l.current) {
+		l.current = view
 	}
-	if !l.waiting && !maps.Equal(l.logged, current) {
+	if !ready || l.logged == nil { // the line that this node is ready has their number
+		l.logged = l.current
+	}
+	if !l.waiting && len(changesBetween(l.logged, l.current, l.current)) > 0 {
 		l.waiting = true
 		time.AfterFunc(memberLogDelay, func() { l.work.Go(l.print) })
 	}
@@ -65,45 +49,57 @@ func (l *memberLog) note(members []membership.Member, ready bool) {
 
 // print logs the changes since its last call.
 func (l *memberLog) print() {
-	changes := make(map[string][]string) // URLs by what happened
 	l.mu.Lock()
-	l.waiting = false
-	for url, boot := range l.current {
-		before, known := l.logged[url]
-		failed, back := l.failed[url]
-		switch {
-		case known && before == boot:
-			continue
-		case known:
-			changes["restarted"] = append(changes["restarted"], url)
-		case back && failed == boot:
-			changes["came back"] = append(changes["came back"], url)
-		default:
-			changes["joined"] = append(changes["joined"], url)
-		}
-		delete(l.failed, url)
-	}
-	for url, boot := range l.logged {
-		if _, stays := l.current[url]; stays {
-			continue
-		}
-		if _, left := l.departed(url); left || l.leaving[url] {
-			changes["left"] = append(changes["left"], url)
-			continue
-		}
-		changes["failed"] = append(changes["failed"], url)
-		if l.failed == nil || len(l.failed) >= maxRememberedFailures {
-			l.failed = make(map[string]uint64)
-		}
-		l.failed[url] = boot
-	}
-	l.logged = l.current
-	total := len(l.current)
+	before, now := l.logged, l.current
+	l.logged, l.waiting = now, false
 	l.mu.Unlock()
+	changes := changesBetween(before, now, l.peers.View())
 	for _, what := range []string{"failed", "left", "restarted", "came back", "joined"} {
 		if urls := changes[what]; len(urls) > 0 {
-			slices.Sort(urls)
-			l.logger.Info("peercache: members "+what, "n", len(urls), "urls", urls[:min(len(urls), maxLoggedPeers)], "peers", total)
+			l.logger.Info("peercache: members "+what, "n", len(urls), "urls", urls[:min(len(urls), maxLoggedPeers)], "peers", len(otherOwners(now)))
 		}
 	}
+}
+
+// changesBetween returns the URLs of the owners of keys that have come or gone between two views, by what has happened to
+// them. The latest view may know more about those that have gone.
+func changesBetween(before, now, latest *peers.View) map[string][]string {
+	changes := make(map[string][]string)
+	note := func(what string, r *peers.Record) { changes[what] = append(changes[what], r.URL) }
+	for _, r := range otherOwners(now) {
+		was, itself := ownerAt(before, r.URL), before.Find(r)
+		switch {
+		case was != nil && was.ID == r.ID:
+		case was != nil:
+			note("restarted", r)
+		case itself != nil && itself.HasFailed():
+			note("came back", r)
+		default:
+			note("joined", r)
+		}
+	}
+	for _, r := range otherOwners(before) {
+		if ownerAt(now, r.URL) != nil {
+			continue
+		}
+		if fate := latest.Find(r); fate != nil && (fate.HasDeparted() || fate.Named == peers.Leaving) {
+			note("left", r)
+		} else {
+			note("failed", r)
+		}
+	}
+	return changes
+}
+
+// otherOwners returns the members that own keys, without this process.
+func otherOwners(view *peers.View) []*peers.Record {
+	return slices.DeleteFunc(slices.Clone(view.Members()), func(r *peers.Record) bool { return !r.IsInRing() || view.IsSelf(r) })
+}
+
+// ownerAt returns the member with a URL if it owns keys, and otherwise nil.
+func ownerAt(view *peers.View, url string) *peers.Record {
+	if r := view.Member(url); r != nil && r.IsInRing() {
+		return r
+	}
+	return nil
 }

@@ -1,5 +1,19 @@
 // Package node is the machinery behind peercache.Node. It connects the caches, the transport, the invalidation protocol
-// and gossip, and takes the process through its life in a cluster.
+// and the source of the members, and takes the process through its life in a cluster.
+//
+//	node.go          makes the parts, and gives each the others that it uses
+//	discovery.go     the choice between Join and SetPeers; serve.go has the node's own listener
+//	source.go        what a source of members is: gossip.go and list.go are the two
+//	ring.go          builds a ring when the members change, and tells the other parts who came and went
+//	failures.go      acts on the end of a peer; memberlog.go logs the changes
+//	stage.go         the only code that changes the stage of the process
+//	leave.go         how a node leaves; nonmember.go, how it sends requests while it is no member
+//	handshake.go     which peers may connect; session.go, what their requests mean
+//	clientserver.go  how a member serves a peercache.Client
+//	cluster.go       the node as the caches and the invalidation protocol see it
+//	report.go        the node as the status page sees it; stats.go, its statistics
+//
+// The node keeps no list of peers besides the table of package peers.
 package node
 
 import (
@@ -20,6 +34,7 @@ import (
 	"github.com/peercache/peercache/internal/figures"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/workgroup"
@@ -64,11 +79,11 @@ type Node struct {
 	work *workgroup.Group
 
 	// The parts of the node. Method connect tells which part uses which.
+	peers         *peers.Table
 	current       *currentRing
 	stages        *stageOwner
 	states        stateReader
 	rings         *ringBuilder
-	roster        *roster
 	discovery     *discovery
 	failures      *peerFailures
 	handshake     *handshake
@@ -122,9 +137,11 @@ func New(o Config) (*Node, error) {
 // invalidation protocol call back into parts that use them in turn. Such a part is allocated first and filled in later,
 // which is safe because nothing runs before New has returned.
 func (n *Node) connect() {
-	n.work, n.current, n.roster = workgroup.New(engine.ErrLeft), newCurrentRing(n.self), newRoster(n.self)
+	self := n.self.Process()
+	n.work, n.current, n.peers = workgroup.New(engine.ErrLeft), newCurrentRing(self), peers.New(self)
+	n.peers.SetSource(peers.List) // until Join: hellos may come before the first SetPeers
 	n.ctx = n.work.Context()
-	n.discovery = &discovery{boot: n.self.Boot, current: n.current, roster: n.roster}
+	n.discovery = &discovery{current: n.current}
 
 	n.handshake, n.failures = new(handshake), new(peerFailures)
 	clients := new(clientServer)
@@ -136,38 +153,37 @@ func (n *Node) connect() {
 		Logger:       n.logger,
 		Context:      n.ctx,
 		Go:           n.work.Go,
-		Refusing:     n.failures.connectionRefused,
+		Refusing:     func(url string, again bool) { n.discovery.source().Refused(url, again) },
 		AcceptClient: clients.accept,
 	})
 	n.senders = &senders{current: n.current, member: sender{n.requests, n.work}, newNonMember: n.newNonMember}
 
-	forCaches := &cluster{url: n.self.URL, logger: n.logger, current: n.current, discovery: n.discovery, senders: n.senders}
+	forCaches := &cluster{url: n.self.URL, logger: n.logger, current: n.current, peers: n.peers, discovery: n.discovery, senders: n.senders}
 	n.caches = engine.NewCaches(forCaches)
 	n.invalidations = invalidation.New(&invalidationHost{
 		Caches: n.caches, work: n.work, requests: n.requests,
-		current: n.current, roster: n.roster, discovery: n.discovery, authenticates: n.opts.Secrets != nil,
-	}, n.self.URL, n.self.Boot)
+		current: n.current, logger: n.logger, discovery: n.discovery, authenticates: n.opts.Secrets != nil,
+	}, n.peers)
 	n.states = stateReader{current: n.current, discovery: n.discovery, invalidations: n.invalidations}
 	forCaches.invalidations, forCaches.states = n.invalidations, n.states
 
-	n.stages = &stageOwner{current: n.current, work: n.work, senders: n.senders, caches: n.caches, invalidations: n.invalidations}
+	n.stages = &stageOwner{current: n.current, work: n.work, peers: n.peers, senders: n.senders, caches: n.caches, invalidations: n.invalidations}
 	n.rings = &ringBuilder{
-		self: n.self, logger: n.logger, current: n.current, stages: n.stages, roster: n.roster, discovery: n.discovery,
+		self: self, logger: n.logger, current: n.current, stages: n.stages, view: n.peers.View(), discovery: n.discovery,
 		senders: n.senders, failures: n.failures, caches: n.caches, invalidations: n.invalidations,
-		changes: &memberLog{url: n.self.URL, logger: n.logger, work: n.work, departed: n.discovery.departed},
+		changes: &memberLog{logger: n.logger, work: n.work, peers: n.peers},
 		ready:   make(chan struct{}),
 	}
 	*n.failures = peerFailures{
-		current: n.current, roster: n.roster, discovery: n.discovery,
-		work: n.work, requests: n.requests, mover: n.caches.Mover(), invalidations: n.invalidations,
+		peers: n.peers, work: n.work, requests: n.requests, mover: n.caches.Mover(), invalidations: n.invalidations,
 	}
 	*n.handshake = handshake{
 		self: n.self, cluster: n.opts.Cluster, authenticates: n.opts.Secrets != nil, insecure: n.opts.Insecure, logger: n.logger,
-		states: n.states, current: n.current, history: n.rings, roster: n.roster, discovery: n.discovery,
+		states: n.states, current: n.current, rings: n.rings, peers: n.peers, discovery: n.discovery,
 		senders: n.senders, invalidations: n.invalidations, newSession: n.newSession,
 	}
 	n.reporter = &reporter{
-		self: n.self, current: n.current, roster: n.roster, discovery: n.discovery, senders: n.senders, caches: n.caches,
+		self: n.self, current: n.current, peers: n.peers, senders: n.senders, caches: n.caches,
 		listed: n.opts.Listed, about: n.about,
 	}
 	*clients = clientServer{
@@ -175,11 +191,6 @@ func (n *Node) connect() {
 		current: n.current, ready: n.Ready(), expectsOthers: n.expectsOthers,
 		caches: n.caches, invalidations: n.invalidations, reports: n.reporter, room: semaphore.NewWeighted(maxBytesOfAllClients),
 	}
-	n.invalidations.UseJudge(n.failures)
-	n.invalidations.WatchIsolation(&cutOffWatch{
-		logger: n.logger, work: n.work, current: n.current, roster: n.roster, discovery: n.discovery, members: n.invalidations.Members,
-	})
-	n.invalidations.WatchSplits(n.mayBeSplit)
 }
 
 // URL returns the URL at which peers reach the node. The caller must not change it.
@@ -204,13 +215,4 @@ func (n *Node) Left() <-chan struct{} { return n.left }
 func (n *Node) Owners() []consistenthash.Node { return n.current.owners() }
 
 // GossipAddr returns the host:port of the node's gossip, or "" if it has none.
-func (n *Node) GossipAddr() string {
-	g := n.gossiping()
-	if g == nil {
-		return ""
-	}
-	return g.Addr()
-}
-
-// gossiping returns the node's gossip, nil before Join.
-func (n *Node) gossiping() *membership.Gossip { return n.discovery.gossiping() }
+func (n *Node) GossipAddr() string { return n.discovery.source().Addr() }

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 	"github.com/peercache/peercache/internal/workgroup"
@@ -107,7 +108,7 @@ func (s *senders) stats() transport.Stats {
 type nonMember struct {
 	sender
 	self       membership.Member
-	members    func() []string        // returns the URLs of the members
+	peers      *peers.Table
 	lacksToken func(peer string) bool // reports whether the peer would refuse this process
 	rings      *ringBuilder
 
@@ -134,7 +135,7 @@ func (n *Node) newNonMember() *nonMember {
 		Go:           work.Go,
 	})
 	m := &nonMember{
-		sender: sender{requests, work}, self: n.self, members: n.invalidations.Members, lacksToken: n.handshake.lacksToken,
+		sender: sender{requests, work}, self: n.self, peers: n.peers, lacksToken: n.handshake.lacksToken,
 		rings: n.rings, asking: make(chan struct{}, 1),
 	}
 	m.refreshed.Store(clock.Now())
@@ -183,11 +184,11 @@ func (m *nonMember) refreshIf(ctx context.Context, needed func() bool) {
 
 // refresh asks the known members, in random order, for the list of all members, until one of them answers.
 func (m *nonMember) refresh() {
-	peers := slices.Clone(m.members())
-	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
+	urls := slices.Clone(m.peers.View().Others())
+	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
 	ctx, cancel := context.WithTimeout(m.Context(), refreshTimeout)
 	defer cancel()
-	for group := range slices.Chunk(peers, refreshPeers) {
+	for group := range slices.Chunk(urls, refreshPeers) {
 		answers := make(chan *wire.Response, len(group))
 		waiting := 0
 		for _, peer := range group {
@@ -215,8 +216,7 @@ func (m *nonMember) install(list []*wire.Member) {
 	if len(list) == 0 || len(list) > consistenthash.MaxNodes {
 		return
 	}
-	var members []membership.Member
-	var urls []string
+	var members []peers.Process
 	for _, w := range list {
 		member := membership.Member{URL: w.GetUrl(), Zone: w.GetZone(), Weight: int(w.GetWeight()), Boot: w.GetBoot(), Token: w.GetToken(), State: membership.State(w.GetState())}
 		if member.Validate() != nil || !address.IsNormal(member.URL) {
@@ -225,7 +225,8 @@ func (m *nonMember) install(list []*wire.Member) {
 		if member.URL == m.self.URL && (member.Boot == m.self.Boot || member.Boot == 0) {
 			continue // the peer does not know yet that this process has left; SetPeers tells no boot IDs
 		}
-		members, urls = append(members, member), append(urls, member.URL)
+		members = append(members, member.Process())
 	}
-	m.rings.swap(members, urls)
+	m.peers.SetMembers(members)
+	m.rings.swap(m.peers.View())
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/figures"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -20,38 +21,31 @@ import (
 
 // A reporter is a node as package status sees it, here or through a peer.
 type reporter struct {
-	self      membership.Member
-	current   *currentRing
-	roster    *roster
-	discovery *discovery
-	senders   *senders
-	caches    *engine.Caches
-	listed    *figures.OfNode
-	about     func() figures.Process
+	self    membership.Member
+	current *currentRing
+	peers   *peers.Table
+	senders *senders
+	caches  *engine.Caches
+	listed  *figures.OfNode
+	about   func() figures.Process
 }
 
 // Members implements [report.Source].
 func (p *reporter) Members() (all []report.Member) {
-	r := p.current.load()
-	states := map[wire.State]report.State{wire.State_JOINING: report.Joining, wire.State_ACTIVE: report.Active, wire.State_LEAVING: report.Leaving}
-	known := make(map[string]bool)
-	for _, m := range p.roster.list() {
-		known[m.GetUrl()] = true
-		all = append(all, report.Member{URL: m.GetUrl(), Zone: m.GetZone(), State: states[m.GetState()], Share: r.Table.Share(m.GetUrl())})
+	r, view := p.current.load(), p.peers.View()
+	states := map[peers.State]report.State{peers.Joining: report.Joining, peers.Active: report.Active, peers.Leaving: report.Leaving}
+	for _, m := range view.Members() {
+		all = append(all, report.Member{URL: m.URL, Zone: m.Zone, State: states[m.Named], Share: r.Table.Share(m.URL)})
 	}
-	if !known[p.self.URL] {
+	if view.Member(p.self.URL) == nil {
 		self := report.Member{URL: p.self.URL, Zone: p.self.Zone, State: report.Alone}
 		if r.Stage.HasStoppedAnswering() {
 			self.State = report.Left
 		}
 		all = append(all, self)
 	}
-	if g := p.discovery.gossiping(); g != nil {
-		for url, ago := range g.Failed() {
-			if !known[url] {
-				all = append(all, report.Member{URL: url, State: report.Failed, FailedFor: ago})
-			}
-		}
+	for _, m := range failedPeers(view, r.Stage) {
+		all = append(all, report.Member{URL: m.URL, State: report.Failed, FailedFor: time.Duration(clock.Now() - m.DroppedAt)})
 	}
 	slices.SortFunc(all, func(a, b report.Member) int { return cmp.Compare(a.URL, b.URL) })
 	return all

@@ -2,7 +2,6 @@ package node
 
 import (
 	"log/slog"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -11,7 +10,7 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
-	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
 )
 
@@ -23,7 +22,7 @@ type currentRing struct {
 	building sync.Mutex // held while the next ring is built and stored, which takes milliseconds
 }
 
-func newCurrentRing(self membership.Member) *currentRing {
+func newCurrentRing(self peers.Process) *currentRing {
 	c := new(currentRing)
 	c.ring.Store(ring.First(ringNode(self)))
 	return c
@@ -54,19 +53,20 @@ func (c *currentRing) storeLocked(r *ring.Ring) { c.ring.Store(r) }
 func (c *currentRing) unlock()                  { c.building.Unlock() }
 
 // A ringBuilder builds a new ring whenever the members change, and tells the other parts of the node who came and went.
-// The members come from gossip, from SetPeers or, after the node has left, from a peer.
+// It is called by the source of the members or, after the node has left, with the list of a peer.
 type ringBuilder struct {
-	self          membership.Member
+	self          peers.Process
 	logger        *slog.Logger
 	current       *currentRing
 	stages        *stageOwner
-	roster        *roster
 	discovery     *discovery
 	senders       *senders
 	failures      *peerFailures
 	caches        *engine.Caches
 	invalidations *invalidation.Protocol
 	changes       *memberLog
+
+	view *peers.View // of the last swap; guarded by the lock of current
 
 	installed  atomic.Bool // see knowsPeers
 	wasActive  atomic.Bool // see hasBeenActive
@@ -85,40 +85,34 @@ func (b *ringBuilder) whenReady() <-chan struct{} { return b.ready }
 
 // install builds the ring of the members that gossip or SetPeers has named. First it makes the node a non-member if it
 // is still joining or another process has its URL, and otherwise a member, unless the node has begun to leave.
-func (b *ringBuilder) install(members []membership.Member) {
-	others := make([]string, 0, len(members))
-	active, joining, yields := false, false, false
-	for _, m := range members {
-		switch {
-		case m.URL != b.self.URL:
-			others = append(others, m.URL)
-		case m.Boot != b.self.Boot && m.Boot != 0:
-			yields = true
-			others = append(others, m.URL)
-		case m.State == membership.Active:
-			active = true
-		case m.State == membership.Joining:
-			joining = len(members) > 1 // the other members may not send this process their invalidations yet
-		}
-	}
-	if yields || joining {
-		b.stages.apply(lifecycle.Excluded)
+func (b *ringBuilder) install(view *peers.View) {
+	own := view.Member(b.self.URL)
+	isSelf := own != nil && view.IsSelf(own)
+	active := isSelf && own.State == peers.Active
+	if own != nil && !isSelf || isSelf && own.State == peers.Joining && len(view.Others()) > 0 {
+		b.stages.apply(lifecycle.Excluded) // the other members may not send this process their invalidations
 	} else {
 		b.wasActive.Store(b.wasActive.Load() || active)
 		b.stages.apply(lifecycle.Included)
 	}
 	b.installed.Store(true)
-	if r := b.swap(members, others); r != nil {
+	if r := b.swap(view); r != nil {
 		b.logger.Debug("peercache: new ring", "version", r.Version, "n", r.Table.Len())
 	}
-	if g := b.discovery.gossiping(); active && (g == nil || g.Known()) && b.becomeReady() {
-		message, peers := "peercache: this node is ready", b.current.load().Table.Len()-1
-		if peers == 0 {
+	if active && b.discovery.source().Known() && b.becomeReady() {
+		message, others := "peercache: this node is ready", b.current.load().Table.Len()-1
+		if others == 0 {
 			message += ", and alone so far"
 		}
-		b.logger.Info(message, "url", b.self.URL, "peers", peers)
+		b.logger.Info(message, "url", b.self.URL, "peers", others)
 	}
-	b.changes.note(members, active)
+	b.changes.note(view, active)
+}
+
+// refresh tells the other parts of the node of a process that has restarted, although the source has not noticed that.
+func (b *ringBuilder) refresh(view *peers.View) {
+	b.swap(view)
+	b.changes.note(view, true)
 }
 
 // becomeReady closes the channel of [Node.Ready], and reports whether it was still open.
@@ -131,22 +125,21 @@ func (b *ringBuilder) becomeReady() (first bool) {
 }
 
 // swap builds the ring of the members, and makes it the current ring if the two differ: each new version makes the
-// caches check their entries again. others are the URLs of the members without this process. swap returns the new ring,
-// or nil if the ring stays.
-func (b *ringBuilder) swap(members []membership.Member, others []string) *ring.Ring {
+// caches check their entries again. It returns the new ring, or nil if the ring stays.
+func (b *ringBuilder) swap(view *peers.View) *ring.Ring {
 	prev := b.current.lock()
 	defer b.current.unlock()
-	if prev.Stage == lifecycle.LeftLast {
+	before := b.view
+	if prev.Stage == lifecycle.LeftLast || view.IsOlderThan(before) {
 		return nil
 	}
-	before, now := b.roster.replace(members, b.discovery.gossiping() == nil)
-	b.invalidations.SetMembers(others)
-	b.welcomeLocked(before, now)
-	b.forgetLocked(before, now)
+	b.view = view
+	restarted := b.welcomeLocked(before, view)
+	b.forgetLocked(before, view)
 	var nodes []consistenthash.Node
-	for _, m := range members {
-		if m.State == membership.Active {
-			nodes = append(nodes, ringNode(m))
+	for _, m := range view.Members() {
+		if m.IsInRing() {
+			nodes = append(nodes, ringNode(m.Process))
 		}
 	}
 	r := prev.Next(ringNode(b.self), nodes, clock.Now())
@@ -156,54 +149,43 @@ func (b *ringBuilder) swap(members []membership.Member, others []string) *ring.R
 		b.current.storeLocked(r)
 		b.caches.Mover().RingChanged()
 	}
-	for url, boot := range now {
-		b.caches.Mover().Met(url, boot)
+	for _, url := range restarted {
+		b.caches.Mover().Restarted(url)
 	}
 	return r
 }
 
-// welcomeLocked forgets the failures of the members that are new or have restarted, and syncs with those members. before
-// and now have the boot IDs of the members, by URL.
-func (b *ringBuilder) welcomeLocked(before, now map[string]uint64) {
-	for url, boot := range now {
-		if was, known := before[url]; url != b.self.URL && (!known || was != boot) {
-			b.senders.transport().Renew(url)
-			b.invalidations.PeerJoined(url)
-			b.caches.Renew(url)
+// welcomeLocked forgets the failures of the members that are new or have restarted, and syncs with those members. It
+// returns the URLs at which one owner of keys has taken the place of another, so that the ring does not show the change.
+func (b *ringBuilder) welcomeLocked(before, now *peers.View) (restarted []string) {
+	for _, m := range now.Members() {
+		was := before.Member(m.URL)
+		if m.URL == b.self.URL || was != nil && was.ID == m.ID {
+			continue
+		}
+		b.senders.transport().Renew(m.URL)
+		b.invalidations.PeerJoined(m.URL)
+		b.caches.Renew(m.URL)
+		if was != nil && was.IsInRing() && m.IsInRing() {
+			restarted = append(restarted, m.URL)
 		}
 	}
+	return restarted
 }
 
 // forgetLocked begins to find out what has happened to the members that are gone, and drops what the transport and the
 // invalidation protocol keep for them.
-func (b *ringBuilder) forgetLocked(before, now map[string]uint64) {
-	known := func(peer string) bool { _, known := now[peer]; return known }
-	for url, boot := range before {
-		if !known(url) {
-			b.failures.memberGone(url, boot, len(now))
+func (b *ringBuilder) forgetLocked(before, now *peers.View) {
+	isMember := func(url string) bool { return now.Member(url) != nil }
+	for _, m := range before.Members() {
+		if !isMember(m.URL) {
+			b.failures.memberGone(m)
 		}
 	}
-	b.senders.transport().Retain(known)
-	b.invalidations.Retain(known)
+	b.senders.transport().Retain(isMember)
+	b.invalidations.Retain()
 }
 
-// meet makes the node send all its invalidations to joining peers from now on. The next ring, which has those peers,
-// comes up to 200 ms later, and by then they may hold entries.
-func (b *ringBuilder) meet(urls []string) {
-	b.current.lock() // only one call of SetMembers may run at a time
-	defer b.current.unlock()
-	others := slices.Clone(b.invalidations.Members())
-	known := len(others)
-	for _, url := range urls {
-		if url != b.self.URL && !slices.Contains(others, url) {
-			others = append(others, url)
-		}
-	}
-	if len(others) > known {
-		b.invalidations.SetMembers(others)
-	}
-}
-
-func ringNode(m membership.Member) consistenthash.Node {
+func ringNode(m peers.Process) consistenthash.Node {
 	return consistenthash.Node{ID: m.URL, Zone: m.Zone, Weight: m.Weight}
 }

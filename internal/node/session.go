@@ -9,6 +9,7 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -26,7 +27,7 @@ type session struct {
 	*engine.Session
 	peer          *wire.Hello
 	states        stateReader
-	roster        *roster
+	peers         *peers.Table
 	discovery     *discovery
 	caches        *engine.Caches
 	invalidations *invalidation.Protocol
@@ -36,7 +37,7 @@ type session struct {
 // newSession returns the session for a peer whose hello was accepted.
 func (n *Node) newSession(peer *wire.Hello) transport.Session {
 	return &session{
-		Session: engine.NewSession(n.caches, peer), peer: peer, states: n.states, roster: n.roster, discovery: n.discovery,
+		Session: engine.NewSession(n.caches, peer), peer: peer, states: n.states, peers: n.peers, discovery: n.discovery,
 		caches: n.caches, invalidations: n.invalidations, report: n.reporter.answer,
 	}
 }
@@ -59,12 +60,12 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || req.GetInvalidate() != nil && s.caches.Notifies()
 		respond(r, slow, func() *wire.Response { return s.invalidations.Serve(req, s.peer.GetUrl()) })
 	case *wire.Request_Members:
-		r.Respond(&wire.Response{List: s.roster.list()})
+		r.Respond(&wire.Response{List: listOf(s.peers.View())})
 	case *wire.Request_Announce:
 		state := membership.State(req.GetAnnounce().GetState())
 		r.Go(func(ctx context.Context, r transport.Reply) { // it waits for a ring
 			resp := new(wire.Response)
-			if !s.discovery.gossiping().Heed(ctx, s.peer, state) {
+			if !s.discovery.source().Heed(ctx, s.peer, state) {
 				resp.Status = wire.Status_BUSY
 			}
 			r.Respond(resp)
@@ -73,12 +74,25 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(s.report(req)) })
 	case *wire.Request_Probe:
 		r.Go(func(ctx context.Context, r transport.Reply) { // it may have to connect back
-			status, text := s.discovery.gossiping().Vouch(ctx, s.peer)
+			status, text := s.discovery.source().Vouch(ctx, s.peer)
 			r.Respond(&wire.Response{Status: status, Text: text})
 		})
 	default:
 		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: "this node does not know the operation"})
 	}
+}
+
+// listOf returns the members for the answer to a wire.Members. The boot IDs that hellos have told are left out: they may be
+// out of date.
+func listOf(view *peers.View) (list []*wire.Member) {
+	for _, r := range view.Members() {
+		m := &wire.Member{Url: r.URL, Zone: r.Zone, Weight: uint32(r.Weight), Token: r.Token, State: wire.State(membership.MemberOf(r.Process).State)}
+		if view.VouchesFor(r.Boot) {
+			m.Boot = r.Boot
+		}
+		list = append(list, m)
+	}
+	return list
 }
 
 // respond answers with the result of serve. If that may be slow, because it calls the user's code or

@@ -5,6 +5,7 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/workgroup"
 )
@@ -18,6 +19,7 @@ import (
 type stageOwner struct {
 	current       *currentRing     // has the stage; its lock serializes the events
 	work          *workgroup.Group // of the member
+	peers         *peers.Table
 	senders       *senders
 	caches        *engine.Caches
 	invalidations *invalidation.Protocol
@@ -30,6 +32,9 @@ func (o *stageOwner) apply(event lifecycle.Event) {
 	prev := o.current.lock()
 	defer o.current.unlock()
 	from, to := prev.Stage, prev.Stage.After(event)
+	if to.HasGivenUpKeys() {
+		o.peers.DistrustEnds()
+	}
 	switch {
 	case event == lifecycle.Finished && to == lifecycle.Left:
 		o.caches.DropAll() // the entries may have missed invalidations, and no peer asks for them any more
@@ -47,7 +52,6 @@ func (o *stageOwner) apply(event lifecycle.Event) {
 		o.work.Stop()
 	case to == lifecycle.LeftLast:
 		o.current.storeLocked(prev.InStage(to, o.leaveCalledAt))
-		o.invalidations.SetMembers(nil)
 	}
 }
 
@@ -55,7 +59,6 @@ func (o *stageOwner) apply(event lifecycle.Event) {
 // that finds it sends its requests and invalidations as a non-member.
 func (o *stageOwner) becomeNonMemberLocked(next *ring.Ring) {
 	o.invalidations.BecomeNonMember(o.senders.prepareNonMember())
-	o.invalidations.SetMembers(o.invalidations.Members()) // the recipients may no longer include this process
 	o.current.storeLocked(next)
 	o.caches.Mover().RingChanged()
 }
@@ -100,8 +103,7 @@ func (r stateReader) state() lifecycle.State {
 func (r stateReader) stageAndURL() lifecycle.State {
 	s := lifecycle.State{Stage: r.current.stage()}
 	if !s.Stage.ServesMemory() {
-		g := r.discovery.gossiping()
-		s.YieldsURL = g != nil && g.SharesURL()
+		_, s.YieldsURL = r.discovery.source().Namesake()
 	}
 	return s
 }

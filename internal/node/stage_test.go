@@ -166,3 +166,13 @@ func TestStateSaysThatNodeIsBootstrappingUntilPeerAnswers(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise a stranger could have this process connect anywhere.
+func TestNodeWithoutGossipVouchesForNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		source := nodeWithPeers(t).discovery.source()
+		if got, _ := source.Vouch(t.Context(), &wire.Hello{State: wire.State_JOINING}); got != wire.Status_BUSY {
+			t.Errorf("Vouch = %v, want %v", got, wire.Status_BUSY)
+		}
+	})
+}

@@ -10,9 +10,9 @@ import (
 
 // Stats are the statistics of a node and its parts. peercache.NodeStats documents them.
 type Stats struct {
-	Peers, RingVersion  int64
-	RingDigest          uint64
-	Breakers, Strangers int64
+	Peers, RingVersion               int64
+	RingDigest                       uint64
+	Breakers, Strangers, FailedPeers int64
 
 	Requests      transport.Stats
 	Invalidations invalidation.Stats
@@ -28,9 +28,7 @@ func (n *Node) Stats() Stats {
 		Peers: int64(len(n.Owners())), RingVersion: int64(r.Version), RingDigest: r.Digest(),
 		Breakers: int64(len(n.senders.transport().Avoided())), Strangers: n.handshake.strangerCount(),
 		Requests: n.senders.stats(), Invalidations: n.invalidations.Stats(), Caches: n.caches.Stats(), Handoff: n.caches.Mover().Stats(),
-	}
-	if g := n.gossiping(); g != nil {
-		s.Gossip = g.Stats()
+		Gossip: n.discovery.source().Stats(), FailedPeers: int64(len(failedPeers(n.peers.View(), r.Stage))),
 	}
 	return s
 }

@@ -1,0 +1,86 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
+)
+
+// How a node gets its members from SetPeers, as from a service registry.
+
+var errNotReached = errors.New("set NodeOptions.Serve, or have a server listen there with Node.Handler mounted; check the URL's port, logins, proxies and firewalls")
+
+// SetPeers makes a checked list, which has this process, the members of the cluster.
+func (n *Node) SetPeers(members []membership.Member) error {
+	if n.opts.Secrets == nil && !n.opts.Insecure && n.discovery.isIdle() { // after Join or Leave, enter says so
+		return errors.New("peercache: SetPeers: this node could not tell its peers from strangers: set NodeOptions.Secret or NodeOptions.TLS, " +
+			"or NodeOptions.Insecure if a firewall or the like keeps strangers away from the node's URL")
+	}
+	n.setting <- struct{}{} // a second call must not return before the first has bound the URL
+	err := n.enter(context.Background(), bySetPeers, n.startList)
+	<-n.setting
+	if err != nil {
+		return err
+	}
+	if len(members) == 1 {
+		n.invalidations.BootstrapAlone()
+	}
+	processes := make([]peers.Process, len(members))
+	for i, m := range members {
+		processes[i] = m.Process()
+	}
+	n.peers.SetMembers(processes)
+	n.rings.install(n.peers.View())
+	n.invalidations.Start()
+	n.watch.Do(n.watchStatic)
+	return nil
+}
+
+// A listSource is the [source] of a node that uses SetPeers. It tells the other members nothing: they get their own lists.
+type listSource struct {
+	noSource
+	peers    *peers.Table
+	failures *peerFailures
+}
+
+func (n *Node) startList(context.Context) (source, error) {
+	n.peers.SetSource(peers.List) // a Join may have failed
+	return listSource{peers: n.peers, failures: n.failures}, nil
+}
+
+// Refused rescues the entries of the peer. A list never has proof of an end, and a rescue needs none: if the peer is alive
+// after all, it can still send its invalidations, and the rescue only wastes some memory.
+func (s listSource) Refused(url string, again bool) {
+	if !again {
+		s.failures.rescue(url)
+	}
+}
+
+func (s listSource) Alone() bool { return len(s.peers.View().Others()) == 0 }
+
+// staticPatience is how long after SetPeers each peer should have connected to this node. Each syncs with a
+// random one every second, so one process in 2,000 waits longer.
+const staticPatience = 8 * time.Second
+
+// watchStatic has a node without gossip find out whether it and its peers reach each other. It sends nothing
+// for that: all nodes sync once a second.
+func (n *Node) watchStatic() {
+	began := clock.Now()
+	reach := &membership.Reach{URL: n.self.URL, Logger: n.logger, Look: func(context.Context) (message string, err error) {
+		failure := n.requests.Failure()
+		switch {
+		case len(n.peers.View().Others()) == 0, n.requests.Reached() && n.handshake.wasReached():
+			return "", nil
+		case !n.requests.Reached() && failure != nil:
+			return "peercache: this node reaches none of its peers at their URLs: it loads all keys itself", failure
+		case !n.requests.Reached() || time.Duration(clock.Now()-began) < staticPatience:
+			return "", membership.ErrUnknown
+		}
+		return "peercache: no peer has reached this node at its URL: its keys are loaded by others", errNotReached
+	}}
+	reach.Start(n.ctx, n.work.Go)
+}
