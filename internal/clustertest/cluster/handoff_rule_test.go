@@ -197,8 +197,8 @@ func TestMovedEntryExpiresNoLater(t *testing.T) {
 
 // The first node has strings, and the others have numbers.
 func TestGuestsMoveAndEndWithTheirUsers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 1)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 1)
 		o := &clustertest.Origin{}
 		old := []*peercache.Cache[string]{peercache.New("c", o.Load, &peercache.Options{Node: c.Node(0), CopyTTL: -1})}
 		keys := warm(t, old, o, 300)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -108,8 +107,8 @@ func TestRollingDeployLoadsOnceForEachVersion(t *testing.T) {
 
 // The owner holds a stale value that it cannot load, and the origin is down.
 func TestStaleValueIsServedToOtherVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
+	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+		c := discovery.NewCluster(t, 3)
 		var down atomic.Bool
 		var loads atomic.Int32
 		opts := peercache.Options{StaleFor: time.Hour, CopyTTL: -1}
