@@ -261,9 +261,13 @@ func TestLateRemoveIsNoMismatch(t *testing.T) {
 // The new process has never met the one that calls Remove. It joins a member that has, or reaches none.
 func TestJoinDuringSplitIsNoMismatch(t *testing.T) {
 	for _, camps := range [][][]int{{{0}}, {{0, 1}}} {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+			if len(camps[0]) == 2 && discovery == clustertest.Registry {
+				t.Skip("a process whose list has never had a peer cannot know that there are others")
+			}
 			db := new(tagsDB)
-			caches, cluster := tagCaches(t, 2, db.load, peercache.Options{VerifyEvery: time.Second})
+			cluster := discovery.NewCluster(t, 2)
+			caches := cachetest.Caches(cluster, "tags", db.load, &peercache.Options{VerifyEvery: time.Second})
 			cluster.Partition(camps...)
 			time.Sleep(time.Minute)
 			added := cluster.Add()
@@ -275,8 +279,9 @@ func TestJoinDuringSplitIsNoMismatch(t *testing.T) {
 			}
 			time.Sleep(2 * time.Second)
 			db.versions.Store(key, 1)
-			if err := caches[0].Remove(t.Context(), key); err != nil {
-				t.Fatal(err)
+			// A process that is cut off from the registry keeps its list, and so waits for its peer in vain.
+			if err := caches[0].Remove(t.Context(), key); errors.Is(err, peercache.ErrPartial) != (discovery == clustertest.Registry) {
+				t.Fatalf("Remove = %v", err)
 			}
 			time.Sleep(time.Minute)
 			if s := sumOf(caches); s.Mismatches != 0 || s.Verified == 0 {

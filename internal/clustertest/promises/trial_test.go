@@ -122,9 +122,6 @@ func randomPlan(seed uint64) plan {
 	if seed%2 == 0 { // not in all: it asks for invalidations, which could hide that a process misses them
 		p.options.VerifyEvery = min(p.pace, 500*ms)
 	}
-	if p.discovery == clustertest.Registry && !p.isHealthy() { // VerifyEvery blames the Removes of a peer that the list has dropped
-		p.options.VerifyEvery = 0
-	}
 	if p.length > deliveryTime { // after ten minutes of a partition, the writes of the other side rightly count as mismatches
 		p.options.VerifyEvery = 0
 	}
