@@ -47,10 +47,15 @@ import (
 // A loader may call Get or GetMany, on its own cache or on another, also from several goroutines. It should pass on ctx, or a
 // context derived from ctx, which tells the cache that the second load is nested in the first.
 //
-// A loader counts against Options.MaxLoads and Options.Limiter until it returns, also while it waits for a nested Get.
-// To prevent a deadlock, nested loads go to the front of the queue, and each level of nesting may exceed the limit by
-// one load. For example, if the loader of pages gets users, and the loader of users calls no Get, a limit of 16 allows
-// 17 loads at once.
+// While a loader waits for a nested Get, it does not count against Options.MaxLoads and Options.Limiter, so that the
+// nested loads can use the whole limit. The Get returns when the limit has room for the loader again. The limit also
+// bounds the loaders that have begun at each level of nesting, with one more for a Limiter. For example, if the loader
+// of pages gets users, a Limiter of 16 lets 17 pages be in progress, and 17 loaders of pages and users work at once.
+//
+// More loaders can work at once in two cases. A nested Get whose context has ended returns as long as fewer than twice
+// the limit are working, and after LoadTimeout in any case. And what a loader does on other goroutines while one of
+// them waits in Get is not counted. A loader that holds a database connection during a nested Get keeps it, so the
+// pool needs at least two connections more than the Limiter's limit.
 //
 // If the loader passes an unrelated context instead, outer loads can use up the limit, and then wait until LoadTimeout
 // for inner loads that cannot start.
