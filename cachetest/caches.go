@@ -31,10 +31,11 @@ type cacheSpecOf[C any] struct {
 // it returns the current list, which includes the caches of nodes added since.
 // The same name with another type of keys or values fails the test.
 //
-// opts may be nil. It is copied, and its Node is ignored.
+// load may be nil, as for [peercache.New]. opts may be nil. It is copied, and
+// its Node is ignored.
 func Caches[V any](c *Cluster, name string, load peercache.Loader[V], opts *peercache.Options) []*peercache.Cache[V] {
 	c.tb.Helper()
-	return caches[V](c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Cache[V] {
+	return caches[V](c, name, false, opts, func(opts *peercache.Options) *peercache.Cache[V] {
 		return peercache.New(name, watched(c, name, load), opts)
 	})
 }
@@ -54,7 +55,7 @@ func CachesKeyed[K comparable, V any](c *Cluster, name string, load func(ctx con
 	opts *peercache.Options,
 ) []*peercache.Keyed[K, V] {
 	c.tb.Helper()
-	return caches[V](c, name, load == nil, opts, func(opts *peercache.Options) *peercache.Keyed[K, V] {
+	return caches[V](c, name, false, opts, func(opts *peercache.Options) *peercache.Keyed[K, V] {
 		return peercache.NewKeyed(name, watched(c, name, load), opts)
 	})
 }
@@ -71,9 +72,12 @@ func CachesKeyedBatch[K comparable, V any](c *Cluster, name string, load func(ct
 }
 
 // watched returns a loader of any kind whose calls the cluster knows of, so that
-// it can name those that outlast the test.
+// it can name those that outlast the test. It returns nil for nil.
 func watched[In, Out any](c *Cluster, name string, load func(context.Context, In) (Out, time.Duration, error),
 ) func(context.Context, In) (Out, time.Duration, error) {
+	if load == nil {
+		return nil
+	}
 	return func(ctx context.Context, in In) (Out, time.Duration, error) {
 		c.loads.begin(name)
 		defer c.loads.end(name)
@@ -82,7 +86,7 @@ func watched[In, Out any](c *Cluster, name string, load func(context.Context, In
 }
 
 // caches is the common part of Caches and its variants.
-func caches[V, C any](c *Cluster, name string, noLoader bool, opts *peercache.Options, create func(opts *peercache.Options) C) []C {
+func caches[V, C any](c *Cluster, name string, lacksBatchLoader bool, opts *peercache.Options, create func(opts *peercache.Options) C) []C {
 	c.tb.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,7 +100,7 @@ func caches[V, C any](c *Cluster, name string, noLoader bool, opts *peercache.Op
 		}
 		return slices.Clone(p.caches)
 	}
-	if noLoader {
+	if lacksBatchLoader {
 		c.tb.Fatalf("cachetest: cache %q needs a loader", name)
 	}
 	p := &cacheSpecOf[C]{name: name, create: create}

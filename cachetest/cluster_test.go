@@ -384,9 +384,6 @@ func TestMisuseFailsTheTest(t *testing.T) {
 			"loss of NaN":            func(tb testing.TB) { cachetest.NewCluster(tb, 0).Lose(cachetest.All, math.NaN()) },
 			"no node 0: there are 0": func(tb testing.TB) { cachetest.NewCluster(tb, 0).Lose(0, 0.1) },
 			"node 0 is in two":       func(tb testing.TB) { cachetest.NewCluster(tb, 1).Partition([]int{0}, []int{0}) },
-			`"users" needs a loader`: func(tb testing.TB) {
-				cachetest.Caches[string](cachetest.NewCluster(tb, 1), "users", nil, nil)
-			},
 			`"rows" needs a loader`: func(tb testing.TB) {
 				cachetest.CachesBatch[string](cachetest.NewCluster(tb, 1), "rows", nil, nil)
 			},

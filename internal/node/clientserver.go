@@ -152,12 +152,14 @@ func (s *clientServer) remove(ctx context.Context, cache string, remove *wire.Re
 // publish returns nil or an [*invalidation.UnacknowledgedError].
 func (s *clientServer) publish(ctx context.Context, cache string, remove *wire.Remove) error {
 	if len(remove.GetKeys()) == 0 {
+		defer s.caches.WarnIfUnmatchable(cache, nil, string(remove.GetPrefix()))
 		return engine.PublishRemovePrefix(ctx, s.invalidations, cache, string(remove.GetPrefix()))
 	}
 	keys := make([]string, len(remove.GetKeys()))
 	for i, key := range remove.GetKeys() {
 		keys[i] = wire.String(key)
 	}
+	defer s.caches.WarnIfUnmatchable(cache, keys, "")
 	return engine.PublishRemove(ctx, s.invalidations, cache, keys)
 }
 
