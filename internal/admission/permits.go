@@ -58,14 +58,13 @@ func (c *Controller) Lend(b *Batch) {
 // A Get should not outlast its context. So once ctx has ended, the loader goes on as long as the limits are not exceeded twofold.
 func (c *Controller) Reclaim(ctx context.Context, b *Batch) {
 	c.pool.mu.Lock()
-	if b.waits--; b.waits > 0 || b.IsDone() {
+	b.waits, b.hasGivenUp = b.waits-1, false
+	if b.waits > 0 || b.IsDone() || b.tryResumeLocked() {
 		c.unlock()
 		return
 	}
 	resumed := make(chan struct{})
-	b.resumed, b.hasGivenUp = resumed, false
-	c.pool.resuming = append(c.pool.resuming, b)
-	c.pool.grantLocked()
+	b.resumed, c.pool.resuming = resumed, append(c.pool.resuming, b)
 	c.unlock()
 	select {
 	case <-resumed:
@@ -97,7 +96,7 @@ func (c *Controller) dropPermitsLocked(b *Batch) {
 	}
 }
 
-// tryResumeLocked lets a loader that waits in Reclaim go on if there are permits for it, and reports whether it has.
+// tryResumeLocked lets a loader that has called Reclaim go on if there are permits for it, and reports whether it has.
 func (b *Batch) tryResumeLocked() bool {
 	if !b.cache.permits.canResume(b) || !b.cache.pool.permits.canResume(b) {
 		return false
@@ -108,6 +107,8 @@ func (b *Batch) tryResumeLocked() bool {
 }
 
 func (b *Batch) resume() {
-	close(b.resumed)
-	b.resumed = nil
+	if b.resumed != nil {
+		close(b.resumed)
+		b.resumed = nil
+	}
 }
