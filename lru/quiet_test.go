@@ -70,8 +70,12 @@ func TestQuietCacheMissesLittleMoreThanInOneCache(t *testing.T) {
 	for _, keys := range sizes {
 		for _, period := range periods {
 			for _, l := range []quietLoad{
-				{caches: 2}, {caches: 2, inBurst: true}, {caches: 2, pause: 2 * time.Minute},
-				{caches: 40, inBurst: true}, {caches: 10, withHot: true}, {caches: 40, withHot: true, inBurst: true},
+				{caches: 2},
+				{caches: 2, inBurst: true},
+				{caches: 2, pause: 2 * time.Minute},
+				{caches: 40, inBurst: true},
+				{caches: 10, withHot: true},
+				{caches: 40, withHot: true, inBurst: true},
 			} {
 				l.keys, l.period = keys, period
 				// No cache misses less than once for each key, so the pool cannot lose against one cache.
