@@ -168,7 +168,8 @@ func Example_oneProcess() {
 }
 
 func TestCodeOfPagesCompiles(t *testing.T) {
-	sources := flat(t, "example_test.go") + flat(t, "../../compat/groupcache/example_test.go") + flat(t, "../../compat/groupcache/groupcache.go")
+	sources := flat(t, "example_test.go") + flat(t, "getset_example_test.go") +
+		flat(t, "../../compat/groupcache/example_test.go") + flat(t, "../../compat/groupcache/groupcache.go")
 	pages, err := filepath.Glob("*.md")
 	if err != nil || len(pages) == 0 {
 		t.Fatalf("pages %q, error %v", pages, err)

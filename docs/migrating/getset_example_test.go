@@ -1,0 +1,81 @@
+package migrating_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// A Store is the interface that the program has today.
+type Store interface {
+	Get(ctx context.Context, key string) (value []byte, ok bool, err error)
+	Set(ctx context.Context, key string, value []byte, ttl time.Duration) error
+	Delete(ctx context.Context, key string) error
+}
+
+type sharedStore struct{ cache *peercache.Cache[[]byte] }
+
+func (s sharedStore) Get(ctx context.Context, key string) ([]byte, bool, error) {
+	value, err := s.cache.Get(ctx, key)
+	if errors.Is(err, peercache.ErrNotFound) {
+		return nil, false, nil
+	}
+	return value, err == nil, err
+}
+
+func (s sharedStore) Set(ctx context.Context, key string, value []byte, ttl time.Duration) error {
+	return s.cache.Set(ctx, key, value, ttl)
+}
+
+func (s sharedStore) Delete(ctx context.Context, key string) error {
+	return s.cache.Remove(ctx, key)
+}
+
+func render(_ context.Context, path string) ([]byte, error) { return []byte("<h1>" + path), nil }
+
+// getOrRender is how a program reads through a Store.
+func getOrRender(ctx context.Context, pages Store, path string) ([]byte, error) {
+	if page, ok, _ := pages.Get(ctx, path); ok {
+		return page, nil
+	}
+	page, err := render(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	fill, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
+	defer cancel()
+	_ = pages.Set(fill, path, page, time.Hour) // the caller has its page in any case
+	return page, nil
+}
+
+// For get-set.md.
+func Example_getSet() {
+	ctx := context.Background()
+	var pages Store = sharedStore{peercache.New[[]byte]("pages", nil, &peercache.Options{Node: node})}
+
+	has := func() bool {
+		_, ok, _ := pages.Get(ctx, "home")
+		return ok
+	}
+	fmt.Println(has())
+	page, err := getOrRender(ctx, pages, "home")
+	fmt.Println(string(page), err, has())
+	fmt.Println(pages.Delete(ctx, "home"), has())
+	// Output:
+	// false
+	// <h1>home <nil> true
+	// <nil> false
+}
+
+// For get-set.md.
+func Example_stepToLoader() {
+	ctx, path := context.Background(), "home"
+	pages := peercache.New("pages", peercache.TTL(time.Hour, render), &peercache.Options{Node: node})
+
+	page, err := pages.Get(ctx, path)
+	fmt.Println(string(page), err)
+	// Output: <h1>home <nil>
+}

@@ -1,0 +1,105 @@
+package migrating_test
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testflag"
+)
+
+// A countedConn counts the writes of the process that has dialed. Each is a request, as long as one caller makes them.
+type countedConn struct {
+	net.Conn
+	requests *atomic.Int64
+}
+
+func (c countedConn) Write(b []byte) (int, error) {
+	c.requests.Add(1)
+	return c.Conn.Write(b)
+}
+
+// costsOfMisses returns how often 30 concurrent callers of one missing key read the origin, and the requests between processes
+// for one miss.
+func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, requestsPerMiss float64) {
+	synctest.Test(t, func(t *testing.T) {
+		var originReads, requests atomic.Int64
+		origin := func(_ context.Context, key string) ([]byte, error) {
+			if originReads.Add(1); key == "popular" { // for other keys no time passes, in which processes would sync
+				time.Sleep(10 * time.Millisecond)
+			}
+			return make([]byte, 100), nil
+		}
+		c := cachetest.NewClusterWith(t, processes, func(_ int, o *peercache.NodeOptions) {
+			o.Logger = slog.New(slog.DiscardHandler)
+			dial := o.Network.Dial
+			o.Network.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := dial(ctx, network, addr)
+				if err != nil {
+					return nil, err
+				}
+				return countedConn{conn, &requests}, nil
+			}
+		})
+		var load peercache.Loader[[]byte]
+		if hasLoader {
+			load = peercache.TTL(time.Hour, origin)
+		}
+		cache := cachetest.Each(c, func(node *peercache.Node) *peercache.Cache[[]byte] {
+			return peercache.New("pages", load, &peercache.Options{Node: node})
+		})
+		read := func(process int, key string) {
+			pages := sharedStore{cache(process % processes)}
+			_, ok, err := pages.Get(t.Context(), key)
+			if !ok && err == nil {
+				page, _ := origin(t.Context(), key)
+				err = pages.Set(t.Context(), key, page, time.Hour)
+			}
+			if err != nil {
+				t.Error(err)
+			}
+		}
+		time.Sleep(61 * time.Second) // for a minute after a join, a miss also asks the previous owners
+
+		var callers sync.WaitGroup
+		for i := range 30 {
+			callers.Go(func() { read(i, "popular") })
+		}
+		callers.Wait()
+		reads = originReads.Load()
+
+		const misses = 200
+		for i := range 2 * misses {
+			if i == misses { // the first ones have opened the connections
+				requests.Store(0)
+			}
+			read(0, strconv.Itoa(i))
+		}
+		requestsPerMiss = float64(requests.Load()) / misses
+	})
+	return reads, requestsPerMiss
+}
+
+// The figures of get-set.md.
+func TestCostsOfGetAndSet(t *testing.T) {
+	for _, processes := range testflag.FullOr([]int{3, 10}, []int{3}) {
+		reads, requests := costsOfMisses(t, processes, false)
+		t.Logf("%d processes, Get and Set: %d reads of the origin, %.1f requests for a miss", processes, reads, requests)
+		if reads != 30 || requests < float64(processes-1) || requests > float64(processes+3) {
+			t.Error("want 30 reads, and about one request for each process")
+		}
+		reads, requests = costsOfMisses(t, processes, true)
+		t.Logf("%d processes, a loader: %d reads of the origin, %.1f requests for a miss", processes, reads, requests)
+		if reads != 1 || requests > 1.5 {
+			t.Error("want one read, and about one request")
+		}
+	}
+}
