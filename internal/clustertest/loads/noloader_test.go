@@ -111,24 +111,28 @@ func TestProcessesThatGainLoaderLoadDuringDeploy(t *testing.T) {
 }
 
 func TestValueInDoubtIsMissWithoutLoader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := clustertest.NewCluster(t, 3)
-		caches := withoutLoader(c, peercache.Options{}, 0, 1, 2)
-		keys := setKeys(t, caches[0])
-		wantFound(t, "at first", true, keys, caches...)
-		c.Partition([]int{0}, []int{1, 2})
-		_ = caches[1].Remove(t.Context(), keys...) // which does not reach process 0
-		time.Sleep(30 * time.Second)
-		if c.Node(0).Stats().CutOff == 0 {
-			t.Fatal("the process does not know that it is cut off")
+	clustertest.EachDiscovery(t, checkValueInDoubtIsMiss)
+}
+
+func checkValueInDoubtIsMiss(t *testing.T, d clustertest.Discovery) {
+	c := d.NewCluster(t, 3)
+	caches := withoutLoader(c, peercache.Options{}, 0, 1, 2)
+	keys := setKeys(t, caches[0])
+	wantFound(t, "at first", true, keys, caches...)
+	c.Partition([]int{0})
+	_ = caches[1].Remove(t.Context(), keys...) // which does not reach process 0
+	time.Sleep(30 * time.Second)
+	if c.Node(0).Stats().CutOff == 0 {
+		t.Fatal("the process does not know that it is cut off")
+	}
+	for _, key := range keys { // a cache with a loader serves its old value to a caller whose deadline passes
+		brief, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		if got, err := caches[0].Get(brief, key); err == nil {
+			t.Errorf("a caller with a short deadline gets the removed value %q", got)
 		}
-		ended, cancel := context.WithTimeout(t.Context(), 0)
-		defer cancel()
-		if got, _ := caches[0].GetMany(ended, keys); len(got) > 0 {
-			t.Errorf("a caller whose deadline has passed gets %d removed values", len(got))
-		}
-		wantFound(t, "while it is cut off", false, keys, caches[0])
-	})
+		cancel()
+	}
+	wantFound(t, "while it is cut off", false, keys, caches[0])
 }
 
 func TestVerifyFindsModifiedValueWithoutLoader(t *testing.T) {
