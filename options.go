@@ -145,13 +145,13 @@ type Options struct {
 	// Replicas is 2). The other processes get the stale value from them.
 	StaleFor time.Duration
 
-	// Version is for a deploy that changes what the values mean, such as one that corrects the loader. A deploy keeps the
-	// cached values, so the new processes would go on serving the wrong ones. Give them another Version, which may be any
-	// text. Also change it for a change of the serialization that the cache cannot detect: see [New]. Default "".
+	// Version is for a deploy that changes what the values mean, such as one that corrects the loader. A deploy keeps
+	// the cached values, so the new processes would go on serving the wrong ones. Give them another Version, which may
+	// be any text. Also change it for a change of the serialization that the cache cannot detect: see [New]. Default "".
 	//
 	// Processes with different Versions share no value, "not found" answer or error, so the new ones load each key once
-	// more. Set, Remove, RemovePrefix and Clear reach the processes of all Versions. A new name for the cache would not do:
-	// the Removes of the old processes would miss it.
+	// more. Set, Remove, RemovePrefix and Clear reach the processes of all Versions. A new name for the cache would not
+	// do: the Removes of the old processes would miss it.
 	Version string
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
