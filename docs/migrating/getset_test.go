@@ -32,11 +32,11 @@ func (c countedConn) Write(b []byte) (int, error) {
 func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, requestsPerMiss float64) {
 	synctest.Test(t, func(t *testing.T) {
 		var originReads, requests atomic.Int64
-		origin := func(_ context.Context, key string) ([]byte, error) {
+		origin := func(ctx context.Context, key string) ([]byte, error) {
 			if originReads.Add(1); key == "popular" { // for other keys no time passes, in which processes would sync
 				time.Sleep(10 * time.Millisecond)
 			}
-			return make([]byte, 100), nil
+			return make([]byte, 100), ctx.Err()
 		}
 		c := cachetest.NewClusterWith(t, processes, func(_ int, o *peercache.NodeOptions) {
 			o.Logger = slog.New(slog.DiscardHandler)

@@ -49,7 +49,7 @@ func (c *Codec) declaredIn(err error) error {
 		return nil
 	}
 	if _, panicked := c.public.FindPanic(err); panicked != nil {
-		return nil
+		return nil //nolint:nilerr // the result is the declared error, and no failure
 	}
 	return declared
 }
