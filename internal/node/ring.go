@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
@@ -19,7 +20,8 @@ import (
 // A currentRing holds the ring that is in use, and with it the stage of the node. Readers take no lock.
 type currentRing struct {
 	ring     atomic.Pointer[ring.Ring]
-	building sync.Mutex // held while the next ring is built and stored, which takes milliseconds
+	building sync.Mutex  // held while the next ring is built and stored, which takes milliseconds
+	expiry   *time.Timer // see storeLocked; guarded by building
 }
 
 func newCurrentRing(self peers.Process) *currentRing {
@@ -49,8 +51,23 @@ func (c *currentRing) lock() *ring.Ring {
 	return c.ring.Load()
 }
 
-func (c *currentRing) storeLocked(r *ring.Ring) { c.ring.Store(r) }
-func (c *currentRing) unlock()                  { c.building.Unlock() }
+func (c *currentRing) unlock() { c.building.Unlock() }
+
+// storeLocked publishes a ring, and has its replaced tables dropped when the last of them has expired. They take 1.5 MiB
+// each, and the next ring may be days away. A process that has left keeps no timer.
+func (c *currentRing) storeLocked(r *ring.Ring) {
+	c.ring.Store(r)
+	if c.expiry != nil {
+		c.expiry.Stop()
+	}
+	if len(r.Recent) > 0 && !r.Stage.HasStoppedAnswering() {
+		c.expiry = time.AfterFunc(time.Duration(r.Recent[0].Until-clock.Now()), func() {
+			current := c.lock()
+			defer c.unlock()
+			c.storeLocked(current.WithoutExpired(clock.Now()))
+		})
+	}
+}
 
 // A ringBuilder builds a new ring whenever the members change, and tells the other parts of the node who came and went.
 // It is called by the source of the members or, after the node has left, with the list of a peer.

@@ -97,6 +97,19 @@ func (r *Ring) Next(self consistenthash.Node, nodes []consistenthash.Node, at in
 	return next
 }
 
+// WithoutExpired returns the same view without the replaced tables whose grace has ended at a time. It has the same
+// version, because no key changes its owners, and no entry has to be checked again.
+func (r *Ring) WithoutExpired(at int64) *Ring {
+	next := *r
+	next.Recent = nil
+	for _, old := range r.Recent {
+		if old.Until > at {
+			next.Recent = append(next.Recent, old)
+		}
+	}
+	return &next
+}
+
 // InStage returns the view of this process after it has entered a stage at a time. For the stage LeftLast, at is when
 // the process began to leave.
 func (r *Ring) InStage(stage lifecycle.Stage, at int64) *Ring {
