@@ -10,8 +10,8 @@ import (
 // An error in a field of a listed error. The methods of the outer error look at that field without errors.Is or
 // errors.As: (*url.Error).Timeout asserts an interface, and os.IsNotExist compares with ==.
 
-// Among the standard names of a description, these say that a method of the error returns true. Processes of earlier
-// releases ignore them.
+// Among the standard names of a description, these say that a method of the error returns true. Releases up to
+// 7a8ba1e ignore them.
 const (
 	timeoutName   = "Timeout()"
 	temporaryName = "Temporary()"

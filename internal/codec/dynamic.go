@@ -25,8 +25,8 @@ const (
 	listedCode  = '#'
 	firstCode   = 'a'
 
-	// numberMark begins the JSON of a json.Number, and no other. A code of its own would keep processes of earlier
-	// releases from decoding the value.
+	// numberMark begins the JSON of a json.Number, and no other. A code of its own would keep releases up to
+	// 7a8ba1e from decoding the value.
 	numberMark = " "
 
 	// maxCode bounds the work for a type that a peer names. It is enough for 15 levels of maps (arbitrary).

@@ -33,7 +33,7 @@ func (n *namedStore) receiveSet(set *wire.Set, peer string) (_ *wire.Response, a
 		ttl:          wire.Duration(set.GetTtlMs()),
 	}
 	limit := &begun
-	if set.GetBegun() == nil { // earlier releases send none
+	if set.GetBegun() == nil { // 79cda21 sends none
 		limit = nil
 	}
 	if begunHere := n.storeSet(v, limit); begunHere != nil {

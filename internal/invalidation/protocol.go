@@ -41,7 +41,7 @@
 //   - A process that was paused raises its [Fence], and serves nothing from memory until it has synced
 //     (fence.go). A process that has lost all its peers reloads older values (isolation.go).
 //   - Local copies outlive 10 seconds only while invalidations seem to arrive (calm.go).
-//   - Long keys are sent in pieces, so that earlier releases pass them on (pieces.go).
+//   - Long keys are sent in pieces, so that releases up to 7a8ba1e pass them on (pieces.go).
 //   - A faulty peer may name invalidations that do not exist. The process that is said to have made them
 //     corrects that (bounds.go).
 //

@@ -79,7 +79,7 @@ func LookupProof(tombstoneAtStart, version invalidation.VersionVector) Proof {
 //
 // The value may arrive long after Set has returned, and must not undo a Remove that was called since. So begun names the
 // invalidations that had begun before Set returned, and the value is outdated if another one is applied to the key. begun
-// is nil for a Set whose caller still waits in this process, and for that of an earlier release.
+// is nil for a Set whose caller still waits in this process, and for that of 79cda21.
 func SetProof(id invalidation.ID, begun *invalidation.Summary, epoch invalidation.Epoch) Proof {
 	return Proof{origin: set, version: invalidation.VersionVector{id}, begun: begun, epoch: epoch}
 }

@@ -22,8 +22,8 @@ const (
 	// requested directly on an idle one. Several connections let several cores copy values: with only one,
 	// four callers of 1 MiB values are a tenth slower.
 	//
-	// Only values of up to a quarter of wire.MaxValue are requested this way, because a peer of an earlier
-	// release has to queue them, and refuses requests beyond maxQueued.
+	// Only values of up to a quarter of wire.MaxValue are requested this way, because a peer of
+	// 79cda21 has to queue them, and refuses requests beyond maxQueued.
 	maxExpected = 4
 
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.

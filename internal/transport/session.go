@@ -65,7 +65,7 @@ type Get struct {
 	Keys        [][]byte
 	MinVersions []*wire.MinVersion // the invalidations that must have been applied to some of the keys
 	Trace       []byte             // the peer's span, nil if it records none
-	CachedOnly  bool               // answer from memory only; earlier releases send it in place of a Peek
+	CachedOnly  bool               // answer from memory only; 79cda21 sends it in place of a Peek
 	Stale       bool               // then also with stale values
 	Within      []uint64           // the loads that wait for the values: see wire.Get
 	StandIn     bool               // load the keys also if this node does not own them

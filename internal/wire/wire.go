@@ -1,6 +1,6 @@
 // Package wire has the messages between peers (wire.proto and the code generated from it), their
 // frames, their limits, and the errors that peers answer with. It opens no connection and knows
-// nothing of caches.
+// nothing of caches. releases.go lists the releases, and what each has added.
 package wire
 
 import (
