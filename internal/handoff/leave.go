@@ -84,24 +84,31 @@ func (m *Mover) Leave(ctx context.Context) {
 		m.Stop()
 		return
 	}
-	logger, began, sent, dropped := m.cluster.Logger(), time.Now(), m.sent.Load(), m.leftBehind.Load()
+	logger, began, dropped := m.cluster.Logger(), time.Now(), m.leftBehind.Load()
 	left, cause := total, errNoTime
 	if ctx.Err() == nil {
 		logger.Info("peercache: leaving: handing off entries", "n", total)
-		stop := m.logProgress("peercache: leaving: still handing off entries", "of", total)
+		stop := m.logProgress("peercache: leaving: still handing off entries", func() int64 { return min(m.answeredInLeave(), total) }, "of", total)
 		left, cause = m.handOff(ctx, total)
 		stop()
 	}
 	recipient := m.reportRecipient()
 	m.Stop() // otherwise the outboxes would go on sending, and the numbers below would be wrong
 	left = m.leftBehind.Add(left) - dropped
-	args := []any{"n", m.sent.Load() - sent, "of", total, "took", time.Since(began)}
+	args := []any{"n", max(total-left, 0), "of", total, "took", time.Since(began)}
 	if left == 0 {
 		logger.Info("peercache: leaving: handed off entries", args...)
 		return
 	}
 	logger.Warn("peercache: leaving: handed off entries, but some stay behind, and will be loaded again", append(args, "left_behind", left, "why", cause)...)
 	m.reportLeftBehind(recipient, left)
+}
+
+// answeredInLeave returns for how many entries all holders have answered. Mover.sent would count an entry once for each of them.
+func (m *Mover) answeredInLeave() int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.leave.answered
 }
 
 // reportRecipient chooses the peer for reportLeftBehind among the peers that stay. It prefers a peer that has answered

@@ -40,7 +40,8 @@ func (m *Mover) wakeLocked() {
 // a new owner needs an entry before it arrives, the owner asks the previous owner for it.
 func (m *Mover) sweepInBackground(ctx context.Context) {
 	if sleep(ctx, sweepDelay) {
-		stop := m.logProgress("peercache: handing off entries to their holders")
+		before := m.sent.Load()
+		stop := m.logProgress("peercache: handing off entries to their holders", func() int64 { return m.sent.Load() - before })
 		m.sweep(ctx, 0)
 		stop()
 	}
@@ -118,14 +119,13 @@ func (m *Mover) enqueueIfLacking(ctx context.Context, e queuedEntry) {
 	}
 }
 
-// logProgress logs a message every logInterval until stop is called, with the number of entries that peers have
-// accepted since the call of logProgress.
-func (m *Mover) logProgress(message string, args ...any) (stop func()) {
+// logProgress logs a message every logInterval until stop is called, with the number that done returns.
+func (m *Mover) logProgress(message string, done func() int64, args ...any) (stop func()) {
 	ctx, stop := context.WithCancel(context.Background())
-	began, sent := clock.Now(), m.sent.Load()
+	began := clock.Now()
 	m.cluster.Go(func() {
 		for sleep(ctx, logInterval) {
-			m.cluster.Logger().Info(message, append([]any{"n", m.sent.Load() - sent, "after", time.Duration(clock.Now() - began)}, args...)...)
+			m.cluster.Logger().Info(message, append([]any{"n", done(), "after", time.Duration(clock.Now() - began)}, args...)...)
 		}
 	})
 	return stop

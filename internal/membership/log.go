@@ -132,5 +132,8 @@ func parseLine(line string) (slog.Level, string) {
 			line = rest
 		}
 	}
+	if strings.Contains(line, "Failed fallback TCP ping") {
+		level = slog.LevelDebug // a probe of a process that has died or restarted; the node logs that itself, with the peer
+	}
 	return level, strings.TrimPrefix(strings.TrimSpace(line), "memberlist: ")
 }

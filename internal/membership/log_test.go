@@ -22,6 +22,7 @@ func TestMemberlistLinesAreLowered(t *testing.T) {
 		{"[INFO] memberlist: Suspect b has failed\n", slog.LevelDebug, "Suspect b has failed"},
 		{"[DEBUG] memberlist: Stream connection from=1\n", slog.LevelDebug, "Stream connection from=1"},
 		{"Err: Could not set the deadline: x\n", slog.LevelInfo, "Err: Could not set the deadline: x"},
+		{"[ERR] memberlist: Failed fallback TCP ping: EOF\n", slog.LevelDebug, "Failed fallback TCP ping: EOF"},
 		{"[1 2] x\n", slog.LevelInfo, "[1 2] x"},
 		{"", slog.LevelInfo, ""},
 	} {

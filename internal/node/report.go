@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/figures"
@@ -69,9 +68,8 @@ func (p *reporter) Report(ctx context.Context, url string, q report.Question) ([
 	}
 	resp, err := p.senders.transport().Call(ctx, url, req)
 	_, refused := errors.AsType[*wire.RefusedError](err)
-	isPeer := func(owner consistenthash.Node) bool { return owner.ID == url }
-	if err != nil && !refused && !slices.ContainsFunc(p.current.owners(), isPeer) {
-		err = transport.WithCure(err) // peers have been reached before; this one may never be
+	if member := p.peers.View().Member(url); err != nil && !refused && member != nil && member.State == peers.Joining {
+		err = transport.WithCure(err) // it may never be reached. Other peers have been, so their ports and firewalls are right
 	}
 	return figures.Parts(resp, err)
 }

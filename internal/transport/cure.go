@@ -93,7 +93,7 @@ func cure(err error) string {
 		return "set NodeOptions.Serve, or before Join, have a server listen there with Node.Handler mounted, on all interfaces; check the URL's port"
 	default:
 		return "check the URL's port, address translation, firewalls, and whether the server limits its connections: " +
-			"each peer keeps one open, or two"
+			"each peer keeps up to five open"
 	}
 }
 
