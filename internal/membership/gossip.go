@@ -77,6 +77,7 @@ type memberlistAPI interface {
 	GetHealthScore() int
 	Join(existing []string) (int, error)
 	Leave(timeout time.Duration) error
+	Ping(node string, addr net.Addr) (time.Duration, error)
 	Shutdown() error
 	UpdateNode(timeout time.Duration) error
 }

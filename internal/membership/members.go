@@ -123,6 +123,13 @@ func (l *memberList) yieldTo(name string) {
 	}
 }
 
+// bootOf returns the boot ID of the process with this name, or 0.
+func (l *memberList) bootOf(name string) uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mu.peers[name].Boot
+}
+
 // isJoining reports whether the process with this name says that it is joining.
 func (l *memberList) isJoining(name string) bool {
 	l.mu.Lock()

@@ -123,7 +123,7 @@ type Config struct {
 }
 
 // A Host is the node around a [Gossip]. Its methods are called from several goroutines,
-// never from memberlist's callbacks.
+// never while memberlist holds its lock.
 type Host interface {
 	// Install builds the ring of a view of the table of peers. Calls do not overlap, and a call never has an older view
 	// than the previous call. If the member with this process's URL has another boot ID, this process "yields" the URL:
@@ -146,6 +146,9 @@ type Host interface {
 	// *wire.RefusedError. The error's status is UNREACHABLE if the peer did not find this
 	// process at its URL, or does not accept its requests.
 	Probe(ctx context.Context, url string, as State) (boot uint64, err error)
+
+	// AskToPing reports whether a peer says that the process with a URL and a boot ID has answered its [Gossip.Ping].
+	AskToPing(ctx context.Context, peer, url string, boot uint64) bool
 
 	// Announce sends a peer a request with the state of this process. It returns nil once the peer
 	// has answered that its ring reflects that state: see [Gossip.Heed].

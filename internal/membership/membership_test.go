@@ -80,6 +80,8 @@ func (h *fakeHost) members() []*peers.Record {
 	return h.installed
 }
 
+func (h *fakeHost) AskToPing(context.Context, string, string, uint64) bool { return false }
+
 func (h *fakeHost) Judged(string) {}
 
 func (h *fakeHost) Announce(ctx context.Context, url string, s State) error {

@@ -77,10 +77,12 @@ func (w *udpWatch) noteTCPOnlyProbe() {
 }
 
 // NotifyPingComplete notes a probe that has succeeded by UDP.
-func (w *udpWatch) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {
+func (w *udpWatch) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ []byte) {
 	w.probes.Store(0)
 	w.gossip.members.table.NoteContact()
-	if g := w.gossip; w.ill.Swap(false) {
+	g := w.gossip
+	g.noteAlive(g.members.bootOf(n.Name))
+	if w.ill.Swap(false) {
 		g.run(func() { g.logger.Info("peercache: gossip gets through by UDP now", "gossip", g.Addr()) })
 	}
 }

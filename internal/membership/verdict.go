@@ -2,6 +2,10 @@ package membership
 
 import (
 	"errors"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/address"
@@ -10,16 +14,23 @@ import (
 )
 
 // Gossip needs seconds to drop a member, and never learns whether the member has died or is only cut off. This file
-// finds proof that a process has ended: its URL and its gossip port both refuse connections, so its machine is there
-// and the process is not. One closed port proves nothing. A sidecar proxy in front of the URL may be restarting, or the
-// service may have closed its HTTP server while the node still runs (TestOneClosedPortProvesNoEnd).
+// finds proof that a process has ended: its URL and its gossip port both refuse connections, so its machine is there, and it
+// answers no ping, neither of this process nor of some other members.
 //
-// The verdict is about one boot ID, and the table of peers remembers it. It is
-// revoked if the same process answers again, because a firewall that rejects both ports looks like a death.
+// One closed port proves nothing. A sidecar proxy in front of the URL may be restarting, or the service may have closed its
+// HTTP server while the node still runs (TestOneClosedPortProvesNoEnd). Nor do two: a network policy may reject all
+// connections, and so does a mesh whose sidecar is down (TestProcessThatAnswersPingsHasNotEnded).
+//
+// The verdict is about one boot ID, and the table of peers remembers it. It is revoked if the same process answers again,
+// because a firewall that rejects packets too, for all members that are asked, looks like a death.
 
 // reexaminePause is how often a process that seems to have ended is tried again while gossip still has it as a member.
 // After a real end that is for a few seconds. It is arbitrary: as often as gossip probes.
 const reexaminePause = probeInterval
+
+// pingPatience is how long a verdict waits for answers to pings. It is as long as gossip itself waits, and leaves a Remove
+// after a real death within its half second. A later answer revokes the verdict.
+const pingPatience = probeTimeout
 
 // Examine finds out whether the processes with a URL have ended, and tells [Host.Judged] if the verdict changes. Call
 // it whenever the URL refuses a connection. It does not wait.
@@ -53,12 +64,62 @@ func (g *Gossip) examine(url string) (memberEnded bool) {
 	boot, err := g.host.Probe(g.ctx, url, Active)
 	g.noteAlive(boot)
 	for _, s := range suspects {
-		if address.Refused(err) && g.refuses(s.addr) && g.ctx.Err() == nil && table.ReportEnd(url, s.boot, began) {
+		if address.Refused(err) && g.seemsDead(s) && g.ctx.Err() == nil && table.ReportEnd(url, s.boot, began) {
 			g.host.Judged(url)
 		}
 	}
 	view := table.View()
 	return view.Ended(url) != nil && view.IsMember(url)
+}
+
+// seemsDead reports whether the gossip port of a process refuses connections, and nobody gets an answer to a ping.
+func (g *Gossip) seemsDead(s suspect) bool {
+	witnesses := slices.DeleteFunc(slices.Clone(g.members.table.View().Awaited()), func(url string) bool { return url == s.url })
+	rand.Shuffle(len(witnesses), func(i, j int) { witnesses[i], witnesses[j] = witnesses[j], witnesses[i] })
+	checks := []func() bool{func() bool { return g.ping(s) }}
+	for _, url := range witnesses[:min(len(witnesses), indirectChecks)] {
+		checks = append(checks, func() bool { return g.host.AskToPing(g.ctx, url, s.url, s.boot) })
+	}
+	answered := make(chan struct{}, 1)
+	for _, isAlive := range checks {
+		g.run(func() {
+			if isAlive() {
+				notify(answered)
+				g.noteAlive(s.boot)
+			}
+		})
+	}
+	patience := time.NewTimer(pingPatience)
+	defer patience.Stop()
+	if !g.refuses(s.addr) {
+		return false
+	}
+	select {
+	case <-patience.C:
+		return len(answered) == 0
+	case <-answered:
+	case <-g.ctx.Done():
+	}
+	return false
+}
+
+// Ping reports whether the process with a URL and a boot ID answers a ping within a fifth of a second. It sends none to a
+// process that gossip does not know.
+func (g *Gossip) Ping(url string, boot uint64) (answers bool) {
+	return slices.ContainsFunc(g.members.suspects(func(s suspect) bool { return s.url == url && s.boot == boot }), g.ping)
+}
+
+// ping sends a packet that only a process with the suspect's boot ID answers.
+func (g *Gossip) ping(s suspect) (answers bool) {
+	addr, err := netip.ParseAddrPort(s.addr)
+	if err != nil {
+		return false
+	}
+	var lost error
+	isOver := g.interruptible(func() {
+		_, lost = g.memberlist.Ping(Member{URL: s.url, Boot: s.boot}.name(), net.UDPAddrFromAddrPort(addr))
+	})
+	return isOver && lost == nil
 }
 
 // refuses reports whether no process listens at a gossip address.

@@ -138,3 +138,8 @@ func (h *gossipHost) Announce(ctx context.Context, url string, s membership.Stat
 	}
 	return err
 }
+
+func (h *gossipHost) AskToPing(ctx context.Context, peer, url string, boot uint64) bool {
+	resp, err := h.requests.Call(ctx, peer, &wire.Request{Op: &wire.Request_Probe{Probe: &wire.Probe{Suspect: &wire.Member{Url: url, Boot: boot}}}})
+	return err == nil && len(resp.GetList()) > 0
+}

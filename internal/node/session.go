@@ -73,13 +73,23 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 	case *wire.Request_Report:
 		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(s.report(req)) })
 	case *wire.Request_Probe:
-		r.Go(func(ctx context.Context, r transport.Reply) { // it may have to connect back
-			status, text := s.discovery.source().Vouch(ctx, s.peer)
-			r.Respond(&wire.Response{Status: status, Text: text})
-		})
+		r.Go(func(ctx context.Context, r transport.Reply) { r.Respond(s.answerProbe(ctx, req.GetProbe())) })
 	default:
 		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: "this node does not know the operation"})
 	}
+}
+
+// answerProbe may take seconds, because it connects back to the peer, or pings a third process.
+func (s *session) answerProbe(ctx context.Context, probe *wire.Probe) *wire.Response {
+	suspect := probe.GetSuspect()
+	switch {
+	case suspect == nil:
+		status, text := s.discovery.source().Vouch(ctx, s.peer)
+		return &wire.Response{Status: status, Text: text}
+	case s.discovery.source().Ping(suspect.GetUrl(), suspect.GetBoot()):
+		return &wire.Response{List: []*wire.Member{suspect}}
+	}
+	return new(wire.Response)
 }
 
 // listOf returns the members for the answer to a wire.Members. The boot IDs that hellos have told are left out: they may be

@@ -20,6 +20,9 @@ type source interface {
 	// Vouch answers a peer that asks whether this process reaches it.
 	Vouch(ctx context.Context, peer *wire.Hello) (wire.Status, string)
 
+	// Ping reports whether the process with a URL and a boot ID shows that it is alive, for a peer that suspects its death.
+	Ping(url string, boot uint64) (answers bool)
+
 	// Heed handles the request in which a peer announces its state, and reports whether the ring reflects that state now.
 	Heed(ctx context.Context, peer *wire.Hello, s membership.State) bool
 
@@ -60,6 +63,7 @@ type noSource struct{}
 
 func (noSource) Refused(string, bool)                                     {}
 func (noSource) Heed(context.Context, *wire.Hello, membership.State) bool { return false }
+func (noSource) Ping(string, uint64) (answers bool)                       { return false }
 func (noSource) Known() bool                                              { return true }
 func (noSource) Alone() bool                                              { return true }
 func (noSource) SeedsFail() bool                                          { return false }

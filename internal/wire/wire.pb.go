@@ -2070,8 +2070,12 @@ func (x *Range) GetCaches() []string {
 
 // A Probe asks which process answers at a URL; the hello of the answer says so. If the
 // hello of the asker says that it is joining, the peer first probes the asker's URL.
+//
+// With suspect, it asks instead whether that process answers a ping of the peer's gossip. If so, the
+// answer has the process in Response.list. Releases up to c2629a8 ignore the field, and never say so.
 type Probe struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Suspect       *Member                `protobuf:"bytes,1,opt,name=suspect,proto3" json:"suspect,omitempty"` // only its URL and its boot ID
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2104,6 +2108,13 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
 	return file_wire_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *Probe) GetSuspect() *Member {
+	if x != nil {
+		return x.Suspect
+	}
+	return nil
 }
 
 // An Announce tells the state of the sender, as gossip does, but later. The peer answers when it has
@@ -2682,8 +2693,9 @@ const file_wire_proto_rawDesc = "" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x14\n" +
 	"\x05first\x18\x02 \x01(\x06R\x05first\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x06R\x04last\x12\x16\n" +
-	"\x06caches\x18\x04 \x03(\tR\x06caches\"\a\n" +
-	"\x05Probe\":\n" +
+	"\x06caches\x18\x04 \x03(\tR\x06caches\"<\n" +
+	"\x05Probe\x123\n" +
+	"\asuspect\x18\x01 \x01(\v2\x19.peercache.wire.v1.MemberR\asuspect\":\n" +
 	"\bAnnounce\x12.\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x18.peercache.wire.v1.StateR\x05state\"\t\n" +
 	"\aMembers\"\xa0\x01\n" +
@@ -2828,14 +2840,15 @@ var file_wire_proto_depIdxs = []int32{
 	20, // 38: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
 	5,  // 39: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
 	5,  // 40: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	1,  // 41: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 42: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	28, // 43: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	24, // 41: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
+	1,  // 42: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 43: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	28, // 44: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -204,10 +205,79 @@ func TestRefusedConnectionProvesNoEndWithoutGossip(t *testing.T) {
 	})
 }
 
-// A firewall that rejects both ports looks like a death. When it is gone, the process catches up, and counts again.
+// A network policy rejects the writer's connections. Either the writer's pings get through, or only those of another member.
+func TestProcessThatAnswersPingsHasNotEnded(t *testing.T) {
+	for name, tt := range map[string]struct {
+		nodes        int
+		losesPackets bool
+	}{"it answers the writer": {2, false}, "it answers another member": {3, true}} {
+		t.Run(name, func(t *testing.T) {
+			clustertest.InBubble(t, func(t *testing.T) {
+				others := startNodes(t, tt.nodes-1, peercache.NodeOptions{}, clustertest.ValueOf)
+				alive, network := others[0], newFirewall(t)
+				listen := network.ListenPacket
+				network.ListenPacket = func(kind, addr string) (net.PacketConn, error) {
+					conn, err := listen(kind, addr)
+					return losingPackets{conn, func(to net.Addr) bool {
+						_, isBlocked := network.blocked.Load(to.String())
+						return isBlocked && tt.losesPackets
+					}}, err
+				}
+				writer := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Network: network.Network}, clustertest.ValueOf)
+				if err := writer.Join(t.Context(), alive.GossipAddr()); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(idleTime)
+
+				network.blocked.Store(hostOf(alive), syscall.ECONNREFUSED)
+				network.blocked.Store(alive.GossipAddr(), syscall.ECONNREFUSED)
+				for _, r := range removeSteadily(t, 5*time.Second, writer.Cache) {
+					if partial, ok := errors.AsType[*peercache.PartialError](r.err); !ok || partial.Peers[alive.Self().URL] == nil {
+						t.Fatalf("the Remove of %v = %v, want a PartialError that names the process", r.began, r.err)
+					}
+				}
+			})
+		})
+	}
+}
+
+type losingPackets struct {
+	net.PacketConn
+	loses func(to net.Addr) bool
+}
+
+func (c losingPackets) WriteTo(b []byte, to net.Addr) (int, error) {
+	if c.loses(to) {
+		return len(b), nil
+	}
+	return c.PacketConn.WriteTo(b, to)
+}
+
+func TestSetDoesNotTryOwnerThatHasEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 4)
+		caches := cachetest.Caches(c, "c", clustertest.ValueOf, nil)
+		key := clustertest.OwnedBy(t, c, caches[0], "k", 3)
+		c.Kill(3)
+		if err := caches[0].Remove(t.Context(), "other"); err != nil {
+			t.Fatal(err)
+		}
+		began := time.Now()
+		if err := caches[0].Set(t.Context(), key, "set", time.Hour); err != nil || time.Since(began) > 50*time.Millisecond {
+			t.Errorf("Set = %v after %v, want nil at once", err, time.Since(began))
+		}
+		if v, err := caches[0].Get(t.Context(), key); v != "set" || caches[0].Owner(key) != c.Node(3).Self().URL {
+			t.Errorf("Get = %q, %v; want the value of the Set, while the dead process is still the owner", v, err)
+		}
+	})
+}
+
+// A firewall that rejects both ports, and packets too, looks like a death. When it is gone, the process catches up, and counts again.
 func TestProcessThatWasTakenForEndedCountsAgain(t *testing.T) {
 	clustertest.InBubble(t, func(t *testing.T) {
+		var deaf atomic.Bool
 		network := newFirewall(t)
+		network.ListenPacket = withDeafGossip(t, &deaf).ListenPacket
 		nodes := startNodes(t, 2, peercache.NodeOptions{Network: network.Network}, clustertest.ValueOf)
 		writer, alive := nodes[0], nodes[1]
 		key := clustertest.KeyOwnedBy(t, alive.Cache, alive.Self().URL)
@@ -216,10 +286,12 @@ func TestProcessThatWasTakenForEndedCountsAgain(t *testing.T) {
 
 		network.blocked.Store(hostOf(alive), syscall.ECONNREFUSED)
 		network.blocked.Store(alive.GossipAddr(), syscall.ECONNREFUSED)
+		deaf.Store(true)
 		if err := writer.Cache.Remove(t.Context(), key); err != nil {
 			t.Fatalf("Remove while both ports refuse: %v", err)
 		}
-		time.Sleep(idleTime)
+		time.Sleep(time.Second)
+		deaf.Store(false)
 		network.blocked.Clear()
 		time.Sleep(time.Second)
 		for _, when := range []string{"during", "after"} {
