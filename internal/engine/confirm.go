@@ -71,7 +71,7 @@ func (c *confirmer) askOwners() {
 	}
 }
 
-// confirmAt asks an owner about copies, and lets those last whose values it has.
+// confirmAt asks an owner about copies, lets those last whose values it has, and drops the others.
 func (n *namedStore) confirmAt(owner string, copies []*store.Unconfirmed) {
 	for chunk := range wire.Chunks(copies, func(u *store.Unconfirmed) string { return u.Key }) {
 		peek := &wire.Peek{CopiedKeys: make([][]byte, len(chunk)), Digests: make([]uint64, len(chunk))}
@@ -83,9 +83,11 @@ func (n *namedStore) confirmAt(owner string, copies []*store.Unconfirmed) {
 		if err != nil {
 			return // the copies end
 		}
-		for i, isSame := range resp.GetConfirmed() {
-			if isSame && i < len(chunk) {
+		for i, isSame := range resp.GetConfirmed()[:min(len(resp.GetConfirmed()), len(chunk))] {
+			if isSame {
 				n.store.Confirm(chunk[i], asked)
+			} else {
+				n.store.Refute(chunk[i])
 			}
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -31,6 +32,22 @@ func TestOwnerConfirmsOnlyValuesThatItHas(t *testing.T) {
 			if status := c.own.answerConfirmation(peek).GetStatus(); status != wire.Status_BAD_REQUEST {
 				t.Errorf("%s: %v, want BAD_REQUEST", name, status)
 			}
+		}
+	})
+}
+
+// Two processes whose rings differ could otherwise keep each other's copies alive, and no owner would ever be asked.
+func TestProcessDoesNotConfirmFromItsOwnCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newLoneProcess(t, func(*Config) {}).cache
+		plant(c, "k", "v", time.Hour)
+		c.Store().Demote(store.Sent{Key: "k", Bytes: "v"}, func() bool { return true })
+		if e, ok := c.Store().Peek("k"); !ok || !e.IsCopy() {
+			t.Fatal("the process serves no copy")
+		}
+		resp := c.own.answerConfirmation(&wire.Peek{CopiedKeys: [][]byte{[]byte("k")}, Digests: []uint64{digestOf("v", false)}})
+		if resp.GetConfirmed()[0] {
+			t.Error("the process has confirmed a copy by its own")
 		}
 	})
 }

@@ -84,7 +84,7 @@ func (g *manyGet) getAll(ctx context.Context, keys []string) {
 		g.deliver(ctx, g.ready[i].key, &g.ready[i].Result)
 	}
 	w.awaitEach(callCtx, g.awaited, func(key string, r *store.Result) {
-		if m.fence.IsCutOff() {
+		if m.fence.HasDoubts() {
 			m.serveMemoryIfFailed(key, r)
 		}
 		g.deliver(ctx, key, r)

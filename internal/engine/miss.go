@@ -79,9 +79,9 @@ func newMissPath(n *namedStore, l *loader, failovers, skips *atomic.Int64) *miss
 func (m *missPath) get(ctx context.Context, key string, found store.Finding) (store.Value, error) {
 	var r store.Result
 	if mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp(); !mayBeInMemory || !m.fromMemory(ctx, key, found, &r.Entry) {
-		isCutOff := m.fence.IsCutOff() && ctx.Err() == nil
+		hasDoubts := m.fence.HasDoubts() && ctx.Err() == nil
 		m.fromCall(ctx, key, &r)
-		if isCutOff {
+		if hasDoubts {
 			m.serveMemoryIfFailed(key, &r)
 		}
 	}
@@ -153,7 +153,7 @@ func (m *missPath) waitForFence(ctx context.Context) bool {
 	return m.fence.Wait(ctx)
 }
 
-// serveMemoryIfFailed is for a process that is cut off, and so has doubted its entry of a key. If the call that was to replace
+// serveMemoryIfFailed is for a process that is or was cut off, and so may have doubted its entry of a key. If the call that was to replace
 // the entry has failed, or the caller's deadline has passed, the caller gets the entry after all. The process may be the only
 // survivor, and the loads that its doubt causes must not turn into an outage. Without a loader, the caller has a way
 // of its own to the origin, and the entry stays in doubt.

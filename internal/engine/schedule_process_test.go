@@ -126,7 +126,7 @@ func (p *process) NotifyLater(*invalidation.Invalidation) {}
 func (p *process) ExpectJoin()                            {}
 func (p *process) AllowsUnverified() bool                 { return true }
 func (p *process) CutOff(int)                             {}
-func (p *process) Reconnected(time.Duration)              {}
+func (p *process) Reconnected(time.Duration, bool)        {}
 func (p *process) Peers() *peers.View                     { return p.table.View() }
 func (p *process) Context() context.Context               { return p.life }
 func (p *process) Logger() *slog.Logger                   { return slog.New(slog.DiscardHandler) }

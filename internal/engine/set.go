@@ -91,7 +91,7 @@ func (w *writePath) setInCluster(ctx context.Context, key string, value store.Va
 func (o *offer) abandon(recipients invalidation.Recipients, cause error) error {
 	o.named.store.Invalidate(o.key(), invalidation.VersionVector{o.invalidation.ID})
 	if len(recipients.Peers) == 0 {
-		return nil
+		return o.named.cluster.Protocol().ReachedNobody()
 	}
 	errs := make(map[string]error)
 	for _, peer := range recipients.Peers {
@@ -118,9 +118,12 @@ func (o *offer) deliver(begun invalidation.Summary, recipients invalidation.Reci
 	go func() { result <- p.Publish(context.Background(), recipients.With(tried), list, deadline) }()
 }
 
-// tryOwners gives the value to the first owner of the key that accepts it. It returns the peers that were tried.
+// tryOwners gives the value to the first owner of the key that accepts it, and passes over one that has ended. It returns the peers that were tried.
 func (o *offer) tryOwners(begun invalidation.Summary) (tried []string, accepted bool) {
 	for _, owner := range o.ring.Owners(o.named.Hash(o.key()), maxAttempts) {
+		if o.named.cluster.Peers().Ended(owner) != nil {
+			continue
+		}
 		if !o.ring.IsSelf(owner) {
 			tried = append(tried, owner)
 		}

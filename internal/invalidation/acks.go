@@ -191,6 +191,13 @@ func (a *acks) fail(peer string, err error) {
 	}
 }
 
+// hasReachedMember reports whether a member has acknowledged.
+func (a *acks) hasReachedMember() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.some
+}
+
 // result returns nil or an [*UnacknowledgedError]. In it, silent is the error of the peers for
 // which no attempt has failed yet.
 func (a *acks) result(silent error) error {

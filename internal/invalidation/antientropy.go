@@ -96,7 +96,6 @@ func (a *antiEntropy) tick() {
 	}
 	a.mu.Unlock()
 	a.protocol.isolation.check() // here, because run may be waiting for silent peers
-	a.protocol.checkCalm()
 	a.wake()
 }
 
@@ -220,7 +219,10 @@ func (a *antiEntropy) lowerFence() {
 		pauses := p.fence.count.Load()
 		peers := p.Recipients().Peers
 		need := min(len(peers), 1)
-		if len(peers) >= fewPeers {
+		switch {
+		case pauses == 0: // the process has just started, and its peers may not run yet
+			need = 0
+		case len(peers) >= fewPeers:
 			need = fenceResponses
 		}
 		if responded, _ := a.syncAll(peers); responded >= need && p.fence.lower(pauses) {
@@ -303,9 +305,10 @@ func (a *antiEntropy) sync(peer string) (err error) {
 		case again:
 			continue
 		case s.unknown:
+			a.protocol.isolation.noteAnswer()
 			return errUnknown
 		}
-		a.protocol.isolation.noteSync()
+		a.protocol.isolation.noteSync(s.own.Boot, !s.incomplete)
 		if s.incomplete {
 			return errIncomplete
 		}

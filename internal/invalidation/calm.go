@@ -10,12 +10,10 @@ import (
 // relianceStep is what RelyUntil adds to a time, so that most calls write nothing (arbitrary).
 const relianceStep = 10 * time.Second
 
-// A Calm records the last time at which there was a sign that invalidations may not be arriving. A local copy of a
-// peer's entry may be served beyond its first 10 seconds only if there has been no such sign since it was fetched or
-// confirmed.
-//
-// The signs are: a sync fails, this process has known for a whole SyncInterval that it misses an invalidation, or a
-// peer has not acknowledged one within AckTimeout.
+// A Calm records the last time at which a sync has failed, which is a sign that invalidations may not be arriving. A local
+// copy of a peer's entry may be served beyond its first 10 seconds only if no sync has failed since it was fetched or
+// confirmed. The confirmation by the owner cannot take the place of that rule: a copy that only Peek reads is never confirmed,
+// and the owner compares only the first 64 KiB.
 //
 // A process that receives no invalidations cannot tell whether there are none, or whether they are lost. So it keeps
 // syncing with random peers for as long as any copy relies on the Calm.
@@ -51,15 +49,3 @@ func (c *Calm) isReliedOn() bool { return c.reliedUntil.Load() > clock.Now() }
 
 // Calm returns the calm of the process.
 func (p *Protocol) Calm() *Calm { return p.calm }
-
-// checkCalm disturbs the Calm if an invalidation has been missing or unacknowledged for too long. It is called once in
-// each SyncInterval.
-func (p *Protocol) checkCalm() {
-	lags := p.log.lag() >= SyncInterval
-	for _, b := range p.outbox.backlogs() {
-		lags = lags || b.For >= AckTimeout
-	}
-	if lags {
-		p.calm.Disturb()
-	}
-}

@@ -44,14 +44,14 @@ func TestQuietProcessSyncsOnlyWhileCopiesRelyOnCalm(t *testing.T) {
 	})
 }
 
-func TestEachSignOfLostInvalidationsDisturbsCalm(t *testing.T) {
+func TestOnlyFailedSyncDisturbsCalm(t *testing.T) {
 	for name, tt := range map[string]struct {
 		event       func(c *cluster, a *process)
 		isDisturbed bool
 	}{
 		"a Remove succeeds": {func(c *cluster, a *process) { _ = a.remove(c.t.Context(), "k") }, false},
 		"syncs fail":        {func(c *cluster, _ *process) { c.down.Store(true) }, true},
-		"an invalidation is missing, and no peer has it": {func(_ *cluster, a *process) { applyAll(a.log, third, 2) }, true},
+		"an invalidation is missing, and no peer has it": {func(_ *cluster, a *process) { applyAll(a.log, third, 2) }, false},
 		"a peer answers syncs, and acknowledges nothing": {func(c *cluster, a *process) {
 			c.editResponses(func(_, _ string, m *wire.Response) {
 				if m.GetSync() == nil {
@@ -59,7 +59,7 @@ func TestEachSignOfLostInvalidationsDisturbsCalm(t *testing.T) {
 				}
 			})
 			_ = a.remove(c.t.Context(), "k")
-		}, true},
+		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -139,12 +139,12 @@ func (e environment) DropAll() {
 	e.drops++
 }
 
-func (e environment) DropAllAtJoin()            { e.DropAll() }
-func (e environment) Notify(*Invalidation)      {}
-func (e environment) NotifyLater(*Invalidation) {}
-func (e environment) CutOff(int)                {}
-func (e environment) Reconnected(time.Duration) {}
-func (e environment) ForgetTombstones(int64)    {}
+func (e environment) DropAllAtJoin()                  { e.DropAll() }
+func (e environment) Notify(*Invalidation)            {}
+func (e environment) NotifyLater(*Invalidation)       {}
+func (e environment) CutOff(int)                      {}
+func (e environment) Reconnected(time.Duration, bool) {}
+func (e environment) ForgetTombstones(int64)          {}
 
 func (e environment) AllowsUnverified() bool {
 	e.mu.Lock()

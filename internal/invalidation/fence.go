@@ -21,15 +21,6 @@ const (
 	// FencePatience is how long Wait waits, from when the fence went up. After that, a Get treats
 	// the entry in memory as missing.
 	FencePatience = 200 * time.Millisecond
-
-	// While the process is cut off, a new epoch begins after epochTime, and it trusts the values of the last
-	// trustedEpochs. So it serves a value for 8 to 10 seconds from the start of its load, well within the 15 seconds that
-	// are promised. Shorter epochs would wrap around sooner: now that takes 36 hours.
-	epochTime     = 2 * time.Second
-	trustedEpochs = 5
-
-	// retryEpochs is for how many epochs it trusts a value again whose reload has failed at once: 2 to 4 seconds.
-	retryEpochs = 2
 )
 
 // A Fence keeps a process from serving its memory after a pause (self-fencing): it was
@@ -46,36 +37,39 @@ const (
 // it has loaded since the pause, as any partitioned process does. Older values are not served until
 // peers have responded.
 //
-// A process that is cut off from all its peers (isolation.go) has a second rule: it doubts values that are older than
-// a few seconds. For both rules, each value has the [Epoch] in which its load began.
+// A process that is or was cut off from all its peers has a second rule: it doubts values (doubt.go). For both rules, each
+// value has the [Epoch] in which its load began.
 type Fence struct {
-	until      atomic.Int64 // memory may be served up to this time; math.MinInt64 while the fence is up
-	aloneUntil atomic.Int64 // the same for values from after the last pause; math.MinInt64 unless peers are silent
-	cutOff     atomic.Bool
-	count      atomic.Int64 // pauses that were found; each begins an epoch
-	cutEpochs  atomic.Int64 // the other epochs, which began while the process was cut off
-	pausedIn   atomic.Int64 // cutEpochs at the last pause
+	until        atomic.Int64 // memory may be served up to this time; math.MinInt64 while the fence is up
+	aloneUntil   atomic.Int64 // the same for values from after the last pause; math.MinInt64 unless peers are silent
+	hasDoubts    atomic.Bool  // cutOff is set, or doubtsBefore is not 0
+	cutOff       atomic.Bool
+	doubtsBefore atomic.Int64 // the values of earlier epochs stay in doubt; 0 if none do
+	count        atomic.Int64 // pauses that were found; each begins an epoch
+	cutEpochs    atomic.Int64 // the other epochs, which began for the sake of doubts
+	pausedIn     atomic.Int64 // cutEpochs at the last pause
 
 	raised func() // asks peers for invalidations that were missed; does not block
 
-	mu      sync.Mutex       // guards the fields below
-	wall    func() time.Time // the clock of the machine, which goes on while the machine sleeps
-	up      chan struct{}    // closed when the fence is lowered; nil while it is down
-	movedAt int64            // when it last went up or down
-	epochAt int64            // when the current epoch began, while the process is cut off
-	ranAt   int64            // when the process was last known to run
-	ahead   time.Duration    // see leadLocked; at the last tick
-	timer   *time.Timer      // nil before there are peers to ask
-	stopped bool
+	mu         sync.Mutex       // guards the fields below
+	wall       func() time.Time // the clock of the machine, which goes on while the machine sleeps
+	up         chan struct{}    // closed when the fence is lowered; nil while it is down
+	movedAt    int64            // when it last went up or down
+	epochAt    int64            // when the last of the cutEpochs began
+	ticksUntil int64            // until then epochs begin although the process is not cut off, so that reprieves end
+	ranAt      int64            // when the process was last known to run
+	ahead      time.Duration    // see leadLocked; at the last tick
+	timer      *time.Timer      // nil before there are peers to ask
+	stopped    bool
 }
 
 // An Epoch numbers a period of the process's life, modulo 2^16, because an entry has no room for
 // more bits. A new epoch begins after each pause, and every epochTime while the process is cut off.
-// Values that peers have sent have epoch 0, as if they had been loaded when the process started.
+// Values that peers have sent have the epoch of [Fence.EpochOfReceived].
 type Epoch uint16
 
 func newFence(raised func()) *Fence {
-	f := &Fence{raised: raised, wall: time.Now, movedAt: clock.Past}
+	f := &Fence{raised: raised, wall: time.Now, movedAt: clock.Past, ticksUntil: clock.Past}
 	f.until.Store(math.MaxInt64)
 	f.aloneUntil.Store(math.MinInt64)
 	return f
@@ -94,6 +88,18 @@ func (f *Fence) start() {
 	f.timer = time.AfterFunc(pauseTick, f.tick)
 }
 
+// raiseAtStart raises the fence although there was no pause, and reports whether it has.
+func (f *Fence) raiseAtStart() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.stopped || f.up != nil {
+		return false
+	}
+	f.up, f.movedAt = make(chan struct{}), clock.Now()
+	f.until.Store(math.MinInt64)
+	return true
+}
+
 // stop ends the ticker and lowers the fence for good.
 func (f *Fence) stop() {
 	f.mu.Lock()
@@ -102,7 +108,10 @@ func (f *Fence) stop() {
 	if f.timer != nil {
 		f.timer.Stop()
 	}
-	f.cutOff.Store(false)
+	f.endCutOffLocked()
+	if f.hasDoubts.Load() {
+		f.beginEpochsLocked(trustedEpochs) // no timer will end the reprieves
+	}
 	f.lowerLocked(math.MaxInt64)
 }
 
@@ -116,7 +125,7 @@ func (f *Fence) tick() {
 	now, ahead := clock.Now(), f.leadLocked()
 	paused := time.Duration(now-f.ranAt) > pauseLimit || (ahead-f.ahead).Abs() > pauseLimit
 	f.ranAt, f.ahead = now, ahead
-	if f.cutOff.Load() && time.Duration(now-f.epochAt) >= epochTime {
+	if (f.cutOff.Load() || f.epochAt < f.ticksUntil) && time.Duration(now-f.epochAt) >= epochTime {
 		f.beginEpochsLocked(1)
 	}
 	raise := f.up == nil && (paused || now > f.until.Load())
@@ -146,7 +155,13 @@ func (f *Fence) leadLocked() time.Duration {
 // Passes reports whether all of memory may be served at a time. If not, the caller must call Open,
 // which raises the fence after a pause, and then Doubts. Passes takes two loads and is inlined into
 // the path of a hit.
-func (f *Fence) Passes(at int64) bool { return at <= f.until.Load() && !f.cutOff.Load() }
+func (f *Fence) Passes(at int64) bool { return at <= f.until.Load() && !f.hasDoubts.Load() }
+
+// PassesValue is Passes for one value that has no reprieve. It keeps the hits quick in a process that has doubts about others.
+// During a cut-off no value passes, because a loader that reads one has to learn its age.
+func (f *Fence) PassesValue(loaded Epoch, at int64) bool {
+	return at <= f.until.Load() && !f.cutOff.Load() && !f.Doubts(loaded)
+}
 
 // Open reports whether the fence is down, and raises it after a pause.
 func (f *Fence) Open(at int64) bool {
@@ -180,61 +195,6 @@ func (f *Fence) IsAfterLastPause(e Epoch) bool {
 	// In this order, a new epoch that begins meanwhile can only make the result false.
 	sincePause := f.cutEpochs.Load() - f.pausedIn.Load()
 	return int64(f.Epoch()-e) <= sincePause
-}
-
-// Doubts reports whether a value of some epoch has to be loaded again, because the process is cut off. The value may
-// still be served if that load fails.
-func (f *Fence) Doubts(loaded Epoch) bool {
-	return f.cutOff.Load() && f.Epoch()-loaded >= trustedEpochs
-}
-
-// Older returns the older one of two epochs.
-func (f *Fence) Older(a, b Epoch) Epoch {
-	if now := f.Epoch(); now-a < now-b {
-		return b
-	}
-	return a
-}
-
-// Reprieve returns a new epoch for a value that Doubts has rejected and whose reload has failed.
-// With that epoch, the value is trusted again for retryEpochs, which delays the next reload. If the
-// reload timed out, so that its callers waited in vain, the value is trusted for the full
-// trustedEpochs.
-func (f *Fence) Reprieve(timedOut bool) Epoch {
-	age := min(trustedEpochs-retryEpochs, f.cutEpochs.Load()-f.pausedIn.Load())
-	if timedOut {
-		age = 0
-	}
-	return f.Epoch() - Epoch(age)
-}
-
-// IsCutOff reports whether the process knows that it is cut off from all its peers.
-func (f *Fence) IsCutOff() bool { return f.cutOff.Load() }
-
-// setCutOff sets the result of IsCutOff, and reports whether that is a change.
-func (f *Fence) setCutOff(cutOff bool) (changed bool) {
-	if f.cutOff.Load() == cutOff {
-		return false
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if cutOff && f.stopped {
-		return false
-	}
-	if cutOff {
-		f.beginEpochsLocked(trustedEpochs) // the values of the current epoch may have any age
-	}
-	return f.cutOff.Swap(cutOff) != cutOff
-}
-
-// beginEpochsLocked advances the epoch by n. It skips the epochs below trustedEpochs, also after a
-// wraparound: values from peers have epoch 0, and would look recent in them.
-func (f *Fence) beginEpochsLocked(n int64) {
-	if next := f.Epoch() + Epoch(n); next < trustedEpochs {
-		n += int64(trustedEpochs - next)
-	}
-	f.cutEpochs.Add(n)
-	f.epochAt = clock.Now()
 }
 
 func (f *Fence) raiseLocked(at int64) {

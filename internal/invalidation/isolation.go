@@ -1,15 +1,18 @@
 package invalidation
 
 import (
+	"errors"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 )
 
 // A process that is cut off gets no invalidations, and its peers soon stop waiting for it. It cannot tell that from the
 // death of all its peers. So if it has lost them all, without proof that they have ended, it stops trusting its memory:
-// see [Fence.Doubts]. That lasts until it has synced with a peer again.
+// see doubt.go. The cut-off lasts until it has synced with a peer again.
 //
 // It does not wait until gossip has dropped the peers, which takes a lone process minutes in a large cluster. It looks
 // at when it last had contact with any of them.
@@ -23,53 +26,71 @@ const (
 	// are counted and not timed, because a process that was paused has had no chance to reach a peer.
 	searches = 3
 
+	// cutOffPatience is how long a call of a process that is cut off waits for the members that it still has, in place of
+	// AckTimeout. They will hardly answer, unless the network has healed within the last second.
+	cutOffPatience = 250 * time.Millisecond
+
 	// minLostPeers is how many peers a process must have lost. In a cluster of two, the death of one machine would
 	// otherwise cost the other one its cache.
 	minLostPeers = 2
 )
+
+// errCutOff is the error of a lost peer in an [UnacknowledgedError].
+var errCutOff = errors.New("peercache: this process has lost all its peers, and may be cut off: the peer gets the invalidation when it is back")
 
 // An isolation notices when its process is cut off from all peers.
 type isolation struct {
 	protocol *Protocol
 
 	mu       sync.Mutex // guards the fields below
-	syncedAt int64      // when a sync last succeeded, or clock.Past
+	syncedAt int64      // when a peer last answered a sync, or clock.Past
 	searched int        // calls of check in a row that found no contact
 
-	// Valid while the fence says that the process is cut off.
-	since   int64 // when the process noticed that
-	contact int64 // its last contact before
+	// Of the last cut-off.
+	since   int64           // when the process noticed it
+	contact int64           // its last contact before
+	lost    []*peers.Record // nil once the process has caught up with one of them
+	settled int64           // see Fence.beginCutOff
 }
 
 // check is called once in each SyncInterval.
 func (i *isolation) check() {
-	p := i.protocol
-	heardAt := p.peers.LastContact()
 	i.mu.Lock()
-	syncedAt := i.syncedAt
-	contact, lost := max(syncedAt, heardAt), 0
-	if i.protocol.fence.IsCutOff() {
-		contact = i.contact // gossip alone does not end that, because the process has to catch up
-	}
-	i.mu.Unlock()
-	// A non-member has no memory that a cut-off could make stale.
-	if contact != clock.Past && clock.After(contact, quietTime) < clock.Now() && !p.isNonMember() {
-		lost = len(p.peers.View().MayBeAlive(contact))
-	}
-	if lost < minLostPeers {
-		i.end()
+	lost, contact := i.lostLocked(quietTime)
+	if lost == nil {
+		i.searched = 0
+		i.unlockAndReport(i.protocol.fence.endCutOff())
 		return
 	}
-	i.mu.Lock()
-	i.searched++
-	begins := i.searched > searches && i.syncedAt == syncedAt && i.protocol.fence.setCutOff(true)
-	if begins {
-		i.since, i.contact = clock.Now(), contact
+	begins := false
+	if i.searched++; i.searched > searches {
+		var settled int64
+		if settled, begins = i.protocol.fence.beginCutOff(); begins {
+			i.since, i.contact, i.lost, i.settled = clock.Now(), contact, lost, settled
+		}
 	}
 	i.mu.Unlock()
 	if begins {
-		i.protocol.env.CutOff(lost)
+		i.protocol.env.CutOff(len(lost))
 	}
+}
+
+// lostLocked returns the peers that the process has lost, and its last contact. It returns none unless they are enough for
+// a cut-off, and the process has had no contact for some time.
+func (i *isolation) lostLocked(quiet time.Duration) (lost []*peers.Record, contact int64) {
+	p := i.protocol
+	contact = max(i.syncedAt, p.peers.LastContact())
+	if p.fence.IsCutOff() {
+		contact = i.contact // gossip alone does not end that, because the process has to catch up
+	}
+	// A non-member has no memory that a cut-off could make stale.
+	if contact == clock.Past || clock.After(contact, quiet) > clock.Now() || p.isNonMember() {
+		return nil, contact
+	}
+	if lost = p.peers.View().MayBeAlive(contact); len(lost) < minLostPeers {
+		return nil, contact
+	}
+	return lost, contact
 }
 
 // isSearching reports whether the process has to try all its peers.
@@ -79,22 +100,35 @@ func (i *isolation) isSearching() bool {
 	return i.searched > 0
 }
 
-// noteSync notes that this process has synced with a peer, which sends it invalidations from now on.
-func (i *isolation) noteSync() {
+// noteAnswer notes a sync that a peer has answered without knowing this process. That counts only as the first contact,
+// without which a process never takes itself for cut off.
+func (i *isolation) noteAnswer() {
 	i.mu.Lock()
-	i.syncedAt = clock.Now()
-	i.mu.Unlock()
-	i.end()
+	defer i.mu.Unlock()
+	if i.syncedAt == clock.Past {
+		i.syncedAt = clock.Now()
+	}
 }
 
-// end notes that the process is not cut off.
-func (i *isolation) end() {
+// noteSync notes that this process has synced with a peer, which sends it invalidations from now on. hasAll says that this
+// process has got all invalidations that the peer has.
+func (i *isolation) noteSync(boot uint64, hasAll bool) {
 	i.mu.Lock()
-	i.searched = 0
-	ended, since := i.protocol.fence.setCutOff(false), i.since
+	i.syncedAt, i.searched = clock.Now(), 0
+	if hasAll && boot != 0 && slices.ContainsFunc(i.lost, func(r *peers.Record) bool { return r.Boot == boot }) {
+		i.lost = nil
+		i.unlockAndReport(i.protocol.fence.caughtUp(i.settled))
+		return
+	}
+	i.unlockAndReport(i.protocol.fence.endCutOff())
+}
+
+// unlockAndReport releases the mutex, and tells the environment if a cut-off has just ended.
+func (i *isolation) unlockAndReport(hasEnded bool) {
+	since := i.since
 	i.mu.Unlock()
-	if ended {
-		i.protocol.env.Reconnected(time.Duration(clock.Now() - since))
+	if hasEnded {
+		i.protocol.env.Reconnected(time.Duration(clock.Now()-since), i.protocol.fence.HasDoubts())
 	}
 }
 
@@ -106,4 +140,30 @@ func (i *isolation) duration() time.Duration {
 		return 0
 	}
 	return max(time.Duration(clock.Now()-i.since), 1)
+}
+
+// MayBeCutOff reports whether the process has doubts, or may soon find that it is cut off.
+func (p *Protocol) MayBeCutOff() bool {
+	p.isolation.mu.Lock()
+	defer p.isolation.mu.Unlock()
+	lost, _ := p.isolation.lostLocked(quietTime)
+	return lost != nil || p.fence.HasDoubts()
+}
+
+// ReachedNobody returns the result of a call that no peer has acknowledged, and that waits for none. That is nil in a
+// process that is alone by rights. But one that has lost all its peers cannot say that no member serves the old value, and
+// returns an [*UnacknowledgedError]. The lost peers get the invalidation by the sync that follows when they are back. After
+// [peers.SplitTime] the process counts as the last survivor.
+func (p *Protocol) ReachedNobody() error {
+	p.isolation.mu.Lock()
+	lost, contact := p.isolation.lostLocked(0)
+	p.isolation.mu.Unlock()
+	if lost == nil || clock.After(contact, peers.SplitTime) <= clock.Now() {
+		return nil
+	}
+	errs := make(map[string]error, len(lost))
+	for _, r := range lost {
+		errs[r.URL] = errCutOff
+	}
+	return &UnacknowledgedError{Peers: errs}
 }

@@ -39,7 +39,7 @@
 //   - A [Summary] tells a peer which invalidations the sender has applied. Its size does not grow with the
 //     age of the cluster (summary.go), and neither does the size of the horizon in a fetch (horizon.go).
 //   - A process that was paused raises its [Fence], and serves nothing from memory until it has synced
-//     (fence.go). A process that has lost all its peers reloads older values (isolation.go).
+//     (fence.go). A process that has lost all its peers notices that (isolation.go), and reloads older values (doubt.go).
 //   - Local copies outlive 10 seconds only while invalidations seem to arrive (calm.go).
 //   - Long keys are sent in pieces, so that releases up to 7a8ba1e pass them on (pieces.go).
 //   - A faulty peer may name invalidations that do not exist. The process that is said to have made them
@@ -93,9 +93,9 @@ type Environment interface {
 	AllowsUnverified() bool
 
 	// CutOff is called when this process has noticed that it is cut off from so many peers, and Reconnected when it no
-	// longer is. They must not block.
+	// longer is. hasDoubts says that values from before stay in doubt. They must not block.
 	CutOff(lost int)
-	Reconnected(after time.Duration)
+	Reconnected(after time.Duration, hasDoubts bool)
 
 	Carrier
 }
@@ -163,6 +163,11 @@ func NewStandalone() *Protocol {
 func (p *Protocol) Start() {
 	p.started.Do(func() {
 		p.fence.start()
+		// A process with a list is a member at once, by its own word. Until its first sync no peer may know of it, so that
+		// Removes would pass it by (TestNewProcessServesNothingRemovedBeforeItsPeersKnowIt). Gossip syncs before it admits.
+		if p.peers.View().NeedsPolling() && p.log.bootstrapping() && p.fence.raiseAtStart() {
+			p.antiEntropy.fenceRaised()
+		}
 		p.antiEntropy.start()
 	})
 }
@@ -199,7 +204,7 @@ func (p *Protocol) isNonMember() bool { return p.nonMember.Load() != nil }
 // it, and starts a sync with it.
 func (p *Protocol) PeerJoined(peer string) {
 	p.outbox.retryNow(peer)
-	if !p.log.empty() || p.fence.IsCutOff() { // otherwise the peer syncs with this process
+	if !p.log.empty() || p.fence.HasDoubts() { // otherwise the peer syncs with this process
 		p.antiEntropy.syncNow(peer)
 	}
 }
@@ -240,10 +245,21 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 	carrier := p.carrier()
 	acks.send = func(to []string) { p.outbox.send(to, list, acks) }
 	acks.send(acks.known)
+	if p.fence.IsCutOff() {
+		deadline = min(deadline, clock.After(clock.Now(), cutOffPatience))
+		for _, peer := range known.Peers {
+			p.outbox.retryNow(peer)
+		}
+	}
 	for _, i := range list {
 		p.env.Notify(i)
 	}
 	err := acks.result(p.await(ctx, carrier, acks, deadline))
+	if err == nil && !acks.hasReachedMember() {
+		err = p.ReachedNobody()
+		p.noteOutcome(list, err)
+		return err
+	}
 	if left := time.Duration(deadline - clock.Now()); err != nil && ctx.Err() != nil && left > 0 {
 		// The caller has chosen not to wait, and no peer is late yet.
 		time.AfterFunc(left, func() { p.noteOutcome(list, acks.result(errNotYet)) })

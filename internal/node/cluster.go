@@ -114,8 +114,11 @@ func (h *invalidationHost) CutOff(lost int) {
 	})
 }
 
-func (h *invalidationHost) Reconnected(after time.Duration) {
-	h.work.Go(func() {
-		h.logger.Info("peercache: this process is no longer cut off: values keep their TTL again", "after", after.Round(time.Second))
-	})
+func (h *invalidationHost) Reconnected(after time.Duration, hasDoubts bool) {
+	message := "peercache: this process is no longer cut off: values keep their TTL again"
+	if hasDoubts {
+		message = "peercache: this process is no longer cut off, but has not caught up with the peers that it had lost: " +
+			"it loads each value from before once more"
+	}
+	h.work.Go(func() { h.logger.Info(message, "after", after.Round(time.Second)) })
 }

@@ -41,7 +41,7 @@ package peers
 //
 //	           is a    is in     a Remove       counts as   counts as   counts as
 //	           member  the ring  waits for it   departed    lost        failed
-//	Candidate  no      no        no             no          no          no
+//	Candidate  no      no        (4)            no          no          no
 //	Joining    yes     no        yes            no          (3)         no
 //	Active     yes     yes       yes            no          (3)         no
 //	Leaving    yes     no        yes            no          (3)         no
@@ -59,6 +59,8 @@ package peers
 // Also for the moment between its drop by gossip and the next ring.
 //
 // (3) If this process has no contact with any peer.
+//
+// (4) Only with a list, which may name it a little later here than there: as (2), in its first 10 seconds.
 //
 // What is queued for a departed process is dropped when its URL refuses a connection. A process that has lost two or more
 // peers, and has no other, is cut off. A failed process is shown on the status page. While one was lost or has failed
@@ -118,8 +120,9 @@ func (s State) isEnded() bool    { return s == Dead || s == Ended }
 func (s State) isDeparted() bool { return s == Left || s == Unlisted || s == Silent }
 func (s State) isLost() bool     { return s == Lost || s == Silent }
 func (s State) isFailed() bool   { return s == Lost || s == Ended }
-func (s State) mayStillServe() bool {
-	return s == Lost || s == Unlisted || s == Silent || s == Replaced
+
+func (s State) mayServeAsNonMember() bool {
+	return s == Candidate || s == Lost || s == Unlisted || s == Silent || s == Replaced
 }
 
 // An Event is news about a process.

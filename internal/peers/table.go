@@ -21,6 +21,11 @@ const (
 	// later, and no Remove should return nil without a process that peercache.Node.Peers still lists.
 	ringTime = 250 * time.Millisecond
 
+	// listingTime is how long after its first hello a process that the list does not name yet is sent invalidations while it
+	// syncs. It takes itself for a member from its first SetPeers on, and registries need up to 2 seconds to tell the others.
+	// A process that is never listed must not make their Removes wait for good (arbitrary).
+	listingTime = 10 * time.Second
+
 	// maxUnnamed is how many records the table keeps of processes that the source does not name. That is enough for two
 	// deploys of a cluster of the largest size that is designed for (arbitrary).
 	maxUnnamed = 512
@@ -43,7 +48,7 @@ type Record struct {
 	ID    uint64 // tells the records of one table apart, also those without a boot ID; later records have higher ones
 	State State
 
-	DroppedAt int64 // when the source ceased to name it, by package clock; valid from the state Lost on
+	DroppedAt int64 // when the source ceased to name it, by package clock. Before that, when the record was made
 
 	// CheckedAt is when the check began that has proven the process Dead or Ended. Its URL has refused a connection after
 	// that time, so any new process at that URL began to listen later.
@@ -242,16 +247,21 @@ func (t *Table) DistrustEnds() {
 }
 
 // Synced reports that the process at a URL has asked for the invalidations that it has missed, and so is serving. It
-// returns false if the URL never was a member's. Such a process gets no invalidations: otherwise a stranger could make
-// this process send requests anywhere.
-func (t *Table) Synced(url string) (isKnown bool) {
+// returns false if the process gets no invalidations, because the URL never was a member's, and is not about to be listed.
+// Otherwise a stranger could make this process send requests anywhere.
+func (t *Table) Synced(url string) (isAwaited bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	r := currentOf(t.byURL[url])
+	r, now := currentOf(t.byURL[url]), clock.Now()
+	if r == nil && t.source == List {
+		if r = t.findLocked(url, 0); r != nil && clock.After(r.DroppedAt, listingTime) <= now {
+			r = nil
+		}
+	}
 	if r == nil {
 		return false
 	}
-	r.awaitedUntil = clock.After(clock.Now(), RecentTime)
+	r.awaitedUntil = clock.After(now, RecentTime)
 	if !r.IsMember() {
 		t.changedLocked()
 	}

@@ -165,7 +165,7 @@ func TestEachFateOfPeer(t *testing.T) {
 func TestHelloGivesListedProcessItsBootID(t *testing.T) {
 	table := New(self)
 	table.SetSource(List)
-	if table.Greeted("early", 1) || table.View().Knows("early") || table.View().HasProcess(1) || table.Synced("early") {
+	if table.Greeted("early", 1) || table.View().Knows("early") || table.View().HasProcess(1) {
 		t.Error("a hello has made a member of a process that no list names")
 	}
 	list(table, "early", "late")
@@ -179,6 +179,22 @@ func TestHelloGivesListedProcessItsBootID(t *testing.T) {
 	if !table.Greeted("late", 3) || table.View().HasProcess(2) || !table.View().HasProcess(3) {
 		t.Error("a hello with another boot ID is no restart")
 	}
+}
+
+func TestProcessThatIsNotListedYetIsAwaitedOnlyAtFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := withList()
+		if table.Synced("stranger") {
+			t.Error("a process that has not said hello is sent invalidations")
+		}
+		table.Greeted("new", 3)
+		for _, want := range []bool{true, false} {
+			if got := table.Synced("new"); got != want || slices.Contains(table.View().Returning(), "new") != want {
+				t.Errorf("Synced = %t, and %q are awaited, want %t", got, table.View().Returning(), want)
+			}
+			time.Sleep(listingTime)
+		}
+	})
 }
 
 func TestGossipIgnoresHellos(t *testing.T) {

@@ -31,7 +31,7 @@ type View struct {
 	byURL     map[string][]*Record // without this process
 	others    []string             // see Others
 	awaited   []string             // see Awaited
-	returning []*Record            // former members that may be serving, as of when the view was made
+	returning []*Record            // processes that are no members and may be serving, as of when the view was made
 	ended     map[string]*Record   // see Ended
 	justEnded []*Record            // see JustEnded, as of when the view was made
 }
@@ -53,7 +53,7 @@ func (t *Table) newViewLocked() *View {
 	for url, records := range v.byURL {
 		if r := endOf(records); r != nil {
 			v.addEnded(r, now)
-		} else if r := currentOf(records); r != nil && r.State.mayStillServe() && r.awaitedUntil > now && url != v.self.URL {
+		} else if r := cmp.Or(currentOf(records), records[len(records)-1]); r.State.mayServeAsNonMember() && r.awaitedUntil > now && url != v.self.URL {
 			v.returning = append(v.returning, r)
 		}
 	}
@@ -166,7 +166,7 @@ func (v *View) Find(r *Record) *Record {
 // Awaited returns the Others that have not ended. A Remove waits for them, and for the Returning.
 func (v *View) Awaited() []string { return v.awaited }
 
-// Returning returns the URLs of the former members that may still be serving: see [RecentTime].
+// Returning returns the URLs of the processes that are no members, and may be serving all the same: see [RecentTime].
 func (v *View) Returning() (urls []string) {
 	for _, r := range v.returning {
 		if r.awaitedUntil > clock.Now() {
@@ -247,6 +247,10 @@ func byURL(a, b *Record) int { return cmp.Or(cmp.Compare(a.URL, b.URL), cmp.Comp
 // NeedsPolling reports whether this process has to sync with a peer every second, even if it misses nothing. A List may drop
 // it at any time, and then only its syncs keep it a recipient. They are also its only sign that it is not cut off.
 func (v *View) NeedsPolling() bool { return v.source == List }
+
+// IsOnlyHearsay reports whether a List has never named a URL. If such a URL refuses connections, it is that of a process that
+// has ended before this one began, and that peers still name for [RecentTime]. Gossip would examine the process instead.
+func (v *View) IsOnlyHearsay(url string) bool { return v.source == List && !v.Knows(url) }
 
 // SharesURLs reports whether a successor may take over the URL of a process that still runs. That needs gossip, by which
 // the two find each other.

@@ -1,6 +1,8 @@
 package store
 
 import (
+	"cmp"
+
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 )
@@ -118,10 +120,11 @@ func (p Proof) OfEntry(version invalidation.VersionVector, heat int) Proof {
 	return p
 }
 
-// Settled completes a proof with the sender's word that the entry is not provisional. A stale entry needs no such word.
+// Settled completes a proof with the sender's word that the entry is not provisional.
 //
 // Otherwise this process has to guess from the changes that it knows. One that has emptied its caches because it missed
-// invalidations counts that as a change of all keys, and would so serve none of these entries stale.
+// invalidations counts that as a change of all keys, and would so serve none of these entries stale. A stale entry needs
+// the word too: 7a8ba1e sends a provisional entry like any other, and that may expire on its way.
 func (p Proof) Settled() Proof {
 	p.isSettled = true
 	return p
@@ -197,7 +200,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 	if p.origin == lookedUp {
 		return Accepted, wakeUp{}
 	}
-	r.Entry.epoch = p.epoch
+	r.Entry.epoch = cmp.Or(p.epoch, s.fence.EpochOfReceived())
 	if p.origin == set {
 		// The Set's invalidation takes two hops and its value one, so the invalidation is applied to the key now. But the old
 		// entry is replaced and not dropped first: the key keeps its heat, and no reader misses (TestSetKeepsHeatOfItsKey).
@@ -226,7 +229,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 	if p.origin == pushed && p.heat >= 0 && !s.memory.MakeRoom(key, r.Entry.charge(), p.heat, clock.Now()) {
 		return NoRoom, wakeUp{}
 	}
-	if !s.putReceivedLocked(sh, key, &r.Entry, p.isSettled || p.isStale) {
+	if !s.putReceivedLocked(sh, key, &r.Entry, p.isSettled) {
 		return Needless, wakeUp{}
 	}
 	return Accepted, wakeUp{}

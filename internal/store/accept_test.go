@@ -3,6 +3,7 @@ package store
 import (
 	"maps"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -123,5 +124,28 @@ func TestPushIsOutdatedByRemoveThatIsPrunedAfterItsProof(t *testing.T) {
 		if isHeld := heldValue(s) != ""; isHeld == isRemoved || (verdict == Outdated) != isRemoved {
 			t.Errorf("removed after the proof: %t: the verdict is %d, and the entry is held: %t", isRemoved, verdict, isHeld)
 		}
+	}
+}
+
+// 7a8ba1e does not say which entries are provisional. One that it has loaded just before the end of OriginLag expires on its way.
+func TestEntryThatExpiresOnItsWayIsStaleOnlyIfItIsSettled(t *testing.T) {
+	for _, isSettled := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s, log := newMember(func(c *Config) { c.OriginLag, c.StaleFor = time.Second, time.Hour })
+			time.Sleep(2 * time.Minute) // until then, all keys count as changed
+			remove(s, log, "k", versionOf(1, 1))
+			time.Sleep(time.Second - 5*time.Millisecond)
+			r := resultOf(s, "old", 5*time.Millisecond)
+			time.Sleep(10 * time.Millisecond)
+			proof := pushProof(t, s, "k", versionOf(1, 1))
+			if isSettled {
+				proof = proof.Settled()
+			}
+			accept(s, "k", r, proof)
+			time.Sleep(5 * time.Second)
+			if _, _, isServed := s.Look("k", clock.Now()); isServed != isSettled {
+				t.Errorf("settled: %t: the value is served: %t", isSettled, isServed)
+			}
+		})
 	}
 }

@@ -85,6 +85,9 @@ type Log interface {
 	// Fence returns what says whether the process was paused or is cut off, and so may have missed invalidations.
 	Fence() *invalidation.Fence
 
+	// MayBeCutOff reports whether the process has doubts, or may soon find that it is cut off.
+	MayBeCutOff() bool
+
 	// Calm returns what says since when all invalidations seem to arrive.
 	Calm() *invalidation.Calm
 }

@@ -24,7 +24,7 @@ type Result struct {
 	// they may read the statistics next.
 	Counter *atomic.Int64
 
-	// oldestInput is the epoch of the oldest entry that the loader has read during a cut-off, or nil: see [Inputs].
+	// oldestInput is the epoch of the oldest entry that the loader has read while the process had doubts, or nil: see [Inputs].
 	oldestInput *invalidation.Epoch
 }
 
@@ -60,7 +60,7 @@ func (c *Call) End(r *Result) bool {
 // EndWith ends a fetch with the result of the load that has run in place of the owners, and has stored its entry itself.
 func (c *Call) EndWith(load *Call) {
 	r := load.Result()
-	if c.store.fence.IsCutOff() {
+	if c.store.fence.HasDoubts() {
 		r.oldestInput = &load.entry.epoch
 	}
 	c.shard.mu.Lock()
@@ -162,9 +162,9 @@ func (s *Store) settleLocked(c *Call, r *Result) {
 	failed := r.Failure() != nil
 	keeps := !failed && !r.Entry.transient
 	switch {
-	case r.remembered != nil && !s.Has(c.key): // the reloads of a stale value have pauses of their own
+	case r.remembered != nil && !s.Has(c.key) && !s.keepsCopyForCutOff(c.key): // the reloads of these have pauses of their own
 		s.rememberFailureLocked(c, r)
-	case !keeps && s.staleFor == 0 && !s.fence.IsCutOff(): // there can be no stale or doubted entry
+	case !keeps && s.staleFor == 0 && !s.fence.HasDoubts(): // there can be no stale or doubted entry
 	case failed:
 		s.PostponeReload(c.key)
 	case r.Entry.role == Copy && s.hasBetterLocked(c, &r.Entry):

@@ -96,7 +96,7 @@ type Entry struct {
 	// goValueSize is the memory of a decoded goValue. A record has no room for it, so only [Store.update] knows it.
 	goValueSize uint32
 
-	// epoch is that in which the entry's load or Set began. It is 0 for an entry that a peer has pushed or set.
+	// epoch is that in which the entry's load or Set began. If the entry is reprieved, it is that of the reprieve.
 	epoch invalidation.Epoch
 
 	kind          Kind
@@ -106,6 +106,7 @@ type Entry struct {
 	provisional   bool  // it may be from before a change that the origin did not show yet, and so is never stale
 	wasRequested  bool  // between reloadAt and expiresAt: the second request starts the refresh-ahead
 	lasts         bool  // of a Copy: it may be served after copyUntil while all is well
+	isReprieved   bool  // it is in doubt whatever its epoch, as long as the process has doubts: see doubt.go
 	isUnconfirmed bool  // of a Copy that is served only for that reason; a record does not have it
 	failedReloads uint8 // in a row
 }
@@ -206,7 +207,7 @@ func (e *Entry) RemainingTTL(at int64) time.Duration { return e.ttlUntil(e.Fresh
 func (e *Entry) ttlUntil(end, at int64) time.Duration {
 	// A peer's short copy of an unconfirmed one could be rescued in its place, if the owner has died
 	// (TestDeathCausesNoLoadsOfCopiedKeys).
-	if e.transient || e.isUnconfirmed {
+	if e.transient || e.isUnconfirmed || e.isReprieved {
 		return 0
 	}
 	return time.Duration(max(end-at, 0)).Truncate(time.Millisecond)

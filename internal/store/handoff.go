@@ -17,9 +17,9 @@ type Exported struct {
 	Version     invalidation.VersionVector // the invalidations that the entry is newer than: the receiver's proof
 }
 
-// Export returns the entry of a key for another process. Beside the entries that may be served, it returns those that
-// are doubted during a cut-off, because a peer that gets one is a peer again. It also returns a Copy that is no longer
-// served, which is worth sending if its owner has died, and a stale value that this process only keeps for its holders.
+// Export returns the entry of a key for another process. Beside the entries that may be served, it returns a Copy that
+// is no longer served, which is worth sending if its owner has died, and a stale value that this process only keeps for its
+// holders. It returns no entry that is in doubt, and none during a cut-off: the receiver would trust it for its whole TTL.
 func (s *Store) Export(key string) (Exported, bool) {
 	version := s.tombstones.version(key) // before the entry, which a later invalidation would have dropped
 	if !s.cfg.Log.AppliedAll(version) {
@@ -28,7 +28,10 @@ func (s *Store) Export(key string) (Exported, bool) {
 		version = slices.DeleteFunc(slices.Clone(version), func(id invalidation.ID) bool { return !s.cfg.Log.Applied(id) })
 	}
 	at := clock.Now()
-	e, isServedStale, ok := s.lookAlsoAtDoubted(key, at)
+	e, isServedStale, ok := s.Look(key, at)
+	if s.isInDoubt(&e) || s.fence.IsCutOff() {
+		return Exported{}, false
+	}
 	if e.role == Entrusted && e.isStale(at) && !isServedStale { // this process is not in the key's preference list
 		ok = !s.isBehindFence(&e, at)
 	}

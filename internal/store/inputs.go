@@ -18,15 +18,16 @@ import (
 //
 // The zero value has none. The methods are safe for concurrent use.
 type Inputs struct {
-	mu          sync.Mutex          // guards the fields below
-	expiresSoon bool                // an input expires within peerSlack
-	firstExpiry int64               // of these inputs
-	fence       *invalidation.Fence // of the process, if an input was read during a cut-off; otherwise nil
-	oldestEpoch invalidation.Epoch  // of these inputs
+	mu           sync.Mutex          // guards the fields below
+	expiresSoon  bool                // an input expires within peerSlack
+	firstExpiry  int64               // of these inputs
+	fence        *invalidation.Fence // of the process, if an input was read while it had doubts; otherwise nil
+	oldestEpoch  invalidation.Epoch  // of these inputs
+	hasReprieved bool                // one of them is in doubt whatever its epoch
 }
 
 // TracksInputs reports whether a loader that gets an entry of this store now has to call [Inputs.Note].
-func (s *Store) TracksInputs() bool { return s.cfg.OriginLag > 0 || s.fence.IsCutOff() }
+func (s *Store) TracksInputs() bool { return s.cfg.OriginLag > 0 || s.fence.HasDoubts() }
 
 // Note notes an entry that the loader has got from a store.
 func (in *Inputs) Note(from *Store, e *Entry) {
@@ -36,8 +37,9 @@ func (in *Inputs) Note(from *Store, e *Entry) {
 	if expiresSoon && (!in.expiresSoon || e.expiresAt < in.firstExpiry) {
 		in.expiresSoon, in.firstExpiry = true, e.expiresAt
 	}
+	in.hasReprieved = in.hasReprieved || e.isReprieved
 	switch {
-	case !from.fence.IsCutOff():
+	case !from.fence.HasDoubts():
 	case in.fence == nil:
 		in.fence, in.oldestEpoch = from.fence, e.epoch
 	case in.fence == from.fence: // the epochs of two nodes cannot be compared
@@ -53,6 +55,6 @@ func (in *Inputs) Limit(load *Call, r *Result) {
 		r.Entry.expireWithLag(load.followsLag, in.firstExpiry)
 	}
 	if in.fence == load.store.fence {
-		r.oldestInput = new(in.oldestEpoch)
+		r.oldestInput, r.Entry.isReprieved = new(in.oldestEpoch), in.hasReprieved
 	}
 }

@@ -18,8 +18,8 @@ import (
 //
 //  1. A read after copyUntil returns the Copy, and says that it [Entry.WantsConfirmation].
 //  2. AwaitConfirmation makes it an ordinary Copy that ends after ConfirmationTime.
-//  3. Confirm makes it last again. If the owner has another value or none, or does not answer, Confirm is not called,
-//     and the Copy ends.
+//  3. Confirm makes it last again. If the owner has another value or none, Refute drops the Copy. If the owner does not
+//     answer, the Copy ends, and stays in memory for a rescue.
 
 // ConfirmationTime is how long a Copy is served while its owner is asked.
 const ConfirmationTime = 3 * time.Second
@@ -78,4 +78,16 @@ func (s *Store) Confirm(u *Unconfirmed, at int64) {
 			e.serveUntil(clock.After(at, s.cfg.CopyTTL))
 		}
 	})
+}
+
+// Refute drops a Copy whose owner has another value or none, so that the owner's death does not bring it back. It does
+// nothing if the Copy is gone or replaced.
+func (s *Store) Refute(u *Unconfirmed) {
+	sh := s.shards.of(u.Key)
+	sh.mu.Lock() // no value is stored meanwhile
+	defer sh.mu.Unlock()
+	rec, dropAt, ok := s.memory.PeekTerms(u.Key, clock.Now())
+	if e := rec.unpack(dropAt, &s.cfg); ok && e.role == Copy && e.identity() == u.identity {
+		s.memory.Remove(u.Key)
+	}
 }

@@ -51,17 +51,17 @@ func (s *Store) Find(key string) (bytes string, goValue Ref, found Finding) {
 	return bytes, goValue, Hit
 }
 
-// isUndisturbed reports whether the role of a record was decided under the current ring, and the process is neither
-// fenced nor cut off, and the store is open.
+// isUndisturbed reports whether the role of a record was decided under the current ring, and the process is not
+// fenced and does not doubt the record, and the store is open.
 func (s *Store) isUndisturbed(rec record, at int64) bool {
-	return s.isStandalone || rec.ring() == s.rings.Load().Version && s.fence.Passes(at) && !s.IsClosed()
+	return s.isStandalone || rec.ring() == s.rings.Load().Version && (s.fence.Passes(at) || s.fence.PassesValue(rec.epoch(), at)) && !s.IsClosed()
 }
 
 // Get returns the entry of a key for which Find has returned NeedsCheck, if the entry may be served to a caller in this
 // process at a time. stale says that only StaleFor allows that. Get counts a hit or a miss.
 func (s *Store) Get(key string, at int64) (e Entry, stale, ok bool) {
-	e, stale, ok = s.Look(key, at)
-	if !ok || !s.servesCallers() {
+	e, stale, ok = s.lookForCaller(key, at)
+	if !ok {
 		s.gets.miss()
 		return Entry{}, false, false
 	}
@@ -74,10 +74,16 @@ func (s *Store) Get(key string, at int64) (e Entry, stale, ok bool) {
 
 // Peek returns the entry of a key if it is fresh, and may be served to a caller in this process. It counts nothing.
 func (s *Store) Peek(key string) (Entry, bool) {
-	if !s.servesCallers() {
-		return Entry{}, false
+	e, stale, ok := s.lookForCaller(key, clock.Now())
+	return e, ok && !stale
+}
+
+// lookForCaller is Look for a caller in this process, who also gets an entry that has a reprieve.
+func (s *Store) lookForCaller(key string, at int64) (e Entry, stale, ok bool) {
+	if e, stale, ok = s.lookAlsoAtDoubted(key, at); !ok || !s.servesCallers() || s.isInDoubt(&e) && !s.hasReprieve(&e) {
+		return Entry{}, false, false
 	}
-	return s.lookFresh(key)
+	return e, stale, true
 }
 
 // servesCallers reports whether callers in this process may get entries. A closed store has its entries only for a handoff.
@@ -122,7 +128,7 @@ func (s *Store) UseHits(keys []string, maxValue, maxTotal int, hit func(i int, b
 	}
 }
 
-// Has reports whether a key has an entry that may be served if need be: fresh, stale, or doubted during a cut-off.
+// Has reports whether a key has an entry that may be served if need be: fresh, stale, or in doubt.
 func (s *Store) Has(key string) bool {
 	_, _, ok := s.lookAlsoAtDoubted(key, clock.Now())
 	return ok
@@ -133,7 +139,7 @@ func (s *Store) lookFresh(key string) (Entry, bool) {
 	return e, ok && !stale
 }
 
-// lookAlsoAtDoubted is Look, but also returns an entry that this process doubts because it is cut off.
+// lookAlsoAtDoubted is Look, but also returns an entry that is in doubt.
 func (s *Store) lookAlsoAtDoubted(key string, at int64) (e Entry, stale, ok bool) {
 	rec, dropAt, ok := s.memory.PeekTerms(key, at)
 	if !ok {
@@ -146,7 +152,7 @@ func (s *Store) lookAlsoAtDoubted(key string, at int64) (e Entry, stale, ok bool
 func (s *Store) rememberedFailure(key string) error {
 	at := clock.Now()
 	rec, dropAt, ok := s.memory.PeekTerms(key, at)
-	if e := rec.unpack(dropAt, &s.cfg); ok && e.kind == Failure && !s.isBehindFence(&e, at) {
+	if e := rec.unpack(dropAt, &s.cfg); ok && e.kind == Failure && !s.isBehindFence(&e, at) && !s.isInDoubt(&e) {
 		return e.Err()
 	}
 	return nil
@@ -154,7 +160,7 @@ func (s *Store) rememberedFailure(key string) error {
 
 // check decides whether a record that the LRU drops at dropAt may be served at a time. It returns the entry in any case.
 func (s *Store) check(key string, rec record, dropAt, at int64) (e Entry, stale, ok bool) {
-	if e, stale, ok = s.checkAlsoDoubted(key, rec, dropAt, at); ok && s.fence.Doubts(e.epoch) {
+	if e, stale, ok = s.checkAlsoDoubted(key, rec, dropAt, at); ok && s.isInDoubt(&e) {
 		return e, false, false
 	}
 	return e, stale, ok
@@ -162,7 +168,12 @@ func (s *Store) check(key string, rec record, dropAt, at int64) (e Entry, stale,
 
 func (s *Store) checkAlsoDoubted(key string, rec record, dropAt, at int64) (e Entry, stale, ok bool) {
 	e = rec.unpack(dropAt, &s.cfg)
-	if e.role == Copy && e.copyUntil <= at && s.outlastsCopyTTL(&e) {
+	e.isReprieved = e.isReprieved && s.fence.HasDoubts()
+	switch {
+	case e.role != Copy || e.copyUntil > at:
+	case s.cfg.CopiesLast && s.isInDoubt(&e): // it is as good as an owned entry in doubt, unless the user has set a limit
+		e.copyUntil = e.expiresAt
+	case s.outlastsCopyTTL(&e):
 		e.copyUntil, e.isUnconfirmed = min(e.expiresAt, clock.After(at, ConfirmationTime)), true
 	}
 	if !e.role.may(beServed) || e.role == Copy && e.copyUntil <= at || e.kind == Failure || s.isBehindFence(&e, at) {
@@ -216,5 +227,8 @@ func (s *Store) reconsiderRole(key string, e Entry, r *ring.Ring, at int64) (_ E
 		}
 		updated = *e
 	})
+	if updated.role == Copy && s.cfg.CopiesLast && s.isInDoubt(&updated) {
+		updated.copyUntil = updated.expiresAt // as in checkAlsoDoubted
+	}
 	return updated, ok && updated.kind != Failure
 }

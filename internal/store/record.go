@@ -59,6 +59,7 @@ const (
 	requestedFlag
 	provisionalFlag
 	lastsFlag
+	reprievedFlag
 	checkFlag // the role needs a check at each read; a hit tests it with the other flags, and so need not look up the role's rights
 
 	endOfFlags
@@ -103,6 +104,9 @@ func pack(e *Entry, cfg *Config) (record, lru.Terms) {
 	if e.lasts {
 		flags |= lastsFlag
 	}
+	if e.isReprieved {
+		flags |= reprievedFlag
+	}
 	if !e.role.may(beServed | skipCheck) {
 		flags |= checkFlag
 	}
@@ -122,13 +126,14 @@ func inMarginUnits(nanoseconds int64) time.Duration {
 func (rec record) unpack(dropAt int64, cfg *Config) Entry {
 	e := Entry{
 		bytes: rec.bytes(), expiresAt: dropAt, size: rec.size(), ring: rec.ring(),
-		epoch:         invalidation.Epoch(rec.rest >> epochShift),
+		epoch:         rec.epoch(),
 		kind:          rec.kind(),
 		role:          rec.role(),
 		hasGoValue:    rec.has(goValueFlag),
 		provisional:   rec.has(provisionalFlag),
 		wasRequested:  rec.has(requestedFlag),
 		lasts:         rec.has(lastsFlag),
+		isReprieved:   rec.has(reprievedFlag),
 		failedReloads: uint8(rec.rest>>failedReloadsShift) & maxFailedReloads,
 	}
 	switch {
@@ -151,12 +156,12 @@ func (rec record) unpack(dropAt int64, cfg *Config) Entry {
 }
 
 // isFreshValue reports whether a record that the LRU drops at dropAt has a value that is fresh at a time, wants no
-// reload, is not provisional, and has a role that needs no check.
+// reload, is neither provisional nor reprieved, and has a role that needs no check.
 func (rec record) isFreshValue(dropAt, at, staleFor int64) bool {
 	if rec.role() == Copy { // which is never stale
 		staleFor = 0
 	}
-	return dropAt-int64(max(rec.margin(), 0))-at > staleFor && !rec.has(kindMask|provisionalFlag|checkFlag)
+	return dropAt-int64(max(rec.margin(), 0))-at > staleFor && !rec.has(kindMask|provisionalFlag|reprievedFlag|checkFlag)
 }
 
 // value returns the value of a record whose kind is HasValue. ok is false if that has yet to be decoded.
@@ -167,12 +172,13 @@ func (rec record) value() (bytes string, goValue Ref, ok bool) {
 	return rec.bytes(), nil, rec.ref == nil
 }
 
-func (rec record) size() uint32          { return uint32(rec.sizeRing) }
-func (rec record) ring() uint32          { return uint32(rec.sizeRing >> 32) }
-func (rec record) margin() time.Duration { return time.Duration(int32(rec.rest)) * marginUnit }
-func (rec record) flags() recordFlags    { return recordFlags(rec.rest >> flagsShift) }
-func (rec record) kind() Kind            { return Kind(rec.flags() & kindMask) }
-func (rec record) role() Role            { return Role(rec.flags() & roleMask >> roleShift) }
+func (rec record) size() uint32              { return uint32(rec.sizeRing) }
+func (rec record) ring() uint32              { return uint32(rec.sizeRing >> 32) }
+func (rec record) margin() time.Duration     { return time.Duration(int32(rec.rest)) * marginUnit }
+func (rec record) epoch() invalidation.Epoch { return invalidation.Epoch(rec.rest >> epochShift) }
+func (rec record) flags() recordFlags        { return recordFlags(rec.rest >> flagsShift) }
+func (rec record) kind() Kind                { return Kind(rec.flags() & kindMask) }
+func (rec record) role() Role                { return Role(rec.flags() & roleMask >> roleShift) }
 
 // has reports whether the record has one of the flags.
 func (rec record) has(flags recordFlags) bool { return rec.flags()&flags != 0 }

@@ -84,18 +84,3 @@ func (s *Store) PostponeReload(key string) {
 		e.reloadAt = max(clock.After(at, pause-rand.N(pause/5)), e.expiresAt)
 	})
 }
-
-// Reprieve returns the entry of a key whose reload has failed in a process that is cut off. The entry is then served
-// for some seconds without a further reload, and for longer if the callers have waited until the load timed out.
-func (s *Store) Reprieve(key string, timedOut bool) (Entry, bool) {
-	at := clock.Now()
-	held, _, ok := s.lookAlsoAtDoubted(key, at)
-	if ok && s.fence.Doubts(held.epoch) {
-		s.update(key, at, func(e *Entry) {
-			if e.epoch == held.epoch { // otherwise a load has replaced the entry meanwhile
-				e.epoch = s.fence.Reprieve(timedOut)
-			}
-		})
-	}
-	return held, ok && !s.IsClosed()
-}

@@ -36,6 +36,7 @@ type fakeLog struct {
 }
 
 func (l *fakeLog) Fence() *invalidation.Fence      { return l.fence }
+func (l *fakeLog) MayBeCutOff() bool               { return false }
 func (l *fakeLog) Calm() *invalidation.Calm        { return l.calm }
 func (l *fakeLog) Applied(id invalidation.ID) bool { return l.AppliedAll(versionVector{id}) }
 func (l *fakeLog) Reached(id invalidation.ID) bool { return l.Applied(id) }

@@ -186,6 +186,48 @@ func TestCopyEndsIfOwnerHasAnotherValue(t *testing.T) {
 	})
 }
 
+func TestRefutedCopyIsNotRescued(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
+		o, c := &versionedOrigin{ttl: time.Hour}, d.NewCluster(t, 3)
+		caches := cachetest.Caches(c, "c", o.load, nil)
+		key := clustertest.OwnedBy(t, c, caches[0], "k", 1)
+		versionAt(t, caches[0], key)
+		caches[1].Resize(1) // which evicts the entry
+		caches[1].Resize(0)
+		o.version.Store(1) // without a Remove
+		time.Sleep(time.Minute)
+		versionAt(t, caches[0], key) // starts the check
+		time.Sleep(5 * time.Second)
+		c.Kill(1)
+		_ = caches[0].Remove(t.Context(), "other") // finds out that the owner is dead
+		time.Sleep(d.DropTime())
+		for _, i := range []int{0, 2} {
+			if v := versionAt(t, caches[i], key); v != "1" {
+				t.Errorf("node %d has version %s after the owner's death, want 1", i, v)
+			}
+		}
+	})
+}
+
+// What this process cannot deliver says nothing about the invalidations that reach it.
+func TestCopiesLastWhileRemoveWaitsForFormerMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, caches, _ := withOldCopy(t, 4, &versionedOrigin{ttl: time.Hour}, nil)
+		cluster.Partition([]int{3})
+		_ = caches[0].Remove(t.Context(), "other")
+		time.Sleep(30 * time.Second)
+		key := clustertest.OwnedBy(t, cluster, caches[0], "later", 1)
+		before := caches[0].Stats().PeerGets
+		for range 10 {
+			versionAt(t, caches[0], key)
+			time.Sleep(15 * time.Second)
+		}
+		if got, pending := caches[0].Stats().PeerGets-before, cluster.Node(0).Stats().Pending; got != 1 || pending == 0 {
+			t.Errorf("%d fetches, while %d invalidations are pending; want 1 of each", got, pending)
+		}
+	})
+}
+
 func TestOwnerKeepsEntryThatIsHotOnlyInCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -173,9 +172,9 @@ func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 				tt.opts.MaxTTL = 90 * time.Second
-				c, caches, origin, keys := cutOffCluster(t, clustertest.Gossip, 3, tt.opts)
+				c, caches, origin, keys := cutOffCluster(t, discovery, 3, tt.opts)
 				c.Partition([]int{0})
 				time.Sleep(30 * time.Second)
 				wantVersion(t, caches[0], keys, 0)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // A process is a node of a trial with its cache.
@@ -32,9 +31,6 @@ func (p *process) cache() *cache { return p.current.Load() }
 
 // grow makes a process of the next node. The first two have different types, if any do.
 func (s *trial) grow() *process {
-	if s.discovery == clustertest.Registry && !s.realTime {
-		time.Sleep(1500 * time.Millisecond) // until its peers know the node, and it has synced with one
-	}
 	i := s.started
 	s.started++
 	p := &process{index: i, node: s.cluster.Node(i), started: time.Now()}

@@ -1,0 +1,123 @@
+package invalidation
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
+)
+
+// cutOffProcess returns a process that knows that it is cut off from two peers, the first of them, and an epoch from before.
+func cutOffProcess(t *testing.T) (c *cluster, p, lost *process, before Epoch) {
+	t.Helper()
+	c = &cluster{t: t}
+	p, lost, other := c.start(), c.start(), c.start()
+	p.setMembers(lost, other)
+	lost.setMembers(p, other)
+	other.setMembers(p, lost)
+	time.Sleep(2 * SyncInterval)
+	if err := p.CatchUp(lost.url); err != nil {
+		t.Fatal(err)
+	}
+	before = p.fence.Epoch()
+	p.cutOffFrom(lost, other)
+	return c, p, lost, before
+}
+
+// cutOffFrom makes peers silent, and returns when the process has noticed that it is cut off.
+func (p *process) cutOffFrom(others ...*process) {
+	p.cluster.t.Helper()
+	for _, o := range others {
+		o.silent.Store(true)
+	}
+	time.Sleep(10 * time.Second)
+	if !p.fence.IsCutOff() {
+		p.cluster.t.Fatal("the process has not noticed that it is cut off")
+	}
+}
+
+// meetNewcomers starts processes, makes them the only members, and syncs with the first.
+func (p *process) meetNewcomers(n int) (all []*process) {
+	var members []peers.Process
+	for range n {
+		o := p.cluster.start()
+		o.setMembers(p)
+		all, members = append(all, o), append(members, peers.Process{URL: o.url, Boot: o.log.boot, Named: peers.Active})
+	}
+	p.peers.SetMembers(members)
+	if err := p.CatchUp(all[0].url); err != nil {
+		p.cluster.t.Fatal(err)
+	}
+	return all
+}
+
+// Gossip may get through while requests do not, and it brings no invalidations.
+func TestGossipAloneEndsNoCutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, p, _, _ := cutOffProcess(t)
+		for range 10 {
+			p.peers.NoteContact()
+			if time.Sleep(500 * time.Millisecond); !p.fence.IsCutOff() {
+				t.Fatal("the process is no longer cut off, although it has not synced")
+			}
+		}
+	})
+}
+
+func TestDoubtEndsOnlyWithLostPeer(t *testing.T) {
+	for name, end := range map[string]func(p, lost *process){
+		"a newcomer comes":      func(p, _ *process) { p.meetNewcomers(1) },
+		"a peer is proven dead": func(p, lost *process) { p.peers.ReportEnd(lost.url, lost.log.boot, clock.Now()) },
+		"the process leaves":    func(p, _ *process) { p.Stop() },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			_, p, lost, before := cutOffProcess(t)
+			during := p.fence.Epoch()
+			end(p, lost)
+			time.Sleep(2 * SyncInterval)
+			after, received := p.fence.Epoch(), p.fence.EpochOfReceived()
+			time.Sleep(time.Minute)
+			if f := p.fence; f.IsCutOff() || !f.Doubts(before) || !f.Doubts(during) || f.Doubts(after) || f.Doubts(received) {
+				t.Errorf("%s: cut off: %t; in doubt are values from before: %t, during: %t, after: %t, from peers: %t; want only the first two",
+					name, f.IsCutOff(), f.Doubts(before), f.Doubts(during), f.Doubts(after), f.Doubts(received))
+			}
+			lost.silent.Store(false)
+			if err := p.CatchUp(lost.url); err != nil || p.fence.HasDoubts() || p.fence.Doubts(before) {
+				t.Errorf("%s: doubts remain after a sync with a lost peer, which has returned %v", name, err)
+			}
+		})
+	}
+}
+
+func TestPeerOfSecondCutOffEndsNoDoubtOfFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, p, _, before := cutOffProcess(t)
+		newcomers := p.meetNewcomers(2)
+		between := p.fence.Epoch()
+		p.cutOffFrom(newcomers...)
+		newcomers[0].silent.Store(false)
+		if err := p.CatchUp(newcomers[0].url); err != nil || !p.fence.Doubts(before) || p.fence.Doubts(between) {
+			t.Errorf("CatchUp = %v; in doubt are values from before the first cut-off: %t, from between the two: %t; want only the first",
+				err, p.fence.Doubts(before), p.fence.Doubts(between))
+		}
+	})
+}
+
+func TestReprieveEndsAlsoAfterCutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, p, _, _ := cutOffProcess(t)
+		p.meetNewcomers(1)
+		for timedOut, length := range map[bool]time.Duration{false: retryEpochs * epochTime, true: trustedEpochs * epochTime} {
+			time.Sleep(time.Minute)
+			e, _ := p.fence.Reprieve(timedOut)
+			time.Sleep(length - epochTime)
+			lasts := p.fence.IsRecent(e)
+			time.Sleep(epochTime + trustedEpochs*pauseTick)
+			if !lasts || p.fence.IsRecent(e) {
+				t.Errorf("timed out: %t: the reprieve does not last about %v", timedOut, length)
+			}
+		}
+	})
+}
