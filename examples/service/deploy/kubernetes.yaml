@@ -51,9 +51,11 @@ spec:
   template:
     metadata:
       labels: {app: users}
-      annotations: # gossip and peers go around Istio's sidecar, if there is one
+      annotations: # gossip and peers go around the sidecar of Istio or Linkerd, if there is one
         traffic.sidecar.istio.io/excludeInboundPorts: "7946,7947"
         traffic.sidecar.istio.io/excludeOutboundPorts: "7946,7947"
+        config.linkerd.io/skip-inbound-ports: "7946,7947"
+        config.linkerd.io/skip-outbound-ports: "7946,7947"
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       terminationGracePeriodSeconds: 40 # preStop, a second for Run (at worst 15), then open requests

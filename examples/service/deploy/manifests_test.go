@@ -121,6 +121,9 @@ func TestPortsOfNodesAreKeptFromTheMesh(t *testing.T) {
 		if want := "7946,7947"; strings.Join(plain, ",") != want || in != want || out != want {
 			t.Errorf("%s: ports %s are plain TCP, %q and %q are excluded, want %s each time", set, plain, in, out, want)
 		}
+		if annotations["config.linkerd.io/skip-inbound-ports"] != in || annotations["config.linkerd.io/skip-outbound-ports"] != out {
+			t.Errorf("%s: Linkerd skips other ports than Istio excludes", set)
+		}
 	}
 }
 
