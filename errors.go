@@ -105,6 +105,9 @@ func (e *PeerError) Unwrap() error { return e.Err }
 // There is no need to retry: delivery continues until the peers acknowledge or leave, for ten minutes at most. If no
 // reader may see the old value, wait or fail the request. Otherwise it is enough to log the error.
 //
+// A process that has lost all its peers, two or more, does not wait for them. For ten minutes its calls return a
+// PartialError at once, which names the lost peers.
+//
 // Until such a peer gets the message, it may serve the old value, both to its own callers and to other processes. It
 // may serve an entry that it owns or replicates until the TTL and [Options].StaleFor have passed. Its local copies end
 // within 10 seconds of a change of the members or of a failed exchange with a peer, or after Options.CopyTTL if that is
