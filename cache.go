@@ -102,6 +102,9 @@ import (
 //   - A struct with unexported fields and its own Marshal and Unmarshal methods is serialized by these methods, and
 //     loses what they leave out. Binary and gob methods are preferred, then text, then JSON. The node unmarshals such
 //     bytes once more before it sends them, compares a sample with the originals, and logs each field that differs.
+//   - A pointer comes back as a pointer to a copy, unless the Unmarshal method of a type around it looks it up. An enum
+//     with Marshal and Unmarshal methods is serialized by its name, so a deploy may renumber its constants. An enum
+//     without them is serialized as its number.
 //   - In an interface, the predeclared types, time.Time, unnamed slices and maps of these, and the types of
 //     [Options].Types keep their type. Most other types come back as encoding/json would decode them into an
 //     interface. The node logs that once for each type.
