@@ -59,7 +59,7 @@ func (f *peerFailures) memberGone(member *peers.Record) {
 		isLeaving := func(m *wire.Member) bool { return m.GetBoot() == r.Boot && m.GetState() == wire.State_LEAVING }
 		switch {
 		case hasLeft || slices.ContainsFunc(resp.GetList(), isLeaving):
-			f.peers.Report(r.URL, r.Boot, peers.SaidGoodbye)
+			f.peers.Report(r.URL, r.Boot, peers.AnsweredThatItLeaves)
 		case err != nil && !isRefusal && !address.Refused(err) && f.work.Context().Err() == nil:
 			f.peers.Report(r.URL, r.Boot, peers.Unanswered)
 		}

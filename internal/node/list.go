@@ -26,6 +26,12 @@ func (n *Node) SetPeers(members []membership.Member) error {
 	if err != nil {
 		return err
 	}
+	n.installList(members)
+	return nil
+}
+
+// installList makes a list the members. The first one also starts the syncs with peers.
+func (n *Node) installList(members []membership.Member) {
 	if len(members) == 1 {
 		n.invalidations.BootstrapAlone()
 	}
@@ -37,7 +43,6 @@ func (n *Node) SetPeers(members []membership.Member) error {
 	n.rings.install(n.peers.View())
 	n.invalidations.Start()
 	n.watch.Do(n.watchStatic)
-	return nil
 }
 
 // A listSource is the [source] of a node that uses SetPeers. It tells the other members nothing: they get their own lists.

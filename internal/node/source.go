@@ -12,6 +12,9 @@ import (
 // A source reports what it learns of other processes to the node's [peers.Table], and calls ringBuilder.install with a view
 // of the table when the ring should follow. All other parts read the table. This interface has only what a node needs
 // from the source itself. A source that has no part in a matter takes that method from noSource.
+//
+// A new source that knows only URLs embeds listSource, is started by Node.enter, and passes each list to Node.installList. Like
+// SetPeers, it needs a secret, TLS or Insecure. Its Stop has to end its goroutines.
 type source interface {
 	// Refused notes that the URL of a peer has refused a connection. again says that it has also refused the previous one.
 	// It must not block.

@@ -11,25 +11,29 @@
 // The members come from one of two kinds of [Source]. With gossip:
 //
 //	it is killed      Active, Dead, Ended. Its ports refuse and it answers no ping, which takes a fifth of a second
-//	                  to find out. From then on no Remove waits for it, Gets ask the next owner, and the copies of
-//	                  its entries are rescued. It stays in the ring until gossip drops it some seconds later. If its
-//	                  address goes with it, nothing refuses, and it looks as if it hung.
+//	                  to find out. From then on no Remove waits for it, its queue of invalidations is dropped, Gets
+//	                  ask the next owner, and the copies of its entries are rescued. It stays in the ring, and is
+//	                  shown as active, until gossip drops it some seconds later. If its address goes with it,
+//	                  nothing refuses, and it looks as if it hung.
 //	it hangs,         Active, Lost. Removes wait for it, and fail after 2 seconds, until gossip drops it. Then it
-//	or is cut off     leaves the ring. It may be alive, so nothing is rescued, and what is queued for it stays queued.
-//	it leaves         Active, Leaving, Left. It owns no keys from Leaving on, and no Remove waits for it from Left on.
-//	it restarts       The new process gets a record of its own, by its boot ID, and is sent the entries that it
-//	at its URL        should hold. The old record becomes Replaced, unless it is Left.
+//	or is cut off     leaves the ring. It may be alive, so nothing is rescued, and its queue is kept for ten minutes.
+//	it leaves         Active, Leaving, Left. It owns no keys from Leaving on, and no new Remove waits for it from
+//	                  Left on. A call that is waiting already ends when its URL refuses, or says that it has left.
+//	it restarts       The new process gets a record of its own, by its boot ID. It is sent the queue of its URL,
+//	at its URL        and the entries that it should hold. The old record stays Left if it is. Otherwise it is a
+//	                  Candidate for as long as gossip names it too, or Replaced if gossip has dropped it first.
 //
-// With a list, nothing proves that a process has ended, and a process cannot say that it leaves:
+// With a list, nothing proves that a process has ended, and the status page shows none as failed:
 //
-//	it is killed      It stays Active, and Removes fail, until it is taken off the list. Then it is Unlisted. The
-//	                  first connection that it refuses starts the rescue of its entries.
-//	it hangs,         The same without a rescue, and it goes on from Unlisted to Silent.
-//	or is cut off
-//	it leaves         It stays Active until it is taken off the list, and then it is Unlisted. Meanwhile it
-//	                  answers each Remove that it has left, so that none fails.
-//	it restarts       The first hello of the new process has another boot ID. The rest is as with gossip.
-//	at its URL
+//	it is killed      It stays Active, and Removes fail, until it is taken off the list. Then it is Unlisted, and
+//	                  its queue is dropped. The first connection that it refuses starts the rescue of its entries.
+//	it hangs,         It stays Active, and Removes fail, until 3 seconds after it is taken off the list. It goes
+//	or is cut off     from Unlisted to Silent. Nothing is rescued, and its queue is dropped after 12 seconds.
+//	it leaves         It stays Active until it is taken off the list, and then it is Unlisted. While its handler
+//	                  is served, it answers each Remove, so that none fails. If it is still listed when its port
+//	                  closes, it looks as if it was killed.
+//	it restarts       The first hello of the new process has another boot ID, and gets a record of its own. The
+//	at its URL        old one becomes Replaced. The queue and the entries go to the new process, as with gossip.
 //
 // # Another source of members
 //
@@ -39,32 +43,34 @@ package peers
 
 // A State is what this process knows of another one.
 //
-//	           is a    is in     a Remove       counts as   counts as   counts as
-//	           member  the ring  waits for it   departed    lost        failed
+//	           is a    is in     a Remove       counts as   counts for  counts as
+//	           member  the ring  waits for it   departed    a cut-off   failed
 //	Candidate  no      no        (4)            no          no          no
 //	Joining    yes     no        yes            no          (3)         no
 //	Active     yes     yes       yes            no          (3)         no
 //	Leaving    yes     no        yes            no          (3)         no
 //	Dead       (1)     (1)       no             no          no          no
 //	Lost       no      no        (2)            no          yes         yes
-//	Ended      no      no        no             no          no          yes
+//	Ended      no      no        no (5)         no          no          yes
 //	Left       no      no        no             yes         no          no
 //	Unlisted   no      no        (2)            yes         no          no
 //	Silent     no      no        (2)            yes         yes         no
 //	Replaced   no      no        (2)            no          no          no
 //
-// (1) As before the proof. Each process finds the proof at another time, and all rings should agree.
+// (1) It stays what it was before it was proven dead. Each process finds the proof at another time, and all rings should agree.
 //
 // (2) Only for [RecentTime] after it has synced with this process, or was taken off the list: it may still be serving.
-// Also for the moment between its drop by gossip and the next ring.
+// Also for a quarter of a second after gossip has dropped it, by when the ring normally follows.
 //
-// (3) If this process has no contact with any peer.
+// (3) If the process that keeps this table has no contact with any peer.
 //
 // (4) Only with a list, which may name it a little later here than there: as (2), in its first 10 seconds.
 //
-// What is queued for a departed process is dropped when its URL refuses a connection. A process that has lost two or more
-// peers, and has no other, is cut off. A failed process is shown on the status page. While one was lost or has failed
-// lately, VerifyEvery blames no missing Remove, because the Remove may have been made behind a partition.
+// (5) But as (2) for its URL, if gossip has heard of a successor there.
+//
+// What is queued for a departed process is dropped when its URL refuses a connection. A process without contact is cut
+// off if two or more records count for that. A failed process is shown on the status page. While one has failed or
+// become Silent lately, VerifyEvery blames no missing Remove, because the Remove may have been made behind a partition.
 type State uint8
 
 const (
@@ -121,10 +127,6 @@ func (s State) isDeparted() bool { return s == Left || s == Unlisted || s == Sil
 func (s State) isLost() bool     { return s == Lost || s == Silent }
 func (s State) isFailed() bool   { return s == Lost || s == Ended }
 
-func (s State) mayServeAsNonMember() bool {
-	return s == Candidate || s == Lost || s == Unlisted || s == Silent || s == Replaced
-}
-
 // An Event is news about a process.
 type Event uint8
 
@@ -142,6 +144,10 @@ const (
 
 	// SaidGoodbye means that the process has said that it leaves, and is no member any more.
 	SaidGoodbye
+
+	// AnsweredThatItLeaves is SaidGoodbye in the answer to a request that was sent to a former member. By the time of the
+	// answer the process, or with a list its URL, may be a member again.
+	AnsweredThatItLeaves
 
 	// Superseded means that another process has the URL or the gossip address of the process.
 	Superseded
@@ -165,12 +171,12 @@ var transitions = map[State]map[Event]State{
 	Active:    {named: asNamed, heardOf: Candidate, provenDead: Dead, Dropped: Lost, SaidGoodbye: Left, Superseded: Replaced, takenOffList: Unlisted},
 	Leaving:   {named: asNamed, heardOf: Candidate, provenDead: Dead, Dropped: Left, SaidGoodbye: Left, Superseded: Replaced},
 	Dead:      {Answered: asNamed, Dropped: Ended, SaidGoodbye: Left, Superseded: Replaced},
-	Lost:      {named: asNamed, provenDead: Ended, SaidGoodbye: Left, Superseded: Replaced},
-	Ended:     {named: Dead, Answered: Lost, SaidGoodbye: Left, Superseded: Replaced},
+	Lost:      {named: asNamed, provenDead: Ended, SaidGoodbye: Left, AnsweredThatItLeaves: Left, Superseded: Replaced},
+	Ended:     {named: Dead, Answered: Lost, SaidGoodbye: Left, AnsweredThatItLeaves: Left, Superseded: Replaced},
 	Left:      {named: asNamed},
 	Unlisted:  {named: asNamed, Unanswered: Silent},
 	Silent:    {named: asNamed, Superseded: Replaced},
-	Replaced:  {named: asNamed, heardOf: Candidate, SaidGoodbye: Left},
+	Replaced:  {named: asNamed, heardOf: Candidate, SaidGoodbye: Left, AnsweredThatItLeaves: Left},
 }
 
 // A Source is a way in which a node learns its members.

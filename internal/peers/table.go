@@ -294,16 +294,17 @@ func (t *Table) applyLocked(r *Record, e Event) (changed bool) {
 	if !ok || next == r.State {
 		return false
 	}
+	wasAwaited := r.IsMember() && r.State != Dead
 	if r.isCandidate() && !next.isNamed() && next != Left {
 		t.forgetLocked(r)
 	}
 	if r.State.isNamed() && !next.isNamed() || next == Left {
 		r.DroppedAt = clock.Now()
 	}
-	switch e {
-	case takenOffList:
+	switch {
+	case e == takenOffList:
 		r.awaitedUntil = clock.After(r.DroppedAt, RecentTime)
-	case Dropped:
+	case wasAwaited && (e == Dropped || e == Superseded):
 		r.awaitedUntil = max(r.awaitedUntil, clock.After(r.DroppedAt, ringTime))
 	}
 	r.State = next

@@ -142,6 +142,21 @@ func TestEachFateOfPeer(t *testing.T) {
 			{report(Unanswered), outcome{state: Silent, awaited: true, departed: true, split: true}},
 			{wait(SplitTime), outcome{state: Silent, departed: true}},
 		}},
+		"is listed again before its answer arrives": {withList, []step{
+			{unlist, outcome{state: Unlisted, awaited: true, departed: true}},
+			{func(t *Table) { list(t, "a", "b") }, outcome{state: Active, inRing: true, awaited: true}},
+			{report(AnsweredThatItLeaves), outcome{state: Active, inRing: true, awaited: true}},
+		}},
+		"has left unnoticed": {withGossip, []step{
+			{drop, outcome{state: Lost, failed: true, split: true}},
+			{report(AnsweredThatItLeaves), outcome{state: Left, departed: true}},
+		}},
+		"has a successor that syncs before it is met": {withGossip, []step{
+			{prove, outcome{state: Dead, inRing: true, ended: true}},
+			{drop, outcome{state: Ended, ended: true, failed: true, split: true}},
+			{name(process("a", 3, Candidate)), outcome{state: Ended, failed: true, split: true}},
+			{syncs, outcome{state: Ended, awaited: true, failed: true, split: true}},
+		}},
 		"restarts on a list": {withList, []step{
 			{func(t *Table) { t.Greeted("a", 3) }, outcome{state: Replaced, inRing: true, awaited: true}},
 			{func(t *Table) { list(t, "a", "b") }, outcome{state: Replaced, inRing: true, awaited: true}},

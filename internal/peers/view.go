@@ -53,7 +53,7 @@ func (t *Table) newViewLocked() *View {
 	for url, records := range v.byURL {
 		if r := endOf(records); r != nil {
 			v.addEnded(r, now)
-		} else if r := cmp.Or(currentOf(records), records[len(records)-1]); r.State.mayServeAsNonMember() && r.awaitedUntil > now && url != v.self.URL {
+		} else if r := cmp.Or(currentOf(records), records[len(records)-1]); !r.IsMember() && r.State != Left && r.awaitedUntil > now && url != v.self.URL {
 			v.returning = append(v.returning, r)
 		}
 	}
