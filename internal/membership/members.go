@@ -344,7 +344,6 @@ func (l *memberList) drop(name string) {
 }
 
 // noteEndLocked notes how the life of p has ended, which is no longer among the peers.
-// noteEndLocked notes how the life of p has ended, which is no longer among the peers.
 func (l *memberList) noteEndLocked(p peerRecord) {
 	if !p.isNamed() {
 		return
