@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/peercache/peercache/internal/loaders"
 	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -42,6 +43,15 @@ import (
 // such a call, loaders that need a key of its cache no longer share a batch that is already running, because that
 // batch might be waiting for them. From then on, each of those loaders may load the key again.
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
+
+// NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader]. It panics if
+// load is nil.
+func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] {
+	if load == nil {
+		panic(fmt.Sprintf("peercache: NewBatch(%q) needs a loader", name))
+	}
+	return newCache(name, opts, keyType{}, loaders.Batch[KeyErrors[string]](load, func(text string) (string, error) { return text, nil }))
+}
 
 // KeyErrors is the error that a [BatchLoader] returns to give each failed key its own error. Prefer it to a plain
 // error that is about one key: a call of the loader may serve several callers, and a plain error would also reach

@@ -163,15 +163,6 @@ func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 	return newCache(name, opts, keyType{}, loaders.Single(load))
 }
 
-// NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader]. It panics if
-// load is nil.
-func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] {
-	if load == nil {
-		panic(fmt.Sprintf("peercache: NewBatch(%q) needs a loader", name))
-	}
-	return newCache(name, opts, keyType{}, loaders.Batch[KeyErrors[string]](load, func(text string) (string, error) { return text, nil }))
-}
-
 // newCache is the common part of all constructors.
 func newCache[V any](name string, opts *Options, keys keyType, load loaders.Loader[V]) *Cache[V] {
 	if !wire.IsName(name) {

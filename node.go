@@ -84,6 +84,11 @@ func init() {
 	report.WithoutNode = figures.WithoutNode(NodeStats{})
 }
 
+// Self returns this node as its peers see it.
+func (n *Node) Self() Peer {
+	return Peer{URL: n.core.URL().String(), Zone: n.opts.Zone, Weight: n.opts.Weight}
+}
+
 // Cluster returns the name of the cluster, as in NodeOptions.
 func (n *Node) Cluster() string { return n.opts.Cluster }
 

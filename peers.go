@@ -16,11 +16,6 @@ type Peer struct {
 	Weight int    // its share of the keys relative to other nodes, 1 to 100; 0 means 1
 }
 
-// Self returns this node as its peers see it.
-func (n *Node) Self() Peer {
-	return Peer{URL: n.core.URL().String(), Zone: n.opts.Zone, Weight: n.opts.Weight}
-}
-
 // SetPeers gives the node the list of all nodes of the cluster, including itself. Use it instead of [Node.Join] if your
 // platform or a service registry knows all processes. Call it again whenever the list changes. All nodes should get the
 // same list.
