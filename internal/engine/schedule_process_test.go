@@ -125,6 +125,7 @@ func (p *process) Notify(*invalidation.Invalidation)      {}
 func (p *process) NotifyLater(*invalidation.Invalidation) {}
 func (p *process) ExpectJoin()                            {}
 func (p *process) AllowsUnverified() bool                 { return true }
+func (p *process) ForgetFailures([]string)                {}
 func (p *process) CutOff(int)                             {}
 func (p *process) Reconnected(time.Duration, bool)        {}
 func (p *process) Peers() *peers.View                     { return p.table.View() }
@@ -183,16 +184,6 @@ func (p *process) learn(set slots) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.knows = set
-}
-
-// others returns the URLs of the other processes of a set.
-func (p *process) others(set slots) (urls []string) {
-	for i := range maxProcesses {
-		if i != p.slot && set.has(i) {
-			urls = append(urls, slotURL(i))
-		}
-	}
-	return urls
 }
 
 // told returns the recipients of the process's invalidations, and the process itself.

@@ -63,20 +63,13 @@ type antiEntropy struct {
 	stopped  bool
 }
 
-// start begins to sync once a second, at a random time. A process that has just started syncs at
-// once: until then it accepts no entries from peers. (One that joins by gossip has no peers yet. It
-// syncs before it becomes active.)
+// start begins to sync once a second, at a random time.
 func (a *antiEntropy) start() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.stopped {
-		return
+	if !a.stopped {
+		a.timer = time.AfterFunc(rand.N(SyncInterval), a.tick)
 	}
-	first := rand.N(SyncInterval)
-	if a.protocol.log.bootstrapping() {
-		first = 0
-	}
-	a.timer = time.AfterFunc(first, a.tick)
 }
 
 func (a *antiEntropy) stop() {
@@ -219,13 +212,15 @@ func (a *antiEntropy) lowerFence() {
 		pauses := p.fence.count.Load()
 		peers := p.Recipients().Peers
 		need := min(len(peers), 1)
-		switch {
-		case pauses == 0: // the process has just started, and its peers may not run yet
-			need = 0
-		case len(peers) >= fewPeers:
+		if len(peers) >= fewPeers {
 			need = fenceResponses
 		}
-		if responded, _ := a.syncAll(peers); responded >= need && p.fence.lower(pauses) {
+		responded, _ := a.syncAll(peers)
+		if pauses == 0 { // the process has just started, and some peers may start a moment later
+			need = 0
+			p.env.ForgetFailures(peers)
+		}
+		if responded >= need && p.fence.lower(pauses) {
 			continue
 		}
 		p.fence.unanswered(pauses)

@@ -142,6 +142,7 @@ func (e environment) DropAll() {
 func (e environment) DropAllAtJoin()                  { e.DropAll() }
 func (e environment) Notify(*Invalidation)            {}
 func (e environment) NotifyLater(*Invalidation)       {}
+func (e environment) ForgetFailures([]string)         {}
 func (e environment) CutOff(int)                      {}
 func (e environment) Reconnected(time.Duration, bool) {}
 func (e environment) ForgetTombstones(int64)          {}

@@ -92,6 +92,9 @@ type Environment interface {
 	// peer could make this process send requests anywhere.
 	AllowsUnverified() bool
 
+	// ForgetFailures makes the next requests to peers try them anew, even if a connection has just failed.
+	ForgetFailures(peers []string)
+
 	// CutOff is called when this process has noticed that it is cut off from so many peers, and Reconnected when it no
 	// longer is. hasDoubts says that values from before stay in doubt. They must not block.
 	CutOff(lost int)

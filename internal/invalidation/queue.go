@@ -264,7 +264,7 @@ func (q *queue) leftUpTo(err error) (upTo int64, left bool) {
 		return now - int64(gossipTime) - 1, left
 	case left && time.Duration(now-departed.DroppedAt) > wire.MaxLeaveTime:
 		return max(now-int64(wire.MaxLeaveTime)-1, refusedSince(err)), left
-	case left || view.IsOnlyHearsay(q.peer):
+	case left:
 		return refusedSince(err), left
 	}
 	return clock.Past, left

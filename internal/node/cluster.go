@@ -106,6 +106,12 @@ func (h *invalidationHost) AllowsUnverified() bool {
 	return h.authenticates || !h.discovery.source().ProvesMembers() || !h.current.stage().ServesMemory()
 }
 
+func (h *invalidationHost) ForgetFailures(urls []string) {
+	for _, url := range urls {
+		h.requests.Renew(url)
+	}
+}
+
 func (h *invalidationHost) CutOff(lost int) {
 	h.work.Go(func() { // a logger may block
 		h.logger.Warn("peercache: this process is cut off from all its peers, and misses their Removes: "+

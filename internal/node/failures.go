@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
@@ -40,30 +41,58 @@ func (f *peerFailures) rescue(url string) {
 	f.work.Go(func() { f.mover.Rescue(url) })
 }
 
-// memberGone connects in the background to a process that is no member any more, unless it is known to have left or ended.
-// There are three things to learn:
+// memberGone finds out in the background what has become of a process that is no member any more, unless it is known to have
+// left or ended.
 //
-//   - It refuses the connection. This process may have sent it no request since its death, and only a refused connection
-//     makes gossip examine it.
-//   - It says that it is leaving or has left. This process has missed the announcement (TestNodeThatSaysItHasLeftIsNoFailure).
-//   - It is silent. Then a list may have dropped it because the network is cut, on its side or on this one.
+// A process that was taken off the list is asked again for as long as it may be leaving. Otherwise this process would name it
+// in acknowledgements for seconds after its end, and a new process, which has never listed it, would wait for it in vain
+// (TestRemoveOfNewProcessDoesNotWaitForItsPredecessor).
 func (f *peerFailures) memberGone(member *peers.Record) {
 	f.work.Go(func() {
 		r := f.peers.View().Find(member)
 		if r == nil || r.State == peers.Left || r.State == peers.Ended {
 			return
 		}
-		resp, err := f.requests.Call(f.work.Context(), r.URL, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
-		refused, isRefusal := errors.AsType[*wire.RefusedError](err)
-		hasLeft := isRefusal && refused.Status == wire.Status_DRAINING && (refused.Boot == r.Boot || refused.Boot == 0)
-		isLeaving := func(m *wire.Member) bool { return m.GetBoot() == r.Boot && m.GetState() == wire.State_LEAVING }
-		switch {
-		case hasLeft || slices.ContainsFunc(resp.GetList(), isLeaving):
-			f.peers.Report(r.URL, r.Boot, peers.AnsweredThatItLeaves)
-		case err != nil && !isRefusal && !address.Refused(err) && f.work.Context().Err() == nil:
-			f.peers.Report(r.URL, r.Boot, peers.Unanswered)
+		end := clock.After(clock.Now(), wire.MaxLeaveTime)
+		for isFirst := true; f.askFormerMember(r, isFirst) && clock.Now() < end; isFirst = false {
+			if !f.isAwaitedOffList(r) || clock.Sleep(f.work.Context(), wire.MaxRedialPause) != nil {
+				return
+			}
 		}
 	})
+}
+
+func (f *peerFailures) isAwaitedOffList(r *peers.Record) bool {
+	view := f.peers.View()
+	r = view.Find(r)
+	return r != nil && r.State == peers.Unlisted && slices.Contains(view.Returning(), r.URL)
+}
+
+// askFormerMember sends a former member a request, and reports whether it may still serve. Otherwise there is something to learn:
+//
+//   - It refuses the connection. This process may have sent it no request since its death, and only a refused connection
+//     makes gossip examine it.
+//   - It says that it is leaving or has left. This process has missed the announcement (TestNodeThatSaysItHasLeftIsNoFailure).
+//   - It is silent. Then a list may have dropped it because the network is cut, on its side or on this one.
+func (f *peerFailures) askFormerMember(r *peers.Record, isFirst bool) (serves bool) {
+	resp, err := f.requests.Call(f.work.Context(), r.URL, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
+	refused, isRefusal := errors.AsType[*wire.RefusedError](err)
+	hasLeft := isRefusal && refused.Status == wire.Status_DRAINING && (refused.Boot == r.Boot || refused.Boot == 0)
+	isLeaving := func(m *wire.Member) bool { return m.GetBoot() == r.Boot && m.GetState() == wire.State_LEAVING }
+	switch {
+	case hasLeft || slices.ContainsFunc(resp.GetList(), isLeaving):
+		f.peers.Report(r.URL, r.Boot, peers.AnsweredThatItLeaves)
+		f.peers.StoppedServing(r.URL, r.Boot)
+	case address.Refused(err):
+		f.peers.StoppedServing(r.URL, r.Boot)
+	case err == nil || isRefusal:
+		return true
+	case !isFirst:
+		return true // it has answered before, so the connection has probably ended with it: the next attempt tells
+	case f.work.Context().Err() == nil:
+		f.peers.Report(r.URL, r.Boot, peers.Unanswered)
+	}
+	return false
 }
 
 // failedPeers returns the former members that have died or are cut off. A process that has given up its keys no longer

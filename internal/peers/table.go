@@ -213,7 +213,13 @@ func (t *Table) Report(url string, boot uint64, e Event) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.findLocked(url, boot)
-	if changed = r != nil && t.applyLocked(r, e); changed {
+	if r == nil {
+		return false
+	}
+	if (e == Dropped || e == Superseded) && r.IsMember() && r.State != Dead {
+		r.awaitedUntil = max(r.awaitedUntil, clock.After(clock.Now(), ringTime))
+	}
+	if changed = t.applyLocked(r, e); changed {
 		t.trimLocked()
 	}
 	return changed
@@ -268,6 +274,17 @@ func (t *Table) Synced(url string) (isAwaited bool) {
 	return true
 }
 
+// StoppedServing reports that an Unlisted process has refused a connection, or has said that it has left. It is not awaited
+// any more, unless it syncs again.
+func (t *Table) StoppedServing(url string, boot uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if r := t.findLocked(url, boot); r != nil && r.State == Unlisted {
+		r.awaitedUntil = clock.Past
+		t.changedLocked()
+	}
+}
+
 // SetSearching reports whether there may be members that the source has never reached, because its seeds are silent.
 func (t *Table) SetSearching(isSearching bool) {
 	t.mu.Lock()
@@ -294,18 +311,14 @@ func (t *Table) applyLocked(r *Record, e Event) (changed bool) {
 	if !ok || next == r.State {
 		return false
 	}
-	wasAwaited := r.IsMember() && r.State != Dead
 	if r.isCandidate() && !next.isNamed() && next != Left {
 		t.forgetLocked(r)
 	}
 	if r.State.isNamed() && !next.isNamed() || next == Left {
 		r.DroppedAt = clock.Now()
 	}
-	switch {
-	case e == takenOffList:
+	if e == takenOffList {
 		r.awaitedUntil = clock.After(r.DroppedAt, RecentTime)
-	case wasAwaited && (e == Dropped || e == Superseded):
-		r.awaitedUntil = max(r.awaitedUntil, clock.After(r.DroppedAt, ringTime))
 	}
 	r.State = next
 	t.changedLocked()

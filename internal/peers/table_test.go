@@ -135,6 +135,7 @@ func TestEachFateOfPeer(t *testing.T) {
 			{unlist, outcome{state: Unlisted, awaited: true, departed: true}},
 			{wait(RecentTime), outcome{state: Unlisted, departed: true}},
 			{syncs, outcome{state: Unlisted, awaited: true, departed: true}},
+			{func(t *Table) { t.StoppedServing("a", 1) }, outcome{state: Unlisted, departed: true}},
 			{func(t *Table) { list(t, "a", "b") }, outcome{state: Active, inRing: true, awaited: true}},
 		}},
 		"is cut off from a list": {withList, []step{

@@ -248,9 +248,6 @@ func byURL(a, b *Record) int { return cmp.Or(cmp.Compare(a.URL, b.URL), cmp.Comp
 // it at any time, and then only its syncs keep it a recipient. They are also its only sign that it is not cut off.
 func (v *View) NeedsPolling() bool { return v.source == List }
 
-// IsOnlyHearsay reports whether a List has never named a URL. If such a URL refuses connections, it is that of a process that
-// has ended before this one began, and that peers still name for [RecentTime]. Gossip would examine the process instead.
-func (v *View) IsOnlyHearsay(url string) bool { return v.source == List && !v.Knows(url) }
 
 // SharesURLs reports whether a successor may take over the URL of a process that still runs. That needs gossip, by which
 // the two find each other.

@@ -106,7 +106,12 @@ func TestClientLooksBeyondMemberThatIsCutOff(t *testing.T) {
 		s.checkRemove(client, 0, 1, 2)
 		s.Kill(1)
 		s.Kill(2)
-		s.checkRemove(client, 0) // the only survivor
+		// The only survivor cannot know that it is one, until ten minutes have passed.
+		if err := client.Remove(t.Context(), "c", "k"); !errors.Is(err, peercache.ErrPartial) {
+			t.Errorf("Remove through the process that is cut off = %v, want a PartialError", err)
+		}
+		time.Sleep(10 * time.Minute)
+		s.checkRemove(client, 0)
 	})
 }
 
