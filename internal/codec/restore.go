@@ -2,6 +2,7 @@ package codec
 
 import (
 	"fmt"
+	"math"
 	"reflect"
 	"slices"
 )
@@ -45,7 +46,7 @@ func (e *encoder) withLookups(s *shape, v reflect.Value) error {
 	case s.byParts() == nil:
 		return e.betterPair(s, v)
 	}
-	r := restorationOf(s, v)
+	r := restorationOf(s, v, e.tried)
 	if r != nil && r.hasZone && r.isExact { // the encoding of a zone cannot repeat a reference
 		e.fallback(v, r.data, r.arrived)
 		return nil
@@ -73,15 +74,30 @@ func (e *encoder) betterPair(s *shape, v reflect.Value) error {
 	}
 }
 
-// restorationOf returns what the unmarshaler of a value looks up, or nil if that is nothing.
-func restorationOf(s *shape, v reflect.Value) *restoration {
+// restorationOf returns what the unmarshaler of a value looks up, or nil if that is nothing. tried is that of the encoder.
+func restorationOf(s *shape, v reflect.Value, tried []*shape) *restoration {
 	v = copyOf(v)
 	clearKeptBack(v)
+	r := findLookups(s, v, false)
+	if r != nil && r.hasSecret { // behind a reference, where the original must not be cleared
+		if r = nil; copyByParts(s, v, tried) == nil {
+			r = findLookups(s, v, true)
+		}
+	}
+	if r == nil || r.hasSecret || len(r.pointers) == 0 && len(r.constants) == 0 && !r.hasZone {
+		return nil
+	}
+	return r
+}
+
+// findLookups tries the methods of a value, and returns nil if they fail. isCopy says that the value points to copies of the
+// program's variables.
+func findLookups(s *shape, v reflect.Value, isCopy bool) *restoration {
 	t := s.pair.try(v)
 	if t == nil {
 		return nil
 	}
-	if !t.isExact {
+	if !t.isExact || isCopy {
 		// The unmarshaler may have moved or dropped parts. What two of its results share, it has looked up.
 		v = reflect.New(s.t).Elem()
 		if recovered(func() error { return t.pair.unmarshal(v.Addr().Interface(), append([]byte{}, t.data...)) }) != nil {
@@ -90,10 +106,17 @@ func restorationOf(s *shape, v reflect.Value) *restoration {
 	}
 	r := &restoration{trial: t, isEnumStruct: s.lookups.isEnumStruct}
 	r.find(s.preferred, t.arrived, v)
-	if r.hasSecret || len(r.pointers) == 0 && len(r.constants) == 0 && !r.hasZone {
-		return nil
-	}
 	return r
+}
+
+// copyByParts replaces an addressable value by a deep copy, which lacks the fields with the tag peercache:"-".
+func copyByParts(s *shape, v reflect.Value, tried []*shape) error {
+	e := encoder{limit: math.MaxInt, tried: append(slices.Clip(tried), s)}
+	if err := e.value(s.preferred, v); err != nil {
+		return err
+	}
+	v.SetZero()
+	return new(decoder).whole(s.preferred, string(e.buf), v)
 }
 
 // clearKeptBack sets the exported fields with the tag peercache:"-" to zero, within the bytes of an addressable value. Its
