@@ -15,6 +15,7 @@ import (
 //	routes   to the pointers that the unmarshaler has looked up. They count as completed references, which the parts repeat
 //	routes   to the constants in the second value, each with the number that it has for the sender
 //	bool     the second value is exact, so it can replace the parts if the numbers differ
+//	bool     the second value marshals to the same name again. If it does not for the decoder, it points to a default
 //	parts
 
 // A trial is the result of marshaling and unmarshaling a value.
@@ -151,6 +152,14 @@ func (e *encoder) restoration(r *restoration) {
 		e.string(route)
 	}
 	e.bool(r.isExact)
+	e.bool(len(pointers) > 0 && r.repeatsName())
+}
+
+// repeatsName reports whether the marshaler has written a name, and writes it again for the arrived value. An object or a list of
+// JSON is no name: it often has fields that are computed from the time of day.
+func (t *trial) repeatsName() bool {
+	isName := len(t.data) > 0 && t.data[0] != '{' && t.data[0] != '['
+	return isName && t.pair.checkKnown(t.arrived, string(t.data)) == nil
 }
 
 // restored decodes what follows byBoth.
@@ -173,6 +182,9 @@ func (d *decoder) restored(s *shape, v reflect.Value) {
 		isRenumbered = isRenumbered || !ok
 	}
 	isExact := d.uint() != 0
+	if repeatsName := d.uint() != 0; repeatsName && d.err == nil {
+		d.fail(s.pair.checkKnown(second, data))
+	}
 	d.value(s.preferred, v)
 	switch {
 	case d.err != nil:
