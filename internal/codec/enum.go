@@ -49,6 +49,9 @@ func (d *decoder) enum(s *shape, v reflect.Value) {
 // nameOf returns what the marshaler writes for a value of an enum. ok is false unless setByName turns that into the same
 // value. So methods that validate, normalize, round or hide change nothing.
 func (p *pair) nameOf(v reflect.Value) (name string, ok bool) {
+	if isQuantity(v) {
+		return "", false
+	}
 	own := copyOf(v) // a marshaler may change its receiver
 	err := recovered(func() error {
 		data, err := p.marshal(own.Addr().Interface())
@@ -60,6 +63,15 @@ func (p *pair) nameOf(v reflect.Value) (name string, ok bool) {
 		return p.setByName(own, name)
 	})
 	return name, err == nil && own.Equal(v) && (!v.CanFloat() || math.Signbit(v.Float()) == math.Signbit(own.Float()))
+}
+
+// minQuantity is less than any Unix time of this century, and more than the constants that iota numbers.
+const minQuantity = 1 << 29
+
+// isQuantity reports whether a signed number is too large to be a constant, and no single flag. It may be a time, whose methods
+// write how long it is from now, so that the receiver would read a later one.
+func isQuantity(v reflect.Value) bool {
+	return v.CanInt() && v.Int() > minQuantity && v.Int()&(v.Int()-1) != 0 || v.CanFloat() && v.Float() > minQuantity
 }
 
 // setByName unmarshals a name into an addressable value of an enum.

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -274,6 +275,37 @@ func benchmarkField[T any](b *testing.B, name string, field T) {
 	b.Run(name+"/decode", func(b *testing.B) {
 		for b.Loop() {
 			_ = c.Decode(data, new(benchmarkRow[T]))
+		}
+	})
+}
+
+// A deadline is a Unix time whose methods write the seconds that remain.
+type deadline int64
+
+func (d deadline) MarshalText() ([]byte, error) {
+	return strconv.AppendInt(nil, int64(d)-time.Now().Unix(), 10), nil
+}
+
+func (d *deadline) UnmarshalText(b []byte) error {
+	seconds, err := strconv.ParseInt(string(b), 10, 64)
+	*d = deadline(time.Now().Unix() + seconds)
+	return err
+}
+
+func TestTimeWhoseMethodsReadTheClockArrivesExactly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, err := new(Types).NewPart(reflect.TypeFor[deadline](), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, want := deadline(0), deadline(time.Now().Add(time.Hour).Unix())
+		data, err := p.Encode(reflect.ValueOf(&want).Elem(), limit, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Minute)
+		if err := p.Decode(string(data), reflect.ValueOf(&got).Elem()); err != nil || got != want {
+			t.Errorf("Decode = %d, %v; want %d", got, err, want)
 		}
 	})
 }
