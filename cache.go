@@ -382,8 +382,9 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // removal to the others. If it stops waiting because of ctx, the *PartialError also matches ctx.Err().
 //
 // With gossip, a process that was killed delays Remove by half a second at most and causes no error, once its URL and
-// its gossip port both refuse connections. A process that hangs, or whose machine has vanished, causes a *PartialError
-// until gossip drops it from the members. At that moment, calls that are still waiting for it stop waiting.
+// its gossip port both refuse connections and it answers no ping. A process that hangs, or whose machine has vanished,
+// causes a *PartialError until gossip drops it from the members. At that moment, calls that are still waiting for it
+// stop waiting.
 //
 // The members are the processes that are known to the caller, or to a process that acknowledged. Remove does not wait
 // for a process that is cut off and considered dead. That process learns of the removals that it missed within
