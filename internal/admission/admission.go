@@ -46,6 +46,9 @@ type Load interface {
 
 	// IsInBackground reports whether no caller waits for the load, because the key has a value that is still served.
 	IsInBackground() bool
+
+	// IsShared reports whether others than its first caller may wait for the load.
+	IsShared() bool
 }
 
 // A Reason says why loads are refused.
@@ -229,6 +232,9 @@ func (c *Controller) startLocked(b *Batch) {
 // takeTurnLocked starts one call of the loader for the next batch of a queue.
 func (c *Controller) takeTurnLocked(q *queue) {
 	now := clock.Now()
+	if time.Duration(now-q.movedAt) >= trendInterval/2 && !q.trend.hasStalled { // once, because slow loads look like stalls
+		q.trend = trend{hasStalled: true, isCatchingUp: true}
+	}
 	call := q.next(now)
 	if q.movedAt = now; call != q.begun {
 		q.picks++

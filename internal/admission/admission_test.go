@@ -28,6 +28,7 @@ func newLoad(key string) *testLoad {
 
 func (l *testLoad) Key() string          { return l.key }
 func (l *testLoad) IsInBackground() bool { return l.inBackground.Load() }
+func (l *testLoad) IsShared() bool       { return false }
 func (l *testLoad) Depth() int           { return int(l.depth.Load()) }
 func (l *testLoad) RaiseDepth(depth int) { l.depth.Store(max(l.depth.Load(), int64(depth))) }
 

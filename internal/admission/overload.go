@@ -15,7 +15,8 @@ import (
 //
 // A queue that stays as long as it is has a fixed number of callers, such as a pool of workers. Each one that is served comes back as
 // the newest, so the others would wait forever. Hence the oldest get a share of the turns there, and all turns once their
-// callers have waited for half of LongestWait.
+// callers have waited for half of LongestWait. A stall of the origin is no overload, so its backlog is served in order unless it grows.
+// Batches whose callers have all gone come last. They would take turns from the others, and make the queue look late forever.
 //
 // Nothing is predicted. A wait that is predicted from the pace of the queue takes a stall of the origin for its lasting speed, and
 // settles at a length that is too long for some deadlines.
@@ -77,9 +78,9 @@ func (q *queue) next(now int64) *Batch {
 	if q.begun != nil {
 		return q.begun
 	}
-	oldest := q.oldest()
+	oldest, t := q.oldestAwaited(), &q.trend
 	isUrgent := time.Duration(now-oldest.queuedAt) >= LongestWait(q.cache.cfg.LoadTimeout)/2 && oldest.ctx.Err() == nil
-	if now < oldest.lateAt || q.trend.isSteady() && (isUrgent || q.picks%oldestShare == 0) {
+	if now < oldest.lateAt || t.isCatchingUp && t.growth == 0 || t.isSteady() && (isUrgent || q.picks%oldestShare == 0) {
 		return oldest
 	}
 	return q.newest()
@@ -94,6 +95,8 @@ type trend struct {
 	growth       float64 // of the record in the last interval, in rounds
 	keepsGrowing bool    // by more than a round in each of the last two intervals
 	shrinks      bool    // by more than a round in the last interval
+	hasStalled   bool    // the queue has stood still, and its growth until then is forgotten
+	isCatchingUp bool    // since then, it has not grown in two intervals in a row
 }
 
 func (t *trend) isSteady() bool { return t.growth == 0 && !t.shrinks }
@@ -104,6 +107,7 @@ func (t *trend) measure(q *queue, now int64) {
 			return
 		}
 		growth := q.rounds(max(q.keys-t.most, 0))
+		t.isCatchingUp = t.isCatchingUp && min(t.growth, growth) == 0
 		t.growth, t.keepsGrowing, t.shrinks = growth, min(t.growth, growth) > 1, q.rounds(t.length-q.keys) > 1
 	}
 	t.since, t.length, t.most = now, q.keys, max(t.most, q.keys)
@@ -120,6 +124,7 @@ func (q *queue) review() {
 	q.timer.Reset(reviewInterval)
 	now, newerKeys := clock.Now(), q.keys
 	q.trend.measure(q, now)
+	q.awaited = q.batches.Front() // a caller may have joined a batch that was passed over
 	var refused []*Batch
 	for e := q.batches.Front(); e != nil; {
 		b := e.Value.(*Batch)

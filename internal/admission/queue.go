@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"container/list"
 	"math/bits"
 	"slices"
@@ -23,7 +24,8 @@ type queue struct {
 	batches list.List // of *Batch, the oldest first
 	begun   *Batch    // its caller has had a call of the loader, and needs more; nil if no caller does
 	keys    int
-	weight  int // of the batches, as they count against MaxQueuedKeys
+	weight  int           // of the batches, as they count against MaxQueuedKeys
+	awaited *list.Element // no caller waited for the batches before it; nil if that goes for all
 
 	lastTurn uint64 // the pool's count of turns at the last one of this queue
 	movedAt  int64  // the time of that turn
@@ -42,6 +44,17 @@ func (q *queue) rounds(keys int) float64 {
 
 func (q *queue) oldest() *Batch { return q.batches.Front().Value.(*Batch) }
 func (q *queue) newest() *Batch { return q.batches.Back().Value.(*Batch) }
+
+// oldestAwaited returns the oldest batch for which a caller may still wait, or else the newest.
+func (q *queue) oldestAwaited() *Batch {
+	for ; q.awaited != nil; q.awaited = q.awaited.Next() {
+		b := q.awaited.Value.(*Batch)
+		if b.ctx.Err() == nil || b.mixesCallers || slices.ContainsFunc(b.tickets, func(t *ticket) bool { return t.load.IsShared() }) {
+			return b
+		}
+	}
+	return q.newest()
+}
 
 // nextOfSameLoader returns a neighbor in the queue that the same loader has submitted, on another goroutine. It returns nil if there is none.
 func (b *Batch) nextOfSameLoader() *Batch {
@@ -66,6 +79,7 @@ func (c *Controller) enqueueLocked(b *Batch) {
 	q := c.queues[i]
 	b.state, b.queuedAt, b.lateAt = queued, now, clock.After(now, c.patience(b))
 	b.queue, b.element = q, q.batches.PushBack(b)
+	q.awaited = cmp.Or(q.awaited, b.element)
 	q.count(b, 1)
 }
 
@@ -86,6 +100,9 @@ func (q *queue) takeFrom(b *Batch, take func() *Batch) *Batch {
 
 func (q *queue) remove(b *Batch) {
 	q.count(b, -1)
+	if q.awaited == b.element {
+		q.awaited = b.element.Next()
+	}
 	q.batches.Remove(b.element)
 	if b.state, b.queue, b.element = submitted, nil, nil; q.begun == b {
 		q.begun = nil

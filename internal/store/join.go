@@ -116,6 +116,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		if !how.InBackground && running.IsInBackground() {
 			running.inBackground.Store(false)
 		}
+		running.isShared.Store(true)
 		if follows {
 			running = s.followLocked(running)
 		}
