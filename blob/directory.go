@@ -49,7 +49,7 @@ type answer struct {
 // readFile returns the body of an answer with status 200, or [fs.ErrNotExist] if that may be a listing. Servers offer ranges
 // only of real files. But a CDN in front of them offers ranges of anything, so the content counts too.
 func (a answer) readFile() ([]byte, error) {
-	if a.isIndex && a.Header.Get("Accept-Ranges") != "bytes" {
+	if a.isIndex && (a.Header.Get("Accept-Ranges") != "bytes" || a.ContentLength > maxWithoutRanges) {
 		return nil, fs.ErrNotExist
 	}
 	content, err := readWhole(a.Response)

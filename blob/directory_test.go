@@ -9,8 +9,10 @@ import (
 	"net/http/httptest"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/fstest"
+	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache/blob"
@@ -97,4 +99,46 @@ func TestDirectoryOfNginxIsNoFile(t *testing.T) {
 	c := blob.New("files", source(""), nil)
 	wantNoFile(t, c, "uploads", "closed", "uploads/index.html", "json/index.html", "cdn/index.html")
 	wantFile(t, c, "site/index.html", write(t, filepath.Join(dir, "site", "index.html"), 1, 100_000))
+}
+
+// A wrappedClient is a transport that follows redirects itself, as those of libraries for retries do.
+type wrappedClient struct{ *http.Client }
+
+func (c wrappedClient) RoundTrip(r *http.Request) (*http.Response, error) { return c.Do(r) }
+
+func TestDirectoryIsNoFileIfTransportFollowsRedirects(t *testing.T) {
+	server := httptest.NewServer(http.FileServerFS(fstest.MapFS{"uploads/secret.pdf": {}, "site/index.html": {Data: content(1, 250)}}))
+	defer server.Close()
+	src, err := blob.HTTP(server.URL, &http.Client{Transport: wrappedClient{server.Client()}})
+	must(t, err)
+	c := blob.New("files", src, nil)
+	wantNoFile(t, c, "uploads", "uploads/index.html", "site")
+	wantFile(t, c, "site/index.html", content(1, 250))
+}
+
+func TestRedirectToPageOfOutageKeepsStaleFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isDown atomic.Bool
+		c := blob.New("files", sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Path == "/maintenance/":
+				w.WriteHeader(http.StatusServiceUnavailable)
+			case isDown.Load():
+				http.Redirect(w, r, "/maintenance/", http.StatusFound)
+			default:
+				likeNginx(w, r, lastYear, content(1, 250))
+			}
+		})), &blob.Options{TTL: time.Second, StaleFor: time.Hour})
+		defer c.Close()
+		for range 3 {
+			wantFile(t, c, "f", content(1, 250))
+			isDown.Store(true)
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+func TestIndexPageThatIsTooLargeToCheckIsNoFile(t *testing.T) {
+	files := fstest.MapFS{"index.html": {Data: content(1, 16*mib+1), ModTime: lastYear}}
+	wantNoFile(t, blob.New("files", sourceAt(t, web(http.FileServerFS(files).ServeHTTP)), nil), "index.html")
 }

@@ -217,7 +217,8 @@ func (s *httpSource) getWhole(ctx context.Context, name string) (answer, error) 
 	return resp, err
 }
 
-// get requests a file and follows redirects. If they end at a directory, the error is [fs.ErrNotExist].
+// get requests a file and follows redirects. If they end at a directory, the error is [fs.ErrNotExist], unless the server
+// fails there.
 func (s *httpSource) get(ctx context.Context, name string, header http.Header) (answer, error) {
 	if !isInside(name) {
 		return answer{}, fs.ErrNotExist
@@ -246,7 +247,10 @@ func (s *httpSource) get(ctx context.Context, name string, header http.Header) (
 	if err != nil {
 		return answer{}, transportError(u.Host, err)
 	}
-	if reached == atDirectory {
+	if last := resp.Request; last != nil && last.Response != nil && last.Response.Request != nil {
+		reached = destinationOf(last.Response.Request.URL, last.URL) // the transport may have followed redirects itself
+	}
+	if reached == atDirectory && !usuallyPasses(newStatusError(resp)) { // a page that reports an outage says nothing of the file
 		drain(resp)
 		return answer{}, fs.ErrNotExist
 	}
