@@ -120,11 +120,14 @@ func (f *File) ReadAt(p []byte, offset int64) (n int, err error) {
 	}
 	want := int(min(int64(len(p)), max(f.size-offset, 0)))
 	last := (offset + int64(want) - 1) / f.chunkSize
-	var w window
+	var w *window // made only if needed: its timer puts it on the heap
 	for n < want {
 		at := offset + int64(n)
 		index, recent := at/f.chunkSize, f.recent.Load()
 		if recent == nil || recent.index != index {
+			if w == nil {
+				w = new(window)
+			}
 			data, err := w.chunk(f, index, index+min(f.readAhead, last-index))
 			if err != nil {
 				return n, f.failed(err)

@@ -167,3 +167,14 @@ func TestReaderHoldsFewChunks(t *testing.T) {
 	}
 	runtime.KeepAlive(f)
 }
+
+func TestReadAtWithinRecentChunkAllocatesNothing(t *testing.T) {
+	f, p := open(t, blob.New("files", described{Size: 1000, Version: "1"}, nil), "f"), make([]byte, 16)
+	allocations := testing.AllocsPerRun(100, func() {
+		_, err := f.ReadAt(p, 5)
+		must(t, err)
+	})
+	if allocations != 0 {
+		t.Errorf("ReadAt() allocates %v times, want 0", allocations)
+	}
+}
