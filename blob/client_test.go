@@ -24,7 +24,7 @@ func TestRemoveOfClientDropsChunksWithOneInvalidation(t *testing.T) {
 					opts.Node, opts.ChunkSize = cluster.Node(i), 100
 					caches = append(caches, blob.New("files", o, &opts))
 				}
-				removed, kept := []string{"a", "dir/b", "c\x00d"}, []string{"a.bak", "dir/b/c", "c"}
+				removed, kept := []string{"a", "dir/b", "c\x00d", "\x00k"}, []string{"a.bak", "dir/b/c", "c", "k"}
 				check := func(names []string, want []byte) {
 					t.Helper()
 					for _, c := range caches {

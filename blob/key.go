@@ -25,10 +25,12 @@ const (
 	separator     = "\x00"
 	versionSuffix = separator + "v"
 	restatSuffix  = separator + "s"
-	keepChunks    = separator + "k" // the key of no entry: a Remove that names it drops only the versions
 	chunkSuffix   = "c"
 	keyBase       = 36 // of the numbers, to keep them short
 )
+
+// keepChunks is the key of no entry, and too long for the name of a file. A Remove that names it drops only the versions.
+var keepChunks = separator + strings.Repeat("k", maxNameAndVersion)
 
 func checkName(name string) error {
 	if name == "" || len(name) > maxNameAndVersion {
