@@ -43,7 +43,7 @@ type browser struct {
 	awaiting bool // await is running, and will ask again
 }
 
-// openBrowser starts a browser, or skips the test if there is none.
+// openBrowser starts a browser that reaches only 127.0.0.1, or skips the test if there is none.
 func openBrowser(t *testing.T) *browser {
 	t.Helper()
 	path, err := exec.LookPath("chromium")
@@ -59,9 +59,14 @@ func openBrowser(t *testing.T) *browser {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	cmd := exec.CommandContext(t.Context(), path, "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
-		"--no-first-run", "--hide-scrollbars", "--remote-debugging-pipe", "--user-data-dir="+dir)
-	cmd.Env = append(os.Environ(), "TMPDIR="+dir)
+	cmd := exec.CommandContext(t.Context(), path, "--headless", "--disable-gpu", "--disable-quic", "--no-first-run",
+		"--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage",
+		"--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+		"--hide-scrollbars", "--remote-debugging-pipe", "--user-data-dir="+dir, "about:blank")
+	if os.Geteuid() == 0 {
+		cmd.Args = append(cmd.Args, "--no-sandbox") // or it does not start
+	}
+	cmd.Env = append(os.Environ(), "TMPDIR="+dir, "HOME="+dir)
 	cmd.ExtraFiles = []*os.File{commands, answers}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
