@@ -242,7 +242,7 @@ func remove(ctx context.Context, c report.Cache, form url.Values) (*removal, err
 	}
 	done := &removal{Cache: c.Name(), Done: err == nil}
 	partial, ok := errors.AsType[*peercache.PartialError](err)
-	if err != nil && !ok {
+	if err != nil && !ok || errors.Is(err, peercache.ErrInvalidKey) { // an error can be both partial and about a key
 		return nil, &fault{http.StatusBadRequest, err.Error()}
 	}
 	if ok {
