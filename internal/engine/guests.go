@@ -68,7 +68,8 @@ func (gs *guests) find(fingerprint uint64) *guest {
 func (gs *guests) admit(fingerprint uint64) *guest {
 	g, isNew := gs.add(fingerprint)
 	if isNew {
-		gs.host.cluster.Logger().Info("peercache: a peer has another type of values: keeping them apart, as in each deploy that changes the type", "cache", gs.host.cfg.Name)
+		gs.host.cluster.Logger().Info("peercache: a peer has another type of values or another Version, or only one of the two has a loader: "+
+			"keeping their values apart, as in each deploy that changes this", "cache", gs.host.cfg.Name)
 	}
 	return g
 }
