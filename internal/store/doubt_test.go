@@ -1,0 +1,118 @@
+package store
+
+import (
+	"context"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// noNetwork is the environment of a process that reaches no peer.
+type noNetwork struct{ invalidation.Environment }
+
+func (noNetwork) Apply(*invalidation.Invalidation)       {}
+func (noNetwork) NotifyLater(*invalidation.Invalidation) {}
+func (noNetwork) ForgetTombstones(int64)                 {}
+func (noNetwork) CutOff(int)                             {}
+func (noNetwork) Reconnected(time.Duration, bool)        {}
+func (noNetwork) Context() context.Context               { return context.Background() }
+
+func (noNetwork) Go(f func()) bool {
+	go f()
+	return true
+}
+
+func (noNetwork) Call(context.Context, string, *wire.Request) (*wire.Response, error) {
+	return nil, io.ErrClosedPipe
+}
+
+// newCutOff returns the store of a process that knows that it is cut off, in a bubble. end ends the cut-off by the proof of a
+// death, which leaves the values from before in doubt.
+func newCutOff(t *testing.T) (s *Store, end func()) {
+	t.Helper()
+	table := peers.New(peers.Process{URL: "self", Boot: 100})
+	table.SetMembers([]peers.Process{{URL: "a", Boot: 1, Named: peers.Active}, {URL: "b", Boot: 2, Named: peers.Active}})
+	table.NoteContact()
+	protocol := invalidation.New(noNetwork{}, table)
+	protocol.BootstrapAlone()
+	protocol.Start()
+	t.Cleanup(protocol.Stop)
+	s, _ = newMember(func(cfg *Config) { cfg.Log = protocol })
+	if time.Sleep(10 * time.Second); !s.fence.IsCutOff() {
+		t.Fatal("the process has not noticed that it is cut off")
+	}
+	return s, func() {
+		table.ReportEnd("a", 1, clock.Now())
+		if time.Sleep(2 * invalidation.SyncInterval); s.fence.IsCutOff() {
+			t.Fatal("the process is still cut off")
+		}
+	}
+}
+
+// loadOf loads a key whose loader reads the entries of other keys.
+func loadOf(t *testing.T, s *Store, key string, inputKeys ...string) {
+	t.Helper()
+	load := start(t, s, key, ownLoad)
+	var inputs Inputs
+	for _, input := range inputKeys {
+		e, ok := s.Peek(input)
+		if !ok {
+			t.Fatalf("the input %s is not served", input)
+		}
+		inputs.Note(s, &e)
+	}
+	r := resultOf(s, "v", time.Hour)
+	inputs.Limit(load, r)
+	load.End(r)
+}
+
+// This process trusts such a value for seconds. Its receiver would trust it for the whole TTL.
+func TestValueLoadedDuringCutOffIsServedButNotExported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, end := newCutOff(t)
+		loadOf(t, s, "k")
+		if _, exported := s.Export("k"); exported || heldValue(s) != "v" {
+			t.Errorf("during the cut-off the value is exported: %t, and served as %q; want false and v", exported, heldValue(s))
+		}
+		end()
+		loadOf(t, s, "k")
+		if _, exported := s.Export("k"); !exported {
+			t.Error("a value that was loaded after the cut-off is not exported")
+		}
+	})
+}
+
+// Long after the cut-off, the epoch of a reprieve is that of sound values, and so does not show the doubt.
+func TestResultIsInDoubtIfAnyInputIsReprieved(t *testing.T) {
+	for name, tt := range map[string]struct {
+		inputs  []string
+		inDoubt bool
+	}{
+		"none":      {[]string{"sound"}, false},
+		"the first": {[]string{"reprieved", "sound"}, true},
+		"the last":  {[]string{"sound", "reprieved"}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, end := newCutOff(t)
+				loadOf(t, s, "reprieved")
+				end()
+				time.Sleep(time.Minute)
+				loadOf(t, s, "sound")
+				s.Reprieve("reprieved", true)
+				loadOf(t, s, "k", tt.inputs...)
+				_, exported := s.Export("k")
+				time.Sleep(time.Minute) // the reprieve ends
+				if _, served := s.Peek("k"); exported == tt.inDoubt || served == tt.inDoubt {
+					t.Errorf("the result is exported: %t, and served a minute later: %t; want %t", exported, served, !tt.inDoubt)
+				}
+			})
+		})
+	}
+}
