@@ -155,6 +155,12 @@ func (cs *Caches) NotifyLater(i *invalidation.Invalidation) {
 	}
 }
 
+// HasCallback reports whether the open cache of a name has an OnInvalidate.
+func (cs *Caches) HasCallback(name string) bool {
+	c := cs.findNotified(name)
+	return c != nil && c.cfg.OnInvalidate != nil
+}
+
 // findNotified is Find, but saves the search on a node that has no OnInvalidate.
 func (cs *Caches) findNotified(name string) *Cache {
 	if !cs.Notifies() {

@@ -58,7 +58,7 @@ type offer struct {
 // setInCluster is Set in a cache that other processes share.
 func (w *writePath) setInCluster(ctx context.Context, key string, value store.Value, ttl time.Duration) error {
 	p := w.cluster.Protocol()
-	recipients, deadline := p.Recipients(), ackDeadline()
+	recipients, deadline := p.BeginCall(ctx), ackDeadline()
 	o := &offer{setValue: setValue{value: value, ttl: ttl, epoch: p.Fence().Epoch()}, named: w.namedStore, ring: w.store.Ring()}
 	o.invalidation = p.Draw(w.cfg.Name, []string{key})
 	list, owner := []*invalidation.Invalidation{o.invalidation}, o.ring.Owner(w.Hash(key))

@@ -35,7 +35,8 @@ func (w *writePath) remove(ctx context.Context, keys []string) error {
 		w.notifier.notify(keys, "")
 		return nil
 	}
-	return PublishRemove(ctx, w.cluster.Protocol(), w.cfg.Name, keys)
+	p := w.cluster.Protocol()
+	return PublishRemove(ctx, p, p.BeginCall(ctx), w.cfg.Name, keys)
 }
 
 func (w *writePath) removePrefix(ctx context.Context, prefix string) error {
@@ -76,8 +77,8 @@ func (w *writePath) prepareForPeers(ctx context.Context) bool {
 }
 
 // PublishRemove drops keys from the cache of a name in all processes. This process need not have such a cache.
-func PublishRemove(ctx context.Context, p *invalidation.Protocol, cache string, keys []string) error {
-	recipients, deadline := p.Recipients(), ackDeadline()
+func PublishRemove(ctx context.Context, p *invalidation.Protocol, recipients invalidation.Recipients, cache string, keys []string) error {
+	deadline := ackDeadline()
 	var list []*invalidation.Invalidation
 	for chunk := range wire.KeyChunks(keys) {
 		i := p.Draw(cache, chunk)

@@ -104,6 +104,22 @@ func (a *acks) acknowledge(peer string, members Recipients) {
 	}
 }
 
+// acknowledgeRelayed notes that the relay has got the acknowledgements of some peers for the call's only invalidation, and the
+// members that these have named. It returns the peers to which the call has to send the invalidation itself.
+func (a *acks) acknowledgeRelayed(acknowledged, named []string) (rest []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(named) > 0 {
+		a.referredLocked(named)
+	}
+	for _, peer := range acknowledged {
+		a.some = a.some || a.waiting[peer] != nil
+		delete(a.waiting, peer)
+	}
+	a.endLocked()
+	return slices.Collect(maps.Keys(a.waiting))
+}
+
 // depart notes that a peer has left, as it or gossip says.
 func (a *acks) depart(peer string, err error) {
 	a.mu.Lock()

@@ -29,6 +29,8 @@
 //     waits for all acknowledgements, including those of members that only a recipient knows (acks.go). It
 //     does not wait for a member that is proven dead (ended.go), or that the cluster has dropped meanwhile
 //     (rollcall.go).
+//   - In a busy cluster, the caller first gives it to one member, which sends the invalidations of all processes
+//     together (sharing.go, relay.go). The queues get it only for the peers that this has not reached.
 //   - A process that missed it gets it by a sync, in which two processes compare their logs (sync.go). A
 //     process syncs once a second with a random peer, and at once with a peer that it has just met
 //     (antientropy.go). If all logs have pruned the invalidation, the process empties its cache (losses.go).
@@ -76,6 +78,12 @@ type Environment interface {
 
 	// NotifyLater is Notify, but does not wait.
 	NotifyLater(i *Invalidation)
+
+	// HasCallback reports whether Notify may call the user's code for an invalidation of a cache.
+	HasCallback(cache string) bool
+
+	// IsActive reports whether this process is a member that has not begun to leave.
+	IsActive() bool
 
 	// DropAll drops everything in all caches, in-flight calls included.
 	DropAll()
@@ -128,6 +136,8 @@ type Protocol struct {
 	peers       *peers.Table
 	known       atomic.Pointer[knownRecipients] // as last computed; nil before that
 	nonMember   atomic.Pointer[Carrier]         // nil while this process is a member
+	relay       relay
+	sharing     *sharing
 	rollCall    rollCall
 	fence       *Fence
 	calm        *Calm
@@ -148,6 +158,7 @@ func New(env Environment, table *peers.Table) *Protocol {
 	p := &Protocol{env: env, url: self.URL, peers: table, log: newLog(self.Boot, env.Apply)}
 	p.log.notifyLater = env.NotifyLater
 	p.outbox.protocol = p
+	p.relay.protocol, p.relay.nextAt, p.relay.failing, p.sharing = p, clock.Now(), make(map[string]int64), newSharing()
 	p.antiEntropy.protocol, p.antiEntropy.soonAt = p, clock.Now()
 	p.fence, p.calm = newFence(p.antiEntropy.fenceRaised), newCalm()
 	p.isolation.protocol, p.isolation.syncedAt = p, clock.Past
@@ -241,13 +252,18 @@ func (p *Protocol) Apply(i *Invalidation) { p.log.apply(i) }
 //  2. that process resumes, syncs, and gets a response without the Remove;
 //  3. the Remove is applied here (TestRemoveReachesProcessThatSyncsMeanwhile).
 func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invalidation, deadline int64) error {
+	if known.isCounted {
+		defer p.sharing.end()
+	}
 	if now := p.Recipients(); now.hash != known.hash {
 		known = known.With(now.Peers)
 	}
 	acks := newAcks(p.selfIn(p.peers.View()), p.isNonMember(), known, len(list))
 	carrier := p.carrier()
 	acks.send = func(to []string) { p.outbox.send(to, list, acks) }
-	acks.send(acks.known)
+	if !p.share(known, list, acks) {
+		acks.send(acks.known)
+	}
 	if p.fence.IsCutOff() {
 		deadline = min(deadline, clock.After(clock.Now(), cutOffPatience))
 		for _, peer := range known.Peers {
@@ -370,6 +386,7 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		}
 		if len(list) > 0 {
 			p.log.noteBoot(peer, list[0].Boot)
+			p.sharing.noteWrites(list, p.log.boot)
 		}
 		for _, i := range list {
 			p.log.apply(i)

@@ -160,7 +160,8 @@ func (s *clientServer) publish(ctx context.Context, cache string, remove *wire.R
 		keys[i] = wire.String(key)
 	}
 	defer s.caches.WarnIfUnmatchable(cache, keys, "")
-	return engine.PublishRemove(ctx, s.invalidations, cache, keys)
+	// Not through the relay: a client is often a worker that removes one key after the other, which the member cannot see.
+	return engine.PublishRemove(ctx, s.invalidations, s.invalidations.Recipients(), cache, keys)
 }
 
 // anyMemberHas reports whether this process or a peer has a cache. It asks the peers for the state of some key, which costs them a

@@ -80,7 +80,7 @@ func (c *cluster) ExpectJoin() {
 }
 
 // An invalidationHost is a node as package invalidation sees it. It implements [invalidation.Environment]. The caches
-// provide Apply, Notify, NotifyLater, DropAll and DropAllAtJoin.
+// provide Apply, Notify, NotifyLater, HasCallback, DropAll and DropAllAtJoin.
 type invalidationHost struct {
 	*engine.Caches
 	work          *workgroup.Group     // of the member
@@ -92,6 +92,7 @@ type invalidationHost struct {
 }
 
 func (h *invalidationHost) ForgetTombstones(before int64) { h.Prune(before) }
+func (h *invalidationHost) IsActive() bool                { return h.current.stage() == lifecycle.Active }
 func (h *invalidationHost) Context() context.Context      { return h.work.Context() }
 func (h *invalidationHost) Go(f func()) bool              { return h.work.Go(f) }
 

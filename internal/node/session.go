@@ -59,6 +59,8 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 		byPrefix := func(i *wire.Invalidation) bool { return len(i.GetPrefix()) > 0 }
 		slow := slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), byPrefix) || req.GetInvalidate() != nil && s.caches.Notifies()
 		respond(r, slow, func() *wire.Response { return s.invalidations.Serve(req, s.peer.GetUrl()) })
+	case *wire.Request_Relay:
+		s.relay(req.GetRelay(), r)
 	case *wire.Request_Members:
 		r.Respond(&wire.Response{List: listOf(s.peers.View())})
 	case *wire.Request_Announce:
@@ -76,6 +78,20 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 		r.Go(func(ctx context.Context, r transport.Reply) { r.Respond(s.answerProbe(ctx, req.GetProbe())) })
 	default:
 		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: "this node does not know the operation"})
+	}
+}
+
+// relay answers a Relay. A round that another process has forwarded is applied at once.
+func (s *session) relay(req *wire.Relay, r transport.Reply) {
+	switch refusal := s.states.stageAndURL().Refusal(lifecycle.Invalidate, isFromMember(s.peer)); {
+	case refusal != wire.Status_OK:
+		r.Respond(&wire.Response{Status: refusal})
+	case req.GetForwarded() && !s.caches.Notifies():
+		r.Respond(s.invalidations.ServeRelay(context.Background(), req, s.peer.GetUrl()))
+	default:
+		r.Go(func(ctx context.Context, r transport.Reply) {
+			r.Respond(s.invalidations.ServeRelay(ctx, req, s.peer.GetUrl()))
+		})
 	}
 }
 
@@ -115,12 +131,14 @@ func respond(r transport.Reply, slow bool, serve func() *wire.Response) {
 	r.Respond(serve())
 }
 
-// isAuthor reports whether the IDs of a Set or Invalidate are the peer's own.
+// isAuthor reports whether the IDs of a Set, of an Invalidate, or of a Relay that is not forwarded are the peer's own.
 func (s *session) isAuthor(req *wire.Request) bool {
 	if set := req.GetSet(); set != nil {
 		return set.GetBoot() == s.peer.GetBoot()
 	}
-	return !slices.ContainsFunc(req.GetInvalidate().GetInvalidations(), func(i *wire.Invalidation) bool {
-		return i.GetBoot() != s.peer.GetBoot()
-	})
+	invalidate := req.GetInvalidate()
+	if relay := req.GetRelay(); relay != nil && !relay.GetForwarded() {
+		invalidate = relay.GetInvalidate()
+	}
+	return !slices.ContainsFunc(invalidate.GetInvalidations(), func(i *wire.Invalidation) bool { return i.GetBoot() != s.peer.GetBoot() })
 }

@@ -31,4 +31,5 @@ package wire
 //
 // This code adds:
 //   - Answer.too_large;
-//   - Probe.suspect.
+//   - Probe.suspect;
+//   - Relay and Relayed.

@@ -208,6 +208,7 @@ type Request struct {
 	//	*Request_Report
 	//	*Request_Announce
 	//	*Request_Remove
+	//	*Request_Relay
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -391,6 +392,15 @@ func (x *Request) GetRemove() *Remove {
 	return nil
 }
 
+func (x *Request) GetRelay() *Relay {
+	if x != nil {
+		if x, ok := x.Op.(*Request_Relay); ok {
+			return x.Relay
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -439,6 +449,10 @@ type Request_Remove struct {
 	Remove *Remove `protobuf:"bytes,19,opt,name=remove,proto3,oneof"`
 }
 
+type Request_Relay struct {
+	Relay *Relay `protobuf:"bytes,20,opt,name=relay,proto3,oneof"`
+}
+
 func (*Request_Get) isRequest_Op() {}
 
 func (*Request_Set) isRequest_Op() {}
@@ -461,6 +475,8 @@ func (*Request_Announce) isRequest_Op() {}
 
 func (*Request_Remove) isRequest_Op() {}
 
+func (*Request_Relay) isRequest_Op() {}
+
 // A Response is all or a part of the answer to a request. A Get has one Answer for each
 // key, in any order, in any number of responses. A Peek has one response, with an Answer
 // for each entry that was found.
@@ -479,6 +495,7 @@ type Response struct {
 	Receipt       *Receipt               `protobuf:"bytes,13,opt,name=receipt,proto3" json:"receipt,omitempty"`             // the answer to a Push; 79cda21 sends none, and may have dropped any entry
 	Removal       *Removal               `protobuf:"bytes,14,opt,name=removal,proto3" json:"removal,omitempty"`             // the answer to a Remove
 	Confirmed     []bool                 `protobuf:"varint,15,rep,packed,name=confirmed,proto3" json:"confirmed,omitempty"` // for each of Peek.copied_keys: the sender has that value. Releases up to 7a8ba1e send none
+	Relayed       *Relayed               `protobuf:"bytes,16,opt,name=relayed,proto3" json:"relayed,omitempty"`             // the answer to a Relay
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -600,6 +617,13 @@ func (x *Response) GetRemoval() *Removal {
 func (x *Response) GetConfirmed() []bool {
 	if x != nil {
 		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *Response) GetRelayed() *Relayed {
+	if x != nil {
+		return x.Relayed
 	}
 	return nil
 }
@@ -1262,6 +1286,126 @@ func (x *Invalidate) GetEnded() []*Member {
 	return nil
 }
 
+// A Relay lets the invalidations of many processes share requests. Only members send it to each other. Releases up to c2629a8
+// answer BAD_REQUEST.
+type Relay struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Without forwarded, it has one invalidation of the sender. The receiver applies it, forwards it to all its members in
+	// its next round, and answers when they have. With forwarded, it is such a round, and has invalidations of any process.
+	Invalidate    *Invalidate `protobuf:"bytes,1,opt,name=invalidate,proto3" json:"invalidate,omitempty"`
+	Forwarded     bool        `protobuf:"varint,2,opt,name=forwarded,proto3" json:"forwarded,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Relay) Reset() {
+	*x = Relay{}
+	mi := &file_wire_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Relay) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Relay) ProtoMessage() {}
+
+func (x *Relay) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Relay.ProtoReflect.Descriptor instead.
+func (*Relay) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Relay) GetInvalidate() *Invalidate {
+	if x != nil {
+		return x.Invalidate
+	}
+	return nil
+}
+
+func (x *Relay) GetForwarded() bool {
+	if x != nil {
+		return x.Forwarded
+	}
+	return false
+}
+
+// A Relayed answers a Relay. Response.members has the members that the receiver knows, as for an Invalidate, and after a
+// round also all that the acknowledgements have named.
+type Relayed struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Of a round: caches whose invalidations the receiver has left out, because their OnInvalidate might delay the others.
+	Declined []string `protobuf:"bytes,1,rep,name=declined,proto3" json:"declined,omitempty"`
+	// All members have acknowledged, and all have the members of the request's hash. Then there are no lists.
+	ByAll         bool     `protobuf:"varint,2,opt,name=by_all,json=byAll,proto3" json:"by_all,omitempty"`
+	Acknowledged  []string `protobuf:"bytes,3,rep,name=acknowledged,proto3" json:"acknowledged,omitempty"` // otherwise the URLs of those that have, the receiver's too
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Relayed) Reset() {
+	*x = Relayed{}
+	mi := &file_wire_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Relayed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Relayed) ProtoMessage() {}
+
+func (x *Relayed) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
+func (*Relayed) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Relayed) GetDeclined() []string {
+	if x != nil {
+		return x.Declined
+	}
+	return nil
+}
+
+func (x *Relayed) GetByAll() bool {
+	if x != nil {
+		return x.ByAll
+	}
+	return false
+}
+
+func (x *Relayed) GetAcknowledged() []string {
+	if x != nil {
+		return x.Acknowledged
+	}
+	return nil
+}
+
 // An Invalidation is one call of Remove, RemovePrefix, Set or Clear.
 type Invalidation struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1280,7 +1424,7 @@ type Invalidation struct {
 
 func (x *Invalidation) Reset() {
 	*x = Invalidation{}
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1436,7 @@ func (x *Invalidation) String() string {
 func (*Invalidation) ProtoMessage() {}
 
 func (x *Invalidation) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1449,7 @@ func (x *Invalidation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invalidation.ProtoReflect.Descriptor instead.
 func (*Invalidation) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{10}
+	return file_wire_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Invalidation) GetBoot() uint64 {
@@ -1382,7 +1526,7 @@ type Peek struct {
 
 func (x *Peek) Reset() {
 	*x = Peek{}
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1538,7 @@ func (x *Peek) String() string {
 func (*Peek) ProtoMessage() {}
 
 func (x *Peek) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1551,7 @@ func (x *Peek) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peek.ProtoReflect.Descriptor instead.
 func (*Peek) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{11}
+	return file_wire_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Peek) GetKeys() [][]byte {
@@ -1473,7 +1617,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1629,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1642,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{12}
+	return file_wire_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Push) GetEntries() []*Entry {
@@ -1567,7 +1711,7 @@ type Guest struct {
 
 func (x *Guest) Reset() {
 	*x = Guest{}
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1579,7 +1723,7 @@ func (x *Guest) String() string {
 func (*Guest) ProtoMessage() {}
 
 func (x *Guest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1592,7 +1736,7 @@ func (x *Guest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Guest.ProtoReflect.Descriptor instead.
 func (*Guest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{13}
+	return file_wire_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Guest) GetUsers() []uint64 {
@@ -1619,7 +1763,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1631,7 +1775,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1644,7 +1788,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{14}
+	return file_wire_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Receipt) GetDeclined() []uint32 {
@@ -1706,7 +1850,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +1862,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +1875,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{15}
+	return file_wire_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Entry) GetKey() []byte {
@@ -1823,7 +1967,7 @@ type Sync struct {
 
 func (x *Sync) Reset() {
 	*x = Sync{}
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1979,7 @@ func (x *Sync) String() string {
 func (*Sync) ProtoMessage() {}
 
 func (x *Sync) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +1992,7 @@ func (x *Sync) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sync.ProtoReflect.Descriptor instead.
 func (*Sync) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{16}
+	return file_wire_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Sync) GetApplied() *VersionVector {
@@ -1894,7 +2038,7 @@ type SyncResponse struct {
 
 func (x *SyncResponse) Reset() {
 	*x = SyncResponse{}
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +2050,7 @@ func (x *SyncResponse) String() string {
 func (*SyncResponse) ProtoMessage() {}
 
 func (x *SyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +2063,7 @@ func (x *SyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncResponse.ProtoReflect.Descriptor instead.
 func (*SyncResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{17}
+	return file_wire_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SyncResponse) GetApplied() *VersionVector {
@@ -2012,7 +2156,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2168,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2181,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{18}
+	return file_wire_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Range) GetBoot() uint64 {
@@ -2082,7 +2226,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2238,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2251,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{19}
+	return file_wire_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Probe) GetSuspect() *Member {
@@ -2128,7 +2272,7 @@ type Announce struct {
 
 func (x *Announce) Reset() {
 	*x = Announce{}
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2284,7 @@ func (x *Announce) String() string {
 func (*Announce) ProtoMessage() {}
 
 func (x *Announce) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2297,7 @@ func (x *Announce) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announce.ProtoReflect.Descriptor instead.
 func (*Announce) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{20}
+	return file_wire_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Announce) GetState() State {
@@ -2173,7 +2317,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2185,7 +2329,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2198,7 +2342,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{21}
+	return file_wire_proto_rawDescGZIP(), []int{23}
 }
 
 // A Member is a process of the cluster as gossip describes it.
@@ -2216,7 +2360,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +2372,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +2385,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{22}
+	return file_wire_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Member) GetUrl() string {
@@ -2300,7 +2444,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2312,7 +2456,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2325,7 +2469,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{23}
+	return file_wire_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Report) GetKey() []byte {
@@ -2362,7 +2506,7 @@ type Remove struct {
 
 func (x *Remove) Reset() {
 	*x = Remove{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2374,7 +2518,7 @@ func (x *Remove) String() string {
 func (*Remove) ProtoMessage() {}
 
 func (x *Remove) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2387,7 +2531,7 @@ func (x *Remove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Remove.ProtoReflect.Descriptor instead.
 func (*Remove) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Remove) GetKeys() [][]byte {
@@ -2423,7 +2567,7 @@ type Removal struct {
 
 func (x *Removal) Reset() {
 	*x = Removal{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2579,7 @@ func (x *Removal) String() string {
 func (*Removal) ProtoMessage() {}
 
 func (x *Removal) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2592,7 @@ func (x *Removal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Removal.ProtoReflect.Descriptor instead.
 func (*Removal) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Removal) GetUnacknowledged() []*Unacknowledged {
@@ -2476,7 +2620,7 @@ type Unacknowledged struct {
 
 func (x *Unacknowledged) Reset() {
 	*x = Unacknowledged{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2632,7 @@ func (x *Unacknowledged) String() string {
 func (*Unacknowledged) ProtoMessage() {}
 
 func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2645,7 @@ func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unacknowledged.ProtoReflect.Descriptor instead.
 func (*Unacknowledged) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Unacknowledged) GetUrl() string {
@@ -2523,7 +2667,7 @@ var File_wire_proto protoreflect.FileDescriptor
 const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"wire.proto\x12\x11peercache.wire.v1\"\x8e\x06\n" +
+	"wire.proto\x12\x11peercache.wire.v1\"\xc0\x06\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x05hello\x18\x02 \x01(\v2\x18.peercache.wire.v1.HelloR\x05hello\x12\x14\n" +
@@ -2544,8 +2688,9 @@ const file_wire_proto_rawDesc = "" +
 	"\amembers\x18\x10 \x01(\v2\x1a.peercache.wire.v1.MembersH\x00R\amembers\x123\n" +
 	"\x06report\x18\x11 \x01(\v2\x19.peercache.wire.v1.ReportH\x00R\x06report\x129\n" +
 	"\bannounce\x18\x12 \x01(\v2\x1b.peercache.wire.v1.AnnounceH\x00R\bannounce\x123\n" +
-	"\x06remove\x18\x13 \x01(\v2\x19.peercache.wire.v1.RemoveH\x00R\x06removeB\x04\n" +
-	"\x02op\"\x86\x04\n" +
+	"\x06remove\x18\x13 \x01(\v2\x19.peercache.wire.v1.RemoveH\x00R\x06remove\x120\n" +
+	"\x05relay\x18\x14 \x01(\v2\x18.peercache.wire.v1.RelayH\x00R\x05relayB\x04\n" +
+	"\x02op\"\xbc\x04\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x05hello\x18\x02 \x01(\v2\x18.peercache.wire.v1.HelloR\x05hello\x121\n" +
@@ -2560,7 +2705,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x06report\x18\f \x03(\fR\x06report\x124\n" +
 	"\areceipt\x18\r \x01(\v2\x1a.peercache.wire.v1.ReceiptR\areceipt\x124\n" +
 	"\aremoval\x18\x0e \x01(\v2\x1a.peercache.wire.v1.RemovalR\aremoval\x12\x1c\n" +
-	"\tconfirmed\x18\x0f \x03(\bR\tconfirmedJ\x04\b\x06\x10\aJ\x04\b\a\x10\b\"\xcd\x01\n" +
+	"\tconfirmed\x18\x0f \x03(\bR\tconfirmed\x124\n" +
+	"\arelayed\x18\x10 \x01(\v2\x1a.peercache.wire.v1.RelayedR\arelayedJ\x04\b\x06\x10\aJ\x04\b\a\x10\b\"\xcd\x01\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x10\n" +
@@ -2616,7 +2762,16 @@ const file_wire_proto_rawDesc = "" +
 	"Invalidate\x12E\n" +
 	"\rinvalidations\x18\x01 \x03(\v2\x1f.peercache.wire.v1.InvalidationR\rinvalidations\x12\x18\n" +
 	"\amembers\x18\x02 \x01(\x06R\amembers\x12/\n" +
-	"\x05ended\x18\x03 \x03(\v2\x19.peercache.wire.v1.MemberR\x05ended\"\xc8\x01\n" +
+	"\x05ended\x18\x03 \x03(\v2\x19.peercache.wire.v1.MemberR\x05ended\"d\n" +
+	"\x05Relay\x12=\n" +
+	"\n" +
+	"invalidate\x18\x01 \x01(\v2\x1d.peercache.wire.v1.InvalidateR\n" +
+	"invalidate\x12\x1c\n" +
+	"\tforwarded\x18\x02 \x01(\bR\tforwarded\"`\n" +
+	"\aRelayed\x12\x1a\n" +
+	"\bdeclined\x18\x01 \x03(\tR\bdeclined\x12\x15\n" +
+	"\x06by_all\x18\x02 \x01(\bR\x05byAll\x12\"\n" +
+	"\facknowledged\x18\x03 \x03(\tR\facknowledged\"\xc8\x01\n" +
 	"\fInvalidation\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x14\n" +
@@ -2766,7 +2921,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 }
 
 var file_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_wire_proto_goTypes = []any{
 	(Status)(0),            // 0: peercache.wire.v1.Status
 	(State)(0),             // 1: peercache.wire.v1.State
@@ -2780,23 +2935,25 @@ var file_wire_proto_goTypes = []any{
 	(*Answer)(nil),         // 9: peercache.wire.v1.Answer
 	(*Set)(nil),            // 10: peercache.wire.v1.Set
 	(*Invalidate)(nil),     // 11: peercache.wire.v1.Invalidate
-	(*Invalidation)(nil),   // 12: peercache.wire.v1.Invalidation
-	(*Peek)(nil),           // 13: peercache.wire.v1.Peek
-	(*Push)(nil),           // 14: peercache.wire.v1.Push
-	(*Guest)(nil),          // 15: peercache.wire.v1.Guest
-	(*Receipt)(nil),        // 16: peercache.wire.v1.Receipt
-	(*Entry)(nil),          // 17: peercache.wire.v1.Entry
-	(*Sync)(nil),           // 18: peercache.wire.v1.Sync
-	(*SyncResponse)(nil),   // 19: peercache.wire.v1.SyncResponse
-	(*Range)(nil),          // 20: peercache.wire.v1.Range
-	(*Probe)(nil),          // 21: peercache.wire.v1.Probe
-	(*Announce)(nil),       // 22: peercache.wire.v1.Announce
-	(*Members)(nil),        // 23: peercache.wire.v1.Members
-	(*Member)(nil),         // 24: peercache.wire.v1.Member
-	(*Report)(nil),         // 25: peercache.wire.v1.Report
-	(*Remove)(nil),         // 26: peercache.wire.v1.Remove
-	(*Removal)(nil),        // 27: peercache.wire.v1.Removal
-	(*Unacknowledged)(nil), // 28: peercache.wire.v1.Unacknowledged
+	(*Relay)(nil),          // 12: peercache.wire.v1.Relay
+	(*Relayed)(nil),        // 13: peercache.wire.v1.Relayed
+	(*Invalidation)(nil),   // 14: peercache.wire.v1.Invalidation
+	(*Peek)(nil),           // 15: peercache.wire.v1.Peek
+	(*Push)(nil),           // 16: peercache.wire.v1.Push
+	(*Guest)(nil),          // 17: peercache.wire.v1.Guest
+	(*Receipt)(nil),        // 18: peercache.wire.v1.Receipt
+	(*Entry)(nil),          // 19: peercache.wire.v1.Entry
+	(*Sync)(nil),           // 20: peercache.wire.v1.Sync
+	(*SyncResponse)(nil),   // 21: peercache.wire.v1.SyncResponse
+	(*Range)(nil),          // 22: peercache.wire.v1.Range
+	(*Probe)(nil),          // 23: peercache.wire.v1.Probe
+	(*Announce)(nil),       // 24: peercache.wire.v1.Announce
+	(*Members)(nil),        // 25: peercache.wire.v1.Members
+	(*Member)(nil),         // 26: peercache.wire.v1.Member
+	(*Report)(nil),         // 27: peercache.wire.v1.Report
+	(*Remove)(nil),         // 28: peercache.wire.v1.Remove
+	(*Removal)(nil),        // 29: peercache.wire.v1.Removal
+	(*Unacknowledged)(nil), // 30: peercache.wire.v1.Unacknowledged
 }
 var file_wire_proto_depIdxs = []int32{
 	4,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
@@ -2804,51 +2961,54 @@ var file_wire_proto_depIdxs = []int32{
 	7,  // 2: peercache.wire.v1.Request.get:type_name -> peercache.wire.v1.Get
 	10, // 3: peercache.wire.v1.Request.set:type_name -> peercache.wire.v1.Set
 	11, // 4: peercache.wire.v1.Request.invalidate:type_name -> peercache.wire.v1.Invalidate
-	13, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
-	14, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
-	18, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
-	21, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
-	23, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
-	25, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
-	22, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
-	26, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
-	4,  // 13: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
-	0,  // 14: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
-	9,  // 15: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
-	19, // 16: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
-	24, // 17: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
-	16, // 18: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
-	27, // 19: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
-	1,  // 20: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
-	6,  // 21: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
-	8,  // 22: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
-	5,  // 23: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
-	0,  // 24: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
-	5,  // 25: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 26: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
-	12, // 27: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	24, // 28: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
-	5,  // 29: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	17, // 30: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 31: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	15, // 32: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	5,  // 33: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 34: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	20, // 35: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 36: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	12, // 37: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	20, // 38: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 39: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 40: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	24, // 41: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
-	1,  // 42: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 43: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	28, // 44: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	15, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
+	16, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
+	20, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
+	23, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
+	25, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
+	27, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
+	24, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
+	28, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
+	12, // 13: peercache.wire.v1.Request.relay:type_name -> peercache.wire.v1.Relay
+	4,  // 14: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
+	0,  // 15: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
+	9,  // 16: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
+	21, // 17: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
+	26, // 18: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
+	18, // 19: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
+	29, // 20: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
+	13, // 21: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
+	1,  // 22: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
+	6,  // 23: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
+	8,  // 24: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
+	5,  // 25: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
+	0,  // 26: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
+	5,  // 27: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 28: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	14, // 29: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	26, // 30: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	11, // 31: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
+	5,  // 32: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	19, // 33: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 34: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	17, // 35: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	5,  // 36: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 37: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	22, // 38: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 39: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	14, // 40: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	22, // 41: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 42: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 43: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	26, // 44: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
+	1,  // 45: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 46: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	30, // 47: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -2868,6 +3028,7 @@ func file_wire_proto_init() {
 		(*Request_Report)(nil),
 		(*Request_Announce)(nil),
 		(*Request_Remove)(nil),
+		(*Request_Relay)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2875,7 +3036,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

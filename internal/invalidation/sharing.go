@@ -1,0 +1,190 @@
+package invalidation
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// The caller's side of the relay (relay.go): which calls go through it, and what follows from its answer. A call waits for a
+// round only if that saves requests, and if the wait does no harm.
+
+const (
+	// A cluster is busy if other processes have made busyWrites invalidations within busyWindow: 120 a second, which is three
+	// for each round. The calls of this process do not count, because its own queues let them share requests.
+	busyWrites = 30
+	busyWindow = 250 * time.Millisecond
+
+	// minSharingPeers is the least number of peers with which a relay saves more than its own request.
+	minSharingPeers = 3
+
+	// maxSharedKeys and maxSharedBytes bound an invalidation in a round, so that one relay can send those of all processes. A
+	// larger one pays little for its requests anyway (arbitrary).
+	maxSharedKeys  = 16
+	maxSharedBytes = 4 << 10
+
+	// roundPatience is how long a round waits for a member, and relayPatience how long a caller waits for the relay before it
+	// sends directly. That takes a tenth from AckTimeout. Members that are further apart than that do without a relay.
+	roundPatience = 150 * time.Millisecond
+	relayPatience = 200 * time.Millisecond
+
+	// shortDeadline is the deadline below which a call goes directly, because relayPatience would be a large part of it.
+	shortDeadline = time.Second
+
+	// After a call that the relay has not served, the process sends directly for a pause, which doubles from firstSharingPause to
+	// lastSharingPause. So a cluster in which relaying does not work pays for it in few calls.
+	firstSharingPause = 250 * time.Millisecond
+	lastSharingPause  = 16 * time.Second
+
+	// A worker that removes one key after the other would make only one call in each round. Two signs show it. Its call follows
+	// the return of another within atOnce. Or it has other work in between, for less than workerGap, and workerCalls calls of the
+	// process in a row have followed each other like that. With a longer gap, rounds leave it half of its rate.
+	atOnce      = 200 * time.Microsecond
+	workerGap   = roundInterval * 3 / 5
+	workerCalls = 6
+)
+
+// A sharing decides which calls of a process go through the relay.
+type sharing struct {
+	mu sync.Mutex // guards the fields below
+
+	windowEnd int64 // of the window in which writes are counted
+	writes    int
+	busyUntil int64
+
+	pausedUntil int64
+	pause       time.Duration // the last one; 0 if the relay has served a call since
+
+	running    int   // calls that have not returned
+	returnedAt int64 // when the last one did
+	returned   int   // calls that have returned about then, and that no call has followed yet
+	inSequence int   // calls in a row that look like those of a single worker
+}
+
+func newSharing() *sharing {
+	return &sharing{windowEnd: clock.Past, busyUntil: clock.Past, pausedUntil: clock.Past, returnedAt: clock.Past}
+}
+
+// BeginCall is [Protocol.Recipients] for a Set or Remove of this process's own program, which may go through the relay. The
+// caller must pass the result to Publish.
+func (p *Protocol) BeginCall(ctx context.Context) Recipients {
+	r := p.Recipients()
+	deadline, hasDeadline := ctx.Deadline()
+	isInHurry := hasDeadline && time.Until(deadline) < shortDeadline
+	r.isCounted, r.mayShare = true, p.sharing.begin() && !isInHurry && len(r.Peers) >= minSharingPeers
+	return r
+}
+
+// noteWrites counts the invalidations that have arrived, without those of this process.
+func (s *sharing) noteWrites(list []*Invalidation, self uint64) {
+	now := clock.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if now >= s.windowEnd {
+		s.windowEnd, s.writes = clock.After(now, busyWindow), 0
+	}
+	for _, i := range list {
+		if i.Boot != self {
+			s.writes++
+		}
+	}
+	if s.writes >= busyWrites {
+		s.busyUntil = clock.After(s.windowEnd, busyWindow)
+	}
+}
+
+// begin notes that a call begins, and reports whether it should go through the relay.
+func (s *sharing) begin() (shares bool) {
+	now := clock.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	followsAtOnce := s.returned > 0 && now <= clock.After(s.returnedAt, atOnce)
+	if followsAtOnce {
+		s.returned--
+	}
+	if s.inSequence++; s.running > 0 || now > clock.After(s.returnedAt, workerGap) {
+		s.inSequence = 0
+	}
+	s.running++
+	return now < s.busyUntil && now >= s.pausedUntil && !followsAtOnce && s.inSequence < workerCalls
+}
+
+// end notes that a call returns.
+func (s *sharing) end() {
+	now := clock.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if now > clock.After(s.returnedAt, atOnce) {
+		s.returned = 0
+	}
+	s.running, s.returned, s.returnedAt = s.running-1, s.returned+1, now
+}
+
+// noteOutcome notes whether the relay has served a call.
+func (s *sharing) noteOutcome(isServed bool) {
+	now := clock.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case isServed:
+		s.pause = 0
+	case now >= s.pausedUntil: // otherwise it has failed together with another
+		s.pause = min(max(2*s.pause, firstSharingPause), lastSharingPause)
+		s.pausedUntil = clock.After(now, s.pause)
+	}
+}
+
+// fitsRound reports whether an invalidation is quick to send and to apply. That of a prefix looks at all keys of a cache.
+func (i *Invalidation) fitsRound() bool {
+	return len(i.Keys) > 0 && i.weight() <= maxSharedKeys && i.size() <= maxSharedBytes
+}
+
+// share gives the invalidation of a call to the relay, and reports whether it has. Otherwise the caller has to send it. The
+// delivery does not end with the call.
+func (p *Protocol) share(known Recipients, list []*Invalidation, call *acks) bool {
+	if !known.mayShare || len(list) != 1 || !list[0].fitsRound() || !p.env.IsActive() || p.env.HasCallback(list[0].Cache) {
+		return false
+	}
+	return p.env.Go(func() {
+		rest := known.Peers
+		switch resp := p.askRelay(list[0], known); {
+		case resp.GetRelayed().GetByAll():
+			rest = call.acknowledgeRelayed(known.Peers, nil)
+		case resp.GetRelayed() != nil:
+			rest = call.acknowledgeRelayed(resp.GetRelayed().GetAcknowledged(), resp.GetMembers())
+		}
+		if len(rest) < len(known.Peers) {
+			p.unheard.noteHeard(list[0].Seq)
+		}
+		p.sharing.noteOutcome(len(rest) <= len(known.Peers)/2)
+		if len(rest) > 0 {
+			call.send(rest)
+		}
+	})
+}
+
+// askRelay returns the relay's answer, or nil. The relay is the first active member by URL, so that processes agree on it.
+func (p *Protocol) askRelay(i *Invalidation, known Recipients) *wire.Response {
+	view := p.peers.View()
+	first := slices.IndexFunc(view.Members(), func(r *peers.Record) bool { return r.State == peers.Active })
+	if first < 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(p.env.Context(), relayPatience, errTimeout)
+	defer cancel()
+	if view.IsSelf(view.Members()[first]) {
+		return p.relay.forward(ctx, i, known.hash)
+	}
+	resp, err := p.env.Call(ctx, view.Members()[first].URL, &wire.Request{Op: &wire.Request_Relay{Relay: &wire.Relay{
+		Invalidate: &wire.Invalidate{Invalidations: []*wire.Invalidation{i.toWire()}, Members: known.hash},
+	}}})
+	if err != nil {
+		return nil
+	}
+	return resp
+}
