@@ -186,7 +186,8 @@ func TestHelloGivesListedProcessItsBootID(t *testing.T) {
 	}
 	list(table, "early", "late")
 	before := table.View().Member("late")
-	if table.Greeted("late", 2) || table.Greeted("late", 2) || table.Greeted("late", 0) || table.View().Member("late").ID != before.ID {
+	isNews := table.Greeted("late", 2)
+	if isNews || table.Greeted("late", 2) || table.Greeted("late", 0) || table.View().Member("late").ID != before.ID {
 		t.Error("the first hello of a process counts as a restart")
 	}
 	if v := table.View(); !v.HasProcess(1) || !v.HasProcess(2) || v.VouchesFor(1) {

@@ -248,7 +248,6 @@ func byURL(a, b *Record) int { return cmp.Or(cmp.Compare(a.URL, b.URL), cmp.Comp
 // it at any time, and then only its syncs keep it a recipient. They are also its only sign that it is not cut off.
 func (v *View) NeedsPolling() bool { return v.source == List }
 
-
 // SharesURLs reports whether a successor may take over the URL of a process that still runs. That needs gossip, by which
 // the two find each other.
 func (v *View) SharesURLs() bool { return v.source == Gossip }
