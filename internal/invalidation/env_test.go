@@ -26,6 +26,9 @@ type cluster struct {
 	refusing atomic.Bool // peers refuse connections, as if nothing listened there
 	slow     atomic.Bool // a response takes 10 ms to arrive
 
+	roundTrip atomic.Int64 // of each request, as a time.Duration
+	requests  atomic.Int64 // Invalidates and Relays so far
+
 	mu        sync.Mutex // guards the fields below
 	processes []*process
 	apart     [2]string                               // no request passes between these
@@ -41,6 +44,7 @@ type process struct {
 	end     context.CancelCauseFunc
 	work    sync.WaitGroup
 	silent  atomic.Bool // it answers no request
+	isOld   atomic.Bool // like c2629a8, it neither sends nor understands a Relay
 
 	mu         sync.Mutex // guards the fields below
 	held       map[string]bool
@@ -108,7 +112,10 @@ func (p *process) holds(key string) bool {
 
 // remove calls the protocol as Cache.Remove does.
 func (p *process) remove(ctx context.Context, keys ...string) error {
-	return p.removeFrom(ctx, p.Recipients(), keys...)
+	if p.isOld.Load() {
+		return p.removeFrom(ctx, p.Recipients(), keys...)
+	}
+	return p.removeFrom(ctx, p.BeginCall(ctx), keys...)
 }
 
 func (p *process) removeFrom(ctx context.Context, known Recipients, keys ...string) error {
@@ -168,8 +175,12 @@ func (e environment) Go(f func()) bool {
 func (e environment) Call(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
 	c := e.cluster
 	c.mu.Lock()
-	processes, apart := slices.Clone(c.processes), c.apart
+	processes, apart := c.processes, c.apart
 	c.mu.Unlock()
+	if req.GetInvalidate() != nil || req.GetRelay() != nil {
+		c.requests.Add(1)
+	}
+	time.Sleep(time.Duration(c.roundTrip.Load()))
 	i := slices.IndexFunc(processes, func(p *process) bool { return p.url == peer })
 	switch {
 	case c.refusing.Load():
@@ -186,7 +197,7 @@ func (e environment) Call(ctx context.Context, peer string, req *wire.Request) (
 			return nil, context.Cause(ctx)
 		}
 	}
-	resp := travel(c.t, processes[i].Serve(travel(c.t, req, new(wire.Request)), e.url), new(wire.Response))
+	resp := travel(c.t, processes[i].answer(ctx, travel(c.t, req, new(wire.Request)), e.url), new(wire.Response))
 	if c.slow.Load() {
 		time.Sleep(10 * time.Millisecond)
 	}
@@ -196,6 +207,17 @@ func (e environment) Call(ctx context.Context, peer string, req *wire.Request) (
 	}
 	c.mu.Unlock()
 	return resp, wire.StatusError(resp.GetStatus(), resp.GetText())
+}
+
+// answer calls the protocol as a node does for the request of a peer.
+func (p *process) answer(ctx context.Context, req *wire.Request, peer string) *wire.Response {
+	switch {
+	case req.GetRelay() == nil:
+		return p.Serve(req, peer)
+	case p.isOld.Load():
+		return &wire.Response{Status: wire.Status_BAD_REQUEST}
+	}
+	return p.ServeRelay(ctx, req.GetRelay(), peer)
 }
 
 // travel returns a message as it arrives.

@@ -24,6 +24,9 @@ func (s *trial) use(p *process) {
 	if s.sharesLimits {
 		s.attend(p, 2*s.pace, s.floodNeighbour)
 	}
+	if s.busy {
+		s.keepBusy(p)
+	}
 }
 
 // attend starts a goroutine that calls f at random times.

@@ -82,6 +82,7 @@ type plan struct {
 
 	sharesLimits bool // each process has a second cache, which shares limits with the first
 	parallel     bool // the loaders of pages get their parts on goroutines
+	busy         bool // another cache has so many writes that invalidations go through the relay
 }
 
 // fewLoads is a MaxLoads that the readers of a trial reach. A key that hangs leaves one of them.
@@ -116,6 +117,9 @@ func randomPlan(seed uint64) plan {
 	p.addCostlyParts(seed)
 	more := rand.New(rand.NewPCG(seed, 6))
 	p.sharesLimits, p.parallel = more.IntN(3) == 0 && p.name != burstSplit, more.IntN(2) == 0 // that scenario needs room for old values
+	if p.busy = more.IntN(2) == 0 && p.length <= 20*time.Second && !p.callbacks; p.busy {
+		p.nodes = max(p.nodes, 5) // a relay needs four, also after one has gone
+	}
 	p.pace = p.length / 32
 	p.options.OriginLag = oneOf(rng, 0, 0, 0, p.pace, 4*p.pace)
 	p.primary = p.options.OriginLag > 0 && rng.IntN(3) == 0
@@ -179,7 +183,8 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 //   - history_test.go, checker_test.go: values that are invented, expired, removed, or outlive OriginLag,
 //   - probes_test.go: what holds when the faults of scenario_test.go are over.
 //
-// Some trials also have bursts of writes (burst_test.go), or a cluster with a past (restarts_test.go).
+// Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go), or a cluster with a past
+// (restarts_test.go).
 type trial struct {
 	plan
 
@@ -247,8 +252,9 @@ func (s *trial) run() {
 		}
 		time.Sleep(hangs * s.options.LoadTimeout) // until all loaders have returned
 		if s.t.Failed() {
-			s.t.Logf("batch loader: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, %+v\nrun it alone with -seeds 1 -seed %d -count 20",
-				s.batch, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.options, s.seed)
+			s.t.Logf("batch loader: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, %+v\n"+
+				"run it alone with -seeds 1 -seed %d -count 20",
+				s.batch, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.options, s.seed)
 		}
 	}()
 	watcher.Go(func() { s.watch(over) })

@@ -1,0 +1,51 @@
+package promises_test
+
+import (
+	"errors"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// busyPace gives each process about 60 writes a second, so that three of them make the cluster busy.
+const busyPace = 48 * time.Millisecond
+
+// Each plain run has trials in which the relay delivers most invalidations, and fails to reach some members.
+func TestPromisesHoldInBusyCluster(t *testing.T) {
+	for _, s := range []scenario{
+		{name: "busy deploys", events: []string{"add", "add", "leave"}, length: 4 * time.Second},
+		{name: "busy with faults", events: []string{"blip", "blip", "stall", "slow", "kill"}, length: 6 * time.Second},
+	} {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			seed := *clustertest.Seed
+			if seed == 0 {
+				seed = rand.Uint64()
+			}
+			synctest.Test(t, func(t *testing.T) {
+				newTrial(t, seed, plan{
+					scenario: s, discovery: discoveryOf(seed), busy: true, noClear: true, nodes: 5, users: 6,
+					pace: 100 * time.Millisecond, work: time.Millisecond, ttls: []time.Duration{time.Hour},
+					options: peercache.Options{MaxTTL: time.Hour, CopyTTL: time.Hour, Replicas: 2, MaxLoads: 256, LoadTimeout: 1200 * time.Millisecond},
+				}).run()
+			})
+		})
+	}
+}
+
+// keepBusy makes a process remove keys from a cache that nobody reads. The calls overlap, as those of a service's requests do.
+func (s *trial) keepBusy(p *process) {
+	other := peercache.New("busy", clustertest.ValueOf, &peercache.Options{Node: p.node})
+	s.t.Cleanup(other.Close)
+	s.attend(p, busyPace, func(*rand.Rand, *cache) {
+		s.calls.Go(func() {
+			if err := other.Remove(s.t.Context(), "k"); err != nil && (!errors.Is(err, peercache.ErrPartial) || !s.isFaulty()) {
+				s.errorf("node %d: Remove in a busy cluster: %v, which nothing in this trial explains", p.index, err)
+			}
+		})
+	})
+}
