@@ -194,7 +194,7 @@ type Options struct {
 	// When the limit is reached, further loads wait in a queue, and begin in order. Once the oldest load is late, the
 	// newest goes first, so that an overloaded origin still serves as many callers in time as it can. A load is late
 	// after half of its caller's time, but after a second at most. If the caller has no deadline or is in another
-	// process, it is late after 100 ms.
+	// process, it is late after 100 ms. The backlog of a stall is served in order.
 	//
 	// Get returns ErrOverloaded if its load has waited for two seconds, in a queue that keeps growing and holds over ten
 	// times as many loads as may run. Otherwise it returns that error after LoadTimeout, or after a second if that is
