@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/peercache/peercache"
 )
 
@@ -73,6 +75,7 @@ const (
 	Get          Op = "Get"
 	GetMany      Op = "GetMany"
 	Set          Op = "Set"
+	RemoveEach   Op = "RemoveEach" // begins a Remove of one key every 10 ms, and waits for all
 	Remove       Op = "Remove"
 	RemovePrefix Op = "RemovePrefix"
 	Clear        Op = "Clear"
@@ -189,6 +192,13 @@ func (p *program) call(ctx context.Context, req Request) (results map[string]str
 		return cache.GetMany(ctx, req.Keys)
 	case Remove:
 		return nil, cache.Remove(ctx, req.Keys...)
+	case RemoveEach:
+		var calls errgroup.Group
+		for _, key := range req.Keys {
+			calls.Go(func() error { return cache.Remove(ctx, key) })
+			time.Sleep(10 * time.Millisecond)
+		}
+		return nil, calls.Wait()
 	case RemovePrefix:
 		return nil, cache.RemovePrefix(ctx, req.Prefix)
 	case Clear:
