@@ -10,9 +10,9 @@ import (
 )
 
 // cutOffProcess returns a process that knows that it is cut off from two peers, the first of them, and an epoch from before.
-func cutOffProcess(t *testing.T) (p, lost *process, before Epoch) {
+func cutOffProcess(t *testing.T) (c *cluster, p, lost *process, before Epoch) {
 	t.Helper()
-	c := &cluster{t: t}
+	c = &cluster{t: t}
 	p, lost, other := c.start(), c.start(), c.start()
 	p.setMembers(lost, other)
 	lost.setMembers(p, other)
@@ -23,7 +23,7 @@ func cutOffProcess(t *testing.T) (p, lost *process, before Epoch) {
 	}
 	before = p.fence.Epoch()
 	p.cutOffFrom(lost, other)
-	return p, lost, before
+	return c, p, lost, before
 }
 
 // cutOffFrom makes peers silent, and returns when the process has noticed that it is cut off.
@@ -56,7 +56,7 @@ func (p *process) meetNewcomers(n int) (all []*process) {
 // Gossip may get through while requests do not, and it brings no invalidations.
 func TestGossipAloneEndsNoCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, _, _ := cutOffProcess(t)
+		_, p, _, _ := cutOffProcess(t)
 		for range 10 {
 			p.peers.NoteContact()
 			if time.Sleep(500 * time.Millisecond); !p.fence.IsCutOff() {
@@ -73,7 +73,7 @@ func TestDoubtEndsOnlyWithLostPeer(t *testing.T) {
 		"the process leaves":    func(p, _ *process) { p.Stop() },
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			p, lost, before := cutOffProcess(t)
+			_, p, lost, before := cutOffProcess(t)
 			during := p.fence.Epoch()
 			end(p, lost)
 			time.Sleep(2 * SyncInterval)
@@ -93,7 +93,7 @@ func TestDoubtEndsOnlyWithLostPeer(t *testing.T) {
 
 func TestPeerOfSecondCutOffEndsNoDoubtOfFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, _, before := cutOffProcess(t)
+		_, p, _, before := cutOffProcess(t)
 		newcomers := p.meetNewcomers(2)
 		between := p.fence.Epoch()
 		p.cutOffFrom(newcomers...)
@@ -107,7 +107,7 @@ func TestPeerOfSecondCutOffEndsNoDoubtOfFirst(t *testing.T) {
 
 func TestReprieveEndsAlsoAfterCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, _, _ := cutOffProcess(t)
+		_, p, _, _ := cutOffProcess(t)
 		p.meetNewcomers(1)
 		for timedOut, length := range map[bool]time.Duration{false: retryEpochs * epochTime, true: trustedEpochs * epochTime} {
 			time.Sleep(time.Minute)
