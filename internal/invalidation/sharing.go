@@ -28,6 +28,10 @@ const (
 	maxSharedKeys  = 16
 	maxSharedBytes = 4 << 10
 
+	// maxSharingCalls bounds the calls that a process has at the relay, each of which is a request. In a burst the queues do
+	// better, and thousands of requests would leave no room on the connection, also for the queue to that member.
+	maxSharingCalls = 64
+
 	// roundPatience is how long a round waits for a member, and relayPatience how long a caller waits for the relay before it
 	// sends directly. That takes a tenth from AckTimeout. Members that are further apart than that do without a relay.
 	roundPatience = 150 * time.Millisecond
@@ -111,7 +115,7 @@ func (s *sharing) begin() (shares bool) {
 		s.inSequence = 0
 	}
 	s.running++
-	return now < s.busyUntil && now >= s.pausedUntil && !followsAtOnce && s.inSequence < workerCalls
+	return now < s.busyUntil && now >= s.pausedUntil && s.running <= maxSharingCalls && !followsAtOnce && s.inSequence < workerCalls
 }
 
 // end notes that a call returns.
