@@ -103,10 +103,10 @@ func (p *Protocol) applyRound(list []*Invalidation) (declined []string) {
 // forward sends an invalidation with the next round, and returns the answer for its caller, whose members have a hash.
 func (r *relay) forward(ctx context.Context, i *Invalidation, hash uint64) *wire.Response {
 	p := r.protocol
-	if !p.env.IsActive() || p.env.HasCallback(i.Cache) {
+	// It is applied before the round reads the members, as for any acknowledgement.
+	if !p.env.IsActive() || len(p.applyRound([]*Invalidation{i})) > 0 {
 		return &wire.Response{Status: wire.Status_BUSY, Text: "this process does not relay the invalidation"}
 	}
-	p.applyRound([]*Invalidation{i}) // before the round reads the members, as for any acknowledgement
 	joined := r.collect(i)
 	if joined == nil {
 		return &wire.Response{Status: wire.Status_BUSY, Text: "too many rounds are under way"}
