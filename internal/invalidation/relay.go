@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -28,6 +27,10 @@ const (
 	// maxRounds bounds the rounds that wait for acknowledgements, and so the memory of the relay. It is enough for a member that
 	// takes the transport's 300 ms to be found silent.
 	maxRounds = 32
+
+	// maxNamedBytes bounds the URLs that acknowledgements add to the relay's own members, because each caller of the round gets a
+	// copy (arbitrary: a thousand URLs).
+	maxNamedBytes = 64 << 10
 
 	// failingPause is how long the relay leaves out a member that has failed a round, for example because it runs c2629a8.
 	failingPause = time.Second
@@ -59,6 +62,7 @@ type round struct {
 	isUnanimous  bool                // all members have acknowledged everything, and know the same members
 	acknowledged map[string][]string // the caches that a member has declined, by its URL
 	named        map[string]bool     // the members that the relay and the acknowledgements have named
+	namedBytes   int                 // of the URLs that only acknowledgements have named
 }
 
 // ServeRelay answers a Relay of a member. Unless that is forwarded, it waits for a round, or until ctx ends. The caller has
@@ -158,7 +162,10 @@ func (r *relay) run(rd *round, wait time.Duration) {
 	members := p.Recipients()
 	rd.hash = members.hash
 	rd.acknowledged, rd.named = make(map[string][]string, len(members.Peers)+1), make(map[string]bool, len(members.Peers)+1)
-	rd.note(p.url, nil, p.memberURLs(members))
+	rd.acknowledged[p.url] = nil
+	for _, url := range p.memberURLs(members) {
+		rd.named[url] = true
+	}
 	rd.isUnanimous = !p.isNonMember()
 	req := &wire.Relay{Forwarded: true, Invalidate: &wire.Invalidate{Invalidations: rd.messages, Members: members.hash, Ended: members.ended}}
 	awaited, retried := r.sortOut(members.Peers)
@@ -220,7 +227,10 @@ func (rd *round) note(peer string, declined, named []string) {
 	defer rd.mu.Unlock()
 	rd.acknowledged[peer], rd.isUnanimous = declined, rd.isUnanimous && len(declined)+len(named) == 0
 	for _, url := range named {
-		if len(rd.named) >= consistenthash.MaxNodes { // only a faulty peer names so many: its caller has to hear that itself
+		if rd.named[url] {
+			continue
+		}
+		if rd.namedBytes += len(url); rd.namedBytes > maxNamedBytes { // each caller has to hear that from the peer itself
 			delete(rd.acknowledged, peer)
 			return
 		}
