@@ -106,6 +106,9 @@ func TestOtherPeerLimitsFlush(t *testing.T) {
 				cluster := &cluster{t: t}
 				a, b, behind := cluster.start(), cluster.start(), cluster.start()
 				meet(a, b, behind)
+				if err := behind.CatchUp(a.url); err != nil { // as Join does; otherwise it would begin after the invalidations
+					t.Fatal(err)
+				}
 				synctest.Wait()
 				cluster.mu.Lock()
 				cluster.edit = func(from, _ string, m *wire.Response) {
