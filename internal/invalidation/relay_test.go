@@ -259,3 +259,35 @@ func TestRelayBoundsWhatItHolds(t *testing.T) {
 		}
 	})
 }
+
+// Thousands of calls of one process share the requests of its own queues. At the relay, each would be a request.
+func TestBurstOfOneProcessGoesByItsQueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, all := newClusterOf(t, 6)
+		c.stream(all[:5], 1000, busyWindow)
+		before := c.requests.Load()
+		time.Sleep(roundInterval)
+		var calls sync.WaitGroup
+		for i := range 2000 {
+			calls.Go(func() {
+				if err := all[5].remove(t.Context(), fmt.Sprint("row", i)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		calls.Wait()
+		if n := c.requests.Load() - before; n > 3*maxSharingCalls {
+			t.Errorf("2,000 calls at once cost %d requests, want %d at most", n, 3*maxSharingCalls)
+		}
+	})
+}
+
+func TestRoundPassesOnBoundedNames(t *testing.T) {
+	rd := &round{acknowledged: make(map[string][]string), named: make(map[string]bool)}
+	rd.note("http://honest", nil, []string{"http://new"})
+	rd.note("http://faulty", nil, longKeys(0))
+	resp := rd.answer("c", 0)
+	if n := len(strings.Join(resp.GetMembers(), "")); n > maxNamedBytes || !slices.Equal(resp.GetRelayed().GetAcknowledged(), []string{"http://honest"}) {
+		t.Errorf("the answer has %d bytes of URLs, and the acknowledgements of %v", n, resp.GetRelayed().GetAcknowledged())
+	}
+}
