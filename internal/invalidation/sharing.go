@@ -68,10 +68,12 @@ type sharing struct {
 	returnedAt int64 // when the last one did
 	returned   int   // calls that have returned about then, and that no call has followed yet
 	inSequence int   // calls in a row that look like those of a single worker
+
+	trial trial
 }
 
 func newSharing() *sharing {
-	return &sharing{windowEnd: clock.Past, busyUntil: clock.Past, pausedUntil: clock.Past, returnedAt: clock.Past}
+	return &sharing{windowEnd: clock.Past, busyUntil: clock.Past, pausedUntil: clock.Past, returnedAt: clock.Past, trial: trial{until: clock.Past}}
 }
 
 // BeginCall is [Protocol.Recipients] for a Set or Remove of this process's own program, which may go through the relay. The
@@ -115,7 +117,8 @@ func (s *sharing) begin() (shares bool) {
 		s.inSequence = 0
 	}
 	s.running++
-	return now < s.busyUntil && now >= s.pausedUntil && s.running <= maxSharingCalls && !followsAtOnce && s.inSequence < workerCalls
+	return now < s.busyUntil && now >= s.pausedUntil && s.running <= maxSharingCalls && !followsAtOnce && s.inSequence < workerCalls &&
+		!s.trial.takes(now)
 }
 
 // end notes that a call returns.
@@ -127,6 +130,7 @@ func (s *sharing) end() {
 		s.returned = 0
 	}
 	s.running, s.returned, s.returnedAt = s.running-1, s.returned+1, now
+	s.trial.beginIfDue(now)
 }
 
 // noteOutcome notes whether the relay has served a call.
