@@ -373,8 +373,8 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // counts as one key for each 960 bytes.
 //
 // A call takes one round trip. In a cluster with more than about 120 writes a second, the calls of different processes
-// share their requests, and one takes about 15 ms longer. A call whose deadline is less than a second away does not wait
-// for that, nor does a loop that removes one key after the other.
+// share their requests, and one takes about 15 ms and a second round trip longer. A call whose deadline is less than a
+// second away does not wait for that, nor does a loop that removes one key after the other.
 //
 // # If a process does not acknowledge
 //

@@ -78,6 +78,7 @@ func (p *Protocol) ServeRelay(ctx context.Context, req *wire.Relay, peer string)
 	case slices.ContainsFunc(list, func(i *Invalidation) bool { return !p.Believes(i.ID, peer) }):
 		return &wire.Response{Status: wire.Status_BEHIND}
 	case !req.GetForwarded():
+		p.log.noteBoot(peer, list[0].Boot)
 		return p.relay.forward(ctx, list[0], req.GetInvalidate().GetMembers())
 	}
 	resp := &wire.Response{Relayed: &wire.Relayed{Declined: p.applyRound(list)}}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -290,4 +291,31 @@ func TestRoundPassesOnBoundedNames(t *testing.T) {
 	if n := len(strings.Join(resp.GetMembers(), "")); n > maxNamedBytes || !slices.Equal(resp.GetRelayed().GetAcknowledged(), []string{"http://honest"}) {
 		t.Errorf("the answer has %d bytes of URLs, and the acknowledgements of %v", n, resp.GetRelayed().GetAcknowledged())
 	}
+}
+
+// Their calls overlap, and none follows the return of another at once. So only a trial shows that the rounds hold them back.
+func TestPoolOfWorkersKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
+	const workers, work, length = 4, 2 * time.Millisecond, 4 * time.Second
+	synctest.Test(t, func(t *testing.T) {
+		c, all := newClusterOf(t, 5)
+		var calls atomic.Int64
+		var running sync.WaitGroup
+		running.Go(func() { c.stream(all[:4], 200, length) })
+		time.Sleep(busyWindow)
+		end := time.Now().Add(length - busyWindow)
+		for range workers {
+			running.Go(func() {
+				for ; time.Now().Before(end); calls.Add(1) {
+					if err := all[4].remove(t.Context(), "row"); err != nil {
+						t.Error(err)
+					}
+					time.Sleep(work/2 + rand.N(work))
+				}
+			})
+		}
+		running.Wait()
+		if alone := int64(workers * (length - busyWindow) / (work + roundTrip)); calls.Load() < alone/2 {
+			t.Errorf("the workers make %d calls, want half of %d", calls.Load(), alone)
+		}
+	})
 }
