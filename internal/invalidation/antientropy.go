@@ -215,12 +215,14 @@ func (a *antiEntropy) lowerFence() {
 		if len(peers) >= fewPeers {
 			need = fenceResponses
 		}
-		responded, _ := a.syncAll(peers)
-		if pauses == 0 { // the process has just started, and some peers may start a moment later
-			need = 0
-			p.env.ForgetFailures(peers)
+		hasCaughtUp := pauses == 0
+		if hasCaughtUp {
+			a.syncAtStart(peers)
+		} else {
+			responded, _ := a.syncAll(peers)
+			hasCaughtUp = responded >= need
 		}
-		if responded >= need && p.fence.lower(pauses) {
+		if hasCaughtUp && p.fence.lower(pauses) {
 			continue
 		}
 		p.fence.unanswered(pauses)
@@ -231,6 +233,20 @@ func (a *antiEntropy) lowerFence() {
 		}
 		retry.Stop()
 	}
+}
+
+// syncAtStart syncs with the peers of a process that has just started. Those that fail may start a moment later, and so must
+// not count as failing.
+func (a *antiEntropy) syncAtStart(peers []string) {
+	var wg sync.WaitGroup
+	for _, peer := range peers {
+		wg.Go(func() {
+			if err := a.sync(peer); err != nil && !errors.Is(err, errUnknown) {
+				a.protocol.env.ForgetFailures(peer)
+			}
+		})
+	}
+	wg.Wait()
 }
 
 // hasToLower reports whether the fence is up. If it is not, lowerFence must end.

@@ -149,7 +149,7 @@ func (e environment) DropAll() {
 func (e environment) DropAllAtJoin()                  { e.DropAll() }
 func (e environment) Notify(*Invalidation)            {}
 func (e environment) NotifyLater(*Invalidation)       {}
-func (e environment) ForgetFailures([]string)         {}
+func (e environment) ForgetFailures(string)           {}
 func (e environment) HasCallback(string) bool         { return false }
 func (e environment) IsActive() bool                  { return !e.isNonMember() }
 func (e environment) CutOff(int)                      {}

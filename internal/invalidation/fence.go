@@ -184,9 +184,12 @@ func (f *Fence) Open(at int64) bool {
 	return open
 }
 
-// IsUpAfterPause reports whether the fence is up because of a pause, and raises it if there was one. The fence of a process that
-// has just started concerns only its own callers: the requests of peers say which invalidations must have been applied.
+// IsUpAfterPause reports whether the fence is up because of a pause, and raises it if there was one.
 func (f *Fence) IsUpAfterPause(at int64) bool { return !f.Open(at) && f.count.Load() > 0 }
+
+// IsUpSinceStart reports whether the fence is up because the process has just started. That concerns only its own callers: the
+// requests of peers say which invalidations must have been applied.
+func (f *Fence) IsUpSinceStart() bool { return f.IsUp() && f.count.Load() == 0 }
 
 // Admits reports whether a value of some epoch may be served behind the fence at a time: no peer responds, and the
 // value is from after the last pause.

@@ -100,8 +100,8 @@ type Environment interface {
 	// peer could make this process send requests anywhere.
 	AllowsUnverified() bool
 
-	// ForgetFailures makes the next requests to peers try them anew, even if a connection has just failed.
-	ForgetFailures(peers []string)
+	// ForgetFailures makes the next requests to a peer try it anew, even if a connection has just failed.
+	ForgetFailures(peer string)
 
 	// CutOff is called when this process has noticed that it is cut off from so many peers, and Reconnected when it no
 	// longer is. hasDoubts says that values from before stay in doubt. They must not block.

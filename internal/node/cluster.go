@@ -107,11 +107,7 @@ func (h *invalidationHost) AllowsUnverified() bool {
 	return h.authenticates || !h.discovery.source().ProvesMembers() || !h.current.stage().ServesMemory()
 }
 
-func (h *invalidationHost) ForgetFailures(urls []string) {
-	for _, url := range urls {
-		h.requests.Renew(url)
-	}
-}
+func (h *invalidationHost) ForgetFailures(url string) { h.requests.Renew(url) }
 
 func (h *invalidationHost) CutOff(lost int) {
 	h.work.Go(func() { // a logger may block

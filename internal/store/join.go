@@ -94,7 +94,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		return c, true, nil
 	}
 	_, hasRecord := s.memory.Peek(key, clock.Past)
-	if hasRecord { // a miss needs no room for an entry on the stack
+	if hasRecord && (how.ForPeer || !s.fence.IsUpSinceStart()) { // a miss needs no room for an entry on the stack
 		if c := s.endedFromMemory(sh, key, how.Source); c != nil {
 			return c, false, nil
 		}

@@ -87,7 +87,9 @@ func (s *Store) lookForCaller(key string, at int64) (e Entry, stale, ok bool) {
 }
 
 // servesCallers reports whether callers in this process may get entries. A closed store has its entries only for a handoff.
-func (s *Store) servesCallers() bool { return s.Ring().Stage.ServesMemory() && !s.IsClosed() }
+func (s *Store) servesCallers() bool {
+	return s.Ring().Stage.ServesMemory() && !s.IsClosed() && !s.fence.IsUpSinceStart()
+}
 
 // Look returns the entry of a key if it may be served at a time, to a peer at least. It counts nothing.
 func (s *Store) Look(key string, at int64) (e Entry, stale, ok bool) {
@@ -195,7 +197,7 @@ func (s *Store) checkAlsoDoubted(key string, rec record, dropAt, at int64) (e En
 
 // isBehindFence reports whether an entry may be from before a pause, after which the process has not caught up yet.
 func (s *Store) isBehindFence(e *Entry, at int64) bool {
-	return !s.fence.Open(at) && !s.fence.Admits(e.epoch, at)
+	return s.fence.IsUpAfterPause(at) && !s.fence.Admits(e.epoch, at)
 }
 
 // reconsiderRole decides the role of an entry under a newer ring than the one it was stored under. ok is false if the
