@@ -56,12 +56,13 @@ var mayImport = map[string]string{
 }
 
 // testsMayImport lists what the tests of a package may import besides. Most of these tests run clusters, which are
-// quicker if they share tables. Those of verify make a store.
+// quicker if they share tables. Those of verify make a store, and those of the store a process that is cut off.
 var testsMayImport = map[string]string{
 	"blob":              "blob/internal/servertest cachetest internal/tables",
 	"cachetest":         "internal/tables",
 	"compat/groupcache": "internal/tables",
 	"status":            "cachetest internal/clustertest",
+	"internal/store":    "internal/peers internal/wire",
 	"internal/verify":   "internal/invalidation internal/ring",
 }
 
