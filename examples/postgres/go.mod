@@ -9,8 +9,8 @@ replace (
 
 require (
 	github.com/jackc/pgx/v5 v5.12.0
-	github.com/peercache/peercache v0.0.0-20261227085022-d02187fca4f7
-	github.com/peercache/peercache/invalidation/postgres v0.0.0-20261227085022-d02187fca4f7
+	github.com/peercache/peercache v0.0.0-20261227202028-14bb83245215
+	github.com/peercache/peercache/invalidation/postgres v0.0.0-20261227202028-14bb83245215
 )
 
 require (
