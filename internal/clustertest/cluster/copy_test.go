@@ -250,6 +250,7 @@ func TestValueSetInGraceWindowBecomesCopyLater(t *testing.T) {
 				key = k
 			}
 		}
+		synctest.Wait() // until its first sync has ended, a process with a list answers no Peek
 		if err := caches[1].Set(t.Context(), key, "set", time.Hour); err != nil {
 			t.Fatal(err)
 		}
