@@ -171,7 +171,9 @@ func TestFarNumberOfMemberIsRefused(t *testing.T) {
 					t.Errorf("holds = %v, watermark = %d, want true and 0", a.holds("k"), a.log.watermarks().Of(2))
 				}
 				// The process itself may have drawn as many, and is asked.
+				b.log.mu.Lock()
 				b.log.seq = 1 << 40
+				b.log.mu.Unlock()
 				a.store("k")
 				if err := b.remove(t.Context(), "k"); err != nil || a.holds("k") {
 					t.Errorf("Remove = %v, holds = %v, want nil and false", err, a.holds("k"))
