@@ -28,9 +28,9 @@ import "context"
 // # Special cases
 //
 // If ctx ends during Leave, Leave stops waiting and returns ctx's error. If ctx has already ended when Leave is called,
-// as that of a signal has, the node stops at once and hands off nothing. It no longer uses the cluster: Gets call the
-// loader, and Set, Remove, RemovePrefix and Clear return a [*PartialError]. A second Leave waits for the first, and its
-// ctx has the same two effects.
+// like that of signal.NotifyContext after the signal, the node stops at once and hands off nothing. It no longer uses
+// the cluster: Gets call the loader, and Set, Remove, RemovePrefix and Clear return a [*PartialError]. A second Leave
+// waits for the first, and its ctx has the same two effects.
 //
 // Leave logs a warning if this node has set or removed keys and no other process has heard of it, for example because
 // the seeds are wrong. A program that only removes keys should not join at all, but use [Dial].
