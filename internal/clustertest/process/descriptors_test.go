@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"runtime"
 	"runtime/pprof"
@@ -13,12 +14,14 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/tables"
 )
 
@@ -71,7 +74,10 @@ func comeAndGo() error {
 		return clustertest.ValueOf(ctx, key)
 	}
 	ctx := context.Background()
-	stay, err := clustertest.StartNode(ctx, clustertest.Anywhere, peercache.NodeOptions{}, slow)
+	var dialer recordingDialer
+	network := peercache.Network(*membership.SystemNetwork())
+	network.Dial = dialer.dial
+	stay, err := clustertest.StartNode(ctx, clustertest.Anywhere, peercache.NodeOptions{Network: &network}, slow)
 	if err == nil {
 		err = stay.Join(ctx)
 	}
@@ -101,21 +107,11 @@ func comeAndGo() error {
 	}
 	// Only now: nine nodes that are all connected need more. Their leaves would go unheard, and gossip would still be
 	// dropping them when the goroutines are counted.
-	limit := syscall.Rlimit{Cur: maxDescriptors, Max: maxDescriptors}
-	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+	if err := allowFewDescriptors(); err != nil {
 		return err
 	}
-	for range 5 {
-		if err = runOut(ctx, stay, slow); !errors.Is(err, errConnected) {
-			break
-		}
-	}
-	return err
+	return runOut(ctx, stay, &dialer, slow)
 }
-
-// errConnected says that the nodes were connected before the descriptors ran out: nodes sync once a second,
-// and on a busy machine that may come first.
-var errConnected = errors.New("no fetch failed: the test proves nothing")
 
 // visits has n nodes join stay, get keys from it, and leave. Eight do so at a time.
 func visits(ctx context.Context, stay *clustertest.RealNode, n int) error {
@@ -173,8 +169,8 @@ func fewest(enough func(goroutines, descriptors int, unchanged time.Duration) bo
 	return goroutines, descriptors
 }
 
-// runOut starts a peer, takes all remaining descriptors, and gets keys.
-func runOut(ctx context.Context, stay *clustertest.RealNode, slow peercache.Loader[string]) error {
+// runOut starts a peer, and gets keys while the process can open no descriptor. dialer is that of stay.
+func runOut(ctx context.Context, stay *clustertest.RealNode, dialer *recordingDialer, slow peercache.Loader[string]) error {
 	peer, err := clustertest.StartNode(ctx, clustertest.Anywhere, peercache.NodeOptions{}, slow)
 	if err == nil {
 		err = peer.Join(ctx, stay.GossipAddr())
@@ -188,39 +184,61 @@ func runOut(ctx context.Context, stay *clustertest.RealNode, slow peercache.Load
 			return fmt.Errorf("peers are %v, want also %s", stay.Peers(), peer.Self().URL)
 		}
 	}
-	release, err := takeDescriptors()
-	if err == nil {
-		err = getAll(ctx, stay, "without")
-	}
-	release()
-	if err != nil {
+	if err := getAll(ctx, stay, "before"); err != nil {
 		return err
 	}
-	s := stay.Cache.Stats()
-	fmt.Printf("without a descriptor left: 1,000 Gets succeed, %d fetches fail, %d loads here\n", s.PeerErrors, s.Loads)
-	if s.PeerErrors == 0 {
-		return errConnected
+	before := stay.Cache.Stats()
+	if err := allowNoDescriptor(); err != nil {
+		return err
+	}
+	dialer.closeAll() // fetches over an open connection would need no descriptor
+	if err := errors.Join(getAll(ctx, stay, "without"), allowFewDescriptors()); err != nil {
+		return err
+	}
+	after := stay.Cache.Stats()
+	failed := after.PeerErrors - before.PeerErrors
+	fmt.Printf("without a descriptor left: 1,000 Gets succeed, %d fetches fail, %d loads here\n", failed, after.Loads-before.Loads)
+	if failed == 0 || !dialer.hasRunOut.Load() {
+		return errors.New("no fetch failed for lack of a descriptor: the test proves nothing")
 	}
 	return getAll(ctx, stay, "with")
 }
 
-// takeDescriptors opens files until no descriptor is left. release closes them.
-func takeDescriptors() (release func(), err error) {
-	var taken []*os.File
-	release = func() {
-		for _, f := range taken {
-			f.Close()
-		}
+func allowFewDescriptors() error {
+	return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: maxDescriptors, Max: maxDescriptors})
+}
+
+// allowNoDescriptor makes each attempt to open a descriptor fail, also after another was closed. Open ones stay usable.
+func allowNoDescriptor() error {
+	return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 0, Max: maxDescriptors})
+}
+
+// A recordingDialer remembers the connections that a node has opened.
+type recordingDialer struct {
+	hasRunOut atomic.Bool // a dial has failed for lack of a descriptor
+
+	mu    sync.Mutex // guards the field below
+	conns []net.Conn
+}
+
+func (d *recordingDialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	d.mu.Lock() // during the dial too, so that closeAll misses no connection; on loopback it does not wait
+	defer d.mu.Unlock()
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	switch {
+	case err == nil:
+		d.conns = append(d.conns, conn)
+	case errors.Is(err, syscall.EMFILE):
+		d.hasRunOut.Store(true)
 	}
-	for {
-		f, err := os.Open(os.DevNull)
-		if errors.Is(err, syscall.EMFILE) {
-			return release, nil
-		}
-		if err != nil {
-			return release, err
-		}
-		taken = append(taken, f)
+	return conn, err
+}
+
+func (d *recordingDialer) closeAll() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, conn := range d.conns {
+		conn.Close()
 	}
 }
 
