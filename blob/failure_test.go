@@ -75,6 +75,9 @@ func TestCutDownloadFailsWithoutContentLength(t *testing.T) {
 		"recovery": withRecovery(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			files.ServeHTTP(lengthDropper{w}, r)
 		})),
+		"context without the server": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			files.ServeHTTP(lengthDropper{w}, r.WithContext(t.Context()))
+		}),
 	} {
 		for _, http2 := range []bool{false, true} {
 			server := httptest.NewUnstartedServer(handler)

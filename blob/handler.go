@@ -126,11 +126,12 @@ func (h *handler) log(ctx context.Context, message string, err error) {
 // abort makes the client see that a response is incomplete. A body that is shorter than its Content-Length does not do that:
 // Chromium accepts it over HTTP/2, and a middleware that compresses drops the header.
 func abort(w http.ResponseWriter, r *http.Request) {
+	// This breaks the response even if a middleware swallows the panic, or has replaced the request's context. It fails if a
+	// middleware hides the server's writer.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0))
 	if r.Context().Value(http.ServerContextKey) == nil { // as in a test with a recorder, where nothing would catch the panic
 		return
 	}
-	// This breaks the response even if a middleware swallows the panic. It fails if a middleware hides the server's writer.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0))
 	panic(http.ErrAbortHandler)
 }
 
