@@ -28,8 +28,11 @@ type trial struct {
 }
 
 // try returns the trial of a value, or nil if a method fails. The methods get a shallow copy.
-func (p *pair) try(v reflect.Value) *trial {
-	data, arrived, err := p.recovering().roundTrip(copyOf(v))
+func (p *pair) try(v reflect.Value) *trial { return p.tryCopy(v, copyOf(v)) }
+
+// tryCopy is try with the copy that the methods get.
+func (p *pair) tryCopy(v, own reflect.Value) *trial {
+	data, arrived, err := p.recovering().roundTrip(own)
 	if err != nil {
 		return nil
 	}
@@ -94,7 +97,7 @@ func restorationOf(s *shape, v reflect.Value, tried []*shape) *restoration {
 // findLookups tries the methods of a value, and returns nil if they fail. isCopy says that the value points to copies of the
 // program's variables.
 func findLookups(s *shape, v reflect.Value, isCopy bool) *restoration {
-	t := s.pair.try(v)
+	t := s.pair.tryCopy(v, detached(s.preferred, v))
 	if t == nil {
 		return nil
 	}
