@@ -6,6 +6,7 @@ import (
 	"math"
 	"reflect"
 	"slices"
+	"unicode"
 )
 
 // A deploy that inserts a constant into an enum renumbers the constants after it, and no fingerprint can see that. So an
@@ -49,29 +50,36 @@ func (d *decoder) enum(s *shape, v reflect.Value) {
 // nameOf returns what the marshaler writes for a value of an enum. ok is false unless setByName turns that into the same
 // value. So methods that validate, normalize, round or hide change nothing.
 func (p *pair) nameOf(v reflect.Value) (name string, ok bool) {
-	if isQuantity(v) {
-		return "", false
-	}
 	own := copyOf(v) // a marshaler may change its receiver
 	err := recovered(func() error {
 		data, err := p.marshal(own.Addr().Interface())
-		if err != nil {
+		if err != nil || isQuantity(v, data) {
 			return err
 		}
-		name = string(data)
+		name, ok = string(data), true
 		own.SetZero()
 		return p.setByName(own, name)
 	})
-	return name, err == nil && own.Equal(v) && (!v.CanFloat() || math.Signbit(v.Float()) == math.Signbit(own.Float()))
+	return name, ok && err == nil && own.Equal(v) && (!v.CanFloat() || math.Signbit(v.Float()) == math.Signbit(own.Float()))
 }
 
 // minQuantity is less than any Unix time of this century, and more than the constants that iota numbers.
 const minQuantity = 1 << 29
 
-// isQuantity reports whether a signed number is too large to be a constant, and no single flag. It may be a time, whose methods
-// write how long it is from now, so that the receiver would read a later one.
-func isQuantity(v reflect.Value) bool {
-	return v.CanInt() && v.Int() > minQuantity && v.Int()&(v.Int()-1) != 0 || v.CanFloat() && v.Float() > minQuantity
+// isQuantity reports whether a number is too large to be a constant, and no set of flags, going by what its marshaler has written.
+// It may be a time, whose methods write how long it is from now, so that the receiver would read a later one.
+//
+// Times are mostly signed and flags mostly unsigned, which decides for a text with letters and digits, such as "5m" or "read|s3".
+func isQuantity(v reflect.Value, written []byte) bool {
+	switch {
+	case v.CanInt():
+		return v.Int() > minQuantity && v.Int()&(v.Int()-1) != 0 &&
+			bytes.ContainsFunc(written, func(r rune) bool { return unicode.IsDigit(r) || unicode.IsControl(r) })
+	case v.CanUint():
+		return v.Uint() > minQuantity && !bytes.ContainsFunc(written, unicode.IsLetter)
+	default:
+		return v.CanFloat() && v.Float() > minQuantity
+	}
 }
 
 // setByName unmarshals a name into an addressable value of an enum.

@@ -72,6 +72,10 @@ func (f *lookupFinder) visit(s *shape) {
 	f.seen[s] = true
 	f.constants = f.constants || holdsConstants(s)
 	f.pointers = f.pointers || s.kind == locationKind || mayBeLookedUp(s)
+	if f.followsReferences && !s.view.isOurs() { // binary methods encode this part, and may bypass its own methods
+		f.constants = f.constants || isEnumStruct(s.t) && fallbackPairOf(s.t) != nil
+		f.pointers = f.pointers || s.kind == interfaceKind && s.t.NumMethod() > 0
+	}
 	f.visit(s.key)
 	f.visit(s.elem)
 	for _, field := range s.fields {

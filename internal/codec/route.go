@@ -72,7 +72,7 @@ func (r *restoration) find(s *shape, a, b reflect.Value) {
 		zone := locationOf(a)
 		r.hasZone = r.hasZone || zone == locationOf(b) && zone != nil && zone != time.UTC && zone != time.Local
 	default:
-		if (r.isEnumStruct || s.mayBeConstant) && equalLeaves(s, a, b) {
+		if (r.isEnumStruct && !isQuantity(a, r.data) || s.mayBeConstant) && equalLeaves(s, a, b) {
 			end := encoder{buf: append(slices.Clone(r.route.buf), atConstant)}
 			end.leaf(s, a)
 			r.constants = append(r.constants, string(end.buf))
