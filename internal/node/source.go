@@ -14,7 +14,8 @@ import (
 // from the source itself. A source that has no part in a matter takes that method from noSource.
 //
 // A new source that knows only URLs embeds listSource, is started by Node.enter, and passes each list to Node.installList. Like
-// SetPeers, it needs a secret, TLS or Insecure. Its Stop has to end its goroutines.
+// SetPeers, it needs a secret, TLS or Insecure. Its Stop has to end its goroutines, and discovery.choose has to refuse
+// the other methods beside it.
 type source interface {
 	// Refused notes that the URL of a peer has refused a connection. again says that it has also refused the previous one.
 	// It must not block.

@@ -20,8 +20,8 @@
 //	it leaves         Active, Leaving, Left. It owns no keys from Leaving on, and no new Remove waits for it from
 //	                  Left on. A call that is waiting already ends when its URL refuses, or says that it has left.
 //	it restarts       The new process gets a record of its own, by its boot ID. It is sent the queue of its URL,
-//	at its URL        and the entries that it should hold. The old record stays Left if it is. Otherwise it is a
-//	                  Candidate for as long as gossip names it too, or Replaced if gossip has dropped it first.
+//	at its URL        and the entries that it should hold. The old record stays Left if it is. While gossip names it
+//	                  too, it stays Dead, or else is a Candidate. If gossip has dropped it first, it is Replaced.
 //
 // With a list, nothing proves that a process has ended, and the status page shows none as failed:
 //
@@ -33,7 +33,8 @@
 //	                  is served, it answers each Remove, so that none fails. If it is still listed when its port
 //	                  closes, it looks as if it was killed.
 //	it restarts       The first hello of the new process has another boot ID, and gets a record of its own. The
-//	at its URL        old one becomes Replaced. The queue and the entries go to the new process, as with gossip.
+//	at its URL        old one becomes Replaced, unless it is Unlisted. The queue and the entries go to the new
+//	                  process, as with gossip.
 //
 // # Another source of members
 //
