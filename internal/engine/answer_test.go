@@ -171,7 +171,7 @@ func TestHitsLeavesDoubtfulSessionsToGet(t *testing.T) {
 	})
 }
 
-// Earlier releases ask for memory by a Get: for hot keys, and with Stale for a Lookup.
+// 79cda21 asks for memory by a Get: for hot keys, and with Stale for a Lookup.
 func TestGetForMemoryOnlyIsStillAnswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newLoneProcess(t, func(cfg *Config) { cfg.StaleFor = time.Minute })

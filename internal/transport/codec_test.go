@@ -143,7 +143,7 @@ func FuzzResponse(f *testing.F) {
 	})
 }
 
-// Earlier releases mark the answers for hot keys.
+// 79cda21 marks the answers for hot keys.
 func TestMarkOfHotKeyIsSkipped(t *testing.T) {
 	frame, err := wire.AppendFrame(nil, &wire.Response{Id: 1, Answers: []*wire.Answer{{Value: []byte("v"), Hot: true}}})
 	if err != nil {
