@@ -1,13 +1,18 @@
 package engine
 
 import (
+	"context"
+	"errors"
 	"maps"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/testflag"
 )
@@ -58,4 +63,21 @@ func TestSetAtOwnerLeavesNoMomentWithoutEntry(t *testing.T) {
 	if reader.Wait(); misses > 0 {
 		t.Errorf("Peek has found nothing %d times during the Sets, want never", misses)
 	}
+}
+
+// The ring still has an owner that gossip has dropped. So the Set waits for that owner, although it has no recipients.
+func TestAbandonedSetNamesLostPeers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		p.table.SetMembers([]peers.Process{{URL: slotURL(1), Boot: 2, Named: peers.Active}, {URL: slotURL(2), Boot: 3, Named: peers.Active}})
+		p.table.NoteContact()
+		p.see(only(1))
+		p.table.SetMembers(nil)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		err := p.cache.Set(ctx, "k", store.Value{Bytes: "v"}, time.Minute)
+		if partial, ok := errors.AsType[*invalidation.UnacknowledgedError](err); !ok || len(partial.Peers) != 2 || ctx.Err() == nil {
+			t.Errorf("Set = %v, and its context has the error %v; want both peers named, at the deadline", err, ctx.Err())
+		}
+	})
 }

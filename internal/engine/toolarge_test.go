@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"io"
 	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
 )
 
 func TestTooLargeKeysTakeBoundedMemory(t *testing.T) {
@@ -30,6 +32,17 @@ func TestInvalidationOfOtherKeysKeepsTooLargeKey(t *testing.T) {
 	s.add("a/1")
 	s.apply(&invalidation.Invalidation{Keys: []string{"a/2"}})
 	if s.apply(&invalidation.Invalidation{Prefix: "b/"}); !s.has("a/1") {
+		t.Error("the key is forgotten")
+	}
+}
+
+// An error says nothing about the size. If the key were forgotten, the next Get would cost the origin two loads.
+func TestFailedLoadKeepsTooLargeKey(t *testing.T) {
+	var s tooLargeKeys
+	s.add("k")
+	load := startCall(t, newLoneProcess(t, func(*Config) {}).cache, "k", store.How{Source: store.Load})
+	load.Watch(&s, 0)
+	if load.End(&store.Result{Err: io.ErrUnexpectedEOF}); !s.has("k") {
 		t.Error("the key is forgotten")
 	}
 }

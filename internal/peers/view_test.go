@@ -1,6 +1,7 @@
 package peers
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,6 +19,20 @@ func TestPeersStayLostForAsLongAsThereIsNoContact(t *testing.T) {
 		time.Sleep(10 * SplitTime)
 		if lost := table.View().MayBeAlive(lastContact); len(lost) != 2 {
 			t.Errorf("%d peers count as lost long after they were dropped, want both", len(lost))
+		}
+	})
+}
+
+// The proof is about one process. The lost one has another gossip port, and may still serve its own callers.
+func TestLostProcessOutlivesEndOfAnotherAtItsURL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := withGossip()
+		drop(table)
+		table.Name(process("a", 3, Candidate))
+		table.ReportEnd("a", 3, clock.Now())
+		table.Synced("a")
+		if v := table.View(); v.Ended("a") != nil || !slices.Contains(v.Returning(), "a") {
+			t.Errorf("Ended = %v, Returning = %q, want nil and the URL of the lost process", v.Ended("a"), v.Returning())
 		}
 	})
 }

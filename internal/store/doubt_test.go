@@ -116,3 +116,18 @@ func TestResultIsInDoubtIfAnyInputIsReprieved(t *testing.T) {
 		})
 	}
 }
+
+// A peer that waits for the load gets its result, and would trust a copy of it for the whole TTL.
+func TestPeerMayNotKeepResultOfReprievedInput(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, end := newCutOff(t)
+		loadOf(t, s, "row")
+		end()
+		s.Reprieve("row", true)
+		loadOf(t, s, "page", "row")
+		e, ok := s.Peek("page")
+		if ttl := e.TTLForPeer(clock.Now()); !ok || ttl != 0 {
+			t.Errorf("the result is served: %t, and a peer may keep it for %v; want true and 0", ok, ttl)
+		}
+	})
+}
