@@ -49,6 +49,7 @@ type memory struct {
 	pending   atomic.Pointer[prefixes] // the removed prefixes that no sweep has finished; nil in nearly all caches at nearly all times
 	seed      maphash.Seed
 	rewritten *[shardCount]rewrittenKeys // nil until the first prefix is pending
+	account   *removalAccount            // counts the pending prefixes
 
 	sweeping sync.Mutex // held for a whole sweep
 
@@ -91,8 +92,8 @@ type rewrittenKeys struct {
 	afterRemoval map[string]uint64 // for each key, the number of the latest removal that matched it when it was stored
 }
 
-func newMemory(records *lru.Cache[record]) memory {
-	return memory{records: records, seed: maphash.MakeSeed(), sweepAt: clock.Past}
+func newMemory(records *lru.Cache[record], account *removalAccount) memory {
+	return memory{records: records, seed: maphash.MakeSeed(), account: account, sweepAt: clock.Past}
 }
 
 // The following methods are those of the LRU for one key, but they never find a record of a removed prefix.
@@ -181,7 +182,7 @@ func (m *memory) removePrefixLocked(prefix string) (sweeps bool) {
 	}
 	m.removals++
 	pending := m.pending.Load().with(strings.Clone(prefix), m.removals)
-	m.pending.Store(pending)
+	m.setPendingLocked(pending)
 	if m.sweepAt <= clock.Now() || len(pending.all) >= maxPendingPrefixes {
 		m.sweepAt = clock.Never // the sweep sets it
 		return true
@@ -189,6 +190,13 @@ func (m *memory) removePrefixLocked(prefix string) (sweeps bool) {
 	m.setTimerLocked()
 	return false
 }
+
+func (m *memory) setPendingLocked(pending *prefixes) {
+	m.account.add(pending.bytes() - m.pending.Swap(pending).bytes())
+}
+
+// pendingBytes returns the memory of the pending prefixes, which a sweep frees.
+func (m *memory) pendingBytes() int64 { return int64(m.pending.Load().bytes()) }
 
 // setTimerLocked makes sure that a sweep begins at sweepAt if a prefix is pending. While a sweep runs, it leaves that to
 // endSweep.
@@ -236,7 +244,7 @@ func (m *memory) beginSweep() *prefixes {
 func (m *memory) endSweep(last uint64, pause time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.pending.Store(m.pending.Load().after(last))
+	m.setPendingLocked(m.pending.Load().after(last))
 	m.sweepAt = clock.After(clock.Now(), pause)
 	m.setTimerLocked()
 }

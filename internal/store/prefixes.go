@@ -10,7 +10,11 @@ import (
 type prefixes struct {
 	all  []prefix
 	last uint64 // the highest number in all
+	size int    // the memory of all
 }
+
+// prefixOverhead is the memory of a pending prefix, or of its tombstone, beside the text.
+const prefixOverhead = 48
 
 type prefix struct {
 	text   string
@@ -48,8 +52,17 @@ func newPrefixes(all []prefix) *prefixes {
 	for i := range all {
 		all[i].parent = ps.longest(all[i].text, i-1)
 		ps.last = max(ps.last, all[i].number)
+		ps.size += prefixOverhead + len(all[i].text)
 	}
 	return ps
+}
+
+// bytes returns the memory of the set. ps may be nil.
+func (ps *prefixes) bytes() int {
+	if ps == nil {
+		return 0
+	}
+	return ps.size
 }
 
 // latest returns the number of the latest removal of a prefix that a key begins with, or 0 if there is none. ps may be

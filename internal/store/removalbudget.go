@@ -5,14 +5,15 @@ import (
 	"sync/atomic"
 )
 
-// A store remembers its recent invalidations in tombstones (keytombstones.go) and, with an OriginLag, in changes (changes.go). Both
-// have limits for one store. This file adds one limit for all stores of a node, however many there are.
+// A store remembers its recent invalidations in tombstones (tombstones.go), in prefixes that wait for a sweep (memory.go) and, with an
+// OriginLag, in changes (changes.go). All have limits for one store. This file adds one limit for all stores of a node, however many
+// there are.
 //
 // Past the limit, the store that holds the most gives up its oldest records, as it does at its own limits: tombstones move into the
-// horizon, and changes count as changes of all keys. That breaks no promise, but may cost requests and loads.
+// horizon, prefixes are swept, and changes count as changes of all keys. That breaks no promise, but may cost requests and loads.
 
 const (
-	// MaxRemovalBytes is the limit for a node. It is more than one store can use, so a single cache never reaches it. With the spare
+	// MaxRemovalBytes is the limit for a node. A single cache reaches it only with hundreds of very long prefixes. With the spare
 	// capacity of maps, the heap stays under 32 MiB (TestRemovedKeysTakeBoundedMemoryAndGiveItBack).
 	MaxRemovalBytes = 24 << 20
 
@@ -55,7 +56,7 @@ func (s *Store) leaveRemovalBudget() {
 		s.removals.setBudget(nil)
 		b.mu.Unlock()
 	}
-	s.tombstones.discardKeys()
+	s.tombstones.discard()
 }
 
 // keepRemovalBudget brings the stores back within their budget, if an invalidation has exceeded it. The caller holds no mutex of
@@ -87,16 +88,20 @@ func (b *RemovalBudget) largestLocked() (largest *Store) {
 	return largest
 }
 
-// shed gives up some of the oldest records. It takes them from the tombstones or from the changes, whichever hold more.
+// shed gives up some of the oldest records. It takes them from the kind that holds the most.
 func (s *Store) shed() {
-	if 2*s.tombstones.bytes() >= s.removals.bytes() {
+	stones, pending := s.tombstones.bytes(), s.memory.pendingBytes()
+	switch changes := s.removals.bytes() - stones - pending; max(stones, pending, changes) {
+	case stones:
 		s.tombstones.shed()
-		return
+	case pending:
+		s.memory.sweep()
+	default:
+		s.changes.shed()
 	}
-	s.changes.shed()
 }
 
-// A removalAccount counts the memory of one store's tombstones of keys, and of its changes. The zero value has no budget.
+// A removalAccount counts the memory of one store's tombstones, pending prefixes and changes. The zero value has no budget.
 type removalAccount struct {
 	mu     sync.Mutex // guards used and changes of budget; no other mutex is locked while it is held
 	used   int64

@@ -43,8 +43,9 @@ type Store struct {
 
 // New returns an empty store.
 func New(cfg Config) *Store {
+	removals := new(removalAccount)
 	s := &Store{
-		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, MinorFillsRoom: true})),
+		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, MinorFillsRoom: true}), removals),
 		gets:         newGetCounters(),
 		staleFor:     int64(cfg.StaleFor),
 		isStandalone: cfg.Rings.Load().Stage == lifecycle.Standalone,
@@ -52,7 +53,7 @@ func New(cfg Config) *Store {
 		fence:        cfg.Log.Fence(),
 		cfg:          cfg,
 		calm:         cfg.Log.Calm(),
-		removals:     new(removalAccount),
+		removals:     removals,
 		ringSeed:     consistenthash.Seed(cfg.Name),
 	}
 	s.maxBytes.Store(cfg.MaxBytes)

@@ -21,7 +21,7 @@ import (
 // RemovePrefix, has one tombstone for all its keys in this struct. So it costs the same for one key and for a million.
 type tombstones struct {
 	shards  *shards
-	account *removalAccount // counts the tombstones of single keys; the few bulk ones take 16 KiB at most
+	account *removalAccount // counts the tombstones of keys and of prefixes
 
 	// log adds the IDs of pruned and evicted tombstones to the horizon of the process. It must be told before the
 	// tombstone disappears for other goroutines. Otherwise a fetch or a push could find an ID in neither place.
@@ -109,20 +109,34 @@ func (t *tombstones) shrinkEach(shrink func(*keyTombstones)) {
 	})
 }
 
-// shed moves some of the oldest tombstones of single keys into the horizon.
+// shed moves some of the oldest tombstones into the horizon.
 func (t *tombstones) shed() {
 	t.shrinkEach(func(stones *keyTombstones) { stones.shed(t.log.Evicted) })
+	t.bulkMu.Lock()
+	defer t.bulkMu.Unlock()
+	all := t.allPrefixes()
+	t.keepPrefixesLocked(all, (len(all)+shedPart-1)/shedPart, t.log.Evicted)
 }
 
-// bytes returns the memory of the tombstones of single keys.
+// bytes returns the memory of the tombstones.
 func (t *tombstones) bytes() (n int64) {
 	t.shards.each(func(sh *shard) { n += int64(sh.tombstones.bytes) })
+	return n + int64(bytesOfPrefixes(t.allPrefixes()))
+}
+
+func bytesOfPrefixes(all []prefixTombstone) (n int) {
+	for _, p := range all {
+		n += prefixOverhead + len(p.prefix)
+	}
 	return n
 }
 
-// discardKeys drops the tombstones of single keys, and leaves the horizon as it is.
-func (t *tombstones) discardKeys() {
+// discard drops the tombstones of keys and of prefixes, and leaves the horizon as it is.
+func (t *tombstones) discard() {
 	t.shrinkEach(func(stones *keyTombstones) { *stones = keyTombstones{} })
+	t.bulkMu.Lock()
+	defer t.bulkMu.Unlock()
+	t.keepPrefixesLocked(nil, 0, nil)
 }
 
 // addBulkLocked adds the tombstone of a RemovePrefix, or of a Clear if prefix is "". If there are too many of either, it
@@ -151,7 +165,9 @@ func (t *tombstones) keepPrefixesLocked(all []prefixTombstone, n int, toHorizon 
 	for _, p := range all[:n] {
 		toHorizon(invalidation.VersionVector{p.id})
 	}
-	if all = all[n:]; len(all) == 0 {
+	all = slices.Clone(all[n:]) // a part of the old array would keep the other prefixes alive
+	t.account.add(bytesOfPrefixes(all) - bytesOfPrefixes(t.allPrefixes()))
+	if len(all) == 0 {
 		t.prefixes.Store(nil)
 		return
 	}
