@@ -64,8 +64,7 @@ func work(in io.Reader, out io.Writer) error {
 
 // keepRedis runs a Redis server until in ends.
 func keepRedis(maxBytes int64, in io.Reader, answers *json.Encoder) error {
-	const own = 2 << 20 // an empty server and the buffers of its clients count towards the limit
-	server, err := daemon.Redis(context.Background(), "--maxmemory", strconv.FormatInt(own+maxBytes, 10), "--maxmemory-policy", "allkeys-lfu")
+	server, err := daemon.Redis(context.Background(), redisLimit(maxBytes)...)
 	if err != nil {
 		return err
 	}
@@ -75,6 +74,12 @@ func keepRedis(maxBytes int64, in io.Reader, answers *json.Encoder) error {
 	}
 	_, err = io.Copy(io.Discard, in)
 	return err
+}
+
+// redisLimit returns the arguments that give a Redis server maxBytes for its rows.
+func redisLimit(maxBytes int64) []string {
+	const own = 2 << 20 // an empty server and the buffers of its clients count towards the limit
+	return []string{"--maxmemory", strconv.FormatInt(own+maxBytes, 10), "--maxmemory-policy", "allkeys-lfu"}
 }
 
 // run is a process of the service. It returns io.EOF when its input ends.

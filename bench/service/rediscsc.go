@@ -31,8 +31,10 @@ const (
 	leaseTime = 10 * time.Second
 
 	// redisRow is the memory that Redis needs for a row, with some to spare: the value in a size class
-	// of jemalloc, the key, its expiry, and the list of the clients that hold it.
-	redisRow = meanSize * 3 / 2
+	// of jemalloc, the key, its expiry, and the list of the clients that hold it. Each client in that list adds
+	// redisHolder (TestRedisEvictsNoRowThatAllClientsHold).
+	redisRow    = meanSize * 3 / 2
+	redisHolder = 32
 )
 
 // fillLease replaces the token ARGV[1] with the value ARGV[2], for ARGV[3] seconds.
@@ -43,7 +45,9 @@ return held and 1 or 0`)
 
 // serverShare returns the memory of the Redis server. Its misses cost loads, so it comes first: it gets
 // room for all rows, or else the memory of all caches.
-func serverShare(j job) int64 { return min(int64(j.Rows)*redisRow, allMemory(j)) }
+func serverShare(j job) int64 {
+	return min(int64(j.Rows)*int64(redisRow+j.Processes*redisHolder), allMemory(j))
+}
 
 // clientShare returns the memory of each client. The clients share what the server leaves, but each has half of
 // MaxBytes at least. That can exceed the limit of the other stores. It still takes less resident memory

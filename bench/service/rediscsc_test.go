@@ -74,14 +74,52 @@ func TestLoadThatOverlapsRemovalIsNotStoredInRedis(t *testing.T) {
 	}
 }
 
+// Redis remembers for each row which clients hold it, and counts that against its limit.
+func TestRedisEvictsNoRowThatAllClientsHold(t *testing.T) {
+	if daemon.Missing("redis-server") != nil {
+		t.Skip("needs redis-server")
+	}
+	j := job{Processes: 16, Rows: 8000, MaxBytes: 32 << 20}
+	server, err := daemon.Redis(t.Context(), redisLimit(serverShare(j))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(server.Stop)
+	j.Redis = server.Address
+	db := newOrigin(t, j.Rows)
+	for range j.Processes {
+		c, err := openRedisCSC(t.Context(), j, db)
+		if err != nil {
+			t.Fatal(err)
+		}
+		j.Earlier = append(j.Earlier, "a process")
+		const callers = 50
+		var wg sync.WaitGroup
+		for first := range callers {
+			wg.Go(func() {
+				for row := first; row < j.Rows; row += callers {
+					if _, _, err := c.get(t.Context(), keyOf(row)); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		wg.Wait()
+	}
+	if got := db.loads(); got != int64(j.Rows) {
+		t.Errorf("%d loads, want %d", got, j.Rows)
+	}
+}
+
 func TestMemoryOfRedisGoesToServerFirst(t *testing.T) {
 	const mib = 1 << 20
 	for _, c := range []struct {
 		processes, rows int
 		server, client  int64
 	}{
-		{4, 1 << 15, 48 * mib, 52 * mib},
-		{16, 1 << 17, 192 * mib, 52 * mib},
+		{4, 1 << 15, 52 * mib, 51 * mib},
+		{16, 1 << 17, 256 * mib, 48 * mib},
 		{4, 200_000, 256 * mib, 32 * mib},
 	} {
 		j := job{Processes: c.processes, Rows: c.rows, MaxBytes: 64 * mib}
