@@ -80,6 +80,7 @@ func (g *Gossip) install() []*peers.Record {
 	defer func() { <-g.viewing }()
 	view := g.members.table.View()
 	g.host.Install(view)
+	g.members.table.NoteRing(view)
 	return view.Members()
 }
 

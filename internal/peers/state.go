@@ -61,7 +61,7 @@ package peers
 // (1) It stays what it was before it was proven dead. Each process finds the proof at another time, and all rings should agree.
 //
 // (2) Only for [RecentTime] after it has synced with this process, or was taken off the list: it may still be serving.
-// Also for a quarter of a second after gossip has dropped it, by when the ring normally follows.
+// Also after gossip has dropped it, until the ring follows, and for a quarter of a second at most.
 //
 // (3) If the process that keeps this table has no contact with any peer.
 //

@@ -17,8 +17,8 @@ const (
 	// process that dies just after a sync causes no more PartialErrors than any other death.
 	RecentTime = 3 * time.Second
 
-	// ringTime is how long a member that gossip has dropped still receives invalidations. The next ring comes up to 200 ms
-	// later, and no Remove should return nil without a process that peercache.Node.Peers still lists.
+	// ringTime is how long a member that gossip has dropped still receives invalidations at most. The next ring comes up to
+	// 200 ms later, and no Remove should return nil without a process that peercache.Node.Peers still lists.
 	ringTime = 250 * time.Millisecond
 
 	// listingTime is how long after its first hello a process that the list does not name yet is sent invalidations while it
@@ -55,6 +55,7 @@ type Record struct {
 	CheckedAt int64
 
 	awaitedUntil int64 // it may be serving until then, even if it is no member
+	inRingUntil  int64 // the ring in use may have it until then, although gossip has dropped it
 }
 
 // IsMember reports whether the source names the process as a member, even if it is Dead.
@@ -68,6 +69,9 @@ func (r *Record) HasDeparted() bool { return r.State.isDeparted() }
 
 // HasFailed reports whether gossip has dropped the process, although it has not left.
 func (r *Record) HasFailed() bool { return r.State.isFailed() }
+
+// isStillAwaited reports whether a Remove has to wait for a process that is no member.
+func (r *Record) isStillAwaited(now int64) bool { return max(r.awaitedUntil, r.inRingUntil) > now }
 
 func (r *Record) isCandidate() bool { return r.State.isNamed() && r.Named == Candidate }
 
@@ -217,12 +221,26 @@ func (t *Table) Report(url string, boot uint64, e Event) (changed bool) {
 		return false
 	}
 	if (e == Dropped || e == Superseded) && r.IsMember() && r.State != Dead {
-		r.awaitedUntil = max(r.awaitedUntil, clock.After(clock.Now(), ringTime))
+		r.inRingUntil = clock.After(clock.Now(), ringTime)
 	}
 	if changed = t.applyLocked(r, e); changed {
 		t.trimLocked()
 	}
 	return changed
+}
+
+// NoteRing reports that the ring of a view is in use. That ends the ringTime of the processes that gossip had dropped by then
+// (TestRemoveDoesNotWaitForHungProcessThatNoRingHas).
+func (t *Table) NoteRing(v *View) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, dropped := range v.returning {
+		// With another time, the process has come back since, and was dropped again.
+		if r := t.findLocked(dropped.URL, dropped.Boot); r != nil && r.inRingUntil == dropped.inRingUntil {
+			r.inRingUntil = clock.Past
+			t.changedLocked()
+		}
+	}
 }
 
 // ReportEnd reports the proof that a process has ended, from a check that began at a time. It returns true if that is news.
@@ -338,7 +356,7 @@ func (t *Table) findLocked(url string, boot uint64) *Record {
 // addLocked adds the record of a Candidate.
 func (t *Table) addLocked(url string) *Record {
 	t.lastID++
-	r := &Record{Process: Process{URL: url}, ID: t.lastID, DroppedAt: clock.Now(), awaitedUntil: clock.Past}
+	r := &Record{Process: Process{URL: url}, ID: t.lastID, DroppedAt: clock.Now(), awaitedUntil: clock.Past, inRingUntil: clock.Past}
 	t.byURL[url] = append(t.byURL[url], r)
 	t.changedLocked()
 	return r

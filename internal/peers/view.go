@@ -53,7 +53,7 @@ func (t *Table) newViewLocked() *View {
 	for url, records := range v.byURL {
 		if r := endOf(records); r != nil {
 			v.addEnded(r, now)
-		} else if r := cmp.Or(currentOf(records), records[len(records)-1]); !r.IsMember() && r.State != Left && r.awaitedUntil > now && url != v.self.URL {
+		} else if r := cmp.Or(currentOf(records), records[len(records)-1]); !r.IsMember() && r.State != Left && r.isStillAwaited(now) && url != v.self.URL {
 			v.returning = append(v.returning, r)
 		}
 	}
@@ -169,7 +169,7 @@ func (v *View) Awaited() []string { return v.awaited }
 // Returning returns the URLs of the processes that are no members, and may be serving all the same: see [RecentTime].
 func (v *View) Returning() (urls []string) {
 	for _, r := range v.returning {
-		if r.awaitedUntil > clock.Now() {
+		if r.isStillAwaited(clock.Now()) {
 			urls = append(urls, r.URL)
 		}
 	}
