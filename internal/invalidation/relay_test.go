@@ -319,3 +319,54 @@ func TestPoolOfWorkersKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 		}
 	})
 }
+
+// The other calls of its process overlap with the worker's, and hide their sequence.
+func TestWorkerKeepsHalfOfItsRateAmongOtherWritesOfItsProcess(t *testing.T) {
+	const length = 10 * time.Second
+	for _, own := range testflag.FullOr([]int{10, 30, 75, 150}, []int{75}) {
+		for _, work := range testflag.FullOr([]time.Duration{1, 2, 5, 8, 12, 16}, []time.Duration{2, 8}) {
+			synctest.Test(t, func(t *testing.T) {
+				c, all := newClusterOf(t, 4)
+				remove := func() {
+					if err := all[3].remove(t.Context(), "row"); err != nil {
+						t.Error(err)
+					}
+				}
+				end, work := time.Now().Add(length), work*time.Millisecond
+				var others sync.WaitGroup
+				defer others.Wait()
+				others.Go(func() { c.stream(all[:3], 200, length) })
+				others.Go(func() {
+					for rng := rand.New(rand.NewPCG(2, 2)); time.Now().Before(end); others.Go(remove) {
+						time.Sleep(time.Duration(rng.ExpFloat64() * float64(time.Second) / float64(own)))
+					}
+				})
+				calls, alone := 0, int(length/(work+roundTrip))
+				for ; time.Now().Before(end); calls++ {
+					remove()
+					time.Sleep(work)
+				}
+				t.Logf("%d other writes a second, %v between its calls: a worker makes %d of %d", own, work, calls, alone)
+				if calls < alone/2 {
+					t.Error("want half at least")
+				}
+			})
+		}
+	}
+}
+
+// The stream is long enough for several trials in each process. None of them should find workers.
+func TestTrialsCostIndependentCallersFewRequests(t *testing.T) {
+	testflag.Slow(t)
+	for _, perSecond := range testflag.FullOr([]int{2000, 4000}, []int{2000}) {
+		synctest.Test(t, func(t *testing.T) {
+			c, all := newClusterOf(t, 16)
+			c.stream(all, perSecond, trialInterval)
+			got := c.stream(all, perSecond, 6*trialInterval)
+			t.Logf("%d a second: %+v", perSecond, got)
+			if got.requests > 3 {
+				t.Error("want 3 requests at most")
+			}
+		})
+	}
+}

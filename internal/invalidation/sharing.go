@@ -117,8 +117,12 @@ func (s *sharing) begin() (shares bool) {
 		s.inSequence = 0
 	}
 	s.running++
-	return now < s.busyUntil && now >= s.pausedUntil && s.running <= maxSharingCalls && !followsAtOnce && s.inSequence < workerCalls &&
-		!s.trial.takes(now)
+	isWorker := s.trial.takes(now) || followsAtOnce || s.inSequence >= workerCalls
+	if isWorker || now >= s.busyUntil || now < s.pausedUntil || s.running > maxSharingCalls {
+		return false
+	}
+	s.trial.noteShared(now)
+	return true
 }
 
 // end notes that a call returns.

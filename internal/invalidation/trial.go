@@ -7,34 +7,40 @@ import (
 )
 
 const (
-	// trialInterval is the time between two trials. A trial that finds no workers lasts two workerGap on average, so 3 % of
-	// the calls go directly.
+	// trialInterval is the time between two trials. A trial that finds no workers lasts two to five workerGap on average, so
+	// 3 to 7 % of the calls go directly.
 	trialInterval = time.Second
 
 	// longestTrial ends a trial, because the calls may have become more frequent for another reason.
 	longestTrial = 16 * time.Second
 )
 
-// A trial finds out whether the rounds hold back the callers of this process, as they do with a pool of workers. Now and then
-// it lets all calls go directly, and goes on with that for as long as they come at least twice as often as before.
+// A trial finds out whether the rounds hold back the callers of this process, as they do with a pool of workers, or with a
+// worker among other callers. Now and then it lets all calls go directly. It goes on with that for as long as there is one more call
+// for each round than before, as when a worker has doubled its rate. The calls must also have grown by a quarter, or chance alone
+// would keep the trials of a busy process going.
 type trial struct {
 	shared int   // calls that have gone through the relay since the last trial
 	since  int64 // when the first of them began
 
 	began, until int64
-	credit       time.Duration // by which a call extends the trial: half of the time between two shared calls
+	credit       time.Duration // by which a call extends the trial: the time between calls at the rate that keeps it going
 }
 
-// takes notes a call that would go through the relay, and reports whether it goes directly for the trial.
+// takes notes a call, and reports whether it goes directly for the trial.
 func (t *trial) takes(now int64) bool {
-	if now < t.until {
-		t.until = min(clock.After(t.until, t.credit), clock.After(now, busyWindow), clock.After(t.began, longestTrial))
-		return true
+	if now >= t.until {
+		return false
 	}
+	t.until = min(clock.After(t.until, t.credit), clock.After(now, busyWindow), clock.After(t.began, longestTrial))
+	return true
+}
+
+// noteShared notes a call that goes through the relay.
+func (t *trial) noteShared(now int64) {
 	if t.shared++; t.shared == 1 {
 		t.since = now
 	}
-	return false
 }
 
 // beginIfDue is called when a call returns, which is when workers go on.
@@ -44,7 +50,8 @@ func (t *trial) beginIfDue(now int64) {
 		return
 	}
 	if gap := took / time.Duration(t.shared); gap < roundInterval*9/8 { // a worker makes a call in each round
-		t.began, t.until, t.credit = now, clock.After(now, workerGap), gap/2
+		t.began, t.until = now, clock.After(now, workerGap)
+		t.credit = min(gap*roundInterval/(gap+roundInterval), gap*4/5) // one more call in each round; a quarter more calls
 	}
 	t.shared = 0
 }
