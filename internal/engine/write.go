@@ -7,6 +7,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -33,7 +34,7 @@ func (w *writePath) remove(ctx context.Context, keys []string) error {
 			w.store.RemoveLocally(chunk)
 		}
 		w.notifier.notify(keys, "")
-		return nil
+		return w.resultWithoutPeers()
 	}
 	p := w.cluster.Protocol()
 	return PublishRemove(ctx, p, p.BeginCall(ctx), w.cfg.Name, keys)
@@ -46,7 +47,7 @@ func (w *writePath) removePrefix(ctx context.Context, prefix string) error {
 	if !w.prepareForPeers(ctx) {
 		w.store.RemovePrefixLocally(prefix)
 		w.notifier.notify(nil, prefix)
-		return nil
+		return w.resultWithoutPeers()
 	}
 	return PublishRemovePrefix(ctx, w.cluster.Protocol(), w.cfg.Name, prefix)
 }
@@ -63,7 +64,16 @@ func (w *writePath) set(ctx context.Context, key string, value store.Value, ttl 
 	if w.cfg.OnInvalidate != nil { // otherwise a Set allocates nothing
 		w.notifier.notify([]string{key}, "")
 	}
-	return nil
+	return w.resultWithoutPeers()
+}
+
+// resultWithoutPeers returns the result of a call that has changed only this process. A node that has left as the last member
+// may have been the last only because it was cut off.
+func (w *writePath) resultWithoutPeers() error {
+	if w.store.Ring().Stage == lifecycle.Standalone {
+		return nil
+	}
+	return w.cluster.Protocol().ReachedNobody()
 }
 
 // prepareForPeers reports whether other processes may share the cache. If so, it makes sure that this process knows the members.

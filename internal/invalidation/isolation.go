@@ -36,7 +36,7 @@ const (
 )
 
 // errCutOff is the error of a lost peer in an [UnacknowledgedError].
-var errCutOff = errors.New("peercache: this process has lost all its peers, and may be cut off: the peer gets the invalidation when it is back")
+var errCutOff = errors.New("peercache: this process has lost all its peers, and may be cut off: the peer gets the invalidation if it is back before this process leaves")
 
 // An isolation notices when its process is cut off from all peers.
 type isolation struct {

@@ -208,3 +208,24 @@ func TestLastSurvivorRemovesWithoutErrorAfterTenMinutes(t *testing.T) {
 		}
 	})
 }
+
+// The last requests of a service still write after its node has left.
+func TestWriteOfCutOffProcessIsPartialAfterLeave(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
+		c, caches, _, keys := cutOffCluster(t, d, 3, peercache.Options{})
+		c.Partition([]int{0})
+		time.Sleep(time.Minute)
+		if err := c.Node(0).Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		for name, err := range map[string]error{
+			"Remove": caches[0].Remove(t.Context(), keys...),
+			"Set":    caches[0].Set(t.Context(), keys[0], 1, time.Hour),
+			"Clear":  caches[0].Clear(t.Context()),
+		} {
+			if !errors.Is(err, peercache.ErrPartial) {
+				t.Errorf("%s = %v, want a PartialError", name, err)
+			}
+		}
+	})
+}
