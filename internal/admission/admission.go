@@ -24,6 +24,7 @@
 package admission
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -105,10 +106,7 @@ type refusal struct {
 
 // New returns a Controller whose permits are all free.
 func New(cfg Config) *Controller {
-	c := &Controller{cfg: cfg, maxKeys: 1, pool: cfg.Pool, keys: make(keyLimit), permits: permits{limit: cfg.MaxLoads}}
-	if c.pool == nil {
-		c.pool = new(Pool)
-	}
+	c := &Controller{cfg: cfg, maxKeys: 1, pool: cmp.Or(cfg.Pool, new(Pool)), keys: make(keyLimit), permits: permits{limit: cfg.MaxLoads}}
 	if cfg.IsBatch {
 		c.maxKeys = cfg.MaxBatch
 	}
@@ -233,7 +231,7 @@ func (c *Controller) startLocked(b *Batch) {
 func (c *Controller) takeTurnLocked(q *queue) {
 	now := clock.Now()
 	if time.Duration(now-q.movedAt) >= trendInterval/2 && !q.trend.hasStalled { // once, because slow loads look like stalls
-		q.trend = trend{hasStalled: true, isCatchingUp: true}
+		q.trend = trend{hasStalled: true}
 	}
 	call := q.next(now)
 	if q.movedAt = now; call != q.begun {
@@ -241,6 +239,9 @@ func (c *Controller) takeTurnLocked(q *queue) {
 	}
 	if b, n := call, c.keysPerCall(call); b.Len() > n {
 		call, q.begun = q.takeFrom(b, func() *Batch { return b.takeFirst(n) }), b
+		if q.awaited == b.element {
+			q.awaited = b.element.Next()
+		}
 		q.batches.MoveToBack(b.element) // so that a full queue refuses it last
 	} else {
 		q.begun = b.nextOfSameLoader()
@@ -285,7 +286,7 @@ func (c *Controller) deepenLocked(keys []string) {
 		}
 	}
 	for _, b := range shallow {
-		if b.isQueuedWithDeeperLoad() { // unless a load that was submitted again in the loop above has moved it
+		if _, most := b.depthsOfLoads(); b.element != nil && most > b.depth { // unless a load that was submitted again has moved it
 			c.byDepth(b.queue.takeFrom(b, b.takeDeeper), c.enqueueLocked)
 		}
 	}

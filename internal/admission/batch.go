@@ -120,11 +120,6 @@ func (b *Batch) depthsOfLoads() (least, most int) {
 	return least, most
 }
 
-func (b *Batch) isQueuedWithDeeperLoad() bool {
-	_, most := b.depthsOfLoads()
-	return b.element != nil && most > b.depth
-}
-
 func (b *Batch) loads() []Load {
 	loads := make([]Load, len(b.tickets))
 	for i, t := range b.tickets {

@@ -15,7 +15,8 @@ import (
 //
 // A queue that stays as long as it is has a fixed number of callers, such as a pool of workers. Each one that is served comes back as
 // the newest, so the others would wait forever. Hence the oldest get a share of the turns there, and all turns once their
-// callers have waited for half of LongestWait. A stall of the origin is no overload, so its backlog is served in order unless it grows.
+// callers have waited for half of LongestWait. So do the oldest of a burst. But a queue that has grown, and whose callers miss their
+// deadlines, is overloaded however steady it looks. A stall of the origin is no overload, so its backlog is served in order unless it grows.
 // Batches whose callers have all gone come last. They would take turns from the others, and make the queue look late forever.
 //
 // Nothing is predicted. A wait that is predicted from the pace of the queue takes a stall of the origin for its lasting speed, and
@@ -79,8 +80,10 @@ func (q *queue) next(now int64) *Batch {
 		return q.begun
 	}
 	oldest, t := q.oldestAwaited(), &q.trend
+	isLate := now >= oldest.lateAt || t.keepsGrowing && now >= q.oldest().lateAt // callers may give up long before their deadlines
+	isSteady := t.growth == 0 && !t.shrinks && (!t.hasGrown || time.Since(q.missedAt) >= acceptableWait)
 	isUrgent := time.Duration(now-oldest.queuedAt) >= LongestWait(q.cache.cfg.LoadTimeout)/2 && oldest.ctx.Err() == nil
-	if now < oldest.lateAt || t.isCatchingUp && t.growth == 0 || t.isSteady() && (isUrgent || q.picks%oldestShare == 0) {
+	if !isLate || !t.hasGrown && (isUrgent || t.hasStalled && t.growth == 0) || isSteady && (isUrgent || q.picks%oldestShare == 0) {
 		return oldest
 	}
 	return q.newest()
@@ -96,10 +99,8 @@ type trend struct {
 	keepsGrowing bool    // by more than a round in each of the last two intervals
 	shrinks      bool    // by more than a round in the last interval
 	hasStalled   bool    // the queue has stood still, and its growth until then is forgotten
-	isCatchingUp bool    // since then, it has not grown in two intervals in a row
+	hasGrown     bool    // in any two intervals in a row, which one burst does not cause
 }
-
-func (t *trend) isSteady() bool { return t.growth == 0 && !t.shrinks }
 
 func (t *trend) measure(q *queue, now int64) {
 	if t.since != 0 {
@@ -107,7 +108,7 @@ func (t *trend) measure(q *queue, now int64) {
 			return
 		}
 		growth := q.rounds(max(q.keys-t.most, 0))
-		t.isCatchingUp = t.isCatchingUp && min(t.growth, growth) == 0
+		t.hasGrown = t.hasGrown || min(t.growth, growth) > 0
 		t.growth, t.keepsGrowing, t.shrinks = growth, min(t.growth, growth) > 1, q.rounds(t.length-q.keys) > 1
 	}
 	t.since, t.length, t.most = now, q.keys, max(t.most, q.keys)
@@ -128,6 +129,9 @@ func (q *queue) review() {
 	var refused []*Batch
 	for e := q.batches.Front(); e != nil; {
 		b := e.Value.(*Batch)
+		if deadline, _ := b.ctx.Deadline(); b.ctx.Err() != nil && deadline.After(q.missedAt) && time.Until(deadline) <= 0 {
+			q.missedAt = deadline
+		}
 		if e, newerKeys = e.Next(), newerKeys-b.Len(); q.isBackground && !b.isInBackground() {
 			q.remove(b)
 			c.enqueueLocked(b)

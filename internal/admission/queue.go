@@ -31,6 +31,7 @@ type queue struct {
 	movedAt  int64  // the time of that turn
 	picks    int    // counts the batches that have had their first turn
 	trend    trend
+	missedAt time.Time   // the latest deadline that has passed while its batch was queued
 	timer    *time.Timer // runs review
 }
 

@@ -41,6 +41,8 @@ type mix struct {
 	workers  int           // or so many callers each send one request after the other
 	stall    time.Duration // for which the origin answers nothing, once
 	deadline time.Duration // 0: none
+	givesUp  time.Duration // after which a caller cancels, whatever its deadline; 0: never
+	burst    time.Duration // so much work for the origin comes at once, beside the traffic
 }
 
 func (m mix) String() string {
@@ -145,6 +147,11 @@ func (m mix) run(t *testing.T, servers []*server) (s score) {
 		if m.deadline > 0 {
 			ctx = within(t, m.deadline)
 		}
+		if m.givesUp > 0 {
+			var cancel func()
+			ctx, cancel = context.WithCancel(ctx)
+			time.AfterFunc(m.givesUp, cancel)
+		}
 		began := time.Since(start)
 		err := servers[id%m.nodes].serve(ctx, fmt.Sprint(id))
 		ended := time.Since(start)
@@ -165,6 +172,9 @@ func (m mix) run(t *testing.T, servers []*server) (s score) {
 		count(&failed, err != nil)
 		count(&later, isLater)
 		count(&lost, isLater && err != nil)
+	}
+	for i := range int(m.burst.Seconds() * m.capacity()) {
+		callers.Go(func() { request(1e6 + i) })
 	}
 	id := 0
 	send := func(traffic float64, until time.Duration) {
