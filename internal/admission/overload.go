@@ -81,9 +81,9 @@ func (q *queue) next(now int64) *Batch {
 	}
 	oldest, t := q.oldestAwaited(), &q.trend
 	isLate := now >= oldest.lateAt || t.keepsGrowing && now >= q.oldest().lateAt // callers may give up long before their deadlines
-	isSteady := t.growth == 0 && !t.shrinks && (!t.hasGrown || time.Since(q.missedAt) >= acceptableWait)
+	isSteady := t.growth == 0 && !t.shrinks && (!t.hasGrown || q.depth > 0 || time.Since(q.missedAt) >= acceptableWait)
 	isUrgent := time.Duration(now-oldest.queuedAt) >= LongestWait(q.cache.cfg.LoadTimeout)/2 && oldest.ctx.Err() == nil
-	if !isLate || !t.hasGrown && (isUrgent || t.hasStalled && t.growth == 0) || isSteady && (isUrgent || q.picks%oldestShare == 0) {
+	if !isLate || !t.hasGrown && t.growth == 0 && (isUrgent || t.hasStalled) || isSteady && (isUrgent || q.picks%oldestShare == 0) {
 		return oldest
 	}
 	return q.newest()
