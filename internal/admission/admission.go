@@ -88,9 +88,8 @@ type Config struct {
 
 // A Controller admits the loads of one cache. Its methods are safe for concurrent use.
 type Controller struct {
-	cfg     Config
-	maxKeys int   // in one call of the loader
-	pool    *Pool // its mutex guards the fields below, and the batches of this Controller
+	cfg  Config
+	pool *Pool // its mutex guards the fields below, and the batches of this Controller
 
 	keys     keyLimit
 	permits  permits
@@ -106,11 +105,10 @@ type refusal struct {
 
 // New returns a Controller whose permits are all free.
 func New(cfg Config) *Controller {
-	c := &Controller{cfg: cfg, maxKeys: 1, pool: cmp.Or(cfg.Pool, new(Pool)), keys: make(keyLimit), permits: permits{limit: cfg.MaxLoads}}
-	if cfg.IsBatch {
-		c.maxKeys = cfg.MaxBatch
+	if !cfg.IsBatch {
+		cfg.MaxBatch = 1
 	}
-	return c
+	return &Controller{cfg: cfg, pool: cmp.Or(cfg.Pool, new(Pool)), keys: make(keyLimit), permits: permits{limit: cfg.MaxLoads}}
 }
 
 // Submit runs, queues or refuses the loads of a batch, which the caller must not use afterwards. It does not wait. The batch
@@ -212,7 +210,7 @@ func (c *Controller) keysPerCall(b *Batch) int {
 	if b.keyByKey {
 		return 1
 	}
-	return c.maxKeys
+	return c.cfg.MaxBatch
 }
 
 func (c *Controller) canStartLocked(depth int) bool {
@@ -220,7 +218,7 @@ func (c *Controller) canStartLocked(depth int) bool {
 }
 
 func (c *Controller) startLocked(b *Batch) {
-	b.state, b.cache, b.startDepth = running, c, b.depth
+	b.cache, b.startDepth = c, b.depth
 	c.takePermitsLocked(b)
 	c.permits.addRunning(b.depth, 1)
 	c.pool.permits.addRunning(b.depth, 1)
@@ -275,12 +273,12 @@ func (c *Controller) deepenLocked(keys []string) {
 	isShallow := make(map[*Batch]bool)
 	for _, key := range keys {
 		c.passDepthToAdmittedLocked(key)
-		for t := range c.keys.tickets(key) {
+		for t := c.keys[key]; t != nil; t = t.next {
 			switch b, depth := t.batch, depthOf(t.load); {
 			case depth <= b.depth:
-			case b.state == running:
+			case b.cache != nil:
 				b.raiseDepth(depth)
-			case b.state == queued && !isShallow[b]:
+			case b.queue != nil && !isShallow[b]:
 				shallow, isShallow[b] = append(shallow, b), true
 			}
 		}

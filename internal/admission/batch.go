@@ -5,28 +5,30 @@ import (
 	"context"
 	"slices"
 	"sync/atomic"
+	"time"
 )
 
 // A Batch is a group of loads. When it is submitted, these are the loads of one caller. When it runs it is one call of the
 // loader, which has one key unless that is a batch loader.
 type Batch struct {
 	ctx          context.Context
-	outer        *Batch // whose loader is the caller; nil if that is no loader of this process
+	outer        *Batch    // whose loader is the caller; nil if that is no loader of this process
+	deadline     time.Time // of the caller outside of all loaders; zero if this process knows none
 	mixesCallers bool
 	keyByKey     bool // even a batch loader gets its keys one by one
 
 	// Guarded by the mutex of the pool. The tickets are constant once the batch runs.
-	tickets []*ticket
-	weight  int // of the tickets: see weightOf
-	state   state
-	depth   int
+	tickets     []*ticket
+	weight      int  // of the tickets: see weightOf
+	waitsForKey bool // its only load waits until another load of the key has returned
+	depth       int
 
-	// While the batch is queued.
+	// While the batch is queued. queue is nil at other times.
 	queue            *queue
 	element          *list.Element
 	queuedAt, lateAt int64 // see patience
 
-	// While it runs.
+	// While it runs. cache is nil until then.
 	cache      *Controller
 	startDepth int
 	deeper     chan struct{} // is closed when depth grows; nil while nobody asks
@@ -44,16 +46,6 @@ type Batch struct {
 	spareTickets []ticket
 }
 
-// A state says where a batch is.
-type state uint8
-
-const (
-	submitted   state = iota // it is being sorted into one of the other states
-	waitsForKey              // its only load waits until another load of the key has returned
-	queued
-	running
-)
-
 // A ticket stands for a load from its Submit until it is done or refused, in whichever batch it is.
 type ticket struct {
 	load  Load
@@ -65,6 +57,7 @@ type ticket struct {
 // mixesCallers says that the loads are not all for that caller.
 func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 	b := &Batch{ctx: ctx, mixesCallers: mixesCallers}
+	b.deadline, _ = ctx.Deadline()
 	if b.tickets, b.spareTickets = b.firstPointer[:0], b.firstTicket[:]; n > 1 {
 		b.tickets, b.spareTickets = make([]*ticket, 0, n), make([]ticket, n)
 	}
@@ -72,7 +65,7 @@ func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 }
 
 // NestIn notes that the caller of a new batch is the loader of another.
-func (b *Batch) NestIn(outer *Batch) { b.outer = outer }
+func (b *Batch) NestIn(outer *Batch) { b.outer, b.deadline = outer, outer.deadline }
 
 // Add adds one of the n loads to a new batch.
 func (b *Batch) Add(l Load) {
@@ -134,7 +127,7 @@ func (b *Batch) isInBackground() bool {
 
 // sibling returns an empty batch of the same caller.
 func (b *Batch) sibling() *Batch {
-	s := &Batch{ctx: b.ctx, outer: b.outer, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth}
+	s := &Batch{ctx: b.ctx, outer: b.outer, deadline: b.deadline, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth}
 	s.tickets = s.firstPointer[:0]
 	return s
 }
@@ -166,7 +159,7 @@ func (b *Batch) takeFirst(n int) *Batch {
 // first caller has gone.
 func (b *Batch) takeDeeper() *Batch {
 	deeper := b.sibling()
-	deeper.ctx = context.WithoutCancel(b.ctx)
+	deeper.ctx, deeper.deadline = context.WithoutCancel(b.ctx), time.Time{}
 	for _, t := range b.takeAll() {
 		if depthOf(t.load) > b.depth {
 			deeper.adopt(t)

@@ -1,7 +1,5 @@
 package admission
 
-import "iter"
-
 // LoadsPerKey is how many loads of one key may be queued or running: one that hangs, and its successor.
 const LoadsPerKey = 2
 
@@ -22,7 +20,7 @@ type keyLoads struct {
 // loadsFrom describes the list that begins with a ticket.
 func loadsFrom(first *ticket) (k keyLoads) {
 	for t := first; t != nil; t = t.next {
-		if t.batch.state == waitsForKey {
+		if t.batch.waitsForKey {
 			k.waiting = t
 			continue
 		}
@@ -31,14 +29,6 @@ func loadsFrom(first *ticket) (k keyLoads) {
 		}
 	}
 	return k
-}
-
-func (l keyLimit) tickets(key string) iter.Seq[*ticket] {
-	return func(yield func(*ticket) bool) {
-		for t := l[key]; t != nil && yield(t); {
-			t = t.next
-		}
-	}
 }
 
 // remove takes a ticket out of its list, and returns the first of the remaining tickets.
@@ -80,7 +70,7 @@ func (c *Controller) limitKeysLocked(b *Batch) (suspects *Batch) {
 			}
 		case k.waiting == nil:
 			to, waiting = b.sibling(), append(waiting, key)
-			to.state = waitsForKey
+			to.waitsForKey = true
 		default:
 			c.cfg.Merge(k.waiting.load, t.load)
 			waiting = append(waiting, key)
@@ -110,7 +100,7 @@ func (c *Controller) passDepthToAdmittedLocked(key string) {
 	case c.passesKeyLimit(waiting.load):
 		c.submitLocked(c.releaseWaitingLocked(waiting))
 	default:
-		for t := range c.keys.tickets(key) {
+		for t := c.keys[key]; t != nil; t = t.next {
 			t.load.RaiseDepth(waiting.load.Depth())
 		}
 	}
@@ -119,7 +109,7 @@ func (c *Controller) passDepthToAdmittedLocked(key string) {
 // releaseWaitingLocked returns the batch of a load that has waited for its key, ready to be submitted again.
 func (c *Controller) releaseWaitingLocked(t *ticket) *Batch {
 	c.keys.remove(t)
-	t.batch.state = submitted
+	t.batch.waitsForKey = false
 	return t.batch
 }
 

@@ -16,11 +16,9 @@ import (
 // A queue that stays as long as it is has a fixed number of callers, such as a pool of workers. Each one that is served comes back as
 // the newest, so the others would wait forever. Hence the oldest get a share of the turns there, and all turns once their
 // callers have waited for half of LongestWait. So do the oldest of a burst. But a queue that has grown, and whose callers miss their
-// deadlines, is overloaded however steady it looks. A stall of the origin is no overload, so its backlog is served in order unless it grows.
+// deadlines, is overloaded however steady it looks. It also refuses what is left behind, since peers do not say that a caller has gone.
+// Until a queue grows, it stays in order while it meets its deadlines, and after a stall of the origin, which is no overload.
 // Batches whose callers have all gone come last. They would take turns from the others, and make the queue look late forever.
-//
-// Nothing is predicted. A wait that is predicted from the pace of the queue takes a stall of the origin for its lasting speed, and
-// settles at a length that is too long for some deadlines.
 
 const (
 	// usualPatience is the wait after which a batch is late if its caller's deadline is not known (arbitrary: less than most are).
@@ -36,6 +34,9 @@ const (
 	// oldestShare says that the oldest batch of a steady queue gets one turn in so many. A greater share would cost too much under a
 	// slight overload, which often looks steady (TestOverloadSweep).
 	oldestShare = 4
+
+	// A queue that loses callers refuses a batch after one in leftOverPart of LoadTimeout, so that its backlog is gone within seconds.
+	leftOverPart = 3
 
 	// trendInterval is the time over which the growth of a queue is measured, and reviewInterval how often a queue is searched for
 	// batches to refuse (both arbitrary).
@@ -56,16 +57,17 @@ func weightOf(l Load) int { return max((len(l.Key())+1023)/1024, 1) }
 // LongestWait returns how long a batch stays queued at most, if its calls of the loader can all run at once.
 func LongestWait(loadTimeout time.Duration) time.Duration { return max(loadTimeout, time.Second) }
 
-// patience returns the wait after which a batch is late: half of the time that its caller has left. The context of a nested load
-// does not have that caller's deadline, nor does that of a peer's request.
-func (c *Controller) patience(b *Batch) time.Duration {
-	if deadline, ok := b.ctx.Deadline(); ok && b.depth == 0 {
-		return min(time.Until(deadline)/2, longestPatience)
+// patience returns the wait after which a batch is late: half of the time that its caller has left. A nested load may have only a part
+// of that time. A peer's request has no deadline, but peers run the same program, so their callers are taken to be like ours.
+func (q *queue) patience(b *Batch) time.Duration {
+	if !b.deadline.IsZero() && b.depth == 0 {
+		q.lastPatience = min(time.Until(b.deadline)/2, longestPatience)
+		return q.lastPatience
 	}
-	if b.outer != nil && c.sharesLimitWith(b.outer.cache) {
+	if b.outer != nil && q.cache.sharesLimitWith(b.outer.cache) {
 		return longestPatience // that limit lets few loaders wait here, and they end soonest in order
 	}
-	return usualPatience
+	return max(q.lastPatience, usualPatience)
 }
 
 // sharesLimitWith reports whether the limit that holds back the loads of this cache is also a limit of another.
@@ -81,12 +83,23 @@ func (q *queue) next(now int64) *Batch {
 	}
 	oldest, t := q.oldestAwaited(), &q.trend
 	isLate := now >= oldest.lateAt || t.keepsGrowing && now >= q.oldest().lateAt // callers may give up long before their deadlines
-	isSteady := t.growth == 0 && !t.shrinks && (!t.hasGrown || q.depth > 0 || time.Since(q.missedAt) >= acceptableWait)
 	isUrgent := time.Duration(now-oldest.queuedAt) >= LongestWait(q.cache.cfg.LoadTimeout)/2 && oldest.ctx.Err() == nil
-	if !isLate || !t.hasGrown && t.growth == 0 && (isUrgent || t.hasStalled) || isSteady && (isUrgent || q.picks%oldestShare == 0) {
+	meetsDeadlines := q.lastPatience > 0 && q.missedAt.IsZero() && now < clock.After(oldest.queuedAt, longestPatience)
+	isSteady, isShare := t.growth == 0 && !t.shrinks, q.picks%oldestShare == 0
+	switch {
+	case !isLate, !t.hasGrown && (meetsDeadlines || t.growth == 0 && (isUrgent || t.hasStalled)): // no overload so far
+		return oldest
+	case q.losesCallers():
+		return q.newest()
+	case isSteady && (isUrgent || isShare), q.depth == 0 && !t.hasRefused && isUrgent && isShare: // workers, which also move between owners
 		return oldest
 	}
 	return q.newest()
+}
+
+// losesCallers reports whether the queue has grown, and a deadline has passed in it lately. Nested loads pile up only to a limit.
+func (q *queue) losesCallers() bool {
+	return (q.trend.hasGrown || q.depth > 0) && time.Since(q.missedAt) < LongestWait(q.cache.cfg.LoadTimeout)
 }
 
 // A trend says how the length of a queue changes from one trendInterval to the next. Refused keys count as if they had stayed.
@@ -98,8 +111,9 @@ type trend struct {
 	growth       float64 // of the record in the last interval, in rounds
 	keepsGrowing bool    // by more than a round in each of the last two intervals
 	shrinks      bool    // by more than a round in the last interval
-	hasStalled   bool    // the queue has stood still, and its growth until then is forgotten
-	hasGrown     bool    // in any two intervals in a row, which one burst does not cause
+	hasRefused   bool
+	hasStalled   bool // the queue has stood still, and its growth until then is forgotten
+	hasGrown     bool // in any two intervals in a row, which one burst does not cause
 }
 
 func (t *trend) measure(q *queue, now int64) {
@@ -129,8 +143,8 @@ func (q *queue) review() {
 	var refused []*Batch
 	for e := q.batches.Front(); e != nil; {
 		b := e.Value.(*Batch)
-		if deadline, _ := b.ctx.Deadline(); b.ctx.Err() != nil && deadline.After(q.missedAt) && time.Until(deadline) <= 0 {
-			q.missedAt = deadline
+		if b.deadline.After(q.missedAt) && time.Until(b.deadline) <= 0 {
+			q.missedAt = b.deadline
 		}
 		if e, newerKeys = e.Next(), newerKeys-b.Len(); q.isBackground && !b.isInBackground() {
 			q.remove(b)
@@ -150,7 +164,9 @@ func (q *queue) hasWaitedTooLong(b *Batch, newerKeys int, now int64) bool {
 		return time.Duration(now-q.movedAt) >= LongestWait(timeout) || b.ctx.Err() != nil ||
 			b != q.begun && waited.Seconds() >= ownRounds*timeout.Seconds()
 	}
-	return waited >= acceptableWait && b != q.begun && q.trend.keepsGrowing && q.rounds(newerKeys) >= acceptableRounds*ownRounds
+	isFlooded := q.trend.keepsGrowing && q.rounds(newerKeys) >= acceptableRounds*ownRounds
+	isLeftOver := time.Until(b.deadline) <= 0 && waited.Seconds() >= ownRounds*timeout.Seconds()/leftOverPart && q.losesCallers()
+	return waited >= acceptableWait && b != q.begun && (isFlooded || isLeftOver)
 }
 
 // makeRoomLocked refuses the oldest batches of the longest queues, until MaxQueuedKeys holds.
@@ -168,8 +184,8 @@ func (c *Controller) refuseLocked(batches ...*Batch) {
 			why = PoolOverloaded
 		}
 		c.refusals = append(c.refusals, refusal{b.loads(), why})
-		b.queue.trend.length -= b.Len()
-		b.queue.trend.most -= b.Len()
+		t := &b.queue.trend
+		t.length, t.most, t.hasRefused = t.length-b.Len(), t.most-b.Len(), true
 		b.queue.remove(b)
 	}
 	for _, b := range batches { // only now, because this may submit loads, which change the queues

@@ -7,17 +7,17 @@ import (
 
 // permits count the calls of loaders, for one cache or for one pool. The zero value has no limit.
 type permits struct {
-	limit   int   // 0 or less: none
-	spare   int   // how many more calls than limit may run at one depth
-	used    int   // by the calls that do not wait for other keys
-	running int   // calls that have not returned
-	byDepth []int // of running, by the depth at which they started
+	limit   int               // 0 or less: none
+	spare   int               // how many more calls than limit may run at one depth
+	used    int               // by the calls that do not wait for other keys
+	running int               // calls that have not returned
+	byDepth [MaxDepth + 1]int // of running, by the depth at which they started
 }
 
 // canStart reports whether a call of a depth may start. The only call of its depth may exceed the limit by one while a loader waits:
 // the permits may be held by loaders that need a lock of the waiting one (TestLoaderMayHoldLockWhileItGetsKey).
 func (p *permits) canStart(depth int) bool {
-	atDepth := p.runningAt(depth)
+	atDepth := p.byDepth[depth]
 	isNeeded := depth > 0 && atDepth == 0 && p.running > p.used
 	return p.limit <= 0 || atDepth-p.spare < p.limit && (p.used < p.limit || p.used == p.limit && isNeeded)
 }
@@ -28,17 +28,7 @@ func (p *permits) canResume(b *Batch) bool {
 	return p.limit <= 0 || p.used <= p.limit || b.hasGivenUp && p.used/2 < p.limit || b.isOverdue
 }
 
-func (p *permits) runningAt(depth int) int {
-	if depth >= len(p.byDepth) {
-		return 0
-	}
-	return p.byDepth[depth]
-}
-
 func (p *permits) addRunning(depth, n int) {
-	for len(p.byDepth) <= depth {
-		p.byDepth = append(p.byDepth, 0)
-	}
 	p.byDepth[depth] += n
 	p.running += n
 }

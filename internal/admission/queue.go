@@ -24,23 +24,26 @@ type queue struct {
 	batches list.List // of *Batch, the oldest first
 	begun   *Batch    // its caller has had a call of the loader, and needs more; nil if no caller does
 	keys    int
-	weight  int           // of the batches, as they count against MaxQueuedKeys
-	awaited *list.Element // no caller waited for the batches before it; nil if that goes for all
+	weight  int               // of the batches, as they count against MaxQueuedKeys
+	awaited *list.Element     // no caller waited for the batches before it; nil if that goes for all
+	lastOf  map[*Batch]*Batch // the latest batch of each loader
 
-	lastTurn uint64 // the pool's count of turns at the last one of this queue
-	movedAt  int64  // the time of that turn
-	picks    int    // counts the batches that have had their first turn
-	trend    trend
-	missedAt time.Time   // the latest deadline that has passed while its batch was queued
-	timer    *time.Timer // runs review
+	lastTurn     uint64 // the pool's count of turns at the last one of this queue
+	movedAt      int64  // the time of that turn
+	picks        int    // counts the batches that have had their first turn
+	trend        trend
+	missedAt     time.Time     // the latest deadline that has passed while its batch was queued
+	lastPatience time.Duration // of the latest batch with a deadline; 0 if there was none
+	timer        *time.Timer   // runs review
 }
 
 // running returns how many calls of the queue's cache and depth run.
-func (q *queue) running() int { return q.cache.permits.runningAt(q.depth) }
+func (q *queue) running() int { return q.cache.permits.byDepth[q.depth] }
 
-// rounds returns how many times over some keys would fill the calls that run.
+// rounds returns how many times over some keys would fill the calls that run. Loaders that wait for other keys stand in another
+// queue, so only 32 of them count (arbitrary).
 func (q *queue) rounds(keys int) float64 {
-	return float64(keys) / float64(q.cache.maxKeys) / float64(max(q.running(), 1))
+	return float64(keys) / float64(q.cache.cfg.MaxBatch) / float64(max(min(q.running(), q.cache.permits.used+32), 1))
 }
 
 func (q *queue) oldest() *Batch { return q.batches.Front().Value.(*Batch) }
@@ -67,19 +70,23 @@ func (b *Batch) nextOfSameLoader() *Batch {
 	return nil
 }
 
-// enqueueLocked puts a batch at the end of the queue of its class.
+// enqueueLocked puts a batch at the end of the queue of its class, or behind the others of its loader.
 func (c *Controller) enqueueLocked(b *Batch) {
 	now := clock.Now()
 	class := class{depth: b.depth, size: (bits.Len(uint((b.Len()-1)/c.keysPerCall(b))) + 2) / 3, isBackground: b.isInBackground()}
 	i := slices.IndexFunc(c.queues, func(q *queue) bool { return q.class == class })
 	if i < 0 {
-		q := &queue{class: class, cache: c, lastTurn: c.pool.turns, movedAt: now}
+		q := &queue{class: class, cache: c, lastTurn: c.pool.turns, movedAt: now, lastOf: make(map[*Batch]*Batch)}
 		q.timer = time.AfterFunc(reviewInterval, q.review)
 		i, c.queues, c.pool.queues = len(c.queues), append(c.queues, q), append(c.pool.queues, q)
 	}
 	q := c.queues[i]
-	b.state, b.queuedAt, b.lateAt = queued, now, clock.After(now, c.patience(b))
+	b.queuedAt, b.lateAt = now, clock.After(now, q.patience(b))
 	b.queue, b.element = q, q.batches.PushBack(b)
+	if last := q.lastOf[b.outer]; last != nil && b.outer != nil {
+		q.batches.MoveAfter(b.element, last.element)
+	}
+	q.lastOf[b.outer] = b
 	q.awaited = cmp.Or(q.awaited, b.element)
 	q.count(b, 1)
 }
@@ -104,8 +111,10 @@ func (q *queue) remove(b *Batch) {
 	if q.awaited == b.element {
 		q.awaited = b.element.Next()
 	}
-	q.batches.Remove(b.element)
-	if b.state, b.queue, b.element = submitted, nil, nil; q.begun == b {
+	if q.batches.Remove(b.element); q.lastOf[b.outer] == b {
+		delete(q.lastOf, b.outer)
+	}
+	if b.queue, b.element = nil, nil; q.begun == b {
 		q.begun = nil
 	}
 	if c, isThis := q.cache, func(other *queue) bool { return other == q }; q.batches.Len() == 0 {
