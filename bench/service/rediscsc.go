@@ -34,7 +34,7 @@ const (
 	// of jemalloc, the key, its expiry, and the list of the clients that hold it. Each client in that list adds
 	// redisHolder (TestRedisEvictsNoRowThatAllClientsHold).
 	redisRow    = meanSize * 3 / 2
-	redisHolder = 32
+	redisHolder = 64
 )
 
 // fillLease replaces the token ARGV[1] with the value ARGV[2], for ARGV[3] seconds.

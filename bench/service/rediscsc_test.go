@@ -118,8 +118,8 @@ func TestMemoryOfRedisGoesToServerFirst(t *testing.T) {
 		processes, rows int
 		server, client  int64
 	}{
-		{4, 1 << 15, 52 * mib, 51 * mib},
-		{16, 1 << 17, 256 * mib, 48 * mib},
+		{4, 1 << 15, 56 * mib, 50 * mib},
+		{16, 1 << 17, 320 * mib, 44 * mib},
 		{4, 200_000, 256 * mib, 32 * mib},
 	} {
 		j := job{Processes: c.processes, Rows: c.rows, MaxBytes: 64 * mib}
