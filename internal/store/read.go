@@ -41,7 +41,7 @@ func (s *Store) Find(key string) (bytes string, goValue Ref, found Finding) {
 		s.gets.miss()
 		return "", nil, Miss
 	}
-	if !rec.isFreshValue(dropAt, at, s.staleFor) || !s.isUndisturbed(rec, at) {
+	if !rec.isFreshValue(dropAt, at, s.staleFor) || !s.isUndisturbed(rec, at) && !s.isBeyondDoubt(rec, at) {
 		return "", nil, NeedsCheck
 	}
 	if bytes, goValue, ok = rec.value(); !ok {
@@ -52,9 +52,14 @@ func (s *Store) Find(key string) (bytes string, goValue Ref, found Finding) {
 }
 
 // isUndisturbed reports whether the role of a record was decided under the current ring, and the process is not
-// fenced and does not doubt the record, and the store is open.
+// fenced and has no doubts, and the store is open. It has to be small enough to be inlined into the path of a hit.
 func (s *Store) isUndisturbed(rec record, at int64) bool {
-	return s.isStandalone || rec.ring() == s.rings.Load().Version && (s.fence.Passes(at) || s.fence.PassesValue(rec.epoch(), at)) && !s.IsClosed()
+	return s.isStandalone || rec.ring() == s.rings.Load().Version && s.fence.Passes(at) && !s.IsClosed()
+}
+
+// isBeyondDoubt is isUndisturbed for a process that doubts only other records.
+func (s *Store) isBeyondDoubt(rec record, at int64) bool {
+	return rec.ring() == s.rings.Load().Version && s.fence.PassesValue(rec.epoch(), at) && !s.IsClosed()
 }
 
 // Get returns the entry of a key for which Find has returned NeedsCheck, if the entry may be served to a caller in this
@@ -116,7 +121,7 @@ func (s *Store) UseHits(keys []string, maxValue, maxTotal int, hit func(i int, b
 	at, total := clock.Now(), 0
 	for i, key := range keys {
 		rec, dropAt, ok := s.memory.PeekTerms(key, at) // not a use yet: Use may count one for a key that is left out
-		if !ok || int(rec.size()) > maxValue || !rec.isFreshValue(dropAt, at, s.staleFor) || !s.isUndisturbed(rec, at) {
+		if !ok || int(rec.size()) > maxValue || !rec.isFreshValue(dropAt, at, s.staleFor) || !s.isUndisturbed(rec, at) && !s.isBeyondDoubt(rec, at) {
 			continue
 		}
 		if total += int(rec.size()); total > maxTotal {
