@@ -55,7 +55,8 @@ import (
 // More loaders can work at once in two cases. A nested Get whose context has ended returns as long as fewer than twice
 // the limit are working, and after LoadTimeout in any case. And what a loader does on other goroutines while one of
 // them waits in Get is not counted. A loader that holds a database connection during a nested Get keeps it, so the
-// pool needs at least two connections more than the Limiter's limit.
+// pool needs at least two connections more than the Limiter's limit. For each further level of nesting whose loaders hold
+// a connection too, add the limit plus one.
 //
 // If the loader passes an unrelated context instead, outer loads can use up the limit, and then wait until LoadTimeout
 // for inner loads that cannot start.

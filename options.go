@@ -194,11 +194,15 @@ type Options struct {
 	// When the limit is reached, further loads wait in a queue, and begin in order. Once the oldest load is late, the
 	// newest goes first, so that an overloaded origin still serves as many callers in time as it can. A load is late
 	// after half of its caller's time, but after a second at most. If the caller has no deadline or is in another
-	// process, it is late after 100 ms. The backlog of a stall is served in order.
+	// process, it is late as soon as the other loads of its queue would be, or else after 100 ms. A queue that does not grow
+	// stays in order after a stall, and while it meets its callers' deadlines.
 	//
 	// Get returns ErrOverloaded if its load has waited for two seconds, in a queue that keeps growing and holds over ten
 	// times as many loads as may run. Otherwise it returns that error after LoadTimeout, or after a second if that is
-	// more. A caller with a shorter deadline gets the error of its context instead. A Get of a key whose loader is
+	// more. While deadlines pass in an overloaded queue, a caller without one, or in another process, gets the error after a
+	// third of LoadTimeout, and after two seconds at the earliest.
+	//
+	// A caller with a shorter deadline gets the error of its context instead. A Get of a key whose loader is
 	// running shares that load, and is never refused.
 	//
 	// A large GetMany takes turns with callers of fewer keys. Behind others of its size, it may wait for one LoadTimeout

@@ -32,7 +32,7 @@ const (
 
 	// redisRow is the memory that Redis needs for a row, with some to spare: the value in a size class
 	// of jemalloc, the key, its expiry, and the list of the clients that hold it. Each client in that list adds
-	// redisHolder (TestRedisEvictsNoRowThatAllClientsHold).
+	// redisHolder, which also leaves room for the client's buffers (TestRedisEvictsNoRowThatAllClientsHold).
 	redisRow    = meanSize * 3 / 2
 	redisHolder = 64
 )
