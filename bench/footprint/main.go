@@ -107,6 +107,7 @@ func build(ctx context.Context, dir, program, ldflags string) (int64, error) {
 	binary := filepath.Join(dir, program)
 	cmd := exec.CommandContext(ctx, "go", "build", "-C", "..", "-ldflags", ldflags, "-o", binary,
 		filepath.Join(sources, "service.go"), filepath.Join(sources, program+".go"))
+	cmd.Env = append(os.Environ(), "GOFLAGS=") // flags such as -trimpath or -gcflags change the size
 	if output, err := cmd.CombinedOutput(); err != nil {
 		return 0, fmt.Errorf("building %s, which works only in the directory bench: %w\n%s", program, err, output)
 	}
