@@ -73,24 +73,39 @@ var (
 
 // freeAddress returns a host:port of loopback without a listener.
 func freeAddress(ctx context.Context) (string, error) {
-	var lc net.ListenConfig
 	var errs []error
 	for range 100 {
 		port := firstPort + (portsBegin+int(portsHanded.Add(1)))%(lastPort-firstPort)
 		address := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
-		stream, err := lc.Listen(ctx, "tcp4", address)
+		err := checkFree(ctx, address)
 		if err == nil {
-			_ = stream.Close()
-			packets, udp := lc.ListenPacket(ctx, "udp4", address)
-			if udp == nil {
-				_ = packets.Close()
-				return address, nil
-			}
-			err = udp
+			return address, nil
 		}
 		errs = append(errs, err)
 	}
 	return "", errors.Join(errs...)
+}
+
+// checkFree returns an error unless a process can listen at an address with TCP and UDP.
+func checkFree(ctx context.Context, address string) error {
+	var lc net.ListenConfig
+	stream, err := lc.Listen(ctx, "tcp4", address)
+	if err != nil {
+		return err
+	}
+	packets, err := lc.ListenPacket(ctx, "udp4", address)
+	if err == nil {
+		err = packets.Close()
+	}
+	if err := errors.Join(err, stream.Close()); err != nil {
+		return err
+	}
+	// A child that another goroutine has just forked keeps copies of these sockets until its exec.
+	if conn, err := new(net.Dialer).DialContext(ctx, "tcp4", address); err == nil {
+		_ = conn.Close()
+		return fmt.Errorf("%s is still open in a child process", address)
+	}
+	return nil
 }
 
 // start starts the process of a node and returns when it is ready.

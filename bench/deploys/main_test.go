@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -182,6 +184,30 @@ func TestFreeAddressesAreUnique(t *testing.T) {
 			t.Errorf("%s was returned twice", address)
 		}
 		seen[address] = true
+	}
+}
+
+func TestFreeAddressIsFreeWhileProcessesStart(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var starts sync.WaitGroup
+	defer starts.Wait()
+	defer cancel()
+	missing := filepath.Join(t.TempDir(), "missing")
+	starts.Go(func() {
+		for ctx.Err() == nil {
+			_ = exec.CommandContext(ctx, missing).Run() // it fails after the fork
+		}
+	})
+	for range 1000 {
+		address, err := freeAddress(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l, err := new(net.ListenConfig).Listen(ctx, "tcp4", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.Close()
 	}
 }
 

@@ -70,7 +70,12 @@ func Reusable(t testing.TB) string {
 		addr := fmt.Sprint("127.0.0.1:", 10_000+(int64(os.Getpid())*100+reusables.Add(1))%20_000)
 		if l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", addr); err == nil {
 			l.Close()
-			return addr
+			// A child that another test has just forked keeps a copy of the listener until its exec.
+			conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
+			if err != nil {
+				return addr
+			}
+			conn.Close()
 		}
 	}
 	t.Fatal("none of 100 ports is free")
