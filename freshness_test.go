@@ -16,17 +16,28 @@ import (
 // The recipe of ExampleCache_Remove_dependent, while all processes read.
 func TestDependentCacheIsRemovedAfterSource(t *testing.T) {
 	for _, lag := range []time.Duration{0, 50 * time.Millisecond} {
-		if n := stalePages(t, lag, false); n > 0 {
+		if n := stalePages(t, trial{lag: lag}) + stalePages(t, trial{lag: lag, loadsAtOnce: true}); n > 0 {
 			t.Errorf("lag %v: %d stale pages after the recipe", lag, n)
 		}
 	}
-	if stalePages(t, 0, true) == 0 {
+	if stalePages(t, trial{loadsAtOnce: true, wrongOrder: true}) == 0 {
 		t.Error("the wrong order leaves no stale page: the test proves nothing")
 	}
 }
 
-func stalePages(t *testing.T, lag time.Duration, wrongOrder bool) (stale int) {
+// A trial has the conditions under which a user and its page are removed.
+type trial struct {
+	lag        time.Duration
+	wrongOrder bool
+
+	// loadsAtOnce says that the load of a page needs no request, to previous owners or for the user. Such a request takes as
+	// long as the second Remove, and so can hide a wrong order.
+	loadsAtOnce bool
+}
+
+func stalePages(t *testing.T, how trial) (stale int) {
 	t.Helper()
+	lag := how.lag
 	synctest.Test(t, func(t *testing.T) {
 		type service struct{ users, pages *peercache.Cache[string] }
 		var version atomic.Int32 // at the replica
@@ -39,11 +50,17 @@ func stalePages(t *testing.T, lag time.Duration, wrongOrder bool) (stale int) {
 			}), opts)
 			return service{users, newPages(users, opts)}
 		})
+		if how.loadsAtOnce {
+			time.Sleep(2 * time.Minute)
+		}
 		ctx, stop := context.WithCancel(t.Context())
 		var readers sync.WaitGroup
 		for i := range 3 {
 			readers.Go(func() {
 				for ctx.Err() == nil {
+					if how.loadsAtOnce {
+						_, _ = process(i).users.Get(ctx, "1")
+					}
 					_, _ = process(i).pages.Get(ctx, "1")
 					time.Sleep(time.Millisecond)
 				}
@@ -57,7 +74,7 @@ func stalePages(t *testing.T, lag time.Duration, wrongOrder bool) (stale int) {
 				time.AfterFunc(lag-1, func() { version.Add(1) })
 			}
 			first, second := process(round%3).users, process(round%3).pages
-			if wrongOrder {
+			if how.wrongOrder {
 				first, second = second, first
 			}
 			if err := removeUser(ctx, first, second, "1"); err != nil {
