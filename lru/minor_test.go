@@ -131,19 +131,23 @@ func TestUpdateWithoutSpaceChangesNothing(t *testing.T) {
 		for i := range 100 {
 			c.Remove("m" + strconv.Itoa(1000 + i)[1:])
 		}
+		var key string // any major entry: the random hash decides which ones the minor entries have evicted
+		for key = range c.All(0) {
+			break
+		}
 		release, ok := c.ReserveMinor(100 * one)
 		if !ok {
 			t.Fatal("MinorBytes are not free without minor entries")
 		}
 		for _, size := range []int64{0, 100, 200} {
-			if c.Update("M500", 0, func(value, lru.Terms) (value, lru.Terms) { return value{Minor: true}, minor(size, never) }) {
+			if c.Update(key, 0, func(value, lru.Terms) (value, lru.Terms) { return value{Minor: true}, minor(size, never) }) {
 				t.Error("Update to minor = true with MinorBytes held, want false")
 			}
 		}
-		if v, ok := c.Peek("M500", 0); !ok || v.Minor || c.Bytes() != 900*one || c.MinorBytes() != 100*one {
+		if v, ok := c.Peek(key, 0); !ok || v.Minor || c.Bytes() != 900*one || c.MinorBytes() != 100*one {
 			t.Errorf("%v, %t and Bytes(), MinorBytes() = %d, %d, want the old entry", v, ok, c.Bytes(), c.MinorBytes())
 		}
-		if c.Set("M500", 0, value{Minor: true}, minor(0, never)) || c.Bytes() != 899*one || c.MinorBytes() != 100*one {
+		if c.Set(key, 0, value{Minor: true}, minor(0, never)) || c.Bytes() != 899*one || c.MinorBytes() != 100*one {
 			t.Errorf("Bytes(), MinorBytes() = %d, %d after a Set that found no room, want %d, %d",
 				c.Bytes(), c.MinorBytes(), 899*one, 100*one)
 		}
