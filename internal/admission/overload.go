@@ -97,7 +97,8 @@ func (q *queue) next(now int64) *Batch {
 	return q.newest()
 }
 
-// losesCallers reports whether the queue has grown, and a deadline has passed in it lately. Nested loads pile up only to a limit.
+// losesCallers reports whether the queue has grown, and a deadline has passed in it lately. A queue of nested loads need not
+// have grown: the limit on their outer loaders stops its growth, however great the overload is.
 func (q *queue) losesCallers() bool {
 	return (q.trend.hasGrown || q.depth > 0) && time.Since(q.missedAt) < LongestWait(q.cache.cfg.LoadTimeout)
 }
@@ -165,6 +166,7 @@ func (q *queue) hasWaitedTooLong(b *Batch, newerKeys int, now int64) bool {
 			b != q.begun && waited.Seconds() >= ownRounds*timeout.Seconds()
 	}
 	isFlooded := q.trend.keepsGrowing && q.rounds(newerKeys) >= acceptableRounds*ownRounds
+	// The deadline has passed, or is zero because none is known. Any other caller gives up by itself.
 	isLeftOver := time.Until(b.deadline) <= 0 && waited.Seconds() >= ownRounds*timeout.Seconds()/leftOverPart && q.losesCallers()
 	return waited >= acceptableWait && b != q.begun && (isFlooded || isLeftOver)
 }
