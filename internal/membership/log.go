@@ -113,24 +113,15 @@ func (k logKind) limit() int {
 
 // parseLine takes the level off a line such as
 // "[WARN] memberlist: Refuting a suspect message (from: x)". An error of memberlist is one
-// packet or one connection that failed: at most a warning here.
+// packet or one connection that has failed, and is no warning here. Any process that dies or lacks
+// CPU time causes many, and their texts suggest other causes. If a fault lasts, the node warns itself.
 func parseLine(line string) (slog.Level, string) {
 	level := slog.LevelInfo // without a mark, the line may not be harmless
-	if tag, rest, ok := strings.Cut(line, "] "); ok && strings.HasPrefix(tag, "[") {
-		known := true
-		switch tag[1:] {
-		case "ERR", "ERROR":
-			level = slog.LevelWarn
-		case "WARN":
-			level = slog.LevelInfo
-		case "INFO", "DEBUG":
-			level = slog.LevelDebug
-		default:
-			known = false
-		}
-		if known {
-			line = rest
-		}
+	switch tag, rest, _ := strings.Cut(line, "] "); tag {
+	case "[ERR", "[ERROR", "[WARN":
+		line = rest
+	case "[INFO", "[DEBUG":
+		level, line = slog.LevelDebug, rest
 	}
 	if strings.Contains(line, "Failed fallback TCP ping") {
 		level = slog.LevelDebug // a probe of a process that has died or restarted; the node logs that itself, with the peer

@@ -15,9 +15,9 @@ func TestMemberlistLinesAreLowered(t *testing.T) {
 		level slog.Level
 		text  string
 	}{
-		{"[ERR] memberlist: Failed to send ack: x\n", slog.LevelWarn, "Failed to send ack: x"},
-		{"[ERROR] memberlist: Failed to compress payload: x\n", slog.LevelWarn, "Failed to compress payload: x"},
-		{"[ERR] Failed to shutdown transport: x\n", slog.LevelWarn, "Failed to shutdown transport: x"},
+		{"[ERR] memberlist: Failed to send ack: x\n", slog.LevelInfo, "Failed to send ack: x"},
+		{"[ERROR] memberlist: Failed to compress payload: x\n", slog.LevelInfo, "Failed to compress payload: x"},
+		{"[ERR] Failed to shutdown transport: x\n", slog.LevelInfo, "Failed to shutdown transport: x"},
 		{"[WARN] memberlist: Refuting a suspect message (from: b)\n", slog.LevelInfo, "Refuting a suspect message (from: b)"},
 		{"[INFO] memberlist: Suspect b has failed\n", slog.LevelDebug, "Suspect b has failed"},
 		{"[DEBUG] memberlist: Stream connection from=1\n", slog.LevelDebug, "Stream connection from=1"},
@@ -56,19 +56,21 @@ func TestLogLinesAreLimited(t *testing.T) {
 		}
 		send(logLimit+5, "[ERR] memberlist: Push/Pull with http://b:8080@5f failed: i/o timeout")
 		send(logLimit+5, "[DEBUG] memberlist: Failed UDP ping: http://b:8080@5f (timeout reached)")
-		send(2, "[WARN] memberlist: Refuting a suspect message (from: b)")
+		for range 2 {
+			l.print(slog.LevelWarn, "accepting a stream: too many open files")
+		}
 		for i := range logLimit + 5 {
 			l.printRejection(fmt.Sprint("keeping out ", i))
 			synctest.Wait()
 		}
-		check("WARN gossip: Push/Pull", logLimit)
+		check("INFO gossip: Push/Pull", logLimit)
 		check("Failed UDP ping", 0) // the logger takes no debug lines
-		check("INFO gossip: Refuting", 2)
+		check("WARN gossip: accepting", 2)
 		check("keeping out", logLimit+5) // each names another member
 		check("suppressed", 0)
 		time.Sleep(logWindow)
 		synctest.Wait()
-		check("WARN gossip: suppressed more lines n=5", 1)
+		check("INFO gossip: suppressed more lines n=5", 1)
 		check("suppressed", 1)
 		send(1, "[ERR] memberlist: Push/Pull with http://d:8080@61 failed: i/o timeout")
 		check("http://d:8080", 1)
