@@ -1,6 +1,9 @@
 package node
 
 import (
+	"slices"
+	"time"
+
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
@@ -13,6 +16,7 @@ type Stats struct {
 	Peers, RingVersion               int64
 	RingDigest                       uint64
 	Breakers, Strangers, FailedPeers int64
+	UnacknowledgedFor                time.Duration
 
 	Requests      transport.Stats
 	Invalidations invalidation.Stats
@@ -29,6 +33,19 @@ func (n *Node) Stats() Stats {
 		Breakers: int64(len(n.senders.transport().Avoided())), Strangers: n.handshake.strangerCount(),
 		Requests: n.senders.stats(), Invalidations: n.invalidations.Stats(), Caches: n.caches.Stats(), Handoff: n.caches.Mover().Stats(),
 		Gossip: n.discovery.source().Stats(), FailedPeers: int64(len(failedPeers(n.peers.View(), r.Stage))),
+		UnacknowledgedFor: n.unacknowledgedFor(),
 	}
 	return s
+}
+
+// unacknowledgedFor returns the age of the oldest invalidation that a member has not acknowledged. The queues of former members
+// do not count: they are kept for ten minutes in case the process is back, and most such processes are gone.
+func (n *Node) unacknowledgedFor() (longest time.Duration) {
+	members := n.peers.View().Awaited()
+	for _, b := range n.invalidations.Backlogs() {
+		if slices.Contains(members, b.Peer) {
+			longest = max(longest, b.For)
+		}
+	}
+	return longest
 }
