@@ -15,6 +15,7 @@
 //	confirm.go      asks owners whether the local copies that are in use still have the right value
 //	hedge.go        asks a replica if the owner is slow
 //	load.go         calls the user's loader, within the limits of package admission
+//	latest.go       remembers how the last calls of the loader have ended, for the status page
 //	noloader.go     ends the misses of a cache that has no loader
 //	remembered.go   the form in which the loader's errors are kept
 //	nested.go       loaders that get other keys

@@ -23,6 +23,7 @@ type loader struct {
 	tracer    *tracer // nil if nothing is traced
 	admission *admission.Controller
 	shortTTL  shortTTL // of a batch loader
+	latest    latestCalls
 }
 
 func newLoader(n *namedStore) *loader {
@@ -108,10 +109,14 @@ func (l *loader) run(b *admission.Batch) {
 	start := clock.Now()
 	var results []store.Result // nil until the function has returned
 	defer func() {             // also when it panics or ends the goroutine
-		l.counters.loadDurations.add(time.Duration(clock.Now() - start))
-		overdue.Stop()
+		end := clock.Now()
+		l.counters.loadDurations.add(time.Duration(end - start))
+		inTime := overdue.Stop()
 		if results == nil {
 			results = l.resultsOfPanic(recover(), b)
+		}
+		if inTime { // otherwise timeOut has noted the call
+			l.latest.add(endedCall{start, end, c.counted(), c.countedFailures(results)})
 		}
 		for i := range results {
 			l.end(c, i, &results[i])
@@ -135,7 +140,7 @@ func (l *loader) begin(c *loaderCall, cancel func()) ([]string, bool) {
 			c.uncounted = append(c.uncounted, i)
 		}
 	}
-	l.counters.mine().loads.Add(int64(len(keys) - len(c.uncounted)))
+	l.counters.mine().loads.Add(int64(c.counted()))
 	return keys, true
 }
 
@@ -161,6 +166,8 @@ func (l *loader) call(c *loaderCall, keys []string, start int64) (results []stor
 // timeOut ends the loads of a call at LoadTimeout.
 func (l *loader) timeOut(c *loaderCall) {
 	l.admission.Overdue(c.batch) // first: the callers may try again at once
+	now := clock.Now()
+	l.latest.add(endedCall{now - int64(l.cfg.LoadTimeout), now, c.counted(), c.counted()})
 	err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", l.cfg.LoadTimeout, context.DeadlineExceeded)
 	for i := range c.batch.Len() {
 		r := store.Result{Err: err}

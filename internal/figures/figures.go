@@ -16,7 +16,7 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// maxReported bounds how many caches a report has, the first ones by name (arbitrary; each takes 1 kB,
+// maxReported bounds how many caches a report has, the first ones by name (arbitrary; each takes 2 kB,
 // and at most 28 kB more with keys).
 const maxReported = 256
 
@@ -45,6 +45,8 @@ type cacheReport struct {
 	Stats      any             // a peercache.Stats
 	HotKeys    []report.HotKey `json:",omitempty"`
 	Mismatched [][]byte        `json:",omitempty"` // keys, the latest first; long ones are shortened
+
+	LoaderCalls []report.LoaderCall `json:",omitempty"`
 }
 
 // Request returns the request that asks a question.
@@ -90,6 +92,7 @@ func Parts(resp *wire.Response, err error) ([][]byte, error) {
 
 func (c Cache) report(withKeys bool) cacheReport {
 	part := cacheReport{Name: c.Core.Name(), Version: wire.Clip(c.Version), NoLoader: !c.Core.HasLoader(), Stats: c.Stats()}
+	part.LoaderCalls = c.Core.LatestLoaderCalls()
 	if withKeys {
 		part.HotKeys = c.Core.HotKeys()
 		for _, key := range c.Verifier.Mismatched() {

@@ -104,6 +104,19 @@ type Backlog struct {
 	For           time.Duration // since the oldest was sent first
 }
 
+// A process reports the last MaxLoaderCalls calls of each cache's loader, unless they ended more than LoaderCallsFor ago. One
+// failure among so many is the 5 % that the status page accepts. The time is arbitrary.
+const (
+	MaxLoaderCalls = 20
+	LoaderCallsFor = time.Minute
+)
+
+// A LoaderCall is a call of a loader that has ended, or has reached LoadTimeout.
+type LoaderCall struct {
+	Ago, Took    time.Duration
+	Keys, Failed int // it was called with Keys keys, and the loads of Failed of them have failed
+}
+
 // Held describes the entry of a key that a process has in memory and may serve.
 type Held struct {
 	Found    bool          // there is an entry
