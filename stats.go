@@ -132,6 +132,10 @@ type NodeStats struct {
 	// old.
 	CutOff time.Duration
 
+	// UnacknowledgedFor is the age of the oldest invalidation of this process that a member has not acknowledged, and 0 if there
+	// is none. It is milliseconds in a healthy cluster. Unlike Pending, it leaves out processes that are no longer members.
+	UnacknowledgedFor time.Duration
+
 	LeftBehind      int64 // entries not handed off: the receiver had no room, Leave ran out of time, or no Leave followed a Close
 	PeersLeftBehind int64 // the LeftBehind of peers that have left; each reports it to one node, because its own statistics end
 
@@ -179,6 +183,7 @@ func (n *Node) Stats() NodeStats {
 		LogBytes:       inv.LogBytes,
 	}
 	s.RunningLoads, s.MaxLoads = caches.RunningLoads, caches.MaxLoads
+	s.UnacknowledgedFor = parts.UnacknowledgedFor
 	s.Bytes, s.MaxBytes = caches.Bytes, n.opts.MaxBytes
 	if n.memory != nil {
 		s.Bytes = n.memory.Bytes() // of one instant, so that it never exceeds the limit

@@ -55,12 +55,13 @@ type nodeReport struct {
 }
 
 type cacheReport struct {
-	Name       string
-	Version    string `json:",omitempty"` // as in peercache.Options
-	NoLoader   bool   `json:",omitempty"`
-	Stats      peercache.Stats
-	HotKeys    []report.HotKey `json:",omitempty"` // only while they travel: the cluster has those of all
-	Mismatched [][]byte        `json:",omitempty"` // keys; likewise
+	Name        string
+	Version     string `json:",omitempty"` // as in peercache.Options
+	NoLoader    bool   `json:",omitempty"`
+	Stats       peercache.Stats
+	HotKeys     []report.HotKey     `json:",omitempty"` // only while they travel: the cluster has those of all
+	Mismatched  [][]byte            `json:",omitempty"` // keys; likewise
+	LoaderCalls []report.LoaderCall `json:",omitempty"` // the latest; likewise
 
 	answers float64 // per second, from the process's memory, since the last observation
 }

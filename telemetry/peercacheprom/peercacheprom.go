@@ -139,6 +139,7 @@ var nodeGauges = []metric[nodeStats]{
 	of(nil, "node_loads_limit", "Calls of loaders that the Limiters of the caches let run at once; 0 if there is none.", func(s nodeStats) int64 { return s.MaxLoads }),
 	of(nil, "ring_hash", "Identifies the members and owners that this process knows: equal where processes agree, 0 if this one is no member.", ringHash),
 	of(nil, "invalidations_pending", "Invalidations that a peer has not acknowledged yet, counted for each peer.", func(s nodeStats) int64 { return s.Pending }),
+	{newDesc("invalidations_unacknowledged_seconds", "Age of the oldest invalidation that a member has not acknowledged; former members do not count."), "", func(s nodeStats) float64 { return s.UnacknowledgedFor.Seconds() }},
 	{newDesc("invalidations_lag_seconds", "How long invalidations have been known to be missing here."), "", func(s nodeStats) float64 { return s.Lag.Seconds() }},
 	{newDesc("cut_off_seconds", "How long this process has known that it is cut off from all its peers; 0 if it is not."), "", func(s nodeStats) float64 { return s.CutOff.Seconds() }},
 }
