@@ -14,14 +14,15 @@ import (
 // Three ratios are the most useful:
 //
 //   - Hits / Gets is the share of Gets that this process answered from its own memory.
-//   - 1 - (sum of Loads) / (sum of Gets), summed over all processes, is the share of Gets that did not reach the
-//     origin. That is the hit ratio of the whole cluster, if the cache has a loader.
+//   - 1 - (Loads + ClusterMisses) / Gets, each summed over all processes, is the hit ratio of the whole cluster: the
+//     share of Gets that did not reach the origin.
 //   - LoadTime / LoadCalls is the mean duration of a call of the loader.
 type Stats struct {
 	Gets          int64         // keys requested by Get and GetMany
 	Hits          int64         // Gets answered from this process's memory, including local copies
 	CopyHits      int64         // Hits answered from local copies of other nodes' entries
 	StaleHits     int64         // Hits answered from expired entries, as StaleFor allows
+	ClusterMisses int64         // Gets for which no process had a value, in a cache without a loader; always 0 with a loader
 	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery
 	LoadErrors    int64         // Loads that failed; "not found" is not a failure
 	LoadCalls     int64         // finished calls of the loader, including those of Verify and VerifyEvery; a batch counts once
@@ -72,7 +73,7 @@ type Stats struct {
 func statsOf(s engine.Stats, v verify.Stats) Stats {
 	loads := Histogram(s.LoadDurations)
 	return Stats{
-		Gets: s.Gets, Hits: s.Hits, CopyHits: s.CopyHits, StaleHits: s.StaleHits,
+		Gets: s.Gets, Hits: s.Hits, CopyHits: s.CopyHits, StaleHits: s.StaleHits, ClusterMisses: s.ClusterMisses,
 		Loads: s.Loads, LoadErrors: s.LoadErrors, LoadCalls: loads.Count(), LoadTime: loads.Sum,
 		Overloads: s.Overloads, FallbackLoads: s.FallbackLoads,
 		PeerGets: s.PeerGets, PeerErrors: s.PeerErrors, Served: s.Served,

@@ -197,7 +197,7 @@ func (c *Cache) Stats() Stats {
 	}
 	s := Stats{MaxLoads: int64(c.cfg.MaxLoads)}
 	c.own.counters.addTo(&s)
-	s.Stats = c.own.store.Stats() // after PeerErrors, which are a part of its PeerGets
+	s.Stats = c.own.store.Stats() // after ClusterMisses and PeerErrors, which are parts of its Gets and PeerGets
 	s.MaxBytes, s.Entries, s.Bytes = c.guests.usage()
 	running, queued, _ := c.loader.admission.Busy()
 	s.RunningLoads, s.QueuedLoads = int64(running), int64(queued)

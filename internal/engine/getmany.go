@@ -87,6 +87,7 @@ func (g *manyGet) getAll(ctx context.Context, keys []string) {
 		if m.fence.HasDoubts() {
 			m.serveMemoryIfFailed(key, r)
 		}
+		m.countClusterMiss(r)
 		g.deliver(ctx, key, r)
 	})
 }

@@ -84,6 +84,7 @@ func (m *missPath) get(ctx context.Context, key string, found store.Finding) (st
 		if hasDoubts {
 			m.serveMemoryIfFailed(key, &r)
 		}
+		m.countClusterMiss(&r)
 	}
 	m.noteInput(ctx, &r)
 	if err := r.ErrForCaller(); err != nil {

@@ -15,8 +15,8 @@ import (
 // HasLoader reports whether the cache has a loader.
 func (c *Config) HasLoader() bool { return c.Load != nil }
 
-// startLoads runs new loads, and does not wait for them. Without a loader it ends them as "not found", which takes no permit, and is
-// neither counted nor stored.
+// startLoads runs new loads, and does not wait for them. Without a loader it ends them as "not found", which takes no permit, is
+// not counted as a load, and is not stored.
 func (m *missPath) startLoads(ctx context.Context, loads []*store.Call) {
 	if m.cfg.HasLoader() {
 		m.loader.start(ctx, loads)
@@ -26,5 +26,13 @@ func (m *missPath) startLoads(ctx context.Context, loads []*store.Call) {
 		r := store.Result{Entry: store.NewNotFound(0)}
 		r.Entry.MakeTransient()
 		load.End(&r)
+	}
+}
+
+// countClusterMiss counts a Get whose call has found no value, in a cache without a loader. Each caller counts its own, also if
+// several have shared the call: each of them now has to read the origin.
+func (m *missPath) countClusterMiss(r *store.Result) {
+	if r.Entry.IsNotFound() && !m.cfg.HasLoader() {
+		m.counters.mine().clusterMisses.Add(1)
 	}
 }

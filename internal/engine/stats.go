@@ -13,7 +13,7 @@ import (
 type Stats struct {
 	store.Stats
 	Loads, LoadErrors, Overloads, FallbackLoads int64
-	PeerErrors, Served                          int64
+	ClusterMisses, PeerErrors, Served           int64
 	HandoffHits, Hedges, HedgeWins, HandedOff   int64
 	StaleRejected, LateInvalidations            int64
 	Entries, Bytes, MaxBytes                    int64
@@ -30,11 +30,11 @@ type counters struct {
 // A counterStripe has the counts of some goroutines. It takes two cache lines, because processors fetch them in pairs.
 type counterStripe struct {
 	loads, loadErrors, overloads, fallbackLoads atomic.Int64
-	peerErrors, served                          atomic.Int64
+	clusterMisses, peerErrors, served           atomic.Int64
 	handoffHits, hedges, hedgeWins, handedOff   atomic.Int64
 	staleRejected, lateInvalidations            atomic.Int64
 
-	_ [32]byte
+	_ [24]byte
 }
 
 // mine returns the stripe of the calling goroutine.
@@ -44,6 +44,7 @@ func (c *counters) addTo(s *Stats) {
 	for i := range c.stripes { // all parts before their wholes, so that a part is never the greater
 		part := &c.stripes[i]
 		s.LoadErrors += part.loadErrors.Load()
+		s.ClusterMisses += part.clusterMisses.Load()
 		s.PeerErrors += part.peerErrors.Load()
 		s.HedgeWins += part.hedgeWins.Load()
 	}
