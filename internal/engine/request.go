@@ -70,7 +70,7 @@ func (q *request) Reset() { *q = request{} }
 func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 	q.path, q.peer, q.StandIn = m, to.peer, to.asStandIn
 	q.Cache, q.Fingerprint, q.Context, q.Asker = m.cfg.Name, m.cfg.Fingerprint, ctx, q
-	q.Timeout = m.fetchTimeout(len(q.routes))
+	q.Timeout, q.Patience = m.fetchTimeout(len(q.routes)), patienceForPeer(q.routes[0].call)
 	for i := range q.routes {
 		c := q.routes[i].call
 		if q.Keys[i] = c.Key(); c.Depth() > 0 {

@@ -22,7 +22,7 @@ func (n *Node) Handler() (pattern string, h http.Handler) {
 	return "POST " + n.opts.URL.Path + transport.Path, n.requests
 }
 
-// A session serves the requests of one peer. The engine answers the requests about entries: Get, Peek, Set and Push.
+// A session serves the requests of one peer. The engine answers the requests about entries: Get, Callers, Peek, Set and Push.
 type session struct {
 	*engine.Session
 	peer          *wire.Hello
@@ -51,6 +51,8 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 	switch req.GetOp().(type) {
 	case *wire.Request_Set, *wire.Request_Peek, *wire.Request_Push:
 		s.Session.Do(req, r)
+	case *wire.Request_Callers:
+		r.Respond(s.NoteCallers(req))
 	case *wire.Request_Invalidate, *wire.Request_Sync:
 		if refusal := s.states.stageAndURL().Refusal(lifecycle.Invalidate, isFromMember(s.peer)); refusal != wire.Status_OK {
 			r.Respond(&wire.Response{Status: refusal})

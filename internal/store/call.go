@@ -54,6 +54,7 @@ type Call struct {
 	leader       atomic.Pointer[Call]       // the load that this one follows, or nil
 	inBackground atomic.Bool                // see IsInBackground
 	isShared     atomic.Bool                // see IsShared
+	callers      callers
 	trace        atomic.Pointer[[]byte]
 	cancel       func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex
 	watchers     *watch // guarded by the shard's mutex

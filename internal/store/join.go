@@ -2,6 +2,7 @@ package store
 
 import (
 	"strings"
+	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 )
@@ -69,6 +70,13 @@ type How struct {
 
 	// OuterLoads identifies the loads that wait for the caller, the outermost first: see [Call.NestIn].
 	OuterLoads []uint64
+
+	// Outer is the load whose loader is the caller, or nil. The callers of that load count for a new call too.
+	Outer *Call
+
+	// Patience is how long the caller will wait at most. It is 0 if the caller has no deadline or, with ForPeer, if the peer
+	// tells nothing of its callers.
+	Patience time.Duration
 }
 
 // decodes reports whether the caller is going to decode the value.
@@ -89,6 +97,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	if how.Private {
 		c = s.newCallLocked(sh, how.Source.table(), hash, key)
 		c.isOwn, c.onlyVerifies, c.isAwaited = how.Own, how.Verifies, how.decodes()
+		c.callers.begin(&how)
 		c.NestIn(how.OuterLoads)
 		sh.calls.addPrivate(c)
 		return c, true, nil
@@ -117,6 +126,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 			running.inBackground.Store(false)
 		}
 		running.isShared.Store(true)
+		running.addCallersLocked(1, 1, how.Patience)
 		if follows {
 			running = s.followLocked(running)
 		}
@@ -125,6 +135,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	}
 	c = s.newCallLocked(sh, table, hash, key)
 	c.isOwn, c.ring, c.isAwaited = how.Own, how.Ring, how.decodes()
+	c.callers.begin(&how)
 	c.NestIn(how.OuterLoads)
 	if running != nil {
 		sh.calls.addPrivate(c)

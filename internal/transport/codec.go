@@ -26,6 +26,7 @@ const (
 	tagRequestFingerprint = 6<<3 | byte(fixed64)
 	tagRequestGet         = 8<<3 | byte(delimited)
 	tagGetKeys            = 1<<3 | byte(delimited)
+	tagGetPatience        = 7<<3 | byte(varint)
 
 	tagResponseID      = 1<<3 | byte(varint)
 	tagResponseStatus  = 3<<3 | byte(varint)
@@ -53,11 +54,14 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 			return frame
 		}
 	}
-	keys := 0
+	get, patience := 0, q.patienceMs()
 	for _, key := range q.Keys {
-		keys += sizeField(len(key))
+		get += sizeField(len(key))
 	}
-	size := 1 + protowire.SizeVarint(id) + sizeField(len(q.Cache)) + sizeField(keys)
+	if patience > 0 {
+		get += 1 + protowire.SizeVarint(patience)
+	}
+	size := 1 + protowire.SizeVarint(id) + sizeField(len(q.Cache)) + sizeField(get)
 	if q.Fingerprint != 0 {
 		size += 1 + protowire.SizeFixed64()
 	}
@@ -71,10 +75,14 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 		dst = protowire.AppendFixed64(dst, q.Fingerprint)
 	}
 	dst = append(dst, tagRequestGet)
-	dst = binary.AppendUvarint(dst, uint64(keys))
+	dst = binary.AppendUvarint(dst, uint64(get))
 	for _, key := range q.Keys {
 		dst = append(dst, tagGetKeys)
 		dst = protowire.AppendString(dst, key)
+	}
+	if patience > 0 {
+		dst = append(dst, tagGetPatience)
+		dst = binary.AppendUvarint(dst, patience)
 	}
 	return dst
 }
@@ -105,7 +113,7 @@ func (g *getRequest) parse(b []byte) bool {
 			g.Fingerprint, n = protowire.ConsumeFixed64(b[1:])
 		case tagRequestGet:
 			field, n = protowire.ConsumeBytes(b[1:])
-			if get || n < 0 || !g.parseKeys(field) {
+			if get || n < 0 || !g.parseGet(field) {
 				return false
 			}
 			get = true
@@ -120,8 +128,16 @@ func (g *getRequest) parse(b []byte) bool {
 	return get
 }
 
-func (g *getRequest) parseKeys(b []byte) bool {
+func (g *getRequest) parseGet(b []byte) bool {
 	for len(b) > 0 {
+		if b[0] == tagGetPatience {
+			ms, n := binary.Uvarint(b[1:])
+			if n <= 0 {
+				return false
+			}
+			g.Patience, b = wire.Duration(ms), b[1+n:]
+			continue
+		}
 		if b[0] != tagGetKeys || len(g.Keys) == wire.MaxKeys {
 			return false
 		}

@@ -39,14 +39,14 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		for _, id := range []uint64{1, 127, 128, 1<<64 - 1} {
 			q := &Query{Cache: "users.v2", Keys: keys}
 			if id > 127 {
-				q.Fingerprint = id << 1
+				q.Fingerprint, q.Patience = id<<1, time.Second
 			}
 			b := unframe(t, appendGet(nil, id, q))
 			var got wire.Request
 			if err := wire.Unmarshal(b, &got); err != nil {
 				t.Fatal(err)
 			}
-			get := &wire.Get{}
+			get := &wire.Get{PatienceMs: uint64(q.Patience.Milliseconds())}
 			for _, key := range keys {
 				get.Keys = append(get.Keys, []byte(key))
 			}
@@ -61,7 +61,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 			for _, b := range [][]byte{b, unframe(t, generated)} {
 				var g getRequest
 				if !g.parse(b) || g.id != id || string(g.Cache) != "users.v2" || !cmp.Equal(g.Keys, get.GetKeys()) ||
-					g.Fingerprint != q.Fingerprint {
+					g.Fingerprint != q.Fingerprint || g.Patience != q.Patience {
 					t.Errorf("a Get is read as %d %s %q, want %v", g.id, g.Cache, g.Keys, want)
 				}
 			}

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"time"
 
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -17,13 +18,14 @@ const maxGroup = 32
 // take turns, which costs concurrent calls of GetMany a tenth of their rate.
 const manyKeys = 32
 
-// A group is Gets that have arrived in a row, and differ only in their key. The name and the keys are parts
+// A group is Gets that have arrived in a row, and differ only in their key and patience. The name and the keys are parts
 // of the frames.
 type group struct {
-	like    Get // what they have in common; its Keys are room for the one that is passed to Get
-	ids     []uint64
-	keys    []string
-	answers []Answer
+	like      Get // what they have in common; its Keys are room for the one that is passed to Get
+	ids       []uint64
+	keys      []string
+	patiences []time.Duration
+	answers   []Answer
 }
 
 // serveGet serves the Get that was just read, or adds it to the group.
@@ -42,6 +44,7 @@ func (s *serverConn) serveGet() {
 	}
 	g.like.Cache, g.like.Fingerprint = q.Cache, q.Fingerprint
 	g.ids, g.keys, g.answers = append(g.ids, q.id), append(g.keys, wire.String(q.Keys[0])), append(g.answers, Answer{})
+	g.patiences = append(g.patiences, q.Patience)
 }
 
 // serveGroup serves the Gets of the group, and empties it.
@@ -57,9 +60,9 @@ func (s *serverConn) serveGroup() {
 			s.reply.Answer(0, *a)
 			continue
 		}
-		g.like.Keys = append(g.like.Keys[:0], wire.Bytes(g.keys[i]))
+		g.like.Keys, g.like.Patience = append(g.like.Keys[:0], wire.Bytes(g.keys[i])), g.patiences[i]
 		s.session.Get(&g.like, &s.reply)
 	}
 	clear(g.answers) // the next group may come in a minute
-	g.ids, g.keys, g.answers = g.ids[:0], g.keys[:0], g.answers[:0]
+	g.ids, g.keys, g.patiences, g.answers = g.ids[:0], g.keys[:0], g.patiences[:0], g.answers[:0]
 }

@@ -69,6 +69,7 @@ type Get struct {
 	Stale       bool               // then also with stale values
 	Within      []uint64           // the loads that wait for the values: see wire.Get
 	StandIn     bool               // load the keys also if this node does not own them
+	Patience    time.Duration      // of the caller; 0 from releases up to b01a175
 	Group       Group
 }
 
@@ -126,6 +127,7 @@ func serve(s Session, req *wire.Request, r Reply) {
 			Stale:       get.GetStale(),
 			Within:      get.GetWithin(),
 			StandIn:     get.GetStandIn(),
+			Patience:    wire.Duration(get.GetPatienceMs()),
 			Group:       Group{get.GetGroup(), int(min(get.GetGroupSize(), MaxGroupSize))},
 		}, r)
 	}

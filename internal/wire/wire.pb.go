@@ -194,7 +194,7 @@ type Request struct {
 	// The peer must have applied all of it to serve a Get, Set or Peek: the sender has pruned the tombstones. It leaves out
 	// what that process has shown to have applied, by serving earlier requests.
 	Horizon     *VersionVector `protobuf:"bytes,5,opt,name=horizon,proto3" json:"horizon,omitempty"`
-	Fingerprint uint64         `protobuf:"fixed64,6,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"` // of the type of the cache's values, in a Get, Set, Peek or Push; 0 for bytes
+	Fingerprint uint64         `protobuf:"fixed64,6,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"` // of the type of the cache's values, in a Get, Callers, Set, Peek or Push; 0 for bytes
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Request_Get
@@ -209,6 +209,7 @@ type Request struct {
 	//	*Request_Announce
 	//	*Request_Remove
 	//	*Request_Relay
+	//	*Request_Callers
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -401,6 +402,15 @@ func (x *Request) GetRelay() *Relay {
 	return nil
 }
 
+func (x *Request) GetCallers() *Callers {
+	if x != nil {
+		if x, ok := x.Op.(*Request_Callers); ok {
+			return x.Callers
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -453,6 +463,10 @@ type Request_Relay struct {
 	Relay *Relay `protobuf:"bytes,20,opt,name=relay,proto3,oneof"`
 }
 
+type Request_Callers struct {
+	Callers *Callers `protobuf:"bytes,21,opt,name=callers,proto3,oneof"`
+}
+
 func (*Request_Get) isRequest_Op() {}
 
 func (*Request_Set) isRequest_Op() {}
@@ -476,6 +490,8 @@ func (*Request_Announce) isRequest_Op() {}
 func (*Request_Remove) isRequest_Op() {}
 
 func (*Request_Relay) isRequest_Op() {}
+
+func (*Request_Callers) isRequest_Op() {}
 
 // A Response is all or a part of the answer to a request. A Get has one Answer for each
 // key, in any order, in any number of responses. A Peek has one response, with an Answer
@@ -865,8 +881,11 @@ type Get struct {
 	Ticket []byte   `protobuf:"bytes,12,opt,name=ticket,proto3" json:"ticket,omitempty"` // of a LARGE answer to the only key: if the peer still holds that value, it is the answer
 	// A GetMany with more keys than a request may have sends several at once. They have the same
 	// group, a random number, and the peer loads their keys together.
-	Group         uint64 `protobuf:"fixed64,13,opt,name=group,proto3" json:"group,omitempty"`
-	GroupSize     uint32 `protobuf:"varint,14,opt,name=group_size,json=groupSize,proto3" json:"group_size,omitempty"` // requests of the group
+	Group     uint64 `protobuf:"fixed64,13,opt,name=group,proto3" json:"group,omitempty"`
+	GroupSize uint32 `protobuf:"varint,14,opt,name=group_size,json=groupSize,proto3" json:"group_size,omitempty"` // requests of the group
+	// How long the caller will wait at most: at least 1, and an hour if it has no deadline or a later one. It only decides the order
+	// of queued loads. A sender that sets it also sends Callers. Releases up to b01a175 neither set nor read it.
+	PatienceMs    uint64 `protobuf:"varint,7,opt,name=patience_ms,json=patienceMs,proto3" json:"patience_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -964,6 +983,129 @@ func (x *Get) GetGroupSize() uint32 {
 	return 0
 }
 
+func (x *Get) GetPatienceMs() uint64 {
+	if x != nil {
+		return x.PatienceMs
+	}
+	return 0
+}
+
+// A Callers tells an owner what has become of the callers of Gets that it has not answered yet. The owner counts a Get as one caller
+// that waits, and adds these changes. They only decide the order of queued loads, so a lost message does no other harm. The answer is
+// empty. Releases up to b01a175 answer BAD_REQUEST.
+type Callers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keys          []*CallersOfKey        `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Callers) Reset() {
+	*x = Callers{}
+	mi := &file_wire_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Callers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Callers) ProtoMessage() {}
+
+func (x *Callers) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Callers.ProtoReflect.Descriptor instead.
+func (*Callers) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Callers) GetKeys() []*CallersOfKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+// A CallersOfKey has the changes for one key.
+type CallersOfKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Joined        uint32                 `protobuf:"varint,2,opt,name=joined,proto3" json:"joined,omitempty"`                           // further callers have begun to wait
+	Awaited       int32                  `protobuf:"zigzag32,3,opt,name=awaited,proto3" json:"awaited,omitempty"`                       // -1: the last caller has gone; 1: after that, a caller waits again; 0: neither
+	PatienceMs    uint64                 `protobuf:"varint,4,opt,name=patience_ms,json=patienceMs,proto3" json:"patience_ms,omitempty"` // the shortest of all callers, as in a Get
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallersOfKey) Reset() {
+	*x = CallersOfKey{}
+	mi := &file_wire_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallersOfKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallersOfKey) ProtoMessage() {}
+
+func (x *CallersOfKey) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallersOfKey.ProtoReflect.Descriptor instead.
+func (*CallersOfKey) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *CallersOfKey) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *CallersOfKey) GetJoined() uint32 {
+	if x != nil {
+		return x.Joined
+	}
+	return 0
+}
+
+func (x *CallersOfKey) GetAwaited() int32 {
+	if x != nil {
+		return x.Awaited
+	}
+	return 0
+}
+
+func (x *CallersOfKey) GetPatienceMs() uint64 {
+	if x != nil {
+		return x.PatienceMs
+	}
+	return 0
+}
+
 // A MinVersion has the invalidations that must be applied to a key before it is answered.
 type MinVersion struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -975,7 +1117,7 @@ type MinVersion struct {
 
 func (x *MinVersion) Reset() {
 	*x = MinVersion{}
-	mi := &file_wire_proto_msgTypes[6]
+	mi := &file_wire_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -987,7 +1129,7 @@ func (x *MinVersion) String() string {
 func (*MinVersion) ProtoMessage() {}
 
 func (x *MinVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[6]
+	mi := &file_wire_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1000,7 +1142,7 @@ func (x *MinVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MinVersion.ProtoReflect.Descriptor instead.
 func (*MinVersion) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{6}
+	return file_wire_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MinVersion) GetIndex() uint32 {
@@ -1038,7 +1180,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1192,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1205,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{7}
+	return file_wire_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Answer) GetIndex() uint32 {
@@ -1153,7 +1295,7 @@ type Set struct {
 
 func (x *Set) Reset() {
 	*x = Set{}
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1165,7 +1307,7 @@ func (x *Set) String() string {
 func (*Set) ProtoMessage() {}
 
 func (x *Set) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1178,7 +1320,7 @@ func (x *Set) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Set.ProtoReflect.Descriptor instead.
 func (*Set) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{8}
+	return file_wire_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Set) GetBoot() uint64 {
@@ -1237,7 +1379,7 @@ type Invalidate struct {
 
 func (x *Invalidate) Reset() {
 	*x = Invalidate{}
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1391,7 @@ func (x *Invalidate) String() string {
 func (*Invalidate) ProtoMessage() {}
 
 func (x *Invalidate) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1404,7 @@ func (x *Invalidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invalidate.ProtoReflect.Descriptor instead.
 func (*Invalidate) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{9}
+	return file_wire_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Invalidate) GetInvalidations() []*Invalidation {
@@ -1300,7 +1442,7 @@ type Relay struct {
 
 func (x *Relay) Reset() {
 	*x = Relay{}
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1312,7 +1454,7 @@ func (x *Relay) String() string {
 func (*Relay) ProtoMessage() {}
 
 func (x *Relay) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1325,7 +1467,7 @@ func (x *Relay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relay.ProtoReflect.Descriptor instead.
 func (*Relay) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{10}
+	return file_wire_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Relay) GetInvalidate() *Invalidate {
@@ -1357,7 +1499,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1369,7 +1511,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1382,7 +1524,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{11}
+	return file_wire_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Relayed) GetDeclined() []string {
@@ -1424,7 +1566,7 @@ type Invalidation struct {
 
 func (x *Invalidation) Reset() {
 	*x = Invalidation{}
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1578,7 @@ func (x *Invalidation) String() string {
 func (*Invalidation) ProtoMessage() {}
 
 func (x *Invalidation) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1591,7 @@ func (x *Invalidation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invalidation.ProtoReflect.Descriptor instead.
 func (*Invalidation) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{12}
+	return file_wire_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Invalidation) GetBoot() uint64 {
@@ -1526,7 +1668,7 @@ type Peek struct {
 
 func (x *Peek) Reset() {
 	*x = Peek{}
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1538,7 +1680,7 @@ func (x *Peek) String() string {
 func (*Peek) ProtoMessage() {}
 
 func (x *Peek) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1551,7 +1693,7 @@ func (x *Peek) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peek.ProtoReflect.Descriptor instead.
 func (*Peek) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{13}
+	return file_wire_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Peek) GetKeys() [][]byte {
@@ -1617,7 +1759,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1771,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1784,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{14}
+	return file_wire_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Push) GetEntries() []*Entry {
@@ -1711,7 +1853,7 @@ type Guest struct {
 
 func (x *Guest) Reset() {
 	*x = Guest{}
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1865,7 @@ func (x *Guest) String() string {
 func (*Guest) ProtoMessage() {}
 
 func (x *Guest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1878,7 @@ func (x *Guest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Guest.ProtoReflect.Descriptor instead.
 func (*Guest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{15}
+	return file_wire_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Guest) GetUsers() []uint64 {
@@ -1763,7 +1905,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +1917,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +1930,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{16}
+	return file_wire_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Receipt) GetDeclined() []uint32 {
@@ -1850,7 +1992,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +2004,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +2017,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{17}
+	return file_wire_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Entry) GetKey() []byte {
@@ -1967,7 +2109,7 @@ type Sync struct {
 
 func (x *Sync) Reset() {
 	*x = Sync{}
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1979,7 +2121,7 @@ func (x *Sync) String() string {
 func (*Sync) ProtoMessage() {}
 
 func (x *Sync) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1992,7 +2134,7 @@ func (x *Sync) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sync.ProtoReflect.Descriptor instead.
 func (*Sync) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{18}
+	return file_wire_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Sync) GetApplied() *VersionVector {
@@ -2038,7 +2180,7 @@ type SyncResponse struct {
 
 func (x *SyncResponse) Reset() {
 	*x = SyncResponse{}
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2050,7 +2192,7 @@ func (x *SyncResponse) String() string {
 func (*SyncResponse) ProtoMessage() {}
 
 func (x *SyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2063,7 +2205,7 @@ func (x *SyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncResponse.ProtoReflect.Descriptor instead.
 func (*SyncResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{19}
+	return file_wire_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SyncResponse) GetApplied() *VersionVector {
@@ -2156,7 +2298,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2168,7 +2310,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2181,7 +2323,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{20}
+	return file_wire_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Range) GetBoot() uint64 {
@@ -2226,7 +2368,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2380,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2393,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{21}
+	return file_wire_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Probe) GetSuspect() *Member {
@@ -2272,7 +2414,7 @@ type Announce struct {
 
 func (x *Announce) Reset() {
 	*x = Announce{}
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2426,7 @@ func (x *Announce) String() string {
 func (*Announce) ProtoMessage() {}
 
 func (x *Announce) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2439,7 @@ func (x *Announce) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announce.ProtoReflect.Descriptor instead.
 func (*Announce) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{22}
+	return file_wire_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Announce) GetState() State {
@@ -2317,7 +2459,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2471,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2484,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{23}
+	return file_wire_proto_rawDescGZIP(), []int{25}
 }
 
 // A Member is a process of the cluster as gossip describes it.
@@ -2360,7 +2502,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2514,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2527,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Member) GetUrl() string {
@@ -2444,7 +2586,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2598,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2611,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Report) GetKey() []byte {
@@ -2506,7 +2648,7 @@ type Remove struct {
 
 func (x *Remove) Reset() {
 	*x = Remove{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2518,7 +2660,7 @@ func (x *Remove) String() string {
 func (*Remove) ProtoMessage() {}
 
 func (x *Remove) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2531,7 +2673,7 @@ func (x *Remove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Remove.ProtoReflect.Descriptor instead.
 func (*Remove) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Remove) GetKeys() [][]byte {
@@ -2567,7 +2709,7 @@ type Removal struct {
 
 func (x *Removal) Reset() {
 	*x = Removal{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2721,7 @@ func (x *Removal) String() string {
 func (*Removal) ProtoMessage() {}
 
 func (x *Removal) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2734,7 @@ func (x *Removal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Removal.ProtoReflect.Descriptor instead.
 func (*Removal) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Removal) GetUnacknowledged() []*Unacknowledged {
@@ -2620,7 +2762,7 @@ type Unacknowledged struct {
 
 func (x *Unacknowledged) Reset() {
 	*x = Unacknowledged{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2774,7 @@ func (x *Unacknowledged) String() string {
 func (*Unacknowledged) ProtoMessage() {}
 
 func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2787,7 @@ func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unacknowledged.ProtoReflect.Descriptor instead.
 func (*Unacknowledged) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Unacknowledged) GetUrl() string {
@@ -2667,7 +2809,7 @@ var File_wire_proto protoreflect.FileDescriptor
 const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"wire.proto\x12\x11peercache.wire.v1\"\xc0\x06\n" +
+	"wire.proto\x12\x11peercache.wire.v1\"\xf8\x06\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x05hello\x18\x02 \x01(\v2\x18.peercache.wire.v1.HelloR\x05hello\x12\x14\n" +
@@ -2689,7 +2831,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x06report\x18\x11 \x01(\v2\x19.peercache.wire.v1.ReportH\x00R\x06report\x129\n" +
 	"\bannounce\x18\x12 \x01(\v2\x1b.peercache.wire.v1.AnnounceH\x00R\bannounce\x123\n" +
 	"\x06remove\x18\x13 \x01(\v2\x19.peercache.wire.v1.RemoveH\x00R\x06remove\x120\n" +
-	"\x05relay\x18\x14 \x01(\v2\x18.peercache.wire.v1.RelayH\x00R\x05relayB\x04\n" +
+	"\x05relay\x18\x14 \x01(\v2\x18.peercache.wire.v1.RelayH\x00R\x05relay\x126\n" +
+	"\acallers\x18\x15 \x01(\v2\x1a.peercache.wire.v1.CallersH\x00R\acallersB\x04\n" +
 	"\x02op\"\xbc\x04\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
@@ -2722,7 +2865,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x06Detail\x12\x18\n" +
 	"\askipped\x18\x01 \x03(\x06R\askipped\x12\x1a\n" +
 	"\babridged\x18\x02 \x01(\bR\babridged\x12\x12\n" +
-	"\x04rest\x18\x03 \x01(\x06R\x04rest\"\x92\x02\n" +
+	"\x04rest\x18\x03 \x01(\x06R\x04rest\"\xb3\x02\n" +
 	"\x03Get\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12@\n" +
 	"\fmin_versions\x18\x02 \x03(\v2\x1d.peercache.wire.v1.MinVersionR\vminVersions\x12\x1f\n" +
@@ -2734,7 +2877,17 @@ const file_wire_proto_rawDesc = "" +
 	"\x06ticket\x18\f \x01(\fR\x06ticket\x12\x14\n" +
 	"\x05group\x18\r \x01(\x06R\x05group\x12\x1d\n" +
 	"\n" +
-	"group_size\x18\x0e \x01(\rR\tgroupSize\"^\n" +
+	"group_size\x18\x0e \x01(\rR\tgroupSize\x12\x1f\n" +
+	"\vpatience_ms\x18\a \x01(\x04R\n" +
+	"patienceMs\">\n" +
+	"\aCallers\x123\n" +
+	"\x04keys\x18\x01 \x03(\v2\x1f.peercache.wire.v1.CallersOfKeyR\x04keys\"s\n" +
+	"\fCallersOfKey\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
+	"\x06joined\x18\x02 \x01(\rR\x06joined\x12\x18\n" +
+	"\aawaited\x18\x03 \x01(\x11R\aawaited\x12\x1f\n" +
+	"\vpatience_ms\x18\x04 \x01(\x04R\n" +
+	"patienceMs\"^\n" +
 	"\n" +
 	"MinVersion\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12:\n" +
@@ -2921,7 +3074,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 }
 
 var file_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_wire_proto_goTypes = []any{
 	(Status)(0),            // 0: peercache.wire.v1.Status
 	(State)(0),             // 1: peercache.wire.v1.State
@@ -2931,84 +3084,88 @@ var file_wire_proto_goTypes = []any{
 	(*VersionVector)(nil),  // 5: peercache.wire.v1.VersionVector
 	(*Detail)(nil),         // 6: peercache.wire.v1.Detail
 	(*Get)(nil),            // 7: peercache.wire.v1.Get
-	(*MinVersion)(nil),     // 8: peercache.wire.v1.MinVersion
-	(*Answer)(nil),         // 9: peercache.wire.v1.Answer
-	(*Set)(nil),            // 10: peercache.wire.v1.Set
-	(*Invalidate)(nil),     // 11: peercache.wire.v1.Invalidate
-	(*Relay)(nil),          // 12: peercache.wire.v1.Relay
-	(*Relayed)(nil),        // 13: peercache.wire.v1.Relayed
-	(*Invalidation)(nil),   // 14: peercache.wire.v1.Invalidation
-	(*Peek)(nil),           // 15: peercache.wire.v1.Peek
-	(*Push)(nil),           // 16: peercache.wire.v1.Push
-	(*Guest)(nil),          // 17: peercache.wire.v1.Guest
-	(*Receipt)(nil),        // 18: peercache.wire.v1.Receipt
-	(*Entry)(nil),          // 19: peercache.wire.v1.Entry
-	(*Sync)(nil),           // 20: peercache.wire.v1.Sync
-	(*SyncResponse)(nil),   // 21: peercache.wire.v1.SyncResponse
-	(*Range)(nil),          // 22: peercache.wire.v1.Range
-	(*Probe)(nil),          // 23: peercache.wire.v1.Probe
-	(*Announce)(nil),       // 24: peercache.wire.v1.Announce
-	(*Members)(nil),        // 25: peercache.wire.v1.Members
-	(*Member)(nil),         // 26: peercache.wire.v1.Member
-	(*Report)(nil),         // 27: peercache.wire.v1.Report
-	(*Remove)(nil),         // 28: peercache.wire.v1.Remove
-	(*Removal)(nil),        // 29: peercache.wire.v1.Removal
-	(*Unacknowledged)(nil), // 30: peercache.wire.v1.Unacknowledged
+	(*Callers)(nil),        // 8: peercache.wire.v1.Callers
+	(*CallersOfKey)(nil),   // 9: peercache.wire.v1.CallersOfKey
+	(*MinVersion)(nil),     // 10: peercache.wire.v1.MinVersion
+	(*Answer)(nil),         // 11: peercache.wire.v1.Answer
+	(*Set)(nil),            // 12: peercache.wire.v1.Set
+	(*Invalidate)(nil),     // 13: peercache.wire.v1.Invalidate
+	(*Relay)(nil),          // 14: peercache.wire.v1.Relay
+	(*Relayed)(nil),        // 15: peercache.wire.v1.Relayed
+	(*Invalidation)(nil),   // 16: peercache.wire.v1.Invalidation
+	(*Peek)(nil),           // 17: peercache.wire.v1.Peek
+	(*Push)(nil),           // 18: peercache.wire.v1.Push
+	(*Guest)(nil),          // 19: peercache.wire.v1.Guest
+	(*Receipt)(nil),        // 20: peercache.wire.v1.Receipt
+	(*Entry)(nil),          // 21: peercache.wire.v1.Entry
+	(*Sync)(nil),           // 22: peercache.wire.v1.Sync
+	(*SyncResponse)(nil),   // 23: peercache.wire.v1.SyncResponse
+	(*Range)(nil),          // 24: peercache.wire.v1.Range
+	(*Probe)(nil),          // 25: peercache.wire.v1.Probe
+	(*Announce)(nil),       // 26: peercache.wire.v1.Announce
+	(*Members)(nil),        // 27: peercache.wire.v1.Members
+	(*Member)(nil),         // 28: peercache.wire.v1.Member
+	(*Report)(nil),         // 29: peercache.wire.v1.Report
+	(*Remove)(nil),         // 30: peercache.wire.v1.Remove
+	(*Removal)(nil),        // 31: peercache.wire.v1.Removal
+	(*Unacknowledged)(nil), // 32: peercache.wire.v1.Unacknowledged
 }
 var file_wire_proto_depIdxs = []int32{
 	4,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
 	5,  // 1: peercache.wire.v1.Request.horizon:type_name -> peercache.wire.v1.VersionVector
 	7,  // 2: peercache.wire.v1.Request.get:type_name -> peercache.wire.v1.Get
-	10, // 3: peercache.wire.v1.Request.set:type_name -> peercache.wire.v1.Set
-	11, // 4: peercache.wire.v1.Request.invalidate:type_name -> peercache.wire.v1.Invalidate
-	15, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
-	16, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
-	20, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
-	23, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
-	25, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
-	27, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
-	24, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
-	28, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
-	12, // 13: peercache.wire.v1.Request.relay:type_name -> peercache.wire.v1.Relay
-	4,  // 14: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
-	0,  // 15: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
-	9,  // 16: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
-	21, // 17: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
-	26, // 18: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
-	18, // 19: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
-	29, // 20: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
-	13, // 21: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
-	1,  // 22: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
-	6,  // 23: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
-	8,  // 24: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
-	5,  // 25: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
-	0,  // 26: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
-	5,  // 27: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 28: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
-	14, // 29: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	26, // 30: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
-	11, // 31: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
-	5,  // 32: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	19, // 33: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 34: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	17, // 35: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	5,  // 36: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 37: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	22, // 38: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 39: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	14, // 40: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	22, // 41: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 42: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 43: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	26, // 44: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
-	1,  // 45: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 46: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	30, // 47: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
-	48, // [48:48] is the sub-list for method output_type
-	48, // [48:48] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	12, // 3: peercache.wire.v1.Request.set:type_name -> peercache.wire.v1.Set
+	13, // 4: peercache.wire.v1.Request.invalidate:type_name -> peercache.wire.v1.Invalidate
+	17, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
+	18, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
+	22, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
+	25, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
+	27, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
+	29, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
+	26, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
+	30, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
+	14, // 13: peercache.wire.v1.Request.relay:type_name -> peercache.wire.v1.Relay
+	8,  // 14: peercache.wire.v1.Request.callers:type_name -> peercache.wire.v1.Callers
+	4,  // 15: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
+	0,  // 16: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
+	11, // 17: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
+	23, // 18: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
+	28, // 19: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
+	20, // 20: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
+	31, // 21: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
+	15, // 22: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
+	1,  // 23: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
+	6,  // 24: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
+	10, // 25: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
+	9,  // 26: peercache.wire.v1.Callers.keys:type_name -> peercache.wire.v1.CallersOfKey
+	5,  // 27: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
+	0,  // 28: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
+	5,  // 29: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 30: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	16, // 31: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	28, // 32: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	13, // 33: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
+	5,  // 34: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	21, // 35: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 36: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	19, // 37: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	5,  // 38: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 39: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	24, // 40: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 41: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	16, // 42: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	24, // 43: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 44: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 45: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	28, // 46: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
+	1,  // 47: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 48: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	32, // 49: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	50, // [50:50] is the sub-list for method output_type
+	50, // [50:50] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -3029,6 +3186,7 @@ func file_wire_proto_init() {
 		(*Request_Announce)(nil),
 		(*Request_Remove)(nil),
 		(*Request_Relay)(nil),
+		(*Request_Callers)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3036,7 +3194,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   29,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,77 @@
+package store
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// This file counts the callers of a call. The counts only decide the order of queued loads, in package admission.
+
+// callers describe who waits for a call. The counts leave out its first caller, so that a call without others writes none.
+type callers struct {
+	joined   atomic.Int64 // further callers, whether or not they still wait
+	waiting  atomic.Int64 // further callers, less all that have gone
+	patience atomic.Int64 // see Call.Patience
+
+	// Constant.
+	outer    *Call // see How.Outer
+	isHidden bool  // see Call.HidesCallers
+}
+
+// begin notes the first caller.
+func (c *callers) begin(how *How) {
+	c.outer, c.isHidden = how.Outer, how.ForPeer && how.Patience == 0
+	if how.Patience > 0 {
+		c.patience.Store(int64(how.Patience))
+	}
+}
+
+// Callers returns how many callers the call has had, and whether any of them still waits. A reader of a stale value counts as a caller
+// of its reload that never leaves. A loader that has started the call stands for the callers of its own load.
+func (c *Call) Callers() (n int, isAwaited bool) {
+	joined, waiting := c.callers.joined.Load(), c.callers.waiting.Load()
+	n, isAwaited = 1, true
+	if outer := c.callers.outer; outer != nil && waiting == joined { // otherwise that loader may be the caller that has gone
+		n, isAwaited = outer.Callers()
+	}
+	return n + int(joined), waiting > 0 || waiting == 0 && isAwaited
+}
+
+// Patience returns the shortest time that a caller was prepared to wait when it came. It is 0 if none has had a deadline.
+func (c *Call) Patience() time.Duration { return time.Duration(c.callers.patience.Load()) }
+
+// HidesCallers reports whether the call was started for a peer that does not tell when its callers come and go: a release up to b01a175.
+func (c *Call) HidesCallers() bool { return c.callers.isHidden }
+
+// Leave notes that a caller has stopped waiting before the end of the call.
+func (c *Call) Leave() { c.callers.waiting.Add(-1) }
+
+// IsJoinable reports whether the call has not ended, and is the one that the next caller of its key would join. The caller must be
+// sure that the call has not been recycled.
+func (c *Call) IsJoinable() bool {
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	return c.joinable
+}
+
+// NotePeerCallers notes what a peer has told of the callers that wait there for the load of a key, if it has one: that some have
+// joined, and by how much the number of waiting peers has changed.
+func (s *Store) NotePeerCallers(key string, joined, waiting int, patience time.Duration) {
+	sh, hash := s.shards.locate(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if c := sh.calls.find(Load.table(), hash, key); c != nil {
+		c.addCallersLocked(joined, waiting, patience)
+	}
+}
+
+// addCallersLocked counts further callers of a call, and of the load that it follows.
+func (c *Call) addCallersLocked(joined, waiting int, patience time.Duration) {
+	for ; c != nil; c = c.leader.Load() {
+		c.callers.joined.Add(int64(joined))
+		c.callers.waiting.Add(int64(waiting))
+		if old := c.Patience(); patience > 0 && (old == 0 || patience < old) {
+			c.callers.patience.Store(int64(patience))
+		}
+	}
+}
