@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"errors"
 	"math/rand/v2"
 	"net"
@@ -28,9 +29,16 @@ import (
 // After a real end that is for a few seconds. It is arbitrary: as often as gossip probes.
 const reexaminePause = probeInterval
 
-// pingPatience is how long a verdict waits for answers to pings. It is as long as gossip itself waits, and leaves a Remove
-// after a real death within its half second. A later answer revokes the verdict.
-const pingPatience = probeTimeout
+const (
+	// ownPings is how many pings a verdict rests on at least: a network policy that rejects connections also keeps this process
+	// from asking other members. If 5 % of the packets are lost, five pings all fail once in 100,000 times. They are pingSpacing
+	// apart, because packets are lost in bursts (TestLostPingsProveNoEnd).
+	ownPings    = 5
+	pingSpacing = 15 * time.Millisecond
+
+	// pingPatience gives the last ping as long as gossip gives a probe, and leaves a Remove after a real death within its half second.
+	pingPatience = (ownPings-1)*pingSpacing + probeTimeout
+)
 
 // Examine finds out whether the processes with a URL have ended, and tells [Host.Judged] if the verdict changes. Call
 // it whenever the URL refuses a connection. It does not wait.
@@ -76,31 +84,24 @@ func (g *Gossip) examine(url string) (memberEnded bool) {
 func (g *Gossip) seemsDead(s suspect) bool {
 	witnesses := slices.DeleteFunc(slices.Clone(g.members.table.View().Awaited()), func(url string) bool { return url == s.url })
 	rand.Shuffle(len(witnesses), func(i, j int) { witnesses[i], witnesses[j] = witnesses[j], witnesses[i] })
-	checks := []func() bool{func() bool { return g.ping(s) }}
-	for _, url := range witnesses[:min(len(witnesses), indirectChecks)] {
-		checks = append(checks, func() bool { return g.host.AskToPing(g.ctx, url, s.url, s.boot) })
-	}
-	answered := make(chan struct{}, 1)
-	for _, isAlive := range checks {
+	unanswered, stop := context.WithCancel(g.ctx)
+	defer stop()
+	check := func(isAlive func() bool) {
 		g.run(func() {
 			if isAlive() {
-				notify(answered)
-				g.noteAlive(s.boot)
+				stop()
+				g.noteAlive(s.boot) // the answer may come after the verdict
 			}
 		})
 	}
-	patience := time.NewTimer(pingPatience)
-	defer patience.Stop()
-	if !g.refuses(s.addr) {
-		return false
+	for i := range ownPings {
+		check(func() bool { return pause(unanswered, time.Duration(i)*pingSpacing) && g.ping(s) })
 	}
-	select {
-	case <-patience.C:
-		return len(answered) == 0
-	case <-answered:
-	case <-g.ctx.Done():
+	for _, url := range witnesses[:min(len(witnesses), indirectChecks)] {
+		check(func() bool { return g.host.AskToPing(g.ctx, url, s.url, s.boot) })
 	}
-	return false
+	end := time.Now().Add(pingPatience)
+	return g.refuses(s.addr) && pause(unanswered, time.Until(end)) && unanswered.Err() == nil
 }
 
 // Ping reports whether the process with a URL and a boot ID answers a ping within a fifth of a second. It sends none to a
