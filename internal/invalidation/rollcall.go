@@ -40,10 +40,11 @@ func (p *Protocol) releaseDropped(call *acks) {
 	}
 	recipients, view := p.Recipients().Peers, p.peers.View()
 	for _, w := range call.waitingFor() {
-		if slices.Contains(recipients, w.peer) || !w.referred && !view.Knows(w.peer) {
+		departed := view.Departed(w.peer)
+		if slices.Contains(recipients, w.peer) || !w.referred && !view.Knows(w.peer) && departed == nil {
 			continue
 		}
-		if r := view.Departed(w.peer); r != nil && r.State == peers.Left {
+		if departed != nil && departed.State == peers.Left {
 			continue // it may have been cut off while it was leaving, and still serve: see queue.leftUpTo
 		}
 		if p.rollCall.noneNames(w.peer, w.since) {

@@ -10,7 +10,7 @@
 //
 // The members come from one of two kinds of [Source]. With gossip:
 //
-//	it is killed      Active, Dead, Ended. Its ports refuse and it answers no ping, which takes a fifth of a second
+//	it is killed      Active, Dead, Ended. Its ports refuse and it answers no ping, which takes a quarter of a second
 //	                  to find out. From then on no Remove waits for it, its queue of invalidations is dropped, Gets
 //	                  ask the next owner, and the copies of its entries are rescued. It stays in the ring, and is
 //	                  shown as active, until gossip drops it some seconds later. If its address goes with it,
@@ -46,7 +46,7 @@ package peers
 //
 //	           is a    is in     a Remove       counts as   counts for  counts as
 //	           member  the ring  waits for it   departed    a cut-off   failed
-//	Candidate  no      no        (4)            no          no          no
+//	Candidate  no      no        (4)            (4)         no          no
 //	Joining    yes     no        yes            no          (3)         no
 //	Active     yes     yes       yes            no          (3)         no
 //	Leaving    yes     no        yes            no          (3)         no
@@ -66,6 +66,7 @@ package peers
 // (3) If the process that keeps this table has no contact with any peer.
 //
 // (4) Only with a list, which may name it a little later here than there: as (2), in its first 10 seconds.
+// It also counts as departed then, because it may end without ever being listed.
 //
 // (5) But as (2) for its URL, if gossip has heard of a successor there.
 //

@@ -196,13 +196,19 @@ func (v *View) HasSuccessor(url string, boot uint64) bool {
 }
 
 // Departed returns the record of the last process at a URL if that process has left or was taken off the list, and gossip
-// has heard of no successor. Otherwise it returns nil.
+// has heard of no successor. Otherwise it returns nil. A URL that no List has named counts as taken off it, because nothing
+// else would excuse a process that has said hello here or to a peer, and has ended.
 func (v *View) Departed(url string) *Record {
-	r := currentOf(v.byURL[url])
-	if r == nil || !r.HasDeparted() || v.source == Gossip && v.HasSuccessor(url, r.Boot) {
+	records := v.byURL[url]
+	switch r := currentOf(records); {
+	case r != nil && r.HasDeparted() && (v.source == List || !v.HasSuccessor(url, r.Boot)):
+		return r
+	case r != nil || v.source == Gossip:
 		return nil
+	case len(records) > 0:
+		return records[len(records)-1]
 	}
-	return r
+	return &Record{Process: Process{URL: url}, DroppedAt: clock.Now() - int64(SplitTime)} // long ago
 }
 
 // Failures.
