@@ -457,7 +457,7 @@ func (g getAnswerer) limitTTL(a transport.Answer) transport.Answer {
 // answerMiss is answerKey for a key that is not in memory.
 func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at int64) (a transport.Answer, load, newLoad *store.Call) {
 	r, how := g.store.Ring(), g.howToJoin(q.Within, len(q.Keys) > 1 || q.Group.Size > 1)
-	how.Source, how.Own, how.ForPeer = store.Load, r.Stage.KeepsFullTTL(), true
+	how.Source, how.Own, how.ForPeer, how.Patience = store.Load, r.Stage.KeepsFullTTL(), true, q.Patience
 	if q.StandIn {
 		g.standIn()
 	}

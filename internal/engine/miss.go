@@ -46,12 +46,13 @@ const maxAttempts = 2
 // A missPath gets the values that a cache does not have ready in memory.
 type missPath struct {
 	*namedStore
-	fence  *invalidation.Fence
-	loader *loader
-	tracer *tracer // nil if nothing is traced
-	hedger hedger
-	copies confirmer
-	unable unablePeers
+	fence   *invalidation.Fence
+	loader  *loader
+	tracer  *tracer // nil if nothing is traced
+	hedger  hedger
+	copies  confirmer
+	callers callerReporter
+	unable  unablePeers
 
 	tooLarge tooLargeKeys
 
@@ -67,7 +68,7 @@ type missPath struct {
 
 func newMissPath(n *namedStore, l *loader, failovers, skips *atomic.Int64) *missPath {
 	m := &missPath{namedStore: n, fence: n.cluster.Protocol().Fence(), loader: l, tracer: newTracer(n.cfg), failovers: failovers, skips: skips}
-	m.hedger.named, m.copies.named = n, n
+	m.hedger.named, m.copies.named, m.callers.named = n, n, n
 	m.open, m.close = context.WithCancel(context.Background())
 	return m
 }
@@ -199,6 +200,7 @@ func (m *missPath) fromCall(ctx context.Context, key string, dst *store.Result) 
 	}
 	if !c.Wait(ctx) {
 		dst.Err = ctx.Err()
+		m.callers.leave(c)
 		return
 	}
 	if c.CopyResult(dst); q != nil {
@@ -246,6 +248,7 @@ func (m *missPath) join(ctx context.Context, key string, how store.How) (c *stor
 		how.Source, how.Ring = store.Fetch, r.Version
 	}
 	c, isNew, err = m.store.Join(key, how)
+	m.callers.join(c, isNew, &how)
 	return c, owner, isNew, err
 }
 
