@@ -289,6 +289,16 @@ func TestAtomicIntCounts(t *testing.T) {
 	}
 }
 
+// On 32 bits, atomic operations panic unless the value is aligned to 8 bytes.
+func TestAtomicIntsInARowCount(t *testing.T) {
+	counters := new(struct{ hits, misses AtomicInt })
+	counters.hits.Add(1)
+	counters.misses.Add(2)
+	if hits, misses := counters.hits.Get(), counters.misses.Get(); hits != 1 || misses != 2 {
+		t.Errorf("got %d and %d, want 1 and 2", hits, misses)
+	}
+}
+
 // A getter that panics leaves no key broken.
 func TestPanicOfGetterIsAnError(t *testing.T) {
 	broken := true

@@ -2,6 +2,7 @@ package groupcache
 
 import (
 	"fmt"
+	"math/bits"
 	"strconv"
 	"sync/atomic"
 
@@ -25,8 +26,9 @@ type Stats struct {
 // An AtomicInt is an int64 that is safe for concurrent use. It is printed as a number, also in JSON.
 // The zero value is a counter for the program's own use.
 type AtomicInt struct {
-	own  int64        //nolint:modernize // an atomic.Int64 must not be copied, and programs copy Stats
-	read func() int64 // returns a figure of Stats
+	own  int64                     //nolint:modernize // an atomic.Int64 must not be copied, and programs copy Stats
+	_    [8 - bits.UintSize/8]byte // makes the size a multiple of 8 on 32 bits, so that an AtomicInt which follows is aligned too
+	read func() int64              // returns a figure of Stats
 }
 
 // Get returns the present value.
