@@ -2,6 +2,7 @@ package s3_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -13,7 +14,9 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/smithy-go"
 	"github.com/aws/smithy-go/logging"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"github.com/peercache/peercache/blob"
 
 	"github.com/peercache/peercache/blob/s3"
@@ -61,6 +64,36 @@ func TestRejectedCredentialsAreTheFaultOfTheService(t *testing.T) {
 		w := get(t, blob.New("files", s3.New(client, bucket, ""), &blob.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}))
 		if w.Code != want || strings.Contains(w.Body.String(), code) || !strings.Contains(log.String(), code) {
 			t.Errorf("%s: status %d with %q and the log %q, want %d, and the code only in the log", code, w.Code, w.Body, &log, want)
+		}
+	}
+}
+
+// The errors are built as the SDK's providers of credentials return them.
+func TestRefusedRequestForCredentialsIsTheFaultOfTheService(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(serveObject))
+	defer server.Close()
+	for _, tt := range []struct {
+		service, operation, code string
+		status                   int
+	}{
+		{"STS", "AssumeRoleWithWebIdentity", "AccessDenied", http.StatusForbidden},
+		{"SSO", "GetRoleCredentials", "UnauthorizedException", http.StatusUnauthorized},
+		{"ec2imds", "GetMetadata", "NotFound", http.StatusNotFound},
+		{"S3", "CreateSession", "AccessDenied", http.StatusForbidden},
+	} {
+		refusal := &smithy.OperationError{ServiceID: tt.service, OperationName: tt.operation, Err: &smithyhttp.ResponseError{
+			Response: &smithyhttp.Response{Response: &http.Response{StatusCode: tt.status}}, Err: &smithy.GenericAPIError{Code: tt.code},
+		}}
+		client, _ := newClient(t, server.URL, secret)
+		client = awss3.New(client.Options(), func(o *awss3.Options) {
+			o.Credentials = aws.NewCredentialsCache(aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
+				return aws.Credentials{}, refusal
+			}))
+		})
+		var log strings.Builder
+		w := get(t, blob.New("files", s3.New(client, bucket, ""), &blob.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}))
+		if w.Code != http.StatusBadGateway || strings.Contains(w.Body.String(), tt.operation) || !strings.Contains(log.String(), tt.operation) {
+			t.Errorf("%s: status %d with %q and the log %q, want 502, and the operation only in the log", tt.service, w.Code, w.Body, &log)
 		}
 	}
 }

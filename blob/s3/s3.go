@@ -37,7 +37,7 @@ type Client interface {
 //
 // The client needs the permission s3:GetObject. Give it s3:ListBucket too: otherwise S3 refuses access to a missing
 // key, and the error is [fs.ErrPermission] in place of [fs.ErrNotExist]. If the store rejects the client's key, signature or
-// token, the error is neither, and the handlers answer 502.
+// token, or the client cannot get its credentials, as when STS refuses its role, the error is neither, and the handlers answer 502.
 //
 // The source is a [blob.SmallFileSource].
 func New(client Client, bucket, prefix string) blob.Source {
@@ -143,6 +143,9 @@ func withoutChecksumLog(o *awss3.Options) { o.DisableLogOutputChecksumValidation
 // meaningOf returns the sentinel for an error of the SDK, or nil. A missing bucket is a mistake in the set-up, and not a
 // missing file. So are credentials that the store does not accept, although their status is that of a forbidden file.
 func meaningOf(err error) error {
+	if isOfOtherOperation(err) {
+		return nil
+	}
 	if refused, ok := errors.AsType[smithy.APIError](err); ok {
 		switch refused.ErrorCode() {
 		case "NoSuchKey", "NotFound", "KeyTooLongError", "XMinioInvalidObjectName", "XMinioInvalidResourceName":
@@ -164,6 +167,13 @@ func meaningOf(err error) error {
 		return errNoSuchRange
 	}
 	return nil
+}
+
+// isOfOtherOperation reports whether the SDK has failed in a request that it makes on its own, such as to STS for credentials.
+// The code and the status of that response say nothing about the object.
+func isOfOtherOperation(err error) bool {
+	failed, ok := errors.AsType[*smithy.OperationError](err)
+	return ok && (failed.OperationName != "GetObject" || isOfOtherOperation(failed.Err))
 }
 
 func byteRange(offset, length int64) *string {
