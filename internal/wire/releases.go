@@ -29,7 +29,12 @@ package wire
 //   - Receipt.ring, Receipt.no_room_yet and Push.can_repeat;
 //   - Timeout and Temporary in the description of an error, and json.Number in a value.
 //
-// This code adds:
+// b01a175 has added:
 //   - Answer.too_large;
 //   - Probe.suspect;
 //   - Relay and Relayed.
+//
+// This code adds:
+//   - Get.patience_ms and Callers;
+//   - Set.stand_in, Entry.from_set and Answer.from_set;
+//   - for GetOrLoad: Get.can_load, Get.load_attempt, Answer.more_callers, and the statuses NOT_LOADED and NOT_SHARED.

@@ -54,6 +54,8 @@ const (
 	Status_LARGE         Status = 16 // ask for the value again, on a connection for large ones; the answer's value, if any, is a ticket for it
 	Status_OTHER_TYPE    Status = 17 // this node's cache has values of another type, so that it cannot load the key; with a value: that is stale
 	Status_FORBIDDEN     Status = 18 // this node serves no clients, because it has no secret and no TLS, and is not Insecure
+	Status_NOT_LOADED    Status = 19 // to a Get with can_load or load_attempt: no caller of GetOrLoad has run its function to the end
+	Status_NOT_SHARED    Status = 20 // to the same: functions have run, and have failed or returned what the cache must not store
 )
 
 // Enum value maps for Status.
@@ -78,6 +80,8 @@ var (
 		16: "LARGE",
 		17: "OTHER_TYPE",
 		18: "FORBIDDEN",
+		19: "NOT_LOADED",
+		20: "NOT_SHARED",
 	}
 	Status_value = map[string]int32{
 		"OK":            0,
@@ -99,6 +103,8 @@ var (
 		"LARGE":         16,
 		"OTHER_TYPE":    17,
 		"FORBIDDEN":     18,
+		"NOT_LOADED":    19,
+		"NOT_SHARED":    20,
 	}
 )
 
@@ -883,6 +889,13 @@ type Get struct {
 	// group, a random number, and the peer loads their keys together.
 	Group     uint64 `protobuf:"fixed64,13,opt,name=group,proto3" json:"group,omitempty"`
 	GroupSize uint32 `protobuf:"varint,14,opt,name=group_size,json=groupSize,proto3" json:"group_size,omitempty"` // requests of the group
+	// Callers of GetOrLoad wait for all these keys at the sender. For a missing key the receiver may ask back, by a Get with
+	// load_attempt. It answers NOT_LOADED or NOT_SHARED in place of NOT_FOUND without a TTL. Releases up to b01a175 ignore
+	// the field, and so answer NOT_FOUND.
+	CanLoad bool `protobuf:"varint,15,opt,name=can_load,json=canLoad,proto3" json:"can_load,omitempty"`
+	// A random number that names one attempt to load the only key: a caller of GetOrLoad at the receiver is to run its function.
+	// A Get that repeats the number runs no further function. The TTL of the answer counts from the arrival of the request.
+	LoadAttempt uint64 `protobuf:"fixed64,16,opt,name=load_attempt,json=loadAttempt,proto3" json:"load_attempt,omitempty"`
 	// How long the caller will wait at most: at least 1, and an hour if it has no deadline or a later one. It only decides the order
 	// of queued loads. A sender that sets it also sends Callers. Releases up to b01a175 neither set nor read it.
 	PatienceMs    uint64 `protobuf:"varint,7,opt,name=patience_ms,json=patienceMs,proto3" json:"patience_ms,omitempty"`
@@ -979,6 +992,20 @@ func (x *Get) GetGroup() uint64 {
 func (x *Get) GetGroupSize() uint32 {
 	if x != nil {
 		return x.GroupSize
+	}
+	return 0
+}
+
+func (x *Get) GetCanLoad() bool {
+	if x != nil {
+		return x.CanLoad
+	}
+	return false
+}
+
+func (x *Get) GetLoadAttempt() uint64 {
+	if x != nil {
+		return x.LoadAttempt
 	}
 	return 0
 }
@@ -1174,6 +1201,8 @@ type Answer struct {
 	// With LOAD_FAILED: the loader has returned a value that fits into no message, so the asker should load the key itself.
 	// c2629a8 and the releases before it neither set nor read it.
 	TooLarge      bool `protobuf:"varint,10,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
+	FromSet       bool `protobuf:"varint,11,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`             // to a Peek: as in Entry
+	MoreCallers   bool `protobuf:"varint,12,opt,name=more_callers,json=moreCallers,proto3" json:"more_callers,omitempty"` // to a Get with load_attempt: further callers of GetOrLoad wait for the key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1278,6 +1307,20 @@ func (x *Answer) GetTooLarge() bool {
 	return false
 }
 
+func (x *Answer) GetFromSet() bool {
+	if x != nil {
+		return x.FromSet
+	}
+	return false
+}
+
+func (x *Answer) GetMoreCallers() bool {
+	if x != nil {
+		return x.MoreCallers
+	}
+	return false
+}
+
 // A Set gives the owner a value.
 type Set struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1288,7 +1331,9 @@ type Set struct {
 	TtlMs uint64                 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// Invalidations that began before the Set returned to its caller. If the receiver has applied another one
 	// to the key, it answers BEHIND, with its own such list in sync.applied. Absent: the value is accepted.
-	Begun         *VersionVector `protobuf:"bytes,6,opt,name=begun,proto3" json:"begun,omitempty"`
+	Begun *VersionVector `protobuf:"bytes,6,opt,name=begun,proto3" json:"begun,omitempty"`
+	// Store the value also if this node does not own the key: its owners have no such cache. Releases up to b01a175 ignore it.
+	StandIn       bool `protobuf:"varint,7,opt,name=stand_in,json=standIn,proto3" json:"stand_in,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1363,6 +1408,13 @@ func (x *Set) GetBegun() *VersionVector {
 		return x.Begun
 	}
 	return nil
+}
+
+func (x *Set) GetStandIn() bool {
+	if x != nil {
+		return x.StandIn
+	}
+	return false
 }
 
 // An Invalidate makes the peer apply invalidations. Without any, it only asks whether the peer knows other members.
@@ -1982,10 +2034,13 @@ type Entry struct {
 	Holders uint64 `protobuf:"fixed64,7,opt,name=holders,proto3" json:"holders,omitempty"`
 	// A stale value has its key here, and neither key nor ttl_ms. Releases up to 7a8ba1e skip an entry without a key. With a key,
 	// they would take it for the order to drop their entry.
-	StaleKey      []byte `protobuf:"bytes,8,opt,name=stale_key,json=staleKey,proto3" json:"stale_key,omitempty"`
-	StaleMs       uint64 `protobuf:"varint,9,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // with stale_key: how long ago the value has expired, at least 1
-	Provisional   bool   `protobuf:"varint,10,opt,name=provisional,proto3" json:"provisional,omitempty"`       // the value was loaded within OriginLag after an invalidation, and is never served stale
-	Settled       bool   `protobuf:"varint,11,opt,name=settled,proto3" json:"settled,omitempty"`               // it is not provisional. Releases up to 7a8ba1e set neither, and the receiver has to guess
+	StaleKey    []byte `protobuf:"bytes,8,opt,name=stale_key,json=staleKey,proto3" json:"stale_key,omitempty"`
+	StaleMs     uint64 `protobuf:"varint,9,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // with stale_key: how long ago the value has expired, at least 1
+	Provisional bool   `protobuf:"varint,10,opt,name=provisional,proto3" json:"provisional,omitempty"`       // the value was loaded within OriginLag after an invalidation, and is never served stale
+	Settled     bool   `protobuf:"varint,11,opt,name=settled,proto3" json:"settled,omitempty"`               // it is not provisional. Releases up to 7a8ba1e set neither, and the receiver has to guess
+	// A Set has stored the value in a cache without a loader, so a full receiver keeps it while it is new. Releases up to b01a175
+	// neither set nor read it.
+	FromSet       bool `protobuf:"varint,12,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2093,6 +2148,13 @@ func (x *Entry) GetProvisional() bool {
 func (x *Entry) GetSettled() bool {
 	if x != nil {
 		return x.Settled
+	}
+	return false
+}
+
+func (x *Entry) GetFromSet() bool {
+	if x != nil {
+		return x.FromSet
 	}
 	return false
 }
@@ -2865,7 +2927,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x06Detail\x12\x18\n" +
 	"\askipped\x18\x01 \x03(\x06R\askipped\x12\x1a\n" +
 	"\babridged\x18\x02 \x01(\bR\babridged\x12\x12\n" +
-	"\x04rest\x18\x03 \x01(\x06R\x04rest\"\xb3\x02\n" +
+	"\x04rest\x18\x03 \x01(\x06R\x04rest\"\xf1\x02\n" +
 	"\x03Get\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12@\n" +
 	"\fmin_versions\x18\x02 \x03(\v2\x1d.peercache.wire.v1.MinVersionR\vminVersions\x12\x1f\n" +
@@ -2877,7 +2939,9 @@ const file_wire_proto_rawDesc = "" +
 	"\x06ticket\x18\f \x01(\fR\x06ticket\x12\x14\n" +
 	"\x05group\x18\r \x01(\x06R\x05group\x12\x1d\n" +
 	"\n" +
-	"group_size\x18\x0e \x01(\rR\tgroupSize\x12\x1f\n" +
+	"group_size\x18\x0e \x01(\rR\tgroupSize\x12\x19\n" +
+	"\bcan_load\x18\x0f \x01(\bR\acanLoad\x12!\n" +
+	"\fload_attempt\x18\x10 \x01(\x06R\vloadAttempt\x12\x1f\n" +
 	"\vpatience_ms\x18\a \x01(\x04R\n" +
 	"patienceMs\">\n" +
 	"\aCallers\x123\n" +
@@ -2891,7 +2955,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"MinVersion\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12:\n" +
-	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xba\x02\n" +
+	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xf8\x02\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x121\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x19.peercache.wire.v1.StatusR\x06status\x12\x14\n" +
@@ -2903,14 +2967,17 @@ const file_wire_proto_rawDesc = "" +
 	"\bstale_ms\x18\b \x01(\x04R\astaleMs\x12 \n" +
 	"\vprovisional\x18\t \x01(\bR\vprovisional\x12\x1b\n" +
 	"\ttoo_large\x18\n" +
-	" \x01(\bR\btooLarge\"\xa2\x01\n" +
+	" \x01(\bR\btooLarge\x12\x19\n" +
+	"\bfrom_set\x18\v \x01(\bR\afromSet\x12!\n" +
+	"\fmore_callers\x18\f \x01(\bR\vmoreCallers\"\xbd\x01\n" +
 	"\x03Set\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x15\n" +
 	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\x126\n" +
-	"\x05begun\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\x05begun\"\x9e\x01\n" +
+	"\x05begun\x18\x06 \x01(\v2 .peercache.wire.v1.VersionVectorR\x05begun\x12\x19\n" +
+	"\bstand_in\x18\a \x01(\bR\astandIn\"\x9e\x01\n" +
 	"\n" +
 	"Invalidate\x12E\n" +
 	"\rinvalidations\x18\x01 \x03(\v2\x1f.peercache.wire.v1.InvalidationR\rinvalidations\x12\x18\n" +
@@ -2963,7 +3030,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04ring\x18\x03 \x01(\x06R\x04ring\x12\x1f\n" +
 	"\vtakes_stale\x18\x04 \x01(\bR\n" +
 	"takesStale\x12\x1e\n" +
-	"\vno_room_yet\x18\x05 \x01(\bR\tnoRoomYet\"\xc1\x02\n" +
+	"\vno_room_yet\x18\x05 \x01(\bR\tnoRoomYet\"\xdc\x02\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
@@ -2976,7 +3043,8 @@ const file_wire_proto_rawDesc = "" +
 	"\bstale_ms\x18\t \x01(\x04R\astaleMs\x12 \n" +
 	"\vprovisional\x18\n" +
 	" \x01(\bR\vprovisional\x12\x18\n" +
-	"\asettled\x18\v \x01(\bR\asettled\"\x92\x01\n" +
+	"\asettled\x18\v \x01(\bR\asettled\x12\x19\n" +
+	"\bfrom_set\x18\f \x01(\bR\afromSet\"\x92\x01\n" +
 	"\x04Sync\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1c\n" +
 	"\tbootstrap\x18\x02 \x01(\bR\tbootstrap\x120\n" +
@@ -3027,7 +3095,7 @@ const file_wire_proto_rawDesc = "" +
 	"\acut_off\x18\x02 \x01(\bR\x06cutOff\"6\n" +
 	"\x0eUnacknowledged\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text*\xa1\x02\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text*\xc1\x02\n" +
 	"\x06Status\x12\x06\n" +
 	"\x02OK\x10\x00\x12\r\n" +
 	"\tNOT_FOUND\x10\x01\x12\r\n" +
@@ -3052,7 +3120,11 @@ const file_wire_proto_rawDesc = "" +
 	"\x05LARGE\x10\x10\x12\x0e\n" +
 	"\n" +
 	"OTHER_TYPE\x10\x11\x12\r\n" +
-	"\tFORBIDDEN\x10\x12*D\n" +
+	"\tFORBIDDEN\x10\x12\x12\x0e\n" +
+	"\n" +
+	"NOT_LOADED\x10\x13\x12\x0e\n" +
+	"\n" +
+	"NOT_SHARED\x10\x14*D\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aJOINING\x10\x01\x12\n" +
