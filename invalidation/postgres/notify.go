@@ -54,33 +54,48 @@ func (f *Follower) listen(ctx context.Context) error {
 	if _, err := c.check(ctx, connectTimeout); err != nil {
 		return err
 	}
-	return f.started(ctx, func(ctx context.Context, q *queue) error {
-		// The first Clear covers the notifications that have arrived so far.
-		s.notified = func(n *pgconn.Notification) { f.notified(q, c, n.Payload) }
-		for {
-			if err := listenFor(ctx, s.conn.PgConn(), c.period); err != nil {
-				return err
-			}
-			if err := c.recheck(ctx, q); err != nil { // also shows that the server still answers
-				return err
-			}
-		}
-	}, nil) // PostgreSQL notifies when the change is visible
+	q := newQueue()
+	// The first Clear, or the predecessor, covers the notifications that have arrived so far.
+	s.listeners[channel] = func(payload string) { f.notified(q, c, payload) }
+	return f.started(ctx, s, &listener{s.conn.PgConn(), c, q}, q, nil) // PostgreSQL notifies when the change is visible
 }
 
-// listenFor lets a connection receive notifications for a while.
-func listenFor(ctx context.Context, conn *pgconn.PgConn, d time.Duration) error {
-	waiting, cancel := context.WithTimeout(ctx, d)
+// A listener is the [source] of Notifications. Every use of its connection receives them.
+type listener struct {
+	conn    *pgconn.PgConn
+	catalog *catalog
+	queue   *queue
+}
+
+func (l *listener) follow(ctx, until context.Context) error {
+	for {
+		if err := l.readFor(until, l.catalog.period); err != nil {
+			return err
+		}
+		if until.Err() != nil {
+			return ctx.Err()
+		}
+		if err := l.catalog.recheck(ctx, l.queue); err != nil { // also shows that the server still answers
+			return err
+		}
+	}
+}
+
+func (l *listener) readFor(ctx context.Context, d time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
 	for {
-		if err := conn.WaitForNotification(waiting); err != nil {
-			if waiting.Err() != nil && !conn.IsClosed() {
-				return ctx.Err()
+		if err := l.conn.WaitForNotification(ctx); err != nil {
+			if ctx.Err() != nil && !l.conn.IsClosed() {
+				return nil
 			}
 			return err
 		}
 	}
 }
+
+// catchUp has nothing to read: the notifications of all channels arrive in the order of their commits.
+func (l *listener) catchUp(ctx context.Context) error { return l.catalog.recheck(ctx, l.queue) }
 
 // notified queues the keys that depend on a notified change. A payload that no
 // trigger has sent means that anything may have changed.

@@ -17,7 +17,8 @@
 //
 // Changes are missed while the connection is down. So the Follower clears the caches
 // each time it has connected. Until then, the caches may serve old values, for as long
-// as their TTL and StaleFor allow.
+// as their TTL and StaleFor allow. In an [Options].Group, a Follower that is stopped hands
+// over to the next one without a Clear, so a deploy keeps the caches.
 //
 // A schema migration can change rows without PostgreSQL reporting them. So the Follower
 // checks the tables every second, and clears the caches that depend on a table that was
@@ -50,7 +51,8 @@ import (
 
 // This file has the API. notify.go and replicate.go read changes in the two ways,
 // queue.go collects their keys, and remove.go removes them. session.go connects.
-// catalog.go checks the set-up, with triggercheck.go or publication.go.
+// catalog.go checks the set-up, with triggercheck.go or publication.go. handover.go passes
+// the work on within a group, and proof.go decides which caches need no Clear then.
 
 const (
 	// connectTimeout covers each step until a connection can report changes.
@@ -75,6 +77,10 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 // A Cache is the part of a [peercache.Cache] that a [Follower] uses. It must be
 // comparable, as pointers are. For a [peercache.Keyed], pass the result of its Cache
 // method, and build keys and prefixes with its Key and Prefix methods.
+//
+// The Followers of an [Options].Group recognize a cache by its method Name() string, which
+// peercache.Cache has. A Cache without that method is cleared whenever another Follower
+// takes over.
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
@@ -147,10 +153,14 @@ type Options struct {
 	// database its own group name. Default "": the Follower does not coordinate with
 	// others.
 	//
-	// A waiting Follower takes over when the connection of the active one ends, or
-	// within half a minute if the active one is paused or its machine has vanished. A
-	// process that the active Follower cannot reach gets the removals when it can be
-	// reached again.
+	// When the active Follower is stopped, it hands over to a waiting one, and the caches
+	// keep their entries. So if a deploy changes what [Table].Keys or Prefixes return, it
+	// needs a new group name, whose first Follower clears the caches.
+	//
+	// A waiting Follower also takes over when the connection of the active one ends, or
+	// within half a minute if the active one is paused or its machine has vanished. Then
+	// it begins with a Clear. A process that the active Follower cannot reach gets the
+	// removals when it can be reached again.
 	Group string
 
 	// Logger receives lost connections, and problems with tables and peers.
@@ -193,10 +203,12 @@ type Follower struct {
 	follow func(context.Context) error // uses one connection until it fails
 
 	// These differ from their constants only in tests.
-	quiet   time.Duration // quietFor
-	every   time.Duration // checkEvery
-	abandon time.Duration // abandonAfter
-	retain  pglogrepl.LSN // maxRetained
+	quiet    time.Duration // quietFor
+	turns    time.Duration // turnEvery
+	patience time.Duration // handoverTimeout
+	every    time.Duration // checkEvery
+	abandon  time.Duration // abandonAfter
+	retain   pglogrepl.LSN // maxRetained
 
 	logged map[advice]bool // for the goroutine that reads
 
@@ -238,14 +250,16 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 		panic("peercache: postgres: a Follower needs a configuration and tables")
 	}
 	f := &Follower{
-		config:  config.Copy(),
-		tables:  make(map[tableName][]Table),
-		log:     slog.Default(),
-		quiet:   quietFor,
-		every:   checkEvery,
-		abandon: abandonAfter,
-		retain:  maxRetained,
-		logged:  make(map[advice]bool),
+		config:   config.Copy(),
+		tables:   make(map[tableName][]Table),
+		log:      slog.Default(),
+		quiet:    quietFor,
+		turns:    turnEvery,
+		patience: handoverTimeout,
+		every:    checkEvery,
+		abandon:  abandonAfter,
+		retain:   maxRetained,
+		logged:   make(map[advice]bool),
 	}
 	if opts != nil {
 		f.group, f.log = opts.Group, cmp.Or(opts.Logger, f.log)
@@ -278,7 +292,9 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // [peercache.ErrClosed] if a cache was closed.
 //
 // Run blocks. Call it once at a time, on its own goroutine. To stop, end ctx,
-// wait for Run, and then call [peercache.Node.Leave].
+// wait for Run, and then call [peercache.Node.Leave]. If other Followers of its
+// [Options].Group are waiting, Run first hands over to one of them. That takes about a second,
+// and at most five. Otherwise it returns at once.
 func (f *Follower) Run(ctx context.Context) error {
 	var logged string
 	followed := false // since the last refusal
@@ -305,7 +321,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			// far. Other errors cause no Clear: loads would fail while the server is down.
 			q := newQueue()
 			f.allChanged(q)
-			_ = f.removeAll(ctx, q.take().caches) // the next connection begins with a Clear too
+			_ = f.removeAll(ctx, q.take().caches, newQueue()) // the next connection begins with a Clear too
 			followed = false
 		}
 		select {
@@ -331,17 +347,33 @@ func (f *Follower) Stats() Stats {
 	}
 }
 
-// started begins to remove the keys that read queues. The connection has begun to
-// report changes, so that the caches can be cleared: a Clear before that would
-// miss the changes between the two. It returns when read or visible fails.
-func (f *Follower) started(ctx context.Context, read func(context.Context, *queue) error, visible func(context.Context, []uint32) error) error {
+// A source queues the changes that a connection reports. One goroutine uses it.
+type source interface {
+	// follow reads, and checks the catalog and the connection regularly. It returns nil when
+	// until has ended, and the source can still be used then. until ends when ctx does, or earlier.
+	follow(ctx, until context.Context) error
+
+	// readFor only reads, for a while or until ctx ends. Neither is an error.
+	readFor(ctx context.Context, d time.Duration) error
+
+	// catchUp reads all changes that were committed before the latest notification that the
+	// session has received. Then it checks the catalog.
+	catchUp(ctx context.Context) error
+}
+
+// started removes the keys that src adds to q, until stop ends or something fails. The
+// connection has begun to report changes, so that the caches can be cleared: a Clear before
+// that would miss the changes between the two.
+func (f *Follower) started(stop context.Context, s *session, src source, q *queue, visible func(context.Context, []uint32) error) error {
 	f.connections.Add(1)
 	f.connected.Store(true)
 	f.log.Info("following the changes of the database", "tables", len(f.tables))
-	q := newQueue()
+	if s.candidate {
+		return newHandover(f, s).run(stop, src, q, visible)
+	}
 	f.allChanged(q)
-	loops, ctx := errgroup.WithContext(ctx)
-	loops.Go(func() error { return read(ctx, q) })
+	loops, ctx := errgroup.WithContext(stop)
+	loops.Go(func() error { return src.follow(ctx, ctx) })
 	loops.Go(func() error { return f.remove(ctx, q, visible) })
 	return loops.Wait()
 }

@@ -1,6 +1,8 @@
 package postgres
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -29,7 +31,8 @@ const (
 // Remove go out with the next. A queue is safe for concurrent use. Create it with
 // newQueue.
 type queue struct {
-	ready chan struct{} // holds a token while the queue is not empty
+	ready  chan struct{} // holds a token while the queue is not empty
+	closed chan struct{} // closed when only the changes that are queued remain to be removed
 
 	mu      sync.Mutex // guards the field below
 	changes changes
@@ -49,7 +52,7 @@ type removal struct {
 }
 
 func newQueue() *queue {
-	return &queue{ready: make(chan struct{}, 1), changes: changes{caches: make(map[Cache]*removal)}}
+	return &queue{ready: make(chan struct{}, 1), closed: make(chan struct{}), changes: changes{caches: make(map[Cache]*removal)}}
 }
 
 // add queues keys whose rows a transaction has changed. xid is 0 if the change is
@@ -82,6 +85,15 @@ func (q *queue) addPrefixes(c Cache, xid uint32, prefixes []string) {
 // addAll queues a Clear of a cache.
 func (q *queue) addAll(c Cache, xid uint32) {
 	q.update(c, xid, func(*removal) (fits bool) { return false })
+}
+
+// addRemoval queues a removal again. Its changes are visible.
+func (q *queue) addRemoval(c Cache, r *removal) {
+	if r.all {
+		q.addAll(c, 0)
+	}
+	q.add(c, 0, slices.Collect(maps.Keys(r.keys)))
+	q.addPrefixes(c, 0, slices.Collect(maps.Keys(r.prefixes)))
 }
 
 // update lets add extend the removal of a cache. If add reports that its change does
@@ -118,6 +130,16 @@ func (q *queue) take() changes {
 	q.changes = changes{caches: make(map[Cache]*removal)}
 	return taken
 }
+
+// forget drops what is queued for a cache.
+func (q *queue) forget(c Cache) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	delete(q.changes.caches, c)
+}
+
+// close says that later changes need not be removed. Call it at most once.
+func (q *queue) close() { close(q.closed) }
 
 // transactions returns how many transactions are waiting.
 func (q *queue) transactions() int {

@@ -207,3 +207,68 @@ func TestTooManyKeysCauseClear(t *testing.T) {
 		t.Errorf("%d caches are queued after a take, want none", len(caches))
 	}
 }
+
+// A Client learns only after 2 seconds that a member has not acknowledged. If its context ends before, nothing is confirmed.
+func TestSlowClientEndsNoConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cache := &fakeCache{answer: func(ctx context.Context) error {
+			select {
+			case <-ctx.Done():
+				return ctx.Err()
+			case <-time.After(2 * time.Second):
+				return &peercache.PartialError{Peers: map[string]error{"http://10.0.0.1": context.DeadlineExceeded}}
+			}
+		}}
+		q := newQueue()
+		_, ended := startRemoving(t, q, nil)
+		q.add(cache, 0, []string{"a"})
+		time.Sleep(time.Minute)
+		if cache.checkCalls(t, "a", "a"); len(ended) > 0 {
+			t.Errorf("the connection has ended: %v", <-ended)
+		}
+	})
+}
+
+func TestClosedQueueEndsWhenAllIsAcknowledged(t *testing.T) {
+	partial := &peercache.PartialError{Peers: map[string]error{"http://10.0.0.1": context.DeadlineExceeded}}
+	for name, c := range map[string]struct {
+		batches []string // a key, a prefix with an asterisk, or everything
+		answers []error  // of all calls; each takes longer than ackTimeout
+		want    []string
+		wantErr error
+	}{
+		"late":                  {[]string{"a", "b"}, []error{nil, nil}, []string{"a", "b"}, nil},
+		"key":                   {[]string{"a", "b"}, []error{partial, nil, nil}, []string{"a", "b", "a"}, nil},
+		"prefix":                {[]string{"a*"}, []error{partial, nil}, []string{"a*", "a*"}, nil},
+		"Clear":                 {[]string{everything}, []error{partial, nil}, []string{everything, everything}, nil},
+		"covered by a Clear":    {[]string{"a", "b", everything}, []error{partial, nil, nil}, []string{"a", "b", everything}, nil},
+		"unacknowledged always": {[]string{"a"}, []error{partial, partial}, []string{"a", "a"}, partial},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			answers := make(chan error, len(c.answers))
+			for _, err := range c.answers {
+				answers <- err
+			}
+			cache, q := &fakeCache{answer: func(context.Context) error {
+				time.Sleep(ackTimeout * 3 / 2)
+				return <-answers
+			}}, newQueue()
+			_, ended := startRemoving(t, q, nil)
+			for i, batch := range c.batches {
+				if i > 0 {
+					time.Sleep(ackTimeout + time.Millisecond)
+				}
+				if prefix, ok := strings.CutSuffix(batch, everything); ok {
+					q.addPrefixes(cache, 0, []string{prefix})
+				} else {
+					q.add(cache, 0, []string{batch})
+				}
+			}
+			q.close()
+			if err := <-ended; !errors.Is(err, c.wantErr) || len(answers) > 0 {
+				t.Errorf("%s: remove() = %v with %d calls unanswered, want %v and none", name, err, len(answers), c.wantErr)
+			}
+			cache.checkCalls(t, c.want...)
+		})
+	}
+}

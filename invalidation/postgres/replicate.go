@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,22 +51,22 @@ func (f *Follower) replicate(ctx context.Context, publication string) error {
 	}
 	stream, err := f.connectStream(ctx)
 	if err != nil {
-		return withSlotCure(err)
+		return f.withSlotCure(ctx, s, err)
 	}
 	defer closeConn(ctx, stream)
 	v := visibility{session: s, log: f.log}
 	start, err := f.startStream(ctx, stream, v, publication)
 	if err != nil {
-		return withSlotCure(err)
+		return f.withSlotCure(ctx, s, err)
 	}
 	if err := f.checkReserve(ctx, s); err != nil {
 		return err
 	}
-	r := replica{
-		follower: f, conn: stream, catalog: c, relations: make(map[uint32]*relation),
+	r := &replica{
+		follower: f, conn: stream, catalog: c, queue: newQueue(), relations: make(map[uint32]*relation),
 		progress: progress{follower: f, session: s, stream: stream, received: start, confirmed: start},
 	}
-	return f.started(ctx, r.read, v.await)
+	return f.started(ctx, s, r, r.queue, v.await)
 }
 
 func (f *Follower) connectStream(ctx context.Context) (*pgconn.PgConn, error) {
@@ -118,26 +119,41 @@ func (f *Follower) startStream(ctx context.Context, conn *pgconn.PgConn, v visib
 
 const cureSlots = "set Options.Group, so that a cluster needs only one of each, or raise max_wal_senders and max_replication_slots"
 
-// withSlotCure adds the cure to an error that says that the server has no free sender or slot.
-func withSlotCure(err error) error {
+var errNoSlot = errors.New("a handover without a Clear needs a second WAL sender and replication slot: raise max_wal_senders and max_replication_slots")
+
+// withSlotCure adds the cure to an error that says that the server has no free sender or slot. If a
+// predecessor has them, it is asked to end, so that the next attempt finds them free.
+func (f *Follower) withSlotCure(ctx context.Context, s *session, err error) error {
 	const tooManyConnections, limitExceeded = "53300", "53400"
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == tooManyConnections || e.Code == limitExceeded) {
-		return fmt.Errorf("%w: %s", err, cureSlots)
+	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != tooManyConnections && e.Code != limitExceeded {
+		return err
 	}
-	return err
+	if s.candidate && newHandover(f, s).decline(ctx) {
+		return fmt.Errorf("%w: %w", err, errNoSlot)
+	}
+	return fmt.Errorf("%w: %s", err, cureSlots)
 }
 
 // checkReserve warns if the server has too little left for pg_basebackup: two senders and a slot.
 // The Follower goes on, because the others may belong to other clusters.
 func (f *Follower) checkReserve(ctx context.Context, s *session) error {
-	var senders, slots int
+	var senders, slots, predecessors int
+	if s.candidate { // a predecessor is about to free one of each
+		offered, err := s.othersHold(ctx, f.group, predecessorLock)
+		if err != nil {
+			return err
+		}
+		if offered {
+			predecessors = 1
+		}
+	}
 	if err := s.use(ctx, connectTimeout, func(ctx context.Context) error {
 		return s.conn.QueryRow(ctx, `SELECT current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
     current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)`).Scan(&senders, &slots)
 	}); err != nil {
 		return fmt.Errorf("counting the free replication slots: %w", err)
 	}
-	if senders < 2 || slots < 1 {
+	if senders+predecessors < 2 || slots+predecessors < 1 {
 		f.log.Warn("the server has too few free WAL senders or replication slots for a backup: "+cureSlots, "senders", senders, "slots", slots)
 	}
 	return nil
@@ -147,54 +163,86 @@ func (f *Follower) checkReserve(ctx context.Context, s *session) error {
 // they take 4 MB, and no server commits that many while the Follower makes a query.
 const maxTransactions = 1 << 20
 
-// A replica reads a stream of changes.
+// A replica is the [source] of Replication. It reads a stream of changes.
 type replica struct {
 	follower  *Follower
 	conn      *pgconn.PgConn
 	catalog   *catalog
+	queue     *queue
 	progress  progress
 	relations map[uint32]*relation // those in the stream so far
 	xid       uint32               // the transaction whose changes are being read
 }
 
-// read queues the keys of the changes until the connection fails.
-func (r *replica) read(ctx context.Context, q *queue) error {
+func (r *replica) follow(ctx, until context.Context) error {
 	for silent := time.Duration(0); silent < r.follower.quiet; {
 		// The server answers the report, so that each period has a message.
-		if err := r.progress.report(ctx, q); err != nil {
+		if err := r.progress.report(ctx, r.queue); err != nil {
 			return err
 		}
-		messages, err := r.readFor(ctx, r.catalog.period, q)
+		messages, err := r.receiveFor(until, r.catalog.period)
 		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case !pgconn.Timeout(err):
+		case err != nil:
 			return err
+		case until.Err() != nil:
+			return ctx.Err()
 		case messages == 0:
 			silent += r.catalog.period
 		default:
 			silent = 0
 		}
-		if err := r.catalog.recheck(ctx, q); err != nil {
+		if err := r.catalog.recheck(ctx, r.queue); err != nil {
 			return err
 		}
 	}
 	return fmt.Errorf("the server has sent nothing for %v: the network has failed, or the server is decoding a large transaction", r.follower.quiet)
 }
 
-// readFor reads for a while. It returns the number of messages, and an error that
-// is a timeout if nothing failed.
-func (r *replica) readFor(ctx context.Context, d time.Duration, q *queue) (messages int, err error) {
+func (r *replica) readFor(ctx context.Context, d time.Duration) error {
+	_, err := r.receiveFor(ctx, d)
+	return err
+}
+
+// catchUp reads up to where the server writes its log now. The flushed position would not do: with
+// synchronous_commit = off, a commit is visible before it is flushed.
+//
+// The server sends only what it has flushed, and may leave the records of an open transaction unflushed
+// for long. So the query takes a transaction ID. The server flushes its commit, and all before it,
+// within three times wal_writer_delay.
+func (r *replica) catchUp(ctx context.Context) error {
+	var end pglogrepl.LSN
+	s := r.catalog.session
+	if err := s.use(ctx, connectTimeout, func(ctx context.Context) error {
+		return s.conn.QueryRow(ctx, "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint, pg_current_xact_id()", pgx.QueryExecModeExec).Scan((*uint64)(&end), nil)
+	}); err != nil {
+		return fmt.Errorf("asking for the end of the server's log: %w", err)
+	}
+	for r.progress.received < end {
+		if err := r.progress.send(r.progress.status(0, true)); err != nil { // the answer says how far the server has sent
+			return err
+		}
+		if err := cmp.Or(r.readFor(ctx, handoverPoll), ctx.Err()); err != nil {
+			return err
+		}
+	}
+	return r.catalog.recheck(ctx, r.queue)
+}
+
+// receiveFor is readFor, and also returns the number of messages.
+func (r *replica) receiveFor(ctx context.Context, d time.Duration) (messages int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
 	for ; ; messages++ {
 		message, err := r.conn.ReceiveMessage(ctx)
 		if err != nil {
+			if ctx.Err() != nil && !r.conn.IsClosed() {
+				return messages, nil
+			}
 			return messages, err
 		}
 		switch message := message.(type) {
 		case *pgproto3.CopyData:
-			err = r.handle(message.Data, q)
+			err = r.handle(message.Data, r.queue)
 		case *pgproto3.ErrorResponse:
 			err = pgconn.ErrorResponseToPgError(message)
 		case *pgproto3.CopyDone, *pgproto3.CommandComplete:

@@ -48,21 +48,43 @@ SET statement_timeout = 0; -- creating a slot may take long
 SET jit = off -- compiling the checks would take longer than running them`, formats, f.abandon.Milliseconds())
 }
 
-// A session is a connection for queries. It holds the lock of the group. Goroutines
+// A groupLock is one of the advisory locks of a group. Its value is the seed for the hash of the group's
+// name, so it is the same in all releases.
+type groupLock int64
+
+const (
+	turnLock        groupLock = 0 // exclusive: held by the Follower whose turn it is
+	candidateLock   groupLock = 1 // shared: by Followers that can take part in a handover, until they give up their turn
+	predecessorLock groupLock = 2 // shared: by Followers that have given up their turn, and still follow
+)
+
+// key returns the lock's key as an expression of SQL, in which $1 is the name of the group.
+func (l groupLock) key() string { return fmt.Sprintf("hashtextextended('peercache ' || $1, %d)", l) }
+
+// A session is a connection for queries. It holds the locks of the group. Goroutines
 // share it by use.
 type session struct {
-	conn     *pgx.Conn
-	version  int                        // the server's, such as 14
-	busy     chan struct{}              // holds a token during use
-	notified func(*pgconn.Notification) // called by the goroutine that reads from conn
+	conn      *pgx.Conn
+	version   int           // the server's, such as 14
+	standby   bool          // the server is one, so it has no notifications
+	candidate bool          // the session takes part in the handovers of a group
+	busy      chan struct{} // holds a token during use
+
+	// listeners has a function for each channel, which the goroutine that reads from conn calls.
+	// They are added before several goroutines use the session.
+	listeners map[string]func(payload string)
 }
 
 // connect opens a session. It returns when it is the turn of this Follower, until the
-// connection ends.
+// connection ends or the session gives up its turn.
 func (f *Follower) connect(ctx context.Context) (*session, error) {
-	s := &session{busy: make(chan struct{}, 1), notified: func(*pgconn.Notification) {}}
+	s := &session{busy: make(chan struct{}, 1), listeners: make(map[string]func(string))}
 	config := f.config.Copy()
-	config.OnNotification = func(_ *pgconn.PgConn, n *pgconn.Notification) { s.notified(n) }
+	config.OnNotification = func(_ *pgconn.PgConn, n *pgconn.Notification) {
+		if receive := s.listeners[n.Channel]; receive != nil {
+			receive(n.Payload)
+		}
+	}
 	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	var err error
@@ -71,7 +93,7 @@ func (f *Follower) connect(ctx context.Context) (*session, error) {
 	}
 	err = s.prepare(ctx, f.config, f.settings())
 	if err == nil && f.group != "" {
-		err = s.awaitTurn(ctx, f.group)
+		err = s.awaitTurn(ctx, f.group, f.turns)
 	}
 	if err != nil {
 		closeConn(ctx, s.conn)
@@ -86,8 +108,8 @@ func (s *session) prepare(ctx context.Context, config *pgx.ConnConfig, settings 
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	var pid uint32
-	if err := s.conn.QueryRow(ctx, "SELECT pg_backend_pid(), current_setting('server_version_num')::int / 10000",
-		pgx.QueryExecModeExec).Scan(&pid, &s.version); err != nil { // a pooler may lose a prepared statement
+	if err := s.conn.QueryRow(ctx, "SELECT pg_backend_pid(), current_setting('server_version_num')::int / 10000, pg_is_in_recovery()",
+		pgx.QueryExecModeExec).Scan(&pid, &s.version, &s.standby); err != nil { // a pooler may lose a prepared statement
 		return fmt.Errorf("asking for the server's version: %w", err)
 	}
 	if s.version < oldestVersion {
@@ -122,24 +144,52 @@ func (s *session) probe(ctx context.Context, config *pgx.ConnConfig) error {
 	return errors.Join(err, conn.Exec(ctx, "UNLISTEN "+name).Close())
 }
 
-// awaitTurn waits until the session holds the lock of a group.
-func (s *session) awaitTurn(ctx context.Context, group string) error {
-	for {
-		var free bool
-		if err := s.use(ctx, connectTimeout, func(ctx context.Context) error {
-			return s.conn.QueryRow(ctx, "SELECT pg_try_advisory_lock(hashtextextended($1, 0))", "peercache "+group).Scan(&free)
-		}); err != nil {
-			return fmt.Errorf("waiting for the turn of this process: %w", err)
+// awaitTurn waits until the session holds the turnLock of a group.
+func (s *session) awaitTurn(ctx context.Context, group string, every time.Duration) error {
+	if s.candidate = !s.standby; s.candidate {
+		if _, err := s.lock(ctx, group, "pg_advisory_lock_shared("+candidateLock.key()+") IS NOT NULL"); err != nil {
+			return err
 		}
-		if free {
-			return nil
+	}
+	for {
+		if free, err := s.lock(ctx, group, "pg_try_advisory_lock("+turnLock.key()+")"); free || err != nil {
+			return err
 		}
 		select {
-		case <-time.After(turnEvery):
+		case <-time.After(every):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
+}
+
+// giveUpTurn makes the session a predecessor. The turn is freed last, so that a successor finds one.
+func (s *session) giveUpTurn(ctx context.Context, group string) error {
+	for _, call := range []string{
+		"pg_advisory_lock_shared(" + predecessorLock.key() + ") IS NOT NULL",
+		"pg_advisory_unlock_shared(" + candidateLock.key() + ")",
+		"pg_advisory_unlock(" + turnLock.key() + ")",
+	} {
+		if _, err := s.lock(ctx, group, call); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// othersHold reports whether another session holds a shared lock of a group, or asks the same just now.
+func (s *session) othersHold(ctx context.Context, group string, l groupLock) (bool, error) {
+	return s.lock(ctx, group, "NOT pg_try_advisory_xact_lock("+l.key()+")")
+}
+
+// lock evaluates a condition that uses the key of a [groupLock].
+func (s *session) lock(ctx context.Context, group, condition string) (result bool, err error) {
+	if err := s.use(ctx, connectTimeout, func(ctx context.Context) error {
+		return s.conn.QueryRow(ctx, "SELECT "+condition, pgx.QueryExecModeExec, group).Scan(&result)
+	}); err != nil {
+		return false, fmt.Errorf("taking turns with the other followers of the group: %w", err)
+	}
+	return result, nil
 }
 
 // use calls queries when no other goroutine uses the connection. The timeout begins then.
