@@ -35,6 +35,9 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, runChild(url))
 		os.Exit(1)
 	}
+	if os.Getenv("PEERCACHE_TEST_EXAMPLE") != "" { // this child needs no server of its own
+		os.Exit(m.Run())
+	}
 	os.Exit(runTests(m))
 }
 
