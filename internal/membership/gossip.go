@@ -17,8 +17,10 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 )
 
 // A Gossip tells this process which others are in the cluster, and tells them of it. Its
@@ -27,9 +29,8 @@ type Gossip struct {
 	host       Host
 	logger     *slog.Logger
 	members    *memberList
-	advertised netip.AddrPort
 	memberlist memberlistAPI
-	sockets    *sockets
+	sockets    *gossipnet.Sockets
 	log        *lineLog // memberlist's
 	names      nameLimit
 	udp        *udpWatch
@@ -87,10 +88,6 @@ var errStopped = errors.New("peercache: gossip has stopped")
 // New binds the sockets and starts gossip. It contacts no other process: [Gossip.Enter] does.
 // ctx bounds the look-up of names. The caller must call [Gossip.Stop] in the end.
 func New(ctx context.Context, c Config) (*Gossip, error) {
-	credentials, err := newCredentials(c.Cluster, c.Self.Boot, c.Keys)
-	if err != nil {
-		return nil, err
-	}
 	bind, err := lookUpBind(ctx, c)
 	if err != nil {
 		return nil, err
@@ -100,14 +97,15 @@ func New(ctx context.Context, c Config) (*Gossip, error) {
 		return nil, err
 	}
 	log := newLineLog()
-	s, err := listen(c.Network, bind, log.print)
+	s, err := gossipnet.Listen(gossipnet.Config{
+		Network: c.Network, Bind: bind, Advertise: advertise, Cluster: c.Cluster, Boot: c.Self.Boot, Keys: c.Keys, Log: log.print,
+	})
 	if err != nil {
 		return nil, err
 	}
-	s.credentials, s.refused = credentials, c.Host.Refused
-	g, err := start(c, s, log, advertise)
+	g, err := start(c, s, log)
 	if err != nil {
-		s.close()
+		s.Close()
 	}
 	return g, err
 }
@@ -175,57 +173,38 @@ func awaitName(ctx context.Context, host string, lookUp func(context.Context, st
 }
 
 // start starts memberlist on sockets that are bound. If it fails, the caller closes them.
-func start(c Config, s *sockets, log *lineLog, advertise netip.AddrPort) (*Gossip, error) {
-	s.advertised = netip.AddrPortFrom(advertise.Addr(), cmp.Or(advertise.Port(), s.bound.Port()))
-	if err := checkAddr(advertise.Addr()); err != nil {
-		return nil, fmt.Errorf("peercache: gossip address %s: others cannot use it: %w", s.advertised, err)
-	}
+func start(c Config, s *gossipnet.Sockets, log *lineLog) (*Gossip, error) {
 	encrypted := len(c.Keys) > 0
-	if err := address.CheckHome(c.Self.URL, advertise.Addr()); err != nil && !encrypted { // others would keep this process out
+	if err := address.CheckHome(c.Self.URL, s.Addr().Addr()); err != nil && !encrypted { // others would keep this process out
 		if c.AdvertiseHost != "" {
 			return nil, fmt.Errorf("%w: give NodeOptions.AdvertiseGossip the URL's host, or set NodeOptions.Secret", err)
 		}
 		return nil, fmt.Errorf("%w: set NodeOptions.Gossip to the URL's host, or to 0.0.0.0 (IPv6: [::]) and a port", err)
 	}
-	members, err := newMemberList(c.Self, s.advertised.String(), c.Peers)
+	members, err := newMemberList(c.Self, s.Addr().String(), c.Peers)
 	if err != nil {
 		return nil, err
 	}
 	members.authenticated = encrypted
 	g := &Gossip{
-		host:       c.Host,
-		logger:     c.Logger,
-		members:    members,
-		advertised: s.advertised,
-		sockets:    s,
-		log:        log,
-		resolve:    address.Lookup,
-		wake:       make(chan struct{}, 1),
-		unknown:    make(chan struct{}, 1),
-		meetings:   make(chan struct{}, maxMeetings),
-		leaveSeen:  make(chan struct{}, 1),
-		alone:      make(chan struct{}, 1),
-		revived:    make(chan string, 1),
-		stopped:    make(chan struct{}),
-		calls:      make(chan struct{}, 1),
-		viewing:    make(chan struct{}, 1),
+		host:      c.Host,
+		logger:    c.Logger,
+		members:   members,
+		sockets:   s,
+		log:       log,
+		resolve:   address.Lookup,
+		wake:      make(chan struct{}, 1),
+		unknown:   make(chan struct{}, 1),
+		meetings:  make(chan struct{}, maxMeetings),
+		leaveSeen: make(chan struct{}, 1),
+		alone:     make(chan struct{}, 1),
+		revived:   make(chan string, 1),
+		stopped:   make(chan struct{}),
+		calls:     make(chan struct{}, 1),
+		viewing:   make(chan struct{}, 1),
 	}
 	g.udp = newUDPWatch(g)
 	log.tcpOnly = g.udp.noteTCPOnlyProbe
-	s.received, s.taken = g.notePacket, members.forgetFailed
-	s.answered = func(boot uint64, at net.Addr) error {
-		if boot != c.Self.Boot {
-			c.Peers.NoteContact()
-			g.udp.noteStream()
-			g.noteAlive(boot)
-		}
-		return members.noteAnswer(boot, at)
-	}
-	s.absent = func(addr string) {
-		for _, s := range members.suspects(func(s suspect) bool { return s.addr == addr && s.isMet }) {
-			g.Examine(s.url)
-		}
-	}
 	config, err := g.profile(c.Keys)
 	if err != nil {
 		return nil, err
@@ -235,7 +214,7 @@ func start(c Config, s *sockets, log *lineLog, advertise netip.AddrPort) (*Gossi
 		g.end()
 		return nil, fmt.Errorf("peercache: gossip: %w", err)
 	}
-	s.serve() // not before: a process that joined this one during Create would not learn of it
+	s.Serve(events{g}) // not before: a process that joined this one during Create would not learn of it
 	g.wg.Go(g.announceChanges)
 	g.wg.Go(g.rejoinRevived)
 	g.wg.Go(g.udp.run)
@@ -276,7 +255,7 @@ func (g *Gossip) run(f func()) bool {
 // pause waits for a time, and returns false at once if gossip stops.
 func (g *Gossip) pause(d time.Duration) bool { return pause(g.ctx, d) }
 
-// events are the functions that memberlist calls. It holds its lock during NotifyJoin,
+// events are the functions that memberlist and the sockets call. memberlist holds its lock during NotifyJoin,
 // NotifyUpdate and NotifyLeave, and a process that blocks in one answers no probes: so they
 // only copy. Timers of memberlist call them after Shutdown too.
 type events struct{ *Gossip }
@@ -285,7 +264,27 @@ var (
 	_ memberlist.EventDelegate = events{}
 	_ memberlist.Delegate      = events{}
 	_ memberlist.MergeDelegate = events{}
+	_ memberlist.AliveDelegate = events{}
 )
+
+func (e events) Received(from net.Addr) { e.notePacket(from) }
+func (e events) Refused(from string)    { e.host.Refused(from) }
+func (e events) Taken(addr string)      { e.members.forgetFailed(addr) }
+
+func (e events) Answered(boot uint64, at net.Addr) error {
+	if table := e.members.table; boot != table.Self().Boot {
+		table.NoteContact()
+		e.udp.noteStream()
+		e.noteAlive(boot)
+	}
+	return e.members.noteAnswer(boot, at)
+}
+
+func (e events) Absent(addr string) {
+	for _, s := range e.members.suspects(func(s suspect) bool { return s.addr == addr && s.isMet }) {
+		e.Examine(s.url)
+	}
+}
 
 func (e events) NotifyJoin(n *memberlist.Node)   { e.alive(n, true) }
 func (e events) NotifyUpdate(n *memberlist.Node) { e.alive(n, false) }
@@ -334,3 +333,42 @@ func (events) NotifyMsg([]byte)                {}
 func (events) GetBroadcasts(int, int) [][]byte { return nil }
 func (events) LocalState(bool) []byte          { return nil }
 func (events) MergeRemoteState([]byte, bool)   {}
+
+// A nameLimit bounds how many members packets can name: memberlist remembers each, and forgets the dead
+// ones after a minute, or later if there are many. Its lock guards the fields.
+type nameLimit struct {
+	recent map[string]struct{} // names that this process has learned in this window
+	end    time.Time           // of the window
+}
+
+// nameWindow lets 20 deploys of 200 processes follow each other within it.
+const nameWindow = 10 * time.Minute
+
+// NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted.
+func (e events) NotifyAlive(n *memberlist.Node) error {
+	if len(n.Name) > maxName || len(n.Meta) > memberlist.MetaMaxSize {
+		return errLong
+	}
+	known, others := e.members.find(n.Name)
+	if known {
+		return nil
+	}
+	if e.members.isEvicted(n.Name) {
+		return errEvicted
+	}
+	l := &e.names
+	if now := time.Now(); l.recent == nil || now.After(l.end) {
+		l.recent, l.end = make(map[string]struct{}), now.Add(nameWindow)
+	}
+	if l.recent[n.Name] = struct{}{}; len(l.recent) > consistenthash.MaxNodes || others >= consistenthash.MaxNodes {
+		delete(l.recent, n.Name)
+		return errTooMany
+	}
+	return nil
+}
+
+var (
+	errLong    = errors.New("its name or its meta data are too long")
+	errEvicted = errors.New("it cannot deny its death, and not all members have forgotten that yet")
+	errTooMany = fmt.Errorf("there are %d others", consistenthash.MaxNodes)
+)

@@ -1,15 +1,17 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 )
 
 const (
@@ -51,7 +53,7 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 	leaving := !g.host.UnlessLeaving(func() {})
 	switch {
 	case o.err == nil, !g.Alone(), leaving:
-	case errors.Is(o.err, errOtherSecret):
+	case errors.Is(o.err, gossipnet.ErrOtherSecret):
 		return o.err
 	case isAbsent(o.err):
 		g.logger.Info("peercache: no seed is there yet: this node starts alone, and goes on trying", "seeds", names(seeds))
@@ -120,12 +122,12 @@ func (g *Gossip) join(addrs []string) (reached int, err error) {
 		errs    = make([]error, len(addrs))
 	)
 	for i, addr := range addrs {
-		ap, err := parseAddr(addr) // also keeps names from memberlist, which would look them up
+		ap, err := gossipnet.ParseAddr(addr) // also keeps names from memberlist, which would look them up
 		if err != nil {
 			errs[i] = fmt.Errorf("peercache: gossip with %q: %w", addr, err)
 			continue
 		}
-		if ap == g.advertised {
+		if ap == g.sockets.Addr() {
 			continue
 		}
 		wg.Add(1)
@@ -150,21 +152,10 @@ func (g *Gossip) join(addrs []string) (reached int, err error) {
 	return 0, errors.Join(errs...)
 }
 
-// answers are the errors of a stream that show that the machine at the other end is reached.
-var answers = [...]error{errOtherSecret, errNotGossip, errHungUp, errAbsent}
-
 // joinCause returns the reason why one address was not joined. memberlist returns it as a list of
 // one, with a text of several lines, and does not wrap the error of the dial.
 func joinCause(err error) error {
-	for _, cause := range answers {
-		if strings.Contains(err.Error(), cause.Error()) {
-			return cause
-		}
-	}
-	if one := errors.Unwrap(err); one != nil {
-		return one
-	}
-	return err
+	return cmp.Or(gossipnet.AnswerIn(err), errors.Unwrap(err), err)
 }
 
 // isAbsent reports whether no seed exists yet: the first process of a cluster finds none.
@@ -173,7 +164,7 @@ func isAbsent(err error) bool {
 		return !slices.ContainsFunc(all.Unwrap(), func(err error) bool { return !isAbsent(err) })
 	}
 	unknown, ok := errors.AsType[*net.DNSError](err)
-	return errors.Is(err, errAbsent) || ok && unknown.IsNotFound
+	return errors.Is(err, gossipnet.ErrAbsent) || ok && unknown.IsNotFound
 }
 
 // warnOfSeeds warns once a minute that no seed answers.

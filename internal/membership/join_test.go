@@ -18,6 +18,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -84,8 +85,8 @@ func TestJoinNamesSeedWithOtherSecret(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, b := testConfig("a"), testConfig("b")
 			a.Keys, b.Keys = keys[0], keys[1]
-			if err := startTest(t, a).Enter(t.Context(), []Seed{mustParse(t, startTest(t, b).Addr())}); !errors.Is(err, errOtherSecret) {
-				t.Errorf("Enter = %v, want %v", err, errOtherSecret)
+			if err := startTest(t, a).Enter(t.Context(), []Seed{mustParse(t, startTest(t, b).Addr())}); !errors.Is(err, gossipnet.ErrOtherSecret) {
+				t.Errorf("Enter = %v, want %v", err, gossipnet.ErrOtherSecret)
 			}
 		})
 	}

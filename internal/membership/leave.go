@@ -174,7 +174,7 @@ func (g *Gossip) tellGone() bool {
 	defer cancel()
 	for told := make(map[string]bool); g.tellRest(ctx, Gone, told); pause(ctx, latecomerPause) {
 		if g.members.withdraw(told) {
-			g.sockets.withdraw()
+			g.sockets.Withdraw()
 			return true
 		}
 	}

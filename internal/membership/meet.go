@@ -9,6 +9,7 @@ import (
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 )
 
 // A process that gossip names becomes a member only after this process has "met" it: the two had a TCP
@@ -95,7 +96,7 @@ func (l *memberList) noteAnswer(boot uint64, from net.Addr) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mu.withdrawn {
-		return errWithdrawn
+		return gossipnet.ErrWithdrawn
 	}
 	for name, p := range l.mu.peers {
 		a.named = a.named || p.Boot == boot
@@ -112,9 +113,6 @@ func (l *memberList) noteAnswer(boot uint64, from net.Addr) error {
 	}
 	return nil
 }
-
-// errWithdrawn refuses a stream.
-var errWithdrawn = errors.New("this process has left")
 
 // withdraw makes this process refuse further meetings, and reports whether it did. told has the names of the
 // processes that know that this process has left. withdraw fails if a known process that is not gone is

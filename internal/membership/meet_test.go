@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 )
 
 // A recorder is a socket that remembers all packets that arrive.
@@ -216,8 +218,8 @@ func TestLeaverWaitsForAllThatMetItAndThenMeetsNoOther(t *testing.T) {
 		if !members.withdraw(map[string]bool{name: true}) {
 			t.Errorf("it has not withdrawn after %v", leavingTime)
 		}
-		if err := members.noteAnswer(2, from); !errors.Is(err, errWithdrawn) {
-			t.Errorf("another process answers: %v, want %v", err, errWithdrawn)
+		if err := members.noteAnswer(2, from); !errors.Is(err, gossipnet.ErrWithdrawn) {
+			t.Errorf("another process answers: %v, want %v", err, gossipnet.ErrWithdrawn)
 		}
 	})
 }

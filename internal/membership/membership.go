@@ -1,5 +1,5 @@
 // Package membership finds out which processes are in the cluster, and tells them of this
-// one. It is the only package that imports memberlist, which gossips by the SWIM protocol
+// one. Only it and gossipnet below it import memberlist, which gossips by the SWIM protocol
 // with the extensions of Lifeguard.
 //
 // It decides which processes are members, which process is the member if several have the same URL,
@@ -34,9 +34,8 @@
 //	verdict.go   finds proof that a member has ended
 //	leave.go     tells the others that this process leaves, and stops
 //
-// Below these, profile.go has memberlist's configuration, sockets.go its connections, log.go
-// its log, and meta.go the encoding of a member. accept.go, credentials.go and messages.go refuse
-// strangers. meet.go makes a member count only after it was at the other end of a stream.
+// Below these, profile.go has memberlist's configuration, log.go its log, and meta.go the encoding of a member. Package
+// gossipnet has its sockets, and refuses strangers. meet.go makes a member count only after it was at the other end of a stream.
 package membership
 
 import (
@@ -44,6 +43,7 @@ import (
 	"log/slog"
 	"net"
 
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 	"github.com/peercache/peercache/internal/peers"
 )
 
@@ -81,13 +81,8 @@ func MemberOf(p peers.Process) Member {
 	return Member{URL: p.URL, Zone: p.Zone, Weight: p.Weight, Boot: p.Boot, Token: p.Token, State: state}
 }
 
-// A Network is where connections come from. Its fields are those of the public
-// peercache.Network, which documents them, so that one converts to the other.
-type Network struct {
-	Dial         func(ctx context.Context, network, addr string) (net.Conn, error)
-	Listen       func(network, addr string) (net.Listener, error)
-	ListenPacket func(network, addr string) (net.PacketConn, error)
-}
+// A Network is where connections come from.
+type Network = gossipnet.Network
 
 // SystemNetwork returns the operating system's network.
 func SystemNetwork() *Network {

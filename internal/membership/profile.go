@@ -66,7 +66,7 @@ func (g *Gossip) profile(keys [][]byte) (*memberlist.Config, error) {
 		}
 	}
 	c.Transport = g.sockets
-	c.BindPort = int(g.advertised.Port())
+	c.BindPort = int(g.sockets.Addr().Port())
 	c.ProbeInterval = probeInterval
 	c.ProbeTimeout = probeTimeout
 	c.IndirectChecks = indirectChecks
@@ -79,7 +79,7 @@ func (g *Gossip) profile(keys [][]byte) (*memberlist.Config, error) {
 	c.PushPullInterval = pushPullInterval
 	c.TCPTimeout = streamTimeout
 	c.GossipToTheDeadTime = gossipToTheDead
-	c.UDPBufferSize = packetBytes - len(g.sockets.credentials.label)
+	c.UDPBufferSize = packetBytes - g.sockets.PacketOverhead()
 	// Its LZW takes 64 KiB of memory for each packet of a few hundred bytes.
 	c.EnableCompression = false
 	c.Logger = log.New(g.log, "", 0)

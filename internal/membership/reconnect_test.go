@@ -125,6 +125,7 @@ func TestPacketOfFailedMemberBringsItBack(t *testing.T) {
 				awaitStates(t, a, time.Minute, "http://n0 joining")
 				time.Sleep(2 * gossipToTheDead)
 				b = start("n1", 1) // it knows no other, and only its packets tell of it
+				const nackMessage = 11
 				dials.Store(0)
 				lose.Store(lostDials)
 				for begin := time.Now(); time.Since(begin) < time.Second; time.Sleep(time.Millisecond) {

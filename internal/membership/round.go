@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 )
 
 const (
@@ -124,8 +126,7 @@ func (r *round) try(ctx context.Context, addr string, many, ofName bool) outcome
 // process does not reach yet. That excludes an address of the other IP version that fails at once: names often
 // have one that the machine cannot use.
 func (g *Gossip) failure(addr string, began time.Time, err error) outcome {
-	to, unusable := parseAddr(addr)
-	answered := slices.ContainsFunc(answers[:], func(answer error) bool { return errors.Is(err, answer) })
-	usable := unusable == nil && (to.Addr().Is4() == g.advertised.Addr().Is4() || time.Since(began) > streamTimeout/2)
-	return outcome{silent: usable && !answered, err: err}
+	to, unusable := gossipnet.ParseAddr(addr)
+	usable := unusable == nil && (to.Addr().Is4() == g.sockets.Addr().Addr().Is4() || time.Since(began) > streamTimeout/2)
+	return outcome{silent: usable && gossipnet.AnswerIn(err) == nil, err: err}
 }

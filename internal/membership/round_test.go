@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -30,7 +31,7 @@ type exchangeCounter struct {
 }
 
 func (c exchangeCounter) Write(b []byte) (int, error) {
-	if len(b) > statesHeader && isSmall(b) {
+	if bytes.HasPrefix(b, []byte("\x06\x83\xa4Join")) { // how memberlist begins a message with all members
 		c.n.Add(1)
 	}
 	return c.Conn.Write(b)

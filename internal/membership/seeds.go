@@ -63,7 +63,7 @@ func notAddress(seed string) error {
 func (g *Gossip) warnOfLoopback(addrs []string) {
 	self := g.members.self().URL
 	u, err := url.Parse(self)
-	if err != nil || !address.IsLoopback(u.Hostname()) && !g.advertised.Addr().IsLoopback() {
+	if err != nil || !address.IsLoopback(u.Hostname()) && !g.sockets.Addr().Addr().IsLoopback() {
 		return
 	}
 	for _, addr := range addrs {

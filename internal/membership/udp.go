@@ -98,6 +98,6 @@ func (w *udpWatch) warn() {
 	g.run(func() {
 		g.logger.Warn("peercache: gossip gets through by TCP but not by UDP: nodes disagree about the members", "gossip", g.Addr(),
 			"fix", fmt.Sprintf("open port %d/UDP between all nodes, in both directions; if the port is mapped, map TCP and UDP, and "+
-				"set NodeOptions.AdvertiseGossip to the outer address; without UDP, call SetPeers instead of Join", g.advertised.Port()))
+				"set NodeOptions.AdvertiseGossip to the outer address; without UDP, call SetPeers instead of Join", g.sockets.Addr().Port()))
 	})
 }

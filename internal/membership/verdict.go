@@ -11,6 +11,7 @@ import (
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/membership/gossipnet"
 	"github.com/peercache/peercache/internal/peers"
 )
 
@@ -84,7 +85,7 @@ func (g *Gossip) examine(url string) (memberEnded bool) {
 func (g *Gossip) seemsDead(s suspect) bool {
 	witnesses := slices.DeleteFunc(slices.Clone(g.members.table.View().Awaited()), func(url string) bool { return url == s.url })
 	rand.Shuffle(len(witnesses), func(i, j int) { witnesses[i], witnesses[j] = witnesses[j], witnesses[i] })
-	unanswered, stop := context.WithCancel(g.ctx)
+	waiting, stop := context.WithCancel(g.ctx)
 	defer stop()
 	check := func(isAlive func() bool) {
 		g.run(func() {
@@ -95,13 +96,13 @@ func (g *Gossip) seemsDead(s suspect) bool {
 		})
 	}
 	for i := range ownPings {
-		check(func() bool { return pause(unanswered, time.Duration(i)*pingSpacing) && g.ping(s) })
+		check(func() bool { return pause(waiting, time.Duration(i)*pingSpacing) && g.ping(s) })
 	}
 	for _, url := range witnesses[:min(len(witnesses), indirectChecks)] {
 		check(func() bool { return g.host.AskToPing(g.ctx, url, s.url, s.boot) })
 	}
 	end := time.Now().Add(pingPatience)
-	return g.refuses(s.addr) && pause(unanswered, time.Until(end)) && unanswered.Err() == nil
+	return g.refuses(s.addr) && pause(waiting, time.Until(end)) && waiting.Err() == nil
 }
 
 // Ping reports whether the process with a URL and a boot ID answers a ping within a fifth of a second. It sends none to a
@@ -129,7 +130,7 @@ func (g *Gossip) refuses(addr string) bool {
 	if err == nil {
 		_ = conn.Close()
 	}
-	return errors.Is(err, errAbsent)
+	return errors.Is(err, gossipnet.ErrAbsent)
 }
 
 // noteAlive takes back the verdict on a process that has answered.

@@ -32,7 +32,7 @@ var mayImport = map[string]string{
 	"internal/wire":         "",
 	"internal/transport":    "consistenthash internal/address internal/clock internal/wire",
 	"internal/invalidation": "consistenthash internal/address internal/clock internal/peers internal/wire",
-	"internal/membership":   "consistenthash internal/address internal/clock internal/peers internal/wire",
+	"internal/membership":   "consistenthash internal/address internal/clock internal/membership/gossipnet internal/peers internal/wire",
 	"internal/peers":        "internal/clock",
 	"internal/workgroup":    "",
 	"internal/lifecycle":    "internal/wire",
@@ -45,6 +45,8 @@ var mayImport = map[string]string{
 	"internal/verify":       "internal/clock internal/report internal/store",
 	"internal/engine": "consistenthash internal/admission internal/clock internal/errorsize internal/handoff internal/invalidation internal/lifecycle internal/report " +
 		"internal/peers internal/ring internal/store internal/stripe internal/transport internal/wire",
+	"internal/membership/gossipnet": "consistenthash internal/address internal/clock internal/wire",
+
 	"internal/manyerrors": "internal/wire",
 	"internal/cachelog":   "internal/clock internal/codec internal/manyerrors internal/wire",
 	"internal/valuecodec": "internal/cachelog internal/codec internal/store internal/verify internal/wire",

@@ -1,7 +1,18 @@
-package membership
+// Package gossipnet is the network below memberlist: a TCP listener and a UDP socket with the same port, which pass on only what
+// processes of this cluster send. As in memberlist, a "packet" is a UDP message, and a "stream" is a TCP connection.
+//
+//	sockets.go      listens, dials, and sends and receives packets
+//	accept.go       accepts streams, and bounds how many strangers can hold open
+//	credentials.go  tells the processes of this cluster from strangers
+//	messages.go     refuses the messages of memberlist that no such process sends
+//
+// It replaces memberlist's own NetTransport, which knows no other network than the operating system's, hands packets over an
+// unbuffered channel, and leaves streams open when it is shut down.
+package gossipnet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,28 +28,46 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/clock"
 )
 
-// sockets connect memberlist to a Network: a TCP listener and a UDP socket with the same
-// port, and every stream that was accepted or dialed.
-//
-// Not memberlist's own NetTransport: it knows no other network than the operating system's,
-// hands packets over an unbuffered channel, and leaves streams open when it is shut down.
-type sockets struct {
-	network  *Network
-	listener net.Listener
-	conn     net.PacketConn
-	bound    netip.AddrPort
-	report   func(slog.Level, string)
+// A Network is where connections come from. Its fields are those of the public
+// peercache.Network, which documents them, so that one converts to the other.
+type Network struct {
+	Dial         func(ctx context.Context, network, addr string) (net.Conn, error)
+	Listen       func(network, addr string) (net.Listener, error)
+	ListenPacket func(network, addr string) (net.PacketConn, error)
+}
 
-	// These are set before serve.
+// A Config is what [Listen] needs.
+type Config struct {
+	Network   *Network
+	Bind      netip.AddrPort // port 0 picks one that is free for both TCP and UDP
+	Advertise netip.AddrPort // at which others reach Bind; port 0 stands for the bound one
+	Cluster   string
+	Boot      uint64                   // the boot ID of this process
+	Keys      [][]byte                 // AES keys, the primary one first; none without a secret
+	Log       func(slog.Level, string) // must not block
+}
+
+// An Observer is told what happens at the sockets. Its methods are called from several goroutines, and must not block.
+type Observer interface {
+	Answered(boot uint64, at net.Addr) error // which process is at the other end of a stream; an error ends the stream
+	Received(from net.Addr)                  // a packet of this cluster has arrived
+	Refused(from string)                     // a packet or a stream of a stranger was refused
+	Absent(addr string)                      // an address has refused a connection
+	Taken(addr string)                       // a process of another cluster has answered at an address
+}
+
+// Sockets are memberlist's transport. They keep track of every stream that was accepted or dialed.
+type Sockets struct {
+	network     *Network
+	listener    net.Listener
+	conn        net.PacketConn
 	advertised  netip.AddrPort
 	credentials *credentials
-	refused     func(from string)
-	answered    func(boot uint64, at net.Addr) error // notes which process is at the other end of a stream, or refuses it
-	received    func(from net.Addr)                  // notes a packet of this cluster; must not block
-	absent      func(addr string)                    // if set, it notes an address that has refused a connection
-	taken       func(addr string)                    // if set, it notes an address at which a process of another cluster has answered
+	log         func(slog.Level, string)
+	observer    Observer // set by Serve
 
 	streams chan net.Conn           // accepted ones; unbuffered: memberlist always reads it
 	packets chan *memberlist.Packet // never closed: memberlist would take nil for a packet
@@ -57,7 +86,7 @@ type sockets struct {
 	}
 }
 
-var _ memberlist.NodeAwareTransport = (*sockets)(nil)
+var _ memberlist.NodeAwareTransport = (*Sockets)(nil)
 
 const (
 	// Another process may take the port for UDP after it was found free for TCP. Ten misses
@@ -76,62 +105,81 @@ const (
 	packetQueue = 256
 )
 
-// listen binds both sockets. The caller starts the readers with serve and ends all with
-// close.
-func listen(network *Network, want netip.AddrPort, report func(slog.Level, string)) (*sockets, error) {
-	s := &sockets{
-		network: network,
-		report:  report,
-		streams: make(chan net.Conn),
-		packets: make(chan *memberlist.Packet, packetQueue),
-		freed:   make(chan struct{}, 1),
+// ErrWithdrawn is the error of a stream that this process does not open or accept any more.
+var ErrWithdrawn = errors.New("this process has left")
+
+// Listen binds both sockets. The caller must call Serve before it uses them, and Close in the end.
+func Listen(c Config) (*Sockets, error) {
+	credentials, err := newCredentials(c.Cluster, c.Boot, c.Keys)
+	if err != nil {
+		return nil, err
 	}
-	var err error
+	s := &Sockets{
+		network:     c.Network,
+		credentials: credentials,
+		log:         c.Log,
+		streams:     make(chan net.Conn),
+		packets:     make(chan *memberlist.Packet, packetQueue),
+		freed:       make(chan struct{}, 1),
+	}
+	var port uint16
 	for range bindAttempts {
-		if err = s.bind(want); err == nil || want.Port() != 0 {
+		if port, err = s.bind(c.Bind); err == nil || c.Bind.Port() != 0 {
 			break
 		}
 	}
 	switch {
 	case address.IsErrno(err, syscall.EADDRNOTAVAIL):
 		return nil, fmt.Errorf("peercache: gossip address %s: %w: set NodeOptions.Gossip to an address of this machine, or to 0.0.0.0 "+
-			"(IPv6: [::]) and a port if the node's URL has an address that is translated", want, err)
-	case address.IsErrno(err, syscall.EADDRINUSE) && want.Port() != 0:
+			"(IPv6: [::]) and a port if the node's URL has an address that is translated", c.Bind, err)
+	case address.IsErrno(err, syscall.EADDRINUSE) && c.Bind.Port() != 0:
 		return nil, fmt.Errorf("peercache: gossip address %s: %w: another process listens there, "+
-			"perhaps one that is leaving its cluster: wait until it has ended, or set NodeOptions.Gossip to another port (0 picks one)", want, err)
+			"perhaps one that is leaving its cluster: wait until it has ended, or set NodeOptions.Gossip to another port (0 picks one)", c.Bind, err)
 	case err != nil:
-		return nil, fmt.Errorf("peercache: gossip address %s: %w", want, err)
+		return nil, fmt.Errorf("peercache: gossip address %s: %w", c.Bind, err)
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.mu.open = make(map[*stream]struct{})
+	s.advertised = netip.AddrPortFrom(c.Advertise.Addr(), cmp.Or(c.Advertise.Port(), port))
+	if err := checkAddr(s.advertised.Addr()); err != nil {
+		s.Close()
+		return nil, fmt.Errorf("peercache: gossip address %s: others cannot use it: %w", s.advertised, err)
+	}
 	return s, nil
 }
 
-func (s *sockets) bind(want netip.AddrPort) error {
+func (s *Sockets) bind(want netip.AddrPort) (port uint16, err error) {
 	listener, err := s.network.Listen("tcp", want.String())
 	if err != nil {
-		return err
+		return 0, err
 	}
 	bound, err := netip.ParseAddrPort(listener.Addr().String())
 	if err != nil {
-		return errors.Join(err, listener.Close())
+		return 0, errors.Join(err, listener.Close())
 	}
 	// The address as it was asked for: a listener on 0.0.0.0 says that it is on [::].
 	conn, err := s.network.ListenPacket("udp", netip.AddrPortFrom(want.Addr(), bound.Port()).String())
 	if err != nil {
-		return errors.Join(err, listener.Close())
+		return 0, errors.Join(err, listener.Close())
 	}
-	s.listener, s.conn, s.bound = listener, conn, bound
-	return nil
+	s.listener, s.conn = listener, conn
+	return bound.Port(), nil
 }
 
-// serve starts the readers.
-func (s *sockets) serve() {
+// Addr returns the address that others are told.
+func (s *Sockets) Addr() netip.AddrPort { return s.advertised }
+
+// PacketOverhead returns how many bytes the sockets add to each packet.
+func (s *Sockets) PacketOverhead() int { return len(s.credentials.label) }
+
+// Serve starts to read packets and to accept streams.
+func (s *Sockets) Serve(o Observer) {
+	s.observer = o
 	s.wg.Go(s.acceptStreams)
 	s.wg.Go(s.readPackets)
 }
 
-func (s *sockets) readPackets() {
+func (s *Sockets) readPackets() {
 	buf := make([]byte, maxDatagram)
 	var pause time.Duration
 	for {
@@ -149,10 +197,10 @@ func (s *sockets) readPackets() {
 		}
 		content, ok := s.credentials.open(buf[:n])
 		if !ok { // not queued: a flood of strangers' packets keeps out none of a member
-			s.refused(from.String())
+			s.observer.Refused(from.String())
 			continue
 		}
-		s.received(from)
+		s.observer.Received(from)
 		select {
 		case s.packets <- &memberlist.Packet{Buf: bytes.Clone(content), From: from, Timestamp: at}: // memberlist keeps Buf
 		default: // memberlist is too slow: if this waited, the socket's buffer would drop packets instead, only later
@@ -162,72 +210,57 @@ func (s *sockets) readPackets() {
 
 // retry waits for the next attempt of an operation that has just failed with err. It
 // returns false as soon as the sockets are closed.
-func (s *sockets) retry(operation string, err error, pause *time.Duration) bool {
+func (s *Sockets) retry(operation string, err error, pause *time.Duration) bool {
 	if s.ctx.Err() != nil {
 		return false
 	}
-	s.report(slog.LevelWarn, operation+": "+err.Error())
+	s.log(slog.LevelWarn, operation+": "+err.Error())
 	*pause = min(max(2**pause, minReadPause), maxReadPause)
-	timer := time.NewTimer(*pause)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-s.ctx.Done():
-		return false
-	}
+	return clock.Sleep(s.ctx, *pause) == nil
 }
 
 // FinalAdvertiseAddr returns the address that others are told.
-func (s *sockets) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+func (s *Sockets) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return s.advertised.Addr().AsSlice(), int(s.advertised.Port()), nil
 }
 
 // PacketCh has the packets that arrived.
-func (s *sockets) PacketCh() <-chan *memberlist.Packet { return s.packets }
+func (s *Sockets) PacketCh() <-chan *memberlist.Packet { return s.packets }
 
 // StreamCh has the streams that were accepted.
-func (s *sockets) StreamCh() <-chan net.Conn { return s.streams }
+func (s *Sockets) StreamCh() <-chan net.Conn { return s.streams }
 
 // WriteToAddress is WriteTo.
-func (s *sockets) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
+func (s *Sockets) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	return s.WriteTo(b, a.Addr)
 }
 
-// WriteTo sends one packet to addr.
-func (s *sockets) WriteTo(b []byte, addr string) (time.Time, error) {
-	err := s.send(b, addr)
-	return time.Now(), err // after the call: a round trip must not look longer than it was
-}
-
-func (s *sockets) send(b []byte, addr string) error {
-	to, err := parseAddr(addr)
+// WriteTo sends one packet to addr. It returns the time after the write: a round trip must not look longer than it was.
+func (s *Sockets) WriteTo(b []byte, addr string) (time.Time, error) {
+	to, err := ParseAddr(addr)
 	if err == nil {
 		_, err = s.conn.WriteTo(slices.Concat(s.credentials.label, b), net.UDPAddrFromAddrPort(to))
-	}
-	if err == nil {
-		return nil
 	}
 	// memberlist suspects a peer after a failed send only if the error looks like the
 	// operating system's. After any other it considers the probe not made, and the peer
 	// would stay a member forever.
-	if _, ok := errors.AsType[*net.OpError](err); ok {
-		return err
+	if _, ok := errors.AsType[*net.OpError](err); err != nil && !ok {
+		err = &net.OpError{Op: "write", Net: "udp", Err: err}
 	}
-	return &net.OpError{Op: "write", Net: "udp", Err: err}
+	return time.Now(), err
 }
 
 // DialAddressTimeout is DialTimeout.
-func (s *sockets) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (s *Sockets) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	return s.DialTimeout(a.Addr, timeout)
 }
 
 // DialTimeout opens a stream to a process of this cluster at addr. It may be used until timeout has
 // passed, and longer if the caller sets another deadline.
-func (s *sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
-	to, err := parseAddr(addr)
+func (s *Sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+	to, err := ParseAddr(addr)
 	if s.withdrawn.Load() {
-		err = errWithdrawn
+		err = ErrWithdrawn
 	}
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}
@@ -237,10 +270,8 @@ func (s *sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, err
 	defer cancel()
 	conn, err := s.network.Dial(ctx, "tcp", to.String())
 	if address.Refused(err) {
-		if s.absent != nil {
-			s.absent(to.String())
-		}
-		err = &net.OpError{Op: "dial", Net: "tcp", Err: errAbsent} // the type tells memberlist that the peer has failed
+		s.observer.Absent(to.String())
+		err = &net.OpError{Op: "dial", Net: "tcp", Err: ErrAbsent} // the type tells memberlist that the peer has failed
 	}
 	if err != nil {
 		return nil, err
@@ -254,10 +285,10 @@ func (s *sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, err
 		boot, err = s.credentials.greet(conn)
 	}
 	if err == nil {
-		err = s.answered(boot, net.TCPAddrFromAddrPort(to))
+		err = s.observer.Answered(boot, net.TCPAddrFromAddrPort(to))
 	}
-	if s.taken != nil && (errors.Is(err, errOtherCluster) || errors.Is(err, errOtherSecret)) {
-		s.taken(to.String())
+	if errors.Is(err, errOtherCluster) || errors.Is(err, ErrOtherSecret) {
+		s.observer.Taken(to.String())
 	}
 	if err != nil {
 		_ = st.Close()
@@ -266,9 +297,9 @@ func (s *sockets) DialTimeout(addr string, timeout time.Duration) (net.Conn, err
 	return st, nil
 }
 
-// keep notes conn, so that close finds it. After close it closes conn at once. accepted is zero if
+// keep notes conn, so that Close finds it. After Close it closes conn at once. accepted is zero if
 // this process has opened the stream.
-func (s *sockets) keep(conn net.Conn, accepted time.Time) (*stream, error) {
+func (s *Sockets) keep(conn net.Conn, accepted time.Time) (*stream, error) {
 	st := &stream{Conn: conn, sockets: s, accepted: accepted}
 	s.mu.Lock()
 	closed := s.mu.closed
@@ -283,22 +314,22 @@ func (s *sockets) keep(conn net.Conn, accepted time.Time) (*stream, error) {
 	return st, nil
 }
 
-// withdraw ends the accepting and opening of streams. Packets still travel.
-func (s *sockets) withdraw() {
+// Withdraw ends the accepting and opening of streams. Packets still travel.
+func (s *Sockets) Withdraw() {
 	if !s.withdrawn.Swap(true) {
 		_ = s.listener.Close()
 	}
 }
 
-// Shutdown is close.
-func (s *sockets) Shutdown() error {
-	s.close()
+// Shutdown is Close.
+func (s *Sockets) Shutdown() error {
+	s.Close()
 	return nil
 }
 
-// close closes the sockets and all streams, and returns when the readers have ended. It may
+// Close closes the sockets and all streams, and returns when the readers have ended. It may
 // be called more than once.
-func (s *sockets) close() {
+func (s *Sockets) Close() {
 	s.mu.Lock()
 	again := s.mu.closed
 	s.mu.closed = true
@@ -307,7 +338,7 @@ func (s *sockets) close() {
 	s.mu.Unlock()
 	if !again {
 		s.cancel()
-		s.withdraw()
+		s.Withdraw()
 		_ = s.conn.Close()
 		for st := range streams {
 			_ = st.Conn.Close()
@@ -319,7 +350,7 @@ func (s *sockets) close() {
 // A stream is a connection that its sockets can find.
 type stream struct {
 	net.Conn
-	sockets  *sockets
+	sockets  *Sockets
 	accepted time.Time // zero if this process opened it
 	heard    bool      // the process that opened it has named this cluster; guarded by the sockets' mutex
 
@@ -348,16 +379,19 @@ func (c *stream) Close() error {
 	delete(c.sockets.mu.open, c)
 	c.sockets.mu.Unlock()
 	if !c.accepted.IsZero() {
-		notify(c.sockets.freed)
+		select {
+		case c.sockets.freed <- struct{}{}:
+		default:
+		}
 	}
 	return c.Conn.Close()
 }
 
-// parseAddr parses an IP literal with a port, and rejects addresses to which gossip must not
+// ParseAddr parses an IP literal with a port, and rejects addresses to which gossip must not
 // be sent. Addresses also come from the packets of strangers. So those that no host of a
 // cluster has (metadata services on link-local addresses, multicast) are rejected here, the
 // only way out.
-func parseAddr(addr string) (netip.AddrPort, error) {
+func ParseAddr(addr string) (netip.AddrPort, error) {
 	ap, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return netip.AddrPort{}, err

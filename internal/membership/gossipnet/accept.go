@@ -1,4 +1,4 @@
-package membership
+package gossipnet
 
 import (
 	"errors"
@@ -24,7 +24,7 @@ const (
 	silentTime = 50 * time.Millisecond
 )
 
-func (s *sockets) acceptStreams() {
+func (s *Sockets) acceptStreams() {
 	var pause time.Duration
 	for {
 		conn, err := s.listener.Accept()
@@ -47,10 +47,10 @@ func (s *sockets) acceptStreams() {
 }
 
 // admit hands a stream over to memberlist if a process of this cluster has opened it.
-func (s *sockets) admit(st *stream) {
+func (s *Sockets) admit(st *stream) {
 	if err := s.check(st); err != nil {
-		if s.ctx.Err() == nil && !errors.Is(err, errSilent) && !errors.Is(err, errWithdrawn) {
-			s.refused(st.RemoteAddr().String()) // first: after the close, the statistics must show it
+		if s.ctx.Err() == nil && !errors.Is(err, errSilent) && !errors.Is(err, ErrWithdrawn) {
+			s.observer.Refused(st.RemoteAddr().String()) // first: after the close, the statistics must show it
 		}
 		_ = st.Close()
 		return
@@ -62,7 +62,7 @@ func (s *sockets) admit(st *stream) {
 	}
 }
 
-func (s *sockets) check(st *stream) error {
+func (s *Sockets) check(st *stream) error {
 	if err := st.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return errSilent // it is closed already
 	}
@@ -73,12 +73,12 @@ func (s *sockets) check(st *stream) error {
 	s.mu.Lock()
 	st.heard = true
 	s.mu.Unlock()
-	return s.credentials.verify(st.Conn, challenge, func(boot uint64) error { return s.answered(boot, st.RemoteAddr()) })
+	return s.credentials.verify(st.Conn, challenge, func(boot uint64) error { return s.observer.Answered(boot, st.RemoteAddr()) })
 }
 
 // awaitRoom returns when fewer than maxAccepted accepted streams are open. Until then it closes those that
-// are silent for too long. It returns false after close.
-func (s *sockets) awaitRoom() bool {
+// are silent for too long. It returns false after Close.
+func (s *Sockets) awaitRoom() bool {
 	hasRoom := func() bool { _, full := s.silent(); return !full }
 	for !hasRoom() {
 		if silent, _ := s.silent(); len(silent) > 0 && clock.Confirm(hasRoom) {
@@ -99,7 +99,7 @@ func (s *sockets) awaitRoom() bool {
 }
 
 // silent returns the accepted streams that have been silent for too long, and whether maxAccepted are open.
-func (s *sockets) silent() (silent []*stream, full bool) {
+func (s *Sockets) silent() (silent []*stream, full bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	accepted := 0

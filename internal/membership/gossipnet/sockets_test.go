@@ -1,91 +1,74 @@
-package membership
+package gossipnet
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"go.uber.org/goleak"
 )
 
-func TestPortIsFreeForTCPAndUDP(t *testing.T) {
-	c := testConfig("a")
-	system := SystemNetwork()
-	misses := 3
-	c.Network = &Network{Dial: system.Dial, Listen: system.Listen, ListenPacket: func(network, addr string) (net.PacketConn, error) {
-		if misses--; misses >= 0 {
-			return nil, syscall.EADDRINUSE
-		}
-		return system.ListenPacket(network, addr)
-	}}
-	startTest(t, c)
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-	misses = 1_000
-	if _, err := New(t.Context(), c); !errors.Is(err, syscall.EADDRINUSE) {
-		t.Errorf("New without a free port: error %v, want %v", err, syscall.EADDRINUSE)
-	}
-	if n := 1_000 - misses; n != bindAttempts {
-		t.Errorf("New tried %d ports, want %d", n, bindAttempts)
-	}
+func systemNetwork() *Network {
+	return &Network{Dial: new(net.Dialer).DialContext, Listen: net.Listen, ListenPacket: net.ListenPacket}
 }
 
-func TestBrokenListenerDoesNotSpin(t *testing.T) {
-	bubble(t, func(t *testing.T, _ startFunc, network *memoryNet) {
-		broken := network.network("10.0.0.1:7946")
-		listen := broken.Listen
-		var tries int
-		broken.Listen = func(network, addr string) (net.Listener, error) {
-			l, err := listen(network, addr)
-			return brokenListener{l, func() { tries++ }}, err
-		}
-		var logged recordedLog
-		c := testConfig("a")
-		c.Bind, c.Network, c.Logger = "10.0.0.1:7946", broken, slog.New(&logged)
-		g := startTest(t, c)
-		time.Sleep(time.Minute)
-		begin := time.Now()
-		g.Stop()
-		if took := time.Since(begin); took != 0 {
-			t.Errorf("stop took %v, want none", took)
-		}
-		if tries < 60 || tries > 75 {
-			t.Errorf("Accept was called %d times in a minute, want about 68: one a second", tries)
-		}
-		if n := len(logged.with("WARN gossip: accepting a stream: accept: too many open files")); n != logLimit {
-			t.Errorf("%d lines logged in a minute, want %d: %q", n, logLimit, logged.lines)
-		}
-	})
+func onLoopback() Config {
+	addr := netip.MustParseAddrPort("127.0.0.1:0")
+	return Config{Network: systemNetwork(), Bind: addr, Advertise: addr, Cluster: "test", Boot: 1, Log: func(slog.Level, string) {}}
 }
 
-type brokenListener struct {
-	net.Listener
-	tried func()
-}
+// refusals is an Observer that counts strangers.
+type refusals struct{ atomic.Int64 }
 
-func (l brokenListener) Accept() (net.Conn, error) {
-	l.tried()
-	return nil, fmt.Errorf("accept: %w", syscall.EMFILE)
-}
+func (r *refusals) Refused(string)                { r.Add(1) }
+func (*refusals) Answered(uint64, net.Addr) error { return nil }
+func (*refusals) Received(net.Addr)               {}
+func (*refusals) Absent(string)                   {}
+func (*refusals) Taken(string)                    {}
 
-// listenTest returns sockets on loopback that do not serve yet.
-func listenTest(t *testing.T) *sockets {
+// listenTest returns sockets on loopback that can dial, and do not serve yet.
+func listenTest(t *testing.T) *Sockets {
 	t.Helper()
-	s, err := listen(SystemNetwork(), netip.MustParseAddrPort("127.0.0.1:0"), func(slog.Level, string) {})
+	s, err := Listen(onLoopback())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s.credentials, err = newCredentials("test", 1, nil); err != nil {
+	s.observer = new(refusals)
+	t.Cleanup(s.Close)
+	return s
+}
+
+func TestPortIsFreeForTCPAndUDP(t *testing.T) {
+	c, misses := onLoopback(), 3
+	c.Network.ListenPacket = func(network, addr string) (net.PacketConn, error) {
+		if misses--; misses >= 0 {
+			return nil, syscall.EADDRINUSE
+		}
+		return systemNetwork().ListenPacket(network, addr)
+	}
+	s, err := Listen(c)
+	if err != nil {
 		t.Fatal(err)
 	}
-	s.refused, s.answered, s.received = func(string) {}, func(uint64, net.Addr) error { return nil }, func(net.Addr) {}
-	t.Cleanup(s.close)
-	return s
+	s.Close()
+
+	misses = 1_000
+	if _, err := Listen(c); !errors.Is(err, syscall.EADDRINUSE) {
+		t.Errorf("Listen without a free port: error %v, want %v", err, syscall.EADDRINUSE)
+	}
+	if n := 1_000 - misses; n != bindAttempts {
+		t.Errorf("Listen tried %d ports, want %d", n, bindAttempts)
+	}
 }
 
 // A floodedConn delivers a packet many times at once, and then what its socket gets.
@@ -110,7 +93,7 @@ func TestPacketsAreDroppedWhileMemberlistTakesNone(t *testing.T) {
 	s := listenTest(t)
 	flood := &floodedConn{s.conn, slices.Concat(s.credentials.label, []byte{pingMessage}), 2 * packetQueue, make(chan struct{})}
 	s.conn = flood
-	s.serve()
+	s.Serve(new(refusals))
 	select {
 	case <-flood.read:
 	case <-time.After(time.Minute):
@@ -123,14 +106,14 @@ func TestPacketsAreDroppedWhileMemberlistTakesNone(t *testing.T) {
 
 func TestCloseClosesOpenStreams(t *testing.T) {
 	s := listenTest(t)
-	s.serve()
-	dialed, err := s.DialTimeout(s.bound.String(), 10*time.Second)
+	s.Serve(new(refusals))
+	dialed, err := s.DialTimeout(s.Addr().String(), 10*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
 	accepted := <-s.streams
-	s.close()
-	s.close()
+	s.Close()
+	s.Close()
 	for _, conn := range []net.Conn{dialed, accepted} {
 		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("Read after close: %v, want %v", err, net.ErrClosed)
@@ -157,19 +140,19 @@ func TestGossipGoesToHostsOnly(t *testing.T) {
 		"cache.example.com:7946":  "",
 		"name/10.0.0.1:7946":      "",
 	} {
-		got, err := parseAddr(addr)
+		got, err := ParseAddr(addr)
 		if want == "" && err == nil {
-			t.Errorf("parseAddr(%q) = %v, want an error", addr, got)
+			t.Errorf("ParseAddr(%q) = %v, want an error", addr, got)
 		}
 		if want != "" && (err != nil || got.String() != want) {
-			t.Errorf("parseAddr(%q) = %v, %v, want %s", addr, got, err, want)
+			t.Errorf("ParseAddr(%q) = %v, %v, want %s", addr, got, err, want)
 		}
 	}
 }
 
 func TestStreamAcceptedAfterCloseIsClosed(t *testing.T) {
 	s := listenTest(t)
-	s.close()
+	s.Close()
 	here, there := net.Pipe()
 	if _, err := s.keep(here, time.Now()); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("keep after close = %v, want %v", err, net.ErrClosed)
@@ -177,8 +160,8 @@ func TestStreamAcceptedAfterCloseIsClosed(t *testing.T) {
 	if _, err := there.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 		t.Errorf("the other end: %v, want %v", err, io.EOF)
 	}
-	if _, err := s.DialTimeout(listenTest(t).bound.String(), time.Second); !errors.Is(err, errWithdrawn) {
-		t.Errorf("dial after close = %v, want %v", err, errWithdrawn)
+	if _, err := s.DialTimeout(listenTest(t).Addr().String(), time.Second); !errors.Is(err, ErrWithdrawn) {
+		t.Errorf("dial after close = %v, want %v", err, ErrWithdrawn)
 	}
 }
 
@@ -186,7 +169,7 @@ func TestFailedSendCountsAgainstPeer(t *testing.T) {
 	s := listenTest(t)
 	s.conn = failingPackets{s.conn}
 	for _, addr := range []string{"127.0.0.1:1", "169.254.169.254:80", "<nil>:7946"} {
-		err := s.send([]byte("x"), addr)
+		_, err := s.WriteTo([]byte("x"), addr)
 		op, ok := errors.AsType[*net.OpError](err)
 		if !ok || op.Op != "write" || !strings.HasPrefix(op.Net, "udp") {
 			t.Errorf("send to %s: error %#v, want a *net.OpError of a udp write, which memberlist looks for", addr, err)

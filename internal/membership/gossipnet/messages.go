@@ -1,14 +1,10 @@
-package membership
+package gossipnet
 
 import (
 	"bytes"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
-	"time"
-
-	"github.com/hashicorp/memberlist"
 
 	"github.com/peercache/peercache/consistenthash"
 )
@@ -117,44 +113,3 @@ func readHead(r io.Reader) ([]byte, error) {
 	}
 	return nil, errors.New("peercache: the peer sends by gossip what no process of a cluster sends")
 }
-
-// A nameLimit bounds how many members packets can name: memberlist remembers each, and forgets the dead
-// ones after a minute, or later if there are many. Its lock guards the fields.
-type nameLimit struct {
-	recent map[string]struct{} // names that this process has learned in this window
-	end    time.Time           // of the window
-}
-
-// nameWindow lets 20 deploys of 200 processes follow each other within it.
-const nameWindow = 10 * time.Minute
-
-var _ memberlist.AliveDelegate = events{}
-
-// NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted.
-func (e events) NotifyAlive(n *memberlist.Node) error {
-	if len(n.Name) > maxName || len(n.Meta) > memberlist.MetaMaxSize {
-		return errLong
-	}
-	known, others := e.members.find(n.Name)
-	if known {
-		return nil
-	}
-	if e.members.isEvicted(n.Name) {
-		return errEvicted
-	}
-	l := &e.names
-	if now := time.Now(); l.recent == nil || now.After(l.end) {
-		l.recent, l.end = make(map[string]struct{}), now.Add(nameWindow)
-	}
-	if l.recent[n.Name] = struct{}{}; len(l.recent) > consistenthash.MaxNodes || others >= consistenthash.MaxNodes {
-		delete(l.recent, n.Name)
-		return errTooMany
-	}
-	return nil
-}
-
-var (
-	errLong    = errors.New("its name or its meta data are too long")
-	errEvicted = errors.New("it cannot deny its death, and not all members have forgotten that yet")
-	errTooMany = fmt.Errorf("there are %d others", consistenthash.MaxNodes)
-)

@@ -1,15 +1,10 @@
-package membership
+package gossipnet
 
 import (
 	"bytes"
-	"fmt"
 	"io"
 	"strings"
 	"testing"
-
-	"github.com/hashicorp/memberlist"
-
-	"github.com/peercache/peercache/consistenthash"
 )
 
 func TestPacketsOfStrangersAreRefused(t *testing.T) {
@@ -98,24 +93,4 @@ func FuzzStrangers(f *testing.F) {
 			}
 		}
 	})
-}
-
-// Without a secret, packets can name members that do not exist.
-func TestPacketsNameLimitedMembers(t *testing.T) {
-	g := startTest(t, testConfig("a"))
-	taken := 0
-	for i := range 2 * consistenthash.MaxNodes {
-		if (events{g}).NotifyAlive(&memberlist.Node{Name: fmt.Sprint("http://", i, "@1")}) == nil {
-			taken++
-		}
-	}
-	if taken > consistenthash.MaxNodes || taken < consistenthash.MaxNodes-1 {
-		t.Errorf("%d members are taken, want %d", taken, consistenthash.MaxNodes)
-	}
-	if err := (events{g}).NotifyAlive(&memberlist.Node{Name: g.members.name}); err != nil {
-		t.Errorf("this process: %v", err)
-	}
-	if err := (events{startTest(t, testConfig("b"))}).NotifyAlive(&memberlist.Node{Name: strings.Repeat("x", maxName+1)}); err == nil {
-		t.Error("a name is taken that no process has")
-	}
 }

@@ -1,4 +1,4 @@
-package membership
+package gossipnet
 
 import (
 	"errors"
@@ -15,11 +15,10 @@ import (
 
 // serveTest returns sockets that answer each member with one byte, and the number of strangers that they
 // have refused.
-func serveTest(t *testing.T) (*sockets, *atomic.Int64) {
+func serveTest(t *testing.T) (*Sockets, *refusals) {
 	t.Helper()
-	s, refused := listenTest(t), new(atomic.Int64)
-	s.refused = func(string) { refused.Add(1) }
-	s.serve()
+	s, refused := listenTest(t), new(refusals)
+	s.Serve(refused)
 	var server sync.WaitGroup
 	server.Go(func() {
 		for {
@@ -34,12 +33,12 @@ func serveTest(t *testing.T) (*sockets, *atomic.Int64) {
 			}
 		}
 	})
-	t.Cleanup(func() { s.close(); server.Wait() })
+	t.Cleanup(func() { s.Close(); server.Wait() })
 	return s, refused
 }
 
-func exchange(from, with *sockets) error {
-	conn, err := from.DialTimeout(with.bound.String(), 10*time.Second)
+func exchange(from, with *Sockets) error {
+	conn, err := from.DialTimeout(with.Addr().String(), 10*time.Second)
 	if err != nil {
 		return err
 	}
@@ -75,7 +74,7 @@ func TestSilentStreamsKeepNoMemberOut(t *testing.T) {
 	const extra = 20
 	var strangers []net.Conn
 	for range maxAccepted + extra {
-		conn, err := SystemNetwork().Dial(t.Context(), "tcp", s.bound.String())
+		conn, err := systemNetwork().Dial(t.Context(), "tcp", s.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +106,7 @@ func TestSilentStreamsKeepNoMemberOut(t *testing.T) {
 func TestHealthCheckIsNoStranger(t *testing.T) {
 	s, refused := serveTest(t)
 	for _, hello := range []string{"", "GET / HTTP/1.1\r\n\r\n"} {
-		conn, err := SystemNetwork().Dial(t.Context(), "tcp", s.bound.String())
+		conn, err := systemNetwork().Dial(t.Context(), "tcp", s.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -115,7 +114,7 @@ func TestHealthCheckIsNoStranger(t *testing.T) {
 		_ = conn.(*net.TCPConn).CloseWrite()
 		_, _ = io.ReadAll(conn) // until the check has ended
 		_ = conn.Close()
-		s.close()
+		s.Close()
 		if got, want := refused.Load() != 0, hello != ""; got != want {
 			t.Errorf("a stream with %q was counted: %t, want %t", hello, got, want)
 		}

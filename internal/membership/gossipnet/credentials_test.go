@@ -1,10 +1,8 @@
-package membership
+package gossipnet
 
 import (
 	"bytes"
-	"context"
 	"errors"
-	"io"
 	"net"
 	"strings"
 	"sync"
@@ -44,9 +42,9 @@ func TestStreamBeginsWithProofs(t *testing.T) {
 		"one secret":         {mustCredentials(t, "a", 1), mustCredentials(t, "a", 1), nil, nil},
 		"change, old server": {mustCredentials(t, "a", 2, 1), mustCredentials(t, "a", 1, 2), nil, nil},
 		"change, new server": {mustCredentials(t, "a", 1, 2), mustCredentials(t, "a", 2, 1), nil, nil},
-		"other secret":       {mustCredentials(t, "a", 1), mustCredentials(t, "a", 2), errOtherSecret, errStranger},
-		"secretive client":   {mustCredentials(t, "a", 1), mustCredentials(t, "a"), errOtherSecret, errStranger},
-		"secretive server":   {mustCredentials(t, "a"), mustCredentials(t, "a", 1), errOtherSecret, errStranger},
+		"other secret":       {mustCredentials(t, "a", 1), mustCredentials(t, "a", 2), ErrOtherSecret, errStranger},
+		"secretive client":   {mustCredentials(t, "a", 1), mustCredentials(t, "a"), ErrOtherSecret, errStranger},
+		"secretive server":   {mustCredentials(t, "a"), mustCredentials(t, "a", 1), ErrOtherSecret, errStranger},
 		"other cluster":      {mustCredentials(t, "a", 1), mustCredentials(t, "b", 1), errHungUp, errStranger},
 		"longer name":        {mustCredentials(t, "a", 1), mustCredentials(t, strings.Repeat("a", 99), 1), errHungUp, errStranger},
 	} {
@@ -76,12 +74,12 @@ func TestStreamBeginsWithProofs(t *testing.T) {
 // loopback returns the two ends of a connection.
 func loopback(t *testing.T) (here, there net.Conn) {
 	t.Helper()
-	l, err := SystemNetwork().Listen("tcp", "127.0.0.1:0")
+	l, err := systemNetwork().Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if here, err = SystemNetwork().Dial(t.Context(), "tcp", l.Addr().String()); err != nil {
+	if here, err = systemNetwork().Dial(t.Context(), "tcp", l.Addr().String()); err != nil {
 		t.Fatal(err)
 	}
 	if there, err = l.Accept(); err != nil {
@@ -89,58 +87,4 @@ func loopback(t *testing.T) (here, there net.Conn) {
 	}
 	t.Cleanup(func() { _, _ = here.Close(), there.Close() })
 	return here, there
-}
-
-// An attacker that recorded the streams of a member cannot use them again, not even the proofs of one process
-// against another.
-func TestRecordedStreamIsRefused(t *testing.T) {
-	c := testConfig("a")
-	c.Keys = [][]byte{bytes.Repeat([]byte{1}, 32)}
-	a := startTest(t, c)
-	var sent bytes.Buffer
-	d := testConfig("b")
-	d.Keys, d.Network = c.Keys, recording(&sent)
-	mustJoin(t, startTest(t, d), a.Addr())
-	if sent.Len() < 200 {
-		t.Fatalf("only %d bytes were recorded: the test proves nothing", sent.Len())
-	}
-	conn, err := SystemNetwork().Dial(t.Context(), "tcp", a.Addr())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	if _, err := conn.Write(sent.Bytes()); err != nil {
-		t.Fatal(err)
-	}
-	answer, _ := io.ReadAll(conn)
-	if want := len(a.sockets.credentials.label) + challengeSize + proofSize; len(answer) > want {
-		t.Errorf("the answer to a recorded stream has %d bytes, want at most %d: no members", len(answer), want)
-	}
-	host := a.host.(*fakeHost)
-	host.mu.Lock()
-	defer host.mu.Unlock()
-	if len(host.refused) != 1 || host.refused[0] != conn.LocalAddr().String() {
-		t.Errorf("refused %q, want %v", host.refused, conn.LocalAddr())
-	}
-}
-
-// recording returns a network that copies all that is written to the streams that it dials.
-func recording(to io.Writer) *Network {
-	n := SystemNetwork()
-	dial := n.Dial
-	n.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-		conn, err := dial(ctx, network, addr)
-		return recordedConn{conn, to}, err
-	}
-	return n
-}
-
-type recordedConn struct {
-	net.Conn
-	to io.Writer
-}
-
-func (c recordedConn) Write(b []byte) (int, error) {
-	_, _ = c.to.Write(b)
-	return c.Conn.Write(b)
 }

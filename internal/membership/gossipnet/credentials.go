@@ -1,4 +1,4 @@
-package membership
+package gossipnet
 
 import (
 	"bytes"
@@ -14,9 +14,11 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // Credentials tell the processes of this cluster from strangers, before memberlist sees what
@@ -58,12 +60,13 @@ const (
 	nonceSize         = 12
 )
 
+// The errors of a dial that tell what is at the other end.
 var (
-	errOtherSecret = errors.New("it has another secret, or only one of the two has any: set the same NodeOptions.Secret everywhere")
+	ErrOtherSecret = errors.New("it has another secret, or only one of the two has any: set the same NodeOptions.Secret everywhere")
 	errNotGossip   = errors.New("it does not speak gossip: its port must be that of NodeOptions.Gossip, not of a URL")
 	errHungUp      = errors.New("it closed the connection: either it is in another cluster than NodeOptions.Cluster says, " +
 		"or a proxy whose backend is not up")
-	errAbsent = errors.New("no process listens there")
+	ErrAbsent = errors.New("no process listens there")
 
 	// errOtherCluster is an errHungUp of which the reason is certain.
 	errOtherCluster = fmt.Errorf("%w", errHungUp)
@@ -72,10 +75,21 @@ var (
 	errStranger = errors.New("the peer is not of this cluster")
 )
 
+// AnswerIn returns the cause of a failed dial if that shows that the machine at the other end was reached, and otherwise nil.
+// It compares texts, because memberlist does not wrap the error of a dial.
+func AnswerIn(err error) error {
+	for _, answer := range []error{ErrOtherSecret, errNotGossip, errHungUp, ErrAbsent} {
+		if strings.Contains(err.Error(), answer.Error()) {
+			return answer
+		}
+	}
+	return nil
+}
+
 // newCredentials fails if the name of the cluster is too long, or a key is not one of AES.
 func newCredentials(cluster string, boot uint64, keys [][]byte) (*credentials, error) {
 	const maxLabel = 255 // its length travels in a byte
-	label := "peercache/" + strconv.Itoa(metaProtocol) + "/" + cluster
+	label := "peercache/" + strconv.Itoa(wire.Protocol) + "/" + cluster
 	if over := len(label) - maxLabel; over > 0 {
 		return nil, fmt.Errorf("peercache: the cluster's name has %d bytes, at most %d are allowed", len(cluster), len(cluster)-over)
 	}
@@ -152,7 +166,7 @@ func (c *credentials) greet(conn io.ReadWriter) (boot uint64, err error) {
 	if id := proof[:bootSize]; hmac.Equal(proof, c.prove(c.keys[0], "server", mine, theirs, id)) {
 		return binary.BigEndian.Uint64(id), nil
 	}
-	return 0, errOtherSecret
+	return 0, ErrOtherSecret
 }
 
 func explain(err error) error {
