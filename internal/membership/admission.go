@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -168,8 +169,10 @@ func (a *admission) pick(contact string) (url string, known bool) {
 	if len(active) == 0 {
 		return "", false
 	}
-	if url := a.gossip.members.urlAt(contact); slices.Contains(active, url) {
-		return url, true
+	there := a.gossip.members.filter(func(p *record) bool { return p.addr == contact && p.standing.isNamed() })
+	slices.SortFunc(there, func(p, q record) int { return cmp.Compare(q.joined, p.joined) })
+	if len(there) > 0 && slices.Contains(active, there[0].URL) {
+		return there[0].URL, true
 	}
 	return active[rand.N(len(active))], true
 }
@@ -266,7 +269,8 @@ func (g *Gossip) Vouch(ctx context.Context, hello *wire.Hello) (wire.Status, str
 	if State(hello.GetState()) != Joining {
 		return wire.Status_OK, ""
 	}
-	if !g.members.knows(hello.GetUrl(), hello.GetBoot()) {
+	name := Member{URL: hello.GetUrl(), Boot: hello.GetBoot()}.name()
+	if g.members.get(name).standing != met {
 		return wire.Status_BUSY, "gossip does not know this process yet"
 	}
 	defer g.vouching.Add(-1)
@@ -280,7 +284,7 @@ func (g *Gossip) Vouch(ctx context.Context, hello *wire.Hello) (wire.Status, str
 	case boot != hello.GetBoot():
 		return wire.Status_UNREACHABLE, errOtherProcess.Error()
 	}
-	if !g.members.knows(hello.GetUrl(), hello.GetBoot()) {
+	if g.members.get(name).standing != met {
 		return wire.Status_BUSY, "gossip has dropped this process"
 	}
 	return wire.Status_OK, ""

@@ -32,7 +32,7 @@ func TestRefusalExpiresIfNotRepeated(t *testing.T) {
 			return 1, wire.StatusError(wire.Status_UNREACHABLE, "refused")
 		}}
 		g := withoutMemberlist(t, host, slog.DiscardHandler)
-		mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "127.0.0.2:7946", true)
+		mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "127.0.0.2:7946")
 		a := newAdmission(g)
 		go a.run()
 		a.setContact("127.0.0.2:7946")
@@ -74,7 +74,7 @@ func TestProcessLearnsFromPeerBeforeItIsActive(t *testing.T) {
 				host := &fakeHost{probe: func(string, State) (uint64, error) { return 1, nil }}
 				g := withoutMemberlist(t, host, slog.DiscardHandler)
 				for _, m := range test.peers {
-					mustPut(t, g.members, m, "127.0.0.2:7946", true)
+					mustPut(t, g.members, m, "127.0.0.2:7946")
 				}
 				a := newAdmission(g)
 				go a.run()
@@ -133,7 +133,7 @@ func TestVouchConnectsOnlyToKnownProcesses(t *testing.T) {
 				}
 				return test.boot, test.err
 			}}, slog.DiscardHandler)
-			mustPut(t, g.members, Member{URL: url, Weight: 1, Boot: 1, State: Joining}, "127.0.0.2:7946", true)
+			mustPut(t, g.members, Member{URL: url, Weight: 1, Boot: 1, State: Joining}, "127.0.0.2:7946")
 			if got, text := g.Vouch(t.Context(), test.hello); got != test.want || probes != test.probes {
 				t.Errorf("Vouch = %v %q after %d probes, want %v after %d", got, text, probes, test.want, test.probes)
 			}

@@ -121,16 +121,18 @@ func (g *Gossip) tell(s State, limit time.Duration) bool {
 // tellRest is tell for the others that are not in told. It adds their names.
 func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bool {
 	var requests sync.WaitGroup
-	others, reachable := g.members.others()
-	for _, m := range others {
-		if told[m.name()] {
-			continue
+	reachable, self := true, g.members.self()
+	for _, p := range g.members.filter(func(p *record) bool { return p.standing.isPresent() }) {
+		switch {
+		case p.URL == self.URL || p.standing == rejected:
+			reachable = false
+		case !told[p.key]:
+			told[p.key] = true
+			requests.Go(func() {
+				for g.host.Announce(ctx, p.URL, s) != nil && g.members.get(p.key).standing.isPresent() && pause(ctx, tellRetry) {
+				}
+			})
 		}
-		told[m.name()] = true
-		requests.Go(func() {
-			for g.host.Announce(ctx, m.URL, s) != nil && !g.members.isGone(m) && pause(ctx, tellRetry) {
-			}
-		})
 	}
 	requests.Wait()
 	if !reachable && s > Active { // those that cannot be told have no ring with this process anyway
@@ -146,7 +148,7 @@ func (g *Gossip) Heed(ctx context.Context, hello *wire.Hello, s State) bool {
 	if s < Joining || s > Gone {
 		return false
 	}
-	done := g.members.note(Member{URL: hello.GetUrl(), Boot: hello.GetBoot()}.name(), s)
+	done := g.members.note(Member{URL: hello.GetUrl(), Boot: hello.GetBoot(), State: s})
 	if done == nil {
 		return false
 	}

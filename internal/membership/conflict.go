@@ -101,7 +101,7 @@ func (g *Gossip) yieldURL() {
 		// even have its gossip address now. Nor yield if it is still joining too. Its state is
 		// checked only after the exchange, because it may have become active without this process
 		// knowing.
-		if n, _ := g.join([]string{addr}); n == 0 || g.members.isJoining(name) {
+		if n, _ := g.join([]string{addr}); n == 0 || g.members.get(name).State == Joining {
 			g.members.yieldTo("")
 		}
 	})

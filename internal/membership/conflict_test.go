@@ -23,7 +23,7 @@ func TestProcessThatAnswersAtURLCounts(t *testing.T) {
 		}}, &log)
 		put := func(boot uint64) string {
 			t.Helper()
-			return mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: boot, State: Active}, "127.0.0.2:7946", true)
+			return mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: boot, State: Active}, "127.0.0.2:7946")
 		}
 		counts := func() uint64 { return g.members.all()[1].Boot }
 		c := urlConflicts{gossip: g}

@@ -62,7 +62,7 @@ func TestEvictedProcessWaitsUntilAllForget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := withoutMemberlist(t, new(fakeHost), new(recordedLog))
 		m, addr := Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "10.0.0.2:7946"
-		g.members.drop(mustPut(t, g.members, m, addr, true))
+		g.members.drop(mustPut(t, g.members, m, addr))
 		check := func(when string, want bool) {
 			t.Helper()
 			if err := (events{g}).NotifyAlive(&memberlist.Node{Name: m.name()}); (err == nil) != want {

@@ -211,12 +211,12 @@ func TestLatecomerIsToldOfLeaveOrMeetsNobody(t *testing.T) {
 func TestLeaveDoesNotWaitForUnmetProcess(t *testing.T) {
 	l := sampleList(t)
 	m := Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 1, State: Active}
-	if _, err := l.put(m.name(), "10.0.0.2:7946", m.encode(), true); err != nil {
+	if _, err := l.put(m.name(), "10.0.0.2:7946", m.encode()); err != nil {
 		t.Fatal(err)
 	}
 	l.setState(Leaving)
 	l.drop(m.name())
-	if !l.isGone(m) {
+	if l.get(m.name()).standing.isPresent() {
 		t.Error("the process is kept")
 	}
 }

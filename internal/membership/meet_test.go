@@ -211,7 +211,7 @@ func TestLeaverWaitsForAllThatMetItAndThenMeetsNoOther(t *testing.T) {
 			t.Error("it has withdrawn before gossip could tell the process that has answered")
 		}
 		time.Sleep(time.Millisecond)
-		name := mustPut(t, members, Member{URL: "http://127.0.0.3:8080", Weight: 1, Boot: 3, State: Active}, "127.0.0.3:7946", true)
+		name := mustPut(t, members, Member{URL: "http://127.0.0.3:8080", Weight: 1, Boot: 3, State: Active}, "127.0.0.3:7946")
 		if members.withdraw(nil) {
 			t.Error("it has withdrawn before it has told a member")
 		}

@@ -91,7 +91,7 @@ func TestMemberWithFalseNameIsKeptOut(t *testing.T) {
 	m := Member{URL: "http://a", Weight: 1, Boot: 1, State: Active}
 	former := m
 	former.Boot++
-	if _, err := l.put(former.name(), "10.0.0.1:7946", m.encode(), true); err == nil {
+	if _, err := l.put(former.name(), "10.0.0.1:7946", m.encode()); err == nil {
 		t.Error("put under another boot's name succeeded, want an error")
 	}
 	if n := len(l.all()); n != 1 {
@@ -113,7 +113,7 @@ func TestMemberWithURLElsewhereIsKeptOut(t *testing.T) {
 		"http://10.0.0.1:8080/../x":     false,
 	} {
 		m := Member{URL: url, Weight: 1, Boot: 1, State: Active}
-		if _, err := l.put(m.name(), "10.0.0.1:7946", m.encode(), true); (err == nil) != want {
+		if _, err := l.put(m.name(), "10.0.0.1:7946", m.encode()); (err == nil) != want {
 			t.Errorf("put of %s, which gossips at 10.0.0.1: %v, want it kept: %t", url, err, want)
 		}
 	}
@@ -122,9 +122,9 @@ func TestMemberWithURLElsewhereIsKeptOut(t *testing.T) {
 func TestLastProcessToJoinUnderURLCounts(t *testing.T) {
 	self := sampleMember()
 	l := sampleList(t)
-	put := func(m Member, joined bool) {
+	put := func(m Member) {
 		t.Helper()
-		mustPut(t, l, m, "10.0.0.5:7946", joined)
+		mustPut(t, l, m, "10.0.0.5:7946")
 	}
 	check := func(when string, want ...Member) {
 		t.Helper()
@@ -136,12 +136,12 @@ func TestLastProcessToJoinUnderURLCounts(t *testing.T) {
 	second := Member{URL: "http://a", Weight: 5, Boot: 1, State: Joining}
 	former := self
 	former.Boot++
-	put(first, true)
-	put(second, true)
-	put(former, true)
+	put(first)
+	put(second)
+	put(former)
 	check("both alive", self, second)
 	first.State = Leaving
-	put(first, false)
+	put(first)
 	check("the first says something", self, second)
 	l.setAnswering(first.URL, first.Boot)
 	l.setAnswering(first.URL, 99) // which gossip does not know
@@ -151,13 +151,13 @@ func TestLastProcessToJoinUnderURLCounts(t *testing.T) {
 	}
 	l.drop(first.name())
 	check("the first is gone", self, second)
-	put(first, true)
+	put(first)
 	check("and is back, has not answered yet", self, first)
 	l.drop(second.name())
 	check("the second is gone", self, first)
 	l.freeze()
 	l.drop(first.name())
-	put(second, true)
+	put(second)
 	check("frozen", self, first)
 }
 
@@ -165,7 +165,7 @@ func TestOnlyDeadMembersCountAsFailed(t *testing.T) {
 	l := sampleList(t)
 	put := func(url, addr string, boot uint64, s State) string {
 		t.Helper()
-		return mustPut(t, l, Member{URL: url, Weight: 1, Boot: boot, State: s}, addr, true)
+		return mustPut(t, l, Member{URL: url, Weight: 1, Boot: boot, State: s}, addr)
 	}
 	left := put("http://left", "10.0.0.1:7946", 1, Leaving)
 	former := put("http://again", "10.0.0.2:7946", 1, Active)
@@ -197,7 +197,7 @@ func FuzzMemoryOfPut(f *testing.F) {
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
 			l := sampleList(t)
-			if _, err := l.put(name, "10.0.0.5:7946", b, true); err == nil && len(l.all()) > 2 {
+			if _, err := l.put(name, "10.0.0.5:7946", b); err == nil && len(l.all()) > 2 {
 				t.Errorf("%d members", len(l.all()))
 			}
 			runtime.ReadMemStats(&after)
@@ -219,20 +219,20 @@ func TestMemberThatHasLeftStaysOut(t *testing.T) {
 	if g.Heed(t.Context(), hello, Leaving) {
 		t.Error("a process that gossip does not know was heeded")
 	}
-	name := mustPut(t, g.members, old, "10.0.0.2:7946", true)
+	name := mustPut(t, g.members, old, "10.0.0.2:7946")
 	for _, s := range []State{Leaving, Active, Gone} { // the second is late
 		g.Heed(ended, hello, s)
 		if got := states(g); s != Gone && !strings.Contains(got, "10.0.0.2:8080 leaving") {
 			t.Errorf("after state %d the members are %s, want it leaving", s, got)
 		}
 	}
-	mustPut(t, g.members, old, "10.0.0.2:7946", false)
+	mustPut(t, g.members, old, "10.0.0.2:7946")
 	if left := g.members.table.View().Departed(old.URL) != nil; !left || len(g.members.all()) != 1 || !g.Alone() {
 		t.Errorf("the members are %s, want only this process", states(g))
 	}
 	next := old
 	next.Boot = 2
-	successor := mustPut(t, g.members, next, "10.0.0.2:7946", true)
+	successor := mustPut(t, g.members, next, "10.0.0.2:7946")
 	if left := g.members.table.View().Departed(old.URL) != nil; left || len(g.members.all()) != 2 {
 		t.Errorf("the members are %s, want the next process with the URL", states(g))
 	}
@@ -250,8 +250,8 @@ func TestMemberThatHasLeftStaysOut(t *testing.T) {
 func TestUnknownProcessThatHasLeftStaysOut(t *testing.T) {
 	l := sampleList(t)
 	m := Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 1, State: Active}
-	l.note(m.name(), Gone)
-	name := mustPut(t, l, m, "10.0.0.2:7946", true)
+	l.note(Member{URL: m.URL, Boot: m.Boot, State: Gone})
+	name := mustPut(t, l, m, "10.0.0.2:7946")
 	if n := len(l.all()); n != 1 {
 		t.Errorf("%d members, want only this process", n)
 	}

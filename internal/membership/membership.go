@@ -13,15 +13,18 @@
 //
 // An event of memberlist passes through these files:
 //
-//	gossip.go    memberlist reports that a process joined, changed or is gone
+//	events.go    memberlist reports that a process joined, changed or is gone
 //	members.go   the member list copies it: nothing may wait in memberlist's callbacks
-//	report.go    and reports it to the table of peers, so that invalidations follow at once
+//	record.go    has the one record of each process, and the table of its transitions
+//	early.go     adds the news that has overtaken gossip; failed.go keeps the records of failed members
+//	report.go    reports the change to the table of peers, so that invalidations follow at once
 //	updater.go   waits until gossip is quiet for 20 ms
 //	conflict.go  if several processes have one URL, asks which of them answers there
 //	             Host.Install builds a ring of the members
 //
 // A process enters the cluster, and leaves it, like this:
 //
+//	gossip.go    binds the sockets, and starts memberlist
 //	seeds.go     looks up the seeds
 //	round.go     exchanges member lists with a few of them
 //	join.go      waits for seeds that are silent
@@ -42,7 +45,9 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"time"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/membership/gossipnet"
 	"github.com/peercache/peercache/internal/peers"
 )
@@ -164,3 +169,6 @@ type Stats struct {
 	Rejected     int64 // members kept out because of their meta data, each time they changed it
 	URLConflicts int64 // URLs that several live processes have
 }
+
+// pause waits for a time, and returns false at once if ctx ends.
+func pause(ctx context.Context, d time.Duration) bool { return clock.Sleep(ctx, d) == nil }

@@ -156,9 +156,9 @@ func withoutMemberlist(t *testing.T, host Host, log slog.Handler) *Gossip {
 func (l *memberList) failedPeers() []*peers.Record { return l.table.View().Failed() }
 
 // mustPut puts a member that has answered into a list, and returns its name in memberlist.
-func mustPut(t *testing.T, l *memberList, m Member, addr string, joined bool) string {
+func mustPut(t *testing.T, l *memberList, m Member, addr string) string {
 	t.Helper()
-	if _, err := l.put(m.name(), addr, m.encode(), joined); err != nil {
+	if _, err := l.put(m.name(), addr, m.encode()); err != nil {
 		t.Fatal(err)
 	}
 	at := net.TCPAddrFromAddrPort(netip.MustParseAddrPort(addr))

@@ -145,15 +145,3 @@ func (r *Reach) well() {
 		r.Logger.Info("peercache: this node is reached at its URL now", "url", r.URL)
 	}
 }
-
-// pause waits for a time, and returns false at once if ctx ends.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -41,7 +41,7 @@ func TestWordOfPeerCountsMoreThanOwnLook(t *testing.T) {
 					t.Errorf("look = %v before the process is active, want %v", err, ErrUnknown)
 				}
 				g.members.setState(Active)
-				mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "127.0.0.2:7946", true)
+				mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "127.0.0.2:7946")
 				message, err := g.look(t.Context())
 				if (err != nil) != (c.want != "") || !strings.Contains(message, c.want) {
 					t.Errorf("look = %q, %v, want %q", message, err, c.want)

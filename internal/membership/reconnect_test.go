@@ -7,19 +7,18 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/peercache/peercache/internal/clock"
 )
 
 func TestFailedMemberIsTriedOnceAnInterval(t *testing.T) {
 	for _, n := range []int{2, 20, 200} {
-		var f failedMembers
-		f.add("http://a", failedMember{addr: "10.0.0.1:7946"})
+		var f []*record
+		f = append(f, &record{addr: "10.0.0.1:7946"})
 		tries := func(from, to time.Duration) (count int) {
 			for at := from; at < to; at += reconnectOften {
 				for range n {
-					count += len(f.due(int64(at), n, reconnectOften))
+					count += len(due(f, int64(at), n, reconnectOften))
 				}
 			}
 			return count
@@ -36,11 +35,11 @@ func TestFailedMemberIsTriedOnceAnInterval(t *testing.T) {
 }
 
 func TestLoneMemberTriesAllFailedOnes(t *testing.T) {
-	var f failedMembers
+	var f []*record
 	for i := range 5 {
-		f.add(fmt.Sprint("http://", i), failedMember{addr: fmt.Sprint("10.0.0.", i, ":7946")})
+		f = append(f, &record{addr: fmt.Sprint("10.0.0.", i, ":7946")})
 	}
-	if got := f.due(int64(1000*time.Hour), 1, time.Millisecond); len(got) != 5 {
+	if got := due(f, int64(1000*time.Hour), 1, time.Millisecond); len(got) != 5 {
 		t.Errorf("due of a lone member = %v, want all 5", got)
 	}
 }
@@ -48,15 +47,15 @@ func TestLoneMemberTriesAllFailedOnes(t *testing.T) {
 // Two members that cannot reach each other for a minute must not take another to get past the
 // machines that have died since they started.
 func TestLoneMemberTriesLatestFailuresFirst(t *testing.T) {
-	var f failedMembers
+	var f []*record
 	for i := range 100 {
-		f.add(fmt.Sprint("http://", i), failedMember{addr: fmt.Sprint("10.0.0.", i, ":7946")})
+		f = append(f, &record{addr: fmt.Sprint("10.0.0.", i, ":7946")})
 	}
 	now := 24 * time.Hour
-	f.add("http://a", failedMember{addr: "10.0.1.1:7946", since: int64(now - time.Minute)})
+	f = append(f, &record{addr: "10.0.1.1:7946", failedAt: int64(now - time.Minute)})
 	tried := 0
 	for range 100 {
-		if slices.Contains(f.due(int64(now), 1, time.Second)[:reconnectAtOnce], "10.0.1.1:7946") {
+		if slices.Contains(due(f, int64(now), 1, time.Second)[:reconnectAtOnce], "10.0.1.1:7946") {
 			tried++
 		}
 	}
@@ -66,18 +65,22 @@ func TestLoneMemberTriesLatestFailuresFirst(t *testing.T) {
 }
 
 func TestFailedMembersAreBounded(t *testing.T) {
-	var f failedMembers
-	for i := range maxFailed + 10 {
-		f.add(fmt.Sprint("http://", i), failedMember{addr: fmt.Sprint("10.0.0.1:", i), since: int64(i)})
-	}
-	if got := len(f.byURL); got != maxFailed {
-		t.Errorf("%d are remembered, want %d", got, maxFailed)
-	}
-	for i := range maxFailed + 10 {
-		if _, known := f.byURL[fmt.Sprint("http://", i)]; known != (i >= 10) {
-			t.Errorf("number %d is remembered: %t, want the latest %d", i, known, maxFailed)
+	synctest.Test(t, func(t *testing.T) {
+		l := sampleList(t)
+		var names []string
+		for i := range maxFailed + 10 {
+			m := Member{URL: fmt.Sprint("http://n", i), Weight: 1, Boot: uint64(1 + i), State: Active}
+			names = append(names, mustPut(t, l, m, fmt.Sprint("10.0.0.1:", 1+i)))
+			l.drop(names[i])
+			time.Sleep(time.Millisecond)
 		}
-	}
+		l.expire()
+		for i, name := range names {
+			if known := l.get(name).standing == failed; known != (i >= 10) {
+				t.Errorf("number %d is remembered: %t, want the latest %d", i, known, maxFailed)
+			}
+		}
+	})
 }
 
 func TestFailedMemberIsForgottenWhenBack(t *testing.T) {
@@ -90,10 +93,10 @@ func TestFailedMemberIsForgottenWhenBack(t *testing.T) {
 		"its address is another's":  {"http://z", "10.0.0.1:7946", 3},
 	} {
 		l := sampleList(t)
-		l.drop(mustPut(t, l, Member{URL: "http://a", Weight: 1, Boot: 1, State: Active}, "10.0.0.1:7946", true))
-		l.drop(mustPut(t, l, Member{URL: "http://b", Weight: 1, Boot: 2, State: Active}, "10.0.0.2:7946", true))
-		mustPut(t, l, Member{URL: back.url, Weight: 1, Boot: back.boot, State: Active}, back.addr, true)
-		if got, want := l.mu.failed.due(clock.Now(), 1, 0), []string{"10.0.0.2:7946"}; !slices.Equal(got, want) {
+		l.drop(mustPut(t, l, Member{URL: "http://a", Weight: 1, Boot: 1, State: Active}, "10.0.0.1:7946"))
+		l.drop(mustPut(t, l, Member{URL: "http://b", Weight: 1, Boot: 2, State: Active}, "10.0.0.2:7946"))
+		mustPut(t, l, Member{URL: back.url, Weight: 1, Boot: back.boot, State: Active}, back.addr)
+		if got, want := l.dueForReconnect(time.Hour), []string{"10.0.0.2:7946"}; !slices.Equal(got, want) {
 			t.Errorf("%s: the addresses to try are %v, want %v", name, got, want)
 		}
 		if failed := l.failedPeers(); len(failed) != 1 || failed[0].URL != "http://b" {

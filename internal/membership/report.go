@@ -1,13 +1,9 @@
 package membership
 
-import (
-	"maps"
+import "github.com/peercache/peercache/internal/peers"
 
-	"github.com/peercache/peercache/internal/peers"
-)
-
-// How the member list reports to the table of peers. It does so with its mutex held, at each change. So the table gets the
-// changes in their order, and a process that this one has met is sent its invalidations from that moment on.
+// Which process is the member at a URL. The member list reports that to the table of peers with its mutex held, at each change.
+// So the table gets the changes in their order, and a process that this one has met is sent its invalidations from that moment on.
 
 // reportLocked tells the table which processes have a URL, and which of them is the member. This process is the member at
 // its own URL, unless it yields: see rival.
@@ -23,13 +19,13 @@ func (l *memberList) reportLocked(url string) {
 	member := l.chosenLocked(url).Member
 	if url == l.mu.self.URL {
 		member = l.mu.self
-		if rival, yields := l.mu.peers[l.mu.yieldsTo]; yields && rival.err == nil {
+		if rival := l.recordLocked(l.mu.yieldsTo); rival.standing == met {
 			member = rival.Member
 		}
 		name(l.mu.self, member == l.mu.self)
 	}
-	for _, p := range l.mu.peers {
-		if p.URL == url && p.isNamed() {
+	for _, p := range l.mu.records {
+		if p.URL == url && p.standing.isNamed() {
 			name(p.Member, p.Member == member)
 		}
 	}
@@ -39,33 +35,83 @@ func (l *memberList) reportLocked(url string) {
 // chosenLocked returns the one that counts of the other processes that have a URL and are met, or the zero value. That is
 // the process that has answered at the URL. Before any has answered, it is the one that joined last, as this process saw it:
 // a restart is more likely than a mistake.
-func (l *memberList) chosenLocked(url string) (chosen peerRecord) {
-	boot, answered := l.mu.answering[url]
-	for _, p := range l.mu.peers {
+func (l *memberList) chosenLocked(url string) (chosen record) {
+	for _, p := range l.mu.records {
 		switch {
-		case p.URL != url || p.err != nil:
-		case answered && p.Boot == boot:
-			return p
+		case p.URL != url || p.standing != met:
+		case p.answersAtURL:
+			return *p
 		case p.joined > chosen.joined:
-			chosen = p
+			chosen = *p
 		}
 	}
 	return chosen
 }
 
-// forgetFailedLocked gives up the failed members for which isSuperseded is true, because another process has their URL or
-// their address.
-func (l *memberList) forgetFailedLocked(isSuperseded func(url string, m failedMember) bool) {
-	for url, m := range l.mu.failed.byURL {
-		if isSuperseded(url, m) {
-			delete(l.mu.failed.byURL, url)
-			l.table.Report(url, m.boot, peers.Superseded)
+// setAnswering notes which process answered at a URL.
+func (l *memberList) setAnswering(url string, boot uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.recordLocked(Member{URL: url, Boot: boot}.name()).standing.isInMemberlist() || l.mu.frozen {
+		return
+	}
+	for _, p := range l.mu.records {
+		if p.URL == url {
+			p.answersAtURL = p.Boot == boot
 		}
+	}
+	l.reportLocked(url)
+}
+
+// conflicts returns the URLs that several live processes have.
+func (l *memberList) conflicts() (urls []string) {
+	count := map[string]int{l.self().URL: 1}
+	for _, p := range l.filter(func(p *record) bool { return p.standing == met }) {
+		if count[p.URL]++; count[p.URL] == 2 {
+			urls = append(urls, p.URL)
+		}
+	}
+	return urls
+}
+
+// rival returns another process with this process's URL, to which this process must yield the URL if the
+// other is alive.
+//
+// While this process is joining, the rival is any other process with that URL, even one that is not met yet.
+// It may be the process that this one replaces, if the two share a listening socket. Once this process is
+// active, the rival is only a member that answers at the URL.
+func (l *memberList) rival() (name, addr string, found bool) {
+	rivals := l.filter(func(p *record) bool {
+		self := &l.mu.self
+		return p.URL == self.URL && (self.State == Joining && p.standing.isNamed() || self.State == Active && p.standing == met && p.answersAtURL)
+	})
+	if len(rivals) == 0 {
+		return "", "", false
+	}
+	return rivals[0].key, rivals[0].addr, true
+}
+
+// yieldTo notes to which process this one yields its URL, "" if to none.
+func (l *memberList) yieldTo(name string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.mu.frozen {
+		l.mu.yieldsTo = name
+		l.reportLocked(l.mu.self.URL)
 	}
 }
 
-// forgetDepartedLocked gives up the failed members that have said since that they have left.
-func (l *memberList) forgetDepartedLocked() {
-	view := l.table.View()
-	maps.DeleteFunc(l.mu.failed.byURL, func(url string, _ failedMember) bool { return view.Departed(url) != nil })
+// yields reports whether another process has this one's URL, and counts.
+func (l *memberList) yields() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.recordLocked(l.mu.yieldsTo).standing.isInMemberlist()
+}
+
+// namesake is [Gossip.Namesake].
+func (l *memberList) namesake() (token uint64, found bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	other := l.chosenLocked(l.mu.self.URL)
+	return other.Token, other.URL != ""
 }

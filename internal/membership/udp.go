@@ -81,7 +81,7 @@ func (w *udpWatch) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ []b
 	w.probes.Store(0)
 	w.gossip.members.table.NoteContact()
 	g := w.gossip
-	g.noteAlive(g.members.bootOf(n.Name))
+	g.noteAlive(g.members.get(n.Name).Boot)
 	if w.ill.Swap(false) {
 		g.run(func() { g.logger.Info("peercache: gossip gets through by UDP now", "gossip", g.Addr()) })
 	}

@@ -44,7 +44,7 @@ const (
 // Examine finds out whether the processes with a URL have ended, and tells [Host.Judged] if the verdict changes. Call
 // it whenever the URL refuses a connection. It does not wait.
 func (g *Gossip) Examine(url string) {
-	if g.members.table.View().Ended(url) == nil && g.members.beginExamination(url) {
+	if g.members.table.View().Ended(url) == nil && g.members.setExamined(url, true) {
 		g.examineUntilDropped(url)
 	}
 }
@@ -55,7 +55,7 @@ func (g *Gossip) Examine(url string) {
 func (g *Gossip) examineUntilDropped(url string) {
 	g.run(func() {
 		if !g.examine(url) {
-			g.members.endExamination(url)
+			g.members.setExamined(url, false)
 			return
 		}
 		time.AfterFunc(reexaminePause, func() { g.examineUntilDropped(url) })
@@ -66,14 +66,14 @@ func (g *Gossip) examineUntilDropped(url string) {
 // as ended now.
 func (g *Gossip) examine(url string) (memberEnded bool) {
 	table, began := g.members.table, clock.Now()
-	suspects := g.members.suspects(func(s suspect) bool { return s.url == url })
+	suspects := g.members.suspects(func(s *record) bool { return s.URL == url })
 	if len(suspects) == 0 {
-		return false // only a peer has named the URL
+		return false // they have all left or were rejected
 	}
 	boot, err := g.host.Probe(g.ctx, url, Active)
 	g.noteAlive(boot)
 	for _, s := range suspects {
-		if address.Refused(err) && g.seemsDead(s) && g.ctx.Err() == nil && table.ReportEnd(url, s.boot, began) {
+		if address.Refused(err) && g.seemsDead(s) && g.ctx.Err() == nil && table.ReportEnd(url, s.Boot, began) {
 			g.host.Judged(url)
 		}
 	}
@@ -82,8 +82,8 @@ func (g *Gossip) examine(url string) (memberEnded bool) {
 }
 
 // seemsDead reports whether the gossip port of a process refuses connections, and nobody gets an answer to a ping.
-func (g *Gossip) seemsDead(s suspect) bool {
-	witnesses := slices.DeleteFunc(slices.Clone(g.members.table.View().Awaited()), func(url string) bool { return url == s.url })
+func (g *Gossip) seemsDead(s record) bool {
+	witnesses := slices.DeleteFunc(slices.Clone(g.members.table.View().Awaited()), func(url string) bool { return url == s.URL })
 	rand.Shuffle(len(witnesses), func(i, j int) { witnesses[i], witnesses[j] = witnesses[j], witnesses[i] })
 	waiting, stop := context.WithCancel(g.ctx)
 	defer stop()
@@ -91,7 +91,7 @@ func (g *Gossip) seemsDead(s suspect) bool {
 		g.run(func() {
 			if isAlive() {
 				stop()
-				g.noteAlive(s.boot) // the answer may come after the verdict
+				g.noteAlive(s.Boot) // the answer may come after the verdict
 			}
 		})
 	}
@@ -99,7 +99,7 @@ func (g *Gossip) seemsDead(s suspect) bool {
 		check(func() bool { return pause(waiting, time.Duration(i)*pingSpacing) && g.ping(s) })
 	}
 	for _, url := range witnesses[:min(len(witnesses), indirectChecks)] {
-		check(func() bool { return g.host.AskToPing(g.ctx, url, s.url, s.boot) })
+		check(func() bool { return g.host.AskToPing(g.ctx, url, s.URL, s.Boot) })
 	}
 	end := time.Now().Add(pingPatience)
 	return g.refuses(s.addr) && pause(waiting, time.Until(end)) && waiting.Err() == nil
@@ -108,18 +108,18 @@ func (g *Gossip) seemsDead(s suspect) bool {
 // Ping reports whether the process with a URL and a boot ID answers a ping within a fifth of a second. It sends none to a
 // process that gossip does not know.
 func (g *Gossip) Ping(url string, boot uint64) (answers bool) {
-	return slices.ContainsFunc(g.members.suspects(func(s suspect) bool { return s.url == url && s.boot == boot }), g.ping)
+	return slices.ContainsFunc(g.members.suspects(func(s *record) bool { return s.URL == url && s.Boot == boot }), g.ping)
 }
 
-// ping sends a packet that only a process with the suspect's boot ID answers.
-func (g *Gossip) ping(s suspect) (answers bool) {
+// ping sends a packet that only a process with the record's boot ID answers.
+func (g *Gossip) ping(s record) (answers bool) {
 	addr, err := netip.ParseAddrPort(s.addr)
 	if err != nil {
 		return false
 	}
 	var lost error
 	isOver := g.interruptible(func() {
-		_, lost = g.memberlist.Ping(Member{URL: s.url, Boot: s.boot}.name(), net.UDPAddrFromAddrPort(addr))
+		_, lost = g.memberlist.Ping(s.key, net.UDPAddrFromAddrPort(addr))
 	})
 	return isOver && lost == nil
 }
@@ -135,49 +135,26 @@ func (g *Gossip) refuses(addr string) bool {
 
 // noteAlive takes back the verdict on a process that has answered.
 func (g *Gossip) noteAlive(boot uint64) {
-	for _, s := range g.members.suspects(func(s suspect) bool { return s.boot == boot }) {
-		if g.members.table.Report(s.url, boot, peers.Answered) {
-			g.host.Judged(s.url)
+	for _, s := range g.members.suspects(func(s *record) bool { return s.Boot == boot }) {
+		if g.members.table.Report(s.URL, boot, peers.Answered) {
+			g.host.Judged(s.URL)
 		}
 	}
-}
-
-// A suspect is a process that may have ended.
-type suspect struct {
-	url   string
-	boot  uint64
-	addr  string // of its gossip
-	isMet bool
 }
 
 // suspects returns those of the processes that gossip names, and of the failed members, for which keep is true.
-func (l *memberList) suspects(keep func(suspect) bool) (kept []suspect) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, p := range l.mu.peers {
-		if s := (suspect{p.URL, p.Boot, p.addr, p.met}); p.isNamed() && keep(s) {
-			kept = append(kept, s)
-		}
-	}
-	for url, m := range l.mu.failed.byURL {
-		if s := (suspect{url, m.boot, m.addr, true}); keep(s) {
-			kept = append(kept, s)
-		}
-	}
-	return kept
+func (l *memberList) suspects(keep func(*record) bool) []record {
+	return l.filter(func(p *record) bool { return (p.standing.isNamed() || p.standing.hasFailed()) && keep(p) })
 }
 
-// beginExamination reports whether a URL is not being examined yet. Then the caller has to call endExamination.
-func (l *memberList) beginExamination(url string) bool {
+// setExamined notes whether the processes with a URL are being examined, and reports whether that is news for any of them.
+func (l *memberList) setExamined(url string, isExamined bool) (isNews bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isIdle := !l.mu.examining[url]
-	l.mu.examining[url] = true
-	return isIdle
-}
-
-func (l *memberList) endExamination(url string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.mu.examining, url)
+	for _, p := range l.mu.records {
+		if p.URL == url && p.isExamined != isExamined {
+			p.isExamined, isNews = isExamined, true
+		}
+	}
+	return isNews
 }
