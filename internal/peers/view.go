@@ -196,19 +196,18 @@ func (v *View) HasSuccessor(url string, boot uint64) bool {
 }
 
 // Departed returns the record of the last process at a URL if that process has left or was taken off the list, and gossip
-// has heard of no successor. Otherwise it returns nil. A URL that no List has named counts as taken off it, because nothing
-// else would excuse a process that has said hello here or to a peer, and has ended.
+// has heard of no successor. Otherwise it returns nil. A candidate of a List counts as taken off it: it may end without ever
+// being listed, and nothing else would excuse it.
 func (v *View) Departed(url string) *Record {
 	records := v.byURL[url]
-	switch r := currentOf(records); {
-	case r != nil && r.HasDeparted() && (v.source == List || !v.HasSuccessor(url, r.Boot)):
-		return r
-	case r != nil || v.source == Gossip:
-		return nil
-	case len(records) > 0:
+	r := currentOf(records)
+	if r == nil && v.source == List && len(records) > 0 {
 		return records[len(records)-1]
 	}
-	return &Record{Process: Process{URL: url}, DroppedAt: clock.Now() - int64(SplitTime)} // long ago
+	if r == nil || !r.HasDeparted() || v.source == Gossip && v.HasSuccessor(url, r.Boot) {
+		return nil
+	}
+	return r
 }
 
 // Failures.

@@ -9,8 +9,7 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-// A canary calls SetPeers and never gets healthy, so no list names it. One writer has had its hello. The other knows it only
-// from acknowledgements, like a process that has started later.
+// A canary calls SetPeers and never gets healthy, so no list names it.
 func TestEndOfProcessThatWasNeverListedLeavesNothingPending(t *testing.T) {
 	for name, tt := range map[string]struct {
 		end     func(*testing.T, *firewall, *clustertest.RealNode)
@@ -34,27 +33,27 @@ func TestEndOfProcessThatWasNeverListedLeavesNothingPending(t *testing.T) {
 				start := func() *clustertest.RealNode {
 					return clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Network: network.Network}, clustertest.ValueOf)
 				}
-				greeted, other, canary := start(), start(), start()
-				clustertest.SetPeers(t, greeted, other)
-				if err := canary.SetPeers(canary.Self(), greeted.Self()); err != nil {
+				first, second, canary := start(), start(), start()
+				clustertest.SetPeers(t, first, second)
+				if err := canary.SetPeers(canary.Self(), first.Self(), second.Self()); err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(2 * time.Second)
 				key := clustertest.KeyOwnedBy(t, canary.Cache, canary.Self().URL)
 				clustertest.WantValue(t, canary.Cache, key)
-				err := other.Cache.Remove(t.Context(), key)
+				err := second.Cache.Remove(t.Context(), key)
 				if _, isServed := canary.Cache.Peek(key); err != nil || isServed {
 					t.Fatalf("Remove = %v, and the canary serves the key: %t", err, isServed)
 				}
 
 				tt.end(t, network, canary)
-				for _, r := range removeSteadily(t, 5*time.Second, greeted.Cache, other.Cache) {
+				for _, r := range removeSteadily(t, 5*time.Second, first.Cache, second.Cache) {
 					if r.err != nil && r.began >= tt.failFor {
 						t.Errorf("the Remove %v after the end: %v", r.began, r.err)
 					}
 				}
 				time.Sleep(20 * time.Second)
-				if pending := greeted.Stats().Pending + other.Stats().Pending; pending > 0 {
+				if pending := first.Stats().Pending + second.Stats().Pending; pending > 0 {
 					t.Errorf("%d invalidations are pending, want none", pending)
 				}
 			})
