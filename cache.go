@@ -117,6 +117,7 @@ import (
 type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
 	codec    valuecodec.Codec[V]
+	atCall   *loaders.AtCall[V] // nil in a cache with a loader
 	errors   *errorcodec.Codec
 	log      *cachelog.Log
 	core     *engine.Cache
@@ -170,7 +171,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 	}
 	o := opts.withDefaults()
 	if load.IsNone() {
-		o.clearOriginOptions()
+		o.clearLoaderOptions()
 	}
 	c := &Cache[V]{log: o.log(name), node: o.Node, keys: keys, version: o.Version}
 	var err error
@@ -187,7 +188,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 	cfg.Fingerprint = fingerprint(c.codec.Fingerprint()^keys.fingerprint, o.Version, load.IsNone())
 	cfg.CheckRemoval = keys.checkRemoval
 	cfg.Decode, cfg.Measure = c.codec.StoreFuncs()
-	load.Configure(cfg, &c.codec, c.errors, c.log)
+	c.atCall = load.Configure(cfg, &c.codec, c.errors, c.log)
 	if c.node == nil {
 		c.core = engine.New(cfg)
 	} else if c.core = engine.NewShared(cfg, c.node.core.Caches()); c.core == nil {
@@ -202,11 +203,9 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 	return c
 }
 
-// clearOriginOptions turns off the options that are about a loader and its origin. Without a loader they would keep or drop values
-// that nothing replaces.
-func (o *Options) clearOriginOptions() {
-	o.NotFoundTTL, o.ErrorTTL, o.StaleFor, o.OriginLag, o.VerifyEvery, o.Limiter = 0, 0, 0, 0, 0, nil
-}
+// clearLoaderOptions turns off the options that need a fixed loader. Without one, nobody could replace a stale value or verify an
+// entry, and an error belongs to the caller whose function has returned it.
+func (o *Options) clearLoaderOptions() { o.ErrorTTL, o.StaleFor, o.VerifyEvery = 0, 0, 0 }
 
 // fingerprint returns a number that is equal in the processes that may share entries. types is that of the keys and values, and
 // all that c2629a8 and the releases before it know.

@@ -120,6 +120,27 @@ func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	return c.cache.getInFlight(ctx, text.String(), found)
 }
 
+// GetOrLoad returns the value of a key, and on a cache miss may call load, as [Cache.GetOrLoad] does. A cache hit allocates no
+// more than in [Keyed.Get].
+func (c *Keyed[K, V]) GetOrLoad(ctx context.Context, key K, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
+	if c.cache.atCall == nil || load == nil {
+		return v, c.cache.misusedGetOrLoad()
+	}
+	text, err := c.keys.Borrow(key)
+	defer text.Release()
+	if err != nil {
+		return v, textError(key, err)
+	}
+	bytes, decoded, found := c.cache.store.Find(text.Lend())
+	if found == store.Hit {
+		return c.cache.codec.Unpack(bytes, decoded)
+	}
+	if err := text.Check(); err != nil {
+		return v, textError(key, err)
+	}
+	return c.cache.loadInFlight(ctx, text.String(), found, load)
+}
+
 // GetMany returns the values of keys, as [Cache.GetMany] does. The Key of each [*PeerError] is the text of the failed
 // key.
 func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {

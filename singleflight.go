@@ -3,7 +3,9 @@ package peercache
 import (
 	"context"
 	"strings"
+	"time"
 
+	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/store"
 )
 
@@ -22,6 +24,16 @@ import (
 // the caller joins the key's call, or starts it, and waits.
 func (c *Cache[V]) getInFlight(ctx context.Context, key string, found store.Finding) (V, error) {
 	v, err := c.core.Get(ctx, key, found)
+	if err != nil {
+		var zero V
+		return zero, c.errors.ForCaller(err)
+	}
+	return c.codec.Unpack(v.Bytes, v.Decoded)
+}
+
+// loadInFlight is getInFlight for a caller of GetOrLoad. The key's call may ask this caller to run load: internal/engine/atcall.go tells how.
+func (c *Cache[V]) loadInFlight(ctx context.Context, key string, found store.Finding, load func(context.Context) (V, time.Duration, error)) (V, error) {
+	v, err := c.core.GetOrLoad(ctx, key, found, func(ctx context.Context) engine.Loaded { return c.atCall.Load(ctx, load) })
 	if err != nil {
 		var zero V
 		return zero, c.errors.ForCaller(err)

@@ -184,6 +184,9 @@ func (s *Session) Get(q *transport.Get, r transport.Reply) {
 		s.behind = !s.protocol.Covers(s.horizon)
 	}
 	to := getAnswerer{namedStore: n, cache: c}
+	if q.CanLoad && (n.guest != nil || !n.cfg.HasLoader()) {
+		to.canLoadIn = s.peer.GetUrl()
+	}
 	switch refusal := s.refusal(lifecycle.Get); {
 	case s.behind:
 		r.Respond(&wire.Response{Status: wire.Status_BEHIND})
@@ -248,7 +251,8 @@ func (s *Session) getLater(to getAnswerer, q *transport.Get, r transport.Reply, 
 			r.Respond(&wire.Response{Status: wire.Status_BEHIND})
 			return
 		}
-		getAnswerer{namedStore: to.namedStore, cache: to.cache, withoutTTL: stillHasHints}.answer(later, r)
+		to.withoutTTL = stillHasHints
+		to.answer(later, r)
 	})
 }
 
@@ -268,7 +272,8 @@ func cloneGet(q *transport.Get) *transport.Get {
 type getAnswerer struct {
 	*namedStore
 	cache      *Cache
-	withoutTTL bool // the peer may use the values, but must not store them
+	withoutTTL bool   // the peer may use the values, but must not store them
+	canLoadIn  string // the URL of the peer, if callers of GetOrLoad wait there for the keys; otherwise ""
 }
 
 // answer answers the keys that are in memory at once, and the others when their loads end.
@@ -277,6 +282,10 @@ func (g getAnswerer) answer(q *transport.Get, r transport.Reply) {
 		for i, key := range q.Keys {
 			r.Answer(i, g.limitTTL(g.answerAsGuest(q, wire.String(key))))
 		}
+		return
+	}
+	if q.LoadAttempt != 0 && !g.cfg.HasLoader() {
+		g.answerAttempt(q, r)
 		return
 	}
 	ctx, endSpan := g.cache.misses.tracer.startServe(q)
@@ -309,10 +318,7 @@ func (g getAnswerer) answer(q *transport.Get, r transport.Reply) {
 		}
 		return
 	}
-	g.cache.caches.waiting.Add(1)
-	g.cache.waitingKeys.Add(int64(len(loading)))
-	pending := &pendingGet{getAnswerer: g, answers: r.Later(len(loading)), endSpan: endSpan}
-	pending.left.Store(int64(len(loading)))
+	pending := g.answerLater(r, len(loading), endSpan)
 	g.runLoads(ctx, q, newLoads) // they go on if the peer is gone
 	if len(q.Within) > 0 {
 		g.cache.loader.deepen(slices.Values(loading))
@@ -449,6 +455,9 @@ func (g getAnswerer) limitTTL(a transport.Answer) transport.Answer {
 	if g.withoutTTL {
 		a.TTL = 0
 	}
+	if g.canLoadIn != "" && cannotAskBack(&a) { // a stored "not found" that the peer must not keep, or that is about to expire
+		return transport.Answer{Status: wire.Status_NOT_LOADED}
+	}
 	return a
 }
 
@@ -475,10 +484,13 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 	if err == nil {
 		load, isNew, err = g.store.Join(key, how)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return g.withError(a, err), nil, nil
-	case isNew:
+	}
+	if g.canLoadIn != "" {
+		g.cache.loader.atCall.offer(load, g.canLoadIn)
+	}
+	if isNew {
 		return a, load, load
 	}
 	return a, load, nil
@@ -502,6 +514,15 @@ type pendingGet struct {
 	left    atomic.Int64 // keys that have no answer yet
 }
 
+// answerLater returns the pendingGet for n keys of a request.
+func (g getAnswerer) answerLater(r transport.Reply, n int, endSpan func(error)) *pendingGet {
+	g.cache.caches.waiting.Add(1)
+	g.cache.waitingKeys.Add(int64(n))
+	p := &pendingGet{getAnswerer: g, answers: r.Later(n), endSpan: endSpan}
+	p.left.Store(int64(n))
+	return p
+}
+
 // CallEnded answers the i-th key, on the goroutine that has ended its load.
 func (p *pendingGet) CallEnded(load *store.Call, i int) {
 	r := load.Result()
@@ -511,6 +532,10 @@ func (p *pendingGet) CallEnded(load *store.Call, i int) {
 	}
 	if isTooLarge(&r.Entry) {
 		p.send(i, tooLargeAnswer(&r.Entry))
+		return
+	}
+	if cause := r.Entry.MissCause(); cause != store.NoMiss && p.canLoadIn != "" {
+		p.send(i, p.answerOfMiss(cause))
 		return
 	}
 	p.send(i, p.answerOf(&r.Entry, r.Entry.TTLForPeer(clock.Now())))

@@ -93,6 +93,11 @@ func (c *Cache) Get(ctx context.Context, key string, found store.Finding) (store
 	return c.misses.get(ctx, key, found)
 }
 
+// GetOrLoad is Get for a caller that brings a function, in a cache without a loader.
+func (c *Cache) GetOrLoad(ctx context.Context, key string, found store.Finding, load LoadFunc) (store.Value, error) {
+	return c.misses.getOrLoad(ctx, key, found, load)
+}
+
 // GetMany calls found for each of the keys that has a value. It returns an error for each key that has failed, in the order
 // of the keys.
 func (c *Cache) GetMany(ctx context.Context, keys []string, found func(key string, v store.Value)) []error {

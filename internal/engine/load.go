@@ -24,20 +24,31 @@ type loader struct {
 	admission *admission.Controller
 	shortTTL  shortTTL // of a batch loader
 	latest    latestCalls
+	atCall    loadsAtCall // stays unused in a cache with a loader
 }
 
 func newLoader(n *namedStore) *loader {
 	l := &loader{namedStore: n, tracer: newTracer(n.cfg)}
+	run := l.run
+	if !n.cfg.HasLoader() {
+		l.atCall.loader, l.atCall.callers, l.atCall.leases = l, make(map[string]*keyCallers), make(map[*store.Call]*lease)
+		run = l.atCall.giveTurn
+	}
 	l.admission = admission.New(admission.Config{
 		MaxLoads: n.cfg.MaxLoads, IsBatch: n.cfg.Batch, MaxBatch: n.cfg.MaxBatch, LoadTimeout: n.cfg.LoadTimeout,
-		Pool: n.cfg.Limiter, Run: l.run, Refuse: l.refuse,
+		Pool: n.cfg.Limiter, Run: run, Refuse: l.refuse,
 		Merge: func(earlier, later admission.Load) { callOf(earlier).Lead(callOf(later)) },
 	})
 	return l
 }
 
-// callOf returns the call that start has passed to the admission as a load.
-func callOf(load admission.Load) *store.Call { return load.(*store.Call) }
+// callOf returns the call that was passed to the admission as a load.
+func callOf(load admission.Load) *store.Call {
+	if c, ok := load.(*store.Call); ok {
+		return c
+	}
+	return load.(*attempt).Call
+}
 
 // start runs new loads, and does not wait for them. They get the values of ctx, but do not end with it.
 func (l *loader) start(ctx context.Context, loads []*store.Call) {
@@ -65,8 +76,12 @@ func (l *loader) startWithoutValues(ctx context.Context, loads []*store.Call) {
 func (l *loader) deepen(calls iter.Seq[*store.Call]) {
 	var keys []string
 	for c := range calls {
-		if c != nil && c.IsLoad() && c.Depth() > 0 {
+		switch {
+		case c == nil || !c.IsLoad() || c.Depth() == 0:
+		case l.cfg.HasLoader():
 			keys = append(keys, c.Key())
+		default:
+			l.atCall.deepen(c)
 		}
 	}
 	if len(keys) > 0 {

@@ -54,7 +54,8 @@ type missPath struct {
 	callers callerReporter
 	unable  unablePeers
 
-	tooLarge tooLargeKeys
+	tooLarge      tooLargeKeys
+	cannotAskBack unablePeers // which are unable only for callers of GetOrLoad
 
 	failovers, skips *atomic.Int64 // of the node: see NodeStats
 	codecWarnings    clock.Limiter
@@ -218,12 +219,7 @@ func (m *missPath) traceGet(ctx context.Context, c *store.Call, isNew bool) (con
 // join returns the call of a key: a load if this process owns the key or its value is too large to be sent, otherwise a fetch
 // whose first owner it returns too. If isNew is true, the caller has to run the call. how says who the caller is.
 func (m *missPath) join(ctx context.Context, key string, how store.How) (c *store.Call, owner string, isNew bool, err error) {
-	if err = wire.CheckKey(key); err == nil {
-		if err = ctx.Err(); err == nil {
-			err = m.checkNested(how.OuterLoads, key)
-		}
-	}
-	if err != nil {
+	if err = m.checkJoin(ctx, key, &how); err != nil {
 		return nil, "", false, err
 	}
 	r := m.store.Ring()
@@ -250,6 +246,17 @@ func (m *missPath) join(ctx context.Context, key string, how store.How) (c *stor
 	c, isNew, err = m.store.Join(key, how)
 	m.callers.join(c, isNew, &how)
 	return c, owner, isNew, err
+}
+
+// checkJoin returns why a caller must not join the call of a key, or nil.
+func (m *missPath) checkJoin(ctx context.Context, key string, how *store.How) error {
+	if err := wire.CheckKey(key); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return m.checkNested(how.OuterLoads, key)
 }
 
 // newCalls are calls that a caller has started, and has yet to run.
@@ -305,6 +312,7 @@ type step struct {
 	peer      string // to be asked; "" if the key is loaded here
 	asStandIn bool   // the peer, or this process, loads the key even if it is not among the key's owners
 	asOwner   bool   // this process keeps the value that it loads for its whole TTL, and not as a copy
+	canLoad   bool   // callers of GetOrLoad wait for the key here, so the peer may ask back
 }
 
 // askOwners takes the next step of each route. The keys that go to the same peer go together, and no key waits for a key that
@@ -332,7 +340,8 @@ func (m *missPath) byNextStep(routes []route) map[step][]route {
 	for len(routes) > 0 {
 		first, n := &routes[0], 1
 		next := m.nextStep(first, admitted)
-		for first.detour == nil && n < len(routes) && routes[n].detour == nil && routes[n].firstOwner == first.firstOwner {
+		for first.detour == nil && n < len(routes) && routes[n].detour == nil && routes[n].firstOwner == first.firstOwner &&
+			m.loader.atCall.canLoad(routes[n].key()) == next.canLoad {
 			n++ // it takes the same step
 		}
 		byStep[next], routes = append(byStep[next], routes[:n]...), routes[n:]
@@ -357,9 +366,10 @@ func (m *missPath) askOwnerOf(ctx context.Context, r route, callerReads bool) *r
 // nextStep returns the next owner of a route whose circuit breaker is closed, or that the key is to be loaded here: because
 // this process is the next owner, or because none is left. admitted, unless it is nil, remembers the breakers for other routes.
 func (m *missPath) nextStep(r *route, admitted map[string]bool) step {
+	canLoad := m.loader.atCall.canLoad(r.key())
 	if r.detour == nil {
 		if m.admit(r.firstOwner, admitted) {
-			return step{peer: r.firstOwner}
+			return step{peer: r.firstOwner, canLoad: canLoad}
 		}
 		r.detour = m.newDetour(r.call.Key(), r.firstOwner, 0)
 	}
@@ -370,13 +380,18 @@ func (m *missPath) nextStep(r *route, admitted map[string]bool) step {
 		switch {
 		case d.ring.IsSelf(owner):
 			return step{asStandIn: d.toStandIn, asOwner: d.ring.Stage.KeepsFullTTL()}
-		case d.toStandIn && m.unable.has(owner):
+		case d.toStandIn && m.isUnable(owner, canLoad):
 		case m.admit(owner, admitted):
 			d.asked++
-			return step{peer: owner, asStandIn: d.toStandIn}
+			return step{peer: owner, asStandIn: d.toStandIn, canLoad: canLoad}
 		}
 	}
 	return step{asStandIn: d.toStandIn, asOwner: d.toStandIn && d.ring.Stage.KeepsFullTTL()}
+}
+
+// isUnable reports whether a peer is known to be unable to load keys for a fetch, which may be one for callers of GetOrLoad.
+func (m *missPath) isUnable(peer string, canLoad bool) bool {
+	return m.unable.has(peer) || canLoad && m.cannotAskBack.has(peer)
 }
 
 // admit reports whether the circuit breaker of a peer lets a request through.
@@ -471,7 +486,7 @@ func (m *missPath) joinLoadHere(key string, how store.How) (load *store.Call, is
 	if how.Source, how.Private = store.Load, !m.store.Ring().Stage.ServesMemory(); how.Private {
 		how.Own = false
 	}
-	if load, isNew, err = m.store.Join(key, how); isNew && isFallback && m.cfg.HasLoader() {
+	if load, isNew, err = m.store.Join(key, how); isNew && isFallback && (m.cfg.HasLoader() || m.loader.atCall.canLoad(key)) {
 		m.counters.mine().fallbackLoads.Add(1)
 	}
 	return load, isNew, err
@@ -549,4 +564,7 @@ func (m *missPath) untilClose(ctx context.Context) (_ context.Context, stop func
 }
 
 // forgetPeer notes that another process may be at a URL, which has other caches.
-func (m *missPath) forgetPeer(url string) { m.unable.remove(url) }
+func (m *missPath) forgetPeer(url string) {
+	m.unable.remove(url)
+	m.cannotAskBack.remove(url)
+}

@@ -26,7 +26,9 @@ import (
 // A loaderCall is one call of the user's loader, for one key or, of a batch loader, for many. Nil stands for a caller that is no
 // loader.
 type loaderCall struct {
-	context.Context // has the values for the loader, and does not end. The loaderCall adds itself to them, which saves an allocation
+	// The values for the loader, to which the loaderCall adds itself: that saves an allocation. This context does not end, unless it is
+	// that of a caller of GetOrLoad.
+	context.Context
 
 	ctx       context.Context // the loader's: the loaderCall with the deadline of LoadTimeout
 	loader    *loader
@@ -52,13 +54,20 @@ func (l *loader) newLoaderCall(b *admission.Batch) (c *loaderCall, cancel func()
 	return c, cancel
 }
 
+// newCallOfFunction is newLoaderCall for the function of a caller of GetOrLoad, whose context derives from that caller's.
+func (l *loader) newCallOfFunction(ctx context.Context, b *admission.Batch) (c *loaderCall, cancel func()) {
+	c = &loaderCall{Context: ctx, loader: l, batch: b}
+	c.ctx, cancel = context.WithTimeout(c, l.cfg.LoadTimeout)
+	return c, cancel
+}
+
 // Value implements [context.Context].
 func (c *loaderCall) Value(key any) any {
 	if key == (loaderCallKey{}) {
 		return c
 	}
 	value := c.Context.Value(key)
-	if log := c.loader.cfg.Log; value != nil && log != nil {
+	if log := c.loader.cfg.Log; value != nil && log != nil && c.loader.cfg.HasLoader() {
 		log.TookFromContext(value)
 	}
 	return value

@@ -15,17 +15,15 @@ import (
 // HasLoader reports whether the cache has a loader.
 func (c *Config) HasLoader() bool { return c.Load != nil }
 
-// startLoads runs new loads, and does not wait for them. Without a loader it ends them as "not found", which takes no permit, is
-// not counted as a load, and is not stored.
+// startLoads runs new loads, and does not wait for them. Without a loader, and without callers of GetOrLoad, it ends them as
+// "not found", which takes no permit, is not counted as a load, and is not stored.
 func (m *missPath) startLoads(ctx context.Context, loads []*store.Call) {
 	if m.cfg.HasLoader() {
 		m.loader.start(ctx, loads)
 		return
 	}
 	for _, load := range loads {
-		r := store.Result{Entry: store.NewNotFound(0)}
-		r.Entry.MakeTransient()
-		load.End(&r)
+		m.loader.atCall.start(load)
 	}
 }
 

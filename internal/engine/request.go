@@ -68,9 +68,9 @@ func (q *request) Reset() { *q = request{} }
 
 // prepare fills in a request that has its routes, and room for their keys.
 func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
-	q.path, q.peer, q.StandIn = m, to.peer, to.asStandIn
+	q.path, q.peer, q.StandIn, q.CanLoad = m, to.peer, to.asStandIn, to.canLoad
 	q.Cache, q.Fingerprint, q.Context, q.Asker = m.cfg.Name, m.cfg.Fingerprint, ctx, q
-	q.Timeout, q.Patience = m.fetchTimeout(len(q.routes)), patienceForPeer(q.routes[0].call)
+	q.Timeout, q.Patience = m.cfg.fetchTimeout(len(q.routes)), patienceForPeer(q.routes[0].call)
 	for i := range q.routes {
 		c := q.routes[i].call
 		if q.Keys[i] = c.Key(); c.Depth() > 0 {
@@ -92,9 +92,12 @@ func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 
 // fetchTimeout returns how long a peer that is alive may take to answer so many keys. Each key may wait in the peer's queue and then
 // be loaded, and the peer limits both itself. So this limit only ends the requests to a peer that is broken or has other options.
-func (m *missPath) fetchTimeout(keys int) time.Duration {
+func (c *Config) fetchTimeout(keys int) time.Duration {
 	const longest = 1000 * time.Hour // so that the product does not overflow
-	load := min(m.cfg.LoadTimeout, longest)
+	load := min(c.LoadTimeout, longest)
+	if !c.HasLoader() {
+		keys++ // the last attempt of a lease may begin after LoadTimeout
+	}
 	return admission.LongestWait(load) + time.Duration(min(keys, maxTurns))*load + fetchMargin
 }
 
@@ -149,9 +152,14 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 			a.Status = wire.Status_OK
 		}
 	}
-	if a.Status == wire.Status_OK && a.TTL <= 0 && !m.cfg.HasLoader() {
-		// The value may have expired, in the guest of a process with StaleFor, and nothing would ever replace it.
-		a.Status, a.Value, a.Text, isUnable = wire.Status_NOT_FOUND, "", store.ErrNotFound.Error(), false
+	if q.CanLoad && cannotAskBack(a) {
+		m.cannotAskBack.add(q.peer, unableTime)
+		return false
+	}
+	if !m.cfg.HasLoader() && missCauseOf(a) != store.NoMiss {
+		q.routes[i].call, r.Entry = nil, store.NewMiss(missCauseOf(a))
+		m.store.Accept(key, &r, new(store.FetchProof(c)))
+		return true
 	}
 	if a.Status != wire.Status_OK {
 		if r.Err = m.cfg.Errors.Decode(a); r.Err == nil {
@@ -198,7 +206,7 @@ func (q *request) unanswered(err error) (routes []route) {
 			r.call.End(&store.Result{Peer: peer, Err: m.cfg.Errors.Peer(peer, r.call.Key(), context.DeadlineExceeded)})
 			continue
 		}
-		m.ownerFailed(&r, err, err == nil && m.unable.has(peer))
+		m.ownerFailed(&r, err, err == nil && m.isUnable(peer, q.CanLoad))
 		routes = append(routes, r)
 	}
 	return routes

@@ -35,18 +35,12 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 	if len(keys) == 0 {
 		return nil
 	}
-	if m.codecWarnings.Allow() {
-		m.cluster.Logger().Warn("peercache: cannot decode a peer's value, and loads the key here: "+
-			"if a deploy has changed the Codec or a Marshal method, change Options.Version",
-			"cache", m.cfg.Name, "err", cause)
-	}
+	m.warnOfUndecodable(cause)
 	results, calls := make(map[string]store.Result, len(keys)), make(map[string]*store.Call)
 	var newLoads []*store.Call
-	r, w := m.store.Ring(), m.newWaiter(ctx, true)
-	how := w.how
+	w := m.newWaiter(ctx, true)
 	for _, key := range keys {
-		how.Ring, how.Own = r.Version, r.Stage.KeepsFullTTL() && r.IsSelf(r.Owner(m.Hash(key)))
-		load, isNew, err := m.joinLoadHere(key, how)
+		load, isNew, err := m.joinLoadOfUndecodable(key, w.how)
 		if err != nil {
 			results[key] = store.Result{Err: err}
 			continue
@@ -58,4 +52,19 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 	m.startLoads(ctx, newLoads)
 	w.awaitAll(ctx, calls, results)
 	return results
+}
+
+func (m *missPath) warnOfUndecodable(cause error) {
+	if m.codecWarnings.Allow() {
+		m.cluster.Logger().Warn("peercache: cannot decode a peer's value, and loads the key here: "+
+			"if a deploy has changed the Codec or a Marshal method, change Options.Version",
+			"cache", m.cfg.Name, "err", cause)
+	}
+}
+
+// joinLoadOfUndecodable joins the load of a key in this process, whether or not it is the key's owner.
+func (m *missPath) joinLoadOfUndecodable(key string, how store.How) (load *store.Call, isNew bool, err error) {
+	r := m.store.Ring()
+	how.Ring, how.Own = r.Version, r.Stage.KeepsFullTTL() && r.IsSelf(r.Owner(m.Hash(key)))
+	return m.joinLoadHere(key, how)
 }

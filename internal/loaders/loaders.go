@@ -41,11 +41,22 @@ func Single[V any](load func(ctx context.Context, key string) (V, time.Duration,
 // IsNone reports whether l is the zero value.
 func (l Loader[V]) IsNone() bool { return l.bind == nil }
 
-// Configure makes l the loader of a cache's engine.
-func (l Loader[V]) Configure(cfg *engine.Config, values *valuecodec.Codec[V], errs *errorcodec.Codec, log *cachelog.Log) {
-	if !l.IsNone() {
-		cfg.Load, cfg.Batch = l.bind(&resultMaker[V]{values, errs, log, cfg.NotFoundTTL}), l.isBatch
+// Configure makes l the loader of a cache's engine. Without a loader it returns what GetOrLoad needs instead, and otherwise nil.
+func (l Loader[V]) Configure(cfg *engine.Config, values *valuecodec.Codec[V], errs *errorcodec.Codec, log *cachelog.Log) *AtCall[V] {
+	results := resultMaker[V]{values, errs, log, cfg.NotFoundTTL}
+	if l.IsNone() {
+		return &AtCall[V]{results}
 	}
+	cfg.Load, cfg.Batch = l.bind(&results), l.isBatch
+	return nil
+}
+
+// AtCall adapts the functions that callers pass to GetOrLoad.
+type AtCall[V any] struct{ results resultMaker[V] }
+
+// Load calls such a function, and returns its result for the engine.
+func (a *AtCall[V]) Load(ctx context.Context, load func(context.Context) (V, time.Duration, error)) engine.Loaded {
+	return a.results.of(load(ctx))
 }
 
 // A resultMaker converts what the loader of a cache returns into results for the engine.

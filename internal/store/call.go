@@ -167,7 +167,8 @@ func (c *Call) Watch(w Watcher, i int) {
 	}
 }
 
-// BeginLoad notes that the loader is about to be called for a load. Close calls cancel, which ends the loader's context.
+// BeginLoad notes that the loader is about to be called for a load. Close calls cancel, which ends the loader's context,
+// unless it is nil.
 //
 // ok is false if the call has ended already, because the store was closed. changed reports whether the key was
 // invalidated within OriginLag, so that the origin may still return the old value.

@@ -59,15 +59,27 @@ func (c *Call) End(r *Result) bool {
 
 // EndWith ends a fetch with the result of the load that has run in place of the owners, and has stored its entry itself.
 func (c *Call) EndWith(load *Call) {
-	r := load.Result()
-	if c.store.fence.HasDoubts() {
-		r.oldestInput = &load.entry.epoch
-	}
+	r := load.resultForOtherCall()
 	c.shard.mu.Lock()
 	c.storesResult = false
 	woken, _ := c.endLocked(&r, 0)
 	c.shard.mu.Unlock()
 	woken.wake(&r)
+}
+
+// EndWithAttempt is End with the result of a private load that has run for this load.
+func (c *Call) EndWithAttempt(private *Call) bool {
+	r := private.resultForOtherCall()
+	return c.End(&r)
+}
+
+// resultForOtherCall returns the result of a load, which is trusted no more in the call that ends with it.
+func (c *Call) resultForOtherCall() Result {
+	r := c.Result()
+	if c.store.fence.HasDoubts() {
+		r.oldestInput = &c.entry.epoch
+	}
+	return r
 }
 
 // EndFromMemory ends a load that has not begun with the key's entry, if a peer has pushed one meanwhile. It reports

@@ -102,13 +102,14 @@ type Entry struct {
 	kind          Kind
 	role          Role
 	hasGoValue    bool
-	transient     bool  // it is for the callers that wait for it, and is not stored
-	provisional   bool  // it may be from before a change that the origin did not show yet, and so is never stale
-	wasRequested  bool  // between reloadAt and expiresAt: the second request starts the refresh-ahead
-	lasts         bool  // of a Copy: it may be served after copyUntil while all is well
-	isReprieved   bool  // it is in doubt whatever its epoch, as long as the process has doubts: see doubt.go
-	isUnconfirmed bool  // of a Copy that is served only for that reason; a record does not have it
-	failedReloads uint8 // in a row
+	transient     bool      // it is for the callers that wait for it, and is not stored
+	provisional   bool      // it may be from before a change that the origin did not show yet, and so is never stale
+	wasRequested  bool      // between reloadAt and expiresAt: the second request starts the refresh-ahead
+	lasts         bool      // of a Copy: it may be served after copyUntil while all is well
+	isReprieved   bool      // it is in doubt whatever its epoch, as long as the process has doubts: see doubt.go
+	isUnconfirmed bool      // of a Copy that is served only for that reason; a record does not have it
+	failedReloads uint8     // in a row
+	miss          MissCause // only a transient entry has one, and so no record does
 }
 
 // A rememberedError is the error that the readers of an entry get.
@@ -149,6 +150,22 @@ func NewNotFoundWith(err error, size uint32, description string, expiresAt int64
 	e.remembered, e.bytes, e.size = &rememberedError{err, size}, description, uint32(len(description))
 	return e
 }
+
+// A MissCause says why a call in a cache without a loader has ended with neither a value nor an answer of the origin.
+type MissCause uint8
+
+// The causes. A plain Get takes both NotLoaded and NotShared for "not found".
+const (
+	NoMiss    MissCause = iota // the call has another result
+	NotLoaded                  // no caller of GetOrLoad has run its function to the end
+	NotShared                  // the functions that have run have failed, or their results are only for their own callers
+)
+
+// NewMiss returns a transient NotFound entry that has a cause.
+func NewMiss(cause MissCause) Entry { return Entry{kind: NotFound, transient: true, miss: cause} }
+
+// MissCause returns the cause of an entry of NewMiss, and NoMiss for any other.
+func (e *Entry) MissCause() MissCause { return e.miss }
 
 // newFailure returns an entry that remembers the error of a load.
 func newFailure(remembered *rememberedError, expiresAt int64) Entry {
@@ -215,6 +232,9 @@ func (e *Entry) ttlUntil(end, at int64) time.Duration {
 
 // MakeTransient makes the entry one that the waiting callers get, and that is not stored.
 func (e *Entry) MakeTransient() { e.transient = true }
+
+// IsTransient reports whether the entry is only for the callers that wait for it.
+func (e *Entry) IsTransient() bool { return e.transient }
 
 // RefreshAhead has the entry reloaded if it is requested twice in the last part of its TTL, which has this length.
 func (e *Entry) RefreshAhead(last time.Duration) {

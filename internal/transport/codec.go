@@ -27,18 +27,20 @@ const (
 	tagRequestGet         = 8<<3 | byte(delimited)
 	tagGetKeys            = 1<<3 | byte(delimited)
 	tagGetPatience        = 7<<3 | byte(varint)
+	tagGetCanLoad         = 15<<3 | byte(varint)
 
 	tagResponseID      = 1<<3 | byte(varint)
 	tagResponseStatus  = 3<<3 | byte(varint)
 	tagResponseText    = 4<<3 | byte(delimited)
 	tagResponseAnswers = 5<<3 | byte(delimited)
 
-	tagAnswerIndex    = 1<<3 | byte(varint)
-	tagAnswerStatus   = 2<<3 | byte(varint)
-	tagAnswerValue    = 3<<3 | byte(delimited)
-	tagAnswerTTL      = 4<<3 | byte(varint)
-	tagAnswerText     = 5<<3 | byte(delimited)
-	tagAnswerTooLarge = 10<<3 | byte(varint)
+	tagAnswerIndex       = 1<<3 | byte(varint)
+	tagAnswerStatus      = 2<<3 | byte(varint)
+	tagAnswerValue       = 3<<3 | byte(delimited)
+	tagAnswerTTL         = 4<<3 | byte(varint)
+	tagAnswerText        = 5<<3 | byte(delimited)
+	tagAnswerTooLarge    = 10<<3 | byte(varint)
+	tagAnswerMoreCallers = 12<<3 | byte(varint)
 )
 
 // sizeField returns the size of a field of n bytes whose tag takes one byte.
@@ -60,6 +62,9 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 	}
 	if patience > 0 {
 		get += 1 + protowire.SizeVarint(patience)
+	}
+	if q.CanLoad {
+		get += 2
 	}
 	size := 1 + protowire.SizeVarint(id) + sizeField(len(q.Cache)) + sizeField(get)
 	if q.Fingerprint != 0 {
@@ -83,6 +88,9 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 	if patience > 0 {
 		dst = append(dst, tagGetPatience)
 		dst = binary.AppendUvarint(dst, patience)
+	}
+	if q.CanLoad {
+		dst = append(dst, tagGetCanLoad, 1)
 	}
 	return dst
 }
@@ -138,6 +146,10 @@ func (g *getRequest) parseGet(b []byte) bool {
 			g.Patience, b = wire.Duration(ms), b[1+n:]
 			continue
 		}
+		if b[0] == tagGetCanLoad && len(b) > 1 && b[1] == 1 {
+			g.CanLoad, b = true, b[2:]
+			continue
+		}
 		if b[0] != tagGetKeys || len(g.Keys) == wire.MaxKeys {
 			return false
 		}
@@ -174,6 +186,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.TooLarge {
 		size += 2
 	}
+	if a.MoreCallers {
+		size += 2
+	}
 	if a.Value != "" {
 		size += sizeField(len(a.Value))
 	}
@@ -200,6 +215,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	}
 	if a.TooLarge {
 		dst = append(dst, tagAnswerTooLarge, 1)
+	}
+	if a.MoreCallers {
+		dst = append(dst, tagAnswerMoreCallers, 1)
 	}
 	if a.Value != "" {
 		dst = append(dst, tagAnswerValue)
@@ -295,6 +313,10 @@ func (a *keyAnswer) parse(b []byte) error {
 		case tagAnswerTooLarge:
 			v, n = binary.Uvarint(b[1:])
 			a.TooLarge = v != 0
+			n++
+		case tagAnswerMoreCallers:
+			v, n = binary.Uvarint(b[1:])
+			a.MoreCallers = v != 0
 			n++
 		default:
 			n = skipField(b)

@@ -31,7 +31,8 @@ type group struct {
 // serveGet serves the Get that was just read, or adds it to the group.
 func (s *serverConn) serveGet() {
 	g, q := &s.group, &s.get
-	if len(g.ids) == maxGroup || len(q.Keys) != 1 || q.Fingerprint != g.like.Fingerprint || !bytes.Equal(q.Cache, g.like.Cache) {
+	if len(g.ids) == maxGroup || len(q.Keys) != 1 || q.Fingerprint != g.like.Fingerprint || q.CanLoad != g.like.CanLoad ||
+		!bytes.Equal(q.Cache, g.like.Cache) {
 		s.serveGroup()
 	}
 	if len(q.Keys) != 1 || len(g.ids) == 0 && !s.in.ready() {
@@ -42,7 +43,7 @@ func (s *serverConn) serveGet() {
 		}
 		return
 	}
-	g.like.Cache, g.like.Fingerprint = q.Cache, q.Fingerprint
+	g.like.Cache, g.like.Fingerprint, g.like.CanLoad = q.Cache, q.Fingerprint, q.CanLoad
 	g.ids, g.keys, g.answers = append(g.ids, q.id), append(g.keys, wire.String(q.Keys[0])), append(g.answers, Answer{})
 	g.patiences = append(g.patiences, q.Patience)
 }

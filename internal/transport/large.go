@@ -60,13 +60,14 @@ func (q *Query) newLargeQuery(p *peer, i int, ticket string) *largeQuery {
 		Fingerprint: q.Fingerprint,
 		Keys:        q.Keys[i : i+1],
 		StandIn:     q.StandIn,
+		CanLoad:     q.CanLoad,
 		Timeout:     q.Timeout,
 		Context:     q.Context,
 		Asker:       l,
 		large:       true,
 	}
 	if x := q.Extras; x != nil {
-		l.Extra().Within = x.Within
+		l.Extras = &Extras{Within: x.Within, LoadAttempt: x.LoadAttempt}
 		at := func(v *wire.MinVersion) bool { return int64(v.GetIndex()) == int64(i) }
 		if j := slices.IndexFunc(x.MinVersions, at); j >= 0 {
 			l.Extras.MinVersions = []*wire.MinVersion{{Version: x.MinVersions[j].GetVersion()}}

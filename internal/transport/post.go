@@ -32,12 +32,13 @@ func (p *peer) askByPost(q *Query) {
 				return errMismatch
 			}
 			q.answer(p, int(a.GetIndex()), &Answer{
-				Status:   a.GetStatus(),
-				TooLarge: a.GetTooLarge(),
-				Value:    wire.String(a.GetValue()),
-				TTL:      wire.Duration(a.GetTtlMs()),
-				Text:     wire.Clip(a.GetText()),
-				Came:     clock.Now(),
+				Status:      a.GetStatus(),
+				TooLarge:    a.GetTooLarge(),
+				MoreCallers: a.GetMoreCallers(),
+				Value:       wire.String(a.GetValue()),
+				TTL:         wire.Duration(a.GetTtlMs()),
+				Text:        wire.Clip(a.GetText()),
+				Came:        clock.Now(),
 			})
 		}
 		return resp.Err()

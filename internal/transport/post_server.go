@@ -142,12 +142,13 @@ func (p *postReply) Answer(i int, a Answer) {
 		p.size = len(a.Value)
 	}
 	p.next.Answers = append(p.next.Answers, &wire.Answer{
-		Index:    uint32(i),
-		Status:   a.Status,
-		TooLarge: a.TooLarge,
-		Value:    wire.Bytes(a.Value),
-		TtlMs:    uint64(a.TTL / time.Millisecond),
-		Text:     a.Text,
+		Index:       uint32(i),
+		Status:      a.Status,
+		TooLarge:    a.TooLarge,
+		MoreCallers: a.MoreCallers,
+		Value:       wire.Bytes(a.Value),
+		TtlMs:       uint64(a.TTL / time.Millisecond),
+		Text:        a.Text,
 	})
 }
 

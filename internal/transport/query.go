@@ -29,6 +29,7 @@ type Query struct {
 	Asker   Asker
 	Keys    []string
 	StandIn bool // the peer loads the keys also if it does not own them
+	CanLoad bool // callers of GetOrLoad wait for the keys: see wire.Get
 	Reads   bool // the caller will call Receive
 
 	large bool        // it goes by the connection for large values
@@ -50,6 +51,7 @@ type Extras struct {
 	Within      []uint64           // the loads that wait for the values: see wire.Get
 	Trace       []byte             // the span that the request belongs to, nil if none is recorded
 	Group       Group
+	LoadAttempt uint64 // of a query that asks back: see wire.Get
 
 	ticket string // for the value of the only key
 }
@@ -86,12 +88,13 @@ type Asker interface {
 // An Answer is a peer's answer to one key. A frame of 2 KiB can hold a thousand of them, so
 // their size in memory matters.
 type Answer struct {
-	Status   wire.Status
-	TooLarge bool // see wire.Answer
-	Value    string
-	TTL      time.Duration // remaining, in whole milliseconds; 0: do not store the value
-	Text     string        // of an error, at most wire.MaxText bytes
-	Came     int64         // at the asker: when the answer arrived, or up to two sweeps before; the TTL counts from it
+	Status      wire.Status
+	TooLarge    bool // see wire.Answer
+	MoreCallers bool // the same
+	Value       string
+	TTL         time.Duration // remaining, in whole milliseconds; 0: do not store the value
+	Text        string        // of an error, at most wire.MaxText bytes
+	Came        int64         // at the asker: when the answer arrived, or up to two sweeps before; the TTL counts from it
 }
 
 // begin prepares the query to be sent.
@@ -106,7 +109,7 @@ func (q *Query) request() *wire.Request {
 	x := cmp.Or(q.Extras, new(Extras))
 	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: x.MinVersions, Within: x.Within, StandIn: q.StandIn}
 	get.Ticket, get.Group, get.GroupSize = wire.Bytes(x.ticket), x.Group.ID, uint32(x.Group.Size)
-	get.PatienceMs = q.patienceMs()
+	get.PatienceMs, get.CanLoad, get.LoadAttempt = q.patienceMs(), q.CanLoad, x.LoadAttempt
 	for i, key := range q.Keys {
 		get.Keys[i] = wire.Bytes(key)
 	}

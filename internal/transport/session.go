@@ -69,6 +69,8 @@ type Get struct {
 	Stale       bool               // then also with stale values
 	Within      []uint64           // the loads that wait for the values: see wire.Get
 	StandIn     bool               // load the keys also if this node does not own them
+	CanLoad     bool               // callers of GetOrLoad wait for the keys in the peer
+	LoadAttempt uint64             // not 0 if the peer asks back: see wire.Get
 	Patience    time.Duration      // of the caller; 0 from releases up to b01a175
 	Group       Group
 }
@@ -127,6 +129,8 @@ func serve(s Session, req *wire.Request, r Reply) {
 			Stale:       get.GetStale(),
 			Within:      get.GetWithin(),
 			StandIn:     get.GetStandIn(),
+			CanLoad:     get.GetCanLoad(),
+			LoadAttempt: get.GetLoadAttempt(),
 			Patience:    wire.Duration(get.GetPatienceMs()),
 			Group:       Group{get.GetGroup(), int(min(get.GetGroupSize(), MaxGroupSize))},
 		}, r)

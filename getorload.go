@@ -1,0 +1,66 @@
+package peercache
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/peercache/peercache/internal/store"
+)
+
+// GetOrLoad returns the value of a key, and on a cache miss may call load to read it from the origin. Use it if the key cannot
+// hold all that a load needs, such as the credentials of the request. Otherwise prefer a fixed [Loader]. GetOrLoad needs a cache
+// that was created without a loader: in any other it returns an error.
+//
+//	users := peercache.New[User]("users", nil, opts)
+//	u, err := users.GetOrLoad(ctx, id, func(ctx context.Context) (User, time.Duration, error) {
+//		u, err := api.User(ctx, token, id)
+//		return u, time.Minute, err
+//	})
+//
+// Of all concurrent callers of a key in the whole cluster, one runs its function, and the others get that value. As with a loader,
+// a load that overlaps a Remove or Set of the key cannot bring the old value back. load returns its value, TTL and "not found"
+// as a Loader does.
+//
+// Since all callers get one caller's value, load is no check of permissions, and must not read the uncommitted rows of a transaction.
+//
+// # Where the function runs
+//
+// load runs on the goroutine that has called GetOrLoad, at most once, and never after GetOrLoad has returned. So it may use the
+// request, a connection or local variables. It first waits for [Options].MaxLoads and Options.Limiter of this process.
+//
+// Its context derives from ctx, also with Options.HideContext. It ends too after Options.LoadTimeout and at [Cache.Close], when the
+// waiting callers get context.DeadlineExceeded or [ErrClosed]. A function that ignores its context holds only its own caller,
+// who gets its result. If load calls Get or GetOrLoad, it should pass on that context, as a Loader does.
+//
+// # What other callers get
+//
+// Other callers get only what the cache stores: a value, or "not found" with a TTL (see Options.NotFoundTTL). All else stays with the
+// caller whose function has produced it: an error, a panic, "not found" without a TTL, and a value with a negative TTL or over
+// 16 MiB. Then the function of another caller runs. After three such results in a row, all waiting callers run their own functions,
+// within the limits on loads, and nothing is stored.
+//
+// Another caller's function also runs if ctx ends while load is running, or if this process dies. The cache prefers the callers with
+// the most time left. But a load that takes longer than every caller waits never fills the cache.
+//
+// [Cache.Get] waits for a function that is running, and gets its value or a miss. Options.StaleFor, Options.ErrorTTL and Verify have no
+// effect, because they need a function that can run without a caller.
+func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
+	if c.atCall == nil || load == nil {
+		return v, c.misusedGetOrLoad()
+	}
+	bytes, decoded, found := c.store.Find(key)
+	if found == store.Hit {
+		return c.codec.Unpack(bytes, decoded)
+	}
+	return c.loadInFlight(ctx, key, found, load)
+}
+
+// misusedGetOrLoad returns the error for a cache with a loader, or else for a nil function. A cache hit returns it too, so that the
+// first test shows the mistake.
+func (c *Cache[V]) misusedGetOrLoad() error {
+	if c.atCall == nil {
+		return fmt.Errorf("peercache: GetOrLoad in cache %s, which has a loader: call Get, or create the cache with a nil loader", c.Name())
+	}
+	return fmt.Errorf("peercache: GetOrLoad in cache %s with a nil function: to read without loading, call Get", c.Name())
+}

@@ -1,0 +1,245 @@
+package engine
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/peercache/peercache/internal/admission"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
+)
+
+// A load at the call is what GetOrLoad does in a cache without a loader. Each caller brings a function, which may only run on that
+// caller's goroutine. One of these functions has to run for the whole cluster.
+//
+// The miss takes the steps of miss.go like any other, up to the load at the key's owner. That load then serves as a lease: it has no
+// loader to call, so it asks a process in which callers wait to run the function of one of them.
+//
+//	caller's process                                owner
+//	GetOrLoad waits for a fetch ── can_load ──────► the key is missing: its load begins
+//	a caller gets a permit      ◄─ load_attempt ─── the load asks back
+//	its function runs           ── value ─────────► the load ends, and stores the value
+//	the fetch ends              ◄─ value ────────── all fetches are answered
+//
+// So all that holds for a load holds here too. An invalidation supersedes it, and then the value is not stored. The request that asks
+// back is an ordinary Get: it makes the caller's process apply the owner's invalidations of the key first, it names the loads that
+// wait, and it fails within moments if that process dies or hangs.
+//
+// To let the owner grant a lease in its answer, and take the value in a later request, would need no fewer messages. And it would need
+// heartbeats, timeouts and a proof of the value's age of its own.
+//
+//	atcall.go          one caller: it waits, and perhaps runs its function
+//	atcall_callers.go  the callers that wait in this process, and which of them gets a permit
+//	atcall_lease.go    the owner's load, which tries one process after the other
+//	atcall_wire.go     the messages, for both sides
+
+const (
+	// maxRounds is how many calls a caller waits for that end without a value, before it runs its function for itself alone
+	// (arbitrary). One such call is common: it may be that of a plain Get, or have ended just as the caller came.
+	maxRounds = 4
+
+	// storeWait is how long a caller whose function has returned a value waits for the owner to store it. That takes one round trip,
+	// unless the owner has failed. The wait only serves callers that expect a cache hit next, so it is as long as that for a silent peer.
+	storeWait = 300 * time.Millisecond
+)
+
+// A LoadFunc calls the function that a caller has passed to GetOrLoad. A value over wire.MaxValue must have a negative TTL.
+//
+// No function in this package may keep a LoadFunc, or pass it to another goroutine. The compiler would then move the user's closure to
+// the heap, and every cache hit would allocate.
+type LoadFunc func(ctx context.Context) Loaded
+
+// A scope says with whom a caller of GetOrLoad shares its load.
+type scope uint8
+
+const (
+	wholeCluster scope = iota
+	thisProcess        // which cannot decode the owner's value: see undecodable.go
+	callerAlone        // because the functions of other callers fail, or return what only their own caller may get
+)
+
+// getOrLoad is get for a caller that brings a function.
+func (m *missPath) getOrLoad(ctx context.Context, key string, found store.Finding, load LoadFunc) (store.Value, error) {
+	var r store.Result
+	var hasRun bool
+	if mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp(); !mayBeInMemory || !m.fromMemory(ctx, key, found, &r.Entry) {
+		r, hasRun = m.shareLoad(ctx, strings.Clone(key), wholeCluster, load)
+	}
+	for reloads := 0; ; reloads++ {
+		m.noteInput(ctx, &r)
+		if err := r.ErrForCaller(); err != nil {
+			return store.Value{}, err
+		}
+		v, err := m.store.Value(key, &r.Entry)
+		if err == nil || hasRun || reloads == maxReloads {
+			return v, err
+		}
+		m.warnOfUndecodable(err)
+		r, hasRun = m.shareLoad(ctx, strings.Clone(key), thisProcess, load)
+	}
+}
+
+// shareLoad joins calls of a key until one has a result, or until the caller's own function has run.
+func (m *missPath) shareLoad(ctx context.Context, key string, in scope, load LoadFunc) (r store.Result, hasRun bool) {
+	w := m.newWaiter(ctx, false)
+	if r.Err = m.checkJoin(ctx, key, &w.how); r.Err != nil {
+		return r, false
+	}
+	if w.loader != nil { // it lends its permits until the end: its nested function takes others
+		w.loader.beforeWait()
+		defer w.loader.afterWait(ctx)
+	}
+	me := m.loader.atCall.enter(ctx, key)
+	defer m.loader.atCall.leave(me)
+	for round := 1; ; round++ {
+		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
+		if err != nil {
+			return store.Result{Err: err}, false
+		}
+		if round == 1 && m.tracer != nil {
+			var endSpan func(error)
+			ctx, endSpan = m.traceGet(ctx, c, isNew)
+			defer func() { endSpan(r.Failure()) }()
+		}
+		if isNew {
+			m.runIn(ctx, in, c, owner)
+		}
+		r, hasRun = m.waitOrRun(ctx, w, me, c, load)
+		switch cause := r.Entry.MissCause(); {
+		case hasRun || cause == store.NoMiss:
+			return r, hasRun
+		case cause == store.NotShared || round >= maxRounds:
+			in = callerAlone
+		}
+		w = m.newWaiter(ctx, false)
+	}
+}
+
+// joinIn is join for a scope.
+func (m *missPath) joinIn(ctx context.Context, in scope, me *waitingCaller, how store.How) (c *store.Call, owner string, isNew bool, err error) {
+	if in == wholeCluster {
+		return m.join(ctx, me.key, how)
+	}
+	if err = m.checkJoin(ctx, me.key, &how); err != nil {
+		return nil, "", false, err
+	}
+	if in == thisProcess {
+		c, isNew, err = m.joinLoadOfUndecodable(me.key, how)
+		return c, "", isNew, err
+	}
+	how.Source, how.Private = store.Load, true
+	if c, isNew, err = m.store.Join(me.key, how); err == nil {
+		m.loader.atCall.reserve(c, me)
+	}
+	return c, "", isNew, err
+}
+
+// runIn runs a new call of joinIn, and does not wait for it.
+func (m *missPath) runIn(ctx context.Context, in scope, c *store.Call, owner string) {
+	switch {
+	case in != wholeCluster:
+		m.startLoads(ctx, []*store.Call{c})
+	case c.IsLoad():
+		m.askPreviousOwners(ctx, []*store.Call{c})
+	default:
+		m.askOwnerOf(ctx, route{call: c, firstOwner: owner}, false)
+	}
+}
+
+// waitOrRun returns the result of a call, or that of the caller's own function if its turn comes first.
+//
+// Another goroutine waits for the call. So a greater depth of nesting reaches the call even while the function runs: see await.go.
+func (m *missPath) waitOrRun(ctx context.Context, w waiter, me *waitingCaller, c *store.Call, load LoadFunc) (_ store.Result, hasRun bool) {
+	var ofCall store.Result
+	hasEnded := make(chan struct{})
+	waiting, stopWaiting := context.WithCancel(ctx)
+	go func() {
+		defer close(hasEnded)
+		w.awaitOne(waiting, me.key, c, &ofCall)
+	}()
+	defer func() {
+		stopWaiting()
+		<-hasEnded
+	}()
+	select {
+	case <-hasEnded:
+		return ofCall, false
+	case permit := <-me.turn:
+		own, isShared := m.loader.runAtCall(ctx, permit, load)
+		if isShared {
+			defer time.AfterFunc(storeWait, stopWaiting).Stop()
+			<-hasEnded
+		}
+		return own, true
+	}
+}
+
+// runAtCall is loader.run for the function of a caller, on that caller's goroutine. It returns the result for this caller, and reports
+// whether the attempt has ended with the same result. A panic goes on to the caller.
+func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFunc) (own store.Result, isShared bool) {
+	defer l.admission.Done(b)
+	c, cancel := l.newCallOfFunction(ctx, b)
+	defer cancel()
+	keys, ok := l.begin(c, cancel)
+	if !ok {
+		return store.Result{Err: store.ErrClosed}, false
+	}
+	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOut(c) })
+	stopWatching := context.AfterFunc(ctx, func() { l.giveUp(c) }) // the function may ignore its context
+	start := clock.Now()
+	own.Err = panickedError{} // until the function has returned
+	defer func() {
+		stopWatching()
+		end := clock.Now()
+		l.counters.loadDurations.add(time.Duration(end - start))
+		isShared = overdue.Stop() && l.endAttempt(c, &own, start, end)
+	}()
+	loadCtx := c.ctx
+	if l.tracer != nil {
+		var endSpan func([]store.Result)
+		loadCtx, endSpan = l.tracer.startLoad(loadCtx, keys)
+		defer func() { endSpan([]store.Result{own}) }()
+	}
+	var made store.Result
+	l.makeResult(&made, load(loadCtx), start)
+	c.inputs.Limit(callOf(b.Load(0)), &made)
+	return made, false
+}
+
+// endAttempt ends the attempt of a function that has returned or panicked. It reports whether other callers get the function's result.
+func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) (isShared bool) {
+	hasFailed := own.Failure() != nil
+	switch {
+	case hasFailed && c.Err() != nil:
+		l.giveUp(c)
+		return false
+	case hasFailed && c.ctx.Err() == context.DeadlineExceeded: //nolint:errorlint // itself
+		l.timeOut(c) // the function has returned just before the timer would have done that
+		return false
+	}
+	l.latest.add(endedCall{start, end, 1, c.countedFailures([]store.Result{*own})})
+	attempt := callOf(c.batch.Load(0))
+	if hasFailed || own.Entry.IsTransient() {
+		r := store.Result{Entry: store.NewMiss(store.NotShared)}
+		if hasFailed {
+			r.Counter = &l.counters.mine().loadErrors
+		}
+		attempt.End(&r)
+		return false
+	}
+	shared := *own
+	shared.Err = nil // of "not found", other callers get the form that is stored
+	isShared = attempt.End(&shared)
+	own.Entry = shared.Entry // so that the callers in this process share one decoding
+	return isShared
+}
+
+// giveUp ends the attempt of a function whose caller's context has ended. That says nothing about the origin, unless it was a deadline.
+func (l *loader) giveUp(c *loaderCall) {
+	r := store.Result{Entry: store.NewMiss(store.NotLoaded)}
+	if c.Err() == context.DeadlineExceeded { //nolint:errorlint // itself
+		r.Counter = &l.counters.mine().loadErrors
+	}
+	callOf(c.batch.Load(0)).End(&r)
+}

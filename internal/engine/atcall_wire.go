@@ -1,0 +1,202 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/internal/admission"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// This file has the messages of a load at the call, in the order in which they are sent. The first is an ordinary fetch with CanLoad.
+
+// The owner asks back.
+
+// An askedBack is a request in which a lease asks a peer for an attempt. It implements [transport.Asker].
+type askedBack struct {
+	transport.Query
+	lease  *lease
+	peer   string
+	sentAt int64
+	answer *transport.Answer // nil until it has come
+}
+
+// askBack asks a peer for the attempt with an ID, and does not wait. It reports false if that peer cannot be asked.
+func (l *lease) askBack(peer string, id uint64, outerLoads []uint64) bool {
+	n := l.all.loader.namedStore
+	if !n.mayConnectTo(peer) || !n.cluster.Admit(peer) {
+		return false
+	}
+	q := &askedBack{lease: l, peer: peer, sentAt: clock.Now()}
+	q.Query = transport.Query{
+		Asker: q, Cache: n.cfg.Name, Fingerprint: n.cfg.Fingerprint, Keys: []string{l.load.Key()},
+		Context: context.Background(), Timeout: n.cfg.fetchTimeout(1),
+		Extras: &transport.Extras{LoadAttempt: id, Within: outerLoads},
+	}
+	// The function may get other keys that the same Remove has dropped here, and must not find their old values in the peer
+	// (TestFunctionSeesNoOtherKeyOfTheSameRemove).
+	if version := l.load.MinVersion(); len(version) > 0 {
+		q.Extras.MinVersions = []*wire.MinVersion{{Version: version.ToWire()}}
+	}
+	n.cluster.Ask(peer, &q.Query)
+	return true
+}
+
+// mayConnectTo reports whether a process that has sent a request is known to be at the URL that it has named.
+func (n *namedStore) mayConnectTo(peer string) bool {
+	return slices.Contains(n.cluster.Protocol().Recipients().Peers, peer)
+}
+
+// The caller's process answers.
+
+// answerAttempt answers a request that asks back, when its attempt has ended.
+func (g getAnswerer) answerAttempt(q *transport.Get, r transport.Reply) {
+	if len(q.Keys) != 1 {
+		r.Respond(&wire.Response{Status: wire.Status_BAD_REQUEST, Text: "an attempt has one key"})
+		return
+	}
+	if len(q.Within) >= admission.MaxDepth || g.cache.waitingKeys.Load() >= maxWaitingKeys {
+		r.Answer(0, transport.Answer{Status: wire.Status_NOT_LOADED})
+		return
+	}
+	arrivedAt := clock.Now()
+	at, isNew := g.cache.loader.atCall.attemptForPeer(wire.String(q.Keys[0]), q.LoadAttempt, q.Within)
+	if at == nil {
+		r.Answer(0, transport.Answer{Status: wire.Status_NOT_LOADED})
+		return
+	}
+	at.Watch(&pendingAttempt{pendingGet: g.answerLater(r, 1, nil), arrivedAt: arrivedAt}, 0)
+	if isNew {
+		at.submit()
+		return
+	}
+	at.deepen(q.Within)
+}
+
+// attemptForPeer returns the attempt with an ID, or nil if that is unknown and no caller could run it. If isNew is true, it has yet to
+// be submitted.
+//
+// An owner names an attempt again when its load has become deeper, or the value is large. The attempt may have ended by then, so it is kept
+// until the next one begins, or the last caller of the key has returned. Otherwise a second function would run.
+func (a *loadsAtCall) attemptForPeer(key string, id uint64, outerLoads []uint64) (_ *attempt, isNew bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	k := a.callers[key]
+	if k == nil {
+		return nil, false
+	}
+	if i := slices.IndexFunc(k.forPeers, func(at *attempt) bool { return at.id == id }); i >= 0 {
+		return k.forPeers[i], false
+	}
+	k.forPeers = slices.DeleteFunc(k.forPeers, (*attempt).HasEnded)
+	if len(k.forPeers) == maxAttemptsForPeers || !a.canLoadLocked(key, nil) {
+		return nil, false
+	}
+	at, err := a.newAttemptLocked(key, outerLoads, nil)
+	if err != nil {
+		return nil, false
+	}
+	at.id, k.forPeers = id, append(k.forPeers, at)
+	return at, true
+}
+
+// maxAttemptsForPeers bounds the attempts of one key that have not ended. Each invalidation of the key may cause one, while the function
+// is slow. Beyond the limit the callers in this process run their functions each for itself (arbitrary).
+const maxAttemptsForPeers = 1024
+
+// A pendingAttempt is a request that has asked back, and waits for its attempt. It implements [store.Watcher].
+type pendingAttempt struct {
+	*pendingGet
+	arrivedAt int64
+}
+
+// CallEnded answers the request. An attempt ends with no error of the user's, so this calls none of the user's code.
+func (p *pendingAttempt) CallEnded(attempt *store.Call, _ int) {
+	r := attempt.Result()
+	var a transport.Answer
+	switch cause := r.Entry.MissCause(); {
+	case r.Err != nil:
+		a = p.withError(a, r.Err)
+	case cause != store.NoMiss:
+		a.Status = statusOfMiss(cause)
+	default:
+		a = p.answerOf(&r.Entry, r.Entry.RemainingTTL(p.arrivedAt))
+	}
+	a.MoreCallers = p.cache.loader.atCall.canLoad(attempt.Key())
+	p.send(0, a)
+}
+
+// The owner takes the answer.
+
+// Answer implements [transport.Asker].
+func (q *askedBack) Answer(_ int, a *transport.Answer) { q.answer = new(*a) }
+
+// End implements [transport.Asker]. The next step may send a request, which the goroutine that reads all answers should not do.
+func (q *askedBack) End(err error) {
+	go q.lease.peerHasEnded(q.Extras.LoadAttempt, q.result(err), q.answer != nil && q.answer.MoreCallers)
+}
+
+// result returns how the attempt has ended, after its request has ended with err.
+func (q *askedBack) result(err error) *store.Result {
+	n, a, key := q.lease.all.loader.namedStore, q.answer, q.Keys[0]
+	switch {
+	case a == nil && errors.Is(err, transport.ErrOverdue):
+		return &store.Result{Peer: q.peer, Err: n.cfg.Errors.Peer(q.peer, key, context.DeadlineExceeded)}
+	case a == nil:
+	case a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT:
+		return &store.Result{Peer: q.peer, Err: n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))}
+	case a.Status == wire.Status_NOT_SHARED:
+		return &store.Result{Entry: store.NewMiss(store.NotShared)}
+	case a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND && a.TTL > 0:
+		// The TTL counts from the arrival of the request. So the entry expires no later than the peer has meant it to, however long
+		// the answer has taken. That matters at the end of an OriginLag.
+		ttl := a.TTL - time.Duration(a.Came-q.sentAt)
+		r := &store.Result{Entry: n.entryOfPeer(a.Value, a.Status == wire.Status_NOT_FOUND, a.Came, ttl)}
+		if ttl <= 0 {
+			r.Entry.MakeTransient()
+		}
+		return r
+	}
+	return &store.Result{Entry: store.NewMiss(store.NotLoaded)}
+}
+
+// The owner answers the fetch.
+
+// answerOfMiss returns the answer to a fetch with CanLoad whose load has ended without a value. If this process cannot ask the peer back,
+// another owner may be able to. In the end the peer loads the key itself, as if no owner had answered.
+func (g getAnswerer) answerOfMiss(cause store.MissCause) transport.Answer {
+	if cause == store.NotLoaded && (!g.mayConnectTo(g.canLoadIn) || !g.cluster.Healthy(g.canLoadIn)) {
+		return transport.Answer{Status: wire.Status_NOT_OWNER}
+	}
+	return transport.Answer{Status: statusOfMiss(cause)}
+}
+
+func statusOfMiss(cause store.MissCause) wire.Status {
+	if cause == store.NotShared {
+		return wire.Status_NOT_SHARED
+	}
+	return wire.Status_NOT_LOADED
+}
+
+// The caller's process takes that answer.
+
+// cannotAskBack reports whether an answer to a fetch with CanLoad shows that the peer knows nothing of loads at the call: it runs a release
+// up to b01a175. The fetch then turns to a stand-in, as if that peer had another type of values.
+func cannotAskBack(a *transport.Answer) bool { return a.Status == wire.Status_NOT_FOUND && a.TTL <= 0 }
+
+// missCauseOf tells which answers are misses in a cache without a loader. A value without a TTL is one too: it may have expired, in the
+// guest of a process with StaleFor, and nothing would ever replace it.
+func missCauseOf(a *transport.Answer) store.MissCause {
+	switch {
+	case a.Status == wire.Status_NOT_SHARED:
+		return store.NotShared
+	case a.Status == wire.Status_NOT_LOADED, a.TTL <= 0 && (a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND):
+		return store.NotLoaded
+	}
+	return store.NoMiss
+}
