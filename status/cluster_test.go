@@ -237,8 +237,9 @@ func TestRemovalsNeedActions(t *testing.T) {
 func TestPartialRemovalNamesPeers(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *cachetest.Cluster, users []*peercache.Cache[string]) {
 		clustertest.WantValue(t, users[0], "k")
-		c.Pause(2)
 		h := status.Handler(c.Node(0), &status.Options{Actions: true})
+		get(t, h, "") // a first look would take until gossip has dropped the process
+		c.Pause(2)
 		w := post(t, h, url.Values{"cache": {"users"}, "key": {"k"}})
 		got := decode[struct {
 			Done           bool

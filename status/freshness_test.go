@@ -53,13 +53,13 @@ func TestPageSaysHowOftenTheCacheDiffered(t *testing.T) {
 			t.Fatal(err)
 		}
 		shown, hidden := status.Handler(c.Node(0), &status.Options{ShowKeys: true}), status.Handler(c.Node(0), &status.Options{Actions: true})
-		time.Sleep(3 * time.Second)
+		time.Sleep(2100 * time.Millisecond) // and the first look takes 0.9 s
 		if page := get(t, shown, "").Body.String(); !strings.Contains(page, "Cache users differed from the origin in none of ") {
 			t.Error("the page does not say that nothing differed")
 		}
 
 		origin.set(after(0, "new"))
-		time.Sleep(10*time.Second + time.Second/2)
+		time.Sleep(9900 * time.Millisecond)
 		got := decode[struct {
 			Freshness []struct {
 				Cache, Summary       string

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -19,12 +20,12 @@ const (
 	// recentTime is how far back rates and plots go.
 	recentTime = time.Minute
 
-	// nowTime is how far back the loads count that take place now: a slow origin should show soon.
+	// nowTime is how far back the verdict looks: a fault should show soon, and end soon. After a longer pause between two
+	// observations, their difference is an average over the past, and the page begins anew with a first look.
 	nowTime = 10 * time.Second
 
-	// forgetAfter is the longest pause between two observations from which the page still computes rates
-	// (arbitrary).
-	forgetAfter = 5 * time.Minute
+	// firstLookTime is the time between the two observations of a first look.
+	firstLookTime = freshFor
 )
 
 // An observer asks the cluster when the page is requested, and remembers the rates of the last minute.
@@ -52,14 +53,47 @@ func (o *observer) observe(ctx context.Context) (*cluster, error) {
 	if o.last != nil && time.Since(o.last.at) < freshFor {
 		return o.last, nil
 	}
-	c := collect(context.WithoutCancel(ctx), o.source, o.keys) // others wait for it
+	ctx = context.WithoutCancel(ctx) // others wait for the result
+	var c *cluster
+	if o.last != nil && time.Since(o.last.at) <= nowTime {
+		c = collect(ctx, o.source, o.keys)
+		c.recent = o.since(c)
+	} else {
+		o.last, c = o.collectTwice(ctx)
+		o.points = nil
+		c.recent = o.since(c)
+		c.weighQuietCaches()
+	}
 	c.Self = o.self
-	c.recent = o.since(c)
 	c.mergeHotKeys()
 	c.mergeFreshness()
 	c.judge()
 	o.last = c
 	return c, nil
+}
+
+// collectTwice makes the observations of a first look. The second does not wait for the end of the first, or a process that
+// hangs would cost askTimeout twice.
+func (o *observer) collectTwice(ctx context.Context) (first, second *cluster) {
+	var asking sync.WaitGroup
+	asking.Go(func() { first = collect(ctx, o.source, false) })
+	time.Sleep(firstLookTime)
+	second = collect(ctx, o.source, o.keys)
+	asking.Wait()
+	return first, second
+}
+
+// weighQuietCaches lets a first look show the hot keys of caches that have answered nothing while it watched them. It gives
+// these caches the rate of answers since their process started.
+func (c *cluster) weighQuietCaches() {
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		for j := range n.Caches {
+			if cache := &n.Caches[j]; cache.answers == 0 && n.Age > 0 {
+				cache.answers = (float64(cache.Stats.Hits) + float64(cache.Stats.Served)) / n.Age.Seconds()
+			}
+		}
+	}
 }
 
 // A point has the rates of the cluster's caches between two observations.
@@ -71,29 +105,26 @@ type point struct {
 
 // recent has the rates of the last minute.
 type recent struct {
-	span   time.Duration // 0: since the processes started, because the page was not open for minutes
-	points []point
-	caches map[string]rates
-	now    map[string]rates // of the last ten seconds
-	ever   map[string]rates // since the processes started
+	span    time.Duration // less than a minute if the page has not been open for so long
+	points  []point
+	caches  map[string]rates
+	nowSpan time.Duration
+	now     map[string]rates   // of the last nowSpan, which is about nowTime at most
+	latest  map[string]outcome // of the last calls of each cache's loader
+	ever    map[string]rates   // since the processes started
 }
 
-// since returns the rates since the last observations. The first one has none before it: its rates are
-// those since the processes started.
+// since returns the rates since the last observations, of which there is at least one.
 func (o *observer) since(c *cluster) recent {
 	ever := c.ratesSince(nil)
-	if o.last == nil || c.at.Sub(o.last.at) > forgetAfter {
-		o.points = nil
-		return recent{caches: ever, now: ever, ever: ever}
-	}
 	o.points = append(o.points, point{c.at, c.at.Sub(o.last.at), c.ratesSince(o.last)})
 	for c.at.Sub(o.points[0].at) > recentTime {
 		o.points = o.points[1:]
 	}
-	r := recent{points: slices.Clone(o.points), ever: ever}
+	r := recent{points: slices.Clone(o.points), latest: c.takeLoaderCalls(), ever: ever}
 	r.span, r.caches = average(r.points)
 	first := slices.IndexFunc(r.points, func(p point) bool { return c.at.Sub(p.at) < nowTime })
-	_, r.now = average(r.points[first:])
+	r.nowSpan, r.now = average(r.points[first:])
 	return r
 }
 
@@ -116,7 +147,7 @@ func average(points []point) (span time.Duration, caches map[string]rates) {
 // rates are counts per second.
 type rates struct {
 	gets, hits, copyHits, staleHits   float64
-	served                            float64
+	served, clusterMisses             float64
 	loads, loadErrors, overloads      float64
 	loadCalls, loadSeconds, evictions float64
 	loadsWithin                       [len(peercache.Histogram{}.Counts)]float64 // as in Stats.LoadDurations
@@ -125,7 +156,8 @@ type rates struct {
 func ratesOf(s peercache.Stats) rates {
 	r := rates{
 		gets: float64(s.Gets), hits: float64(s.Hits), copyHits: float64(s.CopyHits), staleHits: float64(s.StaleHits),
-		served: float64(s.Served), loads: float64(s.Loads), loadErrors: float64(s.LoadErrors), overloads: float64(s.Overloads),
+		served: float64(s.Served), clusterMisses: float64(s.ClusterMisses),
+		loads: float64(s.Loads), loadErrors: float64(s.LoadErrors), overloads: float64(s.Overloads),
 		loadCalls: float64(s.LoadDurations.Count()), loadSeconds: s.LoadDurations.Sum.Seconds(), evictions: float64(s.Evictions),
 	}
 	for i, n := range s.LoadDurations.Counts {
@@ -141,6 +173,7 @@ func (r *rates) add(other rates, factor float64) {
 	r.copyHits += other.copyHits * factor
 	r.staleHits += other.staleHits * factor
 	r.served += other.served * factor
+	r.clusterMisses += other.clusterMisses * factor
 	r.loads += other.loads * factor
 	r.loadErrors += other.loadErrors * factor
 	r.overloads += other.overloads * factor

@@ -46,6 +46,10 @@ func show(t *testing.T, node *peercache.Node, parts ...string) (page string) {
 		r.parts = append(r.parts, []byte(part))
 	}
 	h := &handler{node: node, source: r, opts: Options{ShowKeys: true}, observer: newObserver(r, node.Self().URL, true)}
+	// An earlier observation spares the test the second that a first look takes.
+	h.observer.last = collect(t.Context(), r, true)
+	h.observer.last.at = time.Now().Add(-freshFor)
+	h.observer.last.Nodes[0].Age, h.observer.last.Nodes[0].Caches = 0, nil
 	answer := func(format string) []byte {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?format="+format, http.NoBody))
@@ -99,6 +103,7 @@ func TestStrangeReportBreaksNothing(t *testing.T) {
 		cache := strings.Replace(fill(cacheReport{}), `"Name":""`, `"Name":`+string(hostile), 1)
 		hot := fmt.Sprintf(`{"Key":%q,"Share":%d}`, base64.StdEncoding.EncodeToString([]byte(script)), n)
 		long := fmt.Sprintf(`{"Key":%q,"Share":1}`, strings.Repeat("QUJD", maxKey))
+		cache = strings.Replace(cache, `"Stats"`, `"LoaderCalls":`+fill(make([]report.LoaderCall, 99))+`,"Stats"`, 1)
 		cache = strings.Replace(cache, `"Stats"`, `"HotKeys":[`+hot+","+long+strings.Repeat(","+hot, 99)+`],"Stats"`, 1)
 		page := show(t, node, about, cache, cache)
 		if strings.Contains(page, "ABCABC") {

@@ -24,7 +24,6 @@ const (
 	unacknowledgedFor = time.Second // most peers acknowledge in milliseconds
 	mostLag           = 5 * time.Second
 	mostErrors        = 0.05 // of all loads
-	mostStale         = 0.05 // of all gets
 
 	// The origin is slow if the median of the loads is slowLoads now, and slower times that of all loads.
 	// Processes that have run for less than usualAfter do not know what is usual: then verySlowLoads count.
@@ -47,6 +46,17 @@ func (r rates) loadsEnd(share float64) (within time.Duration, ok bool) {
 		}
 	}
 	return longestLoad, false
+}
+
+// usualLoadTime returns the time within which half of the successful loads end. It takes the failed loads for the quickest: in an
+// outage, so many may fail at once that a healthy origin would look slow beside them for hours.
+func (r rates) usualLoadTime() time.Duration {
+	failed := 0.0
+	if r.loads > 0 {
+		failed = min(r.loadErrors/r.loads, 0.99)
+	}
+	within, _ := r.loadsEnd(failed + (1-failed)/2)
+	return within
 }
 
 // judge finds the problems of a cluster, those first that others may follow from.
@@ -210,9 +220,10 @@ func (c *cluster) backlogs() (all []backlog) {
 }
 
 func (c *cluster) judgeInvalidations() {
-	failed := c.recentlyFailed() // they acknowledge nothing, and the panel of removals says so
 	for _, b := range c.backlogs() {
-		if b.since > unacknowledgedFor && !slices.Contains(failed, b.peer) {
+		// A former member acknowledges nothing, and the panel of removals says so. This process may have joined after its end.
+		isMember := slices.ContainsFunc(c.Nodes, func(n node) bool { return n.URL == b.peer && n.State != report.Failed })
+		if b.since > unacknowledgedFor && isMember {
 			c.problem("%s has not acknowledged %s for %s, and may serve old values.",
 				host(b.peer), plural(int64(b.invalidations), "invalidation"), age(b.since))
 		}
@@ -224,24 +235,23 @@ func (c *cluster) judgeInvalidations() {
 	}
 }
 
+// judgeCaches does not count expired answers. With StaleFor, a healthy cache gives one for each key that is read less than once in
+// its TTL.
 func (c *cluster) judgeCaches() {
 	for _, s := range c.summaries() {
-		now, _ := c.recent.now[s.name].loadsEnd(0.5)
-		usual, _ := c.recent.ever[s.name].loadsEnd(0.5)
+		loads := c.recent.outcomeOf(s.name)
+		now, usual := loads.typicalTime(), c.recent.ever[s.name].usualLoadTime()
+		if loads.isFailing() { // first, because loads that reach LoadTimeout are also slow, and may cause an overload
+			c.problem("Cache %s: %s of the loads fail.", s.name, percent(loads.failedShare()))
+		}
 		switch {
 		case now >= slowLoads && now >= slower*usual:
 			c.problem("Cache %s: the origin is slow. A typical load takes up to %s now, and up to %s before.", s.name, age(now), age(usual))
 		case now > verySlowLoads && c.oldest() < usualAfter:
 			c.problem("Cache %s: the origin is slow. A typical load takes up to %s.", s.name, age(now))
 		}
-		if s.rates.overloads > 0 && c.recent.span > 0 {
-			c.problem("Cache %s turned away %s a second: the loader is too slow for MaxLoads.", s.name, rate(s.rates.overloads))
-		}
-		if share := s.rates.loadErrors / s.rates.loads; share > mostErrors {
-			c.problem("Cache %s: %s of the loads fail.", s.name, percent(share))
-		}
-		if share := s.rates.staleHits / s.rates.gets; share > mostStale {
-			c.problem("Cache %s: %s of the answers are expired values, because loads are slow or fail.", s.name, percent(share))
+		if overloads := c.recent.now[s.name].overloads; overloads > 0 {
+			c.problem("Cache %s turned away %s a second: the loader is too slow for MaxLoads.", s.name, rate(overloads))
 		}
 	}
 }

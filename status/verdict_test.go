@@ -66,8 +66,11 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 		"b warned 60 s ago: no seed answers.": func(c *cluster) {
 			c.Nodes[1].Events = []report.Event{{Ago: time.Minute, Text: "no seed answers", Warning: true}, {Text: "ready"}}
 		},
-		"Cache users: 10 % of the loads fail.":     func(c *cluster) { c.Nodes[0].Caches[0].Stats.LoadErrors += 30 },
-		"Cache users: 50 % of the answers are exp": func(c *cluster) { c.Nodes[0].Caches[0].Stats.StaleHits += 1500 },
+		"Cache users: 10 % of the loads fail.": func(c *cluster) { c.Nodes[0].Caches[0].Stats.LoadErrors += 30 },
+		"All is well: 3 processes answer, and": func(c *cluster) { // expired answers, and a backlog for a process that is gone
+			c.Nodes[0].Caches[0].Stats.StaleHits += 1500
+			c.Nodes[0].Unacknowledged = []report.Backlog{{Peer: "http://gone", Invalidations: 1, For: time.Minute}}
+		},
 	} {
 		var o observer
 		now := time.Now()
@@ -85,9 +88,9 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 			}
 			if i == 1 {
 				change(c)
+				c.recent = o.since(c)
+				c.judge()
 			}
-			c.recent = o.since(c)
-			c.judge()
 			o.last = c
 		}
 		if !strings.HasPrefix(o.last.Verdict, want) || o.last.OK != strings.HasPrefix(want, "All is well") {

@@ -69,6 +69,11 @@ func TestPageWithoutNodeFindsVerifiesAndRemovesKeys(t *testing.T) {
 		time.Sleep(time.Second)
 		price++
 		h := status.Handler(nil, &status.Options{Actions: true, ShowKeys: true})
+		time.AfterFunc(time.Second/2, func() { // while the first look watches, which takes 0.9 s
+			for range 1800 {
+				_, _ = prices.Get(t.Context(), 42)
+			}
+		})
 		page := get(t, h, "?cache=prices&key=42").Body.String()
 		for _, want := range []string{"One process holds it", "?cache=prices&amp;key=42", "2,000", "</html>"} {
 			if !strings.Contains(page, want) {

@@ -1,0 +1,128 @@
+package status_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/status"
+)
+
+// The module telemetry/peercacheprom has a table of situations, which checks the verdict together with the log and the alerts.
+
+// A period is a time in which a process loads new keys at a steady rate, from an origin that behaves the same throughout.
+type period struct {
+	lasts, pause time.Duration // pause is between two Gets
+	loadTime     time.Duration
+	failEvery    int // 0: no load fails
+}
+
+func TestLookJudgesThePresent(t *testing.T) {
+	const busy, quiet, quick = 20 * time.Millisecond, 7 * time.Second, 3 * time.Millisecond
+	const well, fails, slow = "All is well", "Cache users: 100 % of the loads fail", "Cache users: the origin is slow"
+	for name, tt := range map[string]struct {
+		past, present period
+		want          string
+	}{
+		"an outage has begun":         {period{time.Minute, busy, quick, 0}, period{2 * time.Second, busy, quick, 1}, fails},
+		"an outage has ended":         {period{time.Minute, busy, quick, 1}, period{2 * time.Second, busy, quick, 0}, well},
+		"a tenth of the loads fail":   {period{time.Minute, busy, quick, 0}, period{2 * time.Second, busy, quick, 10}, "of the loads fail"},
+		"a hundredth fails":           {period{time.Minute, busy, quick, 100}, period{time.Second, busy, quick, 100}, well},
+		"the origin has become slow":  {period{time.Minute, busy, quick, 0}, period{5 * time.Second, busy, 2 * time.Second, 0}, slow},
+		"the origin is quick again":   {period{time.Minute, busy, 2 * time.Second, 0}, period{5 * time.Second, busy, quick, 0}, well},
+		"quiet, in an outage":         {period{time.Minute, busy, quick, 0}, period{66 * time.Second, quiet, quick, 1}, fails},
+		"quiet, after an outage":      {period{time.Minute, busy, quick, 1}, period{66 * time.Second, quiet, quick, 0}, well},
+		"quiet, with one failure":     {period{time.Minute, busy, quick, 0}, period{66 * time.Second, quiet, quick, 8}, well},
+		"quiet, with a slow origin":   {period{time.Minute, busy, quick, 0}, period{66 * time.Second, quiet, 2 * time.Second, 0}, slow},
+		"quiet, and the loader hangs": {period{time.Minute, busy, quick, 0}, period{75 * time.Second, quiet, 90 * time.Second, 0}, fails},
+		"idle since an outage":        {period{time.Minute, busy, quick, 1}, period{66 * time.Second, time.Hour, quick, 0}, well},
+		"quick failures are not the usual time": {
+			period{time.Minute, busy, 0, 1}, period{10 * time.Second, busy, 200 * time.Millisecond, 0}, well,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := clustertest.NewCluster(t, 2)
+				users := cachetest.Caches(c, "users", loadAsKeySays, nil)
+				polled := status.Handler(c.Node(0), nil)
+				ctx, stop := context.WithCancel(t.Context())
+				var loads atomic.Int64
+				go func() {
+					tt.past.run(ctx, users[0], &loads, time.After(tt.past.lasts))
+					tt.present.run(ctx, users[0], &loads, nil)
+				}()
+				time.Sleep(tt.past.lasts / 2)
+				get(t, polled, "?format=json") // as by a check that runs every minute or so
+				time.Sleep(tt.past.lasts/2 + tt.present.lasts)
+				for _, h := range []struct {
+					name string
+					got  figures
+				}{
+					{"a first look", decode[figures](t, get(t, status.Handler(c.Node(1), nil), "?format=json"))},
+					{"a later check", decode[figures](t, get(t, polled, "?format=json"))},
+				} {
+					if !strings.Contains(h.got.Verdict, tt.want) || h.got.OK != (tt.want == well) {
+						t.Errorf("%s says %q, want %q", h.name, h.got.Verdict, tt.want)
+					}
+				}
+				stop()
+				time.Sleep(tt.present.loadTime)
+			})
+		})
+	}
+}
+
+// run gets keys until ctx ends or end has a value. loads counts them.
+func (p period) run(ctx context.Context, cache *peercache.Cache[string], loads *atomic.Int64, end <-chan time.Time) {
+	for i := 1; ; i++ {
+		key := fmt.Sprintln(int64(p.loadTime), p.failEvery > 0 && i%p.failEvery == 0, loads.Add(1))
+		go func() { _, _ = cache.Get(ctx, key) }()
+		select {
+		case <-time.After(p.pause):
+		case <-end:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// loadAsKeySays takes its duration and its result from the key. It ignores its context.
+func loadAsKeySays(_ context.Context, key string) (string, time.Duration, error) {
+	var takes time.Duration
+	var fails bool
+	if _, err := fmt.Sscan(key, &takes, &fails); err != nil {
+		return "", 0, err
+	}
+	if time.Sleep(takes); fails {
+		return "", 0, clustertest.ErrDown
+	}
+	return key, time.Hour, nil
+}
+
+func TestFirstLookTakesOneSecondMore(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cachetest.Cluster, users []*peercache.Cache[string]) {
+		clustertest.WantValue(t, users[0], "k")
+		look := func(want time.Duration) {
+			t.Helper()
+			start := time.Now()
+			text := get(t, status.Handler(c.Node(0), nil), "?format=json").Body.String()
+			if took := time.Since(start); took > want {
+				t.Errorf("the answer took %v, want %v at most", took, want)
+			}
+			if strings.Contains(text, "LoaderCalls") {
+				t.Error("the JSON has the calls of the loader")
+			}
+		}
+		look(time.Second)
+		c.Pause(2)
+		look(3 * time.Second) // the page waits 2 seconds for a process that hangs
+	})
+}
