@@ -50,13 +50,13 @@ const (
 // the heap, and every cache hit would allocate.
 type LoadFunc func(ctx context.Context) Loaded
 
-// A scope says with whom a caller of GetOrLoad shares its load.
-type scope uint8
+// An audience says with whom a caller of GetOrLoad shares its load.
+type audience uint8
 
 const (
-	wholeCluster scope = iota
-	thisProcess        // which cannot decode the owner's value: see undecodable.go
-	callerAlone        // because the functions of other callers fail, or return what only their own caller may get
+	wholeCluster audience = iota
+	thisProcess           // which cannot decode the owner's value: see undecodable.go
+	callerAlone           // because the functions of other callers fail, or return what only their own caller may get
 )
 
 // getOrLoad is get for a caller that brings a function.
@@ -81,7 +81,7 @@ func (m *missPath) getOrLoad(ctx context.Context, key string, found store.Findin
 }
 
 // shareLoad joins calls of a key until one has a result, or until the caller's own function has run.
-func (m *missPath) shareLoad(ctx context.Context, key string, in scope, load LoadFunc) (r store.Result, hasRun bool) {
+func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load LoadFunc) (r store.Result, hasRun bool) {
 	w := m.newWaiter(ctx, false)
 	if r.Err = m.checkJoin(ctx, key, &w.how); r.Err != nil {
 		return r, false
@@ -116,8 +116,8 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in scope, load Loa
 	}
 }
 
-// joinIn is join for a scope.
-func (m *missPath) joinIn(ctx context.Context, in scope, me *waitingCaller, how store.How) (c *store.Call, owner string, isNew bool, err error) {
+// joinIn is join for an audience.
+func (m *missPath) joinIn(ctx context.Context, in audience, me *waitingCaller, how store.How) (c *store.Call, owner string, isNew bool, err error) {
 	if in == wholeCluster {
 		return m.join(ctx, me.key, how)
 	}
@@ -136,7 +136,7 @@ func (m *missPath) joinIn(ctx context.Context, in scope, me *waitingCaller, how 
 }
 
 // runIn runs a new call of joinIn, and does not wait for it.
-func (m *missPath) runIn(ctx context.Context, in scope, c *store.Call, owner string) {
+func (m *missPath) runIn(ctx context.Context, in audience, c *store.Call, owner string) {
 	switch {
 	case in != wholeCluster:
 		m.startLoads(ctx, []*store.Call{c})

@@ -17,6 +17,7 @@
 //	load.go         calls the user's loader, within the limits of package admission
 //	latest.go       remembers how the last calls of the loader have ended, for the status page
 //	noloader.go     ends the misses of a cache that has no loader
+//	atcall.go       GetOrLoad: the function of one caller loads the key for all. It lists the other files of that part
 //	remembered.go   the form in which the loader's errors are kept
 //	nested.go       loaders that get other keys
 //	undecodable.go  loads values again that this process cannot decode

@@ -52,10 +52,24 @@ func getString(ctx context.Context, c *Cache, key string) (_ string, err error) 
 	if v.Bytes, v.Decoded, found = c.Store().Find(key); found != store.Hit {
 		v, err = c.Get(ctx, key, found)
 	}
-	if v.Decoded != nil {
-		return *(*string)(v.Decoded), err
+	return stringOf(v), err
+}
+
+// getOrLoadString is getString for GetOrLoad.
+func getOrLoadString(ctx context.Context, c *Cache, key string, load LoadFunc) (_ string, err error) {
+	var v store.Value
+	var found store.Finding
+	if v.Bytes, v.Decoded, found = c.Store().Find(key); found != store.Hit {
+		v, err = c.GetOrLoad(ctx, key, found, load)
 	}
-	return v.Bytes, err
+	return stringOf(v), err
+}
+
+func stringOf(v store.Value) string {
+	if v.Decoded != nil {
+		return *(*string)(v.Decoded)
+	}
+	return v.Bytes
 }
 
 // A recordedReply keeps the answer to a request that needs no goroutine.

@@ -299,6 +299,7 @@ func smallFamilies(t *testing.T) []family {
 	return []family{
 		{"two Gets", cold.with("Remove", "Set").with("Get").with("Get")},
 		{"two Gets of what all have", warm[1:].with("Remove", "Set").with("Get").with("Get")},
+		{"a load at the call", scopes{{atCall: true}}.with("Remove", "Set").with("Get")},
 		{"Clear", anyhow.with("Clear").with("Get")},
 		{"callers that do not wait", anyhow.with(hasty+"Remove", hasty+"Set").with("Get")},
 		{"a replica", slices.Concat(replica.with("Set"), replica.with("Remove").with("Get"))},
@@ -320,6 +321,7 @@ func largerFamilies(t *testing.T) []family {
 	t.Helper()
 	return []family{
 		{"two Gets", anyhow.with("Remove", "Set", "Clear").with("Get").with("Get")},
+		{"two loads at the call", scopes{{atCall: true}, {atCall: true, replicas: 1}}.with("Remove", "Set", hasty+"Set").with("Get").with("Get")},
 		{"three Gets", anyhow.with("Remove", "Set").with("Get").with("Get").with("Get")},
 		{"two invalidations", anyhow.with("Remove", "Set", hasty+"Remove", hasty+"Set").with("Remove", "Set").with("Get")},
 		{"two invalidations and two Gets", anyhow.with("Remove", hasty+"Remove").with("Remove", "Set").with("Get").with("Get")},

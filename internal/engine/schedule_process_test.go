@@ -91,7 +91,7 @@ func newProcess(s *simulation, i int, boot uint64) *process {
 	p.caches = NewCaches(p)
 	p.see(only(i))
 	cfg := s.cfg
-	if cfg.Load == nil {
+	if cfg.Load == nil && !s.loadsAtCall {
 		cfg.Load = func(_ context.Context, keys []string) []Loaded { return []Loaded{p.load(keys[0])} }
 	}
 	if s.decodes {
@@ -244,6 +244,7 @@ func (p *process) Ask(peer string, q *transport.Query) {
 	s := p.sim
 	horizon, _ := p.inv.Horizon(0)
 	get := &transport.Get{Cache: []byte(q.Cache), Keys: make([][]byte, len(q.Keys)), MinVersions: q.Extra().MinVersions}
+	get.CanLoad, get.LoadAttempt = q.CanLoad, q.Extra().LoadAttempt
 	for i, key := range q.Keys {
 		get.Keys[i] = []byte(key)
 	}
@@ -281,7 +282,7 @@ func (p *process) session(from *process, horizon *wire.VersionVector) *Session {
 // serveGet passes a request for keys to a session, as a connection's reader does.
 func (p *process) serveGet(x *exchange, get *transport.Get, horizon *wire.VersionVector) {
 	session, r := p.session(x.from, horizon), &getReply{p, x}
-	if len(get.Keys) == 1 && len(get.MinVersions) == 0 && x.number%2 == 0 { // as if it was in a group
+	if len(get.Keys) == 1 && len(get.MinVersions) == 0 && get.LoadAttempt == 0 && x.number%2 == 0 { // as if it was in a group
 		hit := make([]transport.Answer, 1)
 		if session.Hits(string(get.Cache), 0, []string{string(get.Keys[0])}, hit); hit[0].TTL > 0 {
 			r.Answer(0, hit[0])
@@ -459,6 +460,23 @@ func (p *process) load(key string) Loaded {
 	return Loaded{Value: store.Value{Bytes: l.value}, Err: l.err}
 }
 
+// errOfFunction is the error with which a schedule lets a function of GetOrLoad fail.
+var errOfFunction = errors.New("the function fails")
+
+// read returns the value of a key, by Get or GetOrLoad. hasFailed says that the caller's own function has failed.
+func (p *process) read(key string) (value string, hasFailed bool, err error) {
+	if !p.sim.loadsAtCall {
+		value, err = getString(p.life, p.cache, key)
+		return value, false, err
+	}
+	value, err = getOrLoadString(p.life, p.cache, key, func(context.Context) Loaded {
+		loaded := p.load(key)
+		hasFailed = loaded.Err != nil
+		return loaded
+	})
+	return value, hasFailed, err
+}
+
 // A message is delivered to the process that is at the slot by then.
 type message struct {
 	kind    string
@@ -474,6 +492,7 @@ type message struct {
 type simulation struct {
 	cfg           Config
 	decodes       bool
+	loadsAtCall   bool // the cache has no loader, and is read by GetOrLoad
 	maxLogEntries int
 	fault         fault
 	rng           *rand.Rand

@@ -109,7 +109,10 @@ func (s *schedule) load() {
 		l.value = strconv.Itoa(s.origin[l.key])
 		s.note("load of %s at %d reads %s", l.key, l.by.slot, l.value)
 	default:
-		s.note("load of %s at %d returns %s", l.key, l.by.slot, l.value)
+		if s.loadsAtCall && s.rng.IntN(4) == 0 {
+			l.err = errOfFunction
+		}
+		s.note("load of %s at %d returns %s, %v", l.key, l.by.slot, l.value, l.err)
 		s.loads = slices.Delete(s.loads, i, i+1)
 		close(l.done)
 	}

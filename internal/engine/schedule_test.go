@@ -100,6 +100,7 @@ type operation struct {
 func newSchedule(seed uint64, broken fault) *schedule {
 	s := &schedule{simulation: newSimulation(seed, broken), origin: make(map[string]int)}
 	s.decodes = s.rng.IntN(4) == 0
+	s.loadsAtCall = broken == sound && seed%4 == 0
 	if s.rng.IntN(4) == 0 {
 		s.maxLogEntries = 1 + s.rng.IntN(3)
 	}
@@ -180,7 +181,7 @@ func (s *schedule) get(p *process, key string) {
 	number := s.served
 	s.note("Get %d of %s at %d", number, key, p.slot)
 	go func() {
-		value, err := getString(p.life, p.cache, key)
+		value, hasFailed, err := p.read(key)
 		s.mu.Lock()
 		floor := max(floor, min(fence, s.fences[p.slot][key])) // the Get may have waited behind the fence: see unfence
 		if p.inv.Fence().IsUp() {
@@ -193,7 +194,7 @@ func (s *schedule) get(p *process, key string) {
 		}
 		s.mu.Unlock()
 		switch {
-		case over:
+		case over, hasFailed && errors.Is(err, errOfFunction):
 		case err != nil:
 			s.problem("Get %d of %s at %d: %v", number, key, p.slot, err)
 		case !s.allowed(value, floor):

@@ -34,6 +34,7 @@ type scope struct {
 	falling  bool          // the higher a process's number, the shorter the TTL of its entries; otherwise the longer
 	spoiled  trialStep     // a message that is lost or late
 	wait     time.Duration // passes once; if it is shorter than invalidation.AckTimeout, only after a message was lost or late
+	atCall   bool          // the Gets are calls of GetOrLoad
 	fault    fault
 }
 
@@ -63,6 +64,7 @@ func (c scope) String() string {
 		{c.falling, "falling %t", c.falling},
 		{c.spoiled.verb != "", "spoiled %v", c.spoiled},
 		{c.wait > 0, "wait %v", c.wait},
+		{c.atCall, "at the call %t", c.atCall},
 	} {
 		if f.given {
 			text += fmt.Sprintf(", "+f.format, f.value)
@@ -132,6 +134,7 @@ type trial struct {
 
 func newTrial(c scope) *trial {
 	s := &schedule{simulation: newSimulation(uint64(3+c.replicas), c.fault), origin: make(map[string]int)}
+	s.loadsAtCall = c.atCall
 	s.cfg.MaxBytes = 1 << 20 // one shard, because it is made for each run
 	if c.unlogged {
 		s.maxLogEntries = 1

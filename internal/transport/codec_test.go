@@ -39,14 +39,14 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		for _, id := range []uint64{1, 127, 128, 1<<64 - 1} {
 			q := &Query{Cache: "users.v2", Keys: keys}
 			if id > 127 {
-				q.Fingerprint, q.Patience = id<<1, time.Second
+				q.Fingerprint, q.Patience, q.CanLoad = id<<1, time.Second, id == 128
 			}
 			b := unframe(t, appendGet(nil, id, q))
 			var got wire.Request
 			if err := wire.Unmarshal(b, &got); err != nil {
 				t.Fatal(err)
 			}
-			get := &wire.Get{PatienceMs: uint64(q.Patience.Milliseconds())}
+			get := &wire.Get{PatienceMs: uint64(q.Patience.Milliseconds()), CanLoad: q.CanLoad}
 			for _, key := range keys {
 				get.Keys = append(get.Keys, []byte(key))
 			}
@@ -61,7 +61,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 			for _, b := range [][]byte{b, unframe(t, generated)} {
 				var g getRequest
 				if !g.parse(b) || g.id != id || string(g.Cache) != "users.v2" || !cmp.Equal(g.Keys, get.GetKeys()) ||
-					g.Fingerprint != q.Fingerprint || g.Patience != q.Patience {
+					g.Fingerprint != q.Fingerprint || g.Patience != q.Patience || g.CanLoad != q.CanLoad {
 					t.Errorf("a Get is read as %d %s %q, want %v", g.id, g.Cache, g.Keys, want)
 				}
 			}
@@ -72,6 +72,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		{1023, Answer{Value: "v", TTL: time.Hour}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "no"}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "too large", TooLarge: true}},
+		{0, Answer{Status: wire.Status_NOT_SHARED, MoreCallers: true}},
 		{0, Answer{Status: wire.Status_NOT_FOUND, Text: "gone", TTL: time.Second}},
 		{200, Answer{Value: strings.Repeat("v", 100_000), TTL: time.Millisecond}},
 	} {
@@ -91,7 +92,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		}
 		want := &wire.Response{Id: 300, Answers: []*wire.Answer{{
 			Index: uint32(a.i), Status: a.Status, Value: []byte(a.Value), TtlMs: uint64(a.TTL / time.Millisecond), Text: a.Text,
-			TooLarge: a.TooLarge,
+			TooLarge: a.TooLarge, MoreCallers: a.MoreCallers,
 		}}}
 		if !proto.Equal(&got, want) { // cmp takes a second for the long value
 			t.Errorf("an answer, as the generated code reads it (-want +got):\n%s", cmp.Diff(want, &got, protocmp.Transform()))
@@ -116,6 +117,7 @@ func FuzzResponse(f *testing.F) {
 		{Id: 1, Answers: []*wire.Answer{{Index: 3, Value: []byte("v"), TtlMs: 7}}},
 		{Hello: &wire.Hello{Cluster: "c"}, Status: wire.Status_WRONG_CLUSTER, Text: "no"},
 		{Members: []string{"http://a"}},
+		{Id: 2, Answers: []*wire.Answer{{Status: wire.Status_NOT_SHARED, MoreCallers: true}}},
 	} {
 		b, err := wire.AppendFrame(nil, m)
 		if err != nil {
@@ -136,7 +138,8 @@ func FuzzResponse(f *testing.F) {
 		for i, a := range m.GetAnswers() {
 			got := r.answers[i]
 			if int64(got.i) != int64(min(a.GetIndex(), wire.MaxKeys)) || got.Value != string(a.GetValue()) ||
-				uint32(got.Status) != uint32(a.GetStatus()) || got.TTL != wire.Duration(a.GetTtlMs()) || got.TooLarge != a.GetTooLarge() {
+				uint32(got.Status) != uint32(a.GetStatus()) || got.TTL != wire.Duration(a.GetTtlMs()) || got.TooLarge != a.GetTooLarge() ||
+				got.MoreCallers != a.GetMoreCallers() {
 				t.Errorf("answer %d is read as %v, by the generated code as %v", i, got, a)
 			}
 		}
@@ -157,13 +160,15 @@ func TestMarkOfHotKeyIsSkipped(t *testing.T) {
 
 func FuzzGetRequest(f *testing.F) {
 	f.Add(appendGet(nil, 5, &Query{Cache: "c", Fingerprint: 6, Keys: []string{"a", "b"}})[1:])
+	f.Add(appendGet(nil, 5, &Query{Cache: "c", Keys: []string{"a"}, Patience: time.Second, CanLoad: true})[1:])
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var g getRequest
 		var m wire.Request
 		if generated := wire.Unmarshal(b, &m); !g.parse(b) || generated != nil {
 			return
 		}
-		if g.id != m.GetId() || string(g.Cache) != m.GetCache() || g.Fingerprint != m.GetFingerprint() || !cmp.Equal(g.Keys, m.GetGet().GetKeys(), equalBytes) {
+		if g.id != m.GetId() || string(g.Cache) != m.GetCache() || g.Fingerprint != m.GetFingerprint() || !cmp.Equal(g.Keys, m.GetGet().GetKeys(), equalBytes) ||
+			g.CanLoad != m.GetGet().GetCanLoad() || m.GetGet().GetLoadAttempt() != 0 {
 			t.Fatalf("read as %d %q %q, by the generated code as %v", g.id, g.Cache, g.Keys, &m)
 		}
 	})

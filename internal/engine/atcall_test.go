@@ -1,0 +1,179 @@
+package engine
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// The messages of a load at the call, one at a time. internal/clustertest/atcall has the behaviour of whole clusters.
+
+// An atCallPair is two processes with a cache without a loader. Process 0 owns all keys, and callers of GetOrLoad wait in process 1.
+type atCallPair struct {
+	*schedule
+	owner, asker *process
+	runs         atomic.Int32 // of the callers' functions
+	callers      sync.WaitGroup
+}
+
+// newAtCallPair returns a pair whose callers wait for the key "a". Their fetch is in the bag. Each function takes a second.
+func newAtCallPair(t *testing.T, callers int) *atCallPair {
+	t.Helper()
+	s := &schedule{simulation: newSimulation(0, sound)}
+	s.loadsAtCall = true
+	s.populate(2)
+	for _, p := range s.processes {
+		p.ring.Store(nil)
+		p.see(only(0))
+	}
+	pair := &atCallPair{schedule: s, owner: s.processes[0], asker: s.processes[1]}
+	for range callers {
+		pair.callers.Go(func() {
+			_, _ = getOrLoadString(pair.asker.life, pair.asker.cache, "a", func(context.Context) Loaded {
+				pair.runs.Add(1)
+				time.Sleep(time.Second)
+				return Loaded{Value: store.Value{Bytes: "v"}, TTL: time.Minute}
+			})
+		})
+	}
+	s.settle()
+	t.Cleanup(func() {
+		s.stop()
+		pair.callers.Wait()
+		for _, p := range s.processes {
+			if a := &p.cache.loader.atCall; len(a.callers)+len(a.leases) > 0 || p.cache.waitingKeys.Load() != 0 {
+				t.Errorf("process %d is left with callers of %d keys, %d leases and %d waiting keys of peers", p.slot, len(a.callers), len(a.leases), p.cache.waitingKeys.Load())
+			}
+		}
+	})
+	return pair
+}
+
+// askBack gives the process of the callers a request of the owner.
+func (p *atCallPair) askBack(q transport.Get, keys ...string) *lockedReply {
+	q.Cache = []byte("c")
+	for _, key := range keys {
+		q.Keys = append(q.Keys, []byte(key))
+	}
+	r := new(lockedReply)
+	p.asker.session(p.owner, nil).Get(&q, r)
+	synctest.Wait()
+	return r
+}
+
+// A lockedReply is a recordedReply whose answers may come on other goroutines.
+type lockedReply struct {
+	recordedReply
+	mu sync.Mutex
+}
+
+func (r *lockedReply) Later(int) transport.Answers { return r }
+
+func (r *lockedReply) Answer(i int, a transport.Answer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.recordedReply.Answer(i, a)
+}
+
+func (r *lockedReply) all() []transport.Answer {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.answers)
+}
+
+// The request that tells of a greater depth may arrive while the function runs, or when its answer is on the way already.
+func TestRepeatedAttemptRunsNoFurtherFunction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newAtCallPair(t, 3)
+		replies := []*lockedReply{p.askBack(transport.Get{LoadAttempt: 7}, "a"), p.askBack(transport.Get{LoadAttempt: 7, Within: []uint64{1}}, "a")}
+		time.Sleep(1100 * time.Millisecond)
+		replies = append(replies, p.askBack(transport.Get{LoadAttempt: 7, Within: []uint64{1, 2}}, "a"))
+		for i, r := range replies {
+			if all := r.all(); len(all) != 1 || all[0].Value != "v" || !all[0].MoreCallers {
+				t.Errorf("request %d has the answers %+v, want the value, and that more callers wait", i, all)
+			}
+		}
+		if n := p.runs.Load(); n != 1 {
+			t.Errorf("%d functions have run, want 1", n)
+		}
+	})
+}
+
+func TestAttemptsOfOneKeyAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newAtCallPair(t, 5)
+		for id := range uint64(maxAttemptsForPeers) {
+			if all := p.askBack(transport.Get{LoadAttempt: id + 1}, "a").all(); len(all) > 0 {
+				t.Fatalf("attempt %d is answered with %+v before a function has returned", id, all)
+			}
+		}
+		if all := p.askBack(transport.Get{LoadAttempt: 1 << 40}, "a").all(); len(all) != 1 || all[0].Status != wire.Status_NOT_LOADED {
+			t.Errorf("an attempt beyond the bound is answered with %+v, want NOT_LOADED", all)
+		}
+		if n := p.runs.Load(); n != 2 {
+			t.Errorf("%d functions of the key run at once, want 2", n)
+		}
+	})
+}
+
+// Each request gets its answers, and runs one function at most. The pair checks that nothing is left behind.
+func FuzzRequestThatAsksBack(f *testing.F) {
+	f.Add("a", uint64(1), uint16(0), false)
+	f.Add("a", uint64(1), uint16(300), true)
+	f.Add("a,a,", uint64(2), uint16(1), false)
+	f.Add("b", uint64(0), uint16(0), true)
+	f.Add("", uint64(3), uint16(0), false)
+	f.Fuzz(func(t *testing.T, list string, id uint64, depth uint16, canLoad bool) {
+		keys := strings.SplitN(list, ",", wire.MaxKeys)
+		synctest.Test(t, func(t *testing.T) {
+			p := newAtCallPair(t, 2)
+			r := p.askBack(transport.Get{LoadAttempt: id, Within: make([]uint64, depth), CanLoad: canLoad}, keys...)
+			time.Sleep(1100 * time.Millisecond)
+			synctest.Wait()
+			if all := r.all(); r.response == nil && len(all) != len(keys) || p.runs.Load() > 1 {
+				t.Errorf("%d keys have %d answers, and %d functions have run", len(keys), len(all), p.runs.Load())
+			}
+		})
+	})
+}
+
+// Whatever the process of the callers answers, the owner's load ends, and only a result with a TTL is stored, for MaxTTL at most.
+func FuzzAnswerToAttempt(f *testing.F) {
+	f.Add(int32(wire.Status_OK), "v", uint64(1000), false)
+	f.Add(int32(wire.Status_OK), "v", uint64(0), true)
+	f.Add(int32(wire.Status_NOT_FOUND), "\xff", uint64(1<<63), false)
+	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true)
+	f.Add(int32(wire.Status_TIMED_OUT), "x", uint64(5), true)
+	f.Add(int32(-1), "v", uint64(5), false)
+	f.Fuzz(func(t *testing.T, status int32, value string, ttlMs uint64, moreCallers bool) {
+		a := transport.Answer{Status: wire.Status(status), Value: value, TTL: wire.Duration(ttlMs), MoreCallers: moreCallers}
+		synctest.Test(t, func(t *testing.T) {
+			p := newAtCallPair(t, 1)
+			p.pass(p.bag[0]) // the fetch
+			p.settle()
+			for answered := 1; answered < len(p.exchanges); answered++ {
+				x := p.exchanges[answered]
+				if x.from != p.owner || x.q.Extra().LoadAttempt == 0 {
+					t.Fatalf("exchange %d is no request that asks back", answered)
+				}
+				x.answer(0, a)
+				p.settle()
+				a.MoreCallers = a.MoreCallers && answered < 2*maxFailures // otherwise only LoadTimeout ends it
+			}
+			e, _, isStored := p.owner.cache.Store().Look("a", in(0))
+			wantStored := a.TTL > 0 && (a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND)
+			if isStored != wantStored || isStored && e.ExpiresAt() > in(p.cfg.MaxTTL) || p.owner.cache.Store().Calls() > 0 {
+				t.Errorf("stored: %t until %d, with %d calls left, want stored: %t", isStored, e.ExpiresAt(), p.owner.cache.Store().Calls(), wantStored)
+			}
+		})
+	})
+}
