@@ -30,11 +30,19 @@ TRACES :=
 # A commit whose peercache bench-service, bench-store and bench-peers measure beside this one, in the same run.
 WITH :=
 
-# Further flags for these three: make bench-service FLAGS='-workloads fits -processes 4'.
+# Further flags for these three, and for mutate: make bench-service FLAGS='-workloads fits -processes 4'.
 FLAGS :=
 
 # The directory for the diagrams and series of bench-deploys. Without it, only tables are printed.
 SVG :=
+
+# The files that mutate changes, by default those that keep promises 7 to 10, and the packages whose tests run on the survivors.
+FILES = $(wildcard internal/invalidation/*.go internal/peers/*.go) \
+	$(addprefix internal/membership/,admission.go announce.go early.go failed.go leave.go meet.go members.go record.go report.go verdict.go) \
+	$(addprefix internal/store/,accept.go doubt.go invalidate.go lasting.go read.go) \
+	$(addprefix internal/engine/,answer.go confirm.go miss.go set.go write.go) \
+	$(addprefix internal/node/,failures.go leave.go nonmember.go)
+THEN := $(addprefix internal/clustertest/,membership promises cluster loads)
 
 # The directories contain the versions, so that branches may differ in them.
 lint_dir := $(CURDIR)/.bin/golangci-lint-$(GOLANGCI_LINT)
@@ -42,7 +50,7 @@ gen_dir  := $(CURDIR)/.bin/protoc-gen-go-$(PROTOC_GEN_GO)
 vuln_dir := $(CURDIR)/.bin/govulncheck-$(GOVULNCHECK)
 api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
-.PHONY: all test test-newer race lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz cover gen protoc require release clean help
+.PHONY: all test test-newer race lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz mutate cover gen protoc require release clean help
 
 all: lint test ## lint and test: the default
 
@@ -132,6 +140,9 @@ fuzz: ## run every fuzz target 10,000 times, or for FUZZTIME
 		budget=$(if $(FUZZTIME),-fuzztime=$(FUZZTIME),"-fuzztime=$$times -fuzzminimizetime=10x"); \
 		(cd "$$dir" && go test -vet=off -run='^$$' -fuzz="^$$name\$$" $$budget .) || exit 1; \
 	done; test $$n -gt 0; }
+
+mutate: ## list the conditions in FILES that no test depends on; takes many hours, and resumes (FLAGS='-for 10m')
+	go run ./internal/mutate -then '$(THEN)' $(FLAGS) $(FILES)
 
 cover: ## print the test coverage; then go tool cover -html=cover.out shows the rest
 	go test -run . -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1

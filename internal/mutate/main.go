@@ -1,0 +1,90 @@
+// Mutate finds the conditions that no test depends on. It negates each condition of some files, and drops each guard, one at a
+// time. A mutant that no test fails with has "survived": either a test is missing, or the condition only saves work.
+//
+//	go run ./internal/mutate [-for 10m] [-then 'package ...'] file.go ...
+//
+// It compiles all mutants of a package into one test binary, by the flag -overlay of go test, so the sources stay as they are.
+// Then it runs each test once to learn which mutants would change a condition in it, and tries a mutant only with those tests,
+// the quickest first. The package's own tests come first. Those of -then run only on the survivors.
+//
+// Each result is appended to a journal. So a run may be interrupted and resumed, and after a new test was written, only that test
+// runs. Delete the journal when tests have changed.
+//
+// A mutant may lack the guard that keeps a test's requests on loopback. On Linux, run this in a network namespace of its own:
+//
+//	unshare -rn sh -c 'ip link set lo up && make mutate'
+package main
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+func main() {
+	path := flag.String("journal", "mutants.out", "the file with the results so far")
+	then := flag.String("then", "", "further packages whose tests run on the survivors, separated by spaces")
+	limit := flag.Duration("for", 1000*time.Hour, "stop after this time, and report what is known")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, cancel := context.WithTimeout(ctx, *limit)
+	err := run(ctx, os.Stdout, *path, flag.Args(), strings.Fields(*then))
+	cancel()
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "mutate:", err)
+		os.Exit(1)
+	}
+}
+
+// run mutates files package by package, and reports on each mutant that is not killed.
+func run(ctx context.Context, out io.Writer, journalPath string, files, then []string) error {
+	j, err := readJournal(journalPath)
+	if err != nil {
+		return err
+	}
+	byDir := make(map[string][]string)
+	for _, file := range files {
+		if !strings.HasSuffix(file, "_test.go") {
+			byDir[filepath.Dir(file)] = append(byDir[filepath.Dir(file)], filepath.Clean(file))
+		}
+	}
+	for _, dir := range slices.Sorted(maps.Keys(byDir)) {
+		mutated, err := instrument(byDir[dir])
+		if err != nil {
+			return err
+		}
+		for _, pkg := range append([]string{dir}, then...) {
+			if ctx.Err() != nil || !slices.ContainsFunc(mutated.mutants, j.isAlive) {
+				break
+			}
+			if err := trySuite(ctx, out, j, mutated, filepath.Clean(pkg)); err != nil && ctx.Err() == nil {
+				return err
+			}
+		}
+		report(out, j, dir, mutated.mutants, ctx.Err() == nil)
+	}
+	return nil
+}
+
+func report(out io.Writer, j *journal, dir string, mutants []mutant, isComplete bool) {
+	alive := slices.DeleteFunc(slices.Clone(mutants), func(m mutant) bool { return !j.isAlive(m) })
+	slices.SortStableFunc(alive, func(a, b mutant) int { return cmp.Or(cmp.Compare(a.file, b.file), cmp.Compare(a.line, b.line)) })
+	for _, m := range alive {
+		fmt.Fprintf(out, "%s:%d: %s %s: has passed %d tests\n", m.file, m.line, m.change, m.text, len(j.passed[m.key]))
+	}
+	rest := "survived"
+	if !isComplete {
+		rest = "are alive, and not all tests have run"
+	}
+	fmt.Fprintf(out, "%s: %d mutants, %d killed, %d %s\n", dir, len(mutants), len(mutants)-len(alive), len(alive), rest)
+}

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/peercache/peercache/internal/testflag"
+)
+
+func write(t *testing.T, files map[string]string) {
+	t.Helper()
+	for name, content := range files {
+		if err := os.WriteFile(name, []byte(content), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+const sample = `package sample
+
+func Fits(n int) bool {
+	if n < 0 || n > 9 {
+		return false
+	}
+	return true
+}
+`
+
+func TestEachConditionAndGuardIsWrapped(t *testing.T) {
+	t.Chdir(t.TempDir())
+	write(t, map[string]string{"sample.go": sample})
+	p, err := instrument([]string{"sample.go"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const want = "if mutateCondition(0, true, false, mutateCondition(1, false, false, " +
+		"mutateCondition(2, false, false, n < 0) || mutateCondition(3, false, false, n > 9))) {"
+	if got := p.sources["sample.go"]; !strings.Contains(got, want) {
+		t.Errorf("the source is\n%s\nwant it to have\n%s", got, want)
+	}
+}
+
+func TestSurvivorIsReportedUntilNewTestKillsIt(t *testing.T) {
+	if !*testflag.Full {
+		t.Skip("compiles programs: use -full")
+	}
+	t.Chdir(t.TempDir())
+	testOf := func(name, wrong string) string {
+		return "package sample\nimport \"testing\"\nfunc Test" + name + "(t *testing.T) { if " + wrong + " { t.Fail() } }\n"
+	}
+	check := func(want string) {
+		t.Helper()
+		var got strings.Builder
+		if err := run(t.Context(), &got, "journal", []string{"sample.go"}, nil); err != nil || got.String() != want {
+			t.Errorf("run = %v, and reports\n%swant\n%s", err, &got, want)
+		}
+	}
+	write(t, map[string]string{"go.mod": "module sample\ngo 1.26\n", "sample.go": sample, "a_test.go": testOf("Small", "Fits(-1) || !Fits(0)")})
+	check("sample.go:4: false for n > 9: has passed 0 tests\n.: 4 mutants, 3 killed, 1 survived\n")
+	write(t, map[string]string{"a_test.go": testOf("Large", "Fits(10)")}) // only the journal knows that Fits(-1) was tested
+	check(".: 4 mutants, 4 killed, 0 survived\n")
+}

@@ -1,0 +1,157 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	// baselineLimit bounds a test without a mutant, as go test does.
+	baselineLimit = 10 * time.Minute
+
+	// A mutant hangs if a test takes slowdown times as long as without it, and hangReserve more (arbitrary: the load of the
+	// machine varies).
+	slowdown    = 5
+	hangReserve = 10 * time.Second
+)
+
+// A suite is the test binary of one package, with the mutants of the same or another package.
+type suite struct {
+	dir     string // of the package
+	tmp     string
+	mutated *instrumented
+	journal *journal
+}
+
+// trySuite runs the tests of the package in a directory on the mutants that are alive.
+func trySuite(ctx context.Context, out io.Writer, j *journal, mutated *instrumented, dir string) (err error) {
+	s := &suite{dir: dir, mutated: mutated, journal: j}
+	if s.tmp, err = os.MkdirTemp("", "mutate"); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(s.tmp)) }()
+	names, err := s.build(ctx)
+	if err != nil {
+		return err
+	}
+	var tests []entry
+	for _, name := range names {
+		test, err := s.baseline(ctx, filepath.ToSlash(dir)+" "+name)
+		if err != nil {
+			return err
+		}
+		if test.Outcome != passed {
+			fmt.Fprintf(out, "%s has %s without a mutant, and is left out\n", test.Test, test.Outcome)
+			continue
+		}
+		tests = append(tests, test)
+	}
+	slices.SortStableFunc(tests, func(a, b entry) int { return cmp.Compare(a.CPU+a.Took/10, b.CPU+b.Took/10) }) // a test may only wait
+	for _, test := range tests {
+		for _, index := range test.Reached {
+			if err := s.try(ctx, test, index); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (s *suite) binary() string { return filepath.Join(s.tmp, "test.exe") }
+
+// build compiles the binary, and returns the names of its tests.
+func (s *suite) build(ctx context.Context) (names []string, err error) {
+	replace := make(map[string]string)
+	for file, source := range s.mutated.sources {
+		replace[file] = filepath.Join(s.tmp, filepath.Base(file))
+		err = errors.Join(err, os.WriteFile(replace[file], []byte(source), 0o644))
+	}
+	overlay := filepath.Join(s.tmp, "overlay.json")
+	content, encodeErr := json.Marshal(struct{ Replace map[string]string }{replace})
+	if err := errors.Join(err, encodeErr, os.WriteFile(overlay, content, 0o644)); err != nil {
+		return nil, err
+	}
+	output, err := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", s.binary(), "./"+s.dir).CombinedOutput()
+	if err == nil {
+		output, err = exec.CommandContext(ctx, s.binary(), "-test.list", "^(Test|Fuzz)").Output()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the tests of %s: %w\n%s", s.dir, err, output)
+	}
+	return strings.Fields(string(output)), nil
+}
+
+// baseline returns the run of a test without a mutant.
+func (s *suite) baseline(ctx context.Context, test string) (entry, error) {
+	if e, ok := s.journal.baseline[[2]string{s.mutated.digest, test}]; ok && e.Outcome == passed {
+		return e, nil
+	}
+	reached := filepath.Join(s.tmp, "reached")
+	if err := os.WriteFile(reached, nil, 0o644); err != nil {
+		return entry{}, err
+	}
+	e, err := s.run(ctx, test, baselineLimit, reachedVariable+"="+reached)
+	if err != nil {
+		return e, err
+	}
+	indexes, err := os.ReadFile(reached)
+	if err != nil {
+		return e, err
+	}
+	for field := range strings.FieldsSeq(string(indexes)) {
+		if index, err := strconv.Atoi(field); err == nil {
+			e.Reached = append(e.Reached, index)
+		}
+	}
+	e.Digest = s.mutated.digest
+	return e, s.journal.add(e)
+}
+
+// try runs a test with a mutant, unless the journal has the answer. A test may fail by chance, so only two failures kill.
+func (s *suite) try(ctx context.Context, test entry, index int) error {
+	m := s.mutated.mutants[index]
+	if !s.journal.isAlive(m) || s.journal.passed[m.key][test.Test] {
+		return nil
+	}
+	limit, variable := slowdown*test.Took+hangReserve, activeVariable+"="+strconv.Itoa(index)
+	e, err := s.run(ctx, test.Test, limit, variable)
+	if err == nil && e.Outcome == failed {
+		e, err = s.run(ctx, test.Test, limit, variable)
+	}
+	if err != nil {
+		return err
+	}
+	return s.journal.add(entry{Test: test.Test, Mutant: m.key, Outcome: e.Outcome})
+}
+
+// run runs a test with one more variable in its environment.
+func (s *suite) run(ctx context.Context, test string, limit time.Duration, variable string) (entry, error) {
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	cmd := exec.CommandContext(limited, s.binary(), "-test.failfast", "-test.run", "^"+test[strings.LastIndex(test, " ")+1:]+"$")
+	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), variable)
+	began := time.Now()
+	err := cmd.Run()
+	if ctx.Err() != nil || cmd.ProcessState == nil {
+		return entry{}, cmp.Or(ctx.Err(), err)
+	}
+	e := entry{Test: test, Outcome: passed, CPU: cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(), Took: time.Since(began)}
+	switch {
+	case limited.Err() != nil:
+		e.Outcome = timedOut
+	case err != nil:
+		e.Outcome = failed
+	}
+	return e, nil
+}
