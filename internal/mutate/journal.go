@@ -11,7 +11,7 @@ import (
 
 // An entry is one line of the journal: a run of one test, with or without a mutant.
 type entry struct {
-	Test    string // the directory of its package, and its name
+	Test    string // its file, a digest of that, and its name
 	Mutant  string `json:",omitempty"` // its key
 	Outcome outcome
 

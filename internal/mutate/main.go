@@ -7,8 +7,8 @@
 // Then it runs each test once to learn which mutants would change a condition in it, and tries a mutant only with those tests,
 // the quickest first. The package's own tests come first. Those of -then run only on the survivors.
 //
-// Each result is appended to a journal. So a run may be interrupted and resumed, and after a new test was written, only that test
-// runs. Delete the journal when tests have changed.
+// Each result is appended to a journal. So a run may be interrupted and resumed, and after a file of tests was edited,
+// only its tests run on the survivors. A mutant stays killed until you delete the journal.
 //
 // A mutant may lack the guard that keeps a test's requests on loopback. On Linux, run this in a network namespace of its own:
 //

@@ -41,13 +41,13 @@ func TestEachConditionAndGuardIsWrapped(t *testing.T) {
 	}
 }
 
-func TestSurvivorIsReportedUntilNewTestKillsIt(t *testing.T) {
+func TestSurvivorIsReportedUntilEditedTestKillsIt(t *testing.T) {
 	if !*testflag.Full {
 		t.Skip("compiles programs: use -full")
 	}
 	t.Chdir(t.TempDir())
-	testOf := func(name, wrong string) string {
-		return "package sample\nimport \"testing\"\nfunc Test" + name + "(t *testing.T) { if " + wrong + " { t.Fail() } }\n"
+	testOf := func(wrong string) string {
+		return "package sample\nimport \"testing\"\nfunc TestFits(t *testing.T) { if " + wrong + " { t.Fail() } }\n"
 	}
 	check := func(want string) {
 		t.Helper()
@@ -56,8 +56,8 @@ func TestSurvivorIsReportedUntilNewTestKillsIt(t *testing.T) {
 			t.Errorf("run = %v, and reports\n%swant\n%s", err, &got, want)
 		}
 	}
-	write(t, map[string]string{"go.mod": "module sample\ngo 1.26\n", "sample.go": sample, "a_test.go": testOf("Small", "Fits(-1) || !Fits(0)")})
+	write(t, map[string]string{"go.mod": "module sample\ngo 1.26\n", "sample.go": sample, "a_test.go": testOf("Fits(-1) || !Fits(0)")})
 	check("sample.go:4: false for n > 9: has passed 0 tests\n.: 4 mutants, 3 killed, 1 survived\n")
-	write(t, map[string]string{"a_test.go": testOf("Large", "Fits(10)")}) // only the journal knows that Fits(-1) was tested
+	write(t, map[string]string{"a_test.go": testOf("Fits(10)")}) // only the journal knows that Fits(-1) was tested
 	check(".: 4 mutants, 4 killed, 0 survived\n")
 }

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -47,7 +49,7 @@ func trySuite(ctx context.Context, out io.Writer, j *journal, mutated *instrumen
 	}
 	var tests []entry
 	for _, name := range names {
-		test, err := s.baseline(ctx, filepath.ToSlash(dir)+" "+name)
+		test, err := s.baseline(ctx, name)
 		if err != nil {
 			return err
 		}
@@ -70,7 +72,7 @@ func trySuite(ctx context.Context, out io.Writer, j *journal, mutated *instrumen
 
 func (s *suite) binary() string { return filepath.Join(s.tmp, "test.exe") }
 
-// build compiles the binary, and returns the names of its tests.
+// build compiles the binary, and returns its tests as the journal names them.
 func (s *suite) build(ctx context.Context) (names []string, err error) {
 	replace := make(map[string]string)
 	for file, source := range s.mutated.sources {
@@ -89,7 +91,22 @@ func (s *suite) build(ctx context.Context) (names []string, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("the tests of %s: %w\n%s", s.dir, err, output)
 	}
-	return strings.Fields(string(output)), nil
+	return s.qualify(strings.Fields(string(output)))
+}
+
+// qualify puts the path and a digest of its file before the name of each test, so that a test runs again after an edit.
+func (s *suite) qualify(tests []string) (names []string, err error) {
+	files, err := filepath.Glob(filepath.Join(s.dir, "*_test.go"))
+	for _, file := range files {
+		source, readErr := os.ReadFile(file)
+		err = errors.Join(err, readErr)
+		for _, test := range tests {
+			if bytes.Contains(source, []byte("\nfunc "+test+"(")) {
+				names = append(names, fmt.Sprintf("%s %.4x %s", filepath.ToSlash(file), sha256.Sum256(source), test))
+			}
+		}
+	}
+	return names, err
 }
 
 // baseline returns the run of a test without a mutant.
