@@ -1,0 +1,143 @@
+package membership
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// An examiner is a process with its host. It examines the suspect, and a witness is a member too.
+type examiner struct {
+	fakeHost
+	g                *Gossip
+	suspect, witness *Gossip
+
+	urlRefuses, portRefuses, witnessHears atomic.Bool
+	probes, verdicts                      atomic.Int32
+}
+
+const suspectURL = "http://suspect"
+
+func startExaminer(t *testing.T, start startFunc, network *memoryNet) *examiner {
+	t.Helper()
+	e := &examiner{suspect: start("suspect", 1), witness: start("witness", 2)}
+	network.configure = func(c *Config) {
+		dial := c.Network.Dial
+		c.Host, c.Network.Dial = e, func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if addr == e.suspect.Addr() && e.portRefuses.Load() {
+				return nil, syscall.ECONNREFUSED
+			}
+			return dial(ctx, network, addr)
+		}
+	}
+	e.g = start("examiner", 0)
+	mustJoin(t, e.g, e.suspect.Addr(), e.witness.Addr())
+	time.Sleep(time.Second)
+	return e
+}
+
+func (e *examiner) Probe(context.Context, string, State) (uint64, error) {
+	e.probes.Add(1)
+	if e.urlRefuses.Load() {
+		return 0, syscall.ECONNREFUSED
+	}
+	return 0, errNoAnswer
+}
+
+func (e *examiner) AskToPing(_ context.Context, peer, _ string, _ uint64) bool {
+	return peer == "http://witness" && e.witnessHears.Load()
+}
+
+func (e *examiner) Judged(string) { e.verdicts.Add(1) }
+
+func (e *examiner) hasEnded(url string) bool { return e.g.members.table.View().Ended(url) != nil }
+
+func TestEndNeedsEachSign(t *testing.T) {
+	for name, tt := range map[string]struct{ urlRefuses, portRefuses, isSilent, witnessHears, want bool }{
+		"all signs":              {true, true, true, false, true},
+		"its URL is silent":      {false, true, true, false, false},
+		"its port is silent":     {true, false, true, false, false},
+		"it answers pings":       {true, true, false, false, false},
+		"it answers the witness": {true, true, true, true, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+				e := startExaminer(t, start, network)
+				e.urlRefuses.Store(tt.urlRefuses)
+				e.portRefuses.Store(tt.portRefuses)
+				e.witnessHears.Store(tt.witnessHears)
+				if tt.isSilent {
+					network.setDown(e.suspect.Addr())
+				}
+				e.g.Examine(suspectURL)
+				if time.Sleep(pingPatience - time.Millisecond); e.hasEnded(suspectURL) {
+					t.Error("the verdict has not waited for the answers to its pings")
+				}
+				time.Sleep(2 * time.Millisecond)
+				if got := e.hasEnded(suspectURL); got != tt.want {
+					t.Errorf("ended: %t, want %t", got, tt.want)
+				}
+				time.Sleep(streamTimeout) // for which a silent port is tried
+				if got, told := e.hasEnded(suspectURL), e.verdicts.Load(); got != tt.want || (told == 1) != tt.want || e.hasEnded("http://witness") {
+					t.Errorf("later, ended: %t, and the host was told %d times; want %t, and only of the suspect", got, told, tt.want)
+				}
+			})
+		})
+	}
+}
+
+func TestEndedMemberIsExaminedUntilItIsDropped(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		e := startExaminer(t, start, network)
+		e.suspect.Stop()
+		e.urlRefuses.Store(true)
+		e.portRefuses.Store(true)
+		for range 10 {
+			e.g.Examine(suspectURL)
+		}
+		if time.Sleep(pingPatience + reexaminePause + time.Millisecond); e.probes.Load() != 2 {
+			t.Errorf("%d probes, want one for all calls of Examine, and one after a pause", e.probes.Load())
+		}
+		time.Sleep(time.Minute)
+		e.probes.Store(0)
+		e.g.Examine(suspectURL)
+		if time.Sleep(time.Minute); e.probes.Load() != 0 || !e.hasEnded(suspectURL) {
+			t.Errorf("%d probes of a process that gossip has dropped, want none, and that it has ended", e.probes.Load())
+		}
+	})
+}
+
+func TestFailedMemberEndsOnceItsPortsRefuse(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		e := startExaminer(t, start, network)
+		e.suspect.Stop()
+		e.g.Examine(suspectURL) // which finds nothing, and must not keep the next call from looking
+		time.Sleep(time.Minute)
+		e.urlRefuses.Store(true)
+		e.portRefuses.Store(true)
+		e.g.Examine(suspectURL)
+		if time.Sleep(time.Second); !e.hasEnded(suspectURL) {
+			t.Error("the process has not ended")
+		}
+	})
+}
+
+func TestOnlyItsOwnAnswerRevokesVerdict(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		e := startExaminer(t, start, network)
+		boot := e.suspect.members.self().Boot
+		if !e.g.Ping(suspectURL, boot) || e.g.Ping(suspectURL, boot+1) || e.g.Ping("http://witness", boot) {
+			t.Error("a ping is not answered by the process with the URL and the boot ID, or by another")
+		}
+		e.g.members.table.ReportEnd(suspectURL, boot, 0)
+		if e.g.noteAlive(e.witness.members.self().Boot); !e.hasEnded(suspectURL) {
+			t.Error("the answer of another process has revoked the verdict")
+		}
+		if time.Sleep(4 * probeInterval); e.hasEnded(suspectURL) || e.verdicts.Load() != 1 {
+			t.Errorf("the process answers probes; ended: %t, and the host was told %d times, want once", e.hasEnded(suspectURL), e.verdicts.Load())
+		}
+	})
+}
