@@ -47,7 +47,7 @@ func NewShared(cfg *Config, caches *Caches) *Cache {
 		}
 	}}
 	c.misses = newMissPath(own, c.loader, &caches.failovers, &caches.skips)
-	c.writes = &writePath{own, c.notifier}
+	c.writes = &writePath{namedStore: own, notifier: c.notifier, unable: &c.misses.unable}
 	if !caches.add(c) {
 		own.store.Close() // or its pool would keep it
 		return nil

@@ -173,7 +173,30 @@ func (cs *Caches) findNotified(name string) *Cache {
 func (cs *Caches) DropAll() { cs.dropAll(func(s *store.Store) { s.RemovePrefixLocally("") }) }
 
 // DropAllAtJoin is DropAll for a process that joins others: see [store.Store.DropAllAtJoin].
-func (cs *Caches) DropAllAtJoin() { cs.dropAll((*store.Store).DropAllAtJoin) }
+func (cs *Caches) DropAllAtJoin() {
+	cs.dropAll((*store.Store).DropAllAtJoin)
+	cs.WarnOfSetsBeforeJoin()
+}
+
+// WarnOfSetsBeforeJoin is for a process that meets its cluster. It logs the caches without a loader that have had Sets before, once.
+// The process drops those values if it may have missed a Remove of their keys. The other processes learn of the Sets when they sync,
+// and drop their own values of these keys. With a loader that only causes loads.
+func (cs *Caches) WarnOfSetsBeforeJoin() {
+	var names []string
+	for _, c := range cs.all() {
+		if c.writes.hasSetBeforeJoin.Swap(false) && !c.HasLoader() {
+			names = append(names, c.Name())
+		}
+	}
+	if len(names) == 0 {
+		return
+	}
+	slices.Sort(names)
+	cs.cluster.Go(func() { // a logger may block
+		cs.cluster.Logger().Warn("peercache: values were set before this process had joined: such a Set may erase its key in all processes",
+			"caches", names, "fix", "call Set only after Node.Ready is closed, or after Node.Join or Node.SetPeers has returned")
+	})
+}
 
 func (cs *Caches) dropAll(drop func(*store.Store)) {
 	for _, c := range cs.all() {

@@ -291,7 +291,7 @@ type route struct {
 
 func (r route) key() string { return r.call.Key() }
 
-// A detour is the rest of a route whose first owner has not served it.
+// A detour is the rest of a route whose first owner has not served it. A Set goes the same way (set.go).
 type detour struct {
 	ring       *ring.Ring
 	owners     []string // by ring: those that are still to be tried, in order
@@ -374,19 +374,32 @@ func (m *missPath) nextStep(r *route, admitted map[string]bool) step {
 		r.detour = m.newDetour(r.call.Key(), r.firstOwner, 0)
 	}
 	d := r.detour
+	isUnable := func(peer string) bool { return m.isUnable(peer, canLoad) }
+	switch owner, ok := d.next(isUnable, func(peer string) bool { return m.admit(peer, admitted) }); {
+	case !ok:
+		return step{asStandIn: d.toStandIn, asOwner: d.toStandIn && d.ring.Stage.KeepsFullTTL()}
+	case d.ring.IsSelf(owner):
+		return step{asStandIn: d.toStandIn, asOwner: d.ring.Stage.KeepsFullTTL()}
+	default:
+		return step{peer: owner, asStandIn: d.toStandIn, canLoad: canLoad}
+	}
+}
+
+// next takes the next process off a detour: this process, or a peer that admit lets through. ok is false if none is left, or if
+// enough have been asked.
+func (d *detour) next(isUnable, admit func(peer string) bool) (owner string, ok bool) {
 	for len(d.owners) > 0 && d.asked < maxAttempts {
-		owner := d.owners[0]
-		d.owners = d.owners[1:]
+		owner, d.owners = d.owners[0], d.owners[1:]
 		switch {
 		case d.ring.IsSelf(owner):
-			return step{asStandIn: d.toStandIn, asOwner: d.ring.Stage.KeepsFullTTL()}
-		case d.toStandIn && m.isUnable(owner, canLoad):
-		case m.admit(owner, admitted):
+			return owner, true
+		case d.toStandIn && isUnable(owner):
+		case admit(owner):
 			d.asked++
-			return step{peer: owner, asStandIn: d.toStandIn, canLoad: canLoad}
+			return owner, true
 		}
 	}
-	return step{asStandIn: d.toStandIn, asOwner: d.toStandIn && d.ring.Stage.KeepsFullTTL()}
+	return "", false
 }
 
 // isUnable reports whether a peer is known to be unable to load keys for a fetch, which may be one for callers of GetOrLoad.
@@ -430,13 +443,14 @@ func (m *missPath) ownerFailed(r *route, err error, isUnable bool) {
 // turnToStandIn makes a route go on from a process that cannot load the key, because it runs a version of the program with
 // another type of values or without this cache. The key is then loaded by a stand-in: the first process in the order of all the
 // key's owners that can load it. So all processes of this version find the same one.
-func (m *missPath) turnToStandIn(r *route) {
-	d := r.detour
+func (m *missPath) turnToStandIn(r *route) { r.detour.turnToStandIn(m.Hash(r.key())) }
+
+func (d *detour) turnToStandIn(hash uint64) {
 	if d.toStandIn {
 		d.asked-- // it was no attempt
 		return
 	}
-	d.toStandIn, d.asked, d.owners = true, 0, d.ring.Owners(m.Hash(r.call.Key()), d.ring.Table.Len())
+	d.toStandIn, d.asked, d.owners = true, 0, d.ring.Owners(hash, d.ring.Table.Len())
 }
 
 // askNextOwners is askOwners for routes that have come back. It runs on a goroutine of its own, because it may call the user's

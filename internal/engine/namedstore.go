@@ -33,6 +33,7 @@ type namedStore struct {
 
 	standsInUntil atomic.Int64
 	counters      *counters
+	setQueues     [setQueues]setQueue
 }
 
 func newNamedStore(cfg *Config, cluster Cluster, mover *handoff.Mover) *namedStore {

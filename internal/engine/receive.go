@@ -11,15 +11,17 @@ import (
 
 // This file checks the Sets and pushes of peers, and passes their values to the store. The store decides whether they are outdated.
 
-// receiveSet stores the value of a peer's Set if this process is in the key's preference list. If it has applied the Set's
-// invalidation now, it returns that too.
+// receiveSet stores the value of a peer's Set if this process is in the key's preference list, or is asked to stand in. If it has
+// applied the Set's invalidation now, it returns that too.
 func (n *namedStore) receiveSet(set *wire.Set, peer string) (_ *wire.Response, applied *invalidation.Invalidation) {
 	p, key, id := n.cluster.Protocol(), wire.String(set.GetKey()), invalidation.ID{Boot: set.GetBoot(), Seq: set.GetSeq()}
 	begun, err := invalidation.ParseBegun(set.GetBegun())
 	switch {
 	case err != nil || wire.CheckKey(key) != nil || wire.CheckValue(len(set.GetValue())) != nil || id.Seq == 0:
 		return &wire.Response{Status: wire.Status_BAD_REQUEST}, nil
-	case !n.isPreferred(n.store.Ring(), key, clock.Now()):
+	case set.GetStandIn() && n.guest != nil: // a Get would pass over this process
+		return &wire.Response{Status: wire.Status_OTHER_TYPE}, nil
+	case !set.GetStandIn() && !n.isPreferred(n.store.Ring(), key, clock.Now()):
 		return &wire.Response{Status: wire.Status_NOT_OWNER}, nil
 	case !p.Believes(id, peer):
 		return &wire.Response{Status: wire.Status_BEHIND}, nil
@@ -31,6 +33,7 @@ func (n *namedStore) receiveSet(set *wire.Set, peer string) (_ *wire.Response, a
 		invalidation: invalidation.NewInvalidation(id, n.cfg.Name, []string{key}),
 		value:        store.Value{Bytes: wire.String(set.GetValue())},
 		ttl:          wire.Duration(set.GetTtlMs()),
+		asStandIn:    set.GetStandIn(),
 	}
 	limit := &begun
 	if set.GetBegun() == nil { // 79cda21 sends none

@@ -2,6 +2,10 @@ package engine
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -13,9 +17,18 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// maxOffers is how often a Set sends its value to an owner that has applied other invalidations of the key meanwhile
-// (arbitrary). After that the Set acts as a Remove.
-const maxOffers = 4
+// This file is the caller's side of a Set in a cluster. setqueue.go has the owner's side.
+
+// An owner that lacks invalidations, or has just started or resumed, refuses Sets until it has synced. A Set asks it again after
+// behindPause, maxBehind times at most, because Gets would not look for the value at the next owner. That is long enough for a
+// round of the relay, and well below the time after which a silent owner is passed over.
+const (
+	behindPause = 10 * time.Millisecond
+	maxBehind   = 10
+)
+
+// errOvertaken is the error of the owner in a Set that it has refused until the Set's deadline.
+var errOvertaken = fmt.Errorf("peercache: the value is not stored, because other writes of its key kept reaching the owner first: %w", context.DeadlineExceeded)
 
 // A setValue is what a Set brings to the owner of its key.
 type setValue struct {
@@ -23,24 +36,10 @@ type setValue struct {
 	value        store.Value
 	ttl          time.Duration
 	epoch        invalidation.Epoch // in which the Set began; 0 for that of a peer
+	asStandIn    bool               // the receiver keeps the value even if it is not among the key's owners
 }
 
 func (v *setValue) key() string { return v.invalidation.Keys[0] }
-
-// storeSet stores the value of a Set at an owner, applies its invalidation, and replicates it. begun is as in [store.SetProof].
-//
-// If the value may be older than another invalidation, storeSet does nothing. It then returns the invalidations that this process
-// knows to have begun, with which a Set that has not returned can try again.
-func (n *namedStore) storeSet(v *setValue, begun *invalidation.Summary) (begunHere invalidation.VersionVector) {
-	p, id := n.cluster.Protocol(), v.invalidation.ID
-	r := store.Result{Entry: n.store.NewEntry(v.value, clock.After(clock.Now(), n.cfg.jitteredTTL(v.ttl)))}
-	if proof := store.SetProof(id, begun, v.epoch); n.store.Accept(v.key(), &r, &proof) == store.Outdated {
-		return p.Begun().Merge(n.store.Version(v.key())).Merge(invalidation.VersionVector{id})
-	}
-	p.Apply(v.invalidation) // this keeps the value, because the key's tombstone has the ID already
-	n.replicate(v.key(), false)
-	return nil
-}
 
 // An offer is a Set on its way to the key's owner.
 //
@@ -51,25 +50,36 @@ func (n *namedStore) storeSet(v *setValue, begun *invalidation.Summary) (begunHe
 type offer struct {
 	setValue
 	named       *namedStore
+	unable      *unablePeers
 	ring        *ring.Ring
+	deadline    int64
 	hasReturned atomic.Bool // Set has
+
+	// For the goroutine that delivers it.
+	begun     invalidation.Summary
+	tried     []string // the peers that the value was sent to
+	mayArrive bool     // one of them has not answered
 }
 
 // setInCluster is Set in a cache that other processes share.
 func (w *writePath) setInCluster(ctx context.Context, key string, value store.Value, ttl time.Duration) error {
 	p := w.cluster.Protocol()
+	w.awaitFirstSync(ctx, key)
 	recipients, deadline := p.BeginCall(ctx), ackDeadline()
-	o := &offer{setValue: setValue{value: value, ttl: ttl, epoch: p.Fence().Epoch()}, named: w.namedStore, ring: w.store.Ring()}
+	o := &offer{setValue: setValue{value: value, ttl: ttl, epoch: p.Fence().Epoch()}, named: w.namedStore, unable: w.unable, ring: w.store.Ring(), deadline: deadline}
 	o.invalidation = p.Draw(w.cfg.Name, []string{key})
 	list, owner := []*invalidation.Invalidation{o.invalidation}, o.ring.Owner(w.Hash(key))
 	if o.ring.IsSelf(owner) {
+		if len(recipients.Peers) == 0 || p.Bootstrapping() {
+			w.hasSetBeforeJoin.Store(true)
+		}
 		w.storeSet(&o.setValue, nil)
 		return p.Publish(ctx, recipients, list, deadline)
 	}
 	defer o.hasReturned.Store(true)
-	begun := p.BegunBriefly(owner, o.invalidation.ID)
+	o.begun = p.BegunBriefly(owner, o.invalidation.ID)
 	result := make(chan error, 1)
-	if !w.cluster.Go(func() { o.deliver(begun, recipients, deadline, result) }) {
+	if !w.cluster.Go(func() { o.deliver(recipients, result) }) {
 		p.Apply(o.invalidation) // the node has stopped: the Set acts as a Remove here, and its error names the peers
 		return p.Publish(ctx, recipients, list, deadline)
 	}
@@ -83,6 +93,17 @@ func (w *writePath) setInCluster(ctx context.Context, key string, value store.Va
 		return err
 	default:
 		return o.abandon(recipients, ctx.Err())
+	}
+}
+
+// awaitFirstSync makes a Set wait if its owner is this process, and has yet to sync with its peers. SetPeers returns before that sync,
+// which may empty the cache (TestSetRightAfterSetPeersIsStored). The Set waits as long as it would for another owner.
+func (w *writePath) awaitFirstSync(ctx context.Context, key string) {
+	p := w.cluster.Protocol()
+	for range maxBehind {
+		if !p.Bootstrapping() || len(p.Recipients().Peers) == 0 || !w.owns(key) || clock.Sleep(ctx, behindPause) != nil {
+			return
+		}
 	}
 }
 
@@ -101,10 +122,10 @@ func (o *offer) abandon(recipients invalidation.Recipients, cause error) error {
 }
 
 // deliver gives the value to an owner, and then the invalidation to all processes. The result of the Set goes to result.
-func (o *offer) deliver(begun invalidation.Summary, recipients invalidation.Recipients, deadline int64, result chan<- error) {
+func (o *offer) deliver(recipients invalidation.Recipients, result chan<- error) {
 	p, list := o.named.cluster.Protocol(), []*invalidation.Invalidation{o.invalidation}
-	tried, accepted := o.tryOwners(begun)
-	if !accepted { // the value may still arrive somewhere, and a second invalidation drops it
+	owner, err := o.tryOwners()
+	if err != nil && o.mayArrive { // a second invalidation drops the value then
 		list = append(list, p.Draw(o.invalidation.Cache, o.invalidation.Keys))
 	}
 	for _, i := range list {
@@ -115,51 +136,94 @@ func (o *offer) deliver(begun invalidation.Summary, recipients invalidation.Reci
 	// A peer that was tried must get the invalidation, even if it is no longer a member. The wait for the acknowledgements has a
 	// goroutine of its own, which the deadline ends: Leave waits for this one, and the Set goes on after a Leave
 	// (TestWriteOutlastsLeaveOfItsProcess).
-	go func() { result <- p.Publish(context.Background(), recipients.With(tried), list, deadline) }()
+	go func() {
+		published := p.Publish(context.Background(), recipients.With(o.tried), list, o.deadline)
+		if errors.Is(err, errOvertaken) {
+			published = withPeerError(published, owner, err)
+		}
+		result <- published
+	}()
 }
 
-// tryOwners gives the value to the first owner of the key that accepts it, and passes over one that has ended. It returns the peers that were tried.
-func (o *offer) tryOwners(begun invalidation.Summary) (tried []string, accepted bool) {
-	for _, owner := range o.ring.Owners(o.named.Hash(o.key()), maxAttempts) {
-		if o.named.cluster.Peers().Ended(owner) != nil {
-			continue
+// withPeerError adds the error of a peer to the result of [invalidation.Protocol.Publish].
+func withPeerError(published error, peer string, err error) error {
+	errs := make(map[string]error)
+	if partial, ok := errors.AsType[*invalidation.UnacknowledgedError](published); ok {
+		maps.Copy(errs, partial.Peers)
+	}
+	errs[peer] = err
+	return &invalidation.UnacknowledgedError{Peers: errs}
+}
+
+// errNoOwnerLeft is the result of a Set whose owners have all failed. Its caller does not get it: such a Set only removes the key.
+var errNoOwnerLeft = errors.New("peercache: no owner has accepted the value")
+
+// tryOwners gives the value to the process at which a Get would look for it: it takes the route of a fetch (step 3 in miss.go). It
+// returns the last process that it has tried.
+//
+// It passes over a process that has ended, but not one whose circuit breaker is open: the Gets of other processes may still ask that.
+func (o *offer) tryOwners() (owner string, err error) {
+	n, hash := o.named, o.named.Hash(o.key())
+	d := &detour{ring: o.ring, owners: o.ring.Owners(hash, ring.Preferred(n.cfg.Replicas))}
+	for {
+		owner, ok := d.next(o.unable.has, func(peer string) bool { return n.cluster.Peers().Ended(peer) == nil })
+		if !ok {
+			return "", errNoOwnerLeft
 		}
-		if !o.ring.IsSelf(owner) {
-			tried = append(tried, owner)
+		if !o.ring.IsSelf(owner) && !slices.Contains(o.tried, owner) {
+			o.tried = append(o.tried, owner)
 		}
-		for offers := 1; ; offers++ {
-			begunThere, accepted := o.send(owner, begun)
-			if accepted {
-				return tried, true
-			}
-			if begunThere == nil {
-				break
-			}
-			if o.hasReturned.Load() || offers == maxOffers {
-				return tried, false
-			}
-			begun = invalidation.SummaryOf(begunThere.Merge(invalidation.VersionVector{o.invalidation.ID}))
+		o.asStandIn = d.toStandIn
+		switch err := o.tryOwner(owner); {
+		case err == nil || errors.Is(err, errOvertaken):
+			return owner, err
+		case o.unable.note(owner, err):
+			d.turnToStandIn(hash)
 		}
 	}
-	return tried, false
 }
 
-// send sends an owner the value. If the owner has applied an invalidation of the key that is not among begun, send returns the
-// invalidations that the owner knows to have begun.
-func (o *offer) send(owner string, begun invalidation.Summary) (begunThere invalidation.VersionVector, accepted bool) {
+// tryOwner sends an owner the value, and repeats that while the owner only asks for it.
+func (o *offer) tryOwner(owner string) error {
+	for behind := 0; ; {
+		begunThere, err := o.send(owner)
+		refused, _ := errors.AsType[*wire.RefusedError](err)
+		switch {
+		case begunThere != nil:
+			if o.hasReturned.Load() || o.deadline <= clock.Now() {
+				return errOvertaken
+			}
+			o.begun = invalidation.SummaryOf(begunThere.Merge(invalidation.VersionVector{o.invalidation.ID}))
+		case refused == nil:
+			o.mayArrive = o.mayArrive || err != nil
+			return err
+		case refused.Status != wire.Status_BEHIND || behind == maxBehind || clock.Sleep(o.named.cluster.Lifetime(), behindPause) != nil:
+			return err
+		default:
+			behind++
+		}
+	}
+}
+
+// send sends an owner the value. If the owner wants the Set to come again, send returns the invalidations that the owner knows to
+// have begun.
+func (o *offer) send(owner string) (begunThere invalidation.VersionVector, err error) {
 	n := o.named
 	if o.ring.IsSelf(owner) {
-		begunThere = n.storeSet(&o.setValue, &begun)
-		return begunThere, begunThere == nil
+		return n.storeSet(&o.setValue, &o.begun), nil
 	}
 	resp, err := n.request(n.cluster.Lifetime(), owner, &wire.Request{Op: &wire.Request_Set{Set: &wire.Set{
-		Boot:  o.invalidation.Boot,
-		Seq:   o.invalidation.Seq,
-		Key:   wire.Bytes(o.key()),
-		Value: wire.Bytes(o.value.Bytes),
-		TtlMs: uint64(max(n.cfg.cappedTTL(o.ttl)/time.Millisecond, 1)),
-		Begun: begun.ToWire(),
+		Boot:    o.invalidation.Boot,
+		Seq:     o.invalidation.Seq,
+		Key:     wire.Bytes(o.key()),
+		Value:   wire.Bytes(o.value.Bytes),
+		TtlMs:   uint64(max(n.cfg.cappedTTL(o.ttl)/time.Millisecond, 1)),
+		Begun:   o.begun.ToWire(),
+		StandIn: o.asStandIn,
 	}}}, transport.AnswerTimeout+transport.TransferTime(len(o.value.Bytes)))
+	if err == nil {
+		return nil, nil
+	}
 	refusal, _ := invalidation.ParseBegun(resp.GetSync().GetApplied())
-	return refusal.Listed(), err == nil
+	return refusal.Listed(), err
 }

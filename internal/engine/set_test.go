@@ -81,3 +81,17 @@ func TestAbandonedSetNamesLostPeers(t *testing.T) {
 		}
 	})
 }
+
+func TestConcurrentSetsAtOwnerLeaveValue(t *testing.T) {
+	p := newLoneProcess(t, func(*Config) {})
+	for round := range testflag.FullOr(20_000, 1000) {
+		var sets sync.WaitGroup
+		for range 4 {
+			sets.Go(func() { _ = p.cache.Set(t.Context(), "k", store.Value{Bytes: "v"}, 0) })
+		}
+		sets.Wait()
+		if _, ok := p.cache.Peek("k"); !ok {
+			t.Fatalf("round %d: the key has no value after four Sets", round)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -20,6 +21,9 @@ import (
 type writePath struct {
 	*namedStore
 	notifier *notifier
+	unable   *unablePeers // those of the cache's Gets
+
+	hasSetBeforeJoin atomic.Bool // a Set has stored a value here while this process knew no peer, or had synced with none
 }
 
 func (w *writePath) remove(ctx context.Context, keys []string) error {

@@ -37,7 +37,7 @@ const (
 //	            Active  Leaving   Joining    Draining   later stages     in any stage
 //	Hello       serves  serves    serves     serves     DRAINING         YieldsURL: BUSY
 //	Get, Peek   serves  serves    serves(1)  serves(1)  (2)              Fenced: BEHIND (3)
-//	Set         serves  serves    serves     serves     (2)              Fenced: BEHIND
+//	Set         serves  serves    NOT_OWNER  NOT_OWNER  (2)              Fenced, Bootstrapping: BEHIND
 //	Push        serves  DRAINING  BUSY       DRAINING   (2)              Fenced, Bootstrapping: BEHIND
 //	Invalidate  serves  serves    serves     serves     (2)              YieldsURL: BUSY
 //
@@ -56,7 +56,7 @@ const (
 //
 // A request that the state allows may still be declined, by internal/engine/answer.go. A Get, Peek or Set gets BEHIND if this
 // process lacks invalidations that the peer relies on. And a process loads a key for a Get, and stores it for a Set, only if the
-// key is its own in the current ring or in one of the last minute. Otherwise it answers NOT_OWNER.
+// key is its own in the current ring or in one of the last minute, or if it is asked to stand in. Otherwise it answers NOT_OWNER.
 func (s State) Refusal(req Request, peerIsMember bool) wire.Status {
 	switch isRead := req == Get || req == Peek; {
 	case (req == Hello || req == Invalidate) && s.YieldsURL:
@@ -67,12 +67,14 @@ func (s State) Refusal(req Request, peerIsMember bool) wire.Status {
 		return wire.Status_OK
 	case isRead && !s.Stage.ServesMemory() && !peerIsMember:
 		return wire.Status_NOT_OWNER
+	case req == Set && !s.Stage.ServesMemory():
+		return wire.Status_NOT_OWNER // it would lose the value when it has joined or left
 	case req == Push && s.Stage.HasBegunToLeave():
 		return wire.Status_DRAINING // it would have to hand the entries off again
 	case req == Push && s.Stage == Joining:
 		return wire.Status_BUSY // it empties its caches when it becomes a member
-	case s.Fenced, req == Push && s.Bootstrapping:
-		return wire.Status_BEHIND // it cannot tell which entries are outdated
+	case s.Fenced, (req == Push || req == Set) && s.Bootstrapping:
+		return wire.Status_BEHIND // it cannot tell which entries are outdated, and may be about to drop all
 	}
 	return wire.Status_OK
 }

@@ -26,29 +26,29 @@ func TestRefusalsAreThoseOfTheTable(t *testing.T) {
 	}{
 		{State{Stage: Active}, member, answers{ok, ok, ok, ok, ok, ok}},
 		{State{Stage: Leaving}, member, answers{ok, ok, ok, ok, draining, ok}},
-		{State{Stage: Joining}, member, answers{ok, ok, ok, ok, busy, ok}},
-		{State{Stage: Draining}, member, answers{ok, ok, ok, ok, draining, ok}},
+		{State{Stage: Joining}, member, answers{ok, ok, ok, notOwner, busy, ok}},
+		{State{Stage: Draining}, member, answers{ok, ok, ok, notOwner, draining, ok}},
 		{State{Stage: Stopping}, member, answers{draining, ok, ok, ok, draining, ok}},
-		{State{Stage: Left}, member, answers{draining, ok, ok, ok, draining, ok}},
+		{State{Stage: Left}, member, answers{draining, ok, ok, notOwner, draining, ok}},
 		{State{Stage: LeftLast}, member, answers{draining, ok, ok, ok, draining, ok}},
 
 		{State{Stage: Active}, nonMember, answers{ok, ok, ok, ok, ok, ok}},
 		{State{Stage: Leaving}, nonMember, answers{ok, ok, ok, ok, draining, ok}},
-		{State{Stage: Joining}, nonMember, answers{ok, notOwner, notOwner, ok, busy, ok}},
-		{State{Stage: Draining}, nonMember, answers{ok, notOwner, notOwner, ok, draining, ok}},
+		{State{Stage: Joining}, nonMember, answers{ok, notOwner, notOwner, notOwner, busy, ok}},
+		{State{Stage: Draining}, nonMember, answers{ok, notOwner, notOwner, notOwner, draining, ok}},
 		{State{Stage: Stopping}, nonMember, answers{draining, ok, ok, ok, draining, ok}},
-		{State{Stage: Left}, nonMember, answers{draining, notOwner, notOwner, ok, draining, ok}},
+		{State{Stage: Left}, nonMember, answers{draining, notOwner, notOwner, notOwner, draining, ok}},
 		{State{Stage: LeftLast}, nonMember, answers{draining, ok, ok, ok, draining, ok}},
 
 		{State{Stage: Active, Fenced: true}, member, answers{ok, behind, behind, behind, behind, ok}},
-		{State{Stage: Active, Bootstrapping: true}, member, answers{ok, ok, ok, ok, behind, ok}},
-		{State{Stage: Joining, YieldsURL: true}, member, answers{busy, ok, ok, ok, busy, busy}},
+		{State{Stage: Active, Bootstrapping: true}, member, answers{ok, ok, ok, behind, behind, ok}},
+		{State{Stage: Joining, YieldsURL: true}, member, answers{busy, ok, ok, notOwner, busy, busy}},
 
 		// Two reasons at once.
-		{State{Stage: Left, YieldsURL: true}, member, answers{busy, ok, ok, ok, draining, busy}},
+		{State{Stage: Left, YieldsURL: true}, member, answers{busy, ok, ok, notOwner, draining, busy}},
 		{State{Stage: Leaving, Fenced: true}, member, answers{ok, behind, behind, behind, draining, ok}},
-		{State{Stage: Joining, Bootstrapping: true}, member, answers{ok, ok, ok, ok, busy, ok}},
-		{State{Stage: Joining, Fenced: true}, nonMember, answers{ok, notOwner, notOwner, behind, busy, ok}},
+		{State{Stage: Joining, Bootstrapping: true}, member, answers{ok, ok, ok, notOwner, busy, ok}},
+		{State{Stage: Joining, Fenced: true}, nonMember, answers{ok, notOwner, notOwner, notOwner, busy, ok}},
 	} {
 		for i, req := range requests {
 			if got := test.state.Refusal(req, test.peerIsMember); got != test.want[i] {

@@ -35,6 +35,9 @@ func (n *Node) installList(members []membership.Member) {
 	if len(members) == 1 {
 		n.invalidations.BootstrapAlone()
 	}
+	if n.invalidations.Bootstrapping() {
+		n.caches.WarnOfSetsBeforeJoin()
+	}
 	processes := make([]peers.Process, len(members))
 	for i, m := range members {
 		processes[i] = m.Process()

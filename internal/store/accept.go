@@ -205,7 +205,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 		// The Set's invalidation takes two hops and its value one, so the invalidation is applied to the key now. But the old
 		// entry is replaced and not dropped first: the key keeps its heat, and no reader misses (TestSetKeepsHeatOfItsKey).
 		s.supersedeLocked(key, p.version, nil)
-		s.putReceivedLocked(sh, key, &r.Entry, false)
+		s.putReceivedLocked(sh, key, &r.Entry, p)
 		return Accepted, wakeUp{}
 	}
 	if p.isStale && s.hasLaterLocked(key, &r.Entry) {
@@ -229,7 +229,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Verdic
 	if p.origin == pushed && p.heat >= 0 && !s.memory.MakeRoom(key, r.Entry.charge(), p.heat, clock.Now()) {
 		return NoRoom, wakeUp{}
 	}
-	if !s.putReceivedLocked(sh, key, &r.Entry, p.isSettled) {
+	if !s.putReceivedLocked(sh, key, &r.Entry, p) {
 		return Needless, wakeUp{}
 	}
 	return Accepted, wakeUp{}
@@ -317,10 +317,10 @@ func (s *Store) hasLaterLocked(key string, e *Entry) bool {
 // putReceivedLocked stores the entry of a Set or a push, and reports whether there was room for it.
 //
 // Perhaps only an older ring has this process in the key's preference list. So the first read checks the entry's role.
-func (s *Store) putReceivedLocked(sh *shard, key string, e *Entry, isSettled bool) bool {
+func (s *Store) putReceivedLocked(sh *shard, key string, e *Entry, p *Proof) bool {
 	e.ring = uncheckedRing
-	sh.tombstones.noteReceived(key, e.identity())
-	if isSettled { // putLocked would guess whether it is provisional
+	sh.tombstones.noteReceived(key, receiptOf(e, p.origin == pushed))
+	if p.isSettled { // putLocked would guess whether it is provisional
 		return s.setLocked(key, e, clock.Now())
 	}
 	return s.putLocked(key, e, clock.Now())

@@ -236,6 +236,9 @@ func (e *Entry) MakeTransient() { e.transient = true }
 // IsTransient reports whether the entry is only for the callers that wait for it.
 func (e *Entry) IsTransient() bool { return e.transient }
 
+// MarkEntrusted gives a new entry the role Entrusted.
+func (e *Entry) MarkEntrusted() { e.role = Entrusted }
+
 // RefreshAhead has the entry reloaded if it is requested twice in the last part of its TTL, which has this length.
 func (e *Entry) RefreshAhead(last time.Duration) {
 	e.reloadAt = e.expiresAt - int64(last.Truncate(marginUnit))
@@ -262,9 +265,6 @@ func (e *Entry) canBeStale() bool { return e.kind == HasValue && e.role.may(beSt
 // An identity tells an entry from the earlier and later entries of its key. A record has no room for a serial number,
 // so the identity is made of the expiry: two entries of a key do not expire in the same nanosecond.
 type identity int64
-
-// noIdentity is that of no entry.
-const noIdentity identity = 0
 
 func (e *Entry) identity() identity { return identity(e.expiresAt) }
 

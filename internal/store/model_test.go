@@ -58,6 +58,7 @@ type model struct {
 	applied map[string]versionVector     // by key: its invalidations that have arrived
 
 	values   map[string]versionVector // by value: the invalidations after which it was made
+	pushed   map[string]bool          // the values that have come in a push
 	entries  map[string]modelEntry
 	calls    []*modelCall // that have not ended
 	ended    []*modelCall
@@ -90,7 +91,7 @@ func newModel(t *testing.T, seed uint64) *model {
 	s, log := newMember()
 	return &model{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), store: s, log: log,
-		applied: map[string]versionVector{}, values: map[string]versionVector{}, entries: map[string]modelEntry{},
+		applied: map[string]versionVector{}, pushed: make(map[string]bool), values: map[string]versionVector{}, entries: map[string]modelEntry{},
 	}
 }
 
@@ -171,7 +172,10 @@ func (m *model) applyNext() {
 		}
 		m.applied[key] = m.applied[key].Merge(versionVector{i.ID})
 		// A hint or a value may have brought the invalidation of a single key before. Then it drops nothing again.
-		if len(i.Keys) != 1 || m.store.Version(key).Of(boot) != i.Seq {
+		// Nor does it drop a pushed entry that is newer than a later invalidation of the same process.
+		last := m.store.Version(key).Of(boot)
+		isPushed := m.store.HoldsReceived(key) && m.pushed[m.entries[key].value]
+		if len(i.Keys) != 1 || last < i.Seq || last > i.Seq && !isPushed {
 			m.drop(key, nil)
 		}
 	}
@@ -336,6 +340,7 @@ func (m *model) push(key string) {
 	deliver := func() {
 		m.logf("pushed %s at %v after %v", key, version, peer)
 		r, e := m.newValue(peer)
+		m.pushed[e.value] = true
 		now := m.store.Version(key)
 		got := accept(m.store, key, r, proofs[0].OfEntry(version, -1))
 		if got == Outdated {

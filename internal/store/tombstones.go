@@ -69,23 +69,25 @@ func (t *tombstones) bulkVersion(key string) (version invalidation.VersionVector
 }
 
 // areAppliedLocked reports whether each of the invalidations in ids has been applied to a key, so that the caller need
-// not drop the key's entry again. holdsReceived says that the entry came from a Set or a push after the key's last
+// not drop the key's entry again. held is the receipt of that entry, if it came from a Set or a push after the key's last
 // invalidation.
 //
 // The tombstone has only the highest ID of each process. An invalidation counts as applied if it has that ID, and does
-// not if it has a higher one. An invalidation with a lower ID counts as applied in two cases:
+// not if it has a higher one. An invalidation with a lower ID counts as applied in three cases:
 //
 //   - The log has applied the invalidation itself.
-//   - The log has applied the tombstone's ID, and holdsReceived is true.
+//   - The log has applied the tombstone's ID, and the entry came from a Set.
+//   - The entry was pushed. Its version has the tombstone's ID then, and a sender names only IDs that it has applied. So a replica keeps
+//     the later of two Sets of one process when the earlier one's invalidation arrives (TestWinnerOfConcurrentSetsOutlivesItsOwner).
 //
 // The tombstone's ID alone proves nothing, because it may be a hint from a peer's request, and such an invalidation may
 // not exist. Even if it has arrived by now, an entry that was loaded here does not count: its load may have begun after
 // the wrong hint and before the real invalidation (TestNumberThatDoesNotExistIsForgotten).
-func (t *tombstones) areAppliedLocked(sh *shard, key string, ids invalidation.VersionVector, holdsReceived bool) bool {
+func (t *tombstones) areAppliedLocked(sh *shard, key string, ids invalidation.VersionVector, held receipt) bool {
 	known := t.versionLocked(sh, key)
 	for _, id := range ids {
 		last := invalidation.ID{Boot: id.Boot, Seq: known.Of(id.Boot)}
-		if last.Seq < id.Seq || last.Seq > id.Seq && !t.log.Applied(id) && (!holdsReceived || !t.log.Applied(last)) {
+		if last.Seq < id.Seq || last.Seq > id.Seq && !held.isPushed() && !t.log.Applied(id) && (held == noReceipt || !t.log.Applied(last)) {
 			return false
 		}
 	}
