@@ -37,6 +37,9 @@
 // (Megiddo and Modha, FAST 2003). A frequency sketch decides on admission to the main queue,
 // as in TinyLFU (Einziger, Friedman and Manes, ACM Transactions on Storage 13(4), 2017).
 //
+// A new entry that is not requested soon is evicted early, which suits values that can be
+// loaded again. For values that are written now and read later, set [Terms].Protected.
+//
 // # Minor entries
 //
 // An entry can be given low priority, for example because it is a copy of data that is

@@ -29,8 +29,8 @@ const (
 
 // Hot iterates over the major entries that have not expired at now and whose heat is at least minHeat, in no particular
 // order. It yields each entry with its heat, which is an estimate of how often the entry was requested recently: from 0
-// to 3 in a cache that has never been full, and up to 18 otherwise. Like [Cache.All], Hot holds no lock while the
-// loop's body runs, and its memory use does not grow with the number of entries.
+// to 3 in a cache that has never been full, and up to 18 otherwise. A protected entry has 2 more. Like [Cache.All], Hot holds no
+// lock while the loop's body runs, and its memory use does not grow with the number of entries.
 //
 // Hot, [Cache.MakeRoom] and [Cache.Warm] are for moving entries from one cache to another without displacing more
 // popular ones.
@@ -49,7 +49,13 @@ func (c *Cache[V]) Hot(minHeat int, now int64) iter.Seq2[Entry[V], int] {
 }
 
 // heatLocked returns the heat of a major entry. Its own counter has the uses that the sketch has not counted yet.
-func (s *shard[V]) heatLocked(n *node[V]) int { return s.policy.sketch.count(n.hash) + n.uses() }
+func (s *shard[V]) heatLocked(n *node[V]) int {
+	heat := s.policy.sketch.count(n.hash) + n.uses()
+	if n.queue() == protectedQueue {
+		heat += protectedHeat
+	}
+	return heat
+}
 
 // MakeRoom makes space for a major entry that comes from another cache, and reports whether the entry is worth a Set.
 // size is the entry's Terms.Size, and heat is what [Cache.Hot] reported for it. If the cache is full, MakeRoom evicts

@@ -124,6 +124,16 @@ type Terms struct {
 	//
 	// [Options].MinorFillsRoom changes these rules.
 	Minor bool
+
+	// Protected marks a value that must not be evicted just because it has not been requested
+	// yet, such as a session that was written and cannot be loaded again. Without it, a full
+	// cache keeps a new entry only briefly, unless its key is requested more often than an
+	// older one.
+	//
+	// The protected entries that were set last may take a third of the cache, and are evicted
+	// after all others. An older one loses the mark, and competes like a new entry without it.
+	// Protected has no effect on a minor entry, nor in [Cache.Update].
+	Protected bool
 }
 
 // Stats counts events since the [Cache] was created.
@@ -142,6 +152,7 @@ type Stats struct {
 type Cache[V any] struct {
 	seed        maphash.Seed
 	hasHit      atomic.Bool // a Pool resets it in each round, to tell whether the cache is in use
+	protects    atomic.Bool // an entry with Terms.Protected was set
 	shards      []shard[V]
 	stripes     []stripe
 	pointers    []bool // see pointerWords
@@ -244,6 +255,8 @@ func (c *Cache[V]) GetTerms(key string, now int64) (v V, expires int64, ok bool)
 	c.stripes[c.stripe()].misses.Add(1)
 	if n != nil {
 		c.expire(s, hash, key, now)
+	} else if c.protects.Load() {
+		s.learnFromMiss(hash)
 	}
 	return v, 0, false
 }
@@ -256,6 +269,9 @@ func (c *Cache[V]) Use(key string, now int64) (v V, expires int64, ok bool) {
 	var found cell[V]
 	expires, n, st := c.read(s, hash, key, &found)
 	if n == nil {
+		if c.protects.Load() {
+			s.learnFromMiss(hash)
+		}
 		return v, 0, false
 	}
 	if expires <= now {
@@ -298,7 +314,8 @@ func (c *Cache[V]) PeekTerms(key string, now int64) (v V, expires int64, ok bool
 
 // Set stores v under key with the attributes t, and evicts other entries if it needs space.
 // It replaces an existing entry, which may be major or minor. If the priority is the same,
-// the new entry normally keeps the place of the old one in the eviction order.
+// the new entry normally keeps the place of the old one in the eviction order, unless it is
+// protected.
 //
 // Set reports whether it stored v. It returns false in these cases, and then removes any
 // existing entry of key:
@@ -321,6 +338,9 @@ func (c *Cache[V]) Set(key string, now int64, v V, t Terms) bool {
 	s := &c.shards[at]
 	if c.member != nil {
 		c.member.noteSet(hash, t.Minor, now)
+	}
+	if t.Protected {
+		raise(&c.protects)
 	}
 
 	s.mu.Lock()
@@ -445,7 +465,7 @@ func (c *Cache[V]) MajorLen() int {
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
-		n += s.index.n - s.queues[minorQueue].n
+		n += s.majorLenLocked()
 		s.mu.Unlock()
 	}
 	return n

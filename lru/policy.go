@@ -1,5 +1,7 @@
 package lru
 
+import "cmp"
+
 // This file chooses the entry to evict. Major entries are in two FIFO queues, as in S3-FIFO
 // (Yang et al., SOSP 2023): new entries start in the small queue, and the main queue has
 // the entries that were promoted. A hit does not move an entry. It increments a counter,
@@ -22,6 +24,8 @@ package lru
 // too short, and moves the share by one entry in favor of that queue. If the other queue has
 // more of the ghosts, it moves the share by more, in proportion. So the share stays where the
 // entries that the two queues lose are equally likely to be requested again.
+//
+// Entries with Terms.Protected pass through a third queue first: see protected.go.
 //
 // The numbers below were chosen with the traces and synthetic loads of bench/hitratio, and
 // others like them, by their effect on all. A point is a hundredth of all accesses.
@@ -143,6 +147,11 @@ func (p *policy) recordMiss(hash uint32) {
 		return
 	}
 	p.sketch.add(hash, 1)
+	p.recordReturn(hash)
+}
+
+// recordReturn moves the share if a key that is requested was evicted recently.
+func (p *policy) recordReturn(hash uint32) {
 	found, fromMain := p.ghost.take(hash, p.ghosts())
 	if !found {
 		return
@@ -162,9 +171,12 @@ func (p *policy) recordMiss(hash uint32) {
 
 // moveShare makes the small queue longer by this number of entries, within the limits.
 func (p *policy) moveShare(entries float64) {
-	n := float64(p.entries)
-	least := min(max(minSmallEntries/n, minShare), initialShare)
-	p.share = min(max(p.share+entries/n, least), maxShare)
+	p.share = min(max(p.share+entries/float64(p.entries), p.leastShare()), maxShare)
+}
+
+// leastShare returns the smallest share that the small queue may have.
+func (p *policy) leastShare() float64 {
+	return min(max(minSmallEntries/float64(p.entries), minShare), initialShare)
 }
 
 // recordEviction adds an evicted entry to the ghost queue.
@@ -207,20 +219,20 @@ func (p *policy) countSpared(victim ref, entries int) bool {
 // incoming bytes. It returns the space that it freed, none if there is no such entry.
 func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 	p, small, main := &s.policy, &s.queues[smallQueue], &s.queues[mainQueue]
-	switch n := small.n + main.n; {
+	switch n := s.majorLenLocked(); {
 	case !p.started:
 		p.start(n)
 	case s.member != nil && (n > 2*p.entries || 2*n < p.entries): // the cache's share of its pool has changed much
 		p.fit(n)
 	}
 	for moves := 0; ; moves++ {
-		target := int64(float64(small.bytes+main.bytes) * p.share)
+		target := s.smallTargetLocked()
 		r := s.oldestLocked(smallQueue, keep)
 		if r == 0 || moves == maxMoves || small.bytes+incoming <= target && main.n > 0 {
 			if v := s.victimLocked(keep, now); v != 0 {
 				return s.evictVictimLocked(v, now)
 			}
-			return s.evictLocked(s.oldestLocked(smallQueue, keep), now)
+			return s.evictLocked(cmp.Or(s.oldestLocked(smallQueue, keep), s.oldestLocked(protectedQueue, keep)), now)
 		}
 		n := s.slab.node(r)
 		switch {
@@ -234,7 +246,7 @@ func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 			// into the main queue unchecked, and each shrinking would evict better ones for
 			// them (5 % more misses in BenchmarkTenCaches).
 			if s.member != nil && n.uses() == 0 && s.isColderThanVictimLocked(n, keep, now) {
-				p.recordExit(n.hash, 0, small.n+main.n)
+				p.recordExit(n.hash, 0, s.majorLenLocked())
 				p.recordEviction(n.hash, false)
 				return s.evictLocked(r, now)
 			}
@@ -242,7 +254,7 @@ func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 			s.moveLocked(mainQueue, r)
 			continue
 		}
-		p.recordExit(n.hash, n.uses(), small.n+main.n)
+		p.recordExit(n.hash, n.uses(), s.majorLenLocked())
 		if n.uses() > 0 {
 			to := smallQueue
 			if n.uses() >= promoteUses {
@@ -258,13 +270,30 @@ func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 				s.moveLocked(mainQueue, r)
 				return s.evictVictimLocked(v, now)
 			}
-			if p.countSpared(v, small.n+main.n) {
+			if p.countSpared(v, s.majorLenLocked()) {
 				s.moveLocked(mainQueue, v)
 			}
 		}
 		p.recordEviction(n.hash, false)
 		return s.evictLocked(r, now)
 	}
+}
+
+// smallTargetLocked returns how many bytes the small queue should have. The protected queue does
+// the same job, and so counts towards its share.
+func (s *shard[V]) smallTargetLocked() int64 {
+	all, protected := float64(s.majorBytesLocked()), s.queues[protectedQueue].bytes
+	target := int64(all * s.policy.share)
+	if protected == 0 {
+		return target
+	}
+	return max(target-protected, int64(all*s.policy.leastShare()))
+}
+
+func (s *shard[V]) majorLenLocked() int { return s.index.n - s.queues[minorQueue].n }
+
+func (s *shard[V]) majorBytesLocked() int64 {
+	return s.queues[smallQueue].bytes + s.queues[mainQueue].bytes + s.queues[protectedQueue].bytes
 }
 
 // isColderThanVictimLocked reports whether an entry was requested less often than the next one to evict from the main queue.

@@ -10,6 +10,7 @@ const (
 	smallQueue queueID = iota // new major entries
 	mainQueue                 // major entries that were promoted
 	minorQueue
+	protectedQueue // the newest of the entries with Terms.Protected: see protected.go
 	queues
 )
 

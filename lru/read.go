@@ -190,7 +190,7 @@ func word[V any](c *cell[V], i int) unsafe.Pointer {
 type stripe struct {
 	hits   [queues]atomic.Int64 // by the queue of the entry
 	misses atomic.Int64
-	_      [96]byte // two lines, because processors fetch them in pairs
+	_      [88]byte // two lines, because processors fetch them in pairs
 }
 
 // stripesPerProc makes it unlikely that two running goroutines share a stripe.

@@ -33,7 +33,7 @@ type shard[V any] struct {
 
 	// Pads the shard to nine lines. The next shard's mutex is then on another line, and the
 	// mutexes of many shards are not all in the same few sets of the processor's cache.
-	_ [80]byte
+	_ [56]byte
 }
 
 // A notification is a call of OnDeparture that is still to be made.
@@ -52,20 +52,23 @@ func (s *shard[V]) findLocked(hash uint32, key string) ref {
 }
 
 // putLocked stores v in the node at r, or in a new one if r is 0. A replaced entry keeps
-// its place in its queue, unless its priority changes. The caller has reserved the bytes.
+// its place in its queue, unless its priority changes or it is protected. The caller has reserved the bytes.
 func (s *shard[V]) putLocked(r ref, hash uint32, key string, v V, bytes int64, t Terms) {
 	if r != 0 {
 		s.noteRemovalLocked(r, Replaced)
 		s.updateLocked(r, v, bytes, t)
-		return
+	} else {
+		s.mu.change()
+		r = s.slab.add(key)
+		n := s.slab.node(r)
+		n.bytes, n.hash = uint32(bytes), hash
+		s.storeLocked(n, v, t.Expires)
+		s.index.add(hash, r)
+		s.pushLocked(firstQueue(t.Minor), r)
 	}
-	s.mu.change()
-	r = s.slab.add(key)
-	n := s.slab.node(r)
-	n.bytes, n.hash = uint32(bytes), hash
-	s.storeLocked(n, v, t.Expires)
-	s.index.add(hash, r)
-	s.pushLocked(firstQueue(t.Minor), r)
+	if t.Protected && !t.Minor {
+		s.protectLocked(r)
+	}
 }
 
 func (s *shard[V]) storeLocked(n *node[V], v V, expires int64) {
@@ -134,9 +137,10 @@ func (s *shard[V]) chargedLocked(r ref) space {
 func (s *shard[V]) termsLocked(r ref) Terms {
 	n := s.slab.node(r)
 	return Terms{
-		Size:    int64(n.bytes) - int64(s.slab.keyBytes(r)) - Overhead,
-		Expires: n.expires.Load(),
-		Minor:   n.queue() == minorQueue,
+		Size:      int64(n.bytes) - int64(s.slab.keyBytes(r)) - Overhead,
+		Expires:   n.expires.Load(),
+		Minor:     n.queue() == minorQueue,
+		Protected: n.queue() == protectedQueue,
 	}
 }
 
