@@ -86,6 +86,16 @@ func (n *namedStore) request(ctx context.Context, peer string, req *wire.Request
 	return n.cluster.Request(ctx, peer, req)
 }
 
+// entryOfSet returns the entry of a Set's value. Without a loader nothing could replace it, so a full store keeps it while it is new.
+// With a loader it competes like a loaded value.
+func (n *namedStore) entryOfSet(value store.Value, ttl time.Duration) store.Entry {
+	e := n.store.NewEntry(value, clock.After(clock.Now(), n.cfg.jitteredTTL(ttl)))
+	if !n.cfg.HasLoader() {
+		e.Protect()
+	}
+	return e
+}
+
 // entryOfPeer returns the entry of what a peer has sent, with a TTL that counts from a time. If notFound is set, bytes describe
 // the loader's error.
 func (n *namedStore) entryOfPeer(bytes string, notFound bool, from int64, ttl time.Duration) store.Entry {
@@ -106,6 +116,7 @@ type peerEntry interface {
 	GetTtlMs() uint64
 	GetStaleMs() uint64
 	GetProvisional() bool
+	GetFromSet() bool
 }
 
 // entryFromMemoryOfPeer is entryOfPeer for an entry whose times the peer has read at readAt, or later. It may be stale.
@@ -118,6 +129,9 @@ func (n *namedStore) entryFromMemoryOfPeer(theirs peerEntry, notFound bool, read
 	if theirs.GetProvisional() {
 		e.MarkProvisional()
 	}
+	if theirs.GetFromSet() && !n.cfg.HasLoader() { // a guest protects the Sets of any cache
+		e.Protect()
+	}
 	return e
 }
 
@@ -126,7 +140,7 @@ func (n *namedStore) entryFromMemoryOfPeer(theirs peerEntry, notFound bool, read
 func (n *namedStore) toWire(key []byte, x *store.Exported) *wire.Entry {
 	entry := &wire.Entry{
 		Value: wire.Bytes(x.Entry.Bytes()), NotFound: x.Entry.IsNotFound(), Version: x.Version.ToWire(),
-		Provisional: x.Provisional, Settled: !x.Provisional,
+		Provisional: x.Provisional, Settled: !x.Provisional, FromSet: x.Entry.IsProtected(),
 	}
 	switch left := x.Entry.ExpiresAt() - clock.Now(); {
 	case left >= int64(time.Millisecond):

@@ -276,7 +276,7 @@ func (n *namedStore) answerPeek(peek *wire.Peek) *wire.Response {
 		}
 		a := &wire.Answer{
 			Index: uint32(i), Value: entry.GetValue(), Version: entry.GetVersion(),
-			TtlMs: entry.GetTtlMs(), StaleMs: entry.GetStaleMs(), Provisional: entry.GetProvisional(),
+			TtlMs: entry.GetTtlMs(), StaleMs: entry.GetStaleMs(), Provisional: entry.GetProvisional(), FromSet: entry.GetFromSet(),
 		}
 		if hasRequired {
 			a.Version = peek.GetApplied()

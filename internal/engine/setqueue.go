@@ -62,7 +62,7 @@ type waitingSet struct {
 // If the Set has to come again, storeSet returns the invalidations that this process knows to have begun. The Set may name them as
 // long as it has not returned.
 func (n *namedStore) storeSet(v *setValue, begun *invalidation.Summary) (begunHere invalidation.VersionVector) {
-	e := n.store.NewEntry(v.value, clock.After(clock.Now(), n.cfg.jitteredTTL(v.ttl)))
+	e := n.entryOfSet(v.value, v.ttl)
 	if v.asStandIn {
 		if n.standIn(); !n.mover.Holds(n, v.key()) {
 			e.MarkEntrusted() // or its first read would make it a copy

@@ -63,7 +63,7 @@ func (w *writePath) set(ctx context.Context, key string, value store.Value, ttl 
 	if w.prepareForPeers(ctx) {
 		return w.setInCluster(ctx, key, value, ttl)
 	}
-	e := w.store.NewEntry(value, clock.After(clock.Now(), w.cfg.jitteredTTL(ttl)))
+	e := w.entryOfSet(value, ttl)
 	w.store.SetLocally(key, &e)
 	if w.cfg.OnInvalidate != nil { // otherwise a Set allocates nothing
 		w.notifier.notify([]string{key}, "")

@@ -104,6 +104,7 @@ type Entry struct {
 	hasGoValue    bool
 	transient     bool      // it is for the callers that wait for it, and is not stored
 	provisional   bool      // it may be from before a change that the origin did not show yet, and so is never stale
+	isProtected   bool      // a full store keeps it while it is new, because no load could replace it
 	wasRequested  bool      // between reloadAt and expiresAt: the second request starts the refresh-ahead
 	lasts         bool      // of a Copy: it may be served after copyUntil while all is well
 	isReprieved   bool      // it is in doubt whatever its epoch, as long as the process has doubts: see doubt.go
@@ -235,6 +236,12 @@ func (e *Entry) MakeTransient() { e.transient = true }
 
 // IsTransient reports whether the entry is only for the callers that wait for it.
 func (e *Entry) IsTransient() bool { return e.transient }
+
+// Protect makes a full store keep a new entry for a while, even if nobody requests it: see [lru.Terms].
+func (e *Entry) Protect() { e.isProtected = true }
+
+// IsProtected reports whether Protect was called.
+func (e *Entry) IsProtected() bool { return e.isProtected }
 
 // MarkEntrusted gives a new entry the role Entrusted.
 func (e *Entry) MarkEntrusted() { e.role = Entrusted }

@@ -30,18 +30,18 @@ type record struct {
 }
 
 const (
-	flagsShift         = 32 // 12 bits
-	failedReloadsShift = 44 // 4 bits
+	flagsShift         = 32 // 13 bits
+	failedReloadsShift = 45 // 3 bits
 	epochShift         = 48
 
-	// maxFailedReloads is the highest count that a record can hold.
+	// maxFailedReloads is the highest count that a record can hold. The pause between reloads has stopped growing by then.
 	maxFailedReloads = 1<<(epochShift-failedReloadsShift) - 1
 
 	// marginUnit lets a record have a margin of 248 days, before or after the expiry. A longer one is cut.
 	marginUnit = 10 * time.Millisecond
 )
 
-// recordFlags are 12 bits. The lowest two have the Kind, and the next three the Role. A new flag goes to the end of the list below,
+// recordFlags are 13 bits. The lowest two have the Kind, and the next three the Role. A new flag goes to the end of the list below,
 // and does not compile once the bits are used up.
 type recordFlags uint16
 
@@ -60,6 +60,7 @@ const (
 	provisionalFlag
 	lastsFlag
 	reprievedFlag
+	protectedFlag
 	checkFlag // the role needs a check at each read; a hit tests it with the other flags, and so need not look up the role's rights
 
 	endOfFlags
@@ -70,7 +71,7 @@ const _ = 1<<(failedReloadsShift-flagsShift) - endOfFlags
 // pack returns the record of an entry, and its terms for the LRU. These keep an entry for as long as it may be served
 // or rescued, and have copies evicted first.
 func pack(e *Entry, cfg *Config) (record, lru.Terms) {
-	terms := lru.Terms{Size: e.charge(), Expires: e.expiresAt, Minor: !e.IsHeld()}
+	terms := lru.Terms{Size: e.charge(), Expires: e.expiresAt, Minor: !e.IsHeld(), Protected: e.isProtected}
 	var margin time.Duration
 	switch {
 	case e.role != Copy:
@@ -107,6 +108,9 @@ func pack(e *Entry, cfg *Config) (record, lru.Terms) {
 	if e.isReprieved {
 		flags |= reprievedFlag
 	}
+	if e.isProtected {
+		flags |= protectedFlag
+	}
 	if !e.role.may(beServed | skipCheck) {
 		flags |= checkFlag
 	}
@@ -134,6 +138,7 @@ func (rec record) unpack(dropAt int64, cfg *Config) Entry {
 		wasRequested:  rec.has(requestedFlag),
 		lasts:         rec.has(lastsFlag),
 		isReprieved:   rec.has(reprievedFlag),
+		isProtected:   rec.has(protectedFlag),
 		failedReloads: uint8(rec.rest>>failedReloadsShift) & maxFailedReloads,
 	}
 	switch {
