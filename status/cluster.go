@@ -62,6 +62,7 @@ type cacheReport struct {
 	HotKeys     []report.HotKey     `json:",omitempty"` // only while they travel: the cluster has those of all
 	Mismatched  [][]byte            `json:",omitempty"` // keys; likewise
 	LoaderCalls []report.LoaderCall `json:",omitempty"` // the latest; likewise
+	RefusedAgo  time.Duration       `json:",omitempty"` // since a load was last turned away, 0 if none was; likewise
 
 	answers float64 // per second, from the process's memory, since the last observation
 }
