@@ -1,0 +1,162 @@
+package atcall_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// The limit is that of the process in which the functions run. The owners of their keys spend no permit on them.
+func TestFunctionsRunWithinLimitsOfTheirProcess(t *testing.T) {
+	for name, options := range map[string]func() peercache.Options{
+		"MaxLoads": func() peercache.Options { return peercache.Options{MaxLoads: 4} },
+		"Limiter":  func() peercache.Options { return peercache.Options{Limiter: peercache.NewLimiter(4)} },
+	} {
+		for _, keys := range []int{120, 1} {
+			t.Run(fmt.Sprint(name, "/", keys, " keys"), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					in := cachetest.Each(clustertest.NewCluster(t, 3), func(node *peercache.Node) cache {
+						opts := options()
+						opts.Node = node
+						return peercache.New[string]("c", nil, &opts)
+					})
+					var running [3]atomic.Int32
+					var callers sync.WaitGroup
+					began := time.Now()
+					for i := range 120 {
+						callers.Go(func() {
+							_, err := in(i%3).GetOrLoad(t.Context(), fmt.Sprint(i%keys), func(context.Context) (string, time.Duration, error) {
+								if n := running[i%3].Add(1); n > 4 {
+									t.Errorf("%d functions run in process %d", n, i%3)
+								}
+								defer running[i%3].Add(-1)
+								time.Sleep(100 * time.Millisecond)
+								return "", 0, errDenied
+							})
+							if !errors.Is(err, errDenied) {
+								t.Errorf("caller %d gets %v", i, err)
+							}
+						})
+					}
+					if callers.Wait(); time.Since(began) > 1500*time.Millisecond {
+						t.Errorf("ten functions for each permit have taken %v", time.Since(began))
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestCallerIsRefusedIfItsFunctionGetsNoPermit(t *testing.T) {
+	everywhere(t, &peercache.Options{MaxLoads: 1, LoadTimeout: time.Second}, func(t *testing.T, s setUp) {
+		var hog sync.WaitGroup
+		defer hog.Wait()
+		hog.Go(func() {
+			_, _ = s.at(0).GetOrLoad(t.Context(), "hog", func(context.Context) (string, time.Duration, error) {
+				time.Sleep(time.Minute)
+				return "v", 0, nil
+			})
+		})
+		time.Sleep(100 * time.Millisecond)
+		if _, err := s.at(0).GetOrLoad(t.Context(), s.key, unused(t)); !errors.Is(err, peercache.ErrOverloaded) || s.at(0).Stats().Overloads != 1 {
+			t.Errorf("got %v and %d Overloads, want ErrOverloaded and 1", err, s.at(0).Stats().Overloads)
+		}
+	})
+}
+
+// Each process has one permit. The inner keys are queued already when the functions of the outer keys begin to wait for them, in
+// other processes too.
+func TestDepthOfNestingReachesProcessOfFunction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		caches := cachetest.Caches[string](clustertest.NewCluster(t, 3), "c", nil, &peercache.Options{MaxLoads: 1})
+		var runs atomic.Int32
+		var get func(ctx context.Context, in cache, level, id int) (string, error)
+		get = func(ctx context.Context, in cache, level, id int) (string, error) {
+			return in.GetOrLoad(ctx, fmt.Sprint(level, "/", id), func(ctx context.Context) (string, time.Duration, error) {
+				runs.Add(1)
+				if time.Sleep(50 * time.Millisecond); level == 2 {
+					return "leaf", time.Hour, nil
+				}
+				v, err := get(ctx, in, level+1, id)
+				return v, time.Hour, err
+			})
+		}
+		var callers sync.WaitGroup
+		began := time.Now()
+		for level := range 3 {
+			for id := range 12 {
+				callers.Go(func() {
+					if v, err := get(t.Context(), caches[(id+level)%3], level, id); v != "leaf" || err != nil {
+						t.Errorf("key %d of level %d = %q, %v", id, level, v, err)
+					}
+				})
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+		if callers.Wait(); runs.Load() != 36 || time.Since(began) > 2*time.Second {
+			t.Errorf("%d functions have run in %v, want 36 without a timeout", runs.Load(), time.Since(began))
+		}
+	})
+}
+
+// Two functions run already, in two processes, when each begins to wait for the key of the other. A third process owns both keys.
+func TestCycleOfFunctionsAcrossProcessesIsAnError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 3)
+		caches := cachetest.Caches[string](c, "c", nil, nil)
+		keys := [2]string{clustertest.OwnedBy(t, c, caches[0], "a", 2), clustertest.OwnedBy(t, c, caches[0], "b", 2)}
+		var get func(ctx context.Context, in cache, i int) (string, error)
+		get = func(ctx context.Context, in cache, i int) (string, error) {
+			return in.GetOrLoad(ctx, keys[i], func(ctx context.Context) (string, time.Duration, error) {
+				time.Sleep(100 * time.Millisecond)
+				v, err := get(ctx, in, 1-i)
+				return v, time.Hour, err
+			})
+		}
+		var callers sync.WaitGroup
+		began := time.Now()
+		for i := range 2 {
+			callers.Go(func() {
+				if _, err := get(t.Context(), caches[i], i); err == nil || !strings.Contains(err.Error(), "to load that key") || time.Since(began) > time.Second {
+					t.Errorf("caller %d gets %v after %v, want the error of a cycle at once", i, err, time.Since(began))
+				}
+			})
+		}
+		callers.Wait()
+	})
+}
+
+// Loaders and functions share one permit, and call each other.
+func TestLoadersAndFunctionsNestWithinOneLimiter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pages := cachetest.Each(clustertest.NewCluster(t, 3), func(node *peercache.Node) cache {
+			opts := &peercache.Options{Node: node, Limiter: peercache.NewLimiter(1)}
+			rows, users := peercache.New("rows", (&clustertest.Origin{Delay: 10 * time.Millisecond}).Load, opts), peercache.New[string]("users", nil, opts)
+			return peercache.New("pages", func(ctx context.Context, key string) (string, time.Duration, error) {
+				v, err := users.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) {
+					v, err := rows.Get(ctx, key)
+					return v, 0, err
+				})
+				return v, 0, err
+			}, opts)
+		})
+		var callers sync.WaitGroup
+		began := time.Now()
+		for i := range 30 {
+			callers.Go(func() { clustertest.WantValue(t, pages(i%3), fmt.Sprint("key", i)) })
+		}
+		if callers.Wait(); time.Since(began) > time.Second {
+			t.Errorf("30 pages have taken %v", time.Since(began))
+		}
+	})
+}

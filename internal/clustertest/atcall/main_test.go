@@ -1,0 +1,96 @@
+// Package atcall_test tests GetOrLoad: loads whose function a caller passes at the call.
+//
+//	function_test.go  where and when the function runs, and which caller's does
+//	results_test.go   what other callers get
+//	removal_test.go   no removed value returns
+//	limits_test.go    MaxLoads, Limiter and nested loads
+//	cluster_test.go   requests, replicas, deploys and faults
+package atcall_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
+
+type (
+	cache    = *peercache.Cache[string]
+	function = func(context.Context) (string, time.Duration, error)
+)
+
+// A setUp is the processes of a test, and a key.
+type setUp struct {
+	caches []cache
+	key    string
+}
+
+// at returns the cache of the i-th caller. Callers take turns among the processes.
+func (s setUp) at(i int) cache { return s.caches[i%len(s.caches)] }
+
+// sum adds up a statistic of all processes.
+func (s setUp) sum(of func(peercache.Stats) int64) (n int64) {
+	for _, c := range s.caches {
+		n += of(c.Stats())
+	}
+	return n
+}
+
+// everywhere runs a test in a bubble three times: without a node, and in a cluster of three in which the first caller is the
+// key's owner or is not.
+func everywhere(t *testing.T, opts *peercache.Options, test func(t *testing.T, s setUp)) {
+	t.Helper()
+	t.Run("without a node", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { test(t, setUp{[]cache{peercache.New[string]("c", nil, opts)}, "key"}) })
+	})
+	for name, owner := range map[string]int{"first at the owner": 0, "first at a peer": 2} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := clustertest.NewCluster(t, 3)
+				caches := cachetest.Caches[string](c, "c", nil, opts)
+				test(t, setUp{caches, clustertest.OwnedBy(t, c, caches[0], "key", owner)})
+			})
+		})
+	}
+}
+
+// An origin counts the functions that read it.
+type origin struct{ begun, finished atomic.Int32 }
+
+// returns makes a function that takes a time, unless its context ends, and returns a value for an hour.
+func (o *origin) returns(v string, takes time.Duration) function {
+	return func(ctx context.Context) (string, time.Duration, error) {
+		o.begun.Add(1)
+		select {
+		case <-ctx.Done():
+			return "", 0, ctx.Err()
+		case <-time.After(takes):
+			o.finished.Add(1)
+			return v, time.Hour, nil
+		}
+	}
+}
+
+// want fails the test unless GetOrLoad returns a value.
+func want(t *testing.T, c cache, key string, load function, value string) {
+	t.Helper()
+	if got, err := c.GetOrLoad(t.Context(), key, load); got != value || err != nil {
+		t.Errorf("GetOrLoad(%.20s) = %.20q, %v, want %.20q", key, got, err, value)
+	}
+}
+
+// unused returns a function that fails the test if it runs.
+func unused(t *testing.T) function {
+	t.Helper()
+	return func(context.Context) (string, time.Duration, error) {
+		t.Error("a function has run that was not needed")
+		return "unused", time.Hour, nil
+	}
+}
