@@ -8,6 +8,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -31,6 +32,7 @@ const (
 	NoCopies = "no-copies" // only owners hold entries
 	Copies   = "copies"    // each process holds all values that it has read
 	Typed    = "typed"     // like Copies, with structs; only for Owner, Get and Remove, and not counted in Loads
+	NoLoader = "no-loader" // exists after AddNoLoader, because releases before b01a175 have no such caches
 )
 
 // A record is a value of the cache Typed. It has the kinds of fields that most structs have, whose bytes and
@@ -79,6 +81,9 @@ const (
 	Remove       Op = "Remove"
 	RemovePrefix Op = "RemovePrefix"
 	Clear        Op = "Clear"
+	AddNoLoader  Op = "AddNoLoader"
+	GetOrLoad    Op = "GetOrLoad" // for all keys at once, each by four callers, whose functions take Delay
+	BeginLoad    Op = "BeginLoad" // returns when the function of a GetOrLoad runs, which takes until the process ends
 )
 
 // A Request is a line of JSON on the standard input.
@@ -87,8 +92,9 @@ type Request struct {
 	Seeds  []string // of Join
 	Cache  string
 	Keys   []string
-	Value  string // of Set
-	Prefix string // of RemovePrefix
+	Value  string        // of Set
+	Prefix string        // of RemovePrefix
+	Delay  time.Duration // of GetOrLoad
 }
 
 // A Reply is a line of JSON on the standard output.
@@ -203,6 +209,11 @@ func (p *program) call(ctx context.Context, req Request) (results map[string]str
 		return nil, cache.RemovePrefix(ctx, req.Prefix)
 	case Clear:
 		return nil, cache.Clear(ctx)
+	case AddNoLoader:
+		p.caches[NoLoader] = peercache.New[string](NoLoader, nil, &peercache.Options{Node: p.node, LoadTimeout: time.Hour})
+		return nil, nil
+	case GetOrLoad, BeginLoad:
+		return p.loadAtCall(ctx, cache, req)
 	}
 	results = make(map[string]string)
 	for _, key := range req.Keys {
@@ -223,6 +234,47 @@ func (p *program) call(ctx context.Context, req Request) (results map[string]str
 		}
 	}
 	return results, nil
+}
+
+// A callLoader is a cache of a library that has GetOrLoad.
+type callLoader interface {
+	GetOrLoad(context.Context, string, func(context.Context) (string, time.Duration, error)) (string, error)
+}
+
+func (p *program) loadAtCall(ctx context.Context, cache *peercache.Cache[string], req Request) (map[string]string, error) {
+	loader, ok := any(cache).(callLoader)
+	if !ok {
+		return nil, errors.New("this release has no GetOrLoad")
+	}
+	if req.Op == BeginLoad {
+		begun := make(chan error, 1)
+		go func() {
+			_, err := loader.GetOrLoad(context.WithoutCancel(ctx), req.Keys[0], func(context.Context) (string, time.Duration, error) {
+				begun <- nil
+				select {}
+			})
+			begun <- errors.Join(errors.New("the function has not run"), err)
+		}()
+		return nil, <-begun
+	}
+	values := make([]string, 4*len(req.Keys))
+	var callers errgroup.Group
+	for i := range values {
+		key := req.Keys[i%len(req.Keys)]
+		callers.Go(func() (err error) {
+			values[i], err = loader.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) {
+				time.Sleep(req.Delay)
+				return p.load(ctx, key)
+			})
+			return err
+		})
+	}
+	err := callers.Wait()
+	results := make(map[string]string)
+	for i, key := range req.Keys {
+		results[key] = values[i]
+	}
+	return results, err
 }
 
 func (p *program) callTyped(ctx context.Context, req Request) (map[string]string, error) {
