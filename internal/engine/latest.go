@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -14,6 +15,8 @@ import (
 // the counters of such a cache do not change while the page watches them, and do not tell when they last did.
 // The zero value is ready.
 type latestCalls struct {
+	refusedAt atomic.Pointer[time.Time] // when a load was last turned away; under an overload, that happens in bursts
+
 	mu    sync.Mutex // guards the fields below
 	calls [report.MaxLoaderCalls]endedCall
 	next  int // the index of the oldest call, which the next one replaces
@@ -27,6 +30,17 @@ type endedCall struct {
 // LatestLoaderCalls returns the last calls of the loader that have ended within report.LoaderCallsFor, in no order. Those of
 // Verify and VerifyEvery are left out.
 func (c *Cache) LatestLoaderCalls() []report.LoaderCall { return c.loader.latest.list() }
+
+// RefusedAgo returns the time since a load was last turned away, or 0 if none has been.
+func (c *Cache) RefusedAgo() time.Duration {
+	at := c.loader.latest.refusedAt.Load()
+	if at == nil {
+		return 0
+	}
+	return max(time.Since(*at), 1)
+}
+
+func (l *latestCalls) noteRefusal() { l.refusedAt.Store(new(time.Now())) }
 
 // add notes a call. One that has only verified has no keys, and is ignored.
 func (l *latestCalls) add(call endedCall) {

@@ -102,6 +102,7 @@ func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
 		err = fmt.Errorf("peercache: %d loads of the key still run after LoadTimeout (%v): the loader of cache %s must return when its context ends: %w",
 			admission.LoadsPerKey, l.cfg.LoadTimeout, l.cfg.Name, context.DeadlineExceeded)
 	}
+	l.latest.noteRefusal()
 	for _, load := range loads {
 		callOf(load).End(&store.Result{Err: err, Counter: &l.counters.mine().overloads})
 	}

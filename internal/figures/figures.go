@@ -9,6 +9,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/report"
@@ -47,6 +48,7 @@ type cacheReport struct {
 	Mismatched [][]byte        `json:",omitempty"` // keys, the latest first; long ones are shortened
 
 	LoaderCalls []report.LoaderCall `json:",omitempty"`
+	RefusedAgo  time.Duration       `json:",omitempty"`
 }
 
 // Request returns the request that asks a question.
@@ -92,7 +94,7 @@ func Parts(resp *wire.Response, err error) ([][]byte, error) {
 
 func (c Cache) report(withKeys bool) cacheReport {
 	part := cacheReport{Name: c.Core.Name(), Version: wire.Clip(c.Version), NoLoader: !c.Core.HasLoader(), Stats: c.Stats()}
-	part.LoaderCalls = c.Core.LatestLoaderCalls()
+	part.LoaderCalls, part.RefusedAgo = c.Core.LatestLoaderCalls(), c.Core.RefusedAgo()
 	if withKeys {
 		part.HotKeys = c.Core.HotKeys()
 		for _, key := range c.Verifier.Mismatched() {
