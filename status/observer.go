@@ -228,7 +228,7 @@ type summary struct {
 	rates                     rates
 	entries, bytes, maxBytes  int64
 	running, queued, maxLoads int64
-	hasLoader                 bool                // in some process
+	hasLoader                 bool                // in some process, or GetOrLoad has loaded there
 	versions                  map[string][]string // the URLs of the processes, by their Options.Version
 }
 
@@ -242,7 +242,7 @@ func (c *cluster) summaries() []summary {
 				s = &summary{name: cache.Name, rates: c.recent.caches[cache.Name], versions: make(map[string][]string)}
 				byName[cache.Name] = s
 			}
-			s.hasLoader = s.hasLoader || !cache.NoLoader
+			s.hasLoader = s.hasLoader || !cache.NoLoader || cache.Stats.Loads > 0
 			s.versions[cache.Version] = append(s.versions[cache.Version], n.URL)
 			s.entries += cache.Stats.Entries
 			s.bytes += cache.Stats.Bytes
