@@ -17,17 +17,21 @@ groups:
             They know {{ $value }} different sets of members, so that keys are loaded several times. Look for processes
             that have not joined, or cannot reach the gossip port of others. Their logs name the cause.
 
-      # Invalidations are pending all the time where there are many. Only if a call has given up waiting, they are late.
+      # A call gives up waiting after 2 seconds. A process that hangs or has vanished stops being a member in less than the minute
+      # that the alert waits. The last clause is for processes with a release up to b01a175, which lack the first metric. It also
+      # fires for ten minutes after a machine has vanished.
       - alert: PeercacheInvalidationsLate
         expr: >-
-          (peercache_invalidations_pending > 0 and increase(peercache_invalidations_partial_total[10m]) > 0)
+          peercache_invalidations_unacknowledged_seconds > 2
           or peercache_invalidations_lag_seconds > 5
+          or (peercache_invalidations_pending > 0 and increase(peercache_invalidations_partial_total[10m]) > 0
+          unless peercache_invalidations_unacknowledged_seconds)
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: A process of {{ $labels.job }} may serve values that were removed or replaced
           description: >-
-            {{ $labels.instance }} waits for acknowledgements of its invalidations, or knows that it has missed some. The
+            {{ $labels.instance }} waits for a member to acknowledge its invalidations, or knows that it has missed some. The
             errors of Set, Remove, RemovePrefix and Clear name the peers that did not acknowledge.
 
       - alert: PeercacheCutOff
@@ -36,8 +40,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has lost all its peers"
           description: >-
-            It misses their Removes, and so loads each value again after 10 seconds. Either the network has cut it off,
-            or the machines of all other processes are gone.
+            It misses their Removes, and so loads each value again after 10 seconds. The network has cut it off, or the
+            machines of all other processes are gone, or the processes get too little CPU time: see peercache_gossip_health.
 
       # A mismatch is confirmed before it counts, so one is enough. Only samples are checked, so the next may take long.
       # Leave out caches that rely on their TTL alone, with {cache!="name"}.
@@ -57,19 +61,23 @@ groups:
           summary: Cache {{ $labels.cache }} of {{ $labels.job }} turns requests away
           description: >-
             {{ $value | humanize }} keys per second get ErrOverloaded: MaxLoads calls of the loader run, and the queue is
-            full or slow. Look at the duration of loads first: the origin may be slow.
+            full or slow. Look at the duration of loads first: the origin may be slow, or the processes get too little CPU time.
 
+      # Expired answers alone are no fault: with StaleFor, a key that is read less than once in its TTL always gets one.
       - alert: PeercacheServesStale
         expr: >-
           sum by (job, namespace, cache) (rate(peercache_gets_total{result="stale"}[5m]))
           / sum by (job, namespace, cache) (rate(peercache_gets_total[5m])) > 0.05
+          and (sum by (job, namespace, cache) (rate(peercache_loads_total{result="error"}[5m]))
+          / sum by (job, namespace, cache) (rate(peercache_loads_total[5m])) > 0.05
+          or sum by (job, namespace, cache) (rate(peercache_overloads_total[5m])) > 0)
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Cache {{ $labels.cache }} of {{ $labels.job }} answers with expired values
           description: >-
-            {{ $value | humanizePercentage }} of the Gets are answered by values whose TTL has ended. Probably the loader
-            fails or is slow: see peercache_loads_total.
+            {{ $value | humanizePercentage }} of the Gets are answered by values whose TTL has ended, and loads fail or are
+            turned away. The log has the errors of the loader.
 
       - alert: PeercachePeerNotAsked
         expr: peercache_breakers_open > 0
@@ -79,7 +87,7 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not ask {{ $value }} of its peers"
           description: >-
             Requests to them failed, so that others load their keys. Gossip still reaches them. Look for a proxy or a
-            firewall in front of the HTTP port.
+            firewall in front of the HTTP port, or a lack of CPU time.
 
       - alert: PeercacheAddressShared
         expr: peercache_url_conflicts > 0

@@ -109,3 +109,13 @@ tests:
         eval_time: 2m
         exp_samples:
           - {labels: 'ALERTS{alertname="PeercacheCutOff", alertstate="firing", instance="a", job="api", severity="critical"}', value: 1}
+
+  # situations_test.go evaluates the rules on the series of running clusters. These are the cases that it does not produce.
+  - name: invalidations in flight at every scrape, after one call has given up
+    interval: 30s
+    input_series:
+      - {series: 'peercache_invalidations_pending{job="api", instance="a"}', values: '9x20'}
+      - {series: 'peercache_invalidations_partial_total{job="api", instance="a"}', values: '0 1x20'}
+      - {series: 'peercache_invalidations_unacknowledged_seconds{job="api", instance="a"}', values: '0.015x20'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: PeercacheInvalidationsLate}

@@ -82,7 +82,10 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 		return slices.Equal(p.firing(t), want)
 	})
 
-	stale := peercache.New("stale", hang, &peercache.Options{Node: nodes[2], StaleFor: time.Hour})
+	fail := func(context.Context, string) (string, time.Duration, error) {
+		return "", 0, errors.New("the origin is down")
+	}
+	stale := peercache.New("stale", fail, &peercache.Options{Node: nodes[2], StaleFor: time.Hour})
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	_ = stale.Set(ended, "k", "old", time.Millisecond)

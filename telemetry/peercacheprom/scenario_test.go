@@ -1,0 +1,289 @@
+package peercacheprom_test
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/status"
+)
+
+// A service describes the program that runs in a situation. By default it reads two keys a second, of unequal popularity, and
+// removes one every ten seconds. Its values have a TTL of a minute, and every tenth key has none.
+type service struct {
+	options     peercache.Options
+	loader      loaderKind
+	loadTime    time.Duration // default 3 ms
+	pause       time.Duration // between two reads; default half a second
+	noWrites    bool
+	hasRegistry bool // in place of gossip
+	hasBadKey   bool // one in a hundred reads is for a key whose load fails
+}
+
+type loaderKind int
+
+const (
+	singleLoader loaderKind = iota
+	batchLoader
+	noLoader
+	getOrLoad
+)
+
+// A scenario is a running service of three processes, in a bubble.
+type scenario struct {
+	t       *testing.T
+	start   time.Time
+	cluster *cachetest.Cluster
+	caches  func(i int) *peercache.Cache[string]
+	origin  origin
+	scrapes *scrapes
+	work    sync.WaitGroup
+
+	mu       sync.Mutex                          // guards the fields below
+	up       map[int]bool                        // the processes that get requests, are scraped, and whose log counts
+	warnings map[string]bool                     // that were logged since takeWarnings
+	blocked  map[*peercache.Node]<-chan struct{} // OnInvalidate of these processes waits until the channel is closed
+}
+
+func startScenario(t *testing.T, svc service) *scenario {
+	t.Helper()
+	s := &scenario{
+		t: t, scrapes: newScrapes(t), up: map[int]bool{0: true, 1: true, 2: true},
+		warnings: make(map[string]bool), blocked: make(map[*peercache.Node]<-chan struct{}),
+	}
+	s.origin.loadTime.Store(int64(cmp.Or(svc.loadTime, 3*time.Millisecond)))
+	newCluster := cachetest.NewClusterWith
+	if svc.hasRegistry {
+		newCluster = cachetest.NewRegistryCluster
+	}
+	s.cluster = newCluster(t, len(s.up), func(i int, opts *peercache.NodeOptions) { opts.Logger = slog.New(warningLog{s, i}) })
+	s.caches = cachetest.Each(s.cluster, func(node *peercache.Node) *peercache.Cache[string] { return s.newCache(svc, node) })
+	t.Cleanup(s.work.Wait) // t.Context has ended by then
+	s.start = time.Now()
+
+	s.every(scrapeInterval, func(_ context.Context, n int) {
+		for _, i := range s.running() {
+			s.scrapes.scrape(n, s.cluster.Node(i))
+		}
+	})
+	s.every(cmp.Or(svc.pause, time.Second/2), func(ctx context.Context, n int) { s.read(ctx, svc, n) })
+	if !svc.noWrites {
+		s.every(10*time.Second, func(ctx context.Context, n int) { _ = s.cacheFor(n).Remove(ctx, keyOf(n)) })
+	}
+	return s
+}
+
+func (s *scenario) newCache(svc service, node *peercache.Node) *peercache.Cache[string] {
+	opts := svc.options
+	opts.Node = node
+	opts.OnInvalidate = func(peercache.Invalidation) {
+		s.mu.Lock()
+		unblocked := s.blocked[node]
+		s.mu.Unlock()
+		if unblocked != nil {
+			<-unblocked
+		}
+	}
+	switch svc.loader {
+	case batchLoader:
+		return peercache.NewBatch("users", s.origin.loadAll, &opts)
+	case noLoader, getOrLoad:
+		return peercache.New[string]("users", nil, &opts)
+	default:
+		return peercache.New("users", s.origin.load, &opts)
+	}
+}
+
+// read makes the n-th read of the service. Its errors are for the page and the alerts to find.
+func (s *scenario) read(ctx context.Context, svc service, n int) {
+	cache, key := s.cacheFor(n), keyOf(n)
+	if svc.hasBadKey && n%100 == 0 {
+		key = badKey
+	}
+	switch svc.loader {
+	case batchLoader:
+		_, _ = cache.GetMany(ctx, []string{key, key + "/a", key + "/b", key + "/c"})
+	case noLoader:
+		if _, err := cache.Get(ctx, key); err != nil {
+			_ = cache.Set(ctx, key, key, time.Minute)
+		}
+	case getOrLoad:
+		_, _ = cache.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) { return s.origin.load(ctx, key) })
+	default:
+		_, _ = cache.Get(ctx, key)
+	}
+}
+
+// keyOf returns the key of the n-th read or write.
+func keyOf(n int) string {
+	return fmt.Sprint(rand.NewZipf(rand.New(rand.NewPCG(1, uint64(n))), 1.05, 4, 299).Uint64())
+}
+
+// every calls f now and after each interval, with the number of the call, until stop is called or the test ends. Like a user, it
+// does not wait for earlier calls.
+func (s *scenario) every(interval time.Duration, f func(ctx context.Context, n int)) (stop func()) {
+	ctx, stop := context.WithCancel(s.t.Context())
+	s.work.Go(func() {
+		for n := 0; ctx.Err() == nil; n++ {
+			s.work.Go(func() { f(s.t.Context(), n) })
+			select {
+			case <-time.After(interval):
+			case <-ctx.Done():
+			}
+		}
+	})
+	return stop
+}
+
+func (s *scenario) age() time.Duration { return time.Since(s.start) }
+
+// running returns the indexes of the processes that run, in order.
+func (s *scenario) running() []int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Sorted(maps.Keys(s.up))
+}
+
+// cacheFor returns the cache of the process to which a load balancer sends the n-th request.
+func (s *scenario) cacheFor(n int) *peercache.Cache[string] {
+	running := s.running()
+	return s.caches(running[n%len(running)])
+}
+
+// What happens to processes. The node of one that is killed or paused goes on in the test's memory, and finds itself cut off. A real
+// one would do nothing, so its log and its metrics are left out.
+
+func (s *scenario) add() {
+	s.setUp(s.cluster.Add(), true)
+	s.cluster.Converge()
+}
+
+func (s *scenario) leave(i int) {
+	if err := s.cluster.Node(i).Leave(s.t.Context()); err != nil {
+		s.t.Errorf("process %d leaves: %v", i, err)
+	}
+	s.setUp(i, false)
+	s.cluster.Kill(i)
+}
+
+func (s *scenario) kill(i int)   { s.setUp(i, false); s.cluster.Kill(i) }
+func (s *scenario) vanish(i int) { s.setUp(i, false); s.cluster.Partition([]int{i}) }
+func (s *scenario) pause(i int)  { s.setUp(i, false); s.cluster.Pause(i) }
+func (s *scenario) resume(i int) { s.cluster.Resume(i); s.setUp(i, true) }
+
+func (s *scenario) setUp(i int, isUp bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.up[i] = true; !isUp {
+		delete(s.up, i)
+	}
+}
+
+// blockInvalidations makes the i-th process's OnInvalidate wait, so that the process acknowledges nothing.
+func (s *scenario) blockInvalidations(i int) (end func()) {
+	ctx, end := context.WithCancel(s.t.Context())
+	node := s.cluster.Node(i)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.blocked[node] = ctx.Done()
+	return end
+}
+
+// remove begins one Remove in the i-th process.
+func (s *scenario) remove(i int) {
+	s.work.Go(func() { _ = s.caches(i).Remove(s.t.Context(), "removed") })
+}
+
+// wantVerdict takes a first look at the status page of the i-th process, as the command peercache does.
+func (s *scenario) wantVerdict(i int, want string) {
+	s.t.Helper()
+	w := httptest.NewRecorder()
+	status.Handler(s.cluster.Node(i), nil).ServeHTTP(w, httptest.NewRequestWithContext(s.t.Context(), http.MethodGet, "/?format=json", nil))
+	var got struct {
+		OK      bool
+		Verdict string
+	}
+	if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
+		s.t.Fatalf("%v: %s", err, w.Body)
+	}
+	if !strings.Contains(got.Verdict, want) || got.OK != strings.HasPrefix(got.Verdict, allIsWell) {
+		s.t.Errorf("after %v, process %d says %q (OK: %t), want %q", s.age().Round(time.Second), i, got.Verdict, got.OK, want)
+	}
+}
+
+// takeWarnings returns the different warnings and errors that running processes have logged since its last call.
+func (s *scenario) takeWarnings() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	defer clear(s.warnings)
+	return slices.Sorted(maps.Keys(s.warnings))
+}
+
+// A warningLog is the log handler of one process.
+type warningLog struct {
+	scenario *scenario
+	process  int
+}
+
+func (warningLog) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
+func (l warningLog) WithAttrs([]slog.Attr) slog.Handler             { return l }
+func (l warningLog) WithGroup(string) slog.Handler                  { return l }
+
+func (l warningLog) Handle(_ context.Context, r slog.Record) error {
+	s := l.scenario
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.up[l.process] {
+		s.warnings[r.Message] = true
+	}
+	return nil
+}
+
+const badKey = "bad"
+
+// An origin is the database of the service.
+type origin struct {
+	loadTime atomic.Int64 // a time.Duration
+	isDown   atomic.Bool  // it refuses connections, so loads fail at once
+}
+
+func (o *origin) load(ctx context.Context, key string) (string, time.Duration, error) {
+	values, ttl, err := o.loadAll(ctx, []string{key})
+	if err == nil && len(values) == 0 {
+		return "", 0, peercache.ErrNotFound
+	}
+	return values[key], ttl, err
+}
+
+func (o *origin) loadAll(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
+	if o.isDown.Load() || slices.Contains(keys, badKey) {
+		return nil, 0, errors.New("the origin has failed")
+	}
+	select {
+	case <-time.After(time.Duration(o.loadTime.Load())):
+	case <-ctx.Done():
+		return nil, 0, ctx.Err()
+	}
+	values := make(map[string]string)
+	for _, key := range keys {
+		if !strings.HasSuffix(key, "9") {
+			values[key] = key
+		}
+	}
+	return values, time.Minute, nil
+}

@@ -1,0 +1,287 @@
+package peercacheprom_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testflag"
+)
+
+// This file has the table of situations: what the status page, the log and the alerts tell the person on call in each.
+// scenario_test.go runs the service, and series_test.go has promtool evaluate alerts.yml on the metrics of that service.
+
+// A situation is a service of three processes, and a fault that begins after the service has warmed up.
+type situation struct {
+	name    string
+	service service
+	isQuick bool // it also runs without -full. Each situation takes about a second, and ten times as long under the race detector
+
+	// fault begins the fault, and returns the function that ends it. A healthy situation has none.
+	fault func(s *scenario) (end func())
+
+	// Each is a part of the verdict of a first look, right after the fault has begun and just before it ends.
+	// If soon is empty, there is no early look. If verdict is empty, all is well.
+	soon, verdict string
+
+	warns, mayWarn []string // parts of the warnings that the log must have, and of those that it may have beside them
+	alerts         []string // the alerts that fire at the end of the fault; no other one ever fires
+}
+
+const (
+	warmUp     = time.Minute
+	faultTime  = 8 * time.Minute  // the slowest alert waits for 5 minutes, after its rate has risen
+	afterFault = 10 * time.Minute // until the last look
+
+	// After the end of a fault, its warnings end within logsEnd. Its alerts end when it has left their windows of 5 minutes.
+	logsEnd   = time.Minute
+	alertsEnd = 6 * time.Minute
+)
+
+const (
+	allIsWell    = "All is well"
+	anyVerdict   = " "
+	cutOff       = "this process is cut off from all its peers"
+	halfVanished = "half of the peers or more vanished at once"
+	reloadFailed = "a reload has failed"
+)
+
+var healthySituations = []situation{
+	{name: "default options"},
+	{name: "idle", service: service{pause: time.Hour, noWrites: true}},
+	{name: "a registry", service: service{hasRegistry: true}},
+	{name: "no loader", service: service{loader: noLoader}},
+	{name: "GetOrLoad", service: service{loader: getOrLoad}},
+	{name: "a batch loader", service: service{loader: batchLoader, options: peercache.Options{MaxBatch: 2}}},
+	{name: "StaleFor", isQuick: true, service: service{options: peercache.Options{StaleFor: time.Hour}}},
+	{name: "StaleFor and a rare error", service: service{options: peercache.Options{StaleFor: time.Hour, ErrorTTL: time.Second}, hasBadKey: true}},
+	{name: "NotFoundTTL", service: service{options: peercache.Options{NotFoundTTL: time.Second}}},
+	{name: "Replicas", service: service{options: peercache.Options{Replicas: 1}}},
+	{name: "no copies", service: service{options: peercache.Options{CopyTTL: -1}}},
+	{name: "OriginLag", service: service{options: peercache.Options{OriginLag: 5 * time.Second}}},
+	{name: "VerifyEvery", service: service{options: peercache.Options{VerifyEvery: time.Second}}},
+	{name: "a full cache", service: service{options: peercache.Options{MaxBytes: 4 << 10}}},
+	{name: "loads that queue", service: service{loader: batchLoader, options: peercache.Options{MaxBatch: 1, MaxLoads: 2, Limiter: peercache.NewLimiter(3)}}},
+	{name: "an origin that always takes 300 ms", service: service{loadTime: 300 * time.Millisecond}},
+}
+
+var faultySituations = []situation{
+	{name: "a rollout", fault: rollOut},
+	{name: "a rollout with a registry", service: service{hasRegistry: true}, fault: rollOut},
+	{
+		name: "a kill", fault: func(s *scenario) func() { s.kill(2); return s.add },
+		verdict: "The keys of 127.0.0.3:8080, which failed, are taken over", mayWarn: []string{halfVanished},
+	},
+	{
+		name: "a vanished machine", isQuick: true, fault: vanish,
+		soon: "127.0.0.3:8080 does not respond", verdict: allIsWell, mayWarn: []string{halfVanished},
+	},
+	{
+		name: "a vanished machine with a registry", service: service{hasRegistry: true}, fault: vanish,
+		soon: "127.0.0.3:8080 does not respond", verdict: allIsWell,
+	},
+	{
+		name: "one Remove that a member has not got", isQuick: true, service: service{noWrites: true}, fault: loseOneRemove,
+		soon: "127.0.0.3:8080 has not acknowledged 1 invalidation", verdict: "127.0.0.3:8080 has not acknowledged 1 invalidation",
+		alerts: []string{"PeercacheInvalidationsLate"},
+	},
+	{
+		name: "the same after a machine has vanished", service: service{noWrites: true},
+		fault: func(s *scenario) func() {
+			s.add()
+			s.vanish(3)
+			s.remove(0)
+			time.Sleep(time.Minute)
+			return loseOneRemove(s)
+		},
+		verdict: "127.0.0.3:8080 has not acknowledged 1 invalidation", alerts: []string{"PeercacheInvalidationsLate"},
+	},
+	{
+		name: "a hang", fault: func(s *scenario) func() { s.pause(2); return func() { s.resume(2) } },
+		soon: "127.0.0.3:8080 does not respond", verdict: "The keys of 127.0.0.3:8080, which failed, are taken over",
+		mayWarn: []string{halfVanished},
+	},
+	{
+		name: "too little CPU time", fault: starve, verdict: anyVerdict,
+		mayWarn: []string{halfVanished, cutOff},
+	},
+	{
+		name: "a cut-off", fault: func(s *scenario) func() { s.cluster.Partition([]int{0}); return s.cluster.Heal },
+		soon: "not respond", verdict: "127.0.0.1:8080 has been cut off from all its peers",
+		warns: []string{cutOff}, mayWarn: []string{halfVanished}, alerts: []string{"PeercacheCutOff", "PeercacheProcessesDisagree"},
+	},
+	{name: "the origin is down", fault: originFails, verdict: "Cache users: 100 % of the loads fail"},
+	{
+		name: "the origin of a quiet service is down", service: service{pause: 15 * time.Second}, fault: originFails,
+		verdict: "Cache users: 100 % of the loads fail",
+	},
+	{
+		name: "the origin is down, with StaleFor", service: service{options: peercache.Options{StaleFor: time.Hour}}, fault: originFails,
+		verdict: "Cache users: 100 % of the loads fail", warns: []string{reloadFailed}, alerts: []string{"PeercacheServesStale"},
+	},
+	{name: "the origin is down, with GetOrLoad", service: service{loader: getOrLoad}, fault: originFails, verdict: "Cache users: 100 % of the loads fail"},
+	{
+		name: "the origin hangs", service: service{options: peercache.Options{ErrorTTL: time.Second}}, fault: originTakes(time.Hour),
+		verdict: "Cache users: 100 % of the loads fail",
+	},
+	{name: "the origin is slow", fault: originTakes(4 * time.Second), verdict: "Cache users: the origin is slow"},
+	{
+		name: "the origin of a quiet service is slow", service: service{pause: 10 * time.Second}, fault: originTakes(4 * time.Second),
+		verdict: "Cache users: the origin is slow",
+	},
+	{
+		name: "the origin is overloaded", service: service{loadTime: 500 * time.Millisecond, options: peercache.Options{MaxLoads: 1}},
+		fault: crawl(0), verdict: "the loader is too slow for MaxLoads", alerts: []string{"PeercacheOverloaded"},
+	},
+	{
+		name: "the origin is overloaded, with deadlines", service: service{loadTime: 500 * time.Millisecond, options: peercache.Options{MaxLoads: 1}},
+		fault: crawl(time.Second), verdict: "the loader is too slow for MaxLoads", alerts: []string{"PeercacheOverloaded"},
+	},
+}
+
+func TestHealthyServiceRaisesNothing(t *testing.T) { testSituations(t, healthySituations) }
+
+func TestFaultIsNamedByItsCauseUntilItEnds(t *testing.T) { testSituations(t, faultySituations) }
+
+func testSituations(t *testing.T, all []situation) {
+	t.Helper()
+	for _, sit := range all {
+		t.Run(sit.name, func(t *testing.T) {
+			if !sit.isQuick && !*testflag.Full {
+				t.Skip("is slow: use -full")
+			}
+			var scraped *scrapes
+			var faultEnd time.Duration
+			synctest.Test(t, func(t *testing.T) {
+				s := startScenario(t, sit.service)
+				scraped, faultEnd = s.scrapes, sit.play(s)
+			})
+			checks := []alertCheck{{"at any time", 0, scraped.duration(), sit.alerts}}
+			if sit.fault != nil {
+				checks = append(checks,
+					alertCheck{"at the end of the fault", faultEnd - scrapeInterval, faultEnd, sit.alerts},
+					alertCheck{"after the fault", faultEnd + alertsEnd, scraped.duration(), nil})
+			}
+			scraped.checkAlerts(t, checks)
+		})
+	}
+}
+
+// play goes through a situation, and checks the verdicts and the log. It returns when the fault has ended, as a time of the scenario.
+func (sit situation) play(s *scenario) (faultEnd time.Duration) {
+	time.Sleep(warmUp)
+	if sit.fault == nil {
+		for range faultTime / time.Minute {
+			s.wantVerdict(0, allIsWell)
+			time.Sleep(time.Minute)
+		}
+		sit.checkWarnings(s)
+		return 0
+	}
+	s.wantVerdict(0, allIsWell)
+	end := sit.fault(s)
+	if sit.soon != "" {
+		time.Sleep(200 * time.Millisecond) // gossip drops a silent process after 2 seconds
+		s.wantVerdict(0, sit.soon)
+	}
+	time.Sleep(faultTime)
+	s.wantVerdict(s.running()[0], cmp.Or(sit.verdict, allIsWell))
+	if sit.verdict == allIsWell { // also for a process that has joined since the fault began
+		s.wantVerdict(s.cluster.Len()-1, allIsWell)
+	}
+	faultEnd = s.age()
+	end()
+	time.Sleep(logsEnd)
+	sit.checkWarnings(s)
+	time.Sleep(afterFault - logsEnd)
+	for _, i := range s.running() {
+		s.wantVerdict(i, allIsWell)
+	}
+	if late := s.takeWarnings(); len(late) > 0 {
+		s.t.Errorf("after the fault, the log has the warnings %q, want none", late)
+	}
+	return faultEnd
+}
+
+func (sit situation) checkWarnings(s *scenario) {
+	logged := s.takeWarnings()
+	for _, want := range sit.warns {
+		if !slices.ContainsFunc(logged, func(line string) bool { return strings.Contains(line, want) }) {
+			s.t.Errorf("the log has the warnings %q, want one with %q", logged, want)
+		}
+	}
+	for _, line := range logged {
+		if !slices.ContainsFunc(slices.Concat(sit.warns, sit.mayWarn), func(part string) bool { return strings.Contains(line, part) }) {
+			s.t.Errorf("the log has the warning %q", line)
+		}
+	}
+}
+
+// The faults.
+
+// rollOut replaces each process by a new one.
+func rollOut(s *scenario) (end func()) {
+	for _, old := range s.running() {
+		s.add()
+		s.leave(old)
+		time.Sleep(40 * time.Second)
+		s.wantVerdict(s.running()[0], allIsWell)
+	}
+	return func() {}
+}
+
+// vanish takes a machine away for good, with a Remove under way, and replaces it a minute later.
+func vanish(s *scenario) (end func()) {
+	s.vanish(2)
+	s.remove(0)
+	s.work.Go(func() {
+		time.Sleep(time.Minute)
+		s.add()
+	})
+	return func() {}
+}
+
+// loseOneRemove keeps a member from acknowledging one Remove. The member goes on gossiping and answering Gets.
+func loseOneRemove(s *scenario) (end func()) {
+	end = s.blockInvalidations(2)
+	s.remove(0)
+	return end
+}
+
+// starve lets a process run for only half a second in every six seconds. That breaks the connections of gossip.
+func starve(s *scenario) (end func()) {
+	return s.every(6*time.Second, func(context.Context, int) {
+		s.pause(2)
+		time.Sleep(5500 * time.Millisecond)
+		s.resume(2)
+	})
+}
+
+func originFails(s *scenario) (end func()) {
+	s.origin.isDown.Store(true)
+	return func() { s.origin.isDown.Store(false) }
+}
+
+func originTakes(d time.Duration) func(s *scenario) (end func()) {
+	return func(s *scenario) func() {
+		usual := s.origin.loadTime.Swap(int64(d))
+		return func() { s.origin.loadTime.Store(usual) }
+	}
+}
+
+// crawl returns a fault in which a crawler asks for ten new keys a second. timeout is that of its Gets, 0 if they have none.
+func crawl(timeout time.Duration) func(s *scenario) (end func()) {
+	return func(s *scenario) func() {
+		return s.every(100*time.Millisecond, func(ctx context.Context, n int) {
+			ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, time.Hour))
+			defer cancel()
+			_, _ = s.cacheFor(n).Get(ctx, fmt.Sprint("crawled-", n))
+		})
+	}
+}
