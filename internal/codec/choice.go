@@ -65,7 +65,7 @@ func (p *planner) choose(c choice) {
 // withLookups completes the shapes of all choices. The lookups of one may lie within the parts of another.
 func (p *planner) withLookups() {
 	for _, c := range p.choices {
-		c.shape.lookups = lookupsOf(c.shape)
+		c.shape.lookups, c.shape.delegations = lookupsOf(c.shape), new(delegations)
 	}
 	for _, c := range p.choices {
 		if s := c.shape; s.pair == gobPair && s.preferred != nil && !s.lookups.exist() { // it needs no fallback

@@ -32,8 +32,9 @@ type encoder struct {
 	trials int         // the preferred encodings that are being tried: see choice.go
 	begun  []reference // the shareable references that were begun within trials
 
-	tried       []*shape // the pairs above the current part whose lookups were tried: see restore.go
-	hasRestored bool     // visits has a pointer that an unmarshaler restores, which need not be shareable
+	tried       []*shape   // the pairs above the current part whose lookups were tried: see restore.go
+	copied      copiedSets // the values that need no trial: see copied.go
+	hasRestored bool       // visits has a pointer that an unmarshaler restores, which need not be shareable
 
 	hasLostKey bool // the key that was encoded last will not be comparable
 	hasDerived bool // the value has a part whose shape derives

@@ -3,7 +3,6 @@ package codec
 import (
 	"bytes"
 	"fmt"
-	"math"
 	"reflect"
 	"slices"
 	"unicode"
@@ -15,9 +14,11 @@ import (
 //
 // The decoder refuses whatever means something else in its own program, and the cache then loads the key itself.
 
-// isEnum reports whether a type is a boolean, a number or a string that has marshalers. Reflection does not show
-// constants, so that includes amounts and IDs.
-func isEnum(t reflect.Type) bool { return isScalar(t) && hasPair(t) && !isSettled(t) }
+// isEnum reports whether a type is an integer that has marshalers. Reflection does not show constants, so that includes amounts
+// and IDs. No deploy renumbers a string, a float or a boolean, so their methods are never called.
+func isEnum(t reflect.Type) bool {
+	return (isInteger(t) || t.Kind() == reflect.Uintptr) && hasPair(t) && !isSettled(t)
+}
 
 func (e *encoder) enum(s *shape, v reflect.Value) {
 	if name, ok := s.pair.nameOf(v); ok {
@@ -60,7 +61,7 @@ func (p *pair) nameOf(v reflect.Value) (name string, ok bool) {
 		own.SetZero()
 		return p.setByName(own, name)
 	})
-	return name, ok && err == nil && own.Equal(v) && (!v.CanFloat() || math.Signbit(v.Float()) == math.Signbit(own.Float()))
+	return name, ok && err == nil && own.Equal(v)
 }
 
 // minQuantity is less than any Unix time of this century, and more than the constants that iota numbers.
@@ -78,7 +79,7 @@ func isQuantity(v reflect.Value, written []byte) bool {
 	case v.CanUint():
 		return v.Uint() > minQuantity && !bytes.ContainsFunc(written, unicode.IsLetter)
 	default:
-		return v.CanFloat() && v.Float() > minQuantity
+		return false
 	}
 }
 

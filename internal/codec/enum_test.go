@@ -33,7 +33,7 @@ func rankName(n int) ([]byte, error) {
 	return []byte(ranks[n]), nil
 }
 
-func parseRank[T ~int | ~uint8 | ~float64](r *T, name []byte) error {
+func parseRank[T ~int | ~uint8 | ~int64](r *T, name []byte) error {
 	i := slices.Index(ranks, string(name))
 	if i < 0 {
 		return errors.New("unknown rank")
@@ -46,9 +46,8 @@ type (
 	textRank    int
 	byteRank    uint8
 	jsonRank    int
-	binaryRank  float64
+	binaryRank  int64
 	gobRank     int
-	letterRank  string
 	lenientRank int // an unknown name is the first constant
 
 	bareRank    uint8 // has no methods: those of the types below name it
@@ -76,7 +75,6 @@ func (r binaryRank) MarshalBinary() ([]byte, error)  { return rankName(int(r)) }
 func (r *binaryRank) UnmarshalBinary(b []byte) error { return parseRank(r, b) }
 func (r gobRank) GobEncode() ([]byte, error)         { return rankName(int(r)) }
 func (r *gobRank) GobDecode(b []byte) error          { return parseRank(r, b) }
-func (r letterRank) MarshalText() ([]byte, error)    { return rankName(int(r[0] - 'a')) }
 func (r lenientRank) MarshalText() ([]byte, error)   { return rankName(int(r)) }
 func (r *lenientRank) UnmarshalText(b []byte) error  { _ = parseRank(r, b); return nil }
 func (r hiddenRank) MarshalText() ([]byte, error)    { return rankName(r.n) }
@@ -95,13 +93,6 @@ func (r *titledRank) UnmarshalText(b []byte) error {
 	return parseRank(&r.ID, b)
 }
 
-func (r *letterRank) UnmarshalText(b []byte) error {
-	var n int
-	err := parseRank(&n, b)
-	*r = letterRank(rune('a' + n))
-	return err
-}
-
 func (s rankSet) MarshalText() ([]byte, error) {
 	return rankName(int(slices.Collect(maps.Keys(s))[0]))
 }
@@ -117,7 +108,7 @@ func (s *rankSet) UnmarshalText(b []byte) error {
 func withRank(n int, name string) []any {
 	type embeds struct{ textRank }
 	return []any{
-		new(textRank(n)), new(byteRank(n)), new(jsonRank(n)), new(binaryRank(n)), new(gobRank(n)), new(letterRank(rune('a' + n))),
+		new(textRank(n)), new(byteRank(n)), new(jsonRank(n)), new(binaryRank(n)), new(gobRank(n)),
 		new(lenientRank(n)), new(new(textRank(n))), &[]byteRank{byteRank(n)}, &[1]byteRank{byteRank(n)}, &embeds{textRank(n)},
 		&map[textRank]jsonRank{textRank(n): jsonRank(n)}, &[]any{textRank(n), map[any]any{textRank(n): new(byteRank(n))}},
 		&hiddenRank{n}, &map[hiddenRank]int{{n}: 1}, &wrappedRank{n}, &map[wrappedRank]int{{n}: 1}, &rankedUser{Rank: bareRank(n)},
@@ -197,19 +188,13 @@ func TestValueWithoutNameArrivesExactly(t *testing.T) {
 	survives(t, []textRank{0, 1, 7, -1})
 	survives(t, map[byteRank]jsonRank{0: 7, 1: 0, 200: 1})
 	survives(t, lenientRank(7))
-	survives(t, binaryRank(1.5), binaryRank(math.Inf(1)))
-	survives(t, letterRank(""), letterRank("z"), letterRank("bb"))
+	survives(t, binaryRank(7), binaryRank(math.MinInt64))
 	survives(t, hiddenRank{0})
 	survives(t, wrappedRank{0}, wrappedRank{7})
 	survives(t, rankedUser{7, "a"})
 	survives(t, nil, rankList{}, rankList{1, 7})
 	survives(t, maybe[textRank]{0}, maybe[textRank]{7})
 	loses(t, &[]lenientRank{7})
-
-	deploy(t, "guest")
-	if got := travel(t, binaryRank(math.Copysign(0, -1))); !math.Signbit(float64(got)) {
-		t.Error("-0 arrives as the constant 0")
-	}
 }
 
 type (
@@ -248,6 +233,41 @@ func TestMethodsThatNormalizeOrHideChangeNothing(t *testing.T) {
 	survives(t, password("secret"), password("***"))
 	survives(t, sealed("a"))
 	survives(t, flags(3), flags(3), flags(3), flags(1))
+}
+
+// Types whose methods count their calls.
+type (
+	hashed      string
+	celsius     float64
+	consent     bool
+	preferences struct { // has methods too, and nothing to look up
+		Secret hashed
+		Limits map[hashed]celsius
+	}
+)
+
+var scalarCalls int
+
+func countedText() ([]byte, error) { scalarCalls++; return []byte("1"), nil }
+
+func (hashed) MarshalText() ([]byte, error)      { return countedText() }
+func (celsius) MarshalJSON() ([]byte, error)     { return countedText() }
+func (consent) GobEncode() ([]byte, error)       { return countedText() }
+func (preferences) MarshalJSON() ([]byte, error) { return countedText() }
+func (*hashed) UnmarshalText([]byte) error       { scalarCalls++; return nil }
+func (*celsius) UnmarshalJSON([]byte) error      { scalarCalls++; return nil }
+func (*consent) GobDecode([]byte) error          { scalarCalls++; return nil }
+func (*preferences) UnmarshalJSON([]byte) error  { scalarCalls++; return nil }
+
+func TestMethodsOfStringsFloatsAndBooleansAreNotCalled(t *testing.T) {
+	scalarCalls = 0
+	survives(t, []hashed{"a", ""})
+	survives(t, map[hashed]*celsius{"a": new(celsius(1.5))})
+	survives(t, consent(true), consent(false))
+	survives(t, preferences{"a", map[hashed]celsius{"b": 2}})
+	if scalarCalls != 0 {
+		t.Errorf("%d calls of their methods, want none", scalarCalls)
+	}
 }
 
 // A row has what most values have, beside one field of the type that is measured.

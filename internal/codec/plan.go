@@ -40,6 +40,7 @@ func (ts *Types) plan(t reflect.Type, in view) *shape {
 	for _, s := range p.all {
 		s.finish()
 	}
+	markLookupHolders(p.all)
 	return root
 }
 

@@ -50,7 +50,7 @@ func (e *encoder) withLookups(s *shape, v reflect.Value) error {
 	case s.byParts() == nil:
 		return e.betterPair(s, v)
 	}
-	r := restorationOf(s, v, e.tried)
+	r := e.restorationOf(s, v)
 	if r != nil && r.hasZone && r.isExact { // the encoding of a zone cannot repeat a reference
 		e.fallback(v, r.data, r.arrived)
 		return nil
@@ -78,20 +78,38 @@ func (e *encoder) betterPair(s *shape, v reflect.Value) error {
 	}
 }
 
-// restorationOf returns what the unmarshaler of a value looks up, or nil if that is nothing. tried is that of the encoder.
-func restorationOf(s *shape, v reflect.Value, tried []*shape) *restoration {
-	v = copyOf(v)
-	clearKeptBack(v)
-	r := findLookups(s, v, false)
-	if r != nil && r.hasSecret { // behind a reference, where the original must not be cleared
-		if r = nil; copyByParts(s, v, tried) == nil {
+// restorationOf returns what the unmarshaler of a value looks up, or nil if that is nothing.
+func (e *encoder) restorationOf(s *shape, v reflect.Value) *restoration {
+	if e.copied.has(s, v) {
+		return nil
+	}
+	r := firstTrial(s, v)
+	if r == nil {
+		return nil
+	}
+	e.copied.add(s, v, r)
+	if r.hasSecret { // behind a reference, where the original must not be cleared
+		v = copyOf(v)
+		clearKeptBack(v)
+		if r = nil; copyByParts(s, v, e.tried) == nil {
 			r = findLookups(s, v, true)
 		}
 	}
-	if r == nil || r.hasSecret || len(r.pointers) == 0 && len(r.constants) == 0 && !r.hasZone {
+	if r == nil || r.hasSecret || !r.hasLookups() {
 		return nil
 	}
 	return r
+}
+
+func (r *restoration) hasLookups() bool {
+	return len(r.pointers) > 0 || len(r.constants) > 0 || r.hasZone
+}
+
+// firstTrial is findLookups for the value itself, without its own fields that are kept back.
+func firstTrial(s *shape, v reflect.Value) *restoration {
+	v = copyOf(v)
+	clearKeptBack(v)
+	return findLookups(s, v, false)
 }
 
 // findLookups tries the methods of a value, and returns nil if they fail. isCopy says that the value points to copies of the
@@ -158,12 +176,13 @@ func (e *encoder) restoration(r *restoration) {
 	e.bool(len(pointers) > 0 && r.repeatsName())
 }
 
-// repeatsName reports whether the marshaler has written a name, and writes it again for the arrived value. An object or a list of
-// JSON is no name: it often has fields that are computed from the time of day.
+// repeatsName reports whether the marshaler has written a name, and writes it again for the arrived value.
 func (t *trial) repeatsName() bool {
-	isName := len(t.data) > 0 && t.data[0] != '{' && t.data[0] != '['
-	return isName && t.pair.checkKnown(t.arrived, string(t.data)) == nil
+	return isName(t.data) && t.pair.checkKnown(t.arrived, string(t.data)) == nil
 }
+
+// isName is false for an object or a list of JSON, which often has fields that are computed from the time of day.
+func isName(data []byte) bool { return len(data) > 0 && data[0] != '{' && data[0] != '[' }
 
 // restored decodes what follows byBoth.
 func (d *decoder) restored(s *shape, v reflect.Value) {

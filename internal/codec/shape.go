@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// A shape describes a type. It never changes once shapeOf has returned it.
+// A shape describes a type. It never changes once shapeOf has returned it, except that its delegations grow.
 type shape struct {
 	t    reflect.Type
 	kind kind
@@ -22,6 +22,8 @@ type shape struct {
 	isEnum    bool    // of a pair: it is for all values that have a name, and preferred for the others. See enum.go
 	lookups   lookups // of any other pair
 
+	delegations *delegations // of a pair with lookups: see copied.go
+
 	types   *Types   // of an interface
 	members []member // of an interface: those of types that implement it
 
@@ -34,6 +36,7 @@ type shape struct {
 	derives        bool         // that method may restore a dropped field: see derive.go
 	locked         bool         // of a pair: the value has a lock, so only its methods may read it
 	mayBeConstant  bool         // see holdsConstants
+	mayHoldLookups bool         // a value may have a pointer or a constant that a trial finds
 	hasKeptBack    bool         // of a struct: a field is tagged peercache:"-"
 	recursive      bool         // a message can contain itself
 	shareable      bool         // a pointer, slice or map is sent once, however often a value refers to it
