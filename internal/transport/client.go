@@ -74,6 +74,8 @@ type clientConn struct {
 	heardAt int64       // when the peer was last heard, or nothing was pending
 	reads   int64       // in.reads at the last sweep
 	doubt   int         // 0: the peer is not taken for silent; otherwise 1, and one more for each read that has begun since
+
+	bookedUntil int64 // when the recent requests would end if each took busyGap
 }
 
 // A pendingRequest waits for its answer. It is unused if both query and call are nil.
@@ -110,6 +112,8 @@ func newClientConn(p *peer, body io.ReadWriteCloser, conn net.Conn) *clientConn 
 		free:    -1,
 		retired: p.transport.config.Brief,
 		rested:  -1,
+
+		bookedUntil: clock.Past,
 	}
 	c.in.r = c
 	if conn != nil {
@@ -249,14 +253,19 @@ func (c *clientConn) useLocked(timeout time.Duration) *pendingRequest {
 	if c.resting {
 		c.sweepSoonLocked()
 	}
+	c.countRequestLocked()
 	r.until = clock.After(c.coarse, timeout)
 	return r
 }
 
 // freeLocked makes a pendingRequest unused.
 func (c *clientConn) freeLocked(r *pendingRequest) {
-	if c.used--; c.used == 0 && c.retired && !c.closed {
+	switch c.used--; {
+	case c.used > 0 || c.closed:
+	case c.retired:
 		c.timer.Reset(0)
+	default:
+		c.restTimerLocked()
 	}
 	c.unanswered -= r.bytes
 	i := int32(r.id & (maxPending - 1))

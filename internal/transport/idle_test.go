@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // connectionTo returns the only connection of a to b.
@@ -17,33 +19,88 @@ func connectionTo(t *testing.T, a, b *process) *clientConn {
 	return nil
 }
 
-func TestTimerRunsOnceAfterLastAnswer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		a, b := lonePair(t, fromMemory)
-		time.Sleep(time.Second)
-		c := connectionTo(t, a, b)
-		var sweeps atomic.Int64
-		c.mu.Lock()
-		c.timer.Stop()
-		c.timer = time.AfterFunc(idleTimeout, func() {
-			sweeps.Add(1)
-			c.sweep()
-		})
-		c.mu.Unlock()
+// idlePair returns two processes whose connection is idle, and the count of its sweeps from now on.
+func idlePair(t *testing.T) (a, b *process, sweeps *atomic.Int64) {
+	t.Helper()
+	a, b = lonePair(t, fromMemory)
+	time.Sleep(time.Second)
+	c, sweeps := connectionTo(t, a, b), new(atomic.Int64)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.timer.Stop()
+	c.timer = time.AfterFunc(idleTimeout, func() {
+		sweeps.Add(1)
+		c.sweep()
+	})
+	return a, b, sweeps
+}
 
-		for _, pause := range []time.Duration{2 * sweepInterval, silenceTimeout, idleTimeout / 2} {
-			const requests = 3
-			for range requests {
-				a.ask(b, time.Minute, "k").wantValues(t)
+func TestNoTimerRunsAfterOccasionalRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b, sweeps := idlePair(t)
+		c := connectionTo(t, a, b)
+		b.do = func(_ *wire.Request, r Reply) { r.Respond(new(wire.Response)) }
+		for _, pause := range []time.Duration{sweepInterval, silenceTimeout, idleTimeout / 2} {
+			for range 3 {
 				time.Sleep(pause)
-			}
-			if got := sweeps.Swap(0); got != requests {
-				t.Errorf("with pauses of %v, the timer ran %d times for %d requests, want once for each", pause, got, requests)
+				a.ask(b, time.Minute, "k").wantValues(t)
+				if _, err := a.Call(t.Context(), b.url, &wire.Request{Op: &wire.Request_Sync{Sync: new(wire.Sync)}}); err != nil {
+					t.Error(err)
+				}
+				a.ask(b, time.Minute, "k").wantValues(t)
 			}
 		}
-		time.Sleep(idleTimeout)
+		time.Sleep(idleTimeout - time.Second)
+		if n := sweeps.Load(); n != 0 || c.isClosed() {
+			t.Errorf("the timer ran %d times, and the connection is closed: %t; want neither", n, c.isClosed())
+		}
+		time.Sleep(2 * time.Second)
 		if !c.isClosed() {
 			t.Error("the unused connection is still open")
+		}
+	})
+}
+
+func TestTimerRunsOnceAfterLastAnswerOfBusyConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b, sweeps := idlePair(t)
+		for range 100 {
+			a.ask(b, time.Minute, "k").wantValues(t)
+		}
+		time.Sleep(time.Second)
+		a.ask(b, time.Minute, "k").wantValues(t)
+		time.Sleep(time.Second)
+		if n := sweeps.Load(); n != 1 {
+			t.Errorf("the timer ran %d times, want once", n)
+		}
+	})
+}
+
+func TestCloseIsNoticedAtOnceAfterOccasionalRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b, _ := idlePair(t)
+		a.ask(b, time.Minute, "k").wantValues(t)
+		b.leave()
+		synctest.Wait()
+		if n := a.Stats().Connections; n != 0 {
+			t.Errorf("%d connections are open, want none after the peer has closed it", n)
+		}
+	})
+}
+
+// No sweep follows the answer, so the answer itself has to end the doubt.
+func TestAnswerAtLastMomentKeepsConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b, _ := idlePair(t)
+		c := connectionTo(t, a, b)
+		b.get = func(q *Get, r Reply) {
+			time.Sleep(silenceTimeout - doubtTime/4)
+			fromMemory(q, r)
+		}
+		a.ask(b, time.Minute, "k").wantValues(t)
+		time.Sleep(time.Second)
+		if c.isClosed() {
+			t.Error("the idle connection was taken for silent")
 		}
 	})
 }

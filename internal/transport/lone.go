@@ -10,11 +10,14 @@ import (
 // itself. That saves a switch from the connection's reading goroutine to the caller, which is a
 // quarter of the time of a small request.
 //
-// When the last pending request has been answered, the reading goroutine "rests": it stops reading,
-// and nobody reads the connection. If the next request has Query.Reads set, its caller reads until
-// it has its answer. Any other request wakes the reading goroutine. So does the next sweep (see
+// When the last pending request of a busy connection has been answered, the reading goroutine "rests":
+// it stops reading, and nobody reads the connection. If the next request has Query.Reads set, its caller
+// reads until it has its answer. Any other request wakes the reading goroutine. So does the next sweep (see
 // timeouts.go), because the peer may have closed the connection. A sweep also hands the reading
 // back from a lone caller to the goroutine: an answer that has not come by then is slow anyway.
+//
+// No sweep follows an occasional request. So the goroutine goes on reading then, and notices at once if the peer
+// closes the connection.
 
 // A reader is the goroutine that reads a connection. Only this one uses in and resp.
 type reader uint8

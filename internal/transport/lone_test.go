@@ -12,13 +12,15 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// lonePair returns two processes, one of which has just had an answer from the other.
+// lonePair returns two processes, one of which has just had so many answers from the other that their connection is busy.
 func lonePair(t *testing.T, get func(*Get, Reply)) (a, b *process) {
 	t.Helper()
 	cluster := newCluster(t)
 	a, b = cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)
 	b.get = fromMemory
-	a.ask(b, time.Minute, "first").wantValues(t)
+	for range 2 * sweepInterval / busyGap {
+		a.ask(b, time.Minute, "first").wantValues(t)
+	}
 	b.get = get
 	return a, b
 }
@@ -102,6 +104,9 @@ func TestRequestAfterUnnoticedCloseIsRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := lonePair(t, fromMemory)
 		for _, reads := range []bool{false, true} {
+			for range 2 * sweepInterval / busyGap { // so that no goroutine reads the new connection either
+				a.ask(b, time.Minute, "key").wantValues(t)
+			}
 			for c := range a.peer(b.url).connections {
 				_, _ = c.body.Write([]byte{2, 0xff, 0xff}) // the peer closes the connection
 			}

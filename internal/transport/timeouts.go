@@ -59,6 +59,11 @@ const (
 	// fifteenth of silenceTimeout.
 	sweepInterval = 20 * time.Millisecond
 
+	// A connection is busy if it has more than one request in each busyGap, for more than a burst of five. The timer of any other
+	// rests at the last answer. One run of the timer costs about as much as five switches to the reading goroutine, which only a
+	// running timer can save: see lone.go.
+	busyGap = sweepInterval / 5
+
 	// doubtTime is the last part of silenceTimeout. In it, the reading goroutine checks whether the
 	// peer's answer has arrived, and this process was only too busy to read it. It reads doubtReads
 	// times. One read would be enough, but on a busy process its deadline may pass before it even
@@ -87,11 +92,29 @@ func (c *clientConn) sweepSoonLocked() {
 	c.timer.Reset(sweepInterval)
 }
 
+// countRequestLocked notes a request for isBusyLocked. The limit lets a busy connection stay so from one sweep to the next, and
+// not much longer.
+func (c *clientConn) countRequestLocked() {
+	c.bookedUntil = min(clock.After(max(c.bookedUntil, c.coarse), busyGap), clock.After(c.coarse, 3*sweepInterval))
+}
+
+func (c *clientConn) isBusyLocked() bool { return c.bookedUntil > clock.After(c.coarse, sweepInterval) }
+
+// restTimerLocked ends the regular sweeps when the last pending request has ended, so that an occasional request does not wake the
+// process once more. A busy connection leaves that to a sweep, and saves two Resets for each request.
+func (c *clientConn) restTimerLocked() {
+	if c.isBusyLocked() || c.reader == noReader { // only a sweep wakes the reading goroutine
+		return
+	}
+	c.resting, c.usedAt = true, c.coarse
+	c.reads, c.doubt = c.in.reads.Load(), 0
+	c.timer.Reset(idleTimeout)
+}
+
 // sweep enforces all time limits of the connection: the peer must not be silent while a
 // request is pending, no query may take longer than its timeout, and an unused connection is
-// closed. The timer calls it, every sweepInterval while a request is pending. The first sweep that finds
-// none lets the timer rest until the next request. Further sweeps would save a busy connection one Reset
-// in each interval, but wake the process again and again for every peer that it has told of a Remove.
+// closed. The timer calls it, every sweepInterval while a request is pending. A sweep that finds
+// none lets the timer rest until the next request.
 func (c *clientConn) sweep() {
 	c.mu.Lock()
 	if c.closed {
