@@ -76,7 +76,7 @@ func (p *process) leave() {
 // setMembers calls the protocol as a node does when its members change. Former members have left.
 func (p *process) setMembers(others ...*process) {
 	before := p.peers.View()
-	var now []peers.Process
+	now := []peers.Process{{URL: p.url, Boot: p.log.boot, Named: peers.Active}} // or the first process would not know that it is the relay
 	for _, o := range others {
 		now = append(now, peers.Process{URL: o.url, Boot: o.log.boot, Named: peers.Active})
 	}
@@ -92,7 +92,7 @@ func (p *process) setMembers(others ...*process) {
 		}
 	}
 	p.Retain()
-	if len(now) == 0 {
+	if len(others) == 0 {
 		p.BootstrapAlone()
 	}
 	p.Start()

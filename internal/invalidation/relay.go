@@ -14,16 +14,12 @@ import (
 // In a busy cluster, most of the cost of an invalidation is that it wakes every process. So the calls of all processes share
 // requests: a caller gives its invalidation to one member, the relay. The relay sends all that it has collected to all members
 // in one round, and tells each caller who has acknowledged, and which members the acknowledgements have named. The caller
-// delivers to the rest by its own queues. This file has the relay's side, and sharing.go the caller's.
+// delivers to the rest by its own queues. This file has the relay's side, pacing.go its timing, and sharing.go the caller's side.
 //
 // The relay keeps no state that matters, and needs no election: the same acknowledgements reach the caller by another way.
 // Two relays at a time only cost more requests. If the relay fails, the caller sends directly.
 
 const (
-	// roundInterval is the least time between two rounds, unless one is full. So a member gets 40 requests a second whatever the
-	// rate of writes, and a call waits 13 ms on average.
-	roundInterval = 25 * time.Millisecond
-
 	// maxRounds bounds the rounds that wait for acknowledgements, and so the memory of the relay. It is enough for a member that
 	// takes the transport's 300 ms to be found silent.
 	maxRounds = 32
@@ -42,8 +38,8 @@ type relay struct {
 
 	mu      sync.Mutex // guards the fields below
 	next    *round     // that collects; nil if nothing waits
-	nextAt  int64      // when the next round may begin
 	running int        // rounds that have not ended, next included
+	pacing  pacing
 
 	// failing has the members whose last request has failed, each with the time of its next attempt. A round does not wait for
 	// them, or one member that hangs would make all callers give up the relay.
@@ -54,6 +50,8 @@ type relay struct {
 type round struct {
 	messages []*wire.Invalidation
 	weight   int
+	caller   string // the URL of the process that has made all its invalidations; "" if several have
+	wait     wait
 	full     chan struct{} // closed if no further invalidation fits
 	done     chan struct{} // closed when the fields below are final
 
@@ -79,7 +77,7 @@ func (p *Protocol) ServeRelay(ctx context.Context, req *wire.Relay, peer string)
 		return &wire.Response{Status: wire.Status_BEHIND}
 	case !req.GetForwarded():
 		p.log.noteBoot(peer, list[0].Boot)
-		return p.relay.forward(ctx, list[0], req.GetInvalidate().GetMembers())
+		return p.relay.forward(ctx, list[0], peer, req.GetInvalidate().GetMembers())
 	}
 	resp := &wire.Response{Relayed: &wire.Relayed{Declined: p.applyRound(list)}}
 	if members := p.recipientsFor(req.GetInvalidate().GetEnded()); members.hash != req.GetInvalidate().GetMembers() {
@@ -106,13 +104,13 @@ func (p *Protocol) applyRound(list []*Invalidation) (declined []string) {
 }
 
 // forward sends an invalidation with the next round, and returns the answer for its caller, whose members have a hash.
-func (r *relay) forward(ctx context.Context, i *Invalidation, hash uint64) *wire.Response {
+func (r *relay) forward(ctx context.Context, i *Invalidation, caller string, hash uint64) *wire.Response {
 	p := r.protocol
 	// It is applied before the round reads the members, as for any acknowledgement.
 	if !p.env.IsActive() || len(p.applyRound([]*Invalidation{i})) > 0 {
 		return &wire.Response{Status: wire.Status_BUSY, Text: "this process does not relay the invalidation"}
 	}
-	joined := r.collect(i)
+	joined := r.collect(i, caller)
 	if joined == nil {
 		return &wire.Response{Status: wire.Status_BUSY, Text: "too many rounds are under way"}
 	}
@@ -125,18 +123,23 @@ func (r *relay) forward(ctx context.Context, i *Invalidation, hash uint64) *wire
 }
 
 // collect adds an invalidation to the next round, and returns that round, or nil if none can begin.
-func (r *relay) collect(i *Invalidation) *round {
+func (r *relay) collect(i *Invalidation, caller string) *round {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	now := clock.Now()
 	if r.next == nil {
-		next, wait := &round{full: make(chan struct{}), done: make(chan struct{})}, time.Duration(r.nextAt-clock.Now())
-		if r.running == maxRounds || !r.protocol.env.Go(func() { r.run(next, wait) }) {
+		next := &round{caller: caller, wait: r.pacing.begin(now), full: make(chan struct{}), done: make(chan struct{})}
+		if r.running == maxRounds || !r.protocol.env.Go(func() { r.run(next) }) {
 			return nil
 		}
 		r.next, r.running = next, r.running+1
 	}
 	joined := r.next
 	joined.messages, joined.weight = append(joined.messages, i.toWire()), joined.weight+i.weight()
+	joined.wait.join(now)
+	if joined.caller != caller {
+		joined.caller = ""
+	}
 	if joined.weight > wire.MaxKeys-maxSharedKeys {
 		r.next = nil
 		close(joined.full)
@@ -144,20 +147,21 @@ func (r *relay) collect(i *Invalidation) *round {
 	return joined
 }
 
-// run lets a round collect for a time, sends it, and waits for the members.
-func (r *relay) run(rd *round, wait time.Duration) {
+// run lets a round collect for its wait, sends it, and waits for the members.
+func (r *relay) run(rd *round) {
 	p := r.protocol
-	collecting := time.NewTimer(wait)
+	collecting := time.NewTimer(time.Duration(rd.wait.until - clock.Now()))
 	defer collecting.Stop()
 	select {
 	case <-collecting.C:
 	case <-rd.full:
 	}
+	receivers := len(p.Recipients().Peers)
 	r.mu.Lock()
 	if r.next == rd {
 		r.next = nil
 	}
-	r.nextAt = clock.After(clock.Now(), roundInterval)
+	r.pacing.end(rd.wait, clock.Now(), receivers)
 	r.mu.Unlock()
 
 	members := p.Recipients()
@@ -170,6 +174,9 @@ func (r *relay) run(rd *round, wait time.Duration) {
 	rd.isUnanimous = !p.isNonMember()
 	req := &wire.Relay{Forwarded: true, Invalidate: &wire.Invalidate{Invalidations: rd.messages, Members: members.hash, Ended: members.ended}}
 	awaited, retried := r.sortOut(members.Peers)
+	leftOut := len(members.Peers) - len(awaited)
+	// A process needs no round of only its own invalidations. So a lone call costs no more requests than if it went directly.
+	awaited = slices.DeleteFunc(slices.Clone(awaited), func(peer string) bool { return peer == rd.caller })
 	for _, peer := range retried {
 		p.env.Go(func() { _ = r.send(peer, req) }) // only to find out whether it is back
 	}
@@ -182,7 +189,7 @@ func (r *relay) run(rd *round, wait time.Duration) {
 		})
 	}
 	requests.Wait()
-	rd.isUnanimous = rd.isUnanimous && len(rd.acknowledged) == len(members.Peers)+1
+	rd.isUnanimous = rd.isUnanimous && leftOut == 0 && len(rd.acknowledged) == len(awaited)+1
 	close(rd.done)
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -161,7 +161,7 @@ func TestWorkerKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 func TestCallsThatDoNotSuitRoundGoDirectly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, all := newClusterOf(t, 6)
-		longest := func(timeout time.Duration, keys ...string) (took time.Duration) {
+		longest := func(timeout time.Duration, keys ...string) (took time.Duration) { // by the relay, a call takes two round trips
 			for range 5 {
 				time.Sleep(roundInterval + 3*time.Millisecond)
 				ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -175,7 +175,7 @@ func TestCallsThatDoNotSuitRoundGoDirectly(t *testing.T) {
 			return took
 		}
 		c.whileBusy(all[:5], func() {
-			if took := longest(time.Minute, "k"); took <= 2*roundTrip {
+			if took := longest(time.Minute, "k"); took <= roundTrip {
 				t.Errorf("an ordinary call takes %v: it has not used the relay", took)
 			}
 			for name, took := range map[string]time.Duration{
@@ -250,7 +250,7 @@ func TestRelayBoundsWhatItHolds(t *testing.T) {
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		for range 2 * maxRounds * wire.MaxKeys / maxSharedKeys {
-			all[0].relay.forward(ended, all[1].Draw("c", strings.Split("abcdefghijklmnop", "")), 0)
+			all[0].relay.forward(ended, all[1].Draw("c", strings.Split("abcdefghijklmnop", "")), all[1].url, 0)
 		}
 		r := &all[0].relay
 		r.mu.Lock()

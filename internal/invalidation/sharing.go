@@ -2,7 +2,6 @@ package invalidation
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -41,7 +40,7 @@ const (
 	shortDeadline = time.Second
 
 	// After a call that the relay has not served, the process sends directly for a pause, which doubles from firstSharingPause to
-	// lastSharingPause. So a cluster in which relaying does not work pays for it in few calls.
+	// lastSharingPause. So a cluster in which relaying does not work pays for it in few calls. A change of the members ends the pause.
 	firstSharingPause = 250 * time.Millisecond
 	lastSharingPause  = 16 * time.Second
 
@@ -61,6 +60,7 @@ type sharing struct {
 	writes    int
 	busyUntil int64
 
+	lineup      lineup // of the last call; the pause is about this one
 	pausedUntil int64
 	pause       time.Duration // the last one; 0 if the relay has served a call since
 
@@ -70,6 +70,30 @@ type sharing struct {
 	inSequence int   // calls in a row that look like those of a single worker
 
 	trial trial
+}
+
+// A lineup stands for the members and their relay. What has failed with one lineup may work with the next.
+type lineup struct {
+	members   uint64 // their hash
+	relayURL  string
+	relayBoot uint64
+}
+
+func (p *Protocol) lineupOf(r Recipients) lineup {
+	if relay := relayIn(p.peers.View()); relay != nil {
+		return lineup{r.hash, relay.URL, relay.Boot}
+	}
+	return lineup{members: r.hash}
+}
+
+// relayIn returns the relay, or nil. It is the first active member by URL, so that processes agree on it.
+func relayIn(view *peers.View) *peers.Record {
+	for _, member := range view.Members() {
+		if member.State == peers.Active {
+			return member
+		}
+	}
+	return nil
 }
 
 func newSharing() *sharing {
@@ -82,7 +106,7 @@ func (p *Protocol) BeginCall(ctx context.Context) Recipients {
 	r := p.Recipients()
 	deadline, hasDeadline := ctx.Deadline()
 	isInHurry := hasDeadline && time.Until(deadline) < shortDeadline
-	r.isCounted, r.mayShare = true, p.sharing.begin() && !isInHurry && len(r.Peers) >= minSharingPeers
+	r.isCounted, r.mayShare = true, p.sharing.begin(p.lineupOf(r)) && !isInHurry && len(r.Peers) >= minSharingPeers
 	return r
 }
 
@@ -105,10 +129,13 @@ func (s *sharing) noteWrites(list []*Invalidation, self uint64) {
 }
 
 // begin notes that a call begins, and reports whether it should go through the relay.
-func (s *sharing) begin() (shares bool) {
+func (s *sharing) begin(l lineup) (shares bool) {
 	now := clock.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if l != s.lineup {
+		s.lineup, s.pausedUntil, s.pause = l, clock.Past, 0
+	}
 	followsAtOnce := s.returned > 0 && now <= clock.After(s.returnedAt, atOnce)
 	if followsAtOnce {
 		s.returned--
@@ -180,19 +207,19 @@ func (p *Protocol) share(known Recipients, list []*Invalidation, call *acks) boo
 	})
 }
 
-// askRelay returns the relay's answer, or nil. The relay is the first active member by URL, so that processes agree on it.
+// askRelay returns the relay's answer, or nil.
 func (p *Protocol) askRelay(i *Invalidation, known Recipients) *wire.Response {
 	view := p.peers.View()
-	first := slices.IndexFunc(view.Members(), func(r *peers.Record) bool { return r.State == peers.Active })
-	if first < 0 {
+	relay := relayIn(view)
+	if relay == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeoutCause(p.env.Context(), relayPatience, errTimeout)
 	defer cancel()
-	if view.IsSelf(view.Members()[first]) {
-		return p.relay.forward(ctx, i, known.hash)
+	if view.IsSelf(relay) {
+		return p.relay.forward(ctx, i, p.url, known.hash)
 	}
-	resp, err := p.env.Call(ctx, view.Members()[first].URL, &wire.Request{Op: &wire.Request_Relay{Relay: &wire.Relay{
+	resp, err := p.env.Call(ctx, relay.URL, &wire.Request{Op: &wire.Request_Relay{Relay: &wire.Relay{
 		Invalidate: &wire.Invalidate{Invalidations: []*wire.Invalidation{i.toWire()}, Members: known.hash},
 	}}})
 	if err != nil {
