@@ -13,17 +13,19 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A process asks the owners about those of its copies that are still in use after CopyTTL: see lasting.go in package store. It does
+// A process asks the owners about those of its copies that are still in use towards the end of CopyTTL: see lasting.go in package store. It does
 // so in the background, for many keys at once, and no value is sent. For the owner, each key counts as a request. This file has
 // both sides.
 
 const (
-	// confirmationDelay is for how long keys are collected. It leaves the answer two thirds of the time for which the copies wait.
-	confirmationDelay = store.ConfirmationTime / 3
+	// confirmationDelay is for how long keys are collected, and so the least time between two requests to an owner: 5.4 seconds. A key
+	// that is read all the time is due just after the next request, and so is in every second one.
+	confirmationDelay   = store.ConfirmationTime - confirmationTimeout
+	confirmationTimeout = 2 * time.Second
 
 	// maxUnconfirmedBytes bounds the memory of the collected keys, each with unconfirmedOverhead: about 100,000 keys a second. A copy
 	// beyond that ends, and is fetched again.
-	maxUnconfirmedBytes = 8 << 20
+	maxUnconfirmedBytes = 48 << 20
 	unconfirmedOverhead = 64
 )
 
@@ -61,8 +63,10 @@ func (c *confirmer) askOwners() {
 	n := c.named
 	r, byOwner := n.store.Ring(), make(map[string][]*store.Unconfirmed)
 	for i := range waiting {
-		owner := r.Owner(n.Hash(waiting[i].Key))
-		byOwner[owner] = append(byOwner[owner], &waiting[i])
+		if u := &waiting[i]; u.IsOfRing(r) {
+			owner := r.Owner(n.Hash(u.Key))
+			byOwner[owner] = append(byOwner[owner], u)
+		}
 	}
 	for owner, copies := range byOwner {
 		if owner != ring.NoOwner && owner != r.URL && !n.store.IsClosed() {
@@ -79,7 +83,7 @@ func (n *namedStore) confirmAt(owner string, copies []*store.Unconfirmed) {
 			peek.CopiedKeys[i], peek.Digests[i] = wire.Bytes(u.Key), digestOf(u.Bytes, u.NotFound)
 		}
 		asked := clock.Now()
-		resp, err := n.request(n.cluster.Lifetime(), owner, &wire.Request{Op: &wire.Request_Peek{Peek: peek}}, store.ConfirmationTime-confirmationDelay)
+		resp, err := n.request(n.cluster.Lifetime(), owner, &wire.Request{Op: &wire.Request_Peek{Peek: peek}}, confirmationTimeout)
 		if err != nil {
 			return // the copies end
 		}

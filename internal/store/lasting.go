@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/ring"
 )
 
 // This file lets a Copy be served for longer than Config.CopyTTL. It applies if the user has not set Options.CopyTTL:
@@ -13,18 +14,24 @@ import (
 // for its whole TTL ("lasts"), if the ring stays the same and nothing disturbs the [invalidation.Calm]. Otherwise it
 // ends at CopyTTL, like any other.
 //
-// But the owner has to know that the key is in use, or it would evict the entry of the hottest key. So the first Get
-// after CopyTTL starts a background request that asks the owner whether it still has that value:
+// But the owner has to know that the key is in use, or it would evict the entry of the hottest key. So a Get has the owner
+// asked in the background whether it still has that value:
 //
-//  1. A read after copyUntil returns the Copy, and says that it [Entry.WantsConfirmation].
+//  1. A Get later than confirmationLead before copyUntil returns the Copy, and says that it [Entry.WantsConfirmation].
 //  2. AwaitConfirmation makes it an ordinary Copy that ends after ConfirmationTime.
 //  3. Confirm makes it last again. If the owner has another value or none, Refute drops the Copy. If the owner does not
 //     answer, the Copy ends, and stays in memory for a rescue.
 
-// ConfirmationTime is how long a Copy is served while its owner is asked.
-const ConfirmationTime = 3 * time.Second
+const (
+	// ConfirmationTime is how long a Copy is served while its owner is asked. Most of it is for collecting other keys.
+	ConfirmationTime = 7400 * time.Millisecond
 
-// WantsConfirmation reports whether the entry is a Copy that has outlived CopyTTL, and whose owner has not been asked since.
+	// confirmationLead is how long before the end of CopyTTL a Get starts the confirmation. So a Copy that is read all the time is
+	// served for 13 seconds at most after its owner was last asked, as promise 1 says.
+	confirmationLead = ConfirmationTime - 3*time.Second
+)
+
+// WantsConfirmation reports whether the entry is a Copy that is near the end of CopyTTL or beyond, and whose owner has not been asked.
 func (e *Entry) WantsConfirmation() bool { return e.isUnconfirmed }
 
 // letLast marks a Copy that has just come from the key's owner.
@@ -34,7 +41,17 @@ func (s *Store) letLast(e *Entry) {
 	}
 }
 
-// outlastsCopyTTL reports whether a Copy whose copyUntil has passed may still be served.
+// isDueForConfirmation reports whether a Get at a time should have the owner of an entry asked.
+func (s *Store) isDueForConfirmation(e *Entry, at int64) bool {
+	return e.role == Copy && e.copyUntil <= clock.After(at, confirmationLead) && s.outlastsCopyTTL(e)
+}
+
+// mayBeDue is the part of isDueForConfirmation that a hit tests, for a record that the LRU drops at dropAt. It has to be inlined.
+func (rec record) mayBeDue(dropAt, at int64) bool {
+	return rec.has(lastsFlag) && dropAt-int64(rec.margin())-at <= int64(confirmationLead)
+}
+
+// outlastsCopyTTL reports whether a Copy may still be served when its copyUntil has passed.
 func (s *Store) outlastsCopyTTL(e *Entry) bool {
 	return e.lasts && e.ring == s.Ring().Version && s.calm.HasLastedSince(e.copyUntil-int64(s.cfg.CopyTTL))
 }
@@ -53,25 +70,33 @@ type Unconfirmed struct {
 
 	identity identity
 	ring     uint32
+	since    int64 // when it began to wait
 }
+
+// IsOfRing reports whether the Copy has come from the key's owner in a ring. Another owner must not be asked. It may lack the value
+// only because its predecessor has died, and would refute a Copy that is about to be rescued.
+func (u *Unconfirmed) IsOfRing(r *ring.Ring) bool { return u.ring == r.Version }
 
 // AwaitConfirmation is for a key whose entry wants a confirmation. Of concurrent callers one gets true, and has to ask the owner.
 // The result refers to key.
 func (s *Store) AwaitConfirmation(key string) (u Unconfirmed, mustAsk bool) {
 	at := clock.Now()
 	kept := s.update(key, at, func(e *Entry) {
-		if mustAsk = e.role == Copy && e.copyUntil <= at && s.outlastsCopyTTL(e); mustAsk {
+		if mustAsk = s.isDueForConfirmation(e, at); mustAsk {
 			e.lasts = false
 			e.serveUntil(clock.After(at, ConfirmationTime))
-			u = Unconfirmed{key, e.bytes, e.IsNotFound(), e.identity(), e.ring}
+			u = Unconfirmed{key, e.bytes, e.IsNotFound(), e.identity(), e.ring, at}
 		}
 	})
 	return u, kept && mustAsk
 }
 
 // Confirm notes that the owner had the value of a Copy at a time or later. It does nothing if the Copy is gone or replaced, or if
-// the ring has changed.
+// the ring has changed or the calm was disturbed while it waited.
 func (s *Store) Confirm(u *Unconfirmed, at int64) {
+	if !u.IsOfRing(s.Ring()) || !s.calm.HasLastedSince(u.since) {
+		return
+	}
 	s.update(u.Key, clock.Now(), func(e *Entry) {
 		if e.role == Copy && e.identity() == u.identity && e.ring == u.ring {
 			e.lasts = true

@@ -41,7 +41,7 @@ func (s *Store) Find(key string) (bytes string, goValue Ref, found Finding) {
 		s.gets.miss()
 		return "", nil, Miss
 	}
-	if !rec.isFreshValue(dropAt, at, s.staleFor) || !s.isUndisturbed(rec, at) && !s.isBeyondDoubt(rec, at) {
+	if !rec.isFreshValue(dropAt, at, s.staleFor) || rec.mayBeDue(dropAt, at) || !s.isUndisturbed(rec, at) && !s.isBeyondDoubt(rec, at) {
 		return "", nil, NeedsCheck
 	}
 	if bytes, goValue, ok = rec.value(); !ok {
@@ -71,6 +71,7 @@ func (s *Store) Get(key string, at int64) (e Entry, stale, ok bool) {
 		return Entry{}, false, false
 	}
 	s.gets.hit(e.role == Copy)
+	e.isUnconfirmed = e.isUnconfirmed || s.isDueForConfirmation(&e, at)
 	if stale {
 		s.gets.mine().staleHits.Add(1)
 	}

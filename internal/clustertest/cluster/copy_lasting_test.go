@@ -179,7 +179,7 @@ func TestCopyEndsIfOwnerHasAnotherValue(t *testing.T) {
 		o.version.Store(1) // without a Remove
 		versionAt(t, caches[1], key)
 		versionAt(t, caches[0], key)
-		time.Sleep(3 * time.Second)
+		time.Sleep(checkTime)
 		if v := versionAt(t, caches[0], key); v != "1" {
 			t.Errorf("version %s, want that of the owner", v)
 		}
@@ -197,7 +197,7 @@ func TestRefutedCopyIsNotRescued(t *testing.T) {
 		o.version.Store(1) // without a Remove
 		time.Sleep(time.Minute)
 		versionAt(t, caches[0], key) // starts the check
-		time.Sleep(5 * time.Second)
+		time.Sleep(checkTime)
 		c.Kill(1)
 		_ = caches[0].Remove(t.Context(), "other") // finds out that the owner is dead
 		time.Sleep(d.DropTime())
