@@ -9,6 +9,8 @@
 //
 //	err = users.Remove(ctx, "gopher")
 //
+// If the key cannot hold all that a load needs, pass the function at the call instead, to [Cache.GetOrLoad].
+//
 // Keys are strings. [Keyed] is a cache whose keys are integers or structs, such as a tenant and an ID.
 //
 // # In a cluster
@@ -149,10 +151,11 @@ type Cache[V any] struct {
 //
 // # Without a loader
 //
-// load may be nil, for a program that reads the origin itself and then calls Set: see [Behind a Get/Set interface]. Get
-// then returns [ErrNotFound] for a key that no process has. Such a miss is no load, and is not cached. The options about
-// the origin have no effect: StaleFor, OriginLag, VerifyEvery, NotFoundTTL, ErrorTTL and the limits on loads. In a process
-// that is cut off from its peers, a value that a cache with a loader would reload is a miss.
+// load may be nil, for a program that passes its function to [Cache.GetOrLoad], or that reads the origin itself and then
+// calls Set: see [Behind a Get/Set interface]. Get then returns [ErrNotFound] for a key that no process has. Such a miss is
+// no load, and is not cached. StaleFor, VerifyEvery and ErrorTTL have no effect. OriginLag, NotFoundTTL and the limits on
+// loads apply only to the functions of GetOrLoad. In a process that is cut off from its peers, a value that a cache with
+// a loader would reload is a miss.
 //
 // Processes with and without a loader share no values, as if they had different Versions.
 //

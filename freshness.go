@@ -18,9 +18,9 @@ import (
 //	}
 //	return replica.User(ctx, id)
 //
-// ctx must be the loader's context, or derived from it. Changed reports whether the key was set or removed less than
-// [Options].OriginLag before the loader was called. In a [BatchLoader], it reports whether any of the keys was.
-// Without OriginLag it always returns false.
+// ctx must be the context of the loader or of a function of [Cache.GetOrLoad], or derived from it.
+// Changed reports whether the key was set or removed less than [Options].OriginLag before the loader was called. In a
+// [BatchLoader], it reports whether any of the keys was. Without OriginLag it always returns false.
 //
 // Changed also returns true whenever this process cannot know what has changed: for OriginLag after a cache with a
 // node was created, for OriginLag after the cache emptied itself because it had missed removals, and while the node

@@ -23,7 +23,7 @@ type Stats struct {
 	CopyHits      int64         // Hits answered from local copies of other nodes' entries
 	StaleHits     int64         // Hits answered from expired entries, as StaleFor allows
 	ClusterMisses int64         // Gets for which no process had a value, in a cache without a loader; always 0 with a loader
-	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery
+	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery; or functions of GetOrLoad that have run
 	LoadErrors    int64         // Loads that failed; "not found" is not a failure
 	LoadCalls     int64         // finished calls of the loader, including those of Verify and VerifyEvery; a batch counts once
 	LoadTime      time.Duration // total duration of the LoadCalls

@@ -6,8 +6,9 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// A cache without a loader has only the values that were Set. A miss takes the steps of miss.go like any other, so it finds the
-// owner's entry, a replica, or the entry of a previous owner. Where the loader would be called, the key is not found.
+// A cache without a loader has only the values that were Set, or that callers of GetOrLoad have loaded (atcall.go).
+// A miss takes the steps of miss.go like any other, so it finds the owner's entry, a replica, or the entry of a previous owner.
+// Where the loader would be called, the key is not found, unless a caller of GetOrLoad waits for it.
 //
 // Such a cache has a fingerprint of its own. So in a deploy that adds the loader, a new process does not take "not found" from an old
 // owner, and turns to a stand-in that loads the key.

@@ -1,0 +1,42 @@
+package peercache_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// A directory is an API that needs the token of a request.
+type directory struct{}
+
+func (directory) User(_ context.Context, token, id string) (User, error) {
+	fmt.Println("GET /users/" + id + " with " + token)
+	if token == "an expired token" {
+		return User{}, errors.New("401 Unauthorized")
+	}
+	return User{Name: "the " + id}, nil
+}
+
+// Each request brings its own token. An error stays with its request, and a value serves all.
+func ExampleCache_GetOrLoad() {
+	var api directory
+	ctx, id := context.Background(), "gopher"
+
+	users := peercache.New[User]("users", nil, nil)
+	for _, token := range []string{"an expired token", "the token of Ada", "the token of Bob"} {
+		u, err := users.GetOrLoad(ctx, id, func(ctx context.Context) (User, time.Duration, error) {
+			u, err := api.User(ctx, token, id)
+			return u, time.Minute, err
+		})
+		fmt.Printf("%q %v\n", u.Name, err)
+	}
+	// Output:
+	// GET /users/gopher with an expired token
+	// "" 401 Unauthorized
+	// GET /users/gopher with the token of Ada
+	// "the gopher" <nil>
+	// "the gopher" <nil>
+}
