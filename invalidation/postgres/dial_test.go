@@ -117,7 +117,7 @@ func TestExampleFollowsFromOutsideTheCluster(t *testing.T) {
 		want := [2]int64{get(users, "kept"), get(teams, "2/members")}
 		version.Add(1)
 		next := startExample()
-		eventually(t, "the next process waits", func() bool { return g.holders(candidateLock) == 2 })
+		eventually(t, "the next process waits", func() bool { return g.candidates() == 2 })
 		active.stop()
 		eventually(t, "the next process has taken over", func() bool { return next.says("following the changes") })
 		change()

@@ -75,15 +75,13 @@ func (g *group) awaitFresh() {
 	})
 }
 
-// holders returns the number of sessions that hold a lock of the group.
-func (g *group) holders(l groupLock) (n int) {
+// candidates returns the number of sessions that hold the group's candidateLock.
+func (g *group) candidates() (n int) {
 	g.t.Helper()
-	sql := "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted AND mode = $2 AND (classid::bigint << 32 | objid::bigint) = " + l.key()
-	mode := "ShareLock"
-	if l == turnLock {
-		mode = "ExclusiveLock"
-	}
-	if err := g.conn.QueryRow(g.t.Context(), sql, g.name, mode).Scan(&n); err != nil {
+	sql := `SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database
+		WHERE datname = current_database() AND locktype = 'advisory' AND granted AND mode = 'ShareLock'
+		AND (classid::bigint << 32 | objid::bigint) = ` + candidateLock.key()
+	if err := g.conn.QueryRow(g.t.Context(), sql, g.name).Scan(&n); err != nil {
 		g.t.Fatal(err)
 	}
 	return n
@@ -100,8 +98,10 @@ type process struct {
 	// loses is how many calls for each key are neither acknowledged nor delivered.
 	loses atomic.Int64
 
-	// writing is called before each write to the server. It may return a function for after the write.
-	writing atomic.Pointer[func(data []byte) (after func())]
+	// writing is called before each write to the server. If it sets breaks, the process is
+	// disconnected after that write.
+	writing atomic.Pointer[func(data []byte)]
+	breaks  atomic.Bool
 
 	mu    sync.Mutex // guards the fields below
 	calls map[string]int64
@@ -140,7 +140,7 @@ func (g *group) newProcess(w way, tables ...Table) *process {
 func (p *process) start() *process {
 	g := p.group
 	g.t.Helper()
-	before := g.holders(candidateLock)
+	before := g.candidates()
 	ctx, stop := context.WithCancel(g.t.Context())
 	p.stop = stop
 	go func() {
@@ -150,7 +150,7 @@ func (p *process) start() *process {
 		}
 	}()
 	g.t.Cleanup(func() { <-p.ended })
-	eventually(g.t, "the Follower is a candidate", func() bool { return g.holders(candidateLock) > before })
+	eventually(g.t, "the Follower is a candidate", func() bool { return g.candidates() > before })
 	return p
 }
 
@@ -214,9 +214,10 @@ type watchedConn struct {
 
 func (c watchedConn) Write(b []byte) (int, error) {
 	if writing := c.process.writing.Load(); writing != nil {
-		if after := (*writing)(b); after != nil {
-			defer after()
-		}
+		(*writing)(b)
+	}
+	if c.process.breaks.Swap(false) {
+		defer c.process.disconnect()
 	}
 	return c.Conn.Write(b)
 }

@@ -35,11 +35,10 @@ func TestHandoverNeedsNoClear(t *testing.T) {
 				}
 				first.lead()
 				second := g.newProcess(to).start()
-				change := func(data []byte) func() {
+				change := func(data []byte) {
 					if bytes.Contains(data, []byte("LISTEN peercache\x00")) || bytes.Contains(data, []byte("CREATE_REPLICATION_SLOT")) {
 						g.change(60)
 					}
-					return nil
 				}
 				second.writing.Store(&change)
 				first.end()
@@ -107,9 +106,8 @@ func TestRunDoesNotWaitLongForPausedSuccessor(t *testing.T) {
 		resumed := make(chan struct{})
 		resume := sync.OnceFunc(func() { close(resumed) })
 		defer resume()
-		pause := func([]byte) func() {
+		pause := func([]byte) {
 			<-resumed
-			return nil
 		}
 		second.writing.Store(&pause)
 		g.change(1)
@@ -256,9 +254,8 @@ func TestFollowerListensToGroupOnlyDuringHandover(t *testing.T) {
 	g := newGroup(t, newDatabase(t))
 	first, second := g.newProcess(ways[1]), g.newProcess(ways[1])
 	var listening atomic.Int64
-	count := func(data []byte) func() {
+	count := func(data []byte) {
 		listening.Add(int64(bytes.Count(data, []byte("LISTEN")) - 2*bytes.Count(data, []byte("UNLISTEN"))))
-		return nil
 	}
 	first.writing.Store(&count)
 	second.writing.Store(&count)

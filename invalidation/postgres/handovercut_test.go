@@ -56,8 +56,7 @@ type cut struct {
 	predecessor, successor *process
 	sender, other          *process // the same two: who sends the step, and who does not
 
-	afterStep func() // a fault may set it
-	resume    func() // lets the sender go on
+	resume func() // lets the sender go on
 }
 
 // A fault happens to a cut.
@@ -73,7 +72,7 @@ func anyStep(step) bool { return true }
 
 var faults = []fault{
 	{name: "sender is disconnected before", applies: anyStep, inject: func(c *cut) { c.sender.disconnect() }},
-	{name: "sender is disconnected after", full: true, applies: anyStep, inject: func(c *cut) { c.afterStep = c.sender.disconnect }},
+	{name: "sender is disconnected after", full: true, applies: anyStep, inject: func(c *cut) { c.sender.breaks.Store(true) }},
 	{name: "other is disconnected", full: true, applies: anyStep, inject: func(c *cut) { c.other.disconnect() }},
 	{
 		// A pause before the turn is free is that of TestGroupReplacesPausedFollower.
@@ -135,25 +134,23 @@ func cutHandover(g *group, w way, s step, f fault) {
 	reached, resumed := make(chan struct{}), make(chan struct{})
 	c.resume = sync.OnceFunc(func() { close(resumed) })
 	defer c.resume()
-	change := func(data []byte) func() {
+	change := func(data []byte) {
 		if slices.ContainsFunc(steps, func(s step) bool { return s.text != "" && bytes.Contains(data, []byte(s.text)) }) {
 			g.change(1)
 		}
-		return nil
 	}
 	var armed, held atomic.Bool
 	armed.Store(s.after == "")
-	hold := func(data []byte) func() {
+	hold := func(data []byte) {
 		change(data)
 		if armed.Load() && bytes.Contains(data, []byte(s.text)) && !held.Swap(true) {
 			close(reached)
 			<-resumed
-			return c.afterStep
+			return
 		}
 		if bytes.Contains(data, []byte(s.after)) {
 			armed.Store(true)
 		}
-		return nil
 	}
 	c.sender.writing.Store(&hold)
 	c.other.writing.Store(&change)
