@@ -12,7 +12,7 @@ import "github.com/peercache/peercache/internal/admission"
 //	orders := peercache.New("orders", loadOrder, &peercache.Options{Limiter: limiter})
 //
 // One cache may use the whole limit while the others have nothing to load. When loads have to wait, the cache with the fewest
-// running loads goes next, so a cache that is flooded with misses does not starve the others. Waiting and [ErrOverloaded] work as
+// working loaders goes next, so a cache that is flooded with misses does not starve the others. Waiting and [ErrOverloaded] work as
 // for [Options].MaxLoads, which still limits each cache.
 //
 // A loader that waits for a nested Get lends its share of the limit to other loads. The limit can then be exceeded by one load, or

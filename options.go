@@ -191,23 +191,18 @@ type Options struct {
 	// can take from one process, or use a Limiter if caches share the origin. Default 256. A negative number means no
 	// limit.
 	//
-	// When the limit is reached, further loads wait in a queue, and begin in order. Once the oldest load is late, the
-	// newest goes first, so that an overloaded origin still serves as many callers in time as it can. A load is late
-	// after half of its caller's time, but after a second at most. If the caller has no deadline or is in another
-	// process, it is late as soon as the other loads of its queue would be, or else after 100 ms. A queue that does not grow
-	// stays in order after a stall, and while it meets its callers' deadlines.
+	// When the limit is reached, further loads wait in a queue, and begin in order. A load goes sooner if several callers
+	// wait for it, or once a quarter of the time to its caller's deadline has passed. It goes last if its callers have all
+	// gone. A long GetMany and background reloads get what the other callers leave, but never nothing.
 	//
-	// Get returns ErrOverloaded if its load has waited for two seconds, in a queue that keeps growing and holds over ten
-	// times as many loads as may run. Otherwise it returns that error after LoadTimeout, or after a second if that is
-	// more. While deadlines pass in an overloaded queue, a caller without one, or in another process, gets the error after a
-	// third of LoadTimeout, and after two seconds at the earliest.
+	// If loads keep ending after their callers have given up, the cache passes over those that have waited more than half
+	// as long, so that an overloaded origin still serves as many callers in time as it can. It tries the plain order again
+	// every few seconds. Give callers deadlines: if nobody gives up, all wait for up to LoadTimeout.
 	//
-	// A caller with a shorter deadline gets the error of its context instead. A Get of a key whose loader is
-	// running shares that load, and is never refused.
-	//
-	// A large GetMany takes turns with callers of fewer keys. Behind others of its size, it may wait for one LoadTimeout
-	// for every MaxLoads calls of the loader that it needs. A loader does not count while it waits for a nested Get: see
-	// [Loader].
+	// Get returns ErrOverloaded if its load has waited for LoadTimeout, or for a second if that is more. A caller with a
+	// shorter deadline gets the error of its context instead. A Get of a key whose loader is running shares that load, and
+	// is never refused. A long GetMany may wait to begin for one LoadTimeout for every MaxLoads calls of the loader that it
+	// needs. A loader does not count while it waits for a nested Get: see [Loader].
 	MaxLoads int
 
 	// Limiter limits the concurrent loads of several caches together. Set it for caches that share one pool of database

@@ -1,12 +1,13 @@
 // Package admission decides when the loader of a cache is called, so that the origin gets a limited number of calls at
-// once. It knows keys and permits, and nothing of entries or callers.
+// once. It knows keys, permits and who waits for a key, and nothing of entries.
 //
 // The loads of one caller come as a [Batch] to [Controller.Submit], and go this way:
 //
 //  1. keylimit.go lets each key have two loads at most, so that one key whose loads hang cannot take all permits.
 //  2. A call of the loader needs a permit of its cache, and one of the [Pool] that the cache may share with others (permits.go).
-//  3. Without permits, the batch waits in a queue (queue.go). pool.go chooses the queue that gets a free permit.
-//  4. overload.go chooses the batch of that queue, and refuses those that have waited too long.
+//  3. Without permits, the batch waits in a queue with others like it (queue.go).
+//  4. pool.go chooses the cache that gets a free permit, and order.go the batch.
+//  5. review.go refuses the batches that have waited too long.
 //
 // What gets its permits is passed to [Config].Run, and what is refused to [Config].Refuse.
 //
@@ -48,8 +49,14 @@ type Load interface {
 	// IsInBackground reports whether no caller waits for the load, because the key has a value that is still served.
 	IsInBackground() bool
 
-	// IsShared reports whether others than its first caller may wait for the load.
-	IsShared() bool
+	// Callers returns how many callers the load has had, and whether any of them still waits.
+	Callers() (n int, isAwaited bool)
+
+	// Patience is the shortest time that a caller was prepared to wait when it came, or 0 if none has had a deadline.
+	Patience() time.Duration
+
+	// HidesCallers reports whether the load is for a peer that tells neither deadlines nor that its callers have gone.
+	HidesCallers() bool
 }
 
 // A Reason says why loads are refused.
@@ -95,6 +102,12 @@ type Controller struct {
 	permits  permits
 	queues   []*queue  // none is empty
 	refusals []refusal // that unlock has to report
+
+	turns         int           // counts the calls that have started from a queue
+	lastTurn      uint64        // the pool's count of turns at the latest of them
+	lastTurnAt    int64         // its time
+	strainedUntil int64         // see state
+	lastPatience  time.Duration // see patienceLocked
 }
 
 // A refusal is a call of Config.Refuse.
@@ -108,7 +121,10 @@ func New(cfg Config) *Controller {
 	if !cfg.IsBatch {
 		cfg.MaxBatch = 1
 	}
-	return &Controller{cfg: cfg, pool: cmp.Or(cfg.Pool, new(Pool)), keys: make(keyLimit), permits: permits{limit: cfg.MaxLoads}}
+	return &Controller{
+		cfg: cfg, pool: cmp.Or(cfg.Pool, new(Pool)),
+		keys: make(keyLimit), permits: permits{limit: max(cfg.MaxLoads, 0)}, lastTurnAt: clock.Past, strainedUntil: clock.Past,
+	}
 }
 
 // Submit runs, queues or refuses the loads of a batch, which the caller must not use afterwards. It does not wait. The batch
@@ -123,6 +139,9 @@ func (c *Controller) Submit(b *Batch) {
 func (c *Controller) Done(b *Batch) {
 	c.pool.mu.Lock()
 	defer c.unlock()
+	if b.startedBy != nil {
+		b.startedBy.judge(b, clock.Now())
+	}
 	c.dropPermitsLocked(b)
 	c.permits.addRunning(b.startDepth, -1)
 	c.pool.permits.addRunning(b.startDepth, -1)
@@ -191,17 +210,15 @@ func (c *Controller) byDepth(b *Batch, f func(part *Batch)) {
 
 // startOrQueueLocked starts as much of a batch as may run now. The rest is queued.
 func (c *Controller) startOrQueueLocked(b *Batch) {
-	keys := b.Len()
 	for c.canStartLocked(b.depth) { // then no queued batch could have used them
 		if b.Len() <= c.keysPerCall(b) {
 			c.startLocked(b)
 			return
 		}
+		b.hasBegun = true
 		c.startLocked(b.takeFirst(c.keysPerCall(b)))
 	}
-	if c.enqueueLocked(b); b.Len() < keys {
-		b.queue.begun = b
-	}
+	c.enqueueLocked(b)
 	c.makeRoomLocked()
 }
 
@@ -219,31 +236,32 @@ func (c *Controller) canStartLocked(depth int) bool {
 
 func (c *Controller) startLocked(b *Batch) {
 	b.cache, b.startDepth = c, b.depth
+	if b.outer != nil {
+		b.outer.hasNestedCall.Store(true)
+	}
 	c.takePermitsLocked(b)
 	c.permits.addRunning(b.depth, 1)
 	c.pool.permits.addRunning(b.depth, 1)
 	go c.cfg.Run(b)
 }
 
-// takeTurnLocked starts one call of the loader for the next batch of a queue.
-func (c *Controller) takeTurnLocked(q *queue) {
+// takeTurnLocked starts one call of the loader for the next batch of the cache.
+func (c *Controller) takeTurnLocked() {
 	now := clock.Now()
-	if time.Duration(now-q.movedAt) >= trendInterval/2 && !q.trend.hasStalled { // once, because slow loads look like stalls
-		q.trend = trend{hasStalled: true}
-	}
-	call := q.next(now)
-	if q.movedAt = now; call != q.begun {
-		q.picks++
-	}
-	if b, n := call, c.keysPerCall(call); b.Len() > n {
-		call, q.begun = q.takeFrom(b, func() *Batch { return b.takeFirst(n) }), b
-		if q.awaited == b.element {
-			q.awaited = b.element.Next()
-		}
-		q.batches.MoveToBack(b.element) // so that a full queue refuses it last
+	q := c.nextQueueLocked(now)
+	c.pool.turns++
+	c.turns++
+	q.lastTurn, c.lastTurn, c.lastTurnAt = c.pool.turns, c.pool.turns, now
+	b := q.next(now)
+	call := b
+	if n := c.keysPerCall(b); b.Len() > n {
+		call, b.hasBegun = q.takeFrom(b, func() *Batch { return b.takeFirst(n) }), true
+		call.wait = b.wait
 	} else {
-		q.begun = b.nextOfSameLoader()
 		q.remove(b)
+	}
+	if b.line == inOrder {
+		call.startedBy, call.startedAt = q, now
 	}
 	if call.depth == 0 && call.Len() < c.keysPerCall(call) {
 		c.fillLocked(call, now)
@@ -255,12 +273,11 @@ func (c *Controller) takeTurnLocked(q *queue) {
 // of one key could then wait for another key of the same call.
 func (c *Controller) fillLocked(call *Batch, now int64) {
 	for _, q := range slices.Clone(c.queues) {
-		for q.depth == 0 && q.keys > 0 && !q.yields() {
+		for q.depth == 0 && q.keys > 0 {
 			b := q.next(now)
 			if call.Len()+b.Len() > c.keysPerCall(b) {
 				break
 			}
-			q.movedAt = now
 			q.remove(b)
 			call.absorb(b)
 		}

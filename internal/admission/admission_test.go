@@ -16,6 +16,10 @@ type testLoad struct {
 	key          string
 	depth        atomic.Int64
 	inBackground atomic.Bool
+	joined       atomic.Int64 // further callers
+	hasGone      atomic.Bool
+	patience     time.Duration
+	hidesCallers bool
 }
 
 // newLoad returns the load of a key. Its depth is the number of the key's leading dots. It is a reload if the key ends in a tilde.
@@ -26,16 +30,22 @@ func newLoad(key string) *testLoad {
 	return l
 }
 
-func (l *testLoad) Key() string          { return l.key }
-func (l *testLoad) IsInBackground() bool { return l.inBackground.Load() }
-func (l *testLoad) IsShared() bool       { return false }
-func (l *testLoad) Depth() int           { return int(l.depth.Load()) }
-func (l *testLoad) RaiseDepth(depth int) { l.depth.Store(max(l.depth.Load(), int64(depth))) }
+func (l *testLoad) Key() string             { return l.key }
+func (l *testLoad) IsInBackground() bool    { return l.inBackground.Load() }
+func (l *testLoad) Callers() (int, bool)    { return 1 + int(l.joined.Load()), !l.hasGone.Load() }
+func (l *testLoad) Patience() time.Duration { return l.patience }
+func (l *testLoad) HidesCallers() bool      { return l.hidesCallers }
+func (l *testLoad) Depth() int              { return int(l.depth.Load()) }
+func (l *testLoad) RaiseDepth(depth int)    { l.depth.Store(max(l.depth.Load(), int64(depth))) }
 
 // A rig is a Controller whose batches run until the test ends them.
 type rig struct {
 	*Controller
 	t *testing.T
+
+	// Of the callers that submit from now on.
+	patience     time.Duration
+	hidesCallers bool
 
 	mu      sync.Mutex // guards the fields below
 	events  []string   // since the last call of expect
@@ -86,7 +96,7 @@ func (r *rig) submit(batches ...string) {
 		b := NewBatch(r.t.Context(), len(strings.Fields(keys)), false)
 		for key := range strings.FieldsSeq(keys) {
 			l := newLoad(key)
-			r.loads[l.key] = l
+			l.patience, l.hidesCallers, r.loads[l.key] = r.patience, r.hidesCallers, l
 			b.Add(l)
 		}
 		r.Submit(b)
@@ -160,33 +170,6 @@ func (r *rig) serve(ends, next string) {
 	r.expect("run " + next)
 }
 
-func TestNewestGoesFirstOnceOldestIsLate(t *testing.T) {
-	withRig(t, 1, 1, func(r *rig) {
-		r.submit("a", "b", "c", "d", "e", "f", "g", "h")
-		r.expect("run a")
-		time.Sleep(usualPatience - 1)
-		r.serve("a", "b")
-		time.Sleep(time.Nanosecond)
-		r.serve("b", "h")
-		r.serve("h", "g")
-		r.serve("g", "f")
-		r.serve("f", "c") // the share of the oldest
-	})
-}
-
-func TestReloadWaitsForMissesUntilCallerJoinsIt(t *testing.T) {
-	withRig(t, 1, 1, func(r *rig) {
-		r.submit("a", "x~", "y~", "b")
-		r.expect("run a")
-		r.serve("a", "b")
-		r.loads["y~"].inBackground.Store(false)
-		time.Sleep(reviewInterval)
-		r.expect()
-		r.serve("b", "y~")
-		r.serve("y~", "x~")
-	})
-}
-
 func TestOneLongBatchDoesNotFillTheQueue(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		var keys strings.Builder
@@ -195,10 +178,9 @@ func TestOneLongBatchDoesNotFillTheQueue(t *testing.T) {
 		}
 		r.submit(keys.String(), "single")
 		r.expect("run 0")
-		r.Done(r.batch("0", 0))
-		r.expect("run 1")
-		r.Done(r.batch("1", 0))
-		r.expect("run single")
+		time.Sleep(time.Millisecond)
+		r.serve("0", "single")
+		r.serve("single", "1")
 	})
 }
 

@@ -12,8 +12,7 @@ import (
 // loader, which has one key unless that is a batch loader.
 type Batch struct {
 	ctx          context.Context
-	outer        *Batch    // whose loader is the caller; nil if that is no loader of this process
-	deadline     time.Time // of the caller outside of all loaders; zero if this process knows none
+	outer        *Batch // whose loader is the caller; nil if that is no loader of this process
 	mixesCallers bool
 	keyByKey     bool // even a batch loader gets its keys one by one
 
@@ -24,13 +23,16 @@ type Batch struct {
 	depth       int
 
 	// While the batch is queued. queue is nil at other times.
-	queue            *queue
-	element          *list.Element
-	queuedAt, lateAt int64 // see patience
+	queue   *queue
+	line    line
+	element *list.Element
+	wait
 
 	// While it runs. cache is nil until then.
 	cache      *Controller
 	startDepth int
+	startedBy  *queue // in order, and at startedAt; otherwise nil
+	startedAt  int64
 	deeper     chan struct{} // is closed when depth grows; nil while nobody asks
 	waits      int           // calls of Lend that have had no Reclaim yet
 	resumed    chan struct{} // is closed to end the wait in Reclaim; nil while the loader does not wait there
@@ -38,7 +40,8 @@ type Batch struct {
 	hasPermits bool
 	isOverdue  bool
 
-	isDone atomic.Bool
+	isDone        atomic.Bool
+	hasNestedCall atomic.Bool // a load that its loader needs has begun, in any cache
 
 	// The memory of tickets, if there is only one.
 	firstTicket  [1]ticket
@@ -46,18 +49,31 @@ type Batch struct {
 	spareTickets []ticket
 }
 
+// A wait describes the wait of a batch for its permits.
+type wait struct {
+	queuedAt  int64
+	joinedAt  int64         // when it was last put in order: at queuedAt, or for a further caller
+	rounds    float64       // how many times its calls would fill the limit, at least 1
+	allowed   time.Duration // until its most hurried caller gives up, or it is refused
+	callers   int           // of the load that has the most
+	hasBegun  bool          // some of its keys have had their call
+	isPatient bool          // see hasProvedPatient
+}
+
 // A ticket stands for a load from its Submit until it is done or refused, in whichever batch it is.
 type ticket struct {
 	load  Load
 	batch *Batch
 	next  *ticket // of the same key
+
+	counted int  // its callers when its batch was last put in order
+	holdsUp Load // a later load of the key that waits for this one to return, or nil
 }
 
 // NewBatch returns an empty batch with room for n loads. ctx is that of their caller, and has the values for the loader.
 // mixesCallers says that the loads are not all for that caller.
 func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 	b := &Batch{ctx: ctx, mixesCallers: mixesCallers}
-	b.deadline, _ = ctx.Deadline()
 	if b.tickets, b.spareTickets = b.firstPointer[:0], b.firstTicket[:]; n > 1 {
 		b.tickets, b.spareTickets = make([]*ticket, 0, n), make([]ticket, n)
 	}
@@ -65,7 +81,7 @@ func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 }
 
 // NestIn notes that the caller of a new batch is the loader of another.
-func (b *Batch) NestIn(outer *Batch) { b.outer, b.deadline = outer, outer.deadline }
+func (b *Batch) NestIn(outer *Batch) { b.outer = outer }
 
 // Add adds one of the n loads to a new batch.
 func (b *Batch) Add(l Load) {
@@ -125,9 +141,55 @@ func (b *Batch) isInBackground() bool {
 	return !slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.load.IsInBackground() })
 }
 
+// callers is [Load.Callers], together with the callers of the load that this one holds up.
+func (t *ticket) callers() (n int, isAwaited bool) {
+	if n, isAwaited = t.load.Callers(); t.holdsUp != nil {
+		more, isAlsoAwaited := t.holdsUp.Callers()
+		return n + more, isAwaited || isAlsoAwaited
+	}
+	return n, isAwaited
+}
+
+// isAwaited reports whether a caller waits for a load that has been queued. The news that a peer's caller has gone may come later than
+// a quick load ends, so a deadline counts too.
+func (t *ticket) isAwaited(now int64) bool {
+	n, isAwaited := t.callers()
+	patience := t.load.Patience()
+	return isAwaited && (n > 1 || patience == 0 || time.Duration(now-t.batch.queuedAt) <= patience)
+}
+
+func (t *ticket) wasJoined() bool {
+	n, _ := t.callers()
+	return n > t.counted
+}
+
+func (b *Batch) isAwaited(now int64) bool {
+	return slices.ContainsFunc(b.tickets, func(t *ticket) bool { return t.isAwaited(now) })
+}
+
+// wasJoined reports whether a load of the batch has further callers. Of a long batch, each review sees another part.
+func (b *Batch) wasJoined(review int) bool {
+	first := review % (1 + (b.Len()-1)/maxCountedKeys) * maxCountedKeys
+	return slices.ContainsFunc(b.tickets[first:min(first+maxCountedKeys, b.Len())], (*ticket).wasJoined)
+}
+
+// countCallers counts the callers of each load, and returns the greatest number.
+func (b *Batch) countCallers() (most int) {
+	for _, t := range b.tickets {
+		t.counted, _ = t.callers()
+		most = max(most, t.counted)
+	}
+	return most
+}
+
+// hasHadTurn reports whether the caller of a batch has had a call of a loader. That call is of little use without the others.
+func (b *Batch) hasHadTurn() bool {
+	return b.hasBegun || b.outer != nil && b.outer.hasNestedCall.Load()
+}
+
 // sibling returns an empty batch of the same caller.
 func (b *Batch) sibling() *Batch {
-	s := &Batch{ctx: b.ctx, outer: b.outer, deadline: b.deadline, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth}
+	s := &Batch{ctx: b.ctx, outer: b.outer, mixesCallers: b.mixesCallers, keyByKey: b.keyByKey, depth: b.depth}
 	s.tickets = s.firstPointer[:0]
 	return s
 }
@@ -155,19 +217,24 @@ func (b *Batch) takeFirst(n int) *Batch {
 	return first
 }
 
-// takeDeeper moves the loads that are deeper than the batch to a batch of their own. A loader waits for these, even if their
-// first caller has gone.
+// takeDeeper moves the loads that are deeper than the batch to a batch of their own.
 func (b *Batch) takeDeeper() *Batch {
-	deeper := b.sibling()
-	deeper.ctx, deeper.deadline = context.WithoutCancel(b.ctx), time.Time{}
+	return b.takeIf(func(t *ticket) bool { return depthOf(t.load) > b.depth })
+}
+
+// takeJoined moves the loads that have further callers to a batch of their own.
+func (b *Batch) takeJoined() *Batch { return b.takeIf((*ticket).wasJoined) }
+
+func (b *Batch) takeIf(moves func(*ticket) bool) *Batch {
+	taken := b.sibling()
 	for _, t := range b.takeAll() {
-		if depthOf(t.load) > b.depth {
-			deeper.adopt(t)
+		if moves(t) {
+			taken.adopt(t)
 		} else {
 			b.adopt(t)
 		}
 	}
-	return deeper
+	return taken
 }
 
 // absorb adds the loads of another caller's batch.

@@ -71,6 +71,9 @@ func (c *Controller) limitKeysLocked(b *Batch) (suspects *Batch) {
 		case k.waiting == nil:
 			to, waiting = b.sibling(), append(waiting, key)
 			to.waitsForKey = true
+			for earlier := first; earlier != nil; earlier = earlier.next {
+				earlier.holdsUp = t.load
+			}
 		default:
 			c.cfg.Merge(k.waiting.load, t.load)
 			waiting = append(waiting, key)

@@ -34,33 +34,21 @@ func (p *Pool) Usage() (running, limit int) {
 func (p *Pool) grantLocked() {
 	p.resuming = slices.DeleteFunc(p.resuming, (*Batch).tryResumeLocked)
 	for {
-		var best *queue
+		var best *Controller
 		for _, q := range p.queues {
-			if q.cache.canStartLocked(q.depth) && !q.yields() && (best == nil || q.goesBefore(best)) {
-				best = q
+			if q.cache.canStartLocked(q.depth) && (best == nil || q.cache.goesBeforeLocked(best)) {
+				best = q.cache
 			}
 		}
 		if best == nil {
 			return
 		}
-		p.turns++
-		best.lastTurn = p.turns
-		best.cache.takeTurnLocked(best)
+		best.takeTurnLocked()
 	}
 }
 
-// yields reports whether a queue has only reloads, while callers wait in its cache.
-func (q *queue) yields() bool {
-	return q.isBackground && slices.ContainsFunc(q.cache.queues, func(other *queue) bool {
-		return !other.isBackground && q.cache.canStartLocked(other.depth)
-	})
-}
-
-// goesBefore reports whether a queue gets a free permit rather than another.
-//
-// The queue whose cache runs the fewest calls of its depth goes first. So all caches that have work get equal numbers of permits,
-// however long their queues are and their loads take, and so do nested and direct loads. Queues with equal numbers take turns.
-// To put nested loads first would let a flood of pages shut out the callers who want a single row.
-func (q *queue) goesBefore(other *queue) bool {
-	return cmp.Or(cmp.Compare(q.running(), other.running()), cmp.Compare(q.lastTurn, other.lastTurn)) < 0
+// goesBeforeLocked reports whether a cache gets a free permit rather than another. The cache that has the fewest permits goes first, and
+// caches with equal numbers take turns. So all that have work get equal numbers, however long their queues are and their loads take.
+func (c *Controller) goesBeforeLocked(other *Controller) bool {
+	return cmp.Or(cmp.Compare(c.permits.used, other.permits.used), cmp.Compare(c.lastTurn, other.lastTurn)) < 0
 }

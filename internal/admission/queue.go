@@ -10,90 +10,122 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// A class says which batches of a cache share a queue. Queues take turns, so a GetMany holds up no caller that needs far less.
+// A class says which batches of a cache share a queue: those that are so much alike that the oldest is the most urgent.
 type class struct {
 	depth        int
 	size         int // 0 for one call of the loader, 1 for up to 8, 2 for up to 64, and so on
+	time         int // grows by 1 for four times as much time
+	callers      int // grows by 1 for twice as many callers, up to 16
+	isPatient    bool
 	isBackground bool
 }
+
+// A line is a part of a queue: see next.
+type line uint8
+
+const (
+	abandoned line = iota // no caller waits for these batches
+	late                  // passed over while the queue was overloaded
+	inOrder
+)
 
 // A queue holds batches that wait for permits. It exists while it has any.
 type queue struct {
 	class
-	cache   *Controller
-	batches list.List // of *Batch, the oldest first
-	begun   *Batch    // its caller has had a call of the loader, and needs more; nil if no caller does
-	keys    int
-	weight  int               // of the batches, as they count against MaxQueuedKeys
-	awaited *list.Element     // no caller waited for the batches before it; nil if that goes for all
-	lastOf  map[*Batch]*Batch // the latest batch of each loader
+	cache  *Controller
+	lines  [inOrder + 1]list.List // of *Batch, the oldest first
+	keys   int
+	weight int // of the batches, as they count against MaxQueuedKeys
 
-	lastTurn     uint64 // the pool's count of turns at the last one of this queue
-	movedAt      int64  // the time of that turn
-	picks        int    // counts the batches that have had their first turn
-	trend        trend
-	missedAt     time.Time     // the latest deadline that has passed while its batch was queued
-	lastPatience time.Duration // of the latest batch with a deadline; 0 if there was none
-	timer        *time.Timer   // runs review
+	lastTurn uint64 // the pool's count of turns at the last one of this queue
+	overload overload
+	timer    *time.Timer // runs review
+	reviews  int
 }
 
-// running returns how many calls of the queue's cache and depth run.
-func (q *queue) running() int { return q.cache.permits.byDepth[q.depth] }
-
-// rounds returns how many times over some keys would fill the calls that run. Loaders that wait for other keys stand in another
-// queue, so only 32 of them count (arbitrary).
-func (q *queue) rounds(keys int) float64 {
-	return float64(keys) / float64(q.cache.cfg.MaxBatch) / float64(max(min(q.running(), q.cache.permits.used+32), 1))
-}
-
-func (q *queue) oldest() *Batch { return q.batches.Front().Value.(*Batch) }
-func (q *queue) newest() *Batch { return q.batches.Back().Value.(*Batch) }
-
-// oldestAwaited returns the oldest batch for which a caller may still wait, or else the newest.
-func (q *queue) oldestAwaited() *Batch {
-	for ; q.awaited != nil; q.awaited = q.awaited.Next() {
-		b := q.awaited.Value.(*Batch)
-		if b.ctx.Err() == nil || b.mixesCallers || slices.ContainsFunc(b.tickets, func(t *ticket) bool { return t.load.IsShared() }) {
-			return b
-		}
-	}
-	return q.newest()
-}
-
-// nextOfSameLoader returns a neighbor in the queue that the same loader has submitted, on another goroutine. It returns nil if there is none.
-func (b *Batch) nextOfSameLoader() *Batch {
-	for _, e := range []*list.Element{b.element.Prev(), b.element.Next()} {
-		if e != nil && b.outer != nil && e.Value.(*Batch).outer == b.outer {
-			return e.Value.(*Batch)
-		}
-	}
-	return nil
-}
-
-// enqueueLocked puts a batch at the end of the queue of its class, or behind the others of its loader.
+// enqueueLocked queues a batch whose wait begins now.
 func (c *Controller) enqueueLocked(b *Batch) {
-	now := clock.Now()
-	class := class{depth: b.depth, size: (bits.Len(uint((b.Len()-1)/c.keysPerCall(b))) + 2) / 3, isBackground: b.isInBackground()}
-	i := slices.IndexFunc(c.queues, func(q *queue) bool { return q.class == class })
-	if i < 0 {
-		q := &queue{class: class, cache: c, lastTurn: c.pool.turns, movedAt: now, lastOf: make(map[*Batch]*Batch)}
-		q.timer = time.AfterFunc(reviewInterval, q.review)
-		i, c.queues, c.pool.queues = len(c.queues), append(c.queues, q), append(c.pool.queues, q)
-	}
-	q := c.queues[i]
-	b.queuedAt, b.lateAt = now, clock.After(now, q.patience(b))
-	b.queue, b.element = q, q.batches.PushBack(b)
-	if last := q.lastOf[b.outer]; last != nil && b.outer != nil {
-		q.batches.MoveAfter(b.element, last.element)
-	}
-	q.lastOf[b.outer] = b
-	q.awaited = cmp.Or(q.awaited, b.element)
-	q.count(b, 1)
+	limit := min(cmp.Or(c.permits.limit, MaxQueuedKeys), cmp.Or(c.pool.permits.limit, MaxQueuedKeys))
+	b.queuedAt, b.rounds = clock.Now(), max(float64(b.Len())/float64(c.keysPerCall(b))/float64(limit), 1)
+	c.requeueLocked(b, b.queuedAt)
 }
 
-func (q *queue) count(b *Batch, sign int) {
-	q.keys += sign * b.Len()
-	q.weight += sign * min(b.weight, maxCountedKeys)
+// requeueLocked puts a batch in order into the queue of its class, and takes it out of the one that it is in.
+func (c *Controller) requeueLocked(b *Batch, now int64) {
+	old := b.queue
+	if old != nil {
+		old.unlink(b)
+	}
+	b.joinedAt, b.callers = now, b.countCallers()
+	b.allowed = min(c.timeFor(b.rounds), c.patienceLocked(b))
+	q := c.queueOfLocked(class{
+		depth:        b.depth,
+		size:         (bits.Len(uint((b.Len()-1)/c.keysPerCall(b))) + 2) / 3,
+		time:         bits.Len64(uint64(b.allowed.Milliseconds())) / 2,
+		callers:      bits.Len(uint(min(b.callers, 16))),
+		isPatient:    b.isPatient,
+		isBackground: b.isInBackground(),
+	})
+	q.link(b, inOrder)
+	for e := b.element.Prev(); e != nil && batchOf(e).queuedAt > b.queuedAt; e = b.element.Prev() {
+		q.lines[inOrder].MoveBefore(b.element, e)
+	}
+	if old != nil {
+		old.endIfEmpty() // only now, so that it keeps its state if it has got the batch back
+	}
+}
+
+// timeFor returns how long a batch of so many rounds may wait.
+func (c *Controller) timeFor(rounds float64) time.Duration {
+	const longest = 1000 * time.Hour // so that no product overflows
+	return time.Duration(min(max(rounds*float64(c.cfg.LoadTimeout), float64(LongestWait(0))), float64(longest)))
+}
+
+// patienceLocked returns the shortest patience of a batch's callers. A peer that does not tell runs the same program, so its callers
+// are taken to be like the latest that did. Then they share that caller's queue, and what it learns.
+func (c *Controller) patienceLocked(b *Batch) time.Duration {
+	if b.Load(0).HidesCallers() {
+		return cmp.Or(b.Load(0).Patience(), c.lastPatience, clock.Never)
+	}
+	patience := time.Duration(clock.Never)
+	for _, t := range b.tickets {
+		patience = min(patience, cmp.Or(t.load.Patience(), patience))
+	}
+	if b.rounds == 1 && !b.isInBackground() {
+		c.lastPatience = patience
+	}
+	return patience
+}
+
+func (c *Controller) queueOfLocked(class class) *queue {
+	if i := slices.IndexFunc(c.queues, func(q *queue) bool { return q.class == class }); i >= 0 {
+		return c.queues[i]
+	}
+	q := &queue{class: class, cache: c, lastTurn: c.pool.turns, overload: overload{since: clock.Past, until: clock.Past}}
+	q.timer = time.AfterFunc(reviewInterval, q.review)
+	c.queues, c.pool.queues = append(c.queues, q), append(c.pool.queues, q)
+	return q
+}
+
+// first and last return the oldest and the newest batch of a line, or nil.
+func (q *queue) first(l line) *Batch { return batchOf(q.lines[l].Front()) }
+func (q *queue) last(l line) *Batch  { return batchOf(q.lines[l].Back()) }
+
+// all yields the batches of the queue, those first that are the least likely to be of use.
+func (q *queue) all(yield func(*Batch) bool) {
+	for l := range q.lines {
+		for e := q.lines[l].Front(); e != nil; e = e.Next() {
+			if !yield(batchOf(e)) {
+				return
+			}
+		}
+	}
+}
+
+// move puts a batch at the end of another line.
+func (q *queue) move(b *Batch, to line) {
+	q.unlink(b)
+	q.link(b, to)
 }
 
 // takeFrom returns the result of take, which moves loads out of a queued batch. If none are left, the batch leaves the queue.
@@ -107,17 +139,28 @@ func (q *queue) takeFrom(b *Batch, take func() *Batch) *Batch {
 }
 
 func (q *queue) remove(b *Batch) {
+	q.unlink(b)
+	q.endIfEmpty()
+}
+
+func (q *queue) link(b *Batch, to line) {
+	b.queue, b.line, b.element = q, to, q.lines[to].PushBack(b)
+	q.count(b, 1)
+}
+
+func (q *queue) unlink(b *Batch) {
 	q.count(b, -1)
-	if q.awaited == b.element {
-		q.awaited = b.element.Next()
-	}
-	if q.batches.Remove(b.element); q.lastOf[b.outer] == b {
-		delete(q.lastOf, b.outer)
-	}
-	if b.queue, b.element = nil, nil; q.begun == b {
-		q.begun = nil
-	}
-	if c, isThis := q.cache, func(other *queue) bool { return other == q }; q.batches.Len() == 0 {
+	q.lines[b.line].Remove(b.element)
+	b.queue, b.element = nil, nil
+}
+
+func (q *queue) count(b *Batch, sign int) {
+	q.keys += sign * b.Len()
+	q.weight += sign * min(b.weight, maxCountedKeys)
+}
+
+func (q *queue) endIfEmpty() {
+	if c, isThis := q.cache, func(other *queue) bool { return other == q }; q.keys == 0 {
 		c.queues, c.pool.queues = slices.DeleteFunc(c.queues, isThis), slices.DeleteFunc(c.pool.queues, isThis)
 		q.timer.Stop()
 	}
@@ -129,4 +172,11 @@ func (c *Controller) queuedLocked() (keys, weight int) {
 		keys, weight = keys+q.keys, weight+q.weight
 	}
 	return keys, weight
+}
+
+func batchOf(e *list.Element) *Batch {
+	if e == nil {
+		return nil
+	}
+	return e.Value.(*Batch)
 }

@@ -88,6 +88,7 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(k
 				}
 			case ctx.Err() != nil:
 				r.Err = ctx.Err()
+				w.path.callers.leave(a.call)
 			default:
 				open = append(open, a)
 				continue

@@ -20,7 +20,7 @@ import (
 
 const (
 	// callersInterval is how often owners are told of changes (arbitrary: most fetches that wait for no queue end sooner).
-	callersInterval = 20 * time.Millisecond
+	callersInterval = 10 * time.Millisecond
 
 	// longestPatience is what a peer is told of a caller without a deadline: see wire.Get.
 	longestPatience = time.Hour
@@ -31,12 +31,14 @@ func patienceOf(ctx context.Context, loader *loaderCall) (patience time.Duration
 	if deadline, ok := ctx.Deadline(); ok {
 		patience = max(time.Until(deadline), time.Millisecond)
 	}
-	if loader != nil {
-		if outer := callOf(loader.batch.Load(0)).Patience(); outer > 0 {
-			return min(outer, cmp.Or(patience, outer))
-		}
+	if loader == nil {
+		return patience
 	}
-	return patience
+	outer := callOf(loader.batch.Load(0)).Patience()
+	if _, mixesCallers := loader.batch.Context(); mixesCallers || outer == 0 {
+		return patience
+	}
+	return min(outer, cmp.Or(patience, outer))
 }
 
 // patienceForPeer returns the patience of the callers of a fetch, as the owner is told it.

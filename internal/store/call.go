@@ -53,7 +53,6 @@ type Call struct {
 	outerLoads   atomic.Pointer[[]uint64]   // see nested.go; nil while no loader waits for the call
 	leader       atomic.Pointer[Call]       // the load that this one follows, or nil
 	inBackground atomic.Bool                // see IsInBackground
-	isShared     atomic.Bool                // see IsShared
 	callers      callers
 	trace        atomic.Pointer[[]byte]
 	cancel       func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex
@@ -76,9 +75,6 @@ func (c *Call) RefreshesAhead() bool { return c.refreshesAhead }
 
 // IsInBackground reports whether the call replaces an entry that is still served, and no caller has joined it to wait for it.
 func (c *Call) IsInBackground() bool { return c.inBackground.Load() }
-
-// IsShared reports whether a caller has joined the call after its start, or another load or a Watcher waits for it.
-func (c *Call) IsShared() bool { return c.isShared.Load() }
 
 // ReplacesEntry reports whether the key had an entry, perhaps a stale one, when the call began.
 func (c *Call) ReplacesEntry() bool { return c.replacesEntry }
@@ -154,7 +150,6 @@ type watch struct {
 
 // Watch tells w of the end of a load, at once if it has ended.
 func (c *Call) Watch(w Watcher, i int) {
-	c.isShared.Store(true)
 	c.shard.mu.Lock()
 	hasEnded := c.hasEnded
 	if !hasEnded {

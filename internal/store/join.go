@@ -125,7 +125,6 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		if !how.InBackground && running.IsInBackground() {
 			running.inBackground.Store(false)
 		}
-		running.isShared.Store(true)
 		running.addCallersLocked(1, 1, how.Patience)
 		if follows {
 			running = s.followLocked(running)

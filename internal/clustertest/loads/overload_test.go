@@ -108,21 +108,21 @@ func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
 	}
 }
 
-func TestLastingOverloadIsRefusedAfterTwoSecondsAndKeepsOriginBusy(t *testing.T) {
+func TestLastingOverloadIsRefusedAfterLoadTimeoutAndKeepsOriginBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const load, maxLoads, rounds = 50 * time.Millisecond, 4, 160
-		cache := peercache.New("c", slowly(load), &peercache.Options{MaxLoads: maxLoads})
+		const load, maxLoads, rounds, timeout = 50 * time.Millisecond, 4, 160, 2 * time.Second
+		cache := peercache.New("c", slowly(load), &peercache.Options{MaxLoads: maxLoads, LoadTimeout: timeout})
 		var o outcomes
 		for _, key := range numbered("k", 2*rounds*maxLoads) {
 			o.get(t, cache, key)
 			time.Sleep(load / maxLoads / 2)
 		}
-		if s := cache.Stats(); s.Loads < rounds*maxLoads || s.QueuedLoads > 200 {
-			t.Errorf("%d loads, and %d are queued; want %d, and the excess of about two seconds", s.Loads, s.QueuedLoads, rounds*maxLoads)
+		if s := cache.Stats(); s.Loads < rounds*maxLoads || s.QueuedLoads > 330 {
+			t.Errorf("%d loads, and %d are queued; want %d, and the Gets of two seconds", s.Loads, s.QueuedLoads, rounds*maxLoads)
 		}
 		o.callers.Wait()
-		if first, last := quantile(o.refused, 0), quantile(o.refused, 1); first < 2*time.Second || last > 2100*time.Millisecond {
-			t.Errorf("callers were refused after %v to %v, want after two seconds", first, last)
+		if first, last := quantile(o.refused, 0), quantile(o.refused, 1); first < timeout || last > timeout+100*time.Millisecond {
+			t.Errorf("callers were refused after %v to %v, want after %v", first, last, timeout)
 		}
 		if s := cache.Stats(); s.Overloads != int64(len(o.refused)) || s.Loads != int64(len(o.served)) {
 			t.Errorf("Stats has %d overloads and %d loads, want %d and %d", s.Overloads, s.Loads, len(o.refused), len(o.served))
@@ -143,19 +143,19 @@ func TestLongGetManysWaitForEachOtherWithoutRefusal(t *testing.T) {
 	})
 }
 
-func TestFloodOfGetsDoesNotStarveGetMany(t *testing.T) {
+func TestGetManyEndsDuringFloodOfGets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cache := peercache.New("c", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 4})
 		var flood, many outcomes
-		for i := range 1000 { // twice the capacity
+		for i := range 5000 { // twice the capacity, for a minute
 			if flood.get(t, cache, fmt.Sprint(i)); i == 300 {
 				many.get(t, cache, numbered("many", 100)...)
 			}
 			time.Sleep(12 * time.Millisecond)
 		}
 		flood.callers.Wait()
-		if many.callers.Wait(); len(many.served) == 0 || many.served[0] > 6*time.Second {
-			t.Errorf("the GetMany was served after %v, want after 5 s, with half of the permits", many.served)
+		if many.callers.Wait(); len(many.served) == 0 || many.served[0] > 41*time.Second {
+			t.Errorf("the GetMany was served after %v, want within 40 s, with a sixteenth of the permits", many.served)
 		}
 	})
 }
@@ -222,9 +222,13 @@ func TestReloadsOfStaleValuesLeaveRoomForMisses(t *testing.T) {
 			}
 			time.Sleep(time.Millisecond)
 		}
-		if o.callers.Wait(); len(o.refused) > 0 || cache.Stats().Overloads == 0 {
+		o.callers.Wait()
+		time.Sleep(time.Minute)
+		if len(o.refused) > 0 || cache.Stats().Overloads == 0 {
 			t.Errorf("%d misses and %d loads in all were refused, want only reloads", len(o.refused), cache.Stats().Overloads)
 		}
-		time.Sleep(time.Minute)
+		if longest := quantile(o.served, 1); longest > 500*time.Millisecond {
+			t.Errorf("a miss has waited %v, want a small part of LoadTimeout", longest)
+		}
 	})
 }

@@ -1,0 +1,183 @@
+package admission
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+const tick = time.Millisecond
+
+// serveAll ends the running batch of the first key, and expects those of the others to run one after the other.
+func (r *rig) serveAll(keys ...string) {
+	r.t.Helper()
+	for i := range keys[1:] {
+		r.serve(keys[i], keys[i+1])
+	}
+}
+
+func numbered(prefix string, n int) (keys []string) {
+	for i := range n {
+		keys = append(keys, fmt.Sprint(prefix, i))
+	}
+	return keys
+}
+
+// overload makes a queue with one permit overloaded, by three loads whose callers leave a second after they came. The keys are queued
+// at the same time as those, so they are late afterwards. "fresh" runs then.
+func (r *rig) overload(keys ...string) {
+	r.t.Helper()
+	r.submit("first", "w0", "w1", "w2")
+	r.submit(keys...)
+	r.expect("run first")
+	time.Sleep(time.Second - tick)
+	r.submit("fresh")
+	r.serve("first", "w0")
+	for i, next := range []string{"w1", "w2", "fresh"} {
+		wasted := fmt.Sprint("w", i)
+		r.loads[wasted].hasGone.Store(true)
+		r.serve(wasted, next)
+	}
+}
+
+func TestCalmQueueStaysInOrderHoweverLongItsCallersWait(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "b", "c")
+		r.expect("run a")
+		time.Sleep(rigTimeout - time.Second)
+		r.submit("d")
+		r.serveAll("a", "b", "c", "d")
+	})
+}
+
+func TestCallerWithDeadlineOvertakesAfterQuarterOfItsTime(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "b", "c")
+		r.expect("run a")
+		time.Sleep(time.Second)
+		r.patience = time.Second
+		r.submit("hurried")
+		time.Sleep(time.Second/4 - tick)
+		r.serve("a", "b")
+		time.Sleep(tick)
+		r.serveAll("b", "hurried", "c")
+	})
+}
+
+func TestLoadWithManyCallersOvertakes(t *testing.T) {
+	for name, queued := range map[string][]string{
+		"of a Get":                   {"popular"},
+		"of a job":                   {"j0 j1 popular j2"},
+		"behind others of its key":   {"popular", "popular", "popular"},
+		"that was a reload at first": {"popular~"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRig(t, 1, 1, func(r *rig) {
+				r.submit("a", "b")
+				r.expect("run a")
+				time.Sleep(time.Second)
+				r.submit(queued...)
+				key := "popular" + strings.Repeat("~", strings.Count(queued[0], "~"))
+				r.loads[key].joined.Store(9)
+				r.loads[key].inBackground.Store(false)
+				time.Sleep(time.Second)
+				r.serve("a", key)
+			})
+		})
+	}
+}
+
+func TestLoadWhoseCallersHaveGoneGoesLastUntilAnotherComes(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "gone", "wanted", "b", "c")
+		r.expect("run a")
+		r.loads["gone"].hasGone.Store(true)
+		r.loads["wanted"].hasGone.Store(true)
+		r.serve("a", "b")
+		r.loads["wanted"].joined.Store(1)
+		r.loads["wanted"].hasGone.Store(false)
+		time.Sleep(reviewInterval + tick)
+		r.serveAll("b", "wanted", "c", "gone")
+	})
+}
+
+func TestJobAndReloadGetTurnsBesideMoreUrgentCallers(t *testing.T) {
+	for waiting, key := range map[string]string{strings.Join(numbered("j", 100), " "): "j0", "reload~": "reload~"} {
+		withRig(t, 1, 1, func(r *rig) {
+			gets := numbered("get", leastShare+1)
+			r.submit(append(gets, waiting)...)
+			r.expect("run get0")
+			time.Sleep(rigTimeout / 2)
+			r.serveAll(gets[:leastShare]...)
+			r.serveAll(gets[leastShare-1], key, gets[leastShare])
+		})
+	}
+}
+
+func TestOverloadedQueuePassesOverLateBatchesForAWhile(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.overload("late0", "late1")
+		time.Sleep(shortestHold)
+		r.submit("a", "b")
+		time.Sleep(time.Second)
+		r.submit("c")
+		r.serveAll("fresh", "a", "b", "c", "late1", "late0")
+	})
+}
+
+func TestOverloadedQueueRefusesLoadsWhoseCallersHaveGone(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.overload("gone", "late")
+		r.loads["gone"].hasGone.Store(true)
+		time.Sleep(2 * reviewInterval)
+		r.expect("overloaded gone")
+	})
+}
+
+func TestLateCallerThatKeepsWaitingIsServed(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.overload("worker")
+		time.Sleep(rigTimeout / 2)
+		r.submit("new")
+		r.serveAll("fresh", "worker", "new")
+	})
+}
+
+func TestLoadsThatAreSlowerThanTheirDeadlinesChangeNoOrder(t *testing.T) {
+	withRig(t, 4, 1, func(r *rig) {
+		r.patience = time.Second
+		first, slow := numbered("first", 4), numbered("slow", 4)
+		r.submit(append(first, slow...)...)
+		r.expect("run first0", "run first1", "run first2", "run first3")
+		r.submit("stays") // so that the queue does not end
+		for i := range first {
+			r.serve(first[i], slow[i])
+		}
+		time.Sleep(time.Second - tick)
+		r.submit("a", "b", "c", "d")
+		time.Sleep(time.Second * 3 / 4)
+		r.submit("new")
+		for i, next := range []string{"a", "b", "c", "d"} {
+			r.serve(slow[i], next)
+		}
+	})
+}
+
+// A peer of an earlier release never says that a caller has gone, so its late load must not be taken for that of a patient caller.
+func TestLoadOfPeerThatHidesItsCallersSharesTheFateOfOthers(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.patience = time.Second
+		r.overload("late")
+		r.submit("own")
+		r.patience, r.hidesCallers = 0, true
+		r.submit("hidden")
+		time.Sleep(time.Second * 3 / 4)
+		r.expect("overloaded late")
+		r.submit("a", "b")
+		r.serve("fresh", "a")
+		time.Sleep(rigTimeout * 3 / 4)
+		r.expect("overloaded own")
+		r.serveAll("a", "b", "hidden")
+	})
+}

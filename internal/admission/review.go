@@ -1,0 +1,118 @@
+package admission
+
+import (
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// This file refuses queued batches, and moves those whose callers have changed to another queue.
+
+const (
+	// reviewInterval is how often a queue is searched for such batches (arbitrary).
+	reviewInterval = 50 * time.Millisecond
+
+	// MaxQueuedKeys bounds the memory of a cache's queues, to some tens of megabytes.
+	MaxQueuedKeys = 1 << 16
+
+	// maxCountedKeys is how many keys of one batch count against MaxQueuedKeys at most, so that one GetMany, however long, leaves
+	// room for other callers. A review looks at no more keys of a batch either.
+	maxCountedKeys = MaxQueuedKeys / 4
+)
+
+// weightOf returns as how many keys a load counts against MaxQueuedKeys: one for each KiB of its key.
+func weightOf(l Load) int { return max((len(l.Key())+1023)/1024, 1) }
+
+// LongestWait returns how long a batch stays queued at most, if its calls of the loader can all run at once.
+func LongestWait(loadTimeout time.Duration) time.Duration { return max(loadTimeout, time.Second) }
+
+// review runs every reviewInterval while the queue has batches.
+func (q *queue) review() {
+	c := q.cache
+	c.pool.mu.Lock()
+	defer c.unlock()
+	if q.keys == 0 {
+		return
+	}
+	q.timer.Reset(reviewInterval)
+	q.reviews++
+	now := clock.Now()
+	var refused, joined, gone, patient []*Batch
+	for b := range q.all {
+		switch {
+		case q.hasWaitedTooLong(b, now):
+			refused = append(refused, b)
+		case b.wasJoined(q.reviews):
+			joined = append(joined, b)
+		case b.line != abandoned && q.isAbandoned(b, now):
+			gone = append(gone, b)
+		case q.hasProvedPatient(b, now):
+			patient = append(patient, b)
+		}
+	}
+	for _, b := range gone {
+		q.abandon(b, now)
+	}
+	for _, b := range joined {
+		if b.rounds > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoined() }) {
+			c.enqueueLocked(q.takeFrom(b, b.takeJoined)) // the rest of a job is no more urgent than before
+		} else {
+			c.requeueLocked(b, now)
+		}
+	}
+	for _, b := range patient {
+		b.isPatient = true
+		c.requeueLocked(b, now)
+	}
+	c.refuseLocked(refused...)
+}
+
+// hasWaitedTooLong reports whether a batch is to be refused.
+func (q *queue) hasWaitedTooLong(b *Batch, now int64) bool {
+	waited, longest := time.Duration(now-b.queuedAt), LongestWait(q.cache.cfg.LoadTimeout)
+	if waited < longest {
+		// Its key may have a later load that waits for it, and an outer loader that waits keeps another from starting.
+		return q.state(now) == overloaded && b.line == abandoned && !b.isAwaited(now)
+	}
+	// A long GetMany may wait for others of its size, but not for a cache that stands still, nor without its caller.
+	standsStill := now >= clock.After(q.cache.lastTurnAt, longest)
+	return standsStill || !b.isAwaited(now) || !b.hasBegun && waited >= q.cache.timeFor(b.rounds)
+}
+
+// hasProvedPatient reports whether the caller of a late batch has waited clearly longer than the lost callers, and for half of its time.
+// A caller without a deadline may be a worker or may hang up soon, and only this tells them apart.
+func (q *queue) hasProvedPatient(b *Batch, now int64) bool {
+	return b.line == late && time.Duration(now-b.joinedAt) >= max(q.overload.lostAfter*3/2, b.allowed/2) && !b.Load(0).HidesCallers()
+}
+
+// makeRoomLocked refuses batches of the longest queues, until MaxQueuedKeys holds.
+func (c *Controller) makeRoomLocked() {
+	for _, weight := c.queuedLocked(); weight > MaxQueuedKeys; _, weight = c.queuedLocked() {
+		var oldest *Batch
+		for oldest = range slices.MaxFunc(c.queues, func(a, b *queue) int { return a.weight - b.weight }).all {
+			if !oldest.hasBegun || oldest.line == abandoned {
+				break
+			}
+		}
+		c.refuseLocked(oldest)
+	}
+}
+
+// refuseLocked refuses queued batches.
+func (c *Controller) refuseLocked(batches ...*Batch) {
+	for _, b := range batches {
+		why := CacheOverloaded
+		if c.permits.canStart(b.depth) {
+			why = PoolOverloaded
+		}
+		c.refusals = append(c.refusals, refusal{b.loads(), why})
+		if now := clock.Now(); !b.queue.isBackground && b.isAwaited(now) {
+			c.strainedUntil = max(c.strainedUntil, clock.After(now, shortestHold))
+		}
+		b.queue.remove(b)
+	}
+	for _, b := range batches { // only now, because this may submit loads, which change the queues
+		c.freeKeysLocked(b)
+	}
+}
