@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -25,26 +26,27 @@ type period struct {
 }
 
 func TestLookJudgesThePresent(t *testing.T) {
+	const past = 24 * time.Second
 	const busy, quiet, quick = 20 * time.Millisecond, 7 * time.Second, 3 * time.Millisecond
 	const well, fails, slow = "All is well", "Cache users: 100 % of the loads fail", "Cache users: the origin is slow"
 	for name, tt := range map[string]struct {
 		past, present period
 		want          string
 	}{
-		"an outage has begun":         {period{time.Minute, busy, quick, 0}, period{2 * time.Second, busy, quick, 1}, fails},
-		"an outage has ended":         {period{time.Minute, busy, quick, 1}, period{2 * time.Second, busy, quick, 0}, well},
-		"a tenth of the loads fail":   {period{time.Minute, busy, quick, 0}, period{2 * time.Second, busy, quick, 10}, "of the loads fail"},
-		"a hundredth fails":           {period{time.Minute, busy, quick, 100}, period{time.Second, busy, quick, 100}, well},
-		"the origin has become slow":  {period{time.Minute, busy, quick, 0}, period{5 * time.Second, busy, 2 * time.Second, 0}, slow},
-		"the origin is quick again":   {period{time.Minute, busy, 2 * time.Second, 0}, period{5 * time.Second, busy, quick, 0}, well},
-		"quiet, in an outage":         {period{time.Minute, busy, quick, 0}, period{66 * time.Second, quiet, quick, 1}, fails},
-		"quiet, after an outage":      {period{time.Minute, busy, quick, 1}, period{66 * time.Second, quiet, quick, 0}, well},
-		"quiet, with one failure":     {period{time.Minute, busy, quick, 0}, period{66 * time.Second, quiet, quick, 8}, well},
-		"quiet, with a slow origin":   {period{time.Minute, busy, quick, 0}, period{66 * time.Second, quiet, 2 * time.Second, 0}, slow},
-		"quiet, and the loader hangs": {period{time.Minute, busy, quick, 0}, period{75 * time.Second, quiet, 90 * time.Second, 0}, fails},
-		"idle since an outage":        {period{time.Minute, busy, quick, 1}, period{66 * time.Second, time.Hour, quick, 0}, well},
+		"an outage has begun":         {period{past, busy, quick, 0}, period{2 * time.Second, busy, quick, 1}, fails},
+		"an outage has ended":         {period{past, busy, quick, 1}, period{2 * time.Second, busy, quick, 0}, well},
+		"a tenth of the loads fail":   {period{past, busy, quick, 0}, period{2 * time.Second, busy, quick, 10}, "of the loads fail"},
+		"a hundredth fails":           {period{past, busy, quick, 100}, period{time.Second, busy, quick, 100}, well},
+		"the origin has become slow":  {period{past, busy, quick, 0}, period{5 * time.Second, busy, 2 * time.Second, 0}, slow},
+		"the origin is quick again":   {period{past, busy, 2 * time.Second, 0}, period{5 * time.Second, busy, quick, 0}, well},
+		"quiet, in an outage":         {period{past, busy, quick, 0}, period{66 * time.Second, quiet, quick, 1}, fails},
+		"quiet, after an outage":      {period{past, busy, quick, 1}, period{66 * time.Second, quiet, quick, 0}, well},
+		"quiet, with one failure":     {period{past, busy, quick, 0}, period{66 * time.Second, quiet, quick, 8}, well},
+		"quiet, with a slow origin":   {period{past, busy, quick, 0}, period{66 * time.Second, quiet, 2 * time.Second, 0}, slow},
+		"quiet, and the loader hangs": {period{past, busy, quick, 0}, period{75 * time.Second, quiet, 90 * time.Second, 0}, fails},
+		"idle since an outage":        {period{past, busy, quick, 1}, period{66 * time.Second, time.Hour, quick, 0}, well},
 		"quick failures are not the usual time": {
-			period{time.Minute, busy, 0, 1}, period{10 * time.Second, busy, 200 * time.Millisecond, 0}, well,
+			period{past, busy, 0, 1}, period{10 * time.Second, busy, 200 * time.Millisecond, 0}, well,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -59,7 +61,7 @@ func TestLookJudgesThePresent(t *testing.T) {
 					tt.present.run(ctx, users[0], &loads, nil)
 				}()
 				time.Sleep(tt.past.lasts / 2)
-				get(t, polled, "?format=json") // as by a check that runs every minute or so
+				get(t, polled, "?format=json") // as by a check that runs now and then
 				time.Sleep(tt.past.lasts/2 + tt.present.lasts)
 				for _, h := range []struct {
 					name string
@@ -105,6 +107,26 @@ func loadAsKeySays(_ context.Context, key string) (string, time.Duration, error)
 		return "", 0, clustertest.ErrDown
 	}
 	return key, time.Hour, nil
+}
+
+func TestFirstLookFindsRefusalsThatItHasNotWatched(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 1)
+		origin := &clustertest.Origin{Delay: 500 * time.Millisecond}
+		users := cachetest.Caches(c, "users", origin.Load, &peercache.Options{MaxLoads: 1, LoadTimeout: time.Second})
+		var burst sync.WaitGroup
+		for i := range 20 {
+			burst.Go(func() { _, _ = users[0].Get(t.Context(), fmt.Sprint(i)) })
+		}
+		burst.Wait()
+		for _, want := range []string{"Cache users turned away keys", "All is well"} {
+			time.Sleep(20 * time.Second)
+			w := get(t, status.Handler(c.Node(0), nil), "?format=json")
+			if got := decode[figures](t, w).Verdict; !strings.HasPrefix(got, want) || strings.Contains(w.Body.String(), "RefusedAgo") {
+				t.Errorf("got the verdict %q, want %q, and no field RefusedAgo", got, want)
+			}
+		}
+	})
 }
 
 func TestFirstLookTakesOneSecondMore(t *testing.T) {

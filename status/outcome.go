@@ -15,36 +15,41 @@ const fewestCalls = 3
 
 // An outcome says how the loads of a cache end at present, in all processes.
 type outcome struct {
-	counts rates // not per second; only those of loads
+	counts     rates         // not per second; only those of loads
+	refusedAgo time.Duration // since a load was last turned away, 0 if none is known to have been
 }
 
 // outcomeOf returns the outcome of the loads that the page has watched. If these are few, it returns that of the last calls
 // that the processes remember. Releases up to b01a175 remember none.
 func (r recent) outcomeOf(cache string) outcome {
-	var watched outcome
+	latest := r.latest[cache]
+	watched := outcome{refusedAgo: latest.refusedAgo}
 	watched.counts.add(r.now[cache], r.nowSpan.Seconds())
 	// The calls include those of VerifyEvery, and the loads do not.
-	if latest := r.latest[cache]; math.Round(min(watched.counts.loadCalls, watched.counts.loads)) < latest.counts.loadCalls {
+	if math.Round(min(watched.counts.loadCalls, watched.counts.loads)) < latest.counts.loadCalls {
 		return latest
 	}
 	return watched
 }
 
-// takeLoaderCalls returns the outcome of the last calls of each cache's loader in the whole cluster. It removes the calls from the
-// reports, because they are no part of the page's JSON.
+// takeLoaderCalls returns the outcome of the last calls of each cache's loader in the whole cluster. It removes the calls and refusals from
+// the reports, because they are no part of the page's JSON.
 func (c *cluster) takeLoaderCalls() map[string]outcome {
-	byCache := make(map[string][]report.LoaderCall)
+	byCache, refusedAgo := make(map[string][]report.LoaderCall), make(map[string]time.Duration)
 	for i := range c.Nodes {
 		for j := range c.Nodes[i].Caches {
 			cache := &c.Nodes[i].Caches[j]
 			byCache[cache.Name] = append(byCache[cache.Name], cache.LoaderCalls[:min(len(cache.LoaderCalls), report.MaxLoaderCalls)]...)
-			cache.LoaderCalls = nil
+			if ago := cache.RefusedAgo; ago > 0 {
+				refusedAgo[cache.Name] = min(ago, cmp.Or(refusedAgo[cache.Name], ago))
+			}
+			cache.LoaderCalls, cache.RefusedAgo = nil, 0
 		}
 	}
 	outcomes := make(map[string]outcome)
 	for name, calls := range byCache {
 		slices.SortFunc(calls, func(a, b report.LoaderCall) int { return cmp.Compare(a.Ago, b.Ago) })
-		var o outcome
+		o := outcome{refusedAgo: refusedAgo[name]}
 		for _, call := range calls[:min(len(calls), report.MaxLoaderCalls)] {
 			o.add(call)
 		}

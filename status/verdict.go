@@ -21,6 +21,9 @@ const (
 	// warnedFor is how long a warning counts. Most are repeated each minute until they are cured.
 	warnedFor = 90 * time.Second
 
+	// refusedFor is how long a load that was turned away counts. Under an overload, refusals come in bursts.
+	refusedFor = 30 * time.Second
+
 	unacknowledgedFor = time.Second // most peers acknowledge in milliseconds
 	mostLag           = 5 * time.Second
 	mostErrors        = 0.05 // of all loads
@@ -252,6 +255,8 @@ func (c *cluster) judgeCaches() {
 		}
 		if overloads := c.recent.now[s.name].overloads; overloads > 0 {
 			c.problem("Cache %s turned away %s a second: the loader is too slow for MaxLoads.", s.name, rate(overloads))
+		} else if ago := loads.refusedAgo; ago > 0 && ago < refusedFor {
+			c.problem("Cache %s turned away keys %s ago: the loader is too slow for MaxLoads.", s.name, age(ago))
 		}
 	}
 }
