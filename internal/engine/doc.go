@@ -23,6 +23,7 @@
 //	undecodable.go  loads values again that this process cannot decode
 //	toolarge.go     loads values again that no message can carry
 //	receive.go      stores the entries that a peer sets or pushes
+//	setqueue.go     stores the value of a Set at its owner, and lets one of concurrent Sets win
 //	namedstore.go   a store as the cluster sees it, and the sending of its entries to their holders
 //	guests.go       values of another type than the cache's, during a deploy; guest.go has those of one type
 //	cascade.go      the prefixes that a removal of keys drops too
