@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,6 +33,7 @@ type service struct {
 	pause       time.Duration // between two reads; default half a second
 	noWrites    bool
 	hasRegistry bool // in place of gossip
+	hasRareKeys bool // each key is read once in 75 seconds, so its value has always expired
 	hasBadKey   bool // one in a hundred reads is for a key whose load fails
 }
 
@@ -112,6 +114,9 @@ func (s *scenario) newCache(svc service, node *peercache.Node) *peercache.Cache[
 // read makes the n-th read of the service. Its errors are for the page and the alerts to find.
 func (s *scenario) read(ctx context.Context, svc service, n int) {
 	cache, key := s.cacheFor(n), keyOf(n)
+	if svc.hasRareKeys {
+		key = strconv.Itoa(n % 150)
+	}
 	if svc.hasBadKey && n%100 == 0 {
 		key = badKey
 	}

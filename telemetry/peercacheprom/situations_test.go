@@ -59,7 +59,7 @@ var healthySituations = []situation{
 	{name: "no loader", service: service{loader: noLoader}},
 	{name: "GetOrLoad", service: service{loader: getOrLoad}},
 	{name: "a batch loader", service: service{loader: batchLoader, options: peercache.Options{MaxBatch: 2}}},
-	{name: "StaleFor", isQuick: true, service: service{options: peercache.Options{StaleFor: time.Hour}}},
+	{name: "StaleFor", isQuick: true, service: service{options: peercache.Options{StaleFor: time.Hour}, hasRareKeys: true}},
 	{name: "StaleFor and a rare error", service: service{options: peercache.Options{StaleFor: time.Hour, ErrorTTL: time.Second}, hasBadKey: true}},
 	{name: "NotFoundTTL", service: service{options: peercache.Options{NotFoundTTL: time.Second}}},
 	{name: "Replicas", service: service{options: peercache.Options{Replicas: 1}}},
