@@ -70,8 +70,8 @@ func TestRivalIsProcessThatMayAnswerAtOwnURL(t *testing.T) {
 				do(l)
 			}
 			l.setState(s)
-			if _, _, got := l.rival(); got != (s <= tt.want) || len(l.failedPeers()) > 0 {
-				t.Errorf("%s: in state %d there is a rival: %t, and %d have failed; want %t and none", name, s, got, len(l.failedPeers()), !got)
+			if _, _, got := l.rival(); got != (s <= tt.want) || l.newFailures() > 0 {
+				t.Errorf("%s: in state %d there is a rival: %t, want %t; or it counts as failed", name, s, got, s <= tt.want)
 			}
 		}
 	}
@@ -146,8 +146,8 @@ func TestAddressConcernsOnlyFailedMemberThatHadIt(t *testing.T) {
 		time.Sleep(failureShown)
 		l.forgetFailed(elsewhere)
 		l.noteRejoin(elsewhere, 0)
-		if _, ok := l.mayRejoin(elsewhere); ok {
-			t.Error("a packet from another address brings a member back")
+		if _, ok := l.mayRejoin(elsewhere); ok || l.get(followed().name()).rejoins > 0 {
+			t.Error("a packet from another address, or an exchange with it, counts for the member")
 		}
 		for _, want := range []int{maxRejoins, 2 * maxRejoins} { // before and after all have forgotten its death
 			n, ok := l.mayRejoin(followedAddr)
