@@ -88,9 +88,6 @@ func (v view) Time() string { return v.at.UTC().Format("15:04:05 UTC") }
 
 // Span says which time the rates are from.
 func (v view) Span() string {
-	if v.recent.span == 0 {
-		return "since the processes started"
-	}
 	return "in the last " + age(max(v.recent.span, time.Second))
 }
 
@@ -180,7 +177,7 @@ func (v view) CacheRows() []cacheRow {
 			Entries: count(s.entries), Bytes: size(s.bytes), MaxBytes: size(s.maxBytes),
 			Filled: percent(float64(s.bytes) / float64(s.maxBytes)),
 		}
-		row.Spared = percent((r.gets - min(r.loads, r.gets)) / r.gets) // reloads and checks are loads without a Get
+		row.Spared = percent((r.gets - min(r.loads+r.clusterMisses, r.gets)) / r.gets) // reloads and checks are loads without a Get
 		if r.loadCalls > 0 {
 			row.LoadTime = age(time.Duration(r.loadSeconds / r.loadCalls * float64(time.Second)))
 			row.SlowLoads = "> " + age(longestLoad)
@@ -194,8 +191,8 @@ func (v view) CacheRows() []cacheRow {
 		if s.maxBytes > 0 {
 			row.FilledWidth = int(100 * min(max(float64(s.bytes)/float64(s.maxBytes), 0), 1))
 		}
-		if row.Parts = partsOf(r, "peers"); !s.hasLoader {
-			row.Spared, row.Running, row.Parts = "–", "no loader", partsOf(r, "peers, or misses")
+		if row.Parts = partsOf(r, s.hasLoader); !s.hasLoader {
+			row.Running = "no loader"
 		}
 		row.LoadPlot = v.plot(func(p point) float64 { return p.caches[s.name].loads }, 0)
 		row.HitPlot = v.plot(func(p point) float64 { return p.caches[s.name].hits / p.caches[s.name].gets }, 1)
@@ -252,10 +249,17 @@ func (v view) Events() (rows []eventRow) {
 }
 
 // partsOf says where the answers to Gets came from. Gets that share a load or a fetch count as answered
-// by a peer, unless there are more loads. peers is the name of that part.
-func partsOf(r rates, peers string) (parts []part) {
+// by a peer, unless there are more loads.
+func partsOf(r rates, hasLoader bool) (parts []part) {
 	missed := max(r.gets-r.hits, 0)
-	loaded := min(r.loads, missed)
+	loaded := min(r.loads+r.clusterMisses, missed)
+	origin := "loads"
+	switch {
+	case r.loads > 0 && r.clusterMisses > 0:
+		origin = "loads and misses"
+	case r.loads == 0 && !hasLoader:
+		origin = "misses"
+	}
 	x := 0.0
 	for _, p := range []struct {
 		name, class string
@@ -264,8 +268,8 @@ func partsOf(r rates, peers string) (parts []part) {
 		{"own entries", "own", r.hits - r.copyHits - r.staleHits},
 		{"copies", "copy", r.copyHits},
 		{"expired values", "stale", r.staleHits},
-		{peers, "peer", missed - loaded},
-		{"loads", "load", loaded},
+		{"peers", "peer", missed - loaded},
+		{origin, "load", loaded},
 	} {
 		share := min(max(p.rate/r.gets, 0), 1)
 		if math.IsNaN(share) {

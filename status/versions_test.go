@@ -2,12 +2,13 @@ package status_test
 
 import (
 	"html"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/status"
 )
@@ -30,19 +31,25 @@ func TestPageShowsThatTwoVersionsAreInUse(t *testing.T) {
 	})
 }
 
-func TestMissesWithoutLoaderAreNoProblem(t *testing.T) {
+func TestPageTellsMissesFromHitsOfPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
-		for i := range c.Len() {
-			peercache.New[string]("pages", nil, &peercache.Options{Node: c.Node(i)})
+		caches := cachetest.Caches[string](c, "pages", nil, &peercache.Options{CopyTTL: -1})
+		set, missing := clustertest.OwnedBy(t, c, caches[0], "set", 1), clustertest.OwnedBy(t, c, caches[0], "missing", 1)
+		if err := caches[0].Set(t.Context(), set, "page", time.Hour); err != nil {
+			t.Fatal(err)
 		}
-		for cache := range c.Node(0).Caches() {
-			for i := range 100 {
-				_, _ = cache.(*peercache.Cache[string]).Get(t.Context(), strconv.Itoa(i))
+		handler := status.Handler(c.Node(0), nil)
+		get(t, handler, "")
+		for range 25 {
+			_, _ = caches[0].Get(t.Context(), set)
+			for range 3 {
+				_, _ = caches[0].Get(t.Context(), missing)
 			}
 		}
-		page := get(t, status.Handler(c.Node(0), nil), "").Body.String()
-		for _, want := range []string{"All is well", "no loader", `"Without the origin" class="n">–<`} {
+		time.Sleep(5 * time.Second)
+		page := strings.ReplaceAll(get(t, handler, "").Body.String(), "\u00a0", " ")
+		for _, want := range []string{"All is well", "no loader", `"Without the origin" class="n">25`, "<title>peers: 25", "<title>misses: 75"} {
 			if !strings.Contains(page, want) {
 				t.Errorf("the page lacks %q", want)
 			}

@@ -51,7 +51,7 @@ func (p producer) Produce(ctx context.Context) ([]metricdata.ScopeMetrics, error
 // counted has the thing that a metric counts, by its name without "peercache_" and "_total".
 var counted = map[string]string{
 	"gets": "key", "loads": "key", "fetches": "key", "overloads": "key", "served": "key", "fallback_loads": "key",
-	"hedges": "key", "handoff_hits": "key", "failovers": "key", "loads_waiting": "key",
+	"cluster_misses": "key", "hedges": "key", "handoff_hits": "key", "failovers": "key", "loads_waiting": "key",
 	"entries": "entry", "handed_off": "entry", "evictions": "entry", "expirations": "entry",
 	"verified": "entry", "mismatches": "entry", "unstable": "entry", "left_behind": "entry", "peers_left_behind": "entry",
 	"loads_running": "call", "loads_limit": "call", "node_loads_running": "call", "node_loads_limit": "call", "invalidations_partial": "call",

@@ -186,3 +186,25 @@ peercache_entries{cache="shared"} 0
 		}
 	})
 }
+
+func TestMetricsTellMissFromHitOfPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 2)
+		pages := cachetest.Caches[string](c, "pages", nil, nil)[0]
+		for _, key := range []string{"a", "b", "c", "d"} {
+			if err := pages.Set(t.Context(), key, "page", 0); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, _ = pages.Get(t.Context(), "missing")
+		_, _ = pages.GetMany(t.Context(), []string{"a", "b", "c", "d", "e", "f"})
+		want := `
+# HELP peercache_cluster_misses_total Gets for which no process had a value, in a cache without a loader.
+# TYPE peercache_cluster_misses_total counter
+peercache_cluster_misses_total{cache="pages"} 3
+`
+		if err := testutil.CollectAndCompare(peercacheprom.New(c.Node(0)), strings.NewReader(want), "peercache_cluster_misses_total"); err != nil {
+			t.Error(err)
+		}
+	})
+}
