@@ -28,7 +28,7 @@ func TestPromisesHoldInBusyCluster(t *testing.T) {
 			}
 			synctest.Test(t, func(t *testing.T) {
 				newTrial(t, seed, plan{
-					scenario: s, discovery: discoveryOf(seed), busy: true, noClear: true, nodes: 5, users: 6,
+					scenario: s, discovery: discoveryOf(seed), busy: true, callbacks: s.name == "busy deploys", noClear: true, nodes: 5, users: 6,
 					pace: 100 * time.Millisecond, work: time.Millisecond, ttls: []time.Duration{time.Hour},
 					options: peercache.Options{MaxTTL: time.Hour, CopyTTL: time.Hour, Replicas: 2, MaxLoads: 256, LoadTimeout: 1200 * time.Millisecond},
 				}).run()

@@ -13,7 +13,13 @@ import (
 // trial may take seconds.
 const callbackPatience = 30 * time.Millisecond
 
-// onInvalidate is the OnInvalidate of all caches in a trial with callbacks. It gets dropped keys again, as a service
+// hasCallback reports whether the caches of a process have an OnInvalidate. In a busy cluster only some do, because the writes of
+// the others go through the relay.
+func (s *trial) hasCallback(p *process) bool {
+	return s.callbacks && (!s.busy || (uint64(p.index)+s.seed/4)%3 == 0)
+}
+
+// onInvalidate is the OnInvalidate of the caches in a trial with callbacks. It gets dropped keys again, as a service
 // does that keeps a map of its own up to date. The results are checked like those of all other Gets.
 func (s *trial) onInvalidate(c *cache, dropped peercache.Invalidation) {
 	start := s.history.now()
@@ -76,7 +82,7 @@ func (c *cache) wasTold(key string, after stamp) bool {
 func (s *trial) checkCallbacks(call *change) {
 	for _, p := range s.living() {
 		c := p.cache()
-		if c.opened.order > call.start.order {
+		if !s.hasCallback(p) || c.opened.order > call.start.order {
 			continue
 		}
 		for key := range call.floors {

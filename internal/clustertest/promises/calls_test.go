@@ -21,6 +21,7 @@ func (s *trial) use(p *process) {
 		s.attend(p, s.pace, s.readSome)
 	}
 	s.attend(p, 3*s.pace, s.changeSome)
+	s.attend(p, s.pace, s.useSessions)
 	if s.sharesLimits {
 		s.attend(p, 2*s.pace, s.floodNeighbour)
 	}

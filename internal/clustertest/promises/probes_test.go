@@ -33,6 +33,7 @@ func (s *trial) probe() {
 	s.wantNotFoundToEndStaleValue()
 	s.wantVerificationToGoOn()
 	s.wantCallbacksToBlockNothing()
+	s.wantSessionsToBeStored()
 	s.wantSetsToBeStored()
 	s.wantFreePlacesAndClose()
 }

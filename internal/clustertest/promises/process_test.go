@@ -21,6 +21,8 @@ type process struct {
 	current atomic.Pointer[cache]
 	stats   peercache.NodeStats // the last ones that were checked
 
+	sessions *peercache.Cache[string] // see sessions_test.go
+
 	// Only in a trial with shared limits: see neighbour_test.go.
 	limiter   *peercache.Limiter
 	neighbour *peercache.Cache[string]
@@ -39,6 +41,7 @@ func (s *trial) grow() *process {
 	if s.sharesLimits {
 		s.openNeighbour(p)
 	}
+	s.openSessions(p)
 	s.open(p)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,7 +140,7 @@ type typed[V oldValue | newValue] struct{ *peercache.Cache[V] }
 func newTyped[V oldValue | newValue](s *trial, c *cache) typed[V] {
 	opts := s.options
 	opts.Node, opts.Limiter = c.process.node, c.process.limiter
-	if s.callbacks {
+	if s.hasCallback(c.process) {
 		opts.OnInvalidate = func(dropped peercache.Invalidation) { s.onInvalidate(c, dropped) }
 	}
 	if !s.batch {

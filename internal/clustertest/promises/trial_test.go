@@ -117,7 +117,7 @@ func randomPlan(seed uint64) plan {
 	p.addCostlyParts(seed)
 	more := rand.New(rand.NewPCG(seed, 6))
 	p.sharesLimits, p.parallel = more.IntN(3) == 0 && p.name != burstSplit, more.IntN(2) == 0 // that scenario needs room for old values
-	if p.busy = more.IntN(2) == 0 && p.length <= 20*time.Second && !p.callbacks; p.busy {
+	if p.busy = more.IntN(2) == 0 && p.length <= 20*time.Second; p.busy {
 		p.nodes = max(p.nodes, 5) // a relay needs four, also after one has gone
 	}
 	p.pace = p.length / 32
@@ -181,6 +181,7 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 //   - callback_test.go: the calls of OnInvalidate,
 //   - stats_test.go: MaxBytes and the counters,
 //   - history_test.go, checker_test.go: values that are invented, expired, removed, or outlive OriginLag,
+//   - sessions_test.go: values that are missing in a cache without a loader,
 //   - probes_test.go: what holds when the faults of scenario_test.go are over.
 //
 // Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go), or a cluster with a past
@@ -193,6 +194,7 @@ type trial struct {
 	rng        *rand.Rand // for the test's own goroutine
 	cluster    *cachetest.Cluster
 	history    *history
+	sessions   sessionRecord
 	rows       []row          // that writers change
 	keys       []string       // that readers get
 	quietKeys  []string       // the users of the quiet rows so far; for the test's own goroutine
@@ -264,6 +266,7 @@ func (s *trial) run() {
 	}
 	s.disturb(time.Now().Add(s.length))
 	s.stop()
+	s.checkSessions()
 	if !s.realTime {
 		s.probe()
 	}

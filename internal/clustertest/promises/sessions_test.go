@@ -1,0 +1,246 @@
+package promises_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// Each process of a trial also has a cache of sessions, without a loader. A value that was set there must be found, unless a later
+// write, its TTL, a full cache or a fault explains why not. While the members change, a Get may miss, and concurrent Sets may
+// erase each other. A single Set must survive that too.
+
+// Each plain run has trials in which no fault can explain a miss.
+func TestSetValuesStayInHealthyCluster(t *testing.T) {
+	for _, s := range []scenario{
+		{name: "steady", events: []string{"close"}, length: 2 * time.Second},
+		{name: "deploys", events: []string{"add", "leave"}, length: 6 * time.Second},
+	} {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			seed := cmp.Or(*clustertest.Seed, rand.Uint64())
+			synctest.Test(t, func(t *testing.T) {
+				newTrial(t, seed, plan{
+					scenario: s, discovery: discoveryOf(seed), nodes: 4, users: 1,
+					pace: s.length / 32, work: time.Millisecond, jitter: time.Millisecond, ttls: []time.Duration{time.Hour},
+					options: peercache.Options{MaxTTL: time.Hour, Replicas: int(seed % 2), MaxLoads: 256, LoadTimeout: 400 * time.Millisecond},
+				}).run()
+			})
+		})
+	}
+}
+
+// sessionKeys is how many keys the sessions have.
+const sessionKeys = 8
+
+// A sessionCall is a Set, Remove or Get of a session.
+type sessionCall struct {
+	node       int
+	key        string
+	start, end stamp
+	ttl        time.Duration // of a Set; negative for a Remove
+	err        error
+	isGone     bool // its process had begun to leave
+}
+
+func (c sessionCall) String() string {
+	return fmt.Sprintf("node %d from %v to %v, TTL %v: %v", c.node, c.start.at, c.end.at, c.ttl, c.err)
+}
+
+// A sessionRecord has the writes of sessions, and the Gets that have found none.
+type sessionRecord struct {
+	mu             sync.Mutex // guards the fields below
+	writes, misses []sessionCall
+}
+
+func (r *sessionRecord) add(to *[]sessionCall, c sessionCall) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	*to = append(*to, c)
+}
+
+func (s *trial) openSessions(p *process) {
+	p.sessions = peercache.New[string]("sessions", nil, &peercache.Options{Node: p.node, Replicas: s.options.Replicas, CopyTTL: s.options.CopyTTL})
+}
+
+// useSessions gets a session, or writes one: often from several processes at once, as the requests of one page do.
+func (s *trial) useSessions(rng *rand.Rand, c *cache) {
+	key := fmt.Sprint("session-", rng.IntN(sessionKeys))
+	switch n := rng.IntN(100); {
+	case n < 75:
+		s.getSession(c.process, key)
+	case n < 78:
+		s.writeSession(s.t.Context(), c.process, key, oneOf(rng, -1, s.pace))
+	case n < 80:
+		ctx, cancel := s.context(rng, 1)
+		defer cancel()
+		s.writeSession(ctx, c.process, key, time.Hour)
+	case n < 92:
+		s.writeSession(s.t.Context(), c.process, key, time.Hour)
+	default:
+		s.setSessionAtOnce(rng, key)
+	}
+}
+
+func (s *trial) setSessionAtOnce(rng *rand.Rand, key string) {
+	var page sync.WaitGroup
+	for range 2 + rng.IntN(7) {
+		p := oneOf(rng, s.living()...)
+		page.Go(func() { s.writeSession(s.t.Context(), p, key, time.Hour) })
+	}
+	page.Wait()
+}
+
+func (s *trial) writeSession(ctx context.Context, p *process, key string, ttl time.Duration) {
+	c := sessionCall{node: p.index, key: key, start: s.history.now(), ttl: ttl}
+	c.err = p.sessions.Set(ctx, key, key, ttl)
+	c.isGone = p.gone.Load()
+	if c.end = s.history.now(); c.err != nil && (!errors.Is(c.err, peercache.ErrPartial) || !s.isFaulty() && ctx.Err() == nil) {
+		s.errorf("Set of a session by %v, which nothing in this trial explains", c)
+	}
+	s.sessions.add(&s.sessions.writes, c)
+}
+
+func (s *trial) getSession(p *process, key string) {
+	c := sessionCall{node: p.index, key: key, start: s.history.now()}
+	v, err := p.sessions.Get(s.t.Context(), key)
+	switch c.end, c.err, c.isGone = s.history.now(), err, p.gone.Load(); {
+	case errors.Is(err, peercache.ErrNotFound):
+		s.sessions.add(&s.sessions.misses, c)
+	case err == nil && v != key || err != nil && !s.isFaulty():
+		s.errorf("node %d: Get(%s) = %q, %v, which nothing in this trial explains", p.index, key, v, err)
+	}
+}
+
+// checkSessions fails the test for a miss that nothing explains. Call it when all calls have returned.
+func (s *trial) checkSessions() {
+	if s.realTime || slices.ContainsFunc(s.all(), func(p *process) bool { return p.sessions.Stats().Evictions > 0 }) {
+		return
+	}
+	if !s.isFaulty() {
+		time.Sleep(time.Second) // the last change of the members is over
+		for key := range sessionKeys {
+			s.getSession(oneOf(s.rng, s.living()...), fmt.Sprint("session-", key))
+		}
+	}
+	firstFault, memberChanges := s.history.disturbances()
+	for _, miss := range s.sessions.misses {
+		if miss.end.at >= firstFault {
+			continue
+		}
+		writes := slices.DeleteFunc(slices.Clone(s.sessions.writes), func(w sessionCall) bool { return w.key != miss.key || w.start.order > miss.end.order })
+		if lost, ok := lostSet(writes, miss, s.transit(), memberChanges); ok {
+			s.errorf("%s is missing in %v\nafter the Set of %v\nThe members changed at %v. The last writes: %v", miss.key, miss, lost, memberChanges, writes[max(len(writes)-8, 0):])
+		}
+	}
+}
+
+// lostSet returns a Set whose value, or that of a concurrent or later Set, a Get should have found. writes are those of its key that
+// began before the Get ended. A write that has returned an error may take effect for transit longer.
+func lostSet(writes []sessionCall, miss sessionCall, transit time.Duration, memberChanges []time.Duration) (_ sessionCall, ok bool) {
+	if isNearAny(miss, memberChanges) {
+		return sessionCall{}, false
+	}
+	for _, set := range slices.Backward(writes) {
+		if set.err != nil || set.end.order > miss.start.order {
+			continue
+		}
+		explains := func(w sessionCall) bool {
+			if w.err != nil {
+				return w.end.at+transit >= set.start.at
+			}
+			return w.end.order > set.start.order && (w.start.at+w.ttl*95/100 <= miss.end.at+transit)
+		}
+		if !slices.ContainsFunc(writes, explains) && !mayHaveTwoOwners(set, writes, memberChanges) {
+			return set, true
+		}
+	}
+	return sessionCall{}, false
+}
+
+// mayHaveTwoOwners reports whether two concurrent Sets may have reached different owners, and have removed each other's values.
+// They are a Set and those that did not end before it began.
+func mayHaveTwoOwners(set sessionCall, writes []sessionCall, memberChanges []time.Duration) bool {
+	for _, a := range writes {
+		isConcurrent := func(b sessionCall) bool {
+			return a.start != b.start && a.start.order < b.end.order && b.start.order < a.end.order
+		}
+		if a.end.order > set.start.order && isNearAny(a, memberChanges) && slices.ContainsFunc(writes, isConcurrent) {
+			return true
+		}
+	}
+	return false
+}
+
+// isNearAny reports whether the processes may have known different members during a call. A join is recorded when it is over.
+func isNearAny(c sessionCall, memberChanges []time.Duration) bool {
+	before, after := 300*time.Millisecond, 600*time.Millisecond
+	if c.isGone {
+		after += 2 * time.Second // it asks for the members once a second
+	}
+	return slices.ContainsFunc(memberChanges, func(at time.Duration) bool { return at-before < c.end.at && c.start.at < at+after })
+}
+
+// disturbances returns when the first fault began, and when processes began to join or leave.
+func (h *history) disturbances() (firstFault time.Duration, memberChanges []time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	firstFault = unbound
+	for _, e := range h.events {
+		switch {
+		case strings.HasSuffix(e.text, "closes its cache"): // not that of the sessions
+		case strings.HasSuffix(e.text, "joins"), strings.HasSuffix(e.text, "leaves"):
+			memberChanges = append(memberChanges, e.at)
+		default:
+			firstFault = min(firstFault, e.at)
+		}
+	}
+	return firstFault, memberChanges
+}
+
+// wantSessionsToBeStored is for the time after the faults: of concurrent Sets one wins again.
+func (s *trial) wantSessionsToBeStored() {
+	const key = "last session"
+	s.setSessionAtOnce(s.rng, key)
+	s.eachLiving(func(p *process) {
+		if _, err := p.sessions.Get(s.t.Context(), key); err != nil && !s.sharesLimits {
+			s.errorf("node %d: Get of a session after concurrent Sets: %v", p.index, err)
+		}
+	})
+}
+
+func TestMissOfSessionNeedsExplanation(t *testing.T) {
+	const s = time.Second
+	call := func(start, end int, ttl time.Duration, err error) sessionCall {
+		return sessionCall{start: stamp{start, time.Duration(start) * s}, end: stamp{end, time.Duration(end) * s}, ttl: ttl, err: err}
+	}
+	set, miss := call(3, 5, time.Hour, nil), call(20, 21, 0, nil)
+	for name, c := range map[string]struct {
+		writes []sessionCall
+		isLost bool
+	}{
+		"no write":               {nil, false},
+		"a Set":                  {[]sessionCall{set}, true},
+		"a Set that still runs":  {[]sessionCall{call(3, 22, time.Hour, nil)}, false},
+		"a Set that has expired": {[]sessionCall{call(3, 5, 10*s, nil)}, false},
+		"concurrent Sets":        {[]sessionCall{set, call(4, 6, time.Hour, nil)}, true},
+		"an earlier Remove":      {[]sessionCall{call(1, 2, -1, nil), set}, true},
+		"a concurrent Remove":    {[]sessionCall{call(1, 4, -1, nil), set}, false},
+		"a later Set that fails": {[]sessionCall{set, call(7, 8, time.Hour, peercache.ErrPartial)}, false},
+	} {
+		if _, isLost := lostSet(c.writes, miss, 0, nil); isLost != c.isLost {
+			t.Errorf("%s: a Set counts as lost: %t, want %t", name, isLost, c.isLost)
+		}
+	}
+}
