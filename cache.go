@@ -323,24 +323,29 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 
 // Set replaces the value of a key in the whole cluster. Call it after you have written v to the origin, to save the
 // next load. If several writers may change the same data, prefer [Cache.Remove]: of two concurrent Sets, the one with
-// the older value may arrive last and win.
+// the older value may arrive last and win. One of them does win, however many there are.
 //
 // Set stores v in the process that owns the key, and then makes all other processes drop their values. v also replaces
 // the result of a load that is in progress. ttl is treated like the TTL of a loader: 0 means [Options].MaxTTL, which is
 // also the upper limit. A negative ttl removes the key.
 //
 // When Set returns nil, no member of the cluster serves the old value: a later Get in any process returns v, or the
-// value of a later load or Set. Once Set has returned, v cannot overwrite the effect of a later Set or Remove. Set
-// waits for other processes and reports errors as Remove does.
+// value of a later load or of a concurrent or later Set. Once Set has returned, v cannot overwrite the effect of a
+// later Set or Remove. Set waits for other processes and reports errors as Remove does.
 //
-// In these cases Set only removes the key, and the next Get loads it:
+// In these cases Set only removes the key, and the next Get loads it, or misses if the cache has no loader:
 //
 //   - The owner does not accept v, because it has failed or does not consider itself the owner, and neither does the
 //     process that is next in line for the key.
 //   - v cannot be serialized, or is over the limit of 16 MiB. Set then returns that error.
 //   - v does not fit into Options.MaxBytes. That is no error.
+//   - The process has not joined its cluster yet. It serves v until then, so wait for [Node.Ready].
+//   - A concurrent Set of the key comes from a process with another Version or type of values, or reaches another
+//     owner because a process is just joining, leaving or failing. The two Sets may then remove each other's values.
 //
-// If ctx ends before the owner has v, the old value is removed all the same, and v may or may not be stored.
+// If Set returns a [*PartialError], for example because ctx has ended, the old value is removed all the same, and v may
+// or may not be stored. A value that is stored may still be lost early, with its process or in a full cache. In a cache
+// without a loader, the values that were set last may take a third of MaxBytes, and are evicted after all others.
 func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) error {
 	if ttl < 0 {
 		return c.remove(ctx, []string{key})

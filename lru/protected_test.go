@@ -110,8 +110,10 @@ func TestProtectionCostsFillsAfterMissesFewHits(t *testing.T) {
 		}
 		return percent
 	}
-	if got, without := hitRatio(true), hitRatio(false); got < without-2 {
-		t.Errorf("the hit ratio is %.1f %%, want at most 2 points less than the %.1f %% without protection", got, without)
+	got, without := hitRatio(true), hitRatio(false)
+	t.Logf("the hit ratio is %.1f %%, and %.1f %% without protection", got, without)
+	if got < without-2 {
+		t.Error("protection costs more than 2 points")
 	}
 }
 
