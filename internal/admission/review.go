@@ -56,7 +56,7 @@ func (q *queue) review() {
 	}
 	for _, b := range joined {
 		if b.rounds > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoined() }) {
-			c.enqueueLocked(q.takeFrom(b, b.takeJoined)) // the rest of a job is no more urgent than before
+			c.byDepth(q.takeFrom(b, b.takeJoined), c.enqueueLocked) // the rest of a job is no more urgent than before
 		} else {
 			c.requeueLocked(b, now)
 		}
