@@ -1,0 +1,50 @@
+package mixes_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// Each of these mixes needs one part of the rule. The limits are for the first group of callers.
+func TestKnownMixes(t *testing.T) {
+	const ms = time.Millisecond
+	gets := func(traffic float64, patience time.Duration, cancels bool) group {
+		return group{kind: stream, shape: oneRow, traffic: traffic, patience: patience, cancels: cancels}
+	}
+	pool := func(size int, patience time.Duration) group {
+		return group{kind: workers, shape: oneRow, size: size, ramp: 3 * time.Second, patience: patience}
+	}
+	popular := group{kind: readers, shape: oneRow, patience: time.Second}
+	for name, c := range map[string]struct {
+		isRemote    bool
+		groups      []group
+		failed      float64 // at most, of all its requests. A third must fail at 1.5 times the capacity
+		failedLater float64
+	}{
+		"an owner learns deadlines":                   {true, []group{gets(1.5, time.Second, false)}, 0.4, 0.4},
+		"an owner learns that callers have gone":      {true, []group{gets(1.5, time.Second, true)}, 0.4, 0.4},
+		"an owner learns that a key is popular":       {true, []group{popular, gets(2, time.Second, false)}, 0.02, 0.02},
+		"an owner refuses no worker of a peer":        {true, []group{pool(200, 0)}, 0, 0},
+		"popular keys beside patient callers":         {false, []group{popular, gets(2, 0, false)}, 0.02, 0.02},
+		"hurried callers beside patient workers":      {false, []group{gets(0.5, time.Second, false), pool(100, 0)}, 0.01, 0.01},
+		"patient workers beside an overload":          {false, []group{pool(20, 0), gets(2, time.Second, false)}, 0, 0},
+		"workers beside a few callers that hang up":   {false, []group{pool(28, time.Second), gets(0.05, 100*ms, true)}, 0.01, 0.01},
+		"workers recover from a spike":                {false, []group{pool(28, time.Second), {kind: spike, shape: oneRow, traffic: 2, patience: time.Second}}, 0.3, 0},
+		"Gets beside a job whose loads are nested":    {false, []group{gets(0.7, time.Second, false), {kind: job, shape: page, size: 25}}, 0.01, 0},
+		"nested loads beside a job of their own rows": {false, []group{{kind: stream, shape: page, traffic: 0.7, patience: 2 * time.Second}, {kind: job, shape: manyRows, size: 400}}, 0.01, 0.01},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := mix{nodes: 1, isRemote: c.isRemote, permits: 4, query: 100 * ms, groups: c.groups}
+			if m.isRemote {
+				m.nodes = 2
+			}
+			synctest.Test(t, func(t *testing.T) {
+				got := m.run(t, m.withCaches(t))[0]
+				if t.Log(got); got.all.share() > c.failed || got.later.share() > c.failedLater {
+					t.Errorf("%v: %v; want %.0f%% and later %.0f%% at most", m.groups[0], got, 100*c.failed, 100*c.failedLater)
+				}
+			})
+		})
+	}
+}
