@@ -135,7 +135,8 @@ func (s *suite) baseline(ctx context.Context, test string) (entry, error) {
 	return e, s.journal.add(e)
 }
 
-// try runs a test with a mutant, unless the journal has the answer. A test may fail by chance, so only two failures kill.
+// try runs a test with a mutant, unless the journal has the answer. A test may fail by chance, or be slow on a busy machine. So
+// only a second failure kills, and the second run has more time.
 func (s *suite) try(ctx context.Context, test entry, index int) error {
 	m := s.mutated.mutants[index]
 	if !s.journal.isAlive(m) || s.journal.passed[m.key][test.Test] {
@@ -143,8 +144,8 @@ func (s *suite) try(ctx context.Context, test entry, index int) error {
 	}
 	limit, variable := slowdown*test.Took+hangReserve, activeVariable+"="+strconv.Itoa(index)
 	e, err := s.run(ctx, test.Test, limit, variable)
-	if err == nil && e.Outcome == failed {
-		e, err = s.run(ctx, test.Test, limit, variable)
+	if err == nil && e.Outcome != passed {
+		e, err = s.run(ctx, test.Test, 3*limit, variable)
 	}
 	if err != nil {
 		return err
