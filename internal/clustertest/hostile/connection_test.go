@@ -90,6 +90,9 @@ func TestResponseHasIDOfItsRequest(t *testing.T) {
 		}
 		return "value of " + key, time.Hour, nil
 	})
+	if err := s.node.SetPeers(s.node.Self()); err != nil { // a node takes no Set before it knows its cluster
+		t.Fatal(err)
+	}
 	r, hello := dialRaw(t, s), s.hello(t)
 	hello.Boot = 1
 	r.send(t, &wire.Request{Hello: hello})

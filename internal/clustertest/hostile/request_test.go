@@ -210,6 +210,9 @@ func TestInvalidRequestGetsItsStatus(t *testing.T) {
 func TestInventedTypesStayFew(t *testing.T) {
 	var calls atomic.Int32
 	s := startTarget(t, clustertest.Constant(&calls, "v", time.Hour))
+	if err := s.node.SetPeers(s.node.Self()); err != nil { // a node takes no Set before it knows its cluster
+		t.Fatal(err)
+	}
 	hello, accepted := s.hello(t), 0
 	for i := range clustertest.FullOr[uint64](100, 20) {
 		hello.Boot++
