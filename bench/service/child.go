@@ -37,12 +37,14 @@ type job struct {
 	Replicas  int
 	Garbage   int     // bytes that the service allocates for each request
 	MemLimit  float64 // GOMEMLIMIT as a multiple of MaxBytes; 0 for none
+	Sockets   bool    // the parent connects, to send requests
 }
 
 // A place says where a process is found.
 type place struct {
 	Address string
 	PID     int
+	Socket  string // the address for requests, if the job has Sockets
 }
 
 // work runs the job that it reads from in, until in ends.
@@ -124,7 +126,8 @@ func (j job) start(ctx context.Context, messages *json.Decoder, answers *json.En
 	if err != nil {
 		return nil, err
 	}
-	if err := answers.Encode(place{Address: c.address, PID: os.Getpid()}); err != nil {
+	s := &server{cache: c, origin: db, heap: newServiceHeap(j.Garbage)}
+	if s.socket, err = j.announce(ctx, place{Address: c.address, PID: os.Getpid()}, answers); err != nil {
 		return nil, err
 	}
 	var addresses []string
@@ -134,7 +137,23 @@ func (j job) start(ctx context.Context, messages *json.Decoder, answers *json.En
 	if c.meet != nil {
 		c.meet(addresses)
 	}
-	return &server{cache: c, origin: db, heap: newServiceHeap(j.Garbage)}, answers.Encode(true)
+	return s, answers.Encode(true)
+}
+
+// announce tells the parent the place of the process. If the job has sockets, it then waits for the parent to connect.
+func (j job) announce(ctx context.Context, at place, answers *json.Encoder) (socket, error) {
+	if !j.Sockets {
+		return socket{}, answers.Encode(at)
+	}
+	l, err := listen(ctx)
+	if err != nil {
+		return socket{}, err
+	}
+	at.Socket = l.Addr().String()
+	if err := answers.Encode(at); err != nil {
+		return socket{}, errors.Join(err, l.Close())
+	}
+	return acceptBalancer(l)
 }
 
 // answer serves a batch, and sends its counts to the parent.

@@ -19,16 +19,19 @@ type cluster struct {
 	origin    *origin
 	redis     *program.Child // nil if the store needs none
 	processes []*program.Child
-	pids      []int // of the processes and of Redis
+	pids      []int    // of the processes and of Redis
+	balancer  balancer // has no connections unless the job has Sockets
 }
 
 // A sample holds the measurements of one turn, of all processes together.
 type sample struct {
 	counts
+	took     time.Duration
 	loads    int64
 	cpu      float64 // seconds; 0 if the system does not tell
 	cores    float64 // that were busy on average, with the harness
-	resident int64   // bytes at the end; 0 if the system does not tell
+	activity program.Activity
+	resident int64 // bytes at the end; 0 if the system does not tell
 }
 
 // start starts the processes, and waits until they know each other. The caller must call stop
@@ -58,6 +61,11 @@ func (c *cluster) start(ctx context.Context, who contender, j job) (err error) {
 		if err := child.Answer(starting, &at); err != nil {
 			return err
 		}
+		if j.Sockets {
+			if err := c.balancer.connect(ctx, at.Socket); err != nil {
+				return err
+			}
+		}
 		j.Earlier, c.pids = append(j.Earlier, at.Address), append(c.pids, at.PID)
 	}
 	for _, child := range c.processes {
@@ -75,24 +83,33 @@ func (c *cluster) start(ctx context.Context, who contender, j job) (err error) {
 }
 
 // serve deals the requests of a batch to the processes in turn, as a load balancer does, and waits
-// until all are answered.
+// until all are answered. Requests that arrive at a rate go by the sockets, if there are any.
 func (c *cluster) serve(b batch) (sample, error) {
 	n := len(c.processes)
 	shares := make([][]request, n)
 	for i, r := range b.Requests {
 		shares[i%n] = append(shares[i%n], r)
 	}
+	onSockets, activity := len(c.balancer.conns) > 0 && b.Callers == 0, program.ActivityOf(c.pids...)
 	begin, loads, cpu := time.Now(), c.origin.loads(), program.CPUSeconds(c.pids...)
 	for i, child := range c.processes {
 		share := b
 		share.Requests, share.Interval, share.Delay = shares[i], time.Duration(n)*b.Interval, time.Duration(i)*b.Interval
 		share.Age = b.Age * float64(i+1) / float64(n)
+		if onSockets {
+			share.Requests, share.OnSocket = nil, len(shares[i])
+		}
 		if err := child.Send(share); err != nil {
 			return sample{}, fmt.Errorf("%s: %w", c.name, err)
 		}
 	}
 	// A millisecond for each request is ten times what the slowest store needs.
 	timeout := starting + time.Duration(len(b.Requests))*(b.Interval+time.Millisecond)
+	if onSockets {
+		if err := c.balancer.send(b.Requests, b.Interval, timeout); err != nil {
+			return sample{}, fmt.Errorf("%s: %w", c.name, err)
+		}
+	}
 	var s sample
 	for _, child := range c.processes {
 		var part counts
@@ -102,8 +119,9 @@ func (c *cluster) serve(b batch) (sample, error) {
 		s.add(part)
 	}
 	s.loads, s.cpu = c.origin.loads()-loads, program.CPUSeconds(c.pids...)-cpu
-	s.cores = s.cpu / time.Since(begin).Seconds()
-	s.resident = program.ResidentBytes(c.pids...)
+	s.took = time.Since(begin)
+	s.cores = s.cpu / s.took.Seconds()
+	s.resident, s.activity = program.ResidentBytes(c.pids...), program.ActivityOf(c.pids...).Since(activity)
 	if s.Failed > 0 && s.Failed == s.Requests {
 		return sample{}, fmt.Errorf("%s: no request succeeded: %s", c.name, s.Error)
 	}
@@ -119,6 +137,7 @@ func (c *cluster) stop() error {
 	for _, child := range c.processes {
 		errs = append(errs, child.Stop())
 	}
+	errs = append(errs, c.balancer.close())
 	if c.redis != nil {
 		errs = append(errs, c.redis.Stop())
 	}

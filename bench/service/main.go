@@ -5,6 +5,7 @@
 //	go run ./service -traces DIR   # everything, in about 30 minutes
 //	go run ./service -short        # a smoke test, some seconds
 //	go run ./service -workloads fits -processes 4 -stores peercache,redis-csc
+//	go run ./service -sockets -workloads fits -stores peercache,redis-csc   # requests on sockets, with counts and sums
 //
 // A scene is a workload, a number of processes and a share of changes, and has a table for each rate. Each
 // store has processes of its own. The stores take turns: in each round, each answers the same
@@ -22,6 +23,7 @@
 //   - origin.go: the database, which also tells whether a value is old.
 //   - stores.go: the caches, and the names of their files.
 //   - report.go: the tables.
+//   - sockets.go, steady.go, sums.go: what -sockets changes in the arrival of requests, in the workloads, and in the tables.
 package main
 
 import (
@@ -55,6 +57,8 @@ type plan struct {
 	rates          []int // requests per second, of all processes together
 	removes        []int // the same for the workload removes
 	callers        int   // in each process; 0: the requests come at their rate
+	sockets        bool  // requests arrive on sockets, in the steady state
+	together       bool  // the stores have their turns at the same time
 	starts, rounds int
 	settle         time.Duration
 	warm           int // requests
@@ -105,6 +109,8 @@ func (p *plan) parse(args []string) error {
 	program.BuildsFlag(flags, &builds)
 	flags.StringVar(&p.traces, "traces", "", "`directory` that has "+oltpFile+", for the workload oltp")
 	flags.IntVar(&p.callers, "callers", 0, "make the same requests at full speed, by this `number` of callers in each process")
+	flags.BoolVar(&p.sockets, "sockets", false, "let requests arrive on sockets, begin in the steady state, give all turns equal changes, and also print counts and sums")
+	flags.BoolVar(&p.together, "together", false, "give all stores their turns at the same time, so that a change of the machine's speed affects all alike")
 	flags.IntVar(&p.starts, "starts", 1, "how often the processes are started; each start has its own rounds")
 	flags.IntVar(&p.rounds, "rounds", 5, "`number` of rounds")
 	flags.DurationVar(&p.settle, "settle", time.Minute, "the least time from the start to the first round; for a minute after a join, peercache asks previous owners before it loads")
@@ -133,6 +139,8 @@ func (p *plan) parse(args []string) error {
 		return errors.New("-rate, -removes, -starts, -rounds, -mib, -processes and -time must be positive")
 	case min(p.callers, p.warm, p.garbage) < 0 || min(p.settle, p.lead) < 0:
 		return errors.New("-callers, -warm, -garbage, -settle and -lead must not be negative")
+	case p.callers > 0 && (p.sockets || p.together):
+		return errors.New("-callers measures one store at full speed: leave out -sockets and -together")
 	case p.replicas < 0 || p.replicas > 2:
 		return errors.New("-replicas must be 0, 1 or 2")
 	}

@@ -62,7 +62,7 @@ func TestValueIsOldOnlyAfterItsRemovalHasSucceeded(t *testing.T) {
 			0,
 			3,
 		}})
-		want := counts{Requests: 7, Failed: 2, Error: "the value of user:3 is that of row 0", Gets: 4, Local: 1, Old: 1, Hot: 3, HotFar: 2}
+		want := counts{Requests: 7, Changes: 2, Failed: 2, Error: "the value of user:3 is that of row 0", Gets: 4, Local: 1, Old: 1, Hot: 3, HotFar: 2}
 		if d := cmp.Diff(want, got, cmpopts.IgnoreFields(counts{}, "Latency", "Removals", "Collections")); d != "" {
 			t.Errorf("counts (-want +got):\n%s", d)
 		}

@@ -30,6 +30,9 @@ type column struct {
 func report(out io.Writer, s *scene, results [][]series) {
 	for i, all := range results {
 		reportPace(out, s, s.paces[i].rate, all)
+		if s.sockets {
+			reportSums(out, all)
+		}
 	}
 	if s.removes && len(results) > 1 {
 		reportRates(out, s, results)

@@ -19,6 +19,8 @@ type batch struct {
 	Delay, Interval time.Duration
 	Callers         int
 
+	OnSocket int // if not 0, so many requests arrive on the process's socket instead
+
 	// If Age is not 0, the process first takes its heap through a garbage collection, and so far towards the next.
 	Age float64
 
@@ -28,6 +30,7 @@ type batch struct {
 // counts are the measurements of requests. Those of Gets and of removals count only successful ones.
 type counts struct {
 	Requests, Failed int64
+	Changes          int64  // of the requests
 	Error            string // of one failed request
 
 	Gets, Local int64
@@ -42,6 +45,7 @@ type counts struct {
 
 func (c *counts) add(more counts) {
 	c.Requests += more.Requests
+	c.Changes += more.Changes
 	c.Failed += more.Failed
 	c.Error = cmp.Or(c.Error, more.Error)
 	c.Gets += more.Gets
@@ -60,6 +64,7 @@ type server struct {
 	cache  *cache
 	origin *origin
 	heap   serviceHeap
+	socket socket // if the job has Sockets
 
 	mu     sync.Mutex // guards the field below
 	counts counts
@@ -75,7 +80,10 @@ func (s *server) serve(ctx context.Context, b batch) counts {
 	}
 	before := collections()
 	var wg sync.WaitGroup
-	if b.Callers > 0 {
+	switch {
+	case b.OnSocket > 0:
+		s.serveSocket(ctx, b.OnSocket)
+	case b.Callers > 0:
 		for first := range b.Callers {
 			wg.Go(func() {
 				for i := first; i < len(b.Requests); i += b.Callers {
@@ -83,7 +91,7 @@ func (s *server) serve(ctx context.Context, b batch) counts {
 				}
 			})
 		}
-	} else {
+	default:
 		running := make(chan struct{}, maxRunning)
 		begin := time.Now().Add(b.Delay)
 		for i, r := range b.Requests {
@@ -118,6 +126,9 @@ func (s *server) handle(ctx context.Context, r request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.counts.Requests++
+	if r&isChange != 0 {
+		s.counts.Changes++
+	}
 	if err != nil {
 		s.counts.Failed++
 		s.counts.Error = err.Error()

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/peercache/peercache/bench/internal/program"
@@ -110,7 +111,7 @@ func (p *plan) start(ctx context.Context, c *cast, s *scene) error {
 	for _, who := range p.entrants() {
 		j := job{
 			Store: who.name, Processes: s.processes, Rows: s.allRows, MaxBytes: int64(p.mib) << 20,
-			Replicas: p.replicas, Garbage: p.garbage << 10, MemLimit: who.memLimit,
+			Replicas: p.replicas, Garbage: p.garbage << 10, MemLimit: who.memLimit, Sockets: p.sockets,
 		}
 		added := &cluster{name: who.label()}
 		c.clusters = append(c.clusters, added)
@@ -150,12 +151,12 @@ func (p *plan) takeTurns(ctx context.Context, c *cast, s *scene, results [][]ser
 	}
 	for round := range p.rounds {
 		for n, at := range s.paces {
-			for k := range c.clusters {
-				i := (k + round) % len(c.clusters) // no store is always the first
-				x, err := p.takeTurn(c.clusters[i], s, at, round)
-				if err != nil {
-					return err
-				}
+			samples, err := p.takeRound(c, s, at, round)
+			if err != nil {
+				return err
+			}
+			for i, x := range samples {
+				p.warnOf(x, c.clusters[i].name, s, at)
 				results[n][i].samples = append(results[n][i].samples, x)
 			}
 		}
@@ -163,11 +164,29 @@ func (p *plan) takeTurns(ctx context.Context, c *cast, s *scene, results [][]ser
 	return nil
 }
 
+// takeRound returns a sample of each cluster.
+func (p *plan) takeRound(c *cast, s *scene, at pace, round int) ([]sample, error) {
+	samples, errs := make([]sample, len(c.clusters)), make([]error, len(c.clusters))
+	var turns sync.WaitGroup
+	for k := range c.clusters {
+		i := (k + round) % len(c.clusters) // no store is always the first
+		turns.Go(func() { samples[i], errs[i] = p.takeTurn(c.clusters[i], s, at, round) })
+		if p.together {
+			continue
+		}
+		if turns.Wait(); errs[i] != nil {
+			break
+		}
+	}
+	turns.Wait()
+	return samples, errors.Join(errs...)
+}
+
 // takeTurn runs a cluster for one round. Its copies have aged while it waited for the others, so
 // the turn follows a lead-in that is not measured.
 func (p *plan) takeTurn(c *cluster, s *scene, at pace, round int) (sample, error) {
 	b := batch{Requests: at.leads[round], Interval: time.Second / time.Duration(at.rate), Callers: s.callers}
-	if c.name != harness.name { // which has nothing that ages
+	if c.name != harness.name || p.together { // the harness has nothing that ages, but has to keep in step
 		if _, err := c.serve(b); err != nil {
 			return sample{}, err
 		}
@@ -175,13 +194,15 @@ func (p *plan) takeTurn(c *cluster, s *scene, at pace, round int) (sample, error
 	if b.Requests = at.turns[round]; c.name == ours && p.profiles != "" {
 		b.Profile = filepath.Join(p.profiles, s.name+"-"+strconv.Itoa(s.processes)+"-"+strconv.Itoa(at.rate))
 	}
-	begin := time.Now()
-	x, err := c.serve(b)
-	if took := time.Since(begin); s.callers == 0 && took > p.turn+p.turn/10+time.Second/10 {
-		fmt.Fprintf(p.warn, "service: %s: %s took %v for a turn of %v: lower the rate\n", s.title(at.rate), c.name, took.Round(time.Millisecond), p.turn)
+	return c.serve(b)
+}
+
+// warnOf says what makes the sample of a turn doubtful.
+func (p *plan) warnOf(x sample, name string, s *scene, at pace) {
+	if s.callers == 0 && x.took > p.turn+p.turn/10+time.Second/10 {
+		fmt.Fprintf(p.warn, "service: %s: %s took %v for a turn of %v: lower the rate\n", s.title(at.rate), name, x.took.Round(time.Millisecond), p.turn)
 	}
 	if x.Failed > 0 {
-		fmt.Fprintf(p.warn, "service: %s: %s: %d of %d requests failed: %s\n", s.title(at.rate), c.name, x.Failed, x.Requests, x.Error)
+		fmt.Fprintf(p.warn, "service: %s: %s: %d of %d requests failed: %s\n", s.title(at.rate), name, x.Failed, x.Requests, x.Error)
 	}
-	return x, err
 }

@@ -57,7 +57,8 @@ func (r request) row() int { return int(r &^ (isChange | isHot)) }
 type scene struct {
 	workload
 	processes int
-	callers   int // as in the plan
+	callers   int  // as in the plan
+	sockets   bool // as in the plan
 
 	allRows int
 	warm    [][]request // each list is answered before the next begins
@@ -108,7 +109,7 @@ func (p *plan) scenes() ([]*scene, error) {
 }
 
 func (p *plan) newScene(w workload, processes int) (*scene, error) {
-	s := &scene{workload: w, processes: processes, callers: p.callers}
+	s := &scene{workload: w, processes: processes, callers: p.callers, sockets: p.sockets}
 	rates, warm := p.rates, p.warm
 	if w.removes {
 		rates, warm = p.removes, min(warm, 1000) // enough to open the connections
@@ -125,8 +126,12 @@ func (p *plan) newScene(w workload, processes int) (*scene, error) {
 	}
 	s.allRows = accesses.Objects
 	rest := requestsOf(accesses, w.writes)
+	random := rand.New(rand.NewPCG(1, 5))
 	take := func(n int) (taken []request) {
 		taken, rest = rest[:n], rest[n:]
+		if s.sockets {
+			fixChanges(taken, w.writes, random)
+		}
 		return taken
 	}
 	s.warm = append(s.preload(), take(warm))
@@ -187,6 +192,9 @@ func requestsOf(t trace.Trace, writes float64) []request {
 func (s *scene) preload() [][]request {
 	if s.file != "" || s.removes {
 		return nil
+	}
+	if s.sockets && s.everywhere {
+		return s.steadyPreload()
 	}
 	var once, byAll []request
 	for _, row := range rand.New(rand.NewPCG(1, 3)).Perm(s.allRows) {

@@ -47,3 +47,25 @@ func TestResidentBytesCountWrittenPages(t *testing.T) {
 		t.Errorf("ResidentBytes with a process that does not exist = %v, want 0", got)
 	}
 }
+
+func TestActivityCountsWritesAndSleeps(t *testing.T) {
+	if _, err := os.Stat("/proc/self/io"); err != nil {
+		t.Skip("the kernel does not count system calls")
+	}
+	null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = null.Close() }()
+	const n = 20
+	before := ActivityOf(os.Getpid())
+	for range n {
+		if _, err := null.WriteString("x"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Millisecond)
+	}
+	if got := ActivityOf(os.Getpid(), noProcess).Since(before); got.Writes < n || got.Reads == 0 || got.Sleeps == 0 {
+		t.Errorf("got %+v, want %d writes at least, and some reads and sleeps", got, n)
+	}
+}
