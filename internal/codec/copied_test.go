@@ -41,12 +41,13 @@ var placesUnmarshaled int
 
 func (o apiOrder) MarshalJSON() ([]byte, error)   { type p apiOrder; return json.Marshal(p(o)) }
 func (l apiLine) MarshalJSON() ([]byte, error)    { type p apiLine; return json.Marshal(p(l)) }
-func (b apiBuyer) MarshalJSON() ([]byte, error)   { type p apiBuyer; return json.Marshal(p(b)) }
+func (a apiBuyer) MarshalJSON() ([]byte, error)   { type p apiBuyer; return json.Marshal(p(a)) }
 func (a apiPlace) MarshalJSON() ([]byte, error)   { type p apiPlace; return json.Marshal(p(a)) }
 func (a apiProduct) MarshalJSON() ([]byte, error) { type p apiProduct; return json.Marshal(p(a)) }
 func (c apiCost) MarshalJSON() ([]byte, error)    { type p apiCost; return json.Marshal(p(c)) }
 func (l *apiLine) UnmarshalJSON(b []byte) error   { type p apiLine; return json.Unmarshal(b, (*p)(l)) }
-func (a *apiBuyer) UnmarshalJSON(b []byte) error  { type p apiBuyer; return json.Unmarshal(b, (*p)(a)) }
+
+func (a *apiBuyer) UnmarshalJSON(b []byte) error { type p apiBuyer; return json.Unmarshal(b, (*p)(a)) }
 
 func (o *apiOrder) UnmarshalJSON(b []byte) error {
 	type plain apiOrder

@@ -24,8 +24,14 @@ func TestPoolOfSetsKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 		otherWrites    int // in a second
 	}
 	pools := clustertest.FullOr([]pool{
-		{8, 4, 0, 1, 300}, {8, 4, time.Millisecond, 8, 0}, {8, 16, 0, 1, 300}, {8, 16, 0, 8, 0}, {8, 16, 2 * time.Millisecond, 1, 1000},
-		{16, 4, 0, 1, 500}, {16, 16, 0, 1, 500}, {16, 8, time.Millisecond, 1, 500},
+		{8, 4, 0, 1, 300},
+		{8, 4, time.Millisecond, 8, 0},
+		{8, 16, 0, 1, 300},
+		{8, 16, 0, 8, 0},
+		{8, 16, 2 * time.Millisecond, 1, 1000},
+		{16, 4, 0, 1, 500},
+		{16, 16, 0, 1, 500},
+		{16, 8, time.Millisecond, 1, 500},
 	}, []pool{{5, 4, 0, 1, 200}, {5, 4, time.Millisecond, 5, 0}})
 	for _, p := range pools {
 		rate := func(timeout, length time.Duration) (perSecond float64) {
