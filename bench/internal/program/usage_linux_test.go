@@ -63,7 +63,7 @@ func TestActivityCountsWritesAndSleeps(t *testing.T) {
 		if _, err := null.WriteString("x"); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Millisecond)
+		_ = syscall.Nanosleep(&syscall.Timespec{Nsec: 1e6}, nil) // what is counted is the sleep of a thread; a signal may end it early
 	}
 	if got := ActivityOf(os.Getpid(), noProcess).Since(before); got.Writes < n || got.Reads == 0 || got.Sleeps == 0 {
 		t.Errorf("got %+v, want %d writes at least, and some reads and sleeps", got, n)
