@@ -23,6 +23,7 @@ import (
 // as a Loader does.
 //
 // Since all callers get one caller's value, load is no check of permissions, and must not read the uncommitted rows of a transaction.
+// It must read the origin as it is when load is called: an earlier snapshot may be older than a Remove.
 //
 // # Where the function runs
 //
@@ -37,8 +38,8 @@ import (
 //
 // Other callers get only what the cache stores: a value, or "not found" with a TTL (see Options.NotFoundTTL). All else stays with the
 // caller whose function has produced it: an error, a panic, "not found" without a TTL, and a value with a negative TTL or over
-// 16 MiB. Then the function of another caller runs. After three such results in a row, all waiting callers run their own functions,
-// within the limits on loads, and nothing is stored.
+// 16 MiB. Then the function of another caller runs. After three such results in a row, or earlier if time is short, all waiting
+// callers run their own functions, within the limits on loads, and nothing is stored.
 //
 // Another caller's function also runs if ctx ends while load is running, or if this process dies. The cache prefers the callers with
 // the most time left. But a load that takes longer than every caller waits never fills the cache.

@@ -537,8 +537,8 @@ func (p *pendingGet) CallEnded(load *store.Call, i int) {
 		p.send(i, tooLargeAnswer(&r.Entry))
 		return
 	}
-	if cause := r.Entry.MissCause(); cause != store.NoMiss && p.canLoadIn != "" {
-		p.send(i, p.answerOfMiss(cause))
+	if p.canLoadIn != "" {
+		p.send(i, p.answerOfLease(&r.Entry))
 		return
 	}
 	p.send(i, p.answerOf(&r.Entry, r.Entry.TTLForPeer(clock.Now())))

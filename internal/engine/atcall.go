@@ -30,7 +30,8 @@ import (
 // heartbeats, timeouts and a proof of the value's age of its own.
 //
 //	atcall.go          one caller: it waits, and perhaps runs its function
-//	atcall_callers.go  the callers that wait in this process, and which of them gets a permit
+//	atcall_callers.go  the callers that wait in this process, and which of them goes next
+//	atcall_attempt.go  one run of a function, from its wait for permits to its result
 //	atcall_lease.go    the owner's load, which tries one process after the other
 //	atcall_wire.go     the messages, for both sides
 
@@ -90,7 +91,9 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 		w.loader.beforeWait()
 		defer w.loader.afterWait(ctx)
 	}
-	me := m.loader.atCall.enter(ctx, key)
+	untilTurn, interrupt := context.WithCancel(ctx)
+	defer interrupt()
+	me := m.loader.atCall.enter(ctx, key, interrupt)
 	defer m.loader.atCall.leave(me)
 	for round := 1; ; round++ {
 		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
@@ -103,12 +106,19 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 			defer func() { endSpan(r.Failure()) }()
 		}
 		if isNew {
+			c.Retain() // takeTurn waits for it once more
 			m.runIn(ctx, in, c, owner)
 		}
-		r, hasRun = m.waitOrRun(ctx, w, me, c, load)
+		w.awaitOne(untilTurn, key, c, &r)
 		switch cause := r.Entry.MissCause(); {
-		case hasRun || cause == store.NoMiss:
-			return r, hasRun
+		case r.Err != nil && ctx.Err() != nil:
+			return store.Result{Err: ctx.Err()}, false
+		case len(me.turn) > 0 && (r.Err != nil || cause != store.NoMiss):
+			return m.takeTurn(ctx, w.loader, <-me.turn, c, load), true
+		case cause == store.NoMiss:
+			return r, false
+		case cause == store.Interrupted:
+			return store.Result{Err: r.Entry.Interruption()}, false
 		case cause == store.NotShared || round >= maxRounds:
 			in = callerAlone
 		}
@@ -147,32 +157,18 @@ func (m *missPath) runIn(ctx context.Context, in audience, c *store.Call, owner 
 	}
 }
 
-// waitOrRun returns the result of a call, or that of the caller's own function if its turn comes first.
-//
-// Another goroutine waits for the call. So a greater depth of nesting reaches the call even while the function runs: see await.go.
-func (m *missPath) waitOrRun(ctx context.Context, w waiter, me *waitingCaller, c *store.Call, load LoadFunc) (_ store.Result, hasRun bool) {
-	var ofCall store.Result
-	hasEnded := make(chan struct{})
-	waiting, stopWaiting := context.WithCancel(ctx)
-	go func() {
-		defer close(hasEnded)
-		w.awaitOne(waiting, me.key, c, &ofCall)
-	}()
-	defer func() {
-		stopWaiting()
-		<-hasEnded
-	}()
-	select {
-	case <-hasEnded:
-		return ofCall, false
-	case permit := <-me.turn:
-		own, isShared := m.loader.runAtCall(ctx, permit, load)
-		if isShared {
-			defer time.AfterFunc(storeWait, stopWaiting).Stop()
-			<-hasEnded
-		}
-		return own, true
+// takeTurn runs the function of a caller that has waited for a call, and returns its result. outer is the loader that is this caller, or nil.
+func (m *missPath) takeTurn(ctx context.Context, outer *loaderCall, permits *admission.Batch, c *store.Call, load LoadFunc) store.Result {
+	if outer != nil {
+		defer permits.Load(0).(*attempt).nestIn(outer)()
 	}
+	own, isShared := m.loader.runAtCall(ctx, permits, load)
+	if isShared && !c.HasEnded() {
+		ctx, cancel := context.WithTimeout(ctx, storeWait)
+		defer cancel()
+		c.Wait(ctx)
+	}
+	return own
 }
 
 // runAtCall is loader.run for the function of a caller, on that caller's goroutine. It returns the result for this caller, and reports
@@ -241,5 +237,7 @@ func (l *loader) giveUp(c *loaderCall) {
 	if c.Err() == context.DeadlineExceeded { //nolint:errorlint // itself
 		r.Counter = &l.counters.mine().loadErrors
 	}
-	callOf(c.batch.Load(0)).End(&r)
+	attempt := callOf(c.batch.Load(0))
+	l.atCall.abandon(attempt.Key()) // first: the end of this attempt begins the next
+	attempt.End(&r)
 }

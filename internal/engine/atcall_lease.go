@@ -3,6 +3,7 @@ package engine
 import (
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/store"
@@ -24,10 +25,11 @@ const here = ""
 //	for its own caller only
 //	the function's caller has given up, no        asks the next process
 //	caller is left there, or the process fails
-//	of LoadTimeout, or the limit on loads         ends the load with that error, as with a loader
+//	the limit on loads has refused it             asks the next process, and that one no more
+//	the function has run for LoadTimeout          ends the load as store.Interrupted, with that error
 //
-// If no process is left, the load ends as store.NotLoaded, which is a plain miss. So does a lease that has lasted for LoadTimeout: as long as
-// new callers come and give up, a plain Get would otherwise wait forever.
+// If no process is left, the load ends as store.NotLoaded, or with the error of a refusal. A lease also ends when it has lasted for
+// LoadTimeout: as long as new callers come and give up, a plain Get would otherwise wait forever.
 //
 // A lease has no goroutine, and takes no permit. The end of each attempt drives the next step.
 type lease struct {
@@ -36,9 +38,13 @@ type lease struct {
 
 	// Guarded by the mutex of all.
 	only     *waitingCaller // nil unless the load is for one caller alone
-	offers   []string       // the processes that have callers and are not being asked, in the order of their turns
+	offers   []string       // the processes that have callers and are not being asked, the oldest offer first
+	attempts int
 	failures int
-	until    int64 // no attempt begins later; 0 before the first
+	began    int64 // the first attempt
+
+	refusal       error // the last one; guarded by the same mutex
+	isRefusedHere bool
 
 	// The present attempt, guarded by the same mutex.
 	id    uint64 // 0 between two attempts
@@ -133,86 +139,103 @@ func (l *lease) next() {
 	}
 	l.all.mu.Lock()
 	outerLoads := l.load.OuterLoads() // with the mutex, so that deepen finds either no attempt or this depth
-	end := l.beginAttemptLocked(outerLoads)
-	id, peer, local := l.id, l.peer, l.local
+	end := l.chooseProcessLocked(len(outerLoads))
+	id, peer := l.id, l.peer
+	var local *attempt
+	var isNew bool
+	if end == nil && peer == here {
+		var err error
+		if local, isNew, err = l.all.attemptLocked(l.load.Key(), l.only); err != nil {
+			l.id, end = 0, &store.Result{Err: err}
+		}
+		l.local = local
+	}
 	l.all.mu.Unlock()
 	switch {
 	case end != nil:
 		l.load.End(end)
 	case peer == here:
-		local.Watch(l, 0)
-		local.submit()
+		local.ask(isNew, outerLoads, func(o outcome) { l.attemptEnded(id, o.reply()) })
 	case !l.askBack(peer, id, outerLoads):
-		l.peerHasEnded(id, &store.Result{Entry: store.NewMiss(store.NotLoaded)}, false)
+		l.attemptEnded(id, noReply())
 	}
 }
 
-// beginAttemptLocked sets the present attempt, or else returns the result with which the load has to end.
-func (l *lease) beginAttemptLocked(outerLoads []uint64) (end *store.Result) {
-	a, key, now := l.all, l.load.Key(), clock.Now()
-	if a.canLoadLocked(key, l.only) {
+// chooseProcessLocked sets the process of the next attempt, or else returns the result with which the load has to end.
+func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
+	a, now := l.all, clock.Now()
+	if a.canLoadLocked(l.load.Key(), l.only) && !l.isRefusedHere {
 		l.offerLocked(here)
 	} else {
 		l.offers = slices.DeleteFunc(l.offers, func(process string) bool { return process == here })
 	}
-	if l.until == 0 {
-		l.until = clock.After(now, a.loader.cfg.LoadTimeout)
+	if l.attempts == 0 {
+		l.began = now
 	}
+	took, patience := time.Duration(now-l.began), l.load.Patience()
+	isLate := took >= a.loader.cfg.LoadTimeout
 	switch {
-	case l.failures == maxFailures:
+	case l.failures == maxFailures, l.failures > 0 && isLate:
 		return &store.Result{Entry: store.NewMiss(store.NotShared)}
-	case len(l.offers) == 0 || now >= l.until:
+	case l.failures == 2 && patience > 0 && 2*took > patience: // a third failure would leave a caller no time for its own function
+		return &store.Result{Entry: store.NewMiss(store.NotShared)}
+	case l.refusal != nil && (len(l.offers) == 0 || isLate && l.attempts > 1): // the first wait in a queue may take all of LoadTimeout
+		return &store.Result{Entry: store.NewInterrupted(l.refusal)}
+	case l.refusal == nil && (len(l.offers) == 0 || isLate):
 		return &store.Result{Entry: store.NewMiss(store.NotLoaded)}
 	}
-	if l.peer, l.offers = l.offers[0], l.offers[1:]; l.peer == here {
-		var err error
-		if l.local, err = a.newAttemptLocked(key, outerLoads, l.only); err != nil {
-			return &store.Result{Err: err}
-		}
+	next := 0 // the oldest and the newest offer go in turns, for the reasons at chooseLocked
+	if l.attempts%2 == 1 {
+		next = len(l.offers) - 1
 	}
-	l.id, l.depth = rand.Uint64()|1, len(outerLoads)
+	l.peer = l.offers[next]
+	l.offers = slices.Delete(l.offers, next, next+1)
+	l.id, l.depth, l.attempts = rand.Uint64()|1, depth, l.attempts+1
 	return nil
 }
 
-// CallEnded implements [store.Watcher] for an attempt in this process.
-func (l *lease) CallEnded(attempt *store.Call, _ int) {
-	r := attempt.Result()
-	l.all.mu.Lock()
-	l.closeAttemptLocked(&r)
-	l.all.mu.Unlock()
-	switch {
-	case r.Entry.MissCause() != store.NoMiss:
-		l.next()
-	case l.load.EndWithAttempt(attempt) && r.Err == nil:
-		l.replicate()
-	}
+// A reply says how an attempt has ended, in this process or in a peer.
+type reply struct {
+	store.Result
+	isRefused      bool // Err is from the limit on loads
+	hasMoreCallers bool // of a peer
 }
 
-// peerHasEnded takes the result of the attempt with an ID, which has run in a peer. An attempt has one result for each request that
-// has named it, and the first one counts.
-func (l *lease) peerHasEnded(id uint64, r *store.Result, hasMoreCallers bool) {
-	l.all.mu.Lock()
-	isFirst := l.id == id
-	if isFirst {
-		if l.closeAttemptLocked(r); hasMoreCallers {
-			l.offerLocked(l.peer)
-		}
+// noReply is the reply if no function has run to its end.
+func noReply() *reply { return &reply{Result: store.Result{Entry: store.NewMiss(store.NotLoaded)}} }
+
+func (o outcome) reply() *reply {
+	if o.ended == nil {
+		return noReply()
 	}
-	l.all.mu.Unlock()
-	switch {
-	case !isFirst:
-	case r.Entry.MissCause() != store.NoMiss:
-		l.next()
-	case l.load.End(r) && r.Err == nil:
-		l.replicate()
-	}
+	return &reply{Result: o.ended.ResultForOtherCall(), isRefused: o.isRefused}
 }
 
-func (l *lease) closeAttemptLocked(r *store.Result) {
-	if l.id = 0; r.Entry.MissCause() == store.NotShared {
+// attemptEnded takes the reply to the attempt with an ID. A peer replies to each request that has named the attempt, and the first
+// reply counts.
+func (l *lease) attemptEnded(id uint64, r *reply) {
+	cause := r.Entry.MissCause()
+	l.all.mu.Lock()
+	if l.id != id {
+		l.all.mu.Unlock()
+		return
+	}
+	if l.id = 0; cause == store.NotShared {
 		l.failures++
 	}
+	if r.isRefused {
+		l.refusal, l.isRefusedHere = r.Err, l.isRefusedHere || l.peer == here
+	} else if r.hasMoreCallers {
+		l.offerLocked(l.peer)
+	}
+	l.all.mu.Unlock()
+	switch {
+	case r.Err == store.ErrClosed: //nolint:errorlint // itself: Close ends the load too
+	case r.isRefused || cause != store.NoMiss:
+		l.next()
+	case r.Err != nil:
+		l.load.End(&store.Result{Entry: store.NewInterrupted(r.Err)})
+	case l.load.End(&r.Result):
+		l.all.loader.replicate(l.load.Key(), l.load.ReplacesEntry())
+	}
 }
-
-// replicate tells the other holders of the key of the load's entry.
-func (l *lease) replicate() { l.all.loader.replicate(l.load.Key(), l.load.ReplacesEntry()) }

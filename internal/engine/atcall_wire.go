@@ -65,17 +65,23 @@ func (g getAnswerer) answerAttempt(q *transport.Get, r transport.Reply) {
 		return
 	}
 	arrivedAt := clock.Now()
-	at, isNew := g.cache.loader.atCall.attemptForPeer(wire.String(q.Keys[0]), q.LoadAttempt, q.Within)
+	at, isNew := g.cache.loader.atCall.attemptForPeer(wire.String(q.Keys[0]), q.LoadAttempt)
 	if at == nil {
 		r.Answer(0, transport.Answer{Status: wire.Status_NOT_LOADED})
 		return
 	}
-	at.Watch(&pendingAttempt{pendingGet: g.answerLater(r, 1, nil), arrivedAt: arrivedAt}, 0)
-	if isNew {
-		at.submit()
-		return
-	}
-	at.deepen(q.Within)
+	pending, key := g.answerLater(r, 1, nil), at.Call.Key()
+	at.ask(isNew, q.Within, func(o outcome) {
+		a := g.answerOfAttempt(o.reply(), arrivedAt)
+		a.MoreCallers = g.cache.loader.atCall.canLoad(key)
+		pending.send(0, a)
+	})
+}
+
+// A namedAttempt is an attempt with the ID by which an owner has asked for it: see wire.Get.load_attempt.
+type namedAttempt struct {
+	id      uint64
+	attempt *attempt
 }
 
 // attemptForPeer returns the attempt with an ID, or nil if that is unknown and no caller could run it. If isNew is true, it has yet to
@@ -83,52 +89,46 @@ func (g getAnswerer) answerAttempt(q *transport.Get, r transport.Reply) {
 //
 // An owner names an attempt again when its load has become deeper, or the value is large. The attempt may have ended by then, so it is kept
 // until the next one begins, or the last caller of the key has returned. Otherwise a second function would run.
-func (a *loadsAtCall) attemptForPeer(key string, id uint64, outerLoads []uint64) (_ *attempt, isNew bool) {
+func (a *loadsAtCall) attemptForPeer(key string, id uint64) (_ *attempt, isNew bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	k := a.callers[key]
 	if k == nil {
 		return nil, false
 	}
-	if i := slices.IndexFunc(k.forPeers, func(at *attempt) bool { return at.id == id }); i >= 0 {
-		return k.forPeers[i], false
+	if i := slices.IndexFunc(k.forPeers, func(n namedAttempt) bool { return n.id == id }); i >= 0 {
+		return k.forPeers[i].attempt, false
 	}
-	k.forPeers = slices.DeleteFunc(k.forPeers, (*attempt).HasEnded)
+	k.forPeers = slices.DeleteFunc(k.forPeers, func(n namedAttempt) bool { return n.attempt.hasResult })
 	if len(k.forPeers) == maxAttemptsForPeers || !a.canLoadLocked(key, nil) {
 		return nil, false
 	}
-	at, err := a.newAttemptLocked(key, outerLoads, nil)
+	at, isNew, err := a.attemptLocked(key, nil)
 	if err != nil {
 		return nil, false
 	}
-	at.id, k.forPeers = id, append(k.forPeers, at)
-	return at, true
+	k.forPeers = append(k.forPeers, namedAttempt{id, at})
+	return at, isNew
 }
 
-// maxAttemptsForPeers bounds the attempts of one key that have not ended. Each invalidation of the key may cause one, while the function
+// maxAttemptsForPeers bounds the IDs of one key's attempts that have not ended. Each invalidation of the key may cause one, while the function
 // is slow. Beyond the limit the callers in this process run their functions each for itself (arbitrary).
 const maxAttemptsForPeers = 1024
 
-// A pendingAttempt is a request that has asked back, and waits for its attempt. It implements [store.Watcher].
-type pendingAttempt struct {
-	*pendingGet
-	arrivedAt int64
-}
-
-// CallEnded answers the request. An attempt ends with no error of the user's, so this calls none of the user's code.
-func (p *pendingAttempt) CallEnded(attempt *store.Call, _ int) {
-	r := attempt.Result()
-	var a transport.Answer
+// answerOfAttempt returns the answer to a request that has arrived at a time. An attempt ends with no error of the user's, so this calls
+// none of the user's code.
+func (g getAnswerer) answerOfAttempt(r *reply, arrivedAt int64) (a transport.Answer) {
 	switch cause := r.Entry.MissCause(); {
 	case r.Err != nil:
-		a = p.withError(a, r.Err)
+		if a = g.withError(a, r.Err); r.isRefused && a.Status != wire.Status_CLOSED {
+			a.Status = wire.Status_OVERLOADED // also if the key's functions hang
+		}
 	case cause != store.NoMiss:
 		a.Status = statusOfMiss(cause)
 	default:
-		a = p.answerOf(&r.Entry, r.Entry.RemainingTTL(p.arrivedAt))
+		a = g.answerOf(&r.Entry, r.Entry.RemainingTTL(arrivedAt))
 	}
-	a.MoreCallers = p.cache.loader.atCall.canLoad(attempt.Key())
-	p.send(0, a)
+	return a
 }
 
 // The owner takes the answer.
@@ -138,42 +138,54 @@ func (q *askedBack) Answer(_ int, a *transport.Answer) { q.answer = new(*a) }
 
 // End implements [transport.Asker]. The next step may send a request, which the goroutine that reads all answers should not do.
 func (q *askedBack) End(err error) {
-	go q.lease.peerHasEnded(q.Extras.LoadAttempt, q.result(err), q.answer != nil && q.answer.MoreCallers)
+	r := q.reply(err)
+	r.hasMoreCallers = q.answer != nil && q.answer.MoreCallers
+	go q.lease.attemptEnded(q.Extras.LoadAttempt, r)
 }
 
-// result returns how the attempt has ended, after its request has ended with err.
-func (q *askedBack) result(err error) *store.Result {
-	n, a, key := q.lease.all.loader.namedStore, q.answer, q.Keys[0]
+// reply returns how the attempt has ended, after its request has ended with err.
+func (q *askedBack) reply(err error) *reply {
+	n, a, key, r := q.lease.all.loader.namedStore, q.answer, q.Keys[0], new(reply)
 	switch {
 	case a == nil && errors.Is(err, transport.ErrOverdue):
-		return &store.Result{Peer: q.peer, Err: n.cfg.Errors.Peer(q.peer, key, context.DeadlineExceeded)}
+		r.Err = n.cfg.Errors.Peer(q.peer, key, context.DeadlineExceeded)
 	case a == nil:
+		return noReply()
 	case a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT:
-		return &store.Result{Peer: q.peer, Err: n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))}
+		r.Err, r.isRefused = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a)), a.Status == wire.Status_OVERLOADED
 	case a.Status == wire.Status_NOT_SHARED:
-		return &store.Result{Entry: store.NewMiss(store.NotShared)}
+		r.Entry = store.NewMiss(store.NotShared)
 	case a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND && a.TTL > 0:
 		// The TTL counts from the arrival of the request. So the entry expires no later than the peer has meant it to, however long
 		// the answer has taken. That matters at the end of an OriginLag.
-		ttl := a.TTL - time.Duration(a.Came-q.sentAt)
-		r := &store.Result{Entry: n.entryOfPeer(a.Value, a.Status == wire.Status_NOT_FOUND, a.Came, ttl)}
-		if ttl <= 0 {
+		ttl := max(a.TTL-time.Duration(a.Came-q.sentAt), 0)
+		if r.Entry = n.entryOfPeer(a.Value, a.Status == wire.Status_NOT_FOUND, a.Came, ttl); a.TTL <= 0 {
 			r.Entry.MakeTransient()
 		}
-		return r
+	default:
+		return noReply()
 	}
-	return &store.Result{Entry: store.NewMiss(store.NotLoaded)}
+	return r
 }
 
 // The owner answers the fetch.
 
-// answerOfMiss returns the answer to a fetch with CanLoad whose load has ended without a value. If this process cannot ask the peer back,
-// another owner may be able to. In the end the peer loads the key itself, as if no owner had answered.
-func (g getAnswerer) answerOfMiss(cause store.MissCause) transport.Answer {
-	if cause == store.NotLoaded && (!g.mayConnectTo(g.canLoadIn) || !g.cluster.Healthy(g.canLoadIn)) {
+// answerOfLease returns the answer to a fetch with CanLoad whose load has ended with an entry.
+func (g getAnswerer) answerOfLease(e *store.Entry) transport.Answer {
+	switch cause := e.MissCause(); {
+	case cause == store.Interrupted:
+		return g.withError(transport.Answer{}, e.Interruption()) // which is no error of the user's
+	case cause == store.NotLoaded && (!g.mayConnectTo(g.canLoadIn) || !g.cluster.Healthy(g.canLoadIn)):
+		// Another owner may be able to ask the peer back. In the end the peer loads the key itself, as if no owner had answered.
 		return transport.Answer{Status: wire.Status_NOT_OWNER}
+	case cause != store.NoMiss:
+		return transport.Answer{Status: statusOfMiss(cause)}
+	case e.IsTransient():
+		return g.answerOf(e, 0)
 	}
-	return transport.Answer{Status: statusOfMiss(cause)}
+	// The entry may have expired while its function ran, at the end of an OriginLag. It is still good for the callers that have
+	// waited, but without a TTL they would take it for a miss (TestLoadThatOutlastsOriginLagServesItsWaiters).
+	return g.answerOf(e, max(e.TTLForPeer(clock.Now()), time.Millisecond))
 }
 
 func statusOfMiss(cause store.MissCause) wire.Status {
@@ -189,14 +201,16 @@ func statusOfMiss(cause store.MissCause) wire.Status {
 // up to b01a175. The fetch then turns to a stand-in, as if that peer had another type of values.
 func cannotAskBack(a *transport.Answer) bool { return a.Status == wire.Status_NOT_FOUND && a.TTL <= 0 }
 
-// missCauseOf tells which answers are misses in a cache without a loader. A value without a TTL is one too: it may have expired, in the
-// guest of a process with StaleFor, and nothing would ever replace it.
-func missCauseOf(a *transport.Answer) store.MissCause {
-	switch {
+// missOf returns the entry for an answer that is a miss in a cache without a loader. A value without a TTL is one too: it may have
+// expired, in the guest of a process with StaleFor, and nothing would ever replace it.
+func (q *request) missOf(key string, a *transport.Answer) (_ store.Entry, isMiss bool) {
+	switch errs := q.path.cfg.Errors; {
 	case a.Status == wire.Status_NOT_SHARED:
-		return store.NotShared
+		return store.NewMiss(store.NotShared), true
 	case a.Status == wire.Status_NOT_LOADED, a.TTL <= 0 && (a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND):
-		return store.NotLoaded
+		return store.NewMiss(store.NotLoaded), true
+	case q.CanLoad && (a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT):
+		return store.NewInterrupted(errs.Peer(q.peer, key, errs.Decode(a))), true
 	}
-	return store.NoMiss
+	return store.Entry{}, false
 }

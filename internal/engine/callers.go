@@ -82,9 +82,9 @@ func (r *callerReporter) leave(c *store.Call) {
 	r.watch(c)
 }
 
-// watch watches a call that will not be recycled, if it is a fetch.
+// watch watches a call that will not be recycled, if it is a fetch. Without a loader, no load is queued at the owner.
 func (r *callerReporter) watch(c *store.Call) {
-	if c.IsLoad() {
+	if c.IsLoad() || !r.named.cfg.HasLoader() {
 		return
 	}
 	r.mu.Lock()

@@ -156,10 +156,13 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 		m.cannotAskBack.add(q.peer, unableTime)
 		return false
 	}
-	if !m.cfg.HasLoader() && missCauseOf(a) != store.NoMiss {
-		q.routes[i].call, r.Entry = nil, store.NewMiss(missCauseOf(a))
-		m.store.Accept(key, &r, new(store.FetchProof(c)))
-		return true
+	if !m.cfg.HasLoader() {
+		var isMiss bool
+		if r.Entry, isMiss = q.missOf(key, a); isMiss {
+			q.routes[i].call = nil
+			m.store.Accept(key, &r, new(store.FetchProof(c)))
+			return true
+		}
 	}
 	if a.Status != wire.Status_OK {
 		if r.Err = m.cfg.Errors.Decode(a); r.Err == nil {

@@ -59,7 +59,7 @@ func (c *Call) End(r *Result) bool {
 
 // EndWith ends a fetch with the result of the load that has run in place of the owners, and has stored its entry itself.
 func (c *Call) EndWith(load *Call) {
-	r := load.resultForOtherCall()
+	r := load.ResultForOtherCall()
 	c.shard.mu.Lock()
 	c.storesResult = false
 	woken, _ := c.endLocked(&r, 0)
@@ -67,14 +67,8 @@ func (c *Call) EndWith(load *Call) {
 	woken.wake(&r)
 }
 
-// EndWithAttempt is End with the result of a private load that has run for this load.
-func (c *Call) EndWithAttempt(private *Call) bool {
-	r := private.resultForOtherCall()
-	return c.End(&r)
-}
-
-// resultForOtherCall returns the result of a load, which is trusted no more in the call that ends with it.
-func (c *Call) resultForOtherCall() Result {
+// ResultForOtherCall is Result for a load with whose result another call is to end. The entry is trusted no more there than here.
+func (c *Call) ResultForOtherCall() Result {
 	r := c.Result()
 	if c.store.fence.HasDoubts() {
 		r.oldestInput = &c.entry.epoch

@@ -4,6 +4,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/lru"
 )
@@ -155,15 +156,29 @@ func NewNotFoundWith(err error, size uint32, description string, expiresAt int64
 // A MissCause says why a call in a cache without a loader has ended with neither a value nor an answer of the origin.
 type MissCause uint8
 
-// The causes. A plain Get takes both NotLoaded and NotShared for "not found".
+// The causes. A plain Get takes all but NoMiss for "not found".
 const (
-	NoMiss    MissCause = iota // the call has another result
-	NotLoaded                  // no caller of GetOrLoad has run its function to the end
-	NotShared                  // the functions that have run have failed, or their results are only for their own callers
+	NoMiss      MissCause = iota // the call has another result
+	NotLoaded                    // no caller of GetOrLoad has run its function to the end
+	NotShared                    // the functions that have run have failed, or their results are only for their own callers
+	Interrupted                  // a function has run for too long, or has got no permit: see [Entry.Interruption]
 )
 
 // NewMiss returns a transient NotFound entry that has a cause.
-func NewMiss(cause MissCause) Entry { return Entry{kind: NotFound, transient: true, miss: cause} }
+// It is never too old for a caller.
+func NewMiss(cause MissCause) Entry {
+	return Entry{kind: NotFound, transient: true, miss: cause, expiresAt: clock.Never}
+}
+
+// NewInterrupted is NewMiss for the cause Interrupted.
+func NewInterrupted(err error) Entry {
+	e := NewMiss(Interrupted)
+	e.remembered = &rememberedError{err: err}
+	return e
+}
+
+// Interruption returns the error of NewInterrupted, which callers of GetOrLoad get.
+func (e *Entry) Interruption() error { return e.remembered.err }
 
 // MissCause returns the cause of an entry of NewMiss, and NoMiss for any other.
 func (e *Entry) MissCause() MissCause { return e.miss }
@@ -190,7 +205,7 @@ func (e *Entry) Err() error {
 	switch {
 	case e.kind == HasValue:
 		return nil
-	case e.remembered == nil:
+	case e.remembered == nil || e.miss != NoMiss:
 		return ErrNotFound
 	}
 	return e.remembered.err

@@ -35,6 +35,7 @@ func TestRecordKeepsEveryFieldOfItem(t *testing.T) {
 	}
 	notInRecord := []string{
 		"transient",     // such an entry is not stored
+		"miss",          // only a transient entry has one
 		"isUnconfirmed", // a read finds that out
 		"goValueSize",   // the LRU has it in the charge (TestDecodedValueStaysCharged)
 	}

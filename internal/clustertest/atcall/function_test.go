@@ -85,21 +85,24 @@ func TestFunctionThatIgnoresItsContextHoldsOnlyItsCaller(t *testing.T) {
 	everywhere(t, nil, func(t *testing.T, s setUp) {
 		var callers sync.WaitGroup
 		defer callers.Wait()
-		callers.Go(func() {
-			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-			defer cancel()
-			got, err := s.at(0).GetOrLoad(ctx, s.key, func(context.Context) (string, time.Duration, error) {
-				time.Sleep(time.Minute)
-				return "late", time.Hour, nil
+		for range 5 {
+			time.Sleep(150 * time.Millisecond)
+			callers.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+				defer cancel()
+				got, err := s.at(0).GetOrLoad(ctx, s.key, func(context.Context) (string, time.Duration, error) {
+					time.Sleep(time.Minute)
+					return "late", time.Hour, nil
+				})
+				if got != "late" || err != nil {
+					t.Errorf("a slow caller gets %q, %v, want the value of its function", got, err)
+				}
+				want(t, s.at(0), s.key, unused(t), "v")
 			})
-			if got != "late" || err != nil {
-				t.Errorf("the slow caller gets %q, %v, want the value of its function", got, err)
-			}
-			want(t, s.at(0), s.key, unused(t), "v")
-		})
+		}
 		time.Sleep(100 * time.Millisecond)
 		began := time.Now()
-		if want(t, s.at(1), s.key, new(origin).returns("v", 0), "v"); time.Since(began) > 150*time.Millisecond {
+		if want(t, s.at(0), s.key, new(origin).returns("v", 0), "v"); time.Since(began) > 150*time.Millisecond {
 			t.Errorf("the other caller has waited for %v", time.Since(began))
 		}
 	})
@@ -128,6 +131,12 @@ func TestWaitersGetErrorAtLoadTimeout(t *testing.T) {
 						began := time.Now()
 						if _, err := s.at(i).GetOrLoad(t.Context(), s.key, unused(t)); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > 2*time.Second {
 							t.Errorf("waiter %d gets %v after %v, want DeadlineExceeded at LoadTimeout", i, err, time.Since(began))
+						}
+					})
+					callers.Go(func() {
+						time.Sleep(time.Second)
+						if _, err := s.at(i).Get(t.Context(), s.key); err != peercache.ErrNotFound { //nolint:errorlint // itself, as for any miss
+							t.Errorf("a Get that has waited gets %v, want a miss", err)
 						}
 					})
 				}

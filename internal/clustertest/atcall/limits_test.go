@@ -61,17 +61,72 @@ func TestCallerIsRefusedIfItsFunctionGetsNoPermit(t *testing.T) {
 	everywhere(t, &peercache.Options{MaxLoads: 1, LoadTimeout: time.Second}, func(t *testing.T, s setUp) {
 		var hog sync.WaitGroup
 		defer hog.Wait()
-		hog.Go(func() {
-			_, _ = s.at(0).GetOrLoad(t.Context(), "hog", func(context.Context) (string, time.Duration, error) {
-				time.Sleep(time.Minute)
-				return "v", 0, nil
-			})
-		})
+		hog.Go(func() { _, _ = s.at(0).GetOrLoad(t.Context(), "hog", hangs) })
 		time.Sleep(100 * time.Millisecond)
 		if _, err := s.at(0).GetOrLoad(t.Context(), s.key, unused(t)); !errors.Is(err, peercache.ErrOverloaded) || s.at(0).Stats().Overloads != 1 {
 			t.Errorf("got %v and %d Overloads, want ErrOverloaded and 1", err, s.at(0).Stats().Overloads)
 		}
 	})
+}
+
+// The caller in the busy process comes first, and then gives up or is refused.
+func TestCallerThatGivesUpInQueueHoldsNobody(t *testing.T) {
+	for owner := range 3 {
+		for _, patience := range []time.Duration{200 * time.Millisecond, time.Minute} {
+			synctest.Test(t, func(t *testing.T) {
+				const timeout = 2 * time.Second
+				c := clustertest.NewCluster(t, 3)
+				caches := cachetest.Caches[string](c, "c", nil, &peercache.Options{MaxLoads: 1, LoadTimeout: timeout})
+				busy, idle, key := caches[0], caches[1], clustertest.OwnedBy(t, c, caches[0], "key", owner)
+				var callers sync.WaitGroup
+				defer callers.Wait()
+				callers.Go(func() { _, _ = busy.GetOrLoad(t.Context(), "hog", hangs) })
+				time.Sleep(50 * time.Millisecond)
+				callers.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), patience)
+					defer cancel()
+					_, _ = busy.GetOrLoad(ctx, key, unused(t))
+				})
+				time.Sleep(50 * time.Millisecond)
+				began := time.Now()
+				if want(t, idle, key, new(origin).returns("v", 0), "v"); time.Since(began) > min(patience, timeout)+100*time.Millisecond {
+					t.Errorf("owner %d: beside a caller that waits for %v, one in an idle process has waited for %v", owner, patience, time.Since(began))
+				}
+			})
+		}
+	}
+}
+
+// hangs is a function that ignores its context.
+func hangs(context.Context) (string, time.Duration, error) {
+	time.Sleep(time.Minute)
+	return "late", 0, nil
+}
+
+func TestKeyWhoseFunctionsHangLeavesMostPermitsFree(t *testing.T) {
+	for _, patience := range []time.Duration{100 * time.Millisecond, time.Minute} {
+		t.Run(patience.String(), func(t *testing.T) {
+			everywhere(t, &peercache.Options{MaxLoads: 16, LoadTimeout: time.Second}, func(t *testing.T, s setUp) {
+				var callers sync.WaitGroup
+				defer callers.Wait()
+				for range 100 {
+					callers.Go(func() {
+						ctx, cancel := context.WithTimeout(t.Context(), patience)
+						defer cancel()
+						_, _ = s.at(0).GetOrLoad(ctx, s.key, hangs)
+					})
+					time.Sleep(50 * time.Millisecond)
+				}
+				most := int64(2)
+				if patience < time.Second {
+					most += 16 / 4
+				}
+				if n := s.at(0).Stats().RunningLoads; n > most {
+					t.Errorf("%d functions of the key run, want %d at most", n, most)
+				}
+			})
+		})
+	}
 }
 
 // Each process has one permit. The inner keys are queued already when the functions of the outer keys begin to wait for them, in
@@ -105,6 +160,41 @@ func TestDepthOfNestingReachesProcessOfFunction(t *testing.T) {
 		}
 		if callers.Wait(); runs.Load() != 36 || time.Since(began) > 2*time.Second {
 			t.Errorf("%d functions have run in %v, want 36 without a timeout", runs.Load(), time.Since(began))
+		}
+	})
+}
+
+// A site needs a page, that a user, and that a part, which shares one permit with the pages. The owner of the user asks back for a load
+// that a Remove has superseded, and whose only caller has gone. The nested caller has joined a later load, but gets that turn.
+func TestNestedCallerMayRunFunctionForEarlierLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const ms = time.Millisecond
+		c := cachetest.NewCluster(t, 2)
+		sites, users := cachetest.Caches[string](c, "sites", nil, nil)[1], cachetest.Caches[string](c, "users", nil, nil)[1]
+		pages := cachetest.Caches[string](c, "pages", nil, &peercache.Options{MaxLoads: 1})[1]
+		time.Sleep(70 * time.Second) // until no previous owner is asked
+		c.Delay(1, 20*ms)
+		want(t, users, clustertest.OwnedBy(t, c, users, "connects", 0), new(origin).returns("v", 0), "v")
+		getting := func(in cache, key string, load function) function {
+			return func(ctx context.Context) (string, time.Duration, error) {
+				v, err := in.GetOrLoad(ctx, key, load)
+				return v, 0, err
+			}
+		}
+		user, loadUser := clustertest.OwnedBy(t, c, users, "user", 0), getting(pages, clustertest.OwnedBy(t, c, pages, "part", 1), new(origin).returns("v", ms))
+		var others sync.WaitGroup
+		defer others.Wait()
+		others.Go(func() {
+			ctx, cancel := context.WithTimeout(t.Context(), 35*ms)
+			defer cancel()
+			_, _ = users.GetOrLoad(ctx, user, loadUser)
+		})
+		time.Sleep(25 * ms)
+		others.Go(func() { _ = users.Remove(t.Context(), user) })
+		time.Sleep(5 * ms)
+		began, loadSite := time.Now(), getting(pages, clustertest.OwnedBy(t, c, pages, "page", 1), getting(users, user, loadUser))
+		if want(t, sites, clustertest.OwnedBy(t, c, sites, "site", 1), loadSite, "v"); time.Since(began) > time.Second {
+			t.Errorf("the site has taken %v", time.Since(began))
 		}
 	})
 }

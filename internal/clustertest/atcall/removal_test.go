@@ -105,3 +105,19 @@ func TestValueOfLaggingOriginEndsWithTheLag(t *testing.T) {
 		}
 	})
 }
+
+func TestLoadThatOutlastsOriginLagServesItsWaiters(t *testing.T) {
+	everywhere(t, &peercache.Options{OriginLag: 100 * time.Millisecond}, func(t *testing.T, s setUp) {
+		if err := s.at(1).Remove(t.Context(), s.key); err != nil {
+			t.Fatal(err)
+		}
+		var o origin
+		var callers sync.WaitGroup
+		for i := range 9 {
+			callers.Go(func() { want(t, s.at(i), s.key, o.returns("v", 200*time.Millisecond), "v") })
+		}
+		if callers.Wait(); o.begun.Load() != 1 {
+			t.Errorf("%d functions have run, want 1", o.begun.Load())
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package atcall_test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -257,5 +258,26 @@ func TestFunctionIsTracedBelowItsOwnGet(t *testing.T) {
 		if !slices.Equal(spans.ended, want) {
 			t.Errorf("the spans are %q, want %q", spans.ended, want)
 		}
+	})
+}
+
+// Four queries in a row would outlast the deadline.
+func TestCallersOfMissingRowKeepTheirDeadline(t *testing.T) {
+	everywhere(t, nil, func(t *testing.T, s setUp) {
+		var callers sync.WaitGroup
+		for i := range 60 {
+			callers.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				if _, err := s.at(i).GetOrLoad(ctx, s.key, func(ctx context.Context) (string, time.Duration, error) {
+					_, _, err := new(origin).returns("", 300*time.Millisecond)(ctx)
+					return "", 0, cmp.Or(err, peercache.ErrNotFound)
+				}); !errors.Is(err, peercache.ErrNotFound) {
+					t.Errorf("caller %d gets %v, want ErrNotFound", i, err)
+				}
+			})
+			time.Sleep(25 * time.Millisecond)
+		}
+		callers.Wait()
 	})
 }

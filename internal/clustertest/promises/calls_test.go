@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -101,6 +102,8 @@ type caller struct {
 	cache *cache
 	keys  []string
 	hits  sync.Map // keys that memory has answered
+
+	hasLoaded atomic.Bool // a function of its own has run, in GetOrLoad
 }
 
 type callerKey struct{}
@@ -138,7 +141,9 @@ func (s *trial) read(ctx context.Context, c *cache, keys ...string) map[string]s
 		failed = map[string]error{keys[0]: err}
 	}
 	end := s.history.now()
-	s.checkEnd(ctx, c, keys, start, end)
+	if !by.hasLoaded.Load() { // otherwise it has had to wait for its function
+		s.checkEnd(ctx, c, keys, start, end)
+	}
 
 	sources := make(map[string]source, len(keys))
 	for _, key := range keys {
@@ -181,7 +186,7 @@ func (s *trial) explains(ctx context.Context, c *cache, key string, start stamp,
 	switch {
 	case ctx.Err() != nil && errors.Is(err, ctx.Err()):
 		return true
-	case errors.Is(err, peercache.ErrClosed):
+	case errors.Is(err, peercache.ErrClosed), s.atCall && errors.Is(err, context.Canceled): // the latter from its own function
 		return c.closing.Load() != nil
 	case errors.Is(err, peercache.ErrOverloaded):
 		return s.options.MaxLoads == fewLoads || s.sharesLimits

@@ -143,7 +143,7 @@ func (s *trial) newLoad(ctx context.Context, keys []string) *load {
 		l.before, l.after = upTo(rng, s.work/2), upTo(rng, s.work/2)
 	}
 	switch n := rng.IntN(100); {
-	case n < 8:
+	case n < 8, n < 10 && s.atCall: // a panic would end the reader
 		l.fault = func() error { return clustertest.ErrDown }
 	case n < 9:
 		l.fault = func() error { panic(clustertest.ErrDown) }
@@ -250,7 +250,7 @@ func (s *trial) lifetime(ttl time.Duration) time.Duration {
 func (s *trial) enter(c *cache, l *load) {
 	s.countWorker(c, 1)
 	s.countLoaderOfPages(c, l, 1)
-	single := !s.realTime && !s.history.hasCleared() && s.isFounder(c.process) && !c.process.gone.Load()
+	single := !s.realTime && !s.atCall && !s.history.hasCleared() && s.isFounder(c.process) && !c.process.gone.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, key := range l.keys {

@@ -137,21 +137,25 @@ type untyped interface {
 
 type typed[V oldValue | newValue] struct{ *peercache.Cache[V] }
 
-func newTyped[V oldValue | newValue](s *trial, c *cache) typed[V] {
+func newTyped[V oldValue | newValue](s *trial, c *cache) untyped {
 	opts := s.options
 	opts.Node, opts.Limiter = c.process.node, c.process.limiter
 	if s.hasCallback(c.process) {
 		opts.OnInvalidate = func(dropped peercache.Invalidation) { s.onInvalidate(c, dropped) }
 	}
+	loadOne := func(ctx context.Context, key string) (V, time.Duration, error) {
+		values, ttl, err := s.load(ctx, c, []string{key})
+		v, found := values[key]
+		if !found && err == nil {
+			return V(v), 0, peercache.ErrNotFound
+		}
+		return V(v), ttl, err
+	}
+	if s.atCall {
+		return typedAtCall[V]{typed[V]{peercache.New[V]("c", nil, &opts)}, loadOne}
+	}
 	if !s.batch {
-		return typed[V]{peercache.New("c", func(ctx context.Context, key string) (V, time.Duration, error) {
-			values, ttl, err := s.load(ctx, c, []string{key})
-			v, found := values[key]
-			if !found && err == nil {
-				return V(v), 0, peercache.ErrNotFound
-			}
-			return V(v), ttl, err
-		}, &opts)}
+		return typed[V]{peercache.New("c", loadOne, &opts)}
 	}
 	return typed[V]{peercache.NewBatch("c", func(ctx context.Context, keys []string) (map[string]V, time.Duration, error) {
 		values, ttl, err := s.load(ctx, c, keys)

@@ -66,6 +66,7 @@ type plan struct {
 	users     int             // of each tenant
 	newShare  float64         // of the nodes, those that have the new type of values
 	batch     bool            // the caches have batch loaders
+	atCall    bool            // the caches have no loaders, and readers call GetOrLoad: see atcall_test.go
 	primary   bool            // loaders read from the primary if Changed says so; otherwise the origin lags by OriginLag
 	pace      time.Duration   // the longest wait between two calls of one reader
 	work      time.Duration   // the longest of the ordinary loads
@@ -128,6 +129,9 @@ func randomPlan(seed uint64) plan {
 	}
 	if p.length > deliveryTime { // after ten minutes of a partition, the writes of the other side rightly count as mismatches
 		p.options.VerifyEvery = 0
+	}
+	if more.IntN(4) == 0 {
+		p.loadAtCall()
 	}
 	return p
 }
@@ -254,9 +258,9 @@ func (s *trial) run() {
 		}
 		time.Sleep(hangs * s.options.LoadTimeout) // until all loaders have returned
 		if s.t.Failed() {
-			s.t.Logf("batch loader: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, %+v\n"+
+			s.t.Logf("batch loader: %v, at the call: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, %+v\n"+
 				"run it alone with -seeds 1 -seed %d -count 20",
-				s.batch, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.options, s.seed)
+				s.batch, s.atCall, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.options, s.seed)
 		}
 	}()
 	watcher.Go(func() { s.watch(over) })

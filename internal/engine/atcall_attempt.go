@@ -1,0 +1,209 @@
+package engine
+
+import (
+	"context"
+	"math/rand/v2"
+	"strconv"
+	"time"
+
+	"github.com/peercache/peercache/internal/admission"
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
+)
+
+// abandonedShare is the part of the limit on loads that the functions of one key may take which ignore that their callers have given
+// up (arbitrary).
+const abandonedShare = 4 // a quarter
+
+// An attempt is one run of the function of a caller in this process. It is a private load, so it waits for permits like any load. The
+// caller is chosen when the permits are there. Its result goes to the leases that have asked for it: until the function begins, all leases
+// of a key can share one attempt.
+type attempt struct {
+	*store.Call
+	all  *loadsAtCall
+	only *waitingCaller // nil if any caller of the key will do
+	name string         // see Key
+
+	// Guarded by the mutex of all.
+	askers             []func(outcome) // they must neither wait nor run the user's code
+	hasTurn, hasResult bool
+	runner             *waitingCaller // nil before its turn
+}
+
+// An outcome is what a lease learns of the attempt for which it has asked.
+type outcome struct {
+	ended     *store.Call // nil if all callers have gone while the attempt was queued
+	isRefused bool        // it has ended with an error before it got its permits
+}
+
+// attemptLocked returns the attempt whose function has yet to begin, for any caller of a key or for only one. That caller must be ready. If
+// isNew is true, the attempt has to be submitted. The only error is store.ErrClosed.
+func (a *loadsAtCall) attemptLocked(key string, only *waitingCaller) (_ *attempt, isNew bool, _ error) {
+	k := a.callers[key]
+	if only == nil && k.queued != nil {
+		return k.queued, false, nil
+	}
+	how := store.How{Source: store.Load, Private: true, Own: true}
+	if caller := a.chooseLocked(key, only); caller != nil && caller.deadline != clock.Never {
+		how.Patience = max(time.Duration(caller.deadline-clock.Now()), time.Millisecond)
+	}
+	call, _, err := a.loader.store.Join(key, how)
+	if err != nil {
+		return nil, false, err
+	}
+	at := &attempt{Call: call, all: a, only: only}
+	if only == nil {
+		at.name, k.queued = key+"#"+strconv.Itoa(k.generation), at
+	} else {
+		at.name = key + "#-" + strconv.FormatUint(rand.Uint64(), 36)
+	}
+	return at, true, nil
+}
+
+// ask has tell called with the outcome of the attempt, for which a chain of loads waits. It submits a new attempt.
+func (at *attempt) ask(isNew bool, outerLoads []uint64, tell func(outcome)) {
+	at.all.mu.Lock()
+	at.askers = append(at.askers, tell)
+	told, o := at.dropAskersIfVainLocked(), outcome{}
+	if at.hasResult {
+		told, o = at.takeAskersLocked()
+	}
+	at.all.mu.Unlock()
+	tellAll(told, o)
+	if !isNew {
+		at.deepen(outerLoads)
+		return
+	}
+	at.NestIn(outerLoads)
+	at.Watch(at, 0)
+	b := admission.NewBatch(context.Background(), 1, false)
+	b.Add(at)
+	at.all.loader.admission.Submit(b)
+}
+
+// deepen notes that a longer chain of loads may wait for the attempt.
+func (at *attempt) deepen(outerLoads []uint64) {
+	if len(outerLoads) > at.Depth() {
+		at.NestIn(outerLoads)
+		at.all.loader.admission.Deepen([]string{at.name})
+	}
+}
+
+// nestIn keeps the attempt deeper than a loader on whose goroutine its function runs, until stop is called. The lease does not see to that:
+// it may be another one than the loader has joined (TestNestedCallerMayRunFunctionForEarlierLoad).
+func (at *attempt) nestIn(outer *loaderCall) (stop func()) {
+	outerLoads, deepened := outer.outerLoads()
+	at.deepen(outerLoads)
+	stopped := make(chan struct{})
+	go func() {
+		for {
+			select {
+			case <-stopped:
+				return
+			case <-deepened:
+				outerLoads, deepened = outer.outerLoads()
+				at.deepen(outerLoads)
+			}
+		}
+	}()
+	return func() { close(stopped) }
+}
+
+// dropAskersIfVainLocked returns the askers of a queued attempt for which no caller is left. They should turn to other processes, and
+// not wait in the queue of this one (TestCallerThatGivesUpInQueueHoldsNobody). The attempt keeps its place for later callers. at may be nil.
+func (at *attempt) dropAskersIfVainLocked() (askers []func(outcome)) {
+	if at != nil && !at.hasTurn && !at.hasResult && !at.all.canLoadLocked(at.Call.Key(), at.only) {
+		askers, at.askers = at.askers, nil
+	}
+	return askers
+}
+
+// giveTurn passes the permits of an attempt to a caller, or ends the attempt if all callers have gone. It is admission.Config.Run.
+func (a *loadsAtCall) giveTurn(b *admission.Batch) {
+	at := b.Load(0).(*attempt)
+	a.mu.Lock()
+	at.hasTurn = true
+	at.leaveQueueLocked()
+	caller := a.chooseLocked(at.Call.Key(), at.only)
+	if caller != nil {
+		k := a.callers[caller.key]
+		at.runner = caller
+		k.turns++
+		k.withdraw(caller)
+		caller.turn <- b // there is room, and leave looks for it after it has had the mutex
+	}
+	a.mu.Unlock()
+	if caller == nil {
+		at.End(&store.Result{Entry: store.NewMiss(store.NotLoaded)})
+		a.loader.admission.Done(b)
+		return
+	}
+	caller.interrupt()
+}
+
+// CallEnded implements [store.Watcher] for the attempt's own call.
+func (at *attempt) CallEnded(*store.Call, int) {
+	at.all.mu.Lock()
+	at.hasResult = true
+	at.leaveQueueLocked()
+	askers, o := at.takeAskersLocked()
+	at.all.mu.Unlock()
+	tellAll(askers, o)
+}
+
+func (at *attempt) leaveQueueLocked() {
+	key := at.Call.Key()
+	if k := at.all.callers[key]; k != nil && k.queued == at {
+		k.queued = nil
+		at.all.forgetIfIdleLocked(key)
+	}
+}
+
+// takeAskersLocked returns the askers of an attempt that has its result, and what they have to be told.
+func (at *attempt) takeAskersLocked() (askers []func(outcome), _ outcome) {
+	askers, at.askers = at.askers, nil
+	return askers, outcome{ended: at.Call, isRefused: !at.hasTurn}
+}
+
+func tellAll(askers []func(outcome), o outcome) {
+	for _, tell := range askers {
+		tell(o)
+	}
+}
+
+// Key implements [admission.Load]. The admission lets two loads of one key run at once, so that a key whose loads hang cannot take all
+// permits. Two kinds of attempts must not wait for that, and so have other keys there:
+//
+//   - One for a caller alone. Otherwise hundreds of callers would learn two by two that the origin is down.
+//   - One that follows a function whose caller has given up: see abandon.
+func (at *attempt) Key() string { return at.name }
+
+// abandon notes that the caller of a running function has given up. The function may ignore that. So later attempts of the key do not
+// wait for it, unless the key's functions have a large part of the permits already.
+func (a *loadsAtCall) abandon(key string) {
+	limit := a.loader.cfg.MaxLoads
+	if pool := a.loader.cfg.Limiter; pool != nil {
+		if _, shared := pool.Usage(); shared > 0 && (limit <= 0 || shared < limit) {
+			limit = shared
+		}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if k := a.callers[key]; k != nil && (limit <= 0 || k.present-len(k.ready) <= limit/abandonedShare) {
+		k.generation++
+	}
+}
+
+// Callers implements [admission.Load].
+func (at *attempt) Callers() (n int, isAwaited bool) {
+	a, key := at.all, at.Call.Key()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if k := a.callers[key]; k != nil && at.only == nil {
+		n = k.came
+	}
+	if at.runner != nil { // the admission asks at the end whether the load was of use
+		return max(n, 1), at.runner.stillWaits()
+	}
+	return max(n, 1), a.canLoadLocked(key, at.only)
+}
