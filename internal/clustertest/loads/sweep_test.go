@@ -43,10 +43,15 @@ type mix struct {
 	deadline time.Duration // 0: none
 	givesUp  time.Duration // after which a caller cancels, whatever its deadline; 0: never
 	burst    time.Duration // so much work for the origin comes at once, beside the traffic
+	atCall   bool          // the caches have no loaders, and are read by GetOrLoad
 }
 
 func (m mix) String() string {
-	return fmt.Sprintf("%s,nodes=%d,query=%v,traffic=%v,workers=%d,stall=%v,deadline=%v", m.shape, m.nodes, m.query, m.traffic, m.workers, m.stall, m.deadline)
+	name := string(m.shape)
+	if m.atCall {
+		name = "GetOrLoad-" + name
+	}
+	return fmt.Sprintf("%s,nodes=%d,query=%v,traffic=%v,workers=%d,stall=%v,deadline=%v", name, m.nodes, m.query, m.traffic, m.workers, m.stall, m.deadline)
 }
 
 func sweptMixes() (all []mix) {
@@ -57,6 +62,9 @@ func sweptMixes() (all []mix) {
 				for _, deadline := range []time.Duration{20 * query, 0} {
 					for _, traffic := range []float64{0.7, 1.2, 3} {
 						all = append(all, mix{shape: shape, nodes: nodes, query: query, traffic: traffic, deadline: deadline})
+						if shape != manyRows && query == 100*ms && clustertest.FullOr(true, shape == oneRow) {
+							all = append(all, mix{shape: shape, nodes: nodes, query: query, traffic: traffic, deadline: deadline, atCall: true})
+						}
 					}
 				}
 			}
@@ -71,6 +79,7 @@ func sweptMixes() (all []mix) {
 		mix{shape: oneRow, nodes: 1, query: 50 * ms, workers: 64, deadline: 1000 * ms},
 		mix{shape: oneRow, nodes: 1, query: 50 * ms, workers: 120},
 		mix{shape: oneRow, nodes: 1, query: 50 * ms, workers: 100, deadline: 1000 * ms},
+		mix{shape: oneRow, nodes: 1, query: 50 * ms, workers: 100, deadline: 1000 * ms, atCall: true},
 		mix{shape: oneRow, nodes: 1, query: 50 * ms, workers: 135, deadline: 1000 * ms},
 		mix{shape: oneRow, nodes: 2, query: 50 * ms, workers: 64, deadline: 1000 * ms},
 		mix{shape: oneRow, nodes: 1, query: 500 * ms, workers: 72},
@@ -233,15 +242,29 @@ func (m mix) withCaches(t *testing.T) (servers []*server) {
 			if m.shape == freePage && name == "pages" {
 				opts.Limiter = nil
 			}
+			if m.atCall {
+				return peercache.New[bool](name, nil, opts)
+			}
 			return peercache.New(name, peercache.TTL(time.Second, func(ctx context.Context, key string) (bool, error) { return true, load(ctx, key) }), opts)
 		}
 		pages, rows := newCache("pages", s.makePage), newCache("rows", s.runQuery)
-		s.getPage = func(ctx context.Context, key string) error { _, err := pages.Get(ctx, key); return err }
-		s.getRow = func(ctx context.Context, key string) error { _, err := rows.Get(ctx, key); return err }
+		s.getPage, s.getRow = m.reader(pages, s.makePage), m.reader(rows, s.runQuery)
 		s.getRows = func(ctx context.Context, keys []string) error { _, err := rows.GetMany(ctx, keys); return err }
 		s.ownQuery, servers = s.runQuery, append(servers, s)
 	}
 	return servers
+}
+
+// reader returns the function that reads a key of a cache, whose values load makes.
+func (m mix) reader(cache *peercache.Cache[bool], load func(context.Context, string) error) func(context.Context, string) error {
+	return func(ctx context.Context, key string) (err error) {
+		if !m.atCall {
+			_, err = cache.Get(ctx, key)
+			return err
+		}
+		_, err = cache.GetOrLoad(ctx, key, func(ctx context.Context) (bool, time.Duration, error) { return true, time.Second, load(ctx, key) })
+		return err
+	}
 }
 
 func (m mix) withSemaphores() (servers []*server) {
