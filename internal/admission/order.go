@@ -17,10 +17,11 @@ import (
 //	strained    the cache has lately refused a caller, or    the oldest                   its urgency, fairClaim at most
 //	            another of its queues is overloaded
 //	overloaded  the queue has lately lost too many callers   the oldest that has waited   fairClaim
-//	                                                         less than the cutoff
+//	                                                         less than the cutoff         (a job's may be less)
 //
 // The urgency of a batch is the part of its time that has passed, multiplied by the number of its callers. So callers that are alike
-// are served in order, as by a semaphore. A caller in a hurry and a popular key go sooner, and a job, which has much time, goes later.
+// are served in order, as by a semaphore. A popular key goes sooner, and a job, which has much time, goes later. The time is LoadTimeout
+// for each round of calls that the batch needs. A deadline takes its place once that makes the urgency fairClaim.
 //
 // Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes
 // over the batches that are late, and the origin works for callers who can still use the answer. Only lost callers are a reason to
@@ -29,6 +30,7 @@ import (
 // A queue stays overloaded for a fixed time, and then tries the order again. It cannot wait for its losses to end: workers that would
 // all be served in order keep losing for as long as some of them are passed over.
 
+// A state is a row of the table.
 type state uint8
 
 const (
@@ -59,7 +61,7 @@ const (
 	tooManyLosses = 3
 
 	// A queue stays overloaded for holdFactor times as long as its lost caller had waited, and for shortestHold at least. A shorter time
-	// wastes more loads on trying the order, and a longer one fails workers for longer after an overload (TestRandomMixes).
+	// wastes more loads on trying the order, and a longer one fails workers for longer after an overload (both arbitrary).
 	holdFactor   = 2
 	shortestHold = 2 * time.Second
 )
@@ -114,7 +116,11 @@ func (q *queue) claim(now int64) float64 {
 	if q.isBackground {
 		return min(urgency, float64(b.callers)*claimPerReader, fairClaim)
 	}
-	return [...]float64{calm: urgency, strained: min(urgency, fairClaim), overloaded: fairClaim}[q.state(now)]
+	return [...]float64{
+		calm:       urgency,
+		strained:   min(urgency, fairClaim),
+		overloaded: min(max(urgency, fairClaim/b.rounds), fairClaim), // a job gains no equal share because another was canceled
+	}[q.state(now)]
 }
 
 // next returns the batch that is to have the queue's next turn. The batches that it passes over stay behind in any later state. They
@@ -168,7 +174,7 @@ func (q *queue) noteLoss(b *Batch, loss float64, now int64) {
 	if q.state(now) == overloaded {
 		o.cutoff /= 2 // the loads are slow, or each caller needs several
 	}
-	o.lostAfter = min(time.Duration(now-b.joinedAt), b.allowed)
+	o.lostAfter = min(time.Duration(now-b.joinedAt), b.allowed, q.cache.timeFor(1))
 	o.cutoff = max(min(cmp.Or(o.cutoff, o.lostAfter), o.lostAfter/2), time.Millisecond)
 	o.losses, o.since, o.until = 0, now, clock.After(now, max(holdFactor*o.lostAfter, shortestHold))
 	q.cache.strainedUntil = max(q.cache.strainedUntil, o.until)

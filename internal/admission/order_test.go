@@ -115,6 +115,25 @@ func TestJobAndReloadGetTurnsBesideMoreUrgentCallers(t *testing.T) {
 	}
 }
 
+func TestCanceledJobGivesNextJobNoEqualShare(t *testing.T) {
+	withRig(t, 3, 1, func(r *rig) {
+		canceled := numbered("c", 100)
+		r.submit("a", "b", "c", strings.Join(canceled, " "), strings.Join(numbered("next", 100), " "))
+		r.expect("run a", "run b", "run c")
+		for i, key := range []string{"a", "b", "c"} {
+			r.serve(key, canceled[i])
+		}
+		r.submit("get0", "get1", "get2")
+		time.Sleep(time.Second)
+		for _, key := range canceled {
+			r.loads[key].hasGone.Store(true)
+		}
+		for i, get := range numbered("get", 3) {
+			r.serve(canceled[i], get)
+		}
+	})
+}
+
 func TestOverloadedQueuePassesOverLateBatchesForAWhile(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		r.overload("late0", "late1")
