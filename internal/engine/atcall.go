@@ -93,7 +93,7 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 	}
 	untilTurn, interrupt := context.WithCancel(ctx)
 	defer interrupt()
-	me := m.loader.atCall.enter(ctx, key, interrupt)
+	me := m.loader.atCall.enter(ctx, key, w.loader, interrupt)
 	defer m.loader.atCall.leave(me)
 	for round := 1; ; round++ {
 		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
@@ -114,7 +114,7 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 		case r.Err != nil && ctx.Err() != nil:
 			return store.Result{Err: ctx.Err()}, false
 		case len(me.turn) > 0 && (r.Err != nil || cause != store.NoMiss):
-			return m.takeTurn(ctx, w.loader, <-me.turn, c, load), true
+			return m.takeTurn(ctx, me, c, load), true
 		case cause == store.NoMiss:
 			return r, false
 		case cause == store.Interrupted:
@@ -157,10 +157,11 @@ func (m *missPath) runIn(ctx context.Context, in audience, c *store.Call, owner 
 	}
 }
 
-// takeTurn runs the function of a caller that has waited for a call, and returns its result. outer is the loader that is this caller, or nil.
-func (m *missPath) takeTurn(ctx context.Context, outer *loaderCall, permits *admission.Batch, c *store.Call, load LoadFunc) store.Result {
-	if outer != nil {
-		defer permits.Load(0).(*attempt).nestIn(outer)()
+// takeTurn runs the function of a caller that has waited for a call, and returns its result.
+func (m *missPath) takeTurn(ctx context.Context, me *waitingCaller, c *store.Call, load LoadFunc) store.Result {
+	permits := <-me.turn
+	if me.outer != nil {
+		defer permits.Load(0).(*attempt).nestIn(me.outer)()
 	}
 	own, isShared := m.loader.runAtCall(ctx, permits, load)
 	if isShared && !c.HasEnded() {

@@ -4,10 +4,8 @@ import (
 	"context"
 	"math/rand/v2"
 	"strconv"
-	"time"
 
 	"github.com/peercache/peercache/internal/admission"
-	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/store"
 )
 
@@ -20,9 +18,10 @@ const abandonedShare = 4 // a quarter
 // of a key can share one attempt.
 type attempt struct {
 	*store.Call
-	all  *loadsAtCall
-	only *waitingCaller // nil if any caller of the key will do
-	name string         // see Key
+	all   *loadsAtCall
+	only  *waitingCaller // nil if any caller of the key will do
+	outer *loaderCall    // of the caller who was next when the attempt was made, or nil
+	name  string         // see Key
 
 	// Guarded by the mutex of all.
 	askers             []func(outcome) // they must neither wait nor run the user's code
@@ -44,14 +43,15 @@ func (a *loadsAtCall) attemptLocked(key string, only *waitingCaller) (_ *attempt
 		return k.queued, false, nil
 	}
 	how := store.How{Source: store.Load, Private: true, Own: true}
-	if caller := a.chooseLocked(key, only); caller != nil && caller.deadline != clock.Never {
-		how.Patience = max(time.Duration(caller.deadline-clock.Now()), time.Millisecond)
+	var outer *loaderCall
+	if caller := a.chooseLocked(key, only); caller != nil {
+		how.Patience, outer = caller.patience(), caller.outer
 	}
 	call, _, err := a.loader.store.Join(key, how)
 	if err != nil {
 		return nil, false, err
 	}
-	at := &attempt{Call: call, all: a, only: only}
+	at := &attempt{Call: call, all: a, only: only, outer: outer}
 	if only == nil {
 		at.name, k.queued = key+"#"+strconv.Itoa(k.generation), at
 	} else {
@@ -77,7 +77,9 @@ func (at *attempt) ask(isNew bool, outerLoads []uint64, tell func(outcome)) {
 	at.NestIn(outerLoads)
 	at.Watch(at, 0)
 	b := admission.NewBatch(context.Background(), 1, false)
-	b.Add(at)
+	if b.Add(at); at.outer != nil {
+		b.NestIn(at.outer.batch)
+	}
 	at.all.loader.admission.Submit(b)
 }
 

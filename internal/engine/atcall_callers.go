@@ -38,6 +38,7 @@ type keyCallers struct {
 // A waitingCaller is one call of GetOrLoad that has had a miss.
 type waitingCaller struct {
 	key       string
+	outer     *loaderCall           // that is the caller; nil if no loader or function is
 	hasGone   <-chan struct{}       // of its context
 	deadline  int64                 // by package clock; clock.Never if it has none
 	turn      chan *admission.Batch // gets the permits for its function, once at most
@@ -50,8 +51,8 @@ type waitingCaller struct {
 const notReady = -1
 
 // enter notes a caller. It must call leave, and until then take its turn if that comes.
-func (a *loadsAtCall) enter(ctx context.Context, key string, interrupt func()) *waitingCaller {
-	me := &waitingCaller{key: key, hasGone: ctx.Done(), deadline: clock.Never, turn: make(chan *admission.Batch, 1), interrupt: interrupt}
+func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, interrupt func()) *waitingCaller {
+	me := &waitingCaller{key: key, outer: outer, hasGone: ctx.Done(), deadline: clock.Never, turn: make(chan *admission.Batch, 1), interrupt: interrupt}
 	if deadline, ok := ctx.Deadline(); ok {
 		me.deadline = clock.After(clock.Now(), time.Until(deadline))
 	}
@@ -160,4 +161,15 @@ func (c *waitingCaller) stillWaits() bool {
 	default:
 		return true
 	}
+}
+
+// patience returns how long the caller will wait at most, or 0 if it has no deadline: see patienceOf.
+func (c *waitingCaller) patience() time.Duration {
+	if load := c.outer.onlyLoad(); load != nil && load.Patience() > 0 {
+		return load.Patience() // and not what is left of it, or the nested loads that are nearest to failing would go first
+	}
+	if c.deadline == clock.Never {
+		return 0
+	}
+	return max(time.Duration(c.deadline-clock.Now()), time.Millisecond)
 }
