@@ -573,3 +573,20 @@ func BenchmarkLoad(b *testing.B) {
 		}
 	}
 }
+
+func BenchmarkHit(b *testing.B) {
+	c, ctx := peercache.New[string]("c", nil, nil), b.Context()
+	if err := c.Set(ctx, "key", "v", 0); err != nil {
+		b.Fatal(err)
+	}
+	b.Run("Get", func(b *testing.B) {
+		for b.Loop() {
+			_, _ = c.Get(ctx, "key")
+		}
+	})
+	b.Run("GetOrLoad", func(b *testing.B) {
+		for b.Loop() {
+			_, _ = c.GetOrLoad(ctx, "key", func(context.Context) (string, time.Duration, error) { return b.Name(), 0, nil })
+		}
+	})
+}

@@ -120,8 +120,8 @@ const maxAttemptsForPeers = 1024
 func (g getAnswerer) answerOfAttempt(r *reply, arrivedAt int64) (a transport.Answer) {
 	switch cause := r.Entry.MissCause(); {
 	case r.Err != nil:
-		if a = g.withError(a, r.Err); r.isRefused && a.Status != wire.Status_CLOSED {
-			a.Status = wire.Status_OVERLOADED // also if the key's functions hang
+		if a = g.withError(a, r.Err); r.isRefused && a.Status == wire.Status_TIMED_OUT {
+			a.Status = wire.Status_KEY_HANGS
 		}
 	case cause != store.NoMiss:
 		a.Status = statusOfMiss(cause)
@@ -151,8 +151,11 @@ func (q *askedBack) reply(err error) *reply {
 		r.Err = n.cfg.Errors.Peer(q.peer, key, context.DeadlineExceeded)
 	case a == nil:
 		return noReply()
-	case a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT:
-		r.Err, r.isRefused = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a)), a.Status == wire.Status_OVERLOADED
+	case a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT || a.Status == wire.Status_KEY_HANGS:
+		if r.isRefused = a.Status != wire.Status_TIMED_OUT; a.Status == wire.Status_KEY_HANGS {
+			a.Status = wire.Status_TIMED_OUT // as the error is to match
+		}
+		r.Err = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))
 	case a.Status == wire.Status_NOT_SHARED:
 		r.Entry = store.NewMiss(store.NotShared)
 	case a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND && a.TTL > 0:

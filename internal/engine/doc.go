@@ -11,6 +11,7 @@
 //	getmany.go      the same miss for many keys; together.go keeps them in one call of a batch loader
 //	await.go        a caller that may have to join its calls again: a loader, or one at the end of an OriginLag
 //	request.go      one request to an owner, and its answers; groups.go has those of a long GetMany, for both sides
+//	callers.go      tells owners who waits for a fetch, which decides the order of their queued loads
 //	peek.go         asks peers for the entries in their memory, and answers such requests
 //	confirm.go      asks owners whether the local copies that are in use still have the right value
 //	hedge.go        asks a replica if the owner is slow

@@ -37,4 +37,4 @@ package wire
 // This code adds:
 //   - Get.patience_ms and Callers;
 //   - Set.stand_in, Entry.from_set and Answer.from_set;
-//   - for GetOrLoad: Get.can_load, Get.load_attempt, Answer.more_callers, and the statuses NOT_LOADED and NOT_SHARED.
+//   - for GetOrLoad: Get.can_load, Get.load_attempt, Answer.more_callers, and the statuses NOT_LOADED, NOT_SHARED and KEY_HANGS.

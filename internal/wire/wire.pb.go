@@ -56,6 +56,7 @@ const (
 	Status_FORBIDDEN     Status = 18 // this node serves no clients, because it has no secret and no TLS, and is not Insecure
 	Status_NOT_LOADED    Status = 19 // to a Get with can_load or load_attempt: no caller of GetOrLoad has run its function to the end
 	Status_NOT_SHARED    Status = 20 // to the same: functions have run, and have failed or returned what the cache must not store
+	Status_KEY_HANGS     Status = 21 // to a Get with load_attempt: no function has run, because earlier ones of the key still run after LoadTimeout
 )
 
 // Enum value maps for Status.
@@ -82,6 +83,7 @@ var (
 		18: "FORBIDDEN",
 		19: "NOT_LOADED",
 		20: "NOT_SHARED",
+		21: "KEY_HANGS",
 	}
 	Status_value = map[string]int32{
 		"OK":            0,
@@ -105,6 +107,7 @@ var (
 		"FORBIDDEN":     18,
 		"NOT_LOADED":    19,
 		"NOT_SHARED":    20,
+		"KEY_HANGS":     21,
 	}
 )
 
@@ -3095,7 +3098,7 @@ const file_wire_proto_rawDesc = "" +
 	"\acut_off\x18\x02 \x01(\bR\x06cutOff\"6\n" +
 	"\x0eUnacknowledged\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text*\xc1\x02\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text*\xd0\x02\n" +
 	"\x06Status\x12\x06\n" +
 	"\x02OK\x10\x00\x12\r\n" +
 	"\tNOT_FOUND\x10\x01\x12\r\n" +
@@ -3124,7 +3127,8 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"NOT_LOADED\x10\x13\x12\x0e\n" +
 	"\n" +
-	"NOT_SHARED\x10\x14*D\n" +
+	"NOT_SHARED\x10\x14\x12\r\n" +
+	"\tKEY_HANGS\x10\x15*D\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aJOINING\x10\x01\x12\n" +
