@@ -117,6 +117,9 @@ func (r *rig) batch(key string, nth int) *Batch {
 	return r.batches[key][nth]
 }
 
+// sleep lets time pass in the rig's bubble.
+func (r *rig) sleep(d time.Duration) { time.Sleep(d) }
+
 // expect checks what has happened since its last call, in any order.
 func (r *rig) expect(want ...string) {
 	r.t.Helper()

@@ -31,7 +31,7 @@ func (r *rig) overload(keys ...string) {
 	r.submit("first", "w0", "w1", "w2")
 	r.submit(keys...)
 	r.expect("run first")
-	time.Sleep(time.Second - tick)
+	r.sleep(time.Second - tick)
 	r.submit("fresh")
 	r.serve("first", "w0")
 	for i, next := range []string{"w1", "w2", "fresh"} {
@@ -45,7 +45,7 @@ func TestCalmQueueStaysInOrderHoweverLongItsCallersWait(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		r.submit("a", "b", "c")
 		r.expect("run a")
-		time.Sleep(rigTimeout - time.Second)
+		r.sleep(rigTimeout - time.Second)
 		r.submit("d")
 		r.serveAll("a", "b", "c", "d")
 	})
@@ -55,12 +55,12 @@ func TestCallerWithDeadlineOvertakesAfterQuarterOfItsTime(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		r.submit("a", "b", "c")
 		r.expect("run a")
-		time.Sleep(time.Second)
+		r.sleep(time.Second)
 		r.patience = time.Second
 		r.submit("hurried")
-		time.Sleep(time.Second/4 - tick)
+		r.sleep(time.Second/4 - tick)
 		r.serve("a", "b")
-		time.Sleep(tick)
+		r.sleep(tick)
 		r.serveAll("b", "hurried", "c")
 	})
 }
@@ -76,12 +76,12 @@ func TestLoadWithManyCallersOvertakes(t *testing.T) {
 			withRig(t, 1, 1, func(r *rig) {
 				r.submit("a", "b")
 				r.expect("run a")
-				time.Sleep(time.Second)
+				r.sleep(time.Second)
 				r.submit(queued...)
 				key := "popular" + strings.Repeat("~", strings.Count(queued[0], "~"))
 				r.loads[key].joined.Store(9)
 				r.loads[key].inBackground.Store(false)
-				time.Sleep(time.Second)
+				r.sleep(time.Second)
 				r.serve("a", key)
 			})
 		})
@@ -97,7 +97,7 @@ func TestLoadWhoseCallersHaveGoneGoesLastUntilAnotherComes(t *testing.T) {
 		r.serve("a", "b")
 		r.loads["wanted"].joined.Store(1)
 		r.loads["wanted"].hasGone.Store(false)
-		time.Sleep(reviewInterval + tick)
+		r.sleep(reviewInterval + tick)
 		r.serveAll("b", "wanted", "c", "gone")
 	})
 }
@@ -108,7 +108,7 @@ func TestJobAndReloadGetTurnsBesideMoreUrgentCallers(t *testing.T) {
 			gets := numbered("get", leastShare+1)
 			r.submit(append(gets, waiting)...)
 			r.expect("run get0")
-			time.Sleep(rigTimeout / 2)
+			r.sleep(rigTimeout / 2)
 			r.serveAll(gets[:leastShare]...)
 			r.serveAll(gets[leastShare-1], key, gets[leastShare])
 		})
@@ -124,7 +124,7 @@ func TestCanceledJobGivesNextJobNoEqualShare(t *testing.T) {
 			r.serve(key, canceled[i])
 		}
 		r.submit("get0", "get1", "get2")
-		time.Sleep(time.Second)
+		r.sleep(time.Second)
 		for _, key := range canceled {
 			r.loads[key].hasGone.Store(true)
 		}
@@ -137,9 +137,9 @@ func TestCanceledJobGivesNextJobNoEqualShare(t *testing.T) {
 func TestOverloadedQueuePassesOverLateBatchesForAWhile(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		r.overload("late0", "late1")
-		time.Sleep(shortestHold)
+		r.sleep(shortestHold)
 		r.submit("a", "b")
-		time.Sleep(time.Second)
+		r.sleep(time.Second)
 		r.submit("c")
 		r.serveAll("fresh", "a", "b", "c", "late1", "late0")
 	})
@@ -149,7 +149,7 @@ func TestOverloadedQueueRefusesLoadsWhoseCallersHaveGone(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		r.overload("gone", "late")
 		r.loads["gone"].hasGone.Store(true)
-		time.Sleep(2 * reviewInterval)
+		r.sleep(2 * reviewInterval)
 		r.expect("overloaded gone")
 	})
 }
@@ -157,7 +157,7 @@ func TestOverloadedQueueRefusesLoadsWhoseCallersHaveGone(t *testing.T) {
 func TestLateCallerThatKeepsWaitingIsServed(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		r.overload("worker")
-		time.Sleep(rigTimeout / 2)
+		r.sleep(rigTimeout / 2)
 		r.submit("new")
 		r.serveAll("fresh", "worker", "new")
 	})
@@ -173,9 +173,9 @@ func TestLoadsThatAreSlowerThanTheirDeadlinesChangeNoOrder(t *testing.T) {
 		for i := range first {
 			r.serve(first[i], slow[i])
 		}
-		time.Sleep(time.Second - tick)
+		r.sleep(time.Second - tick)
 		r.submit("a", "b", "c", "d")
-		time.Sleep(time.Second * 3 / 4)
+		r.sleep(time.Second * 3 / 4)
 		r.submit("new")
 		for i, next := range []string{"a", "b", "c", "d"} {
 			r.serve(slow[i], next)
@@ -191,11 +191,11 @@ func TestLoadOfPeerThatHidesItsCallersSharesTheFateOfOthers(t *testing.T) {
 		r.submit("own")
 		r.patience, r.hidesCallers = 0, true
 		r.submit("hidden")
-		time.Sleep(time.Second * 3 / 4)
+		r.sleep(time.Second * 3 / 4)
 		r.expect("overloaded late")
 		r.submit("a", "b")
 		r.serve("fresh", "a")
-		time.Sleep(rigTimeout * 3 / 4)
+		r.sleep(rigTimeout * 3 / 4)
 		r.expect("overloaded own")
 		r.serveAll("a", "b", "hidden")
 	})
