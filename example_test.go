@@ -34,7 +34,13 @@ func Example() {
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
 	u, err := users.Get(ctx, "gopher")
 	fmt.Println(u.Name, err)
-	// Output: the gopher <nil>
+
+	// After the user has changed in the database:
+	err = users.Remove(ctx, "gopher")
+	fmt.Println(err)
+	// Output:
+	// the gopher <nil>
+	// <nil>
 }
 
 // A test with three peers: each asks for the same user, which is loaded once.
