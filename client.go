@@ -26,7 +26,7 @@ type Client struct{ core *client.Client }
 
 // Dial connects to a cluster, and returns a [Client] when one of the members has answered:
 //
-//	client, err := peercache.Dial(ctx, []string{"http://10.0.0.5:7070"}, &peercache.NodeOptions{Secret: secret})
+//	client, err := peercache.Dial(ctx, []string{"http://10.0.0.5:7947"}, &peercache.NodeOptions{Secret: secret})
 //	if err != nil {
 //		return err
 //	}
@@ -71,7 +71,7 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 	for i, raw := range rawURLs {
 		u, err := address.Normalize(raw)
 		if err != nil {
-			return nil, fmt.Errorf("%w (Dial takes the URLs of members, such as http://10.0.0.5:7070)", err)
+			return nil, fmt.Errorf("%w (Dial takes the URLs of members, such as http://10.0.0.5:7947)", err)
 		}
 		urls[i] = u.String()
 	}

@@ -17,7 +17,7 @@ import (
 func ExampleDial() {
 	ctx := context.Background()
 	opts := &peercache.NodeOptions{Cluster: "users", Secret: []byte(rand.Text())} // the same in the service and the job
-	url, users, stop := exampleService(*opts)                                     // such as "http://users-peers:7070"
+	url, users, stop := exampleService(*opts)                                     // such as "http://users-peers:7947"
 	defer stop()
 
 	client, err := peercache.Dial(ctx, []string{url}, opts)

@@ -17,7 +17,7 @@ import (
 // A Node connects the caches of this process with those of the other processes of a service. A process normally has one
 // node, which all its caches share:
 //
-//	node, err := peercache.NewNode("http://:7070", &peercache.NodeOptions{Secret: secret, Serve: true})
+//	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{Secret: secret, Serve: true})
 //	if err != nil {
 //		return err
 //	}
@@ -39,10 +39,10 @@ type Node struct {
 	listed figures.OfNode
 }
 
-// NewNode returns a node that its peers reach at rawURL, such as "http://10.0.0.5:7070". opts may be nil. NewNode does
+// NewNode returns a node that its peers reach at rawURL, such as "http://10.0.0.5:7947". opts may be nil. NewNode does
 // no I/O: the node contacts others only after [Node.Run], [Node.Join] or [Node.SetPeers].
 //
-// rawURL is an http or https URL, with an optional port and path. If it has no host, as in "http://:7070", NewNode
+// rawURL is an http or https URL, with an optional port and path. If it has no host, as in "http://:7947", NewNode
 // fills in this machine's private address: the environment variable POD_IP, or else the only private address of the
 // network interfaces. The URL identifies the node in the cluster. NewNode normalizes it, so that different spellings of
 // one URL mean the same node.

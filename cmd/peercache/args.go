@@ -17,7 +17,7 @@ const usage = `usage:
   peercache version [-json]
 
 URL is the page of package status, such as ` + exampleURL + `
-With -dial, it is the URL of a member, or several with commas, such as http://10.0.0.5:7070,
+With -dial, it is the URL of a member, or several with commas, such as http://10.0.0.5:7947,
 and the environment has the cluster's ` + envSecret + ` and ` + envCluster + ".\n"
 
 // operands has the operands of each command. One that ends in dots may be repeated.

@@ -16,11 +16,11 @@ import (
 )
 
 // A process that uses the Consul agent of its machine, and serves its peers at
-// port 7070.
+// port 7947.
 func ExampleFollow() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, "http://:7070", []byte(os.Getenv("PEERCACHE_SECRET")), api.DefaultConfig()); err != nil {
+	if err := run(ctx, "http://:7947", []byte(os.Getenv("PEERCACHE_SECRET")), api.DefaultConfig()); err != nil {
 		log.Print(err)
 	}
 }

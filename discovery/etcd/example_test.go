@@ -16,12 +16,12 @@ import (
 )
 
 // A process that uses an etcd of three members, and serves its peers at port
-// 7070.
+// 7947.
 func ExampleFollow() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	endpoints := []string{"http://etcd-0:2379", "http://etcd-1:2379", "http://etcd-2:2379"}
-	if err := run(ctx, "http://:7070", []byte(os.Getenv("PEERCACHE_SECRET")), endpoints); err != nil {
+	if err := run(ctx, "http://:7947", []byte(os.Getenv("PEERCACHE_SECRET")), endpoints); err != nil {
 		log.Print(err)
 	}
 }
