@@ -342,10 +342,11 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 //   - The process has not joined its cluster yet. It serves v until then, so wait for [Node.Ready].
 //   - A concurrent Set of the key comes from a process with another Version or type of values, or reaches another
 //     owner because a process is just joining, leaving or failing. The two Sets may then remove each other's values.
+//   - An earlier Set or Remove of the key has returned an error, and is still on its way. It removes v when it arrives.
 //
 // If Set returns a [*PartialError], for example because ctx has ended, the old value is removed all the same, and v may
 // or may not be stored. A value that is stored may still be lost early, with its process or in a full cache. In a cache
-// without a loader, the values that were set last may take a third of MaxBytes, and are evicted after all others.
+// without a loader, the values that were set last may take about a third of MaxBytes, and are evicted after all others.
 func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) error {
 	if ttl < 0 {
 		return c.remove(ctx, []string{key})
@@ -379,9 +380,9 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // loader cannot compute one of those keys from the old value of another. Toward that limit, a key over 1,024 bytes
 // counts as one key for each 960 bytes.
 //
-// A call takes one round trip. In a cluster with more than about 120 writes a second, the calls of different processes
-// share their requests, and one takes about 15 ms and a second round trip longer. A call whose deadline is less than a
-// second away does not wait for that, nor does a loop that removes one key after the other.
+// A call takes one round trip. In a cluster with many writes, the calls of different processes share their requests. A
+// call then takes a second round trip, and waits up to 25 ms for the others. A call whose deadline is less than a second
+// away does not wait for that, nor does a loop that removes one key after the other.
 //
 // # If a process does not acknowledge
 //

@@ -256,7 +256,7 @@ func (c *Cache[V]) GetTerms(key string, now int64) (v V, expires int64, ok bool)
 	if n != nil {
 		c.expire(s, hash, key, now)
 	} else if c.protects.Load() {
-		s.learnFromMiss(hash)
+		c.learnFromMiss(s, hash, now)
 	}
 	return v, 0, false
 }
@@ -270,7 +270,7 @@ func (c *Cache[V]) Use(key string, now int64) (v V, expires int64, ok bool) {
 	expires, n, st := c.read(s, hash, key, &found)
 	if n == nil {
 		if c.protects.Load() {
-			s.learnFromMiss(hash)
+			c.learnFromMiss(s, hash, now)
 		}
 		return v, 0, false
 	}

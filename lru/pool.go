@@ -69,6 +69,7 @@ const (
 //
 // Any cache may use the free space. When the pool is full, space moves to the cache in which it saves the most misses:
 // a cache whose evicted entries are soon set again grows, and a cache whose evicted entries are not set again shrinks.
+// In a cache with protected entries, a miss of an evicted key counts like a Set of it.
 // A cache that has had no Set and no hit for 75 seconds loses its entries first. A cache that is in use and needs less than
 // a 64th of MaxBytes keeps all its entries, unless such caches together have more than half of MaxBytes.
 //

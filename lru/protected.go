@@ -39,7 +39,13 @@ func (s *shard[V]) protectLocked(r ref) {
 // (TestProtectedEntriesStayLongerIfReadersComeLate).
 //
 // A Get does not wait for that: if another call has the shard, the policy does without this miss.
-func (s *shard[V]) learnFromMiss(hash uint32) {
+//
+// The pool learns of it too, or it would take such a cache for worthless, and shrink it to its floor
+// (TestNewSetsSurviveBesideBusyCacheOfTheSameNode).
+func (c *Cache[V]) learnFromMiss(s *shard[V], hash uint32, now int64) {
+	if m := c.member; m != nil && !m.ghosts.isEmpty() {
+		m.ghosts.noteSet(hash, m.pool.turn(now))
+	}
 	if s.mu.TryLock() {
 		s.policy.recordReturn(hash)
 		s.mu.Unlock()

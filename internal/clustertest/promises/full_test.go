@@ -2,8 +2,10 @@ package promises_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -79,4 +81,33 @@ func TestSetsOfCacheWithLoaderMustEarnAdmission(t *testing.T) {
 	if kept > newest*3/4 {
 		t.Errorf("%d of the newest %d values are kept although nobody has read them, want about half at most", kept, newest)
 	}
+}
+
+// One-time codes are set, read once and removed. The live ones need a tenth of the node's memory, and no evicted code is ever set again.
+func TestNewSetsSurviveBesideBusyCacheOfTheSameNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const total, live = 4000, 200
+		c := cachetest.NewClusterWith(t, 1, func(_ int, opts *peercache.NodeOptions) { opts.MaxBytes = 2 << 20 })
+		value := strings.Repeat("x", 1000)
+		codes, busy := cachetest.Caches[string](c, "codes", nil, nil)[0], cachetest.Caches(c, "busy", clustertest.Constant(new(atomic.Int32), value, 0), nil)[0]
+		rng, lost := rand.New(rand.NewPCG(1, 2)), 0
+		for i := range total {
+			if err := codes.Set(t.Context(), fmt.Sprint(i), value, 0); err != nil {
+				t.Fatal(err)
+			}
+			for range 4 {
+				_, _ = busy.Get(t.Context(), fmt.Sprint(rng.IntN(3000)))
+			}
+			if _, err := codes.Get(t.Context(), fmt.Sprint(i-live)); err != nil && i >= total/2 {
+				lost++
+			}
+			if err := codes.Remove(t.Context(), fmt.Sprint(i-live)); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(50 * time.Millisecond)
+		}
+		if lost > total/2/20 {
+			t.Errorf("%d of the last %d codes were gone when they were read, want a twentieth at most", lost, total/2)
+		}
+	})
 }

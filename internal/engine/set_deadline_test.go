@@ -1,0 +1,53 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// An overtakenOwner is a cluster whose peers refuse each Set, because another write of its key has come first. An owner
+// without a queue of Sets does that in a flood.
+type overtakenOwner struct {
+	Cluster
+	roundTrip time.Duration
+	refusals  uint64
+}
+
+func (o *overtakenOwner) Request(context.Context, string, *wire.Request) (*wire.Response, error) {
+	time.Sleep(o.roundTrip)
+	o.refusals++
+	begun := invalidation.VersionVector{{Boot: 2, Seq: o.refusals}}
+	return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: begun.ToWire()}}, wire.StatusError(wire.Status_BEHIND, "")
+}
+
+func TestSetThatIsRefusedUntilItsDeadlineFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		plant(p.cache, "k", "old", time.Hour)
+		p.see(only(1))
+		owner := &overtakenOwner{Cluster: p.cache.own.cluster, roundTrip: 30 * time.Millisecond}
+		p.cache.own.cluster = owner
+
+		start := time.Now()
+		err := p.cache.Set(t.Context(), "k", store.Value{Bytes: "new"}, time.Minute)
+		took := time.Since(start)
+
+		partial, ok := errors.AsType[*invalidation.UnacknowledgedError](err)
+		if !ok || !errors.Is(partial.Peers[slotURL(1)], errOvertaken) {
+			t.Errorf("Set = %v, want an error which says that the owner has not stored the value", err)
+		}
+		if took < invalidation.AckTimeout || took > invalidation.AckTimeout+owner.roundTrip {
+			t.Errorf("Set took %v, want %v and one round trip at most", took, invalidation.AckTimeout)
+		}
+		if v, ok := p.cache.Peek("k"); ok {
+			t.Errorf("Peek = %q after the Set has failed, want no value", v.Bytes)
+		}
+	})
+}
