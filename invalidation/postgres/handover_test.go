@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/peercache/peercache"
 )
 
 var ways = []way{{"notifications", Notifications}, {"replication", replication}}
@@ -298,4 +300,36 @@ func TestGroupOnStandbyTakesOverWithClear(t *testing.T) {
 			return caches[i].has(everything)
 		})
 	}
+}
+
+// A slowCache is a cache whose peers acknowledge nothing before a time.
+type slowCache struct {
+	namedFake
+	until atomic.Int64 // in nanoseconds since 1970
+	calls atomic.Int64
+}
+
+func (c *slowCache) Remove(ctx context.Context, _ ...string) error {
+	c.calls.Add(1)
+	select {
+	case <-time.After(time.Until(time.Unix(0, c.until.Load()))):
+		return nil
+	case <-ctx.Done():
+		return &peercache.PartialError{Peers: map[string]error{"http://127.0.0.1:1": ctx.Err()}}
+	}
+}
+
+// The acknowledgements take longer than two ordinary calls of the follower wait.
+func TestHandoverWaitsForSlowAcknowledgements(t *testing.T) {
+	g := newGroup(t, newDatabase(t))
+	c := &slowCache{namedFake: namedFake{name: "users"}}
+	first := g.newProcess(ways[0], Table{Name: "users", Cache: c, Keys: byID})
+	first.lead()
+	second := g.newProcess(ways[0]).start()
+	c.until.Store(time.Now().Add(2*callTimeout + 400*time.Millisecond).UnixNano())
+	g.change(1)
+	eventually(t, "Remove is called", func() bool { return c.calls.Load() > 0 })
+	first.end()
+	eventually(t, "the second follower has taken over", func() bool { return second.log.has(slog.LevelInfo, "took over") })
+	second.checkClears(0)
 }

@@ -291,10 +291,12 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // because a trigger is missing, Run logs how to fix it and keeps trying. It returns
 // [peercache.ErrClosed] if a cache was closed.
 //
-// Run blocks. Call it once at a time, on its own goroutine. To stop, end ctx,
-// wait for Run, and then call [peercache.Node.Leave]. If other Followers of its
-// [Options].Group are waiting, Run first hands over to one of them. That takes about a second,
-// and at most five. Otherwise it returns at once.
+// Run blocks. Call it once at a time, on its own goroutine. Start it when
+// [peercache.Node.Ready] is closed: a Follower that takes over before its node has joined
+// clears the caches. To stop, end ctx, wait for Run, and then call [peercache.Node.Leave].
+//
+// If other Followers of its [Options].Group are waiting, Run first hands over to one of them.
+// That takes about a second, and at most five. Otherwise it returns at once.
 func (f *Follower) Run(ctx context.Context) error {
 	var logged string
 	followed := false // since the last refusal
@@ -321,7 +323,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			// far. Other errors cause no Clear: loads would fail while the server is down.
 			q := newQueue()
 			f.allChanged(q)
-			_ = f.removeAll(ctx, q.take().caches, newQueue()) // the next connection begins with a Clear too
+			_ = f.removeAll(ctx, q.take().caches, newQueue(), callTimeout) // the next connection begins with a Clear too
 			followed = false
 		}
 		select {

@@ -25,7 +25,7 @@ const (
 
 	// repeatTimeout is for the repetition of a call that callTimeout has ended without a
 	// [*peercache.PartialError]. A [peercache.Client] gets that error from a member after 2 seconds,
-	// and may first have to find a member that answers.
+	// and may first have to find a member that answers. It is also for the calls that a handover repeats.
 	repeatTimeout = 10 * time.Second
 
 	// maxBatches limits the batches whose calls run at once. It is reached only beyond callTimeout.
@@ -65,7 +65,7 @@ func (f *Follower) remove(ctx context.Context, q *queue, visible func(context.Co
 			ended := make(chan struct{})
 			batches.Go(func() error {
 				defer close(ended)
-				err := f.removeAll(running, changed.caches, unacknowledged)
+				err := f.removeAll(running, changed.caches, unacknowledged, callTimeout)
 				return f.withoutPartial(running, err, &behind)
 			})
 			select {
@@ -78,7 +78,8 @@ func (f *Follower) remove(ctx context.Context, q *queue, visible func(context.Co
 	if err := batches.Wait(); err != nil {
 		return err // the Clear of the next connection makes up for it
 	}
-	return f.removeAll(ctx, unacknowledged.take().caches, unacknowledged)
+	// No later key waits for these calls, so they may take all the time that the handover has left.
+	return f.removeAll(ctx, unacknowledged.take().caches, unacknowledged, repeatTimeout)
 }
 
 // withoutPartial returns the error of a batch, or nil for a [*peercache.PartialError]. It logs when
@@ -106,7 +107,7 @@ func isPartial(err error) bool {
 
 // removeAll makes the calls for all caches at the same time. If the error is a
 // [*peercache.PartialError], there is no other one, and unacknowledged has the removals that it is about.
-func (f *Follower) removeAll(ctx context.Context, caches map[Cache]*removal, unacknowledged *queue) error {
+func (f *Follower) removeAll(ctx context.Context, caches map[Cache]*removal, unacknowledged *queue, timeout time.Duration) error {
 	var calls []func() error
 	for c, r := range caches {
 		if r.all {
@@ -114,7 +115,7 @@ func (f *Follower) removeAll(ctx context.Context, caches map[Cache]*removal, una
 		}
 		for _, call := range f.callsFor(c, r) {
 			calls = append(calls, func() error {
-				err := f.withoutInvalidKey(c, callInTime(ctx, call))
+				err := f.withoutInvalidKey(c, callInTime(ctx, timeout, call))
 				if isPartial(err) {
 					unacknowledged.addRemoval(c, r)
 				}
@@ -140,10 +141,10 @@ func (f *Follower) removeAll(ctx context.Context, caches map[Cache]*removal, una
 	return cmp.Or(errors.Join(others...), partial)
 }
 
-// callInTime makes a call within callTimeout. If the cache will not finish it in the background, it
+// callInTime makes a call within timeout. If the cache will not finish it in the background, it
 // makes the call again within repeatTimeout (TestSlowClientEndsNoConnection).
-func callInTime(ctx context.Context, call func(context.Context) error) error {
-	first, cancel := context.WithTimeout(ctx, callTimeout)
+func callInTime(ctx context.Context, timeout time.Duration, call func(context.Context) error) error {
+	first, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := call(first)
 	if err == nil || isPartial(err) || first.Err() == nil || ctx.Err() != nil {
