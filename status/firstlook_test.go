@@ -148,3 +148,52 @@ func TestFirstLookTakesOneSecondMore(t *testing.T) {
 		look(3 * time.Second) // the page waits 2 seconds for a process that hangs
 	})
 }
+
+// firstVerdict returns what a page says that nobody has opened before.
+func firstVerdict(t *testing.T, c *cachetest.Cluster) string {
+	t.Helper()
+	return decode[figures](t, get(t, status.Handler(c.Node(0), nil), "?format=json")).Verdict
+}
+
+func TestFirstLookFindsFunctionsThatEndAtTheirCallersDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 1)
+		users := cachetest.Caches[string](c, "users", nil, nil)[0]
+		for i := range 40 {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			_, _ = users.GetOrLoad(ctx, fmt.Sprint(i), func(ctx context.Context) (string, time.Duration, error) {
+				if i >= 30 { // the origin hangs
+					<-ctx.Done()
+				}
+				return "v", 0, ctx.Err()
+			})
+			cancel()
+		}
+		if got := firstVerdict(t, c); !strings.Contains(got, "of the loads fail") {
+			t.Errorf("the verdict is %q, want that loads fail", got)
+		}
+	})
+}
+
+// A third of the keys always take long, and by chance five of the last eight are such keys.
+func TestFewSlowLoadsByChanceAreNoSlowOrigin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 1)
+		users := cachetest.Caches(c, "users", loadAsKeySays, nil)[0]
+		for i := range 308 {
+			takes := 3 * time.Millisecond
+			if i < 300 && i%3 == 0 || i >= 303 {
+				takes = 150 * time.Millisecond
+			}
+			if i == 300 {
+				time.Sleep(61 * time.Second)
+			}
+			if _, err := users.Get(t.Context(), fmt.Sprintln(int64(takes), false, i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := firstVerdict(t, c); !strings.Contains(got, "All is well") {
+			t.Errorf("the verdict is %q, want that all is well", got)
+		}
+	})
+}

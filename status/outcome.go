@@ -77,11 +77,14 @@ func (o outcome) isFailing() bool {
 	return share > mostErrors && (math.Round(o.counts.loadErrors) >= fewestCalls || share == 1)
 }
 
-// typicalTime returns the time within which half of the calls end, or 0 if there are too few to tell.
-func (o outcome) typicalTime() time.Duration {
-	if math.Round(o.counts.loadCalls) < fewestCalls {
-		return 0
+// typicalTime returns the time within which half of the calls end, and the least that this median can be beyond chance: of a few
+// calls to an origin that is always slow for some keys, most are now and then for such keys. Both are 0 if there are too few calls to tell.
+func (o outcome) typicalTime() (median, atLeast time.Duration) {
+	n := o.counts.loadCalls
+	if math.Round(n) < fewestCalls {
+		return 0, 0
 	}
-	within, _ := o.counts.loadsEnd(0.5)
-	return within
+	median, _ = o.counts.loadsEnd(0.5)
+	atLeast, _ = o.counts.loadsEnd(max(0.5-1/math.Sqrt(n), 0.5/n)) // two standard errors lower, or the quickest call
+	return median, atLeast
 }

@@ -243,14 +243,15 @@ func (c *cluster) judgeInvalidations() {
 func (c *cluster) judgeCaches() {
 	for _, s := range c.summaries() {
 		loads := c.recent.outcomeOf(s.name)
-		now, usual := loads.typicalTime(), c.recent.ever[s.name].usualLoadTime()
+		now, atLeast := loads.typicalTime()
+		usual := c.recent.ever[s.name].usualLoadTime()
 		if loads.isFailing() { // first, because loads that reach LoadTimeout are also slow, and may cause an overload
 			c.problem("Cache %s: %s of the loads fail.", s.name, percent(loads.failedShare()))
 		}
 		switch {
-		case now >= slowLoads && now >= slower*usual:
+		case atLeast >= slowLoads && atLeast >= slower*usual:
 			c.problem("Cache %s: the origin is slow. A typical load takes up to %s now, and up to %s before.", s.name, age(now), age(usual))
-		case now > verySlowLoads && c.oldest() < usualAfter:
+		case atLeast > verySlowLoads && c.oldest() < usualAfter:
 			c.problem("Cache %s: the origin is slow. A typical load takes up to %s.", s.name, age(now))
 		}
 		if overloads := c.recent.now[s.name].overloads; overloads > 0 {

@@ -209,6 +209,9 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) 
 	hasFailed := own.Failure() != nil
 	switch {
 	case hasFailed && c.Err() != nil:
+		if c.Err() == context.DeadlineExceeded { //nolint:errorlint // itself; giveUp counts that as a failed load
+			l.latest.add(endedCall{start, end, 1, 1})
+		}
 		l.giveUp(c)
 		return false
 	case hasFailed && c.ctx.Err() == context.DeadlineExceeded: //nolint:errorlint // itself
