@@ -197,3 +197,17 @@ func TestFewSlowLoadsByChanceAreNoSlowOrigin(t *testing.T) {
 		}
 	})
 }
+
+func TestFirstLookFindsOutageWhoseErrorsAreCached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 1)
+		users := cachetest.Caches(c, "users", loadAsKeySays, &peercache.Options{ErrorTTL: 5 * time.Minute})[0]
+		for i := range 120 {
+			_, _ = users.Get(t.Context(), fmt.Sprintln(0, true, i%5))
+			time.Sleep(time.Second)
+		}
+		if got := firstVerdict(t, c); !strings.Contains(got, "of the loads fail") {
+			t.Errorf("the verdict is %q, want that loads fail", got)
+		}
+	})
+}

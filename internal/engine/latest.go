@@ -27,9 +27,11 @@ type endedCall struct {
 	keys, failed int // no keys: the element is unused
 }
 
-// LatestLoaderCalls returns the last calls of the loader that have ended within report.LoaderCallsFor, in no order. Those of
-// Verify and VerifyEvery are left out.
-func (c *Cache) LatestLoaderCalls() []report.LoaderCall { return c.loader.latest.list() }
+// LatestLoaderCalls returns the last calls of the loader that have ended within report.LoaderCallsFor, in no order. With a
+// longer ErrorTTL that time counts, because callers get a failure for so long. The calls of Verify and VerifyEvery are left out.
+func (c *Cache) LatestLoaderCalls() []report.LoaderCall {
+	return c.loader.latest.list(max(report.LoaderCallsFor, c.loader.cfg.ErrorTTL))
+}
 
 // RefusedAgo returns the time since a load was last turned away, or 0 if none has been.
 func (c *Cache) RefusedAgo() time.Duration {
@@ -53,13 +55,13 @@ func (l *latestCalls) add(call endedCall) {
 	l.next = (l.next + 1) % len(l.calls)
 }
 
-func (l *latestCalls) list() (all []report.LoaderCall) {
+func (l *latestCalls) list(within time.Duration) (all []report.LoaderCall) {
 	l.mu.Lock()
 	calls := l.calls
 	l.mu.Unlock()
 	now := clock.Now()
 	for _, c := range calls {
-		if ago := time.Duration(now - c.end); c.keys > 0 && ago <= report.LoaderCallsFor {
+		if ago := time.Duration(now - c.end); c.keys > 0 && ago <= within {
 			all = append(all, report.LoaderCall{Ago: ago, Took: time.Duration(c.end - c.start), Keys: c.keys, Failed: c.failed})
 		}
 	}

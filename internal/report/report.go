@@ -105,7 +105,7 @@ type Backlog struct {
 }
 
 // A process reports the last MaxLoaderCalls calls of each cache's loader, unless they ended more than LoaderCallsFor ago. One
-// failure among so many is the 5 % that the status page accepts. The time is arbitrary.
+// failure among so many is the 5 % that the status page accepts. The time is arbitrary. A longer ErrorTTL counts in its place.
 const (
 	MaxLoaderCalls = 20
 	LoaderCallsFor = time.Minute

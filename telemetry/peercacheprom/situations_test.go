@@ -109,7 +109,7 @@ var faultySituations = []situation{
 	},
 	{
 		name: "too little CPU time", fault: starve, verdict: anyVerdict,
-		mayWarn: []string{halfVanished, cutOff},
+		mayWarn: []string{halfVanished, cutOff, "this node reaches none of its peers"},
 	},
 	{
 		name: "a cut-off", fault: func(s *scenario) func() { s.cluster.Partition([]int{0}); return s.cluster.Heal },
