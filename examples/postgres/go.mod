@@ -9,8 +9,8 @@ replace (
 
 require (
 	github.com/jackc/pgx/v5 v5.12.0
-	github.com/peercache/peercache v0.0.0-20261227202028-14bb83245215
-	github.com/peercache/peercache/invalidation/postgres v0.0.0-20261227202028-14bb83245215
+	github.com/peercache/peercache v0.0.0-20261228081036-95804437295f
+	github.com/peercache/peercache/invalidation/postgres v0.0.0-20261228081036-95804437295f
 )
 
 require (
