@@ -64,6 +64,10 @@ const (
 	// wastes more loads on trying the order, and a longer one fails workers for longer after an overload (both arbitrary).
 	holdFactor   = 2
 	shortestHold = 2 * time.Second
+
+	// The cutoff of nested loads is at most LoadTimeout divided by nestedCutoffs (arbitrary). With a longer one their outer loads end in
+	// waves, and between two waves the outer queue stands still for so long that it refuses callers who came after the overload.
+	nestedCutoffs = 5
 )
 
 // An overload is what a queue has learned from the callers that it has lost.
@@ -176,6 +180,9 @@ func (q *queue) noteLoss(b *Batch, loss float64, now int64) {
 	}
 	o.lostAfter = min(time.Duration(now-b.joinedAt), b.allowed, q.cache.timeFor(1))
 	o.cutoff = max(min(cmp.Or(o.cutoff, o.lostAfter), o.lostAfter/2), time.Millisecond)
+	if q.depth > 0 {
+		o.cutoff = min(o.cutoff, q.cache.timeFor(1)/nestedCutoffs)
+	}
 	o.losses, o.since, o.until = 0, now, clock.After(now, max(holdFactor*o.lostAfter, shortestHold))
 	q.cache.strainedUntil = max(q.cache.strainedUntil, o.until)
 }
