@@ -37,6 +37,8 @@ type queue struct {
 	keys   int
 	weight int // of the batches, as they count against MaxQueuedKeys
 
+	isUnsorted bool // see restoreOrder
+
 	lastTurn uint64 // the pool's count of turns at the last one of this queue
 	overload overload
 	timer    *time.Timer // runs review
@@ -50,7 +52,8 @@ func (c *Controller) enqueueLocked(b *Batch) {
 	c.requeueLocked(b, b.queuedAt)
 }
 
-// requeueLocked puts a batch in order into the queue of its class, and takes it out of the one that it is in.
+// requeueLocked puts a batch in order into the queue of its class, and takes it out of the one that it is in. Unless its wait begins
+// now, the queues need a restoreOrder afterwards.
 func (c *Controller) requeueLocked(b *Batch, now int64) {
 	old := b.queue
 	if old != nil {
@@ -66,12 +69,25 @@ func (c *Controller) requeueLocked(b *Batch, now int64) {
 		isPatient:    b.isPatient,
 		isBackground: b.isInBackground(),
 	})
-	q.link(b, inOrder)
-	for e := b.element.Prev(); e != nil && batchOf(e).queuedAt > b.queuedAt; e = b.element.Prev() {
-		q.lines[inOrder].MoveBefore(b.element, e)
+	if last := q.last(inOrder); last != nil && last.queuedAt > b.queuedAt {
+		q.isUnsorted = true
 	}
+	q.link(b, inOrder)
 	if old != nil {
 		old.endIfEmpty() // only now, so that it keeps its state if it has got the batch back
+	}
+}
+
+// restoreOrder moves requeued batches to the places of their ages. A search for each one's place would take quadratic time.
+func (q *queue) restoreOrder() {
+	if !q.isUnsorted {
+		return
+	}
+	q.isUnsorted = false
+	batches := slices.DeleteFunc(slices.Collect(q.all), func(b *Batch) bool { return b.line != inOrder })
+	slices.SortStableFunc(batches, func(a, b *Batch) int { return cmp.Compare(a.queuedAt, b.queuedAt) })
+	for _, b := range batches {
+		q.lines[inOrder].MoveToBack(b.element)
 	}
 }
 

@@ -65,6 +65,9 @@ func (q *queue) review() {
 		b.isPatient = true
 		c.requeueLocked(b, now)
 	}
+	for _, other := range c.queues {
+		other.restoreOrder()
+	}
 	c.refuseLocked(refused...)
 }
 
