@@ -64,7 +64,8 @@ test-newer: ## run the tests with the newer supported Go, which go downloads
 # Packages with synctest bubbles run on one processor: the timers of a bubble share one
 # context of the race detector, which two processors at a time corrupt (go.dev/issue/78156).
 # The detector finds as much with one. The other packages run one after the other, because
-# tests of real processes need a processor in time.
+# tests of real processes need a processor in time. On a busy machine, the largest package
+# takes longer than the ten minutes that go test allows by default.
 race: ## run the tests in random order under the race detector
 	$(call race,$(PKG))
 
@@ -80,7 +81,7 @@ unwatched := -gcflags=github.com/peercache/peercache/consistenthash=-race=false
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	bubbles=$$(echo "$$packages" | sed -n '/testing.synctest/s/ .*//p'); \
 	others=$$(echo "$$packages" | sed '/testing.synctest/d; s/ .*//'); \
-	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -run . -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
+	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -timeout 30m -run . -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
 	{ [ -z "$$others" ] || go test -race $(if $(2),$(unwatched)) -vet=off -run . -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
 
 lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.yml

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -209,12 +210,12 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) 
 	hasFailed := own.Failure() != nil
 	switch {
 	case hasFailed && c.Err() != nil:
-		if c.Err() == context.DeadlineExceeded { //nolint:errorlint // itself; giveUp counts that as a failed load
+		if errors.Is(c.Err(), context.DeadlineExceeded) { // giveUp counts that as a failed load
 			l.latest.add(endedCall{start, end, 1, 1})
 		}
 		l.giveUp(c)
 		return false
-	case hasFailed && c.ctx.Err() == context.DeadlineExceeded: //nolint:errorlint // itself
+	case hasFailed && errors.Is(c.ctx.Err(), context.DeadlineExceeded):
 		l.timeOut(c) // the function has returned just before the timer would have done that
 		return false
 	}
@@ -238,7 +239,7 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) 
 // giveUp ends the attempt of a function whose caller's context has ended. That says nothing about the origin, unless it was a deadline.
 func (l *loader) giveUp(c *loaderCall) {
 	r := store.Result{Entry: store.NewMiss(store.NotLoaded)}
-	if c.Err() == context.DeadlineExceeded { //nolint:errorlint // itself
+	if errors.Is(c.Err(), context.DeadlineExceeded) {
 		r.Counter = &l.counters.mine().loadErrors
 	}
 	attempt := callOf(c.batch.Load(0))

@@ -29,11 +29,11 @@ func wantOneLoadForEachKey(t *testing.T, prefix string, caches ...cache) {
 	}
 }
 
-// wantCached checks that the caches have the keys of wantOneLoadForEachKey.
-func wantCached(t *testing.T, prefix string, caches ...cache) {
+// wantCached checks that the caches have the keys of wantOneLoadForEachKey with the prefix "key".
+func wantCached(t *testing.T, caches ...cache) {
 	t.Helper()
 	for i := range 20 * len(caches) {
-		key := fmt.Sprint(prefix, i%20)
+		key := fmt.Sprint("key", i%20)
 		want(t, caches[i/20], key, unused(t), key)
 	}
 }
@@ -88,7 +88,7 @@ func TestValuesOfFunctionsAreReplicatedAndHandedOff(t *testing.T) {
 		wantOneLoadForEachKey(t, "key", in(0), in(1), in(2), in(3))
 		time.Sleep(time.Second)
 		c.Kill(0)
-		wantCached(t, "key", in(1))
+		wantCached(t, in(1))
 		time.Sleep(d.DropTime() + 5*time.Second)
 		added := d.AddKnown(c)
 		for _, leaver := range []int{1, 2, 3} {
@@ -97,7 +97,7 @@ func TestValuesOfFunctionsAreReplicatedAndHandedOff(t *testing.T) {
 			}
 			time.Sleep(5 * time.Second)
 		}
-		wantCached(t, "key", in(added))
+		wantCached(t, in(added))
 	})
 }
 
@@ -202,7 +202,7 @@ func TestProcessThatCannotBeAskedBackLoadsForItself(t *testing.T) {
 		c.SetPeers()
 		caches := clustertest.BareCaches[string](c, "c", nil, nil)
 		wantOneLoadForEachKey(t, "key", caches[0])
-		wantCached(t, "key", caches[0])
+		wantCached(t, caches[0])
 	})
 }
 
@@ -215,7 +215,7 @@ func TestProcessThatHasLeftStillGetsValues(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		wantCached(t, "key", caches[0])
+		wantCached(t, caches[0])
 		began := time.Now()
 		for _, row := range []string{"old", "new"} { // it hears of no Remove, so it keeps nothing
 			want(t, caches[0], "other", new(origin).returns(row, 0), row)
@@ -246,7 +246,7 @@ func TestFunctionsLoadOnceInDeployThatChangesTheCache(t *testing.T) {
 				}
 				wantOneLoadForEachKey(t, "key", caches...)
 				time.Sleep(15 * time.Second)
-				wantCached(t, "key", caches...)
+				wantCached(t, caches...)
 			})
 		})
 	}

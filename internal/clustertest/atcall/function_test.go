@@ -135,7 +135,7 @@ func TestWaitersGetErrorAtLoadTimeout(t *testing.T) {
 					})
 					callers.Go(func() {
 						time.Sleep(time.Second)
-						if _, err := s.at(i).Get(t.Context(), s.key); err != peercache.ErrNotFound { //nolint:errorlint // itself, as for any miss
+						if _, err := s.at(i).Get(t.Context(), s.key); err != peercache.ErrNotFound { // itself, as for any miss
 							t.Errorf("a Get that has waited gets %v, want a miss", err)
 						}
 					})

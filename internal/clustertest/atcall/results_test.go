@@ -54,7 +54,7 @@ func (r ownResult) ask(t *testing.T, c cache, key string) {
 		}
 		return r.value, r.ttl, r.err
 	})
-	if got != r.value || err != r.err { //nolint:errorlint // itself
+	if got != r.value || err != r.err { // itself
 		t.Errorf("the caller gets %.20q, %v, want the result of its own function", got, err)
 	}
 }
@@ -95,7 +95,7 @@ func TestCallersDoNotFailOneAfterTheOther(t *testing.T) {
 					callers.Go(func() { own.ask(t, s.at(i), s.key) })
 				}
 				time.Sleep(50 * time.Millisecond)
-				if _, err := s.at(1).Get(t.Context(), s.key); err != peercache.ErrNotFound { //nolint:errorlint // itself, as for any miss
+				if _, err := s.at(1).Get(t.Context(), s.key); err != peercache.ErrNotFound { // itself, as for any miss
 					t.Errorf("a Get that has waited gets %v, want a miss", err)
 				}
 				if callers.Wait(); time.Since(began) > 500*time.Millisecond || s.sum(func(s peercache.Stats) int64 { return s.Entries }) != 0 {
@@ -117,7 +117,7 @@ func TestNotFoundWithTTLIsSharedAndCached(t *testing.T) {
 							time.Sleep(100 * time.Millisecond)
 							return "", c.returned, fmt.Errorf("the user: %w", sql.ErrNoRows)
 						})
-						if err != sql.ErrNoRows { //nolint:errorlint // itself
+						if err != sql.ErrNoRows { // itself
 							t.Errorf("caller %d gets %v, want sql.ErrNoRows itself", i, err)
 						}
 					})
