@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"math"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/peercache/peercache"
@@ -49,11 +50,13 @@ func FuzzCheck(f *testing.F) {
 // A talker sends keys, whatever it is asked.
 type talker struct {
 	reporter
-	askedForKeys bool
+	askedForKeys atomic.Bool // by either observation of a first look
 }
 
 func (r *talker) Report(ctx context.Context, url string, q report.Question) ([][]byte, error) {
-	r.askedForKeys = q.Keys
+	if q.Keys {
+		r.askedForKeys.Store(true)
+	}
 	return r.reporter.Report(ctx, url, q)
 }
 
@@ -75,8 +78,8 @@ func TestKeysOfMismatchesNeedShowKeys(t *testing.T) {
 		if got := c.Freshness[0]; got.Summary != want || strings.Join(got.Keys, " ") != keys {
 			t.Errorf("got %+v, want %q and the keys %q", got, want, keys)
 		}
-		if peer.askedForKeys != showKeys || (c.HotKeys != nil) != showKeys || c.Nodes[0].Caches[0].Mismatched != nil {
-			t.Errorf("with ShowKeys %t: asked for keys %t, and got %+v", showKeys, peer.askedForKeys, c)
+		if peer.askedForKeys.Load() != showKeys || (c.HotKeys != nil) != showKeys || c.Nodes[0].Caches[0].Mismatched != nil {
+			t.Errorf("with ShowKeys %t: asked for keys %t, and got %+v", showKeys, peer.askedForKeys.Load(), c)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,13 +18,12 @@ import (
 type overtakenOwner struct {
 	Cluster
 	roundTrip time.Duration
-	refusals  uint64
+	refusals  atomic.Uint64 // the handoff sends requests too
 }
 
 func (o *overtakenOwner) Request(context.Context, string, *wire.Request) (*wire.Response, error) {
 	time.Sleep(o.roundTrip)
-	o.refusals++
-	begun := invalidation.VersionVector{{Boot: 2, Seq: o.refusals}}
+	begun := invalidation.VersionVector{{Boot: 2, Seq: o.refusals.Add(1)}}
 	return &wire.Response{Status: wire.Status_BEHIND, Sync: &wire.SyncResponse{Applied: begun.ToWire()}}, wire.StatusError(wire.Status_BEHIND, "")
 }
 
@@ -31,9 +31,9 @@ func TestSetThatIsRefusedUntilItsDeadlineFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newLoneProcess(t, func(*Config) {})
 		plant(p.cache, "k", "old", time.Hour)
-		p.see(only(1))
 		owner := &overtakenOwner{Cluster: p.cache.own.cluster, roundTrip: 30 * time.Millisecond}
 		p.cache.own.cluster = owner
+		p.see(only(1))
 
 		start := time.Now()
 		err := p.cache.Set(t.Context(), "k", store.Value{Bytes: "new"}, time.Minute)
