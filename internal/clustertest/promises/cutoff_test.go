@@ -93,7 +93,7 @@ func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 			s.errorf("node %d: CutOff = %v in a partition with nodes %d", p.index, cutOff, indexes(camp))
 		}
 	}
-	if len(camp) == 1 {
+	if len(camp) == 1 && !s.atCall { // a caller of GetOrLoad gets the error of its function, and no doubted value
 		s.wantNoOutage(camp[0], r.user())
 	}
 }
