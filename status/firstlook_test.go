@@ -33,7 +33,7 @@ func TestLookJudgesThePresent(t *testing.T) {
 		past, present period
 		want          string
 	}{
-		"an outage has begun":         {period{past, busy, quick, 0}, period{2 * time.Second, busy, quick, 1}, fails},
+		"an outage has begun":         {period{past, busy, quick, 0}, period{2 * time.Second, busy, 0, 1}, fails}, // a look cannot split a load that takes no time
 		"an outage has ended":         {period{past, busy, quick, 1}, period{2 * time.Second, busy, quick, 0}, well},
 		"a tenth of the loads fail":   {period{past, busy, quick, 0}, period{2 * time.Second, busy, quick, 10}, "of the loads fail"},
 		"a hundredth fails":           {period{past, busy, quick, 100}, period{time.Second, busy, quick, 100}, well},
