@@ -21,13 +21,16 @@ VERSION  :=
 # Modules of their own, so that users of the library do not download their dependencies.
 MODULES := bench blob/s3 discovery/consul discovery/etcd examples/postgres examples/service examples/service/deploy invalidation/postgres telemetry/peercacheprom telemetry/peercacheotel
 
-# The commits whose programs must still compile, the oldest first. The tests of rollouts read the same file.
-RELEASED := $(shell cat .ci/released)
+# The releases whose programs must still compile, the oldest first. The tests of rollouts read the same file.
+RELEASED := $(shell sed -n '/^v0\.1\.0 /,$$s/ .*//p' .ci/released)
+
+# The commit of a release. Any other name of a commit stays as it is.
+commit = $(or $(shell awk '$$1 == "$(1)" {print $$2}' .ci/released),$(1))
 
 # The directory of the access traces for bench-store and bench-service. Without it, only artificial traces are replayed.
 TRACES :=
 
-# A commit whose peercache bench-service, bench-store and bench-peers measure beside this one, in the same run.
+# A release or commit whose peercache bench-service, bench-store and bench-peers measure beside this one, in the same run.
 WITH :=
 
 # Further flags for these three, and for mutate: make bench-service FLAGS='-workloads fits -processes 4'.
@@ -96,9 +99,9 @@ vuln: $(vuln_dir)/govulncheck ## look for known vulnerabilities in the code that
 	$< ./...
 	@for dir in $(MODULES); do echo "$$dir: vuln"; (cd $$dir && $< ./...) || exit 1; done
 
-api: $(api_dir)/apidiff ## check that the API of all modules is compatible with each commit in RELEASED
+api: $(api_dir)/apidiff ## check that the API of all modules is compatible with each release or commit in RELEASED
 	@test -n '$(RELEASED)' || { echo 'make api needs a commit in .ci/released or RELEASED' >&2; exit 1; }
-	@for commit in $(RELEASED); do echo "$$commit:"; .ci/api $< "$$commit" || exit 1; done
+	@$(foreach release,$(RELEASED),echo '$(release):' && .ci/api $< '$(call commit,$(release))' &&) true
 
 modules: ## test the modules beside the root; discovery, invalidation and telemetry under the race detector
 	@for dir in $(MODULES); do echo "$$dir:"; (cd $$dir && go mod tidy -diff && \
@@ -111,10 +114,10 @@ realtypes: $(lint_dir)/golangci-lint ## lint and run the tests with the types of
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)
 
-bench-service: ## compare a whole service with Redis, otter and groupcache (TRACES=dir, WITH=commit); apt-get install redis-server
+bench-service: ## compare a whole service with Redis, otter and groupcache (TRACES=dir, WITH=release); apt-get install redis-server
 	$(call compare,service) $(if $(TRACES),-traces $(abspath $(TRACES)))
 
-bench-store: ## compare the store with other libraries: hit ratios (TRACES=dir), speed (WITH=commit), memory
+bench-store: ## compare the store with other libraries: hit ratios (TRACES=dir), speed (WITH=release), memory
 	cd bench && go run ./hitratio -synthetic $(if $(TRACES),-traces $(abspath $(TRACES)))
 	$(call compare,store)
 
@@ -123,7 +126,7 @@ bench-peers: ## compare a fetch from a peer with Redis, memcached and others; ap
 
 # The other build has the library of WITH, and the benchmarks as they are now.
 compare = $(if $(WITH),other=$$(mktemp -d) && trap 'rm -rf "$$other"' EXIT && \
-	git archive -o "$$other/tar" '$(WITH)' && tar -xf "$$other/tar" -C "$$other" --exclude=bench && cp -R bench "$$other" && \
+	git archive -o "$$other/tar" '$(call commit,$(WITH))' && tar -xf "$$other/tar" -C "$$other" --exclude=bench && cp -R bench "$$other" && \
 	go build -C "$$other/bench" -mod=mod -o '../bin/$(WITH)' ./$(1) &&) \
 	cd bench && go run ./$(1) $(if $(WITH),-with "$$other"/'bin/$(WITH)') $(FLAGS)
 
@@ -157,7 +160,7 @@ protoc: # another version would write another header into the generated file
 require: ## let the modules require the last commit of each other, so that they install at @main
 	@.ci/require $(MODULES)
 
-release: ## prepare a release (VERSION=v0.1.0), and print the commands that publish it
+release: ## prepare a release (VERSION=v0.5.0), and print the commands that publish it
 	@.ci/release '$(VERSION)' $(MODULES)
 
 clean: ## remove the tools, and files that tests and profiles left behind

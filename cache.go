@@ -211,7 +211,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 func (o *Options) clearLoaderOptions() { o.ErrorTTL, o.StaleFor, o.VerifyEvery = 0, 0, 0 }
 
 // fingerprint returns a number that is equal in the processes that may share entries. types is that of the keys and values, and
-// all that c2629a8 and the releases before it know.
+// all that v0.3.0 and the releases before it know.
 func fingerprint(types uint64, version string, hasNoLoader bool) uint64 {
 	if version != "" {
 		types ^= consistenthash.Seed("version " + version)

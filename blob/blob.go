@@ -59,7 +59,7 @@ var _ peercache.AnyCache = (*Cache)(nil)
 
 // New returns a cache of the files of src. All processes of the cluster call it with the same name, which has 1
 // to 59 of A-Z a-z 0-9 . _ -. A node lists it under that name. It also lists name.info, which stays empty: through
-// it, removals reach processes of 7a8ba1e.
+// it, removals reach processes of v0.2.0.
 //
 // New panics if src is nil, if the name is invalid or taken on the node, or if ChunkSize or Replicas is out of range.
 func New(name string, src Source, opts *Options) *Cache {

@@ -33,7 +33,7 @@ const (
 
 // An entry is a value of the cache: a version, a chunk, or the version of a small file with its only chunk.
 //
-// The type differs from that of 7a8ba1e, whose keys were others: see previous.go. It also differs from that of c2629a8, which
+// The type differs from that of v0.2.0, whose keys were others: see previous.go. It also differs from that of v0.3.0, which
 // has the same keys but no Policy. So no release takes values from another, and removals reach all
 // (TestReleaseC2629a8SharesRemovalsAndNoValues).
 type entry struct {

@@ -10,7 +10,7 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// A previousRelease carries removals to and from processes of 7a8ba1e, during a deploy.
+// A previousRelease carries removals to and from processes of v0.2.0, during a deploy.
 //
 // Those processes keep versions by name in the cache name.info. They keep chunks in the cache of our entries, as
 // another type, under keys such as "5:a.iso:2:4194304:v7". A process is never asked to load a type that it does not
@@ -37,12 +37,12 @@ func (p *previousRelease) removeVersionsWithPrefix(ctx context.Context, prefix s
 func (p *previousRelease) clearVersions(ctx context.Context) error { return p.versions.Clear(ctx) }
 
 // removeChunks leaves out the colon after the name, so that translate does not take the call for one of
-// 7a8ba1e. The length already keeps the prefix from matching the chunks of other names.
+// v0.2.0. The length already keeps the prefix from matching the chunks of other names.
 func (p *previousRelease) removeChunks(ctx context.Context, name string) error {
 	return p.entries.RemovePrefix(ctx, strconv.Itoa(len(name))+":"+name)
 }
 
-// translate drops our entries of a file if an invalidation is the Remove of that file by 7a8ba1e.
+// translate drops our entries of a file if an invalidation is the Remove of that file by v0.2.0.
 func (p *previousRelease) translate(i peercache.Invalidation) {
 	length, rest, _ := strings.Cut(i.Prefix, ":")
 	name, ok := strings.CutSuffix(rest, ":")

@@ -33,7 +33,7 @@ func (c *Cache) Remove(ctx context.Context, names ...string) error {
 		calls.Go(func() error { return c.previous.removeVersions(ctx, names) })
 	}
 	for _, name := range names {
-		// The removal of the name does not cascade without a node, nor in processes of c2629a8.
+		// The removal of the name does not cascade without a node, nor in processes of v0.3.0.
 		calls.Go(func() error { return c.entries.RemovePrefix(ctx, name+separator) })
 		if c.previous != nil {
 			calls.Go(func() error { return c.previous.removeChunks(ctx, name) })

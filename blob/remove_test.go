@@ -53,7 +53,7 @@ func TestRemovalsDropVersionsAndChunksEverywhere(t *testing.T) {
 	}
 }
 
-// firstInfo is Info as it was at commit 7a8ba1e.
+// firstInfo is Info as it was at v0.2.0.
 type firstInfo struct {
 	Size        int64
 	Version     string
@@ -61,7 +61,7 @@ type firstInfo struct {
 	ContentType string
 }
 
-// A firstRelease has the caches, keys and removals of a Cache of commit 7a8ba1e, for files of one chunk.
+// A firstRelease has the caches, keys and removals of a Cache of v0.2.0, for files of one chunk.
 type firstRelease struct {
 	infos  *peercache.Cache[firstInfo]
 	chunks *peercache.Cache[peercache.ByteView]

@@ -18,7 +18,7 @@ import (
 	"github.com/peercache/peercache/cachetest"
 )
 
-// entryOfC2629a8 is the type of the values at commit c2629a8.
+// entryOfC2629a8 is the type of the values at v0.3.0.
 type entryOfC2629a8 struct {
 	Version *versionOfC2629a8
 	Data    string
@@ -38,7 +38,7 @@ type versionOfC2629a8 struct {
 	Nonce string
 }
 
-// A cacheOfC2629a8 has the keys, values and removals of a Cache of commit c2629a8 with chunks of 100 bytes.
+// A cacheOfC2629a8 has the keys, values and removals of a Cache of v0.3.0 with chunks of 100 bytes.
 type cacheOfC2629a8 struct {
 	*peercache.Cache[entryOfC2629a8]
 }
@@ -118,7 +118,7 @@ func TestReleaseC2629a8SharesRemovalsAndNoValues(t *testing.T) {
 			for _, name := range names {
 				for _, c := range old { // first, so that its versions without a policy are in memory
 					if c.read(t, name) != string(want) {
-						t.Errorf("after %s, c2629a8 reads wrong bytes of %s", after, name)
+						t.Errorf("after %s, v0.3.0 reads wrong bytes of %s", after, name)
 					}
 				}
 				for _, c := range young {

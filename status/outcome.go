@@ -20,7 +20,7 @@ type outcome struct {
 }
 
 // outcomeOf returns the outcome of the loads that the page has watched. If these are few, it returns that of the last calls
-// that the processes remember. Releases up to b01a175 remember none.
+// that the processes remember. Releases up to v0.4.0 remember none.
 func (r recent) outcomeOf(cache string) outcome {
 	latest := r.latest[cache]
 	watched := outcome{refusedAgo: latest.refusedAgo}

@@ -209,7 +209,7 @@ func (h *handler) act(w http.ResponseWriter, r *http.Request) (a answer, err err
 	if err != nil {
 		return a, err
 	}
-	// The key to verify is not in "key": the page of 79cda21 would remove it.
+	// The key to verify is not in "key": the page of v0.1.0 would remove it.
 	switch keys := form["verify"]; {
 	case len(keys) == 0:
 		a.Removal, err = remove(r.Context(), c, form)

@@ -16,7 +16,7 @@ type totals struct {
 func (v view) Totals() (t totals) {
 	mostUsed := 0.
 	for _, n := range v.Nodes {
-		for _, cache := range n.Caches { // releases up to 7a8ba1e have no total of their own
+		for _, cache := range n.Caches { // releases up to v0.2.0 have no total of their own
 			t.CacheBytes += cache.Stats.Bytes
 		}
 		s := n.Stats

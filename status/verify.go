@@ -61,7 +61,7 @@ func (h *handler) verify(ctx context.Context, cache, name string) (*verification
 func readCheck(parts [][]byte) (report.Result, error) {
 	var answer struct {
 		report.Check
-		Found *bool // 79cda21 answers with a report.Held
+		Found *bool // v0.1.0 answers with a report.Held
 	}
 	if err := decode(parts, 0, &answer); err != nil {
 		return report.Unknown, err

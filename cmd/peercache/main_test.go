@@ -150,7 +150,7 @@ http://b  5 B                 -
 func TestVerifyExplainsAnEarlierRelease(t *testing.T) {
 	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.PostFormValue("key") != "" {
-			t.Error("79cda21 would remove the key")
+			t.Error("v0.1.0 would remove the key")
 		}
 		http.Error(w, "the form needs one of key, prefix, and clear=all", http.StatusBadRequest)
 	}))

@@ -89,7 +89,7 @@ func (p *page) refusal(resp *http.Response) error {
 	switch {
 	case resp.StatusCode == http.StatusNotFound && !strings.HasPrefix(text, "there is no cache"):
 		return p.isOther(resp.Status)
-	case text == "the form needs one of key, prefix, and clear=all": // as 79cda21, which has no verify, answers it
+	case text == "the form needs one of key, prefix, and clear=all": // as v0.1.0, which has no verify, answers it
 		return fmt.Errorf("%s: %s; to verify, use the page of a process with a later release of peercache", resp.Status, text)
 	case resp.StatusCode == http.StatusUnauthorized:
 		return errors.New(resp.Status + ": put the right user and password into the URL, as in http://user:password@host/")

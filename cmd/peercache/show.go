@@ -77,7 +77,7 @@ func showCluster(ctx context.Context, p *page, out io.Writer) (well bool, err er
 	header := "\nPROCESS\tALL CACHES\tLOADS UNDER LIMITERS\n"
 	for _, n := range cluster.Nodes {
 		s := n.Stats
-		if s.Bytes == 0 && s.MaxBytes == 0 && s.MaxLoads == 0 { // also if it has not answered, or runs a release up to 7a8ba1e
+		if s.Bytes == 0 && s.MaxBytes == 0 && s.MaxLoads == 0 { // also if it has not answered, or runs a release up to v0.2.0
 			continue
 		}
 		memory, loads := size(s.Bytes), "-"

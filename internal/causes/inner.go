@@ -11,7 +11,7 @@ import (
 // errors.As: (*url.Error).Timeout asserts an interface, and os.IsNotExist compares with ==.
 
 // Among the standard names of a description, these say that a method of the error returns true. Releases up to
-// 7a8ba1e ignore them.
+// v0.2.0 ignore them.
 const (
 	timeoutName   = "Timeout()"
 	temporaryName = "Temporary()"

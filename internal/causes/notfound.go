@@ -7,7 +7,7 @@ import (
 )
 
 // The errors that the user has declared to mean "not found". They are described like all listed errors, so processes that
-// do not declare them, and those of releases up to 7a8ba1e, can read their descriptions.
+// do not declare them, and those of releases up to v0.2.0, can read their descriptions.
 
 // DeclareNotFound adds errors that mean "not found", each a sentinel or a [*Type]. Call it before the list is used.
 func (l *List) DeclareNotFound(errs []error) error {
@@ -37,7 +37,7 @@ func (l *List) IsNotFound(err error) bool {
 	})
 }
 
-// notFoundWithText returns the declared sentinel with a text, or nil. 4d8cf58 describes no errors, so the text is all
+// notFoundWithText returns the declared sentinel with a text, or nil. v0.0.1 describes no errors, so the text is all
 // that its processes tell of a failed load.
 func (l *List) notFoundWithText(text string) error {
 	if sentinel := l.sentinels[text]; sentinel != nil && l.IsNotFound(sentinel) {

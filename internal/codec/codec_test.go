@@ -319,7 +319,7 @@ func TestEncodingIsStable(t *testing.T) {
 	const released = "025b61100169020171c00801630173016201016508016b05013f087b224944223a367d040e000102ff0040060000bff00301020304050801610001" +
 		"62040201630204030a016d0804037b6161060163016200016502025b6304016100000000000000000000000000000000056e756c6c00ffdb8ff9ce03" +
 		"000000000b0238047465787480a8d6b9070501015801587880808080808080808001"
-	// Commit 7a8ba1e wrote the zero option as null, unless its field had omitempty. Both it and this code read both forms.
+	// v0.2.0 wrote the zero option as null, unless its field had omitempty. Both it and this code read both forms.
 	want := strings.Replace(released, "056e756c6c", "00", 1)
 	data, _ := hex.DecodeString(released)
 	var got everything

@@ -26,7 +26,7 @@ const (
 	firstCode   = 'a'
 
 	// numberMark begins the JSON of a json.Number, and no other. A code of its own would keep releases up to
-	// 7a8ba1e from decoding the value.
+	// v0.2.0 from decoding the value.
 	numberMark = " "
 
 	// maxCode bounds the work for a type that a peer names. It is enough for 15 levels of maps (arbitrary).

@@ -53,7 +53,7 @@ func (d *description) shape(s *shape) {
 		return
 	case pairKind:
 		d.WriteString(s.pair.name)
-		if s.isEnum || s.lookups.exist() { // c2629a8 sends copies and numbers for these
+		if s.isEnum || s.lookups.exist() { // v0.3.0 sends copies and numbers for these
 			d.WriteString(" with lookups")
 		}
 	case bytesKind:

@@ -71,7 +71,7 @@ type releasedRow struct {
 	Mu      sync.Mutex
 }
 
-// The fingerprints and the bytes are those of commit 7a8ba1e. Entries of these types survive an upgrade from there.
+// The fingerprints and the bytes are those of v0.2.0. Entries of these types survive an upgrade from there.
 func TestUnchangedTypesKeepBytesAndFingerprintOfRelease(t *testing.T) {
 	id, at := uuid{1, 15: 2}, time.Unix(1e9, 5).In(time.FixedZone("X", 60))
 	for name, c := range map[string]struct {

@@ -423,7 +423,7 @@ func (g getAnswerer) useMemory(q *transport.Get, key string, at int64, dst *tran
 	g.counters.mine().served.Add(1)
 	e, stale, ok = g.store.Use(key, at)
 	switch {
-	case !q.CachedOnly: // which only 79cda21 sets, where later releases send a Peek
+	case !q.CachedOnly: // which only v0.1.0 sets, where later releases send a Peek
 		return e, stale, ok, false
 	case !ok || stale && !q.Stale:
 		*dst = transport.Answer{Status: wire.Status_NOT_OWNER}

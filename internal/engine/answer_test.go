@@ -171,7 +171,7 @@ func TestHitsLeavesDoubtfulSessionsToGet(t *testing.T) {
 	})
 }
 
-// 79cda21 asks for memory by a Get: for hot keys, and with Stale for a Lookup.
+// v0.1.0 asks for memory by a Get: for hot keys, and with Stale for a Lookup.
 func TestGetForMemoryOnlyIsStillAnswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newLoneProcess(t, func(cfg *Config) { cfg.StaleFor = time.Minute })

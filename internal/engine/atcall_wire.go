@@ -201,7 +201,7 @@ func statusOfMiss(cause store.MissCause) wire.Status {
 // The caller's process takes that answer.
 
 // cannotAskBack reports whether an answer to a fetch with CanLoad shows that the peer knows nothing of loads at the call: it runs a release
-// up to b01a175. The fetch then turns to a stand-in, as if that peer had another type of values.
+// up to v0.4.0. The fetch then turns to a stand-in, as if that peer had another type of values.
 func cannotAskBack(a *transport.Answer) bool { return a.Status == wire.Status_NOT_FOUND && a.TTL <= 0 }
 
 // missOf returns the entry for an answer that is a miss in a cache without a loader. A value without a TTL is one too: it may have

@@ -18,11 +18,11 @@ const (
 	// maxGroupBytes bounds the keys of a group of requests: half of what a connection queues.
 	maxGroupBytes = 16 << 20
 
-	// queuedPerPermit is how many callers 79cda21 queues for each permit of MaxLoads.
+	// queuedPerPermit is how many callers v0.1.0 queues for each permit of MaxLoads.
 	queuedPerPermit = 4
 )
 
-// groupSize returns how many requests for these keys may be sent at once. An owner of 79cda21 takes each request
+// groupSize returns how many requests for these keys may be sent at once. An owner of v0.1.0 takes each request
 // for a caller of its own, so they must fit its queue for loads.
 func (m *missPath) groupSize(routes []route) int {
 	longest := 1

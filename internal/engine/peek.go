@@ -105,7 +105,7 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 // endWithPeeked ends a call with a peer's entry, unless that is outdated. It only stores a stale entry.
 func (n *namedStore) endWithPeeked(c *store.Call, a *wire.Answer) {
 	if a.GetTtlMs() == 0 && (a.GetStaleMs() == 0 || !c.IsLoad()) {
-		return // releases up to 7a8ba1e do not say for how long a value has been stale
+		return // releases up to v0.2.0 do not say for how long a value has been stale
 	}
 	r := store.Result{Entry: n.entryOfPeek(a), CameAt: clock.Now(), Counter: &n.counters.mine().hedgeWins}
 	if c.IsLoad() {

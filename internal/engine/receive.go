@@ -36,7 +36,7 @@ func (n *namedStore) receiveSet(set *wire.Set, peer string) (_ *wire.Response, a
 		asStandIn:    set.GetStandIn(),
 	}
 	limit := &begun
-	if set.GetBegun() == nil { // 79cda21 sends none
+	if set.GetBegun() == nil { // v0.1.0 sends none
 		limit = nil
 	}
 	if begunHere := n.storeSet(v, limit); begunHere != nil {

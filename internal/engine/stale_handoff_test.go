@@ -29,7 +29,7 @@ func valueOfK(p *process) string {
 	return ""
 }
 
-// Releases up to 7a8ba1e skip an entry without a key, and a peeked one without a TTL.
+// Releases up to v0.2.0 skip an entry without a key, and a peeked one without a TTL.
 func TestStaleEntryIsSentWithoutKeyAndTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newLoneProcess(t, withStaleFor(time.Hour))
@@ -95,7 +95,7 @@ func TestProvisionalEntryIsNeverStaleAfterItHasMoved(t *testing.T) {
 	})
 }
 
-// The receiver has just emptied its caches, as a process does that joins. Releases up to 7a8ba1e do not say what an entry is.
+// The receiver has just emptied its caches, as a process does that joins. Releases up to v0.2.0 do not say what an entry is.
 func TestEntryThatMovesWithinLagBecomesStaleOnlyIfSenderKnowsItIsSettled(t *testing.T) {
 	for isSettled, want := range map[bool]string{true: "v", false: ""} {
 		synctest.Test(t, func(t *testing.T) {

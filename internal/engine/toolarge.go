@@ -30,7 +30,7 @@ const tooLargeKeyOverhead = 64
 
 func isTooLarge(e *store.Entry) bool { return len(e.Bytes()) > wire.MaxValue }
 
-// tooLargeAnswer returns the answer in place of an entry that is too large. c2629a8 and the releases before it ignore TooLarge, and
+// tooLargeAnswer returns the answer in place of an entry that is too large. v0.3.0 and the releases before it ignore TooLarge, and
 // return the error to their callers, as they do if the owner is one of their own.
 func tooLargeAnswer(e *store.Entry) transport.Answer {
 	return transport.Answer{Status: wire.Status_LOAD_FAILED, Text: wire.CheckValue(len(e.Bytes())).Error(), TooLarge: true}

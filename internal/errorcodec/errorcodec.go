@@ -158,7 +158,7 @@ func (c *Codec) Decode(a *transport.Answer) error {
 	}
 }
 
-// saysKeyIsUnreadable reports whether the text of a peer's error is the one with which release 7a8ba1e says that it cannot read
+// saysKeyIsUnreadable reports whether the text of a peer's error is the one with which release v0.2.0 says that it cannot read
 // the text of a typed key, such as the "%" of a zero value. That is no answer of the origin, so the next owner is asked.
 func saysKeyIsUnreadable(text string) bool {
 	return strings.HasPrefix(text, `peercache: "`) && strings.Contains(text, ", as Keyed.Key returns it: ")

@@ -9,7 +9,7 @@ import (
 
 const (
 	// ringSettleTime is how long after a change of the ring an answer without a receipt counts as a decline, so that
-	// the entries are sent again. The peer may be about to create the cache. Or it runs 79cda21, which drops
+	// the entries are sent again. The peer may be about to create the cache. Or it runs v0.1.0, which drops
 	// entries until it has the new ring.
 	ringSettleTime = 500 * time.Millisecond
 

@@ -23,7 +23,7 @@ var (
 	errNoProgress   = errors.New("their next holders accepted nothing for 5 s")
 	errNoPeer       = errors.New("no other node stays")
 	errRefused      = errors.New("their next holders have no such cache")
-	errTakesNoStale = errors.New("they are stale, and their next holders run an earlier release, which takes only fresh entries") // up to 7a8ba1e
+	errTakesNoStale = errors.New("they are stale, and their next holders run an earlier release, which takes only fresh entries") // up to v0.2.0
 	errPeerFull     = errors.New("their next holders are full of hotter entries: raise MaxBytes, or start new nodes before old ones stop")
 )
 

@@ -75,7 +75,7 @@ func (v *view) digestOfHolders(slot, replicas int) (digest uint64) {
 // with this number of replicas.
 //
 // If this process holds a slot in neither view, any entries that it has there are left over from an earlier handoff:
-// their holders had no such cache, or ran 79cda21 and gave no receipt. So all holders of such a slot count
+// their holders had no such cache, or ran v0.1.0 and gave no receipt. So all holders of such a slot count
 // as lacking it, and are offered the entries again.
 //
 // givesUp reports whether this process has held a slot that it no longer holds.

@@ -44,7 +44,7 @@ type process struct {
 	end     context.CancelCauseFunc
 	work    sync.WaitGroup
 	silent  atomic.Bool // it answers no request
-	isOld   atomic.Bool // like c2629a8, it neither sends nor understands a Relay
+	isOld   atomic.Bool // like v0.3.0, it neither sends nor understands a Relay
 
 	mu         sync.Mutex // guards the fields below
 	held       map[string]bool

@@ -24,7 +24,7 @@ const (
 // A loss is a range of one process's invalidations that a peer has applied, but has pruned from its log.
 type loss struct {
 	seqRange
-	caches []string // the caches that the invalidations may have been for; empty if unknown, as always from 79cda21
+	caches []string // the caches that the invalidations may have been for; empty if unknown, as always from v0.1.0
 
 	// skipped are the numbers in the range that the reporting peer has skipped. They stay skipped here after the caches
 	// are emptied.

@@ -8,7 +8,7 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// Releases up to 7a8ba1e refuse a whole message of invalidations if one key has more than wire.MaxKey bytes. So a longer key
+// Releases up to v0.2.0 refuse a whole message of invalidations if one key has more than wire.MaxKey bytes. So a longer key
 // or prefix is cut into pieces, which are sent in the message's list of keys. Such a release takes the pieces for
 // ordinary keys that it has not cached. It applies the invalidation, keeps it in its log, and passes it on unchanged in
 // syncs. So no process has to know which release a peer runs, or will run.
@@ -16,7 +16,7 @@ import (
 // A new field for long keys would not do:
 //
 //  1. process A removes a long key, and ends while process C is cut off;
-//  2. process B, of 7a8ba1e, logs the invalidation without the field that it does not know;
+//  2. process B, of v0.2.0, logs the invalidation without the field that it does not know;
 //  3. C syncs with B, takes the invalidation for applied, and keeps its old value (TestLongKeysPassThroughRelease).
 //
 // A piece consists of the marker of its invalidation (see pieceMark), one byte that says whether it is the last piece,

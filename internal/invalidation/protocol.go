@@ -43,7 +43,7 @@
 //   - A process that was paused raises its [Fence], and serves nothing from memory until it has synced
 //     (fence.go). A process that has lost all its peers notices that (isolation.go), and reloads older values (doubt.go).
 //   - Local copies outlive 10 seconds only while invalidations seem to arrive (calm.go).
-//   - Long keys are sent in pieces, so that releases up to 7a8ba1e pass them on (pieces.go).
+//   - Long keys are sent in pieces, so that releases up to v0.2.0 pass them on (pieces.go).
 //   - A faulty peer may name invalidations that do not exist. The process that is said to have made them
 //     corrects that (bounds.go).
 //

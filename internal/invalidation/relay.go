@@ -28,7 +28,7 @@ const (
 	// copy (arbitrary: a thousand URLs).
 	maxNamedBytes = 64 << 10
 
-	// failingPause is how long the relay leaves out a member that has failed a round, for example because it runs c2629a8.
+	// failingPause is how long the relay leaves out a member that has failed a round, for example because it runs v0.3.0.
 	failingPause = time.Second
 )
 

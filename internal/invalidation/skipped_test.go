@@ -97,7 +97,7 @@ func TestHorizonChangesWhenSkippedInvalidationArrives(t *testing.T) {
 	}
 }
 
-// A peer of a release up to 7a8ba1e counts what it has skipped as applied.
+// A peer of a release up to v0.2.0 counts what it has skipped as applied.
 func TestEarlierReleaseFillsNoSkippedInvalidation(t *testing.T) {
 	l, upTo := withSkipped(), VersionVector{{other, 4}}
 	merge(t, l, &wire.SyncResponse{Applied: upTo.ToWire(), Through: upTo.ToWire()})

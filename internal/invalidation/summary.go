@@ -29,7 +29,7 @@ const maxNotedPeers = 1000
 type Summary struct {
 	listed VersionVector // sorted by boot ID
 
-	// exact says that skipped is complete for the listed processes. Releases up to 7a8ba1e do not say what they have skipped.
+	// exact says that skipped is complete for the listed processes. Releases up to v0.2.0 do not say what they have skipped.
 	exact   bool
 	skipped map[uint64]seqSet
 
@@ -118,7 +118,7 @@ func (l *log) noteBoot(peer string, boot uint64) {
 }
 
 // noteRelease notes from a peer's summary of what it has applied whether it understands abridged ones. Releases up to
-// 7a8ba1e would take one for the whole list. That is safe, but they would send all that is in their logs.
+// v0.2.0 would take one for the whole list. That is safe, but they would send all that is in their logs.
 func (l *log) noteRelease(peer string, theirs Summary) {
 	l.note(peer, func(n peerNote) peerNote { return peerNote{n.boot, theirs.exact} })
 }

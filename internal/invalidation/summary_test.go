@@ -58,7 +58,7 @@ func TestEarlierReleaseGetsNoAbridgedSummary(t *testing.T) {
 			c.mu.Unlock()
 			synctest.Wait()
 			if err := a.CatchUp(b.url); err != nil || a.AppliedBriefly(b.url, nil).IsAbridged() == earlier {
-				t.Errorf("the peer runs a release up to 7a8ba1e: %t; CatchUp = %v, abridged = %t", earlier, err, earlier)
+				t.Errorf("the peer runs a release up to v0.2.0: %t; CatchUp = %v, abridged = %t", earlier, err, earlier)
 			}
 		}
 	})

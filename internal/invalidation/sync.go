@@ -357,7 +357,7 @@ func (l *log) merge(s *syncResult) (missing []loss, again bool) {
 		case s.applied.exact:
 			l.passLocked(all, s.applied.skipped[id.Boot])
 		case id.Seq > l.watermarkLocked(id.Boot):
-			l.passLocked(all, seqSet{all}) // a release up to 7a8ba1e may have skipped any of them
+			l.passLocked(all, seqSet{all}) // a release up to v0.2.0 may have skipped any of them
 		}
 		progress = progress || l.digest != before
 	}

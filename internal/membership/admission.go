@@ -44,7 +44,7 @@ const (
 
 	// successorPatience is how long a process that takes over the URL of an earlier process waits
 	// for the members to learn of the change. It is enough for gossip and for building a ring. The
-	// process waits for all of it if a member is silent, or runs 79cda21.
+	// process waits for all of it if a member is silent, or runs v0.1.0.
 	successorPatience = 500 * time.Millisecond
 
 	// maxVouching is how many joining processes a process connects back to at a time

@@ -15,7 +15,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// The fingerprints are those of commit c2629a8, with the versions of the libraries in go.mod. A version that changes the fields
+// The fingerprints are those of v0.3.0, with the versions of the libraries in go.mod. A version that changes the fields
 // of a type changes its fingerprint too.
 func TestTypesOfLibrariesKeepFingerprintOfRelease(t *testing.T) {
 	for typ, want := range map[reflect.Type]uint64{

@@ -16,7 +16,7 @@ import (
 const module = "github.com/peercache/peercache"
 
 // mayImport lists, for a package, the packages of ours that it may import. Its tests may also
-// import the package itself. All tests may import internal/testflag. Packages without a row:
+// import the package itself. All tests may import internal/releasetest and internal/testflag. Packages without a row:
 //   - The root and the others below internal may import everything.
 //   - All others use the public API only: cachetest, compat, examples, and the modules beside this one.
 var mayImport = map[string]string{
@@ -55,6 +55,8 @@ var mayImport = map[string]string{
 	"blob":                ". blob/internal/policy lru internal/cascade",
 	"status":              ". internal/report internal/wire",
 	"bench/internal/user": "internal/codec", // its test checks the size of an encoding, which the API does not tell
+
+	"discovery/internal/registrytest": ". internal/releasetest",
 }
 
 // testsMayImport lists what the tests of a package may import besides. Most of these tests run clusters, which are

@@ -81,7 +81,7 @@ func LookupProof(tombstoneAtStart, version invalidation.VersionVector) Proof {
 //
 // The value may arrive long after Set has returned, and must not undo a Remove that was called since. So begun names the
 // invalidations that had begun before Set returned, and the value is outdated if another one is applied to the key. begun
-// is nil for a Set whose caller still waits in this process, and for that of 79cda21.
+// is nil for a Set whose caller still waits in this process, and for that of v0.1.0.
 func SetProof(id invalidation.ID, begun *invalidation.Summary, epoch invalidation.Epoch) Proof {
 	return Proof{origin: set, version: invalidation.VersionVector{id}, begun: begun, epoch: epoch}
 }
@@ -124,7 +124,7 @@ func (p Proof) OfEntry(version invalidation.VersionVector, heat int) Proof {
 //
 // Otherwise this process has to guess from the changes that it knows. One that has emptied its caches because it missed
 // invalidations counts that as a change of all keys, and would so serve none of these entries stale. A stale entry needs
-// the word too: 7a8ba1e sends a provisional entry like any other, and that may expire on its way.
+// the word too: v0.2.0 sends a provisional entry like any other, and that may expire on its way.
 func (p Proof) Settled() Proof {
 	p.isSettled = true
 	return p

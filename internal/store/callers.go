@@ -40,7 +40,7 @@ func (c *Call) Callers() (n int, isAwaited bool) {
 // Patience returns the shortest time that a caller was prepared to wait when it came. It is 0 if none has had a deadline.
 func (c *Call) Patience() time.Duration { return time.Duration(c.callers.patience.Load()) }
 
-// HidesCallers reports whether the call was started for a peer that does not tell when its callers come and go: a release up to b01a175.
+// HidesCallers reports whether the call was started for a peer that does not tell when its callers come and go: a release up to v0.4.0.
 func (c *Call) HidesCallers() bool { return c.callers.isHidden }
 
 // Leave notes that a caller has stopped waiting before the end of the call.

@@ -146,7 +146,7 @@ func FuzzResponse(f *testing.F) {
 	})
 }
 
-// 79cda21 marks the answers for hot keys.
+// v0.1.0 marks the answers for hot keys.
 func TestMarkOfHotKeyIsSkipped(t *testing.T) {
 	frame, err := wire.AppendFrame(nil, &wire.Response{Id: 1, Answers: []*wire.Answer{{Value: []byte("v"), Hot: true}}})
 	if err != nil {

@@ -23,7 +23,7 @@ const (
 	// upgradeTo is the protocol that a connection is upgraded to.
 	upgradeTo = "peercache/1"
 
-	// laneHeader says in the request to upgrade which values the connection is for. 79cda21 does not
+	// laneHeader says in the request to upgrade which values the connection is for. v0.1.0 does not
 	// send it for small ones, and takes no tickets (held.go).
 	laneHeader = "Peercache-Lane"
 	laneSmall  = "small"

@@ -70,7 +70,7 @@ func TestOnlyEqualGetsInARowFormAGroup(t *testing.T) {
 		add(&Query{Cache: "a"}, "hit2")
 		add(&Query{Cache: "b"}, "hit3")
 		add(&Query{Cache: "b", Fingerprint: 7}, "miss2")
-		want[6] = valueOf("miss3") // as 79cda21 asks for it
+		want[6] = valueOf("miss3") // as v0.1.0 asks for it
 		requests, _ = wire.AppendFrame(requests, &wire.Request{Id: 6, Cache: "b", Fingerprint: 7, Op: &wire.Request_Get{
 			Get: &wire.Get{Keys: [][]byte{[]byte("miss3")}, CachedOnly: true},
 		}})

@@ -18,7 +18,7 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// withoutTickets makes requests look like those of 79cda21.
+// withoutTickets makes requests look like those of v0.1.0.
 func withoutTickets(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(laneHeader) == laneSmall {

@@ -57,7 +57,7 @@ func NewForClient(ctx context.Context, cluster string, secrets *Secrets, roundTr
 // A clientIdentity is the [Server] of a client's transport. It only says hello.
 type clientIdentity struct{ cluster string }
 
-// Hello has no digest of the constants, because a client computes no ring. So a member of a release up to 7a8ba1e refuses the hello
+// Hello has no digest of the constants, because a client computes no ring. So a member of a release up to v0.2.0 refuses the hello
 // before it can take the client for a peer: see [IsTooOld].
 func (c clientIdentity) Hello() *wire.Hello {
 	return &wire.Hello{Protocol: wire.Protocol, Cluster: c.cluster, Url: clientName}

@@ -23,7 +23,7 @@ const (
 	// four callers of 1 MiB values are a tenth slower.
 	//
 	// Only values of up to a quarter of wire.MaxValue are requested this way, because a peer of
-	// 79cda21 has to queue them, and refuses requests beyond maxQueued.
+	// v0.1.0 has to queue them, and refuses requests beyond maxQueued.
 	maxExpected = 4
 
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.

@@ -65,13 +65,13 @@ type Get struct {
 	Keys        [][]byte
 	MinVersions []*wire.MinVersion // the invalidations that must have been applied to some of the keys
 	Trace       []byte             // the peer's span, nil if it records none
-	CachedOnly  bool               // answer from memory only; 79cda21 sends it in place of a Peek
+	CachedOnly  bool               // answer from memory only; v0.1.0 sends it in place of a Peek
 	Stale       bool               // then also with stale values
 	Within      []uint64           // the loads that wait for the values: see wire.Get
 	StandIn     bool               // load the keys also if this node does not own them
 	CanLoad     bool               // callers of GetOrLoad wait for the keys in the peer
 	LoadAttempt uint64             // not 0 if the peer asks back: see wire.Get
-	Patience    time.Duration      // of the caller; 0 from releases up to b01a175
+	Patience    time.Duration      // of the caller; 0 from releases up to v0.4.0
 	Group       Group
 }
 

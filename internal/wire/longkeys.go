@@ -10,7 +10,7 @@ import (
 
 // A long key has more than MaxKey bytes, as tokens and URLs may. It is a key like any other, with three exceptions:
 //
-//   - Releases up to 7a8ba1e do not take it. In a Get, Set, Peek or Push they refuse or skip that key alone, and the sender turns to
+//   - Releases up to v0.2.0 do not take it. In a Get, Set, Peek or Push they refuse or skip that key alone, and the sender turns to
 //     the next owner. They would refuse a whole message of invalidations, so it is cut into pieces there (package invalidation).
 //   - It counts as several keys wherever their number bounds memory or the size of a message: see Weight.
 //   - It may be a credential, so people see only its beginning: see Shorten.

@@ -2,16 +2,16 @@ package wire
 
 // The releases, and what each has added to the protocol. All of them speak version 1, so a cluster may mix them, and no
 // message says which release has sent it: a process concludes that from a field that is missing. Code and comments that
-// serve a release name it by its commit, as "79cda21" or "up to 7a8ba1e". So git grep finds all that can go when the
-// support for a release ends. .ci/released lists the releases that the tests run beside this code.
+// serve a release name it by its number, as "v0.1.0" or "up to v0.2.0". So git grep finds all that can go when the
+// support for a release ends. .ci/released has the commit of each release.
 //
-// 4d8cf58 is the first release. Programs that were written for it still compile, but its processes are not tested in a
+// v0.0.1 is the first release. Programs that were written for it still compile, but its processes are not tested in a
 // cluster with later ones. It sends only the text of a loader's error.
 //
-// 79cda21 is the oldest release that a cluster may contain. It has Get, Set, Invalidate, Sync, Peek, Push, Probe, Announce,
+// v0.1.0 is the oldest release that a cluster may contain. It has Get, Set, Invalidate, Sync, Peek, Push, Probe, Announce,
 // Members and Report. It asks for entries in memory by Get.cached_only, and sets Answer.hot.
 //
-// 7a8ba1e has added:
+// v0.2.0 has added:
 //   - Receipt, Push.holders_only, Push.left_behind, Guest, and the heat and the holders of an Entry;
 //   - Set.begun, and the ages of an Invalidation for OriginLag;
 //   - Peek.stale and Peek.applied, in place of Get.cached_only;
@@ -19,7 +19,7 @@ package wire
 //   - an Announce with the state JOINING;
 //   - SyncResponse.may_be_split, the caches of a pruned Range, and Report.verify.
 //
-// c2629a8 has added:
+// v0.3.0 has added:
 //   - clients: Remove, Removal and the status FORBIDDEN;
 //   - keys over MaxKey bytes, and their pieces in an Invalidation;
 //   - Detail, with skipped invalidations and abridged summaries;
@@ -29,7 +29,7 @@ package wire
 //   - Receipt.ring, Receipt.no_room_yet and Push.can_repeat;
 //   - Timeout and Temporary in the description of an error, and json.Number in a value.
 //
-// b01a175 has added:
+// v0.4.0 has added:
 //   - Answer.too_large;
 //   - Probe.suspect;
 //   - Relay and Relayed.

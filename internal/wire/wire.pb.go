@@ -517,9 +517,9 @@ type Response struct {
 	Mark          uint64                 `protobuf:"fixed64,10,opt,name=mark,proto3" json:"mark,omitempty"`                 // the sender's clock, in the answer to a Push; the next Push returns it
 	List          []*Member              `protobuf:"bytes,11,rep,name=list,proto3" json:"list,omitempty"`                   // all members that the sender knows: the answer to a Members
 	Report        [][]byte               `protobuf:"bytes,12,rep,name=report,proto3" json:"report,omitempty"`               // the answer to a Report: JSON, as package report has it
-	Receipt       *Receipt               `protobuf:"bytes,13,opt,name=receipt,proto3" json:"receipt,omitempty"`             // the answer to a Push; 79cda21 sends none, and may have dropped any entry
+	Receipt       *Receipt               `protobuf:"bytes,13,opt,name=receipt,proto3" json:"receipt,omitempty"`             // the answer to a Push; v0.1.0 sends none, and may have dropped any entry
 	Removal       *Removal               `protobuf:"bytes,14,opt,name=removal,proto3" json:"removal,omitempty"`             // the answer to a Remove
-	Confirmed     []bool                 `protobuf:"varint,15,rep,packed,name=confirmed,proto3" json:"confirmed,omitempty"` // for each of Peek.copied_keys: the sender has that value. Releases up to 7a8ba1e send none
+	Confirmed     []bool                 `protobuf:"varint,15,rep,packed,name=confirmed,proto3" json:"confirmed,omitempty"` // for each of Peek.copied_keys: the sender has that value. Releases up to v0.2.0 send none
 	Relayed       *Relayed               `protobuf:"bytes,16,opt,name=relayed,proto3" json:"relayed,omitempty"`             // the answer to a Relay
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -752,7 +752,7 @@ type VersionVector struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Boots         []uint64               `protobuf:"fixed64,1,rep,packed,name=boots,proto3" json:"boots,omitempty"`
 	Seqs          []uint64               `protobuf:"fixed64,2,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
-	Detail        *Detail                `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"` // of watermarks, a horizon or Set.begun. Releases up to 7a8ba1e send none, and ignore it
+	Detail        *Detail                `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"` // of watermarks, a horizon or Set.begun. Releases up to v0.2.0 send none, and ignore it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -881,7 +881,7 @@ type Get struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Keys        [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
 	MinVersions []*MinVersion          `protobuf:"bytes,2,rep,name=min_versions,json=minVersions,proto3" json:"min_versions,omitempty"`
-	CachedOnly  bool                   `protobuf:"varint,3,opt,name=cached_only,json=cachedOnly,proto3" json:"cached_only,omitempty"` // answer from memory only: load nothing. Only 79cda21 sends it; later releases send a Peek for that
+	CachedOnly  bool                   `protobuf:"varint,3,opt,name=cached_only,json=cachedOnly,proto3" json:"cached_only,omitempty"` // answer from memory only: load nothing. Only v0.1.0 sends it; later releases send a Peek for that
 	Stale       bool                   `protobuf:"varint,6,opt,name=stale,proto3" json:"stale,omitempty"`                             // with cached_only: answer stale values too, without a TTL
 	StandIn     bool                   `protobuf:"varint,5,opt,name=stand_in,json=standIn,proto3" json:"stand_in,omitempty"`          // load the keys also if this node does not own them: their owners cannot
 	// For a Get that a loader calls: hashes of the keys whose loads wait for the answer, the
@@ -893,14 +893,14 @@ type Get struct {
 	Group     uint64 `protobuf:"fixed64,13,opt,name=group,proto3" json:"group,omitempty"`
 	GroupSize uint32 `protobuf:"varint,14,opt,name=group_size,json=groupSize,proto3" json:"group_size,omitempty"` // requests of the group
 	// Callers of GetOrLoad wait for all these keys at the sender. For a missing key the receiver may ask back, by a Get with
-	// load_attempt. It answers NOT_LOADED or NOT_SHARED in place of NOT_FOUND without a TTL. Releases up to b01a175 ignore
+	// load_attempt. It answers NOT_LOADED or NOT_SHARED in place of NOT_FOUND without a TTL. Releases up to v0.4.0 ignore
 	// the field, and so answer NOT_FOUND.
 	CanLoad bool `protobuf:"varint,15,opt,name=can_load,json=canLoad,proto3" json:"can_load,omitempty"`
 	// A random number that names one attempt to load the only key: a caller of GetOrLoad at the receiver is to run its function.
 	// A Get that repeats the number runs no further function. The TTL of the answer counts from the arrival of the request.
 	LoadAttempt uint64 `protobuf:"fixed64,16,opt,name=load_attempt,json=loadAttempt,proto3" json:"load_attempt,omitempty"`
 	// How long the caller will wait at most: at least 1, and an hour if it has no deadline or a later one. It only decides the order
-	// of queued loads. A sender that sets it also sends Callers. Releases up to b01a175 neither set nor read it.
+	// of queued loads. A sender that sets it also sends Callers. Releases up to v0.4.0 neither set nor read it.
 	PatienceMs    uint64 `protobuf:"varint,7,opt,name=patience_ms,json=patienceMs,proto3" json:"patience_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1022,7 +1022,7 @@ func (x *Get) GetPatienceMs() uint64 {
 
 // A Callers tells an owner what has become of the callers of Gets that it has not answered yet. The owner counts a Get as one caller
 // that waits, and adds these changes. They only decide the order of queued loads, so a lost message does no other harm. The answer is
-// empty. Releases up to b01a175 answer BAD_REQUEST.
+// empty. Releases up to v0.4.0 answer BAD_REQUEST.
 type Callers struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keys          []*CallersOfKey        `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
@@ -1198,11 +1198,11 @@ type Answer struct {
 	TtlMs       uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`       // remaining; 0: use the value and do not store it
 	Text        string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`                       // of an error, at most 1 KiB
 	Version     *VersionVector         `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`                 // of the value: the invalidations that had been applied to the key when it was loaded or set
-	Hot         bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                        // 79cda21 sets it; it is ignored
-	StaleMs     uint64                 `protobuf:"varint,8,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // to a Peek: as in Entry. Releases up to 7a8ba1e send 0 with a stale value
+	Hot         bool                   `protobuf:"varint,7,opt,name=hot,proto3" json:"hot,omitempty"`                        // v0.1.0 sets it; it is ignored
+	StaleMs     uint64                 `protobuf:"varint,8,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // to a Peek: as in Entry. Releases up to v0.2.0 send 0 with a stale value
 	Provisional bool                   `protobuf:"varint,9,opt,name=provisional,proto3" json:"provisional,omitempty"`        // to a Peek: as in Entry
 	// With LOAD_FAILED: the loader has returned a value that fits into no message, so the asker should load the key itself.
-	// c2629a8 and the releases before it neither set nor read it.
+	// v0.3.0 and the releases before it neither set nor read it.
 	TooLarge      bool `protobuf:"varint,10,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
 	FromSet       bool `protobuf:"varint,11,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`             // to a Peek: as in Entry
 	MoreCallers   bool `protobuf:"varint,12,opt,name=more_callers,json=moreCallers,proto3" json:"more_callers,omitempty"` // to a Get with load_attempt: further callers of GetOrLoad wait for the key
@@ -1335,7 +1335,7 @@ type Set struct {
 	// Invalidations that began before the Set returned to its caller. If the receiver has applied another one
 	// to the key, it answers BEHIND, with its own such list in sync.applied. Absent: the value is accepted.
 	Begun *VersionVector `protobuf:"bytes,6,opt,name=begun,proto3" json:"begun,omitempty"`
-	// Store the value also if this node does not own the key: its owners have no such cache. Releases up to b01a175 ignore it.
+	// Store the value also if this node does not own the key: its owners have no such cache. Releases up to v0.4.0 ignore it.
 	StandIn       bool `protobuf:"varint,7,opt,name=stand_in,json=standIn,proto3" json:"stand_in,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1483,7 +1483,7 @@ func (x *Invalidate) GetEnded() []*Member {
 	return nil
 }
 
-// A Relay lets the invalidations of many processes share requests. Only members send it to each other. Releases up to c2629a8
+// A Relay lets the invalidations of many processes share requests. Only members send it to each other. Releases up to v0.3.0
 // answer BAD_REQUEST.
 type Relay struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1713,7 +1713,7 @@ type Peek struct {
 	Stale   bool                   `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`    // answer stale values too, without a TTL
 	Applied *VersionVector         `protobuf:"bytes,4,opt,name=applied,proto3" json:"applied,omitempty"` // if the receiver has applied all of it, that is the version of its answers
 	// In place of keys: the sender serves copies of these keys, and asks whether the receiver still has their values. Each
-	// counts as a request for its key. Releases up to 7a8ba1e see a Peek without keys.
+	// counts as a request for its key. Releases up to v0.2.0 see a Peek without keys.
 	CopiedKeys [][]byte `protobuf:"bytes,5,rep,name=copied_keys,json=copiedKeys,proto3" json:"copied_keys,omitempty"`
 	// For each of copied_keys: XXH3-64 of the first 64 KiB of the value, with its length as the seed; 0 for "not found".
 	Digests       []uint64 `protobuf:"fixed64,6,rep,packed,name=digests,proto3" json:"digests,omitempty"`
@@ -1949,9 +1949,9 @@ type Receipt struct {
 	Declined []uint32               `protobuf:"varint,1,rep,packed,name=declined,proto3" json:"declined,omitempty"` // indexes of the entries that this is not true for: see holders_only
 	Dropped  uint32                 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`          // entries that found no room, because the cache is full of hotter ones
 	// The digest of the table by which the receiver has decided. It would decline the same entries until that changes.
-	// Releases up to 7a8ba1e send 0.
+	// Releases up to v0.2.0 send 0.
 	Ring       uint64 `protobuf:"fixed64,3,opt,name=ring,proto3" json:"ring,omitempty"`
-	TakesStale bool   `protobuf:"varint,4,opt,name=takes_stale,json=takesStale,proto3" json:"takes_stale,omitempty"` // the receiver understands Entry.stale_key. Releases up to 7a8ba1e skip such entries
+	TakesStale bool   `protobuf:"varint,4,opt,name=takes_stale,json=takesStale,proto3" json:"takes_stale,omitempty"` // the receiver understands Entry.stale_key. Releases up to v0.2.0 skip such entries
 	// Only after can_repeat: the receiver has taken none of the entries. It is full, but is handing off entries of its own.
 	NoRoomYet     bool `protobuf:"varint,5,opt,name=no_room_yet,json=noRoomYet,proto3" json:"no_room_yet,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2035,13 +2035,13 @@ type Entry struct {
 	// In a Push of a cache with replicas: the sum of consistenthash.Hash(0, URL) of the key's holders by the sender's
 	// ring. The sender sees to these nodes. A receiver that has other holders sends them the entry. 0: unknown.
 	Holders uint64 `protobuf:"fixed64,7,opt,name=holders,proto3" json:"holders,omitempty"`
-	// A stale value has its key here, and neither key nor ttl_ms. Releases up to 7a8ba1e skip an entry without a key. With a key,
+	// A stale value has its key here, and neither key nor ttl_ms. Releases up to v0.2.0 skip an entry without a key. With a key,
 	// they would take it for the order to drop their entry.
 	StaleKey    []byte `protobuf:"bytes,8,opt,name=stale_key,json=staleKey,proto3" json:"stale_key,omitempty"`
 	StaleMs     uint64 `protobuf:"varint,9,opt,name=stale_ms,json=staleMs,proto3" json:"stale_ms,omitempty"` // with stale_key: how long ago the value has expired, at least 1
 	Provisional bool   `protobuf:"varint,10,opt,name=provisional,proto3" json:"provisional,omitempty"`       // the value was loaded within OriginLag after an invalidation, and is never served stale
-	Settled     bool   `protobuf:"varint,11,opt,name=settled,proto3" json:"settled,omitempty"`               // it is not provisional. Releases up to 7a8ba1e set neither, and the receiver has to guess
-	// A Set has stored the value in a cache without a loader, so a full receiver keeps it while it is new. Releases up to b01a175
+	Settled     bool   `protobuf:"varint,11,opt,name=settled,proto3" json:"settled,omitempty"`               // it is not provisional. Releases up to v0.2.0 set neither, and the receiver has to guess
+	// A Set has stored the value in a cache without a loader, so a full receiver keeps it while it is new. Releases up to v0.4.0
 	// neither set nor read it.
 	FromSet       bool `protobuf:"varint,12,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2423,7 +2423,7 @@ func (x *Range) GetCaches() []string {
 // hello of the asker says that it is joining, the peer first probes the asker's URL.
 //
 // With suspect, it asks instead whether that process answers a ping of the peer's gossip. If so, the
-// answer has the process in Response.list. Releases up to c2629a8 ignore the field, and never say so.
+// answer has the process in Response.list. Releases up to v0.3.0 ignore the field, and never say so.
 type Probe struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Suspect       *Member                `protobuf:"bytes,1,opt,name=suspect,proto3" json:"suspect,omitempty"` // only its URL and its boot ID
@@ -2644,7 +2644,7 @@ type Report struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	HotKeys       bool                   `protobuf:"varint,2,opt,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"` // without a key: each cache's part has its most requested keys too, and those of its latest mismatches
-	Verify        bool                   `protobuf:"varint,3,opt,name=verify,proto3" json:"verify,omitempty"`                  // with a key: compare its entry with the origin. 79cda21 answers with its state instead
+	Verify        bool                   `protobuf:"varint,3,opt,name=verify,proto3" json:"verify,omitempty"`                  // with a key: compare its entry with the origin. v0.1.0 answers with its state instead
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -3,44 +3,36 @@
 package postgres
 
 import (
-	"os/exec"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/peercache/peercache/internal/releasetest"
 	"github.com/peercache/peercache/internal/testflag"
 )
 
-// withoutHandover are the releases whose Followers know no handover, the latest first.
-var withoutHandover = []string{"b01a175", "c2629a8", "7a8ba1e", "79cda21"}
-
-// buildEarlier builds testdata/follower with the module of a commit, and returns the program's path.
-func buildEarlier(t *testing.T, commit string) string {
+// buildEarlier builds testdata/follower with the module of a release, and returns the program's path.
+func buildEarlier(t *testing.T, release string) string {
 	t.Helper()
-	if err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit+"^{commit}").Run(); err != nil {
-		t.Skipf("!!! NOT TESTED: a Follower of commit %s, because git does not find it here (%v): run git fetch --unshallow", commit, err)
+	main := filepath.Join(releasetest.Sources(t, release), "invalidation", "postgres", "earlier")
+	if err := os.CopyFS(main, os.DirFS("testdata/follower")); err != nil {
+		t.Fatal(err)
 	}
-	const script = `git -C ../.. archive "$1" | tar -xC "$2"
-cp -R testdata/follower "$2/invalidation/postgres/earlier"
-cd "$2/invalidation/postgres"
-GOWORK=off go build -buildvcs=false -ldflags='-s -w' -o "$2/follower" ./earlier`
-	dir := t.TempDir()
-	if out, err := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", commit, dir).CombinedOutput(); err != nil {
-		t.Fatalf("building a Follower of %s: %v\n%s", commit, err, out)
-	}
-	return filepath.Join(dir, "follower")
+	return releasetest.Build(t, main)
 }
 
 // Real processes of a release take turns with new Followers. Another one follows the same database
 // for another group meanwhile, and would clear its cache for a notification that it does not know.
 func TestFollowersOfEarlierReleasesRunBesideNewOnes(t *testing.T) {
 	t.Parallel()
-	for _, commit := range testflag.FullOr(withoutHandover, withoutHandover[:1]) {
-		t.Run(commit, func(t *testing.T) {
+	const lastWithoutHandover = "v0.4.0"
+	for _, release := range testflag.FullOr(releasetest.UpTo(t, lastWithoutHandover), []string{lastWithoutHandover}) {
+		t.Run(release, func(t *testing.T) {
 			if shared == nil {
 				t.Skip("NOT TESTED: PostgreSQL is not installed")
 			}
-			program := buildEarlier(t, commit)
+			program := buildEarlier(t, release)
 			bothWays(t, func(t *testing.T, w way) { rollFromAndTo(t, w, program) })
 		})
 	}

@@ -13,16 +13,16 @@ import (
 // Triggers stay in a database when the program is upgraded, and Followers of two versions meet there.
 
 var (
-	//go:embed testdata/released.sql
-	firstSQL string // the triggers of commit 79cda21
+	//go:embed testdata/released-v0.1.0.sql
+	firstSQL string // the triggers of v0.1.0
 
-	//go:embed testdata/released-7a8ba1e.sql
+	//go:embed testdata/released-v0.2.0.sql
 	secondSQL string
 )
 
 func TestTriggersOfEachReleaseAreFollowed(t *testing.T) {
-	for commit, triggers := range map[string]string{"79cda21": firstSQL, "7a8ba1e": secondSQL} {
-		t.Run(commit, func(t *testing.T) { followTriggers(t, triggers) })
+	for release, triggers := range map[string]string{"v0.1.0": firstSQL, "v0.2.0": secondSQL} {
+		t.Run(release, func(t *testing.T) { followTriggers(t, triggers) })
 	}
 }
 
@@ -55,8 +55,8 @@ func followTriggers(t *testing.T, triggers string) {
 }
 
 func TestTriggersOfEachReleaseServePrefixes(t *testing.T) {
-	for commit, triggers := range map[string]string{"79cda21": firstSQL, "7a8ba1e": secondSQL} {
-		t.Run(commit, func(t *testing.T) {
+	for release, triggers := range map[string]string{"v0.1.0": firstSQL, "v0.2.0": secondSQL} {
+		t.Run(release, func(t *testing.T) {
 			db := newDatabase(t)
 			db.exec("CREATE TABLE accounts (id text PRIMARY KEY, team text); INSERT INTO accounts VALUES ('a', 'red');" + triggers)
 			orders, teams := new(fakeCache), new(fakeCache)
@@ -91,7 +91,7 @@ func TestGroupTakesTheLockOfTheRelease(t *testing.T) {
 	}
 }
 
-// The triggers of 79cda21 lack settings and ENABLE ALWAYS. The log warns only where the catalog shows that it matters.
+// The triggers of v0.1.0 lack settings and ENABLE ALWAYS. The log warns only where the catalog shows that it matters.
 func TestTriggersOfFirstReleaseGetAdvice(t *testing.T) {
 	t.Parallel()
 	db := newDatabase(t)
@@ -121,7 +121,7 @@ func TestTriggersOfFirstReleaseGetAdvice(t *testing.T) {
 	}
 }
 
-// The triggers of 7a8ba1e have the settings and ENABLE ALWAYS, so an upgrade from there needs no migration.
+// The triggers of v0.2.0 have the settings and ENABLE ALWAYS, so an upgrade from there needs no migration.
 func TestTriggersOfSecondReleaseNeedNoAdvice(t *testing.T) {
 	t.Parallel()
 	s := &scene{database: newDatabase(t), cache: new(fakeCache)}

@@ -18,7 +18,7 @@ groups:
             that have not joined, or cannot reach the gossip port of others. Their logs name the cause.
 
       # A call gives up waiting after 2 seconds. A process that hangs or has vanished stops being a member in less than the minute
-      # that the alert waits. The last clause is for processes with a release up to b01a175, which lack the first metric. It also
+      # that the alert waits. The last clause is for processes with a release up to v0.4.0, which lack the first metric. It also
       # fires for ten minutes after a machine has vanished.
       - alert: PeercacheInvalidationsLate
         expr: >-

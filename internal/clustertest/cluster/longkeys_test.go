@@ -195,7 +195,7 @@ func TestErrorsAndSpansHaveOnlyTheBeginningOfLongKey(t *testing.T) {
 
 func TestZeroKeyIsLoadedElsewhereIfItsOwnerCannotReadIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// The loader at the owner fails as NewKeyed's did in commit 7a8ba1e.
+		// The loader at the owner fails as NewKeyed's did in v0.2.0.
 		released := errors.New(`peercache: "%" is not the text of a string, as Keyed.Key returns it: "%" begins neither %2F nor %25`)
 		c := clustertest.NewCluster(t, 3)
 		var owner string

@@ -17,7 +17,7 @@ import (
 // The owners of that release cannot ask back. They still hold the values, which its own callers get, and its Removes reach them.
 func TestGetOrLoadLoadsOnceBesideRelease(t *testing.T) {
 	clustertest.Slow(t)
-	const lastWithoutGetOrLoad = "b01a175"
+	const lastWithoutGetOrLoad = "v0.4.0"
 	repeatAfterStalls(t, rollout{program: buildReleased(t, lastWithoutGetOrLoad), secret: rand.Text()}, func(r *rollout) error {
 		if err := r.startWithoutLoader(released, released, current, current, current); err != nil {
 			return err

@@ -9,15 +9,16 @@ import (
 
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/clustertest/process/node"
+	"github.com/peercache/peercache/internal/releasetest"
 )
 
 // The processes of this code try to use a relay, and those of the release neither relay nor take a round.
 func TestBusyClusterWithReleaseRemovesEverywhere(t *testing.T) {
 	clustertest.Slow(t)
-	commits := releases(t)
-	for _, commit := range clustertest.FullOr(commits, commits[len(commits)-1:]) {
-		t.Run(fmt.Sprintf("%.7s", commit), func(t *testing.T) {
-			repeatAfterStalls(t, rollout{program: buildReleased(t, commit), secret: rand.Text()}, removeAtAllMembers)
+	releases := releasetest.Numbers(t)
+	for _, release := range clustertest.FullOr(releases, releases[len(releases)-1:]) {
+		t.Run(release, func(t *testing.T) {
+			repeatAfterStalls(t, rollout{program: buildReleased(t, release), secret: rand.Text()}, removeAtAllMembers)
 		})
 	}
 }

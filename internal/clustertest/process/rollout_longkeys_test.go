@@ -12,17 +12,17 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/clustertest/process/node"
+	"github.com/peercache/peercache/internal/releasetest"
 )
 
 // A release that takes no long keys is a member, joins later, takes over keys, and passes invalidations on.
 func TestLongKeysPassThroughRelease(t *testing.T) {
 	clustertest.Slow(t)
-	const lastWithoutLongKeys = "7a8ba1e355634789e5375fb0d3bfaafe2cac8097"
-	commits := releases(t)
-	commits = commits[:slices.Index(commits, lastWithoutLongKeys)+1]
-	for _, commit := range clustertest.FullOr(commits, commits[len(commits)-1:]) {
-		t.Run(fmt.Sprintf("%.7s", commit), func(t *testing.T) {
-			program := buildReleased(t, commit)
+	const lastWithoutLongKeys = "v0.2.0"
+	releases := releasetest.UpTo(t, lastWithoutLongKeys)
+	for _, release := range clustertest.FullOr(releases, releases[len(releases)-1:]) {
+		t.Run(release, func(t *testing.T) {
+			program := buildReleased(t, release)
 			for name, run := range map[string]func(*rollout) error{"mixed": mixLongKeys, "sync": syncLongKeysThroughRelease} {
 				t.Run(name, func(t *testing.T) {
 					t.Parallel()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/clustertest/process/node"
+	"github.com/peercache/peercache/internal/releasetest"
 )
 
 // A rollout replaces the processes of a released version by current ones, one after the other. Then
@@ -20,9 +21,9 @@ import (
 // The rollout starts from the last release, and with -full also from each earlier one.
 func TestClusterRollsFromReleaseAndBack(t *testing.T) {
 	clustertest.Slow(t)
-	commits := releases(t)
-	for _, commit := range clustertest.FullOr(commits, commits[len(commits)-1:]) {
-		t.Run(fmt.Sprintf("%.7s", commit), func(t *testing.T) { rollFrom(t, commit) })
+	releases := releasetest.Numbers(t)
+	for _, release := range clustertest.FullOr(releases, releases[len(releases)-1:]) {
+		t.Run(release, func(t *testing.T) { rollFrom(t, release) })
 	}
 }
 
@@ -39,18 +40,18 @@ type limits struct {
 	noClients bool
 }
 
-// limitsOf has the limits by commit. A release that is missing here has none.
+// limitsOf has the limits by release. A release that is missing here has none.
 var limitsOf = map[string]limits{
-	"79cda21f3d2c6dfdeec97dc8a3907dd191d8eb8b": {ownStructs: true, skipsHandoffs: true, noClients: true},
-	"7a8ba1e355634789e5375fb0d3bfaafe2cac8097": {noClients: true},
+	"v0.1.0": {ownStructs: true, skipsHandoffs: true, noClients: true},
+	"v0.2.0": {noClients: true},
 }
 
-func rollFrom(t *testing.T, commit string) {
+func rollFrom(t *testing.T, release string) {
 	t.Helper()
-	program := buildReleased(t, commit)
+	program := buildReleased(t, release)
 	for name, secret := range map[string]string{"with a secret": rand.Text(), "without a secret": ""} {
 		t.Run("client "+name, func(t *testing.T) {
-			if !limitsOf[commit].noClients {
+			if !limitsOf[release].noClients {
 				t.Skip("the release serves clients")
 			}
 			t.Parallel()
@@ -58,7 +59,7 @@ func rollFrom(t *testing.T, commit string) {
 		})
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			repeatAfterStalls(t, rollout{program: program, limits: limitsOf[commit], secret: secret}, func(r *rollout) error {
+			repeatAfterStalls(t, rollout{program: program, limits: limitsOf[release], secret: secret}, func(r *rollout) error {
 				return r.run(clustertest.FullOr(4, 2))
 			})
 		})

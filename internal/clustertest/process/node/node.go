@@ -32,7 +32,7 @@ const (
 	NoCopies = "no-copies" // only owners hold entries
 	Copies   = "copies"    // each process holds all values that it has read
 	Typed    = "typed"     // like Copies, with structs; only for Owner, Get and Remove, and not counted in Loads
-	NoLoader = "no-loader" // exists after AddNoLoader, because releases before b01a175 have no such caches
+	NoLoader = "no-loader" // exists after AddNoLoader, because releases before v0.4.0 have no such caches
 )
 
 // A record is a value of the cache Typed. It has the kinds of fields that most structs have, whose bytes and

@@ -1,4 +1,4 @@
--- Table{Name: "accounts"}.TriggerSQL("id") of commit 79cda21. Databases have these triggers: do not change this file.
+-- Table{Name: "accounts"}.TriggerSQL("id") of v0.1.0. Databases have these triggers: do not change this file.
 CREATE OR REPLACE FUNCTION "public"."peercache_accounts"() RETURNS trigger LANGUAGE plpgsql
 SET search_path = pg_catalog SET datestyle = 'ISO' SET timezone = 'UTC' AS $peercache$
 DECLARE
