@@ -48,9 +48,11 @@ import (
 // context derived from ctx, which tells the cache that the second load is nested in the first.
 //
 // While a loader waits for a nested Get, it does not count against Options.MaxLoads and Options.Limiter, so that the
-// nested loads can use the whole limit. The Get returns when the limit has room for the loader again. At each level of
-// nesting, up to MaxLoads loaders can be in progress, and with a Limiter of 16, up to 17. For example, if the loader
-// of pages gets users, that Limiter lets 17 pages be in progress, and 17 loaders of pages and users work at once.
+// nested loads can use the whole limit. The Get returns when the limit has room for the loader again.
+//
+// Waiting loaders cannot pile up: at each level of nesting, at most MaxLoads are in progress, whether they work or wait.
+// A Limiter allows one more than its limit. For example, if the loader of pages gets users, a Limiter of 16 lets 17
+// pages be in progress, and 17 loaders of pages and users work at once.
 //
 // More loaders can work at once in two cases. A nested Get whose context has ended returns as long as fewer than twice
 // the limit are working, and after LoadTimeout in any case. And what a loader does on other goroutines while one of
