@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/membership/gossipnet"
 	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // Gossip needs seconds to drop a member, and never learns whether the member has died or is only cut off. This file
@@ -73,6 +74,9 @@ func (g *Gossip) examine(url string) (memberEnded bool) {
 	boot, err := g.host.Probe(g.ctx, url, Active)
 	g.noteAlive(boot)
 	for _, s := range suspects {
+		if wire.HasLeft(err) && s.Boot == boot { // it has left behind a partition (TestCutOffEndsWhenLostPeersSayThatTheyHaveLeft)
+			table.Report(url, boot, peers.AnsweredThatItLeaves)
+		}
 		if address.Refused(err) && g.seemsDead(s) && g.ctx.Err() == nil && table.ReportEnd(url, s.Boot, began) {
 			g.host.Judged(url)
 		}
