@@ -199,16 +199,27 @@ func (m *nonMember) refresh() {
 				waiting++
 			}
 		}
-		for range waiting {
-			if resp := <-answers; len(resp.GetList()) > 0 {
-				m.install(resp.GetList())
-				return
-			}
+		if list := bestList(answers, waiting); list != nil {
+			m.install(list)
+			return
 		}
 		if ctx.Err() != nil {
 			return
 		}
 	}
+}
+
+// bestList returns the first list in n answers that is up to date, or else that of a leaving process, or nil
+// (TestNodeThatHasLeftPrefersListOfMember).
+func bestList(answers <-chan *wire.Response, n int) (list []*wire.Member) {
+	for range n {
+		if resp := <-answers; len(resp.GetList()) > 0 {
+			if list = resp.GetList(); resp.GetStatus() == wire.Status_OK {
+				break
+			}
+		}
+	}
+	return list
 }
 
 // install builds the ring of the members that a peer has listed. It ignores a list that is empty, too long or malformed.

@@ -64,7 +64,7 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 	case *wire.Request_Relay:
 		s.relay(req.GetRelay(), r)
 	case *wire.Request_Members:
-		r.Respond(&wire.Response{List: listOf(s.peers.View())})
+		r.Respond(s.members())
 	case *wire.Request_Announce:
 		state := membership.State(req.GetAnnounce().GetState())
 		r.Go(func(ctx context.Context, r transport.Reply) { // it waits for a ring
@@ -108,6 +108,16 @@ func (s *session) answerProbe(ctx context.Context, probe *wire.Probe) *wire.Resp
 		return &wire.Response{List: []*wire.Member{suspect}}
 	}
 	return new(wire.Response)
+}
+
+// members answers a wire.Members. SetPeers fails once Leave was called, so the list of a leaving process grows old. The status
+// NOT_OWNER says so. The list is sent all the same, because the peer may know no other process.
+func (s *session) members() *wire.Response {
+	resp := &wire.Response{List: listOf(s.peers.View())}
+	if _, hasList := s.discovery.source().(listSource); hasList && s.states.current.stage().HasBegunToLeave() {
+		resp.Status = wire.Status_NOT_OWNER
+	}
+	return resp
 }
 
 // listOf returns the members for the answer to a wire.Members. The boot IDs that hellos have told are left out: they may be
