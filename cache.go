@@ -335,13 +335,14 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 //
 // In these cases Set only removes the key, and the next Get loads it, or misses if the cache has no loader:
 //
-//   - The owner does not accept v, because it has failed or does not consider itself the owner, and neither does the
-//     process that is next in line for the key.
+//   - The owner does not accept v, for example because it hangs, and neither does the process that is next in line for
+//     the key. Processes that have left or refuse connections do not count: Set goes on to the next one.
 //   - v cannot be serialized, or is over the limit of 16 MiB. Set then returns that error.
 //   - v does not fit into Options.MaxBytes. That is no error.
 //   - The process has not joined its cluster yet. It serves v until then, so wait for [Node.Ready].
 //   - A concurrent Set of the key comes from a process with another Version or type of values, or reaches another
 //     owner because a process is just joining, leaving or failing. The two Sets may then remove each other's values.
+//     That is possible until all processes know of the change, which takes up to 2 seconds longer in one that is leaving.
 //   - An earlier Set or Remove of the key has returned an error, and is still on its way. It removes v when it arrives.
 //
 // If Set returns a [*PartialError], for example because ctx has ended, the old value is removed all the same, and v may

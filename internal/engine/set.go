@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/ring"
@@ -18,6 +19,10 @@ import (
 )
 
 // This file is the caller's side of a Set in a cluster. setqueue.go has the owner's side.
+//
+// While rings differ, two concurrent Sets may reach two owners, and the invalidation of each then drops the value of the other. An
+// owner cannot keep its value: it does not know whether that Set had returned before the other one began. Nor can the caller store
+// its value again: the invalidation of a Set looks like that of a Remove, so a removed value would come back.
 
 // An owner that lacks invalidations, or has just started or resumed, refuses Sets until it has synced. A Set asks it again after
 // behindPause, maxBehind times at most, because Gets would not look for the value at the next owner. That is long enough for a
@@ -69,7 +74,7 @@ func (w *writePath) setInCluster(ctx context.Context, key string, value store.Va
 	o := &offer{setValue: setValue{value: value, ttl: ttl, epoch: p.Fence().Epoch()}, named: w.namedStore, unable: w.unable, ring: w.store.Ring(), deadline: deadline}
 	o.invalidation = p.Draw(w.cfg.Name, []string{key})
 	list, owner := []*invalidation.Invalidation{o.invalidation}, o.ring.Owner(w.Hash(key))
-	if o.ring.IsSelf(owner) {
+	if o.ring.IsSelf(owner) && !w.hasHandedOff() {
 		if len(recipients.Peers) == 0 || p.Bootstrapping() {
 			w.hasSetBeforeJoin.Store(true)
 		}
@@ -179,7 +184,25 @@ func (o *offer) tryOwners() (owner string, err error) {
 			return owner, err
 		case o.unable.note(owner, err):
 			d.turnToStandIn(hash)
+		case ownsNoMore(err) && clock.Now() < o.deadline:
+			d.passOver(hash, n.cfg.Replicas)
 		}
+	}
+}
+
+// ownsNoMore reports whether the error of a request shows that the peer has given up the key: it says so, has left, or has closed its port.
+func ownsNoMore(err error) bool {
+	refused, ok := errors.AsType[*wire.RefusedError](err)
+	return ok && refused.Status == wire.Status_NOT_OWNER || wire.HasLeft(err) || address.Refused(err)
+}
+
+// passOver makes a detour go on from a process that has given up the key. That does not count as an attempt, because it takes no
+// timeout. If several processes leave together, the whole preference list may be gone before this process hears of it. The next
+// process in the order of owners then stands in: the key will be its own (TestSetPassesOverOwnersThatHaveLeft).
+func (d *detour) passOver(hash uint64, replicas int) {
+	d.asked--
+	if preferred, all := ring.Preferred(replicas), d.ring.Table.Len(); len(d.owners) == 0 && !d.toStandIn && all > preferred {
+		d.toStandIn, d.owners = true, d.ring.Owners(hash, all)[preferred:]
 	}
 }
 
@@ -210,6 +233,9 @@ func (o *offer) tryOwner(owner string) error {
 func (o *offer) send(owner string) (begunThere invalidation.VersionVector, err error) {
 	n := o.named
 	if o.ring.IsSelf(owner) {
+		if n.hasHandedOff() {
+			return nil, wire.StatusError(wire.Status_NOT_OWNER, "")
+		}
 		return n.storeSet(&o.setValue, &o.begun), nil
 	}
 	resp, err := n.request(n.cluster.Lifetime(), owner, &wire.Request{Op: &wire.Request_Set{Set: &wire.Set{

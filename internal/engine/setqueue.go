@@ -57,6 +57,10 @@ type waitingSet struct {
 	until     int64                      // by then its caller has given up
 }
 
+// hasHandedOff reports whether this process is leaving others behind, and has sent them its last entry. It stays a member a moment
+// longer, but a value that it stored now would end with it (TestSetIsNotStoredAtOwnerThatHasHandedOff).
+func (n *namedStore) hasHandedOff() bool { return n.mover.HasLeft() && !n.store.Ring().Alone() }
+
 // storeSet stores the value of a Set at an owner, applies its invalidation, and replicates it. begun is as in [store.SetProof].
 //
 // If the Set has to come again, storeSet returns the invalidations that this process knows to have begun. The Set may name them as

@@ -71,6 +71,12 @@ func (m *Mover) BeginLeave() {
 // Leaving reports whether BeginLeave was called.
 func (m *Mover) Leaving() bool { return m.view.Load().leaving }
 
+// HasLeft reports whether BeginLeave was called, and the Mover sends no more entries: it has stopped, or no peer stays.
+func (m *Mover) HasLeft() bool {
+	v := m.view.Load()
+	return v.leaving && v.table.Len() == 0
+}
+
 // Leave hands off the entries of this process, the hottest first and the stale ones last. It returns when their holders
 // have answered, when ctx ends, or when no peer has answered for any entry for the time of Patience. It counts and logs
 // the entries that stay behind. Afterwards the Mover is stopped.
