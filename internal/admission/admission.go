@@ -6,7 +6,7 @@
 //  1. keylimit.go lets each key have two loads at most, so that one key whose loads hang cannot take all permits.
 //  2. A call of the loader needs a permit of its cache, and one of the [Pool] that the cache may share with others (permits.go).
 //  3. Without permits, the batch waits in a queue with others like it (queue.go).
-//  4. pool.go chooses the cache that gets a free permit, and order.go the batch.
+//  4. pool.go chooses the cache that gets a free permit, and order.go the batch. losses.go decides when a queue is overloaded.
 //  5. review.go refuses the batches that have waited too long.
 //
 // What gets its permits is passed to [Config].Run, and what is refused to [Config].Refuse.
@@ -26,7 +26,6 @@ package admission
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -100,12 +99,14 @@ type Controller struct {
 
 	keys     keyLimit
 	permits  permits
-	queues   []*queue  // none is empty
+	queues   []*queue  // while there are any, a timer for review is set
 	refusals []refusal // that unlock has to report
 
 	turns         int           // counts the calls that have started from a queue
 	lastTurn      uint64        // the pool's count of turns at the latest of them
 	lastTurnAt    int64         // its time
+	slowestCall   time.Duration // of the latest of them
+	reviews       int           // counts the runs of review
 	strainedUntil int64         // see state
 	lastPatience  time.Duration // see patienceLocked
 }
@@ -272,7 +273,7 @@ func (c *Controller) takeTurnLocked() {
 // fillLocked adds the keys of other callers to a call of a batch loader, while they fit. Nested batches are not merged: the loader
 // of one key could then wait for another key of the same call.
 func (c *Controller) fillLocked(call *Batch, now int64) {
-	for _, q := range slices.Clone(c.queues) {
+	for _, q := range c.queues {
 		for q.depth == 0 && q.keys > 0 {
 			b := q.next(now)
 			if call.Len()+b.Len() > c.keysPerCall(b) {

@@ -60,6 +60,9 @@ type wait struct {
 	isPatient bool          // see hasProvedPatient
 }
 
+// waited returns how long the latest caller has waited. That is no longer than it was prepared to.
+func (w *wait) waited(now int64) time.Duration { return min(time.Duration(now-w.joinedAt), w.allowed) }
+
 // A ticket stands for a load from its Submit until it is done or refused, in whichever batch it is.
 type ticket struct {
 	load  Load

@@ -12,7 +12,7 @@ type Pool struct {
 	mu       sync.Mutex // guards the fields below, and all Controllers of the pool
 	permits  permits
 	resuming []*Batch // whose loaders wait in Reclaim, in the order in which they began to
-	queues   []*queue // of all caches; none is empty
+	queues   []*queue // of all caches
 	turns    uint64   // counts the calls that have started from a queue
 }
 
@@ -36,7 +36,7 @@ func (p *Pool) grantLocked() {
 	for {
 		var best *Controller
 		for _, q := range p.queues {
-			if q.cache.canStartLocked(q.depth) && (best == nil || q.cache.goesBeforeLocked(best)) {
+			if q.mayHaveTurn() && (best == nil || q.cache.goesBeforeLocked(best)) {
 				best = q.cache
 			}
 		}
@@ -45,6 +45,19 @@ func (p *Pool) grantLocked() {
 		}
 		best.takeTurnLocked()
 	}
+}
+
+// mayHaveTurn reports whether a batch of the queue can start, and need not leave that to another cache.
+//
+// Loaders that wait for other keys hold no permits, so their cache would always go first. But they count against the limit on the calls at
+// their depth, and would leave none of those to the Gets of other caches. So they yield to a cache that has fewer such calls.
+func (q *queue) mayHaveTurn() bool {
+	own := &q.cache.permits
+	waiting := min(own.byDepth[q.depth], own.running-own.used)
+	return q.canStart() && (waiting == 0 || !slices.ContainsFunc(q.cache.pool.queues, func(other *queue) bool {
+		isForRequests := other.size <= 1 && !other.isBackground // and not for jobs or reloads
+		return other.depth == q.depth && isForRequests && other.cache.permits.byDepth[q.depth] < waiting && other.canStart()
+	}))
 }
 
 // goesBeforeLocked reports whether a cache gets a free permit rather than another. The cache that has the fewest permits goes first, and

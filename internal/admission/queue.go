@@ -29,7 +29,8 @@ const (
 	inOrder
 )
 
-// A queue holds batches that wait for permits. It exists while it has any.
+// A queue holds batches that wait for permits. It stays until all queues of its cache are empty and calm, so that it does not forget
+// its lost callers whenever it has caught up.
 type queue struct {
 	class
 	cache  *Controller
@@ -41,8 +42,6 @@ type queue struct {
 
 	lastTurn uint64 // the pool's count of turns at the last one of this queue
 	overload overload
-	timer    *time.Timer // runs review
-	reviews  int
 }
 
 // enqueueLocked queues a batch whose wait begins now.
@@ -55,9 +54,8 @@ func (c *Controller) enqueueLocked(b *Batch) {
 // requeueLocked puts a batch in order into the queue of its class, and takes it out of the one that it is in. Unless its wait begins
 // now, the queues need a restoreOrder afterwards.
 func (c *Controller) requeueLocked(b *Batch, now int64) {
-	old := b.queue
-	if old != nil {
-		old.unlink(b)
+	if b.queue != nil {
+		b.queue.remove(b)
 	}
 	b.joinedAt, b.callers = now, b.countCallers()
 	b.allowed = min(c.timeFor(b.rounds), c.patienceLocked(b))
@@ -72,10 +70,7 @@ func (c *Controller) requeueLocked(b *Batch, now int64) {
 	if last := q.last(inOrder); last != nil && last.queuedAt > b.queuedAt {
 		q.isUnsorted = true
 	}
-	q.link(b, inOrder)
-	if old != nil {
-		old.endIfEmpty() // only now, so that it keeps its state if it has got the batch back
-	}
+	q.add(b, inOrder)
 }
 
 // restoreOrder moves requeued batches to the places of their ages. A search for each one's place would take quadratic time.
@@ -118,7 +113,9 @@ func (c *Controller) queueOfLocked(class class) *queue {
 		return c.queues[i]
 	}
 	q := &queue{class: class, cache: c, lastTurn: c.pool.turns, overload: overload{since: clock.Past, until: clock.Past}}
-	q.timer = time.AfterFunc(reviewInterval, q.review)
+	if len(c.queues) == 0 {
+		time.AfterFunc(reviewInterval, c.review)
+	}
 	c.queues, c.pool.queues = append(c.queues, q), append(c.pool.queues, q)
 	return q
 }
@@ -140,8 +137,8 @@ func (q *queue) all(yield func(*Batch) bool) {
 
 // move puts a batch at the end of another line.
 func (q *queue) move(b *Batch, to line) {
-	q.unlink(b)
-	q.link(b, to)
+	q.remove(b)
+	q.add(b, to)
 }
 
 // takeFrom returns the result of take, which moves loads out of a queued batch. If none are left, the batch leaves the queue.
@@ -154,17 +151,12 @@ func (q *queue) takeFrom(b *Batch, take func() *Batch) *Batch {
 	return taken
 }
 
-func (q *queue) remove(b *Batch) {
-	q.unlink(b)
-	q.endIfEmpty()
-}
-
-func (q *queue) link(b *Batch, to line) {
+func (q *queue) add(b *Batch, to line) {
 	b.queue, b.line, b.element = q, to, q.lines[to].PushBack(b)
 	q.count(b, 1)
 }
 
-func (q *queue) unlink(b *Batch) {
+func (q *queue) remove(b *Batch) {
 	q.count(b, -1)
 	q.lines[b.line].Remove(b.element)
 	b.queue, b.element = nil, nil
@@ -175,12 +167,7 @@ func (q *queue) count(b *Batch, sign int) {
 	q.weight += sign * min(b.weight, maxCountedKeys)
 }
 
-func (q *queue) endIfEmpty() {
-	if c, isThis := q.cache, func(other *queue) bool { return other == q }; q.keys == 0 {
-		c.queues, c.pool.queues = slices.DeleteFunc(c.queues, isThis), slices.DeleteFunc(c.pool.queues, isThis)
-		q.timer.Stop()
-	}
-}
+func (q *queue) canStart() bool { return q.keys > 0 && q.cache.canStartLocked(q.depth) }
 
 // queuedLocked returns the sums of the keys and the weights of the cache's queues.
 func (c *Controller) queuedLocked() (keys, weight int) {

@@ -27,23 +27,33 @@ func weightOf(l Load) int { return max((len(l.Key())+1023)/1024, 1) }
 // LongestWait returns how long a batch stays queued at most, if its calls of the loader can all run at once.
 func LongestWait(loadTimeout time.Duration) time.Duration { return max(loadTimeout, time.Second) }
 
-// review runs every reviewInterval while the queue has batches.
-func (q *queue) review() {
-	c := q.cache
+// review runs every reviewInterval while the cache has queues.
+func (c *Controller) review() {
 	c.pool.mu.Lock()
 	defer c.unlock()
-	if q.keys == 0 {
+	now := clock.Now()
+	if keys, _ := c.queuedLocked(); keys == 0 && now >= c.strainedUntil {
+		c.queues, c.pool.queues = nil, slices.DeleteFunc(c.pool.queues, func(q *queue) bool { return q.cache == c })
 		return
 	}
-	q.timer.Reset(reviewInterval)
-	q.reviews++
-	now := clock.Now()
+	time.AfterFunc(reviewInterval, c.review)
+	c.reviews++
+	for _, q := range c.queues {
+		q.review(now)
+	}
+	for _, q := range c.queues {
+		q.restoreOrder()
+	}
+}
+
+func (q *queue) review(now int64) {
+	c := q.cache
 	var refused, joined, gone, patient []*Batch
 	for b := range q.all {
 		switch {
 		case q.hasWaitedTooLong(b, now):
 			refused = append(refused, b)
-		case b.wasJoined(q.reviews):
+		case b.wasJoined(c.reviews):
 			joined = append(joined, b)
 		case b.line != abandoned && q.isAbandoned(b, now):
 			gone = append(gone, b)
@@ -64,9 +74,6 @@ func (q *queue) review() {
 	for _, b := range patient {
 		b.isPatient = true
 		c.requeueLocked(b, now)
-	}
-	for _, other := range c.queues {
-		other.restoreOrder()
 	}
 	c.refuseLocked(refused...)
 }

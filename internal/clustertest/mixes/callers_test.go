@@ -176,14 +176,14 @@ func (c *callers) request(id int) error {
 	}
 	if err == nil {
 		s.waited += ended - began
-		if ended <= lasts {
-			s.usefulQueries += queries
-		}
+	}
+	if ended <= lasts {
+		s.usefulQueries += queries
 	}
 	return err
 }
 
-// ask returns how many queries a request needs, and its error.
+// ask returns how many queries of a request were of use, and its error. Only a job can use a part of its keys.
 func (c *callers) ask(ctx context.Context, id int) (queries int, err error) {
 	s, name := c.service, fmt.Sprint(c.index, "/", id)
 	node := s.nodeOfCaller(id)
@@ -195,11 +195,11 @@ func (c *callers) ask(ctx context.Context, id int) (queries int, err error) {
 		}
 		return 0, err
 	case c.kind == job && c.shape == page:
-		_, err = node.pages.GetMany(ctx, s.keys(name, c.size))
-		return c.size * rowsPerRequest, err
+		pages, err := node.pages.GetMany(ctx, s.keys(name, c.size))
+		return len(pages) * rowsPerRequest, err
 	case c.kind == job:
-		_, err = node.rows.GetMany(ctx, s.keys(name, c.size))
-		return c.size, err
+		rows, err := node.rows.GetMany(ctx, s.keys(name, c.size))
+		return len(rows), err
 	case c.shape == page:
 		_, err = node.pages.Get(ctx, s.key(name))
 	case c.shape == manyRows:
@@ -211,5 +211,8 @@ func (c *callers) ask(ctx context.Context, id int) (queries int, err error) {
 			}
 		}
 	}
-	return c.shape.queries(), err
+	if err != nil {
+		return 0, err
+	}
+	return c.shape.queries(), nil
 }

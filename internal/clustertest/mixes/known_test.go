@@ -1,6 +1,7 @@
 package mixes_test
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +15,9 @@ func TestKnownMixes(t *testing.T) {
 	}
 	pool := func(size int, patience time.Duration) group {
 		return group{kind: workers, shape: oneRow, size: size, ramp: 3 * time.Second, patience: patience}
+	}
+	serial := func(traffic float64) group {
+		return group{kind: stream, shape: rowAfterRow, traffic: traffic, patience: time.Second}
 	}
 	popular := group{kind: readers, shape: oneRow, patience: time.Second}
 	for name, c := range map[string]struct {
@@ -33,6 +37,10 @@ func TestKnownMixes(t *testing.T) {
 		"workers recover from a spike":                {false, []group{pool(28, time.Second), {kind: spike, shape: oneRow, traffic: 2, patience: time.Second}}, 0.3, 0},
 		"Gets beside a job whose loads are nested":    {false, []group{gets(0.7, time.Second, false), {kind: job, shape: page, size: 25}}, 0.01, 0},
 		"nested loads beside a job of their own rows": {false, []group{{kind: stream, shape: page, traffic: 0.7, patience: 2 * time.Second}, {kind: job, shape: manyRows, size: 400}}, 0.01, 0.01},
+		"several Gets under one deadline":             {false, []group{serial(1.25)}, 0.5, 0.5},
+		"several Gets of a peer under one deadline":   {true, []group{serial(1.25)}, 0.6, 0.7}, // runs differ by ten points; in order, 0.8 fail
+		"several Gets beside single ones":             {false, []group{serial(0.6), gets(0.6, time.Second, false)}, 0.65, 0.65},
+		"a queue that has caught up remembers losses": {false, []group{gets(0.3, time.Second, true), {kind: stream, shape: manyRows, traffic: 2}}, 0.1, 0.05},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mix{nodes: 1, isRemote: c.isRemote, permits: 4, query: 100 * ms, groups: c.groups}
@@ -45,6 +53,38 @@ func TestKnownMixes(t *testing.T) {
 					t.Errorf("%v: %v; want %.0f%% and later %.0f%% at most", m.groups[0], got, 100*c.failed, 100*c.failedLater)
 				}
 			})
+		})
+	}
+}
+
+// In each of these mixes a semaphore serves everybody, after a long wait. Few random mixes are like that.
+func TestDeadlinesOvertakeNobodyWhileTheOrderServesAll(t *testing.T) {
+	const patience = 2 * time.Second
+	for _, shape := range []shape{oneRow, rowAfterRow, page} {
+		for _, workersCancel := range []bool{false, true} {
+			others := group{kind: stream, shape: shape, traffic: 0.15, patience: patience, cancels: !workersCancel}
+			if shape == rowAfterRow {
+				others.patience *= rowsPerRequest
+			}
+			pool := group{kind: workers, shape: oneRow, size: 36, ramp: 3 * time.Second, patience: patience, cancels: workersCancel}
+			t.Run(fmt.Sprint(others), func(t *testing.T) {
+				compare(t, mix{nodes: 1, permits: 4, query: 100 * time.Millisecond, groups: []group{pool, others}})
+			})
+		}
+	}
+}
+
+// Without the Limiter, all pages of the job would begin at once, and reach LoadTimeout while they wait for their rows. With it,
+// each of the two caches can count on half of the permits.
+func TestJobOfPagesEndsBesideOtherCallersIfItsCachesShareLimiter(t *testing.T) {
+	for _, traffic := range []float64{0.4, 2} {
+		m := mix{nodes: 1, permits: 8, isShared: true, query: 100 * time.Millisecond, groups: []group{
+			{kind: job, shape: page, size: 200}, {kind: stream, shape: oneRow, traffic: traffic, patience: time.Second},
+		}}
+		synctest.Test(t, func(t *testing.T) {
+			if got := m.run(t, m.withCaches(t)); got[0].all.failed > 0 || traffic < 1 && got[1].all.share() > 0.01 {
+				t.Errorf("traffic %v: the job has %v, and the Gets %v", traffic, got[0], got[1])
+			}
 		})
 	}
 }

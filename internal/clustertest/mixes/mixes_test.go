@@ -28,6 +28,7 @@ type mix struct {
 	query    time.Duration // on average
 	stall    time.Duration // for which the origin answers nothing, from troubleBegins on
 	staleFor time.Duration
+	isShared bool // the permits are those of a Limiter, which the cache of pages has too
 	groups   []group
 }
 
@@ -115,7 +116,7 @@ func compare(t *testing.T, m mix) {
 		}
 	}
 	// A semaphore that fails such callers at their first Get leaves the origin to the others. A cache serves that Get in time, and
-	// cannot know that the caller then lacks the time for the rest.
+	// cannot know whether it will have a permit for the next. TestKnownMixes has the limits for them.
 	if slices.ContainsFunc(m.groups, func(g group) bool { return g.shape == rowAfterRow && g.patience > 0 }) {
 		return
 	}
@@ -124,7 +125,7 @@ func compare(t *testing.T, m mix) {
 	}
 }
 
-// usefulShare returns the part of the origin's capacity that has gone to requests that succeeded while the traffic lasted.
+// usefulShare returns the part of the origin's capacity that callers could use while the traffic lasted.
 func (m mix) usefulShare(scores []*score) (share float64) {
 	for _, s := range scores {
 		share += float64(s.usefulQueries) / m.capacity() / lasts.Seconds()

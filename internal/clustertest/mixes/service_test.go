@@ -85,10 +85,14 @@ func (m mix) withCaches(t *testing.T) *service {
 		}
 	}
 	for i, node := range nodes {
-		rows := peercache.New("rows", peercache.TTL(ttl, s.runQuery), &peercache.Options{Node: node, MaxLoads: m.permits, StaleFor: m.staleFor})
+		var limiter *peercache.Limiter
+		if m.isShared {
+			limiter = peercache.NewLimiter(m.permits)
+		}
+		rows := peercache.New("rows", peercache.TTL(ttl, s.runQuery), &peercache.Options{Node: node, MaxLoads: m.permits, Limiter: limiter, StaleFor: m.staleFor})
 		pages := peercache.New("pages", peercache.TTL(ttl, func(ctx context.Context, key string) (time.Duration, error) {
 			return s.makePage(ctx, rows, key)
-		}), &peercache.Options{Node: node})
+		}), &peercache.Options{Node: node, Limiter: limiter})
 		if s.servers = append(s.servers, server{pages, rows}); m.isRemote && i == 1 {
 			url := node.Self().URL
 			s.hasRemoteOwner = func(key string) bool { return rows.Owner(key) == url }
@@ -163,7 +167,7 @@ func (p *plainRows) load(ctx context.Context, key string) (readAt time.Duration,
 }
 
 func (p *plainRows) GetMany(ctx context.Context, keys []string) (map[string]time.Duration, error) {
-	return nil, getEach(ctx, p, keys, p.permits*len(p.semaphores))
+	return getEach(ctx, p, keys, p.permits*len(p.semaphores))
 }
 
 type plainPages struct{ rows *plainRows }
@@ -176,20 +180,26 @@ func (p plainPages) Get(ctx context.Context, key string) (time.Duration, error) 
 
 // GetMany makes as many pages at once as the default of MaxLoads lets a cache make.
 func (p plainPages) GetMany(ctx context.Context, keys []string) (map[string]time.Duration, error) {
-	return nil, getEach(ctx, p, keys, 256)
+	return getEach(ctx, p, keys, 256)
 }
 
 // getEach gets keys, so many at once.
-func getEach(ctx context.Context, from getter, keys []string, atOnce int) error {
+func getEach(ctx context.Context, from getter, keys []string, atOnce int) (map[string]time.Duration, error) {
 	var parts sync.WaitGroup
-	errs, slots := make([]error, len(keys)), make(chan struct{}, atOnce)
+	values, errs, slots := make([]time.Duration, len(keys)), make([]error, len(keys)), make(chan struct{}, atOnce)
 	for i, key := range keys {
 		slots <- struct{}{}
 		parts.Go(func() {
-			_, errs[i] = from.Get(ctx, key)
+			values[i], errs[i] = from.Get(ctx, key)
 			<-slots
 		})
 	}
 	parts.Wait()
-	return errors.Join(errs...)
+	found := make(map[string]time.Duration)
+	for i, key := range keys {
+		if errs[i] == nil {
+			found[key] = values[i]
+		}
+	}
+	return found, errors.Join(errs...)
 }
