@@ -1,102 +1,178 @@
 package invalidation
 
 import (
+	"math"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// How long the relay's rounds wait for further calls. Independent callers arrive all the time, so a longer wait saves more requests.
-// The callers of a closed loop, such as a script behind a load balancer, come back soon after their round, and the rest of the wait
-// only slows them. So a round waits in full only if the last ones have earned that, by the calls that joined them late.
+// How long the relay's rounds wait for further calls. Independent callers come at the same rate whatever the wait, so it only saves
+// requests. A closed loop, such as a script behind a load balancer, makes no call while it waits. So rounds wait unless that lowers
+// the rate of calls, which the relay finds out in two steps:
 //
-// A wait in proportion to the last round's savings would not do. A pool of 32 scripts fills each round, and so would earn the longest
-// wait. And short rounds do not show what a long one would save, so 16 processes with 300 writes a second would share nothing.
+//  1. While all rounds wait, it watches whether calls are rarer at the end of a wait than at its beginning. That costs nothing, but
+//     proves nothing: a request that makes two Removes in a row looks the same, and the wait only delays the second.
+//  2. Then it puts a sprint of rounds without a wait before each round that waits. If calls come more often in the sprint, the next
+//     sprint is longer. Otherwise it is shorter, until none is left.
+//
+// Both steps compare parts of one cycle, so traffic that rises or falls does not mislead them. A wait in proportion to the last
+// round's savings would not do: a pool of 32 scripts fills each round, and so do other writes beside a single script.
 
 const (
-	// roundInterval is the time between two rounds that wait in full. So a member gets 40 requests a second whatever the rate of
+	// roundInterval is the time between two rounds that wait. So a member gets 40 requests a second whatever the rate of
 	// writes, and a call waits 13 ms on average.
 	roundInterval = 25 * time.Millisecond
 
-	// shortInterval is the least time between other rounds. It is about one round trip, and bounds the work of the relay.
+	// shortInterval is the least time between the rounds of a sprint. It grows so that about sprintRounds are under way at most,
+	// which slows the sprint of a relay that is short of CPU time.
 	shortInterval = time.Millisecond
+	sprintRounds  = 4
 
-	// lateTime is the last part of a full wait. A closed loop whose calls come as late as that keeps half of its rate.
-	lateTime = roundInterval * 2 / 5
+	// lateTime is the end of a wait, in which a call counts as late: not at all at first, and fully at last. So a closed loop shows
+	// if it comes back in the first half of the wait. A slower one keeps half of its rate anyway.
+	lateTime = roundInterval * 4 / 5
 
-	// minLateSavings is how many requests the late calls of a round must save: 3,200 a second, or 210 writes a second of 16 processes.
-	// A single script among independent callers is too few calls to show. Below this rate, it matters more than the savings.
-	minLateSavings = 32
+	// catchUpTime comes before a sprint. Its rounds do not wait, but it counts as a part of the wait, because it has the calls that
+	// the wait has only delayed.
+	catchUpTime = roundInterval / 3
 
-	// maxEarlyPerLate bounds the early calls for each late one. Independent callers make 1.5. With 3, half of all calls are from
-	// closed loops.
-	maxEarlyPerLate = 3
+	// The lengths of a sprint. With the longest, waits take 4 % of a closed loop's time.
+	minSprint   = roundInterval / 2
+	firstSprint = roundInterval
+	maxSprint   = 24 * roundInterval
+)
 
-	// averagedRounds is over how many rounds the calls are averaged, so that chance seldom ends the waiting (by simulation).
-	averagedRounds = 8
+// These numbers are in standard deviations of a cycle's shortfall. They come from simulations, as a balance: independent callers
+// should spend under 2 % of the time in sprints, and a script beside 500 other writes a second should show within two seconds.
+// pacing_model_test.go measures both.
+const (
+	watchTolerance = 0.2 // the shortfall that a cycle may have in step 1
+	minThreshold   = 10  // the sum of shortfalls beyond that at which sprints begin (a CUSUM test)
+	maxThreshold   = 640 // the same after many sprints in vain, each of which doubles it
 
-	// If the wait was not earned, rounds are short for a pause. Then one round waits in full, to see whether it pays now. The pause
-	// doubles from firstShortPause to lastShortPause, so these rounds take 2.5 % of a closed loop's time.
-	firstShortPause = 2 * roundInterval
-	lastShortPause  = time.Second
+	sprintTolerance = 1.0 / 3 // the shortfall at which a sprint keeps its length
+	doubling        = 2       // the shortfall beyond that which doubles it
+
+	averagedCycles = 32 // over how many cycles the variance is averaged
 )
 
 // A pacing decides when the rounds of a relay are sent.
 type pacing struct {
-	sentAt      int64   // when the last round was sent
-	isEarned    bool    // the next round waits in full
-	early, late float64 // calls in a round that has waited in full, on average
+	cycle  cycle
+	sendAt int64         // of the last call
+	lag    time.Duration // how long the members took to acknowledge the last round
 
-	shortUntil int64 // unless isEarned
-	pause      time.Duration
+	evidence, threshold float64 // of step 1
+	previous, variance  float64 // of the cycles' shortfalls; the variance is 1 unless calls come in bursts or at even gaps
 }
 
-// A wait is the time in which one round collects calls.
-type wait struct {
-	until       int64
-	isFull      bool
-	early, late int // calls that have joined
+// A cycle is a round that waits, and the sprint before it, if there is one.
+type cycle struct {
+	start       int64
+	lag, sprint time.Duration
+	calls, late float64
 }
 
-func newPacing() pacing { return pacing{sentAt: clock.Past, shortUntil: clock.Past} }
+func newPacing() pacing {
+	return pacing{cycle: cycle{start: clock.Past}, sendAt: clock.Past, threshold: minThreshold, variance: 1}
+}
 
-// begin returns the wait of a round whose first call comes now.
-func (p *pacing) begin(now int64) wait {
-	switch {
-	case p.isEarned:
-		return wait{until: max(clock.After(p.sentAt, roundInterval), now), isFull: true}
-	case now < p.shortUntil:
-		return wait{until: max(clock.After(p.sentAt, shortInterval), now)}
+// join returns when the round of a call is due. seen is the number of calls in the cluster since the previous one at the relay.
+// It includes those that went directly: callers do that more often just after a round, which would hide a closed loop.
+func (p *pacing) join(now, seen int64) int64 {
+	if end := p.cycle.end(); now >= end {
+		p.cycle = cycle{start: end, lag: p.lag, sprint: p.nextSprint()}
+		if now > clock.After(end, roundInterval) { // the relay was idle
+			p.cycle.start, p.sendAt = now, now
+			return now
+		}
+	}
+	p.cycle.count(now, float64(seen))
+	switch end := p.cycle.end(); {
+	case now < p.sendAt: // that round still collects
+	case clock.After(now, roundInterval) < end:
+		p.sendAt = max(now, clock.After(p.sendAt, max(shortInterval, p.lag/sprintRounds)))
 	default:
-		return wait{until: clock.After(now, roundInterval), isFull: true}
+		p.sendAt = end
+	}
+	return p.sendAt
+}
+
+// noteRound notes how long after it was due a round has ended.
+func (p *pacing) noteRound(took time.Duration) { p.lag = min(max(took, 0), roundInterval) }
+
+// nextSprint judges the cycle that has ended, and returns the sprint of the next.
+func (p *pacing) nextSprint() time.Duration {
+	if p.cycle.calls == 0 {
+		return p.cycle.sprint
+	}
+	shortfall := p.standardize(p.cycle.shortfall())
+	if p.cycle.sprint == 0 {
+		return p.watch(shortfall)
+	}
+	switch sprint := float64(p.cycle.sprint) * math.Exp2((shortfall-sprintTolerance)/doubling); {
+	case sprint < float64(minSprint):
+		p.threshold = min(2*p.threshold, maxThreshold)
+		return 0
+	case sprint > float64(maxSprint):
+		p.threshold = minThreshold
+		return maxSprint
+	default:
+		return time.Duration(sprint)
 	}
 }
 
-// join notes a call.
-func (w *wait) join(now int64) {
-	if clock.After(now, lateTime) >= w.until {
-		w.late++
-	} else {
-		w.early++
+// standardize divides a shortfall by the standard deviation of the last ones. That is estimated from their differences, so a
+// lasting shortfall does not add to it. The bounds keep a single cycle, or calls at even gaps, from deciding everything.
+func (p *pacing) standardize(shortfall float64) float64 {
+	step := shortfall - p.previous
+	p.variance += (min(step*step/2, 10*p.variance) - p.variance) / averagedCycles
+	p.previous, p.variance = shortfall, max(p.variance, 0.5)
+	return shortfall / math.Sqrt(p.variance)
+}
+
+// watch is step 1. It returns the first sprint, or 0.
+func (p *pacing) watch(shortfall float64) time.Duration {
+	switch p.evidence += shortfall - watchTolerance; {
+	case p.evidence < 0: // whatever has caused sprints in vain seems to be over
+		p.evidence, p.threshold = 0, max(p.threshold*7/8, minThreshold)
+	case p.evidence > p.threshold:
+		p.evidence = 0
+		return firstSprint
+	}
+	return 0
+}
+
+func (c *cycle) end() int64 { return clock.After(c.start, c.length()) }
+
+func (c *cycle) length() time.Duration {
+	if c.sprint == 0 {
+		return roundInterval
+	}
+	return c.lag + catchUpTime + c.sprint + roundInterval
+}
+
+// count notes calls. For callers, the previous wait ends only when its round is answered, so a call before that is late.
+func (c *cycle) count(now int64, calls float64) {
+	sinceAnswer := (time.Duration(now-c.start) - c.lag + c.length()) % c.length()
+	c.calls += calls
+	switch {
+	case c.sprint == 0:
+		c.late += calls * max(0, 1-float64(roundInterval-sinceAnswer)/float64(lateTime))
+	case sinceAnswer < catchUpTime || sinceAnswer >= catchUpTime+c.sprint:
+		c.late += calls
 	}
 }
 
-// end notes that a round is sent to a number of peers.
-func (p *pacing) end(w wait, now int64, peers int) {
-	p.sentAt = now
-	if !w.isFull || now < w.until { // a round without room for further calls has not waited
-		return
+// shortfall returns by how many standard deviations the cycle has fewer late calls than if its calls had come at random times.
+func (c *cycle) shortfall() float64 {
+	// The mean of what count adds for a call, and of its square.
+	const ramp = float64(lateTime) / float64(roundInterval)
+	mean, meanSquare := ramp/2, ramp/3
+	if c.sprint > 0 {
+		mean = 1 - float64(c.sprint)/float64(c.length())
+		meanSquare = mean
 	}
-	weight := 1.0
-	if p.isEarned {
-		weight /= averagedRounds
-	}
-	p.early += (float64(w.early) - p.early) * weight
-	p.late += (float64(w.late) - p.late) * weight
-	if p.isEarned = p.late*float64(peers) >= minLateSavings && p.early <= p.late*maxEarlyPerLate; p.isEarned {
-		p.pause -= p.pause / averagedRounds
-		return
-	}
-	p.pause = min(max(2*p.pause, firstShortPause), lastShortPause)
-	p.shortUntil = clock.After(now, p.pause)
+	return (c.calls*mean - c.late) / math.Sqrt(c.calls*(meanSquare-mean*mean))
 }

@@ -51,7 +51,7 @@ type round struct {
 	messages []*wire.Invalidation
 	weight   int
 	caller   string // the URL of the process that has made all its invalidations; "" if several have
-	wait     wait
+	sendAt   int64
 	full     chan struct{} // closed if no further invalidation fits
 	done     chan struct{} // closed when the fields below are final
 
@@ -126,9 +126,9 @@ func (r *relay) forward(ctx context.Context, i *Invalidation, caller string, has
 func (r *relay) collect(i *Invalidation, caller string) *round {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := clock.Now()
+	sendAt := r.pacing.join(clock.Now(), r.protocol.sharing.seen.Swap(0))
 	if r.next == nil {
-		next := &round{caller: caller, wait: r.pacing.begin(now), full: make(chan struct{}), done: make(chan struct{})}
+		next := &round{caller: caller, sendAt: sendAt, full: make(chan struct{}), done: make(chan struct{})}
 		if r.running == maxRounds || !r.protocol.env.Go(func() { r.run(next) }) {
 			return nil
 		}
@@ -136,7 +136,6 @@ func (r *relay) collect(i *Invalidation, caller string) *round {
 	}
 	joined := r.next
 	joined.messages, joined.weight = append(joined.messages, i.toWire()), joined.weight+i.weight()
-	joined.wait.join(now)
 	if joined.caller != caller {
 		joined.caller = ""
 	}
@@ -147,21 +146,19 @@ func (r *relay) collect(i *Invalidation, caller string) *round {
 	return joined
 }
 
-// run lets a round collect for its wait, sends it, and waits for the members.
+// run lets a round collect until it is due, sends it, and waits for the members.
 func (r *relay) run(rd *round) {
 	p := r.protocol
-	collecting := time.NewTimer(time.Duration(rd.wait.until - clock.Now()))
+	collecting := time.NewTimer(time.Duration(rd.sendAt - clock.Now()))
 	defer collecting.Stop()
 	select {
 	case <-collecting.C:
 	case <-rd.full:
 	}
-	receivers := len(p.Recipients().Peers)
 	r.mu.Lock()
 	if r.next == rd {
 		r.next = nil
 	}
-	r.pacing.end(rd.wait, clock.Now(), receivers)
 	r.mu.Unlock()
 
 	members := p.Recipients()
@@ -194,6 +191,7 @@ func (r *relay) run(rd *round) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.running--
+	r.pacing.noteRound(time.Duration(clock.Now() - rd.sendAt))
 }
 
 // sortOut returns the members for which a round waits, and the failing ones that are due for another attempt.

@@ -3,6 +3,7 @@ package invalidation
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -54,6 +55,8 @@ const (
 
 // A sharing decides which calls of a process go through the relay.
 type sharing struct {
+	seen atomic.Int64 // calls of this process and requests with invalidations, since the relay last took the count for its pacing
+
 	mu sync.Mutex // guards the fields below
 
 	windowEnd int64 // of the window in which writes are counted
@@ -112,6 +115,9 @@ func (p *Protocol) BeginCall(ctx context.Context) Recipients {
 
 // noteWrites counts the invalidations that have arrived, without those of this process.
 func (s *sharing) noteWrites(list []*Invalidation, self uint64) {
+	if len(list) > 0 && list[0].Boot != self {
+		s.seen.Add(1)
+	}
 	now := clock.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,6 +136,7 @@ func (s *sharing) noteWrites(list []*Invalidation, self uint64) {
 
 // begin notes that a call begins, and reports whether it should go through the relay.
 func (s *sharing) begin(l lineup) (shares bool) {
+	s.seen.Add(1)
 	now := clock.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
