@@ -1,0 +1,170 @@
+package invalidation
+
+import (
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A roundMember is a process whose cache may have an OnInvalidate, and that may be joining or leaving.
+type roundMember struct {
+	*process
+	hasCallback, isInactive atomic.Bool
+}
+
+type roundEnvironment struct {
+	Environment
+	member *roundMember
+}
+
+func (e roundEnvironment) HasCallback(string) bool { return e.member.hasCallback.Load() }
+func (e roundEnvironment) IsActive() bool          { return !e.member.isInactive.Load() }
+
+// withRoundMembers calls f in a bubble, with three of four processes that know each other.
+func withRoundMembers(t *testing.T, f func(t *testing.T, relay, caller, other *roundMember)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{t: t}
+		var all [4]roundMember
+		for i := range all {
+			all[i].process = c.start()
+			all[i].env = roundEnvironment{all[i].env, &all[i]}
+		}
+		for i, p := range c.processes {
+			p.setMembers(slices.Delete(slices.Clone(c.processes), i, i+1)...)
+		}
+		time.Sleep(2 * SyncInterval)
+		c.roundTrip.Store(int64(roundTrip))
+		f(t, &all[0], &all[1], &all[2])
+	})
+}
+
+// removeShared publishes an invalidation for each key, as in a busy cluster. It checks that all have reached all processes, and
+// returns how long that took.
+func (m *roundMember) removeShared(t *testing.T, keys ...string) time.Duration {
+	t.Helper()
+	known, began := m.Recipients(), time.Now()
+	known.mayShare = true
+	list := make([]*Invalidation, len(keys))
+	for i, key := range keys {
+		for _, p := range m.cluster.processes {
+			p.store(key)
+		}
+		list[i] = m.Draw("c", []string{key})
+		m.Apply(list[i])
+	}
+	if err := m.Publish(t.Context(), known, list, clock.After(clock.Now(), AckTimeout)); err != nil {
+		t.Error(err)
+	}
+	for _, p := range m.cluster.processes {
+		if slices.ContainsFunc(keys, p.holds) {
+			t.Errorf("the call has returned, and %s still has a key", p.url)
+		}
+	}
+	return time.Since(began)
+}
+
+func TestSharedCallReachesProcessThatRoundDoesNot(t *testing.T) {
+	for name, prepare := range map[string]func(relay, other *roundMember){
+		"the relay has an OnInvalidate": func(relay, _ *roundMember) { relay.hasCallback.Store(true) },
+		"a member has an OnInvalidate":  func(_, other *roundMember) { other.hasCallback.Store(true) },
+		"the relay knows no rounds":     func(relay, _ *roundMember) { relay.isOld.Store(true) },
+		"a member knows no rounds":      func(_, other *roundMember) { other.isOld.Store(true) },
+		"a member ignores rounds": func(_, other *roundMember) {
+			other.isOld.Store(true)
+			other.cluster.mu.Lock()
+			defer other.cluster.mu.Unlock()
+			other.cluster.edit = func(_, _ string, resp *wire.Response) { resp.Status = wire.Status_OK }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRoundMembers(t, func(t *testing.T, relay, caller, other *roundMember) {
+				prepare(relay, other)
+				caller.removeShared(t, "k")
+				caller.removeShared(t, "k") // this round leaves out a member that has failed
+			})
+		})
+	}
+}
+
+func TestCallThatRelayCannotServeTakesOneRoundTrip(t *testing.T) {
+	withRoundMembers(t, func(t *testing.T, _, caller, _ *roundMember) {
+		check := func(name string, keys ...string) {
+			if took := caller.removeShared(t, keys...); took != roundTrip {
+				t.Errorf("%s: the call takes %v, want %v", name, took, roundTrip)
+			}
+		}
+		check("two invalidations", "k", "l")
+		for name, flag := range map[string]*atomic.Bool{"an OnInvalidate": &caller.hasCallback, "not active": &caller.isInactive} {
+			flag.Store(true)
+			check(name, "k")
+			flag.Store(false)
+		}
+		members := make([]peers.Process, len(caller.cluster.processes))
+		for i, p := range caller.cluster.processes {
+			members[i] = peers.Process{URL: p.url, Boot: p.log.boot, Named: peers.Joining}
+		}
+		caller.peers.SetMembers(members)
+		check("no active member", "k")
+	})
+}
+
+func TestRelayBeginsNoRoundThatItCannotVouchFor(t *testing.T) {
+	withRoundMembers(t, func(t *testing.T, relay, caller, _ *roundMember) {
+		check := func(name string, m *wire.Invalidation, forwarded bool, want wire.Status) {
+			req := &wire.Relay{Forwarded: forwarded, Invalidate: &wire.Invalidate{Invalidations: []*wire.Invalidation{m}}}
+			if got := relay.ServeRelay(t.Context(), req, caller.url).GetStatus(); got != want {
+				t.Errorf("%s: %v, want %v", name, got, want)
+			}
+		}
+		i := caller.Draw("c", []string{"k"})
+		caller.Apply(i)
+		ahead := &Invalidation{ID: ID{Boot: i.Boot, Seq: 4 * maxJump}, Cache: i.Cache, Keys: i.Keys}
+		check("a malformed round", new(wire.Invalidation), true, wire.Status_BAD_REQUEST)
+		check("a sequence number far ahead", ahead.toWire(), false, wire.Status_BEHIND)
+		relay.isInactive.Store(true)
+		check("the relay is not active", i.toWire(), false, wire.Status_BUSY)
+		relay.isInactive.Store(false)
+		relay.leave()
+		check("the relay has stopped", i.toWire(), false, wire.Status_BUSY)
+	})
+}
+
+// Otherwise Leave would warn that no other process has it.
+func TestRelayedInvalidationCountsAsHeard(t *testing.T) {
+	withRoundMembers(t, func(t *testing.T, _, caller, _ *roundMember) {
+		caller.removeShared(t, "k")
+		synctest.Wait()
+		if got := caller.unheard.heard.Load(); got != 1 {
+			t.Errorf("invalidations up to %d count as heard, want 1", got)
+		}
+	})
+}
+
+func TestRoundsLeaveOutFailingMemberUntilItIsBack(t *testing.T) {
+	withRoundMembers(t, func(t *testing.T, relay, caller, other *roundMember) {
+		isUnanimous := func() bool {
+			i := caller.Draw("c", []string{"k"})
+			caller.Apply(i)
+			return relay.relay.forward(t.Context(), i, caller.url, caller.Recipients().hash).GetRelayed().GetByAll()
+		}
+		other.isOld.Store(true)
+		isUnanimous()
+		other.isOld.Store(false)
+		for range 2 {
+			if isUnanimous() {
+				t.Error("a round has waited for a member that has just failed")
+			}
+		}
+		time.Sleep(failingPause)
+		isUnanimous() // finds that it is back
+		if !isUnanimous() {
+			t.Error("rounds still leave out a member that is back")
+		}
+	})
+}

@@ -1,0 +1,83 @@
+package invalidation
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+func newBusySharing() *sharing {
+	s := newSharing()
+	s.busyUntil = clock.Never
+	return s
+}
+
+// sharesAfter makes a call after a gap, and reports whether it goes through the relay.
+func (s *sharing) sharesAfter(gap time.Duration, l lineup) bool {
+	time.Sleep(gap)
+	defer s.end()
+	return s.begin(l)
+}
+
+// The relay's pacing would keep up a worker's rate too, but then no write of the cluster would wait for others.
+func TestWorkerGoesDirectly(t *testing.T) {
+	for gap, want := range map[time.Duration]int{0: 1, time.Millisecond: workerCalls, 2 * workerGap: 20} {
+		synctest.Test(t, func(t *testing.T) {
+			s, got := newBusySharing(), 0
+			for range 20 {
+				if s.sharesAfter(gap, lineup{}) {
+					got++
+				}
+			}
+			if got != want {
+				t.Errorf("with gaps of %v, %d of 20 calls go through the relay, want %d", gap, got, want)
+			}
+		})
+	}
+}
+
+func TestProcessWithCallInEachRoundBeginsTrial(t *testing.T) {
+	for gap, want := range map[time.Duration]bool{roundInterval: true, 2 * roundInterval: false} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newBusySharing()
+			for range trialInterval/gap + 1 {
+				s.sharesAfter(gap, lineup{})
+			}
+			if got := !s.sharesAfter(time.Millisecond, lineup{}); got != want {
+				t.Errorf("after gaps of %v, a call goes directly: %t, want %t", gap, got, want)
+			}
+		})
+	}
+}
+
+func TestSharingPausesAfterFailureUntilRelayChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newBusySharing()
+		s.noteOutcome(false)
+		if s.sharesAfter(firstSharingPause/2, lineup{}) || !s.sharesAfter(firstSharingPause/2, lineup{}) {
+			t.Errorf("want calls to go directly for %v after a failure", firstSharingPause)
+		}
+		s.noteOutcome(false)
+		if !s.sharesAfter(roundInterval, lineup{relayBoot: 2}) {
+			t.Error("the pause goes on with another relay")
+		}
+	})
+}
+
+func TestPacingSeesEachCallOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, all := newClusterOf(t, 4)
+		for _, p := range all {
+			if err := p.remove(t.Context(), "k"); err != nil {
+				t.Error(err)
+			}
+		}
+		all[0].applyRound([]*Invalidation{all[0].Draw("c", []string{"k"})}) // BeginCall counts the relay's own
+		all[0].applyRound(nil)
+		if got := all[0].sharing.seen.Load(); got != 4 {
+			t.Errorf("the relay has seen %d calls, want 4", got)
+		}
+	})
+}
