@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/store"
@@ -193,7 +193,7 @@ func (o *offer) tryOwners() (owner string, err error) {
 // ownsNoMore reports whether the error of a request shows that the peer has given up the key: it says so, has left, or has closed its port.
 func ownsNoMore(err error) bool {
 	refused, ok := errors.AsType[*wire.RefusedError](err)
-	return ok && refused.Status == wire.Status_NOT_OWNER || wire.HasLeft(err) || address.Refused(err)
+	return ok && refused.Status == wire.Status_NOT_OWNER || handoff.IsGone(err)
 }
 
 // passOver makes a detour go on from a process that has given up the key. That does not count as an attempt, because it takes no

@@ -317,7 +317,7 @@ func (o *outbox) markDown(err error) bool {
 		o.enqueueLocked(e)
 		m.releaseLocked(e)
 	}
-	if m.leave != nil && isGone(err) {
+	if m.leave != nil && IsGone(err) {
 		m.leave.gone = append(m.leave.gone, o.sender.peer)
 		m.updateViewLocked()
 	}

@@ -210,9 +210,9 @@ func (s *sender) request(ctx context.Context, c Cache, push *wire.Push, size int
 // because it has no such cache. Such a refusal counts as an answer without a receipt.
 func isPermanentRefusal(err error) bool {
 	refused, ok := errors.AsType[*wire.RefusedError](err)
-	return ok && refused.Status != wire.Status_BEHIND && refused.Status != wire.Status_BUSY && !isGone(err)
+	return ok && refused.Status != wire.Status_BEHIND && refused.Status != wire.Status_BUSY && !IsGone(err)
 }
 
-// isGone reports whether a peer is leaving, has left or refuses connections. The last is no proof of its end. But a leaving
+// IsGone reports whether a peer is leaving, has left or refuses connections. The last is no proof of its end. But a leaving
 // process cannot wait for a proof, and a mistake costs only loads.
-func isGone(err error) bool { return wire.HasLeft(err) || address.Refused(err) }
+func IsGone(err error) bool { return wire.HasLeft(err) || address.Refused(err) }
