@@ -32,6 +32,8 @@ type mutant struct {
 	text       string // of the expression
 }
 
+func (m mutant) String() string { return fmt.Sprintf("%s:%d: %s %s", m.file, m.line, m.change, m.text) }
+
 // An instrumented package has all its mutants compiled in. An environment variable picks one, by its index.
 type instrumented struct {
 	mutants []mutant

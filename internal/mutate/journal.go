@@ -14,12 +14,12 @@ type entry struct {
 	Test    string // its file, a digest of that, and its name
 	Mutant  string `json:",omitempty"` // its key
 	Outcome outcome
+	CPU     time.Duration
+	Took    time.Duration
 
 	// These are set for a run without a mutant.
-	Digest  string        `json:",omitempty"` // of the instrumented package
-	Reached []int         `json:",omitempty"` // the indexes of the mutants that would have changed a condition
-	CPU     time.Duration `json:",omitempty"`
-	Took    time.Duration `json:",omitempty"`
+	Digest  string `json:",omitempty"` // of the instrumented package
+	Reached []int  `json:",omitempty"` // the indexes of the mutants that would have changed a condition
 }
 
 type outcome string

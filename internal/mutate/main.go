@@ -7,6 +7,10 @@
 // Then it runs each test once to learn which mutants would change a condition in it, and tries a mutant only with those tests,
 // the quickest first. The package's own tests come first. Those of -then run only on the survivors.
 //
+// Tests of clusters are slow. To try a few survivors on a few of them, choose both by regular expressions:
+//
+//	make mutate FILES=internal/store/read.go FLAGS="-only 'isInDoubt|read.go:97:' -run 'CutOff|Doubt' -timeout 2s"
+//
 // Each result is appended to a journal. So a run may be interrupted and resumed, and after a file of tests was edited,
 // only its tests run on the survivors. A mutant stays killed until you delete the journal.
 //
@@ -25,19 +29,37 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 )
 
+// A choice says which mutants are tried with which tests.
+type choice struct {
+	mutants, tests *regexp.Regexp
+	timeout        time.Duration // a test that takes longer without a mutant is left out
+}
+
+// everything leaves out only the tests that go test would end.
+func everything() choice {
+	return choice{regexp.MustCompile(""), regexp.MustCompile(""), 10 * time.Minute}
+}
+
+func (c choice) has(m mutant) bool { return c.mutants.MatchString(m.String()) }
+
 func main() {
 	path := flag.String("journal", "mutants.out", "the file with the results so far")
 	then := flag.String("then", "", "further packages whose tests run on the survivors, separated by spaces")
 	limit := flag.Duration("for", 1000*time.Hour, "stop after this time, and report what is known")
+	chosen := everything()
+	flag.TextVar(chosen.mutants, "only", chosen.mutants, "try only the mutants whose line in the report matches this `regexp`")
+	flag.TextVar(chosen.tests, "run", chosen.tests, "run only the tests whose name matches this `regexp`")
+	flag.DurationVar(&chosen.timeout, "timeout", chosen.timeout, "leave out the tests that take longer without a mutant")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	ctx, cancel := context.WithTimeout(ctx, *limit)
-	err := run(ctx, os.Stdout, *path, flag.Args(), strings.Fields(*then))
+	err := run(ctx, os.Stdout, *path, flag.Args(), strings.Fields(*then), chosen)
 	cancel()
 	stop()
 	if err != nil {
@@ -47,7 +69,7 @@ func main() {
 }
 
 // run mutates files package by package, and reports on each mutant that is not killed.
-func run(ctx context.Context, out io.Writer, journalPath string, files, then []string) error {
+func run(ctx context.Context, out io.Writer, journalPath string, files, then []string, chosen choice) error {
 	j, err := readJournal(journalPath)
 	if err != nil {
 		return err
@@ -63,15 +85,16 @@ func run(ctx context.Context, out io.Writer, journalPath string, files, then []s
 		if err != nil {
 			return err
 		}
+		mutants := slices.DeleteFunc(slices.Clone(mutated.mutants), func(m mutant) bool { return !chosen.has(m) })
 		for _, pkg := range append([]string{dir}, then...) {
-			if ctx.Err() != nil || !slices.ContainsFunc(mutated.mutants, j.isAlive) {
+			if ctx.Err() != nil || !slices.ContainsFunc(mutants, j.isAlive) {
 				break
 			}
-			if err := trySuite(ctx, out, j, mutated, filepath.Clean(pkg)); err != nil && ctx.Err() == nil {
+			if err := trySuite(ctx, out, j, mutated, filepath.Clean(pkg), chosen); err != nil && ctx.Err() == nil {
 				return err
 			}
 		}
-		report(out, j, dir, mutated.mutants, ctx.Err() == nil)
+		report(out, j, dir, mutants, ctx.Err() == nil)
 	}
 	return nil
 }
@@ -80,7 +103,7 @@ func report(out io.Writer, j *journal, dir string, mutants []mutant, isComplete 
 	alive := slices.DeleteFunc(slices.Clone(mutants), func(m mutant) bool { return !j.isAlive(m) })
 	slices.SortStableFunc(alive, func(a, b mutant) int { return cmp.Or(cmp.Compare(a.file, b.file), cmp.Compare(a.line, b.line)) })
 	for _, m := range alive {
-		fmt.Fprintf(out, "%s:%d: %s %s: has passed %d tests\n", m.file, m.line, m.change, m.text, len(j.passed[m.key]))
+		fmt.Fprintf(out, "%s: has passed %d tests\n", m, len(j.passed[m.key]))
 	}
 	rest := "survived"
 	if !isComplete {

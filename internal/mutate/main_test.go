@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -49,14 +50,18 @@ func TestSurvivorIsReportedUntilEditedTestKillsIt(t *testing.T) {
 	testOf := func(wrong string) string {
 		return "package sample\nimport \"testing\"\nfunc TestFits(t *testing.T) { if " + wrong + " { t.Fail() } }\n"
 	}
+	chosen := everything()
 	check := func(want string) {
 		t.Helper()
 		var got strings.Builder
-		if err := run(t.Context(), &got, "journal", []string{"sample.go"}, nil); err != nil || got.String() != want {
+		if err := run(t.Context(), &got, "journal", []string{"sample.go"}, nil, chosen); err != nil || got.String() != want {
 			t.Errorf("run = %v, and reports\n%swant\n%s", err, &got, want)
 		}
 	}
 	write(t, map[string]string{"go.mod": "module sample\ngo 1.26\n", "sample.go": sample, "a_test.go": testOf("Fits(-1) || !Fits(0)")})
+	chosen.mutants, chosen.tests = regexp.MustCompile(":4: negate"), regexp.MustCompile("Other")
+	check("sample.go:4: negate n < 0 || n > 9: has passed 0 tests\n.: 1 mutants, 0 killed, 1 survived\n")
+	chosen = everything()
 	check("sample.go:4: false for n > 9: has passed 0 tests\n.: 4 mutants, 3 killed, 1 survived\n")
 	write(t, map[string]string{"a_test.go": testOf("Fits(10)")}) // only the journal knows that Fits(-1) was tested
 	check(".: 4 mutants, 4 killed, 0 survived\n")

@@ -19,13 +19,10 @@ import (
 )
 
 const (
-	// baselineLimit bounds a test without a mutant, as go test does.
-	baselineLimit = 10 * time.Minute
-
 	// A mutant hangs if a test takes slowdown times as long as without it, and hangReserve more (arbitrary: the load of the
 	// machine varies).
 	slowdown    = 5
-	hangReserve = 10 * time.Second
+	hangReserve = 500 * time.Millisecond
 )
 
 // A suite is the test binary of one package, with the mutants of the same or another package.
@@ -34,11 +31,12 @@ type suite struct {
 	tmp     string
 	mutated *instrumented
 	journal *journal
+	chosen  choice
 }
 
 // trySuite runs the tests of the package in a directory on the mutants that are alive.
-func trySuite(ctx context.Context, out io.Writer, j *journal, mutated *instrumented, dir string) (err error) {
-	s := &suite{dir: dir, mutated: mutated, journal: j}
+func trySuite(ctx context.Context, out io.Writer, j *journal, mutated *instrumented, dir string, chosen choice) (err error) {
+	s := &suite{dir: dir, mutated: mutated, journal: j, chosen: chosen}
 	if s.tmp, err = os.MkdirTemp("", "mutate"); err != nil {
 		return err
 	}
@@ -101,7 +99,7 @@ func (s *suite) qualify(tests []string) (names []string, err error) {
 		source, readErr := os.ReadFile(file)
 		err = errors.Join(err, readErr)
 		for _, test := range tests {
-			if bytes.Contains(source, []byte("\nfunc "+test+"(")) {
+			if s.chosen.tests.MatchString(test) && bytes.Contains(source, []byte("\nfunc "+test+"(")) {
 				names = append(names, fmt.Sprintf("%s %.4x %s", filepath.ToSlash(file), sha256.Sum256(source), test))
 			}
 		}
@@ -111,14 +109,16 @@ func (s *suite) qualify(tests []string) (names []string, err error) {
 
 // baseline returns the run of a test without a mutant.
 func (s *suite) baseline(ctx context.Context, test string) (entry, error) {
-	if e, ok := s.journal.baseline[[2]string{s.mutated.digest, test}]; ok && e.Outcome == passed {
+	if e := s.journal.baseline[[2]string{s.mutated.digest, test}]; e.Outcome != failed && e.Took >= s.chosen.timeout {
+		return entry{Test: test, Outcome: timedOut}, nil
+	} else if e.Outcome == passed {
 		return e, nil
 	}
 	reached := filepath.Join(s.tmp, "reached")
 	if err := os.WriteFile(reached, nil, 0o644); err != nil {
 		return entry{}, err
 	}
-	e, err := s.run(ctx, test, baselineLimit, reachedVariable+"="+reached)
+	e, err := s.run(ctx, test, s.chosen.timeout, reachedVariable+"="+reached)
 	if err != nil {
 		return e, err
 	}
@@ -136,10 +136,11 @@ func (s *suite) baseline(ctx context.Context, test string) (entry, error) {
 }
 
 // try runs a test with a mutant, unless the journal has the answer. A test may fail by chance, or be slow on a busy machine. So
-// only a second failure kills, and the second run has more time.
+// only a second failure kills, and the second run has more time. A timeout kills only if the test then passes without the mutant in
+// a fraction of that time. Otherwise the next run tries again.
 func (s *suite) try(ctx context.Context, test entry, index int) error {
 	m := s.mutated.mutants[index]
-	if !s.journal.isAlive(m) || s.journal.passed[m.key][test.Test] {
+	if !s.journal.isAlive(m) || !s.chosen.has(m) || s.journal.passed[m.key][test.Test] {
 		return nil
 	}
 	limit, variable := slowdown*test.Took+hangReserve, activeVariable+"="+strconv.Itoa(index)
@@ -150,16 +151,22 @@ func (s *suite) try(ctx context.Context, test entry, index int) error {
 	if err != nil {
 		return err
 	}
-	return s.journal.add(entry{Test: test.Test, Mutant: m.key, Outcome: e.Outcome})
+	if e.Outcome == timedOut {
+		if control, err := s.run(ctx, test.Test, 3*limit/slowdown, activeVariable+"=-1"); control.Outcome != passed {
+			return err
+		}
+	}
+	e.Mutant = m.key
+	return s.journal.add(e)
 }
 
 // run runs a test with one more variable in its environment.
 func (s *suite) run(ctx context.Context, test string, limit time.Duration, variable string) (entry, error) {
+	began := time.Now()
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	cmd := exec.CommandContext(limited, s.binary(), "-test.failfast", "-test.run", "^"+test[strings.LastIndex(test, " ")+1:]+"$")
 	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), variable)
-	began := time.Now()
 	err := cmd.Run()
 	if ctx.Err() != nil || cmd.ProcessState == nil {
 		return entry{}, cmp.Or(ctx.Err(), err)
