@@ -149,3 +149,26 @@ func TestEntryThatExpiresOnItsWayIsStaleOnlyIfItIsSettled(t *testing.T) {
 		})
 	}
 }
+
+// A stale value does not end the call, nor does its invalidation supersede it. So only the tombstone can reject the next answer.
+func TestPeekedValueIsOutdatedByInvalidationThatStaleOneHasBrought(t *testing.T) {
+	s, log := newMember(func(c *Config) { c.StaleFor = time.Hour })
+	load := start(t, s, "k", ownLoad)
+	log.note(versionOf(1, 1))
+	if got := accept(s, "k", resultOf(s, "new", 0), PeekProof(load, versionOf(1, 1))); got != Accepted || load.HasEnded() {
+		t.Fatalf("the stale value has verdict %d, want Accepted and the load going on", got)
+	}
+	if got := accept(s, "k", resultOf(s, "old", time.Hour), PeekProof(load, nil)); got != Outdated || heldValue(s) != "" {
+		t.Errorf("the older value has verdict %d, and Peek finds %q, want Outdated and nothing", got, heldValue(s))
+	}
+}
+
+// The owner may have made it of another key whose Remove it has only a hint of.
+func TestTransientAnswerIsNotStored(t *testing.T) {
+	s, _ := newMember()
+	r := resultOf(s, "v", time.Hour)
+	r.Entry.MakeTransient()
+	if accept(s, "k", r, OwnerProof(start(t, s, "k", aFetch))); s.Len() > 0 {
+		t.Error("the answer is stored")
+	}
+}

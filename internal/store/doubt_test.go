@@ -7,9 +7,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -32,18 +35,27 @@ func (noNetwork) Call(context.Context, string, *wire.Request) (*wire.Response, e
 	return nil, io.ErrClosedPipe
 }
 
-// newCutOff returns the store of a process that knows that it is cut off, in a bubble. end ends the cut-off by the proof of a
-// death, which leaves the values from before in doubt.
-func newCutOff(t *testing.T) (s *Store, end func()) {
-	t.Helper()
+// newUnreachable returns the store of a process that has just lost contact with its two peers, in a bubble.
+func newUnreachable(t *testing.T, options ...func(*Config)) (*Store, *peers.Table) {
 	table := peers.New(peers.Process{URL: "self", Boot: 100})
 	table.SetMembers([]peers.Process{{URL: "a", Boot: 1, Named: peers.Active}, {URL: "b", Boot: 2, Named: peers.Active}})
 	table.NoteContact()
 	protocol := invalidation.New(noNetwork{}, table)
 	protocol.BootstrapAlone()
 	protocol.Start()
-	t.Cleanup(protocol.Stop)
-	s, _ = newMember(func(cfg *Config) { cfg.Log = protocol })
+	t.Cleanup(func() {
+		protocol.Stop()
+		time.Sleep(time.Second) // for the goroutine that tries to lower the fence
+	})
+	s, _ := newMember(append(options, func(cfg *Config) { cfg.Log = protocol })...)
+	return s, table
+}
+
+// newCutOff returns the store of a process that knows that it is cut off, in a bubble. end ends the cut-off by the proof of a
+// death, which leaves the values from before in doubt.
+func newCutOff(t *testing.T) (s *Store, end func()) {
+	t.Helper()
+	s, table := newUnreachable(t)
 	if time.Sleep(10 * time.Second); !s.fence.IsCutOff() {
 		t.Fatal("the process has not noticed that it is cut off")
 	}
@@ -128,6 +140,54 @@ func TestPeerMayNotKeepResultOfReprievedInput(t *testing.T) {
 		e, ok := s.Peek("page")
 		if ttl := e.TTLForPeer(clock.Now()); !ok || ttl != 0 {
 			t.Errorf("the result is served: %t, and a peer may keep it for %v; want true and 0", ok, ttl)
+		}
+	})
+}
+
+// The process may be the last survivor. But a CopyTTL that the user has set is a hard limit.
+func TestOldCopyOutlivesFailedReloadOfCutOffProcessUnlessCopyTTLIsSet(t *testing.T) {
+	for _, copiesLast := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _ := newUnreachable(t, func(c *Config) { c.CopiesLast, c.CopyTTL, c.ErrorTTL = copiesLast, time.Second, time.Second })
+			fetchCopy(t, s, FetchProof)
+			if time.Sleep(3 * time.Second); copiesLast {
+				failLoad(t, s) // before the process knows that it is cut off
+			}
+			time.Sleep(10 * time.Second)
+			if _, ok := s.Reprieve("k", false); ok != copiesLast {
+				t.Errorf("copies last: %t: the Copy gets a reprieve: %t", copiesLast, ok)
+			}
+		})
+	}
+}
+
+func TestEntryOfCutOffProcessGetsReprieveAfterLeaveUnlessCopyTTLIsSet(t *testing.T) {
+	for _, copiesLast := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _ := newUnreachable(t, func(c *Config) { c.CopiesLast = copiesLast })
+			setBytes(s, "k", "v")
+			enter(s, lifecycle.LeftLast)
+			time.Sleep(2 * testCopyTTL)
+			if _, ok := s.Reprieve("k", false); ok != copiesLast {
+				t.Errorf("copies last: %t: the entry gets a reprieve: %t", copiesLast, ok)
+			}
+		})
+	}
+}
+
+// The owner's silence may be the first sign of a cut-off.
+func TestFailedLoadInPlaceOfOwnerKeepsOldCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := ring.First(self).Next(self, []consistenthash.Node{{ID: "owner"}}, clock.Now())
+		s, _ := newOnRing(r, func(c *Config) { c.CopiesLast, c.ErrorTTL = true, time.Hour })
+		fetchCopy(t, s, FetchProof)
+		time.Sleep(testCopyTTL)
+		if failLoad(t, s); s.rememberedFailure("k") != nil {
+			t.Error("the failure has replaced the Copy")
+		}
+		s.Forget("k")
+		if failLoad(t, s); s.rememberedFailure("k") == nil {
+			t.Error("the failure of a key without a Copy is not remembered")
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
@@ -40,4 +41,27 @@ func TestSeenClearHidesOlderValues(t *testing.T) {
 		}
 	}
 	wg.Wait()
+}
+
+// An invalidation comes twice if its acknowledgement is lost.
+func TestRepeatedInvalidationKeepsValueOfLaterSet(t *testing.T) {
+	for name, tt := range map[string]struct {
+		keys     []string
+		isPruned bool
+	}{
+		"a Clear":                          {nil, false},
+		"a Remove of two keys":             {[]string{"k", "other"}, false},
+		"a Remove whose tombstone is gone": {[]string{"k"}, true},
+	} {
+		s, log := newMember()
+		i := invalidation.NewInvalidation(invalidation.ID{Boot: 1, Seq: 1}, "c", tt.keys)
+		s.Apply(i)
+		if log.note(versionVector{i.ID}); tt.isPruned {
+			s.PruneTombstones(clock.Never)
+		}
+		accept(s, "k", resultOf(s, "set", time.Hour), SetProof(invalidation.ID{Boot: 2, Seq: 1}, nil, 0))
+		if s.Apply(i); heldValue(s) != "set" {
+			t.Errorf("%s has dropped the value when it came again", name)
+		}
+	}
 }

@@ -40,3 +40,71 @@ func TestAnswerOfOwnerDoesNotApplyToLaterCopy(t *testing.T) {
 		})
 	}
 }
+
+// fetchCopy stores a Copy of the key "k".
+func fetchCopy(t *testing.T, s *Store, proof func(*Call) Proof) {
+	t.Helper()
+	accept(s, "k", resultOf(s, "v", time.Hour), proof(start(t, s, "k", How{Source: Fetch, Ring: s.Ring().Version})))
+}
+
+func TestCopyLastsOnlyWhileRingAndCalmDo(t *testing.T) {
+	for name, event := range map[string]func(*Store){
+		"nothing":       func(*Store) {},
+		"a failed sync": func(s *Store) { s.calm.Disturb() },
+		"a new ring":    func(s *Store) { s.rings.Store(s.Ring().Next(self, nil, clock.Now())) },
+	} {
+		for _, isBeforeCheck := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				s, _ := newMember(func(c *Config) { c.CopiesLast = true })
+				fetchCopy(t, s, OwnerProof)
+				if time.Sleep(testCopyTTL); isBeforeCheck {
+					event(s)
+				}
+				u, mustAsk := s.AwaitConfirmation("k")
+				if want := name == "nothing" || !isBeforeCheck; mustAsk != want {
+					t.Fatalf("after %s the owner is asked: %t, want %t", name, mustAsk, want)
+				}
+				if mustAsk {
+					event(s)
+					time.Sleep(time.Second)
+					s.Confirm(&u, clock.Now())
+				}
+				for _, d := range []time.Duration{ConfirmationTime, time.Minute} {
+					if time.Sleep(d); (heldValue(s) != "") != (name == "nothing") {
+						t.Errorf("%v after %s (before the check: %t) the Copy is served as %q", d, name, isBeforeCheck, heldValue(s))
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestCopyEndsAtCopyTTLThatUserHasSet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := newMember()
+		fetchCopy(t, s, OwnerProof)
+		if time.Sleep(testCopyTTL); readsOf(s) != "" {
+			t.Error("the Copy is served after CopyTTL")
+		}
+	})
+}
+
+func TestGetOfOldCopyStartsCheckThatCanDropIt(t *testing.T) {
+	for age, want := range map[time.Duration]bool{time.Second: false, testCopyTTL - time.Second: true, time.Minute: true} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _ := newMember(func(c *Config) { c.CopiesLast = true })
+			fetchCopy(t, s, OwnerProof)
+			time.Sleep(age)
+			_, _, found := s.Find("k")
+			if e, _, _ := s.Get("k", clock.Now()); (found == NeedsCheck) != want || e.WantsConfirmation() != want {
+				t.Errorf("at %v, Find = %d, and the Copy wants a confirmation: %t, want %t", age, found, e.WantsConfirmation(), want)
+			}
+			if u, mustAsk := s.AwaitConfirmation("k"); mustAsk {
+				s.Refute(&u)
+			}
+			if isDropped := s.Len() == 0; isDropped != want {
+				t.Errorf("at %v the Copy is dropped: %t, want %t", age, isDropped, want)
+			}
+		})
+	}
+}

@@ -1,11 +1,15 @@
 package store
 
 import (
+	"io"
+	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/peers"
 )
 
@@ -35,3 +39,102 @@ func TestListedProcessServesOnlyPeersBeforeItsFirstSync(t *testing.T) {
 type idleNetwork struct{ noNetwork }
 
 func (idleNetwork) Go(func()) bool { return false }
+
+// readsOf returns the names of the reads that serve the key "k". The first three are for callers, and the others for peers.
+func readsOf(s *Store) string {
+	var served []string
+	if _, _, found := s.Find("k"); found == Hit {
+		served = append(served, "Find")
+	}
+	if _, _, ok := s.Get("k", clock.Now()); ok {
+		served = append(served, "Get")
+	}
+	if _, ok := s.Peek("k"); ok {
+		served = append(served, "Peek")
+	}
+	s.UseHits([]string{"k"}, 100, 100, func(int, string, time.Duration) { served = append(served, "UseHits") })
+	if _, _, ok := s.Use("k", clock.Now()); ok {
+		served = append(served, "Use")
+	}
+	return strings.Join(served, " ")
+}
+
+const allReads = "Find Get Peek UseHits Use"
+
+func enter(s *Store, stage lifecycle.Stage) { s.rings.Store(s.Ring().InStage(stage, clock.Now())) }
+
+// pause makes the fence find that the process has not run for two seconds.
+func pause(s *Store) { s.fence.Open(in(2 * time.Second)) }
+
+func TestNoReadServesEntryThatRemoveMayHaveMissed(t *testing.T) {
+	for name, tt := range map[string]struct {
+		event func(*Store)
+		want  string
+	}{
+		"nothing happens":     {func(*Store) {}, allReads},
+		"a pause":             {pause, ""},
+		"a cut-off":           {func(*Store) { time.Sleep(10 * time.Second) }, ""},
+		"the process drains":  {func(s *Store) { enter(s, lifecycle.Draining) }, "Use"},
+		"the cache is closed": {(*Store).CloseKeepingEntries, "Use"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, _ := newUnreachable(t)
+				setBytes(s, "k", "v")
+				tt.event(s)
+				if got := readsOf(s); got != tt.want {
+					t.Errorf("the entry is served by %q, want %q", got, tt.want)
+				}
+			})
+		})
+	}
+}
+
+func TestRememberedFailureEndsIfRemoveMayHaveMissedIt(t *testing.T) {
+	for name, event := range map[string]func(*Store){"a pause": pause, "a cut-off": func(*Store) { time.Sleep(10 * time.Second) }} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _ := newUnreachable(t, func(c *Config) { c.ErrorTTL = time.Hour })
+			if failLoad(t, s); s.rememberedFailure("k") == nil || readsOf(s) != "" {
+				t.Fatalf("the failure is remembered as %v, and served as a value by %q", s.rememberedFailure("k"), readsOf(s))
+			}
+			if event(s); s.rememberedFailure("k") != nil {
+				t.Errorf("the failure is still remembered after %s", name)
+			}
+		})
+	}
+}
+
+// failLoad lets a load of the key "k" fail with an error that may be remembered.
+func failLoad(t *testing.T, s *Store) {
+	t.Helper()
+	r := &Result{Err: io.ErrUnexpectedEOF}
+	r.RememberAs(r.Err, 1)
+	start(t, s, "k", How{Source: Load, Own: true, Ring: s.Ring().Version}).End(r)
+}
+
+func TestResumedProcessServesNewValuesWhilePeersAreSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := newUnreachable(t)
+		pause(s)
+		synctest.Wait() // for its syncs to fail
+		if loadOf(t, s, "k"); heldValue(s) != "v" {
+			t.Error("a value that was loaded after the pause is not served")
+		}
+	})
+}
+
+// It gets no more invalidations.
+func TestLastProcessToLeaveServesValuesForCopyTTL(t *testing.T) {
+	for _, isSetAfterLeave := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _ := newMember(func(c *Config) { c.CopiesLast, c.StaleFor = true, time.Hour })
+			setBytes(s, "k", "v")
+			if enter(s, lifecycle.LeftLast); isSetAfterLeave {
+				setBytes(s, "k", "v")
+			}
+			if time.Sleep(testCopyTTL); readsOf(s) != "" {
+				t.Errorf("set after the leave: %t: the value is served after CopyTTL", isSetAfterLeave)
+			}
+		})
+	}
+}
