@@ -3,6 +3,7 @@ package invalidation
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 )
@@ -115,4 +116,22 @@ func urlsOf(names ...string) (urls []string) {
 		urls = append(urls, "http://"+name)
 	}
 	return urls
+}
+
+func TestAcknowledgementOfMemberStillCountsAfterThatOfNonMember(t *testing.T) {
+	a := newAcks("", true, Recipients{Peers: urlsOf("member", "joining", "silent")}, 1)
+	a.acknowledge("http://member", Recipients{Peers: urlsOf("member", "joining")})
+	a.acknowledge("http://joining", Recipients{Peers: urlsOf("member")})
+	if err := a.result(errNotYet); err != nil {
+		t.Errorf("result = %v, want nil: no member has named the silent peer", err)
+	}
+}
+
+func TestResultHasLastErrorOfEachPeer(t *testing.T) {
+	a, _ := newTestAcks(1, "b", "c")
+	a.fail("http://b", errTimeout)
+	want := map[string]error{"http://b": errTimeout, "http://c": errNotYet}
+	if got, ok := errors.AsType[*UnacknowledgedError](a.result(errNotYet)); !ok || !maps.Equal(got.Peers, want) {
+		t.Errorf("result = %#v, want the errors %v", got, want)
+	}
 }

@@ -196,3 +196,56 @@ func TestMisledProcessAsksPeerThatSyncs(t *testing.T) {
 		}
 	})
 }
+
+// The process may have been away for more than a million invalidations.
+func TestFarNumberIsBelievedOnlyUpToWordOfItsProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, a, b := newCluster(t)
+		a.antiEntropy.stop()
+		a.log.hear(b.url, ID{b.log.boot, 2 * maxJump}, 0)
+		for seq, want := range map[uint64]bool{2 * maxJump: true, 4 * maxJump: false} {
+			id := ID{b.log.boot, seq}
+			if fromIt, fromOthers := a.Believes(id, b.url), a.doubt([]ID{id}) == ""; fromIt != want || fromOthers != want {
+				t.Errorf("number %d is believed from its process: %t, and from others: %t; want %t", seq, fromIt, fromOthers, want)
+			}
+		}
+	})
+}
+
+// The peer would ignore a new invalidation with such a number.
+func TestProcessDrawsNoNumberThatPeerCountsAsApplied(t *testing.T) {
+	for _, peerAsks := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			_, a, b := newCluster(t)
+			applyAll(b.log, a.log.boot, 5)
+			asker, asked := a, b
+			if peerAsks {
+				asker, asked = b, a
+			}
+			if err := asker.CatchUp(asked.url); err != nil {
+				t.Fatal(err)
+			}
+			if got := a.Draw("c", nil).Seq; got != 6 {
+				t.Errorf("the peer asks: %t: the next number is %d, want 6", peerAsks, got)
+			}
+		})
+	}
+}
+
+// The wrong number has made the process ignore real invalidations. Only the process that it belongs to can say that it is wrong.
+func TestMisledProcessEmptiesItsCachesOnWordOfThatPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, peer, last := threeMembers(t)
+		applyAll(p.log, peer.log.boot, 2*maxJump)
+		applyAll(p.log, last.log.boot, 1)
+		p.store("k")
+		for _, speaker := range []*process{last, peer} {
+			if p.antiEntropy.hear(speaker.url, &syncResult{own: ID{Boot: peer.log.boot}}); p.holds("k") == (speaker == peer) {
+				t.Errorf("after the word of %s the key is held: %t", speaker.url, p.holds("k"))
+			}
+		}
+		if recent := p.Recent("c"); len(recent) != 1 || recent[0].Boot != last.log.boot || p.Stats().LogBytes != int64(recent[0].size()) {
+			t.Errorf("the log has %v in %d bytes, want only the invalidation of the third process", recent, p.Stats().LogBytes)
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
@@ -46,6 +47,48 @@ func TestIncompleteSyncWithLostPeerEndsNoDoubt(t *testing.T) {
 		setIncomplete(false)
 		if err := p.CatchUp(lost.url); err != nil || p.fence.HasDoubts() {
 			t.Errorf("CatchUp = %v, HasDoubts = %t after a complete sync, want nil and false", err, p.fence.HasDoubts())
+		}
+	})
+}
+
+func TestReprievesOfOtherValuesProlongNoReprieve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := newTestFence(t)
+		f.beginCutOff()
+		f.endCutOff()
+		time.Sleep(time.Minute)
+		first, _ := f.Reprieve(false)
+		for second := 1; second <= 5; second++ {
+			time.Sleep(time.Second + time.Millisecond)
+			if got := f.IsRecent(first); second < 4 && !got || second == 5 && got {
+				t.Errorf("after %d seconds the reprieve lasts: %t, want it to last for 4", second, got)
+			}
+			f.Reprieve(false)
+		}
+	})
+}
+
+func TestCutOffProcessTrustsNewValueForSomeSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, p, _, _ := cutOffProcess(t)
+		loaded := p.fence.Epoch()
+		if time.Sleep(7 * time.Second); p.fence.Doubts(loaded) || p.Stats().CutOff < 7*time.Second {
+			t.Errorf("after 7 seconds the value is in doubt: %t, and CutOff = %v", p.fence.Doubts(loaded), p.Stats().CutOff)
+		}
+	})
+}
+
+func TestReturnOfLostPeerEndsDoubtWithoutAnyInvalidation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, p, lost, _ := cutOffProcess(t)
+		if p.meetNewcomers(1); !p.MayBeCutOff() {
+			t.Error("a newcomer has ended the doubt")
+		}
+		time.Sleep(time.Second) // the syncs with the silent peers end
+		lost.silent.Store(false)
+		p.setMembers(lost)
+		if synctest.Wait(); p.MayBeCutOff() {
+			t.Error("the doubt lasts")
 		}
 	})
 }

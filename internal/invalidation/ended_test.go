@@ -26,3 +26,19 @@ func TestEndedProcessIsStillNamedJustAfterItIsDropped(t *testing.T) {
 		}
 	})
 }
+
+func TestProofOfEndReleasesWaitingCallAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		c.refusing.Store(true)
+		const provenAfter = 10 * time.Millisecond
+		time.AfterFunc(provenAfter, func() {
+			a.peers.ReportEnd(b.url, b.log.boot, clock.Now())
+			a.PeerEnded(b.url)
+		})
+		began := time.Now()
+		if err := a.remove(t.Context(), "k"); err != nil || time.Since(began) != provenAfter || a.Stats().Pending != 0 {
+			t.Errorf("remove = %v after %v, and Pending = %d, want nil after %v, and 0", err, time.Since(began), a.Stats().Pending, provenAfter)
+		}
+	})
+}

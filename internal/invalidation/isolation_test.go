@@ -121,3 +121,59 @@ func TestReprieveEndsAlsoAfterCutOff(t *testing.T) {
 		}
 	})
 }
+
+func TestProcessIsCutOffOnlyIfItIsMemberAndHasLostContact(t *testing.T) {
+	for name, tt := range map[string]struct {
+		hasSynced, hasGossip, isNonMember, want bool
+	}{
+		"peers that did not know it yet have answered": {hasSynced: true, want: true},
+		"it has never met them":                        {},
+		"gossip goes on":                               {hasSynced: true, hasGossip: true},
+		"it is no member":                              {hasSynced: true, isNonMember: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{t: t}
+			p := c.start()
+			c.down.Store(!tt.hasSynced)
+			if p.setMembers(c.start(), c.start()); tt.isNonMember {
+				p.BecomeNonMember(p.env)
+			}
+			time.Sleep(SyncInterval)
+			c.down.Store(true)
+			for second := 1; second <= 8; second++ {
+				if time.Sleep(time.Second); tt.hasGossip {
+					p.peers.NoteContact()
+				}
+				if got := p.MayBeCutOff(); second >= 2 && got != tt.want {
+					t.Errorf("%s: MayBeCutOff = %t after %d seconds", name, got, second)
+				}
+			}
+			if got := p.Stats().CutOff > 0; got != tt.want {
+				t.Errorf("%s: it is cut off: %t", name, got)
+			}
+		})
+	}
+}
+
+func TestRemoveOfCutOffProcessFailsAtOnceUntilItCountsAsLastSurvivor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, p, _, _ := cutOffProcess(t)
+		c.down.Store(true)
+		began := time.Now()
+		if err := p.remove(t.Context(), "k"); len(unacknowledgedIn(err)) != 2 || time.Since(began) > cutOffPatience {
+			t.Errorf("remove = %v after %v, want both peers named within %v", err, time.Since(began), cutOffPatience)
+		}
+		p.peers.SetMembers(nil)
+		time.Sleep(peers.RecentTime)
+		if err := p.remove(t.Context(), "k"); len(unacknowledgedIn(err)) != 2 {
+			t.Errorf("remove = %v after gossip has dropped the peers, want both named", err)
+		}
+		for _, each := range c.processes {
+			each.antiEntropy.stop() // which saves the test's time
+		}
+		time.Sleep(peers.SplitTime)
+		if err := p.remove(t.Context(), "k"); err != nil {
+			t.Errorf("remove = %v after %v, want nil", err, peers.SplitTime)
+		}
+	})
+}

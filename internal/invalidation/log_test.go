@@ -240,3 +240,57 @@ func TestProcessRetiredTwiceKeepsItsWatermark(t *testing.T) {
 		t.Errorf("the watermark is %d, want 2", got)
 	}
 }
+
+func TestVersionIsAppliedOnlyIfAllItsIDsAre(t *testing.T) {
+	l, version := newTestLog(), VersionVector{{other, 1}, {third, 1}}
+	for _, boot := range []uint64{other, third} {
+		if applyAll(l, boot, 1); l.appliedAll(version) != (boot == third) {
+			t.Errorf("appliedAll = %t after the invalidation of process %d", l.appliedAll(version), boot)
+		}
+	}
+}
+
+// The new cache gets no tombstones for them, so only the horizon keeps older values out.
+func TestNewCacheRaisesHorizonToItsOldInvalidations(t *testing.T) {
+	l := newTestLog()
+	applyTo(l, "ccd", 2, 1, 3)
+	recent := oldLog(l).since("c", clock.Now()-int64(TombstoneTTL))
+	if horizon, _ := l.horizon(0); len(recent) > 0 || horizon.of(other) != 2 {
+		t.Errorf("%d invalidations are recent, and the horizon is %v, want none and 2", len(recent), horizon.listed)
+	}
+}
+
+func TestLogNeedsSyncWhileGapIsOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newTestLog()
+		l.bootstrapAlone()
+		applyAll(l, other, 2)
+		if time.Sleep(2 * TombstoneTTL); !l.needsSync() {
+			t.Error("the log needs no sync")
+		}
+	})
+}
+
+// No peer sends a process its own invalidations.
+func TestOwnInvalidationsAreNeitherForgottenNorSkipped(t *testing.T) {
+	l, last := newTestLog(), uint64(2*maxOutOfOrder+2)
+	for seq := uint64(2); seq <= last; seq += 2 {
+		applyAll(l, mine, seq)
+	}
+	if gaps := l.gaps(0, noneAlive); !l.applied(ID{mine, last}) || len(gaps) > 0 {
+		t.Errorf("the last one is applied: %t, and the gaps to skip are %v; want true and none", l.applied(ID{mine, last}), gaps)
+	}
+}
+
+func TestLogNeverRetiresItsOwnProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newTestLog()
+		for boot := uint64(mine); boot <= MaxBoots+1; boot++ {
+			applyAll(l, boot, 1)
+			time.Sleep(time.Millisecond)
+		}
+		if want := []uint64{other}; !slices.Equal(l.retiredOrder, want) {
+			t.Errorf("processes %v are retired, want %v, the oldest of the others", l.retiredOrder, want)
+		}
+	})
+}

@@ -134,3 +134,21 @@ func TestOtherPeerLimitsFlush(t *testing.T) {
 		})
 	}
 }
+
+// The flush passes the numbers before the range too, and their caches are unknown.
+func TestLossBeyondGapEmptiesAllCaches(t *testing.T) {
+	l, hasDroppedAll := newTestLog(), false
+	l.flush(l.missing([]loss{{seqRange: seqRange{other, 3, 4}, caches: []string{"c"}}}), func() { hasDroppedAll = true })
+	if !hasDroppedAll {
+		t.Error("only the cache of the range is emptied")
+	}
+}
+
+// Until the invalidation counts as applied, a peer that has skipped it too may answer a fetch with the old value.
+func TestCachesAreEmptiedAfterSkippedInvalidationCountsAsApplied(t *testing.T) {
+	l, wasApplied := withSkipped(), false
+	l.flush(ofAnyCache(seqRange{other, 2, 2}, seqRange{third, 1, 1}), func() { wasApplied = l.applied(ID{other, 2}) })
+	if !wasApplied {
+		t.Error("the caches were last emptied while the invalidation was still skipped")
+	}
+}

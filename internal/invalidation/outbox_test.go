@@ -268,3 +268,97 @@ func TestSteadyRemovesDoNotProlongWaitForPeerThatHasLeft(t *testing.T) {
 		calls.Wait()
 	})
 }
+
+// newCarrier returns a carrier of a process that outlives its leave.
+func (p *process) newCarrier() Carrier {
+	carrier := &process{Protocol: p.Protocol, cluster: p.cluster}
+	carrier.life, carrier.end = context.WithCancelCause(p.cluster.t.Context())
+	p.cluster.t.Cleanup(carrier.leave)
+	return environment{carrier}
+}
+
+func TestDeliveryOutlastsLeaveOfItsProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, a, b := newCluster(t)
+		b.silent.Store(true)
+		result := make(chan error)
+		go func() { result <- a.remove(t.Context(), "k") }()
+		synctest.Wait()
+		a.BecomeNonMember(a.newCarrier())
+		b.setMembers()
+		b.silent.Store(false)
+		if a.leave(); <-result != nil {
+			t.Error("the peer has not acknowledged")
+		}
+	})
+}
+
+func TestOnlyMemberGoesOnDeliveringAfterItsCall(t *testing.T) {
+	for name, tt := range map[string]struct {
+		before, after func(*process)
+		want          int64
+	}{
+		"a member":       {want: 1},
+		"a non-member":   {before: func(p *process) { p.BecomeNonMember(p.env) }},
+		"it has stopped": {before: (*process).leave},
+		"it stops":       {after: (*process).leave},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, a, _ := newCluster(t)
+			if c.down.Store(true); tt.before != nil {
+				tt.before(a)
+			}
+			err := a.remove(t.Context(), "k")
+			if tt.after != nil {
+				tt.after(a)
+			}
+			if time.Sleep(time.Second); err == nil || a.Stats().Pending != tt.want {
+				t.Errorf("%s: remove = %v, and Pending = %d, want an error and %d", name, err, a.Stats().Pending, tt.want)
+			}
+		})
+	}
+}
+
+func TestPeerHasToSyncAfterItsWholeQueueWasDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		a.antiEntropy.stop()
+		b.missRemoveBy(a)
+		c.down.Store(true)
+		q := a.outbox.queue(b.url)
+		q.mustSync, q.droppedAt = 1, clock.Now()
+		q.add(nil)
+		time.Sleep(5 * time.Second)
+		c.down.Store(false)
+		if time.Sleep(time.Second); b.holds("k") {
+			t.Error("the peer has not caught up")
+		}
+	})
+}
+
+// Its next Sync has to find the queue, so that delivery goes on at once.
+func TestQueueOfFormerMemberStaysWhileItHasInvalidations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, _ := newCluster(t)
+		c.down.Store(true)
+		_ = a.remove(t.Context(), "k")
+		a.peers.SetMembers(nil)
+		if a.Retain(); len(a.Backlogs()) != 1 {
+			t.Errorf("Backlogs = %v, want that of the former member", a.Backlogs())
+		}
+	})
+}
+
+func TestNewPeerSyncsWhileInvalidationForAnotherIsPending(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		b.silent.Store(true)
+		_ = a.remove(t.Context(), "k")
+		newcomer := c.start()
+		newcomer.store("k")
+		a.setMembers(b, newcomer)
+		if err := newcomer.CatchUp(a.url); err != nil || newcomer.holds("k") {
+			t.Errorf("CatchUp = %v, and the key is held: %t; want nil and false", err, newcomer.holds("k"))
+		}
+	})
+}

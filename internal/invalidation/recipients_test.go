@@ -1,6 +1,7 @@
 package invalidation
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 
@@ -33,4 +34,35 @@ func TestProcessThatSyncedAndLeftIsNoRecipient(t *testing.T) {
 			t.Errorf("recipients = %v, want none: it has left", got)
 		}
 	})
+}
+
+func TestRemoveReachesPeerThatBecameRecipientAfterItsCallBegan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{t: t}
+		a, b := c.start(), c.start()
+		known := a.Recipients()
+		a.setMembers(b)
+		b.store("k")
+		if err := a.removeFrom(t.Context(), known, "k"); err != nil || b.holds("k") {
+			t.Errorf("remove = %v, and the peer holds the key: %t; want nil and false", err, b.holds("k"))
+		}
+	})
+}
+
+// With gossip, a successor may have the URL of a process that has left. With a list, the URL can only be that process itself.
+func TestNonMemberWaitsForItsOwnURLOnlyWithGossip(t *testing.T) {
+	for source, want := range map[peers.Source]bool{peers.Gossip: true, peers.List: false} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{t: t}
+			a, b := c.start(), c.start()
+			a.peers.SetSource(source)
+			meet(a, b)
+			a.Recipients() // which it remembers
+			a.BecomeNonMember(a.env)
+			a.silent.Store(true)
+			if err := a.remove(t.Context(), "k"); slices.Contains(unacknowledgedIn(err), a.url) != want {
+				t.Errorf("source %d: remove = %v, want it to name its own URL: %t", source, err, want)
+			}
+		})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -197,5 +198,47 @@ func BenchmarkAgedCluster(b *testing.B) {
 				}
 			})
 		}
+	}
+}
+
+func TestSummaryMustReachHorizonOfEachProcess(t *testing.T) {
+	boots := []uint64{2, 3, 4, 5} // an abridged summary lists the first two
+	for _, behindIn := range append(boots, 0) {
+		l, peer := newTestLog(), newTestLog()
+		for _, boot := range boots {
+			applyAll(l, boot, 1)
+			if applyAll(peer, boot, 1); boot != behindIn {
+				applyAll(l, boot, 3) // so that the process is compared, even if it is not listed
+			}
+		}
+		if behindIn != 0 {
+			l.raiseHorizon(VersionVector{{behindIn, 2}})
+		}
+		peer.peers = map[string]peerNote{"a": {2, true}, "b": {3, true}}
+		abridged, _ := peer.abridged("a", func(p *progress) uint64 { return p.watermark })
+		for _, theirs := range []Summary{peer.appliedFor(nil), abridged} {
+			for range 20 { // the order of a map varies
+				if _, got := l.includes(theirs, nil); got != (behindIn == 0) {
+					t.Fatalf("behind in process %d, abridged: %t: it covers the horizon: %t", behindIn, theirs.abridged, got)
+				}
+			}
+		}
+	}
+}
+
+func TestSummaryIncludesNoLaterInvalidation(t *testing.T) {
+	included, _ := newTestLog().includes(SummaryOf(VersionVector{{other, 1}, {third, 1}}), []VersionVector{{{other, 1}, {third, 2}}})
+	if want := (VersionVector{{other, 1}}); !slices.Equal(included[0], want) {
+		t.Errorf("it includes %v, want %v", included[0], want)
+	}
+}
+
+// The owner refuses a Set that does not name the invalidations of its key.
+func TestSetNamesAllThatHasBegunToPeerThatCannotAbridge(t *testing.T) {
+	p := (&cluster{t: t}).start()
+	applyAll(p.log, other, 2)
+	got, want := p.BegunBriefly("http://unknown", ID{mine, 1}), VersionVector{{mine, 1}, {other, 2}}
+	if got.IsAbridged() || !slices.Equal(got.Listed(), want) {
+		t.Errorf("BegunBriefly = %+v, want %v in full", got, want)
 	}
 }

@@ -275,3 +275,101 @@ func startOf(t *testing.T, l *log) Summary {
 	}
 	return s.start
 }
+
+// A fetch may name the invalidation already, and its receiver syncs to get it.
+func TestSyncBringsInvalidationThatIsBeingApplied(t *testing.T) {
+	for name, l := range map[string]*log{"is behind": newTestLog(), "has skipped it": withSkipped()} {
+		peer := newTestLog()
+		peer.toCache = func(*Invalidation) { merge(t, l, peer.respond(l.appliedFor(nil), nil, false)) }
+		if applyAll(peer, other, 2); !l.applied(ID{other, 2}) {
+			t.Errorf("a process that %s has not got it", name)
+		}
+	}
+}
+
+func TestFullResponseClaimsOnlyInvalidationsThatItHas(t *testing.T) {
+	const last = 6
+	for _, hasSkipped := range []bool{false, true} {
+		l, peer, got := newTestLog(), newTestLog(), make(map[uint64]bool)
+		l.toCache = func(i *Invalidation) { got[i.Seq] = true }
+		for seq := uint64(1); seq <= last; seq++ {
+			peer.apply(NewInvalidation(ID{other, seq}, "c", slices.Repeat([]string{"k"}, wire.MaxKeys)))
+		}
+		if hasSkipped {
+			applyAll(l, other, last)
+			l.skip(l.openGaps(0))
+		}
+		responses := 0
+		for more := true; more; responses++ {
+			_, more = merge(t, l, peer.respond(l.appliedFor(nil), nil, false))
+		}
+		if len(got) != last || responses != 3 {
+			t.Errorf("skipped: %t: %d responses bring %v, want 3 that bring all %d", hasSkipped, responses, got, last)
+		}
+	}
+}
+
+func TestResponseIsIncompleteWhileOnlyForgottenIDsAreBeyondWatermark(t *testing.T) {
+	l, peer := newTestLog(), newTestLog()
+	for seq := uint64(2); seq <= 2*maxOutOfOrder+2; seq += 2 {
+		applyAll(peer, other, seq)
+	}
+	for _, each := range []*log{l, peer} {
+		each.flush(ofAnyCache(seqRange{other, 1, 2 * maxOutOfOrder}), func() {})
+	}
+	applyAll(peer, third, 2)
+	for range 100 { // the order of a map varies
+		if !peer.respond(l.appliedFor(nil), nil, false).GetIncomplete() {
+			t.Fatal("the response is complete without the last invalidation")
+		}
+	}
+}
+
+func TestSyncPassesOverNumbersThatPeerHasSkippedOrLeftOut(t *testing.T) {
+	l, peer := newTestLog(), newLog(third, func(*Invalidation) {})
+	applyAll(l, other, 1)
+	applyAll(peer, other, 1, 3)
+	peer.skip(peer.openGaps(0))
+	peer.leaveOut(5)
+	merge(t, l, peer.respond(l.appliedFor(nil), nil, false))
+	if !l.covers(peer.appliedFor(nil)) || l.applied(ID{other, 2}) {
+		t.Errorf("the log has %+v, want %+v", l.appliedFor(nil), peer.appliedFor(nil))
+	}
+}
+
+func TestNewProcessBeginsBeforeRecentInvalidationsInAnyOrder(t *testing.T) {
+	peer := newTestLog()
+	applyAll(peer, other, 1)
+	applyAll(oldLog(peer), other, 3, 2, 4)
+	if got := startOf(t, peer).of(other); got != 1 {
+		t.Errorf("it begins after number %d, want 1", got)
+	}
+}
+
+func TestSyncWithWriterGoesOnBeyondFullResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, a, b := newCluster(t)
+		for range 6 {
+			b.Apply(b.Draw("c", slices.Repeat([]string{"other"}, wire.MaxKeys)))
+		}
+		a.missRemoveBy(b)
+		if err := a.CatchUp(b.url); err != nil || a.holds("k") {
+			t.Errorf("CatchUp = %v, and the key is held: %t; want nil and false", err, a.holds("k"))
+		}
+	})
+}
+
+// An invalidation that is applied out of order moves no watermark, and a watermark may move without a new invalidation.
+func TestPeerIsAskedForTheRestAfterEitherKindOfProgress(t *testing.T) {
+	for name, w := range map[string]*wire.SyncResponse{
+		"an invalidation": {Invalidations: []*wire.Invalidation{invalidationOf(other, 2).toWire()}, Through: VersionVector{{third, 1}}.ToWire()},
+		"a watermark":     {Through: VersionVector{{other, 1}, {third, 1}}.ToWire()},
+	} {
+		l := newTestLog()
+		applyAll(l, third, 1)
+		w.Incomplete = true
+		if _, more := merge(t, l, w); !more {
+			t.Errorf("the peer is not asked again after it has sent %s", name)
+		}
+	}
+}

@@ -1,0 +1,193 @@
+package invalidation
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// missRemoveBy makes a process hold the key "k", and applies its Remove only in another process.
+func (p *process) missRemoveBy(remover *process) {
+	p.store("k")
+	remover.Apply(remover.Draw("c", []string{"k"}))
+}
+
+// Without gossip, nothing else tells a process that it was cut off and is back.
+func TestQuietProcessWithListCatchesUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, a, b := newCluster(t)
+		a.peers.SetSource(peers.List)
+		b.antiEntropy.stop()
+		a.missRemoveBy(b)
+		if time.Sleep(3 * time.Second); a.holds("k") {
+			t.Error("the process has not caught up within 3 seconds")
+		}
+	})
+}
+
+func TestProcessWithListIsFencedUntilItHasTriedItsPeers(t *testing.T) {
+	for _, source := range []peers.Source{peers.Gossip, peers.List} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{t: t}
+			p, peer := c.start(), c.start()
+			peer.silent.Store(true)
+			p.peers.SetSource(source)
+			p.setMembers(peer)
+			if got, want := p.fence.IsUpSinceStart(), source == peers.List; got != want {
+				t.Errorf("at the start the fence is up: %t, want %t", got, want)
+			}
+			if time.Sleep(time.Second); p.fence.IsUp() {
+				t.Error("a silent peer keeps the fence up")
+			}
+		})
+	}
+}
+
+// A single peer may have been away for just as long.
+func TestResumedProcessNeedsSeveralResponsesInLargeCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{t: t}
+		all := make([]*process, 1+fewPeers)
+		for i := range all {
+			all[i] = c.start()
+			all[i].BootstrapAlone()
+			all[i].silent.Store(i >= fenceResponses)
+		}
+		meet(all...)
+		all[0].fence.pause()
+		if time.Sleep(time.Second); !all[0].fence.IsUp() {
+			t.Error("too few responses have lowered the fence")
+		}
+		all[fenceResponses].silent.Store(false)
+		if time.Sleep(time.Second); all[0].fence.IsUp() {
+			t.Error("enough responses have not lowered the fence")
+		}
+	})
+}
+
+// Such a peer will not send its next invalidations.
+func TestSyncFailsWithPeerThatDoesNotKnowProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, _ := newCluster(t)
+		if err := a.CatchUp(c.start().url); !errors.Is(err, errUnknown) {
+			t.Errorf("CatchUp = %v, want %v", err, errUnknown)
+		}
+	})
+}
+
+func TestSyncFailsWithMalformedResponse(t *testing.T) {
+	tooMany := &wire.VersionVector{Boots: make([]uint64, MaxBoots+1)}
+	skipping := func(numbers ...uint64) *wire.VersionVector {
+		return &wire.VersionVector{Detail: &wire.Detail{Skipped: numbers}}
+	}
+	for name, response := range map[string]*wire.SyncResponse{
+		"an empty invalidation":         {Invalidations: []*wire.Invalidation{{}}},
+		"too many processes":            {Through: tooMany},
+		"half a range":                  {Applied: skipping(9, 1)},
+		"a range from 0":                {Applied: skipping(9, 0, 1)},
+		"a range backwards":             {Start: skipping(9, 2, 1)},
+		"the whole list is refused too": {Differs: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, a, b := newCluster(t)
+			c.editResponses(func(_, _ string, m *wire.Response) { m.Sync = response })
+			if err := a.CatchUp(b.url); !errors.Is(err, wire.ErrMalformed) {
+				t.Errorf("%s: CatchUp = %v, want %v", name, err, wire.ErrMalformed)
+			}
+		})
+	}
+}
+
+func TestGapIsSkippedSoonOnlyIfAllPeersLackIt(t *testing.T) {
+	for name, tt := range map[string]struct {
+		isSilent, isIncomplete bool
+	}{
+		"all answer":                      {},
+		"one is silent":                   {isSilent: true},
+		"one cannot send all that it has": {isSilent: true, isIncomplete: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p, peer, last := threeMembers(t)
+				peer.antiEntropy.stop()
+				last.antiEntropy.stop()
+				last.silent.Store(tt.isSilent)
+				p.cluster.editResponses(func(_, _ string, m *wire.Response) { m.Sync.Incomplete = tt.isIncomplete })
+				p.store("k")
+				missed := ID{99, 1}
+				applyAll(p.log, missed.Boot, 2)
+				if time.Sleep(2 * GapTimeout); p.Reached(missed) == tt.isSilent || (p.Stats().Lag > 0) != tt.isSilent {
+					t.Errorf("the gap is closed early: %t, and the lag is %v", p.Reached(missed), p.Stats().Lag)
+				}
+				if time.Sleep(lossTimeout); !p.Reached(missed) || p.holds("k") == tt.isIncomplete {
+					t.Errorf("the gap is closed: %t, and the cache is kept: %t; want true and %t", p.Reached(missed), p.holds("k"), !tt.isIncomplete)
+				}
+			})
+		})
+	}
+}
+
+func TestCacheIsEmptiedIfOnlySilentPeerMayHaveLostInvalidation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, peer, last := threeMembers(t)
+		last.silent.Store(true)
+		peer.log.maxEntries = 0
+		p.missRemoveBy(peer)
+		if err := p.CatchUp(peer.url); err != nil || p.holds("k") {
+			t.Errorf("CatchUp = %v, and the key is held: %t; want nil and false", err, p.holds("k"))
+		}
+	})
+}
+
+// Neither process syncs by itself any more when the last invalidation is a minute old.
+func TestReturnedPeerCatchesUpWithOldInvalidation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		c.down.Store(true)
+		b.missRemoveBy(a)
+		time.Sleep(TombstoneTTL + 2*SyncInterval)
+		c.down.Store(false)
+		a.PeerJoined(b.url)
+		if synctest.Wait(); b.holds("k") {
+			t.Error("the peer has not caught up")
+		}
+	})
+}
+
+// The peer's log loses invalidations between two responses. So the second brings no progress by itself, and has more behind its gap.
+func TestSyncGoesOnAfterFlush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := newCluster(t)
+		applied := VersionVector{{99, 3}}.ToWire()
+		responses := []*wire.SyncResponse{
+			{Applied: applied},
+			{Applied: applied, Pruned: []*wire.Range{{Boot: 99, First: 1, Last: 2}}},
+			{Applied: applied, Invalidations: []*wire.Invalidation{invalidationOf(99, 3).toWire()}},
+		}
+		c.editResponses(func(_, to string, m *wire.Response) {
+			if to == a.url && len(responses) > 0 {
+				m.Sync, responses = responses[0], responses[1:]
+			}
+		})
+		if err := a.CatchUp(b.url); err != nil || !a.Applied(ID{99, 3}) {
+			t.Errorf("CatchUp = %v, and the last invalidation is applied: %t; want nil and true", err, a.Applied(ID{99, 3}))
+		}
+	})
+}
+
+func TestFailedSyncTurnsToSecondPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, peer, unreachable := threeMembers(t)
+		p.cluster.split(p.url, unreachable.url)
+		for range 30 { // the first peer is a random one
+			p.missRemoveBy(peer)
+			if p.antiEntropy.syncRandom(); p.holds("k") {
+				t.Fatal("the process has not caught up")
+			}
+		}
+	})
+}

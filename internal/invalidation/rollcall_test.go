@@ -1,0 +1,64 @@
+package invalidation
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/peers"
+)
+
+func TestRollCallReleasesPeerThatOnlyAnotherMemberHadNamed(t *testing.T) {
+	for _, isNonMember := range []bool{false, true} { // whose recipients may be outdated, so that a roll call proves nothing
+		synctest.Test(t, func(t *testing.T) {
+			c, a, b := newCluster(t)
+			silent := c.start()
+			silent.silent.Store(true)
+			if b.setMembers(a, silent); isNonMember {
+				a.BecomeNonMember(a.env)
+			}
+			time.AfterFunc(100*time.Millisecond, func() { b.peers.Report(silent.url, 0, peers.Dropped) })
+			if err := a.remove(t.Context(), "k"); (err != nil) != isNonMember {
+				t.Errorf("no member: %t: remove = %v", isNonMember, err)
+			}
+		})
+	}
+}
+
+func TestRollCallReleasesSilentPeerThatIsNotOnList(t *testing.T) {
+	for _, wasListed := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{t: t}
+			a, silent := c.start(), c.start()
+			silent.silent.Store(true)
+			a.peers.SetSource(peers.List)
+			if wasListed {
+				a.setMembers(silent)
+				a.peers.SetMembers(nil)
+			} else {
+				a.peers.Greeted(silent.url, silent.log.boot)
+				a.peers.Synced(silent.url)
+			}
+			time.Sleep(peers.RecentTime - time.Second)
+			began := time.Now()
+			if err := a.remove(t.Context(), "k"); err != nil || time.Since(began) < time.Second {
+				t.Errorf("was listed: %t: remove = %v after %v, want nil, but not within a second", wasListed, err, time.Since(began))
+			}
+		})
+	}
+}
+
+// The peer has answered a roll call, in which it has not named itself because it is joining.
+func TestRollCallReleasesNoRecipient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, a, b := newCluster(t)
+		b.BecomeNonMember(b.env)
+		b.setMembers(a, b.cluster.start()) // so that it sends its list
+		call := newAcks(a.url, false, a.Recipients(), 1)
+		time.Sleep(time.Millisecond)
+		a.runRollCall()
+		if a.releaseDropped(call); call.isDone() {
+			t.Error("the call no longer waits for the peer")
+		}
+	})
+}
