@@ -6,7 +6,6 @@ import (
 	"testing/synctest"
 
 	"github.com/peercache/peercache/internal/invalidation"
-	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -21,18 +20,7 @@ func TestLoadAfterMereHintIsAnsweredWithoutTTL(t *testing.T) {
 	for name, hasArrived := range map[string]bool{"the asker has the invalidation": true, "both have only a hint": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				sim := newSimulation(0, sound)
-				sim.cfg.Load = func(context.Context, []string) []Loaded { return []Loaded{{Value: store.Value{Bytes: "v"}}} }
-				owner, asker := newProcess(sim, 0, 1), newProcess(sim, 1, 2)
-				sim.processes = []*process{owner, asker}
-				for _, p := range sim.processes {
-					p.inv.BootstrapAlone()
-					p.learn(only(0) | only(1))
-					t.Cleanup(func() {
-						sim.kill(p)
-						p.work.Wait()
-					})
-				}
+				owner, asker := newPair(t)
 				id := invalidation.ID{Boot: 7, Seq: 1}
 				if hasArrived {
 					asker.inv.Apply(invalidation.NewInvalidation(id, "c", []string{"page", "user"}))
@@ -42,15 +30,34 @@ func TestLoadAfterMereHintIsAnsweredWithoutTTL(t *testing.T) {
 					Cache: []byte("c"), Keys: [][]byte{[]byte("page")},
 					MinVersions: []*wire.MinVersion{{Version: invalidation.VersionVector{id}.ToWire()}},
 				}, &r)
-				for sim.settle(); len(sim.bag) > 0; sim.settle() { // the owner syncs with the asker
-					m := sim.bag[0]
-					sim.bag = sim.bag[1:]
-					sim.pass(m)
-				}
-				if len(r.answers) != 1 || r.answers[0].Value != "v" || (r.answers[0].TTL > 0) != hasArrived {
+				owner.sim.deliverAll() // the owner syncs with the asker
+				if len(r.answers) != 1 || r.answers[0].Value != "loaded" || (r.answers[0].TTL > 0) != hasArrived {
 					t.Errorf("the answers are %+v and the response %v, want the value, with a TTL: %t", r.answers, r.response, hasArrived)
 				}
 			})
+		})
+	}
+}
+
+// The asker's Remove may have returned, and the loader could read another of its keys.
+func TestHintWithoutSyncStartsNoLoad(t *testing.T) {
+	for name, prevent := range map[string]func(owner *process, hello *wire.Hello){
+		"the sync fails":            func(owner *process, _ *wire.Hello) { owner.side = 1 },
+		"the asker is no member":    func(_ *process, hello *wire.Hello) { hello.State = wire.State_LEAVING },
+		"the asker is no recipient": func(owner *process, _ *wire.Hello) { owner.learn(only(0)) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			owner, asker := newPair(t)
+			s := owner.session(asker, nil)
+			prevent(owner, s.peer)
+			var r waitingReply
+			s.Get(&transport.Get{
+				Cache: []byte("c"), Keys: [][]byte{[]byte("page")},
+				MinVersions: []*wire.MinVersion{{Version: invalidation.VersionVector{{Boot: 7, Seq: 1}}.ToWire()}},
+			}, &r)
+			if owner.sim.deliverAll(); r.response.GetStatus() != wire.Status_BEHIND {
+				t.Errorf("%s: the answers are %+v and the response %v, want BEHIND", name, r.answers, r.response)
+			}
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -237,4 +238,96 @@ func TestSetIsRefusedWhileOwnerIsBehind(t *testing.T) {
 		p.inv.Fence().Open(clock.Now())
 		refused("after a pause", nil)
 	})
+}
+
+// readStatuses returns the statuses of a Get and a Peek of the key "k" in a cache.
+func readStatuses(s *Session, cache string) [2]wire.Status {
+	var get, peek waitingReply
+	keys := [][]byte{[]byte("k")}
+	s.Get(&transport.Get{Cache: []byte(cache), Keys: keys}, &get)
+	s.Do(&wire.Request{Cache: cache, Op: &wire.Request_Peek{Peek: &wire.Peek{Keys: keys}}}, &peek)
+	time.Sleep(invalidation.FencePatience)
+	synctest.Wait()
+	return [2]wire.Status{get.response.GetStatus(), peek.response.GetStatus()}
+}
+
+func TestReadsOfPeerAreRefusedUntilProcessHasCaughtUp(t *testing.T) {
+	for _, wasPaused := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			owner, asker := newPair(t)
+			plant(owner.cache, "k", "removed", time.Hour)
+			missed := asker.inv.Draw("c", []string{"k"})
+			asker.inv.Apply(missed)
+			horizon := invalidation.VersionVector{missed.ID}
+			if wasPaused {
+				horizon = nil
+				owner.resume()
+			}
+			s := owner.session(asker, horizon.ToWire())
+			for _, want := range []wire.Status{wire.Status_BEHIND, wire.Status_OK} {
+				if got := readStatuses(s, "c"); got != [2]wire.Status{want, want} {
+					t.Errorf("paused: %t: Get and Peek have the statuses %v, want %v", wasPaused, got, want)
+				}
+				owner.sim.deliverAll()
+			}
+		})
+	}
+}
+
+// Neither gets invalidations, so the request cannot say which ones the value must be newer than.
+func TestNonMemberRefusesReadsOfNonMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		owner, asker := newPair(t)
+		plant(owner.cache, "k", "v", time.Hour)
+		owner.enter(lifecycle.Draining)
+		s := owner.session(asker, nil)
+		s.peer.State = wire.State_LEAVING
+		if got := readStatuses(s, "c"); got != [2]wire.Status{wire.Status_NOT_OWNER, wire.Status_NOT_OWNER} {
+			t.Errorf("Get and Peek have the statuses %v, want NOT_OWNER", got)
+		}
+	})
+}
+
+func TestSessionAnswersFromItsLastCacheOnlyIfThatIsNamedAndOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		owner, asker := newPair(t)
+		s, unknown := owner.session(asker, nil), [2]wire.Status{wire.Status_UNKNOWN_CACHE, wire.Status_UNKNOWN_CACHE}
+		readStatuses(s, "c")
+		if got := readStatuses(s, "other"); got != unknown {
+			t.Errorf("another cache has the statuses %v, want %v", got, unknown)
+		}
+		owner.cache.Close()
+		successor := NewShared(testConfig(), owner.caches)
+		defer successor.Close()
+		if plant(successor, "k", "new", time.Hour); ask(s, transport.Get{}, "k").Value != "new" {
+			t.Error("the closed cache has answered in place of its successor")
+		}
+	})
+}
+
+// It would count as empty, and so as applied.
+func TestMalformedHorizonIsRefused(t *testing.T) {
+	p := newLoneProcess(t, func(*Config) {})
+	if err := p.session(p, nil).Require(&wire.VersionVector{Detail: &wire.Detail{Skipped: []uint64{1}}}); !errors.Is(err, wire.ErrMalformed) {
+		t.Errorf("Require = %v, want %v", err, wire.ErrMalformed)
+	}
+}
+
+// A Set has gone on to the next owner, where the asker has to look too.
+func TestProcessThatTakesNoSetsDeniesNoValue(t *testing.T) {
+	for _, isJoining := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			sim := newSimulation(0, sound)
+			sim.loadsAtCall = true
+			p := newProcess(sim, 0, 1)
+			defer sim.kill(p)
+			if isJoining { // otherwise it has not synced yet
+				p.inv.BootstrapAlone()
+				p.enter(lifecycle.Joining)
+			}
+			if a := ask(p.session(p, nil), transport.Get{}, "k"); a.Status != wire.Status_NOT_OWNER {
+				t.Errorf("joining: %t: the answer is %+v, want NOT_OWNER", isJoining, a)
+			}
+		})
+	}
 }

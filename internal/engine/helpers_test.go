@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -120,3 +121,41 @@ func startCall(t *testing.T, c *Cache, key string, how store.How) *store.Call {
 }
 
 func in(d time.Duration) int64 { return clock.Now() + int64(d) }
+
+// newPair returns two members. Each owns all keys by its own ring, and loads the value "loaded". Their messages wait for deliverAll.
+func newPair(t *testing.T) (a, b *process) {
+	sim := newSimulation(0, sound)
+	sim.cfg.Load = func(context.Context, []string) []Loaded { return []Loaded{{Value: store.Value{Bytes: "loaded"}}} }
+	sim.processes = []*process{newProcess(sim, 0, 1), newProcess(sim, 1, 2)}
+	for _, p := range sim.processes {
+		p.inv.BootstrapAlone()
+		p.learn(only(0) | only(1))
+		t.Cleanup(func() {
+			sim.kill(p)
+			p.work.Wait()
+		})
+	}
+	return sim.processes[0], sim.processes[1]
+}
+
+// deliverAll passes messages in order until none is left.
+func (s *simulation) deliverAll() {
+	for s.settle(); len(s.bag) > 0; s.settle() {
+		m := s.bag[0]
+		s.bag = s.bag[1:]
+		s.pass(m)
+	}
+}
+
+// resume makes a process notice that it was paused.
+func (p *process) resume() {
+	p.runsUntil(clock.Now() - 1)
+	p.inv.Fence().Open(clock.Now())
+}
+
+// enter changes the stage of a process, and leaves the owners as they are.
+func (p *process) enter(stage lifecycle.Stage) {
+	r := *p.ring.Load()
+	r.Stage, r.Version = stage, r.Version+1
+	p.ring.Store(&r)
+}

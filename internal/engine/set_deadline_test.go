@@ -51,3 +51,31 @@ func TestSetThatIsRefusedUntilItsDeadlineFails(t *testing.T) {
 		}
 	})
 }
+
+// The owner's refusal may name a Remove that was called after Set had returned.
+func TestSetIsNotRepeatedAfterItsCallerHasGone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newLoneProcess(t, func(*Config) {})
+		owner := &overtakenOwner{Cluster: p.cache.own.cluster, roundTrip: 30 * time.Millisecond}
+		p.cache.own.cluster = owner
+		p.see(only(1))
+		ctx, cancel := context.WithTimeout(t.Context(), owner.roundTrip*3/2)
+		defer cancel()
+		_ = p.cache.Set(ctx, "k", store.Value{Bytes: "v"}, time.Minute)
+		if time.Sleep(2 * invalidation.AckTimeout); owner.refusals.Load() != 2 {
+			t.Errorf("the value was sent %d times, want twice, both while the caller waited", owner.refusals.Load())
+		}
+	})
+}
+
+func TestRefusedSetAlsoNamesSilentPeers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, silent := newPair(t)
+		p.cache.own.cluster = &overtakenOwner{Cluster: p.cache.own.cluster, roundTrip: 30 * time.Millisecond}
+		p.see(only(2))
+		err := p.cache.Set(t.Context(), "k", store.Value{Bytes: "v"}, time.Minute)
+		if partial, ok := errors.AsType[*invalidation.UnacknowledgedError](err); !ok || partial.Peers[silent.url] == nil {
+			t.Errorf("Set = %v, want it to name %s", err, silent.url)
+		}
+	})
+}
