@@ -27,9 +27,14 @@ func (noPeerAnswers) RoundTrip(*http.Request) (*http.Response, error) {
 // newTestNode returns a node that has no socket, and reaches no peer.
 func newTestNode(t *testing.T) *Node {
 	t.Helper()
+	return newTestNodeAt(t, "127.0.0.1:8080", noPeerAnswers{})
+}
+
+func newTestNodeAt(t *testing.T, host string, toPeers http.RoundTripper) *Node {
+	t.Helper()
 	n, err := New(Config{
-		URL: &url.URL{Scheme: "http", Host: "127.0.0.1:8080"}, Cluster: "test", Weight: 1,
-		Insecure: true, Transport: noPeerAnswers{}, Logger: slog.New(slog.DiscardHandler),
+		URL: &url.URL{Scheme: "http", Host: host}, Cluster: "test", Weight: 1,
+		Insecure: true, Transport: toPeers, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -62,6 +67,13 @@ func get(ctx context.Context, c *engine.Cache, key string) error {
 func nodeWithPeers(t *testing.T, others ...string) *Node {
 	t.Helper()
 	n := newTestNode(t)
+	setPeers(t, n, others...)
+	return n
+}
+
+// setPeers gives a node the list of itself and these other URLs.
+func setPeers(t *testing.T, n *Node, others ...string) {
+	t.Helper()
 	t.Cleanup(func() { _ = n.Leave(t.Context()) }) // the context has ended, so this stops the node
 	members := []membership.Member{{URL: n.self.URL, Weight: 1, State: membership.Active}}
 	for _, url := range others {
@@ -70,7 +82,6 @@ func nodeWithPeers(t *testing.T, others ...string) *Node {
 	if err := n.SetPeers(members); err != nil {
 		t.Fatal(err)
 	}
-	return n
 }
 
 // A stageView is what peers and callers notice of a node's stage.
@@ -175,6 +186,19 @@ func TestNodeWithoutGossipVouchesForNobody(t *testing.T) {
 		source := nodeWithPeers(t).discovery.source()
 		if got, _ := source.Vouch(t.Context(), &wire.Hello{State: wire.State_JOINING}); got != wire.Status_BUSY {
 			t.Errorf("Vouch = %v, want %v", got, wire.Status_BUSY)
+		}
+	})
+}
+
+// Its peers go on, and send it no more invalidations.
+func TestOnlyMemberWithoutPeersKeepsItsEntriesAfterAbruptLeave(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		for want, n := range map[lifecycle.Stage]*Node{lifecycle.LeftLast: nodeWithPeers(t), lifecycle.Left: nodeWithPeers(t, peerURL)} {
+			if _ = n.Leave(ended); n.current.stage() != want {
+				t.Errorf("the stage is %v, want %v", n.current.stage(), want)
+			}
 		}
 	})
 }

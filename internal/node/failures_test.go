@@ -1,0 +1,134 @@
+package node
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// A scriptedPeer is a node that answers each request for its members as a test says. It is also the way to that node.
+type scriptedPeer struct {
+	*Node
+	response *wire.Response
+	broken   atomic.Pointer[syscall.Errno] // the error of all requests, unless it is nil
+}
+
+const peerURL = "http://127.0.0.1:8081"
+
+// nodeWithScriptedPeer returns a node whose list has one other process.
+func nodeWithScriptedPeer(t *testing.T) (*Node, *scriptedPeer) {
+	t.Helper()
+	peer := &scriptedPeer{Node: newTestNodeAt(t, "127.0.0.1:8081", noPeerAnswers{}), response: new(wire.Response)}
+	peer.handshake.newSession = func(hello *wire.Hello) transport.Session { return scriptedSession{peer.newSession(hello), peer} }
+	n := newTestNodeAt(t, "127.0.0.1:8080", peer)
+	setPeers(t, peer.Node)
+	setPeers(t, n, peerURL)
+	n.peers.Greeted(peerURL, peer.self.Boot)
+	synctest.Wait()
+	return n, peer
+}
+
+func (p *scriptedPeer) RoundTrip(req *http.Request) (*http.Response, error) {
+	if req.URL.Host != p.URL().Host {
+		return nil, syscall.ECONNREFUSED
+	}
+	if err := p.broken.Load(); err != nil {
+		return nil, *err
+	}
+	recorder := httptest.NewRecorder()
+	p.requests.ServeHTTP(recorder, req)
+	return recorder.Result(), nil
+}
+
+type scriptedSession struct {
+	transport.Session
+	peer *scriptedPeer
+}
+
+func (s scriptedSession) Do(req *wire.Request, r transport.Reply) {
+	if req.GetMembers() == nil {
+		s.Session.Do(req, r)
+		return
+	}
+	r.Respond(&wire.Response{Status: s.peer.response.GetStatus(), List: s.peer.response.GetList()})
+}
+
+func TestProcessOffTheListIsAwaitedUntilItStopsServing(t *testing.T) {
+	says := func(status wire.Status) func(*Node, *scriptedPeer) {
+		return func(_ *Node, p *scriptedPeer) { p.response.Status = status }
+	}
+	lists := func(bootOffset uint64, state wire.State) func(*Node, *scriptedPeer) {
+		return func(_ *Node, p *scriptedPeer) {
+			p.response.List = []*wire.Member{{Boot: p.self.Boot + bootOffset, State: state}}
+		}
+	}
+	for name, tt := range map[string]struct {
+		prepare   func(*Node, *scriptedPeer)
+		isAwaited bool
+	}{
+		"it is active":              {lists(0, wire.State_ACTIVE), true},
+		"it is leaving":             {lists(0, wire.State_LEAVING), false},
+		"another member is leaving": {lists(1, wire.State_LEAVING), true},
+		"it is busy":                {says(wire.Status_BUSY), true},
+		"it has left":               {func(_ *Node, p *scriptedPeer) { _ = p.Leave(p.ctx) }, false},
+		"it leaves after its hello": {says(wire.Status_DRAINING), false},
+		"its predecessor has left": {func(n *Node, p *scriptedPeer) {
+			n.peers.Greeted(peerURL, p.self.Boot+1)
+			n.rings.refresh(n.peers.View())
+			_ = p.Leave(p.ctx)
+		}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n, peer := nodeWithScriptedPeer(t)
+				isAwaited := func() bool { return slices.Contains(n.invalidations.Recipients().Peers, peerURL) }
+				tt.prepare(n, peer)
+				setPeers(t, n)
+				if synctest.Wait(); isAwaited() != tt.isAwaited {
+					t.Errorf("invalidations wait for it: %t, want %t", isAwaited(), tt.isAwaited)
+				}
+				for _, err := range []syscall.Errno{syscall.ECONNRESET, syscall.ECONNREFUSED} { // it ends
+					peer.broken.Store(&err)
+					time.Sleep(time.Second)
+				}
+				if isAwaited() {
+					t.Error("invalidations wait for it, although its URL refuses connections")
+				}
+			})
+		})
+	}
+}
+
+// The list may have dropped it because the network is cut.
+func TestSilentProcessOffTheListMayBeCutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := nodeWithPeers(t, peerURL)
+		setPeers(t, n)
+		if time.Sleep(2 * peers.RecentTime); !n.peers.View().MayBeSplit() || !n.expectsOthers() {
+			t.Errorf("MayBeSplit = %t, and the node expects others: %t; want both", n.peers.View().MayBeSplit(), n.expectsOthers())
+		}
+	})
+}
+
+// Invalidations have not waited for it meanwhile.
+func TestNodeSyncsAtOnceWithPeerThatWasTakenForEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, peer := nodeWithScriptedPeer(t)
+		n.invalidations.Apply(n.invalidations.Draw("c", nil))
+		missed := peer.invalidations.Draw("c", nil)
+		peer.invalidations.Apply(missed)
+		n.failures.verdictChanged(peerURL)
+		if synctest.Wait(); !n.invalidations.Applied(missed.ID) {
+			t.Error("the two have not synced")
+		}
+	})
+}
