@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"slices"
@@ -139,4 +140,40 @@ func TestVouchConnectsOnlyToKnownProcesses(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Invalidations for the URL may go to the other process.
+func TestProcessThatYieldsItsURLDoesNotBecomeActiveAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		host := new(fakeHost)
+		g := withoutMemberlist(t, host, slog.DiscardHandler)
+		g.members.yieldTo(mustPut(t, g.members, Member{URL: g.members.self().URL, Weight: 1, Boot: 1, State: Active}, "127.0.0.1:7947"))
+		a := newAdmission(g)
+		a.setContact("")
+		time.AfterFunc(2*refusalTTL, g.end)
+		if a.run(); g.members.self().State != Joining || len(host.learned) > 0 {
+			t.Errorf("its state is %d, and it has learned from %q; want %d and nobody", g.members.self().State, host.learned, Joining)
+		}
+	})
+}
+
+// Until then their Removes go to its predecessor.
+func TestSuccessorBecomesActiveOnlyWhenMembersKnowIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		isKnown := make(chan struct{})
+		g := withoutMemberlist(t, &fakeHost{
+			probe: func(string, State) (uint64, error) { return 1, nil },
+			heed:  func(context.Context, string, State) bool { <-isKnown; return true },
+		}, slog.DiscardHandler)
+		mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "127.0.0.2:7946")
+		g.succeeds.Store(true)
+		a := newAdmission(g)
+		a.setContact("")
+		go a.run()
+		if synctest.Wait(); g.members.self().State != Joining {
+			t.Error("it is active before the member has answered")
+		}
+		close(isKnown)
+		<-a.active
+	})
 }

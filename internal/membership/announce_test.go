@@ -1,10 +1,13 @@
 package membership
 
 import (
+	"context"
 	"encoding/binary"
+	"log/slog"
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache/internal/testflag"
@@ -103,5 +106,18 @@ func TestChangeArrivesThoughMemberlistLosesIt(t *testing.T) {
 	}
 	if missed > 2 { // the repeated message may be lost in the same way, once in thousands
 		t.Errorf("%d of %d changes did not reach all members, want at most 2", missed, 10*rounds)
+	}
+}
+
+// A process whose leave is heeded stops answering at once, so a process that was not told would fail its Removes.
+func TestLeaveIsNotHeededWhileProcessCannotBeTold(t *testing.T) {
+	for name, url := range map[string]string{"it has the same URL": "http://127.0.0.1:8080", "it is rejected": "http://10.0.0.9:8080"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := withoutMemberlist(t, &fakeHost{heed: func(context.Context, string, State) bool { return true }}, slog.DiscardHandler)
+			gossiped(Member{URL: url, Weight: 1, Boot: 1, State: Active}, "127.0.0.1:7947")(g.members)
+			if join, leave := g.tell(Active, time.Second), g.tell(Leaving, time.Second); !join || leave {
+				t.Errorf("%s: the join is heeded: %t, and the leave: %t; want true and false", name, join, leave)
+			}
+		})
 	}
 }

@@ -2,11 +2,14 @@ package membership
 
 import (
 	"context"
+	"log/slog"
 	"net"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // An examiner is a process with its host. It examines the suspect, and a witness is a member too.
@@ -140,4 +143,36 @@ func TestOnlyItsOwnAnswerRevokesVerdict(t *testing.T) {
 			t.Errorf("the process answers probes; ended: %t, and the host was told %d times, want once", e.hasEnded(suspectURL), e.verdicts.Load())
 		}
 	})
+}
+
+// Otherwise Removes would wait for the second of two processes that are killed together.
+func TestExaminationOfOneURLDelaysNoOther(t *testing.T) {
+	l, second := sampleList(t), Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 2, State: Active}
+	mustPut(t, l, followed(), followedAddr)
+	mustPut(t, l, second, "10.0.0.2:7946")
+	if !l.setExamined(followed().URL, true) || !l.setExamined(second.URL, true) {
+		t.Error("the examination of one of two URLs does not begin")
+	}
+}
+
+// A member that is lost and has not left may go on making Removes that this process misses.
+func TestLostMemberHasLeftOnlyIfItSaysSoItself(t *testing.T) {
+	left := wire.StatusError(wire.Status_DRAINING, "")
+	for name, tt := range map[string]struct {
+		boot uint64
+		err  error
+		want bool
+	}{
+		"it says so":                 {1, left, true},
+		"it only answers":            {1, nil, false},
+		"an unknown process says so": {0, left, false},
+	} {
+		g := withoutMemberlist(t, &fakeHost{probe: func(string, State) (uint64, error) { return tt.boot, tt.err }}, slog.DiscardHandler)
+		m := Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}
+		g.members.drop(mustPut(t, g.members, m, "127.0.0.2:7946"))
+		g.examine(m.URL)
+		if got := g.members.table.View().Departed(m.URL) != nil; got != tt.want {
+			t.Errorf("%s: it has left: %t, want %t", name, got, tt.want)
+		}
+	}
 }
