@@ -89,6 +89,7 @@ func TestCopyTTLThatIsSetIsHardLimit(t *testing.T) {
 	})
 }
 
+// Each of these changes the ring. calm_test.go has the disturbance that does not.
 func TestCopiesEndWithinTenSecondsOfDisturbance(t *testing.T) {
 	for name, tt := range map[string]struct {
 		nodes   int
@@ -144,13 +145,14 @@ func (c losingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Gossip goes on in this test, so the ring does not change. The process has had no invalidation for minutes.
+// Gossip goes on in this test, so the ring does not change. The process has had no invalidation for minutes, and no peer's sync
+// reaches it. So it has to keep syncing by itself, for the sake of its copy.
 func TestProcessThatNoInvalidationReachesServesOldCopyForTenSecondsAtMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}
 		var blocked atomic.Pointer[string]
 		cluster := cachetest.NewClusterWith(t, 3, func(i int, opts *peercache.NodeOptions) {
-			if i == 2 {
+			if i != 0 {
 				opts.Network = losingWritesTo(&blocked, *opts.Network)
 			}
 		})

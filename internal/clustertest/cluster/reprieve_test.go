@@ -64,3 +64,31 @@ func TestDeadlineBringsNoValueInDoubtBackWithoutLoader(t *testing.T) {
 		}
 	})
 }
+
+// No reload has failed for such a caller. A reprieve would let all other callers get the removed value too.
+func TestCallerThatHasGivenUpGetsNoValueInDoubt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 3)
+		cache := peercache.New("c", func(context.Context, string) (string, time.Duration, error) {
+			time.Sleep(time.Second)
+			return "v", time.Hour, nil
+		}, &peercache.Options{Node: c.Node(0)})
+		key := clustertest.OwnedBy(t, c, cache, "k", 0)
+		if _, err := cache.Get(t.Context(), key); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Second) // each process has synced with a peer
+		c.Partition([]int{0})
+		time.Sleep(15 * time.Second)
+		expired, stop := context.WithTimeout(t.Context(), 0)
+		defer stop()
+		canceled, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Millisecond, cancel)
+		for _, ctx := range []context.Context{expired, canceled} {
+			if got, err := cache.Get(ctx, key); err == nil {
+				t.Errorf("Get = %q, want the error %v", got, ctx.Err())
+			}
+		}
+		time.Sleep(time.Second) // the load ends
+	})
+}
