@@ -37,14 +37,13 @@ type job struct {
 	Replicas  int
 	Garbage   int     // bytes that the service allocates for each request
 	MemLimit  float64 // GOMEMLIMIT as a multiple of MaxBytes; 0 for none
-	Sockets   bool    // the parent connects, to send requests
 }
 
 // A place says where a process is found.
 type place struct {
 	Address string
 	PID     int
-	Socket  string // the address for requests, if the job has Sockets
+	Socket  string // the address for requests
 }
 
 // work runs the job that it reads from in, until in ends.
@@ -127,7 +126,7 @@ func (j job) start(ctx context.Context, messages *json.Decoder, answers *json.En
 		return nil, err
 	}
 	s := &server{cache: c, origin: db, heap: newServiceHeap(j.Garbage)}
-	if s.socket, err = j.announce(ctx, place{Address: c.address, PID: os.Getpid()}, answers); err != nil {
+	if s.socket, err = announce(ctx, place{Address: c.address, PID: os.Getpid()}, answers); err != nil {
 		return nil, err
 	}
 	var addresses []string
@@ -140,11 +139,8 @@ func (j job) start(ctx context.Context, messages *json.Decoder, answers *json.En
 	return s, answers.Encode(true)
 }
 
-// announce tells the parent the place of the process. If the job has sockets, it then waits for the parent to connect.
-func (j job) announce(ctx context.Context, at place, answers *json.Encoder) (socket, error) {
-	if !j.Sockets {
-		return socket{}, answers.Encode(at)
-	}
+// announce tells the parent the place of the process, and waits for the parent to connect.
+func announce(ctx context.Context, at place, answers *json.Encoder) (socket, error) {
 	l, err := listen(ctx)
 	if err != nil {
 		return socket{}, err

@@ -19,19 +19,20 @@ type cluster struct {
 	origin    *origin
 	redis     *program.Child // nil if the store needs none
 	processes []*program.Child
-	pids      []int    // of the processes and of Redis
-	balancer  balancer // has no connections unless the job has Sockets
+	pids      []int // of the processes and of Redis
+	balancer  balancer
 }
 
-// A sample holds the measurements of one turn, of all processes together.
+// A sample holds the measurements of a turn, or the sum of those of a run, of all processes together.
 type sample struct {
 	counts
 	took     time.Duration
 	loads    int64
 	cpu      float64 // seconds; 0 if the system does not tell
-	cores    float64 // that were busy on average, with the harness
 	activity program.Activity
 	resident int64 // bytes at the end; 0 if the system does not tell
+
+	harnessCPU float64 // the part of cpu that the service takes without a cache; set for the report
 }
 
 // start starts the processes, and waits until they know each other. The caller must call stop
@@ -61,10 +62,8 @@ func (c *cluster) start(ctx context.Context, who contender, j job) (err error) {
 		if err := child.Answer(starting, &at); err != nil {
 			return err
 		}
-		if j.Sockets {
-			if err := c.balancer.connect(ctx, at.Socket); err != nil {
-				return err
-			}
+		if err := c.balancer.connect(ctx, at.Socket); err != nil {
+			return err
 		}
 		j.Earlier, c.pids = append(j.Earlier, at.Address), append(c.pids, at.PID)
 	}
@@ -83,18 +82,18 @@ func (c *cluster) start(ctx context.Context, who contender, j job) (err error) {
 }
 
 // serve deals the requests of a batch to the processes in turn, as a load balancer does, and waits
-// until all are answered. Requests that arrive at a rate go by the sockets, if there are any.
+// until all are answered. Requests that arrive at a rate go by the sockets.
 func (c *cluster) serve(b batch) (sample, error) {
 	n := len(c.processes)
 	shares := make([][]request, n)
 	for i, r := range b.Requests {
 		shares[i%n] = append(shares[i%n], r)
 	}
-	onSockets, activity := len(c.balancer.conns) > 0 && b.Callers == 0, program.ActivityOf(c.pids...)
+	onSockets, activity := b.Callers == 0, program.ActivityOf(c.pids...)
 	begin, loads, cpu := time.Now(), c.origin.loads(), program.CPUSeconds(c.pids...)
 	for i, child := range c.processes {
 		share := b
-		share.Requests, share.Interval, share.Delay = shares[i], time.Duration(n)*b.Interval, time.Duration(i)*b.Interval
+		share.Requests = shares[i]
 		share.Age = b.Age * float64(i+1) / float64(n)
 		if onSockets {
 			share.Requests, share.OnSocket = nil, len(shares[i])
@@ -120,7 +119,6 @@ func (c *cluster) serve(b batch) (sample, error) {
 	}
 	s.loads, s.cpu = c.origin.loads()-loads, program.CPUSeconds(c.pids...)-cpu
 	s.took = time.Since(begin)
-	s.cores = s.cpu / s.took.Seconds()
 	s.resident, s.activity = program.ResidentBytes(c.pids...), program.ActivityOf(c.pids...).Since(activity)
 	if s.Failed > 0 && s.Failed == s.Requests {
 		return sample{}, fmt.Errorf("%s: no request succeeded: %s", c.name, s.Error)

@@ -5,7 +5,7 @@
 //	go run ./service -traces DIR   # everything, in about 30 minutes
 //	go run ./service -short        # a smoke test, some seconds
 //	go run ./service -workloads fits -processes 4 -stores peercache,redis-csc
-//	go run ./service -sockets -workloads fits -stores peercache,redis-csc   # requests on sockets, with counts and sums
+//	go run ./service -workloads fits -together -rate 1000 -starts 3   # all stores at the same time, in three runs
 //
 // A scene is a workload, a number of processes and a share of changes, and has a table for each rate. Each
 // store has processes of its own. The stores take turns: in each round, each answers the same
@@ -16,14 +16,14 @@
 //
 // The files:
 //
-//   - workloads.go: the requests.
+//   - workloads.go, steady.go: the requests, and those that bring the caches into the steady state.
 //   - turns.go, cluster.go: the rounds of a scene, and the processes of one store.
+//   - sockets.go: how requests reach a process.
 //   - child.go, serve.go: one process, and how it answers and measures requests.
 //   - heap.go: the garbage that a service makes beside its cache.
 //   - origin.go: the database, which also tells whether a value is old.
 //   - stores.go: the caches, and the names of their files.
 //   - report.go: the tables.
-//   - sockets.go, steady.go, sums.go: what -sockets changes in the arrival of requests, in the workloads, and in the tables.
 package main
 
 import (
@@ -57,7 +57,6 @@ type plan struct {
 	rates          []int // requests per second, of all processes together
 	removes        []int // the same for the workload removes
 	callers        int   // in each process; 0: the requests come at their rate
-	sockets        bool  // requests arrive on sockets, in the steady state
 	together       bool  // the stores have their turns at the same time
 	starts, rounds int
 	settle         time.Duration
@@ -109,9 +108,9 @@ func (p *plan) parse(args []string) error {
 	program.BuildsFlag(flags, &builds)
 	flags.StringVar(&p.traces, "traces", "", "`directory` that has "+oltpFile+", for the workload oltp")
 	flags.IntVar(&p.callers, "callers", 0, "make the same requests at full speed, by this `number` of callers in each process")
-	flags.BoolVar(&p.sockets, "sockets", false, "let requests arrive on sockets, begin in the steady state, give all turns equal changes, and also print counts and sums")
+	flags.Bool("sockets", true, "deprecated, and without effect: requests always arrive on sockets, except with -callers")
 	flags.BoolVar(&p.together, "together", false, "give all stores their turns at the same time, so that a change of the machine's speed affects all alike")
-	flags.IntVar(&p.starts, "starts", 1, "how often the processes are started; each start has its own rounds")
+	flags.IntVar(&p.starts, "starts", 1, "`number` of runs, each with new processes and its own rounds")
 	flags.IntVar(&p.rounds, "rounds", 5, "`number` of rounds")
 	flags.DurationVar(&p.settle, "settle", time.Minute, "the least time from the start to the first round; for a minute after a join, peercache asks previous owners before it loads")
 	flags.IntVar(&p.warm, "warm", 200_000, "`number` of requests at full speed before the first round")
@@ -139,8 +138,8 @@ func (p *plan) parse(args []string) error {
 		return errors.New("-rate, -removes, -starts, -rounds, -mib, -processes and -time must be positive")
 	case min(p.callers, p.warm, p.garbage) < 0 || min(p.settle, p.lead) < 0:
 		return errors.New("-callers, -warm, -garbage, -settle and -lead must not be negative")
-	case p.callers > 0 && (p.sockets || p.together):
-		return errors.New("-callers measures one store at full speed: leave out -sockets and -together")
+	case p.callers > 0 && p.together:
+		return errors.New("-callers measures one store at full speed: leave out -together")
 	case p.replicas < 0 || p.replicas > 2:
 		return errors.New("-replicas must be 0, 1 or 2")
 	}

@@ -140,7 +140,7 @@ func TestMissingRedisAndTraceAreReported(t *testing.T) {
 func TestRunRejectsInvalidArguments(t *testing.T) {
 	for _, args := range []string{
 		"-stores none", "-workloads fits,", "-processes 4,0", "-writes 101", "-writes NaN", "-memlimit 0.5", "-rate 0", "-rounds 0", "-time 0s",
-		"-lead -1s", "-removes 30,0", "-garbage -1", "-replicas 3", "-mib 0", "-sockets -callers 1", "-together -callers 1",
+		"-lead -1s", "-removes 30,0", "-garbage -1", "-replicas 3", "-mib 0", "-together -callers 1",
 		"-with missing", "-workloads oltp -traces missing", "surplus",
 	} {
 		if err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard); err == nil {

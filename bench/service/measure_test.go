@@ -3,12 +3,14 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -20,6 +22,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/user"
 )
 
@@ -35,6 +38,24 @@ func newOrigin(t *testing.T, rows int) *origin {
 		}
 	})
 	return db
+}
+
+// serveAlone lets a server answer a batch, as the only process of its cluster.
+func serveAlone(t *testing.T, s *server, b batch) counts {
+	t.Helper()
+	if b.Callers > 0 {
+		return s.serve(t.Context(), b)
+	}
+	near, far := net.Pipe()
+	defer near.Close()
+	s.socket = socket{bufio.NewReader(far), io.Discard}
+	sent := make(chan error)
+	go func() { sent <- (&balancer{conns: []net.Conn{near}}).send(b.Requests, b.Interval, time.Minute) }()
+	served := s.serve(t.Context(), batch{OnSocket: len(b.Requests)})
+	if err := <-sent; err != nil {
+		t.Error(err)
+	}
+	return served
 }
 
 func TestValueIsOldOnlyAfterItsRemovalHasSucceeded(t *testing.T) {
@@ -53,7 +74,7 @@ func TestValueIsOldOnlyAfterItsRemovalHasSucceeded(t *testing.T) {
 				return nil
 			},
 		}}
-		got := s.serve(t.Context(), batch{Interval: 10 * time.Millisecond, Requests: []request{
+		got := serveAlone(t, s, batch{Interval: 10 * time.Millisecond, Requests: []request{
 			1 | isChange,
 			1 | isHot, // overlaps the removal
 			1 | isHot, // old
@@ -85,7 +106,7 @@ func TestRequestsArriveWhileEarlierOnesWait(t *testing.T) {
 		} {
 			b.Requests = make([]request, 10)
 			begin, loads := time.Now(), db.loads()
-			got := s.serve(t.Context(), b)
+			got := serveAlone(t, s, b)
 			if took := time.Since(begin); took != want || got.Time != 10*queryTime || db.loads()-loads != 10 {
 				t.Errorf("%d callers: %d loads took %v, and their sum is %v, want 10, %v and %v", b.Callers, db.loads()-loads, took, got.Time, want, 10*queryTime)
 			}
@@ -140,8 +161,8 @@ func TestScenesHaveTheirRateAndShareOfChanges(t *testing.T) {
 		}
 	}
 	want := []string{ // requests to warm up, of a lead-in and of a turn; percent of changes, and tenths that are hot
-		"values that fit into each process, 4 processes, 0 % changes, 4000 requests a second: 150000, 4000, 16000; 0, 4",
-		"values that fit into each process, 4 processes, 10 % changes, 4000 requests a second: 150000, 4000, 16000; 10, 4",
+		"values that fit into each process, 4 processes, 0 % changes, 4000 requests a second: 150488, 4000, 16000; 0, 4",
+		"values that fit into each process, 4 processes, 10 % changes, 4000 requests a second: 101940, 4000, 16000; 10, 4",
 		"only changes, 4 processes, 500 requests a second: 0, 500, 2000; 100, 4",
 		"only changes, 4 processes, 1000 requests a second: 0, 1000, 4000; 100, 4",
 	}
@@ -169,14 +190,19 @@ func TestTraceIsReplayedOnlyOnce(t *testing.T) {
 	}
 }
 
-func TestTablesHaveMediansLessTheHarness(t *testing.T) {
+func TestTablesHaveMediansOfRunsLessTheHarness(t *testing.T) {
 	of := func(name string, old int64, cpu ...float64) series {
 		s := series{name: name}
 		for _, seconds := range cpu {
-			c := counts{Requests: 1e6, Gets: 1e6, Local: 9e5, Hot: 10, HotFar: 1, Time: time.Minute, Collections: 2}
-			s.samples = append(s.samples, sample{counts: c, loads: 2e4, cpu: seconds, cores: 0.5, resident: int64(len(name)) << 20})
+			c := counts{Requests: 1e6, Changes: 1e4, Gets: 1e6, Local: 9e5, Hot: 10, HotFar: 1, Time: time.Minute, Collections: 2}
+			for round, weight := range []float64{0.5, 2, 0.5} { // the second turn has a garbage collection
+				s.addTurn(sample{
+					counts: c, loads: 2e4, cpu: weight * seconds, took: 100 * time.Second, resident: int64(len(name)) << 20,
+					activity: program.Activity{Reads: 2e6, Writes: 1e6, Sleeps: 1e6 * int64(len(name))},
+				}, round)
+			}
 		}
-		s.samples[0].Old, s.samples[0].Failed = old, 3e4*old
+		s.samples[0].Old, s.samples[0].Failed = old, 9e4*old
 		return s
 	}
 	var out bytes.Buffer
@@ -185,18 +211,26 @@ func TestTablesHaveMediansLessTheHarness(t *testing.T) {
 	want := `
 ## A service: values that fit into each process, 4 processes, 1 % changes, 100 requests a second
 
-|  | loads, % | local, % | hot and remote, % | mean, µs | p50, µs | p99, µs | Remove p50, ms | busy cores | CPU, µs | resident, MiB | collections | old values per million |
-|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
-| peercache | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 |  | 0.50 | 20.0 | 5 | 6 | 0 |
-| redis (1 % failed) | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 |  | 0.50 | 40.0 | 1 | 6 | 1 |
+|  | loads, % | local, % | hot and remote, % | mean, µs | p50, µs | p99, µs | Remove p50, ms | busy cores | CPU, µs | CPU with the service, µs | resident, MiB | collections | old values per million |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+| peercache | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 |  | 0.23 | 20.0 | 23.0 | 5 | 18 | 0 |
+| redis (1 % failed) | 2.00 | 90.0 | 10.0 | 60 | 0.0 | 0 |  | 0.42 | 40.0 | 42.0 | 1 | 18 | 1 |
 
 CPU time and memory do not include the 2.0 µs for a request and the 4 MiB that the service takes without a cache.
 
-Ratios within rounds, as median (least to most):
+Ratios within runs, as median (least to most):
 
-|  | loads, % | mean, µs | CPU, µs | resident, MiB |
+|  | loads, % | mean, µs | CPU, µs | CPU with the service, µs | resident, MiB |
+|---|--:|--:|--:|--:|--:|
+| peercache / redis | 1.00 (1.00 to 1.00) | 1.00 (1.00 to 1.00) | 0.25 (0.20 to 0.75) | 0.27 (0.22 to 0.76) | 5.00 (5.00 to 5.00) |
+
+Counts for 1,000 requests, of the whole service:
+
+|  | changes | calls of read | calls of write | sleeps |
 |---|--:|--:|--:|--:|
-| peercache / redis | 1.00 (1.00 to 1.00) | 1.00 (1.00 to 1.00) | 0.25 (0.20 to 0.75) | 5.00 (5.00 to 5.00) |
+| none | 10.0 | 2000 | 1000 | 4000 |
+| peercache | 10.0 | 2000 | 1000 | 9000 |
+| redis | 10.0 | 2000 | 1000 | 5000 |
 `
 	if d := cmp.Diff(want, out.String()); d != "" {
 		t.Errorf("tables (-want +got):\n%s", d)
@@ -215,7 +249,7 @@ func TestTimeOfRemoveIsDividedByPeersAndComparedAcrossRates(t *testing.T) {
 	for _, want := range []string{
 		"| 150.0 | 50.0 |\n| redis |  |  |  | 50.0 |  |\n",
 		"|  | peercache at 30 | peercache at 500 |\n",
-		"| redis at 30 | 3.00 (3.00 to 3.00) | 0.60 (0.60 to 0.60) |\n",
+		"| redis at 30 | 3.00 | 0.60 |\n",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no rows\n%sin\n%s", want, &out)

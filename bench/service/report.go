@@ -9,13 +9,28 @@ import (
 	"strings"
 	"time"
 
+	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/table"
 )
 
-// A series holds the samples of a contender, by round.
+// A series holds the samples of a contender, one for each run.
 type series struct {
 	name    string
 	samples []sample
+}
+
+// addTurn adds a turn to the sample of its run, which begins with round 0. So the figures of a run are quotients of sums, and a turn with
+// a garbage collection counts with its weight. A median of turns would drop it.
+func (s *series) addTurn(x sample, round int) {
+	if round == 0 {
+		s.samples = append(s.samples, sample{})
+	}
+	sum := &s.samples[len(s.samples)-1]
+	sum.add(x.counts)
+	sum.took += x.took
+	sum.loads += x.loads
+	sum.cpu += x.cpu
+	sum.activity, sum.resident = sum.activity.Plus(x.activity), x.resident
 }
 
 // A column is a figure of a sample. It is NaN or infinite if the sample does not have it.
@@ -30,9 +45,7 @@ type column struct {
 func report(out io.Writer, s *scene, results [][]series) {
 	for i, all := range results {
 		reportPace(out, s, s.paces[i].rate, all)
-		if s.sockets {
-			reportSums(out, all)
-		}
+		reportActivity(out, all)
 	}
 	if s.removes && len(results) > 1 {
 		reportRates(out, s, results)
@@ -59,7 +72,7 @@ func reportPace(out io.Writer, s *scene, rate int, all []series) {
 			cells = append(cells, format(table.Median(x.samples, c.of), c.decimals))
 		}
 		switch total := x.total(); {
-		case !s.removes: // of all rounds: a median would hide rare ones
+		case !s.removes: // of all runs: a median would hide rare ones
 			cells = append(cells, strconv.FormatInt(total.Collections, 10), format(math.Ceil(1e6*float64(total.Old)/float64(total.Gets)), 0))
 		case strings.HasPrefix(x.name, ours):
 			cells = append(cells, format(table.Median(x.samples, sample.cpuMicros)/float64(s.processes-1), 1))
@@ -77,7 +90,7 @@ func reportPace(out io.Writer, s *scene, rate int, all []series) {
 
 func columnsOf(s *scene) []column {
 	cpu := column{"CPU, µs", 1, sample.cpuMicros, true}
-	cores := column{"busy cores", 2, func(x sample) float64 { return known(x.cores) }, false}
+	cores := column{"busy cores", 2, func(x sample) float64 { return known(x.cpu) / x.took.Seconds() }, false}
 	removal := func(name string, part float64, compared bool) column {
 		return column{name, 2, func(x sample) float64 { return known(micros(x.Removals.Quantile(part))) / 1000 }, compared}
 	}
@@ -94,6 +107,7 @@ func columnsOf(s *scene) []column {
 		removal("Remove p50, ms", 0.5, false),
 		cores,
 		cpu,
+		{"CPU with the service, µs", 1, sample.wholeMicros, true},
 		{"resident, MiB", 0, sample.residentMiB, true},
 	}
 }
@@ -104,7 +118,7 @@ func reportRatios(out io.Writer, columns []column, all []series) {
 	if i < 0 || len(all) == 1 {
 		return
 	}
-	fmt.Fprint(out, "\nRatios within rounds, as median (least to most):\n\n")
+	fmt.Fprint(out, "\nRatios within runs, as median (least to most):\n\n")
 	head := []string{""}
 	for _, c := range columns {
 		head = append(head, c.name)
@@ -119,13 +133,28 @@ func reportRatios(out io.Writer, columns []column, all []series) {
 	}
 }
 
+// reportActivity prints counts that explain the CPU time, and depend less on the machine.
+func reportActivity(out io.Writer, all []series) {
+	fmt.Fprint(out, "\nCounts for 1,000 requests, of the whole service:\n\n")
+	table.Head(out, "", "changes", "calls of read", "calls of write", "sleeps")
+	for _, x := range all {
+		var sum program.Activity
+		for _, s := range x.samples {
+			sum = sum.Plus(s.activity)
+		}
+		total := x.total()
+		perThousand := func(n int64) string { return format(1000*known(float64(n))/float64(total.Requests), 0) }
+		table.Row(out, x.name, format(10*percent(total.Changes, total.Requests), 1), perThousand(sum.Reads), perThousand(sum.Writes), perThousand(sum.Sleeps))
+	}
+}
+
 // reportRates prints the CPU time of peercache at each rate, relative to that of each contender at each rate.
 func reportRates(out io.Writer, s *scene, results [][]series) {
 	mine := slices.IndexFunc(results[0], func(x series) bool { return x.name == ours })
 	if mine < 0 {
 		return
 	}
-	fmt.Fprintf(out, "\n## Across rates: %s\n\nThe CPU time of a request with peercache, divided by that of the row, within rounds:\n\n", s)
+	fmt.Fprintf(out, "\n## Across rates: %s\n\nThe CPU time of a request with peercache, divided by that of the row, within runs:\n\n", s)
 	head, net := []string{""}, make([][]series, len(results))
 	for i, at := range s.paces {
 		head, net[i] = append(head, fmt.Sprintf("%s at %d", ours, at.rate)), lessHarness(results[i], results[i][0])
@@ -142,7 +171,7 @@ func reportRates(out io.Writer, s *scene, results [][]series) {
 	}
 }
 
-// ratio returns the median and the range of the ratios within rounds. It returns "" if a round has none.
+// ratio returns the median and the range of the ratios within runs. It returns "" if a run has none.
 func ratio(mine, other []sample, of func(sample) float64) string {
 	ratios := make([]float64, len(mine))
 	for i := range ratios {
@@ -150,17 +179,20 @@ func ratio(mine, other []sample, of func(sample) float64) string {
 			return ""
 		}
 	}
+	if len(ratios) == 1 {
+		return format(ratios[0], 2)
+	}
 	return fmt.Sprintf("%.2f (%.2f to %.2f)", table.Median(ratios, func(r float64) float64 { return r }), slices.Min(ratios), slices.Max(ratios))
 }
 
-// lessHarness subtracts the CPU time and the memory of the harness in the same round from all samples.
+// lessHarness subtracts the CPU time and the memory of the harness in the same run from all samples.
 func lessHarness(all []series, harness series) []series {
 	all = slices.Clone(all)
 	for i := range all {
 		all[i].samples = slices.Clone(all[i].samples)
-		for round := range all[i].samples {
-			all[i].samples[round].cpu -= harness.samples[round].cpu
-			all[i].samples[round].resident -= harness.samples[round].resident
+		for n, h := range harness.samples {
+			all[i].samples[n].harnessCPU = h.cpu
+			all[i].samples[n].resident -= h.resident
 		}
 	}
 	return all
@@ -181,8 +213,11 @@ func (s series) total() (total counts) {
 	return total
 }
 
-// cpuMicros returns the CPU time of a request.
-func (s sample) cpuMicros() float64 { return 1e6 * known(s.cpu) / float64(s.Requests) }
+// cpuMicros returns the CPU time of a request, less that of the harness.
+func (s sample) cpuMicros() float64 { return 1e6 * (known(s.cpu) - s.harnessCPU) / float64(s.Requests) }
+
+// wholeMicros includes the harness. Its ratios vary less, because a subtraction magnifies the noise.
+func (s sample) wholeMicros() float64 { return 1e6 * known(s.cpu) / float64(s.Requests) }
 
 func (s sample) residentMiB() float64 { return known(float64(s.resident)) / (1 << 20) }
 

@@ -14,12 +14,12 @@ import (
 type batch struct {
 	Requests []request
 
-	// The first request arrives after Delay, and the others at each Interval, whether the earlier
-	// ones are answered or not. If Callers is not 0, so many goroutines make them at full speed instead.
-	Delay, Interval time.Duration
-	Callers         int
+	// A request arrives at each Interval, whether the earlier ones are answered or not. If Callers is not 0, so many
+	// goroutines in each process make the requests at full speed instead.
+	Interval time.Duration
+	Callers  int
 
-	OnSocket int // if not 0, so many requests arrive on the process's socket instead
+	OnSocket int // in place of Requests, a process is told how many arrive on its socket
 
 	// If Age is not 0, the process first takes its heap through a garbage collection, and so far towards the next.
 	Age float64
@@ -64,14 +64,11 @@ type server struct {
 	cache  *cache
 	origin *origin
 	heap   serviceHeap
-	socket socket // if the job has Sockets
+	socket socket
 
 	mu     sync.Mutex // guards the field below
 	counts counts
 }
-
-// maxRunning bounds the memory of a process whose store cannot keep up. Arbitrary: two seconds of requests.
-const maxRunning = 4096
 
 // serve answers the requests of a batch, and returns their counts.
 func (s *server) serve(ctx context.Context, b batch) counts {
@@ -79,29 +76,14 @@ func (s *server) serve(ctx context.Context, b batch) counts {
 		s.heap.age(b.Age)
 	}
 	before := collections()
+	s.serveSocket(ctx, b.OnSocket)
 	var wg sync.WaitGroup
-	switch {
-	case b.OnSocket > 0:
-		s.serveSocket(ctx, b.OnSocket)
-	case b.Callers > 0:
-		for first := range b.Callers {
-			wg.Go(func() {
-				for i := first; i < len(b.Requests); i += b.Callers {
-					s.handle(ctx, b.Requests[i])
-				}
-			})
-		}
-	default:
-		running := make(chan struct{}, maxRunning)
-		begin := time.Now().Add(b.Delay)
-		for i, r := range b.Requests {
-			time.Sleep(time.Until(begin.Add(time.Duration(i) * b.Interval)))
-			running <- struct{}{}
-			wg.Go(func() {
-				s.handle(ctx, r)
-				<-running
-			})
-		}
+	for first := range b.Callers {
+		wg.Go(func() {
+			for i := first; i < len(b.Requests); i += b.Callers {
+				s.handle(ctx, b.Requests[i])
+			}
+		})
 	}
 	wg.Wait()
 	s.mu.Lock()

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// With -sockets, the requests of a turn reach each process over a TCP connection from the parent, and each gets a reply. So a process is
+// The requests of a turn reach each process over a TCP connection from the parent, and each gets a reply. So a process is
 // woken by its network poller, as a service is, and not by a timer. The parent's work is not measured.
 
 // requestSize is the length of a request on a socket, and of its reply.
@@ -72,6 +72,9 @@ func acceptBalancer(l net.Listener) (socket, error) {
 	conn, err := l.Accept()
 	return socket{bufio.NewReader(conn), conn}, errors.Join(err, l.Close())
 }
+
+// maxRunning bounds the memory of a process whose store cannot keep up. Arbitrary: two seconds of requests.
+const maxRunning = 4096
 
 // serveSocket answers the next n requests of the socket, each on a goroutine of its own. If the socket fails, the rest count as failed.
 func (s *server) serveSocket(ctx context.Context, n int) {

@@ -12,9 +12,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
-
-	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/user"
 )
 
@@ -24,7 +21,7 @@ func TestRequestsOnSocketsAreAnsweredAndCounted(t *testing.T) {
 		if strings.Contains(out, "failed") || figure(t, out, ours, "old values per million") != 0 || figure(t, out, ours, "loads, %") == 0 {
 			t.Errorf("%s: want loads, no failed request and no old value in\n%s", together, out)
 		}
-		_, sums, _ := strings.Cut(out, "Sums of all rounds")
+		_, sums, _ := strings.Cut(out, "Counts for 1,000 requests")
 		if got := figure(t, sums, ours, "changes"); got != 50 {
 			t.Errorf("%s: %v changes in 1,000 requests, want 50", together, got)
 		}
@@ -52,8 +49,8 @@ func TestRequestsThatSocketDoesNotDeliverCountAsFailed(t *testing.T) {
 	}
 }
 
-func TestTurnsOnSocketsHaveEqualChanges(t *testing.T) {
-	scenes, err := planOf(t, "-sockets -workloads fits -processes 4 -mib 1 -warm 0 -time 1s").scenes()
+func TestTurnsHaveEqualChanges(t *testing.T) {
+	scenes, err := planOf(t, "-workloads fits -processes 4 -mib 1 -warm 0 -time 1s").scenes()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,38 +82,5 @@ func TestSteadyPreloadGivesProcessItsShareOfRows(t *testing.T) {
 		if got, want := float64(len(held))/processes/rows, reads/(reads+writes); math.Abs(got-want) > 0.02 {
 			t.Errorf("with %v %% changes, a process has %.2f of the rows, want %.2f", writes, got, want)
 		}
-	}
-}
-
-func TestSumsAreDivided(t *testing.T) {
-	of := func(name string, writes int64, cpu ...float64) series {
-		s := series{name: name}
-		for _, seconds := range cpu {
-			activity := program.Activity{Reads: 2 * writes, Writes: writes, Sleeps: 3 * writes}
-			s.samples = append(s.samples, sample{counts: counts{Requests: 1e6, Changes: 1e4}, cpu: seconds, activity: activity})
-		}
-		return s
-	}
-	var out bytes.Buffer
-	reportSums(&out, []series{of("none", 1e6, 10, 10, 10), of(ours, 2e6, 20, 20, 80), of("redis", 15e5, 20, 20, 20), of("noise", 0, 9, 9, 9)})
-	want := `
-Sums of all rounds, of the whole service, with requests on sockets. The counts are for 1,000 requests:
-
-|  | CPU, µs | of that, the cache | changes | calls of read | calls of write | sleeps |
-|---|--:|--:|--:|--:|--:|--:|
-| none | 10.0 | 0.0 | 10.0 | 2000 | 1000 | 3000 |
-| peercache | 40.0 | 30.0 | 10.0 | 4000 | 2000 | 6000 |
-| redis | 20.0 | 10.0 | 10.0 | 3000 | 1500 | 4500 |
-| noise | 9.0 | -1.0 | 10.0 |  |  |  |
-
-Ratios of the sums of CPU time:
-
-|  | the whole service | the cache |
-|---|--:|--:|
-| peercache / redis | 2.00 | 3.00 |
-| peercache / noise | 4.44 |  |
-`
-	if d := cmp.Diff(want, out.String()); d != "" {
-		t.Errorf("tables (-want +got):\n%s", d)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 )
 
-// With -sockets, every turn measures the same thing: it begins in the steady state, and has as many changes as any other.
+// Every turn measures the same thing: it begins in the steady state, and has as many changes as any other.
 
 // steadyPreload returns reads that leave the copies of all rows as they are in a service that has run for long. A process then has
 // a row only if it has read it since the row's last change. Each request for a row is a change with the same probability, so the
@@ -48,9 +48,7 @@ func interleave(lists [][]request) []request {
 // fixChanges makes exactly a percentage of the requests changes, at random places.
 func fixChanges(requests []request, writes float64, random *rand.Rand) {
 	changes := int(math.Round(float64(len(requests)) * writes / 100))
-	for rank, i := range random.Perm(len(requests)) {
-		if requests[i] &^= isChange; rank < changes {
-			requests[i] |= isChange
-		}
+	for _, i := range random.Perm(len(requests))[:changes] {
+		requests[i] |= isChange
 	}
 }

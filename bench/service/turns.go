@@ -111,7 +111,7 @@ func (p *plan) start(ctx context.Context, c *cast, s *scene) error {
 	for _, who := range p.entrants() {
 		j := job{
 			Store: who.name, Processes: s.processes, Rows: s.allRows, MaxBytes: int64(p.mib) << 20,
-			Replicas: p.replicas, Garbage: p.garbage << 10, MemLimit: who.memLimit, Sockets: p.sockets,
+			Replicas: p.replicas, Garbage: p.garbage << 10, MemLimit: who.memLimit,
 		}
 		added := &cluster{name: who.label()}
 		c.clusters = append(c.clusters, added)
@@ -130,7 +130,7 @@ func (c *cast) stop() (err error) {
 	return err
 }
 
-// takeTurns warms the clusters up, and adds their samples of all rounds to results.
+// takeTurns warms the clusters up, and adds a sample to each series of results: the sum of all rounds.
 func (p *plan) takeTurns(ctx context.Context, c *cast, s *scene, results [][]series) error {
 	for _, each := range c.clusters {
 		for _, requests := range s.warm {
@@ -157,7 +157,7 @@ func (p *plan) takeTurns(ctx context.Context, c *cast, s *scene, results [][]ser
 			}
 			for i, x := range samples {
 				p.warnOf(x, c.clusters[i].name, s, at)
-				results[n][i].samples = append(results[n][i].samples, x)
+				results[n][i].addTurn(x, round)
 			}
 		}
 	}

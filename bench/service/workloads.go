@@ -20,7 +20,7 @@ type workload struct {
 	file string
 	rows int
 
-	everywhere bool // every process reads every row before the first round; otherwise one process does
+	everywhere bool // each process has room for all rows, and begins with its copies; otherwise one process reads each row
 	removes    bool // all requests are changes, whatever -writes says
 }
 
@@ -57,8 +57,7 @@ func (r request) row() int { return int(r &^ (isChange | isHot)) }
 type scene struct {
 	workload
 	processes int
-	callers   int  // as in the plan
-	sockets   bool // as in the plan
+	callers   int // as in the plan
 
 	allRows int
 	warm    [][]request // each list is answered before the next begins
@@ -109,7 +108,7 @@ func (p *plan) scenes() ([]*scene, error) {
 }
 
 func (p *plan) newScene(w workload, processes int) (*scene, error) {
-	s := &scene{workload: w, processes: processes, callers: p.callers, sockets: p.sockets}
+	s := &scene{workload: w, processes: processes, callers: p.callers}
 	rates, warm := p.rates, p.warm
 	if w.removes {
 		rates, warm = p.removes, min(warm, 1000) // enough to open the connections
@@ -125,13 +124,11 @@ func (p *plan) newScene(w workload, processes int) (*scene, error) {
 		return nil, err
 	}
 	s.allRows = accesses.Objects
-	rest := requestsOf(accesses, w.writes)
+	rest := requestsOf(accesses)
 	random := rand.New(rand.NewPCG(1, 5))
 	take := func(n int) (taken []request) {
 		taken, rest = rest[:n], rest[n:]
-		if s.sockets {
-			fixChanges(taken, w.writes, random)
-		}
+		fixChanges(taken, w.writes, random)
 		return taken
 	}
 	s.warm = append(s.preload(), take(warm))
@@ -162,8 +159,8 @@ func (p *plan) accesses(w workload, n int) (trace.Trace, error) {
 	return t, nil
 }
 
-// requestsOf turns a percentage of the accesses into changes, and marks the hottest rows.
-func requestsOf(t trace.Trace, writes float64) []request {
+// requestsOf returns a read for each access, and marks the hottest rows.
+func requestsOf(t trace.Trace) []request {
 	counts, byHeat := make([]int, t.Objects), make([]int, t.Objects)
 	for _, row := range t.Accesses {
 		counts[row]++
@@ -176,13 +173,9 @@ func requestsOf(t trace.Trace, writes float64) []request {
 	for _, row := range byHeat[:min(hottest, t.Objects)] {
 		flags[row] = isHot
 	}
-	random := rand.New(rand.NewPCG(1, 2))
 	requests := make([]request, len(t.Accesses))
 	for i, row := range t.Accesses {
 		requests[i] = request(row) | flags[row]
-		if 100*random.Float64() < writes {
-			requests[i] |= isChange
-		}
 	}
 	return requests
 }
@@ -193,22 +186,12 @@ func (s *scene) preload() [][]request {
 	if s.file != "" || s.removes {
 		return nil
 	}
-	if s.sockets && s.everywhere {
+	if s.everywhere {
 		return s.steadyPreload()
 	}
-	var once, byAll []request
+	var once []request
 	for _, row := range rand.New(rand.NewPCG(1, 3)).Perm(s.allRows) {
 		once = append(once, request(row))
 	}
-	if !s.everywhere {
-		return [][]request{once}
-	}
-	// This is a second pass, because a client of Redis keeps no value that it has loaded itself: its SET
-	// invalidates the key.
-	for _, r := range once {
-		for range s.processes { // consecutive requests go to different processes
-			byAll = append(byAll, r)
-		}
-	}
-	return [][]request{once, byAll}
+	return [][]request{once}
 }
