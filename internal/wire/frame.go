@@ -95,9 +95,10 @@ func (r *Reader) length() (int, error) {
 // a message of too many elements is refused before anything is allocated. Fields of a later version
 // are skipped.
 func Unmarshal(b []byte, m proto.Message) error {
-	elements := 0
-	if err := count(b, m.ProtoReflect().Descriptor(), &elements); err != nil {
-		return err
+	if len(b) > 2*maxElements { // an element takes two bytes at least
+		if err := count(b, m.ProtoReflect().Descriptor(), new(int)); err != nil {
+			return err
+		}
 	}
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(b, m); err != nil {
 		return ErrMalformed

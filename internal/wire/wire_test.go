@@ -178,6 +178,15 @@ func TestElementsAreCountedBeforeTheyAreAllocated(t *testing.T) {
 	}
 }
 
+func TestShortestMessageWithTooManyElementsIsRefused(t *testing.T) {
+	const most = 16 * wire.MaxKeys
+	for _, n := range []int{most, most + 1} {
+		if err := wire.Unmarshal(bytes.Repeat([]byte{5<<3 | 2, 0}, n), &wire.Response{}); (err != nil) != (n > most) {
+			t.Errorf("%d empty answers: %v, want an error only for more than %d", n, err, most)
+		}
+	}
+}
+
 func TestLargestHonestMessagesAreAccepted(t *testing.T) {
 	ids := &wire.VersionVector{Boots: make([]uint64, 16), Seqs: make([]uint64, 16)}
 	get, resp := &wire.Get{}, &wire.Response{}
