@@ -12,8 +12,8 @@ import (
 )
 
 // The codec for the two messages of which a connection carries hundreds of thousands a
-// second: a Get, and a response with one answer. All others go through the generated code,
-// which reads and writes these two as well (TestHandWrittenMessagesMatchTheSchema).
+// second: a Get, and a response with one answer. codec_remove.go has two more. All others go through
+// the generated code, which reads and writes these as well (TestHandWrittenMessagesMatchTheSchema).
 
 // The tags of the fields that are written and read here: number and type.
 const (
@@ -48,7 +48,8 @@ func sizeField(n int) int { return 1 + protowire.SizeBytes(n) }
 
 // appendGet appends the frame of the request that a query makes.
 func appendGet(dst []byte, id uint64, q *Query) []byte {
-	if q.Extras != nil || q.StandIn { // for a minute after an invalidation, for loaders, if it is traced, during a deploy, with a ticket or a group
+	version := q.Extras.onlyVersion()
+	if q.Extras != nil && version == nil || q.StandIn { // for loaders, if it is traced, during a deploy, with a ticket or a group
 		req := q.request()
 		req.Id = id
 		frame, err := wire.AppendFrame(dst, req)
@@ -59,6 +60,9 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 	get, patience := 0, q.patienceMs()
 	for _, key := range q.Keys {
 		get += sizeField(len(key))
+	}
+	if version != nil {
+		get += sizeField(sizeField(sizeVersion(version)))
 	}
 	if patience > 0 {
 		get += 1 + protowire.SizeVarint(patience)
@@ -84,6 +88,9 @@ func appendGet(dst []byte, id uint64, q *Query) []byte {
 	for _, key := range q.Keys {
 		dst = append(dst, tagGetKeys)
 		dst = protowire.AppendString(dst, key)
+	}
+	if version != nil {
+		dst = appendMinVersion(dst, version)
 	}
 	if patience > 0 {
 		dst = append(dst, tagGetPatience)
@@ -148,6 +155,15 @@ func (g *getRequest) parseGet(b []byte) bool {
 		}
 		if b[0] == tagGetCanLoad && len(b) > 1 && b[1] == 1 {
 			g.CanLoad, b = true, b[2:]
+			continue
+		}
+		if b[0] == tagGetMinVersions && g.MinVersions == nil {
+			field, n := protowire.ConsumeBytes(b[1:])
+			m, ok := parseMinVersion(field)
+			if n < 0 || !ok {
+				return false
+			}
+			g.MinVersions, b = []*wire.MinVersion{m}, b[1+n:]
 			continue
 		}
 		if b[0] != tagGetKeys || len(g.Keys) == wire.MaxKeys {

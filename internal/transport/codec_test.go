@@ -161,6 +161,7 @@ func TestMarkOfHotKeyIsSkipped(t *testing.T) {
 func FuzzGetRequest(f *testing.F) {
 	f.Add(appendGet(nil, 5, &Query{Cache: "c", Fingerprint: 6, Keys: []string{"a", "b"}})[1:])
 	f.Add(appendGet(nil, 5, &Query{Cache: "c", Keys: []string{"a"}, Patience: time.Second, CanLoad: true})[1:])
+	addDamaged(f, appendGet(nil, 5, &Query{Cache: "c", Keys: []string{"a"}, Extras: &Extras{MinVersions: minVersions(1)}})[1:])
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var g getRequest
 		var m wire.Request
@@ -168,7 +169,8 @@ func FuzzGetRequest(f *testing.F) {
 			return
 		}
 		if g.id != m.GetId() || string(g.Cache) != m.GetCache() || g.Fingerprint != m.GetFingerprint() || !cmp.Equal(g.Keys, m.GetGet().GetKeys(), equalBytes) ||
-			g.CanLoad != m.GetGet().GetCanLoad() || m.GetGet().GetLoadAttempt() != 0 {
+			g.CanLoad != m.GetGet().GetCanLoad() || m.GetGet().GetLoadAttempt() != 0 ||
+			!cmp.Equal(g.MinVersions, m.GetGet().GetMinVersions(), protocmp.Transform()) {
 			t.Fatalf("read as %d %q %q, by the generated code as %v", g.id, g.Cache, g.Keys, &m)
 		}
 	})

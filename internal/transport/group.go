@@ -31,11 +31,13 @@ type group struct {
 // serveGet serves the Get that was just read, or adds it to the group.
 func (s *serverConn) serveGet() {
 	g, q := &s.group, &s.get
-	if len(g.ids) == maxGroup || len(q.Keys) != 1 || q.Fingerprint != g.like.Fingerprint || q.CanLoad != g.like.CanLoad ||
+	// Hits would ignore a minimum version, and answer with a removed value (TestGetWithMinVersionJoinsNoGroup).
+	isPlain := len(q.Keys) == 1 && len(q.MinVersions) == 0
+	if len(g.ids) == maxGroup || !isPlain || q.Fingerprint != g.like.Fingerprint || q.CanLoad != g.like.CanLoad ||
 		!bytes.Equal(q.Cache, g.like.Cache) {
 		s.serveGroup()
 	}
-	if len(q.Keys) != 1 || len(g.ids) == 0 && !s.in.ready() {
+	if !isPlain || len(g.ids) == 0 && !s.in.ready() {
 		s.reply.id = q.id
 		s.session.Get(&q.Get, &s.reply)
 		if len(q.Keys) >= manyKeys {

@@ -99,6 +99,19 @@ func TestOnlyEqualGetsInARowFormAGroup(t *testing.T) {
 	})
 }
 
+func TestGetWithMinVersionJoinsNoGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var requests []byte
+		for i, x := range []*Extras{nil, {MinVersions: minVersions(1)}, nil, nil} {
+			requests = appendGet(requests, uint64(i+1), &Query{Cache: "a", Keys: []string{fmt.Sprint("hit", i)}, Extras: x})
+		}
+		calls, _ := serveAtOnce(t, requests, 4)
+		if d := cmp.Diff([]string{"Hits a/0 [hit0]", "Get a/0 [hit1] false, horizons []", "Hits a/0 [hit2 hit3]"}, calls); d != "" {
+			t.Errorf("calls of the session (-want +got):\n%s", d)
+		}
+	})
+}
+
 // The requests take many reads, which end within frames and overwrite the keys of earlier ones.
 func TestGroupsEndBeforeTheNextRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

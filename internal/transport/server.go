@@ -162,6 +162,11 @@ func (s *serverConn) serveNext() error {
 		return nil
 	}
 	s.serveGroup()
+	if req, ok := parseInvalidate(frame); ok {
+		s.reply.id = req.GetId()
+		s.session.Do(req, &s.reply)
+		return nil
+	}
 	var req wire.Request
 	if err := wire.Unmarshal(frame, &req); err != nil {
 		return malformed(err)
