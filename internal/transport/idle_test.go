@@ -61,6 +61,25 @@ func TestNoTimerRunsAfterOccasionalRequests(t *testing.T) {
 	})
 }
 
+func TestHeartbeatsStopWithLastAnswerAndResumeWithNextRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b, _ := idlePair(t)
+		const slow = 2*silenceTimeout + beatInterval/2 // fails without heartbeats
+		for i, answer := range []func(*Get, Reply){afterLoad(slow), onGoroutine(slow), afterLoad(slow)} {
+			var s *serverConn
+			b.get = func(q *Get, r Reply) {
+				s = r.(*connReply).conn
+				answer(q, r)
+			}
+			a.ask(b, time.Minute, "k").wantValues(t)
+			synctest.Wait()
+			if s.beats.Stop() {
+				t.Errorf("the timer still runs after answer %d", i)
+			}
+		}
+	})
+}
+
 func TestTimerRunsOnceAfterLastAnswerOfBusyConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b, sweeps := idlePair(t)

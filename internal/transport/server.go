@@ -47,7 +47,7 @@ type serverConn struct {
 
 	working  map[uint64]struct{} // requests that are answered later
 	backlog  backlog             // empty unless a goroutine is writing
-	beating  bool                // the timer for heartbeats is running
+	beats    *time.Timer         // calls beat while working has requests; nil before the first
 	writeSet int64               // when the write deadline was last set
 	room     chan struct{}       // closed after the next write; nil if no goroutine waits for it
 	closed   bool

@@ -218,7 +218,7 @@ func (r *connAnswers) Answer(i int, a Answer) {
 		s.backlog.add(r.id, i, Answer{Status: wire.Status_BUSY, Text: "the peer that asked does not accept answers"})
 	}
 	if r.left--; r.left == 0 {
-		delete(s.working, r.id)
+		s.restLocked(r.id)
 	}
 	s.writeSoonLocked()
 }
@@ -236,21 +236,26 @@ func (s *serverConn) divert(a Answer) Answer {
 func (s *serverConn) work(id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.working == nil {
-		s.working = make(map[uint64]struct{})
+	switch {
+	case s.beats == nil:
+		s.working, s.beats = make(map[uint64]struct{}), time.AfterFunc(beatInterval, s.beat)
+	case len(s.working) == 0:
+		s.beats.Reset(beatInterval)
 	}
 	s.working[id] = struct{}{}
-	if !s.beating {
-		s.beating = true
-		time.AfterFunc(beatInterval, s.beat)
-	}
 }
 
 // rest undoes work.
 func (s *serverConn) rest(id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.working, id)
+	s.restLocked(id)
+}
+
+func (s *serverConn) restLocked(id uint64) {
+	if delete(s.working, id); len(s.working) == 0 {
+		s.beats.Stop()
+	}
 }
 
 // beat sends a heartbeat while requests are being worked on.
@@ -258,10 +263,9 @@ func (s *serverConn) beat() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.working) == 0 || s.closed {
-		s.beating = false
 		return
 	}
-	time.AfterFunc(beatInterval, s.beat)
+	s.beats.Reset(beatInterval)
 	if s.out.full() {
 		return // the queue itself shows that this process is alive, once the peer accepts it
 	}
