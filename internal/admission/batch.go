@@ -60,6 +60,9 @@ type wait struct {
 	isPatient bool          // see hasProvedPatient
 }
 
+// isJob reports whether the batch would hold up other callers for long if it were served in order (the number is arbitrary).
+func (w *wait) isJob() bool { return w.rounds > 6 }
+
 // waited returns how long the latest caller has waited. That is no longer than it was prepared to.
 func (w *wait) waited(now int64) time.Duration { return min(time.Duration(now-w.joinedAt), w.allowed) }
 

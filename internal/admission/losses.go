@@ -76,17 +76,17 @@ func (q *queue) judge(call *Batch, now int64) {
 		if took < call.allowed { // otherwise no order of this queue would have saved it
 			q.noteLoss(wastedLoad, call.waited(now), usualCutoffs, now)
 		}
-		q.blameEarlierGets(now)
+		q.blameEarlierGets(took < call.allowed, now)
 	}
 }
 
 // blameEarlierGets counts a wasted load against the queues whose callers have later deadlines, and wait for long. A request that makes
 // several Gets under one deadline passes through those queues first. They serve it in time, and see no loss, but leave it too little time
-// for its last Get.
-func (q *queue) blameEarlierGets(now int64) {
+// for its last Get. A load that did not fit into its time may just have a hasty caller, so it counts only after a recent overload.
+func (q *queue) blameEarlierGets(fits bool, now int64) {
 	for _, earlier := range q.cache.queues {
 		b := earlier.first(inOrder)
-		if b == nil || earlier.depth != q.depth || earlier.time <= q.time {
+		if b == nil || earlier.depth != q.depth || earlier.time <= q.time || !fits && !earlier.remembersOverload(now) {
 			continue
 		}
 		if hasDeadline := b.allowed < q.cache.timeFor(1); hasDeadline && b.waited(now) > 2*b.allowed/serialCutoffs {

@@ -17,10 +17,10 @@ import (
 //	overloaded  the queue has lately lost too many callers   the oldest that has waited   fairClaim
 //	                                                         less than the cutoff         (a job's may be less)
 //
-// The urgency of a batch is the part of its time that has passed, multiplied by the number of its callers. The time is LoadTimeout for
-// each round of calls that the batch needs. So single callers are served in order, as by a semaphore. A popular key goes sooner, and a
-// job goes later. A caller's own time counts only if that order is too slow for it, because the callers that it overtakes may be in
-// a hurry too: the context of an HTTP request has no deadline, and is canceled when the client hangs up.
+// The urgency of a batch is the part of its time that has passed, multiplied by the number of its callers. The time is LoadTimeout, so
+// single callers are served in order, as by a semaphore, and a popular key goes sooner. A job has that time for each round of calls that
+// it needs, and yields to callers in a hurry. A caller's own time counts only if the order is too slow for it, because those that it
+// overtakes may have as little: the context of an HTTP request has no deadline, and is canceled when the client hangs up.
 //
 // Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes
 // over the batches that are late, and the origin works for callers who can still use the answer.
@@ -60,18 +60,13 @@ func (q *queue) state(now int64) state {
 
 // nextQueueLocked returns the queue that gets the cache's next turn. There is one that may have it.
 func (c *Controller) nextQueueLocked(now int64) (best *queue) {
-	inOrderTakes := c.slowestCall
-	for _, q := range c.queues {
-		if b := q.first(inOrder); b != nil {
-			inOrderTakes = max(inOrderTakes, time.Duration(now-b.queuedAt)+c.slowestCall)
-		}
-	}
+	backlog := c.backlogLocked(now)
 	var bestClaim float64
 	for _, q := range c.queues {
 		if !q.mayHaveTurn() {
 			continue
 		}
-		claim := q.claim(inOrderTakes, now)
+		claim := q.claim(backlog, now)
 		if c.turns%leastShare == leastShare-1 {
 			claim = min(claim, 0)
 		}
@@ -82,8 +77,25 @@ func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 	return best
 }
 
-// claim is the last column of the table. inOrderTakes is the time from a miss to its value for a caller that overtakes nobody.
-func (q *queue) claim(inOrderTakes time.Duration, now int64) float64 {
+// A backlog describes the batches that wait in order in all queues of a cache, apart from jobs.
+type backlog struct {
+	takes     time.Duration // from a miss to its value, for a caller that overtakes none of them
+	isHurried bool          // one of them has used fairClaim of its time
+}
+
+func (c *Controller) backlogLocked(now int64) (all backlog) {
+	for _, q := range c.queues {
+		if b := q.first(inOrder); b != nil && !b.isJob() {
+			waited := time.Duration(now - b.queuedAt)
+			all.takes = max(all.takes, waited+time.Duration(b.rounds*float64(c.slowestCall)))
+			all.isHurried = all.isHurried || float64(waited) >= fairClaim*float64(b.allowed)
+		}
+	}
+	return all
+}
+
+// claim is the last column of the table.
+func (q *queue) claim(backlog backlog, now int64) float64 {
 	b := q.next(now)
 	switch {
 	case b.line == abandoned:
@@ -91,7 +103,7 @@ func (q *queue) claim(inOrderTakes time.Duration, now int64) float64 {
 	case b.line == late && time.Duration(now-b.joinedAt) > q.overload.lostAfter/usualCutoffs: // its load may well be wasted
 		return 0
 	}
-	urgency := q.urgency(b, inOrderTakes, now)
+	urgency := q.urgency(b, backlog, now)
 	return [...]float64{
 		calm:       urgency,
 		strained:   min(urgency, fairClaim),
@@ -99,18 +111,22 @@ func (q *queue) claim(inOrderTakes time.Duration, now int64) float64 {
 	}[q.state(now)]
 }
 
-func (q *queue) urgency(b *Batch, inOrderTakes time.Duration, now int64) float64 {
+func (q *queue) urgency(b *Batch, backlog backlog, now int64) float64 {
 	waited := float64(b.callers) * float64(now-b.queuedAt)
-	usual, byDeadline := waited/float64(q.cache.timeFor(b.rounds)), waited/float64(b.allowed)
+	usual, byDeadline := waited/float64(q.cache.timeFor(1)), waited/float64(b.allowed)
 	switch {
 	case q.isBackground:
-		return min(usual, float64(b.callers)*claimPerReader, fairClaim)
-	case b.rounds == 1 && q.remembersOverload(now):
+		return min(usual/b.rounds, float64(b.callers)*claimPerReader, fairClaim)
+	case !b.isJob() && q.remembersOverload(now):
 		return max(byDeadline, waited/float64(q.overload.lostAfter))
-	case byDeadline >= fairClaim && (b.allowed <= inOrderTakes || q.state(now) != calm):
+	case byDeadline >= fairClaim && (b.allowed <= backlog.takes || b.isJob() || q.state(now) != calm):
 		return byDeadline
+	case !b.isJob():
+		return usual
+	case backlog.isHurried:
+		return 0
 	}
-	return usual
+	return usual / b.rounds
 }
 
 // next returns the batch that is to have the queue's next turn. The batches that it passes over stay behind in any later state. They

@@ -36,7 +36,7 @@ func (p *Pool) grantLocked() {
 	for {
 		var best *Controller
 		for _, q := range p.queues {
-			if q.mayHaveTurn() && (best == nil || q.cache.goesBeforeLocked(best)) {
+			if q.canStart() && (best == nil || q.cache.goesBeforeLocked(best)) && q.mayHaveTurn() {
 				best = q.cache
 			}
 		}
@@ -55,8 +55,9 @@ func (q *queue) mayHaveTurn() bool {
 	own := &q.cache.permits
 	waiting := min(own.byDepth[q.depth], own.running-own.used)
 	return q.canStart() && (waiting == 0 || !slices.ContainsFunc(q.cache.pool.queues, func(other *queue) bool {
-		isForRequests := other.size <= 1 && !other.isBackground // and not for jobs or reloads
-		return other.depth == q.depth && isForRequests && other.cache.permits.byDepth[q.depth] < waiting && other.canStart()
+		isForRequests := other.size <= 2 && !other.isBackground // jobs and reloads get one call
+		calls := other.cache.permits.byDepth[q.depth]
+		return other.depth == q.depth && (isForRequests || calls == 0) && calls < waiting && other.canStart()
 	}))
 }
 

@@ -1,6 +1,7 @@
 package mixes_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,17 +34,16 @@ type shape string
 const (
 	oneRow      shape = "Get"
 	manyRows    shape = "GetMany"
+	longList    shape = "list" // a GetMany of more keys than there are permits
 	rowAfterRow shape = "Gets" // several, under one deadline
 	page        shape = "page" // whose loader gets rows from another cache
 
 	rowsPerRequest = 4
+	rowsPerList    = 16
 )
 
 func (s shape) queries() int {
-	if s == oneRow {
-		return 1
-	}
-	return rowsPerRequest
+	return cmp.Or(map[shape]int{oneRow: 1, longList: rowsPerList}[s], rowsPerRequest)
 }
 
 // A group is callers that are alike.
@@ -202,8 +202,8 @@ func (c *callers) ask(ctx context.Context, id int) (queries int, err error) {
 		return len(rows), err
 	case c.shape == page:
 		_, err = node.pages.Get(ctx, s.key(name))
-	case c.shape == manyRows:
-		_, err = node.rows.GetMany(ctx, s.keys(name, rowsPerRequest))
+	case c.shape == manyRows, c.shape == longList:
+		_, err = node.rows.GetMany(ctx, s.keys(name, c.shape.queries()))
 	default:
 		for _, key := range s.keys(name, c.shape.queries()) {
 			if _, err = node.rows.Get(ctx, key); err != nil {

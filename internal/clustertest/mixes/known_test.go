@@ -26,21 +26,24 @@ func TestKnownMixes(t *testing.T) {
 		failed      float64 // at most, of all its requests. A third must fail at 1.5 times the capacity
 		failedLater float64
 	}{
-		"an owner learns deadlines":                   {true, []group{gets(1.5, time.Second, false)}, 0.4, 0.4},
-		"an owner learns that callers have gone":      {true, []group{gets(1.5, time.Second, true)}, 0.4, 0.4},
-		"an owner learns that a key is popular":       {true, []group{popular, gets(2, time.Second, false)}, 0.02, 0.02},
-		"an owner refuses no worker of a peer":        {true, []group{pool(200, 0)}, 0, 0},
-		"popular keys beside patient callers":         {false, []group{popular, gets(2, 0, false)}, 0.02, 0.02},
-		"hurried callers beside patient workers":      {false, []group{gets(0.5, time.Second, false), pool(100, 0)}, 0.01, 0.01},
-		"patient workers beside an overload":          {false, []group{pool(20, 0), gets(2, time.Second, false)}, 0, 0},
-		"workers beside a few callers that hang up":   {false, []group{pool(28, time.Second), gets(0.05, 100*ms, true)}, 0.01, 0.01},
-		"workers recover from a spike":                {false, []group{pool(28, time.Second), {kind: spike, shape: oneRow, traffic: 2, patience: time.Second}}, 0.3, 0},
-		"Gets beside a job whose loads are nested":    {false, []group{gets(0.7, time.Second, false), {kind: job, shape: page, size: 25}}, 0.01, 0},
-		"nested loads beside a job of their own rows": {false, []group{{kind: stream, shape: page, traffic: 0.7, patience: 2 * time.Second}, {kind: job, shape: manyRows, size: 400}}, 0.01, 0.01},
-		"several Gets under one deadline":             {false, []group{serial(1.25)}, 0.5, 0.5},
-		"several Gets of a peer under one deadline":   {true, []group{serial(1.25)}, 0.6, 0.7}, // runs differ by ten points; in order, 0.8 fail
-		"several Gets beside single ones":             {false, []group{serial(0.6), gets(0.6, time.Second, false)}, 0.65, 0.65},
-		"a queue that has caught up remembers losses": {false, []group{gets(0.3, time.Second, true), {kind: stream, shape: manyRows, traffic: 2}}, 0.1, 0.05},
+		"an owner learns deadlines":                      {true, []group{gets(1.5, time.Second, false)}, 0.4, 0.4},
+		"an owner learns that callers have gone":         {true, []group{gets(1.5, time.Second, true)}, 0.4, 0.4},
+		"an owner learns that a key is popular":          {true, []group{popular, gets(2, time.Second, false)}, 0.02, 0.02},
+		"an owner refuses no worker of a peer":           {true, []group{pool(200, 0)}, 0, 0},
+		"popular keys beside patient callers":            {false, []group{popular, gets(2, 0, false)}, 0.02, 0.02},
+		"hurried callers beside patient workers":         {false, []group{gets(0.5, time.Second, false), pool(100, 0)}, 0.01, 0.01},
+		"patient workers beside an overload":             {false, []group{pool(20, 0), gets(2, time.Second, false)}, 0, 0},
+		"workers beside a few callers that hang up":      {false, []group{pool(28, time.Second), gets(0.05, 100*ms, true)}, 0.01, 0.01},
+		"workers recover from a spike":                   {false, []group{pool(28, time.Second), {kind: spike, shape: oneRow, traffic: 2, patience: time.Second}}, 0.3, 0},
+		"Gets beside a job whose loads are nested":       {false, []group{gets(0.7, time.Second, false), {kind: job, shape: page, size: 25}}, 0.01, 0},
+		"nested loads beside a job of their own rows":    {false, []group{{kind: stream, shape: page, traffic: 0.7, patience: 2 * time.Second}, {kind: job, shape: manyRows, size: 400}}, 0.01, 0.01},
+		"several Gets under one deadline":                {false, []group{serial(1.25)}, 0.5, 0.5},
+		"several Gets of a peer under one deadline":      {true, []group{serial(1.25)}, 0.6, 0.7}, // runs differ by ten points; in order, 0.8 fail
+		"several Gets beside single ones":                {false, []group{serial(0.6), gets(0.6, time.Second, false)}, 0.65, 0.65},
+		"a queue that has caught up remembers losses":    {false, []group{gets(0.3, time.Second, true), {kind: stream, shape: manyRows, traffic: 2}}, 0.1, 0.05},
+		"workers beside callers with hopeless deadlines": {false, []group{pool(30, 2*time.Second), gets(0.05, 50*ms, false)}, 0, 0},
+		"long lists beside workers":                      {false, []group{{kind: stream, shape: longList, traffic: 0.15, patience: 2 * time.Second, cancels: true}, pool(20, 0)}, 0, 0},
+		"a job makes no deadline overtake others":        {false, []group{gets(0.15, 2*time.Second, true), pool(36, 2*time.Second), {kind: job, shape: manyRows, size: 400}}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mix{nodes: 1, isRemote: c.isRemote, permits: 4, query: 100 * ms, groups: c.groups}
@@ -84,6 +87,24 @@ func TestJobOfPagesEndsBesideOtherCallersIfItsCachesShareLimiter(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			if got := m.run(t, m.withCaches(t)); got[0].all.failed > 0 || traffic < 1 && got[1].all.share() > 0.01 {
 				t.Errorf("traffic %v: the job has %v, and the Gets %v", traffic, got[0], got[1])
+			}
+		})
+	}
+}
+
+// Pages hold no permits while they wait for their rows, but they count against the Limiter's calls in progress.
+func TestFloodOfPagesStarvesNoCallerOfAnotherCache(t *testing.T) {
+	for _, g := range []group{
+		{kind: stream, shape: oneRow, traffic: 0.3, patience: time.Second},
+		{kind: stream, shape: longList, traffic: 0.2, patience: 3 * time.Second},
+		{kind: readers, shape: oneRow},
+		{kind: job, shape: manyRows, size: 80, patience: 20 * time.Second},
+	} {
+		flood := group{kind: stream, shape: page, traffic: 2, patience: time.Second}
+		m := mix{nodes: 1, permits: 8, isShared: true, query: 100 * time.Millisecond, staleFor: time.Hour, groups: []group{g, flood}}
+		synctest.Test(t, func(t *testing.T) {
+			if got := m.run(t, m.withCaches(t))[0]; got.all.share() > 0.01 {
+				t.Errorf("%v: %v", g, got)
 			}
 		})
 	}
