@@ -151,7 +151,7 @@ func (l *memberList) put(name, addr string, meta []byte) (meet bool, err error) 
 		l.applyLocked(p, seenUnusable)
 		return false, err
 	}
-	if !was.isInMemberlist() {
+	if !was.isNamed() {
 		l.mu.joins++
 		p.joined = l.mu.joins
 	}

@@ -248,3 +248,24 @@ func (l *recordedLog) with(text string) (lines []string) {
 	}
 	return lines
 }
+
+func TestProcessThatWasRejectedAtFirstBecomesMember(t *testing.T) {
+	self := Member{URL: "http://10.0.0.1", Boot: 1, Token: 1, Weight: 1, State: Active}
+	other := Member{URL: "http://10.0.0.2", Boot: 2, Token: 2, Weight: 1, State: Active}
+	l, err := newMemberList(self, "10.0.0.1:7946", peers.New(self.Process()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := l.put(other.name(), "10.0.0.2:7946", nil); err == nil {
+		t.Fatal("put has accepted empty meta data")
+	}
+	if _, err := l.put(other.name(), "10.0.0.2:7946", padded(other.encode())); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.noteAnswer(other.Boot, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 2)}); err != nil {
+		t.Fatal(err)
+	}
+	if all := l.all(); len(all) != 2 {
+		t.Errorf("members = %v, want both", all)
+	}
+}

@@ -78,6 +78,6 @@ var transitions = map[standing]map[event]transition{
 	},
 	returning: {
 		seenAlive: to(returning), answered: to(met),
-		saidGoodbye: to(gone, peers.SaidGoodbye), dropped: to(failed), superseded: to(unmet, peers.Superseded), givenUp: to(unmet),
+		saidGoodbye: to(gone, peers.SaidGoodbye), dropped: to(failed, peers.Dropped), superseded: to(unmet, peers.Superseded), givenUp: to(unmet),
 	},
 }
