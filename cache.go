@@ -336,7 +336,8 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // In these cases Set only removes the key, and the next Get loads it, or misses if the cache has no loader:
 //
 //   - The owner does not accept v, for example because it hangs, and neither does the process that is next in line for
-//     the key. Processes that have left or refuse connections do not count: Set goes on to the next one.
+//     the key. Processes that have left or refuse connections do not count: Set goes on to the next one, up to 32.
+//     So it also stores nothing while all processes are leaving.
 //   - v cannot be serialized, or is over the limit of 16 MiB. Set then returns that error.
 //   - v does not fit into Options.MaxBytes. That is no error.
 //   - The process has not joined its cluster yet. It serves v until then, so wait for [Node.Ready].

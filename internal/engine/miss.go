@@ -375,7 +375,13 @@ func (m *missPath) nextStep(r *route, admitted map[string]bool) step {
 	}
 	d := r.detour
 	isUnable := func(peer string) bool { return m.isUnable(peer, canLoad) }
-	switch owner, ok := d.next(isUnable, func(peer string) bool { return m.admit(peer, admitted) }); {
+	admit := func(peer string) bool {
+		if !m.cfg.HasLoader() { // as a Set does
+			m.passOverIfEnded(d, peer, m.Hash(r.key()))
+		}
+		return m.admit(peer, admitted)
+	}
+	switch owner, ok := d.next(isUnable, admit); {
 	case !ok:
 		return step{asStandIn: d.toStandIn, asOwner: d.toStandIn && d.ring.Stage.KeepsFullTTL()}
 	case d.ring.IsSelf(owner):
@@ -436,6 +442,9 @@ func (m *missPath) ownerFailed(r *route, err error, isUnable bool) {
 	if isUnable {
 		m.turnToStandIn(r)
 		return
+	}
+	if !m.cfg.HasLoader() && (err == nil || ownsNoMore(err)) { // a Set has gone on too, and no load could replace its value
+		r.detour.passOver(m.Hash(r.key()), m.cfg.Replicas)
 	}
 	m.failovers.Add(1)
 }

@@ -171,7 +171,7 @@ func (o *offer) tryOwners() (owner string, err error) {
 	n, hash := o.named, o.named.Hash(o.key())
 	d := &detour{ring: o.ring, owners: o.ring.Owners(hash, ring.Preferred(n.cfg.Replicas))}
 	for {
-		owner, ok := d.next(o.unable.has, func(peer string) bool { return n.cluster.Peers().Ended(peer) == nil })
+		owner, ok := d.next(o.unable.has, func(peer string) bool { return !n.passOverIfEnded(d, peer, hash) })
 		if !ok {
 			return "", errNoOwnerLeft
 		}
@@ -201,7 +201,24 @@ func ownsNoMore(err error) bool {
 // process in the order of owners then stands in: the key will be its own (TestSetPassesOverOwnersThatHaveLeft).
 func (d *detour) passOver(hash uint64, replicas int) {
 	d.asked--
-	if preferred, all := ring.Preferred(replicas), d.ring.Table.Len(); len(d.owners) == 0 && !d.toStandIn && all > preferred {
+	d.addStandIns(hash, replicas)
+}
+
+// passOverIfEnded is passOver for a peer that need not be asked, because it is proven to have ended. It reports whether it is.
+func (n *namedStore) passOverIfEnded(d *detour, peer string, hash uint64) bool {
+	hasEnded := n.cluster.Peers().Ended(peer) != nil
+	if hasEnded {
+		d.addStandIns(hash, n.cfg.Replicas)
+	}
+	return hasEnded
+}
+
+// maxPassedOver bounds the requests of a call while all processes leave. If four fifths do, one key in 1,000 needs more.
+const maxPassedOver = 32
+
+// addStandIns gives a detour further processes, if it has come to the end of the preference list.
+func (d *detour) addStandIns(hash uint64, replicas int) {
+	if preferred, all := ring.Preferred(replicas), min(d.ring.Table.Len(), maxPassedOver); len(d.owners) == 0 && !d.toStandIn && all > preferred {
 		d.toStandIn, d.owners = true, d.ring.Owners(hash, all)[preferred:]
 	}
 }

@@ -35,6 +35,7 @@ func TestSetPassesOverOwnersThatHaveLeft(t *testing.T) {
 				time.Sleep(wait)
 				for i := range keys {
 					setAtOnce(t, caches[:staying], fmt.Sprint("k", i), 1+i%3)
+					wantOneValue(t, caches[:staying], fmt.Sprint("k", i))
 				}
 				leaves.Wait()
 				for _, node := range b.Nodes[:staying] {
@@ -47,6 +48,28 @@ func TestSetPassesOverOwnersThatHaveLeft(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The Removes prove that the killed nodes have ended. They stay in the ring until gossip drops them.
+func TestSetPassesOverOwnersThatWereKilled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const nodes, staying = 6, 2
+		c := clustertest.NewCluster(t, nodes)
+		caches := cachetest.Caches[string](c, "c", nil, nil)[:staying]
+		time.Sleep(time.Second)
+		for i := staying; i < nodes; i++ {
+			c.Kill(i)
+		}
+		for _, cache := range caches {
+			if err := cache.Remove(t.Context(), "other"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for i := range 30 {
+			setAtOnce(t, caches, fmt.Sprint("k", i), 1)
+			wantOneValue(t, caches, fmt.Sprint("k", i))
+		}
+	})
 }
 
 // A node is still a member while it logs the end of its handoff. Its logger holds it there.
