@@ -35,7 +35,7 @@ const (
 //
 // The type differs from that of v0.2.0, whose keys were others: see previous.go. It also differs from that of v0.3.0, which
 // has the same keys but no Policy. So no release takes values from another, and removals reach all
-// (TestReleaseC2629a8SharesRemovalsAndNoValues).
+// (TestReleaseV030SharesRemovalsAndNoValues).
 type entry struct {
 	Version *version
 	Data    string

@@ -18,13 +18,13 @@ import (
 	"github.com/peercache/peercache/cachetest"
 )
 
-// entryOfC2629a8 is the type of the values at v0.3.0.
-type entryOfC2629a8 struct {
-	Version *versionOfC2629a8
+// entryOfV030 is the type of the values at v0.3.0.
+type entryOfV030 struct {
+	Version *versionOfV030
 	Data    string
 }
 
-type versionOfC2629a8 struct {
+type versionOfV030 struct {
 	Info struct {
 		Size        int64
 		Version     string
@@ -38,37 +38,37 @@ type versionOfC2629a8 struct {
 	Nonce string
 }
 
-// A cacheOfC2629a8 has the keys, values and removals of a Cache of v0.3.0 with chunks of 100 bytes.
-type cacheOfC2629a8 struct {
-	*peercache.Cache[entryOfC2629a8]
+// A cacheOfV030 has the keys, values and removals of a Cache of v0.3.0 with chunks of 100 bytes.
+type cacheOfV030 struct {
+	*peercache.Cache[entryOfV030]
 }
 
-func newCacheOfC2629a8(node *peercache.Node, src blob.Source) cacheOfC2629a8 {
-	load := func(ctx context.Context, key string) (entryOfC2629a8, error) {
+func newCacheOfV030(node *peercache.Node, src blob.Source) cacheOfV030 {
+	load := func(ctx context.Context, key string) (entryOfV030, error) {
 		name, chunk, isChunk := strings.Cut(key, "\x00")
 		if !isChunk {
 			info, err := src.Stat(ctx, name)
-			v := new(versionOfC2629a8)
+			v := new(versionOfV030)
 			v.Info.Size, v.Info.Version = info.Size, info.Version
-			return entryOfC2629a8{Version: v}, err
+			return entryOfV030{Version: v}, err
 		}
 		fields := strings.Split(chunk, ":") // the versions of this test have no colon
 		index, err := strconv.ParseInt(fields[1], 36, 64)
 		if err != nil {
-			return entryOfC2629a8{}, err
+			return entryOfV030{}, err
 		}
 		r, err := src.ReadRange(ctx, name, fields[0], index*100, 100)
 		if err != nil {
-			return entryOfC2629a8{}, err
+			return entryOfV030{}, err
 		}
 		defer r.Close()
 		data, err := io.ReadAll(r)
-		return entryOfC2629a8{Data: string(data)}, err
+		return entryOfV030{Data: string(data)}, err
 	}
-	return cacheOfC2629a8{peercache.New("files", peercache.TTL(time.Hour, load), &peercache.Options{Node: node})}
+	return cacheOfV030{peercache.New("files", peercache.TTL(time.Hour, load), &peercache.Options{Node: node})}
 }
 
-func (c cacheOfC2629a8) read(t *testing.T, name string) (data string) {
+func (c cacheOfV030) read(t *testing.T, name string) (data string) {
 	t.Helper()
 	e, err := c.Get(t.Context(), name)
 	must(t, err)
@@ -82,7 +82,7 @@ func (c cacheOfC2629a8) read(t *testing.T, name string) (data string) {
 	return data
 }
 
-func (c cacheOfC2629a8) remove(ctx context.Context, name string) error {
+func (c cacheOfV030) remove(ctx context.Context, name string) error {
 	return errors.Join(c.Remove(ctx, name), c.RemovePrefix(ctx, name+"\x00"))
 }
 
@@ -93,7 +93,7 @@ func clusterWithClient(t *testing.T, n int) (*cachetest.Cluster, *peercache.Clie
 	return cluster, cluster.Dial(&peercache.NodeOptions{Secret: secret})
 }
 
-func TestReleaseC2629a8SharesRemovalsAndNoValues(t *testing.T) {
+func TestReleaseV030SharesRemovalsAndNoValues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const files, size, requestsPerFile = 6, 500, 6
 		var edition, requests atomic.Int64 // all editions have the same size and time
@@ -103,7 +103,7 @@ func TestReleaseC2629a8SharesRemovalsAndNoValues(t *testing.T) {
 			likeNginx(w, r, lastYear, content(int(edition.Load()), size))
 		}))
 		cluster, client := clusterWithClient(t, 4)
-		old := []cacheOfC2629a8{newCacheOfC2629a8(cluster.Node(0), src), newCacheOfC2629a8(cluster.Node(1), src)}
+		old := []cacheOfV030{newCacheOfV030(cluster.Node(0), src), newCacheOfV030(cluster.Node(1), src)}
 		var young []*blob.Cache
 		for i := range 2 {
 			young = append(young, blob.New("files", src, &blob.Options{Node: cluster.Node(2 + i), ChunkSize: 100}))
@@ -157,7 +157,7 @@ func TestReleaseC2629a8SharesRemovalsAndNoValues(t *testing.T) {
 		old = nil
 		check("the upgrade", onceEach/2)
 
-		old, young = []cacheOfC2629a8{newCacheOfC2629a8(cluster.Node(cluster.Add()), src)}, young[:1] // and back
+		old, young = []cacheOfV030{newCacheOfV030(cluster.Node(cluster.Add()), src)}, young[:1] // and back
 		cluster.Converge()
 		must(t, cluster.Node(3).Leave(t.Context()))
 		check("half a rollback", onceEach)

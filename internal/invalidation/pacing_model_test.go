@@ -70,7 +70,9 @@ func (m *model) runUntil(tr traffic, length time.Duration, isDone func(sprint ti
 
 func TestRoundsWaitWithoutClosedLoops(t *testing.T) {
 	for _, tr := range []traffic{
-		{perSecond: 130}, {perSecond: 500}, {perSecond: 3000},
+		{perSecond: 130},
+		{perSecond: 500},
+		{perSecond: 3000},
 		{perSecond: 500, swing: 0.7},
 		{perSecond: 150, parallel: 3},
 		{perSecond: 400, followed: 0.25},

@@ -119,7 +119,7 @@ func TestRelayNeverCostsMoreRequests(t *testing.T) {
 	}
 }
 
-func TestClusterWithC2629a8PaysNoMoreThanWithoutRelay(t *testing.T) {
+func TestClusterWithV030PaysNoMoreThanWithoutRelay(t *testing.T) {
 	const size = 12
 	for name, old := range map[string][]int{"the relay": {0}, "one member": {5}, "half": {1, 3, 5, 7, 9, 11}, "most": {2, 3, 4, 5, 6, 7, 8, 9, 10}} {
 		t.Run(name, func(t *testing.T) {

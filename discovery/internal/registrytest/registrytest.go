@@ -1,5 +1,5 @@
 // Package registrytest has what the tests of discovery/consul and discovery/etcd share: servers as
-// child processes on loopback, nodes, and a program that is built from the released commit.
+// child processes on loopback, nodes, and a program that is built from an earlier release.
 package registrytest
 
 import (

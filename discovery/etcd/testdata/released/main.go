@@ -1,4 +1,4 @@
-// This program is built with the sources of the released commit. It runs Follow until its standard
+// This program is built with the sources of an earlier release. It runs Follow until its standard
 // input ends, and prints each peer that it learns of. Arguments: the endpoint, the prefix, and the node's URL.
 package main
 
