@@ -105,6 +105,7 @@ var headlines = []struct{ readme, page, there string }{
 	{`(\S+) Gets and`, "deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
 	{`(\S+) Removes failed`, "deploys.md", `kill -9. \|(?:[^|]+\|){3} (\S+) \| \d+ \(`},
 	{`at about (\S+) ms of CPU time`, "deploys.md", `plan with (\S+) ms`},
+	{`That cost (\S+) loads`, "deploys.md", `one is killed[^|]+\| peercache \|(?:[^|]+\|){4} (\S+) \|`},
 	{`the kill cost (\S+) loads`, "deploys.md", `kill-replica.svg\) \|(?:[^|]+\|){4} (\S+) \|`},
 	{`a request takes (\S+) times the CPU time`, "benchmarks.md", `takes peercache (\S+) times the CPU time of Redis`},
 	{`and (\S+) times that with Redis`, "benchmarks.md", `and (\S+) times that of Redis with client`},
