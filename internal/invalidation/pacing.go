@@ -16,8 +16,8 @@ import (
 //  2. Then it puts a sprint of rounds without a wait before each round that waits. If calls come more often in the sprint, the next
 //     sprint is longer. Otherwise it is shorter, until none is left.
 //
-// Both steps compare parts of one cycle, so traffic that rises or falls does not mislead them. A wait in proportion to the last
-// round's savings would not do: a pool of 32 scripts fills each round, and so do other writes beside a single script.
+// Both steps compare parts of one cycle, so traffic that rises or falls slowly does not mislead them. A wait in proportion to the
+// last round's savings would not do: a pool of 32 scripts fills each round, and so do other writes beside a single script.
 
 const (
 	// roundInterval is the time between two rounds that wait. So a member gets 40 requests a second whatever the rate of
@@ -81,12 +81,14 @@ func newPacing() pacing {
 // join returns when the round of a call is due. seen is the number of calls in the cluster since the previous one at the relay.
 // It includes those that went directly: callers do that more often just after a round, which would hide a closed loop.
 func (p *pacing) join(now, seen int64) int64 {
+	if now > clock.After(p.sendAt, roundInterval) {
+		// The relay was idle, so no closed loop needs a sprint. The cycle is not judged: a burst that has ended in it lacks late
+		// calls too (TestBurstsShareRounds).
+		p.cycle, p.sendAt = cycle{start: now, lag: p.lag, sprint: p.scaleSprint(0.5)}, now
+		return now
+	}
 	if end := p.cycle.end(); now >= end {
 		p.cycle = cycle{start: end, lag: p.lag, sprint: p.nextSprint()}
-		if now > clock.After(end, roundInterval) { // the relay was idle
-			p.cycle.start, p.sendAt = now, now
-			return now
-		}
 	}
 	p.cycle.count(now, float64(seen))
 	switch end := p.cycle.end(); {
@@ -111,7 +113,14 @@ func (p *pacing) nextSprint() time.Duration {
 	if p.cycle.sprint == 0 {
 		return p.watch(shortfall)
 	}
-	switch sprint := float64(p.cycle.sprint) * math.Exp2((shortfall-sprintTolerance)/doubling); {
+	return p.scaleSprint(math.Exp2((shortfall - sprintTolerance) / doubling))
+}
+
+// scaleSprint returns a multiple of the last sprint, within its bounds. Sprints that end make the next ones begin later.
+func (p *pacing) scaleSprint(factor float64) time.Duration {
+	switch sprint := float64(p.cycle.sprint) * factor; {
+	case p.cycle.sprint == 0:
+		return 0
 	case sprint < float64(minSprint):
 		p.threshold = min(2*p.threshold, maxThreshold)
 		return 0

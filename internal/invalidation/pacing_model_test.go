@@ -79,7 +79,14 @@ func TestRoundsWaitWithoutClosedLoops(t *testing.T) {
 		{perSecond: 250, followed: 1},
 	} {
 		tr.work, tr.roundTrip = 2*time.Millisecond, roundTrip
-		got, _ := newModel(0).run(tr, 10*time.Minute)
+		got, runs := 0.0, 1
+		if tr.followed == 1 {
+			runs = 12 // single ones give 3 to 8 %
+		}
+		for seed := range runs {
+			sprinting, _ := newModel(seed).run(tr, 10*time.Minute)
+			got += sprinting / float64(runs)
+		}
 		t.Logf("%+v: no waits for %.1f %% of the time", tr, 100*got)
 		want := 0.02
 		if tr.parallel > 0 || tr.followed > 0 {
@@ -140,12 +147,34 @@ func TestPacingFollowsScriptThatBeginsAndEnds(t *testing.T) {
 	}
 }
 
+// The calls of a burst are independent, and a millisecond apart.
+func TestBurstsShareRounds(t *testing.T) {
+	const ms, bursts = time.Millisecond, 300
+	for _, c := range []struct{ length, period, sprint time.Duration }{
+		{35 * ms, 200 * ms, 0},
+		{100 * ms, time.Second, maxSprint}, // a script has run before
+		{400 * ms, time.Minute, maxSprint},
+	} {
+		p, rounds := newPacing(), make(map[int64]bool)
+		p.cycle.sprint = c.sprint
+		p.noteRound(ms)
+		for start := time.Duration(0); start < bursts*c.period; start += c.period {
+			for at := start; at < start+c.length; at += ms {
+				rounds[p.join(int64(at), 1)] = true
+			}
+		}
+		if got, want := len(rounds)/bursts, 2*int(c.length/roundInterval+2); got > want {
+			t.Errorf("bursts of %v every %v: %d rounds for each, want %d at most", c.length, c.period, got, want)
+		}
+	}
+}
+
 func TestSlowRoundsSlowSprint(t *testing.T) {
 	p := newPacing()
-	p.cycle = cycle{sprint: maxSprint}
+	p.cycle, p.sendAt = cycle{sprint: maxSprint}, 0
 	p.noteRound(20 * time.Millisecond)
 	first := p.join(0, 1)
-	if got := time.Duration(p.join(1, 1) - first); got != 5*time.Millisecond {
+	if got := time.Duration(p.join(first, 1) - first); got != 5*time.Millisecond {
 		t.Errorf("rounds that take 20ms are %v apart, want 5ms", got)
 	}
 }
