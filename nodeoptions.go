@@ -28,7 +28,7 @@ const defaultCluster = "peercache"
 // NodeOptions configures a node. A nil *NodeOptions, and the zero value of each field, mean the defaults. [NewNode]
 // copies the struct. Most services set four fields:
 //
-//	&peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true, MaxBytes: 256 << 20}
+//	&peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true, MaxBytes: 192 << 20}
 //
 // The manual [lists all options by need]. [Dial] takes the same struct, so that a job can share the configuration of
 // its service.

@@ -192,11 +192,11 @@ type Options struct {
 	// limit.
 	//
 	// When the limit is reached, further loads wait in a queue, and begin in order. A load goes sooner if several callers
-	// wait for it, or once a quarter of the time to its caller's deadline has passed. It goes last if its callers have all
+	// wait for it, or if that order is too slow for its caller's deadline. It goes last if its callers have all
 	// gone. A long GetMany and background reloads get what the other callers leave, but never nothing.
 	//
-	// If loads keep ending after their callers have given up, the cache passes over those that have waited more than half
-	// as long, so that an overloaded origin still serves as many callers in time as it can. It tries the plain order again
+	// If loads keep ending after their callers have given up, the cache passes over those that have waited longest,
+	// so that an overloaded origin still serves as many callers in time as it can. It tries the plain order again
 	// every few seconds. Give callers deadlines: if nobody gives up, all wait for up to LoadTimeout.
 	//
 	// Get returns ErrOverloaded if its load has waited for LoadTimeout, or for a second if that is more. A caller with a

@@ -108,7 +108,7 @@ var headlines = []struct{ readme, page, there string }{
 	{`That cost (\S+) loads`, "deploys.md", `one is killed[^|]+\| peercache \|(?:[^|]+\|){4} (\S+) \|`},
 	{`the kill cost (\S+) loads`, "deploys.md", `kill-replica.svg\) \|(?:[^|]+\|){4} (\S+) \|`},
 	{`a request takes (\S+) times the CPU time`, "benchmarks.md", `takes peercache (\S+) times the CPU time of Redis`},
-	{`and (\S+) times that with Redis`, "benchmarks.md", `and (\S+) times that of Redis with client`},
+	{`and (\S+) times that of Redis`, "benchmarks.md", `and (\S+) times that of Redis with client`},
 	{`\[about (\S+) times .MaxBytes`, "benchmarks.md", `takes about (\S+) times .MaxBytes`},
 	{`Size:\S+ (\S+) MB in the binary.*?, and (\S+) MB with`, "footprint.md", `A cache adds (\S+) MB.*? with a node (\S+) MB`},
 	{`has (\S+) goroutines, and takes (\S+) MiB and (\S+) %`, "footprint.md", `cluster of 3 \| (\S+) [^|]*\| (\S+) [^|]*\| (\S+) `},
