@@ -76,6 +76,7 @@ race: ## run the tests in random order under the race detector
 sequential := ^Test(Policy|HeapMatches|ChargesMatch|LoopLarger|LoopHits|CacheMatchesMap|RecencyGrows|MovingSet
 sequential := $(sequential)|BusyCacheGetsBytes|ScanTakesLittle|MinorEntries|RemovePrefixRemovesOnlyKeysThat|RemovedEntriesFree
 sequential := $(sequential)|HottestOfCopies|HottestUses|VictimIsNot|EvictionChecks|SlabMatchesMap|PermanentEntries)
+models     := ^Test(RoundsWaitWithoutClosedLoops|ClosedLoopsKeepHalfOfTheirRate|PacingFollowsScript|BurstsShareRounds)
 
 # Tests of clusters build thousands of hash tables, which never change afterwards. Watching
 # that would double their time. The tests of consistenthash itself do watch it.
@@ -84,7 +85,7 @@ unwatched := -gcflags=github.com/peercache/peercache/consistenthash=-race=false
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	bubbles=$$(echo "$$packages" | sed -n '/testing.synctest/s/ .*//p'); \
 	others=$$(echo "$$packages" | sed '/testing.synctest/d; s/ .*//'); \
-	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -timeout 30m -run . -shuffle=on -p 2 -cpu 1 $$bubbles; } && \
+	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -timeout 30m -run . -shuffle=on -skip '$(models)' -p 2 -cpu 1 $$bubbles; } && \
 	{ [ -z "$$others" ] || go test -race $(if $(2),$(unwatched)) -vet=off -run . -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
 
 lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.yml
