@@ -431,6 +431,7 @@ func TestGetsDuringLeaveCauseNoLoads(t *testing.T) {
 			keys = append(keys, clustertest.OwnedBy(t, c, caches[0], fmt.Sprint("key-", i, "-"), 0))
 			clustertest.WantValue(t, caches[0], keys[i])
 		}
+		synctest.Wait() // a load offers its entry to the holders after Get has returned, and during a leave that sends it once more
 		left := make(chan error)
 		start := time.Now()
 		go func() { left <- c.Node(0).Leave(t.Context()) }()
