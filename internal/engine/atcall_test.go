@@ -177,3 +177,22 @@ func FuzzAnswerToAttempt(f *testing.F) {
 		})
 	})
 }
+
+// A fetch that was sent while no caller could run a function is answered with "not found". That is no answer of the origin.
+func TestCallerThatJoinsPlainFetchRunsItsFunction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newAtCallPair(t, 0)
+		p.callers.Go(func() { _, _ = getString(p.asker.life, p.asker.cache, "a") })
+		p.settle()
+		p.callers.Go(func() {
+			got, err := getOrLoadString(p.asker.life, p.asker.cache, "a", func(context.Context) Loaded {
+				return Loaded{Value: store.Value{Bytes: "v"}, TTL: time.Minute}
+			})
+			if got != "v" || err != nil {
+				t.Errorf("GetOrLoad = %q, %v, want the value of its function", got, err)
+			}
+		})
+		p.settle()
+		p.deliverAll()
+	})
+}

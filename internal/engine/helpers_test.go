@@ -22,8 +22,16 @@ func testConfig() *Config {
 	}
 }
 
-// plainErrors travel as their text.
+// plainErrors travel as their text, apart from errorsWithStatus.
 type plainErrors struct{}
+
+// errorsWithStatus are the errors that the engine tells apart by the status of an answer.
+var errorsWithStatus = map[wire.Status]error{
+	wire.Status_CLOSED:     store.ErrClosed,
+	wire.Status_NOT_FOUND:  store.ErrNotFound,
+	wire.Status_OVERLOADED: ErrOverloaded,
+	wire.Status_TIMED_OUT:  context.DeadlineExceeded,
+}
 
 func (plainErrors) Peer(url, key string, err error) error {
 	return fmt.Errorf("%s at %s: %w", key, url, err)
@@ -34,16 +42,22 @@ func (plainErrors) Describe(error) string           { return "" }
 
 func (plainErrors) Encode(err error, a *transport.Answer) {
 	a.Status, a.Text = wire.Status_LOAD_FAILED, err.Error()
-	if errors.Is(err, store.ErrClosed) {
-		a.Status = wire.Status_CLOSED
+	for status, known := range errorsWithStatus {
+		if errors.Is(err, known) {
+			a.Status = status
+		}
 	}
 }
 
 func (plainErrors) Decode(a *transport.Answer) error {
-	if a.Status != wire.Status_LOAD_FAILED {
+	switch a.Status {
+	case wire.Status_LOAD_FAILED:
+		return errors.New(a.Text)
+	case wire.Status_CLOSED:
 		return nil
+	default:
+		return errorsWithStatus[a.Status]
 	}
-	return errors.New(a.Text)
 }
 
 // getString is Get for a cache whose values are strings, decoded or not.
