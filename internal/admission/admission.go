@@ -102,6 +102,8 @@ type Controller struct {
 	queues   []*queue  // while there are any, a timer for review is set
 	refusals []refusal // that unlock has to report
 
+	queuedKeys    int           // in all queues
+	queuedWeight  int           // of these keys
 	turns         int           // counts the calls that have started from a queue
 	lastTurn      uint64        // the pool's count of turns at the latest of them
 	lastTurnAt    int64         // its time
@@ -173,8 +175,7 @@ func (c *Controller) Deepen(keys []string) {
 func (c *Controller) Busy() (running, queued int, hasPermit bool) {
 	c.pool.mu.Lock()
 	defer c.unlock()
-	queued, _ = c.queuedLocked()
-	return c.permits.running, queued, queued == 0 && c.canStartLocked(0)
+	return c.permits.running, c.queuedKeys, c.queuedKeys == 0 && c.canStartLocked(0)
 }
 
 // unlock releases the mutex, and then reports the loads that were refused while it was held.
@@ -274,7 +275,7 @@ func (c *Controller) takeTurnLocked() {
 // of one key could then wait for another key of the same call.
 func (c *Controller) fillLocked(call *Batch, now int64) {
 	for _, q := range c.queues {
-		for q.depth == 0 && q.keys > 0 {
+		for q.depth == 0 && q.weight > 0 {
 			b := q.next(now)
 			if call.Len()+b.Len() > c.keysPerCall(b) {
 				break
@@ -287,28 +288,21 @@ func (c *Controller) fillLocked(call *Batch, now int64) {
 
 // deepenLocked gives the batches of the keys' loads the depths of these loads.
 func (c *Controller) deepenLocked(keys []string) {
-	var shallow []*Batch // queued, with a load that is deeper than the batch
-	isShallow := make(map[*Batch]bool)
-	for _, key := range keys {
+	for _, key := range keys { // first, so that a long batch is split once
 		c.passDepthToAdmittedLocked(key)
+	}
+	for _, key := range keys {
 		for t := c.keys[key]; t != nil; t = t.next {
 			switch b, depth := t.batch, depthOf(t.load); {
 			case depth <= b.depth:
 			case b.cache != nil:
 				b.raiseDepth(depth)
-			case b.queue != nil && !isShallow[b]:
-				shallow, isShallow[b] = append(shallow, b), true
+			case b.queue != nil:
+				c.byDepth(b.queue.takeFrom(b, b.takeDeeper), c.enqueueLocked)
 			}
 		}
 	}
-	for _, b := range shallow {
-		if _, most := b.depthsOfLoads(); b.element != nil && most > b.depth { // unless a load that was submitted again has moved it
-			c.byDepth(b.queue.takeFrom(b, b.takeDeeper), c.enqueueLocked)
-		}
-	}
-	if len(shallow) > 0 {
-		c.pool.grantLocked()
-	}
+	c.pool.grantLocked()
 }
 
 func depthOf(l Load) int { return min(l.Depth(), MaxDepth) }

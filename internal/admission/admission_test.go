@@ -46,6 +46,7 @@ type rig struct {
 	// Of the callers that submit from now on.
 	patience     time.Duration
 	hidesCallers bool
+	outer        *Batch
 
 	mu      sync.Mutex // guards the fields below
 	events  []string   // since the last call of expect
@@ -99,6 +100,7 @@ func (r *rig) submit(batches ...string) {
 			l.patience, l.hidesCallers, r.loads[l.key] = r.patience, r.hidesCallers, l
 			b.Add(l)
 		}
+		b.NestIn(r.outer)
 		r.Submit(b)
 	}
 }

@@ -51,13 +51,14 @@ type Batch struct {
 
 // A wait describes the wait of a batch for its permits.
 type wait struct {
-	queuedAt  int64
-	joinedAt  int64         // when it was last put in order: at queuedAt, or for a further caller
-	rounds    float64       // how many times its calls would fill the limit, at least 1
-	allowed   time.Duration // until its most hurried caller gives up, or it is refused
-	callers   int           // of the load that has the most
-	hasBegun  bool          // some of its keys have had their call
-	isPatient bool          // see hasProvedPatient
+	queuedAt    int64
+	joinedAt    int64         // when it was last put in order: at queuedAt, or for a further caller
+	rounds      float64       // how many times its calls would fill the limit, at least 1
+	allowed     time.Duration // until its most hurried caller gives up, or it is refused
+	callers     int           // of the load that has the most
+	hasDeadline bool          // within twice LoadTimeout (arbitrary: a few Gets reach no later one)
+	hasBegun    bool          // some of its keys have had their call
+	isPatient   bool          // see hasProvedPatient
 }
 
 // isJob reports whether the batch would hold up other callers for long if it were served in order (the number is arbitrary).

@@ -14,16 +14,16 @@ import (
 //	calm        otherwise                                    the oldest                   its urgency
 //	strained    the cache has lately refused a caller, or    the oldest                   its urgency, fairClaim at most
 //	            another of its queues is overloaded
-//	overloaded  the queue has lately lost too many callers   the oldest that has waited   fairClaim
-//	                                                         less than the cutoff         (a job's may be less)
+//	overloaded  the queue has lately lost too many callers   the oldest that is not late  fairClaim (a job's may be less)
 //
 // The urgency of a batch is the part of its time that has passed, multiplied by the number of its callers. The time is LoadTimeout, so
-// single callers are served in order, as by a semaphore, and a popular key goes sooner. A job has that time for each round of calls that
-// it needs, and yields to callers in a hurry. A caller's own time counts only if the order is too slow for it, because those that it
-// overtakes may have as little: the context of an HTTP request has no deadline, and is canceled when the client hangs up.
+// single callers are served in order, as by a semaphore, and a popular key goes sooner. A caller's own time counts only if the order is too
+// slow for it, because those that it overtakes may have as little: the context of an HTTP request has no deadline, and is canceled when the
+// client hangs up. A job has LoadTimeout for each round of calls that it needs, and no urgency before fairClaim of that has passed.
 //
-// Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes
-// over the batches that are late, and the origin works for callers who can still use the answer.
+// Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes over
+// the batches that have waited a third as long as the callers that it has lost (arbitrary), and the origin works for those who can still
+// use the answer. If these are lost too, their shorter wait becomes the measure.
 
 // A state is a row of the table.
 type state uint8
@@ -77,30 +77,23 @@ func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 	return best
 }
 
-// A backlog describes the batches that wait in order in all queues of a cache, apart from jobs.
-type backlog struct {
-	takes     time.Duration // from a miss to its value, for a caller that overtakes none of them
-	isHurried bool          // one of them has used fairClaim of its time
-}
-
-func (c *Controller) backlogLocked(now int64) (all backlog) {
+// backlogLocked returns the time from a miss to its value, for a caller that overtakes nobody but jobs.
+func (c *Controller) backlogLocked(now int64) (takes time.Duration) {
 	for _, q := range c.queues {
 		if b := q.first(inOrder); b != nil && !b.isJob() {
-			waited := time.Duration(now - b.queuedAt)
-			all.takes = max(all.takes, waited+time.Duration(b.rounds*float64(c.slowestCall)))
-			all.isHurried = all.isHurried || float64(waited) >= fairClaim*float64(b.allowed)
+			takes = max(takes, time.Duration(now-b.queuedAt)+time.Duration(b.rounds*float64(c.slowestCall)))
 		}
 	}
-	return all
+	return takes
 }
 
 // claim is the last column of the table.
-func (q *queue) claim(backlog backlog, now int64) float64 {
+func (q *queue) claim(backlog time.Duration, now int64) float64 {
 	b := q.next(now)
 	switch {
 	case b.line == abandoned:
 		return -1
-	case b.line == late && time.Duration(now-b.joinedAt) > q.overload.lostAfter/usualCutoffs: // its load may well be wasted
+	case b.line == late && b.waited(now) > q.overload.tooLong/2: // its load may well be wasted
 		return 0
 	}
 	urgency := q.urgency(b, backlog, now)
@@ -111,38 +104,44 @@ func (q *queue) claim(backlog backlog, now int64) float64 {
 	}[q.state(now)]
 }
 
-func (q *queue) urgency(b *Batch, backlog backlog, now int64) float64 {
+func (q *queue) urgency(b *Batch, backlog time.Duration, now int64) float64 {
 	waited := float64(b.callers) * float64(now-b.queuedAt)
 	usual, byDeadline := waited/float64(q.cache.timeFor(1)), waited/float64(b.allowed)
 	switch {
 	case q.isBackground:
 		return min(usual/b.rounds, float64(b.callers)*claimPerReader, fairClaim)
 	case !b.isJob() && q.remembersOverload(now):
-		return max(byDeadline, waited/float64(q.overload.lostAfter))
-	case byDeadline >= fairClaim && (b.allowed <= backlog.takes || b.isJob() || q.state(now) != calm):
+		return max(byDeadline, waited/float64(q.overload.tooLong))
+	case byDeadline >= fairClaim && (b.allowed <= backlog || b.isJob() || q.state(now) != calm):
 		return byDeadline
-	case !b.isJob():
-		return usual
-	case backlog.isHurried:
+	case b.isJob():
 		return 0
 	}
-	return usual / b.rounds
+	return usual
 }
 
 // next returns the batch that is to have the queue's next turn. The batches that it passes over stay behind in any later state. They
 // get the permits that no batch in order needs, the newest first.
 func (q *queue) next(now int64) *Batch {
 	for {
-		b := cmp.Or(q.first(inOrder), q.last(late))
-		switch {
-		case b == nil:
-			return q.last(abandoned)
-		case q.isAbandoned(b, now):
-			q.abandon(b, now)
-		case q.state(now) == overloaded && b.line == inOrder && time.Duration(now-b.joinedAt) > q.overload.cutoff && !b.hasHadTurn():
-			q.move(b, late)
-		default:
+		if b := cmp.Or(q.first(inOrder), q.last(late), q.last(abandoned)); !q.passOver(b, now) {
 			return b
 		}
 	}
+}
+
+// passOver moves a batch to a worse line if it has lost its place, and reports whether it has.
+func (q *queue) passOver(b *Batch, now int64) bool {
+	switch {
+	case b.line != abandoned && !b.isAwaited(now):
+		if b.line == inOrder && b.joinedAt >= q.overload.since {
+			q.noteLoss(leftCaller, b.waited(now), now)
+		}
+		q.put(b, abandoned)
+	case b.line == inOrder && q.state(now) == overloaded && b.waited(now) > q.overload.tooLong/3 && !b.hasHadTurn():
+		q.put(b, late)
+	default:
+		return false
+	}
+	return true
 }

@@ -88,6 +88,20 @@ func TestLoadWithManyCallersOvertakes(t *testing.T) {
 	}
 }
 
+func TestLoadKeepsItsAgeWhenFurtherCallerComes(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "old")
+		r.expect("run a")
+		r.sleep(time.Second)
+		r.submit("young")
+		for _, key := range []string{"young", "old", "old"} {
+			r.loads[key].joined.Add(1)
+			r.sleep(reviewInterval + tick)
+		}
+		r.serveAll("a", "old", "young")
+	})
+}
+
 func TestLoadWhoseCallersHaveGoneGoesLastUntilAnotherComes(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
 		r.submit("a", "gone", "wanted", "b", "c")
@@ -155,11 +169,45 @@ func TestOverloadedQueueRefusesLoadsWhoseCallersHaveGone(t *testing.T) {
 }
 
 func TestLateCallerThatKeepsWaitingIsServed(t *testing.T) {
+	for _, patience := range []time.Duration{0, 3 * rigTimeout} {
+		withRig(t, 1, 1, func(r *rig) {
+			r.patience = patience
+			r.overload("worker")
+			r.sleep(rigTimeout / 2)
+			r.submit("new")
+			r.serveAll("fresh", "worker", "new")
+		})
+	}
+}
+
+func TestLateCallerWithDeadlineStaysBehind(t *testing.T) {
+	for _, patience := range []time.Duration{2 * time.Second, rigTimeout} {
+		withRig(t, 1, 1, func(r *rig) {
+			r.patience = patience
+			r.overload("late")
+			r.sleep(patience*7/8 - time.Second)
+			r.submit("new0", "new1")
+			r.serveAll("fresh", "new0", "new1", "late")
+		})
+	}
+}
+
+func TestNextGetOfLoaderGoesFirstOnlyAfterOverload(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
-		r.overload("worker")
-		r.sleep(rigTimeout / 2)
-		r.submit("new")
-		r.serveAll("fresh", "worker", "new")
+		r.overload()
+		r.submit("other")
+		r.outer = new(Batch)
+		r.outer.hasNestedCall.Store(true)
+		r.submit("next")
+		r.serveAll("fresh", "next", "other")
+
+		r.sleep(2 * rigTimeout)
+		begun := r.outer
+		r.outer = nil
+		r.submit("calm")
+		r.outer = begun
+		r.submit("last")
+		r.serveAll("other", "calm", "last")
 	})
 }
 

@@ -33,14 +33,10 @@ const (
 // its lost callers whenever it has caught up.
 type queue struct {
 	class
-	cache  *Controller
-	lines  [inOrder + 1]list.List // of *Batch, the oldest first
-	keys   int
-	weight int // of the batches, as they count against MaxQueuedKeys
-
-	isUnsorted bool // see restoreOrder
-
-	lastTurn uint64 // the pool's count of turns at the last one of this queue
+	cache    *Controller
+	lines    [inOrder + 1]list.List // of *Batch, the oldest first
+	weight   int                    // of the batches, as they count against MaxQueuedKeys
+	lastTurn uint64                 // the pool's count of turns at the last one of this queue
 	overload overload
 }
 
@@ -51,39 +47,19 @@ func (c *Controller) enqueueLocked(b *Batch) {
 	c.requeueLocked(b, b.queuedAt)
 }
 
-// requeueLocked puts a batch in order into the queue of its class, and takes it out of the one that it is in. Unless its wait begins
-// now, the queues need a restoreOrder afterwards.
+// requeueLocked puts a batch in order into the queue of its class.
 func (c *Controller) requeueLocked(b *Batch, now int64) {
-	if b.queue != nil {
-		b.queue.remove(b)
-	}
+	patience := c.patienceLocked(b)
 	b.joinedAt, b.callers = now, b.countCallers()
-	b.allowed = min(c.timeFor(b.rounds), c.patienceLocked(b))
-	q := c.queueOfLocked(class{
+	b.allowed, b.hasDeadline = min(c.timeFor(b.rounds), patience), patience <= c.timeFor(2)
+	c.queueOfLocked(class{
 		depth:        b.depth,
 		size:         (bits.Len(uint((b.Len()-1)/c.keysPerCall(b))) + 2) / 3,
 		time:         bits.Len64(uint64(b.allowed.Milliseconds())) / 2,
 		callers:      bits.Len(uint(min(b.callers, 16))),
 		isPatient:    b.isPatient,
 		isBackground: b.isInBackground(),
-	})
-	if last := q.last(inOrder); last != nil && last.queuedAt > b.queuedAt {
-		q.isUnsorted = true
-	}
-	q.add(b, inOrder)
-}
-
-// restoreOrder moves requeued batches to the places of their ages. A search for each one's place would take quadratic time.
-func (q *queue) restoreOrder() {
-	if !q.isUnsorted {
-		return
-	}
-	q.isUnsorted = false
-	batches := slices.DeleteFunc(slices.Collect(q.all), func(b *Batch) bool { return b.line != inOrder })
-	slices.SortStableFunc(batches, func(a, b *Batch) int { return cmp.Compare(a.queuedAt, b.queuedAt) })
-	for _, b := range batches {
-		q.lines[inOrder].MoveToBack(b.element)
-	}
+	}).put(b, inOrder)
 }
 
 // timeFor returns how long a batch of so many rounds may wait.
@@ -124,21 +100,20 @@ func (c *Controller) queueOfLocked(class class) *queue {
 func (q *queue) first(l line) *Batch { return batchOf(q.lines[l].Front()) }
 func (q *queue) last(l line) *Batch  { return batchOf(q.lines[l].Back()) }
 
-// all yields the batches of the queue, those first that are the least likely to be of use.
-func (q *queue) all(yield func(*Batch) bool) {
-	for l := range q.lines {
-		for e := q.lines[l].Front(); e != nil; e = e.Next() {
-			if !yield(batchOf(e)) {
-				return
-			}
-		}
+// put moves a batch to the end of a line, unless it is in that line. It goes to the front instead if it is older than the first, so that
+// a change of queues costs it little. So does the next Get of a loader after an overload, so that a few loaders end, and not many begin.
+func (q *queue) put(b *Batch, to line) {
+	if b.queue == q && b.line == to {
+		return
 	}
-}
-
-// move puts a batch at the end of another line.
-func (q *queue) move(b *Batch, to line) {
-	q.remove(b)
-	q.add(b, to)
+	if b.queue != nil {
+		b.queue.remove(b)
+	}
+	b.queue, b.line, b.element = q, to, q.lines[to].PushBack(b)
+	if b.queuedAt < q.first(to).queuedAt || b.hasHadTurn() && q.remembersOverload(b.joinedAt) {
+		q.lines[to].MoveToFront(b.element)
+	}
+	q.count(b, 1)
 }
 
 // takeFrom returns the result of take, which moves loads out of a queued batch. If none are left, the batch leaves the queue.
@@ -151,11 +126,6 @@ func (q *queue) takeFrom(b *Batch, take func() *Batch) *Batch {
 	return taken
 }
 
-func (q *queue) add(b *Batch, to line) {
-	b.queue, b.line, b.element = q, to, q.lines[to].PushBack(b)
-	q.count(b, 1)
-}
-
 func (q *queue) remove(b *Batch) {
 	q.count(b, -1)
 	q.lines[b.line].Remove(b.element)
@@ -163,19 +133,13 @@ func (q *queue) remove(b *Batch) {
 }
 
 func (q *queue) count(b *Batch, sign int) {
-	q.keys += sign * b.Len()
-	q.weight += sign * min(b.weight, maxCountedKeys)
+	weight := sign * min(b.weight, maxCountedKeys)
+	q.weight += weight
+	q.cache.queuedWeight += weight
+	q.cache.queuedKeys += sign * b.Len()
 }
 
-func (q *queue) canStart() bool { return q.keys > 0 && q.cache.canStartLocked(q.depth) }
-
-// queuedLocked returns the sums of the keys and the weights of the cache's queues.
-func (c *Controller) queuedLocked() (keys, weight int) {
-	for _, q := range c.queues {
-		keys, weight = keys+q.keys, weight+q.weight
-	}
-	return keys, weight
-}
+func (q *queue) canStart() bool { return q.weight > 0 && q.cache.canStartLocked(q.depth) }
 
 func batchOf(e *list.Element) *Batch {
 	if e == nil {

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -32,50 +33,37 @@ func (c *Controller) review() {
 	c.pool.mu.Lock()
 	defer c.unlock()
 	now := clock.Now()
-	if keys, _ := c.queuedLocked(); keys == 0 && now >= c.strainedUntil {
+	if c.queuedKeys == 0 && now >= c.strainedUntil {
 		c.queues, c.pool.queues = nil, slices.DeleteFunc(c.pool.queues, func(q *queue) bool { return q.cache == c })
 		return
 	}
 	time.AfterFunc(reviewInterval, c.review)
 	c.reviews++
+	var all []*Batch
 	for _, q := range c.queues {
-		q.review(now)
-	}
-	for _, q := range c.queues {
-		q.restoreOrder()
-	}
-}
-
-func (q *queue) review(now int64) {
-	c := q.cache
-	var refused, joined, gone, patient []*Batch
-	for b := range q.all {
-		switch {
-		case q.hasWaitedTooLong(b, now):
-			refused = append(refused, b)
-		case b.wasJoined(c.reviews):
-			joined = append(joined, b)
-		case b.line != abandoned && q.isAbandoned(b, now):
-			gone = append(gone, b)
-		case q.hasProvedPatient(b, now):
-			patient = append(patient, b)
+		for l := range q.lines {
+			for e := q.lines[l].Front(); e != nil; e = e.Next() {
+				all = append(all, batchOf(e))
+			}
 		}
 	}
-	for _, b := range gone {
-		q.abandon(b, now)
-	}
-	for _, b := range joined {
-		if b.rounds > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoined() }) {
-			c.byDepth(q.takeFrom(b, b.takeJoined), c.enqueueLocked) // the rest of a job is no more urgent than before
-		} else {
+	for _, b := range all {
+		switch q := b.queue; {
+		case q == nil: // it has left because another batch was refused
+		case q.hasWaitedTooLong(b, now):
+			c.refuseLocked(b)
+		case b.wasJoined(c.reviews):
+			if b.rounds > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoined() }) {
+				c.byDepth(q.takeFrom(b, b.takeJoined), c.enqueueLocked) // the rest of a job is no more urgent than before
+			} else {
+				c.requeueLocked(b, now)
+			}
+		case q.passOver(b, now):
+		case q.hasProvedPatient(b, now):
+			b.isPatient = true
 			c.requeueLocked(b, now)
 		}
 	}
-	for _, b := range patient {
-		b.isPatient = true
-		c.requeueLocked(b, now)
-	}
-	c.refuseLocked(refused...)
 }
 
 // hasWaitedTooLong reports whether a batch is to be refused.
@@ -90,39 +78,34 @@ func (q *queue) hasWaitedTooLong(b *Batch, now int64) bool {
 	return standsStill || !b.isAwaited(now) || !b.hasBegun && waited >= q.cache.timeFor(b.rounds)
 }
 
-// hasProvedPatient reports whether the caller of a late batch has waited clearly longer than the lost callers, and for half of its time.
-// A caller without a deadline may be a worker or may hang up soon, and only this tells them apart.
+// hasProvedPatient reports whether the caller of a late batch has no deadline, and has waited clearly longer than the lost callers
+// and for half of LoadTimeout. Such a caller may be a worker or may hang up soon, and only this tells them apart.
 func (q *queue) hasProvedPatient(b *Batch, now int64) bool {
-	return b.line == late && time.Duration(now-b.joinedAt) >= max(q.overload.lostAfter*3/2, b.allowed/2) && !b.Load(0).HidesCallers()
+	return b.line == late && !b.hasDeadline && b.waited(now) >= max(q.overload.tooLong*3/2, q.cache.timeFor(1)/2) && !b.Load(0).HidesCallers()
 }
 
 // makeRoomLocked refuses batches of the longest queues, until MaxQueuedKeys holds.
 func (c *Controller) makeRoomLocked() {
-	for _, weight := c.queuedLocked(); weight > MaxQueuedKeys; _, weight = c.queuedLocked() {
-		var oldest *Batch
-		for oldest = range slices.MaxFunc(c.queues, func(a, b *queue) int { return a.weight - b.weight }).all {
-			if !oldest.hasBegun || oldest.line == abandoned {
-				break
-			}
+	for c.queuedWeight > MaxQueuedKeys {
+		q := slices.MaxFunc(c.queues, func(a, b *queue) int { return a.weight - b.weight })
+		b := cmp.Or(q.first(abandoned), q.first(late), q.first(inOrder))
+		if b.hasBegun && b.line == inOrder { // its caller has had a part of its values
+			b = q.last(inOrder)
 		}
-		c.refuseLocked(oldest)
+		c.refuseLocked(b)
 	}
 }
 
-// refuseLocked refuses queued batches.
-func (c *Controller) refuseLocked(batches ...*Batch) {
-	for _, b := range batches {
-		why := CacheOverloaded
-		if c.permits.canStart(b.depth) {
-			why = PoolOverloaded
-		}
-		c.refusals = append(c.refusals, refusal{b.loads(), why})
-		if now := clock.Now(); !b.queue.isBackground && b.isAwaited(now) {
-			c.strainedUntil = max(c.strainedUntil, clock.After(now, shortestHold))
-		}
-		b.queue.remove(b)
+// refuseLocked refuses a queued batch.
+func (c *Controller) refuseLocked(b *Batch) {
+	why := CacheOverloaded
+	if c.permits.canStart(b.depth) {
+		why = PoolOverloaded
 	}
-	for _, b := range batches { // only now, because this may submit loads, which change the queues
-		c.freeKeysLocked(b)
+	c.refusals = append(c.refusals, refusal{b.loads(), why})
+	if now := clock.Now(); !b.queue.isBackground && b.isAwaited(now) {
+		c.strainedUntil = max(c.strainedUntil, clock.After(now, shortestHold))
 	}
+	b.queue.remove(b)
+	c.freeKeysLocked(b)
 }

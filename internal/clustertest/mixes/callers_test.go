@@ -205,11 +205,7 @@ func (c *callers) ask(ctx context.Context, id int) (queries int, err error) {
 	case c.shape == manyRows, c.shape == longList:
 		_, err = node.rows.GetMany(ctx, s.keys(name, c.shape.queries()))
 	default:
-		for _, key := range s.keys(name, c.shape.queries()) {
-			if _, err = node.rows.Get(ctx, key); err != nil {
-				break
-			}
-		}
+		err = getOneByOne(ctx, node.rows, s.keys(name, c.shape.queries()))
 	}
 	if err != nil {
 		return 0, err

@@ -60,6 +60,23 @@ func TestKnownMixes(t *testing.T) {
 	}
 }
 
+// A page is lost unless its last Get ends in time. A semaphore, which serves all Gets in order, loses nine pages in ten here.
+func TestOverloadOfLoadersWithSeveralGetsLeavesOriginUseful(t *testing.T) {
+	for _, g := range []group{
+		{kind: stream, shape: page, traffic: 1.5, patience: time.Second},
+		{kind: stream, shape: page, traffic: 1.5, patience: 3 * time.Second},
+		{kind: stream, shape: page, traffic: 3, patience: time.Second},
+	} {
+		m := mix{nodes: 1, permits: 8, isSerial: true, query: 100 * time.Millisecond, groups: []group{g}}
+		synctest.Test(t, func(t *testing.T) {
+			useful := m.usefulShare(m.run(t, m.withCaches(t)))
+			if t.Logf("%v: %.2f", g, useful); useful < 0.7 {
+				t.Errorf("%v: %.2f of the origin's capacity has reached callers, want 0.7", g, useful)
+			}
+		})
+	}
+}
+
 // In each of these mixes a semaphore serves everybody, after a long wait. Few random mixes are like that.
 func TestDeadlinesOvertakeNobodyWhileTheOrderServesAll(t *testing.T) {
 	const patience = 2 * time.Second

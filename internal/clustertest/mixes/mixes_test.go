@@ -29,6 +29,7 @@ type mix struct {
 	stall    time.Duration // for which the origin answers nothing, from troubleBegins on
 	staleFor time.Duration
 	isShared bool // the permits are those of a Limiter, which the cache of pages has too
+	isSerial bool // the loader of a page gets its rows one after the other
 	groups   []group
 }
 
@@ -41,7 +42,8 @@ func (m mix) capacity() float64 {
 }
 
 func (m mix) String() string {
-	return fmt.Sprintf("nodes=%d remote=%t permits=%d query=%v stall=%v staleFor=%v", m.nodes, m.isRemote, m.permits, m.query, m.stall, m.staleFor)
+	return fmt.Sprintf("nodes=%d remote=%t permits=%d query=%v stall=%v staleFor=%v serial=%t",
+		m.nodes, m.isRemote, m.permits, m.query, m.stall, m.staleFor, m.isSerial)
 }
 
 func oneOf[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
@@ -79,6 +81,7 @@ func drawMix(seed uint64) mix {
 	case 1:
 		m.groups = append(m.groups, group{kind: spike, shape: oneRow, traffic: 2, patience: oneOf(rng, 0, 10*m.query, 20*m.query)})
 	}
+	m.isSerial = oneOf(rng, false, true)
 	return m
 }
 

@@ -72,8 +72,22 @@ func (s *service) runQuery(ctx context.Context, key string) (time.Duration, erro
 
 func (s *service) makePage(ctx context.Context, rows getter, key string) (time.Duration, error) {
 	name, _, _ := strings.Cut(key, "#")
-	_, err := rows.GetMany(ctx, s.keys(name, rowsPerRequest))
+	keys := s.keys(name, rowsPerRequest)
+	if s.isSerial {
+		err := getOneByOne(ctx, rows, keys)
+		return s.age(), err
+	}
+	_, err := rows.GetMany(ctx, keys)
 	return s.age(), err
+}
+
+func getOneByOne(ctx context.Context, from getter, keys []string) error {
+	for _, key := range keys {
+		if _, err := from.Get(ctx, key); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (m mix) withCaches(t *testing.T) *service {
