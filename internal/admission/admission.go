@@ -143,6 +143,7 @@ func (c *Controller) Done(b *Batch) {
 	c.pool.mu.Lock()
 	defer c.unlock()
 	if b.startedBy != nil {
+		b.startedBy.running--
 		b.startedBy.judge(b, clock.Now())
 	}
 	c.dropPermitsLocked(b)
@@ -233,7 +234,7 @@ func (c *Controller) keysPerCall(b *Batch) int {
 }
 
 func (c *Controller) canStartLocked(depth int) bool {
-	return c.permits.canStart(depth) && c.pool.permits.canStart(depth)
+	return c.permits.canStart(depth) && c.pool.permits.canStart(depth) && !c.crowdsOutLocked(depth)
 }
 
 func (c *Controller) startLocked(b *Batch) {
@@ -262,9 +263,8 @@ func (c *Controller) takeTurnLocked() {
 	} else {
 		q.remove(b)
 	}
-	if b.line == inOrder {
-		call.startedBy, call.startedAt = q, now
-	}
+	call.line, call.startedBy, call.startedAt = b.line, q, now
+	q.running++
 	if call.depth == 0 && call.Len() < c.keysPerCall(call) {
 		c.fillLocked(call, now)
 	}

@@ -31,7 +31,7 @@ type Batch struct {
 	// While it runs. cache is nil until then.
 	cache      *Controller
 	startDepth int
-	startedBy  *queue // in order, and at startedAt; otherwise nil
+	startedBy  *queue // at startedAt; nil if it has not waited
 	startedAt  int64
 	deeper     chan struct{} // is closed when depth grows; nil while nobody asks
 	waits      int           // calls of Lend that have had no Reclaim yet
@@ -180,11 +180,11 @@ func (b *Batch) wasJoined(review int) bool {
 	return slices.ContainsFunc(b.tickets[first:min(first+maxCountedKeys, b.Len())], (*ticket).wasJoined)
 }
 
-// countCallers counts the callers of each load, and returns the greatest number.
+// countCallers counts the callers of each load, and returns the greatest number. It leaves out two, who may be the first one's retries.
 func (b *Batch) countCallers() (most int) {
 	for _, t := range b.tickets {
 		t.counted, _ = t.callers()
-		most = max(most, t.counted)
+		most = max(most, t.counted-2, 1)
 	}
 	return most
 }

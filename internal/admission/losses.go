@@ -34,11 +34,11 @@ type overload struct {
 	tooLong      time.Duration // the wait that has lost the latest caller before that state
 }
 
-// judge notes whether a call of the loader that the queue has started in order was of use, now that it has ended.
+// judge notes whether a call of the loader that the queue has started was of use, now that it has ended.
 func (q *queue) judge(call *Batch, now int64) {
 	c, o, took := q.cache, &q.overload, time.Duration(now-call.startedAt)
 	c.slowestCall = max(took, c.slowestCall-c.slowestCall/32) // halves within 22 quicker calls (arbitrary)
-	if call.startedAt < o.since || call.Load(0).HidesCallers() {
+	if call.line != inOrder || call.startedAt < o.since || call.Load(0).HidesCallers() {
 		return // it says nothing about the present order
 	}
 	if call.tickets[0].isAwaited(now) {
@@ -50,11 +50,12 @@ func (q *queue) judge(call *Batch, now int64) {
 		q.noteLoss(wastedLoad, call.waited(now), now)
 	}
 	// A request that makes several Gets under one deadline has first passed through the queues with later deadlines. They serve it in time,
-	// but leave it too little for its last Get. A load that did not fit may just have a hasty caller, so it counts only after an overload.
+	// but leave it too little for its last Get, and the loads of its other Gets are wasted too. A load that did not fit may just have a hasty
+	// caller, so it counts only after an overload.
 	for _, earlier := range c.queues {
 		b := earlier.first(inOrder)
 		if b != nil && b.hasDeadline && earlier.depth == q.depth && earlier.time > q.time && (fits || earlier.remembersOverload(now)) {
-			earlier.noteLoss(wastedLoad, b.waited(now), now)
+			earlier.noteLoss(2*wastedLoad, b.waited(now), now)
 		}
 	}
 }

@@ -3,12 +3,14 @@ package admission
 import (
 	"cmp"
 	"time"
+
+	"github.com/peercache/peercache/internal/clock"
 )
 
 // This file decides which batch of a cache gets a free permit.
 //
 // Each queue is in one of three states, which change only by what has happened to callers (losses.go). The queue with the highest claim
-// gets the permit, and queues with equal claims take turns.
+// gets the permit. Among equal claims, that with the fewest running calls does, so that slow loads get no more of the origin than quick ones.
 //
 //	state       when                                         next batch                   claim
 //	calm        otherwise                                    the oldest                   its urgency
@@ -17,9 +19,10 @@ import (
 //	overloaded  the queue has lately lost too many callers   the oldest that is not late  fairClaim (a job's may be less)
 //
 // The urgency of a batch is the part of its time that has passed, multiplied by the number of its callers. The time is LoadTimeout, so
-// single callers are served in order, as by a semaphore, and a popular key goes sooner. A caller's own time counts only if the order is too
-// slow for it, because those that it overtakes may have as little: the context of an HTTP request has no deadline, and is canceled when the
-// client hangs up. A job has LoadTimeout for each round of calls that it needs, and no urgency before fairClaim of that has passed.
+// single callers are served in order, as by a semaphore, and a popular key goes sooner. A caller's own time counts only after an overload
+// or if the order is too slow for it, because those that it overtakes may have as little: the context of an HTTP request has no deadline,
+// and is canceled when the client hangs up. A job has LoadTimeout for each round of calls that it needs, and no urgency before fairClaim of
+// that has passed.
 //
 // Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes over
 // the batches that have waited a third as long as the callers that it has lost (arbitrary), and the origin works for those who can still
@@ -61,17 +64,17 @@ func (q *queue) state(now int64) state {
 // nextQueueLocked returns the queue that gets the cache's next turn. There is one that may have it.
 func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 	backlog := c.backlogLocked(now)
-	var bestClaim float64
+	bestClaim, bestRunning := 0.0, 0
 	for _, q := range c.queues {
 		if !q.mayHaveTurn() {
 			continue
 		}
-		claim := q.claim(backlog, now)
+		claim, running := q.claim(backlog, now), q.running
 		if c.turns%leastShare == leastShare-1 {
-			claim = min(claim, 0)
+			claim, running = min(claim, 0), 0
 		}
-		if best == nil || cmp.Or(cmp.Compare(claim, bestClaim), cmp.Compare(best.lastTurn, q.lastTurn)) > 0 {
-			best, bestClaim = q, claim
+		if best == nil || cmp.Or(cmp.Compare(claim, bestClaim), bestRunning-running, cmp.Compare(best.lastTurn, q.lastTurn)) > 0 {
+			best, bestClaim, bestRunning = q, claim, running
 		}
 	}
 	return best
@@ -107,12 +110,13 @@ func (q *queue) claim(backlog time.Duration, now int64) float64 {
 func (q *queue) urgency(b *Batch, backlog time.Duration, now int64) float64 {
 	waited := float64(b.callers) * float64(now-b.queuedAt)
 	usual, byDeadline := waited/float64(q.cache.timeFor(1)), waited/float64(b.allowed)
+	wasStrained := now < clock.After(q.cache.strainedUntil, q.cache.timeFor(1)) // so another queue may remember an overload
 	switch {
 	case q.isBackground:
 		return min(usual/b.rounds, float64(b.callers)*claimPerReader, fairClaim)
 	case !b.isJob() && q.remembersOverload(now):
 		return max(byDeadline, waited/float64(q.overload.tooLong))
-	case byDeadline >= fairClaim && (b.allowed <= backlog || b.isJob() || q.state(now) != calm):
+	case byDeadline >= fairClaim && (b.allowed <= backlog || b.isJob() || wasStrained):
 		return byDeadline
 	case b.isJob():
 		return 0

@@ -94,8 +94,8 @@ func TestLoadKeepsItsAgeWhenFurtherCallerComes(t *testing.T) {
 		r.expect("run a")
 		r.sleep(time.Second)
 		r.submit("young")
-		for _, key := range []string{"young", "old", "old"} {
-			r.loads[key].joined.Add(1)
+		for _, key := range []string{"young", "old", "young", "old"} {
+			r.loads[key].joined.Add(10)
 			r.sleep(reviewInterval + tick)
 		}
 		r.serveAll("a", "old", "young")
@@ -192,22 +192,51 @@ func TestLateCallerWithDeadlineStaysBehind(t *testing.T) {
 	}
 }
 
-func TestNextGetOfLoaderGoesFirstOnlyAfterOverload(t *testing.T) {
+func TestNextGetsOfLoadersGoFirstOnlyInOverloadedQueue(t *testing.T) {
 	withRig(t, 1, 1, func(r *rig) {
+		submitForLoader := func(key string) {
+			r.outer = new(Batch)
+			r.outer.hasNestedCall.Store(true)
+			r.submit(key)
+			r.outer = nil
+		}
 		r.overload()
 		r.submit("other")
-		r.outer = new(Batch)
-		r.outer.hasNestedCall.Store(true)
-		r.submit("next")
-		r.serveAll("fresh", "next", "other")
+		submitForLoader("next0")
+		submitForLoader("next1")
+		r.serveAll("fresh", "next0", "next1", "other")
 
-		r.sleep(2 * rigTimeout)
-		begun := r.outer
-		r.outer = nil
+		r.sleep(shortestHold)
 		r.submit("calm")
-		r.outer = begun
-		r.submit("last")
+		submitForLoader("last")
 		r.serveAll("other", "calm", "last")
+	})
+}
+
+func TestCallerThatRetriesOvertakesNobody(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "b")
+		r.expect("run a")
+		r.sleep(time.Second / 4)
+		r.submit("retried")
+		r.loads["retried"].joined.Store(2)
+		r.sleep(time.Second)
+		r.serveAll("a", "b", "retried")
+	})
+}
+
+// Both queues have the highest claim of a strained cache. If they took turns, the slow loads would soon hold all permits.
+func TestQueueWithFewerRunningCallsGoesFirstAmongEqualClaims(t *testing.T) {
+	withRig(t, 2, 1, func(r *rig) {
+		r.submit("a", "b", "refused")
+		r.expect("run a", "run b")
+		r.sleep(rigTimeout / 2)
+		r.submit("slow0", "slow1")
+		r.submit("quick0 quick1 quick2")
+		r.sleep(rigTimeout/2 + reviewInterval)
+		r.expect("overloaded refused")
+		r.serve("a", "slow0")
+		r.serveAll("b", "quick0", "quick1", "quick2", "slow1")
 	})
 }
 

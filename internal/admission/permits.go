@@ -28,6 +28,9 @@ func (p *permits) canResume(b *Batch) bool {
 	return p.limit <= 0 || p.used <= p.limit || b.hasGivenUp && p.used/2 < p.limit || b.isOverdue
 }
 
+// waiting returns how many calls of a depth wait for other keys, at most.
+func (p *permits) waiting(depth int) int { return min(p.byDepth[depth], p.running-p.used) }
+
 func (p *permits) addRunning(depth, n int) {
 	p.byDepth[depth] += n
 	p.running += n

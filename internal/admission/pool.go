@@ -52,13 +52,20 @@ func (p *Pool) grantLocked() {
 // Loaders that wait for other keys hold no permits, so their cache would always go first. But they count against the limit on the calls at
 // their depth, and would leave none of those to the Gets of other caches. So they yield to a cache that has fewer such calls.
 func (q *queue) mayHaveTurn() bool {
-	own := &q.cache.permits
-	waiting := min(own.byDepth[q.depth], own.running-own.used)
+	waiting := q.cache.permits.waiting(q.depth)
 	return q.canStart() && (waiting == 0 || !slices.ContainsFunc(q.cache.pool.queues, func(other *queue) bool {
 		isForRequests := other.size <= 2 && !other.isBackground // jobs and reloads get one call
 		calls := other.cache.permits.byDepth[q.depth]
 		return other.depth == q.depth && (isForRequests || calls == 0) && calls < waiting && other.canStart()
 	}))
+}
+
+// crowdsOutLocked reports whether such loaders have three quarters of the calls of a depth (arbitrary), and another cache has lately waited
+// for one. The rest is kept for that cache, because these loaders may take long to yield.
+func (c *Controller) crowdsOutLocked(depth int) bool {
+	limit := c.pool.permits.limit
+	return limit > 0 && c.permits.waiting(depth) >= limit-limit/4 &&
+		slices.ContainsFunc(c.pool.queues, func(q *queue) bool { return q.cache != c && q.depth == depth })
 }
 
 // goesBeforeLocked reports whether a cache gets a free permit rather than another. The cache that has the fewest permits goes first, and

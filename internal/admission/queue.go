@@ -29,15 +29,17 @@ const (
 	inOrder
 )
 
-// A queue holds batches that wait for permits. It stays until all queues of its cache are empty and calm, so that it does not forget
-// its lost callers whenever it has caught up.
+// A queue holds batches that wait for permits. It stays until all queues of its cache are calm and have been empty for a while, so that it
+// does not forget its lost callers whenever it has caught up.
 type queue struct {
 	class
-	cache    *Controller
-	lines    [inOrder + 1]list.List // of *Batch, the oldest first
-	weight   int                    // of the batches, as they count against MaxQueuedKeys
-	lastTurn uint64                 // the pool's count of turns at the last one of this queue
-	overload overload
+	cache     *Controller
+	lines     [inOrder + 1]list.List // of *Batch, the oldest first: but see put
+	weight    int                    // of the batches, as they count against MaxQueuedKeys
+	running   int                    // calls of the loader that have started from it
+	lastTurn  uint64                 // the pool's count of turns at the last one of this queue
+	lastBegun *list.Element          // see put
+	overload  overload
 }
 
 // enqueueLocked queues a batch whose wait begins now.
@@ -100,8 +102,9 @@ func (c *Controller) queueOfLocked(class class) *queue {
 func (q *queue) first(l line) *Batch { return batchOf(q.lines[l].Front()) }
 func (q *queue) last(l line) *Batch  { return batchOf(q.lines[l].Back()) }
 
-// put moves a batch to the end of a line, unless it is in that line. It goes to the front instead if it is older than the first, so that
-// a change of queues costs it little. So does the next Get of a loader after an overload, so that a few loaders end, and not many begin.
+// put moves a batch to the end of a line, unless it is in that line. There are two exceptions. A batch that has a further caller goes to the
+// front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded queue, the loaders that have had
+// a call go before all others, so that a few of them end, and not many begin.
 func (q *queue) put(b *Batch, to line) {
 	if b.queue == q && b.line == to {
 		return
@@ -110,10 +113,16 @@ func (q *queue) put(b *Batch, to line) {
 		b.queue.remove(b)
 	}
 	b.queue, b.line, b.element = q, to, q.lines[to].PushBack(b)
-	if b.queuedAt < q.first(to).queuedAt || b.hasHadTurn() && q.remembersOverload(b.joinedAt) {
-		q.lines[to].MoveToFront(b.element)
-	}
 	q.count(b, 1)
+	switch {
+	case b.queuedAt < b.joinedAt && b.queuedAt <= q.first(to).queuedAt:
+		q.lines[to].MoveToFront(b.element)
+	case to == inOrder && b.hasHadTurn() && q.state(b.joinedAt) == overloaded:
+		if q.lines[to].MoveToFront(b.element); q.lastBegun != nil {
+			q.lines[to].MoveAfter(b.element, q.lastBegun) // does nothing if that has left the line
+		}
+		q.lastBegun = b.element
+	}
 }
 
 // takeFrom returns the result of take, which moves loads out of a queued batch. If none are left, the batch leaves the queue.

@@ -33,7 +33,7 @@ func (c *Controller) review() {
 	c.pool.mu.Lock()
 	defer c.unlock()
 	now := clock.Now()
-	if c.queuedKeys == 0 && now >= c.strainedUntil {
+	if c.queuedKeys == 0 && now >= max(c.strainedUntil, clock.After(c.lastTurnAt, shortestHold)) {
 		c.queues, c.pool.queues = nil, slices.DeleteFunc(c.pool.queues, func(q *queue) bool { return q.cache == c })
 		return
 	}
@@ -78,8 +78,8 @@ func (q *queue) hasWaitedTooLong(b *Batch, now int64) bool {
 	return standsStill || !b.isAwaited(now) || !b.hasBegun && waited >= q.cache.timeFor(b.rounds)
 }
 
-// hasProvedPatient reports whether the caller of a late batch has no deadline, and has waited clearly longer than the lost callers
-// and for half of LoadTimeout. Such a caller may be a worker or may hang up soon, and only this tells them apart.
+// hasProvedPatient reports whether the caller of a late batch has no near deadline, and has waited clearly longer than the lost
+// callers and for half of LoadTimeout. Such a caller may be a worker or may hang up soon, and only this tells them apart.
 func (q *queue) hasProvedPatient(b *Batch, now int64) bool {
 	return b.line == late && !b.hasDeadline && b.waited(now) >= max(q.overload.tooLong*3/2, q.cache.timeFor(1)/2) && !b.Load(0).HidesCallers()
 }
@@ -89,8 +89,8 @@ func (c *Controller) makeRoomLocked() {
 	for c.queuedWeight > MaxQueuedKeys {
 		q := slices.MaxFunc(c.queues, func(a, b *queue) int { return a.weight - b.weight })
 		b := cmp.Or(q.first(abandoned), q.first(late), q.first(inOrder))
-		if b.hasBegun && b.line == inOrder { // its caller has had a part of its values
-			b = q.last(inOrder)
+		if b.hasBegun && b.line != abandoned { // its caller has had a part of its values, unlike those that came later
+			b = q.last(b.line)
 		}
 		c.refuseLocked(b)
 	}

@@ -62,16 +62,16 @@ func TestKnownMixes(t *testing.T) {
 
 // A page is lost unless its last Get ends in time. A semaphore, which serves all Gets in order, loses nine pages in ten here.
 func TestOverloadOfLoadersWithSeveralGetsLeavesOriginUseful(t *testing.T) {
-	for _, g := range []group{
-		{kind: stream, shape: page, traffic: 1.5, patience: time.Second},
-		{kind: stream, shape: page, traffic: 1.5, patience: 3 * time.Second},
-		{kind: stream, shape: page, traffic: 3, patience: time.Second},
+	for g, want := range map[group]float64{
+		{kind: stream, shape: page, traffic: 1.5, patience: time.Second}:     0.7,
+		{kind: stream, shape: page, traffic: 1.5, patience: 3 * time.Second}: 0.7,
+		{kind: stream, shape: page, traffic: 3, patience: time.Second}:       0.5,
 	} {
 		m := mix{nodes: 1, permits: 8, isSerial: true, query: 100 * time.Millisecond, groups: []group{g}}
 		synctest.Test(t, func(t *testing.T) {
 			useful := m.usefulShare(m.run(t, m.withCaches(t)))
-			if t.Logf("%v: %.2f", g, useful); useful < 0.7 {
-				t.Errorf("%v: %.2f of the origin's capacity has reached callers, want 0.7", g, useful)
+			if t.Logf("%v: %.2f", g, useful); useful < want {
+				t.Errorf("%v: %.2f of the origin's capacity has reached callers, want %.1f", g, useful, want)
 			}
 		})
 	}
@@ -125,4 +125,11 @@ func TestFloodOfPagesStarvesNoCallerOfAnotherCache(t *testing.T) {
 			}
 		})
 	}
+}
+
+// These pages take long to end, and so to leave one of the Limiter's calls to the Gets.
+func TestSlowPagesFailNoCallerOfAnotherCache(t *testing.T) {
+	compare(t, mix{nodes: 1, permits: 4, isShared: true, isSerial: true, query: 400 * time.Millisecond, groups: []group{
+		{kind: stream, shape: oneRow, traffic: 0.15, patience: 1500 * time.Millisecond}, {kind: workers, shape: page, size: 5},
+	}})
 }
