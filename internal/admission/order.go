@@ -115,7 +115,11 @@ func (q *queue) urgency(b *Batch, backlog time.Duration, now int64) float64 {
 	case q.isBackground:
 		return min(usual/b.rounds, float64(b.callers)*claimPerReader, fairClaim)
 	case !b.isJob() && q.remembersOverload(now):
-		return max(byDeadline, waited/float64(q.overload.tooLong))
+		urgency := max(byDeadline, waited/float64(q.overload.tooLong))
+		if q.depth > 0 { // a flood of another cache's loaders must not drag this cache's own callers into its next overload
+			return min(urgency, 2*fairClaim)
+		}
+		return urgency
 	case byDeadline >= fairClaim && (b.allowed <= backlog || b.isJob() || wasStrained):
 		return byDeadline
 	case b.isJob():

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // Each of these mixes needs one part of the rule. The limits are for the first group of callers.
@@ -132,4 +134,18 @@ func TestSlowPagesFailNoCallerOfAnotherCache(t *testing.T) {
 	compare(t, mix{nodes: 1, permits: 4, isShared: true, isSerial: true, query: 400 * time.Millisecond, groups: []group{
 		{kind: stream, shape: oneRow, traffic: 0.15, patience: 1500 * time.Millisecond}, {kind: workers, shape: page, size: 5},
 	}})
+}
+
+// The flood's queue tries the order now and then, until it loses callers again. Whether the Gets suffer with it depends on the timing.
+func TestFloodOfPagesThatTriesTheOrderFailsNoGets(t *testing.T) {
+	for query := 76 * time.Millisecond; query < 130*time.Millisecond; query += time.Duration(clustertest.FullOr(1, 10)) * time.Millisecond {
+		m := mix{nodes: 1, permits: 8, isShared: true, query: query, groups: []group{
+			{kind: stream, shape: oneRow, traffic: 0.3, patience: time.Second}, {kind: stream, shape: page, traffic: 1.5, patience: time.Second},
+		}}
+		synctest.Test(t, func(t *testing.T) {
+			if got := m.run(t, m.withCaches(t))[0]; got.all.share() > 0.01 {
+				t.Errorf("queries of %v: %v", query, got)
+			}
+		})
+	}
 }
