@@ -132,7 +132,7 @@ func TestFloodOfPagesStarvesNoCallerOfAnotherCache(t *testing.T) {
 // These pages take long to end, and so to leave one of the Limiter's calls to the Gets.
 func TestSlowPagesFailNoCallerOfAnotherCache(t *testing.T) {
 	compare(t, mix{nodes: 1, permits: 4, isShared: true, isSerial: true, query: 400 * time.Millisecond, groups: []group{
-		{kind: stream, shape: oneRow, traffic: 0.15, patience: 1500 * time.Millisecond}, {kind: workers, shape: page, size: 5},
+		{kind: stream, shape: oneRow, traffic: 0.15, patience: 1500 * time.Millisecond}, {kind: workers, shape: page, size: 5, ramp: time.Second},
 	}})
 }
 
