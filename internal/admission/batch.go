@@ -24,7 +24,7 @@ type Batch struct {
 
 	// While the batch is queued. queue is nil at other times.
 	queue   *queue
-	line    line
+	line    line // stays while it runs, for judge
 	element *list.Element
 	wait
 
@@ -56,7 +56,7 @@ type wait struct {
 	rounds      float64       // how many times its calls would fill the limit, at least 1
 	allowed     time.Duration // until its most hurried caller gives up, or it is refused
 	callers     int           // of the load that has the most
-	hasDeadline bool          // within twice LoadTimeout (arbitrary: a few Gets reach no later one)
+	hasDeadline bool          // a caller has one, at most twice LoadTimeout away (arbitrary: a later one is as good as none)
 	hasBegun    bool          // some of its keys have had their call
 	isPatient   bool          // see hasProvedPatient
 }

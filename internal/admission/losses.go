@@ -50,8 +50,8 @@ func (q *queue) judge(call *Batch, now int64) {
 		q.noteLoss(wastedLoad, call.waited(now), now)
 	}
 	// A request that makes several Gets under one deadline has first passed through the queues with later deadlines. They serve it in time,
-	// but leave it too little for its last Get, and the loads of its other Gets are wasted too. A load that did not fit may just have a hasty
-	// caller, so it counts only after an overload.
+	// but leave it too little for its last Get. So the loss counts against them, and twice, because its earlier loads are wasted too. A load
+	// that did not fit may just have a hasty caller, so it counts only after an overload.
 	for _, earlier := range c.queues {
 		b := earlier.first(inOrder)
 		if b != nil && b.hasDeadline && earlier.depth == q.depth && earlier.time > q.time && (fits || earlier.remembersOverload(now)) {

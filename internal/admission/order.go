@@ -25,8 +25,8 @@ import (
 // that has passed.
 //
 // Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes over
-// the batches that have waited a third as long as the callers that it has lost (arbitrary), and the origin works for those who can still
-// use the answer. If these are lost too, their shorter wait becomes the measure.
+// the late batches: those that have waited a third as long as the callers that it has lost (arbitrary). The origin then works for callers
+// who can still use the answer. If these are lost too, their shorter wait becomes the measure.
 
 // A state is a row of the table.
 type state uint8

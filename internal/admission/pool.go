@@ -60,8 +60,8 @@ func (q *queue) mayHaveTurn() bool {
 	}))
 }
 
-// crowdsOutLocked reports whether such loaders have three quarters of the calls of a depth (arbitrary), and another cache has lately waited
-// for one. The rest is kept for that cache, because these loaders may take long to yield.
+// crowdsOutLocked reports whether the cache's loaders that wait for other keys have three quarters (arbitrary) of the pool's calls at a
+// depth, and another cache has lately waited for such a call. The rest is kept for that cache, because these loaders may take long to end.
 func (c *Controller) crowdsOutLocked(depth int) bool {
 	limit := c.pool.permits.limit
 	return limit > 0 && c.permits.waiting(depth) >= limit-limit/4 &&

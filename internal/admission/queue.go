@@ -103,8 +103,8 @@ func (q *queue) first(l line) *Batch { return batchOf(q.lines[l].Front()) }
 func (q *queue) last(l line) *Batch  { return batchOf(q.lines[l].Back()) }
 
 // put moves a batch to the end of a line, unless it is in that line. There are two exceptions. A batch that has a further caller goes to the
-// front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded queue, the loaders that have had
-// a call go before all others, so that a few of them end, and not many begin.
+// front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded queue, the further Gets of
+// loaders go before all other batches, in order, so that a few loaders end rather than many begin.
 func (q *queue) put(b *Batch, to line) {
 	if b.queue == q && b.line == to {
 		return
