@@ -265,10 +265,18 @@ func TestTenCachesLoadLittleMoreThanWithBestFixedLimits(t *testing.T) {
 		for i := range limits {
 			limits[i] = max(limits[i], 1) // 0 would be the default
 		}
-		shared, best := loadsOnNode(t, mix, trace, sharedBytes, make([]int64, len(mix))), loadsOnNode(t, mix, trace, 0, limits)
-		t.Logf("%s: %d loads, and %d with the limits %v: ratio %.3f", name, shared, best, limits, float64(shared)/float64(best))
-		if shared > best*110/100 {
-			t.Errorf("%s: %d loads, over a tenth more than the %d of the best fixed limits", name, shared, best)
+		best := loadsOnNode(t, mix, trace, 0, limits)
+		// The division rests on random samples of the evicted entries. With Zipf distributions, which only -full has, the
+		// ratio of one run is 1.04, give or take 0.02, but now and then 1.11.
+		runs := make([]int64, clustertest.FullOr(5, 1))
+		for i := range runs {
+			runs[i] = loadsOnNode(t, mix, trace, sharedBytes, make([]int64, len(mix)))
+		}
+		slices.Sort(runs)
+		median := runs[len(runs)/2]
+		t.Logf("%s: %d loads, and %d with the limits %v: ratio %.3f", name, runs, best, limits, float64(median)/float64(best))
+		if median > best*108/100 {
+			t.Errorf("%s: a median of %d loads, over 8 %% more than the %d of the best fixed limits", name, median, best)
 		}
 	}
 }
