@@ -35,7 +35,7 @@ func (m *missPath) newWaiter(ctx context.Context, many bool) waiter {
 	if w.how = m.howToJoin(outerLoads, many); m.cfg.OriginLag > 0 {
 		w.came = clock.Now()
 	}
-	w.how.Outer, w.how.Patience = w.loader.onlyLoad(), patienceOf(ctx, w.loader)
+	w.how.Outer, w.how.Patience = w.loader.outerLoad(), patienceOf(ctx, w.loader)
 	return w
 }
 

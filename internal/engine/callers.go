@@ -46,6 +46,23 @@ func patienceForPeer(fetch *store.Call) time.Duration {
 	return min(cmp.Or(fetch.Patience(), longestPatience), longestPatience)
 }
 
+// outerLoad returns the load whose callers the loader stands for in its nested calls, or nil for a caller that is no loader.
+func (c *loaderCall) outerLoad() *store.Call {
+	if c == nil {
+		return nil
+	}
+	if c.batch.Len() > 1 {
+		c.shareCallers.Do(func() { store.ShareCallers(c.loads) })
+	}
+	return callOf(c.batch.Load(0))
+}
+
+// loads yields the loads of the call.
+func (c *loaderCall) loads(yield func(*store.Call) bool) {
+	for i := 0; i < c.batch.Len() && yield(callOf(c.batch.Load(i))); i++ {
+	}
+}
+
 // onlyLoad returns the load of a loader that has one key, and otherwise nil: it is unknown which of several keys needs a nested load.
 func (c *loaderCall) onlyLoad() *store.Call {
 	if c == nil || c.batch.Len() > 1 {

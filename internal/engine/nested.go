@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/peercache/peercache/consistenthash"
@@ -37,6 +38,8 @@ type loaderCall struct {
 	uncounted []int       // the indexes of the loads that only verify, and would spoil the hit ratio; set with isChanged
 	hasWaited atomic.Bool // for other keys
 	inputs    store.Inputs
+
+	shareCallers sync.Once // see outerLoad
 }
 
 // A loaderCallKey is the key of a loaderCall in the context of its loader.

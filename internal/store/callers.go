@@ -1,6 +1,7 @@
 package store
 
 import (
+	"iter"
 	"sync/atomic"
 	"time"
 )
@@ -12,6 +13,10 @@ type callers struct {
 	joined   atomic.Int64 // further callers, whether or not they still wait
 	waiting  atomic.Int64 // further callers, less all that have gone
 	patience atomic.Int64 // see Call.Patience
+
+	// mostJoined is the greatest joined among the loads of one call of a batch loader, which share it: see ShareCallers. It is nil for
+	// other calls.
+	mostJoined atomic.Pointer[atomic.Int64]
 
 	// Constant.
 	outer    *Call // see How.Outer
@@ -26,6 +31,25 @@ func (c *callers) begin(how *How) {
 	}
 }
 
+// ShareCallers is for the loads of one call of a batch loader that is about to wait for other keys. None of them ends before the loader
+// returns. So whichever is passed as [How].Outer stands for the one with the most callers, and counts as awaited to the end.
+func ShareCallers(loads iter.Seq[*Call]) {
+	mostJoined := new(atomic.Int64)
+	for c := range loads {
+		c.callers.mostJoined.Store(mostJoined)
+		c.callers.shareJoined()
+	}
+}
+
+func (c *callers) shareJoined() {
+	most := c.mostJoined.Load()
+	for most != nil {
+		if old, joined := most.Load(), c.joined.Load(); old >= joined || most.CompareAndSwap(old, joined) {
+			return
+		}
+	}
+}
+
 // Callers returns how many callers the call has had, and whether any of them still waits. A reader of a stale value counts as a caller
 // of its reload that never leaves. A loader that has started the call stands for the callers of its own load.
 func (c *Call) Callers() (n int, isAwaited bool) {
@@ -33,6 +57,9 @@ func (c *Call) Callers() (n int, isAwaited bool) {
 	n, isAwaited = 1, true
 	if outer := c.callers.outer; outer != nil && waiting == joined { // otherwise that loader may be the caller that has gone
 		n, isAwaited = outer.Callers()
+		if most := outer.callers.mostJoined.Load(); most != nil {
+			n, isAwaited = max(n, 1+int(most.Load())), true
+		}
 	}
 	return n + int(joined), waiting > 0 || waiting == 0 && isAwaited
 }
@@ -70,6 +97,7 @@ func (c *Call) addCallersLocked(joined, waiting int, patience time.Duration) {
 	for ; c != nil; c = c.leader.Load() {
 		c.callers.joined.Add(int64(joined))
 		c.callers.waiting.Add(int64(waiting))
+		c.callers.shareJoined()
 		if old := c.Patience(); patience > 0 && (old == 0 || patience < old) {
 			c.callers.patience.Store(int64(patience))
 		}

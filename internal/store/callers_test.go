@@ -1,6 +1,9 @@
 package store
 
-import "testing"
+import (
+	"slices"
+	"testing"
+)
 
 func TestNestedCallCountsTheCallersOfItsOuterLoad(t *testing.T) {
 	outer, nested := new(Call), new(Call)
@@ -20,4 +23,24 @@ func TestNestedCallCountsTheCallersOfItsOuterLoad(t *testing.T) {
 	want("the loader has gone", 1, false)
 	nested.addCallersLocked(1, 1, 0)
 	want("another caller has come", 2, true)
+}
+
+func TestNestedCallOfBatchLoaderCountsTheCallersOfItsBusiestLoad(t *testing.T) {
+	loads, nested := []*Call{new(Call), new(Call), new(Call)}, new(Call)
+	want := func(when string, n int) {
+		t.Helper()
+		if got, isAwaited := nested.Callers(); got != n || !isAwaited {
+			t.Errorf("%s: Callers = %d, %t, want %d, true", when, got, isAwaited, n)
+		}
+	}
+	loads[1].addCallersLocked(1, 1, 0)
+	ShareCallers(slices.Values(loads))
+	nested.callers.begin(&How{Outer: loads[0]})
+	want("a caller has joined the second load before", 2)
+	loads[2].addCallersLocked(1, 1, 0)
+	want("one has joined the third", 2)
+	loads[2].addCallersLocked(2, 2, 0)
+	want("two more have", 4)
+	loads[0].Leave()
+	want("the caller of the first load has gone", 4)
 }

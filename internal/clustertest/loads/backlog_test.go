@@ -1,6 +1,7 @@
 package loads_test
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"testing"
@@ -8,6 +9,8 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 func TestBurstBesideSteadyTrafficIsNotRefused(t *testing.T) {
@@ -58,4 +61,53 @@ func TestSlightOverloadOfSlowOriginServesMostOfItsCapacity(t *testing.T) {
 			t.Errorf("%.2f of the capacity was served in time, want 0.85", got.served)
 		}
 	})
+}
+
+// The rows of a page have no more time than the page's first caller. That must not cost a later caller its values, whichever keys
+// of the batch it wants.
+func TestBatchLoaderServesCallerThatJoinsHastyOne(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		for _, wantsAll := range []bool{true, false} {
+			t.Run(fmt.Sprintf("nodes=%d,wantsAll=%t", nodes, wantsAll), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { joinHastyCaller(t, nodes, wantsAll) })
+			})
+		}
+	}
+}
+
+func joinHastyCaller(t *testing.T, nodes int, wantsAll bool) {
+	cluster := clustertest.NewCluster(t, nodes)
+	rows := cachetest.Caches(cluster, "rows", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 4})
+	pages := make([]*peercache.Cache[string], nodes)
+	for i := range pages {
+		pages[i] = peercache.NewBatch("pages", func(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
+			values, err := rows[i].GetMany(ctx, keys)
+			return values, time.Hour, err
+		}, &peercache.Options{Node: cluster.Node(i)})
+	}
+	busy, stop := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	for worker := range 6 * nodes { // so that the rows of the pages have to wait, but only for some hundreds of milliseconds
+		wg.Go(func() {
+			for i := 0; busy.Err() == nil; i++ {
+				_, _ = rows[0].Get(busy, fmt.Sprint(worker, "/", i))
+			}
+		})
+	}
+	for round := range 3 {
+		time.Sleep(4 * time.Second)
+		keys := numbered(fmt.Sprint("page", round, "/"), 16*nodes)
+		wg.Go(func() { _, _ = pages[0].GetMany(within(t, 200*time.Millisecond), keys) })
+		time.Sleep(10 * time.Millisecond)
+		wanted := keys
+		if !wantsAll {
+			wanted = keys[len(keys)-1:]
+		}
+		if _, err := pages[0].GetMany(t.Context(), wanted); err != nil {
+			t.Errorf("round %d: %.200v", round, err)
+		}
+	}
+	stop()
+	wg.Wait()
+	time.Sleep(time.Minute) // for the loads whose callers have gone
 }
