@@ -107,6 +107,7 @@ type Controller struct {
 	turns         int           // counts the calls that have started from a queue
 	lastTurn      uint64        // the pool's count of turns at the latest of them
 	lastTurnAt    int64         // its time
+	lastRounds    float64       // of its batch
 	slowestCall   time.Duration // of the latest of them
 	reviews       int           // counts the runs of review
 	strainedUntil int64         // see state
@@ -256,6 +257,7 @@ func (c *Controller) takeTurnLocked() {
 	c.turns++
 	q.lastTurn, c.lastTurn, c.lastTurnAt = c.pool.turns, c.pool.turns, now
 	b := q.next(now)
+	c.lastRounds = b.rounds
 	call := b
 	if n := c.keysPerCall(b); b.Len() > n {
 		call, b.hasBegun = q.takeFrom(b, func() *Batch { return b.takeFirst(n) }), true

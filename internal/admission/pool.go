@@ -60,11 +60,12 @@ func (q *queue) mayHaveTurn() bool {
 	}))
 }
 
-// crowdsOutLocked reports whether the cache's loaders that wait for other keys have three quarters (arbitrary) of the pool's calls at a
-// depth, and another cache has lately waited for such a call. The rest is kept for that cache, because these loaders may take long to end.
+// crowdsOutLocked reports whether the cache's loaders that wait for other keys have all but a few of the pool's calls at a depth, and
+// another cache has a queue for that depth, even an empty one. These loaders may take long to end, so a quarter of the calls is kept for
+// that cache, but two at most (both arbitrary): they may stay idle.
 func (c *Controller) crowdsOutLocked(depth int) bool {
 	limit := c.pool.permits.limit
-	return limit > 0 && c.permits.waiting(depth) >= limit-limit/4 &&
+	return limit > 0 && c.permits.waiting(depth) >= limit-min(limit/4, 2) &&
 		slices.ContainsFunc(c.pool.queues, func(q *queue) bool { return q.cache != c && q.depth == depth })
 }
 

@@ -44,9 +44,14 @@ type queue struct {
 
 // enqueueLocked queues a batch whose wait begins now.
 func (c *Controller) enqueueLocked(b *Batch) {
-	limit := min(cmp.Or(c.permits.limit, MaxQueuedKeys), cmp.Or(c.pool.permits.limit, MaxQueuedKeys))
-	b.queuedAt, b.rounds = clock.Now(), max(float64(b.Len())/float64(c.keysPerCall(b))/float64(limit), 1)
+	b.queuedAt, b.rounds = clock.Now(), max(c.roundsLeft(b), 1)
 	c.requeueLocked(b, b.queuedAt)
+}
+
+// roundsLeft returns how many times the calls that a batch still needs would fill the limit.
+func (c *Controller) roundsLeft(b *Batch) float64 {
+	limit := min(cmp.Or(c.permits.limit, MaxQueuedKeys), cmp.Or(c.pool.permits.limit, MaxQueuedKeys))
+	return float64(b.Len()) / float64(c.keysPerCall(b)) / float64(limit)
 }
 
 // requeueLocked puts a batch in order into the queue of its class.
@@ -103,8 +108,8 @@ func (q *queue) first(l line) *Batch { return batchOf(q.lines[l].Front()) }
 func (q *queue) last(l line) *Batch  { return batchOf(q.lines[l].Back()) }
 
 // put moves a batch to the end of a line, unless it is in that line. There are two exceptions. A batch that has a further caller goes to the
-// front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded queue, the further Gets of
-// loaders go before all other batches, in order, so that a few loaders end rather than many begin.
+// front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded queue, the batches whose
+// callers have had a turn go before all others, in order: above all the further Gets of loaders, so that a few end rather than many begin.
 func (q *queue) put(b *Batch, to line) {
 	if b.queue == q && b.line == to {
 		return

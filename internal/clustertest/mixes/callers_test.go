@@ -21,7 +21,7 @@ const (
 	spike   kind = "spike"   // a stream from troubleBegins to troubleEnds
 	readers kind = "readers" // at random, for a few popular keys. A value that is older than oldestValue counts as a failure
 	workers kind = "workers" // each sends one request after the other
-	job     kind = "job"     // one GetMany without a deadline
+	job     kind = "job"     // one GetMany
 
 	popularKeys    = 10
 	readsPerSecond = 100

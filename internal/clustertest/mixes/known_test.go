@@ -149,3 +149,42 @@ func TestFloodOfPagesThatTriesTheOrderFailsNoGets(t *testing.T) {
 		})
 	}
 }
+
+// In each of these mixes a semaphore serves everybody, because it lets a GetMany wait with no more keys than there are permits.
+func TestGetManyAndOtherCallersFailNeither(t *testing.T) {
+	const ms = time.Millisecond
+	gets := func(traffic float64, patience time.Duration) group {
+		return group{kind: stream, shape: oneRow, traffic: traffic, patience: patience, cancels: true}
+	}
+	getMany := func(keys int, patience time.Duration) group {
+		return group{kind: job, shape: manyRows, size: keys, patience: patience}
+	}
+	pool := group{kind: workers, shape: oneRow, size: 10, patience: 2 * time.Second}
+	for name, groups := range map[string][]group{
+		"a job that is on schedule takes no turns":       {gets(0.6, time.Second), getMany(640, 30*time.Second)},
+		"a job that is behind leaves every other turn":   {gets(0.2, 500*ms), getMany(600, 10*time.Second)},
+		"a job meets its deadline beside workers":        {pool, getMany(400, 20*time.Second)},
+		"a job leaves time for the next one":             {pool, getMany(300, 20*time.Second), getMany(300, 20*time.Second)},
+		"a list of a few rounds leaves every other turn": {gets(0.2, 400*ms), getMany(48, 0)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := mix{nodes: 1, permits: 8, query: 100 * ms, groups: groups}
+			synctest.Test(t, func(t *testing.T) {
+				plain := m.run(t, m.withSemaphores())
+				for i, got := range m.run(t, m.withCaches(t)) {
+					if got.all.failed > 0 || plain[i].all.failed > 0 {
+						t.Errorf("%v: caches %v; semaphore %v; want no failure", groups[i], got, plain[i])
+					}
+				}
+			})
+		})
+	}
+}
+
+// Two calls are enough for the few Gets. With a quarter of them, the pages would have too few.
+func TestFewGetsLeaveLargeLimiterToPages(t *testing.T) {
+	const patience = 1500 * time.Millisecond
+	compare(t, mix{nodes: 1, permits: 32, isShared: true, isSerial: true, query: 200 * time.Millisecond, groups: []group{
+		{kind: stream, shape: page, traffic: 0.87, patience: patience}, {kind: stream, shape: oneRow, traffic: 0.05, patience: patience},
+	}})
+}

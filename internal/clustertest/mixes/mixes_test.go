@@ -82,6 +82,11 @@ func drawMix(seed uint64) mix {
 		m.groups = append(m.groups, group{kind: spike, shape: oneRow, traffic: 2, patience: oneOf(rng, 0, 10*m.query, 20*m.query)})
 	}
 	m.isSerial = oneOf(rng, false, true)
+	for i, g := range m.groups {
+		if g.kind == job {
+			m.groups[i].patience = oneOf(rng, 0, 0, 12*time.Second, 30*time.Second)
+		}
+	}
 	return m
 }
 
@@ -112,7 +117,7 @@ func compare(t *testing.T, m mix) {
 			t.Errorf("%v: callers failed although a semaphore serves everybody", g)
 		case recovers && got.later.share() > 0.02:
 			t.Errorf("%v: callers still failed when a semaphore had recovered", g)
-		case g.kind == job && g.shape != page && got.all.failed > 0: // LoadTimeout bounds a page's wait for its rows
+		case g.kind == job && g.patience == 0 && g.shape != page && got.all.failed > 0: // LoadTimeout bounds a page's wait for its rows
 			t.Errorf("%v: the job has lost keys", g)
 		case g.kind == readers && got.later.share() > 0.05:
 			t.Errorf("%v: the readers of popular keys were left behind", g)
