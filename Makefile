@@ -16,6 +16,7 @@ BENCH    := .
 COUNT    := 1
 FUZZTIME :=
 PKG      := ./...
+RUN      := .
 VERSION  :=
 
 # Modules of their own, so that users of the library do not download their dependencies.
@@ -69,7 +70,7 @@ test-newer: ## run the tests with the newer supported Go, which go downloads
 # The detector finds as much with one. The other packages run one after the other, because
 # tests of real processes need a processor in time. On a busy machine, the largest package
 # takes longer than the ten minutes that go test allows by default.
-race: ## run the tests in random order under the race detector
+race: ## run the tests in random order under the race detector; RUN= leaves out the slow ones
 	$(call race,$(PKG))
 
 # These tests compute on one goroutine. The race detector would take minutes for them, and find nothing.
@@ -85,8 +86,8 @@ unwatched := -gcflags=github.com/peercache/peercache/consistenthash=-race=false
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	bubbles=$$(echo "$$packages" | sed -n '/testing.synctest/s/ .*//p'); \
 	others=$$(echo "$$packages" | sed '/testing.synctest/d; s/ .*//'); \
-	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -timeout 30m -run . -shuffle=on -skip '$(models)' -p 2 -cpu 1 $$bubbles; } && \
-	{ [ -z "$$others" ] || go test -race $(if $(2),$(unwatched)) -vet=off -run . -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
+	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -timeout 30m -run '$(RUN)' -shuffle=on -skip '$(models)' -p 2 -cpu 1 $$bubbles; } && \
+	{ [ -z "$$others" ] || go test -race $(if $(2),$(unwatched)) -vet=off -run '$(RUN)' -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
 
 lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.yml
 	$< run $(PKG)

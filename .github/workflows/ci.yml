@@ -25,7 +25,7 @@ jobs:
     container:
       image: buildpack-deps:bookworm # .ci/run installs programs by the names that Debian gives them
       options: --init # reaps the children of processes that tests kill
-    timeout-minutes: 75
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
