@@ -22,6 +22,10 @@ const (
 	// callersInterval is how often owners are told of changes (arbitrary: most fetches that wait for no queue end sooner).
 	callersInterval = 10 * time.Millisecond
 
+	// Each report looks at all watched fetches. So the interval grows by callersInterval for every fetchesPerInterval of them (arbitrary),
+	// or a long nested GetMany would take quadratic time.
+	fetchesPerInterval = 1024
+
 	// longestPatience is what a peer is told of a caller without a deadline: see wire.Get.
 	longestPatience = time.Hour
 )
@@ -140,7 +144,7 @@ func (r *callerReporter) changesByOwner() map[string][]*wire.CallersOfKey {
 		r.watched = nil
 		return nil
 	}
-	time.AfterFunc(callersInterval, r.report)
+	time.AfterFunc(callersInterval*time.Duration(1+len(r.watched)/fetchesPerInterval), r.report)
 	current, byOwner := r.named.store.Ring(), make(map[string][]*wire.CallersOfKey)
 	for c, told := range r.watched {
 		n, isAwaited := c.Callers()

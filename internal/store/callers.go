@@ -31,8 +31,8 @@ func (c *callers) begin(how *How) {
 	}
 }
 
-// ShareCallers is for the loads of one call of a batch loader that is about to wait for other keys. None of them ends before the loader
-// returns. So whichever is passed as [How].Outer stands for the one with the most callers, and counts as awaited to the end.
+// ShareCallers is for the loads of one call of a batch loader that is about to wait for other keys. None of them has a value before the
+// loader returns. So whichever is passed as [How].Outer stands for the one with the most callers, and counts as awaited to the end.
 func ShareCallers(loads iter.Seq[*Call]) {
 	mostJoined := new(atomic.Int64)
 	for c := range loads {
