@@ -193,8 +193,8 @@ type Options struct {
 	//
 	// When the limit is reached, further loads wait in a queue, and begin in order. A load goes sooner if several callers
 	// wait for it, or if that order is too slow for its caller's deadline. It goes last if its callers have all
-	// gone. A long GetMany and background reloads get what the other callers leave, but never nothing. A GetMany that
-	// would miss its deadline gets up to half of the calls.
+	// gone. A long GetMany and background reloads get what the other callers leave, but never nothing. Without an
+	// overload, a long GetMany with a deadline also competes with them like MaxLoads workers.
 	//
 	// If loads keep ending after their callers have given up, the cache passes over those that have waited longest,
 	// so that an overloaded origin still serves as many callers in time as it can. It tries the plain order again

@@ -258,6 +258,9 @@ func (c *Controller) takeTurnLocked() {
 	q.lastTurn, c.lastTurn, c.lastTurnAt = c.pool.turns, c.pool.turns, now
 	b := q.next(now)
 	c.lastRounds = b.rounds
+	if b.turns++; b.turns/c.limit() >= q.lines[b.line].Len() { // it also takes the rounds of the batches behind it
+		b.roundAt, b.turns = now, 0
+	}
 	call := b
 	if n := c.keysPerCall(b); b.Len() > n {
 		call, b.hasBegun = q.takeFrom(b, func() *Batch { return b.takeFirst(n) }), true

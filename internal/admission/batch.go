@@ -53,6 +53,8 @@ type Batch struct {
 type wait struct {
 	queuedAt    int64
 	joinedAt    int64         // when it was last put in order: at queuedAt, or for a further caller
+	roundAt     int64         // when the next round of its calls began to wait
+	turns       int           // that it has had in that round
 	rounds      float64       // how many times its calls would fill the limit, at least 1
 	allowed     time.Duration // until its most hurried caller gives up, or it is refused
 	callers     int           // of the load that has the most

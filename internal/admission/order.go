@@ -23,9 +23,9 @@ import (
 // or if the order is too slow for it, because those that it overtakes may have as little: the context of an HTTP request has no deadline,
 // and is canceled when the client hangs up.
 //
-// A batch of several rounds of calls would hold up everybody while it is the oldest. So it yields after each turn, as if it had waited for
-// one of its rounds only. A job has LoadTimeout for each round, unless its deadline is sooner. It has urgency only while it is behind its
-// schedule, and yields all of that after each turn.
+// A batch of several rounds of calls would hold up everybody while it is the oldest. So for the turn after its own, its urgency is that of one
+// caller, divided by its rounds. A job has LoadTimeout for each round. It has no urgency before fairClaim of its time has passed, nor for the
+// turn after its own. But in a calm cache a job with a deadline waits in order, one round after the other, as it would at a semaphore.
 //
 // Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes over
 // the late batches: those that have waited a third as long as the callers that it has lost (arbitrary). The origin then works for callers
@@ -48,10 +48,6 @@ const (
 	// Each reader of a stale value adds claimPerReader to the most that its reload can claim, up to fairClaim (arbitrary). So
 	// reloads that the origin cannot keep up with delay a miss by a small part of its time, and never make it fail.
 	claimPerReader = 1.0 / 32
-
-	// The schedule of a job spreads its calls evenly between these parts of its time (arbitrary: the rest is for its last calls). The
-	// jobs of one queue are served one after the other, so they divide their time.
-	jobBegins, jobEnds = 1.0 / 64, 7.0 / 8
 
 	// One turn in leastShare goes to the queue that has had none for longest, whatever its claim, so that jobs and reloads end
 	// (arbitrary: the other callers keep 94 % of the capacity).
@@ -118,26 +114,25 @@ func (q *queue) urgency(b *Batch, backlog time.Duration, now int64) float64 {
 	waited := float64(b.callers) * float64(now-b.queuedAt)
 	usual, byDeadline := waited/float64(q.cache.timeFor(1)), waited/float64(b.allowed)
 	wasStrained := now < clock.After(q.cache.strainedUntil, q.cache.timeFor(1)) // so another queue may remember an overload
-	yields := q.cache.lastRounds >= b.rounds                                    // the last turn was its own, or that of a longer batch
+	yields := b.rounds > 1 && q.cache.lastRounds >= b.rounds                    // a batch at least as long has had the last turn
 	switch {
 	case q.isBackground:
 		return min(usual/b.rounds, float64(b.callers)*claimPerReader, fairClaim)
-	case b.isJob():
-		done := 1 - q.cache.roundsLeft(b)/b.rounds
-		if yields || byDeadline*float64(q.lines[b.line].Len()) <= jobBegins+done*(jobEnds-jobBegins) {
-			return 0
-		}
-		return max(byDeadline, fairClaim)
-	case q.remembersOverload(now):
+	case b.isJob() && b.allowed < q.cache.timeFor(b.rounds) && !wasStrained:
+		// At a semaphore, the keys of a round would begin to wait one by one, as calls end. A quarter of a call makes up for that (measured).
+		return float64(max(time.Duration(now-b.roundAt)-q.cache.slowestCall/4, 0)) / float64(q.cache.timeFor(1))
+	case b.isJob() && (yields || byDeadline < fairClaim):
+		return 0
+	case !b.isJob() && q.remembersOverload(now):
 		urgency := max(byDeadline, waited/float64(q.overload.tooLong))
 		if q.depth > 0 { // a flood of another cache's loaders must not drag this cache's own callers into its next overload
 			return min(urgency, 2*fairClaim)
 		}
 		return urgency
-	case byDeadline >= fairClaim && (b.allowed <= backlog || wasStrained):
+	case byDeadline >= fairClaim && (b.allowed <= backlog || b.isJob() || wasStrained):
 		return byDeadline
 	case yields:
-		return usual / b.rounds
+		return usual / b.rounds / float64(b.callers)
 	}
 	return usual
 }

@@ -277,3 +277,17 @@ func TestLoadOfPeerThatHidesItsCallersSharesTheFateOfOthers(t *testing.T) {
 		r.serveAll("a", "b", "hidden")
 	})
 }
+
+func TestPopularListLeavesEveryOtherTurn(t *testing.T) {
+	withRig(t, 1, 1, func(r *rig) {
+		r.submit("a", "l0 l1 l2 l3")
+		r.expect("run a")
+		for _, key := range numbered("l", 4) {
+			r.loads[key].joined.Store(10)
+		}
+		r.sleep(reviewInterval + tick)
+		r.submit("get0", "get1")
+		r.sleep(time.Second)
+		r.serveAll("a", "l0", "get0", "l1", "get1", "l2", "l3")
+	})
+}

@@ -44,14 +44,14 @@ type queue struct {
 
 // enqueueLocked queues a batch whose wait begins now.
 func (c *Controller) enqueueLocked(b *Batch) {
-	b.queuedAt, b.rounds = clock.Now(), max(c.roundsLeft(b), 1)
-	c.requeueLocked(b, b.queuedAt)
+	now := clock.Now()
+	b.queuedAt, b.roundAt, b.rounds = now, now, max(float64(b.Len())/float64(c.keysPerCall(b))/float64(c.limit()), 1)
+	c.requeueLocked(b, now)
 }
 
-// roundsLeft returns how many times the calls that a batch still needs would fill the limit.
-func (c *Controller) roundsLeft(b *Batch) float64 {
-	limit := min(cmp.Or(c.permits.limit, MaxQueuedKeys), cmp.Or(c.pool.permits.limit, MaxQueuedKeys))
-	return float64(b.Len()) / float64(c.keysPerCall(b)) / float64(limit)
+// limit returns how many calls of the loader may work at once.
+func (c *Controller) limit() int {
+	return min(cmp.Or(c.permits.limit, MaxQueuedKeys), cmp.Or(c.pool.permits.limit, MaxQueuedKeys))
 }
 
 // requeueLocked puts a batch in order into the queue of its class.

@@ -85,15 +85,8 @@ func joinHastyCaller(t *testing.T, nodes int, wantsAll bool) {
 			return values, time.Hour, err
 		}, &peercache.Options{Node: cluster.Node(i)})
 	}
-	busy, stop := context.WithCancel(t.Context())
+	defer keepBusy(t, rows[0], 6*nodes)() // so that the rows of the pages have to wait, but only for some hundreds of milliseconds
 	var wg sync.WaitGroup
-	for worker := range 6 * nodes { // so that the rows of the pages have to wait, but only for some hundreds of milliseconds
-		wg.Go(func() {
-			for i := 0; busy.Err() == nil; i++ {
-				_, _ = rows[0].Get(busy, fmt.Sprint(worker, "/", i))
-			}
-		})
-	}
 	for round := range 3 {
 		time.Sleep(4 * time.Second)
 		keys := numbered(fmt.Sprint("page", round, "/"), 16*nodes)
@@ -107,7 +100,43 @@ func joinHastyCaller(t *testing.T, nodes int, wantsAll bool) {
 			t.Errorf("round %d: %.200v", round, err)
 		}
 	}
-	stop()
 	wg.Wait()
-	time.Sleep(time.Minute) // for the loads whose callers have gone
+}
+
+// A GetMany in a loader has the deadline of LoadTimeout. It must not use that up, however busy the origin is with other callers.
+func TestLoaderWithSeveralLongGetManysEndsBesideWorkers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rows := peercache.New("rows", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 8})
+		reports := peercache.New("reports", func(ctx context.Context, _ string) (string, time.Duration, error) {
+			for part := range 3 { // a semaphore needs about seven seconds for these
+				if _, err := rows.GetMany(ctx, numbered(fmt.Sprint("part", part, "/"), 60)); err != nil {
+					return "", 0, err
+				}
+			}
+			return "report", time.Hour, nil
+		}, nil)
+		defer keepBusy(t, rows, 16)()
+		time.Sleep(time.Second)
+		if _, err := reports.Get(t.Context(), "key"); err != nil {
+			t.Errorf("%.200v", err)
+		}
+	})
+}
+
+// keepBusy starts workers that get one new key after the other. stop ends them, and waits for their last loads.
+func keepBusy(t *testing.T, cache *peercache.Cache[string], workers int) (stop func()) {
+	busy, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	for worker := range workers {
+		wg.Go(func() {
+			for i := 0; busy.Err() == nil; i++ {
+				_, _ = cache.Get(busy, fmt.Sprint(worker, "/", i))
+			}
+		})
+	}
+	return func() {
+		cancel()
+		wg.Wait()
+		time.Sleep(time.Minute)
+	}
 }

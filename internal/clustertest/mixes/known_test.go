@@ -161,11 +161,11 @@ func TestGetManyAndOtherCallersFailNeither(t *testing.T) {
 	}
 	pool := group{kind: workers, shape: oneRow, size: 10, patience: 2 * time.Second}
 	for name, groups := range map[string][]group{
-		"a job that is on schedule takes no turns":       {gets(0.6, time.Second), getMany(640, 30*time.Second)},
-		"a job that is behind leaves every other turn":   {gets(0.2, 500*ms), getMany(600, 10*time.Second)},
-		"a job meets its deadline beside workers":        {pool, getMany(400, 20*time.Second)},
-		"a job leaves time for the next one":             {pool, getMany(300, 20*time.Second), getMany(300, 20*time.Second)},
-		"a list of a few rounds leaves every other turn": {gets(0.2, 400*ms), getMany(48, 0)},
+		"a job with time to spare, beside many Gets":   {gets(0.6, time.Second), getMany(640, 30*time.Second)},
+		"a job with little time, beside hasty Gets":    {gets(0.2, 500*ms), getMany(600, 10*time.Second)},
+		"a job meets its deadline beside workers":      {pool, getMany(400, 20*time.Second)},
+		"two jobs meet their deadlines beside workers": {pool, getMany(300, 20*time.Second), getMany(300, 20*time.Second)},
+		"a list of a few rounds, beside hasty Gets":    {gets(0.2, 400*ms), getMany(48, 0)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mix{nodes: 1, permits: 8, query: 100 * ms, groups: groups}
