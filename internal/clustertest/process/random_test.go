@@ -178,8 +178,13 @@ func (s *chaos) nap(rng *rand.Rand) {
 }
 
 // hang is a pause that is longer than a change waits, so that some changes are partial. A kill causes none.
+// Only a change that begins in its first half second is partial, and on a busy machine there may be none. Then it is repeated.
 func (s *chaos) hang(rng *rand.Rand) {
-	s.stop(rng, 1, 2500*time.Millisecond)
+	for range 5 {
+		if s.stop(rng, 1, 2500*time.Millisecond); s.partial.Load() > 0 {
+			return
+		}
+	}
 }
 
 // pause is a pause after which the process may have been taken for dead.
