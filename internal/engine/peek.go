@@ -40,10 +40,27 @@ func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.C
 	// A previous owner may have answered too late, or have handed the entry off to this process meanwhile
 	// (TestEntryThatArrivesDuringPeekIsNotLoaded).
 	loads = slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
+	loads = m.peekAtOwnersOfOtherType(loads)
 	if m.cfg.StaleFor > 0 {
 		loads = m.serveStale(ctx, loads)
 	}
 	m.startLoads(ctx, loads)
+}
+
+// peekAtOwnersOfOtherType returns the loads that remain after a second look at the owners for which this process stands in. Such an owner
+// has said that it lacks the entry, but a previous owner may have handed it off since (TestRollingDeployLoadsOnceForEachVersion with -full).
+func (m *missPath) peekAtOwnersOfOtherType(loads []*store.Call) []*store.Call {
+	r, byOwner := m.store.Ring(), make(map[string][]*store.Call)
+	for _, load := range loads {
+		if owner := r.Owner(m.Hash(load.Key())); !r.IsSelf(owner) && m.unable.has(owner) && m.cluster.Healthy(owner) {
+			byOwner[owner] = append(byOwner[owner], load)
+		}
+	}
+	if len(byOwner) == 0 {
+		return loads
+	}
+	m.peekAll(byOwner)
+	return slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
 }
 
 // serveStale ends the loads whose keys have a stale value by now, and returns the other loads. The callers get that value at
