@@ -103,7 +103,7 @@ func joinHastyCaller(t *testing.T, nodes int, wantsAll bool) {
 	wg.Wait()
 }
 
-// A GetMany in a loader has the deadline of LoadTimeout. It must not use that up, however busy the origin is with other callers.
+// A GetMany in a loader has the deadline of LoadTimeout. Beside workers, it must not use that up where a semaphore would not.
 func TestLoaderWithSeveralLongGetManysEndsBesideWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rows := peercache.New("rows", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 8})
