@@ -34,7 +34,7 @@ package wire
 //   - Probe.suspect;
 //   - Relay and Relayed.
 //
-// This code adds:
+// v0.5.0 has added:
 //   - Get.patience_ms and Callers;
 //   - Set.stand_in, Entry.from_set and Answer.from_set;
 //   - for GetOrLoad: Get.can_load, Get.load_attempt, Answer.more_callers, and the statuses NOT_LOADED, NOT_SHARED and KEY_HANGS.
