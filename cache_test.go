@@ -18,6 +18,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
@@ -477,7 +478,7 @@ func TestNegativeMaxBytesStoresNothing(t *testing.T) {
 }
 
 func TestStoreMatchesPlainMap(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testtier.Seed()
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	synctest.Test(t, func(t *testing.T) {

@@ -511,7 +511,7 @@ func ExamplePeerError() {
 
 // A Remove that not all peers have acknowledged.
 func ExamplePartialError() {
-	node, _, stop := examplePair()
+	node, stop := exampleNode()
 	defer stop()
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
 	dead := peercache.Peer{URL: "http://127.0.0.1:9"} // nothing listens there

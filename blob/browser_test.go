@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/blob"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // uploadedScript leaves a mark, and reads a page that needs the user's cookie.
@@ -77,9 +77,8 @@ func (s site) upload(t *testing.T, name string, data []byte) {
 }
 
 func TestHandlersInBrowser(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("needs Chromium: use -full")
-	}
+	testtier.Processes(t)
+	testtier.Slow(t)
 	s := startSite(t)
 	b := startChromium(t, s.Certificate())
 	for name, test := range map[string]func(*testing.T, site, *chromium){

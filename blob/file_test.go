@@ -18,12 +18,12 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/blob"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestFileIsAReader(t *testing.T) {
 	sizes := []int{0, 1, 1000}
-	if *testflag.Full { // it reads each byte by a call of its own
+	if testtier.IsFull() { // it reads each byte by a call of its own
 		sizes = append(sizes, mib, 2*mib+3)
 	}
 	for _, size := range sizes {

@@ -21,7 +21,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A fault is what becomes of the right response to a request.
@@ -323,9 +323,9 @@ type hasher struct {
 func (h hasher) Write(p []byte) (int, error) { return h.hash.Write(p) }
 
 func TestColdDownloadsArriveWholeDuringRollingRestart(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	const downloads = 100
-	chunkSize, chunks := testflag.FullOr(mib, 1<<10), testflag.FullOr(12, 10)
+	chunkSize, chunks := testtier.FullOr(mib, 1<<10), testtier.FullOr(12, 10)
 	size := chunks*chunkSize - 1
 	synctest.Test(t, func(t *testing.T) {
 		faults := passingFaults()

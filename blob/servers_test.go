@@ -15,7 +15,7 @@ import (
 
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/blob/internal/servertest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // These tests read from real servers, and skip without them.
@@ -84,7 +84,7 @@ func TestCompressedFileOfNginxReachesClientAsText(t *testing.T) {
 }
 
 func TestHTTPReadsFromApache(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	t.Parallel()
 	dir, source := startApache(t)
 	testDirectory(t, source("files"), filepath.Join(dir, "files"))
@@ -92,7 +92,7 @@ func TestHTTPReadsFromApache(t *testing.T) {
 
 // Apache's ETag is weak for the first second of a file, and then strong.
 func TestFreshFileOfApacheIsRead(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	t.Parallel()
 	dir, source := startApache(t)
 	src, path := source(""), filepath.Join(dir, "f")

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Checks that no slot and node would both prefer each other to their current partners.
@@ -17,7 +17,7 @@ func TestMatchingIsStable(t *testing.T) {
 		extreme[i].Weight = 1 + i%2*99 // the fair share of half of them is less than two slots
 	}
 	for name, nodes := range map[string][]consistenthash.Node{"1000": members(1000), "extreme": extreme} {
-		if name == "1000" && !*testflag.Full {
+		if name == "1000" && !testtier.IsFull() {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
@@ -43,7 +43,7 @@ func TestMatchingIsStable(t *testing.T) {
 }
 
 func TestCapsHoldForExtremeWeights(t *testing.T) {
-	many := testflag.FullOr(999, 199)
+	many := testtier.FullOr(999, 199)
 	for _, test := range []struct {
 		name         string
 		light, heavy int // nodes of weight 1 and 100

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // limit returns the maximum number of slots of node i.
@@ -80,7 +80,7 @@ func TestTableMatchesNaiveImplementation(t *testing.T) {
 	for range 4 {
 		sets = append(sets, randomNodes(rnd, 2+rnd.IntN(40)))
 	}
-	if !*testflag.Full || underRace {
+	if !testtier.IsFull() || underRace {
 		sets = slices.Delete(sets, 2, 6) // sorting all nodes for every slot takes long
 	}
 	for i, nodes := range sets {

@@ -12,15 +12,16 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	testtier.SeedRapid()
 	// A table takes milliseconds, and each check reads all its slots. So run fewer checks
 	// than rapid's default of 100, unless the command line has a number.
 	checks := "2"
-	if *testflag.Full && !underRace {
+	if testtier.IsFull() && !underRace {
 		checks = "25"
 	}
 	given := false
@@ -149,12 +150,12 @@ func TestWithOfUnrelatedNodesEqualsNew(t *testing.T) {
 // Simulates a rolling restart with new IDs, which shortens the stored candidates: each
 // leave removes some, and few of the new nodes are added.
 func TestWithEqualsNewAfterManySteps(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	n := 12
-	if *testflag.Full && !underRace {
+	if testtier.IsFull() && !underRace {
 		n = 40
 	}
-	for _, zones := range testflag.FullOr([]int{1, 4}, []int{4}) {
+	for _, zones := range testtier.FullOr([]int{1, 4}, []int{4}) {
 		nodes := inZones(weighted(members(2*n)), zones)
 		table := consistenthash.New(nodes[:n])
 		for i := range n {

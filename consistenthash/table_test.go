@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 var tables = make(map[int]*consistenthash.Table) // by the number of members
@@ -90,9 +90,7 @@ func TestWithDoesNotChangeTheOldTable(t *testing.T) {
 }
 
 func TestNodesBeyondMaxNodesAreIgnored(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("builds the largest table: needs -full")
-	}
+	testtier.Full(t) // it builds the largest table
 	nodes := members(consistenthash.MaxNodes + 100)
 	rand.New(rand.NewPCG(1, 1)).Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	table := consistenthash.New(nodes)
@@ -107,8 +105,8 @@ func TestNodesBeyondMaxNodesAreIgnored(t *testing.T) {
 }
 
 func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
-	testflag.Slow(t)
-	n, step := testflag.FullOr(400, 50), testflag.FullOr(29, 97)
+	testtier.Slow(t)
+	n, step := testtier.FullOr(400, 50), testtier.FullOr(29, 97)
 	rare := members(600)
 	for i := range rare[:20] {
 		rare[i].Zone = fmt.Sprint("rare-", i%2) // rarely among the candidates
@@ -152,7 +150,7 @@ func TestSharesFollowWeights(t *testing.T) {
 		{"extreme", map[int]int{1: 100, 100: 2}},
 		{"many", map[int]int{1: 100, 2: 100, 4: 100}},
 	} {
-		if test.name == "many" && !*testflag.Full {
+		if test.name == "many" && !testtier.IsFull() {
 			continue
 		}
 		t.Run(test.name, func(t *testing.T) {
@@ -184,7 +182,7 @@ func TestBusiestNodeIsNearTheMean(t *testing.T) {
 		nodes int
 		peak  float64
 	}{{3, 1.03}, {10, 1.05}, {100, 1.05}, {256, 1.05}, {257, 1.15}, {1000, 1.15}} {
-		if test.nodes == 1000 && !*testflag.Full {
+		if test.nodes == 1000 && !testtier.IsFull() {
 			continue
 		}
 		table := tableOf(test.nodes)
@@ -199,12 +197,12 @@ func TestBusiestNodeIsNearTheMean(t *testing.T) {
 }
 
 func TestJoinsAndLeavesMoveFewExtraSlots(t *testing.T) {
-	changes := testflag.FullOr(50, 8)
+	changes := testtier.FullOr(50, 8)
 	for _, test := range []struct {
 		nodes int
 		most  float64 // slots moved, relative to the minimum; mean of all changes
 	}{{5, 1.02}, {30, 1.02}, {100, 1.1}, {200, 1.2}, {850, 1.3}} {
-		if underRace && test.nodes > 5 || !*testflag.Full && test.nodes > 5 {
+		if underRace && test.nodes > 5 || !testtier.IsFull() && test.nodes > 5 {
 			continue // large tables take long, and the race detector adds nothing here
 		}
 		all := members(test.nodes + changes)
@@ -253,7 +251,7 @@ func TestSecondOwnerTakesSlotsOfFailedNode(t *testing.T) {
 
 func TestKeysOfAnyFormSpreadEvenly(t *testing.T) {
 	keys := 20_000
-	if *testflag.Full && !underRace {
+	if testtier.IsFull() && !underRace {
 		keys = 100_000
 	}
 	rnd := rand.New(rand.NewPCG(5, 6))

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -62,12 +62,12 @@ func (l *tracker) check(t *testing.T, c *lru.Cache[value]) {
 // both bounds, and audits the locked cache from time to time. At the end, OnDeparture has
 // received each stored value once, or the value is still in the cache.
 func TestBoundsHoldUnderConcurrentCalls(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	for _, shards := range []int{1, 16} {
 		for _, calls := range []string{"is nil", "counts", "calls"} {
 			t.Run(fmt.Sprintf("%d shards, OnDeparture %s", shards, calls), func(t *testing.T) {
 				const maxBytes, minorBytes, goroutines, each = 1 << 16, 1 << 13, 8, 4000
-				seed := rand.Uint64()
+				seed := testtier.Seed()
 				t.Logf("seed %d", seed)
 				l := newTracker(2 * goroutines * each)
 				opts := lru.Options[value]{MaxBytes: maxBytes, MinorBytes: minorBytes, Shards: shards}

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // lookup returns all refs that a probe for hash finds.
@@ -26,7 +28,7 @@ func (x *index) lookup(hash uint32) map[ref]bool {
 // the lowest and the highest.
 func TestIndexMatchesMap(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
+	seed := testtier.Seed()
 	t.Logf("seed %d", seed)
 	for name, hash := range map[string]func(r *rand.Rand) uint32{
 		"spread": (*rand.Rand).Uint32,

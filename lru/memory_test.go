@@ -10,7 +10,7 @@ import (
 	"testing"
 	"unsafe"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -70,7 +70,7 @@ func underRace() bool {
 // cache holds.
 func TestHeapMatchesCharges(t *testing.T) {
 	n := 100_000
-	if *testflag.Full && !underRace() { // the race detector needs half a minute for two million entries
+	if testtier.IsFull() && !underRace() { // the race detector needs half a minute for two million entries
 		n = 1_000_000
 	}
 	base := liveHeap()
@@ -89,9 +89,9 @@ func TestHeapMatchesCharges(t *testing.T) {
 // The cost of a table depends on its size since it last grew. So these numbers of entries
 // cover more than one growth. Keys and values have many lengths.
 func TestHeapMatchesChargesForAnyCount(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	counts := []int{50_000, 80_000}
-	if *testflag.Full {
+	if testtier.IsFull() {
 		counts = append(counts, 60_000, 70_000, 90_000)
 	}
 	for _, n := range counts {
@@ -110,9 +110,9 @@ func TestHeapMatchesChargesForAnyCount(t *testing.T) {
 // Stores few large entries after many small ones. A page with a single entry is as large as
 // a full one. So the heap exceeds the charges then, but not without limit.
 func TestHeapMatchesChargesAfterSizesChange(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	bounds := []int64{13 << 20}
-	if *testflag.Full {
+	if testtier.IsFull() {
 		bounds = append(bounds, 16<<20, 19<<20)
 	}
 	for _, maxBytes := range bounds {

@@ -10,7 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // fewKeys has keys of all lengths that the slab handles differently.
@@ -94,11 +94,11 @@ func FuzzCache(f *testing.F) {
 // Like TestCacheMatchesMap, but with enough entries to allocate and release hundreds of
 // pages, in alternating phases of insertion and removal.
 func TestCacheMatchesMapWithManyEntries(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	t.Parallel()
 	for _, shards := range []int{1, 4} {
 		t.Run(fmt.Sprintf("%d shards", shards), func(t *testing.T) {
-			seed := rand.Uint64()
+			seed := testtier.Seed()
 			t.Logf("seed %d", seed)
 			r := rand.New(rand.NewPCG(seed, 0))
 			m := machine{fatal: t.Fatalf, pick: r.IntN, seed: maphash.MakeSeed()}
@@ -107,7 +107,7 @@ func TestCacheMatchesMapWithManyEntries(t *testing.T) {
 			}
 			m.start(3<<20, shards)
 			key := func() string { return m.keys[r.IntN(len(m.keys))] }
-			for range testflag.FullOr(4, 2) {
+			for range testtier.FullOr(4, 2) {
 				for range 15_000 {
 					v := m.draw()
 					v.Size %= 1000

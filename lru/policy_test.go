@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -86,7 +86,7 @@ func TestScanDoesNotEvictHotEntries(t *testing.T) {
 
 func TestLoopLargerThanTheCacheHits(t *testing.T) {
 	t.Parallel()
-	for _, times := range testflag.FullOr([]float64{1.05, 1.1, 1.2, 1.5, 2, 4}, []float64{1.05, 1.5, 4}) {
+	for _, times := range testtier.FullOr([]float64{1.05, 1.1, 1.2, 1.5, 2, 4}, []float64{1.05, 1.5, 4}) {
 		c := newSmallCache()
 		length := int(times * capacity)
 		play(c, 30*length, loop(0, length))
@@ -164,7 +164,7 @@ func TestMovingSetHitsLikeLRU(t *testing.T) {
 }
 
 func TestPolicyAdaptsToTheLoad(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	t.Parallel()
 	r := rand.New(rand.NewPCG(3, 0))
 	c := newSmallCache()

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -73,17 +74,18 @@ func TestOwnBoundHoldsInPool(t *testing.T) {
 }
 
 func TestBusyCacheGetsBytesOfIdleOne(t *testing.T) {
+	random := testtier.Rand()
 	const keys = poolBytes / 10 * 9 / 256
 	loads := map[string]func(i int) int{
 		"loop":    func(i int) int { return i % keys },
-		"uniform": func(int) int { return rand.IntN(keys) },
+		"uniform": func(int) int { return random.IntN(keys) },
 	}
 	for name, key := range loads {
 		for _, hotKey := range []bool{false, true} { // a cache with one key in use is not idle, but needs no bytes
 			p := lru.NewPool(poolBytes)
 			old := newTenant(p, math.MaxInt64, 128)
 			for range 50_000 {
-				old.request(t, rand.IntN(10_000), 0)
+				old.request(t, random.IntN(10_000), 0)
 			}
 			busy := newTenant(p, math.MaxInt64, 256)
 			for i, now := 0, time.Duration(0); now < 2*time.Minute; i, now = i+1, now+2*time.Millisecond {
@@ -99,6 +101,7 @@ func TestBusyCacheGetsBytesOfIdleOne(t *testing.T) {
 }
 
 func TestScanTakesLittleFromCacheInUse(t *testing.T) {
+	random := testtier.Rand()
 	const keys = poolBytes / 4 * 3 / 1024
 	p := lru.NewPool(poolBytes)
 	used, scan := newTenant(p, math.MaxInt64, 1024), newTenant(p, math.MaxInt64, 128)
@@ -107,7 +110,7 @@ func TestScanTakesLittleFromCacheInUse(t *testing.T) {
 	for i := range 100_000 {
 		now := time.Duration(i) * 3 * time.Millisecond
 		scan.request(t, i, now)
-		used.request(t, rand.IntN(keys), now)
+		used.request(t, random.IntN(keys), now)
 	}
 	if used.misses > 100 {
 		t.Errorf("%d of 100,000 requests for %d keys missed", used.misses, keys)

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -64,7 +64,7 @@ func (l quietLoad) misses(t *testing.T, inPool bool) (misses int) {
 func TestQuietCacheMissesLittleMoreThanInOneCache(t *testing.T) {
 	const hundredth = poolBytes / 100 / quietCharge
 	sizes, periods := []int{1, hundredth}, []time.Duration{5 * time.Second, time.Minute}
-	if *testflag.Full {
+	if testtier.IsFull() {
 		sizes, periods = []int{1, 4, 16, hundredth}, []time.Duration{time.Second, 5 * time.Second, 20 * time.Second, time.Minute}
 	}
 	for _, keys := range sizes {
@@ -105,6 +105,7 @@ func TestScanSparesLargerAndRarelyReadCaches(t *testing.T) {
 }
 
 func TestSmallCachesLeaveRoomForBusyOne(t *testing.T) {
+	random := testtier.Rand()
 	const others, charge = 90, 1024
 	for name, tt := range map[string]struct {
 		use       func(c *tenant, second int)
@@ -127,7 +128,7 @@ func TestSmallCachesLeaveRoomForBusyOne(t *testing.T) {
 				tt.use(c, second)
 			}
 			for range 200 {
-				busy.request(t, rand.IntN(poolBytes/charge), time.Duration(second)*time.Second)
+				busy.request(t, random.IntN(poolBytes/charge), time.Duration(second)*time.Second)
 			}
 		}
 		if share := float64(busy.Bytes()) / poolBytes; share < tt.wantShare {

@@ -3,14 +3,13 @@ package lru
 import (
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"runtime"
 	"strconv"
 	"strings"
 	"testing"
 	"unsafe"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Tests of internals: memory layout, and conditions between the parts of the package.
@@ -37,12 +36,13 @@ func TestHitReadsOneCacheLineOfShard(t *testing.T) {
 }
 
 func TestSketchSizeFollowsEntryCount(t *testing.T) {
+	random := testtier.Rand()
 	var k sketch
 	for _, n := range []int{1, 10, 100, 1000, 3000, 20_000, 200_000, 150_000, 2000, 100, 1} {
 		counts := make(map[uint32]int)
 		for range 5 { // too few to trigger a halving
-			hash := rand.Uint32()
-			k.add(hash, 1+rand.IntN(5))
+			hash := random.Uint32()
+			k.add(hash, 1+random.IntN(5))
 			counts[hash] = k.count(hash)
 		}
 		was := len(k.words)
@@ -61,7 +61,7 @@ func TestSketchSizeFollowsEntryCount(t *testing.T) {
 // The longest and the shortest keys of each class, with very small values, so that the cost
 // of the key dominates.
 func TestChargesMatchHeapForAllKeyLengths(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	inUse := func() int64 {
 		runtime.GC()
 		runtime.GC() // the first may leave objects that were being swept

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // slabKey returns key number i. Its length is at the limit of a class, or random.
@@ -25,7 +27,7 @@ func hasKey(s *slab[int], r ref, key string) bool {
 // Adds and frees nodes in alternating phases, so that pages are filled, emptied, released
 // and allocated again. Every key stays in its node, together with its value.
 func TestSlabMatchesMap(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testtier.Seed()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	s := slab[int]{pointers: pointerWords[int]()}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -101,7 +101,7 @@ func TestGetIsNeitherTornNorLate(t *testing.T) {
 		})
 	}
 	length := 150 * time.Millisecond
-	if *testflag.Full {
+	if testtier.IsFull() {
 		length = 20 * time.Second
 	}
 	<-time.After(length)

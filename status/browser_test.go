@@ -25,6 +25,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
@@ -234,8 +235,9 @@ func demand(t *testing.T, caches ...[]*peercache.Cache[string]) {
 }
 
 func TestPageInBrowser(t *testing.T) {
-	if !*clustertest.Full && *screenshots == "" {
-		t.Skip("takes ten seconds: use -full")
+	if *screenshots == "" {
+		testtier.Processes(t)
+		testtier.Slow(t)
 	}
 	b := openBrowser(t)
 	c := clustertest.NewCluster(t, 5)

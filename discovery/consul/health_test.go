@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/discovery/internal/registrytest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 
 	"github.com/peercache/peercache/discovery/consul"
 )
@@ -96,9 +96,7 @@ func TestMachineInMaintenanceSaysSo(t *testing.T) {
 // The check of the node itself stays passing in the catalog, because only its
 // agent would change that.
 func TestNodeOfFailedAgentIsRemoved(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("needs -full")
-	}
+	testtier.Full(t)
 	t.Parallel()
 	s := newServer(t, "-dev", "-hcl", "gossip_lan { probe_interval = \"1s\", probe_timeout = \"500ms\", suspicion_mult = 4 }")
 	other := newServer(t, "-data-dir", t.TempDir(), "-retry-join", s.gossip)

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/discovery/internal/registrytest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 
 	"github.com/peercache/peercache/discovery/consul"
 )
@@ -75,11 +75,9 @@ func TestRegistrationOfReleaseIsRead(t *testing.T) {
 }
 
 func TestReleasedProcessSharesCluster(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("needs -full")
-	}
+	testtier.Full(t)
 	t.Parallel()
-	registrytest.EachRelease(t, "discovery/consul", func(t *testing.T, program string) {
+	registrytest.EachRelease(t, func(t *testing.T, program string) {
 		t.Helper()
 		s, opts, url := shared(t), ownService(t), registrytest.URL()
 		old, err := registrytest.Start(program, s.addr, opts.Service, url)

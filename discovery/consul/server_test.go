@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) {
 	registrytest.Overlap()
-	registrytest.Installed("consul")
+	registrytest.CanStart("consul")
 	code := m.Run()
 	if common != nil {
 		common.process.Kill()

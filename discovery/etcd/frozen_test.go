@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -19,9 +19,7 @@ func TestFrozenMemberCostsNoLease(t *testing.T) {
 }
 
 func TestFrozenLeaderCostsNoLease(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("needs -full")
-	}
+	testtier.Full(t)
 	t.Parallel()
 	testFrozen(t, true, 10*time.Second)
 }

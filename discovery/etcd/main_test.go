@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/peercache/peercache/discovery/etcd"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // These environment variables configure a child process that runs Follow until
@@ -38,7 +39,8 @@ func TestMain(m *testing.M) {
 
 func runTests(m *testing.M) int {
 	registrytest.Overlap()
-	if registrytest.Installed("etcd") {
+	testtier.SeedRapid()
+	if registrytest.CanStart("etcd") {
 		dir, err := os.MkdirTemp("", "etcd")
 		if err == nil {
 			defer func() { _ = os.RemoveAll(dir) }() // a remaining directory does no harm

@@ -8,7 +8,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/discovery/internal/registrytest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 
 	"github.com/peercache/peercache/discovery/etcd"
 )
@@ -50,11 +50,9 @@ func TestEntriesAreThoseOfTheRelease(t *testing.T) {
 }
 
 func TestReleasedProcessSharesCluster(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("needs -full")
-	}
+	testtier.Full(t)
 	t.Parallel()
-	registrytest.EachRelease(t, "discovery/etcd", func(t *testing.T, program string) {
+	registrytest.EachRelease(t, func(t *testing.T, program string) {
 		t.Helper()
 		s, opts, url := shared(t), options(t), registrytest.URL()
 		old, err := registrytest.Start(program, s.endpoint, opts.Prefix, url)

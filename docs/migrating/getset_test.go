@@ -13,7 +13,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A countedConn counts the writes of the process that has dialed. Each is a request, as long as one caller makes them.
@@ -90,7 +90,7 @@ func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, re
 
 // The figures of get-set.md.
 func TestCostsOfGetAndSet(t *testing.T) {
-	for _, processes := range testflag.FullOr([]int{3, 10}, []int{3}) {
+	for _, processes := range testtier.FullOr([]int{3, 10}, []int{3}) {
 		reads, requests := costsOfMisses(t, processes, false)
 		t.Logf("%d processes, Get and Set: %d reads of the origin, %.1f requests for a miss", processes, reads, requests)
 		if reads != 30 || requests < float64(processes-1) || requests > float64(processes+3) {

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A program is the real driver, in a process group of its own.
@@ -29,7 +31,7 @@ type program struct {
 
 func startProgram(t *testing.T, args ...string) *program {
 	t.Helper()
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	self, err := os.Executable()
 	if err != nil {
@@ -154,7 +156,7 @@ func TestNodesEndWithAKilledDriver(t *testing.T) {
 }
 
 func TestStalledProcessSaysSo(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	d := smallDemo(t, 0)
 	p, err := d.cluster.start(t.Context(), nil)
 	if err != nil {

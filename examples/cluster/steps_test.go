@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // asProgram in the environment makes the test binary run the driver.
@@ -21,13 +21,6 @@ func TestMain(m *testing.M) {
 		return
 	}
 	os.Exit(m.Run())
-}
-
-func onlyFull(t *testing.T) {
-	t.Helper()
-	if !*testflag.Full {
-		t.Skip("waits for real processes for seconds: use -full")
-	}
 }
 
 // smallDemo returns a demo with few keys and a fast origin. It has no processes
@@ -47,6 +40,7 @@ func smallDemo(t *testing.T, replicas int) *demo {
 // filled starts the processes of d, and loads all keys.
 func filled(t *testing.T, d *demo) *demo {
 	t.Helper()
+	testtier.Processes(t)
 	if err := d.start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +79,7 @@ func thenRemove(d *demo, s step, keys func(context.Context) []string) step {
 }
 
 func TestHealthyClusterPassesEachStep(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	d := filled(t, smallDemo(t, 0))
 	checkStep(t, d, d.restartStep(), passed)
 	checkStep(t, d, d.addStep(), passed)
@@ -106,7 +100,7 @@ func TestFillFailsWithoutSharing(t *testing.T) {
 }
 
 func TestRestartFailsWithoutHandoff(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	d := filled(t, smallDemo(t, 0))
 	s := d.restartStep()
 	s.event = func(ctx context.Context) error {
@@ -136,20 +130,20 @@ func TestAddFailsWithoutHandoff(t *testing.T) {
 }
 
 func TestKillPassesWithReplicas(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	d := filled(t, smallDemo(t, 1))
 	checkStep(t, d, d.killStep(), passed)
 }
 
 func TestKillFailsWithoutReplicas(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	d := smallDemo(t, 1)
 	d.cluster.settings.Replicas = 0
 	checkStep(t, filled(t, d), d.killStep(), failed)
 }
 
 func TestKillFailsIfSurvivorsLoseEntries(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	d := filled(t, smallDemo(t, 0))
 	checkStep(t, d, thenRemove(d, d.killStep(), func(context.Context) []string { return d.users.keys }), failed)
 }
@@ -205,7 +199,7 @@ func TestCountsReadWell(t *testing.T) {
 }
 
 func TestReportBeginsWithTheGain(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	var out strings.Builder
 	d := smallDemo(t, 0)
 	d.out = &out

@@ -12,12 +12,14 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/peercache/peercache/examples/postgres/shop"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // newServer starts a PostgreSQL server for a test. It skips the test if
 // PostgreSQL is not installed.
 func newServer(t *testing.T) *server {
 	t.Helper()
+	testtier.Processes(t)
 	s, err := startServer(t.Context())
 	if errors.Is(err, errNoPrograms) {
 		t.Skip("NOT TESTED:", err)

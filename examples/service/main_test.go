@@ -18,6 +18,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // asService is the environment variable that makes the test binary run the
@@ -43,6 +45,7 @@ type process struct {
 // start starts a service and waits until it serves requests.
 func start(t *testing.T, db, peers string, seeds ...string) *process {
 	t.Helper()
+	testtier.Processes(t)
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

@@ -26,31 +26,18 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/tables"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
-// Flags of every test binary that imports this package.
-var (
-	Full  = testflag.Full
-	Long  = testflag.Long
-	Seeds = flag.Int("seeds", 0, "random schedules to run; 0 runs as many as each test does by default")
-	Seed  = flag.Uint64("seed", 0, "the first schedule's seed; 0 picks one")
-)
-
-// FullOr returns full if the tests run with -full, and short otherwise.
-func FullOr[T any](full, short T) T { return testflag.FullOr(full, short) }
-
-// Slow skips a test in a plain run of go test. See [testflag.Slow].
-func Slow(t *testing.T) {
-	t.Helper()
-	testflag.Slow(t)
-}
+// Seeds is a flag of every test binary that imports this package.
+var Seeds = flag.Int("seeds", 0, "random schedules to run; 0 runs as many as each test does by default")
 
 // Main runs a package's tests, and then looks for goroutines that they left behind.
 func Main(m *testing.M) {
 	flag.Parse()
 	tables.Share()
-	testflag.CollectLess()
+	testtier.CollectLess()
+	testtier.UseOneProcessor()
 	chosen := false
 	flag.Visit(func(f *flag.Flag) { chosen = chosen || f.Name == "test.parallel" })
 	if !chosen { // tests that run in parallel mostly wait

@@ -27,7 +27,7 @@ import (
 	"google.golang.org/protobuf/types/known/apipb"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestPlainValuesSurvive(t *testing.T) {
@@ -273,7 +273,7 @@ func TestSharedPartsAreSentOnce(t *testing.T) {
 
 func TestLongListSurvives(t *testing.T) {
 	want, got := 12_000, 0 // encoding/json decodes 10,000 levels
-	if *testflag.Full {
+	if testtier.IsFull() {
 		want = maxDepth/2 - 1
 	}
 	for l := travel(t, chain(want)); l != nil; l = l.Next {

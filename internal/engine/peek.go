@@ -30,7 +30,7 @@ const (
 
 	// maxPeekedKeyBytes bounds the keys for which one caller asks one peer. The others are loaded or fetched. A gigabit link could not
 	// carry more within peekTimeout, and they would fill the connection's queue, which then refuses Gets
-	// (TestCallsWithManyLongKeysAreSplit with -full).
+	// (TestCallsWithManyLongKeysAreSplit in the full tier).
 	maxPeekedKeyBytes = 8 << 20
 )
 
@@ -48,7 +48,7 @@ func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.C
 }
 
 // peekAtOwnersOfOtherType returns the loads that remain after a second look at the owners for which this process stands in. Such an owner
-// has said that it lacks the entry, but a previous owner may have handed it off since (TestRollingDeployLoadsOnceForEachVersion with -full).
+// has said that it lacks the entry, but a previous owner may have handed it off since (TestRollingDeployLoadsOnceForEachVersion in the full tier).
 func (m *missPath) peekAtOwnersOfOtherType(loads []*store.Call) []*store.Call {
 	r, byOwner := m.store.Ring(), make(map[string][]*store.Call)
 	for _, load := range loads {

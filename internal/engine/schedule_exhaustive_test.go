@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -14,14 +13,14 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/invalidation"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // All orders of few steps, where a random schedule is one order of many steps.
 // schedule_trial_test.go has a single run. This file has the search through all runs, and the
 // scopes to search.
 
-var exhaust = flag.Duration("exhaust", 0, "how long to try the orders of larger scopes; 0 is not at all")
+var largerOrders = flag.Int("orders", 100_000, "how many orders of larger scopes the soak tries")
 
 // A search tries the orders of a scope. Each run starts from the beginning. It repeats the last
 // run up to the last branch with an untried step, takes that step, and then any that are
@@ -60,19 +59,20 @@ type branch struct {
 // maxSteps bounds a run (arbitrary: several times the length of a usual run).
 const maxSteps = 200
 
-// noLimit is the time for a search that ends by itself. With a limit, its result would depend on the machine.
-const noLimit = time.Duration(math.MaxInt64)
+// noLimit is the number of runs for a search that ends by itself.
+const noLimit = math.MaxInt
 
-// all does all remaining runs, until the limit is over or a run finds a problem. It returns that
-// run.
-func (x *search) all(t *testing.T, limit time.Duration) (wrong *trial) {
+// all does all remaining runs, but at most limit, until a run finds a problem. It returns that run. The limit is a count
+// and not a time, so that a slow machine checks as much as a fast one.
+func (x *search) all(t *testing.T, limit int) (wrong *trial) {
 	t.Helper()
 	const together = 50 // a bubble has a cost of its own
 	slotTables()
 	start := time.Now()
-	for !x.complete && wrong == nil && time.Since(start) < limit {
+	for !x.complete && wrong == nil && limit > 0 {
 		synctest.Test(t, func(*testing.T) {
-			for i := 0; i < together && !x.complete; i++ {
+			for i := 0; i < together && !x.complete && limit > 0; i++ {
+				limit--
 				r := x.run()
 				if r != nil && len(r.problems) > 0 {
 					wrong = r
@@ -347,10 +347,10 @@ func largerFamilies(t *testing.T) []family {
 	}
 }
 
-// tryAll searches all orders of scopes, as far as the limit allows. It gives each scope a moment,
-// and then more and more time, so that small ones are done first. It reports whether all were
+// tryAll searches all orders of scopes, in at most limit runs. It gives each scope a few runs,
+// and then more and more, so that small ones are done first. It reports whether all were
 // searched.
-func tryAll(t *testing.T, families []family, limit time.Duration) (complete bool) {
+func tryAll(t *testing.T, families []family, limit int) (complete bool) {
 	t.Helper()
 	searches := make([][]*search, len(families))
 	for i, f := range families {
@@ -358,13 +358,14 @@ func tryAll(t *testing.T, families []family, limit time.Duration) (complete bool
 			searches[i] = append(searches[i], &search{scope: c})
 		}
 	}
-	end := time.Now().Add(limit)
-	for turn := 10 * time.Millisecond; !complete && time.Now().Before(end); turn *= 2 {
+	for turn := 10; !complete && limit > 0; turn *= 2 {
 		complete = true
 		for _, x := range slices.Concat(searches...) {
-			if wrong := x.all(t, min(turn, time.Until(end))); wrong != nil {
+			before := x.runs + x.cut
+			if wrong := x.all(t, min(turn, limit)); wrong != nil {
 				t.Fatalf("%v: %s\n%s", x.scope, wrong.problems[0], wrong.schedule)
 			}
+			limit -= x.runs + x.cut - before
 			complete = complete && x.complete
 		}
 	}
@@ -391,35 +392,34 @@ func raceDetector() bool {
 }
 
 func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	families := smallFamilies(t)
-	if !*testflag.Full || raceDetector() { // the race detector looks within steps, not at their order
+	if !testtier.IsFull() || raceDetector() { // the race detector looks within steps, not at their order
 		const some = 3 // random ones of each family; an error names the scope
+		random := testtier.Rand()
 		for i, f := range families {
-			rand.Shuffle(len(f.scopes), func(i, j int) { f.scopes[i], f.scopes[j] = f.scopes[j], f.scopes[i] })
+			random.Shuffle(len(f.scopes), func(i, j int) { f.scopes[i], f.scopes[j] = f.scopes[j], f.scopes[i] })
 			families[i].scopes = f.scopes[:min(len(f.scopes), some)]
 		}
 		// The small ones to their end, and the beginning of the others.
-		tryAll(t, families, testflag.FullOr(2*time.Second, 700*time.Millisecond))
+		tryAll(t, families, testtier.FullOr(6000, 2000))
 		return
 	}
-	if !tryAll(t, families, time.Hour) {
+	if !tryAll(t, families, noLimit) {
 		t.Error("not all were tried")
 	}
 }
 
 func TestOrdersOfMoreStepsKeepThePromises(t *testing.T) {
-	if *exhaust == 0 {
-		t.Skip("-exhaust says for how long they are to be tried")
-	}
-	tryAll(t, largerFamilies(t), *exhaust)
+	testtier.Soak(t)
+	tryAll(t, largerFamilies(t), *largerOrders)
 }
 
 // Each part of the protocol that can fail within few steps is switched off in turn. Then some
 // order must find a problem, and none may if nothing is switched off. keepsOneVersion takes too many
 // orders: TestMutationOfEachPartIsNoticed has it.
 func TestSearchNoticesSwitchedOffParts(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	lost := trialStep{name: name{"invalidate", 1, 0, 1}, verb: "lost"}
 	for what, c := range map[string]scope{
 		"calls are not superseded":               {fault: keepsCalls, starts: []start{{"Remove", 1}, {"Get", 2}}},
@@ -439,7 +439,7 @@ func TestSearchNoticesSwitchedOffParts(t *testing.T) {
 			t.Logf("noticed by run %d: %s", x.runs, wrong.problems[0])
 			c.fault = sound
 			x = &search{scope: c}
-			if wrong = x.all(t, testflag.FullOr(time.Second, 100*time.Millisecond)); wrong != nil {
+			if wrong = x.all(t, testtier.FullOr(3000, 300)); wrong != nil {
 				t.Errorf("with nothing switched off: %s\n%s", wrong.problems[0], wrong.schedule)
 			}
 		})
@@ -465,13 +465,13 @@ func (x *search) order() string {
 }
 
 func TestSearchTriesEveryDistinctOrder(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	late := trialStep{name: name{"invalidate", 0, 2, 1}, verb: "late"}
 	scopes := []scope{
 		{starts: []start{{"Set", 1}, {"Get", 2}}, warm: 7},
 		{starts: []start{{"Remove", 0}, {"Get", 2}}, warm: 7, spoiled: late}, // at the owner: a hint adds a sync, and too many orders
 	}
-	if *testflag.Full {
+	if testtier.IsFull() {
 		scopes = append(scopes, scope{starts: []start{{"Remove", 0}, {"Get", 2}}}) // 1,500 orders
 	}
 	for _, c := range scopes {

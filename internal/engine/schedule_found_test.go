@@ -9,7 +9,7 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/peers"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -364,7 +364,7 @@ func (s *simulation) harm() {
 }
 
 func TestMutationOfEachPartIsNoticed(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	// keepsAll takes too many schedules: TestSearchNoticesSwitchedOffParts has it.
 	slow := []fault{keepsOneVersion, sendsNoHorizon, sendsOnce, hashesAlike} // which take hundreds of schedules
 	for name, broken := range map[string]fault{
@@ -378,10 +378,10 @@ func TestMutationOfEachPartIsNoticed(t *testing.T) {
 		"the version of a pushed value is wrong": ignoresVersions,
 	} {
 		t.Run(name, func(t *testing.T) {
-			if !*testflag.Full && slices.Contains(slow, broken) {
-				t.Skip("-full includes it")
+			if slices.Contains(slow, broken) {
+				testtier.Full(t)
 			}
-			ran, last, _ := runSchedules(t, 1, mutationSchedules, noLimit, broken)
+			ran, last, _ := runSchedules(t, 1, mutationSchedules, broken)
 			if len(last.problems) == 0 {
 				t.Fatalf("%d schedules have noticed nothing", ran)
 			}

@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,7 +19,7 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Random schedules of simulated processes. In each, a Get must not return a value that is older
@@ -30,10 +29,7 @@ import (
 // origin's version of its keys, and starts. So a value shows when its load read the origin, and a
 // Set's value shows which Set it is from.
 
-var (
-	schedules    = flag.Int("schedules", 0, "random schedules of messages to run; 0 runs them for half a second, with -full for 8 seconds")
-	scheduleFrom = flag.Uint64("schedule", 0, "the first of these schedules; 0 picks one")
-)
+var schedules = flag.Int("schedules", 0, "random schedules of messages to run; 0 runs 500, and 10,000 in the full tier")
 
 const (
 	maxScheduleKeys = 3
@@ -430,13 +426,12 @@ func (s *schedule) String() string {
 	return b.String()
 }
 
-// runSchedules runs schedules from a seed on, until one finds a problem, the time is over, or n
+// runSchedules runs schedules from a seed on, until one finds a problem or n
 // have run. It returns how many ran, and the last one.
-func runSchedules(t *testing.T, from uint64, n int, limit time.Duration, broken fault) (ran int, last *schedule, seed uint64) {
+func runSchedules(t *testing.T, from uint64, n int, broken fault) (ran int, last *schedule, seed uint64) {
 	const together = 50 // a bubble has a cost of its own
 	slotTables()
-	start := time.Now()
-	for ran < n && time.Since(start) < limit {
+	for ran < n {
 		synctest.Test(t, func(*testing.T) {
 			for range min(together, n-ran) {
 				seed = from + uint64(ran)
@@ -454,22 +449,14 @@ func runSchedules(t *testing.T, from uint64, n int, limit time.Duration, broken 
 }
 
 func TestSchedulesKeepThePromises(t *testing.T) {
-	n, limit := *schedules, time.Duration(math.MaxInt64)
-	if n == 0 {
-		n, limit = 10_000, testflag.FullOr(8*time.Second, 500*time.Millisecond)
-	}
-	from := *scheduleFrom
-	if from == 0 {
-		from = rand.Uint64()
-	}
 	start := time.Now()
-	ran, last, seed := runSchedules(t, from, n, limit, sound)
+	ran, last, seed := runSchedules(t, testtier.Seed(), cmp.Or(*schedules, testtier.FullOr(10_000, 500)), sound)
 	t.Logf("%d schedules in %v", ran, time.Since(start).Round(time.Millisecond))
 	for _, problem := range last.problems {
 		t.Errorf("schedule %d: %s", seed, problem)
 	}
 	if t.Failed() {
-		t.Logf("run it alone with -run TestSchedules -schedules 1 -schedule %d (what order goroutines take may differ):\n%s", seed, last)
+		t.Logf("run it alone with -run TestSchedules -schedules 1 -seed %d (what order goroutines take may differ):\n%s", seed, last)
 	}
 }
 

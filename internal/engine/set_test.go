@@ -17,7 +17,7 @@ import (
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -44,7 +44,7 @@ func TestSetAtOwnerKeepsHeatOfEntry(t *testing.T) {
 
 // A read takes no lock, so it would notice if the Set dropped the old entry before it stored the new one.
 func TestSetAtOwnerLeavesNoMomentWithoutEntry(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	p := newLoneProcess(t, func(*Config) {})
 	plant(p.cache, "k", "old", time.Hour)
 	var isOver atomic.Bool
@@ -88,7 +88,7 @@ func TestAbandonedSetNamesLostPeers(t *testing.T) {
 
 func TestConcurrentSetsAtOwnerLeaveValue(t *testing.T) {
 	p := newLoneProcess(t, func(*Config) {})
-	for round := range testflag.FullOr(20_000, 1000) {
+	for round := range testtier.FullOr(20_000, 1000) {
 		var sets sync.WaitGroup
 		for range 4 {
 			sets.Go(func() { _ = p.cache.Set(t.Context(), "k", store.Value{Bytes: "v"}, 0) })

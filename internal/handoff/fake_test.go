@@ -26,7 +26,7 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -34,7 +34,7 @@ import (
 // letter, so "abc" is a ring of three nodes.
 
 func TestMain(m *testing.M) {
-	testflag.CollectLess()
+	testtier.CollectLess()
 	m.Run()
 }
 

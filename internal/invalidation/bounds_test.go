@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -57,7 +57,7 @@ func TestLieOfOnePeerIsForgotten(t *testing.T) {
 			for _, seq := range []uint64{1000, math.MaxUint64} {
 				t.Run(fmt.Sprintf("%s/%s/%d", what, whose, seq), func(t *testing.T) {
 					if whose != "member that is away" { // whose return corrects the most
-						testflag.Slow(t)
+						testtier.Slow(t)
 					}
 					synctest.Test(t, func(t *testing.T) {
 						c := &cluster{t: t}

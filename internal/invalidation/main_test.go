@@ -3,10 +3,11 @@ package invalidation
 import (
 	"testing"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestMain(m *testing.M) {
-	testflag.CollectLess()
+	testtier.CollectLess()
+	testtier.UseOneProcessor()
 	m.Run()
 }

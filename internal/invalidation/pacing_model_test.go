@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The pacing decides by statistics, so it has to be judged over minutes. These tests give it calls without a cluster.
@@ -111,7 +111,7 @@ func TestClosedLoopsKeepHalfOfTheirRateBesideOtherWrites(t *testing.T) {
 					want = min(want, 0.99*inRounds)
 				}
 				m.runUntil(tr, time.Minute, func(sprint time.Duration) bool { return sprint == maxSprint })
-				if _, got := m.run(tr, testflag.FullOr(time.Minute, 10*time.Second)); got < want {
+				if _, got := m.run(tr, testtier.FullOr(time.Minute, 10*time.Second)); got < want {
 					t.Errorf("%+v: %.2f of the direct rate, want %.2f", tr, got, want)
 				}
 			}

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // scripts runs closed loops whose calls a load balancer gives to random processes. It returns their rate, as a part of that of
@@ -41,7 +41,7 @@ func TestScriptsBehindLoadBalancerKeepHalfOfTheirRate(t *testing.T) {
 		otherWrites        int // in a second
 	}
 	mixes := []mix{{8, 1, ms, 0}, {8, 1, ms, 700}, {8, 4, 4 * ms, 0}, {8, 16, 8 * ms, 100}}
-	if *testflag.Full {
+	if testtier.IsFull() {
 		mixes = append(mixes, mix{4, 1, ms, 500}, mix{16, 1, ms, 100}, mix{8, 4, ms, 300}, mix{16, 16, 2 * ms, 500}, mix{16, 1, 5 * ms, 100},
 			mix{8, 1, ms, 300}, mix{16, 1, ms, 500}, mix{16, 4, 4 * ms, 0},
 			mix{16, 32, 5 * ms, 0}, mix{16, 32, 14 * ms, 0}, mix{16, 32, 20 * ms, 0})
@@ -104,7 +104,7 @@ func TestIndependentCallersEarnFullRounds(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c, all := newClusterOf(t, row.processes)
 			c.stream(all, row.perSecond, time.Second/2)
-			got := c.stream(all, row.perSecond, testflag.FullOr(time.Minute, 2*time.Second))
+			got := c.stream(all, row.perSecond, testtier.FullOr(time.Minute, 2*time.Second))
 			t.Logf("%d processes, %d a second: %+v", row.processes, row.perSecond, got)
 			if got.requests > row.limit {
 				t.Errorf("want %v requests at most", row.limit)

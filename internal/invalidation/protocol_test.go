@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -281,9 +281,7 @@ func TestMissedInvalidationsAreRecoveredOrFlushed(t *testing.T) {
 // After thousands of restarts, a new process retires some that its peer still tells apart. The peer's
 // response must not be full of their old invalidations.
 func TestSyncSkipsRetiredProcesses(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("syncs thousands of processes for minutes: needs -full")
-	}
+	testtier.Full(t) // it syncs thousands of processes for minutes
 	synctest.Test(t, func(t *testing.T) {
 		c, a, b := newCluster(t)
 		for boot := range uint64(MaxBoots - 10) {
@@ -307,7 +305,7 @@ func TestSyncSkipsRetiredProcesses(t *testing.T) {
 // One peer's log has lost an invalidation. The response of the peer that has it must not be full of old
 // ones either, or the process would drop everything.
 func TestRecoverySkipsRetiredProcesses(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, a, b := newCluster(t)
 		for boot := range uint64(MaxBoots - 10) {
@@ -362,7 +360,7 @@ func TestGapOfDeadProcessStopsNoAnswers(t *testing.T) {
 		})
 	})
 	t.Run("there are too many gaps", func(t *testing.T) {
-		testflag.Slow(t)
+		testtier.Slow(t)
 		synctest.Test(t, func(t *testing.T) {
 			_, a, b := newCluster(t)
 			const n = maxOutOfOrder + 10

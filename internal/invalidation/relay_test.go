@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -76,7 +76,7 @@ func TestBusyClusterSharesRequests(t *testing.T) {
 	for size, limit := range map[int]float64{16: 3, 200: 8} {
 		t.Run(fmt.Sprint(size, " processes"), func(t *testing.T) {
 			if size > 16 {
-				testflag.Slow(t)
+				testtier.Slow(t)
 			}
 			synctest.Test(t, func(t *testing.T) {
 				c, all := newClusterOf(t, size)
@@ -93,9 +93,9 @@ func TestBusyClusterSharesRequests(t *testing.T) {
 
 // The same streams of writes, with and without the relay. Run it with -v for the table.
 func TestRelayNeverCostsMoreRequests(t *testing.T) {
-	testflag.Slow(t)
-	for _, size := range testflag.FullOr([]int{3, 4, 8, 16, 50}, []int{4, 12}) {
-		for _, perSecond := range testflag.FullOr([]int{10, 60, 100, 125, 150, 250, 500, 2000, 5000}, []int{60, 125, 500}) {
+	testtier.Slow(t)
+	for _, size := range testtier.FullOr([]int{3, 4, 8, 16, 50}, []int{4, 12}) {
+		for _, perSecond := range testtier.FullOr([]int{10, 60, 100, 125, 150, 250, 500, 2000, 5000}, []int{60, 125, 500}) {
 			for _, writers := range []int{1, 2, size} {
 				var with, without cost
 				for isOld, got := range map[bool]*cost{false: &with, true: &without} {
@@ -323,8 +323,8 @@ func TestPoolOfWorkersKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 // The other calls of its process overlap with the worker's, and hide their sequence.
 func TestWorkerKeepsHalfOfItsRateAmongOtherWritesOfItsProcess(t *testing.T) {
 	const length = 10 * time.Second
-	for _, own := range testflag.FullOr([]int{10, 30, 75, 150}, []int{75}) {
-		for _, work := range testflag.FullOr([]time.Duration{1, 2, 5, 8, 12, 16}, []time.Duration{2, 8}) {
+	for _, own := range testtier.FullOr([]int{10, 30, 75, 150}, []int{75}) {
+		for _, work := range testtier.FullOr([]time.Duration{1, 2, 5, 8, 12, 16}, []time.Duration{2, 8}) {
 			synctest.Test(t, func(t *testing.T) {
 				c, all := newClusterOf(t, 4)
 				remove := func() {
@@ -357,8 +357,8 @@ func TestWorkerKeepsHalfOfItsRateAmongOtherWritesOfItsProcess(t *testing.T) {
 
 // The stream is long enough for several trials in each process. None of them should find workers.
 func TestTrialsCostIndependentCallersFewRequests(t *testing.T) {
-	testflag.Slow(t)
-	for _, perSecond := range testflag.FullOr([]int{2000, 4000}, []int{2000}) {
+	testtier.Slow(t)
+	for _, perSecond := range testtier.FullOr([]int{2000, 4000}, []int{2000}) {
 		synctest.Test(t, func(t *testing.T) {
 			c, all := newClusterOf(t, 16)
 			c.stream(all, perSecond, trialInterval)

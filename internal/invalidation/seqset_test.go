@@ -2,9 +2,10 @@ package invalidation
 
 import (
 	"math"
-	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestSeqSetJoinsRangesThatTouch(t *testing.T) {
@@ -27,6 +28,7 @@ func TestSeqSetJoinsRangesThatTouch(t *testing.T) {
 
 // The sets have the last 64 numbers that there are, one for each bit of a mask.
 func TestSeqSetsAgreeWithBitMasks(t *testing.T) {
+	random := testtier.Rand()
 	const lowest = math.MaxUint64 - 63
 	fromMask := func(mask uint64) (s seqSet) {
 		for bit := range uint64(64) {
@@ -37,7 +39,7 @@ func TestSeqSetsAgreeWithBitMasks(t *testing.T) {
 		return s
 	}
 	for range 1000 {
-		a, b, bit := rand.Uint64()|rand.Uint64(), rand.Uint64()&rand.Uint64(), rand.Uint64N(64)
+		a, b, bit := random.Uint64()|random.Uint64(), random.Uint64()&random.Uint64(), random.Uint64N(64)
 		for name, c := range map[string]struct {
 			got  seqSet
 			want uint64

@@ -3,7 +3,6 @@ package invalidation
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -11,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -67,10 +67,11 @@ func TestEarlierReleaseGetsNoAbridgedSummary(t *testing.T) {
 
 // The two logs learn the same in different ways, and retire different processes.
 func TestLogsThatAgreeHaveTheSameDigest(t *testing.T) {
+	random := testtier.Rand()
 	a, b := newTestLog(), newTestLog()
 	const boots = MaxBoots + 100
 	for _, l := range []*log{a, b} {
-		for _, n := range rand.Perm(boots) {
+		for _, n := range random.Perm(boots) {
 			applyAll(l, 1000+uint64(n), 3, 1)
 			if n%10 == 0 {
 				l.skip(l.openGaps(0))

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestLastOfManyStatesWins(t *testing.T) {
@@ -31,7 +31,7 @@ func TestLastOfManyStatesWins(t *testing.T) {
 // A process that denies a suspicion tells its former state again, and memberlist silently
 // drops an update that comes at the same moment.
 func TestStateArrivesDespiteSuspicions(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	a, b := startTest(t, testConfig("a")), startTest(t, testConfig("b"))
 	mustJoin(t, b, a.Addr())
 	conn, err := SystemNetwork().Dial(t.Context(), "udp", a.Addr())

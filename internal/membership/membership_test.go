@@ -3,7 +3,6 @@ package membership
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -18,15 +17,15 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/peercache/peercache/internal/peers"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
-// runs returns how often a test repeats by default, with -full and with -long.
+// runs returns how often a test repeats by default, in the full tier and in the soak.
 func runs(byDefault, withFull, withLong int) int {
 	switch {
-	case *testflag.Long:
+	case testtier.IsSoak():
 		return withLong
-	case *testflag.Full:
+	case testtier.IsFull():
 		return withFull
 	}
 	return byDefault
@@ -34,7 +33,7 @@ func runs(byDefault, withFull, withLong int) int {
 
 // TestMain runs the tests, and then looks for goroutines that they left behind.
 func TestMain(m *testing.M) {
-	flag.Parse()
+	testtier.SeedRapid()
 	code := m.Run()
 	var leaks error
 	for range 10 { // a probe of memberlist's ends two seconds after its process

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Measures the time until a change reaches all of many processes, and its cost. With -long
+// Measures the time until a change reaches all of many processes, and its cost. In the soak
 // there are as many as the library is designed for.
 func TestGossipOfManyProcesses(t *testing.T) {
 	n, storm := runs(12, 30, 200), runs(3, 10, 50)

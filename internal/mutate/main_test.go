@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func write(t *testing.T, files map[string]string) {
@@ -43,9 +43,7 @@ func TestEachConditionAndGuardIsWrapped(t *testing.T) {
 }
 
 func TestSurvivorIsReportedUntilEditedTestKillsIt(t *testing.T) {
-	if !*testflag.Full {
-		t.Skip("compiles programs: use -full")
-	}
+	testtier.Full(t) // it compiles programs
 	t.Chdir(t.TempDir())
 	testOf := func(wrong string) string {
 		return "package sample\nimport \"testing\"\nfunc TestFits(t *testing.T) { if " + wrong + " { t.Fail() } }\n"

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/big"
-	"math/rand/v2"
 	"net/netip"
 	"reflect"
 	"strconv"
@@ -19,7 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/shopspring/decimal"
 	"sigs.k8s.io/randfill"
 )
@@ -129,7 +128,7 @@ func changes[T any](c *cluster, v *T, words ...string) {
 
 // random returns values whose fields are filled at random, and the zero value. fills replace the filler of some types.
 func random[T any](c *cluster, fills ...any) []*T {
-	seed := rand.Int64()
+	seed := int64(testtier.Seed())
 	c.Cleanup(func() {
 		if c.Failed() {
 			c.Logf("the seed of %T was %d", new(T), seed)
@@ -148,7 +147,7 @@ func random[T any](c *cluster, fills ...any) []*T {
 		func(v *any, r randfill.Continue) { *v = randomAny(r, 2) },
 	).Funcs(fills...)
 	values := []*T{new(T)}
-	for range testflag.FullOr(500, 20) {
+	for range testtier.FullOr(500, 20) {
 		v := new(T)
 		f.Fill(v)
 		values = append(values, v)

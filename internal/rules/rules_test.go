@@ -16,7 +16,7 @@ import (
 const module = "github.com/peercache/peercache"
 
 // mayImport lists, for a package, the packages of ours that it may import. Its tests may also
-// import the package itself. All tests may import internal/releasetest and internal/testflag. Packages without a row:
+// import the package itself. All tests may import internal/releasetest and internal/testtier. Packages without a row:
 //   - The root and the others below internal may import everything.
 //   - All others use the public API only: cachetest, compat, examples, and the modules beside this one.
 var mayImport = map[string]string{
@@ -181,8 +181,8 @@ func TestRulesFindViolations(t *testing.T) {
 		{"imports", "internal/transport/a.go", `import "` + module + `/internal/wire"`, ""},
 		{"imports", "lru/a.go", `import "` + module + `/internal/clock"`, "lru must not import internal/clock"},
 		{"imports", "lru/a_test.go", `import "` + module + `/lru"`, ""},
-		{"imports", "lru/a_test.go", `import "` + module + `/internal/testflag"`, ""},
-		{"imports", "lru/a.go", `import "` + module + `/internal/testflag"`, "lru must not import internal/testflag"},
+		{"imports", "lru/a_test.go", `import "` + module + `/internal/testtier"`, ""},
+		{"imports", "lru/a.go", `import "` + module + `/internal/testtier"`, "lru must not import internal/testtier"},
 		{"imports", "status/a_test.go", `import "` + module + `/cachetest"`, ""},
 		{"imports", "status/a.go", `import "` + module + `/cachetest"`, "status must not import cachetest"},
 		{"imports", "examples/x/a.go", `import "` + module + `/internal/wire"`, "examples/x must not import internal/wire"},

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestManyRemovedPrefixesShareOneSweep(t *testing.T) {
@@ -85,7 +85,7 @@ func TestMemoryMatchesMap(t *testing.T) {
 
 // Readers and sweeps run beside a writer, which stores the number of its round.
 func TestRemovedPrefixIsNeverRead(t *testing.T) {
-	testflag.Slow(t)
+	testtier.Slow(t)
 	s := newStandalone()
 	var removed atomic.Int64 // the last round whose value is removed
 	var done atomic.Bool

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/testing/protocmp"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -289,7 +290,7 @@ func FuzzRead(f *testing.F) {
 }
 
 func TestRandomBytesDoNoHarm(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testtier.Seed()
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	valid := samples()

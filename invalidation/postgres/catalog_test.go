@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 const (
@@ -149,7 +151,7 @@ func TestMigrationClearsCache(t *testing.T) {
 
 // The write is not in the stream, and becomes visible only after the check has found the new entry.
 func TestWriteWhileUnpublishedIsNotMissed(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	s := ownScene(t, ownServer(t)) // an open transaction would delay the slots of other tests
 	s.follower.every = checkEvery  // so that no check sees the table unpublished
@@ -240,7 +242,7 @@ func TestLossySetUpIsRefusedWithCure(t *testing.T) {
 }
 
 func TestChildWithOwnTableIsFollowed(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	bothWays(t, func(t *testing.T, w way) {
 		db := newDatabase(t)
@@ -255,7 +257,7 @@ func TestChildWithOwnTableIsFollowed(t *testing.T) {
 }
 
 func TestRoleWithoutGrantsCanFollow(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	bothWays(t, func(t *testing.T, w way) {
 		s := newScene(t, newDatabase(t), w, plainUsers, "id") // the new schema has no grants

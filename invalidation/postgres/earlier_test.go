@@ -4,22 +4,17 @@ package postgres
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/peercache/peercache/internal/releasetest"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // buildEarlier builds testdata/follower with the module of a release, and returns the program's path.
 func buildEarlier(t *testing.T, release string) string {
 	t.Helper()
-	main := filepath.Join(releasetest.Sources(t, release), "invalidation", "postgres", "earlier")
-	if err := os.CopyFS(main, os.DirFS("testdata/follower")); err != nil {
-		t.Fatal(err)
-	}
-	return releasetest.Build(t, main)
+	return releasetest.Build(t, release, os.DirFS("testdata/follower"))
 }
 
 // Real processes of a release take turns with new Followers. Another one follows the same database
@@ -27,11 +22,9 @@ func buildEarlier(t *testing.T, release string) string {
 func TestFollowersOfEarlierReleasesRunBesideNewOnes(t *testing.T) {
 	t.Parallel()
 	const lastWithoutHandover = "v0.4.0"
-	for _, release := range testflag.FullOr(releasetest.UpTo(t, lastWithoutHandover), []string{lastWithoutHandover}) {
+	for _, release := range testtier.FullOr(releasetest.UpTo(t, lastWithoutHandover), []string{lastWithoutHandover}) {
 		t.Run(release, func(t *testing.T) {
-			if shared == nil {
-				t.Skip("NOT TESTED: PostgreSQL is not installed")
-			}
+			needServer(t)
 			program := buildEarlier(t, release)
 			bothWays(t, func(t *testing.T, w way) { rollFromAndTo(t, w, program) })
 		})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 var ways = []way{{"notifications", Notifications}, {"replication", replication}}
@@ -274,7 +275,7 @@ func TestFollowerListensToGroupOnlyDuringHandover(t *testing.T) {
 
 // A standby refuses LISTEN and NOTIFY.
 func TestGroupOnStandbyTakesOverWithClear(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	primary := ownServer(t)
 	db := openDatabase(t, primary.dsn("postgres"))

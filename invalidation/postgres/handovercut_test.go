@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A step is a statement of a handover: the first one with a text that follows one with another text.
@@ -62,7 +64,7 @@ type cut struct {
 // A fault happens to a cut.
 type fault struct {
 	name    string
-	full    bool // it needs -full
+	full    bool // it runs only in the full tier
 	applies func(step) bool
 	prepare func(*cut) // before the Followers run; may be nil
 	inject  func(*cut)
@@ -104,7 +106,7 @@ func TestCutHandoverLeavesNoOldValue(t *testing.T) {
 	for _, f := range faults {
 		t.Run(f.name, func(t *testing.T) {
 			if f.full {
-				onlyFull(t)
+				testtier.Full(t)
 			}
 			t.Parallel()
 			bothWays(t, func(t *testing.T, w way) {

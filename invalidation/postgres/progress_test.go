@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // ownScene returns a scene for Replication on a server of its own. The Follower is named follower.
@@ -70,7 +72,7 @@ func TestSlotAdvancesWithoutFlushedPosition(t *testing.T) {
 }
 
 func TestSlotThatCannotAdvanceIsReplaced(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	s := ownScene(t, ownServer(t, "synchronous_standby_names=*", "synchronous_commit=local"))
 	s.follower.retain = 4 << 20
@@ -126,7 +128,7 @@ func TestLagIsReportedAndClearsCache(t *testing.T) {
 
 // The server flushes the full pages of an open transaction, and cannot send the record that the last one cuts.
 func TestOpenTransactionIsNoLag(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	s := ownScene(t, ownServer(t))
 	s.follow()
@@ -145,7 +147,7 @@ func TestOpenTransactionIsNoLag(t *testing.T) {
 }
 
 func TestLastSendersAreTakenWithWarning(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	db := openDatabase(t, ownServer(t, "max_wal_senders=3").dsn("postgres"))
 	db.createUsers()

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Triggers stay in a database when the program is upgraded, and Followers of two versions meet there.
@@ -139,7 +141,7 @@ func TestTriggersOfSecondReleaseNeedNoAdvice(t *testing.T) {
 }
 
 func TestSubscribedTableNeedsNewTriggers(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	server := ownServer(t)
 	const create = "CREATE TABLE accounts (id text PRIMARY KEY);"

@@ -22,12 +22,12 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 	"go.uber.org/goleak"
 )
 
 // shared is the server of the tests that do not need one of their own. It is nil if
-// PostgreSQL is not installed.
+// PostgreSQL is not installed, or the tier of the tests has no servers.
 var shared *server
 
 func TestMain(m *testing.M) {
@@ -42,10 +42,12 @@ func TestMain(m *testing.M) {
 }
 
 func runTests(m *testing.M) int {
-	var err error
-	if shared, err = newServer("max_wal_senders=30", "max_replication_slots=30"); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
+	if testtier.HasProcesses() {
+		var err error
+		if shared, err = newServer("max_wal_senders=30", "max_replication_slots=30"); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			return 1
+		}
 	}
 	_ = flag.Set("test.parallel", "8") // also with one processor, because the tests mostly wait
 	code := m.Run()
@@ -191,9 +193,7 @@ func (s *server) dsn(database string) string {
 // ownServer starts a server for one test.
 func ownServer(t *testing.T, settings ...string) *server {
 	t.Helper()
-	if shared == nil {
-		t.Skip("NOT TESTED: PostgreSQL is not installed")
-	}
+	needServer(t)
 	s, err := newServer(settings...)
 	if err != nil {
 		t.Fatal(err)
@@ -234,9 +234,7 @@ var databases atomic.Int64
 // published and has triggers.
 func newDatabase(t *testing.T) *database {
 	t.Helper()
-	if shared == nil {
-		t.Skip("NOT TESTED: PostgreSQL is not installed")
-	}
+	needServer(t)
 	name := fmt.Sprintf("test%d", databases.Add(1))
 	db := openDatabase(t, shared.dsn("postgres"))
 	db.exec("CREATE DATABASE " + name)
@@ -328,11 +326,12 @@ func start(t *testing.T, f *Follower) (stop func()) {
 	return stop
 }
 
-// onlyFull skips a test without -full.
-func onlyFull(t *testing.T) {
+// needServer skips a test unless the shared server runs.
+func needServer(t *testing.T) {
 	t.Helper()
-	if !*testflag.Full {
-		t.Skip("needs -full")
+	testtier.Processes(t)
+	if shared == nil {
+		t.Skip("NOT TESTED: PostgreSQL is not installed")
 	}
 }
 

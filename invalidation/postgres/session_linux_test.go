@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // tcpDatabase starts a server that also listens on loopback. It returns a database with users,
@@ -35,7 +37,7 @@ func tcpDatabase(t *testing.T) (*database, *pgx.ConnConfig) {
 // The notifications fill the buffers of the connection, so that the server is blocked in a write.
 // Its queue of notifications would grow until writers fail.
 func TestGroupReplacesFollowerThatStoppedReading(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	db, config := tcpDatabase(t)
 	checkTakeover(t, way{"notifications", Notifications}, config, func() {
@@ -45,7 +47,7 @@ func TestGroupReplacesFollowerThatStoppedReading(t *testing.T) {
 
 // The sockets of the first Follower drop all packets, so that a notification stays unacknowledged.
 func TestGroupReplacesVanishedFollower(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	db, config := tcpDatabase(t)
 	var first sync.Once

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A pausedConn neither reads nor writes between two events, like that of a paused process.
@@ -41,7 +41,7 @@ func (c pausedConn) Write(b []byte) (int, error) {
 }
 
 // checkTakeover starts two Followers of a group, and pauses the one that follows. Then it calls
-// meanwhile, and waits until the other one follows. With -full, the server waits as long as in production.
+// meanwhile, and waits until the other one follows. In the full tier, the server waits as long as in production.
 func checkTakeover(t *testing.T, w way, config *pgx.ConnConfig, meanwhile func()) {
 	t.Helper()
 	paused := make(chan struct{})
@@ -55,7 +55,7 @@ func checkTakeover(t *testing.T, w way, config *pgx.ConnConfig, meanwhile func()
 		opts := testLog(t)
 		opts.Group = "shop"
 		f := w.new(config, []Table{{Name: "users", Cache: &caches[i], Keys: byID}}, opts)
-		if i == 0 && !*testflag.Full {
+		if i == 0 && !testtier.IsFull() {
 			f.every, f.abandon = often, 2*time.Second
 		}
 		start(t, f)
@@ -63,7 +63,7 @@ func checkTakeover(t *testing.T, w way, config *pgx.ConnConfig, meanwhile func()
 	}
 	close(paused)
 	meanwhile()
-	if *testflag.Full {
+	if testtier.IsFull() {
 		<-time.After(abandonAfter - 5*time.Second)
 	}
 	eventually(t, "the second Follower takes over", func() bool { return caches[1].has(everything) })
@@ -78,7 +78,7 @@ func TestGroupReplacesPausedFollower(t *testing.T) {
 }
 
 func TestSessionLastsWhileSlotIsCreated(t *testing.T) {
-	onlyFull(t)
+	testtier.Full(t)
 	t.Parallel()
 	s := ownScene(t, ownServer(t))
 	s.follower.abandon = 2 * time.Second

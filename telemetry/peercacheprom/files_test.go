@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/telemetry/peercacheprom"
 )
 
@@ -113,6 +114,7 @@ func TestQueriesOfDashboardAreValid(t *testing.T) {
 // skipped.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
+	testtier.Processes(t)
 	if _, err := exec.LookPath("promtool"); err != nil {
 		t.Skip("needs promtool: apt-get install prometheus")
 	}

@@ -3,10 +3,10 @@ package peercacheprom_test
 import (
 	"testing"
 
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestMain(m *testing.M) {
-	testflag.CollectLess()
+	testtier.CollectLess()
 	m.Run()
 }

@@ -24,12 +24,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/telemetry/peercacheprom"
 )
 
 // A real Prometheus scrapes real nodes. First all is well and no alert fires. Then the test causes the
 // situation of each alert but PeercacheDiffersFromOrigin, for which a difference must last seconds.
 func TestPrometheusRaisesAlerts(t *testing.T) {
+	testtier.Processes(t)
 	program, err := exec.LookPath("prometheus")
 	if err != nil {
 		t.Skip("needs prometheus: apt-get install prometheus")

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/testflag"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // This file has the table of situations: what the status page, the log and the alerts tell the person on call in each.
@@ -21,7 +21,7 @@ import (
 type situation struct {
 	name    string
 	service service
-	isQuick bool // it also runs without -full. Each situation takes about a second, and ten times as long under the race detector
+	isQuick bool // it also runs outside the full tier. Each situation takes about a second, and ten times as long under the race detector
 
 	// fault begins the fault, and returns the function that ends it. A healthy situation has none.
 	fault func(s *scenario) (end func())
@@ -153,8 +153,8 @@ func testSituations(t *testing.T, all []situation) {
 	t.Helper()
 	for _, sit := range all {
 		t.Run(sit.name, func(t *testing.T) {
-			if !sit.isQuick && !*testflag.Full {
-				t.Skip("is slow: use -full")
+			if !sit.isQuick {
+				testtier.Full(t)
 			}
 			var scraped *scrapes
 			var faultEnd time.Duration

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // patience is how long a server may take to start on a busy machine.
@@ -16,6 +18,7 @@ const patience = time.Minute
 // Find returns the path of a program, or skips the test. Debian keeps servers outside of the PATH of most users.
 func Find(t *testing.T, program string) string {
 	t.Helper()
+	testtier.Processes(t)
 	for _, name := range []string{program, "/usr/sbin/" + program} {
 		if path, err := exec.LookPath(name); err == nil {
 			return path

@@ -11,10 +11,16 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
-// Installed reports whether a program is in PATH. If not, it says so on the standard error.
-func Installed(program string) bool {
+// CanStart reports whether the tier of the tests has real servers, and the program is in PATH. If only the program is
+// missing, it says so on the standard error.
+func CanStart(program string) bool {
+	if !testtier.HasProcesses() {
+		return false
+	}
 	_, err := exec.LookPath(program)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, notTested(program))
@@ -22,9 +28,10 @@ func Installed(program string) bool {
 	return err == nil
 }
 
-// Need skips the test unless a program is in PATH.
+// Need skips the test unless it can start a program: see [CanStart].
 func Need(t *testing.T, program string) {
 	t.Helper()
+	testtier.Processes(t)
 	if _, err := exec.LookPath(program); err != nil {
 		t.Skip(notTested(program))
 	}

@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
-	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -20,8 +19,6 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 )
-
-var full = flag.Bool("full", false, "also test with a real kube-apiserver")
 
 // There is no controller and no kubelet, so the test creates the pod of a deployment itself.
 func TestAPIServerAcceptsRestrictedPods(t *testing.T) {
@@ -91,8 +88,8 @@ type apiServer struct{ dir, addr, token string }
 // startAPIServer returns a server that is ready. It ends with the test.
 func startAPIServer(t *testing.T) *apiServer {
 	t.Helper()
-	if !*full {
-		t.Skip("starts a kube-apiserver: needs -full")
+	if tier := os.Getenv("PEERCACHE_TEST"); tier != "full" && tier != "soak" { // this module does not depend on the library
+		t.Skip("starts a kube-apiserver: run it with PEERCACHE_TEST=full")
 	}
 	for _, program := range []string{"etcd", "kube-apiserver", "kubectl"} {
 		if _, err := exec.LookPath(program); err != nil {

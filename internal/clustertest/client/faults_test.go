@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The client was given only the member that fails. That happens before the call, while the request is on its way, while the
@@ -33,7 +34,7 @@ func TestClientGoesOnWithAnotherMember(t *testing.T) {
 		},
 	} {
 		moments := []time.Duration{2 * delay, -time.Second, delay / 2, 4 * delay, 11 * delay / 2}
-		for _, after := range moments[:clustertest.FullOr(len(moments), 2)] {
+		for _, after := range moments[:testtier.FullOr(len(moments), 2)] {
 			t.Run(fmt.Sprint(name, " after ", after), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newService(t, 3, nil)
@@ -162,7 +163,7 @@ func TestClientFailsWhileNoMemberRunsAndThenRecovers(t *testing.T) {
 // Jobs remove keys while the members are replaced one by one, in order or by a kill. The client knows only the address of a load
 // balancer, which also has members that are gone or not yet ready. After each Remove, no member may return an older value.
 func TestRemovesOfClientHoldDuringRandomRollouts(t *testing.T) {
-	for seed := range uint64(clustertest.FullOr(20, 1)) {
+	for seed := range uint64(testtier.FullOr(20, 1)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { rollOut(t, rand.New(rand.NewPCG(seed, 0))) })
 		})
@@ -213,7 +214,7 @@ func rollOut(t *testing.T, rng *rand.Rand) {
 			}
 		})
 	}
-	for range clustertest.FullOr(4, 2) {
+	for range testtier.FullOr(4, 2) {
 		time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		added := s.Add()
 		mu.Lock()

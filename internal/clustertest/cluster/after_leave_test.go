@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestNodeStillUsesClusterAfterLeave(t *testing.T) {
@@ -236,7 +237,7 @@ func TestNodesThatLeaveTogetherCanStillBeUsed(t *testing.T) {
 // The last to leave may keep its entries, since no other process changes them. But of nodes that leave
 // together none is the last, and one that left earlier may still be used.
 func TestNothingRemovedIsServedIfAllLeave(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	const ms = time.Millisecond
 	for name, at := range map[string]struct {
 		delay  time.Duration
@@ -255,7 +256,7 @@ func TestNothingRemovedIsServedIfAllLeave(t *testing.T) {
 }
 
 func TestNothingRemovedIsServedAfterRandomLeaves(t *testing.T) {
-	for seed := range clustertest.FullOr(uint64(200), 6) {
+	for seed := range testtier.FullOr(uint64(200), 6) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			delay := time.Duration(rng.IntN(60)) * time.Millisecond
@@ -363,7 +364,7 @@ func TestRemoveWorksWhenPeerWithSecretHasLeft(t *testing.T) {
 }
 
 func TestLeavingNodeServesNothingRemoved(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		var rows [40]atomic.Int64
 		load := func(_ context.Context, key string) (int64, time.Duration, error) {

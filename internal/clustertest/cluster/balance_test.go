@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 const (
@@ -34,7 +35,7 @@ const (
 // is no work for the node that sends it. A node's share of all Gets is its weight divided by
 // the sum of weights. Callers are spread evenly, also if weights differ.
 func TestNoNodeServesMuchMoreThanItsShare(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	equal, weighted := []int{1, 1, 1, 1, 1}, []int{1, 1, 2, 1, 1}
 	var table strings.Builder
 	for _, c := range []struct {
@@ -50,7 +51,7 @@ func TestNoNodeServesMuchMoreThanItsShare(t *testing.T) {
 		{"equal weights, no copies", equal, equalCaches, -1, math.Inf(1)},
 		{"one node of twice the weight, no copies", weighted, weightedCaches, -1, math.Inf(1)},
 	} {
-		if math.IsInf(c.limit, 1) && !*clustertest.Full {
+		if math.IsInf(c.limit, 1) && !testtier.IsFull() {
 			continue // without a limit it only adds a row to the table
 		}
 		t.Run(c.name, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestBreakerOpensAfterOneRefusalOrThreeTimeouts(t *testing.T) {
@@ -181,7 +182,7 @@ func TestPausedPeerDelaysFewGets(t *testing.T) {
 		var took []time.Duration
 		run := func(d time.Duration) {
 			var wg sync.WaitGroup
-			interval := clustertest.FullOr(time.Millisecond, 4*time.Millisecond)
+			interval := testtier.FullOr(time.Millisecond, 4*time.Millisecond)
 			for i := range int(d / interval) {
 				time.Sleep(interval) // open loop: the next Get does not wait for this one
 				for _, node := range []int{0, 1, 2, 3} {

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A call with a deadline of less than a second goes directly, which gives the rate to compare with.
@@ -23,7 +24,7 @@ func TestPoolOfSetsKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 		spread         int // over so many processes
 		otherWrites    int // in a second
 	}
-	pools := clustertest.FullOr([]pool{
+	pools := testtier.FullOr([]pool{
 		{8, 4, 0, 1, 300},
 		{8, 4, time.Millisecond, 8, 0},
 		{8, 16, 0, 1, 300},
@@ -61,7 +62,7 @@ func TestPoolOfSetsKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 			})
 			return perSecond
 		}
-		direct, got := rate(time.Second/2, 100*time.Millisecond), rate(time.Minute, clustertest.FullOr(3*time.Second, time.Second))
+		direct, got := rate(time.Second/2, 100*time.Millisecond), rate(time.Minute, testtier.FullOr(3*time.Second, time.Second))
 		t.Logf("%+v: %.0f Sets a second, and %.0f directly", p, got, direct)
 		if got < direct/2 {
 			t.Error("want half at least")

@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // otherKeys returns n keys with this prefix that node 1 owns.
@@ -206,7 +207,7 @@ func TestConnectionInUseStaysOpen(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: -1})
 		key := otherKeys(c, caches[0], "k", 1)[0]
-		for _, pause := range []time.Duration{clustertest.FullOr(10*time.Millisecond, 100*time.Millisecond), time.Second, 30 * time.Second, 59 * time.Second} {
+		for _, pause := range []time.Duration{testtier.FullOr(10*time.Millisecond, 100*time.Millisecond), time.Second, 30 * time.Second, 59 * time.Second} {
 			for range 3 * time.Minute / pause {
 				clustertest.WantValue(t, caches[0], key)
 				time.Sleep(pause)

@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A versionedOrigin has the same value for all keys: its version, padded to about 1 KB.
@@ -295,7 +296,7 @@ func TestHottestCopiesStayInFullCacheWithReplicas(t *testing.T) {
 		caches := cachetest.Caches(clustertest.NewCluster(t, 3), "c", o.load, &peercache.Options{MaxBytes: 2 << 20, Replicas: 1})
 		ranks := rand.NewZipf(rand.New(rand.NewPCG(3, 4)), 1.1, 1, 1_000_000)
 		var gets, missed int
-		steps := clustertest.FullOr(40_000, 20_000)
+		steps := testtier.FullOr(40_000, 20_000)
 		for step := range steps {
 			if step%200 == 0 {
 				time.Sleep(100 * time.Millisecond)

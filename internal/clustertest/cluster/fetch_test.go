@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // slowKeys returns a loader that needs this delay for keys that begin with "slow".
@@ -31,7 +32,7 @@ func TestColdKeyIsLoadedOnceInWholeCluster(t *testing.T) {
 		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 200 * time.Millisecond}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
-		callers := clustertest.FullOr(2000, 500)
+		callers := testtier.FullOr(2000, 500)
 		var wg sync.WaitGroup
 		for _, cache := range caches {
 			for range callers {

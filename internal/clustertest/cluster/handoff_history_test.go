@@ -15,14 +15,15 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Random histories of deploys, with Gets and Removes meanwhile. When the minute of grace is over, each entry that no
 // Remove has hit must be at all its holders, and must not have been loaded again.
 func TestRandomDeploysLoseNoEntry(t *testing.T) {
-	clustertest.Slow(t)
-	first := cmp.Or(*clustertest.Seed, rand.Uint64()>>1)
-	for i := range uint64(cmp.Or(*clustertest.Seeds, clustertest.FullOr(20, 1))) {
+	testtier.Slow(t)
+	first := testtier.Seed()
+	for i := range uint64(cmp.Or(*clustertest.Seeds, testtier.FullOr(20, 1))) {
 		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
 			clustertest.InBubble(t, func(t *testing.T) { runHistory(t, first+i) })
 		})
@@ -102,7 +103,7 @@ func runHistory(t *testing.T, seed uint64) {
 	}
 	time.Sleep(time.Duration(random.IntN(2)) * ring.Grace)
 	stop := h.traffic(rand.New(rand.NewPCG(seed, 1)))
-	for range clustertest.FullOr(2, 1) {
+	for range testtier.FullOr(2, 1) {
 		shape := shapes[random.IntN(len(shapes))]
 		h.pause = []time.Duration{0, 0, 30 * time.Millisecond, 200 * time.Millisecond, time.Second}[random.IntN(5)]
 		t.Logf("%s of %d nodes by %s: %d replicas, waves of %d, pauses of %v", shape.name, len(h.members()), h.discovery, h.replicas, h.wave, h.pause)

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -44,9 +45,9 @@ func TestSilentMemberDelaysReadyBy2Seconds(t *testing.T) {
 
 // Each old node leaves as soon as its replacement is ready.
 func TestRolloutOfFullCachesLosesLittle(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-		nodes, each := clustertest.FullOr(5, 3), 1920 // 94 % of 2,040
+		nodes, each := testtier.FullOr(5, 3), 1920 // 94 % of 2,040
 		c := discovery.NewCluster(t, nodes)
 		caches := cachetest.Caches(c, "c", loaderOf(400), &peercache.Options{MaxBytes: 1 << 20})
 		var keys []string

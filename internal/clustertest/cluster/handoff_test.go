@@ -19,11 +19,12 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
 // manyKeys returns a number of keys that gives each of eight nodes dozens.
-func manyKeys() int { return clustertest.FullOr(2000, 400) }
+func manyKeys() int { return testtier.FullOr(2000, 400) }
 
 // warm gets n keys, each on the next node in turn, and returns them.
 func warm(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Origin, n int) (keys []string) {
@@ -99,7 +100,7 @@ func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
 
 // None of them sends its entries to another one.
 func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 8)
 		o := &clustertest.Origin{}
@@ -123,7 +124,7 @@ func TestLeavesAtOnceCauseNoLoads(t *testing.T) {
 
 // The last ones have no others to wait for.
 func TestAllLeaveWithinASecond(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	for nodes := range 6 {
 		synctest.Test(t, func(t *testing.T) {
 			c := clustertest.NewCluster(t, nodes+1)
@@ -173,7 +174,7 @@ func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
 // A minute after a Remove its tombstone is pruned. From then on, nodes accept entries only from
 // peers that have applied the Remove.
 func TestOldRemoveStopsNoHandoff(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
@@ -286,7 +287,7 @@ func TestJoinCausesNoLoads(t *testing.T) {
 // The new owners do not know yet that they are, while the ring changes more often than
 // a node remembers.
 func TestManyJoinsInARowCauseNoLoads(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const before, after = 2, 13
 		b := clustertest.NewBareNodes(t, after)
@@ -454,8 +455,8 @@ func TestGetsDuringLeaveCauseNoLoads(t *testing.T) {
 
 // Peers may ask a new node before it has built its own ring.
 func TestNewOwnerAsksPreviousOwnersAtOnce(t *testing.T) {
-	clustertest.Slow(t)
-	step := clustertest.FullOr(time.Millisecond, 4*time.Millisecond)
+	testtier.Slow(t)
+	step := testtier.FullOr(time.Millisecond, 4*time.Millisecond)
 	for after := 15 * time.Millisecond; after <= 25*time.Millisecond; after += step {
 		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			c := discovery.NewCluster(t, 4)
@@ -560,9 +561,7 @@ func TestUnknownCacheStopsNoHandoff(t *testing.T) {
 
 // The large cache takes hundreds of requests.
 func TestLargeCacheDisplacesNoOtherFromHandoff(t *testing.T) {
-	if !*clustertest.Full {
-		t.Skip("takes 3 s: use -full")
-	}
+	testtier.Full(t) // it takes 3 s
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 1)
 		var loads atomic.Int32

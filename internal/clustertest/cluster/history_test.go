@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A meteredCluster is nodes without gossip that count the bytes between them, in a test of clustertest.InBubble.
@@ -141,7 +142,7 @@ func TestCostsDoNotGrowWithRestarts(t *testing.T) {
 						"an idle second": c.meanBytes(20, time.Second, func(int) {}),
 					}
 				}
-				young, restarts := day("a"), clustertest.FullOr(1000, 60)
+				young, restarts := day("a"), testtier.FullOr(1000, 60)
 				for range restarts {
 					c.restart()
 				}

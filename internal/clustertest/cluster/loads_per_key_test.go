@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // This test prints a table: how many loads a key needs because of changes of the cluster,
@@ -27,7 +28,7 @@ const (
 
 // batchKeys returns the number of keys in a batch. One node may own them all. It lets at most
 // 1,024 requests of peers wait for loads, and gets three for each key.
-func batchKeys() int { return clustertest.FullOr(200, 20) }
+func batchKeys() int { return testtier.FullOr(200, 20) }
 
 // A price is the range of loads that one key needs.
 type price struct{ least, most int }
@@ -35,7 +36,7 @@ type price struct{ least, most int }
 var free, once, twice = price{0, 0}, price{1, 1}, price{2, 2}
 
 func TestLoadsPerKeyAfterClusterChanges(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	all := []int{0, 1, 2, 3}
 	// Without copies each Get needs an owner of the key. Copies would only hide the cost of a
 	// change for a while.

@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // longKeys returns n keys of a size that differ only in their last bytes.
@@ -85,10 +86,10 @@ func TestLongKeysAreLoadedOnceAndInvalidatedExactly(t *testing.T) {
 	}
 }
 
-// The keys are more bytes than a frame may have, with -full even those of one owner.
+// The keys are more bytes than a frame may have, in the full tier even those of one owner.
 func TestCallsWithManyLongKeysAreSplit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, keys := clustertest.NewCluster(t, 2), longKeys(clustertest.FullOr(5000, 400), 16<<10)
+		c, keys := clustertest.NewCluster(t, 2), longKeys(testtier.FullOr(5000, 400), 16<<10)
 		var calls atomic.Int32
 		caches := cachetest.CachesBatch(c, "c", func(_ context.Context, keys []string) (map[string]int, time.Duration, error) {
 			calls.Add(1)

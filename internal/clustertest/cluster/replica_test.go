@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
@@ -57,7 +58,7 @@ func testDeathOfCopiedKeys(t *testing.T, asked bool) {
 				keys = append(keys, key)
 			}
 		}
-		time.Sleep(clustertest.FullOr(5*time.Minute, 90*time.Second)) // many times CopyTTL, and the tombstones' time
+		time.Sleep(testtier.FullOr(5*time.Minute, 90*time.Second)) // many times CopyTTL, and the tombstones' time
 		c.Kill(4)
 		if asked {
 			for i, cache := range caches[:4] { // the first request loses its connection, and the next one is refused
@@ -217,7 +218,7 @@ func TestAtMostOneFetchInTwentyIsHedged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
 		c, caches := replicated(t, o)
-		keys := unheldKeys(t, c, caches, clustertest.FullOr(500, 200))
+		keys := unheldKeys(t, c, caches, testtier.FullOr(500, 200))
 		before := caches[0].Stats()
 		c.Delay(1, 20*time.Millisecond)
 		for _, key := range keys {

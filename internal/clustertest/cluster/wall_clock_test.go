@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -79,7 +80,7 @@ func (d *dated) drive(caches []*peercache.Cache[time.Time], keys []string, lengt
 
 // Only the fence reads the wall clock. A jump tells it that the machine may have slept.
 func TestWrongWallClockMovesNoExpiry(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		wall  func(since time.Duration) time.Duration // the clock's error
 		jumps int64                                   // large changes of the error in a minute
@@ -92,7 +93,7 @@ func TestWrongWallClockMovesNoExpiry(t *testing.T) {
 		}, 29},
 		"drifting": {func(since time.Duration) time.Duration { return since / 10 }, 0},
 	} {
-		if c.jumps == 1 && !*clustertest.Full {
+		if c.jumps == 1 && !testtier.IsFull() {
 			continue // "jumping" has both jumps
 		}
 		t.Run(name, func(t *testing.T) {
@@ -105,7 +106,7 @@ func TestWrongWallClockMovesNoExpiry(t *testing.T) {
 				}
 				var keys []string
 				for owner := range caches {
-					for i := range clustertest.FullOr(3, 1) {
+					for i := range testtier.FullOr(3, 1) {
 						keys = append(keys, clustertest.OwnedBy(t, cluster, caches[0], fmt.Sprint("k", owner, "-", i, "-"), owner))
 					}
 				}

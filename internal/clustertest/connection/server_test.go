@@ -17,6 +17,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestConnectionsWorkOverTLS(t *testing.T) {
@@ -143,7 +144,7 @@ func sometimesSlow(ctx context.Context, key string) (string, time.Duration, erro
 }
 
 func TestLeaveAndShutdownLoseNoResponse(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, secure bool, secret []byte) {
 		var nodes []serverNode

@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -143,7 +144,7 @@ func TestManyValuesLoadedAtOnceArrive(t *testing.T) {
 // The asker knows that the values are large. If it asked for all on the connection for large values, the
 // owner would have to queue more than it may when the loads end.
 func TestLargeValuesLoadedAgainAtOnceArrive(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	for size, n := range map[int]int{1 << 20: 60, wire.MaxValue: 4} {
 		synctest.Test(t, func(t *testing.T) {
 			c := clustertest.NewCluster(t, 2)
@@ -173,7 +174,7 @@ func TestLargeValuesLoadedAgainAtOnceArrive(t *testing.T) {
 }
 
 func TestGetWaitsForLargeSets(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		value, largest := strings.Repeat("v", wire.LargeValue+1), strings.Repeat("v", wire.MaxValue)

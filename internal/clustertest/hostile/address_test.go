@@ -15,6 +15,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -119,6 +120,7 @@ const confinedProxy = "192.0.2.99:3128"
 // This needs a child: the resolver, and the proxies of the environment, belong to the whole
 // process.
 func TestOnlyPeerAddressesAreDialed(t *testing.T) {
+	testtier.Processes(t)
 	cmd := clustertest.Command(t, "confined", "HTTP_PROXY=http://"+confinedProxy, "http_proxy=http://"+confinedProxy, "NO_PROXY=", "no_proxy=")
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()

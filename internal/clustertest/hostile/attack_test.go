@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -20,10 +19,11 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// Bad requests and slow connections hit a node that serves a peer, with -long thousands of
+// Bad requests and slow connections hit a node that serves a peer, in the soak thousands of
 // them. The victim is a child: a node with a secret, one without ("open"), or a server without
 // a node ("bare") to compare with.
 
@@ -278,26 +278,27 @@ func (k attack) on(t *testing.T, p *attacked, a *attacker, load *loaded) (grown 
 }
 
 func TestAttackersLearnNothingAndCostLittle(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	if _, err := os.Stat("/proc/self/statm"); err != nil {
 		t.Skip("this system has no /proc with the memory of a process")
 	}
 	k := attack{requests: 300, slow: 100, lasts: 100 * time.Millisecond, pause: 100 * time.Millisecond}
-	if *clustertest.Full {
+	if testtier.IsFull() {
 		k = attack{requests: 1000, slow: 200, lasts: 200 * time.Millisecond, pause: 500 * time.Millisecond}
 	}
-	if *clustertest.Long {
+	if testtier.IsSoak() {
 		k = attack{requests: 10_000, slow: 2000, lasts: 10 * time.Second, pause: 500 * time.Millisecond}
 	} else {
 		t.Parallel()
 	}
-	seed := rand.Uint64()
+	seed := testtier.Seed()
 	t.Logf("seed %d", seed)
 	bare := startAttacked(t, "bare", "")
 	allowed := k.on(t, bare, newAttacker(t, bare.url, "", seed), nil) + 16<<20
 	for mode, secret := range map[string][]byte{"open": nil, "secret": secretA} {
 		t.Run(mode, func(t *testing.T) {
-			if !*clustertest.Long {
+			if !testtier.IsSoak() {
 				t.Parallel()
 			}
 			var recorded recorder

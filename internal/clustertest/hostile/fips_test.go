@@ -10,10 +10,12 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The mode is chosen when a process starts, so the test runs itself in others.
 func TestStrictFIPSModeForbidsOnlyEncryptedGossip(t *testing.T) {
+	testtier.Processes(t)
 	const child = "PEERCACHE_TEST_FIPS"
 	if os.Getenv(child) == "" {
 		for _, mode := range []string{"on", "only"} {

@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -161,7 +162,7 @@ func TestNumberThatDoesNotExistIsForgotten(t *testing.T) {
 	}
 	trials := map[string][]badNumber{"all": all}
 	alone := []badNumber{{"Set", "member", "near"}} // among all, the others would let the member learn of it
-	for _, bad := range clustertest.FullOr(all, alone) {
+	for _, bad := range testtier.FullOr(all, alone) {
 		trials[fmt.Sprint(bad)] = []badNumber{bad}
 	}
 	for name, numbers := range trials {

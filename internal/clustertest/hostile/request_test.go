@@ -18,6 +18,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -214,7 +215,7 @@ func TestInventedTypesStayFew(t *testing.T) {
 		t.Fatal(err)
 	}
 	hello, accepted := s.hello(t), 0
-	for i := range clustertest.FullOr[uint64](100, 20) {
+	for i := range testtier.FullOr[uint64](100, 20) {
 		hello.Boot++
 		_, answers := s.post(t, frame(t, &wire.Request{Hello: hello, Cache: "c", Fingerprint: 1 + i, Op: &wire.Request_Set{Set: &wire.Set{
 			Boot: hello.GetBoot(), Seq: 1 + i, Key: []byte("k"), Value: make([]byte, 1<<20), TtlMs: 1 << 20,

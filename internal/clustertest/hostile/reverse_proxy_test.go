@@ -22,6 +22,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -217,6 +218,7 @@ listen site
 // startProxy runs a program with a configuration until the test ends, and returns where it listens.
 func startProxy(t *testing.T, program string, args []string, config func(at string) string) (host string) {
 	t.Helper()
+	testtier.Processes(t)
 	path, err := exec.LookPath(program)
 	if err != nil { // Debian has it outside of the PATH of most users
 		path, err = exec.LookPath("/usr/sbin/" + program)

@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A cluster changes its secret in three rollouts. Each replaces three nodes, one after the
 // other. Each node gets keys from the end of its Join until it has left. After each
 // replacement all nodes must fetch from each other, although their secrets differ.
 func TestSecretRotationFailsNoGet(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		type running struct {
 			*clustertest.RealNode
@@ -25,7 +26,7 @@ func TestSecretRotationFailsNoGet(t *testing.T) {
 			if err := n.Join(t.Context(), seeds...); err != nil {
 				t.Fatal(err)
 			}
-			return running{n, clustertest.RunGets(t, clustertest.FullOr(3*time.Millisecond, 10*time.Millisecond), n)}
+			return running{n, clustertest.RunGets(t, testtier.FullOr(3*time.Millisecond, 10*time.Millisecond), n)}
 		}
 		var gets, fetches, unanswered atomic.Int64
 		var leaving sync.WaitGroup

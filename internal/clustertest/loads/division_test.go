@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -257,8 +257,8 @@ func loadsOnNode(t *testing.T, mix []demand, trace []get, nodeBytes int64, limit
 }
 
 func TestTenCachesLoadLittleMoreThanWithBestFixedLimits(t *testing.T) {
-	clustertest.Slow(t)
-	for _, name := range clustertest.FullOr([]string{"uniform", "zipf"}, []string{"uniform"}) {
+	testtier.Slow(t)
+	for _, name := range testtier.FullOr([]string{"uniform", "zipf"}, []string{"uniform"}) {
 		mix := mixes[name]
 		trace := traceOf(mix)
 		limits := bestDivision(mix, trace)
@@ -266,9 +266,9 @@ func TestTenCachesLoadLittleMoreThanWithBestFixedLimits(t *testing.T) {
 			limits[i] = max(limits[i], 1) // 0 would be the default
 		}
 		best := loadsOnNode(t, mix, trace, 0, limits)
-		// The division rests on random samples of the evicted entries. With Zipf distributions, which only -full has, the
+		// The division rests on random samples of the evicted entries. With Zipf distributions, which only the full tier has, the
 		// ratio of one run is 1.04, give or take 0.02, but now and then 1.11.
-		runs := make([]int64, clustertest.FullOr(5, 1))
+		runs := make([]int64, testtier.FullOr(5, 1))
 		for i := range runs {
 			runs[i] = loadsOnNode(t, mix, trace, sharedBytes, make([]int64, len(mix)))
 		}

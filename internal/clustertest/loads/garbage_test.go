@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // skipUnderRace skips a test that counts allocations: with the race detector, a sync.Pool drops a part of its objects.
@@ -93,7 +94,7 @@ func TestEntryThatOnlyPeersReadIsHardlyMoreThanOneObject(t *testing.T) {
 			return int64(m.HeapObjects), caches[1].Stats().Entries
 		}
 		objects, entries := read(0, 2000)
-		moreObjects, moreEntries := read(2000, clustertest.FullOr(200_000, 30_000))
+		moreObjects, moreEntries := read(2000, testtier.FullOr(200_000, 30_000))
 		each := float64(moreObjects-objects) / float64(moreEntries-entries)
 		if t.Logf("%.2f objects for each entry", each); each > 1.6 {
 			t.Error("want 1.6 at most")

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -28,7 +29,7 @@ func TestLargeValuesAreLoadedOnce(t *testing.T) {
 		{24, 128 << 10, 64 << 10, time.Hour},  // never stored
 		{36, 1 << 20, 0, -1},                  // not to be stored
 	}
-	if *clustertest.Full {
+	if testtier.IsFull() {
 		cases = append(cases, sizes{400, 1 << 20, 0, time.Hour}, sizes{24, wire.MaxValue - 100, 0, time.Hour},
 			sizes{60, 4 << 20, 0, time.Hour}, sizes{1000, 48 << 10, 1 << 20, time.Hour})
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestLimiterBoundsLoadsOfAllItsCaches(t *testing.T) {
@@ -101,7 +102,7 @@ func TestMaxLoadsHoldsWhileGoroutineOfLoaderGetsKey(t *testing.T) {
 // levels at once. So loaders join loads and fetches that are queued, or are running and wait for others in turn, here and at peers.
 func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
 	const levels, width, limit = 5, 6, 2
-	for seed := range uint64(clustertest.FullOr(200, 20)) {
+	for seed := range uint64(testtier.FullOr(200, 20)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				nodes, isBatch := 1+int(seed%3), seed%4 == 0

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -42,7 +43,7 @@ func TestLongGetManyIsOneCallAtItsOwner(t *testing.T) {
 		delay          time.Duration
 		want           []int
 	}{
-		"defaults": {clustertest.FullOr(30_000, 5000), 0, 200 * time.Millisecond, []int{clustertest.FullOr(30_000, 5000)}},
+		"defaults": {testtier.FullOr(30_000, 5000), 0, 200 * time.Millisecond, []int{testtier.FullOr(30_000, 5000)}},
 		// As three callers, two would wait for the only place, and be refused after a second.
 		"one place": {3000, 1, 2 * time.Second, []int{3000}},
 		// An owner of v0.1.0 could not queue more requests.

@@ -8,6 +8,4 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-func TestMain(m *testing.M) {
-	clustertest.MainWithChildren(m, map[string]func(){"reader": readUntilInputEnds})
-}
+func TestMain(m *testing.M) { clustertest.MainWithChildren(m, nil) }

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A tree of folders: the path of each is its parent's and its own number. The parent of n is (n-1)/2.
@@ -133,7 +134,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 // Each of two nodes has as many requests of the other as may wait for loads. All of these need one more
 // key from there.
 func TestNestedRequestsAreLetIn(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const requests = 1024
 		c := clustertest.NewCluster(t, 2)

@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -62,7 +63,7 @@ func TestOnlyCacheWithLostInvalidationsIsEmptied(t *testing.T) {
 					remove("busy", keys...)
 				}
 				remove("late", "removed")
-				time.Sleep(clustertest.FullOr(2*time.Minute, time.Second)) // with -full, gossip forgets the nodes
+				time.Sleep(testtier.FullOr(2*time.Minute, time.Second)) // in the full tier, gossip forgets the nodes
 				back()
 				cluster.Converge()
 				time.Sleep(3 * time.Second)

@@ -10,6 +10,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // counting returns a loader whose values count its calls.
@@ -23,7 +24,7 @@ func counting(loads *atomic.Int32, took, ttl time.Duration) peercache.Loader[int
 
 // Over 100 expiries, more than 99 % of the Gets are hits, none waits for a load, and no value is stale.
 func TestHotKeyIsReloadedWithoutWaits(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		askers   []int // node 0 is the owner
 		replicas int
@@ -33,7 +34,7 @@ func TestHotKeyIsReloadedWithoutWaits(t *testing.T) {
 		"everywhere":    {askers: []int{0, 1, 2}},
 		"with replicas": {askers: []int{0, 1, 2}, replicas: 1},
 	} {
-		if name == "everywhere" && !*clustertest.Full {
+		if name == "everywhere" && !testtier.IsFull() {
 			continue // it combines the two cases before it
 		}
 		t.Run(name, func(t *testing.T) {

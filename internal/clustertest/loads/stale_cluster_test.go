@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestOwnerServesStaleValuesToPeers(t *testing.T) {
@@ -54,7 +55,7 @@ func TestOwnerServesStaleValuesToPeers(t *testing.T) {
 
 // The origin is down for 10 s and then slow for 10 s.
 func TestStaleValuesHideOriginOutage(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const keys, maxLoads = 500, 8
 		c := clustertest.NewCluster(t, 3)

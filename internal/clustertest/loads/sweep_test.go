@@ -13,6 +13,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // This file sweeps the rule of admission from below the origin's capacity to far above it. Each mix of traffic runs twice: through
@@ -57,12 +58,12 @@ func (m mix) String() string {
 func sweptMixes() (all []mix) {
 	const ms = time.Millisecond
 	for _, shape := range []shape{oneRow, manyRows, serialPage, parallelPage, freePage} {
-		for _, query := range clustertest.FullOr([]time.Duration{20 * ms, 100 * ms, 400 * ms}, []time.Duration{100 * ms}) {
-			for _, nodes := range clustertest.FullOr([]int{1, 3}, []int{1}) {
+		for _, query := range testtier.FullOr([]time.Duration{20 * ms, 100 * ms, 400 * ms}, []time.Duration{100 * ms}) {
+			for _, nodes := range testtier.FullOr([]int{1, 3}, []int{1}) {
 				for _, deadline := range []time.Duration{20 * query, 0} {
 					for _, traffic := range []float64{0.7, 1.2, 3} {
 						all = append(all, mix{shape: shape, nodes: nodes, query: query, traffic: traffic, deadline: deadline})
-						if shape != manyRows && query == 100*ms && clustertest.FullOr(true, shape == oneRow) {
+						if shape != manyRows && query == 100*ms && testtier.FullOr(true, shape == oneRow) {
 							all = append(all, mix{shape: shape, nodes: nodes, query: query, traffic: traffic, deadline: deadline, atCall: true})
 						}
 					}

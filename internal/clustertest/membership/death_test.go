@@ -11,18 +11,19 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Simulated time shows how long the protocol alone takes until all members have noticed a
 // death. Processes on loopback take as long (TestKilledProcessLeavesRingInTenSeconds).
-// With -long, clusters of more sizes are measured.
+// In the soak, clusters of more sizes are measured.
 func TestDeathIsDetectedInThreeSeconds(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	sizes, kills := []int{3}, 3
 	switch {
-	case *clustertest.Long:
+	case testtier.IsSoak():
 		sizes, kills = []int{2, 3, 5, 10}, 50
-	case *clustertest.Full:
+	case testtier.IsFull():
 		kills = 20
 	}
 	for _, n := range sizes {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestNodesJoinOverRealSockets(t *testing.T) {
@@ -68,7 +69,7 @@ func TestNodeURLsMayHaveHostNames(t *testing.T) {
 func TestJoinTakesHalfASecondAtMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 1)
-		for range clustertest.FullOr(10, 3) {
+		for range testtier.FullOr(10, 3) {
 			start := time.Now()
 			i := c.Add()
 			if took := time.Since(start); !clustertest.IsReady(c.Node(i)) || took > time.Second/2 {

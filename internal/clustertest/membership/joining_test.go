@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestNothingRemovedIsServedWhileNodeJoins(t *testing.T) {
@@ -22,7 +23,7 @@ func TestNothingRemovedIsServedWhileNodeJoins(t *testing.T) {
 	clustertest.Eventually(t, "two nodes", clustertest.HavePeers(2, seed, other))
 	writer := newRows(seed, &row)
 	newRows(other, &row)
-	for range clustertest.FullOr(30, 2) {
+	for range testtier.FullOr(30, 2) {
 		young := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, clustertest.ValueOf)
 		reader := newRows(young, &row)
 		joined := make(chan error, 1)
@@ -109,11 +110,11 @@ func TestNothingRemovedIsServedAfterJoinWithPacketLoss(t *testing.T) {
 	wantRemovesEverywhere(t, &row, caches)
 }
 
-// Of nodes that start at once, the first is active before it knows the others. With -full, this test failed when
+// Of nodes that start at once, the first is active before it knows the others. In the full tier, this test failed when
 // it sent them no invalidations before its next ring.
 func TestNothingRemovedIsServedAfterStartAtOnce(t *testing.T) {
 	t.Parallel()
-	for round := range clustertest.FullOr(60, 2) {
+	for round := range testtier.FullOr(60, 2) {
 		var row atomic.Int64
 		var nodes []*clustertest.RealNode
 		var caches []*peercache.Cache[int64]

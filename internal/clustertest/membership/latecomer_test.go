@@ -9,6 +9,7 @@ import (
 
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // gossipRound is the time between two rounds of gossip. Requests overtake it.
@@ -30,7 +31,7 @@ func TestLeaveIsNoFailureToNodesThatJoin(t *testing.T) {
 	}
 	run(1, 30*ms, 280*ms) // the first meets the node that leaves
 	run(1, 45*ms, 55*ms)  // both come too late for that
-	if !*clustertest.Full {
+	if !testtier.IsFull() {
 		return
 	}
 	for i := range 60 {

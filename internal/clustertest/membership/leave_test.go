@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // slowKeys returns a loader that needs this delay for keys that begin with "slow".
@@ -35,7 +36,7 @@ func TestLeaveLosesNoAnswer(t *testing.T) {
 		caches := cachetest.Caches(c, "c", slowKeys(200*time.Millisecond), &peercache.Options{CopyTTL: -1})
 		stop := make(chan struct{})
 		var wg sync.WaitGroup
-		for g := range clustertest.FullOr(20, 4) {
+		for g := range testtier.FullOr(20, 4) {
 			wg.Go(func() {
 				for i := 0; ; i++ {
 					select {
@@ -176,7 +177,7 @@ func TestAbruptLeaveEndsRequestsAtOnce(t *testing.T) {
 }
 
 func TestLeaveClosesAllConnections(t *testing.T) {
-	bad, runs := 0, clustertest.FullOr(50, 3)
+	bad, runs := 0, testtier.FullOr(50, 3)
 	for range runs {
 		synctest.Test(t, func(t *testing.T) {
 			var open atomic.Int32

@@ -8,10 +8,11 @@ import (
 
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // forgotten returns a time that is longer than memberlist remembers dead members.
-func forgotten() time.Duration { return clustertest.FullOr(5*time.Minute, 90*time.Second) }
+func forgotten() time.Duration { return testtier.FullOr(5*time.Minute, 90*time.Second) }
 
 func TestPartitionHealsWithoutItsSeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -83,12 +84,12 @@ func TestReturnedMembersAreNotCountedAsFailed(t *testing.T) {
 
 // After 60 s memberlist is about to forget the other side of a partition.
 func TestPartitionHealsWithinFifteenSeconds(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	runs := 1
 	switch {
-	case *clustertest.Long:
+	case testtier.IsSoak():
 		runs = 50
-	case *clustertest.Full:
+	case testtier.IsFull():
 		runs = 5
 	}
 	var longest time.Duration

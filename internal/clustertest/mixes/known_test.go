@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Each of these mixes needs one part of the rule. The limits are for the first group of callers.
@@ -138,7 +138,7 @@ func TestSlowPagesFailNoCallerOfAnotherCache(t *testing.T) {
 
 // The flood's queue tries the order now and then, until it loses callers again. Whether the Gets suffer with it depends on the timing.
 func TestFloodOfPagesThatTriesTheOrderFailsNoGets(t *testing.T) {
-	for query := 76 * time.Millisecond; query < 130*time.Millisecond; query += time.Duration(clustertest.FullOr(1, 10)) * time.Millisecond {
+	for query := 76 * time.Millisecond; query < 130*time.Millisecond; query += time.Duration(testtier.FullOr(1, 10)) * time.Millisecond {
 		m := mix{nodes: 1, permits: 8, isShared: true, query: query, groups: []group{
 			{kind: stream, shape: oneRow, traffic: 0.3, patience: time.Second}, {kind: stream, shape: page, traffic: 1.5, patience: time.Second},
 		}}

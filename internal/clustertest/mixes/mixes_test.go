@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 const (
@@ -91,7 +92,7 @@ func drawMix(seed uint64) mix {
 }
 
 func TestRandomMixes(t *testing.T) {
-	n := clustertest.FullOr(60, 8)
+	n := testtier.FullOr(60, 8)
 	if *clustertest.Seeds > 0 {
 		n = *clustertest.Seeds
 	}

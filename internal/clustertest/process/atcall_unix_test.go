@@ -9,13 +9,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/clustertest/process/node"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The functions in the failing process never return, and LoadTimeout is an hour. That process owns one of the keys too.
 func TestOtherFunctionRunsIfProcessOfFirstIsKilledOrStopped(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	for name, signal := range map[string]syscall.Signal{"SIGKILL": syscall.SIGKILL, "SIGSTOP": syscall.SIGSTOP} {
 		t.Run(name, func(t *testing.T) {
 			repeatAfterStalls(t, rollout{secret: rand.Text()}, func(r *rollout) error {

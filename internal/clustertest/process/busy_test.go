@@ -15,6 +15,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // runBusy is the child: a node that has no time. It gets keys of its peer meanwhile, and prints how many,
@@ -64,9 +65,7 @@ func runBusy() {
 
 // TestBusyProcessDoesNotTakePeerForSilent shows the same in simulated time.
 func TestBusyProcessLeavesLoadsToItsPeer(t *testing.T) {
-	if !*clustertest.Long {
-		t.Skip("takes a minute, and its peer needs a processor in time: needs -long")
-	}
+	testtier.Soak(t) // it takes a minute, and its peer needs a processor in time
 	peer := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Weight: 100}, clustertest.ValueOf)
 	if err := peer.Join(t.Context()); err != nil {
 		t.Fatal(err)
@@ -95,11 +94,9 @@ func TestBusyProcessLeavesLoadsToItsPeer(t *testing.T) {
 
 // A tenth of a processor, in slices of 10 ms, is what Linux gives a container with such a limit.
 func TestThrottledProcessKeepsItsKeys(t *testing.T) {
-	if !*clustertest.Full && !*clustertest.Long {
-		t.Skip("keeps the processors busy for seconds: needs -full or -long")
-	}
+	testtier.Full(t) // it keeps the processors busy for seconds
 	during := 15 * time.Second
-	if !*clustertest.Long {
+	if !testtier.IsSoak() {
 		t.Parallel()
 		during = time.Second
 	}
@@ -169,7 +166,7 @@ func TestThrottledProcessKeepsItsKeys(t *testing.T) {
 			work.Wait()
 			extra := int(loads.Load() - before)
 			t.Logf("%d of %d keys are the throttled process's; the others loaded %d of these", own, keys, extra)
-			if *clustertest.Long && extra > most {
+			if testtier.IsSoak() && extra > most {
 				t.Errorf("%d keys of the throttled process were loaded by others, want at most %d", extra, most)
 			}
 		})

@@ -23,6 +23,7 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/tables"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Nodes join and leave in a process that then runs out of file descriptors. The limit
@@ -36,13 +37,14 @@ const (
 )
 
 func TestJoinsAndLeavesLeakNothing(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	if _, err := os.Stat("/proc/self/fd"); err != nil {
 		t.Skip("this system does not tell which descriptors are open")
 	}
 	t.Parallel()
 	n := 8
-	if *clustertest.Long {
+	if testtier.IsSoak() {
 		n = 200
 	}
 	out, err := clustertest.Command(t, "descriptors", childVisits+"="+strconv.Itoa(n)).CombinedOutput()

@@ -16,13 +16,12 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // TestDeathIsDetectedInThreeSeconds measures the same in simulated time.
 func TestKilledProcessLeavesRingInTenSeconds(t *testing.T) {
-	if !*clustertest.Long {
-		t.Skip("takes half a minute: needs -long")
-	}
+	testtier.Soak(t) // it takes half a minute
 	nodes := []*clustertest.RealNode{clustertest.NewJoined(t, clustertest.ValueOf)}
 	for range 2 {
 		nodes = append(nodes, clustertest.NewJoined(t, clustertest.ValueOf, nodes[0].GossipAddr()))
@@ -45,7 +44,8 @@ func TestKilledProcessLeavesRingInTenSeconds(t *testing.T) {
 }
 
 func TestKilledProcessFailsNoGet(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	t.Parallel()
 	var loads atomic.Int32
 	load := func(_ context.Context, key string) (string, time.Duration, error) {
@@ -63,7 +63,7 @@ func TestKilledProcessFailsNoGet(t *testing.T) {
 	for g := range 4 {
 		cache := []*clustertest.RealNode{a, b}[g%2].Cache
 		wg.Go(func() {
-			pace := time.NewTicker(clustertest.FullOr(time.Millisecond, 4*time.Millisecond))
+			pace := time.NewTicker(testtier.FullOr(time.Millisecond, 4*time.Millisecond))
 			defer pace.Stop()
 			for i := 0; ctx.Err() == nil; i++ {
 				<-pace.C
@@ -101,8 +101,9 @@ func TestKilledProcessFailsNoGet(t *testing.T) {
 // fail. TestPausedPeerDelaysFewGets checks in simulated time how long Gets take; here that
 // is only logged.
 func TestStoppedProcessFailsNoGet(t *testing.T) {
-	clustertest.Slow(t)
-	if !*clustertest.Long {
+	testtier.Processes(t)
+	testtier.Slow(t)
+	if !testtier.IsSoak() {
 		t.Parallel()
 	}
 	nodes := []*clustertest.RealNode{clustertest.NewJoined(t, clustertest.ValueOf)}
@@ -113,8 +114,8 @@ func TestStoppedProcessFailsNoGet(t *testing.T) {
 	five := clustertest.HavePeers(5, nodes...)
 	clustertest.Eventually(t, "five nodes", five)
 
-	stopped, interval := 2*time.Second, clustertest.FullOr(4*time.Millisecond, 10*time.Millisecond)
-	if *clustertest.Long {
+	stopped, interval := 2*time.Second, testtier.FullOr(4*time.Millisecond, 10*time.Millisecond)
+	if testtier.IsSoak() {
 		stopped, interval = 10*time.Second, 4*time.Millisecond
 	}
 	var mu sync.Mutex // guards took, atChild and failed
@@ -171,9 +172,7 @@ func TestStoppedProcessFailsNoGet(t *testing.T) {
 // resumes. A busy machine makes pauses longer, so this test runs alone.
 // TestOnlyLongPauseChangesRing shows the same in simulated time.
 func TestPauseOfASecondKeepsRing(t *testing.T) {
-	if !*clustertest.Long {
-		t.Skip("needs a processor in time: needs -long")
-	}
+	testtier.Soak(t) // it needs a processor in time
 	for _, c := range []struct {
 		pause time.Duration
 		leave bool
@@ -213,6 +212,7 @@ func TestPauseOfASecondKeepsRing(t *testing.T) {
 // The process is stopped while it waits for the value, which arrives and expires before it resumes. Then
 // it may give the owner up before it reads the value. So this test finds a bug in some runs only.
 func TestValueExpiresWhileProcessIsStopped(t *testing.T) {
+	testtier.Processes(t)
 	t.Parallel()
 	f := newFleet(t)
 	n := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, clustertest.ValueOf)
@@ -256,7 +256,8 @@ func TestValueExpiresWhileProcessIsStopped(t *testing.T) {
 }
 
 func TestRestartedProcessAnswersWithinASecond(t *testing.T) {
-	if !*clustertest.Long {
+	testtier.Processes(t)
+	if !testtier.IsSoak() {
 		t.Parallel()
 	}
 	a := clustertest.NewJoined(t, clustertest.ValueOf)
@@ -286,14 +287,15 @@ func TestRestartedProcessAnswersWithinASecond(t *testing.T) {
 }
 
 func TestScalingUnderLoadFailsNoGet(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	t.Parallel()
 	nodes := []*clustertest.RealNode{clustertest.NewJoined(t, clustertest.ValueOf)}
 	for range 2 {
 		nodes = append(nodes, clustertest.NewJoined(t, clustertest.ValueOf, nodes[0].GossipAddr()))
 	}
 	clustertest.Eventually(t, "three nodes", clustertest.HavePeers(3, nodes...))
-	stop := clustertest.RunGets(t, clustertest.FullOr(time.Millisecond, 4*time.Millisecond), nodes...)
+	stop := clustertest.RunGets(t, testtier.FullOr(time.Millisecond, 4*time.Millisecond), nodes...)
 	var children []*child
 	for range 3 {
 		children = append(children, startChild(t, nodes[0].GossipAddr(), nodes[1].GossipAddr()))

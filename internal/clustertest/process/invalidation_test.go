@@ -19,26 +19,27 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
-// stopFor returns how long to stop a process: 10 seconds with -long, as the promises say,
+// stopFor returns how long to stop a process: 10 seconds in the soak, as the promises say,
 // or a shorter time that shows the same.
 func stopFor(full, short time.Duration) time.Duration {
 	switch {
-	case *clustertest.Long:
+	case testtier.IsSoak():
 		return 10 * time.Second
-	case *clustertest.Full:
+	case testtier.IsFull():
 		return full
 	}
 	return short
 }
 
-// bound logs a measured time. With -long it also checks it; otherwise other tests run at the
+// bound logs a measured time. In the soak it also checks it; otherwise other tests run at the
 // same time, so that the time says little.
 func bound(t *testing.T, what string, got, promised time.Duration) {
 	t.Helper()
 	t.Logf("%s: %v", what, got)
-	if *clustertest.Long && got > promised {
+	if testtier.IsSoak() && got > promised {
 		t.Errorf("%s: %v, want at most %v", what, got, promised)
 	}
 }
@@ -46,8 +47,9 @@ func bound(t *testing.T, what string, got, promised time.Duration) {
 // A process is stopped while the others invalidate its keys. After it resumes it must not
 // serve the old values.
 func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
-	clustertest.Slow(t)
-	if !*clustertest.Long {
+	testtier.Processes(t)
+	testtier.Slow(t)
+	if !testtier.IsSoak() {
 		t.Parallel()
 	}
 	f, nodes, caches, m := fourAndOne(t)
@@ -65,9 +67,9 @@ func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
 	var removes, partial atomic.Int64
 	pace := 8 * time.Millisecond
 	switch {
-	case *clustertest.Long:
+	case testtier.IsSoak():
 		pace = time.Millisecond
-	case *clustertest.Full:
+	case testtier.IsFull():
 		pace = 4 * time.Millisecond
 	}
 	wg.Go(func() {
@@ -159,8 +161,9 @@ func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
 // A Remove names the peer that hangs. The hanging peer delays that call, but not the
 // invalidation of the other peers.
 func TestHangingPeerIsNamedAndDelaysNoOther(t *testing.T) {
-	clustertest.Slow(t)
-	if !*clustertest.Long {
+	testtier.Processes(t)
+	testtier.Slow(t)
+	if !testtier.IsSoak() {
 		t.Parallel()
 	}
 	_, nodes, caches, m := fourAndOne(t)

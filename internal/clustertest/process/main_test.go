@@ -1,6 +1,6 @@
 // Package process_test starts processes that are nodes. It stops, kills and restarts them, and rolls them from the
-// released version to this code and back. Only the rollout runs on Windows, which has no signals that stop and
-// continue a process.
+// released version to this code and back. Only the rollouts and the test of the linker run on Windows, which has no
+// signals that stop and continue a process.
 package process_test
 
 import (
@@ -11,6 +11,6 @@ import (
 )
 
 // children are the programs that tests start, by name.
-var children = map[string]func(){"rollout": node.Main}
+var children = map[string]func(){"rollout": node.Main, "reader": readUntilInputEnds}
 
 func TestMain(m *testing.M) { clustertest.MainWithChildren(m, children) }

@@ -3,7 +3,6 @@
 package process_test
 
 import (
-	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -17,25 +16,27 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
-var minutes = flag.Int("minutes", 10, "with -long, how many minutes the test of random faults takes")
+var minutes = flag.Int("minutes", 10, "in the soak, how many minutes the test of random faults takes")
 
 // Processes are stopped, killed, started and told to leave while they get and change keys.
 // No Get may return a value if a Set or Remove that returned nil before had invalidated it.
 func TestRandomFaultsExposeNoInvalidatedValue(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	var length time.Duration // 0: each fault once
 	switch {
-	case *clustertest.Long:
+	case testtier.IsSoak():
 		length = time.Duration(*minutes) * time.Minute
-	case *clustertest.Full:
+	case testtier.IsFull():
 		length = 10 * time.Second
 		t.Parallel()
 	default:
 		t.Parallel()
 	}
-	seed := cmp.Or(*clustertest.Seed, rand.Uint64())
+	seed := testtier.Seed()
 	t.Logf("-seed %d chooses the same faults and calls", seed)
 	s := &chaos{fleet: newFleet(t), keys: 60, brief: length == 0}
 	for range 5 {
@@ -54,7 +55,7 @@ func TestRandomFaultsExposeNoInvalidatedValue(t *testing.T) {
 		if length > 0 {
 			faults = append(faults, s.pause, s.pause)
 		}
-		if *clustertest.Long {
+		if testtier.IsSoak() {
 			faults = append(faults, s.settleNow, s.partition, s.partition, s.nap, s.pause)
 		}
 		rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
@@ -140,8 +141,8 @@ func (s *chaos) call(ctx context.Context, rng *rand.Rand, onlyGets bool) {
 		members := s.living()
 		m, key := members[rng.IntN(len(members))], fmt.Sprint("key-", rng.IntN(s.keys))
 		what := rng.IntN(20)
-		if !*clustertest.Long { // leave the processors to the tests that run in parallel
-			<-time.After(clustertest.FullOr(20*time.Millisecond, 40*time.Millisecond))
+		if !testtier.IsSoak() { // leave the processors to the tests that run in parallel
+			<-time.After(testtier.FullOr(20*time.Millisecond, 40*time.Millisecond))
 		}
 		switch {
 		case m.stopped.Load():

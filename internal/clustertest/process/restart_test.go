@@ -11,17 +11,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A deploy replaces all processes, one after the other. Users ask each of them until it ends, also
 // while it leaves and after that, and change a hundred keys per second.
 func TestRollingRestartExposesNoInvalidatedValue(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	t.Parallel()
 	f := newFleet(t)
 	size, workers, pause := 3, 4, 100*time.Millisecond
-	if *clustertest.Full || *clustertest.Long {
+	if testtier.IsFull() {
 		size, workers, pause = 5, 50, 50*time.Millisecond
 	}
 	var mu sync.Mutex // guards members
@@ -58,7 +59,7 @@ func TestRollingRestartExposesNoInvalidatedValue(t *testing.T) {
 				}
 				all := living()
 				key := fmt.Sprint("key-", rand.N(40))
-				if n%10 == 0 || *clustertest.Long && n%5 == 0 {
+				if n%10 == 0 || testtier.IsSoak() && n%5 == 0 {
 					changes.Add(1)
 					if all[rand.N(len(all))].change(key, n%20 == 0) {
 						partial.Add(1)

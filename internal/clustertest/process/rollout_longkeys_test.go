@@ -13,14 +13,16 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/clustertest/process/node"
 	"github.com/peercache/peercache/internal/releasetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A release that takes no long keys is a member, joins later, takes over keys, and passes invalidations on.
 func TestLongKeysPassThroughRelease(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	const lastWithoutLongKeys = "v0.2.0"
 	releases := releasetest.UpTo(t, lastWithoutLongKeys)
-	for _, release := range clustertest.FullOr(releases, releases[len(releases)-1:]) {
+	for _, release := range testtier.FullOr(releases, releases[len(releases)-1:]) {
 		t.Run(release, func(t *testing.T) {
 			program := buildReleased(t, release)
 			for name, run := range map[string]func(*rollout) error{"mixed": mixLongKeys, "sync": syncLongKeysThroughRelease} {
@@ -35,7 +37,7 @@ func TestLongKeysPassThroughRelease(t *testing.T) {
 
 // mixedKeys returns 30 keys each of two short sizes, and then of two long ones. So each process owns some of each size.
 func mixedKeys() (all, short []string) {
-	for _, size := range []int{8, 1024, 1025, clustertest.FullOr(16<<10, 2000)} {
+	for _, size := range []int{8, 1024, 1025, testtier.FullOr(16<<10, 2000)} {
 		for i := range 30 {
 			all = append(all, fmt.Sprintf("%s%02d", strings.Repeat("x", size-2), i))
 		}

@@ -12,17 +12,19 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/clustertest/process/node"
 	"github.com/peercache/peercache/internal/releasetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A rollout replaces the processes of a released version by current ones, one after the other. Then
 // it replaces these by released ones again. After each join and each leave, all processes must have
 // the same ring, the entries must be at their new owners, and invalidations must reach all processes.
 //
-// The rollout starts from the last release, and with -full also from each earlier one.
+// The rollout starts from the last release, and in the full tier also from each earlier one.
 func TestClusterRollsFromReleaseAndBack(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	releases := releasetest.Numbers(t)
-	for _, release := range clustertest.FullOr(releases, releases[len(releases)-1:]) {
+	for _, release := range testtier.FullOr(releases, releases[len(releases)-1:]) {
 		t.Run(release, func(t *testing.T) { rollFrom(t, release) })
 	}
 }
@@ -60,7 +62,7 @@ func rollFrom(t *testing.T, release string) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			repeatAfterStalls(t, rollout{program: program, limits: limitsOf[release], secret: secret}, func(r *rollout) error {
-				return r.run(clustertest.FullOr(4, 2))
+				return r.run(testtier.FullOr(4, 2))
 			})
 		})
 	}

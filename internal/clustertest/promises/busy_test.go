@@ -9,6 +9,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // busyPace gives each process about 60 writes a second, so that three of them make the cluster busy.
@@ -22,10 +23,7 @@ func TestPromisesHoldInBusyCluster(t *testing.T) {
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
-			seed := *clustertest.Seed
-			if seed == 0 {
-				seed = rand.Uint64()
-			}
+			seed := testtier.Seed()
 			synctest.Test(t, func(t *testing.T) {
 				newTrial(t, seed, plan{
 					scenario: s, discovery: discoveryOf(seed), busy: true, callbacks: s.name == "busy deploys", noClear: true, nodes: 5, users: 6,

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestRemoveSupersedesRunningLoad(t *testing.T) {
@@ -92,7 +93,7 @@ func TestRemoveDuringLoadCausesOneMoreLoad(t *testing.T) {
 			return n, time.Hour, nil
 		}, nil)
 		var wg sync.WaitGroup
-		callers := clustertest.FullOr(2000, 500)
+		callers := testtier.FullOr(2000, 500)
 		get := func(oldest int32) {
 			for _, cache := range caches {
 				for range callers {

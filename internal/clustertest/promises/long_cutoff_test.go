@@ -14,14 +14,15 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // One process is cut off for minutes, and reads its keys all the time. The others change them, and the origin comes
 // and goes. While the origin is up, the process serves no value for longer than 15 seconds and one load after its
 // Remove. While the origin is down, the process serves what it has.
 func TestLongCutOffKeepsItsBoundInRandomSchedules(t *testing.T) {
-	first := cmp.Or(*clustertest.Seed, rand.Uint64()>>1)
-	for i := range uint64(cmp.Or(*clustertest.Seeds, clustertest.FullOr(40, 4))) {
+	first := testtier.Seed()
+	for i := range uint64(cmp.Or(*clustertest.Seeds, testtier.FullOr(40, 4))) {
 		seed := first + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
@@ -85,7 +86,7 @@ func randomCutOff(seed uint64) cutOff {
 		outages:  seed%2 == 0,
 		ending:   oneOf(rng, heals, leaves, newcomer),
 	}
-	if *clustertest.Full && rng.IntN(10) == 0 {
+	if testtier.IsFull() && rng.IntN(10) == 0 {
 		p.length += deliveryTime
 	}
 	return p

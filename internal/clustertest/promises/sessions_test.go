@@ -1,7 +1,6 @@
 package promises_test
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +13,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Each process of a trial also has a cache of sessions, without a loader. A value that was set there must be found, unless a later
@@ -29,7 +28,7 @@ func TestSetValuesStayInHealthyCluster(t *testing.T) {
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
-			seed := cmp.Or(*clustertest.Seed, rand.Uint64())
+			seed := testtier.Seed()
 			synctest.Test(t, func(t *testing.T) {
 				newTrial(t, seed, plan{
 					scenario: s, discovery: discoveryOf(seed), nodes: 4, users: 1,

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // These tests show that a Set which returns nil has stored its value.
@@ -85,7 +86,7 @@ func TestWinnerOfConcurrentSetsOutlivesItsOwner(t *testing.T) {
 
 // A tombstone has room for the IDs of 16 processes.
 func TestOneOfConcurrentSetsOfManyProcessesWins(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		caches := cachetest.Caches[string](clustertest.NewCluster(t, 20), "c", nil, nil)
 		for round := range 3 {
@@ -119,7 +120,7 @@ func flood(goroutines int, pause time.Duration, f func(i int)) (stop func()) {
 func TestKeyHasValueThroughoutFloodOfSets(t *testing.T) {
 	eachLoader(t, func(t *testing.T, load peercache.Loader[string]) {
 		const delay = 10 * time.Millisecond // a round trip takes four times as long
-		c := clustertest.NewCluster(t, clustertest.FullOr(20, 4))
+		c := clustertest.NewCluster(t, testtier.FullOr(20, 4))
 		caches := cachetest.Caches(c, "c", load, nil)
 		setAtOnce(t, caches, "k", len(caches)) // which makes the connections
 		c.Delay(cachetest.All, delay)
@@ -185,7 +186,7 @@ func TestSetFindsProcessThatGetAsks(t *testing.T) {
 					setAtOnce(t, caches, fmt.Sprint("k", i), 1+i%4)
 					wantOneValue(t, caches, fmt.Sprint("k", i))
 				}
-				time.Sleep(clustertest.FullOr(70*time.Second, 11*time.Second)) // longer than copies last, or earlier rings too
+				time.Sleep(testtier.FullOr(70*time.Second, 11*time.Second)) // longer than copies last, or earlier rings too
 				for i := range keys {
 					wantOneValue(t, caches, fmt.Sprint("k", i))
 				}

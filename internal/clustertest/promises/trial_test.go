@@ -14,14 +14,15 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A seed chooses options, calls and faults. The scheduler and the network make choices of
 // their own, so a seed that has failed may need several runs to fail again.
 func TestPromisesHoldInRandomSchedules(t *testing.T) {
-	plain := !*clustertest.Full && *clustertest.Seeds == 0 && *clustertest.Seed == 0
-	left := cmp.Or(*clustertest.Seeds, clustertest.FullOr(100, 6))
-	for seed := cmp.Or(*clustertest.Seed, rand.Uint64()); left > 0; seed++ {
+	plain := !testtier.IsFull() && *clustertest.Seeds == 0
+	left := cmp.Or(*clustertest.Seeds, testtier.FullOr(100, 6))
+	for seed := testtier.Seed(); left > 0; seed++ {
 		p := randomPlan(seed)
 		if plain && p.isLong() {
 			continue
@@ -37,9 +38,9 @@ func TestPromisesHoldInRandomSchedules(t *testing.T) {
 // The clock of a bubble stands still between two readings. This trial's clock does not, and
 // its entries expire all the time. It checks nothing that a busy machine could break.
 func TestPromisesHoldInRealTime(t *testing.T) {
-	seed := cmp.Or(*clustertest.Seed, rand.Uint64())
+	seed := testtier.Seed()
 	newTrial(t, seed, plan{
-		scenario:  scenario{name: "real time", events: []string{"close"}, length: clustertest.FullOr(10*time.Second, time.Second)},
+		scenario:  scenario{name: "real time", events: []string{"close"}, length: testtier.FullOr(10*time.Second, time.Second)},
 		discovery: discoveryOf(seed),
 		realTime:  true,
 		nodes:     3,

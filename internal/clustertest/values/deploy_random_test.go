@@ -8,13 +8,14 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Any number of processes run each version, old ones leave and new ones join. All are asked for all keys
 // at the same time, again and again.
 func TestRandomDeploysLoadOnce(t *testing.T) {
-	clustertest.Slow(t)
-	for seed := range clustertest.FullOr(uint64(30), 2) {
+	testtier.Slow(t)
+	for seed := range testtier.FullOr(uint64(30), 2) {
 		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			pick := func(ds ...time.Duration) time.Duration { return ds[rng.IntN(len(ds))] }

@@ -10,10 +10,11 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestFirstNewProcessAmongTenOld(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const nodes, n = 11, 330
 		c := discovery.NewCluster(t, nodes)
@@ -60,7 +61,7 @@ func TestFirstNewProcessAmongTenOld(t *testing.T) {
 // replaced by the old version again.
 func TestRollingDeployLoadsOnceForEachVersion(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-		nodes, n := clustertest.FullOr(4, 3), clustertest.FullOr(200, 100)
+		nodes, n := testtier.FullOr(4, 3), testtier.FullOr(200, 100)
 		c := discovery.NewCluster(t, nodes)
 		o, keys := newOrigin(func() { time.Sleep(time.Millisecond) }), keysOf(n)
 		opts := peercache.Options{CopyTTL: -1}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A program is one version of the program in one process.
@@ -88,7 +89,7 @@ func (tr *traffic) run(ctx context.Context, t *testing.T) {
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
-			each(clustertest.FullOr(time.Millisecond, 4*time.Millisecond), func(p program, key string) {
+			each(testtier.FullOr(time.Millisecond, 4*time.Millisecond), func(p program, key string) {
 				tr.mu.Lock()
 				least := tr.least[key]
 				tr.mu.Unlock()
@@ -117,9 +118,9 @@ func (tr *traffic) run(ctx context.Context, t *testing.T) {
 }
 
 func TestNothingIsStaleDuringDeploy(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-		nodes := clustertest.FullOr(4, 3)
+		nodes := testtier.FullOr(4, 3)
 		c := discovery.NewCluster(t, nodes)
 		o := newOrigin(func() { time.Sleep(time.Millisecond) })
 		tr := newTraffic(o)
@@ -182,7 +183,7 @@ func TestDeployAtSameURLs(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { tr.run(ctx, t) })
-	for i := range clustertest.FullOr(len(nodes), 1) {
+	for i := range testtier.FullOr(len(nodes), 1) {
 		tr.end(i)
 		old := nodes[i]
 		if err := old.Leave(t.Context()); err != nil {

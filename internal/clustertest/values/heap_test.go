@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // text returns a string with memory of its own, like one from a database.
@@ -91,10 +92,10 @@ func liveHeap() int64 {
 }
 
 func TestHeapStaysNearMaxBytes(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Slow(t)
 	for _, node := range []*peercache.Node{nil, cachetest.NewCluster(t, 1).Node(0)} {
 		for _, row := range heapRows {
-			if ratio := row.ratio(t, node, clustertest.FullOr[int64](16<<20, 2<<20)); ratio < 0.8 || ratio > 1.25 {
+			if ratio := row.ratio(t, node, testtier.FullOr[int64](16<<20, 2<<20)); ratio < 0.8 || ratio > 1.25 {
 				t.Errorf("%s, with a node: %t: the live heap is %.2f times MaxBytes, want 0.8 to 1.25", row.name, node != nil, ratio)
 			}
 		}

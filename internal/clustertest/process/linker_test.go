@@ -1,4 +1,4 @@
-package values_test
+package process_test
 
 import (
 	"bytes"
@@ -7,13 +7,14 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // One call of reflect's Method, or of MethodByName with a variable, makes the linker keep all exported methods of a
 // program. To find that call, build with -ldflags=-dumpdep and search for ReflectMethod.
 func TestLinkerRemovesUnusedMethods(t *testing.T) {
-	clustertest.Slow(t)
+	testtier.Processes(t)
+	testtier.Slow(t)
 	program := filepath.Join(t.TempDir(), "server.exe")
 	build := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", program, "./testdata/server")
 	if out, err := build.CombinedOutput(); err != nil {

@@ -1,6 +1,6 @@
 //go:build unix
 
-package loads_test
+package process_test
 
 import (
 	"bufio"
@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestNoExpiredValueAfterProcessWasStopped(t *testing.T) {
+	testtier.Processes(t)
 	t.Parallel()
 	child := clustertest.Command(t, "reader", "GOMAXPROCS=1")
 	in, err := child.StdinPipe()
@@ -26,7 +28,7 @@ func TestNoExpiredValueAfterProcessWasStopped(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := bufio.NewScanner(out)
-	for range clustertest.FullOr(8, 2) {
+	for range testtier.FullOr(8, 2) {
 		lines.Scan() // a value was loaded just now
 		<-time.After(childTTL / 10)
 		if err := child.Process.Signal(syscall.SIGSTOP); err != nil {

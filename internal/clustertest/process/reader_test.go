@@ -1,4 +1,4 @@
-package loads_test
+package process_test
 
 import (
 	"bufio"

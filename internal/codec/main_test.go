@@ -1,0 +1,12 @@
+package codec
+
+import (
+	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
+)
+
+func TestMain(m *testing.M) {
+	testtier.SeedRapid()
+	m.Run()
+}

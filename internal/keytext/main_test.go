@@ -1,0 +1,12 @@
+package keytext
+
+import (
+	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
+)
+
+func TestMain(m *testing.M) {
+	testtier.SeedRapid()
+	m.Run()
+}

@@ -1,0 +1,29 @@
+package testtier
+
+import (
+	"flag"
+	"os"
+	"runtime"
+	"runtime/debug"
+)
+
+// CollectLess makes the garbage collector run less often, unless GOGC is set or benchmarks run. That saves a fifth
+// of the time of tests with a small heap and much garbage. Call it in TestMain.
+func CollectLess() {
+	flag.Parse()
+	if os.Getenv("GOGC") == "" && !runsBenchmarks() {
+		debug.SetGCPercent(400)
+	}
+}
+
+// UseOneProcessor runs the tests of the first two tiers on one processor, unless GOMAXPROCS or -cpu is set or benchmarks
+// run. That saves a quarter of the CPU time of clusters in bubbles, whose goroutines mostly wake each other. The higher
+// tiers use all processors, and so see more interleavings. Call it in TestMain.
+func UseOneProcessor() {
+	flag.Parse()
+	if !HasProcesses() && os.Getenv("GOMAXPROCS") == "" && !runsBenchmarks() {
+		runtime.GOMAXPROCS(1)
+	}
+}
+
+func runsBenchmarks() bool { return flag.Lookup("test.bench").Value.String() != "" }
