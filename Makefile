@@ -14,9 +14,12 @@ GO_NEWER := go1.27.5
 # Variables for the command line: make bench BENCH=Get COUNT=10.
 BENCH    := .
 COUNT    := 1
+FUZZ     := Fuzz.*
 FUZZTIME :=
+MINUTES  := 60
+ONLY     := .
 PKG      := ./...
-RUN      := .
+SHORT    := -short
 VERSION  :=
 
 # Modules of their own, so that users of the library do not download their dependencies.
@@ -54,44 +57,66 @@ gen_dir  := $(CURDIR)/.bin/protoc-gen-go-$(PROTOC_GEN_GO)
 vuln_dir := $(CURDIR)/.bin/govulncheck-$(GOVULNCHECK)
 api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
-.PHONY: all test test-newer race lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz mutate cover gen protoc require release clean help
+.PHONY: all test test-newer race soak workspace lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz mutate cover gen protoc require release clean help
 
 all: lint test ## lint and test: the default
 
-# With -run, no test is skipped for being slow: see internal/testflag.
-test: ## run the tests, the slow ones too
-	go test -run . $(PKG)
+# PEERCACHE_TEST in the environment adds tests to these targets: see internal/testtier.
+test: ## run the tests that need no real process or server
+	go test $(PKG)
 
-test-newer: ## run the tests with the newer supported Go, which go downloads
-	GOTOOLCHAIN=$(GO_NEWER) go test -run . $(PKG)
+test-newer: ## run them with the newer supported Go, which go downloads
+	GOTOOLCHAIN=$(GO_NEWER) go test $(PKG)
 
+race: ## run the quick tests in random order under the race detector; SHORT= adds the slow ones
+	$(call race,$(PKG),$(SHORT))
+
+# These tests compute on one goroutine. The race detector would take minutes for them, and find nothing.
+sequential := ^Test(PolicyAdapts|PolicyForgets|HeapMatches|ChargesMatch|LoopLarger|LoopHits|CacheMatchesMap|RecencyGrows|MovingSet
+sequential := $(sequential)|BusyCacheGetsBytes|ScanTakesLittle|MinorEntries|RemovePrefixRemovesOnlyKeysThat|RemovedEntriesFree
+sequential := $(sequential)|HottestOfCopies|HottestUses|VictimIsNot|EvictionChecks|SlabMatchesMap|PermanentEntries
+sequential := $(sequential)|RoundsWaitWithoutClosedLoops|ClosedLoopsKeepHalfOfTheirRate|PacingFollowsScript|BurstsShareRounds)
+
+# Tests of clusters build thousands of hash tables, which never change afterwards. Watching
+# that would double their time. The tests of consistenthash itself do watch it.
+hashing   := github.com/peercache/peercache/consistenthash
+unwatched := -gcflags=$(hashing)=-race=false
+
+# $(call race,packages,flags) runs tests under the race detector, and fails at the end if any has failed.
+#
 # Packages with synctest bubbles run on one processor: the timers of a bubble share one
 # context of the race detector, which two processors at a time corrupt (go.dev/issue/78156).
 # The detector finds as much with one. The other packages run one after the other, because
 # tests of real processes need a processor in time. On a busy machine, the largest package
 # takes longer than the ten minutes that go test allows by default.
-race: ## run the tests in random order under the race detector; RUN= leaves out the slow ones
-	$(call race,$(PKG))
-
-# These tests compute on one goroutine. The race detector would take minutes for them, and find nothing.
-sequential := ^Test(Policy|HeapMatches|ChargesMatch|LoopLarger|LoopHits|CacheMatchesMap|RecencyGrows|MovingSet
-sequential := $(sequential)|BusyCacheGetsBytes|ScanTakesLittle|MinorEntries|RemovePrefixRemovesOnlyKeysThat|RemovedEntriesFree
-sequential := $(sequential)|HottestOfCopies|HottestUses|VictimIsNot|EvictionChecks|SlabMatchesMap|PermanentEntries)
-models     := ^Test(RoundsWaitWithoutClosedLoops|ClosedLoopsKeepHalfOfTheirRate|PacingFollowsScript|BurstsShareRounds)
-
-# Tests of clusters build thousands of hash tables, which never change afterwards. Watching
-# that would double their time. The tests of consistenthash itself do watch it.
-unwatched := -gcflags=github.com/peercache/peercache/consistenthash=-race=false
-
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
-	bubbles=$$(echo "$$packages" | sed -n '/testing.synctest/s/ .*//p'); \
-	others=$$(echo "$$packages" | sed '/testing.synctest/d; s/ .*//'); \
-	{ [ -z "$$bubbles" ] || go test -race $(unwatched) -vet=off -timeout 30m -run '$(RUN)' -shuffle=on -skip '$(models)' -p 2 -cpu 1 $$bubbles; } && \
-	{ [ -z "$$others" ] || go test -race $(if $(2),$(unwatched)) -vet=off -run '$(RUN)' -shuffle=on -skip '$(sequential)' -p 1 -cpu 2 $$others; }
+	watched=$$(echo "$$packages" | sed -n '\|^$(hashing) |s/ .*//p'); \
+	bubbles=$$(echo "$$packages" | sed -n '\|^$(hashing) |d; /testing.synctest/s/ .*//p'); \
+	others=$$(echo "$$packages" | sed '\|^$(hashing) |d; /testing.synctest/d; s/ .*//'); \
+	run() { go test -race -vet=off -timeout 40m -shuffle=on -skip '$(sequential)' $(2) "$$@" || failed=1; }; failed=0; \
+	[ -z "$$bubbles" ] || run $(unwatched) -cpu 1 $$bubbles; \
+	[ -z "$$others" ] || run $(unwatched) -p 1 -cpu 2 $$others; \
+	[ -z "$$watched" ] || run $$watched; \
+	[ $$failed = 0 ]
 
-lint: $(lint_dir)/golangci-lint ## check the sources by the rules of .golangci.yml
+soak: ## look for rare failures for MINUTES: fresh seeds, sweeps of tuning, fuzzing; ONLY=regexp chooses steps
+	@.ci/soak '$(MINUTES)' '$(ONLY)'
+
+# Go compiles the library once as the main module, and once more as a dependency of the other modules. In a workspace
+# it is a main module for all, so they share one build. The workspace changes no version, because all modules require the
+# same ones (TestModulesRequireTheSameVersions).
+workspace := $(CURDIR)/.bin/go.work
+
+$(workspace): Makefile
+	@mkdir -p $(@D) && cd $(@D) && new=$(@D)/$$$$.work && GOWORK=$$new go work init .. $(addprefix ../,$(MODULES)) && mv $$new $@
+
+workspace: $(workspace) # prints its path
+	@echo $<
+
+lint: $(lint_dir)/golangci-lint $(workspace) ## check the sources by the rules of .golangci.yml
 	$< run $(PKG)
-	@for dir in $(if $(filter ./...,$(PKG)),$(MODULES)); do echo "$$dir: lint"; (cd $$dir && $< run -c $(CURDIR)/.golangci.yml ./...) || exit 1; done
+	@for dir in $(if $(filter ./...,$(PKG)),$(MODULES)); do echo "$$dir: lint"; \
+		(cd $$dir && GOWORK=$(workspace) $< run -c $(CURDIR)/.golangci.yml ./...) || exit 1; done
 
 fmt: $(lint_dir)/golangci-lint ## format the sources as lint requires
 	$< fmt *.go blob/*.go blob/internal cachetest cmd compat consistenthash discovery/internal docs examples internal lru status
@@ -105,13 +130,14 @@ api: $(api_dir)/apidiff ## check that the API of all modules is compatible with 
 	@test -n '$(RELEASED)' || { echo 'make api needs a commit in .ci/released or RELEASED' >&2; exit 1; }
 	@$(foreach release,$(RELEASED),echo '$(release):' && .ci/api $< '$(call commit,$(release))' &&) true
 
-modules: ## test the modules beside the root; discovery, invalidation and telemetry under the race detector
-	@for dir in $(MODULES); do echo "$$dir:"; (cd $$dir && go mod tidy -diff && \
-		case $$dir in discovery/*|invalidation/*|telemetry/*) $(call race,./...,unwatched) ;; *) go test -vet=off -p 1 ./... ;; esac) || exit 1; done
+# examples/service/deploy has only manifests and their tests, in which the race detector could find nothing.
+modules: $(workspace) ## test the modules beside the root, except bench, under the race detector
+	@export GOWORK=$(workspace); status=0; for dir in $(filter-out bench,$(MODULES)); do echo "$$dir:"; (cd $$dir && \
+		case $$dir in examples/service/deploy) go test -vet=off ./... ;; *) $(call race,./...) ;; esac) || status=1; done; exit $$status
 
 # This module is not in MODULES: it is never released, and its libraries take minutes to compile.
 realtypes: $(lint_dir)/golangci-lint ## lint and run the tests with the types of pgx, GORM, ent, Kubernetes and others
-	cd internal/realtypes && go mod tidy -diff && go test -vet=off . -full && $< run -c $(CURDIR)/.golangci.yml .
+	cd internal/realtypes && PEERCACHE_TEST=full go test -vet=off . && $< run -c $(CURDIR)/.golangci.yml .
 
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)
@@ -139,8 +165,8 @@ bench-deploys: ## measure the cost of restarts, failures, joins and writes for a
 # is up (go.dev/issue/75804). FuzzTable has fewer: it checks every slot of three tables in
 # each run. New inputs are minimized for 10 runs only, as a full minimization takes up to a
 # minute for each.
-fuzz: ## run every fuzz target 10,000 times, or for FUZZTIME
-	@grep -ro --include='*_test.go' '^func Fuzz[A-Za-z0-9_]*' . | sed 's|/[^/]*:func | |' | { n=0; while read -r dir name; do \
+fuzz: ## run each fuzz target that matches FUZZ 10,000 times, or for FUZZTIME
+	@grep -ro --include='*_test.go' '^func Fuzz[A-Za-z0-9_]*' . | sed 's|[^/]*:func | |' | grep -w -- '$(FUZZ)' | { n=0; while read -r dir name; do \
 		n=$$((n+1)); echo "$$dir $$name"; \
 		case $$name in FuzzTable) times=500x ;; *) times=10000x ;; esac; \
 		budget=$(if $(FUZZTIME),-fuzztime=$(FUZZTIME),"-fuzztime=$$times -fuzzminimizetime=10x"); \
@@ -151,7 +177,7 @@ mutate: ## list the conditions in FILES that no test depends on; takes many hour
 	go run ./internal/mutate -then '$(THEN)' $(FLAGS) $(FILES)
 
 cover: ## print the test coverage; then go tool cover -html=cover.out shows the rest
-	go test -run . -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1
+	go test -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1
 
 gen: protoc $(gen_dir)/protoc-gen-go ## generate internal/wire from wire.proto
 	PATH="$(gen_dir):$$PATH" go generate ./internal/wire
@@ -162,7 +188,7 @@ protoc: # another version would write another header into the generated file
 require: ## let the modules require the last commit of each other, so that they install at @main
 	@.ci/require $(MODULES)
 
-release: ## prepare a release (VERSION=v0.5.0), and print the commands that publish it
+release: ## prepare a release (VERSION=v0.6.0), and print the commands that publish it
 	@.ci/release '$(VERSION)' $(MODULES)
 
 clean: ## remove the tools, and files that tests and profiles left behind

@@ -1,5 +1,5 @@
-# Runs all checks on Linux, and the tests on macOS and Windows, each with the two
-# releases of Go that are supported.
+# Runs the checks of every change on Linux, and the tests with real processes on macOS and Windows,
+# each with the two releases of Go that are supported. nightly.yml runs the longer checks.
 name: CI
 
 on:
@@ -16,7 +16,7 @@ concurrency: # a new push to a pull request stops the run of the one before
 
 jobs:
   checks:
-    name: all checks, Linux, Go ${{ matrix.go }}
+    name: checks, Linux, Go ${{ matrix.go }}
     strategy:
       fail-fast: false
       matrix:
@@ -25,7 +25,7 @@ jobs:
     container:
       image: buildpack-deps:bookworm # .ci/run installs programs by the names that Debian gives them
       options: --init # reaps the children of processes that tests kill
-    timeout-minutes: 150
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -35,7 +35,7 @@ jobs:
         with:
           go-version: ${{ matrix.go }}
           cache-dependency-path: '**/go.sum'
-      - run: .ci/run ${{ github.event_name == 'push' && '-full' || '' }}
+      - run: .ci/run
 
   tests:
     name: tests, ${{ matrix.os }}, Go ${{ matrix.go }}
@@ -56,7 +56,9 @@ jobs:
           go-version: ${{ matrix.go }}
           cache-dependency-path: go.sum
       - run: go vet ./...
-      - run: go test -run . ./... # with the slow tests
+      - run: go test ./...
+        env:
+          PEERCACHE_TEST: processes
       - name: build the modules that users import
         shell: bash
         run: for dir in blob/s3/ discovery/*/ invalidation/*/ telemetry/*/; do go build -C "$dir" ./...; done

@@ -56,7 +56,8 @@ var mayImport = map[string]string{
 	"status":              ". internal/report internal/wire",
 	"bench/internal/user": "internal/codec", // its test checks the size of an encoding, which the API does not tell
 
-	"discovery/internal/registrytest": ". internal/releasetest",
+	"discovery/internal/registrytest": ". internal/releasetest internal/testtier",
+	"blob/internal/servertest":        "internal/testtier",
 }
 
 // testsMayImport lists what the tests of a package may import besides. Most of these tests run clusters, which are

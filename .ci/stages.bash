@@ -1,0 +1,229 @@
+# The stages of .ci/run. The function stage_NAME is the stage NAME, and the text after its ## is
+# what .ci/run -list prints. A stage fails at its first command that fails. $full says whether the
+# run has -full, and $tmp is its temporary directory.
+
+usual_stages=(tools test generate processes race modules api examples)
+analysis_stages=(format tidy vet lint vuln) # these only read the sources
+full_stages=(tools test generate race modules long_modules servers newer_go bits32 bench api install examples)
+full_analysis_stages=("${analysis_stages[@]}" platforms realtypes)
+
+# A run of single stages begins with the stage tools if one of them matches this.
+stages_with_tools='test|generate|processes|race|modules|servers|bench|examples'
+
+stage_tools() { ## install missing programs and servers
+	debian_tools
+	conda_tools
+	note_missing_servers
+}
+
+stage_test() { ## go test ./...; with -full, also real processes, all releases and the longer forms
+	if $full; then
+		run env PEERCACHE_TEST=full go test -timeout 40m ./... # on a busy machine, some take longer than the default of ten minutes
+	else
+		run go test ./...
+	fi
+}
+
+stage_generate() { ## check that the generated code is current
+	# Compared with the files before, not with a commit, so that it also works
+	# with changes that are not committed.
+	cp -R internal/wire "$tmp/wire"
+	run make gen
+	run diff -ru "$tmp/wire" internal/wire
+}
+
+stage_processes() { ## the packages of the root module that start real processes and servers, beside the last release
+	local packages
+	mapfile -t packages < <(go list -f '{{.Dir}}' ./... | while read -r dir; do
+		if grep -qs 'testtier\.Processes(' "$dir"/*_test.go; then echo ".${dir#"$PWD"}"; fi
+	done)
+	((${#packages[@]} > 0))
+	run env PEERCACHE_TEST=processes go test -vet=off "${packages[@]}"
+}
+
+stage_race() { ## the quick tests of every package of the root module under the race detector; with -full, the slow ones too
+	if $full; then
+		run env PEERCACHE_TEST=processes make race SHORT=
+	else
+		run env PEERCACHE_TEST=processes make race
+	fi
+}
+
+stage_modules() { ## the modules beside the root, with real servers, under the race detector
+	run env PEERCACHE_TEST=processes make modules
+}
+
+stage_api() { ## compare the API with that of the last release; with -full, of each
+	local releases release number commit
+	mapfile -t releases < <(sed -n '/^v0\.1\.0 /,$p' .ci/released)
+	if ! $full; then
+		releases=("${releases[-1]}")
+	fi
+	for release in "${releases[@]}"; do
+		read -r number commit <<<"$release"
+		if git cat-file -e "$commit^{commit}" 2>/dev/null; then
+			run make api RELEASED="$number"
+		else
+			not_tested "the API of $number and a rollout from it, because this clone lacks it: run git fetch --unshallow"
+		fi
+	done
+}
+
+stage_examples() { ## run each program in examples
+	local dir
+	for dir in examples/*/; do
+		example "$(basename "$dir")"
+	done
+}
+
+example() {
+	case $1 in
+	local) run go run ./examples/local ;;
+	cluster)
+		run go run ./examples/cluster | tee "$tmp/cluster"
+		if grep -q '^  unclear ' "$tmp/cluster"; then
+			not_tested 'a step of examples/cluster, because this machine stalled a process'
+		fi
+		;;
+	hello)
+		# Ends with SIGINT. Its port is free in a fresh container.
+		run go build -o "$tmp/hello" ./examples/hello
+		run timeout --preserve-status --kill-after=10 --signal=INT 2 "$tmp/hello" -web 127.0.0.1:18080 -gossip 127.0.0.1:17946
+		;;
+	files)
+		# The same.
+		run go build -o "$tmp/files" ./examples/files
+		run timeout --preserve-status --kill-after=10 --signal=INT 2 "$tmp/files" -dir docs -web 127.0.0.1:18080 -peers 127.0.0.1:17947 -gossip 127.0.0.1:17946
+		;;
+	testing)
+		# Serves until SIGINT. Its exit status says whether it stopped cleanly.
+		run go build -o "$tmp/testing" ./examples/testing
+		run timeout --preserve-status --kill-after=10 --signal=INT 2 "$tmp/testing" -addr 127.0.0.1:0
+		;;
+	service)
+		# The same with SIGTERM. Its tests start three processes.
+		(cd examples/service && run in_workspace go build -o "$tmp/service" .)
+		run env PEERCACHE_SECRET=0123456789abcdef timeout --preserve-status --kill-after=15 2 "$tmp/service" -addr 127.0.0.1:0 -gossip 127.0.0.1:0
+		;;
+	postgres)
+		if postgresql; then
+			(cd examples/postgres && run in_workspace env -u PGHOST go run .)
+		fi
+		;;
+	*)
+		echo "add the command for examples/$1 to .ci/stages.bash"
+		return 1
+		;;
+	esac
+}
+
+stage_format() { ## gofmt
+	echo '$ gofmt -l .'
+	gofmt -l . | tee "$tmp/gofmt"
+	[[ ! -s $tmp/gofmt ]]
+}
+
+stage_tidy() { ## check that go.mod and go.sum of each module are tidy
+	local file
+	for file in $(git ls-files '*go.mod'); do
+		run go -C "$(dirname "$file")" mod tidy -diff
+	done
+}
+
+stage_vet() { ## go vet on the root module; lint does the same for the others
+	run go vet ./...
+}
+
+stage_lint() { ## golangci-lint on the code and the tests of each module
+	run make lint
+}
+
+stage_vuln() { ## look for known vulnerabilities
+	if run make vuln 2>&1 | tee "$tmp/vuln"; then
+		return
+	fi
+	grep -q 'fetching vulnerabilities' "$tmp/vuln" # any other fault fails the stage
+	not_tested 'known vulnerabilities, because vuln.go.dev cannot be reached'
+}
+
+stage_long_modules() { ## only with -full: the longer forms of the tests of the modules, and all releases
+	local module
+	for module in blob/s3 discovery/consul discovery/etcd examples/service/deploy invalidation/postgres telemetry/peercacheprom; do
+		run in_workspace env PEERCACHE_TEST=full go -C "$module" test -vet=off -timeout 20m ./...
+	done
+}
+
+stage_servers() { ## only with -full: a recent etcd, and the oldest and the newest supported PostgreSQL
+	recent_etcd
+	other_postgresql 14
+	other_postgresql 18
+}
+
+# recent_etcd builds that server, because packaged ones are years older. It uses a
+# copy of go.mod, so that the module does not depend on the server.
+recent_etcd() (
+	local server=go.etcd.io/etcd/server/v3 version
+	cd discovery/etcd
+	version=$(go list -m -f '{{.Version}}' go.etcd.io/etcd/client/v3)
+	mkdir "$tmp/etcd"
+	cp go.mod go.sum "$tmp/etcd"
+	run go get -modfile="$tmp/etcd/go.mod" "$server@$version"
+	run go build -modfile="$tmp/etcd/go.mod" -o "$tmp/etcd/etcd" "$server"
+	PATH=$tmp/etcd:$PATH
+	run in_workspace env PEERCACHE_TEST=full go test -vet=off -count=1 ./...
+)
+
+# other_postgresql tests with a release of PostgreSQL from conda-forge. As root, it
+# needs the user that Debian's package creates.
+other_postgresql() {
+	if postgresql && command -v micromamba >/dev/null &&
+		run env CONDA_PKGS_DIRS="$tmp/conda-packages" MAMBA_REGISTER_ENVS=false \
+			micromamba create -qy -p "$tmp/postgresql$1" --override-channels -c conda-forge "postgresql=$1"; then
+		PATH=$tmp/postgresql$1/bin:$PATH run in_workspace env PEERCACHE_TEST=processes go -C invalidation/postgres test -vet=off -count=1 .
+	else
+		not_tested "PostgreSQL $1, because micromamba is not there or could not install it"
+	fi
+}
+
+stage_newer_go() { ## only with -full: go test ./... with the newer supported Go
+	run make test-newer
+}
+
+stage_bits32() { ## only with -full: hashes, messages and the LRU on 32 bits
+	run env GOARCH=386 go test -vet=off -c -o "$tmp/lru386" ./lru
+	if "$tmp/lru386" -test.run='^$' >/dev/null; then
+		run env GOARCH=386 go test -vet=off ./consistenthash ./internal/wire ./lru
+	else
+		not_tested 'anything on 32 bits, because this machine runs no such programs'
+	fi
+}
+
+stage_bench() { ## only with -full: the tests of the benchmarks, and a short run of each
+	cd bench
+	run in_workspace go test -vet=off -p 1 ./...
+	run in_workspace go run ./hitratio -synthetic -limit 20000
+	local benchmark
+	for benchmark in store peers service deploys; do
+		run in_workspace go run "./$benchmark" -short
+	done
+	run in_workspace go run ./files -mib 32 -rounds 1 -turn 200ms
+}
+
+stage_install() { ## only with -full: install the modules at main and from a release, and run the README's program
+	run .ci/release-test | tee "$tmp/release"
+	grep '^!!! ' "$tmp/release" >>"$tmp/skipped" || true
+}
+
+stage_platforms() { ## only with -full: go vet for Windows on 32 bits, and for macOS on ARM
+	local unoptimized='-gcflags=all=-N -l -dwarf=false' # this code never runs
+	run env GOOS=windows GOARCH=386 go vet "$unoptimized" ./...
+	run env GOOS=darwin GOARCH=arm64 go vet "$unoptimized" ./...
+}
+
+stage_realtypes() { ## only with -full: test and lint with the types of pgx, GORM, ent, Kubernetes and others
+	run make realtypes
+}
+
+# in_workspace runs a command with the workspace of all modules, so that it does not compile the library again: see the Makefile.
+in_workspace() { GOWORK=$(make -s --no-print-directory -C "$top" workspace) "$@"; }
+top=$PWD
