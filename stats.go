@@ -30,7 +30,7 @@ type Stats struct {
 	Overloads     int64         // keys refused because the wait for MaxLoads or the Limiter was too long, or earlier loads of the key hang
 	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized or is over 16 MiB
 	PeerGets      int64         // keys requested from peers
-	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused
+	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused; not those of a peer whose loads keep failing
 	Served        int64         // keys that peers requested from this process
 
 	HandoffHits       int64 // loads avoided because a previous owner had the entry in memory
@@ -54,6 +54,12 @@ type Stats struct {
 	RunningLoads int64 // calls of the loader that are running now, including those that wait for a nested Get
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
 	MaxLoads     int64 // Options.MaxLoads or its default; math.MaxInt32 if there is no limit
+
+	// LoadsFailingFor is how long the loader has kept failing in this process. It counts from the fifth different key in a row
+	// that has failed, and is 0 again after a load has succeeded, or when none has failed for a minute. Meanwhile, peers whose
+	// loads work load the keys of this process. So if it is 0 in the peers and their loads succeed, this process is broken, and
+	// not the origin. It is always 0 in a cache without a loader.
+	LoadsFailingFor time.Duration
 
 	LoadDurations  Histogram // durations of the LoadCalls
 	FetchDurations Histogram // durations of about one in 16 requests for values to peers, including any load at the peer
@@ -81,7 +87,7 @@ func statsOf(s engine.Stats, v verify.Stats) Stats {
 		StaleRejected: s.StaleRejected, Superseded: s.Superseded, LateInvalidations: s.LateInvalidations,
 		Verified: v.Verified, Mismatches: v.Mismatches, Unstable: v.Unstable,
 		Evictions: s.Evictions, Expirations: s.Expirations, Entries: s.Entries, Bytes: s.Bytes, MaxBytes: s.MaxBytes,
-		RunningLoads: s.RunningLoads, QueuedLoads: s.QueuedLoads, MaxLoads: s.MaxLoads,
+		RunningLoads: s.RunningLoads, QueuedLoads: s.QueuedLoads, MaxLoads: s.MaxLoads, LoadsFailingFor: s.LoadsFailingFor,
 		LoadDurations: loads, FetchDurations: Histogram(s.FetchDurations),
 	}.withDeprecated()
 }

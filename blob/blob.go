@@ -211,6 +211,7 @@ func addStats(s *peercache.Stats, o peercache.Stats) {
 	s.MaxBytes += max(o.MaxBytes, 0)
 	s.RunningLoads += o.RunningLoads
 	s.QueuedLoads += o.QueuedLoads
+	s.LoadsFailingFor = max(s.LoadsFailingFor, o.LoadsFailingFor)
 	s.LoadDurations.Sum += o.LoadDurations.Sum
 	for i, n := range o.LoadDurations.Counts {
 		s.LoadDurations.Counts[i] += n

@@ -1,7 +1,7 @@
 // Package cachelog logs what goes wrong in a cache although no caller gets an error. It has the texts of these lines, and decides
 // how often each is written. A mistake in the program is logged once for each cache, because it recurs with each load.
 //
-//	loader.go    failed reloads, and mistakes of the loader
+//	loader.go    failed reloads, loads that keep failing, and mistakes of the loader
 //	losses.go    the parts of values and errors that do not reach other processes as they were
 //	toolarge.go  values that are too large to be cached
 package cachelog
@@ -43,6 +43,8 @@ type Log struct {
 
 	failures     atomic.Int64 // of reloads, since the last line about them
 	failureLines clock.Limiter
+
+	failingLines clock.Limiter // about loads that keep failing
 }
 
 // New returns the log of a cache.

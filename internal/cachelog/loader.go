@@ -20,12 +20,28 @@ func (l *Log) ReloadFailed(key string, err error) {
 }
 
 func (l *Log) logFailure(key string, err error, failures int64) {
-	level, attrs := slog.LevelWarn, []any{"cache", l.cfg.Cache, "err", manyerrors.Clip(wire.ShortenIn(fmt.Sprint(err), key)), "failures", failures}
+	level, attrs := slog.LevelWarn, []any{"cache", l.cfg.Cache, "err", textOf(err, key), "failures", failures}
 	if stack, panicked := l.stackIn(err); panicked {
 		level, attrs = slog.LevelError, append(attrs, "stack", string(stack))
 	}
 	l.cfg.Logger().Log(context.Background(), level, "peercache: a reload has failed, and callers keep getting the cached value: "+
 		"repair the origin or the loader, which gets no values of a caller's context in a reload", attrs...)
+}
+
+// LoadsKeepFailing logs that peers load the keys of this process, once a minute at most. Their callers get no error, so nothing
+// else may show the fault. Like ReloadFailed, it does not wait.
+func (l *Log) LoadsKeepFailing(key string, err error) {
+	if l.failingLines.Allow() {
+		go func() {
+			l.cfg.Logger().Warn("peercache: loads keep failing in this process, so its peers load its keys: "+
+				"if their loads succeed, repair this process's access to the origin, or stop it", "cache", l.cfg.Cache, "err", textOf(err, key))
+		}()
+	}
+}
+
+// textOf returns the text of the error of a key, at a length that suits a log.
+func textOf(err error, key string) string {
+	return manyerrors.Clip(wire.ShortenIn(fmt.Sprint(err), key))
 }
 
 // stackIn returns the stack of the panic that err is or wraps.

@@ -27,7 +27,8 @@ import (
 //  3. A Peek is answered from memory (peek.go, confirm.go). The values of a Set or a Push are stored (receive.go).
 //  4. A Get first waits for invalidations of its keys that the peer has applied and this process has not.
 //  5. Each key of the Get is answered from memory if it is there.
-//  6. Otherwise the key is loaded, if this process is among its owners, and answered when the load ends.
+//  6. Otherwise the key is loaded, if this process is among its owners, and answered when the load ends. A process whose loads
+//     keep failing declines that (failing.go).
 //
 // No request leads to a fetch: a process answers from memory, loads, or replies that it does not own the key. So a request takes
 // one hop, however much the rings of the two processes differ.
@@ -183,7 +184,7 @@ func (s *Session) Get(q *transport.Get, r transport.Reply) {
 	if s.behind { // once it is not, it stays so until the peer requires more
 		s.behind = !s.protocol.Covers(s.horizon)
 	}
-	to := getAnswerer{namedStore: n, cache: c}
+	to := getAnswerer{namedStore: n, cache: c, declinesLoads: c.loader.failures.isFailing() && !q.Insists}
 	if q.CanLoad && (n.guest != nil || !n.cfg.HasLoader()) {
 		to.canLoadIn = s.peer.GetUrl()
 	}
@@ -274,6 +275,8 @@ type getAnswerer struct {
 	cache      *Cache
 	withoutTTL bool   // the peer may use the values, but must not store them
 	canLoadIn  string // the URL of the peer, if callers of GetOrLoad wait there for the keys; otherwise ""
+
+	declinesLoads bool // the loads of this process keep failing, and those of the peer do not
 }
 
 // answer answers the keys that are in memory at once, and the others when their loads end.
@@ -377,6 +380,10 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	ttl := e.TTLForPeer(at) // 0 for a stale value: the peer uses it and does not store it
 	switch {
 	case !e.WantsReload(at) || isBusy:
+	case stale && g.declinesLoads && fitsRefusal(&e):
+		// A value that does not fit is reloaded here. If the peer had to wait for a stand-in, an outage would fail its caller.
+		g.store.PostponeReload(key)
+		return g.decline(key, e.Bytes()), nil, nil
 	case stale:
 		// A load and not a fetch: two nodes that take each other for the owner would answer each other's fetches with their
 		// stale values.
@@ -393,6 +400,9 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	return g.answerOf(&e, ttl), nil, newLoad
 }
 
+// fitsRefusal reports whether the value of a stale entry can be a part of an answer with the status OTHER_TYPE.
+func fitsRefusal(e *store.Entry) bool { return e.Bytes() != "" && len(e.Bytes()) <= wire.LargeValue }
+
 // answerAsGuest answers a key from memory. A guest has no loader. So for a key that needs a load it answers OTHER_TYPE, and the peer
 // turns to a stand-in.
 func (g getAnswerer) answerAsGuest(q *transport.Get, key string) (a transport.Answer) {
@@ -404,7 +414,8 @@ func (g getAnswerer) answerAsGuest(q *transport.Get, key string) (a transport.An
 		a.Status = wire.Status_OTHER_TYPE
 	case stale && e.WantsReload(at): // this peer has the value replaced, and other peers get it until then
 		g.store.PostponeReload(key)
-		if a.Status = wire.Status_OTHER_TYPE; len(e.Bytes()) <= wire.LargeValue {
+		a.Status = wire.Status_OTHER_TYPE
+		if fitsRefusal(&e) {
 			a.Value = e.Bytes()
 		}
 	default:
@@ -481,6 +492,9 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 	default:
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil, nil
 	}
+	if g.declinesLoads {
+		return g.decline(key, ""), nil, nil
+	}
 	if isBusy {
 		return transport.Answer{Status: wire.Status_BUSY, Text: "too many requests wait for the loads of cache " + g.cfg.Name}, nil, nil
 	}
@@ -498,6 +512,17 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 		return a, load, load
 	}
 	return a, load, nil
+}
+
+// decline returns the answer that leaves the load of a key to a stand-in, with the key's stale value if it has one. Now and then it
+// starts a probe of the loader. The probe is private, so that no remembered error ends it and no caller gets its error.
+func (g getAnswerer) decline(key, staleValue string) transport.Answer {
+	if wantsProbe := g.cache.loader.failures.noteDeclined(); wantsProbe {
+		if probe, isNew, _ := g.store.Join(key, store.How{Source: store.Load, Private: true, ForPeer: true}); isNew {
+			g.cache.loader.start(context.Background(), []*store.Call{probe})
+		}
+	}
+	return transport.Answer{Status: wire.Status_OTHER_TYPE, Text: "its loads keep failing", Value: staleValue}
 }
 
 // runLoads runs the new loads of a request, together with those of the other requests of its group. They go the way of every load:

@@ -206,6 +206,7 @@ func (c *Cache) Stats() Stats {
 	s.MaxBytes, s.Entries, s.Bytes = c.guests.usage()
 	running, queued, _ := c.loader.admission.Busy()
 	s.RunningLoads, s.QueuedLoads = int64(running), int64(queued)
+	s.LoadsFailingFor = c.loader.failures.failingFor()
 	return s
 }
 

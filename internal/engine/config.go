@@ -68,6 +68,10 @@ type LoaderLog interface {
 	// ReloadFailed is told of the error of a load or a fetch that was to replace an entry. It neither waits nor runs the user's code.
 	ReloadFailed(key string, err error)
 
+	// LoadsKeepFailing is told of the error of a load in a process whose keys its peers load: see failing.go. It neither waits
+	// nor runs the user's code.
+	LoadsKeepFailing(key string, err error)
+
 	// TookFromContext is told of a value that the loader has found in its caller's context. It runs on the loader's goroutine.
 	TookFromContext(value any)
 }

@@ -16,6 +16,7 @@
 //	confirm.go      asks owners whether the local copies that are in use still have the right value
 //	hedge.go        asks a replica if the owner is slow
 //	load.go         calls the user's loader, within the limits of package admission
+//	failing.go      lets peers load the keys of a process whose loads keep failing
 //	latest.go       remembers how the last calls of the loader have ended, for the status page
 //	noloader.go     ends the misses of a cache that has no loader
 //	atcall.go       GetOrLoad: the function of one caller loads the key for all. It lists the other files of that part

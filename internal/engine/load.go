@@ -24,6 +24,7 @@ type loader struct {
 	admission *admission.Controller
 	shortTTL  shortTTL // of a batch loader
 	latest    latestCalls
+	failures  failureStreak
 	atCall    loadsAtCall // stays unused in a cache with a loader
 }
 
@@ -103,6 +104,9 @@ func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
 			admission.LoadsPerKey, l.cfg.LoadTimeout, l.cfg.Name, context.DeadlineExceeded)
 	}
 	l.latest.noteRefusal()
+	if len(loads) > 0 {
+		l.failures.noteRefusal(l.Hash(loads[0].Key()))
+	}
 	for _, load := range loads {
 		callOf(load).End(&store.Result{Err: err, Counter: &l.counters.mine().overloads})
 	}
@@ -132,7 +136,7 @@ func (l *loader) run(b *admission.Batch) {
 			results = l.resultsOfPanic(recover(), b)
 		}
 		if inTime { // otherwise timeOut has noted the call
-			l.latest.add(endedCall{start, end, c.counted(), c.countedFailures(results)})
+			l.noteCall(c, endedCall{start, end, c.counted(), c.countedFailures(results)}, results[0].Failure())
 		}
 		for i := range results {
 			l.end(c, i, &results[i])
@@ -183,12 +187,28 @@ func (l *loader) call(c *loaderCall, keys []string, start int64) (results []stor
 func (l *loader) timeOut(c *loaderCall) {
 	l.admission.Overdue(c.batch) // first: the callers may try again at once
 	now := clock.Now()
-	l.latest.add(endedCall{now - int64(l.cfg.LoadTimeout), now, c.counted(), c.counted()})
 	err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", l.cfg.LoadTimeout, context.DeadlineExceeded)
+	l.noteCall(c, endedCall{now - int64(l.cfg.LoadTimeout), now, c.counted(), c.counted()}, err)
 	for i := range c.batch.Len() {
 		r := store.Result{Err: err}
 		l.rememberFailure(&r)
 		l.end(c, i, &r)
+	}
+}
+
+// noteCall notes how a call of the loader has ended. err is the failure of its first key, if any.
+func (l *loader) noteCall(c *loaderCall, call endedCall, err error) {
+	l.latest.add(call)
+	switch {
+	case call.keys == 0: // it has only verified
+	case call.failed < call.keys:
+		l.failures.noteSuccess()
+	default:
+		key := c.batch.Load(0).Key()
+		hasHung := time.Duration(call.end-call.start) >= l.cfg.LoadTimeout/2 // the loader may have a shorter timeout of its own
+		if l.failures.noteFailure(l.Hash(key), hasHung) && l.cfg.Log != nil {
+			l.cfg.Log.LoadsKeepFailing(key, err)
+		}
 	}
 }
 

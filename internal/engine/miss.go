@@ -20,7 +20,8 @@ import (
 //     or a copy that has outlived CopyTTL (confirm.go).
 //  2. Otherwise the caller joins the key's in-flight call, or starts one, and waits for it. The call is a fetch if another
 //     process owns the key, and a load if this one does.
-//  3. A fetch asks the owners of the key in order, two at most. An owner that is unreachable, silent or refuses is passed over.
+//  3. A fetch asks the owners of the key in order, two at most. An owner that is unreachable, silent or refuses is passed over,
+//     and so is one whose loads keep failing (failing.go).
 //     If this process is the next owner, or if none is left, the fetch goes on as a load. In the second case the value is kept
 //     only as a copy, for CopyTTL.
 //  4. For a minute after a change of the ring, a load first asks the previous owners for the entry in their memory.
@@ -428,7 +429,7 @@ func (m *missPath) admit(peer string, admitted map[string]bool) bool {
 }
 
 // ownerFailed prepares the next step of a route whose request has ended without an answer to it. err is that of the request,
-// and may be nil. isUnable says that the peer works, but has no such cache or another type of values in it.
+// and may be nil. isUnable says that the peer works, but has no such cache, another type of values in it, or a loader that keeps failing.
 func (m *missPath) ownerFailed(r *route, err error, isUnable bool) {
 	r.call.Retain()
 	if r.detour == nil && errors.Is(err, ErrLeft) {
@@ -450,7 +451,7 @@ func (m *missPath) ownerFailed(r *route, err error, isUnable bool) {
 }
 
 // turnToStandIn makes a route go on from a process that cannot load the key, because it runs a version of the program with
-// another type of values or without this cache. The key is then loaded by a stand-in: the first process in the order of all the
+// another type of values or without this cache, or because its loads keep failing. The key is then loaded by a stand-in: the first process in the order of all the
 // key's owners that can load it. So all processes of this version find the same one.
 func (m *missPath) turnToStandIn(r *route) { r.detour.turnToStandIn(m.Hash(r.key())) }
 

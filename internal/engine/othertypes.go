@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// unableTime is how long a process remembers that a peer has another type, from its last such answer
+	// unableTime is how long a process remembers that a peer has another type or is failing, from its last such answer
 	// on. If the peer is replaced, gossip says so earlier, and SetPeers does not.
 	unableTime = 30 * time.Second
 
@@ -19,8 +19,8 @@ const (
 	noCacheTime = time.Second
 )
 
-// unablePeers are the peers that cannot load the keys of a cache: they have another type of values in it, or no such
-// cache. The zero value is ready.
+// unablePeers are the peers that cannot load the keys of a cache: they have another type of values in it, no such
+// cache, or a loader that keeps failing. The zero value is ready.
 type unablePeers struct {
 	mu    sync.Mutex       // guards until
 	until map[string]int64 // by URL

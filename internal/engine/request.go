@@ -34,6 +34,8 @@ type request struct {
 	group   *requestGroup // nil unless the request is one of several for a long GetMany
 	endSpan func(error)   // nil if nothing is traced
 
+	isDeclined bool // the peer works, but has left keys to a stand-in because its loads keep failing
+
 	// Of a request for a single key, which so needs no other memory. The answer is kept until End: once the fetch has ended,
 	// its caller may recycle the request.
 	single struct {
@@ -69,6 +71,7 @@ func (q *request) Reset() { *q = request{} }
 // prepare fills in a request that has its routes, and room for their keys.
 func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 	q.path, q.peer, q.StandIn, q.CanLoad = m, to.peer, to.asStandIn, to.canLoad
+	q.Insists = m.loader.failures.isFailing()
 	q.Cache, q.Fingerprint, q.Context, q.Asker = m.cfg.Name, m.cfg.Fingerprint, ctx, q
 	q.Timeout, q.Patience = m.cfg.fetchTimeout(len(q.routes)), patienceForPeer(q.routes[0].call)
 	for i := range q.routes {
@@ -148,7 +151,9 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 	}
 	isUnable := a.Status == wire.Status_OTHER_TYPE
 	if isUnable {
-		if m.unable.add(q.peer, unableTime); a.Value != "" { // a stale value, which the peer cannot replace
+		q.isDeclined = a.Text != "" // a process with another type of values sends none
+		m.unable.add(q.peer, unableTime)
+		if a.Value != "" { // a stale value, which the peer cannot replace
 			a.Status = wire.Status_OK
 		}
 	}
@@ -204,7 +209,9 @@ func (q *request) unanswered(err error) (routes []route) {
 			routes = append(routes, r)
 			continue
 		}
-		m.counters.mine().peerErrors.Add(1)
+		if err != nil || !q.isDeclined {
+			m.counters.mine().peerErrors.Add(1)
+		}
 		if errors.Is(err, transport.ErrOverdue) {
 			r.call.End(&store.Result{Peer: peer, Err: m.cfg.Errors.Peer(peer, r.call.Key(), context.DeadlineExceeded)})
 			continue

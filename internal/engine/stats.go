@@ -18,6 +18,7 @@ type Stats struct {
 	StaleRejected, LateInvalidations            int64
 	Entries, Bytes, MaxBytes                    int64
 	RunningLoads, QueuedLoads, MaxLoads         int64
+	LoadsFailingFor                             time.Duration
 	LoadDurations, FetchDurations               Histogram
 }
 

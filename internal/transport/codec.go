@@ -49,7 +49,7 @@ func sizeField(n int) int { return 1 + protowire.SizeBytes(n) }
 // appendGet appends the frame of the request that a query makes.
 func appendGet(dst []byte, id uint64, q *Query) []byte {
 	version := q.Extras.onlyVersion()
-	if q.Extras != nil && version == nil || q.StandIn { // for loaders, if it is traced, during a deploy, with a ticket or a group
+	if q.Extras != nil && version == nil || q.StandIn || q.Insists { // for loaders, if it is traced, during a deploy or an outage, with a ticket or a group
 		req := q.request()
 		req.Id = id
 		frame, err := wire.AppendFrame(dst, req)

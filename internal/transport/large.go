@@ -60,6 +60,7 @@ func (q *Query) newLargeQuery(p *peer, i int, ticket string) *largeQuery {
 		Fingerprint: q.Fingerprint,
 		Keys:        q.Keys[i : i+1],
 		StandIn:     q.StandIn,
+		Insists:     q.Insists,
 		CanLoad:     q.CanLoad,
 		Timeout:     q.Timeout,
 		Context:     q.Context,

@@ -29,6 +29,7 @@ type Query struct {
 	Asker   Asker
 	Keys    []string
 	StandIn bool // the peer loads the keys also if it does not own them
+	Insists bool // the peer loads the keys also if its loads keep failing
 	CanLoad bool // callers of GetOrLoad wait for the keys: see wire.Get
 	Reads   bool // the caller will call Receive
 
@@ -107,7 +108,7 @@ func (q *Query) begin() {
 // request returns the query as a message.
 func (q *Query) request() *wire.Request {
 	x := cmp.Or(q.Extras, new(Extras))
-	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: x.MinVersions, Within: x.Within, StandIn: q.StandIn}
+	get := &wire.Get{Keys: make([][]byte, len(q.Keys)), MinVersions: x.MinVersions, Within: x.Within, StandIn: q.StandIn, Insists: q.Insists}
 	get.Ticket, get.Group, get.GroupSize = wire.Bytes(x.ticket), x.Group.ID, uint32(x.Group.Size)
 	get.PatienceMs, get.CanLoad, get.LoadAttempt = q.patienceMs(), q.CanLoad, x.LoadAttempt
 	for i, key := range q.Keys {

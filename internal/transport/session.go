@@ -69,6 +69,7 @@ type Get struct {
 	Stale       bool               // then also with stale values
 	Within      []uint64           // the loads that wait for the values: see wire.Get
 	StandIn     bool               // load the keys also if this node does not own them
+	Insists     bool               // load the keys also if the loads of this node keep failing
 	CanLoad     bool               // callers of GetOrLoad wait for the keys in the peer
 	LoadAttempt uint64             // not 0 if the peer asks back: see wire.Get
 	Patience    time.Duration      // of the caller; 0 from releases up to v0.4.0
@@ -129,6 +130,7 @@ func serve(s Session, req *wire.Request, r Reply) {
 			Stale:       get.GetStale(),
 			Within:      get.GetWithin(),
 			StandIn:     get.GetStandIn(),
+			Insists:     get.GetInsists(),
 			CanLoad:     get.GetCanLoad(),
 			LoadAttempt: get.GetLoadAttempt(),
 			Patience:    wire.Duration(get.GetPatienceMs()),

@@ -38,3 +38,6 @@ package wire
 //   - Get.patience_ms and Callers;
 //   - Set.stand_in, Entry.from_set and Answer.from_set;
 //   - for GetOrLoad: Get.can_load, Get.load_attempt, Answer.more_callers, and the statuses NOT_LOADED, NOT_SHARED and KEY_HANGS.
+//
+// This code adds:
+//   - Get.insists, and the answer OTHER_TYPE with a text from a process whose loads keep failing.

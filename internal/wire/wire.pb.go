@@ -52,11 +52,13 @@ const (
 	Status_CLOSED        Status = 14 // the cache was closed while it worked on the key
 	Status_UNREACHABLE   Status = 15 // the asker does not answer at its URL
 	Status_LARGE         Status = 16 // ask for the value again, on a connection for large ones; the answer's value, if any, is a ticket for it
-	Status_OTHER_TYPE    Status = 17 // this node's cache has values of another type, so that it cannot load the key; with a value: that is stale
-	Status_FORBIDDEN     Status = 18 // this node serves no clients, because it has no secret and no TLS, and is not Insecure
-	Status_NOT_LOADED    Status = 19 // to a Get with can_load or load_attempt: no caller of GetOrLoad has run its function to the end
-	Status_NOT_SHARED    Status = 20 // to the same: functions have run, and have failed or returned what the cache must not store
-	Status_KEY_HANGS     Status = 21 // to a Get with load_attempt: no function has run, because earlier ones of the key still run after LoadTimeout
+	// This node cannot load the key, so a stand-in has to; with a value: that is stale. Without a text, the node's cache has values
+	// of another type. With a text, its loads keep failing: see Get.insists. Releases up to v0.5.0 read no text here.
+	Status_OTHER_TYPE Status = 17
+	Status_FORBIDDEN  Status = 18 // this node serves no clients, because it has no secret and no TLS, and is not Insecure
+	Status_NOT_LOADED Status = 19 // to a Get with can_load or load_attempt: no caller of GetOrLoad has run its function to the end
+	Status_NOT_SHARED Status = 20 // to the same: functions have run, and have failed or returned what the cache must not store
+	Status_KEY_HANGS  Status = 21 // to a Get with load_attempt: no function has run, because earlier ones of the key still run after LoadTimeout
 )
 
 // Enum value maps for Status.
@@ -901,7 +903,10 @@ type Get struct {
 	LoadAttempt uint64 `protobuf:"fixed64,16,opt,name=load_attempt,json=loadAttempt,proto3" json:"load_attempt,omitempty"`
 	// How long the caller will wait at most: at least 1, and an hour if it has no deadline or a later one. It only decides the order
 	// of queued loads. A sender that sets it also sends Callers. Releases up to v0.4.0 neither set nor read it.
-	PatienceMs    uint64 `protobuf:"varint,7,opt,name=patience_ms,json=patienceMs,proto3" json:"patience_ms,omitempty"`
+	PatienceMs uint64 `protobuf:"varint,7,opt,name=patience_ms,json=patienceMs,proto3" json:"patience_ms,omitempty"`
+	// The sender's own loads keep failing. So the receiver loads the keys even if its loads fail too, and does not answer OTHER_TYPE
+	// for that. Releases up to v0.5.0 neither set nor read it, and always load.
+	Insists       bool `protobuf:"varint,31,opt,name=insists,proto3" json:"insists,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1018,6 +1023,13 @@ func (x *Get) GetPatienceMs() uint64 {
 		return x.PatienceMs
 	}
 	return 0
+}
+
+func (x *Get) GetInsists() bool {
+	if x != nil {
+		return x.Insists
+	}
+	return false
 }
 
 // A Callers tells an owner what has become of the callers of Gets that it has not answered yet. The owner counts a Get as one caller
@@ -2930,7 +2942,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x06Detail\x12\x18\n" +
 	"\askipped\x18\x01 \x03(\x06R\askipped\x12\x1a\n" +
 	"\babridged\x18\x02 \x01(\bR\babridged\x12\x12\n" +
-	"\x04rest\x18\x03 \x01(\x06R\x04rest\"\xf1\x02\n" +
+	"\x04rest\x18\x03 \x01(\x06R\x04rest\"\x8b\x03\n" +
 	"\x03Get\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12@\n" +
 	"\fmin_versions\x18\x02 \x03(\v2\x1d.peercache.wire.v1.MinVersionR\vminVersions\x12\x1f\n" +
@@ -2946,7 +2958,8 @@ const file_wire_proto_rawDesc = "" +
 	"\bcan_load\x18\x0f \x01(\bR\acanLoad\x12!\n" +
 	"\fload_attempt\x18\x10 \x01(\x06R\vloadAttempt\x12\x1f\n" +
 	"\vpatience_ms\x18\a \x01(\x04R\n" +
-	"patienceMs\">\n" +
+	"patienceMs\x12\x18\n" +
+	"\ainsists\x18\x1f \x01(\bR\ainsists\">\n" +
 	"\aCallers\x123\n" +
 	"\x04keys\x18\x01 \x03(\v2\x1f.peercache.wire.v1.CallersOfKeyR\x04keys\"s\n" +
 	"\fCallersOfKey\x12\x10\n" +
