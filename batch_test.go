@@ -13,6 +13,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestKeyErrorsReachOnlyTheirKeys(t *testing.T) {
@@ -87,6 +88,7 @@ func TestMaxBatchBoundsEveryCall(t *testing.T) {
 }
 
 func TestErrorOfManyKeysStaysShort(t *testing.T) {
+	testtier.Slow(t)
 	down := errors.New("down")
 	keys, errs := make([]string, 20_000), make(peercache.KeyErrors[string])
 	for i := range keys {

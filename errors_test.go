@@ -14,6 +14,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 var (
@@ -76,6 +77,7 @@ func wantIdentities(t *testing.T, where string, c *peercache.Cache[int]) {
 }
 
 func TestErrorsAreTheSameAtEveryNode(t *testing.T) {
+	testtier.Slow(t)
 	for _, remembered := range []time.Duration{0, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			var answers atomic.Int32

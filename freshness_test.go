@@ -11,10 +11,12 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The recipe of ExampleCache_Remove_dependent, while all processes read.
 func TestDependentCacheIsRemovedAfterSource(t *testing.T) {
+	testtier.Slow(t)
 	for _, lag := range []time.Duration{0, 50 * time.Millisecond} {
 		if n := stalePages(t, trial{lag: lag}) + stalePages(t, trial{lag: lag, loadsAtOnce: true}); n > 0 {
 			t.Errorf("lag %v: %d stale pages after the recipe", lag, n)

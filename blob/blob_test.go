@@ -22,6 +22,7 @@ import (
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/tables"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestMain(m *testing.M) {
@@ -188,6 +189,7 @@ func wantFile(t *testing.T, c *blob.Cache, name string, want []byte) {
 }
 
 func TestClusterReadsEachChunkOnce(t *testing.T) {
+	testtier.Slow(t)
 	inCluster(t, func(t *testing.T, o *origin, caches []*blob.Cache) {
 		o.delay = 20 * time.Millisecond
 		want := o.put("f", 11*mib+5)
@@ -300,6 +302,7 @@ func TestVersionExpiresAndChunksStay(t *testing.T) {
 }
 
 func TestFailedReadIsAnErrorAndNotCached(t *testing.T) {
+	testtier.Slow(t)
 	inCluster(t, func(t *testing.T, o *origin, caches []*blob.Cache) {
 		for name, fault := range map[string]func(data []byte) io.Reader{
 			"short":   func(data []byte) io.Reader { return bytes.NewReader(data[1:]) },

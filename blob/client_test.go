@@ -11,9 +11,11 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestRemoveOfClientDropsChunksWithOneInvalidation(t *testing.T) {
+	testtier.Slow(t)
 	for name, opts := range map[string]blob.Options{"shared": {}, "replicas": {Replicas: 1}, "local": {Local: true}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func headerOf(pairs ...string) http.Header {
@@ -217,6 +218,7 @@ func TestVersionThatIsTooLongIsLoggedAndBadNameIsNot(t *testing.T) {
 }
 
 func TestFileThatChangedBeforeRequestIsServedAnew(t *testing.T) {
+	testtier.Slow(t)
 	const size = 3000 // 30 chunks: more than a request looks up
 	for name, cached := range map[string][]string{
 		"nothing": nil, "the start": {"0-99"}, "the end": {"2900-"}, "both ends": {"0-299", "2900-"}, "all but a late chunk": {"0-2799", "2900-"},

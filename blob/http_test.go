@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/blob"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A web is an HTTP origin without sockets, for bubbles.
@@ -238,6 +239,7 @@ func TestOnlyUnreservedBytesOfNameAreNotEscaped(t *testing.T) {
 }
 
 func TestErrorsHideTheQuery(t *testing.T) {
+	testtier.Slow(t)
 	c := serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	if _, err := c.Open(t.Context(), "f"); err == nil || strings.Contains(err.Error(), "hidden") {
 		t.Errorf("Open() = %v, want an error without the signature", err)

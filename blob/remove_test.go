@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestRemovalsDropVersionsAndChunksEverywhere(t *testing.T) {
@@ -101,6 +102,7 @@ func (r firstRelease) remove(ctx context.Context, name string) error {
 }
 
 func TestFirstReleaseSharesRemovalsAndNoChunks(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		cluster, o := cachetest.NewCluster(t, 4), newOrigin()
 		var old []firstRelease

@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // entryOfV030 is the type of the values at v0.3.0.
@@ -94,6 +95,7 @@ func clusterWithClient(t *testing.T, n int) (*cachetest.Cluster, *peercache.Clie
 }
 
 func TestReleaseV030SharesRemovalsAndNoValues(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const files, size, requestsPerFile = 6, 500, 6
 		var edition, requests atomic.Int64 // all editions have the same size and time

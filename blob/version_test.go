@@ -21,6 +21,7 @@ import (
 
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // fixedTimes are given to all files of an image.
@@ -29,6 +30,7 @@ var fixedTimes = map[string]time.Time{
 }
 
 func TestEachProcessServesItsOwnImage(t *testing.T) {
+	testtier.Slow(t)
 	for builder, fixed := range fixedTimes {
 		t.Run(builder, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -217,6 +219,7 @@ func TestChunksOfCertainVersionAreNotReadAgain(t *testing.T) {
 }
 
 func TestMirrorsThatDifferAreNamedAndCauseFewRemoves(t *testing.T) {
+	testtier.Slow(t)
 	for name, pick := range map[string]func(node, request int) int{
 		"in turns":           func(_, request int) int { return request % 2 },
 		"at random":          func(_, request int) int { return rand.New(rand.NewPCG(1, uint64(request))).IntN(2) },

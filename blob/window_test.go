@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/blob"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func liveHeap() int64 {
@@ -52,6 +53,7 @@ func downloadPaced(t *testing.T, c *blob.Cache, name string, want []byte, wait f
 }
 
 func TestPausedReadersHoldOneChunkEach(t *testing.T) {
+	testtier.Slow(t)
 	const chunk, readers, cached, slack = 256 << 10, 20, 16, 6 // in chunks
 	for name, read := range map[string]func(t *testing.T, c *blob.Cache, name string, want []byte, pause func()){
 		"Handler": func(t *testing.T, c *blob.Cache, name string, want []byte, pause func()) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 type newClusterFunc func(testing.TB, int, func(int, *peercache.NodeOptions)) *cachetest.Cluster
@@ -44,6 +45,7 @@ func useCaches(t *testing.T, c *cachetest.Cluster, ttl time.Duration) []*peercac
 }
 
 func TestHealthyTestLogsNoWarning(t *testing.T) {
+	testtier.Slow(t)
 	for discovery, newCluster := range map[string]newClusterFunc{"gossip": cachetest.NewClusterWith, "registry": cachetest.NewRegistryCluster} {
 		for name, test := range map[string]func(t *testing.T, c *cachetest.Cluster){
 			"open caches": func(t *testing.T, c *cachetest.Cluster) { useCaches(t, c, time.Minute) },

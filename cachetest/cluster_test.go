@@ -16,6 +16,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // countingLoader returns a loader that counts its calls.
@@ -305,6 +306,7 @@ func TestDelaysOfTwoNodesAddUp(t *testing.T) {
 }
 
 func TestHealMergesPartitionedClusters(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, users, loads := newUsers(t, 5)
 		c.Partition([]int{0, 1}, []int{2})

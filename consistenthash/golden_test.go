@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // All processes of a cluster must compute the values in this file. If a test here fails,
@@ -54,6 +55,7 @@ func TestScoresMatchGoldenValues(t *testing.T) {
 }
 
 func TestTablesMatchGoldenValues(t *testing.T) {
+	testtier.Slow(t)
 	for _, test := range []struct {
 		name   string
 		nodes  []consistenthash.Node

@@ -12,6 +12,7 @@ import (
 
 // Checks that no slot and node would both prefer each other to their current partners.
 func TestMatchingIsStable(t *testing.T) {
+	testtier.Slow(t)
 	extreme := members(700)
 	for i := range extreme {
 		extreme[i].Weight = 1 + i%2*99 // the fair share of half of them is less than two slots
@@ -43,6 +44,7 @@ func TestMatchingIsStable(t *testing.T) {
 }
 
 func TestCapsHoldForExtremeWeights(t *testing.T) {
+	testtier.Slow(t)
 	many := testtier.FullOr(999, 199)
 	for _, test := range []struct {
 		name         string
@@ -61,6 +63,7 @@ func TestCapsHoldForExtremeWeights(t *testing.T) {
 }
 
 func TestSlotsProposeInRankingOrder(t *testing.T) {
+	testtier.Slow(t)
 	nodes := weighted(members(60))
 	fresh := consistenthash.New(nodes[20:])
 	worn := consistenthash.New(nodes)

@@ -74,6 +74,7 @@ func naive(nodes []consistenthash.Node) func(slot, n int) []int {
 }
 
 func TestTableMatchesNaiveImplementation(t *testing.T) {
+	testtier.Slow(t)
 	const seed = 7
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	sets := [][]consistenthash.Node{members(1), members(2), members(70)}

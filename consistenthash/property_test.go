@@ -129,6 +129,7 @@ func full(table *consistenthash.Table) map[string]bool {
 }
 
 func TestWithEqualsNew(t *testing.T) {
+	testtier.Slow(t)
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := nodesGen().Draw(t, "nodes")
 		table := consistenthash.New(nodes)
@@ -201,6 +202,7 @@ func TestOnlyChangesAndCapsMoveSlots(t *testing.T) {
 }
 
 func TestDiffAppliedToOldGivesNew(t *testing.T) {
+	testtier.Slow(t)
 	rapid.Check(t, func(t *rapid.T) {
 		old, table := consistenthash.New(nodesGen().Draw(t, "old")), consistenthash.New(nodesGen().Draw(t, "new"))
 		owner := func(table *consistenthash.Table, slot int) string {

@@ -80,6 +80,7 @@ func TestAnyNodesAreAccepted(t *testing.T) {
 }
 
 func TestWithDoesNotChangeTheOldTable(t *testing.T) {
+	testtier.Slow(t)
 	nodes := members(30)
 	old := consistenthash.New(nodes[1:])
 	old.With(nodes).With(nodes[:12])
@@ -128,6 +129,7 @@ func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
 
 // Owner reads a table of its own, whose width changes after 2, 4, 16 and 256 nodes.
 func TestOwnerIsTheFirstOfTheOwners(t *testing.T) {
+	testtier.Slow(t)
 	for _, n := range []int{1, 2, 3, 4, 5, 16, 17, 256, 257} {
 		table := tableOf(n)
 		var room [1]int
@@ -140,6 +142,7 @@ func TestOwnerIsTheFirstOfTheOwners(t *testing.T) {
 }
 
 func TestSharesFollowWeights(t *testing.T) {
+	testtier.Slow(t)
 	for _, test := range []struct {
 		name   string
 		groups map[int]int // number of nodes, by weight
@@ -197,6 +200,7 @@ func TestBusiestNodeIsNearTheMean(t *testing.T) {
 }
 
 func TestJoinsAndLeavesMoveFewExtraSlots(t *testing.T) {
+	testtier.Slow(t)
 	changes := testtier.FullOr(50, 8)
 	for _, test := range []struct {
 		nodes int

@@ -27,6 +27,7 @@ func (x *index) lookup(hash uint32) map[ref]bool {
 // many are equal; one in ten at the end of the table, so that probes wrap around; and only
 // the lowest and the highest.
 func TestIndexMatchesMap(t *testing.T) {
+	testtier.Slow(t)
 	t.Parallel()
 	seed := testtier.Seed()
 	t.Logf("seed %d", seed)

@@ -69,6 +69,7 @@ func underRace() bool {
 // Measures the heap at the first eviction, and again after twice as many entries as the
 // cache holds.
 func TestHeapMatchesCharges(t *testing.T) {
+	testtier.Slow(t)
 	n := 100_000
 	if testtier.IsFull() && !underRace() { // the race detector needs half a minute for two million entries
 		n = 1_000_000
@@ -166,6 +167,7 @@ func TestRemovedEntriesFreeTheirMemory(t *testing.T) {
 // A node that leaves its cluster asks for the hottest of all its entries. The list must not
 // need as much memory as the cache.
 func TestHottestOfCopiesFewOfManyEntries(t *testing.T) {
+	testtier.Slow(t)
 	const n = 100_000
 	c := lru.New[record](lru.Options[record]{MaxBytes: 1 << 30, Shards: 4})
 	for i := range n {

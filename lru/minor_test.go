@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/lru"
 )
 
@@ -53,6 +54,7 @@ func TestMinorEntriesDisplaceMajorUpToMinorBytes(t *testing.T) {
 }
 
 func TestMinorEntriesOfAllShardsAreEvictedFirst(t *testing.T) {
+	testtier.Slow(t)
 	for _, shards := range []int{1, 2, 64} {
 		c, _ := fillBoth(t, shards)
 		for i := range 120 {

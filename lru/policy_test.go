@@ -85,6 +85,7 @@ func TestScanDoesNotEvictHotEntries(t *testing.T) {
 }
 
 func TestLoopLargerThanTheCacheHits(t *testing.T) {
+	testtier.Slow(t)
 	t.Parallel()
 	for _, times := range testtier.FullOr([]float64{1.05, 1.1, 1.2, 1.5, 2, 4}, []float64{1.05, 1.5, 4}) {
 		c := newSmallCache()
@@ -151,6 +152,7 @@ func leastRecentlyUsed(n int, next func(i int) int) float64 {
 // that, and a small queue of constant size does not: its entries leave before their second
 // use, and the main queue has keys that are no longer in the set.
 func TestMovingSetHitsLikeLRU(t *testing.T) {
+	testtier.Slow(t)
 	t.Parallel()
 	moving := func() func(i int) int {
 		r := rand.New(rand.NewPCG(5, 0))
@@ -185,6 +187,7 @@ func TestPolicyAdaptsToTheLoad(t *testing.T) {
 }
 
 func TestPolicyForgetsUnusedKeys(t *testing.T) {
+	testtier.Slow(t)
 	t.Parallel()
 	r := rand.New(rand.NewPCG(4, 0))
 	c := newSmallCache()

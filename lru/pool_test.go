@@ -74,6 +74,7 @@ func TestOwnBoundHoldsInPool(t *testing.T) {
 }
 
 func TestBusyCacheGetsBytesOfIdleOne(t *testing.T) {
+	testtier.Slow(t)
 	random := testtier.Rand()
 	const keys = poolBytes / 10 * 9 / 256
 	loads := map[string]func(i int) int{
@@ -101,6 +102,7 @@ func TestBusyCacheGetsBytesOfIdleOne(t *testing.T) {
 }
 
 func TestScanTakesLittleFromCacheInUse(t *testing.T) {
+	testtier.Slow(t)
 	random := testtier.Rand()
 	const keys = poolBytes / 4 * 3 / 1024
 	p := lru.NewPool(poolBytes)

@@ -62,6 +62,7 @@ func (l quietLoad) misses(t *testing.T, inPool bool) (misses int) {
 }
 
 func TestQuietCacheMissesLittleMoreThanInOneCache(t *testing.T) {
+	testtier.Slow(t)
 	const hundredth = poolBytes / 100 / quietCharge
 	sizes, periods := []int{1, hundredth}, []time.Duration{5 * time.Second, time.Minute}
 	if testtier.IsFull() {
@@ -89,6 +90,7 @@ func TestQuietCacheMissesLittleMoreThanInOneCache(t *testing.T) {
 
 // There is no cliff behind the hundredth and the minute.
 func TestScanSparesLargerAndRarelyReadCaches(t *testing.T) {
+	testtier.Slow(t)
 	for _, l := range []quietLoad{
 		{keys: poolBytes / 20 / quietCharge, period: time.Minute, caches: 10},
 		{keys: poolBytes / 20 / quietCharge, period: time.Minute, caches: 10, inBurst: true},
@@ -105,6 +107,7 @@ func TestScanSparesLargerAndRarelyReadCaches(t *testing.T) {
 }
 
 func TestSmallCachesLeaveRoomForBusyOne(t *testing.T) {
+	testtier.Slow(t)
 	random := testtier.Rand()
 	const others, charge = 90, 1024
 	for name, tt := range map[string]struct {

@@ -9,9 +9,12 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestAllProcessesPickTheSameOwner(t *testing.T) {
+	testtier.Slow(t)
 	for _, groups := range [][]string{nil, {"g"}, {"h", "g", "i"}} {
 		servers := []*server{newServer(t), newServer(t), newServer(t)}
 		for _, s := range servers {

@@ -90,6 +90,7 @@ func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, re
 
 // The figures of get-set.md.
 func TestCostsOfGetAndSet(t *testing.T) {
+	testtier.Slow(t)
 	for _, processes := range testtier.FullOr([]int{3, 10}, []int{3}) {
 		reads, requests := costsOfMisses(t, processes, false)
 		t.Logf("%d processes, Get and Set: %d reads of the origin, %.1f requests for a miss", processes, reads, requests)

@@ -90,6 +90,7 @@ func TestHealthyClusterPassesEachStep(t *testing.T) {
 }
 
 func TestFillFailsWithoutSharing(t *testing.T) {
+	testtier.Slow(t)
 	d := smallDemo(t, 0)
 	for range d.config.nodes {
 		if _, err := d.cluster.start(t.Context(), nil); err != nil {
@@ -149,6 +150,7 @@ func TestKillFailsIfSurvivorsLoseEntries(t *testing.T) {
 }
 
 func TestBadAnswersFail(t *testing.T) {
+	testtier.Slow(t)
 	for want, spoil := range map[string]func(*origin){
 		"not the origin's page": func(o *origin) { o.edition.Add(1) },
 		"status 502":            func(o *origin) { o.docs = &docs{src: "\x00"} },

@@ -16,6 +16,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A countingStore is the example's slow store. It counts reads, and fails while
@@ -108,6 +109,7 @@ func (d *deployment) owner(t *testing.T) int {
 }
 
 func TestStoreIsReadOnceForAllProcesses(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := deploy(t, 3)
 		var wg sync.WaitGroup
@@ -141,6 +143,7 @@ func TestProfileIsServedAfterItsOwnerFails(t *testing.T) {
 }
 
 func TestProfileIsReloadedAfterItsTTL(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := deploy(t, 3)
 		d.wantProfile(t, 0, "Ada")

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A testLoad is the load of a key.
@@ -158,6 +160,7 @@ func TestNoLoadWaitsLongerThanLoadTimeout(t *testing.T) {
 }
 
 func TestFullQueueRefusesTheOldest(t *testing.T) {
+	testtier.Slow(t)
 	withRig(t, 1, 1, func(r *rig) {
 		for i := range 1 + MaxQueuedKeys {
 			r.submit(fmt.Sprint(i))
@@ -176,6 +179,7 @@ func (r *rig) serve(ends, next string) {
 }
 
 func TestOneLongBatchDoesNotFillTheQueue(t *testing.T) {
+	testtier.Slow(t)
 	withRig(t, 1, 1, func(r *rig) {
 		var keys strings.Builder
 		for i := range 2 * MaxQueuedKeys {

@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestLongKeysFillQueueSooner(t *testing.T) {
+	testtier.Slow(t)
 	withRig(t, 1, 1, func(r *rig) {
 		const kib = 16
 		pad := strings.Repeat("k", kib<<10-4)

@@ -11,6 +11,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/apipb"
 	"google.golang.org/protobuf/types/known/structpb"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func heapOf(v any) int64 { return Measure(v, "").Heap }
@@ -55,6 +57,7 @@ func mapOf[E any](n int, elem func(i int) E) func() map[int]E {
 }
 
 func TestMeasureMatchesTheHeap(t *testing.T) {
+	testtier.Slow(t)
 	for _, n := range []int{0, 1, 8, 9, 15, 100, 1000, 5000} {
 		matchesHeap(t, "map of "+strconv.Itoa(n), mapOf(n, func(int) string { return text(20) }))
 	}

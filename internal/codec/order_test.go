@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 type basketItem struct {
@@ -93,6 +95,7 @@ func TestOpaqueCompareTellsOrderFromContent(t *testing.T) {
 
 // With a trial for each pair of elements, or for each way to a shared part, these would not end.
 func TestCompareEndsForLongListsCyclesAndSharedParts(t *testing.T) {
+	testtier.Slow(t)
 	type node struct {
 		Name     string
 		Parent   *node

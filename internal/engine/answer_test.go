@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -28,6 +29,7 @@ func ask(s *Session, q transport.Get, key string) transport.Answer {
 
 // This bound on the memory for peers holds whatever MaxLoads is.
 func TestWaitingKeysOfPeersAreBounded(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newLoneProcess(t, func(*Config) {})
 		s, load := p.session(p, nil), startCall(t, p.cache, "slow", store.How{Source: store.Load, Own: true})

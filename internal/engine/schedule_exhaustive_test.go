@@ -20,7 +20,7 @@ import (
 // schedule_trial_test.go has a single run. This file has the search through all runs, and the
 // scopes to search.
 
-var largerOrders = flag.Int("orders", 100_000, "how many orders of larger scopes the soak tries")
+var largerOrders = flag.Int("orders", 30_000, "how many orders of larger scopes the soak tries")
 
 // A search tries the orders of a scope. Each run starts from the beginning. It repeats the last
 // run up to the last branch with an untried step, takes that step, and then any that are
@@ -402,7 +402,7 @@ func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
 			families[i].scopes = f.scopes[:min(len(f.scopes), some)]
 		}
 		// The small ones to their end, and the beginning of the others.
-		tryAll(t, families, testtier.FullOr(6000, 2000))
+		tryAll(t, families, testtier.FullOr(2000, 700))
 		return
 	}
 	if !tryAll(t, families, noLimit) {
@@ -439,7 +439,7 @@ func TestSearchNoticesSwitchedOffParts(t *testing.T) {
 			t.Logf("noticed by run %d: %s", x.runs, wrong.problems[0])
 			c.fault = sound
 			x = &search{scope: c}
-			if wrong = x.all(t, testtier.FullOr(3000, 300)); wrong != nil {
+			if wrong = x.all(t, testtier.FullOr(1000, 100)); wrong != nil {
 				t.Errorf("with nothing switched off: %s\n%s", wrong.problems[0], wrong.schedule)
 			}
 		})

@@ -51,6 +51,7 @@ func (c *cluster) split(one, other string) {
 // A peer names an invalidation of a third process that does not exist, in one response to each process.
 // Seconds later, all processes must answer each other, and must notice what they have missed.
 func TestLieOfOnePeerIsForgotten(t *testing.T) {
+	testtier.Slow(t)
 	const liar, other, dead = 2, 1, 4 // by index; their boot IDs are one higher
 	for what := range lies(ID{}) {
 		for whose, boot := range map[string]uint64{"member": other + 1, "member that is away": other + 1, "dead process": dead + 1, "no process": 4711} {

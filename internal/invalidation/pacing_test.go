@@ -34,6 +34,7 @@ func (c *cluster) scripts(n int, work, length time.Duration) float64 {
 }
 
 func TestScriptsBehindLoadBalancerKeepHalfOfTheirRate(t *testing.T) {
+	testtier.Slow(t)
 	const ms = time.Millisecond
 	type mix struct {
 		processes, scripts int
@@ -97,6 +98,7 @@ func (c *cluster) keepWriting(perSecond int) (stop func()) {
 }
 
 func TestIndependentCallersEarnFullRounds(t *testing.T) {
+	testtier.Soak(t)
 	for _, row := range []struct {
 		processes, perSecond int
 		limit                float64
@@ -133,6 +135,7 @@ func TestLoneCallAtRelayCostsNoMoreThanDirectly(t *testing.T) {
 
 // With a list, a killed relay stays a member for a while, and each process's pause grows meanwhile.
 func TestSharingResumesWhenMembersChange(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, all := newClusterOf(t, 9)
 		all[0].isOld.Store(true) // it fails as a relay, but fails no call

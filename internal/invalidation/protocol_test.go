@@ -331,6 +331,7 @@ func TestRecoverySkipsRetiredProcesses(t *testing.T) {
 // A process has died during a Set, whose invalidation is missing everywhere. Not all peers can tell
 // that. When the tombstones of later ones are pruned, the peers must still answer each other.
 func TestGapOfDeadProcessStopsNoAnswers(t *testing.T) {
+	testtier.Slow(t)
 	const dead = 100
 	check := func(t *testing.T, a, b *process, lost bool) {
 		t.Helper()

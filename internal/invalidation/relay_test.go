@@ -73,6 +73,7 @@ func (c *cluster) whileBusy(writers []*process, f func()) {
 }
 
 func TestBusyClusterSharesRequests(t *testing.T) {
+	testtier.Slow(t)
 	for size, limit := range map[int]float64{16: 3, 200: 8} {
 		t.Run(fmt.Sprint(size, " processes"), func(t *testing.T) {
 			if size > 16 {
@@ -93,7 +94,7 @@ func TestBusyClusterSharesRequests(t *testing.T) {
 
 // The same streams of writes, with and without the relay. Run it with -v for the table.
 func TestRelayNeverCostsMoreRequests(t *testing.T) {
-	testtier.Slow(t)
+	testtier.Soak(t)
 	for _, size := range testtier.FullOr([]int{3, 4, 8, 16, 50}, []int{4, 12}) {
 		for _, perSecond := range testtier.FullOr([]int{10, 60, 100, 125, 150, 250, 500, 2000, 5000}, []int{60, 125, 500}) {
 			for _, writers := range []int{1, 2, size} {
@@ -120,6 +121,7 @@ func TestRelayNeverCostsMoreRequests(t *testing.T) {
 }
 
 func TestClusterWithV030PaysNoMoreThanWithoutRelay(t *testing.T) {
+	testtier.Soak(t)
 	const size = 12
 	for name, old := range map[string][]int{"the relay": {0}, "one member": {5}, "half": {1, 3, 5, 7, 9, 11}, "most": {2, 3, 4, 5, 6, 7, 8, 9, 10}} {
 		t.Run(name, func(t *testing.T) {
@@ -138,6 +140,7 @@ func TestClusterWithV030PaysNoMoreThanWithoutRelay(t *testing.T) {
 }
 
 func TestWorkerKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
+	testtier.Slow(t)
 	for _, work := range []time.Duration{0, 100 * time.Microsecond, time.Millisecond, 5 * time.Millisecond, 14 * time.Millisecond, 20 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			c, all := newClusterOf(t, 6)
@@ -193,6 +196,7 @@ func TestCallsThatDoNotSuitRoundGoDirectly(t *testing.T) {
 
 // The relay's requests fail on one link, and the callers' own do not.
 func TestCallerDeliversWhatRelayCannot(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, all := newClusterOf(t, 8)
 		c.split(all[0].url, all[7].url)
@@ -295,6 +299,7 @@ func TestRoundPassesOnBoundedNames(t *testing.T) {
 
 // Their calls overlap, and none follows the return of another at once. So only a trial shows that the rounds hold them back.
 func TestPoolOfWorkersKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
+	testtier.Slow(t)
 	const workers, work, length = 4, 2 * time.Millisecond, 4 * time.Second
 	synctest.Test(t, func(t *testing.T) {
 		c, all := newClusterOf(t, 5)
@@ -322,6 +327,7 @@ func TestPoolOfWorkersKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 
 // The other calls of its process overlap with the worker's, and hide their sequence.
 func TestWorkerKeepsHalfOfItsRateAmongOtherWritesOfItsProcess(t *testing.T) {
+	testtier.Slow(t)
 	const length = 10 * time.Second
 	for _, own := range testtier.FullOr([]int{10, 30, 75, 150}, []int{75}) {
 		for _, work := range testtier.FullOr([]time.Duration{1, 2, 5, 8, 12, 16}, []time.Duration{2, 8}) {
@@ -357,7 +363,7 @@ func TestWorkerKeepsHalfOfItsRateAmongOtherWritesOfItsProcess(t *testing.T) {
 
 // The stream is long enough for several trials in each process. None of them should find workers.
 func TestTrialsCostIndependentCallersFewRequests(t *testing.T) {
-	testtier.Slow(t)
+	testtier.Soak(t)
 	for _, perSecond := range testtier.FullOr([]int{2000, 4000}, []int{2000}) {
 		synctest.Test(t, func(t *testing.T) {
 			c, all := newClusterOf(t, 16)

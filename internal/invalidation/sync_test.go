@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -177,6 +178,7 @@ func TestNewProcessBeginsWherePeerSays(t *testing.T) {
 // process that the other has retired, the other must not drop everything: each would do so
 // every second.
 func TestLogsAgreeOnMoreThanMaxBootsProcesses(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const boots = MaxBoots + 500
 		a, b := newTestLog(), newTestLog()
@@ -219,6 +221,7 @@ func TestLogsAgreeOnMoreThanMaxBootsProcesses(t *testing.T) {
 }
 
 func TestLargestSyncResponseIsAccepted(t *testing.T) {
+	testtier.Slow(t)
 	knows, behind := newLog(1, func(*Invalidation) {}), newLog(2, func(*Invalidation) {})
 	behind.bootstrapAlone()
 	const lost = 5

@@ -82,6 +82,7 @@ func TestStateArrivesDespiteSuspicions(t *testing.T) {
 // memberlist loses a queued message of this process if it replaced the only message in the
 // queue, and two messages of others with the same length follow.
 func TestChangeArrivesThoughMemberlistLosesIt(t *testing.T) {
+	testtier.Slow(t)
 	missed := 0
 	rounds := runs(3, 12, 12)
 	for range rounds {

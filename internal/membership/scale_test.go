@@ -6,11 +6,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Measures the time until a change reaches all of many processes, and its cost. In the soak
 // there are as many as the library is designed for.
 func TestGossipOfManyProcesses(t *testing.T) {
+	testtier.Slow(t)
 	n, storm := runs(12, 30, 200), runs(3, 10, 50)
 	apart := time.Duration(runs(2, 5, 5)) * time.Minute
 	synctest.Test(t, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -63,6 +64,7 @@ func (s scriptedSession) Do(req *wire.Request, r transport.Reply) {
 }
 
 func TestProcessOffTheListIsAwaitedUntilItStopsServing(t *testing.T) {
+	testtier.Slow(t)
 	says := func(status wire.Status) func(*Node, *scriptedPeer) {
 		return func(_ *Node, p *scriptedPeer) { p.response.Status = status }
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 var self = Process{URL: "self", Boot: 100, Token: 101, Named: Active}
@@ -291,6 +292,7 @@ func TestOldestFormerMemberIsForgottenFirst(t *testing.T) {
 
 // Whatever is reported in whatever order, a URL has one member at most, and a view never changes.
 func TestRandomReportsKeepTableConsistent(t *testing.T) {
+	testtier.Slow(t)
 	for seed := range uint64(200) {
 		rng, table := rand.New(rand.NewPCG(seed, 0)), New(self)
 		table.SetSource(Source(seed % 2))

@@ -10,10 +10,13 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Teams approve a dependency by the table in docs/footprint.md, and by its summary in the README.
 func TestPagesListLinkedModulesWithTheirLicences(t *testing.T) {
+	testtier.Slow(t)
 	page := readPage(t, "docs/footprint.md")
 	listed := make(map[string]string)
 	for _, row := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| ([^|]+) \\|").FindAllStringSubmatch(page, -1) {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // What pages show and name has to exist: code, files, headings and lines of the log.
@@ -59,6 +61,7 @@ func TestPagesShowCodeOfTheExamples(t *testing.T) {
 }
 
 func TestLinksOfPagesLeadSomewhere(t *testing.T) {
+	testtier.Slow(t)
 	links := regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	headings := regexp.MustCompile(`(?m)^#+ (.*)$`)
 	noAnchor := regexp.MustCompile("[^a-z0-9 _-]")

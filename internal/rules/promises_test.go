@@ -6,11 +6,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // internal/clustertest/README.md has one row for each promise of docs/guarantees.md, which names the tests of that promise.
 // A row repeats the number and the title, so that it cannot end up beside another promise when the numbers change.
 func TestEachPromiseNamesTestsThatExist(t *testing.T) {
+	testtier.Slow(t)
 	const table = "internal/clustertest/README.md"
 	promises := promiseTitles(readPage(t, "docs/guarantees.md"))
 	rows := regexp.MustCompile(`(?m)^\| ([^|\n]*)\|(.*)$`).FindAllStringSubmatch(readPage(t, table), -1)

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 const module = "github.com/peercache/peercache"
@@ -102,6 +104,7 @@ var rules = map[string]func([]source) (findings []string){
 }
 
 func TestSourcesKeepTheRules(t *testing.T) {
+	testtier.Slow(t)
 	sources := readSources(t)
 	for name, check := range rules {
 		for _, finding := range check(sources) {
@@ -117,6 +120,7 @@ func TestSourcesKeepTheRules(t *testing.T) {
 
 // Pages and comments name the tests behind their claims. A name may be the beginning of several.
 func TestNamedTestsExist(t *testing.T) {
+	testtier.Slow(t)
 	tests := regexp.MustCompile(`^func ((?:Test|Fuzz|Example)[A-Z]\w*)\(`)
 	mentions := regexp.MustCompile(`\b(?:Test|Fuzz|Example)[A-Z]\w*`)
 	var exist []string

@@ -10,12 +10,14 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A value whose version covers a Clear must not be older than the Clear. A peer would keep it for
 // its full TTL, and a push would bring it back. So a caller that sees the ID of a Clear must find
 // no older value in memory.
 func TestSeenClearHidesOlderValues(t *testing.T) {
+	testtier.Slow(t)
 	s, _ := newMember()
 	for i := range 2000 { // a Clear takes some time to supersede these calls
 		start(t, s, fmt.Sprint("other-", i), ownLoad)

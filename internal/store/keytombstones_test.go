@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Each invalidation brings a string of its own.
@@ -52,6 +53,7 @@ func TestTombstoneForgetsEachProcessInItsOwnTime(t *testing.T) {
 }
 
 func TestTombstonesKeepToTheirBytes(t *testing.T) {
+	testtier.Slow(t)
 	heap := func() int {
 		runtime.GC()
 		var m runtime.MemStats

@@ -35,6 +35,7 @@ func TestManyRemovedPrefixesShareOneSweep(t *testing.T) {
 }
 
 func TestManyRenewedKeysStartSweep(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newStandalone()
 		s.RemovePrefixLocally("k")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The test plays the cluster around one store, and uses only the store's exported methods. Three processes call Remove,
@@ -24,6 +25,7 @@ import (
 //
 // To repeat a failure, run its subtest: the seed is in the name.
 func TestStoreMatchesModel(t *testing.T) {
+	testtier.Slow(t)
 	const seeds, steps = 100, 400 // about a second
 	for seed := range uint64(seeds) {
 		ok := t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

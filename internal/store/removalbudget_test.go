@@ -10,6 +10,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 const testRemovalBytes = 64 << 10
@@ -21,6 +22,7 @@ func newMemberOf(b *RemovalBudget) (*Store, *fakeLog) {
 }
 
 func TestOnlyStoreThatHoldsMostPaysForRemovals(t *testing.T) {
+	testtier.Slow(t)
 	for name, invalidate := range map[string]func(s *Store, key string, id invalidation.ID){
 		"Remove": func(s *Store, key string, id invalidation.ID) {
 			s.Apply(invalidation.NewInvalidation(id, "c", []string{key}))

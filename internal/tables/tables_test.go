@@ -6,9 +6,11 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestTablesAreSharedOnlyAfterShare(t *testing.T) {
+	testtier.Slow(t)
 	t.Cleanup(func() { sharing.Store(false) })
 	none := new(consistenthash.Table)
 	nodes := []consistenthash.Node{{ID: "b"}, {ID: "a", Weight: 2}}

@@ -45,7 +45,7 @@ func chosen() tier {
 	}
 }
 
-// Slow skips a test under -short. It is for tests that take more than about a quarter of a second of CPU time, or
+// Slow skips a test under -short. It is for tests that take more than about a fifth of a second of CPU time, or
 // that wait for seconds.
 func Slow(t testing.TB) {
 	t.Helper()

@@ -189,6 +189,7 @@ func TestShortestMessageWithTooManyElementsIsRefused(t *testing.T) {
 }
 
 func TestLargestHonestMessagesAreAccepted(t *testing.T) {
+	testtier.Slow(t)
 	ids := &wire.VersionVector{Boots: make([]uint64, 16), Seqs: make([]uint64, 16)}
 	get, resp := &wire.Get{}, &wire.Response{}
 	for i := range wire.MaxKeys {

@@ -11,6 +11,7 @@ import (
 
 // Each of these mixes needs one part of the rule. The limits are for the first group of callers.
 func TestKnownMixes(t *testing.T) {
+	testtier.Slow(t)
 	const ms = time.Millisecond
 	gets := func(traffic float64, patience time.Duration, cancels bool) group {
 		return group{kind: stream, shape: oneRow, traffic: traffic, patience: patience, cancels: cancels}
@@ -64,6 +65,7 @@ func TestKnownMixes(t *testing.T) {
 
 // A page is lost unless its last Get ends in time. A semaphore, which serves all Gets in order, loses nine pages in ten here.
 func TestOverloadOfLoadersWithSeveralGetsLeavesOriginUseful(t *testing.T) {
+	testtier.Slow(t)
 	for g, want := range map[group]float64{
 		{kind: stream, shape: page, traffic: 1.5, patience: time.Second}:     0.7,
 		{kind: stream, shape: page, traffic: 1.5, patience: 3 * time.Second}: 0.7,
@@ -81,6 +83,7 @@ func TestOverloadOfLoadersWithSeveralGetsLeavesOriginUseful(t *testing.T) {
 
 // In each of these mixes a semaphore serves everybody, after a long wait. Few random mixes are like that.
 func TestDeadlinesOvertakeNobodyWhileTheOrderServesAll(t *testing.T) {
+	testtier.Slow(t)
 	const patience = 2 * time.Second
 	for _, shape := range []shape{oneRow, rowAfterRow, page} {
 		for _, workersCancel := range []bool{false, true} {
@@ -99,6 +102,7 @@ func TestDeadlinesOvertakeNobodyWhileTheOrderServesAll(t *testing.T) {
 // Without the Limiter, all pages of the job would begin at once, and reach LoadTimeout while they wait for their rows. With it,
 // each of the two caches can count on half of the permits.
 func TestJobOfPagesEndsBesideOtherCallersIfItsCachesShareLimiter(t *testing.T) {
+	testtier.Slow(t)
 	for _, traffic := range []float64{0.4, 2} {
 		m := mix{nodes: 1, permits: 8, isShared: true, query: 100 * time.Millisecond, groups: []group{
 			{kind: job, shape: page, size: 200}, {kind: stream, shape: oneRow, traffic: traffic, patience: time.Second},
@@ -113,6 +117,7 @@ func TestJobOfPagesEndsBesideOtherCallersIfItsCachesShareLimiter(t *testing.T) {
 
 // Pages hold no permits while they wait for their rows, but they count against the Limiter's calls in progress.
 func TestFloodOfPagesStarvesNoCallerOfAnotherCache(t *testing.T) {
+	testtier.Slow(t)
 	for _, g := range []group{
 		{kind: stream, shape: oneRow, traffic: 0.3, patience: time.Second},
 		{kind: stream, shape: longList, traffic: 0.2, patience: 3 * time.Second},
@@ -138,6 +143,7 @@ func TestSlowPagesFailNoCallerOfAnotherCache(t *testing.T) {
 
 // The flood's queue tries the order now and then, until it loses callers again. Whether the Gets suffer with it depends on the timing.
 func TestFloodOfPagesThatTriesTheOrderFailsNoGets(t *testing.T) {
+	testtier.Slow(t)
 	for query := 76 * time.Millisecond; query < 130*time.Millisecond; query += time.Duration(testtier.FullOr(1, 10)) * time.Millisecond {
 		m := mix{nodes: 1, permits: 8, isShared: true, query: query, groups: []group{
 			{kind: stream, shape: oneRow, traffic: 0.3, patience: time.Second}, {kind: stream, shape: page, traffic: 1.5, patience: time.Second},
@@ -152,6 +158,7 @@ func TestFloodOfPagesThatTriesTheOrderFailsNoGets(t *testing.T) {
 
 // In each of these mixes a semaphore serves everybody, because it lets a GetMany wait with no more keys than there are permits.
 func TestGetManyAndOtherCallersFailNeither(t *testing.T) {
+	testtier.Slow(t)
 	const ms = time.Millisecond
 	gets := func(traffic float64, patience time.Duration) group {
 		return group{kind: stream, shape: oneRow, traffic: traffic, patience: patience, cancels: true}
@@ -183,6 +190,7 @@ func TestGetManyAndOtherCallersFailNeither(t *testing.T) {
 
 // Two calls are enough for the few Gets. With a quarter of them, the pages would have too few.
 func TestFewGetsLeaveLargeLimiterToPages(t *testing.T) {
+	testtier.Slow(t)
 	const patience = 1500 * time.Millisecond
 	compare(t, mix{nodes: 1, permits: 32, isShared: true, isSerial: true, query: 200 * time.Millisecond, groups: []group{
 		{kind: stream, shape: page, traffic: 0.87, patience: patience}, {kind: stream, shape: oneRow, traffic: 0.05, patience: patience},
