@@ -200,6 +200,7 @@ func (l *loader) timeOut(c *loaderCall) {
 func (l *loader) noteCall(c *loaderCall, call endedCall, err error) {
 	l.latest.add(call)
 	switch {
+	case !l.cfg.HasLoader(): // functions of GetOrLoad run in their callers' processes anyway
 	case call.keys == 0: // it has only verified
 	case call.failed < call.keys:
 		l.failures.noteSuccess()

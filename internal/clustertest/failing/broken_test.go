@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
 )
@@ -329,5 +330,25 @@ func TestRefusalsAfterQuickFailureDoNotCount(t *testing.T) {
 			t.Errorf("LoadsFailingFor = %v, want 0", got)
 		}
 		time.Sleep(time.Minute)
+	})
+}
+
+func TestFunctionsOfGetOrLoadThatHangMoveNoLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := clustertest.NewCluster(t, 2)
+		caches := cachetest.Caches[int](cluster, "rows", nil, &peercache.Options{LoadTimeout: time.Second})
+		for key := range 10 {
+			_, _ = caches[0].GetOrLoad(t.Context(), strconv.Itoa(key), func(ctx context.Context) (int, time.Duration, error) {
+				return 0, 0, hang(ctx, key)
+			})
+		}
+		if got := caches[0].Stats().LoadsFailingFor; got != 0 {
+			t.Errorf("LoadsFailingFor = %v, want 0", got)
+		}
+		key := clustertest.OwnedBy(t, cluster, caches[0], "good", 0)
+		got, err := caches[1].GetOrLoad(t.Context(), key, func(context.Context) (int, time.Duration, error) { return 1, 0, nil })
+		if got != 1 || err != nil {
+			t.Errorf("GetOrLoad at the peer = %d, %v, want 1", got, err)
+		}
 	})
 }
