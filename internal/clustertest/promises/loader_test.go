@@ -58,6 +58,7 @@ type load struct {
 	hasStopped    bool          // it counts as working no more
 	deaf          bool          // it ignores its context
 	fault         func() error  // nil if it succeeds
+	failsAll      bool          // the fault also fails the first half of the keys
 	ttl           time.Duration
 	padding       int
 }
@@ -65,7 +66,7 @@ type load struct {
 // load is the loader of all caches. Keys that are not found are left out.
 func (s *trial) load(ctx context.Context, c *cache, keys []string) (values map[string]value, _ time.Duration, _ error) {
 	<-c.made
-	l := s.newLoad(ctx, keys)
+	l := s.newLoad(ctx, c.process, keys)
 	s.enter(c, l)
 	defer s.leave(c, l)
 	if l.verifies {
@@ -93,6 +94,9 @@ func (s *trial) load(ctx context.Context, c *cache, keys []string) (values map[s
 	if l.fault != nil {
 		err, succeed = l.fault(), keys[:len(keys)/2]
 	}
+	if l.failsAll {
+		succeed = nil
+	}
 	values = make(map[string]value, len(keys))
 	for _, key := range succeed {
 		from := sources[key]
@@ -111,7 +115,7 @@ func (s *trial) load(ctx context.Context, c *cache, keys []string) (values map[s
 	return values, l.ttl, errors.Join(append(missing, err)...) // only some of its leaves mean "not found"
 }
 
-func (s *trial) newLoad(ctx context.Context, keys []string) *load {
+func (s *trial) newLoad(ctx context.Context, p *process, keys []string) *load {
 	l := &load{keys: keys, began: s.history.now().at, changed: peercache.Changed(ctx), verifies: engine.OnlyVerifies(ctx)}
 	l.deadline, _ = ctx.Deadline()
 	s.mu.Lock()
@@ -127,6 +131,10 @@ func (s *trial) newLoad(ctx context.Context, keys []string) *load {
 		l.fault = func() error { return clustertest.ErrDown }
 	}
 	if s.mood.calm || isQuiet(keys[0]) {
+		return l
+	}
+	if s.isBroken(p) {
+		l.fault, l.failsAll = func() error { return clustertest.ErrDown }, true
 		return l
 	}
 	rng, timeout := s.rand, s.options.LoadTimeout

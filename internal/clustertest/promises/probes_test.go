@@ -27,6 +27,7 @@ func (s *trial) probe() {
 	time.Sleep(hangs*s.options.LoadTimeout + s.options.ErrorTTL + s.options.OriginLag + time.Second) // until loads, errors, lags and handoffs are over
 
 	s.wantNoneCutOff()
+	s.endFailing()
 	s.wantNothingInFlight()
 	s.wantOneLoadForEachType()
 	s.wantCallersValuesInLocalLoad()

@@ -10,7 +10,7 @@ import (
 // gauges are the fields of Stats and NodeStats that may fall.
 var gauges = []string{
 	"CutOff", "UnacknowledgedFor",
-	"Entries", "Bytes", "MaxBytes", "RunningLoads", "QueuedLoads",
+	"Entries", "Bytes", "MaxBytes", "RunningLoads", "QueuedLoads", "LoadsFailingFor",
 	"Peers", "Health", "Breakers", "Connections", "URLConflicts", "Pending", "Lag", "LogEntries", "LogBytes", "Tombstones", "FailedPeers",
 }
 

@@ -85,6 +85,8 @@ type plan struct {
 	sharesLimits bool // each process has a second cache, which shares limits with the first
 	parallel     bool // the loaders of pages get their parts on goroutines
 	busy         bool // another cache has so many writes that invalidations go through the relay
+
+	hasBrokenLoader bool // the loads of the first process fail: see broken_test.go
 }
 
 // fewLoads is a MaxLoads that the readers of a trial reach. A key that hangs leaves one of them.
@@ -134,6 +136,7 @@ func randomPlan(seed uint64) plan {
 	if more.IntN(4) == 0 {
 		p.loadAtCall()
 	}
+	p.hasBrokenLoader = more.IntN(4) == 0 && !p.atCall
 	return p
 }
 
@@ -189,8 +192,8 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 //   - sessions_test.go: values that are missing in a cache without a loader,
 //   - probes_test.go: what holds when the faults of scenario_test.go are over.
 //
-// Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go), or a cluster with a past
-// (restarts_test.go).
+// Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go), a cluster with a past
+// (restarts_test.go), or a process whose loader is broken (broken_test.go).
 type trial struct {
 	plan
 
@@ -259,13 +262,16 @@ func (s *trial) run() {
 		}
 		time.Sleep(hangs * s.options.LoadTimeout) // until all loaders have returned
 		if s.t.Failed() {
-			s.t.Logf("batch loader: %v, at the call: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, %+v\n"+
+			s.t.Logf("batch loader: %v, at the call: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, broken loader: %v, %+v\n"+
 				"run it alone with -seeds 1 -seed %d -count 20",
-				s.batch, s.atCall, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.options, s.seed)
+				s.batch, s.atCall, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.hasBrokenLoader, s.options, s.seed)
 		}
 	}()
 	watcher.Go(func() { s.watch(over) })
 	s.age()
+	if s.hasBrokenLoader {
+		s.failFiveKeys()
+	}
 	for _, p := range s.all() {
 		s.use(p)
 	}
