@@ -89,9 +89,7 @@ func (c *catalog) recheck(ctx context.Context, q *queue) error {
 	changed, err := c.check(ctx, f.quiet)
 	for _, name := range changed {
 		f.log.Info("clearing the caches of a table, because it was altered", "table", name.String())
-		for _, t := range f.tables[name] {
-			q.addAll(t.Cache, 0)
-		}
+		q.addClears(f.orders[name], 0)
 	}
 	return err
 }

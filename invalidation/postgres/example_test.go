@@ -30,7 +30,30 @@ func ExampleReplication() {
 
 	ctx, stop := context.WithCancel(context.Background()) // a service: signal.NotifyContext
 	stop()
-	fmt.Println(follower.Run(ctx)) // a service: on its own goroutine
+	fmt.Println(follower.Run(ctx)) // a service: on its own goroutine, once node.Ready() is closed
+	// Output: <nil>
+}
+
+// The loader of pages reads the cache of users, so the Table of users comes first.
+func ExampleTable_order() {
+	users := peercache.New("users", peercache.TTL(time.Hour, loadUser), nil)
+	pages := peercache.New("pages", peercache.TTL(time.Hour, func(ctx context.Context, id string) (string, error) {
+		name, err := users.Get(ctx, id)
+		return "<h1>" + name + "</h1>", err
+	}), nil)
+	id := func(row postgres.Row) []string { return []string{row("id")} }
+	tables := []postgres.Table{
+		{Name: "users", Cache: users, Keys: id}, // first the source
+		{Name: "users", Cache: pages, Keys: id}, // then what is made of it
+	}
+
+	config, err := pgx.ParseConfig("postgres://peercache@db/shop")
+	if err != nil {
+		log.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(context.Background()) // a service: signal.NotifyContext
+	stop()
+	fmt.Println(postgres.Notifications(config, tables, nil).Run(ctx))
 	// Output: <nil>
 }
 

@@ -30,7 +30,8 @@ import (
 //	   earlier ones, are acknowledged
 //	6. sends a proof for each pair of table
 //	   and cache, and ends
-//	                                             7. clears the caches that lack a proof
+//	                                             7. clears the caches that lack a proof, and
+//	                                                those that may be made of them
 //
 // The successor sees every change and migration after step 2, and the predecessor every one before
 // step 3. A proof repeats the random ID of the request, so it was made after that request. If a step
@@ -206,10 +207,9 @@ func (h *handover) takeOver(ctx, stop context.Context, src source, q *queue) err
 			return err
 		}
 	}
-	caches := h.toClear()
-	for _, c := range caches {
-		q.addAll(c, 0)
-	}
+	// A cache without a proof may have old values, and then so may a cache that is made of it, despite its proof.
+	caches := f.withDependents(h.toClear())
+	q.addClears(caches, 0)
 	f.log.Info("took over from a follower that has stopped", "kept", len(f.caches)-len(caches), "cleared", len(caches))
 	return h.exec(ctx, "UNLISTEN "+h.channel)
 }

@@ -20,6 +20,9 @@
 // as their TTL and StaleFor allow. In an [Options].Group, a Follower that is stopped hands
 // over to the next one without a Clear, so a deploy keeps the caches.
 //
+// If the loader of one cache reads another cache, list the [Table] of that source first. The Follower
+// removes in that order, so no entry is made again from an old value of the source.
+//
 // A schema migration can change rows without PostgreSQL reporting them. So the Follower
 // checks the tables every second, and clears the caches that depend on a table that was
 // altered. It does not follow with a set-up that would lose changes, but logs how to
@@ -50,7 +53,8 @@ import (
 )
 
 // This file has the API. notify.go and replicate.go read changes in the two ways,
-// queue.go collects their keys, and remove.go removes them. session.go connects.
+// queue.go collects their keys, and remove.go removes them, with order.go and repeat.go for caches
+// that are made of others. session.go connects, and slotwait.go clears while a slot is delayed.
 // catalog.go checks the set-up, with triggercheck.go or publication.go. handover.go passes
 // the work on within a group, and proof.go decides which caches need no Clear then.
 
@@ -81,6 +85,9 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 // The Followers of an [Options].Group recognize a cache by its method Name() string, which
 // peercache.Cache has. A Cache without that method is cleared whenever another Follower
 // takes over.
+//
+// The methods are called concurrently, and may be called several times for one change. To learn
+// whether a peer answers again, the Follower may remove the key "peercache-probe".
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
@@ -103,6 +110,12 @@ type Row func(column string) string
 // A Table says which keys of a cache depend on the rows of a table. If several
 // caches do, or if a cache depends on several tables, there is a Table for each
 // pair. A Table needs Keys, Prefixes or both.
+//
+// The order of the Tables counts: list the source first. If the loader of a cache of pages reads a
+// cache of users, both need a Table for the table users, and the Table of the pages comes second.
+// The Follower removes from all caches at once, and then again from each later cache, when the
+// earlier ones are done. The same holds for two Tables with one Cache, but not between the Keys and
+// the Prefixes of one Table.
 type Table struct {
 	Schema string // default "public"
 	Name   string // as in the catalog: without quotes, and usually in lower case
@@ -154,8 +167,8 @@ type Options struct {
 	// others.
 	//
 	// When the active Follower is stopped, it hands over to a waiting one, and the caches
-	// keep their entries. So if a deploy changes what [Table].Keys or Prefixes return, it
-	// needs a new group name, whose first Follower clears the caches.
+	// keep their entries. So if a deploy changes what [Table].Keys or Prefixes return, or
+	// corrects the order of the Tables, it needs a new group name, whose first Follower clears the caches.
 	//
 	// A waiting Follower also takes over when the connection of the active one ends, or
 	// within half a minute if the active one is paused or its machine has vanished. Then
@@ -169,7 +182,8 @@ type Options struct {
 }
 
 // Stats are the statistics of a [Follower]. All fields except Connected and Lag are
-// counters since its creation.
+// counters since its creation. Removes, RemovedKeys, RemovedPrefixes and Clears leave out the calls
+// that only keep the order of the Tables, and count a removal when those have returned too.
 type Stats struct {
 	Connected     bool  // this Follower is following changes now; false while it waits in a Group
 	Connections   int64 // times that it has begun to follow
@@ -198,6 +212,8 @@ type Follower struct {
 	tables map[tableName][]Table
 	names  []tableName // of the tables, sorted, so that errors name the same one each time
 	caches []Cache
+	orders map[tableName]order // the caches of each table
+	order  order               // agrees with all of orders
 	group  string
 	log    *slog.Logger
 	follow func(context.Context) error // uses one connection until it fails
@@ -283,6 +299,7 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 		}
 	}
 	f.names = slices.SortedFunc(maps.Keys(f.tables), tableName.compare)
+	f.orders, f.order = ordersOf(tables)
 	return f
 }
 
@@ -321,9 +338,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		if _, refused := errors.AsType[*setupError](err); refused && followed {
 			// Changes were missed before the check found the fault, and the next Clear may be
 			// far. Other errors cause no Clear: loads would fail while the server is down.
-			q := newQueue()
-			f.allChanged(q)
-			_ = f.removeAll(ctx, q.take().caches, newQueue(), callTimeout) // the next connection begins with a Clear too
+			_ = f.clearAll(ctx) // the next connection begins with a Clear too, and finds a closed cache
 			followed = false
 		}
 		select {
@@ -381,25 +396,22 @@ func (f *Follower) started(stop context.Context, s *session, src source, q *queu
 }
 
 // allChanged queues a Clear of all caches.
-func (f *Follower) allChanged(q *queue) {
-	for _, c := range f.caches {
-		q.addAll(c, 0)
-	}
-}
+func (f *Follower) allChanged(q *queue) { q.addClears(f.caches, 0) }
 
 // tableChanged queues a Clear of the caches that depend on a table.
 func (f *Follower) tableChanged(q *queue, xid uint32, table tableName) {
 	f.changes.Add(1)
-	for _, t := range f.tables[table] {
-		q.addAll(t.Cache, xid)
-	}
+	q.addClears(f.orders[table], xid)
 }
 
 // rowChanged queues the keys and prefixes that depend on a row. find returns the text
 // of a column. If the server has not sent it, cure says how to make it do so.
 func (f *Follower) rowChanged(q *queue, xid uint32, table tableName, find func(column string) (text, cure string)) {
 	f.changes.Add(1)
-	for _, t := range f.tables[table] {
+	type dependents struct{ keys, prefixes []string }
+	tables := f.tables[table]
+	found := make([]dependents, len(tables))
+	for i, t := range tables {
 		complete := true
 		row := func(name string) string {
 			text, cure := find(name)
@@ -409,20 +421,22 @@ func (f *Follower) rowChanged(q *queue, xid uint32, table tableName, find func(c
 			}
 			return text
 		}
-		var keys, prefixes []string
 		if t.Keys != nil {
-			keys = t.Keys(row)
+			found[i].keys = slices.Clone(t.Keys(row)) // the next function may reuse the slice
 		}
 		if t.Prefixes != nil {
-			prefixes = t.Prefixes(row)
+			found[i].prefixes = slices.Clone(t.Prefixes(row))
 		}
-		if complete {
-			q.add(t.Cache, xid, keys)
-			q.addPrefixes(t.Cache, xid, prefixes)
-		} else {
-			q.addAll(t.Cache, xid)
+		if !complete {
+			found[i] = dependents{prefixes: []string{""}} // clears the cache
 		}
 	}
+	q.together(func() {
+		for i, t := range tables {
+			q.add(t.Cache, xid, found[i].keys)
+			q.addPrefixes(t.Cache, xid, found[i].prefixes)
+		}
+	})
 }
 
 // logOnce logs a line unless it has been logged before. table and column may be zero.

@@ -34,15 +34,20 @@ type queue struct {
 	ready  chan struct{} // holds a token while the queue is not empty
 	closed chan struct{} // closed when only the changes that are queued remain to be removed
 
+	taking sync.Mutex // held by take and together, before mu
+
 	mu      sync.Mutex // guards the field below
 	changes changes
 }
 
 // changes are what is to be removed.
 type changes struct {
-	caches map[Cache]*removal
+	caches batch
 	xids   []uint32 // the transactions that changed the rows, if they may not be visible yet
 }
+
+// A batch is what is to be removed from each cache at one time.
+type batch map[Cache]*removal
 
 // A removal is what is to be removed from one cache.
 type removal struct {
@@ -51,8 +56,19 @@ type removal struct {
 	keyBytes       int
 }
 
+// isOneCall reports whether one call of the cache carries out the removal.
+func (r *removal) isOneCall() bool { return min(len(r.keys), 1)+len(r.prefixes) <= 1 }
+
 func newQueue() *queue {
-	return &queue{ready: make(chan struct{}, 1), closed: make(chan struct{}), changes: changes{caches: make(map[Cache]*removal)}}
+	return &queue{ready: make(chan struct{}, 1), closed: make(chan struct{}), changes: changes{caches: make(batch)}}
+}
+
+// together calls add, and sees to it that all which add queues is taken as one batch. The order of
+// the caches holds only within a batch (TestRemovalsOfOneChangeAreOneBatch).
+func (q *queue) together(add func()) {
+	q.taking.Lock()
+	defer q.taking.Unlock()
+	add()
 }
 
 // add queues keys whose rows a transaction has changed. xid is 0 if the change is
@@ -87,13 +103,26 @@ func (q *queue) addAll(c Cache, xid uint32) {
 	q.update(c, xid, func(*removal) (fits bool) { return false })
 }
 
-// addRemoval queues a removal again. Its changes are visible.
-func (q *queue) addRemoval(c Cache, r *removal) {
-	if r.all {
-		q.addAll(c, 0)
-	}
-	q.add(c, 0, slices.Collect(maps.Keys(r.keys)))
-	q.addPrefixes(c, 0, slices.Collect(maps.Keys(r.prefixes)))
+// addClears queues a Clear of several caches as one batch.
+func (q *queue) addClears(caches []Cache, xid uint32) {
+	q.together(func() {
+		for _, c := range caches {
+			q.addAll(c, xid)
+		}
+	})
+}
+
+// addBatch queues a batch again. Its changes are visible.
+func (q *queue) addBatch(b batch) {
+	q.together(func() {
+		for c, r := range b {
+			if r.all {
+				q.addAll(c, 0)
+			}
+			q.add(c, 0, slices.Collect(maps.Keys(r.keys)))
+			q.addPrefixes(c, 0, slices.Collect(maps.Keys(r.prefixes)))
+		}
+	})
 }
 
 // update lets add extend the removal of a cache. If add reports that its change does
@@ -124,11 +153,28 @@ func (q *queue) wakeLocked(xid uint32) {
 
 // take empties the queue. Call it after receiving a token from ready.
 func (q *queue) take() changes {
+	q.taking.Lock()
+	defer q.taking.Unlock()
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	taken := q.changes
-	q.changes = changes{caches: make(map[Cache]*removal)}
+	q.changes = changes{caches: make(batch)}
 	return taken
+}
+
+// sample returns one queued key for each cache that has a removal, or otherwise if the removal has no key.
+func (q *queue) sample(otherwise string) map[Cache]string {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	keys := make(map[Cache]string)
+	for c, r := range q.changes.caches {
+		keys[c] = otherwise
+		for key := range r.keys {
+			keys[c] = key
+			break
+		}
+	}
+	return keys
 }
 
 // forget drops what is queued for a cache.
