@@ -194,6 +194,7 @@ func TestCachesAreClearedOnceEarlierChangesAreVisible(t *testing.T) {
 	first.exec(begin)
 	cache := new(fakeCache)
 	f := replication(db.config(), []Table{{Name: "users", Cache: cache, Keys: byID}}, testLog(t))
+	f.quiet = time.Hour // a long wait for the slot would cause a Clear
 	start(t, f)
 	waitsFor(first)
 	second.exec(begin)

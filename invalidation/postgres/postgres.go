@@ -226,7 +226,8 @@ type Follower struct {
 	abandon  time.Duration // abandonAfter
 	retain   pglogrepl.LSN // maxRetained
 
-	logged map[advice]bool // for the goroutine that reads
+	logged   map[advice]bool // for the goroutine that reads
+	slotWait slotWait
 
 	warnedOfKeys sync.Map // has the Caches whose invalid keys are logged
 
@@ -382,6 +383,7 @@ type source interface {
 // connection has begun to report changes, so that the caches can be cleared: a Clear before
 // that would miss the changes between the two.
 func (f *Follower) started(stop context.Context, s *session, src source, q *queue, visible func(context.Context, []uint32) error) error {
+	f.slotWait = slotWait{}
 	f.connections.Add(1)
 	f.connected.Store(true)
 	f.log.Info("following the changes of the database", "tables", len(f.tables))

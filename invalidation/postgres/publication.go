@@ -63,7 +63,13 @@ func inspectPublication(ctx context.Context, c *catalog, publication string, now
 		return err
 	}
 	if before == nil {
-		return checkPublication(ctx, c.session.conn, publication, c.follower.names)
+		return pgx.BeginFunc(ctx, c.session.conn, func(tx pgx.Tx) error {
+			// The server gives up before ctx does, so that the caller can tell a lock from a server that is down.
+			if _, err := tx.Exec(ctx, "SET LOCAL lock_timeout = '1s'"); err != nil {
+				return err
+			}
+			return checkPublication(ctx, tx, publication, c.follower.names)
+		})
 	}
 	for i, name := range c.follower.names {
 		if now[i].reporting != before[i].reporting {
@@ -77,10 +83,10 @@ func inspectPublication(ctx context.Context, c *catalog, publication string, now
 
 // checkPublication returns a [*setupError] if a publication leaves out changes of some tables.
 // It is not repeated, because pg_publication_tables may wait for the locks of all published tables.
-func checkPublication(ctx context.Context, conn *pgx.Conn, publication string, tables []tableName) error {
+func checkPublication(ctx context.Context, tx pgx.Tx, publication string, tables []tableName) error {
 	name := pgx.Identifier{publication}.Sanitize()
 	var complete bool
-	err := conn.QueryRow(ctx, "SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM pg_publication WHERE pubname = $1", publication).Scan(&complete)
+	err := tx.QueryRow(ctx, "SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM pg_publication WHERE pubname = $1", publication).Scan(&complete)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return refusef("the publication %s does not exist: create it for the tables of the cache", name)
@@ -91,7 +97,7 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, publication string, t
 	}
 	for _, table := range tables {
 		var filtered bool // to_jsonb, because PostgreSQL 14 lacks the column
-		err := conn.QueryRow(ctx, "SELECT to_jsonb(p) ->> 'rowfilter' IS NOT NULL FROM pg_publication_tables p WHERE pubname = $1 AND schemaname = $2 AND tablename = $3",
+		err := tx.QueryRow(ctx, "SELECT to_jsonb(p) ->> 'rowfilter' IS NOT NULL FROM pg_publication_tables p WHERE pubname = $1 AND schemaname = $2 AND tablename = $3",
 			publication, table.schema, table.name).Scan(&filtered)
 		switch {
 		case errors.Is(err, pgx.ErrNoRows):

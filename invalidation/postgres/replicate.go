@@ -28,6 +28,10 @@ import (
 // of a process that has died never fills the server's disk. The Follower never
 // counts as a synchronous standby.
 //
+// A new slot waits for all transactions that are writing, in any database of the server. Changes
+// go unnoticed meanwhile, so the Follower clears the caches every 10 seconds, and logs what it waits
+// for. If the Follower starts or reconnects beside a batch job, the hit ratio is poor until the job commits.
+//
 // Replication panics for the same invalid arguments as [Notifications].
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
@@ -46,7 +50,7 @@ func (f *Follower) replicate(ctx context.Context, publication string) error {
 	c.inspect = func(ctx context.Context, now, before layouts) error {
 		return inspectPublication(ctx, c, publication, now, before)
 	}
-	if _, err := c.check(ctx, connectTimeout); err != nil {
+	if err := f.awaitCatalog(ctx, c); err != nil {
 		return err
 	}
 	stream, err := f.connectStream(ctx)
@@ -69,6 +73,22 @@ func (f *Follower) replicate(ctx context.Context, publication string) error {
 	return f.started(ctx, s, r, r.queue, v.await)
 }
 
+// awaitCatalog makes the first check of the catalog. If a migration has locked a published table, it waits
+// for the migration's end, as the slot would have to.
+func (f *Follower) awaitCatalog(ctx context.Context, c *catalog) error {
+	const lockNotAvailable = "55P03"
+	cause := func(context.Context) (string, error) { return "a transaction that has locked a published table", nil }
+	for {
+		_, err := c.check(ctx, connectTimeout)
+		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != lockNotAvailable {
+			return err
+		}
+		if err := f.keepWaiting(ctx, c.session, cause); err != nil {
+			return err
+		}
+	}
+}
+
 func (f *Follower) connectStream(ctx context.Context) (*pgconn.PgConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -88,26 +108,24 @@ func (f *Follower) connectStream(ctx context.Context) (*pgconn.PgConn, error) {
 // startStream creates a slot, starts the stream of its changes, and returns its position.
 // Then every change is either visible to new queries, or will be in the stream.
 func (f *Follower) startStream(ctx context.Context, conn *pgconn.PgConn, v visibility, publication string) (pglogrepl.LSN, error) {
-	slot := fmt.Sprintf("peercache_%d", conn.PID()) // unique, because the slot lives no longer than the server's process
+	pid := conn.PID()
+	slot := fmt.Sprintf("peercache_%d", pid) // unique, because the slot lives no longer than the server's process
+	cause := func(ctx context.Context) (string, error) { return v.session.blockerOf(ctx, pid) }
+	var start pglogrepl.LSN
 	// No timeout: the server waits for the end of all transactions that are writing
 	// now, and would wait for others after each new attempt.
-	slow := time.AfterFunc(connectTimeout, func() {
-		f.log.Warn("not following the database yet: it waits for the end of older transactions")
-	})
-	var created pglogrepl.CreateReplicationSlotResult
-	err := v.session.keepWhile(ctx, f.every, func(ctx context.Context) (err error) {
-		created, err = pglogrepl.CreateReplicationSlot(ctx, conn, slot, "pgoutput", pglogrepl.CreateReplicationSlotOptions{Temporary: true})
-		return err
-	})
-	slow.Stop()
-	if err != nil {
-		return 0, fmt.Errorf("creating a replication slot: %w", err)
+	create := func(ctx context.Context) error {
+		created, err := pglogrepl.CreateReplicationSlot(ctx, conn, slot, "pgoutput", pglogrepl.CreateReplicationSlotOptions{Temporary: true})
+		if err != nil {
+			return fmt.Errorf("creating a replication slot: %w", err)
+		}
+		if start, err = pglogrepl.ParseLSN(created.ConsistentPoint); err != nil {
+			return err
+		}
+		return v.awaitSnapshot(ctx, created.SnapshotName)
 	}
-	start, err := pglogrepl.ParseLSN(created.ConsistentPoint)
-	if err != nil {
-		return 0, err
-	}
-	if err := v.awaitSnapshot(ctx, created.SnapshotName); err != nil {
+	meanwhile := func(ctx context.Context) error { return f.keepWaiting(ctx, v.session, cause) }
+	if err := v.session.keepWhile(ctx, f.every, create, meanwhile); err != nil {
 		return 0, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)

@@ -44,7 +44,7 @@ func (f *Follower) settings() string {
 SET idle_session_timeout = %[2]d; SET tcp_user_timeout = %[2]d;
 SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;
 SET wal_sender_timeout = '1min'; -- with 0, the slot of a paused Follower would stay
-SET statement_timeout = 0; -- creating a slot may take long
+SET statement_timeout = 0; SET lock_timeout = 0; -- creating a slot may take long
 SET jit = off -- compiling the checks would take longer than running them`, formats, f.abandon.Milliseconds())
 }
 
@@ -202,7 +202,8 @@ func (s *session) use(ctx context.Context, timeout time.Duration, queries func(c
 }
 
 // keepWhile calls wait, and pings the server meanwhile, so that it does not abandon the session.
-func (s *session) keepWhile(ctx context.Context, every time.Duration, wait func(context.Context) error) error {
+// After each answer it calls answered, whose error ends the wait.
+func (s *session) keepWhile(ctx context.Context, every time.Duration, wait, answered func(context.Context) error) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ended := make(chan error, 1)
@@ -213,7 +214,11 @@ func (s *session) keepWhile(ctx context.Context, every time.Duration, wait func(
 			return err
 		case <-time.After(every):
 		}
-		if err := s.use(ctx, connectTimeout, s.conn.Ping); err != nil {
+		err := s.use(ctx, connectTimeout, s.conn.Ping)
+		if err == nil {
+			err = answered(ctx)
+		}
+		if err != nil {
 			cancel()
 			return cmp.Or(err, <-ended) // after wait has returned
 		}
