@@ -309,6 +309,9 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // because a trigger is missing, Run logs how to fix it and keeps trying. It returns
 // [peercache.ErrClosed] if a cache was closed.
 //
+// Each connection has the password that the configuration had when the Follower was created. Set a
+// password that expires in the configuration's AfterNetConnect, as the example ExpiringPassword does.
+//
 // Run blocks. Call it once at a time, on its own goroutine. Start it when
 // [peercache.Node.Ready] is closed: a Follower that takes over before its node has joined
 // clears the caches. To stop, end ctx, wait for Run, and then call [peercache.Node.Leave].

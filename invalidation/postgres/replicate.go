@@ -96,7 +96,7 @@ func (f *Follower) connectStream(ctx context.Context) (*pgconn.PgConn, error) {
 	config.RuntimeParams["replication"] = "database"
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
-		return nil, err
+		return nil, withPasswordCure(err)
 	}
 	if err := conn.Exec(ctx, f.settings()).Close(); err != nil {
 		closeConn(ctx, conn)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -89,7 +90,7 @@ func (f *Follower) connect(ctx context.Context) (*session, error) {
 	defer cancel()
 	var err error
 	if s.conn, err = pgx.ConnectConfig(connecting, config); err != nil {
-		return nil, err
+		return nil, withPasswordCure(err)
 	}
 	err = s.prepare(ctx, f.config, f.settings())
 	if err == nil && f.group != "" {
@@ -100,6 +101,17 @@ func (f *Follower) connect(ctx context.Context) (*session, error) {
 		return nil, err
 	}
 	return s, nil
+}
+
+// withPasswordCure adds the cure to an error that says that the server has refused the password. PAM, by which
+// some clouds check their tokens, and PgBouncer use error codes that have other causes too.
+func withPasswordCure(err error) error {
+	const invalidPassword = "28P01"
+	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != invalidPassword && !strings.Contains(e.Message, "authentication failed") {
+		return err
+	}
+	return fmt.Errorf("%w: if the password expires, as an IAM token does, set it for each connection in the config's AfterNetConnect: "+
+		"see the example ExpiringPassword of package postgres", err)
 }
 
 // prepare checks the server and the way to it. The settings come last, because a pooler
