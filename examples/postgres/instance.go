@@ -75,8 +75,8 @@ func startInstance(ctx context.Context, db *schema, opts peercache.NodeOptions, 
 	return in, nil
 }
 
-// follow starts the follower. A service does that right after Join. The demo
-// first shows what works without it.
+// follow starts the follower. A service does that once node.Ready() is closed.
+// The demo first shows what works without it.
 func (in *instance) follow(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	followed := make(chan error, 1)

@@ -139,7 +139,7 @@ func (c *catalog) eachTable(ctx context.Context, sql string, args, columns []any
 // tablesSQL describes the tables. The row of a table's type changes when the table is renamed,
 // and its file when it is truncated or rewritten.
 const tablesSQL = withTables + `
-SELECT i,
+SELECT i, f.relkind::text,
     concat_ws(' ', (SELECT xmin FROM pg_type WHERE oid = f.reltype), a.columns,
         (SELECT sum(hashtextextended(concat_ws(' ', oid, relfilenode, attached), 0)) FROM parts WHERE i = f.i)),
     a.generated, a.virtual, children.schemas, children.names
@@ -159,10 +159,18 @@ func (c *catalog) readTables(ctx context.Context, now layouts) error {
 	f := c.follower
 	var (
 		i              int
+		kind           string
 		l              layout
 		schemas, names []string
 	)
-	return c.eachTable(ctx, tablesSQL, nil, []any{&i, &l.storage, &l.generated, &l.virtual, &schemas, &names}, func() error {
+	return c.eachTable(ctx, tablesSQL, nil, []any{&i, &kind, &l.storage, &l.generated, &l.virtual, &schemas, &names}, func() error {
+		switch kind {
+		case "v":
+			return refusef("%s is a view, and PostgreSQL reports only the changes of tables: name the tables that the view reads instead, each in a Table", f.names[i].quoted())
+		case "m":
+			return refusef("%s is a materialized view, and PostgreSQL does not report its changes: drop its Table, and call the cache's Clear after REFRESH MATERIALIZED VIEW",
+				f.names[i].quoted())
+		}
 		now[i] = l
 		for j := range names {
 			// A query of the parent returns the child's rows, but their changes have the child's name.

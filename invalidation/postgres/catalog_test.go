@@ -271,3 +271,36 @@ func TestRoleWithoutGrantsCanFollow(t *testing.T) {
 		s.await(everything)
 	})
 }
+
+func TestViewIsRefusedWithAdviceThatWorks(t *testing.T) {
+	t.Parallel()
+	bothWays(t, func(t *testing.T, w way) {
+		db := newDatabase(t)
+		db.exec("CREATE VIEW names AS SELECT id, name FROM users; CREATE MATERIALIZED VIEW totals AS SELECT count(*) AS id FROM users")
+		for view, want := range map[string]string{
+			"names":  "name the tables that the view reads",
+			"totals": "Clear after REFRESH MATERIALIZED VIEW",
+		} {
+			log, opts := newLogBook(t)
+			f := w.new(db.config(), []Table{{Name: "users", Cache: new(fakeCache), Keys: byID}, {Name: view, Cache: new(fakeCache), Keys: byID}}, opts)
+			stop := start(t, f)
+			log.awaitWarning(t, want)
+			stop()
+			if f.Stats().Connections > 0 {
+				t.Errorf("the Follower follows the view %s", view)
+			}
+		}
+	})
+}
+
+func TestTriggerMayIgnoreColumn(t *testing.T) {
+	t.Parallel()
+	s := newScene(t, newDatabase(t), way{"notifications", Notifications}, plainUsers+"ALTER TABLE users ADD last_seen date; INSERT INTO users VALUES (2)", "id")
+	s.exec(strings.Replace(Table{Name: "users"}.TriggerSQL("id"), "OR UPDATE", "OR UPDATE OF id, team, name", 1))
+	s.follow()
+	s.exec("UPDATE users SET last_seen = now() WHERE id = 1")
+	s.exec("UPDATE users SET name = 'Grace' WHERE id = 2")
+	if calls := s.await("2"); len(calls) != 1 || calls[0] != "2" {
+		t.Errorf("calls %q, want only the one for the changed name", calls)
+	}
+}

@@ -118,7 +118,7 @@ type Row func(column string) string
 // the Prefixes of one Table.
 type Table struct {
 	Schema string // default "public"
-	Name   string // as in the catalog: without quotes, and usually in lower case
+	Name   string // as in the catalog: without quotes, and usually in lower case; not a view
 
 	Cache Cache
 

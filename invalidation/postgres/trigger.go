@@ -25,6 +25,9 @@ const maxName = 63
 // clears the caches, with a warning, until the statements are executed with the new
 // columns.
 //
+// To ignore the updates of a column such as last_seen, replace "OR UPDATE" in the statements by
+// "OR UPDATE OF" and all columns that cached values depend on.
+//
 // The owner of the table executes the statements. They have no parameters, so they can
 // be part of a migration.
 func (t Table) TriggerSQL(columns ...string) string {
