@@ -42,7 +42,7 @@ func TestBrokenProcessFailsFewGetsOfItsPeers(t *testing.T) {
 		"registry": func(d *design) { d.discovery = clustertest.Registry },
 		"batches":  func(d *design) { d.batch, d.perSecond = 20, d.perSecond/10 },
 		"StaleFor": func(d *design) { d.options.StaleFor = 15 * time.Second },
-		"ErrorTTL": func(d *design) { d.options.ErrorTTL = time.Minute },
+		"ErrorTTL": func(d *design) { d.options.ErrorTTL = 10 * time.Second }, // ends before the repair
 		"Replicas": func(d *design) { d.options.Replicas = 1 },
 	} {
 		t.Run(name, func(t *testing.T) {
