@@ -126,9 +126,9 @@ vuln: $(vuln_dir)/govulncheck ## look for known vulnerabilities in the code that
 	$< ./...
 	@for dir in $(MODULES); do echo "$$dir: vuln"; (cd $$dir && $< ./...) || exit 1; done
 
-api: $(api_dir)/apidiff ## check that the API of all modules is compatible with each release or commit in RELEASED
+api: $(api_dir)/apidiff $(workspace) ## check that the API of all modules is compatible with each release or commit in RELEASED
 	@test -n '$(RELEASED)' || { echo 'make api needs a commit in .ci/released or RELEASED' >&2; exit 1; }
-	@$(foreach release,$(RELEASED),echo '$(release):' && .ci/api $< '$(call commit,$(release))' &&) true
+	@$(foreach release,$(RELEASED),echo '$(release):' && GOWORK=$(workspace) .ci/api $< '$(call commit,$(release))' &&) true
 
 # examples/service/deploy has only manifests and their tests, in which the race detector could find nothing.
 modules: $(workspace) ## test the modules beside the root, except bench, under the race detector

@@ -43,7 +43,7 @@ var building sync.Mutex
 // part of the module that the test belongs to. Build skips the test if the history lacks that release.
 //
 // Each release is compiled once, whichever module asks for it, and no dependency is compiled for it. To that end, all
-// builds have the same flags, today's versions of the dependencies, and the library as a module of their workspace.
+// builds have the same flags, today's versions of the dependencies, and the library as a module of their workspace. .ci/api does the same.
 func Build(t *testing.T, release string, files fs.FS) string {
 	t.Helper()
 	building.Lock()
