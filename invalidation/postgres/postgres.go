@@ -226,6 +226,8 @@ type Follower struct {
 	abandon  time.Duration // abandonAfter
 	retain   pglogrepl.LSN // maxRetained
 
+	tryConnect func(context.Context, *pgx.ConnConfig) error // replaced only in tests
+
 	logged   map[advice]bool // for the goroutine that reads
 	slotWait slotWait
 
@@ -277,6 +279,8 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 		abandon:  abandonAfter,
 		retain:   maxRetained,
 		logged:   make(map[advice]bool),
+
+		tryConnect: tryConnect,
 	}
 	if opts != nil {
 		f.group, f.log = opts.Group, cmp.Or(opts.Logger, f.log)

@@ -14,15 +14,16 @@ import (
 // the server. Beside a batch job that can take hours, in which nobody follows. So the Follower
 // clears the caches meanwhile, as often as beside a stream that lags.
 //
-// It does so only right after the server has answered a query. While the server is down, the caches may
-// be all that the service has (TestNothingIsClearedWhileServerIsDown).
+// It does so only right after the server has answered a query and accepted a new connection. Otherwise the
+// caches may be all that the service has (TestNothingIsClearedWhileServerIsDown).
 
 // A slotWait is the state of a Follower that is connected, but has no stream yet. It outlasts a
 // connection, or a server that ends each attempt within quietFor would prevent every Clear. The zero
 // value says that the Follower does not wait. The goroutine of Run uses it.
 type slotWait struct {
-	since  time.Time // the start of the wait, or its latest Clear
-	logged string    // the latest cause in the log
+	since   time.Time // the start of the wait, or when its latest Clear was due
+	logged  string    // the latest cause in the log
+	refused bool      // the latest Clear was skipped, because a new connection failed
 }
 
 // keepWaiting is called regularly while the Follower waits for its slot, each time after s has answered
@@ -54,7 +55,28 @@ func (f *Follower) keepWaiting(ctx context.Context, s *session, cause func(conte
 		}
 	}
 	w.since = time.Now()
+	err = f.tryConnect(ctx, f.config)
+	if err != nil && !w.refused && ctx.Err() == nil {
+		f.log.Warn("not clearing the caches while new connections to the database fail: its changes go unnoticed", "err", err)
+	}
+	w.refused = err != nil
+	if w.refused {
+		return ctx.Err()
+	}
 	return f.clearAll(ctx)
+}
+
+// tryConnect returns an error unless the server accepts a new connection. A server that is shutting down
+// or has reached max_connections still answers on the old ones (TestNothingIsClearedWhileServerRefusesNewConnections).
+func tryConnect(ctx context.Context, config *pgx.ConnConfig) error {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	conn, err := pgconn.ConnectConfig(ctx, config.Config.Copy())
+	if err != nil {
+		return withPasswordCure(err)
+	}
+	closeConn(ctx, conn)
+	return nil
 }
 
 // blockerSQL describes the transaction for which the server's process $1 waits. Every role may read these

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/peercache/peercache"
 )
 
@@ -153,12 +154,36 @@ func TestNothingIsClearedWhileServerIsDown(t *testing.T) {
 	}
 }
 
+// The Follower's own connections still work, as they do during a smart shutdown or at max_connections.
+func TestNothingIsClearedWhileServerRefusesNewConnections(t *testing.T) {
+	t.Parallel()
+	server := ownServer(t)
+	s := ownScene(t, server)
+	s.follower.quiet = shortQuiet
+	admin := openDatabase(t, server.dsn("template1"))
+	beginJob(t, server)
+	start(t, s.follower)
+	awaitClears(t, s.follower, 1)
+
+	admin.exec("ALTER DATABASE postgres ALLOW_CONNECTIONS false")
+	before := s.follower.Stats().Clears
+	<-time.After(4 * shortQuiet)
+	if got := s.follower.Stats().Clears - before; got > 1 { // one may have begun just before
+		t.Fatalf("%d Clears while the server refused connections, want none", got)
+	}
+	s.log.awaitWarning(t, "not currently accepting connections")
+
+	admin.exec("ALTER DATABASE postgres ALLOW_CONNECTIONS true")
+	awaitClears(t, s.follower, 2)
+}
+
 // Each call has another session, as if the server ended every attempt early.
 func TestSlotWaitClearsEveryTenSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, opts := newLogBook(t)
 		cache := new(fakeCache)
 		f := replication(mustParse(t), []Table{{Name: "users", Cache: cache, Keys: byID}}, opts)
+		f.tryConnect = func(context.Context, *pgx.ConnConfig) error { return nil }
 		cause := func(context.Context) (string, error) { return "the job", nil }
 		for second := range 35 {
 			if err := f.keepWaiting(t.Context(), new(session), cause); err != nil {
