@@ -94,6 +94,7 @@ type Options struct {
 	//
 	// For this long after a load has failed or has reached LoadTimeout, the key's owner returns the same error to all
 	// callers in all processes, and does not call the loader. Set, Remove, RemovePrefix and Clear drop a cached error.
+	// An owner whose loads keep failing lets its peers load the key instead: see Stats.LoadsFailingFor.
 	//
 	// ErrOverloaded and panics are never cached. If the key has a stale value, callers get that value and ErrorTTL does
 	// not apply: see StaleFor. A cached error counts against MaxBytes: see Errors for the form in which it is kept.

@@ -517,8 +517,9 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 // decline returns the answer that leaves the load of a key to a stand-in, with the key's stale value if it has one. Now and then it
 // starts a probe of the loader. The probe is private, so that no remembered error ends it and no caller gets its error.
 func (g getAnswerer) decline(key, staleValue string) transport.Answer {
-	if wantsProbe := g.cache.loader.failures.noteDeclined(); wantsProbe {
-		if probe, isNew, _ := g.store.Join(key, store.How{Source: store.Load, Private: true, ForPeer: true}); isNew {
+	if wantsProbe := g.cache.loader.failures.noteDeclined(g.Hash(key)); wantsProbe {
+		// Own, because a load that ends with the probe would otherwise keep only a copy.
+		if probe, isNew, _ := g.store.Join(key, store.How{Source: store.Load, Private: true, IsProbe: true, Own: true, ForPeer: true}); isNew {
 			g.cache.loader.start(context.Background(), []*store.Call{probe})
 		}
 	}

@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"iter"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -43,97 +45,141 @@ const (
 	// reportFor is how long after its last failure a process reports that it is failing. Without further loads, nobody knows
 	// whether it still is (arbitrary: long enough for a scrape of the metrics).
 	reportFor = time.Minute
+
+	// A key that has failed between two successes is probably a bad key, and says nothing about the loader. So for excuseTime it does
+	// not count among the failingKeys. Otherwise a few hot bad keys would make the process failing again and again, and be loaded by
+	// its peers each time, despite an ErrorTTL (TestHotBadKeysBesideFewGoodMissesAddFewLoads).
+	excuseTime = time.Minute
+
+	// maxKnownKeys bounds the keys of a streak, and those that are excused. Each change of the state costs some loads, which hardly
+	// count beside more bad keys than these. With many more excuses, a process that fails nine loads in ten would never be failing.
+	maxKnownKeys = 64
 )
 
-// A failureStreak has the loads of a cache that have failed since the last one that succeeded. The zero value is ready.
+// A failureStreak has the loads of a cache that have failed since the last one that succeeded. The zero value is ready. It has
+// three states, and a success leads from each to the first:
 //
-//	state    fields                       ends with
-//	working  hasFailures is false         a failure
-//	suspect  keys has 1 to 4 elements     a success, or the fifth key
-//	failing  isComplete is true            a success
+//	working  keys is empty
+//	suspect  keys is not, and counted has fewer than failingKeys
+//	failing  counted has failingKeys
 type failureStreak struct {
-	hasFailures, isComplete atomic.Bool // written under mu, so that a healthy process needs no lock
+	// The state, for a healthy process, which so needs no lock. They are written under mu.
+	hasKeys, hasEnough atomic.Bool
 
-	mu          sync.Mutex // guards the fields below
-	keys        []uint64   // the hashes of the different keys
-	hasHung     bool       // one of the loads has taken half of LoadTimeout or more
-	since       int64      // when the process became failing
+	mu          sync.Mutex       // guards the fields below
+	keys        []uint64         // the hashes of the different keys that have failed
+	counted     []uint64         // the first failingKeys of them that had no excuse
+	excused     map[uint64]int64 // until when, by the hash of the key
+	hasHung     bool             // one of the loads has taken half of LoadTimeout or more
+	since       int64            // when the process became failing
 	lastFailure int64
 	nextProbe   int64
 	owesWarning bool // it has declined a key after warnAfter, and no load has failed since
 }
 
-// noteSuccess notes a call of the loader that has returned a value or "not found" for a key.
-func (s *failureStreak) noteSuccess() {
-	if !s.hasFailures.Load() {
+// noteSuccess notes a call of the loader that has returned a value or "not found" for a key. errorTTL is that of the cache.
+func (s *failureStreak) noteSuccess(errorTTL time.Duration) {
+	if !s.hasKeys.Load() {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.hasFailures.Store(false)
-	s.isComplete.Store(false)
+	s.excuseKeysLocked(errorTTL)
+	s.hasKeys.Store(false)
+	s.hasEnough.Store(false)
 	s.keys = s.keys[:0]
+	s.counted = s.counted[:0]
 	s.hasHung = false
 	s.owesWarning = false
 }
 
-// noteFailure notes a call of the loader whose keys have all failed. hash is that of its first key. It reports whether to warn.
-func (s *failureStreak) noteFailure(hash uint64, hasHung bool) (warn bool) {
+// excuseKeysLocked excuses the keys of the streak, as far as there is room. They fail next when errorTTL is over.
+func (s *failureStreak) excuseKeysLocked(errorTTL time.Duration) {
+	now := clock.Now()
+	maps.DeleteFunc(s.excused, func(_ uint64, until int64) bool { return until <= now })
+	if s.excused == nil {
+		s.excused = make(map[uint64]int64)
+	}
+	for _, hash := range s.keys {
+		if _, isKnown := s.excused[hash]; isKnown || len(s.excused) < maxKnownKeys {
+			s.excused[hash] = clock.After(clock.After(now, errorTTL), excuseTime)
+		}
+	}
+}
+
+// noteFailure notes a call of the loader whose keys have all failed, and reports whether to warn.
+func (s *failureStreak) noteFailure(hashes iter.Seq[uint64], hasHung bool) (warn bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hasHung = s.hasHung || hasHung
-	s.addLocked(hash)
+	s.addLocked(hashes)
 	warn = s.owesWarning
 	s.owesWarning = false
 	return warn
 }
 
-// noteRefusal notes a load that has got no permit. That is not a failure of the loader, unless loads hang: a few of them may then hold all
-// permits, so that no further key could fail (TestProcessWithFewPermitsThatHangIsPassedOver).
-func (s *failureStreak) noteRefusal(hash uint64) {
-	if !s.hasFailures.Load() {
+// noteRefusal notes loads that have got no permit. That is not a failure of the loader, unless loads hang: a few of them may then hold
+// all permits, so that no further key could fail (TestProcessWithFewPermitsThatHangIsPassedOver).
+func (s *failureStreak) noteRefusal(hashes iter.Seq[uint64]) {
+	if !s.hasKeys.Load() {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.hasHung {
-		s.addLocked(hash)
+		s.addLocked(hashes)
 	}
 }
 
-func (s *failureStreak) addLocked(hash uint64) {
-	s.hasFailures.Store(true)
+// addLocked adds the keys of one call, and counts one of them at most: the first that is new and has no excuse. It cannot take the
+// call's first key, because that is never cached, and so may begin every call (TestBatchesThatBeginAlikeCountAsDifferentKeys).
+func (s *failureStreak) addLocked(hashes iter.Seq[uint64]) {
+	s.hasKeys.Store(true)
 	s.lastFailure = clock.Now()
-	if s.isComplete.Load() || slices.Contains(s.keys, hash) {
+	for hash := range hashes {
+		if len(s.keys) < maxKnownKeys && !slices.Contains(s.keys, hash) {
+			s.keys = append(s.keys, hash)
+		}
+		until, isKnown := s.excused[hash]
+		isExcused := isKnown && s.lastFailure < until
+		if !isExcused && !slices.Contains(s.counted, hash) {
+			s.countLocked(hash)
+			return
+		}
+	}
+}
+
+func (s *failureStreak) countLocked(hash uint64) {
+	if s.isFailing() {
 		return
 	}
-	s.keys = append(s.keys, hash)
-	if len(s.keys) == failingKeys {
+	s.counted = append(s.counted, hash)
+	if len(s.counted) == failingKeys {
 		s.since = s.lastFailure
 		s.nextProbe = clock.After(s.since, probeInterval)
-		s.isComplete.Store(true)
+		s.hasEnough.Store(true)
 	}
 }
 
 // isFailing reports whether the process declines the loads of its peers, and insists on its own.
-func (s *failureStreak) isFailing() bool { return s.isComplete.Load() }
+func (s *failureStreak) isFailing() bool { return s.hasEnough.Load() }
 
 // noteDeclined notes that a peer has to load a key in place of this process. It reports whether this process should load the key too,
-// as a probe.
-func (s *failureStreak) noteDeclined() (wantsProbe bool) {
+// as a probe. A key that has failed before waits a little longer for that, or one hot bad key would get all probes.
+func (s *failureStreak) noteDeclined(hash uint64) (wantsProbe bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.isComplete.Load() { // a load has succeeded just now
+	if !s.isFailing() { // a load has succeeded just now
 		return false
 	}
-	at := clock.Now()
-	if at >= clock.After(s.since, warnAfter) {
+	now := clock.Now()
+	if now >= clock.After(s.since, warnAfter) {
 		s.owesWarning = true
 	}
-	if at < s.nextProbe {
+	if now < s.nextProbe || now < clock.After(s.nextProbe, probeInterval/2) && slices.Contains(s.keys, hash) {
 		return false
 	}
-	s.nextProbe = clock.After(at, probeInterval)
+	s.nextProbe = clock.After(now, probeInterval)
 	return true
 }
 
@@ -142,7 +188,7 @@ func (s *failureStreak) failingFor() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := clock.Now()
-	if !s.isComplete.Load() || now > clock.After(s.lastFailure, reportFor) {
+	if !s.isFailing() || now > clock.After(s.lastFailure, reportFor) {
 		return 0
 	}
 	return max(time.Duration(now-s.since), 1)

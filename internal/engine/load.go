@@ -104,9 +104,7 @@ func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
 			admission.LoadsPerKey, l.cfg.LoadTimeout, l.cfg.Name, context.DeadlineExceeded)
 	}
 	l.latest.noteRefusal()
-	if len(loads) > 0 {
-		l.failures.noteRefusal(l.Hash(loads[0].Key()))
-	}
+	l.failures.noteRefusal(l.hashes(len(loads), func(i int) admission.Load { return loads[i] }))
 	for _, load := range loads {
 		callOf(load).End(&store.Result{Err: err, Counter: &l.counters.mine().overloads})
 	}
@@ -203,12 +201,19 @@ func (l *loader) noteCall(c *loaderCall, call endedCall, err error) {
 	case !l.cfg.HasLoader(): // functions of GetOrLoad run in their callers' processes anyway
 	case call.keys == 0: // it has only verified
 	case call.failed < call.keys:
-		l.failures.noteSuccess()
+		l.failures.noteSuccess(l.cfg.ErrorTTL)
 	default:
-		key := c.batch.Load(0).Key()
 		hasHung := time.Duration(call.end-call.start) >= l.cfg.LoadTimeout/2 // the loader may have a shorter timeout of its own
-		if l.failures.noteFailure(l.Hash(key), hasHung) && l.cfg.Log != nil {
-			l.cfg.Log.LoadsKeepFailing(key, err)
+		if l.failures.noteFailure(l.hashes(c.batch.Len(), c.batch.Load), hasHung) && l.cfg.Log != nil {
+			l.cfg.Log.LoadsKeepFailing(c.batch.Load(0).Key(), err)
+		}
+	}
+}
+
+// hashes iterates over the hashes of the keys of n loads.
+func (l *loader) hashes(n int, load func(i int) admission.Load) iter.Seq[uint64] {
+	return func(yield func(uint64) bool) {
+		for i := 0; i < n && yield(l.Hash(load(i).Key())); i++ {
 		}
 	}
 }
@@ -219,7 +224,7 @@ func (l *loader) end(c *loaderCall, i int, r *store.Result) {
 	if hasFailed && !slices.Contains(c.uncounted, i) {
 		r.Counter = &l.counters.mine().loadErrors
 	}
-	if load.End(r) && !hasFailed && !load.Verifies() {
+	if load.End(r) && !hasFailed && !load.Verifies() && !load.IsProbe() { // neither leaves an entry, and the holders would drop theirs
 		l.replicate(load.Key(), load.ReplacesEntry())
 	}
 }

@@ -40,16 +40,16 @@ func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.C
 	// A previous owner may have answered too late, or have handed the entry off to this process meanwhile
 	// (TestEntryThatArrivesDuringPeekIsNotLoaded).
 	loads = slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
-	loads = m.peekAtOwnersOfOtherType(loads)
+	loads = m.peekAtUnableOwners(loads)
 	if m.cfg.StaleFor > 0 {
 		loads = m.serveStale(ctx, loads)
 	}
 	m.startLoads(ctx, loads)
 }
 
-// peekAtOwnersOfOtherType returns the loads that remain after a second look at the owners for which this process stands in. Such an owner
+// peekAtUnableOwners returns the loads that remain after a second look at the owners for which this process stands in. Such an owner
 // has said that it lacks the entry, but a previous owner may have handed it off since (TestRollingDeployLoadsOnceForEachVersion in the full tier).
-func (m *missPath) peekAtOwnersOfOtherType(loads []*store.Call) []*store.Call {
+func (m *missPath) peekAtUnableOwners(loads []*store.Call) []*store.Call {
 	r, byOwner := m.store.Ring(), make(map[string][]*store.Call)
 	for _, load := range loads {
 		if owner := r.Owner(m.Hash(load.Key())); !r.IsSelf(owner) && m.unable.has(owner) && m.cluster.Healthy(owner) {

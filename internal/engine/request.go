@@ -222,13 +222,15 @@ func (q *request) unanswered(err error) (routes []route) {
 	return routes
 }
 
-// reloadAtStandIn has a stale value replaced that its owner cannot load, and does not wait for that.
+// reloadAtStandIn has a stale value replaced that its owner cannot load, and does not wait for that. The fetch is private. Later
+// callers would otherwise join it, and so wait for the stand-in's load and get its error, although the owner has a value for them
+// (TestStaleValuesAreServedWhileOnlyTheirOwnerIsFailing).
 func (m *missPath) reloadAtStandIn(ctx context.Context, key string) {
 	current := m.store.Ring()
 	if !current.Stage.ServesMemory() {
 		return // this process would not keep the value
 	}
-	if c, isNew, _ := m.store.Join(key, store.How{Source: store.Fetch, Ring: current.Version, InBackground: true}); isNew {
+	if c, isNew, _ := m.store.Join(key, store.How{Source: store.Fetch, Ring: current.Version, Private: true, InBackground: true}); isNew {
 		r := route{call: c, detour: &detour{ring: current}}
 		m.turnToStandIn(&r)
 		go func() { m.askOwnerOf(m.tracer.only(ctx), r, false) }() // the tracer is the user's code

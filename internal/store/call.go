@@ -28,6 +28,7 @@ type Call struct {
 	refreshesAhead bool               // a load that replaces an entry before that expires
 	replacesEntry  bool               // memory had a record of the key when the call began
 	onlyVerifies   bool               // a load whose result is compared with the entry
+	isProbe        bool               // a load that only tries the loader
 
 	// Guarded by the shard's mutex.
 	joinable     bool      // later callers of the key wait for this call
@@ -81,6 +82,9 @@ func (c *Call) ReplacesEntry() bool { return c.replacesEntry }
 
 // Verifies reports whether the call was started with [How].Verifies.
 func (c *Call) Verifies() bool { return c.onlyVerifies }
+
+// IsProbe reports whether the call was started with [How].IsProbe.
+func (c *Call) IsProbe() bool { return c.isProbe }
 
 // Trace returns the span of the Get that has started the call, nil if none is recorded.
 func (c *Call) Trace() []byte {

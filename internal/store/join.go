@@ -62,6 +62,9 @@ type How struct {
 	// Verifies marks a private load whose result is only compared with the entry.
 	Verifies bool
 
+	// IsProbe marks a private load that only shows whether the loader works.
+	IsProbe bool
+
 	// InBackground says that the caller has a stale value, and does not wait for the call.
 	InBackground bool
 
@@ -97,6 +100,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	if how.Private {
 		c = s.newCallLocked(sh, how.Source.table(), hash, key)
 		c.isOwn, c.onlyVerifies, c.isAwaited = how.Own, how.Verifies, how.decodes()
+		c.isProbe = how.IsProbe
 		c.callers.begin(&how)
 		c.NestIn(how.OuterLoads)
 		sh.calls.addPrivate(c)

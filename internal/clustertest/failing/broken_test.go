@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -296,14 +297,103 @@ func TestSuccessOrNotFoundBeginsTheCountAgain(t *testing.T) {
 				return 0, errPassword
 			}), nil)
 			defer cache.Close()
-			for i, key := range []string{"a", "b", "c", "d", "good", "a", "a", "b", "c", "d", "d", "e"} {
+			for i, key := range []string{"a", "b", "c", "d", "good", "v", "v", "w", "x", "y", "y", "a", "z"} {
 				_, _ = cache.Get(t.Context(), key)
-				if got, want := cache.Stats().LoadsFailingFor > 0, key == "e"; got != want {
+				if got, want := cache.Stats().LoadsFailingFor > 0, key == "z"; got != want {
 					t.Errorf("after load %d, of %s: failing = %t, want %t", i, key, got, want)
 				}
 			}
 		})
 	}
+}
+
+func TestKeysThatFailedBeforeSuccessCountAgainAfterAMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, keys := withFailingProcess(t, design{processes: 2, keys: 40, ttl: time.Hour})
+		owner, failed := s.processes[0].cache, s.keysOf(0)[:5]
+		breakLoaders(s.processes, nil)
+		if _, err := owner.Get(t.Context(), keys[0]); err != nil {
+			t.Fatal(err)
+		}
+		breakLoaders(s.processes[:1], wrongPassword)
+		for _, want := range []bool{false, true} {
+			_, _ = owner.GetMany(t.Context(), failed)
+			if got := owner.Stats().LoadsFailingFor > 0; got != want {
+				t.Errorf("failing = %t, want %t", got, want)
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+func TestBatchesThatBeginAlikeCountAsDifferentKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := design{processes: 2, keys: 40, ttl: time.Hour, batch: 40, perSecond: 10}.start(t)
+		next := -1
+		s.chooseKey = func() int { // each call has all keys, in the same order
+			next++
+			return next % s.keys
+		}
+		breakLoaders(s.processes[:1], wrongPassword)
+		if got := s.run(3*time.Second, s.processes[1:]); got.failed > mostFailures {
+			t.Errorf("%d of %d calls fail, want at most %d", got.failed, got.calls, mostFailures)
+		}
+	})
+}
+
+func TestHotBadKeyDoesNotHideRepair(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, keys := withFailingProcess(t, design{processes: 2, keys: 200, ttl: time.Hour})
+		bad := s.keysOf(0)[0]
+		breakLoaders(s.processes, func(_ context.Context, key int) error {
+			if strconv.Itoa(key) == bad {
+				return errPassword
+			}
+			return nil
+		})
+		for i := range 100 { // for ten seconds. The bad key is the first to come at each moment
+			_, _ = s.processes[1].cache.Get(t.Context(), bad)
+			if i%10 == 0 {
+				_, _ = s.processes[1].cache.Get(t.Context(), keys[i/10])
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		if s.processes[0].loads.Load() == 0 {
+			t.Error("the process has loaded no good key within ten seconds of its repair")
+		}
+	})
+}
+
+// The second process is failing too, but its loader works again. It probes the key that it declines as a stand-in.
+func TestProbeOfStandInDropsNoEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, keys := withFailingProcess(t, design{processes: 3, keys: 200, ttl: time.Hour, options: peercache.Options{StaleFor: time.Hour, CopyTTL: -1}})
+		var peers []peercache.Peer
+		for i := range s.processes {
+			peers = append(peers, s.cluster.Node(i).Self())
+		}
+		owners := clustertest.Owners(peers, "rows")
+		key := keys[slices.IndexFunc(keys, func(key string) bool { return owners(key, 2)[1] == peers[1].URL })]
+		breakLoaders(s.processes[1:2], wrongPassword)
+		_, _ = s.processes[1].cache.GetMany(t.Context(), s.keysOf(1)[:5])
+		breakLoaders(s.processes[1:2], func(context.Context, int) error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		time.Sleep(previousOwnersTime)
+
+		asker := s.processes[2].cache
+		if _, err := asker.Get(t.Context(), key); err != nil {
+			t.Fatal(err)
+		}
+		if err := asker.Set(t.Context(), key, 7, time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Second)
+		if got, err := asker.Get(t.Context(), key); got != 7 || err != nil || s.processes[1].loads.Load() != 1 {
+			t.Errorf("Get = %d, %v after %d probes, want the value of the Set after one", got, err, s.processes[1].loads.Load())
+		}
+	})
 }
 
 func TestRefusalsAfterQuickFailureDoNotCount(t *testing.T) {

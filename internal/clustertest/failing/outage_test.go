@@ -126,6 +126,38 @@ func TestBadKeysAddFewLoads(t *testing.T) {
 	}
 }
 
+// The errors of the bad keys expire together, so five of them often fail in a row. Each good miss ends that.
+func TestHotBadKeysBesideFewGoodMissesAddFewLoads(t *testing.T) {
+	testtier.Slow(t)
+	for _, errorTTL := range testtier.FullOr([]time.Duration{2 * time.Second, 10 * time.Second}, []time.Duration{5 * time.Second}) {
+		t.Run(errorTTL.String(), func(t *testing.T) {
+			eachSize(t, func(t *testing.T, processes int) {
+				const lasts = time.Minute
+				badKeys := 8 * processes
+				s := design{processes: processes, keys: 100_000, ttl: time.Hour, perSecond: 2 * badKeys, options: peercache.Options{ErrorTTL: errorTTL}}.start(t)
+				s.chooseKey = func() int {
+					if s.random.IntN(32) == 0 {
+						return s.random.IntN(s.keys)
+					}
+					return s.random.IntN(badKeys)
+				}
+				breakLoaders(s.processes, func(_ context.Context, key int) error {
+					if key < badKeys {
+						return errPassword
+					}
+					return nil
+				})
+				// If only its owner loads a key, that happens once in ErrorTTL plus the half second until the next Get.
+				ratio := float64(s.run(lasts, s.processes).failedLoads) / (float64(badKeys) * lasts.Seconds() / (errorTTL.Seconds() + 0.5))
+				t.Logf("%.2f times the failed loads of owners alone", ratio)
+				if ratio > 1.6 {
+					t.Errorf("%.2f times the failed loads of owners alone, want at most 1.6", ratio)
+				}
+			})
+		})
+	}
+}
+
 func TestOneHotBadKeyRaisesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := design{processes: 3, keys: 1, ttl: time.Hour, perSecond: 10}.start(t)
@@ -160,9 +192,11 @@ func TestStaleValuesAreServedWhileOnlyTheirOwnerIsFailing(t *testing.T) {
 		t.Run(strconv.Itoa(size), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := design{processes: 2, keys: 100}.start(t)
+				time.Sleep(previousOwnersTime)
 				var caches []*peercache.Cache[[]byte]
 				for i := range s.processes {
 					caches = append(caches, peercache.New("blobs", func(context.Context, string) ([]byte, time.Duration, error) {
+						time.Sleep(time.Second)
 						return nil, 0, errPassword
 					}, &peercache.Options{Node: s.cluster.Node(i), StaleFor: time.Hour}))
 				}
@@ -179,9 +213,14 @@ func TestStaleValuesAreServedWhileOnlyTheirOwnerIsFailing(t *testing.T) {
 				for _, key := range keys[:5] {
 					_, _ = caches[0].Get(t.Context(), key)
 				}
-				if got, err := caches[1].Get(t.Context(), keys[5]); len(got) != size || err != nil {
-					t.Errorf("Get = %d bytes, %v, want the stale value", len(got), err)
+				for i := range 3 { // the first one starts a reload
+					start := time.Now()
+					if got, err := caches[1].Get(t.Context(), keys[5]); len(got) != size || err != nil || time.Since(start) > 100*time.Millisecond {
+						t.Errorf("Get %d = %d bytes, %v after %v, want the stale value at once", i, len(got), err, time.Since(start))
+					}
+					time.Sleep(10 * time.Millisecond)
 				}
+				time.Sleep(2 * time.Second)
 			})
 		})
 	}

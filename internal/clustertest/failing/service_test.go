@@ -20,6 +20,9 @@ import (
 const (
 	queryTime   = 5 * time.Millisecond
 	loadTimeout = 10 * time.Second // the default
+
+	// previousOwnersTime is how long after a change of the members a load first asks the previous owners, which hides some faults.
+	previousOwnersTime = 65 * time.Second
 )
 
 var errPassword = errors.New("password authentication failed")
@@ -64,6 +67,7 @@ type service struct {
 	processes []*process
 	rows      []atomic.Int64
 	random    *rand.Rand
+	chooseKey func() int // for a call; by default a random one
 }
 
 type process struct {
@@ -76,6 +80,7 @@ type process struct {
 func (d design) start(t *testing.T) *service {
 	t.Helper()
 	s := &service{design: d, t: t, rows: make([]atomic.Int64, d.keys), random: testtier.Rand()}
+	s.chooseKey = func() int { return s.random.IntN(s.keys) }
 	for range d.processes {
 		s.processes = append(s.processes, new(process))
 	}
@@ -185,7 +190,7 @@ func (s *service) randomKeys() (keys []string) {
 		return []string{"0"}
 	}
 	for range max(s.batch, 1) {
-		keys = append(keys, strconv.Itoa(s.random.IntN(s.keys)))
+		keys = append(keys, strconv.Itoa(s.chooseKey()))
 	}
 	return keys
 }
