@@ -3,8 +3,33 @@
 // Every two seconds, the parts of the page that are marked data-live are replaced by those of a new one.
 (() => {
   const interval = 2000;
+  const hiddenInterval = 30000; // a tab in the background still shows its title
+  const verdict = document.getElementById("verdict");
   const old = document.getElementById("old");
-  let latest = Date.now();
+  let latest = Date.now(); // the last answer
+  let asked = latest;
+
+  // hasSelectedText reports whether the reader has selected text in a part, perhaps to copy it. A click leaves an empty
+  // selection, and a selected paragraph may end at the very start of the next part.
+  function hasSelectedText(part) {
+    const selection = getSelection();
+    for (let i = 0; i < selection.rangeCount; i++) {
+      const range = selection.getRangeAt(i).cloneRange();
+      if (!range.intersectsNode(part)) {
+        continue;
+      }
+      if (!part.contains(range.startContainer)) {
+        range.setStart(part, 0);
+      }
+      if (!part.contains(range.endContainer)) {
+        range.setEnd(part, part.childNodes.length);
+      }
+      if (range.toString().trim() !== "") {
+        return true;
+      }
+    }
+    return false;
+  }
 
   async function update() {
     const response = await fetch(location.pathname, {headers: {Accept: "text/html"}, signal: AbortSignal.timeout(10000)});
@@ -14,7 +39,7 @@
     }
     for (const part of document.querySelectorAll("[data-live]")) {
       const next = page.getElementById(part.id);
-      if (next.outerHTML !== part.outerHTML && !getSelection().containsNode(part, true)) {
+      if (next.outerHTML !== part.outerHTML && (part === verdict || !hasSelectedText(part))) {
         part.className = next.className;
         part.replaceChildren(...next.childNodes);
       }
@@ -24,13 +49,26 @@
     old.hidden = true;
   }
 
+  // showSilence withdraws the verdict, until the next update replaces it.
+  function showSilence() {
+    const heading = document.createElement("h2");
+    heading.textContent = "The state of the cluster is unknown.";
+    if (verdict.textContent !== heading.textContent) { // or a screen reader would repeat it
+      verdict.className = "bad";
+      verdict.replaceChildren(heading);
+    }
+    document.title = document.title.replace(/^\S+/, "?");
+    old.textContent = `This process has not answered for ${Math.round((Date.now() - latest) / 1000)} seconds. The figures are old.`;
+    old.hidden = false;
+  }
+
   async function repeat() {
-    if (!document.hidden) {
+    if (!document.hidden || Date.now() - asked >= hiddenInterval) {
+      asked = Date.now();
       try {
         await update();
       } catch {
-        old.textContent = `This process has not answered for ${Math.round((Date.now() - latest) / 1000)} seconds. The figures are old.`;
-        old.hidden = false;
+        showSilence();
       }
     }
     setTimeout(repeat, interval);
