@@ -18,6 +18,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -211,6 +212,30 @@ func (b *browser) press(key string, code int) {
 	}
 }
 
+// click clicks on the beginning of an element as the mouse does, a number of times in a row.
+func (b *browser) click(selector string, times int) {
+	b.t.Helper()
+	var x, y float64
+	position := fmt.Sprintf("(e => { e.scrollIntoView(); const r = e.getBoundingClientRect(); return `${r.x + 20} ${r.y + r.height/2}` })"+
+		"(document.querySelector(%q))", selector)
+	if _, err := fmt.Sscan(b.eval(position), &x, &y); err != nil {
+		b.t.Fatal(err)
+	}
+	for _, kind := range []string{"mousePressed", "mouseReleased"} {
+		b.call("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": x, "y": y, "button": "left", "clickCount": times}, nil)
+	}
+}
+
+// wantHeld waits for an update, and checks which parts it has left as they were. The selection must not include the part "memory".
+func (b *browser) wantHeld(when, want string) {
+	b.t.Helper()
+	b.eval("document.querySelectorAll('[data-live]').forEach(part => part.classList.add('marked'))")
+	b.await("!document.querySelector('#memory.marked')")
+	if got := b.eval("[...document.querySelectorAll('.marked')].map(part => part.id).join(' ')"); got != want {
+		b.t.Errorf("%s, an update leaves out %q, want %q", when, got, want)
+	}
+}
+
 // demand gets keys of a cluster until the test ends, some more often than others.
 func demand(t *testing.T, caches ...[]*peercache.Cache[string]) {
 	t.Helper()
@@ -306,9 +331,68 @@ func TestPageInBrowser(t *testing.T) {
 	if len(b.errors) > 0 {
 		t.Errorf("errors of the page: %s", strings.Join(b.errors, "\n"))
 	}
+}
 
-	// The page says when its own process is gone.
-	mux.Handle("GET /any/where/{$}", http.NotFoundHandler())
-	b.await("!document.querySelector('#old').hidden")
+func TestOpenPageStaysCurrent(t *testing.T) {
+	if *screenshots == "" {
+		testtier.Processes(t)
+		testtier.Slow(t)
+	}
+	b := openBrowser(t)
+	c := clustertest.NewCluster(t, 3)
+	var isBroken, isGone atomic.Bool
+	users := cachetest.Each(c, func(node *peercache.Node) *peercache.Cache[string] {
+		return peercache.New("users", func(_ context.Context, key string) (string, time.Duration, error) {
+			if node == c.Node(2) && isBroken.Load() {
+				return "", 0, clustertest.ErrDown
+			}
+			return key, 100 * time.Millisecond, nil
+		}, &peercache.Options{Node: node})
+	})
+	page := status.Handler(c.Node(0), nil)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isGone.Load() {
+			http.Error(w, "no healthy upstream", http.StatusBadGateway)
+			return
+		}
+		page.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	b.resize(1280, "light")
+	b.open(server.URL + "/")
+	const isGreen = "document.querySelector('#verdict.good')?.innerText.includes('All is well') && document.title.startsWith('✓ peercache')"
+	b.await(isGreen)
+
+	// Only selected text holds a panel, and nothing holds the verdict.
+	b.click("#verdict h2", 1)
+	b.wantHeld("after a click on the verdict", "")
+	b.click("#origin .note", 1)
+	b.wantHeld("after a click on a panel", "")
+	b.click("#origin .note", 3)
+	b.wantHeld("with a selected paragraph", "origin")
+	b.eval("getSelection().setBaseAndExtent(document.querySelector('#verdict'), 0, document.querySelector('#origin'), 0)")
+	b.wantHeld("with a selection from the verdict to the start of the second panel", "nodes")
+
+	// The page withdraws its verdict while its own process is gone, also in a tab in the background.
+	const isUnknown = "document.querySelector('#verdict.bad')?.innerText.includes('unknown') && document.title.startsWith('? peercache')"
+	b.click("#verdict h2", 3)
+	isGone.Store(true)
+	b.await(isUnknown + " && !document.querySelector('#old').hidden")
 	b.shoot("gone")
+	isGone.Store(false)
+	b.await(isGreen + " && document.querySelector('#old').hidden")
+	b.eval("Object.defineProperty(document, 'hidden', {value: true, configurable: true}), true")
+	b.eval("Date.now = (now => () => now() + 60000)(Date.now), true") // a minute passes
+	isGone.Store(true)
+	b.await(isUnknown)
+	isGone.Store(false)
+	b.eval("delete document.hidden")
+
+	// A broken process shows in the verdict, the title and its row.
+	isBroken.Store(true)
+	demand(t, []*peercache.Cache[string]{users(0), users(1), users(0), users(1)})
+	broken, _ := url.Parse(c.Node(2).Self().URL)
+	b.await("document.querySelector('#verdict.bad')?.innerText.includes('loads keep failing in " + broken.Host + "') && " +
+		"document.title.startsWith('! peercache') && document.querySelector('#nodes .trouble')?.innerText.includes('cannot load users')")
+	b.shoot("broken")
 }

@@ -98,50 +98,71 @@ func (c *cluster) weighQuietCaches() {
 
 // A point has the rates of the cluster's caches between two observations.
 type point struct {
-	at     time.Time
-	span   time.Duration
-	caches map[string]rates
+	at      time.Time
+	span    time.Duration
+	caches  map[string]rates
+	working map[string]rates // without the processes whose loads of the cache kept failing at the second observation
 }
 
 // recent has the rates of the last minute.
 type recent struct {
-	span    time.Duration // less than a minute if the page has not been open for so long
-	points  []point
-	caches  map[string]rates
+	span   time.Duration // less than a minute if the page has not been open for so long
+	points []point
+	caches map[string]rates
+	ever   map[string]rates    // since the processes started
+	broken map[string][]string // the URLs of the processes whose loads fail while those of the others succeed
+
+	// The verdict judges the origin by these fields. If a cache has broken processes, they leave out those that keep failing.
 	nowSpan time.Duration
 	now     map[string]rates   // of the last nowSpan, which is about nowTime at most
 	latest  map[string]outcome // of the last calls of each cache's loader
-	ever    map[string]rates   // since the processes started
 }
 
 // since returns the rates since the last observations, of which there is at least one.
 func (o *observer) since(c *cluster) recent {
-	ever := c.ratesSince(nil)
-	o.points = append(o.points, point{c.at, c.at.Sub(o.last.at), c.ratesSince(o.last)})
+	ever, _ := c.ratesSince(nil)
+	last := point{at: c.at, span: c.at.Sub(o.last.at)}
+	last.caches, last.working = c.ratesSince(o.last)
+	o.points = append(o.points, last)
 	for c.at.Sub(o.points[0].at) > recentTime {
 		o.points = o.points[1:]
 	}
-	r := recent{points: slices.Clone(o.points), latest: c.takeLoaderCalls(), ever: ever}
-	r.span, r.caches = average(r.points)
+	r := recent{points: slices.Clone(o.points), ever: ever}
+	minute := average(r.points)
+	r.span, r.caches = minute.span, minute.caches
+
 	first := slices.IndexFunc(r.points, func(p point) bool { return c.at.Sub(p.at) < nowTime })
-	r.nowSpan, r.now = average(r.points[first:])
+	now := average(r.points[first:])
+	r.broken = c.findBroken(now.working, last)
+	r.nowSpan, r.now = now.span, now.caches
+	for name := range r.broken {
+		r.now[name] = now.working[name]
+	}
+	r.latest = c.takeLoaderCalls(r.broken)
 	return r
 }
 
 // average returns the rates of some points together.
-func average(points []point) (span time.Duration, caches map[string]rates) {
-	caches = make(map[string]rates)
+func average(points []point) point {
+	sum := point{caches: make(map[string]rates), working: make(map[string]rates)}
 	for _, p := range points {
-		span += p.span
+		sum.span += p.span
 	}
 	for _, p := range points {
+		weight := p.span.Seconds() / sum.span.Seconds()
 		for name, rate := range p.caches {
-			sum := caches[name]
-			sum.add(rate, p.span.Seconds()/span.Seconds())
-			caches[name] = sum
+			addRates(sum.caches, name, rate, weight)
+			addRates(sum.working, name, p.working[name], weight)
 		}
 	}
-	return span, caches
+	return sum
+}
+
+// addRates adds r, times a factor, to the rates of one cache.
+func addRates(byCache map[string]rates, name string, r rates, factor float64) {
+	sum := byCache[name]
+	sum.add(r, factor)
+	byCache[name] = sum
 }
 
 // rates are counts per second.
@@ -187,8 +208,9 @@ func (r *rates) add(other rates, factor float64) {
 
 // ratesSince returns the rates of each cache since an earlier observation, or without one since the
 // processes started. The time is that of the reporting process. One that has restarted is left out once.
-func (c *cluster) ratesSince(earlier *cluster) map[string]rates {
-	all := make(map[string]rates)
+// working leaves out the processes whose loads of the cache keep failing.
+func (c *cluster) ratesSince(earlier *cluster) (all, working map[string]rates) {
+	all, working = make(map[string]rates), make(map[string]rates)
 	before := make(map[string]*node) // by boot ID
 	if earlier != nil {
 		for i := range earlier.Nodes {
@@ -214,12 +236,13 @@ func (c *cluster) ratesSince(earlier *cluster) map[string]rates {
 				}
 			}
 			cache.answers = (counts.hits + counts.served) / seconds
-			sum := all[cache.Name]
-			sum.add(counts, 1/seconds)
-			all[cache.Name] = sum
+			addRates(all, cache.Name, counts, 1/seconds)
+			if !cache.keepsFailing() {
+				addRates(working, cache.Name, counts, 1/seconds)
+			}
 		}
 	}
-	return all
+	return all, working
 }
 
 // A summary is a cache of the whole cluster.

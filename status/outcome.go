@@ -33,17 +33,21 @@ func (r recent) outcomeOf(cache string) outcome {
 }
 
 // takeLoaderCalls returns the outcome of the last calls of each cache's loader in the whole cluster. It removes the calls and refusals from
-// the reports, because they are no part of the page's JSON.
-func (c *cluster) takeLoaderCalls() map[string]outcome {
+// the reports, because they are no part of the page's JSON. If a cache has broken processes, it leaves out those that keep failing.
+func (c *cluster) takeLoaderCalls(broken map[string][]string) map[string]outcome {
 	byCache, refusedAgo := make(map[string][]report.LoaderCall), make(map[string]time.Duration)
 	for i := range c.Nodes {
 		for j := range c.Nodes[i].Caches {
 			cache := &c.Nodes[i].Caches[j]
-			byCache[cache.Name] = append(byCache[cache.Name], cache.LoaderCalls[:min(len(cache.LoaderCalls), report.MaxLoaderCalls)]...)
-			if ago := cache.RefusedAgo; ago > 0 {
+			calls, ago := cache.loaderCalls(), cache.RefusedAgo
+			cache.LoaderCalls, cache.RefusedAgo = nil, 0
+			if cache.keepsFailing() && len(broken[cache.Name]) > 0 {
+				continue
+			}
+			byCache[cache.Name] = append(byCache[cache.Name], calls...)
+			if ago > 0 {
 				refusedAgo[cache.Name] = min(ago, cmp.Or(refusedAgo[cache.Name], ago))
 			}
-			cache.LoaderCalls, cache.RefusedAgo = nil, 0
 		}
 	}
 	outcomes := make(map[string]outcome)

@@ -99,6 +99,7 @@ type row struct {
 	Text    string // its state
 	Agrees  string // whether it has the same owners as most others
 	Avoided string // the processes that do not ask it
+	Broken  string // the caches whose loads fail in it, and succeed in the others
 }
 
 // Rows returns the table of processes.
@@ -134,7 +135,8 @@ func (v view) Rows() []row {
 		case 2*rings[n.Stats.RingDigest] <= active:
 			r.Agrees = "no"
 		}
-		r.Trouble = n.Error != "" || r.Agrees == "no" || r.Avoided != ""
+		r.Broken = v.brokenCaches(&n)
+		r.Trouble = n.Error != "" || r.Agrees == "no" || r.Avoided != "" || r.Broken != ""
 		rows[i] = r
 	}
 	return rows
@@ -146,7 +148,8 @@ type cacheRow struct {
 	Gets, Loads, Overloads           string // per second
 	Evictions                        string
 	Failed                           string // share of the loads
-	Trouble                          bool   // loads fail or are turned away
+	Trouble                          bool   // loads fail or are turned away, and not only in broken processes
+	Broken                           string // the processes whose loads fail, while those of the others succeed
 	LoadTime, SlowLoads              string // the mean, and the time within which 95 % end
 	Running, Queued                  string
 	Parts                            []part // of the gets
@@ -172,10 +175,13 @@ func (v view) CacheRows() []cacheRow {
 		r := s.rates
 		row := cacheRow{
 			Name: s.name, Gets: rate(r.gets), Loads: rate(r.loads), Overloads: rate(r.overloads), Evictions: rate(r.evictions),
-			Failed: percent(r.loadErrors / r.loads), Trouble: r.overloads > 0 || r.loadErrors > mostErrors*r.loads,
+			Failed: percent(r.loadErrors / r.loads), Trouble: r.showTrouble(),
 			LoadTime: "–", SlowLoads: "–", Running: count(s.running), Queued: count(s.queued), Hits: percent(r.hits / r.gets),
 			Entries: count(s.entries), Bytes: size(s.bytes), MaxBytes: size(s.maxBytes),
 			Filled: percent(float64(s.bytes) / float64(s.maxBytes)),
+		}
+		if broken := v.recent.broken[s.name]; len(broken) > 0 {
+			row.Broken, row.Trouble = list(broken), v.recent.now[s.name].showTrouble()
 		}
 		row.Spared = percent((r.gets - min(r.loads+r.clusterMisses, r.gets)) / r.gets) // reloads and checks are loads without a Get
 		if r.loadCalls > 0 {
@@ -200,6 +206,9 @@ func (v view) CacheRows() []cacheRow {
 	}
 	return rows
 }
+
+// showTrouble reports whether loads are turned away, or too many fail.
+func (r rates) showTrouble() bool { return r.overloads > 0 || r.loadErrors > mostErrors*r.loads }
 
 // Versions returns a sentence for each cache whose processes have different Versions, as during a deploy.
 func (v view) Versions() (sentences []string) {

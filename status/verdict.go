@@ -242,6 +242,7 @@ func (c *cluster) judgeInvalidations() {
 // its TTL.
 func (c *cluster) judgeCaches() {
 	for _, s := range c.summaries() {
+		c.judgeBroken(s.name)
 		loads := c.recent.outcomeOf(s.name)
 		now, atLeast := loads.typicalTime()
 		usual := c.recent.ever[s.name].usualLoadTime()
@@ -275,7 +276,7 @@ func (c *cluster) judgeWarnings() {
 // lastWarning returns the last warning that counts still. It has no text if there is none.
 func (n *node) lastWarning() report.Event {
 	for _, e := range slices.Backward(n.Events) {
-		if e.Warning && e.Ago < warnedFor {
+		if e.Warning && e.Ago < warnedFor && !strings.HasPrefix(e.Text, keepFailingWarning) {
 			return e
 		}
 	}

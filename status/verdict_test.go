@@ -2,6 +2,7 @@ package status
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -131,6 +132,60 @@ func TestPageGivesShareThatSparedTheOrigin(t *testing.T) {
 		c := &cluster{Nodes: []node{{Caches: []cacheReport{{Name: "users"}}}}, recent: recent{caches: map[string]rates{"users": r}}}
 		if got := (view{cluster: c}).CacheRows()[0].Spared; got != want {
 			t.Errorf("%+v: got %q, want %q", r, got, want)
+		}
+	}
+}
+
+// The loads of process a have been failing for a minute. These are the reports that a running cluster gives only by chance, or
+// with earlier releases, which lack LoadsFailingFor.
+func TestProcessIsNamedOnlyIfLoadsSucceedInTheOthers(t *testing.T) {
+	const named, origin, well = "loads keep failing in a,", "of the loads fail", "All is well"
+	calls := func(n, failed int, ago time.Duration) []report.LoaderCall {
+		return slices.Repeat([]report.LoaderCall{{Ago: ago, Keys: 1, Failed: failed}}, n)
+	}
+	const s = time.Second
+	for name, tt := range map[string]struct {
+		failingFor             time.Duration
+		own, others            []report.LoaderCall
+		watched, watchedErrors int64 // loads of the other process between the two observations
+		want                   string
+	}{
+		"the other succeeds between its failures": {failingFor: 60 * s, own: calls(5, 1, 2*s), others: calls(3, 0, 9*s), want: named},
+		"the other is busy":                       {failingFor: 60 * s, own: calls(5, 1, 4*s), others: calls(20, 0, 0), want: named},
+		"the other is v0.4.0":                     {failingFor: 60 * s, own: calls(5, 1, 4*s), watched: 30, want: named},
+		"the other is idle":                       {failingFor: 60 * s, own: calls(5, 1, 2*s), want: origin},
+		"the other has too few loads":             {failingFor: 60 * s, own: calls(5, 1, 2*s), others: calls(2, 0, 9*s), want: origin},
+		"an outage begins":                        {failingFor: 20 * s, own: calls(5, 1, 2*s), others: calls(20, 0, 21*s), want: origin},
+		"an outage has ended":                     {failingFor: 60 * s, own: calls(5, 1, 50*s), others: calls(9, 0, 40*s), want: origin},
+		"a short outage has ended":                {failingFor: 4 * s, own: calls(5, 1, 3*s), others: calls(20, 0, 0), want: well},
+		"a load has hung since the outage": {
+			failingFor: 60 * s, own: slices.Repeat([]report.LoaderCall{{Ago: s, Took: 10 * s, Keys: 1, Failed: 1}}, 3), others: calls(9, 0, 5*s), want: origin,
+		},
+		"v0.5.0 fails too": {failingFor: 60 * s, own: calls(5, 1, 2*s), others: calls(20, 1, 3*s), want: origin},
+		"v0.4.0 fails too": {failingFor: 60 * s, own: calls(5, 1, 2*s), watched: 30, watchedErrors: 30, want: origin},
+		"some keys fail everywhere": {
+			failingFor: 60 * s, own: calls(5, 1, 2*s), others: append(calls(18, 0, 9*s), calls(2, 1, 9*s)...), want: origin,
+		},
+	} {
+		observe := func(at time.Duration) *cluster {
+			c := &cluster{at: time.Time{}.Add(at)}
+			for _, name := range []string{"a", "b"} {
+				n := node{Member: report.Member{URL: "http://" + name, State: report.Active}, Caches: []cacheReport{{Name: "users"}}}
+				n.Boot, n.Age = name, time.Hour+at
+				c.Nodes = append(c.Nodes, n)
+			}
+			return c
+		}
+		o, c := observer{last: observe(0)}, observe(time.Second)
+		own, other := &c.Nodes[0].Caches[0], &c.Nodes[1].Caches[0]
+		own.Stats.LoadsFailingFor, own.LoaderCalls = tt.failingFor, tt.own
+		other.LoaderCalls = tt.others
+		other.Stats.Loads, other.Stats.LoadErrors = tt.watched, tt.watchedErrors
+		other.Stats.LoadDurations.Counts[0] = tt.watched
+		c.recent = o.since(c)
+		c.judge()
+		if !strings.Contains(c.Verdict, tt.want) || tt.want == named && len(c.Problems) > 1 {
+			t.Errorf("%s: the verdict is %q of %q, want %q", name, c.Verdict, c.Problems, tt.want)
 		}
 	}
 }
