@@ -105,7 +105,7 @@ func TestMetricsHaveUnits(t *testing.T) {
 		"peercache_load_duration_seconds": "s", "peercache_invalidations_lag_seconds": "s", "peercache_size_bytes": "By",
 		"peercache_gets_total": "{key}", "peercache_entries": "{entry}", "peercache_pauses_total": "{event}", "peercache_info": "",
 		"peercache_verified_total": "{entry}", "peercache_mismatches_total": "{entry}", "peercache_unstable_total": "{entry}",
-		"peercache_left_behind_total": "{entry}", "peercache_peers_left_behind_total": "{entry}",
+		"peercache_left_behind_total": "{entry}", "peercache_peers_left_behind_total": "{entry}", "peercache_loads_failing_seconds": "s",
 		"peercache_node_size_bytes": "By", "peercache_node_limit_bytes": "By", "peercache_node_loads_running": "{call}", "peercache_node_loads_limit": "{call}",
 	} {
 		if unit, exists := got[name]; !exists || unit != want {

@@ -54,8 +54,35 @@ groups:
             Within the last hour, the origin has changed without a Set or Remove. With ShowKeys, the panel "Freshness"
             of the status page has the keys.
 
+      # The processes whose loads of a cache have kept failing, while at most 5 % of the loads of the other processes have failed.
+      # The gauge alone would also rise in an outage of the origin, and if many keys fail everywhere. The other processes include
+      # those with a release up to v0.5.0, which lack the gauge, but not those that have ended.
+      - record: peercache:suspect_processes
+        expr: >-
+          max_over_time(peercache_loads_failing_seconds[5m]) > 0
+          and on (job, namespace, cache)
+          sum by (job, namespace, cache) (rate(peercache_loads_total{result="error"}[5m]) and peercache_loads_total
+          unless ignoring (result) max_over_time(peercache_loads_failing_seconds[5m]) > 0)
+          / sum by (job, namespace, cache) (rate(peercache_loads_total[5m]) and peercache_loads_total
+          unless ignoring (result) max_over_time(peercache_loads_failing_seconds[5m]) > 0) <= 0.05
+
+      # The alert waits as long as the rule above looks back, so that loads from before an outage cannot accuse a process.
+      # In a quiet cache the gauge is 0 at times, because no load has failed for a minute.
+      - alert: PeercacheProcessCannotLoad
+        expr: max_over_time(peercache_loads_failing_seconds[2m]) > 0 and peercache:suspect_processes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Loads of cache {{ $labels.cache }} keep failing in {{ $labels.instance }} of {{ $labels.job }}
+          description: >-
+            They succeed in the other processes, which load its keys for their own callers. The callers in this process get
+            errors. Its log has the error of the loader: repair its access to the origin, or stop it.
+
+      # This alert and the next one leave out a suspect process, whose trouble says nothing about the origin. If its loads hang, it
+      # turns keys away before it is a suspect, so the alert waits for a minute.
       - alert: PeercacheOverloaded
-        expr: sum by (job, namespace, cache) (rate(peercache_overloads_total[5m])) > 0
+        expr: sum by (job, namespace, cache) (rate(peercache_overloads_total[5m]) unless peercache:suspect_processes) > 0
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: Cache {{ $labels.cache }} of {{ $labels.job }} turns requests away
@@ -68,9 +95,10 @@ groups:
         expr: >-
           sum by (job, namespace, cache) (rate(peercache_gets_total{result="stale"}[5m]))
           / sum by (job, namespace, cache) (rate(peercache_gets_total[5m])) > 0.05
-          and (sum by (job, namespace, cache) (rate(peercache_loads_total{result="error"}[5m]))
+          and (sum by (job, namespace, cache) (rate(peercache_loads_total{result="error"}[5m])
+          unless ignoring (result) peercache:suspect_processes)
           / sum by (job, namespace, cache) (rate(peercache_loads_total[5m])) > 0.05
-          or sum by (job, namespace, cache) (rate(peercache_overloads_total[5m])) > 0)
+          or sum by (job, namespace, cache) (rate(peercache_overloads_total[5m]) unless peercache:suspect_processes) > 0)
         for: 5m
         labels: {severity: warning}
         annotations:

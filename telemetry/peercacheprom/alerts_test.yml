@@ -119,3 +119,58 @@ tests:
       - {series: 'peercache_invalidations_unacknowledged_seconds{job="api", instance="a"}', values: '0.015x20'}
     alert_rule_test:
       - {eval_time: 5m, alertname: PeercacheInvalidationsLate}
+
+  - name: a broken process beside one of v0.5.0, which lacks the gauge
+    interval: 30s
+    input_series:
+      - {series: 'peercache_loads_failing_seconds{job="api", instance="new", cache="users"}', values: '0x2 10+30x20'}
+      - {series: 'peercache_loads_total{job="api", instance="new", cache="users", result="ok"}', values: '0x23'}
+      - {series: 'peercache_loads_total{job="api", instance="new", cache="users", result="error"}', values: '0x2 7+6x20'}
+      - {series: 'peercache_loads_total{job="api", instance="old", cache="users", result="ok"}', values: '0+100x23'}
+      - {series: 'peercache_loads_total{job="api", instance="old", cache="users", result="error"}', values: '0+1x23'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: PeercacheProcessCannotLoad}
+      - eval_time: 7m
+        alertname: PeercacheProcessCannotLoad
+        exp_alerts:
+          - exp_labels: {severity: warning, job: api, instance: new, cache: users}
+            exp_annotations:
+              summary: Loads of cache users keep failing in new of api
+              description: >-
+                They succeed in the other processes, which load its keys for their own callers. The callers in this process get
+                errors. Its log has the error of the loader: repair its access to the origin, or stop it.
+
+  - name: an outage of ten minutes beside a process of v0.5.0 that had many loads just before
+    interval: 30s
+    input_series:
+      - {series: 'peercache_loads_failing_seconds{job="api", instance="new", cache="users"}', values: '0x8 10+30x19 0x11'}
+      - {series: 'peercache_loads_total{job="api", instance="new", cache="users", result="ok"}', values: '0x28 9+9x11'}
+      - {series: 'peercache_loads_total{job="api", instance="new", cache="users", result="error"}', values: '0x8 9+9x19 180x11'}
+      - {series: 'peercache_loads_total{job="api", instance="old", cache="users", result="ok"}', values: '0x7 100000x20 100009+9x11'}
+      - {series: 'peercache_loads_total{job="api", instance="old", cache="users", result="error"}', values: '0x8 9+9x19 180x11'}
+    promql_expr_test:
+      - {expr: 'last_over_time(ALERTS{alertstate="firing"}[20m])', eval_time: 20m}
+
+  - name: an outage that begins as the only other process ends
+    interval: 30s
+    input_series:
+      - {series: 'peercache_loads_failing_seconds{job="api", instance="a", cache="users"}', values: '0x8 10+30x31'}
+      - {series: 'peercache_loads_total{job="api", instance="a", cache="users", result="ok"}', values: '0+9x8 72x31'}
+      - {series: 'peercache_loads_total{job="api", instance="a", cache="users", result="error"}', values: '0x8 9+9x31'}
+      - {series: 'peercache_loads_failing_seconds{job="api", instance="b", cache="users"}', values: '0x8 stale'}
+      - {series: 'peercache_loads_total{job="api", instance="b", cache="users", result="ok"}', values: '0+9x8 stale'}
+      - {series: 'peercache_loads_total{job="api", instance="b", cache="users", result="error"}', values: '0x8 stale'}
+    promql_expr_test:
+      - {expr: 'peercache:suspect_processes', eval_time: 5m}
+
+  - name: an outage of seconds that only one process has noticed
+    interval: 30s
+    input_series:
+      - {series: 'peercache_loads_failing_seconds{job="api", instance="a", cache="users"}', values: '0x8 2 0x31'}
+      - {series: 'peercache_loads_total{job="api", instance="a", cache="users", result="ok"}', values: '0+100x40'}
+      - {series: 'peercache_loads_total{job="api", instance="a", cache="users", result="error"}', values: '0x8 6x31'}
+      - {series: 'peercache_loads_failing_seconds{job="api", instance="b", cache="users"}', values: '0x40'}
+      - {series: 'peercache_loads_total{job="api", instance="b", cache="users", result="ok"}', values: '0+100x40'}
+      - {series: 'peercache_loads_total{job="api", instance="b", cache="users", result="error"}', values: '0x8 4x31'}
+    promql_expr_test:
+      - {expr: 'last_over_time(ALERTS{alertstate="firing"}[20m])', eval_time: 20m}

@@ -72,6 +72,25 @@ func TestMetricsHaveTheTotalsOfTheNode(t *testing.T) {
 	})
 }
 
+func TestGaugeSaysHowLongLoadsHaveKeptFailing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		users := peercache.New("users", func(context.Context, string) (string, time.Duration, error) { return "", 0, errors.New("broken") }, nil)
+		defer users.Close()
+		r := prometheus.NewRegistry()
+		r.MustRegister(peercacheprom.NewCache(users))
+		_, _ = users.GetMany(t.Context(), []string{"a", "b", "c", "d", "e"})
+		time.Sleep(2500 * time.Millisecond)
+		const want = `
+# HELP peercache_loads_failing_seconds How long the loader has kept failing in this process, since the fifth different key in a row; 0 if it has not.
+# TYPE peercache_loads_failing_seconds gauge
+peercache_loads_failing_seconds{cache="users"} 2.5
+`
+		if err := testutil.GatherAndCompare(r, strings.NewReader(want), "peercache_loads_failing_seconds"); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestMetricsHaveTheStatistics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := cachetest.NewCluster(t, 1)

@@ -96,6 +96,11 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 	setPeers(nodes[0], peers[0], peercache.Peer{URL: "http://127.0.0.1:1"}) // nothing listens there
 	echo := peercache.New("echo", func(_ context.Context, key string) (string, time.Duration, error) { return key, -1, nil }, &peercache.Options{Node: nodes[0]})
 	p.provoke(t, "PeercachePeerNotAsked", func() { _, _ = echo.GetMany(t.Context(), keys) })
+	broken := peercache.New("echo", fail, &peercache.Options{Node: nodes[2]})
+	p.provoke(t, "PeercacheProcessCannotLoad", func() {
+		_, _ = echo.GetMany(t.Context(), keys)
+		_, _ = broken.GetMany(t.Context(), keys)
+	})
 	p.provoke(t, "PeercacheInvalidationsLate", func() { _ = echo.Remove(ended, "k") })
 
 	if err := gossiping.Join(t.Context()); err != nil {

@@ -103,17 +103,18 @@ func (s *scenario) newCache(svc service, node *peercache.Node) *peercache.Cache[
 	}
 	switch svc.loader {
 	case batchLoader:
-		return peercache.NewBatch("users", s.origin.loadAll, &opts)
+		return peercache.NewBatch("users", s.origin.from(node).loadAll, &opts)
 	case noLoader, getOrLoad:
 		return peercache.New[string]("users", nil, &opts)
 	default:
-		return peercache.New("users", s.origin.load, &opts)
+		return peercache.New("users", s.origin.from(node).load, &opts)
 	}
 }
 
 // read makes the n-th read of the service. Its errors are for the page and the alerts to find.
 func (s *scenario) read(ctx context.Context, svc service, n int) {
-	cache, key := s.cacheFor(n), keyOf(n)
+	process, key := s.processFor(n), keyOf(n)
+	cache := s.caches(process)
 	if svc.hasRareKeys {
 		key = strconv.Itoa(n % 150)
 	}
@@ -128,7 +129,8 @@ func (s *scenario) read(ctx context.Context, svc service, n int) {
 			_ = cache.Set(ctx, key, key, time.Minute)
 		}
 	case getOrLoad:
-		_, _ = cache.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) { return s.origin.load(ctx, key) })
+		origin := s.origin.from(s.cluster.Node(process))
+		_, _ = cache.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) { return origin.load(ctx, key) })
 	default:
 		_, _ = cache.Get(ctx, key)
 	}
@@ -164,11 +166,13 @@ func (s *scenario) running() []int {
 	return slices.Sorted(maps.Keys(s.up))
 }
 
-// cacheFor returns the cache of the process to which a load balancer sends the n-th request.
-func (s *scenario) cacheFor(n int) *peercache.Cache[string] {
+// processFor returns the process to which a load balancer sends the n-th request.
+func (s *scenario) processFor(n int) int {
 	running := s.running()
-	return s.caches(running[n%len(running)])
+	return running[n%len(running)]
 }
+
+func (s *scenario) cacheFor(n int) *peercache.Cache[string] { return s.caches(s.processFor(n)) }
 
 // What happens to processes. The node of one that is killed or paused goes on in the test's memory, and finds itself cut off. A real
 // one would do nothing, so its log and its metrics are left out.
@@ -220,14 +224,19 @@ func (s *scenario) wantVerdict(i int, want string) {
 	w := httptest.NewRecorder()
 	status.Handler(s.cluster.Node(i), nil).ServeHTTP(w, httptest.NewRequestWithContext(s.t.Context(), http.MethodGet, "/?format=json", nil))
 	var got struct {
-		OK      bool
-		Verdict string
+		OK       bool
+		Verdict  string
+		Problems []string
 	}
 	if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
 		s.t.Fatalf("%v: %s", err, w.Body)
 	}
 	if !strings.Contains(got.Verdict, want) || got.OK != strings.HasPrefix(got.Verdict, allIsWell) {
 		s.t.Errorf("after %v, process %d says %q (OK: %t), want %q", s.age().Round(time.Second), i, got.Verdict, got.OK, want)
+	}
+	namesProcess := func(problem string) bool { return strings.Contains(problem, keepFailingIn) }
+	if slices.ContainsFunc(got.Problems, namesProcess) && (len(got.Problems) > 1 || !namesProcess(want)) {
+		s.t.Errorf("after %v, process %d has the problems %q, want only %q", s.age().Round(time.Second), i, got.Problems, want)
 	}
 }
 
@@ -259,28 +268,44 @@ func (l warningLog) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
+// badKey begins the keys whose loads fail in all processes.
 const badKey = "bad"
 
 // An origin is the database of the service.
 type origin struct {
 	loadTime atomic.Int64 // a time.Duration
 	isDown   atomic.Bool  // it refuses connections, so loads fail at once
+
+	refused, dropped atomic.Pointer[peercache.Node] // the loads of one process fail at once, or hang
 }
 
-func (o *origin) load(ctx context.Context, key string) (string, time.Duration, error) {
-	values, ttl, err := o.loadAll(ctx, []string{key})
+// A connection is the way of one process to the origin.
+type connection struct {
+	*origin
+	node *peercache.Node
+}
+
+func (o *origin) from(node *peercache.Node) connection { return connection{o, node} }
+
+func (c connection) load(ctx context.Context, key string) (string, time.Duration, error) {
+	values, ttl, err := c.loadAll(ctx, []string{key})
 	if err == nil && len(values) == 0 {
 		return "", 0, peercache.ErrNotFound
 	}
 	return values[key], ttl, err
 }
 
-func (o *origin) loadAll(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
-	if o.isDown.Load() || slices.Contains(keys, badKey) {
+func (c connection) loadAll(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
+	isBad := func(key string) bool { return strings.HasPrefix(key, badKey) }
+	if c.isDown.Load() || c.refused.Load() == c.node || slices.ContainsFunc(keys, isBad) {
 		return nil, 0, errors.New("the origin has failed")
 	}
+	loadTime := time.Duration(c.loadTime.Load())
+	if c.dropped.Load() == c.node {
+		loadTime = time.Hour
+	}
 	select {
-	case <-time.After(time.Duration(o.loadTime.Load())):
+	case <-time.After(loadTime):
 	case <-ctx.Done():
 		return nil, 0, ctx.Err()
 	}

@@ -50,6 +50,11 @@ const (
 	cutOff       = "this process is cut off from all its peers"
 	halfVanished = "half of the peers or more vanished at once"
 	reloadFailed = "a reload has failed"
+
+	keepFailingIn   = "loads keep failing in "
+	keepFailingHere = keepFailingIn + "this process"
+	thirdIsBroken   = "Cache users: " + keepFailingIn + "127.0.0.3:8080, and succeed in the other processes"
+	cannotLoad      = "PeercacheProcessCannotLoad"
 )
 
 var healthySituations = []situation{
@@ -116,10 +121,38 @@ var faultySituations = []situation{
 		soon: "not respond", verdict: "127.0.0.1:8080 has been cut off from all its peers",
 		warns: []string{cutOff}, mayWarn: []string{halfVanished}, alerts: []string{"PeercacheCutOff", "PeercacheProcessesDisagree"},
 	},
+	{
+		name: "one process has a wrong password", isQuick: true, fault: refuseThird,
+		verdict: thirdIsBroken, warns: []string{keepFailingHere}, alerts: []string{cannotLoad},
+	},
+	{
+		name: "one process has a wrong password, with StaleFor", service: service{options: peercache.Options{StaleFor: time.Hour}}, fault: refuseThird,
+		verdict: thirdIsBroken, warns: []string{keepFailingHere}, mayWarn: []string{reloadFailed}, alerts: []string{cannotLoad},
+	},
+	{
+		name: "one process has a wrong password, and is replaced", service: service{options: peercache.Options{StaleFor: time.Hour}},
+		fault: func(s *scenario) func() {
+			refuseThird(s)
+			return func() { s.add(); s.leave(2) }
+		},
+		verdict: thirdIsBroken, warns: []string{keepFailingHere}, mayWarn: []string{reloadFailed}, alerts: []string{cannotLoad},
+	},
+	{
+		name: "the loads of one process hang, and it turns keys away", service: service{options: peercache.Options{MaxLoads: 1}},
+		fault: func(s *scenario) func() {
+			s.origin.dropped.Store(s.cluster.Node(2))
+			stop := crawl(0)(s)
+			return func() { stop(); s.origin.dropped.Store(nil) }
+		},
+		verdict: thirdIsBroken, warns: []string{keepFailingHere}, alerts: []string{cannotLoad},
+	},
+	{name: "one hot key fails", fault: getBadKeys(1), verdict: "of the loads fail"},
+	{name: "many keys fail", fault: getBadKeys(100), verdict: "of the loads fail", mayWarn: []string{keepFailingHere}},
 	{name: "the origin is down", fault: originFails, verdict: "Cache users: 100 % of the loads fail"},
 	{
 		name: "the origin of a quiet service is down", service: service{pause: 15 * time.Second}, fault: originFails,
 		verdict: "Cache users: 100 % of the loads fail",
+		mayWarn: []string{keepFailingHere}, // for minutes, some processes have had five failures and others have not
 	},
 	{
 		name: "the origin is down, with StaleFor", service: service{options: peercache.Options{StaleFor: time.Hour}}, fault: originFails,
@@ -266,6 +299,19 @@ func starve(s *scenario) (end func()) {
 func originFails(s *scenario) (end func()) {
 	s.origin.isDown.Store(true)
 	return func() { s.origin.isDown.Store(false) }
+}
+
+// refuseThird lets all loads of the third process fail.
+func refuseThird(s *scenario) (end func()) {
+	s.origin.refused.Store(s.cluster.Node(2))
+	return func() { s.origin.refused.Store(nil) }
+}
+
+// getBadKeys returns a fault in which four Gets a second are for some keys whose loads fail in all processes.
+func getBadKeys(keys int) func(s *scenario) (end func()) {
+	return func(s *scenario) func() {
+		return s.every(time.Second/4, func(ctx context.Context, n int) { _, _ = s.cacheFor(n).Get(ctx, fmt.Sprint(badKey, n%keys)) })
+	}
 }
 
 func originTakes(d time.Duration) func(s *scenario) (end func()) {
