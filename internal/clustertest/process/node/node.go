@@ -82,9 +82,13 @@ const (
 	RemovePrefix Op = "RemovePrefix"
 	Clear        Op = "Clear"
 	AddNoLoader  Op = "AddNoLoader"
-	GetOrLoad    Op = "GetOrLoad" // for all keys at once, each by four callers, whose functions take Delay
-	BeginLoad    Op = "BeginLoad" // returns when the function of a GetOrLoad runs, which takes until the process ends
+	BreakLoader  Op = "BreakLoader" // later loads of NoCopies and Copies fail with BrokenText, and are not counted in Loads
+	GetOrLoad    Op = "GetOrLoad"   // for all keys at once, each by four callers, whose functions take Delay
+	BeginLoad    Op = "BeginLoad"   // returns when the function of a GetOrLoad runs, which takes until the process ends
 )
+
+// BrokenText is the text of the loader's error after BreakLoader.
+const BrokenText = "password authentication failed"
 
 // A Request is a line of JSON on the standard input.
 type Request struct {
@@ -121,6 +125,8 @@ type program struct {
 	caches map[string]*peercache.Cache[string]
 	typed  *peercache.Cache[record]
 	loads  atomic.Int64
+
+	isBroken atomic.Bool
 }
 
 func run(ctx context.Context) error {
@@ -158,6 +164,9 @@ func run(ctx context.Context) error {
 }
 
 func (p *program) load(_ context.Context, key string) (string, time.Duration, error) {
+	if p.isBroken.Load() {
+		return "", 0, errors.New(BrokenText)
+	}
 	return fmt.Sprintf("%s, load %d of %s", key, p.loads.Add(1), p.node.Self().URL), time.Hour, nil
 }
 
@@ -211,6 +220,9 @@ func (p *program) call(ctx context.Context, req Request) (results map[string]str
 		return nil, cache.Clear(ctx)
 	case AddNoLoader:
 		p.caches[NoLoader] = peercache.New[string](NoLoader, nil, &peercache.Options{Node: p.node, LoadTimeout: time.Hour})
+		return nil, nil
+	case BreakLoader:
+		p.isBroken.Store(true)
 		return nil, nil
 	case GetOrLoad, BeginLoad:
 		return p.loadAtCall(ctx, cache, req)
