@@ -135,6 +135,10 @@ func run(ctx context.Context, c config, logger *slog.Logger) error {
 		return err
 	}
 	defer store.db.Close()
+	// A process owns keys as soon as it joins, whatever its readiness probe says. So it must not join unless it can load them.
+	if err := store.check(ctx); err != nil {
+		return err
+	}
 	listeners, err := listen(ctx, c.addr, c.ops)
 	if err != nil {
 		return err

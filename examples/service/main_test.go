@@ -2,10 +2,13 @@ package main
 
 import (
 	"bufio"
+	"context"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -250,6 +253,24 @@ func awaitPage(t *testing.T, all []*process) {
 				t.Fatalf("%d active processes, want %d: %s", active, len(all), page)
 			}
 		}
+	}
+}
+
+func TestProcessThatCannotLoadDoesNotJoin(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "users.db")
+	db, err := sql.Open("sqlite", "file:"+file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	if _, err := db.ExecContext(t.Context(), "create table users (id text primary key, full_name text)"); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // ends a process that has joined
+	defer cancel()
+	c := config{addr: "127.0.0.1:0", gossip: "127.0.0.1:0", ops: "127.0.0.1:0", db: file}
+	if err := run(ctx, c, slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "cannot read users") {
+		t.Errorf("run = %v, want that it cannot read users", err)
 	}
 }
 

@@ -23,6 +23,9 @@ const maxIDs = 500
 // maxConnections is the size of the pool of connections to the database.
 const maxConnections = 16
 
+// checkTimeout is how long the database may take to answer when the process starts. A firewall that drops packets gives no error.
+const checkTimeout = 10 * time.Second
+
 // A UserID is the key of the cache. A struct, such as one with a tenant and an ID, would work in the same way.
 type UserID string
 
@@ -42,6 +45,8 @@ const schema = `
 	create table if not exists users (id text primary key, name text not null);
 	insert or ignore into users values ('1', 'Ada'), ('2', 'Edsger'), ('3', 'Grace'), ('4', 'Donald'), ('5', 'Barbara')`
 
+const selectUsers = "select id, name from users"
+
 // openStore opens the database, and creates it with some users if the file does not exist. Several processes
 // may use one file: the others wait while one writes.
 func openStore(ctx context.Context, file string, logger *slog.Logger) (*store, error) {
@@ -56,6 +61,19 @@ func openStore(ctx context.Context, file string, logger *slog.Logger) (*store, e
 	return &store{db, logger}, nil
 }
 
+// check returns an error unless this process can read users. Unlike a ping, the loader's own query also finds a missing
+// permission or column.
+func (s *store) check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	var u User
+	err := s.db.QueryRowContext(ctx, selectUsers+" limit 1").Scan(&u.ID, &u.Name)
+	if err != nil && !errors.Is(err, sql.ErrNoRows) {
+		return fmt.Errorf("cannot read users from the database: %w", err)
+	}
+	return nil
+}
+
 // load is the loader of the cache: one query for all users that are missing. A user that does not exist gets
 // the error that a query for one row would return. ErrNotFound makes the cache remember it, as an answer.
 func (s *store) load(ctx context.Context, ids []UserID) (map[UserID]User, time.Duration, error) {
@@ -64,7 +82,7 @@ func (s *store) load(ctx context.Context, ids []UserID) (map[UserID]User, time.D
 	for i, id := range ids {
 		args[i] = id
 	}
-	rows, err := s.db.QueryContext(ctx, "select id, name from users where id in (?"+strings.Repeat(", ?", len(ids)-1)+")", args...)
+	rows, err := s.db.QueryContext(ctx, selectUsers+" where id in (?"+strings.Repeat(", ?", len(ids)-1)+")", args...)
 	if err != nil {
 		return nil, 0, err
 	}
