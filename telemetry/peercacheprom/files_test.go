@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/telemetry/peercacheprom"
 )
 
