@@ -155,7 +155,7 @@ func (c *clientConn) dispatch(frame []byte, owned, mayRest bool) (ended *Query, 
 		return nil, false, err
 	}
 	c.peer.succeeded()
-	c.peer.queries.Add(-1)
+	c.peer.release(query)
 	outcome := err
 	if err == nil {
 		outcome = wire.StatusError(resp.status, resp.text)

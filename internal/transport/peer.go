@@ -15,8 +15,13 @@ import (
 )
 
 const (
-	// maxInFlight bounds the queries that are under way to one peer.
+	// maxInFlight bounds the queries that are under way to one peer, apart from those that ask back.
 	maxInFlight = 4096
+
+	// maxAskingBack bounds the queries that ask one peer to run a function of GetOrLoad. The peer's callers cause them, so they must
+	// not use up what the callers in this process need (TestAskingBackLeavesRoomForOtherRequests). Each of the peer's own queries
+	// causes one at a time, which may be repeated for a caller that joins.
+	maxAskingBack = 2 * maxInFlight
 
 	// maxExpected limits the connections for large values to one peer. A key whose last value was large is
 	// requested directly on an idle one. Several connections let several cores copy values: with only one,
@@ -52,7 +57,9 @@ type peer struct {
 	url        string
 	connectors [1 + maxExpected]connector // the first is for small values
 
-	queries   atomic.Int32                  // under way
+	queries    atomic.Int32 // under way: see countOf
+	askingBack atomic.Int32 // the same
+
 	failing   atomic.Bool                   // the circuit breaker knows of a failure
 	wasLarge  atomic.Bool                   // the last value on the connection for large ones was large
 	refusing  atomic.Bool                   // it has refused the last connection
@@ -121,9 +128,10 @@ func (p *peer) usesPost() bool { return p.postUntil.Load() > clock.Now() }
 // ask sends a query.
 func (p *peer) ask(q *Query) {
 	q.begin()
-	switch n := p.queries.Add(1); {
+	count, limit := p.countOf(q)
+	switch n := count.Add(1); {
 	case q.large || q.hasTicket():
-	case n > maxInFlight:
+	case n > limit:
 		p.refuse(q)
 		return
 	case len(q.Keys) == 1 && p.askAsLarge(q, n == 1):
@@ -132,9 +140,23 @@ func (p *peer) ask(q *Query) {
 	p.connector(q.large).ask(q)
 }
 
+// countOf returns the number of the queries under way among which q counts, and its limit.
+func (p *peer) countOf(q *Query) (count *atomic.Int32, limit int32) {
+	if q.Extras != nil && q.Extras.LoadAttempt != 0 {
+		return &p.askingBack, maxAskingBack
+	}
+	return &p.queries, maxInFlight
+}
+
+// release notes that a query is no longer under way. It must be called before the query's end, after which that may be reused.
+func (p *peer) release(q *Query) {
+	count, _ := p.countOf(q)
+	count.Add(-1)
+}
+
 // askAsLarge sends a query for one key directly on an idle connection for large values, if the value is
 // probably large, and reports whether it did. That saves the round trip for Status_LARGE. A value is probably
-// large if the key's last value was. If no other query is pending (alone), it is enough that another key's
+// large if the key's last value was. If no other query of its kind is pending (alone), it is enough that another key's
 // value was large.
 func (p *peer) askAsLarge(q *Query, alone bool) bool {
 	if p.connector(true).live.Load() == nil {
@@ -177,7 +199,7 @@ func (p *peer) largeKey(q *Query) (*atomic.Uint32, uint32) {
 // refuse answers all keys of a query that too many requests are under way.
 func (p *peer) refuse(q *Query) {
 	p.abandoned()
-	p.queries.Add(-1)
+	p.release(q)
 	for i := range q.Keys {
 		q.answer(p, i, &Answer{Status: wire.Status_BUSY, Text: crowded})
 	}
@@ -209,7 +231,7 @@ func (p *peer) endUnreported(err error, queries []*Query) {
 
 func (p *peer) finish(err error, queries []*Query) {
 	for _, q := range queries {
-		p.queries.Add(-1)
+		p.release(q)
 		q.end(err)
 	}
 }

@@ -52,3 +52,41 @@ func TestRenewEndsConnectionToFormerProcess(t *testing.T) {
 		}
 	})
 }
+
+// The peer answers nothing until the end, so all queries that are not refused are under way at once.
+func TestAskingBackLeavesRoomForOtherRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		a, b := c.start("127.0.0.1:1", nil, nil), c.start("127.0.0.2:1", nil, nil)
+		held := make(chan Answers, maxPending)
+		b.get = func(_ *Get, r Reply) { held <- r.Later(1) }
+		b.do = func(_ *wire.Request, r Reply) { r.Respond(new(wire.Response)) }
+		for _, kind := range []struct {
+			attempt uint64
+			limit   int
+		}{{1, maxAskingBack}, {0, maxInFlight}} {
+			before := len(held)
+			var last *asked
+			for range kind.limit + 1 {
+				last = newAsked("k")
+				last.Extras = &Extras{LoadAttempt: kind.attempt}
+				a.Ask(b.url, &last.Query)
+			}
+			<-last.done
+			synctest.Wait()
+			if n, status := len(held)-before, last.answers[0].Status; n != kind.limit || status != wire.Status_BUSY {
+				t.Errorf("LoadAttempt %d: %d queries have arrived, and the last has %v, want %d and BUSY", kind.attempt, n, status, kind.limit)
+			}
+		}
+		if _, err := a.Call(t.Context(), b.url, &wire.Request{Op: &wire.Request_Members{Members: new(wire.Members)}}); err != nil {
+			t.Errorf("another request fails: %v", err)
+		}
+		for len(held) > 0 {
+			(<-held).Answer(0, Answer{Value: "v"})
+		}
+		synctest.Wait()
+		if p := a.peer(b.url); p.queries.Load() != 0 || p.askingBack.Load() != 0 {
+			t.Errorf("%d and %d queries count after all have ended", p.queries.Load(), p.askingBack.Load())
+		}
+	})
+}

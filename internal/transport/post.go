@@ -52,7 +52,7 @@ func (p *peer) askByPost(q *Query) {
 	default:
 		p.failed(err, 1)
 	}
-	p.queries.Add(-1)
+	p.release(q)
 	q.end(err)
 }
 

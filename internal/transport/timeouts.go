@@ -162,7 +162,7 @@ func (c *clientConn) sweep() {
 	}
 	for _, q := range overdue {
 		c.peer.abandoned()
-		c.peer.queries.Add(-1)
+		c.peer.release(q)
 		q.end(ErrOverdue)
 	}
 }
