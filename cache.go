@@ -176,7 +176,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 	if load.IsNone() {
 		o.clearLoaderOptions()
 	}
-	c := &Cache[V]{log: o.log(name), node: o.Node, keys: keys, version: o.Version}
+	c := &Cache[V]{log: o.log(name, !load.IsNone()), node: o.Node, keys: keys, version: o.Version}
 	var err error
 	if c.codec, c.errors, err = codecsOf[V](&o, c.log); err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
@@ -223,8 +223,11 @@ func fingerprint(types uint64, version string, hasNoLoader bool) uint64 {
 }
 
 // log returns the log of a cache with these options.
-func (o *Options) log(name string) *cachelog.Log {
-	cfg := cachelog.Config{Cache: name, MaxTTL: o.MaxTTL, Logger: func() *slog.Logger { return loggerOf(o.Node) }, StackOfPanic: stackOfPanic}
+func (o *Options) log(name string, hasLoader bool) *cachelog.Log {
+	cfg := cachelog.Config{
+		Cache: name, MaxTTL: o.MaxTTL, LoadTimeout: o.LoadTimeout, HasLoader: hasLoader,
+		Logger: func() *slog.Logger { return loggerOf(o.Node) }, StackOfPanic: stackOfPanic,
+	}
 	if o.Node != nil {
 		cfg.Handler = o.Node.opts.Logger.Handler()
 	}

@@ -1,7 +1,7 @@
 // Package cachelog logs what goes wrong in a cache although no caller gets an error. It has the texts of these lines, and decides
 // how often each is written. A mistake in the program is logged once for each cache, because it recurs with each load.
 //
-//	loader.go    failed reloads, loads that keep failing, and mistakes of the loader
+//	loader.go    failed reloads, loads that keep failing, and mistakes of the loader or of a function of GetOrLoad
 //	losses.go    the parts of values and errors that do not reach other processes as they were
 //	toolarge.go  values that are too large to be cached
 package cachelog
@@ -18,8 +18,10 @@ import (
 // A Config describes the log of one cache.
 type Config struct {
 	// As in peercache.Options, with the defaults filled in.
-	Cache  string
-	MaxTTL time.Duration
+	Cache               string
+	MaxTTL, LoadTimeout time.Duration
+
+	HasLoader bool
 
 	// Logger returns the current logger. A program may set the default logger after it has created its caches.
 	Logger func() *slog.Logger
@@ -35,7 +37,7 @@ type Config struct {
 type Log struct {
 	cfg Config
 
-	warnedOfTransaction, warnedOfTTL, warnedOfKeys, warnedOfSize atomic.Bool
+	warnedOfTransaction, warnedOfTTL, warnedOfKeys, warnedOfSize, warnedOfTimeout atomic.Bool
 
 	storesNothing atomic.Bool // MaxBytes is negative
 

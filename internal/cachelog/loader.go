@@ -66,12 +66,27 @@ func (l *Log) GotOtherKeys(n int) {
 	}
 }
 
-// TookFromContext notes that the loader has taken a value from its caller's context.
-func (l *Log) TookFromContext(value any) {
-	if !l.warnedOfTransaction.Load() && isTransaction(value) && isFirst(&l.warnedOfTransaction) {
-		l.cfg.Logger().Warn("peercache: a loader has taken a transaction from its caller's context, and may cache rows that are rolled back: "+
-			"set Options.HideContext", "cache", l.cfg.Cache, "type", fmt.Sprintf("%T", value))
+// FunctionTimedOut notes that a function of GetOrLoad has run for LoadTimeout. Its caller gets the function's own result, which does
+// not name that option.
+func (l *Log) FunctionTimedOut() {
+	if isFirst(&l.warnedOfTimeout) {
+		l.cfg.Logger().Warn("peercache: a function of GetOrLoad has run for LoadTimeout, so its context has ended and a later result is not cached: "+
+			"raise Options.LoadTimeout, unless the origin hangs", "cache", l.cfg.Cache, "load_timeout", l.cfg.LoadTimeout)
 	}
+}
+
+// TookFromContext notes that the loader, or a function of GetOrLoad, has taken a value from its caller's context.
+func (l *Log) TookFromContext(value any) {
+	if l.warnedOfTransaction.Load() || !isTransaction(value) || !isFirst(&l.warnedOfTransaction) {
+		return
+	}
+	text := "peercache: a loader has taken a transaction from its caller's context, and may cache rows that are rolled back: " +
+		"set Options.HideContext"
+	if !l.cfg.HasLoader {
+		text = "peercache: a function of GetOrLoad has taken a transaction from its caller's context, and may cache rows that are rolled back: " +
+			"inside a transaction, read the origin without the cache (Options.HideContext does not apply to GetOrLoad)"
+	}
+	l.cfg.Logger().Warn(text, "cache", l.cfg.Cache, "type", fmt.Sprintf("%T", value))
 }
 
 // isTransaction reports whether a value has the methods Commit and Rollback. No interface would do, because their signatures

@@ -183,7 +183,7 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 	if !ok {
 		return store.Result{Err: store.ErrClosed}, false
 	}
-	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOut(c) })
+	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOutFunction(c) })
 	stopWatching := context.AfterFunc(ctx, func() { l.giveUp(c) }) // the function may ignore its context
 	start := clock.Now()
 	own.Err = panickedError{} // until the function has returned
@@ -216,7 +216,7 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) 
 		l.giveUp(c)
 		return false
 	case hasFailed && errors.Is(c.ctx.Err(), context.DeadlineExceeded):
-		l.timeOut(c) // the function has returned just before the timer would have done that
+		l.timeOutFunction(c) // the function has returned just before the timer would have done that
 		return false
 	}
 	l.latest.add(endedCall{start, end, 1, c.countedFailures([]store.Result{*own})})
@@ -234,6 +234,14 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) 
 	isShared = attempt.End(&shared)
 	own.Entry = shared.Entry // so that the callers in this process share one decoding
 	return isShared
+}
+
+// timeOutFunction ends the attempt of a function that has run for LoadTimeout.
+func (l *loader) timeOutFunction(c *loaderCall) {
+	l.timeOut(c)
+	if l.cfg.Log != nil {
+		l.cfg.Log.FunctionTimedOut()
+	}
 }
 
 // giveUp ends the attempt of a function whose caller's context has ended. That says nothing about the origin, unless it was a deadline.

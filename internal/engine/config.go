@@ -72,8 +72,12 @@ type LoaderLog interface {
 	// nor runs the user's code.
 	LoadsKeepFailing(key string, err error)
 
-	// TookFromContext is told of a value that the loader has found in its caller's context. It runs on the loader's goroutine.
+	// TookFromContext is told of a value that the loader, or a function of GetOrLoad, has found in its caller's context. It runs on
+	// the goroutine that has looked for the value.
 	TookFromContext(value any)
+
+	// FunctionTimedOut is told that a function of GetOrLoad has run for LoadTimeout. It may wait for the user's logger.
+	FunctionTimedOut()
 }
 
 // A Loaded is the user's loader's result for one key.

@@ -70,7 +70,7 @@ func (c *loaderCall) Value(key any) any {
 		return c
 	}
 	value := c.Context.Value(key)
-	if log := c.loader.cfg.Log; value != nil && log != nil && c.loader.cfg.HasLoader() {
+	if log := c.loader.cfg.Log; value != nil && log != nil {
 		log.TookFromContext(value)
 	}
 	return value
