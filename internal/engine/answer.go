@@ -511,6 +511,7 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 	if isNew {
 		return a, load, load
 	}
+	g.cache.loader.atCall.hurry(load)
 	return a, load, nil
 }
 

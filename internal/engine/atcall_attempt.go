@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"strconv"
+	"time"
 
 	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/store"
@@ -60,8 +61,10 @@ func (a *loadsAtCall) attemptLocked(key string, only *waitingCaller) (_ *attempt
 	return at, true, nil
 }
 
-// ask has tell called with the outcome of the attempt, for which a chain of loads waits. It submits a new attempt.
-func (at *attempt) ask(isNew bool, outerLoads []uint64, tell func(outcome)) {
+// ask has tell called with the outcome of the attempt, for which a chain of loads waits, and callers with a patience. It submits a
+// new attempt.
+func (at *attempt) ask(isNew bool, outerLoads []uint64, patience time.Duration, tell func(outcome)) {
+	at.hurry(patience)
 	at.all.mu.Lock()
 	at.askers = append(at.askers, tell)
 	told, o := at.dropAskersIfVainLocked(), outcome{}
@@ -88,6 +91,14 @@ func (at *attempt) deepen(outerLoads []uint64) {
 	if len(outerLoads) > at.Depth() {
 		at.NestIn(outerLoads)
 		at.all.loader.admission.Deepen([]string{at.name})
+	}
+}
+
+// hurry notes that a caller with a patience waits for the attempt, perhaps in another process. The admission finds that at its next review,
+// because the attempt has a further caller.
+func (at *attempt) hurry(patience time.Duration) {
+	if isMoreHurried(patience, at.Patience()) {
+		at.Hurry(patience)
 	}
 }
 
@@ -201,11 +212,12 @@ func (at *attempt) Callers() (n int, isAwaited bool) {
 	a, key := at.all, at.Call.Key()
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	n, _ = at.Call.Callers() // one, and those that have hurried it
 	if k := a.callers[key]; k != nil && at.only == nil {
-		n = k.came
+		n += k.came - 1
 	}
 	if at.runner != nil { // the admission asks at the end whether the load was of use
-		return max(n, 1), at.runner.stillWaits()
+		return n, at.runner.stillWaits()
 	}
-	return max(n, 1), a.canLoadLocked(key, at.only)
+	return n, a.canLoadLocked(key, at.only)
 }

@@ -66,6 +66,9 @@ func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, 
 	}
 	me.number, me.index = k.came, len(k.ready)
 	k.present, k.came, k.ready = k.present+1, k.came+1, append(k.ready, me)
+	if k.queued != nil {
+		k.queued.hurry(me.patience())
+	}
 	return me
 }
 

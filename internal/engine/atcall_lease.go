@@ -47,10 +47,11 @@ type lease struct {
 	isRefusedHere bool
 
 	// The present attempt, guarded by the same mutex.
-	id    uint64 // 0 between two attempts
-	peer  string
-	local *attempt // if peer is here
-	depth int      // of the load, as the attempt was told it
+	id       uint64 // 0 between two attempts
+	peer     string
+	local    *attempt      // if peer is here
+	depth    int           // of the load, as the attempt was told it
+	patience time.Duration // the same
 }
 
 // start runs a new load, and does not wait for it.
@@ -123,7 +124,37 @@ func (a *loadsAtCall) deepen(load *store.Call) {
 		local.deepen(outerLoads)
 		return
 	}
-	l.askBack(peer, id, outerLoads)
+	l.askBack(&askedBack{peer: peer}, id, outerLoads)
+}
+
+// hurry passes the deadline of a caller who has joined a call on to the present attempt, which may be queued behind loads that have more
+// time. It does nothing if the call is nil or has no lease.
+func (a *loadsAtCall) hurry(load *store.Call) {
+	if load == nil || !a.isUsed.Load() || !load.IsLoad() {
+		return
+	}
+	a.mu.Lock()
+	l, patience := a.leases[load], load.Patience()
+	if l == nil || l.id == 0 || !isMoreHurried(patience, l.patience) {
+		a.mu.Unlock()
+		return
+	}
+	l.patience = patience
+	id, peer, local := l.id, l.peer, l.local
+	a.mu.Unlock()
+	if peer == here {
+		local.hurry(patience)
+		return
+	}
+	l.askBack(&askedBack{peer: peer, onlyHurries: true}, id, load.OuterLoads())
+}
+
+// patienceOfJoined returns the patience of a load if it has had several callers, and otherwise 0. An attempt knows that of its own caller.
+func patienceOfJoined(load *store.Call) time.Duration {
+	if !load.WasJoined() {
+		return 0
+	}
+	return load.Patience()
 }
 
 func (l *lease) offerLocked(process string) {
@@ -155,8 +186,8 @@ func (l *lease) next() {
 	case end != nil:
 		l.load.End(end)
 	case peer == here:
-		local.ask(isNew, outerLoads, func(o outcome) { l.attemptEnded(id, o.reply()) })
-	case !l.askBack(peer, id, outerLoads):
+		local.ask(isNew, outerLoads, patienceOfJoined(l.load), func(o outcome) { l.attemptEnded(id, o.reply()) })
+	case !l.askBack(&askedBack{peer: peer}, id, outerLoads):
 		l.attemptEnded(id, noReply())
 	}
 }
@@ -191,6 +222,7 @@ func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 	l.peer = l.offers[next]
 	l.offers = slices.Delete(l.offers, next, next+1)
 	l.id, l.depth, l.attempts = rand.Uint64()|1, depth, l.attempts+1
+	l.patience = l.load.Patience()
 	return nil
 }
 

@@ -20,22 +20,27 @@ import (
 // An askedBack is a request in which a lease asks a peer for an attempt. It implements [transport.Asker].
 type askedBack struct {
 	transport.Query
+	peer string
+
+	// onlyHurries marks a request that repeats an attempt only to tell of an earlier deadline. The lease ignores its end: if this request
+	// is refused, the function may still be running.
+	onlyHurries bool
+
 	lease  *lease
-	peer   string
 	sentAt int64
 	answer *transport.Answer // nil until it has come
 }
 
-// askBack asks a peer for the attempt with an ID, and does not wait. It reports false if that peer cannot be asked.
-func (l *lease) askBack(peer string, id uint64, outerLoads []uint64) bool {
+// askBack sends q, which asks its peer for the attempt with an ID, and does not wait. It reports false if that peer cannot be asked.
+func (l *lease) askBack(q *askedBack, id uint64, outerLoads []uint64) bool {
 	n := l.all.loader.namedStore
-	if !n.mayConnectTo(peer) || !n.cluster.Admit(peer) {
+	if !n.mayConnectTo(q.peer) || !n.cluster.Admit(q.peer) {
 		return false
 	}
-	q := &askedBack{lease: l, peer: peer, sentAt: clock.Now()}
+	q.lease, q.sentAt = l, clock.Now()
 	q.Query = transport.Query{
 		Asker: q, Cache: n.cfg.Name, Fingerprint: n.cfg.Fingerprint, Keys: []string{l.load.Key()},
-		Context: context.Background(), Timeout: n.cfg.fetchTimeout(1),
+		Context: context.Background(), Timeout: n.cfg.fetchTimeout(1), Patience: patienceOfJoined(l.load),
 		Extras: &transport.Extras{LoadAttempt: id, Within: outerLoads},
 	}
 	// The function may get other keys that the same Remove has dropped here, and must not find their old values in the peer
@@ -43,7 +48,7 @@ func (l *lease) askBack(peer string, id uint64, outerLoads []uint64) bool {
 	if version := l.load.MinVersion(); len(version) > 0 {
 		q.Extras.MinVersions = []*wire.MinVersion{{Version: version.ToWire()}}
 	}
-	n.cluster.Ask(peer, &q.Query)
+	n.cluster.Ask(q.peer, &q.Query)
 	return true
 }
 
@@ -71,7 +76,7 @@ func (g getAnswerer) answerAttempt(q *transport.Get, r transport.Reply) {
 		return
 	}
 	pending, key := g.answerLater(r, 1, nil), at.Call.Key()
-	at.ask(isNew, q.Within, func(o outcome) {
+	at.ask(isNew, q.Within, q.Patience, func(o outcome) {
 		a := g.answerOfAttempt(o.reply(), arrivedAt)
 		a.MoreCallers = g.cache.loader.atCall.canLoad(key)
 		pending.send(0, a)
@@ -87,8 +92,8 @@ type namedAttempt struct {
 // attemptForPeer returns the attempt with an ID, or nil if that is unknown and no caller could run it. If isNew is true, it has yet to
 // be submitted.
 //
-// An owner names an attempt again when its load has become deeper, or the value is large. The attempt may have ended by then, so it is kept
-// until the next one begins, or the last caller of the key has returned. Otherwise a second function would run.
+// An owner names an attempt again when its load has become deeper or more urgent, or the value is large. The attempt may have ended by then,
+// so it is kept until the next one begins, or the last caller of the key has returned. Otherwise a second function would run.
 func (a *loadsAtCall) attemptForPeer(key string, id uint64) (_ *attempt, isNew bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -138,6 +143,9 @@ func (q *askedBack) Answer(_ int, a *transport.Answer) { q.answer = new(*a) }
 
 // End implements [transport.Asker]. The next step may send a request, which the goroutine that reads all answers should not do.
 func (q *askedBack) End(err error) {
+	if q.onlyHurries {
+		return
+	}
 	r := q.reply(err)
 	r.hasMoreCallers = q.answer != nil && q.answer.MoreCallers
 	go q.lease.attemptEnded(q.Extras.LoadAttempt, r)

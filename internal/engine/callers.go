@@ -50,6 +50,12 @@ func patienceForPeer(fetch *store.Call) time.Duration {
 	return min(cmp.Or(fetch.Patience(), longestPatience), longestPatience)
 }
 
+// isMoreHurried reports whether a caller's patience is so much shorter than another that the news is worth a message: by a quarter
+// (arbitrary). Callers with the same timeout differ by microseconds.
+func isMoreHurried(patience, than time.Duration) bool {
+	return patience > 0 && patience <= min(cmp.Or(than, longestPatience), longestPatience)/4*3
+}
+
 // outerLoad returns the load whose callers the loader stands for in its nested calls, or nil for a caller that is no loader.
 func (c *loaderCall) outerLoad() *store.Call {
 	if c == nil {
@@ -103,9 +109,10 @@ func (r *callerReporter) leave(c *store.Call) {
 	r.watch(c)
 }
 
-// watch watches a call that will not be recycled, if it is a fetch. Without a loader, no load is queued at the owner.
+// watch watches a call that will not be recycled, if it is a fetch. Without a loader, no load is queued at the owner, which only has to
+// pass on an earlier deadline: see lease.hurry.
 func (r *callerReporter) watch(c *store.Call) {
-	if c.IsLoad() || !r.named.cfg.HasLoader() {
+	if c.IsLoad() || !r.named.cfg.HasLoader() && !isMoreHurried(c.Patience(), c.FirstPatience()) {
 		return
 	}
 	r.mu.Lock()
@@ -177,7 +184,7 @@ func (t toldCallers) since(earlier toldCallers, fetch *store.Call) *wire.Callers
 
 // NoteCallers answers a peer that tells of its callers.
 func (s *Session) NoteCallers(req *wire.Request) *wire.Response {
-	_, n, status := s.find(req.GetCache(), req.GetFingerprint(), false)
+	cache, n, status := s.find(req.GetCache(), req.GetFingerprint(), false)
 	changes := req.GetCallers().GetKeys()
 	switch {
 	case n == nil:
@@ -187,7 +194,8 @@ func (s *Session) NoteCallers(req *wire.Request) *wire.Response {
 	}
 	for _, c := range changes {
 		joined := int(min(c.GetJoined(), math.MaxUint16)) // so that no sum overflows
-		n.store.NotePeerCallers(wire.String(c.GetKey()), joined, cmp.Compare(c.GetAwaited(), 0), wire.Duration(c.GetPatienceMs()))
+		load := n.store.NotePeerCallers(wire.String(c.GetKey()), joined, cmp.Compare(c.GetAwaited(), 0), wire.Duration(c.GetPatienceMs()))
+		cache.loader.atCall.hurry(load)
 	}
 	return new(wire.Response)
 }

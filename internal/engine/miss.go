@@ -246,6 +246,9 @@ func (m *missPath) join(ctx context.Context, key string, how store.How) (c *stor
 	}
 	c, isNew, err = m.store.Join(key, how)
 	m.callers.join(c, isNew, &how)
+	if !isNew {
+		m.loader.atCall.hurry(c)
+	}
 	return c, owner, isNew, err
 }
 

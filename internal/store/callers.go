@@ -19,14 +19,16 @@ type callers struct {
 	mostJoined atomic.Pointer[atomic.Int64]
 
 	// Constant.
-	outer    *Call // see How.Outer
-	isHidden bool  // see Call.HidesCallers
+	outer         *Call         // see How.Outer
+	firstPatience time.Duration // of the first caller
+	isHidden      bool          // see Call.HidesCallers
 }
 
 // begin notes the first caller.
 func (c *callers) begin(how *How) {
 	c.outer, c.isHidden = how.Outer, how.ForPeer && how.Patience == 0
 	if how.Patience > 0 {
+		c.firstPatience = how.Patience
 		c.patience.Store(int64(how.Patience))
 	}
 }
@@ -67,6 +69,19 @@ func (c *Call) Callers() (n int, isAwaited bool) {
 // Patience returns the shortest time that a caller was prepared to wait when it came. It is 0 if none has had a deadline.
 func (c *Call) Patience() time.Duration { return time.Duration(c.callers.patience.Load()) }
 
+// FirstPatience returns what Patience was before a further caller came.
+func (c *Call) FirstPatience() time.Duration { return c.callers.firstPatience }
+
+// WasJoined reports whether the call has had a further caller.
+func (c *Call) WasJoined() bool { return c.callers.joined.Load() > 0 }
+
+// Hurry notes that a further caller, who waits for another call, needs the result of this call within a time.
+func (c *Call) Hurry(patience time.Duration) {
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	c.addCallersLocked(1, 0, patience)
+}
+
 // HidesCallers reports whether the call was started for a peer that does not tell when its callers come and go: a release up to v0.4.0.
 func (c *Call) HidesCallers() bool { return c.callers.isHidden }
 
@@ -82,14 +97,16 @@ func (c *Call) IsJoinable() bool {
 }
 
 // NotePeerCallers notes what a peer has told of the callers that wait there for the load of a key, if it has one: that some have
-// joined, and by how much the number of waiting peers has changed.
-func (s *Store) NotePeerCallers(key string, joined, waiting int, patience time.Duration) {
+// joined, and by how much the number of waiting peers has changed. It returns that load, or nil.
+func (s *Store) NotePeerCallers(key string, joined, waiting int, patience time.Duration) *Call {
 	sh, hash := s.shards.locate(key)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	if c := sh.calls.find(Load.table(), hash, key); c != nil {
+	c := sh.calls.find(Load.table(), hash, key)
+	if c != nil {
 		c.addCallersLocked(joined, waiting, patience)
 	}
+	return c
 }
 
 // addCallersLocked counts further callers of a call, and of the load that it follows.

@@ -903,6 +903,7 @@ type Get struct {
 	LoadAttempt uint64 `protobuf:"fixed64,16,opt,name=load_attempt,json=loadAttempt,proto3" json:"load_attempt,omitempty"`
 	// How long the caller will wait at most: at least 1, and an hour if it has no deadline or a later one. It only decides the order
 	// of queued loads. A sender that sets it also sends Callers. Releases up to v0.4.0 neither set nor read it.
+	// With load_attempt it is the shortest of all callers of the key, or 0. There, v0.5.0 neither sets nor reads it.
 	PatienceMs uint64 `protobuf:"varint,7,opt,name=patience_ms,json=patienceMs,proto3" json:"patience_ms,omitempty"`
 	// The sender's own loads keep failing. So the receiver loads the keys even if its loads fail too, and does not answer OTHER_TYPE
 	// for that. Releases up to v0.5.0 neither set nor read it, and always load.
