@@ -27,7 +27,7 @@ type Stats struct {
 	LoadErrors    int64         // Loads that failed; "not found" is not a failure
 	LoadCalls     int64         // finished calls of the loader, including those of Verify and VerifyEvery; a batch counts once
 	LoadTime      time.Duration // total duration of the LoadCalls
-	Overloads     int64         // keys refused because the wait for MaxLoads or the Limiter was too long, or earlier loads of the key hang
+	Overloads     int64         // keys refused because the wait for MaxLoads or the Limiter was too long, or earlier loads of the key hang or, in GetOrLoad, keep failing
 	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized or is over 16 MiB
 	PeerGets      int64         // keys requested from peers
 	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused; not those of a peer whose loads keep failing

@@ -34,11 +34,12 @@ import (
 //	atcall_callers.go  the callers that wait in this process, and which of them goes next
 //	atcall_attempt.go  one run of a function, from its wait for permits to its result
 //	atcall_lease.go    the owner's load, which tries one process after the other
+//	atcall_failing.go  what callers do when functions fail, and how their turns rotate then
 //	atcall_wire.go     the messages, for both sides
 
 const (
-	// maxRounds is how many calls a caller waits for that end without a value, before it runs its function for itself alone
-	// (arbitrary). One such call is common: it may be that of a plain Get, or have ended just as the caller came.
+	// maxRounds is how many calls in a row a caller waits for that end with neither a value nor a verdict, before it runs its function for
+	// itself alone (arbitrary). One such call is common: it may be that of a plain Get, or have ended just as the caller came.
 	maxRounds = 4
 
 	// storeWait is how long a caller whose function has returned a value waits for the owner to store it. That takes one round trip,
@@ -96,7 +97,7 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 	defer interrupt()
 	me := m.loader.atCall.enter(ctx, key, w.loader, interrupt)
 	defer m.loader.atCall.leave(me)
-	for round := 1; ; round++ {
+	for round, vainRounds := 1, 0; ; round++ {
 		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
 		if err != nil {
 			return store.Result{Err: err}, false
@@ -111,17 +112,35 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 			m.runIn(ctx, in, c, owner)
 		}
 		w.awaitOne(untilTurn, key, c, &r)
-		switch cause := r.Entry.MissCause(); {
+		cause, isInterrupted := r.Entry.MissCause(), r.Err != nil && untilTurn.Err() != nil
+		switch {
 		case r.Err != nil && ctx.Err() != nil:
 			return store.Result{Err: ctx.Err()}, false
 		case len(me.turn) > 0 && (r.Err != nil || cause != store.NoMiss):
 			return m.takeTurn(ctx, me, c, load), true
+		case isInterrupted: // by noteOverdue
+			return store.Result{Err: m.loader.refuseCaller()}, false
 		case cause == store.NoMiss:
+			if r.Failure() == nil {
+				m.loader.atCall.stopFailing(me)
+			}
 			return r, false
 		case cause == store.Interrupted:
 			return store.Result{Err: r.Entry.Interruption()}, false
-		case cause == store.NotShared || round >= maxRounds:
-			in = callerAlone
+		case cause == store.NotLoaded:
+			vainRounds++
+			if vainRounds >= maxRounds {
+				in = callerAlone
+			}
+		default:
+			vainRounds = 0
+			switch m.loader.atCall.courseAfter(me, cause) {
+			case loadAlone:
+				in = callerAlone
+			case giveUpWaiting:
+				return store.Result{Err: m.loader.refuseCaller()}, false
+			case waitForTurn:
+			}
 		}
 		w = m.newWaiter(ctx, false)
 	}
@@ -207,7 +226,13 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 
 // endAttempt ends the attempt of a function that has returned or panicked. It reports whether other callers get the function's result.
 func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) (isShared bool) {
-	hasFailed := own.Failure() != nil
+	at, hasFailed := c.batch.Load(0).(*attempt), own.Failure() != nil
+	cause := store.NotShared
+	if hasFailed {
+		cause = at.noteFailure(time.Duration(end - start))
+	} else {
+		at.noteSuccess()
+	}
 	switch {
 	case hasFailed && c.Err() != nil:
 		if errors.Is(c.Err(), context.DeadlineExceeded) { // giveUp counts that as a failed load
@@ -220,18 +245,17 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) 
 		return false
 	}
 	l.latest.add(endedCall{start, end, 1, c.countedFailures([]store.Result{*own})})
-	attempt := callOf(c.batch.Load(0))
 	if hasFailed || own.Entry.IsTransient() {
-		r := store.Result{Entry: store.NewMiss(store.NotShared)}
+		r := store.Result{Entry: store.NewMiss(cause)}
 		if hasFailed {
 			r.Counter = &l.counters.mine().loadErrors
 		}
-		attempt.End(&r)
+		at.End(&r)
 		return false
 	}
 	shared := *own
 	shared.Err = nil // of "not found", other callers get the form that is stored
-	isShared = attempt.End(&shared)
+	isShared = at.End(&shared)
 	own.Entry = shared.Entry // so that the callers in this process share one decoding
 	return isShared
 }

@@ -24,7 +24,8 @@ type attempt struct {
 	outer *loaderCall    // of the caller who was next when the attempt was made, or nil
 	name  string         // see Key
 
-	// Guarded by the mutex of all.
+	// Guarded by the mutex of all. An attempt is queued until hasTurn is set, runs until hasResult is set, and has ended then. A refused
+	// attempt never has a turn. If its runner leaves before it has seen the turn, the turn goes to another caller.
 	askers             []func(outcome) // they must neither wait nor run the user's code
 	hasTurn, hasResult bool
 	runner             *waitingCaller // nil before its turn
@@ -139,9 +140,12 @@ func (a *loadsAtCall) giveTurn(b *admission.Batch) {
 	at.leaveQueueLocked()
 	caller := a.chooseLocked(at.Call.Key(), at.only)
 	if caller != nil {
-		k := a.callers[caller.key]
+		k := caller.among
 		at.runner = caller
 		k.turns++
+		if k.failing != nil && at.only == nil {
+			k.failing.turns++
+		}
 		k.withdraw(caller)
 		caller.turn <- b // there is room, and leave looks for it after it has had the mutex
 	}
@@ -190,6 +194,10 @@ func tellAll(askers []func(outcome), o outcome) {
 //   - One for a caller alone. Otherwise hundreds of callers would learn two by two that the origin is down.
 //   - One that follows a function whose caller has given up: see abandon.
 func (at *attempt) Key() string { return at.name }
+
+// IsInBackground implements [admission.Load]. A function for one caller alone fills no cache, and a popular key can have thousands of
+// them. So like reloads, they get the permits that other keys leave, and never none (TestBadKeyLeavesPermitsToOtherKeys).
+func (at *attempt) IsInBackground() bool { return at.only != nil }
 
 // abandon notes that the caller of a running function has given up. The function may ignore that. So later attempts of the key do not
 // wait for it, unless the key's functions have a large part of the permits already.

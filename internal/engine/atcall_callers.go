@@ -18,9 +18,18 @@ type loadsAtCall struct {
 	loader *loader
 	isUsed atomic.Bool // there has been a caller or a lease. Until then, a miss takes no lock here
 
-	mu      sync.Mutex // guards the fields below, and those of their elements. The admission may hold its own mutex when it locks this one
-	callers map[string]*keyCallers
-	leases  map[*store.Call]*lease
+	mu       sync.Mutex // guards the fields below, and those of their elements. The admission may hold its own mutex when it locks this one
+	callers  map[string]*keyCallers
+	leases   map[*store.Call]*lease
+	legacies map[string]*legacy // by key
+}
+
+// init prepares a for a cache without a loader.
+func (a *loadsAtCall) init(l *loader) {
+	a.loader = l
+	a.callers = make(map[string]*keyCallers)
+	a.leases = make(map[*store.Call]*lease)
+	a.legacies = make(map[string]*legacy)
 }
 
 // keyCallers are the callers of GetOrLoad that wait for one key in this process.
@@ -33,28 +42,40 @@ type keyCallers struct {
 	queued     *attempt       // that waits for its permits, or nil. Those for one caller alone do not count
 	forPeers   []namedAttempt // that owners have asked for, and may name again
 	generation int            // see attempt.Key
+
+	failing *failingKey // nil unless the key is failing
 }
 
 // A waitingCaller is one call of GetOrLoad that has had a miss.
 type waitingCaller struct {
 	key       string
+	among     *keyCallers
 	outer     *loaderCall           // that is the caller; nil if no loader or function is
 	hasGone   <-chan struct{}       // of its context
-	deadline  int64                 // by package clock; clock.Never if it has none
+	cameAt    int64                 // by package clock
+	deadline  int64                 // the same; clock.Never if it has none
 	turn      chan *admission.Batch // gets the permits for its function, once at most
-	interrupt func()                // ends its wait for a call, after that
+	interrupt func()                // ends its wait for a call: after that, or if it is refused
+	timeout   *time.Timer           // sets isOverdue
+	number    int                   // in the order of arrival
 
-	number int // in the order of arrival
-	index  int // in keyCallers.ready, or notReady
+	// Guarded by the mutex of loadsAtCall. A caller is ready from enter on, while it waits for one call after the other. It becomes
+	// notReady for good when it is given its turn, or when it leaves: with the result of a call, at the end of its context, or refused.
+	index      int  // in keyCallers.ready, or notReady
+	isReleased bool // it belongs to the first burst of a failing key, so it runs its function without waiting for a turn
+	isOverdue  bool // it has waited for LoadTimeout
 }
 
 const notReady = -1
 
 // enter notes a caller. It must call leave, and until then take its turn if that comes.
 func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, interrupt func()) *waitingCaller {
-	me := &waitingCaller{key: key, outer: outer, hasGone: ctx.Done(), deadline: clock.Never, turn: make(chan *admission.Batch, 1), interrupt: interrupt}
+	me := &waitingCaller{
+		key: key, outer: outer, hasGone: ctx.Done(), cameAt: clock.Now(), deadline: clock.Never,
+		turn: make(chan *admission.Batch, 1), interrupt: interrupt,
+	}
 	if deadline, ok := ctx.Deadline(); ok {
-		me.deadline = clock.After(clock.Now(), time.Until(deadline))
+		me.deadline = clock.After(me.cameAt, time.Until(deadline))
 	}
 	a.noteUse()
 	a.mu.Lock()
@@ -64,8 +85,12 @@ func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, 
 		k = new(keyCallers)
 		a.callers[key] = k
 	}
+	me.among = k
 	me.number, me.index = k.came, len(k.ready)
-	k.present, k.came, k.ready = k.present+1, k.came+1, append(k.ready, me)
+	me.timeout = time.AfterFunc(a.loader.cfg.LoadTimeout, func() { a.noteOverdue(me) })
+	k.present++
+	k.came++
+	k.ready = append(k.ready, me)
 	if k.queued != nil {
 		k.queued.hurry(me.patience())
 	}
@@ -80,8 +105,9 @@ func (a *loadsAtCall) noteUse() {
 
 // leave undoes enter. A turn that has come too late goes to another caller.
 func (a *loadsAtCall) leave(me *waitingCaller) {
+	me.timeout.Stop()
 	a.mu.Lock()
-	k := a.callers[me.key]
+	k := me.among
 	k.withdraw(me)
 	k.present--
 	unserved := k.queued.dropAskersIfVainLocked()
@@ -120,22 +146,31 @@ func (a *loadsAtCall) canLoadLocked(key string, only *waitingCaller) bool {
 	return k != nil && slices.ContainsFunc(k.ready, (*waitingCaller).isReady)
 }
 
-// chooseLocked returns the caller whose function should run next, or nil: the one with the latest deadline.
+// chooseLocked returns the caller whose function should run next, or nil. If only is set, no other caller will do.
+func (a *loadsAtCall) chooseLocked(key string, only *waitingCaller) *waitingCaller {
+	k := a.callers[key]
+	switch {
+	case k == nil, only != nil && !only.isReady():
+		return nil
+	case only != nil:
+		return only
+	case k.failing != nil:
+		if next := k.failing.next(k.ready); next != nil {
+			return next
+		}
+	}
+	return k.mostPatient()
+}
+
+// mostPatient returns the ready caller with the latest deadline, or nil.
 //
 // The order of arrival would not do. If all callers have the same timeout, then after one stall of the origin the oldest caller always
 // has too little time left, and a hot key is never loaded again (TestHotKeyIsLoadedAgainAfterStall). Callers without a deadline may be
 // canceled after a fixed time too. Of those, the newest and the oldest go in turns: the newest has the most time if all are alike, and
 // the oldest has shown that it can wait if they are not (TestPatientCallerLoadsAmongHurriedOnes).
-func (a *loadsAtCall) chooseLocked(key string, only *waitingCaller) (best *waitingCaller) {
-	k := a.callers[key]
-	if k == nil {
-		return nil
-	}
-	candidates, prefersNew := k.ready, k.turns%2 == 0
-	if only != nil {
-		candidates = []*waitingCaller{only}
-	}
-	for _, c := range candidates {
+func (k *keyCallers) mostPatient() (best *waitingCaller) {
+	prefersNew := k.turns%2 == 0
+	for _, c := range k.ready {
 		isBetter := best == nil || c.deadline > best.deadline || c.deadline == best.deadline && (c.number > best.number) == prefersNew
 		if isBetter && c.isReady() {
 			best = c
@@ -164,6 +199,11 @@ func (c *waitingCaller) stillWaits() bool {
 	default:
 		return true
 	}
+}
+
+// hasHalfOfItsTime reports whether the caller has no deadline, or has waited for less than half of the time until that (arbitrary).
+func (c *waitingCaller) hasHalfOfItsTime(now int64) bool {
+	return c.deadline == clock.Never || c.deadline-now > now-c.cameAt
 }
 
 // patience returns how long the caller will wait at most, or 0 if it has no deadline: see patienceOf.

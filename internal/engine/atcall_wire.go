@@ -129,7 +129,7 @@ func (g getAnswerer) answerOfAttempt(r *reply, arrivedAt int64) (a transport.Ans
 			a.Status = wire.Status_KEY_HANGS
 		}
 	case cause != store.NoMiss:
-		a.Status = statusOfMiss(cause)
+		a = answerOfMiss(&r.Entry)
 	default:
 		a = g.answerOf(&r.Entry, r.Entry.RemainingTTL(arrivedAt))
 	}
@@ -165,7 +165,7 @@ func (q *askedBack) reply(err error) *reply {
 		}
 		r.Err = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))
 	case a.Status == wire.Status_NOT_SHARED:
-		r.Entry = store.NewMiss(store.NotShared)
+		r.Entry = missOfNotShared(a)
 	case a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND && a.TTL > 0:
 		// The TTL counts from the arrival of the request. So the entry expires no later than the peer has meant it to, however long
 		// the answer has taken. That matters at the end of an OriginLag.
@@ -190,7 +190,7 @@ func (g getAnswerer) answerOfLease(e *store.Entry) transport.Answer {
 		// Another owner may be able to ask the peer back. In the end the peer loads the key itself, as if no owner had answered.
 		return transport.Answer{Status: wire.Status_NOT_OWNER}
 	case cause != store.NoMiss:
-		return transport.Answer{Status: statusOfMiss(cause)}
+		return answerOfMiss(e)
 	case e.IsTransient():
 		return g.answerOf(e, 0)
 	}
@@ -199,11 +199,31 @@ func (g getAnswerer) answerOfLease(e *store.Entry) transport.Answer {
 	return g.answerOf(e, max(e.TTLForPeer(clock.Now()), time.Millisecond))
 }
 
-func statusOfMiss(cause store.MissCause) wire.Status {
-	if cause == store.NotShared {
-		return wire.Status_NOT_SHARED
+// answerOfMiss returns the answer for an attempt or a lease that has ended without a result for other callers.
+func answerOfMiss(e *store.Entry) transport.Answer {
+	switch e.MissCause() {
+	case store.NotShared:
+		return transport.Answer{Status: wire.Status_NOT_SHARED}
+	case store.Failed:
+		return transport.Answer{Status: wire.Status_NOT_SHARED, Failure: uint8(wire.Failure_FAILED)}
+	case store.KeepsFailing:
+		return transport.Answer{Status: wire.Status_NOT_SHARED, Failure: uint8(wire.Failure_KEEPS_FAILING)}
+	default:
+		return transport.Answer{Status: wire.Status_NOT_LOADED}
 	}
-	return wire.Status_NOT_LOADED
+}
+
+// missOfNotShared is the inverse of answerOfMiss for the status NOT_SHARED. v0.5.0 does not tell failures from other results, so where it
+// takes part, callers run their own functions as they do in that release. They must not wait for turns that its leases do not rotate.
+func missOfNotShared(a *transport.Answer) store.Entry {
+	switch wire.Failure(a.Failure) {
+	case wire.Failure_FAILED:
+		return store.NewMiss(store.Failed)
+	case wire.Failure_KEEPS_FAILING:
+		return store.NewMiss(store.KeepsFailing)
+	default:
+		return store.NewMiss(store.NotShared)
+	}
 }
 
 // The caller's process takes that answer.
@@ -217,7 +237,7 @@ func cannotAskBack(a *transport.Answer) bool { return a.Status == wire.Status_NO
 func (q *request) missOf(key string, a *transport.Answer) (_ store.Entry, isMiss bool) {
 	switch errs := q.path.cfg.Errors; {
 	case a.Status == wire.Status_NOT_SHARED:
-		return store.NewMiss(store.NotShared), true
+		return missOfNotShared(a), true
 	case a.Status == wire.Status_NOT_LOADED, a.TTL <= 0 && (a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND):
 		return store.NewMiss(store.NotLoaded), true
 	case q.CanLoad && (a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT):

@@ -32,7 +32,7 @@ func newLoader(n *namedStore) *loader {
 	l := &loader{namedStore: n, tracer: newTracer(n.cfg)}
 	run := l.run
 	if !n.cfg.HasLoader() {
-		l.atCall.loader, l.atCall.callers, l.atCall.leases = l, make(map[string]*keyCallers), make(map[*store.Call]*lease)
+		l.atCall.init(l)
 		run = l.atCall.giveTurn
 	}
 	l.admission = admission.New(admission.Config{

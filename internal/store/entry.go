@@ -158,10 +158,12 @@ type MissCause uint8
 
 // The causes. A plain Get takes all but NoMiss for "not found".
 const (
-	NoMiss      MissCause = iota // the call has another result
-	NotLoaded                    // no caller of GetOrLoad has run its function to the end
-	NotShared                    // the functions that have run have failed, or their results are only for their own callers
-	Interrupted                  // a function has run for too long, or has got no permit: see [Entry.Interruption]
+	NoMiss       MissCause = iota // the call has another result
+	NotLoaded                     // no caller of GetOrLoad has run its function to the end
+	NotShared                     // a function has returned a result that is only for its own caller
+	Failed                        // all functions that have run have returned errors, or have panicked
+	KeepsFailing                  // the same, and the key was failing before
+	Interrupted                   // a function has run for too long, or has got no permit: see [Entry.Interruption]
 )
 
 // NewMiss returns a transient NotFound entry that has a cause.

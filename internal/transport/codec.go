@@ -41,6 +41,7 @@ const (
 	tagAnswerText        = 5<<3 | byte(delimited)
 	tagAnswerTooLarge    = 10<<3 | byte(varint)
 	tagAnswerMoreCallers = 12<<3 | byte(varint)
+	tagAnswerFailure     = 13<<3 | byte(varint)
 )
 
 // sizeField returns the size of a field of n bytes whose tag takes one byte.
@@ -205,6 +206,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.MoreCallers {
 		size += 2
 	}
+	if a.Failure != 0 {
+		size += 1 + protowire.SizeVarint(uint64(a.Failure))
+	}
 	if a.Value != "" {
 		size += sizeField(len(a.Value))
 	}
@@ -234,6 +238,10 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	}
 	if a.MoreCallers {
 		dst = append(dst, tagAnswerMoreCallers, 1)
+	}
+	if a.Failure != 0 {
+		dst = append(dst, tagAnswerFailure)
+		dst = binary.AppendUvarint(dst, uint64(a.Failure))
 	}
 	if a.Value != "" {
 		dst = append(dst, tagAnswerValue)
@@ -333,6 +341,10 @@ func (a *keyAnswer) parse(b []byte) error {
 		case tagAnswerMoreCallers:
 			v, n = binary.Uvarint(b[1:])
 			a.MoreCallers = v != 0
+			n++
+		case tagAnswerFailure:
+			v, n = binary.Uvarint(b[1:])
+			a.Failure = narrow(v)
 			n++
 		default:
 			n = skipField(b)

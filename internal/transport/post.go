@@ -35,6 +35,7 @@ func (p *peer) askByPost(q *Query) {
 				Status:      a.GetStatus(),
 				TooLarge:    a.GetTooLarge(),
 				MoreCallers: a.GetMoreCallers(),
+				Failure:     narrow(a.GetFailure()),
 				Value:       wire.String(a.GetValue()),
 				TTL:         wire.Duration(a.GetTtlMs()),
 				Text:        wire.Clip(a.GetText()),

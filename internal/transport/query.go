@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -90,13 +91,17 @@ type Asker interface {
 // their size in memory matters.
 type Answer struct {
 	Status      wire.Status
-	TooLarge    bool // see wire.Answer
-	MoreCallers bool // the same
+	TooLarge    bool  // see wire.Answer
+	MoreCallers bool  // the same
+	Failure     uint8 // the same: a wire.Failure
 	Value       string
 	TTL         time.Duration // remaining, in whole milliseconds; 0: do not store the value
 	Text        string        // of an error, at most wire.MaxText bytes
 	Came        int64         // at the asker: when the answer arrived, or up to two sweeps before; the TTL counts from it
 }
+
+// narrow returns the value of an enum as an Answer holds it. One that does not fit becomes a value that no release knows.
+func narrow[E ~int32 | ~uint64](value E) uint8 { return uint8(min(uint32(value), math.MaxUint8)) }
 
 // begin prepares the query to be sent.
 func (q *Query) begin() {

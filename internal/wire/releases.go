@@ -40,4 +40,5 @@ package wire
 //   - for GetOrLoad: Get.can_load, Get.load_attempt, Answer.more_callers, and the statuses NOT_LOADED, NOT_SHARED and KEY_HANGS.
 //
 // This code adds:
-//   - Get.insists, and the answer OTHER_TYPE with a text from a process whose loads keep failing.
+//   - Get.insists, and the answer OTHER_TYPE with a text from a process whose loads keep failing;
+//   - for GetOrLoad: Answer.failure, and Get.patience_ms beside Get.load_attempt.
