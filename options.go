@@ -119,6 +119,19 @@ type Options struct {
 	// only the text and the listed errors that it wraps.
 	Errors []error
 
+	// ShareErrors is for a cache whose [Cache.GetOrLoad] functions depend only on the key, and not on the caller's credentials. Set it
+	// if you have used singleflight before. Default false: the error of a function stays with its caller, and the other callers wait
+	// until their own functions have run.
+	//
+	// With ShareErrors, the error of a function reaches all callers of GetOrLoad that wait for it, in every process, as a loader's
+	// does: see Errors. So does "not found" without a TTL. An outage of the origin then costs one query at a time for each key, and
+	// callers fail as soon as that query does. The error is not cached, and a [Cache.Get] that waits gets a miss. A panic stays with its
+	// caller, and so does any error after that caller's context has ended.
+	//
+	// A process without the option neither shares its errors nor gets those of others. The option has no effect on a cache with a
+	// loader.
+	ShareErrors bool
+
 	// CopyTTL limits how long this process serves its local copy of a value that it fetched from the key's owner (a near
 	// cache). Set it only if you need a hard limit on that time: Set, Remove, RemovePrefix and Clear drop copies too.
 	// Default 0: a copy lives as long as the owner's entry, unless the cluster changes or fails. A negative CopyTTL
@@ -342,7 +355,7 @@ func (o *Options) config(name string) *engine.Config {
 		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL,
 		CopyTTL: cmp.Or(o.CopyTTL, defaultCopyTTL), CopiesLast: o.CopyTTL == 0,
 		StaleFor: o.StaleFor, LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
-		OriginLag: o.OriginLag, HideContext: o.HideContext,
+		OriginLag: o.OriginLag, HideContext: o.HideContext, ShareErrors: o.ShareErrors,
 	}
 	if o.Limiter != nil {
 		cfg.Limiter = o.Limiter.pool

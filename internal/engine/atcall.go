@@ -35,6 +35,7 @@ import (
 //	atcall_attempt.go  one run of a function, from its wait for permits to its result
 //	atcall_lease.go    the owner's load, which tries one process after the other
 //	atcall_failing.go  what callers do when functions fail, and how their turns rotate then
+//	atcall_errors.go   errors that reach all callers, with Config.ShareErrors
 //	atcall_wire.go     the messages, for both sides
 
 const (
@@ -116,6 +117,8 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 		switch {
 		case r.Err != nil && ctx.Err() != nil:
 			return store.Result{Err: ctx.Err()}, false
+		case cause == store.SharedError && m.cfg.ShareErrors: // like a value, it makes a turn needless
+			return store.Result{Err: sharedErrorOf(&r.Entry).error}, false
 		case len(me.turn) > 0 && (r.Err != nil || cause != store.NoMiss):
 			return m.takeTurn(ctx, me, c, load), true
 		case isInterrupted: // by noteOverdue
@@ -126,8 +129,8 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 			}
 			return r, false
 		case cause == store.Interrupted:
-			return store.Result{Err: r.Entry.Interruption()}, false
-		case cause == store.NotLoaded:
+			return store.Result{Err: r.Entry.Reason()}, false
+		case cause == store.NotLoaded, cause == store.SharedError:
 			vainRounds++
 			if vainRounds >= maxRounds {
 				in = callerAlone
@@ -206,11 +209,12 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 	stopWatching := context.AfterFunc(ctx, func() { l.giveUp(c) }) // the function may ignore its context
 	start := clock.Now()
 	own.Err = panickedError{} // until the function has returned
+	var forOthers *sharedError
 	defer func() {
 		stopWatching()
 		end := clock.Now()
 		l.counters.loadDurations.add(time.Duration(end - start))
-		isShared = overdue.Stop() && l.endAttempt(c, &own, start, end)
+		isShared = overdue.Stop() && l.endAttempt(c, &own, forOthers, start, end)
 	}()
 	loadCtx := c.ctx
 	if l.tracer != nil {
@@ -221,11 +225,13 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 	var made store.Result
 	l.makeResult(&made, load(loadCtx), start)
 	c.inputs.Limit(callOf(b.Load(0)), &made)
+	forOthers = l.shareError(ctx, &made)
 	return made, false
 }
 
-// endAttempt ends the attempt of a function that has returned or panicked. It reports whether other callers get the function's result.
-func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) (isShared bool) {
+// endAttempt ends the attempt of a function that has returned or panicked. forOthers is nil unless its error is to be shared. It
+// reports whether the owner is to store the function's result.
+func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedError, start, end int64) (isShared bool) {
 	at, hasFailed := c.batch.Load(0).(*attempt), own.Failure() != nil
 	cause := store.NotShared
 	if hasFailed {
@@ -247,6 +253,9 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, start, end int64) 
 	l.latest.add(endedCall{start, end, 1, c.countedFailures([]store.Result{*own})})
 	if hasFailed || own.Entry.IsTransient() {
 		r := store.Result{Entry: store.NewMiss(cause)}
+		if forOthers != nil {
+			r.Entry = store.NewSharedError(forOthers)
+		}
 		if hasFailed {
 			r.Counter = &l.counters.mine().loadErrors
 		}

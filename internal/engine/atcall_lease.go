@@ -30,6 +30,7 @@ const here = ""
 //
 //	the attempt ends because                      the lease
 //	the function has returned such a result       ends the load with it
+//	the function has returned a shared error      ends the load with it, as store.SharedError
 //	the function has failed, or its result is     asks the next process. After maxFailures it ends the load with its verdict
 //	for its own caller only
 //	the function's caller has given up, no        asks the next process
@@ -340,6 +341,8 @@ func (l *lease) attemptEnded(id uint64, r *reply) {
 	l.all.mu.Unlock()
 	switch {
 	case r.Err == store.ErrClosed: //nolint:errorlint // itself: Close ends the load too
+	case cause == store.SharedError:
+		l.load.End(&r.Result)
 	case r.isRefused || cause != store.NoMiss:
 		l.next()
 	case r.Err != nil:

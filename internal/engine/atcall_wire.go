@@ -120,14 +120,16 @@ func (a *loadsAtCall) attemptForPeer(key string, id uint64) (_ *attempt, isNew b
 // is slow. Beyond the limit the callers in this process run their functions each for itself (arbitrary).
 const maxAttemptsForPeers = 1024
 
-// answerOfAttempt returns the answer to a request that has arrived at a time. An attempt ends with no error of the user's, so this calls
-// none of the user's code.
+// answerOfAttempt returns the answer to a request that has arrived at a time. The error of an attempt is none of the user's, and a
+// shared error is serialized already, so this calls none of the user's code.
 func (g getAnswerer) answerOfAttempt(r *reply, arrivedAt int64) (a transport.Answer) {
 	switch cause := r.Entry.MissCause(); {
 	case r.Err != nil:
 		if a = g.withError(a, r.Err); r.isRefused && a.Status == wire.Status_TIMED_OUT {
 			a.Status = wire.Status_KEY_HANGS
 		}
+	case cause == store.SharedError:
+		a = sharedErrorOf(&r.Entry).answer(wire.Status_NOT_SHARED)
 	case cause != store.NoMiss:
 		a = answerOfMiss(&r.Entry)
 	default:
@@ -166,6 +168,9 @@ func (q *askedBack) reply(err error) *reply {
 		r.Err = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))
 	case a.Status == wire.Status_NOT_SHARED:
 		r.Entry = missOfNotShared(a)
+		if shared := n.sharedErrorIn(a, q.peer, key); shared != nil {
+			r.Entry = store.NewSharedError(shared)
+		}
 	case a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND && a.TTL > 0:
 		// The TTL counts from the arrival of the request. So the entry expires no later than the peer has meant it to, however long
 		// the answer has taken. That matters at the end of an OriginLag.
@@ -185,7 +190,9 @@ func (q *askedBack) reply(err error) *reply {
 func (g getAnswerer) answerOfLease(e *store.Entry) transport.Answer {
 	switch cause := e.MissCause(); {
 	case cause == store.Interrupted:
-		return g.withError(transport.Answer{}, e.Interruption()) // which is no error of the user's
+		return g.withError(transport.Answer{}, e.Reason()) // which is no error of the user's
+	case cause == store.SharedError:
+		return sharedErrorOf(e).answer(wire.Status_NOT_LOADED)
 	case cause == store.NotLoaded && (!g.mayConnectTo(g.canLoadIn) || !g.cluster.Healthy(g.canLoadIn)):
 		// Another owner may be able to ask the peer back. In the end the peer loads the key itself, as if no owner had answered.
 		return transport.Answer{Status: wire.Status_NOT_OWNER}
@@ -235,6 +242,9 @@ func cannotAskBack(a *transport.Answer) bool { return a.Status == wire.Status_NO
 // missOf returns the entry for an answer that is a miss in a cache without a loader. A value without a TTL is one too: it may have
 // expired, in the guest of a process with StaleFor, and nothing would ever replace it.
 func (q *request) missOf(key string, a *transport.Answer) (_ store.Entry, isMiss bool) {
+	if shared := q.path.sharedErrorIn(a, q.peer, key); shared != nil {
+		return store.NewSharedError(shared), true
+	}
 	switch errs := q.path.cfg.Errors; {
 	case a.Status == wire.Status_NOT_SHARED:
 		return missOfNotShared(a), true

@@ -55,7 +55,7 @@ type Config struct {
 	Replicas, MaxLoads, MaxBatch                     int
 	CopiesLast                                       bool            // CopyTTL was not set: see store.Config
 	Limiter                                          *admission.Pool // nil if there is none
-	HideContext                                      bool
+	HideContext, ShareErrors                         bool
 
 	OnInvalidate func(keys []string, prefix string) // nil if there is none; it must copy what it keeps
 	Errors       Errors

@@ -163,7 +163,8 @@ const (
 	NotShared                     // a function has returned a result that is only for its own caller
 	Failed                        // all functions that have run have returned errors, or have panicked
 	KeepsFailing                  // the same, and the key was failing before
-	Interrupted                   // a function has run for too long, or has got no permit: see [Entry.Interruption]
+	Interrupted                   // a function has run for too long, or has got no permit: see [Entry.Reason]
+	SharedError                   // a function has returned an error for all callers: see [Entry.Reason]
 )
 
 // NewMiss returns a transient NotFound entry that has a cause.
@@ -179,8 +180,16 @@ func NewInterrupted(err error) Entry {
 	return e
 }
 
-// Interruption returns the error of NewInterrupted, which callers of GetOrLoad get.
-func (e *Entry) Interruption() error { return e.remembered.err }
+// NewSharedError is NewMiss for the cause SharedError. Like the error of a loader, it is too old for a caller that came after the end of an
+// OriginLag: see [Call.IsTooOldFor].
+func NewSharedError(err error) Entry {
+	e := NewMiss(SharedError)
+	e.remembered, e.expiresAt = &rememberedError{err: err}, clock.Past
+	return e
+}
+
+// Reason returns the error of NewInterrupted or NewSharedError, which only callers of GetOrLoad get.
+func (e *Entry) Reason() error { return e.remembered.err }
 
 // MissCause returns the cause of an entry of NewMiss, and NoMiss for any other.
 func (e *Entry) MissCause() MissCause { return e.miss }

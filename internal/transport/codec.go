@@ -42,6 +42,7 @@ const (
 	tagAnswerTooLarge    = 10<<3 | byte(varint)
 	tagAnswerMoreCallers = 12<<3 | byte(varint)
 	tagAnswerFailure     = 13<<3 | byte(varint)
+	tagAnswerSharedError = 14<<3 | byte(varint)
 )
 
 // sizeField returns the size of a field of n bytes whose tag takes one byte.
@@ -209,6 +210,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.Failure != 0 {
 		size += 1 + protowire.SizeVarint(uint64(a.Failure))
 	}
+	if a.SharedError != 0 {
+		size += 1 + protowire.SizeVarint(uint64(a.SharedError))
+	}
 	if a.Value != "" {
 		size += sizeField(len(a.Value))
 	}
@@ -242,6 +246,10 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.Failure != 0 {
 		dst = append(dst, tagAnswerFailure)
 		dst = binary.AppendUvarint(dst, uint64(a.Failure))
+	}
+	if a.SharedError != 0 {
+		dst = append(dst, tagAnswerSharedError)
+		dst = binary.AppendUvarint(dst, uint64(a.SharedError))
 	}
 	if a.Value != "" {
 		dst = append(dst, tagAnswerValue)
@@ -345,6 +353,10 @@ func (a *keyAnswer) parse(b []byte) error {
 		case tagAnswerFailure:
 			v, n = binary.Uvarint(b[1:])
 			a.Failure = narrow(v)
+			n++
+		case tagAnswerSharedError:
+			v, n = binary.Uvarint(b[1:])
+			a.SharedError = narrow(v)
 			n++
 		default:
 			n = skipField(b)

@@ -36,6 +36,7 @@ func (p *peer) askByPost(q *Query) {
 				TooLarge:    a.GetTooLarge(),
 				MoreCallers: a.GetMoreCallers(),
 				Failure:     narrow(a.GetFailure()),
+				SharedError: narrow(a.GetSharedError()),
 				Value:       wire.String(a.GetValue()),
 				TTL:         wire.Duration(a.GetTtlMs()),
 				Text:        wire.Clip(a.GetText()),

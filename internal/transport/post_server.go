@@ -147,6 +147,7 @@ func (p *postReply) Answer(i int, a Answer) {
 		TooLarge:    a.TooLarge,
 		MoreCallers: a.MoreCallers,
 		Failure:     wire.Failure(a.Failure),
+		SharedError: wire.Status(a.SharedError),
 		Value:       wire.Bytes(a.Value),
 		TtlMs:       uint64(a.TTL / time.Millisecond),
 		Text:        a.Text,

@@ -41,4 +41,4 @@ package wire
 //
 // This code adds:
 //   - Get.insists, and the answer OTHER_TYPE with a text from a process whose loads keep failing;
-//   - for GetOrLoad: Answer.failure, and Get.patience_ms beside Get.load_attempt.
+//   - for GetOrLoad: Answer.failure, Answer.shared_error, and Get.patience_ms beside Get.load_attempt.

@@ -1267,10 +1267,14 @@ type Answer struct {
 	Provisional bool                   `protobuf:"varint,9,opt,name=provisional,proto3" json:"provisional,omitempty"`        // to a Peek: as in Entry
 	// With LOAD_FAILED: the loader has returned a value that fits into no message, so the asker should load the key itself.
 	// v0.3.0 and the releases before it neither set nor read it.
-	TooLarge      bool    `protobuf:"varint,10,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
-	FromSet       bool    `protobuf:"varint,11,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`                 // to a Peek: as in Entry
-	MoreCallers   bool    `protobuf:"varint,12,opt,name=more_callers,json=moreCallers,proto3" json:"more_callers,omitempty"`     // to a Get with load_attempt: further callers of GetOrLoad wait for the key
-	Failure       Failure `protobuf:"varint,13,opt,name=failure,proto3,enum=peercache.wire.v1.Failure" json:"failure,omitempty"` // with NOT_SHARED. Releases up to v0.5.0 neither set nor read it
+	TooLarge    bool    `protobuf:"varint,10,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
+	FromSet     bool    `protobuf:"varint,11,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`                 // to a Peek: as in Entry
+	MoreCallers bool    `protobuf:"varint,12,opt,name=more_callers,json=moreCallers,proto3" json:"more_callers,omitempty"`     // to a Get with load_attempt: further callers of GetOrLoad wait for the key
+	Failure     Failure `protobuf:"varint,13,opt,name=failure,proto3,enum=peercache.wire.v1.Failure" json:"failure,omitempty"` // with NOT_SHARED. Releases up to v0.5.0 neither set nor read it
+	// A function of GetOrLoad has returned an error in a process with ShareErrors. The field has the status that a loader's error would
+	// have, and text and value describe the error. The answer's own status is for the receivers that do not take the error, such as
+	// v0.5.0: NOT_SHARED to a Get with load_attempt, and NOT_LOADED to a Get with can_load.
+	SharedError   Status `protobuf:"varint,14,opt,name=shared_error,json=sharedError,proto3,enum=peercache.wire.v1.Status" json:"shared_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1394,6 +1398,13 @@ func (x *Answer) GetFailure() Failure {
 		return x.Failure
 	}
 	return Failure_NO_FAILURE
+}
+
+func (x *Answer) GetSharedError() Status {
+	if x != nil {
+		return x.SharedError
+	}
+	return Status_OK
 }
 
 // A Set gives the owner a value.
@@ -3031,7 +3042,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"MinVersion\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12:\n" +
-	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xae\x03\n" +
+	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xec\x03\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x121\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x19.peercache.wire.v1.StatusR\x06status\x12\x14\n" +
@@ -3046,7 +3057,8 @@ const file_wire_proto_rawDesc = "" +
 	" \x01(\bR\btooLarge\x12\x19\n" +
 	"\bfrom_set\x18\v \x01(\bR\afromSet\x12!\n" +
 	"\fmore_callers\x18\f \x01(\bR\vmoreCallers\x124\n" +
-	"\afailure\x18\r \x01(\x0e2\x1a.peercache.wire.v1.FailureR\afailure\"\xbd\x01\n" +
+	"\afailure\x18\r \x01(\x0e2\x1a.peercache.wire.v1.FailureR\afailure\x12<\n" +
+	"\fshared_error\x18\x0e \x01(\x0e2\x19.peercache.wire.v1.StatusR\vsharedError\"\xbd\x01\n" +
 	"\x03Set\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x10\n" +
@@ -3299,31 +3311,32 @@ var file_wire_proto_depIdxs = []int32{
 	0,  // 28: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
 	6,  // 29: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
 	2,  // 30: peercache.wire.v1.Answer.failure:type_name -> peercache.wire.v1.Failure
-	6,  // 31: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
-	17, // 32: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	29, // 33: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
-	14, // 34: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
-	6,  // 35: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	22, // 36: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	6,  // 37: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	20, // 38: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	6,  // 39: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	6,  // 40: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	25, // 41: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	6,  // 42: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	17, // 43: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	25, // 44: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	6,  // 45: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	6,  // 46: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	29, // 47: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
-	1,  // 48: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 49: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	33, // 50: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	0,  // 31: peercache.wire.v1.Answer.shared_error:type_name -> peercache.wire.v1.Status
+	6,  // 32: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	17, // 33: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	29, // 34: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	14, // 35: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
+	6,  // 36: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	22, // 37: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	6,  // 38: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	20, // 39: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	6,  // 40: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	6,  // 41: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	25, // 42: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	6,  // 43: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	17, // 44: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	25, // 45: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	6,  // 46: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	6,  // 47: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	29, // 48: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
+	1,  // 49: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 50: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	33, // 51: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
