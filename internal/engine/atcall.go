@@ -35,6 +35,7 @@ import (
 //	atcall_attempt.go  one run of a function, from its wait for permits to its result
 //	atcall_lease.go    the owner's load, which tries one process after the other
 //	atcall_failing.go  what callers do when functions fail, and how their turns rotate then
+//	atcall_alone.go    functions for one caller alone, which yield to other keys
 //	atcall_errors.go   errors that reach all callers, with Config.ShareErrors
 //	atcall_wire.go     the messages, for both sides
 
@@ -143,6 +144,11 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 			case giveUpWaiting:
 				return store.Result{Err: m.loader.refuseCaller()}, false
 			case waitForTurn:
+			}
+		}
+		if in == callerAlone {
+			if err := m.loader.atCall.awaitFront(untilTurn, me, m.open.Done()); err != nil {
+				return store.Result{Err: err}, false
 			}
 		}
 		w = m.newWaiter(ctx, false)

@@ -147,6 +147,7 @@ func (a *loadsAtCall) giveTurn(b *admission.Batch) {
 			k.failing.turns++
 		}
 		k.withdraw(caller)
+		a.advanceLocked(k)
 		caller.turn <- b // there is room, and leave looks for it after it has had the mutex
 	}
 	a.mu.Unlock()
@@ -195,28 +196,21 @@ func tellAll(askers []func(outcome), o outcome) {
 //   - One that follows a function whose caller has given up: see abandon.
 func (at *attempt) Key() string { return at.name }
 
-// IsInBackground implements [admission.Load]. A function for one caller alone fills no cache, and a popular key can have thousands of
-// them. So like reloads, they get the permits that other keys leave, and never none (TestBadKeyLeavesPermitsToOtherKeys).
-func (at *attempt) IsInBackground() bool { return at.only != nil }
-
 // abandon notes that the caller of a running function has given up. The function may ignore that. So later attempts of the key do not
 // wait for it, unless the key's functions have a large part of the permits already.
 func (a *loadsAtCall) abandon(key string) {
-	limit := a.loader.cfg.MaxLoads
-	if pool := a.loader.cfg.Limiter; pool != nil {
-		if _, shared := pool.Usage(); shared > 0 && (limit <= 0 || shared < limit) {
-			limit = shared
-		}
-	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if k := a.callers[key]; k != nil && (limit <= 0 || k.present-len(k.ready) <= limit/abandonedShare) {
+	if k := a.callers[key]; k != nil && k.present-len(k.ready) <= a.limit/abandonedShare {
 		k.generation++
 	}
 }
 
 // Callers implements [admission.Load].
 func (at *attempt) Callers() (n int, isAwaited bool) {
+	if at.standsForLine() {
+		return 1, true
+	}
 	a, key := at.all, at.Call.Key()
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,17 +17,28 @@ import (
 // of the keys that it loads as an owner. atcall.go tells how they work together.
 type loadsAtCall struct {
 	loader *loader
-	isUsed atomic.Bool // there has been a caller or a lease. Until then, a miss takes no lock here
+	limit  int          // how many functions may run at once, by MaxLoads and the Limiter
+	isUsed atomic.Bool  // there has been a caller or a lease. Until then, a miss takes no lock here
+	inLine atomic.Int64 // callers that wait for the front of a line
 
 	mu       sync.Mutex // guards the fields below, and those of their elements. The admission may hold its own mutex when it locks this one
 	callers  map[string]*keyCallers
+	keys     int // counts the elements that callers has had
 	leases   map[*store.Call]*lease
 	legacies map[string]*legacy // by key
 }
 
 // init prepares a for a cache without a loader.
 func (a *loadsAtCall) init(l *loader) {
-	a.loader = l
+	a.loader, a.limit = l, math.MaxInt
+	if l.cfg.MaxLoads > 0 {
+		a.limit = l.cfg.MaxLoads
+	}
+	if pool := l.cfg.Limiter; pool != nil {
+		if _, shared := pool.Usage(); shared > 0 {
+			a.limit = min(a.limit, shared)
+		}
+	}
 	a.callers = make(map[string]*keyCallers)
 	a.leases = make(map[*store.Call]*lease)
 	a.legacies = make(map[string]*legacy)
@@ -34,6 +46,7 @@ func (a *loadsAtCall) init(l *loader) {
 
 // keyCallers are the callers of GetOrLoad that wait for one key in this process.
 type keyCallers struct {
+	number  int              // in the order in which keys have got their first caller
 	present int              // also those whose function runs or has run
 	came    int              // all so far
 	turns   int              // that they have been given
@@ -44,6 +57,7 @@ type keyCallers struct {
 	generation int            // see attempt.Key
 
 	failing *failingKey // nil unless the key is failing
+	line    line
 }
 
 // A waitingCaller is one call of GetOrLoad that has had a miss.
@@ -61,9 +75,11 @@ type waitingCaller struct {
 
 	// Guarded by the mutex of loadsAtCall. A caller is ready from enter on, while it waits for one call after the other. It becomes
 	// notReady for good when it is given its turn, or when it leaves: with the result of a call, at the end of its context, or refused.
-	index      int  // in keyCallers.ready, or notReady
-	isReleased bool // it belongs to the first burst of a failing key, so it runs its function without waiting for a turn
-	isOverdue  bool // it has waited for LoadTimeout
+	index      int           // in keyCallers.ready, or notReady
+	isReleased bool          // it belongs to the first burst of a failing key, so it runs its function without waiting for a turn
+	isOverdue  bool          // it has waited for LoadTimeout
+	atFront    chan struct{} // nil until it gets in line; closed when it comes to the front
+	hasPassed  bool          // it has come to the front
 }
 
 const notReady = -1
@@ -82,7 +98,8 @@ func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, 
 	defer a.mu.Unlock()
 	k := a.callers[key]
 	if k == nil {
-		k = new(keyCallers)
+		k = &keyCallers{number: a.keys}
+		a.keys++
 		a.callers[key] = k
 	}
 	me.among = k
@@ -110,6 +127,10 @@ func (a *loadsAtCall) leave(me *waitingCaller) {
 	k := me.among
 	k.withdraw(me)
 	k.present--
+	if me.hasPassed {
+		k.line.passed--
+	}
+	a.advanceLocked(k)
 	unserved := k.queued.dropAskersIfVainLocked()
 	a.forgetIfIdleLocked(me.key)
 	a.mu.Unlock()

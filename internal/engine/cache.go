@@ -205,7 +205,8 @@ func (c *Cache) Stats() Stats {
 	s.Stats = c.own.store.Stats() // after ClusterMisses and PeerErrors, which are parts of its Gets and PeerGets
 	s.MaxBytes, s.Entries, s.Bytes = c.guests.usage()
 	running, queued, _ := c.loader.admission.Busy()
-	s.RunningLoads, s.QueuedLoads = int64(running), int64(queued)
+	s.RunningLoads = int64(running)
+	s.QueuedLoads = int64(queued) + c.loader.atCall.inLine.Load()
 	s.LoadsFailingFor = c.loader.failures.failingFor()
 	return s
 }

@@ -1,0 +1,117 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/peercache/peercache/internal/admission"
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// A function for one caller alone fills no cache, and a popular key that is missing or failing can have thousands of them. They get the
+// permits that other keys leave, and never none (TestBadKeyLeavesPermitsToOtherKeys):
+//
+//   - Their attempts are in the admission's class of background loads.
+//   - Only one of them is queued there for each key, and the other callers stand in line here. The claim of a background load grows as it
+//     waits, so a backlog of them would delay every miss by some hundred milliseconds.
+//   - That attempt does not tell the admission of its caller's deadline, nor that the caller has gone. A queue that loses callers gets as
+//     many permits as any other.
+//   - Once other keys have had misses, a key leaves them a part of the limit. Otherwise they would wait for the end of a slow function.
+//
+// Only the first point holds for a nested caller, which is a loader or a function itself. In line, it might wait behind an attempt that
+// cannot begin before the outer load has ended. The limit on the outer loads bounds the number of nested callers.
+
+// sparedShare is the part of the limit on loads that a line leaves to other keys, and one permit at least (arbitrary).
+const sparedShare = 10 // a tenth
+
+// A line has the callers of one key that are to run their functions each for itself. The mutex of loadsAtCall guards it.
+type line struct {
+	front   *waitingCaller   // may have an attempt, which is queued. It is nil if no caller waits, or if passed is at its limit
+	waiting []*waitingCaller // the oldest first. Those that are no longer ready are dropped when they reach an end
+	turns   int              // counts the callers that have come to the front
+	passed  int              // those of them that have not returned
+}
+
+// awaitFront returns when a caller may have an attempt for itself alone, when ctx has ended, or when closed is. It returns an error if
+// the caller has waited as long as a load may be queued.
+func (a *loadsAtCall) awaitFront(ctx context.Context, me *waitingCaller, closed <-chan struct{}) error {
+	if me.outer != nil || a.getInLine(me) {
+		return nil
+	}
+	a.inLine.Add(1)
+	defer a.inLine.Add(-1)
+	l := a.loader
+	timeout := time.NewTimer(admission.LongestWait(l.cfg.LoadTimeout))
+	defer timeout.Stop()
+	select {
+	case <-me.atFront:
+	case <-ctx.Done():
+	case <-closed:
+	case <-timeout.C:
+		l.latest.noteRefusal()
+		l.counters.mine().overloads.Add(1)
+		return fmt.Errorf("%w: cache %s has reached MaxLoads or the limit of its Limiter, and the load has waited too long", ErrOverloaded, l.cfg.Name)
+	}
+	return nil
+}
+
+// getInLine adds a caller to the line of its key, and reports whether it need not wait.
+func (a *loadsAtCall) getInLine(me *waitingCaller) (mayGoOn bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !me.isReady() || me.atFront != nil {
+		return true
+	}
+	me.atFront = make(chan struct{})
+	l := &me.among.line
+	l.waiting = append(l.waiting, me)
+	a.advanceLocked(me.among)
+	return me.hasPassed
+}
+
+// advanceLocked brings the next caller of a key to the front, if the last one has had its turn or has left. The oldest and the newest go in
+// turns, for the reasons at mostPatient. But the oldest is passed over if its function would probably be cut short.
+func (a *loadsAtCall) advanceLocked(k *keyCallers) {
+	l := &k.line
+	if l.front != nil && l.front.index == notReady {
+		l.front = nil
+	}
+	for len(l.waiting) > 0 && !l.waiting[0].isReady() { // also while nobody may pass, or hung functions would let the line grow forever
+		l.waiting[0], l.waiting = nil, l.waiting[1:]
+	}
+	hasOtherKeys := a.keys > k.number+1 || len(a.callers) > 1
+	spared := 1 + max(a.limit/sparedShare, 1) // one is for the lease of this key
+	if hasOtherKeys && l.passed >= max(a.limit-spared, 1) {
+		return
+	}
+	for l.front == nil && len(l.waiting) > 0 {
+		next, last := l.waiting[0], len(l.waiting)-1
+		if !next.isReady() || l.turns%2 == 0 && next.hasHalfOfItsTime(clock.Now()) {
+			l.waiting[0], l.waiting = nil, l.waiting[1:]
+		} else {
+			next = l.waiting[last]
+			l.waiting[last], l.waiting = nil, l.waiting[:last]
+		}
+		if next.isReady() {
+			l.front, next.hasPassed = next, true
+			l.turns++
+			l.passed++
+			close(next.atFront)
+		}
+	}
+}
+
+// IsInBackground implements [admission.Load].
+func (at *attempt) IsInBackground() bool { return at.only != nil }
+
+// Patience implements [admission.Load].
+func (at *attempt) Patience() time.Duration {
+	if at.standsForLine() {
+		return 0
+	}
+	return at.Call.Patience()
+}
+
+// standsForLine reports whether the attempt is that of the caller at the front of a line.
+func (at *attempt) standsForLine() bool { return at.only != nil && at.only.outer == nil }
