@@ -148,14 +148,18 @@ func FuzzRequestThatAsksBack(f *testing.F) {
 
 // Whatever the process of the callers answers, the owner's load ends, and only a result with a TTL is stored, for MaxTTL at most.
 func FuzzAnswerToAttempt(f *testing.F) {
-	f.Add(int32(wire.Status_OK), "v", uint64(1000), false)
-	f.Add(int32(wire.Status_OK), "v", uint64(0), true)
-	f.Add(int32(wire.Status_NOT_FOUND), "\xff", uint64(1<<63), false)
-	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true)
-	f.Add(int32(wire.Status_TIMED_OUT), "x", uint64(5), true)
-	f.Add(int32(-1), "v", uint64(5), false)
-	f.Fuzz(func(t *testing.T, status int32, value string, ttlMs uint64, moreCallers bool) {
+	f.Add(int32(wire.Status_OK), "v", uint64(1000), false, uint8(0), uint8(0))
+	f.Add(int32(wire.Status_OK), "v", uint64(0), true, uint8(0), uint8(0))
+	f.Add(int32(wire.Status_NOT_FOUND), "\xff", uint64(1<<63), false, uint8(0), uint8(0))
+	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(0), uint8(0))
+	f.Add(int32(wire.Status_TIMED_OUT), "x", uint64(5), true, uint8(0), uint8(0))
+	f.Add(int32(-1), "v", uint64(5), false, uint8(0), uint8(0))
+	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(wire.Failure_KEEPS_FAILING), uint8(0))
+	f.Add(int32(wire.Status_NOT_SHARED), "\xff", uint64(5), true, uint8(0), uint8(wire.Status_NOT_FOUND))
+	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(255), uint8(255))
+	f.Fuzz(func(t *testing.T, status int32, value string, ttlMs uint64, moreCallers bool, failure, sharedError uint8) {
 		a := transport.Answer{Status: wire.Status(status), Value: value, TTL: wire.Duration(ttlMs), MoreCallers: moreCallers}
+		a.Failure, a.SharedError = failure, sharedError
 		synctest.Test(t, func(t *testing.T) {
 			p := newAtCallPair(t, 1)
 			p.pass(p.bag[0]) // the fetch
@@ -194,5 +198,73 @@ func TestCallerThatJoinsPlainFetchRunsItsFunction(t *testing.T) {
 		})
 		p.settle()
 		p.deliverAll()
+	})
+}
+
+// v0.5.0 reads only the status of an answer. Its owner must count a failure, and ask the next process.
+func TestFailedAttemptIsNotSharedForEarlierRelease(t *testing.T) {
+	for _, shareErrors := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newAtCallPair(t, 0)
+			p.asker.cache.cfg.ShareErrors = shareErrors
+			p.callFailing()
+			p.settle()
+			all := p.askBack(transport.Get{LoadAttempt: 7}, "a").all()
+			if len(all) != 1 || all[0].Status != wire.Status_NOT_SHARED || (all[0].SharedError != 0) != shareErrors {
+				t.Errorf("ShareErrors=%t: the answers are %+v, want NOT_SHARED", shareErrors, all)
+			}
+		})
+	}
+}
+
+// callFailing starts a caller whose function fails at once.
+func (p *atCallPair) callFailing() {
+	p.callers.Go(func() {
+		_, _ = getOrLoadString(p.asker.life, p.asker.cache, "a", func(context.Context) Loaded {
+			p.runs.Add(1)
+			return Loaded{Err: errNoAnswer}
+		})
+	})
+}
+
+// An owner that runs v0.5.0 answers NOT_SHARED without a failure. It rotates no turns, so a caller must not wait for one.
+func TestOnlyVerdictOfFailureMakesCallerWait(t *testing.T) {
+	for failure, wantRuns := range map[wire.Failure]int32{wire.Failure_NO_FAILURE: 1, 99: 1, wire.Failure_FAILED: 0, wire.Failure_KEEPS_FAILING: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newAtCallPair(t, 0)
+			p.callFailing()
+			for i, failure := range []wire.Failure{wire.Failure_KEEPS_FAILING, failure} {
+				p.settle()
+				p.exchanges[i].answer(0, transport.Answer{Status: wire.Status_NOT_SHARED, Failure: uint8(failure)})
+			}
+			p.settle()
+			if n := p.runs.Load(); n != wantRuns {
+				t.Errorf("after %v, %d functions have run, want %d", failure, n, wantRuns)
+			}
+		})
+	}
+}
+
+// If the lease went on, a second function would run beside the first.
+func TestLeaseIgnoresRefusalOfRequestThatOnlyHurries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newAtCallPair(t, 1)
+		p.pass(p.bag[0]) // the fetch
+		p.settle()
+		p.callers.Go(func() {
+			ctx, cancel := context.WithTimeout(p.owner.life, time.Minute)
+			defer cancel()
+			_, _ = getOrLoadString(ctx, p.owner.cache, "a", func(context.Context) Loaded {
+				t.Error("a second function has run")
+				return Loaded{}
+			})
+		})
+		p.settle()
+		first, repeated := p.exchanges[1], p.exchanges[2]
+		if repeated.q.Extras.LoadAttempt != first.q.Extras.LoadAttempt || repeated.q.Patience != time.Minute {
+			t.Errorf("the second request has the patience %v and the attempt %d, want a minute and the first's", repeated.q.Patience, repeated.q.Extras.LoadAttempt)
+		}
+		repeated.answer(0, transport.Answer{Status: wire.Status_BUSY})
+		p.settle()
 	})
 }

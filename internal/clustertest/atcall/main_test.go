@@ -4,7 +4,13 @@
 //	results_test.go   what other callers get
 //	removal_test.go   no removed value returns
 //	limits_test.go    MaxLoads, Limiter and nested loads
+//	failing_test.go   keys whose functions keep failing, or whose results are not stored
+//	shared_test.go    ShareErrors
+//	outage_test.go    what an outage of the origin costs, beside a loader
+//	deadline_test.go  the deadlines of callers that join
+//	warnings_test.go  the mistakes that are logged
 //	cluster_test.go   requests, replicas, deploys and faults
+//	traffic_test.go   streams of requests, and their record
 package atcall_test
 
 import (
@@ -28,8 +34,9 @@ type (
 
 // A setUp is the processes of a test, and a key.
 type setUp struct {
-	caches []cache
-	key    string
+	caches  []cache
+	key     string
+	cluster *cachetest.Cluster // nil without a node
 }
 
 // at returns the cache of the i-th caller. Callers take turns among the processes.
@@ -48,14 +55,14 @@ func (s setUp) sum(of func(peercache.Stats) int64) (n int64) {
 func everywhere(t *testing.T, opts *peercache.Options, test func(t *testing.T, s setUp)) {
 	t.Helper()
 	t.Run("without a node", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) { test(t, setUp{[]cache{peercache.New[string]("c", nil, opts)}, "key"}) })
+		synctest.Test(t, func(t *testing.T) { test(t, setUp{[]cache{peercache.New[string]("c", nil, opts)}, "key", nil}) })
 	})
 	for name, owner := range map[string]int{"first at the owner": 0, "first at a peer": 2} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := clustertest.NewCluster(t, 3)
 				caches := cachetest.Caches[string](c, "c", nil, opts)
-				test(t, setUp{caches, clustertest.OwnedBy(t, c, caches[0], "key", owner)})
+				test(t, setUp{caches, clustertest.OwnedBy(t, c, caches[0], "key", owner), c})
 			})
 		})
 	}
