@@ -25,7 +25,8 @@ var (
 	// ErrOverloaded says that the cache refused a load to protect the origin. An HTTP service should answer 503. Get
 	// returns it if the key needs a new load, and that load has waited too long because [Options].MaxLoads or
 	// Options.Limiter is reached: Options.MaxLoads says how long that is. Get also returns it if the key's owner has no
-	// memory for more requests, and a loader may return it too.
+	// memory for more requests, and a loader may return it too. [Cache.GetOrLoad] also returns it to a caller that has
+	// waited for Options.LoadTimeout while the functions of other callers kept failing.
 	//
 	// errors.Is finds it in every process. The cache does not retry in another process, because that would put the same
 	// load on the origin.

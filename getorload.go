@@ -23,7 +23,8 @@ import (
 // as a Loader does.
 //
 // Since all callers get one caller's value, load is no check of permissions, and must not read the uncommitted rows of a transaction.
-// It must read the origin as it is when load is called: an earlier snapshot may be older than a Remove.
+// It must read the origin as it is when load is called: an earlier snapshot may be older than a Remove. The cache logs one warning
+// if load takes a transaction from its context.
 //
 // # Where the function runs
 //
@@ -32,20 +33,29 @@ import (
 //
 // Its context derives from ctx, also with Options.HideContext. It ends too after Options.LoadTimeout and at [Cache.Close], when the
 // waiting callers get context.DeadlineExceeded or [ErrClosed]. A function that ignores its context holds only its own caller,
-// who gets its result. If load calls Get or GetOrLoad, it should pass on that context, as a Loader does.
+// who gets its result. The first function that runs for LoadTimeout causes a warning in the log. If load calls Get or GetOrLoad, it
+// should pass on that context, as a Loader does.
 //
 // # What other callers get
 //
 // Other callers get only what the cache stores: a value, or "not found" with a TTL (see Options.NotFoundTTL). All else stays with the
 // caller whose function has produced it: an error, a panic, "not found" without a TTL, and a value with a negative TTL or over
 // 16 MiB. Then the function of another caller runs. After three such results in a row, or earlier if time is short, all waiting
-// callers run their own functions, within the limits on loads, and nothing is stored.
+// callers run their own functions, with the permits that other keys leave, and nothing is stored.
+//
+// If the functions of a key keep failing, only that first burst of callers runs them at once. Later callers take turns, one
+// function at a time in the whole cluster, until one succeeds or no caller waits. A caller that has had no turn within
+// Options.LoadTimeout gets [ErrOverloaded]. If the errors do not depend on the caller, set Options.ShareErrors: then all waiting
+// callers get the error of one function.
 //
 // Another caller's function also runs if ctx ends while load is running, or if this process dies. The cache prefers the callers with
 // the most time left. But a load that takes longer than every caller waits never fills the cache.
 //
 // [Cache.Get] waits for a function that is running, and gets its value or a miss. Options.StaleFor, Options.ErrorTTL and Verify have no
 // effect, because they need a function that can run without a caller.
+//
+// Do not wrap GetOrLoad in a singleflight of your own. A caller that comes after a Remove would join an earlier call there, and get the
+// removed value.
 func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
 	if c.atCall == nil || load == nil {
 		return v, c.misusedGetOrLoad()

@@ -87,6 +87,9 @@ type Options struct {
 	// With HideContext, such a Get does not see the writes of its own transaction, and its load needs a second
 	// connection from the database's pool. The loader's context still has the trace of NodeOptions.Tracer, and still
 	// works for [Changed] and nested Gets.
+	//
+	// HideContext does not apply to a function of [Cache.GetOrLoad]. If that reads a transaction from its context, the cache
+	// logs the warning in any case.
 	HideContext bool
 
 	// ErrorTTL protects an origin that is down from a stream of retries. A second is enough. Default 0, also if
