@@ -114,9 +114,8 @@ workspace: $(workspace) # prints its path
 	@echo $<
 
 lint: $(lint_dir)/golangci-lint $(workspace) ## check the sources by the rules of .golangci.yml
-	$< run $(PKG)
-	@for dir in $(if $(filter ./...,$(PKG)),$(MODULES)); do echo "$$dir: lint"; \
-		(cd $$dir && GOWORK=$(workspace) $< run -c $(CURDIR)/.golangci.yml ./...) || exit 1; done
+	@$< run $(PKG); status=$$?; for dir in $(if $(filter ./...,$(PKG)),$(MODULES)); do echo "$$dir: lint"; \
+		(cd $$dir && GOWORK=$(workspace) $< run -c $(CURDIR)/.golangci.yml ./...) || status=1; done; exit $$status
 
 fmt: $(lint_dir)/golangci-lint ## format the sources as lint requires
 	$< fmt *.go blob/*.go blob/internal cachetest cmd compat consistenthash discovery/internal docs examples internal lru status
