@@ -1,8 +1,10 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
@@ -17,13 +19,18 @@ import (
 //     waits, so a backlog of them would delay every miss by some hundred milliseconds.
 //   - That attempt does not tell the admission of its caller's deadline, nor that the caller has gone. A queue that loses callers gets as
 //     many permits as any other.
-//   - Once other keys have had misses, a key leaves them a part of the limit. Otherwise they would wait for the end of a slow function.
+//   - While other keys have misses, a key leaves them a part of the limit. Otherwise they would wait for the end of a slow function.
 //
 // Only the first point holds for a nested caller, which is a loader or a function itself. In line, it might wait behind an attempt that
 // cannot begin before the outer load has ended. The limit on the outer loads bounds the number of nested callers.
 
-// sparedShare is the part of the limit on loads that a line leaves to other keys, and one permit at least (arbitrary).
-const sparedShare = 10 // a tenth
+const (
+	// sparedShare is the part of the limit on loads that a line leaves to other keys, and one permit at least (arbitrary).
+	sparedShare = 10 // a tenth
+
+	// sparingTime is for how long it does so after a miss of another key (arbitrary).
+	sparingTime = time.Second
+)
 
 // A line has the callers of one key that are to run their functions each for itself. The mutex of loadsAtCall guards it.
 type line struct {
@@ -31,6 +38,7 @@ type line struct {
 	waiting []*waitingCaller // the oldest first. Those that are no longer ready are dropped when they reach an end
 	turns   int              // counts the callers that have come to the front
 	passed  int              // those of them that have not returned
+	burst   int              // how many callers the key had had when the first got in line
 }
 
 // awaitFront returns when a caller may have an attempt for itself alone, when ctx has ended, or when closed is. It returns an error if
@@ -66,6 +74,7 @@ func (a *loadsAtCall) getInLine(me *waitingCaller) (mayGoOn bool) {
 	me.atFront = make(chan struct{})
 	l := &me.among.line
 	l.waiting = append(l.waiting, me)
+	l.burst = cmp.Or(l.burst, me.among.came)
 	a.advanceLocked(me.among)
 	return me.hasPassed
 }
@@ -80,9 +89,7 @@ func (a *loadsAtCall) advanceLocked(k *keyCallers) {
 	for len(l.waiting) > 0 && !l.waiting[0].isReady() { // also while nobody may pass, or hung functions would let the line grow forever
 		l.waiting[0], l.waiting = nil, l.waiting[1:]
 	}
-	hasOtherKeys := a.keys > k.number+1 || len(a.callers) > 1
-	spared := 1 + max(a.limit/sparedShare, 1) // one is for the lease of this key
-	if hasOtherKeys && l.passed >= max(a.limit-spared, 1) {
+	if l.passed >= a.limitOfLineLocked(k) {
 		return
 	}
 	for l.front == nil && len(l.waiting) > 0 {
@@ -100,6 +107,19 @@ func (a *loadsAtCall) advanceLocked(k *keyCallers) {
 			close(next.atFront)
 		}
 	}
+}
+
+// limitOfLineLocked returns how many callers of a key may have passed the front of its line.
+func (a *loadsAtCall) limitOfLineLocked(k *keyCallers) int {
+	hasRecentKey := a.keys > k.number+1 && clock.Now() < clock.After(a.newestKeyAt, sparingTime)
+	if !hasRecentKey && len(a.callers) <= 1 {
+		return math.MaxInt
+	}
+	spared := max(a.limit/sparedShare, 1)
+	if k.came > k.line.burst {
+		spared++ // for the leases of the callers that keep coming
+	}
+	return max(a.limit-spared, 1)
 }
 
 // IsInBackground implements [admission.Load].

@@ -23,9 +23,11 @@ type loadsAtCall struct {
 
 	mu       sync.Mutex // guards the fields below, and those of their elements. The admission may hold its own mutex when it locks this one
 	callers  map[string]*keyCallers
-	keys     int // counts the elements that callers has had
 	leases   map[*store.Call]*lease
 	legacies map[string]*legacy // by key
+
+	keys        int   // counts the elements that callers has had
+	newestKeyAt int64 // when the last of them was added, by package clock
 }
 
 // init prepares a for a cache without a loader.
@@ -100,6 +102,7 @@ func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, 
 	if k == nil {
 		k = &keyCallers{number: a.keys}
 		a.keys++
+		a.newestKeyAt = me.cameAt
 		a.callers[key] = k
 	}
 	me.among = k

@@ -267,6 +267,46 @@ func TestBadKeyLeavesPermitsToOtherKeys(t *testing.T) {
 	}
 }
 
+// The callers of the key need four fifths of the permits. One other key has a miss, early on.
+func TestUncachedKeyGetsAllPermitsBackAfterMissOfOtherKey(t *testing.T) {
+	for _, limit := range []int{3, 4} {
+		synctest.Test(t, func(t *testing.T) {
+			c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: limit})
+			requests := newRecorder()
+			stream(8*limit, lasting(12*time.Second), func(i int) {
+				if i == 20 {
+					want(t, c, "other", new(origin).returns("v", 0), "v")
+				}
+				_ = requests.record(func() error {
+					ownResult{value: "private", ttl: -1}.ask(t, c, "key")
+					return nil
+				})
+			})
+			if longest := requests.since(8 * time.Second).quantile(100); longest > time.Second {
+				t.Errorf("MaxLoads %d: a caller has waited for %v, although no other key has needed a permit for seconds", limit, longest)
+			}
+		})
+	}
+}
+
+// No further caller comes, so the key needs no permit for a shared load.
+func TestFirstBurstLeavesOnlyOnePermitToOtherKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: 4})
+		loads := newRecorder()
+		var callers sync.WaitGroup
+		for range 12 {
+			callers.Go(func() { _, _ = c.GetOrLoad(t.Context(), "key", loads.returning(100*time.Millisecond, errDenied)) })
+		}
+		time.Sleep(50 * time.Millisecond)
+		want(t, c, "other", new(origin).returns("v", 0), "v")
+		callers.Wait()
+		if n := loads.since(0).atOnce(); n != 3 {
+			t.Errorf("%d functions have run at once, want 3", n)
+		}
+	})
+}
+
 func TestFunctionsForOneCallerGoOnBesideFloodOfOtherKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: 4})
@@ -343,10 +383,10 @@ func TestNestedCallersOfMissingRowPassThoseThatWaitForPermit(t *testing.T) {
 	})
 }
 
-// The function that runs ignores its context, and the other permits are spared for other keys.
+// The function that runs ignores its context, and the other permit is spared for other keys.
 func TestCloseEndsCallersThatWaitToRunAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: 3})
+		c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: 2})
 		var runs, closed atomic.Int32
 		var callers sync.WaitGroup
 		defer callers.Wait()
