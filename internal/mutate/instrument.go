@@ -13,23 +13,32 @@ import (
 	"strings"
 )
 
-// A change is what a mutant does to a boolean expression. The expression is still evaluated, so its side effects stay.
+// A change is what a mutant does to a boolean expression or to a statement.
 type change string
 
 const (
+	// The expression is still evaluated, so its side effects stay.
 	negate      change = "negate"
 	alwaysTrue  change = "true for"
 	alwaysFalse change = "false for"
+
+	// The statement does not run, and its arguments are not evaluated.
+	dropCall      change = "drop the call"
+	dropStatement change = "drop the statement" // go or defer
 )
 
-// A mutant is one change of one expression.
+// neverDropped names the functions whose calls no mutant drops. Without half of a lock every test would crash or hang, and without a
+// panic a function may not compile.
+var neverDropped = []string{"Lock", "Unlock", "RLock", "RUnlock", "panic", "recover"}
+
+// A mutant is one change of one expression or statement.
 type mutant struct {
-	key        string // names it in the journal; it stays the same while its function keeps the expression
+	key        string // names it in the journal; it stays the same while its function keeps the text
 	file       string
 	line       int
 	start, end int // offsets in the file
 	change     change
-	text       string // of the expression
+	text       string // of the expression or statement
 }
 
 func (m mutant) String() string { return fmt.Sprintf("%s:%d: %s %s", m.file, m.line, m.change, m.text) }
@@ -101,10 +110,11 @@ func instrument(files []string) (*instrumented, error) {
 
 // findMutants returns the mutants of a file, those of an expression before those of its parts. The condition of an if or a case
 // is negated, and made false. That of a loop, and a comparison that is returned, are negated. Each operand of && and || is dropped.
+// So is each call that is a statement of its own, also after go or defer.
 func findMutants(positions *token.FileSet, tree *ast.File, source string) (mutants []mutant) {
 	var function string
 	seen := make(map[string]int)
-	add := func(e ast.Expr, changes ...change) {
+	add := func(e ast.Node, changes ...change) {
 		start, end := positions.Position(e.Pos()), positions.Position(e.End())
 		text := strings.Join(strings.Fields(source[start.Offset:end.Offset]), " ")
 		for _, c := range changes {
@@ -113,12 +123,23 @@ func findMutants(positions *token.FileSet, tree *ast.File, source string) (mutan
 			mutants = append(mutants, mutant{fmt.Sprint(key, " #", seen[key]), start.Filename, start.Line, start.Offset, end.Offset, c, text})
 		}
 	}
+	addDrop := func(statement ast.Stmt, e ast.Expr, c change) {
+		if call, ok := e.(*ast.CallExpr); ok && !slices.Contains(neverDropped, nameOf(call.Fun)) {
+			add(statement, c)
+		}
+	}
 	ast.Inspect(tree, func(node ast.Node) bool {
 		switch n := node.(type) {
 		case *ast.GenDecl:
 			return n.Tok != token.CONST
 		case *ast.FuncDecl:
 			function = n.Name.Name
+		case *ast.ExprStmt:
+			addDrop(n, n.X, dropCall)
+		case *ast.GoStmt:
+			addDrop(n, n.Call, dropStatement)
+		case *ast.DeferStmt:
+			addDrop(n, n.Call, dropStatement)
 		case *ast.IfStmt:
 			add(n.Cond, negate, alwaysFalse)
 		case *ast.ForStmt:
@@ -152,16 +173,27 @@ func findMutants(positions *token.FileSet, tree *ast.File, source string) (mutan
 	return mutants
 }
 
-// wrap returns a source in which the expression of each mutant passes through mutateCondition. first is the index of the first.
+// nameOf returns the name of a called function or method, or "" if the call names none.
+func nameOf(function ast.Expr) string {
+	switch f := function.(type) {
+	case *ast.Ident:
+		return f.Name
+	case *ast.SelectorExpr:
+		return f.Sel.Name
+	}
+	return ""
+}
+
+// wrap returns a source in which mutateCondition switches each mutant on or off. first is the index of the first mutant.
 func wrap(source string, mutants []mutant, first int) string {
 	type insertion struct {
-		at, length int // of the expression
+		at, length int // of the expression or statement
 		text       string
 	}
 	var insertions []insertion
 	for i, m := range mutants {
-		call := fmt.Sprintf("mutateCondition(%d, %t, %t, ", first+i, m.change != alwaysFalse, m.change == alwaysTrue)
-		insertions = append(insertions, insertion{m.start, m.end - m.start, call}, insertion{m.end, 0, ")"})
+		before, after := m.change.wrapping(first + i)
+		insertions = append(insertions, insertion{m.start, m.end - m.start, before}, insertion{m.end, 0, after})
 	}
 	slices.SortStableFunc(insertions, func(a, b insertion) int { return cmp.Or(a.at-b.at, b.length-a.length) })
 	var b strings.Builder
@@ -171,4 +203,17 @@ func wrap(source string, mutants []mutant, first int) string {
 		done = i.at
 	}
 	return b.String() + source[done:]
+}
+
+// wrapping returns the code that goes before and after the text of the mutant with an index.
+func (c change) wrapping(index int) (before, after string) {
+	unlessDropped := fmt.Sprintf("if mutateCondition(%d, false, false, true) { ", index)
+	switch c {
+	case dropCall: // it may stand in the header of an if or a for, where another if may not
+		return "func() { " + unlessDropped, " } }()"
+	case dropStatement:
+		return unlessDropped, " }"
+	default:
+		return fmt.Sprintf("mutateCondition(%d, %t, %t, ", index, c != alwaysFalse, c == alwaysTrue), ")"
+	}
 }

@@ -19,7 +19,7 @@ type entry struct {
 
 	// These are set for a run without a mutant.
 	Digest  string `json:",omitempty"` // of the instrumented package
-	Reached []int  `json:",omitempty"` // the indexes of the mutants that would have changed a condition
+	Reached []int  `json:",omitempty"` // the indexes of the mutants that would have changed a condition or dropped a call
 }
 
 type outcome string

@@ -1,15 +1,18 @@
-// Mutate finds the conditions that no test depends on. It negates each condition of some files, and drops each guard, one at a
-// time. A mutant that no test fails with has "survived": either a test is missing, or the condition only saves work.
+// Mutate finds the conditions and calls that no test depends on. It negates each condition of some files, drops each guard, and drops
+// each call whose results are not used, one at a time. A mutant that no test fails with has "survived": either a test is missing, or
+// the code only saves work.
 //
 //	go run ./internal/mutate [-for 10m] [-then 'package ...'] file.go ...
 //
 // It compiles all mutants of a package into one test binary, by the flag -overlay of go test, so the sources stay as they are.
-// Then it runs each test once to learn which mutants would change a condition in it, and tries a mutant only with those tests,
+// Then it runs each test once to learn which mutants would make a difference in it, and tries a mutant only with those tests,
 // the quickest first. The package's own tests come first. Those of -then run only on the survivors.
 //
 // Tests of clusters are slow. To try a few survivors on a few of them, choose both by regular expressions:
 //
 //	make mutate FILES=internal/store/read.go FLAGS="-only 'isInDoubt|read.go:97:' -run 'CutOff|Doubt' -timeout 2s"
+//
+// FLAGS="-only ': drop the '" tries only the dropped calls.
 //
 // Each result is appended to a journal. So a run may be interrupted and resumed, and after a file of tests was edited,
 // only its tests run on the survivors. A mutant stays killed until you delete the journal.
