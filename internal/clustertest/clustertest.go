@@ -135,7 +135,7 @@ func (o *Origin) Of(key string) int {
 }
 
 // WantValue fails the test unless the cache returns the Origin's value for key.
-func WantValue(t *testing.T, cache *peercache.Cache[string], key string) {
+func WantValue(t *testing.T, cache Getter[string], key string) {
 	t.Helper()
 	if v, err := cache.Get(t.Context(), key); err != nil || v != "value of "+key {
 		t.Errorf("Get(%.40q) = %.60q, %v, want its value", key, v, err)
@@ -150,8 +150,11 @@ func Constant(calls *atomic.Int32, v string, ttl time.Duration) peercache.Loader
 	}
 }
 
+// A Ring is a cache of any type, of which a test needs only the owners of keys.
+type Ring interface{ Owner(key string) string }
+
 // OwnedBy returns a key with this prefix that the node owns in the view of cache.
-func OwnedBy[V any](t *testing.T, c *cachetest.Cluster, cache *peercache.Cache[V], prefix string, node int) string {
+func OwnedBy(t *testing.T, c *cachetest.Cluster, cache Ring, prefix string, node int) string {
 	t.Helper()
 	url := c.Node(node).Self().URL
 	for i := range 10_000 {
@@ -226,7 +229,7 @@ func Eventually(t *testing.T, what string, ok func() bool) time.Duration {
 }
 
 // KeyOwnedBy returns a key that the node with this URL owns by the cache's ring.
-func KeyOwnedBy(t *testing.T, cache interface{ Owner(key string) string }, url string) string {
+func KeyOwnedBy(t *testing.T, cache Ring, url string) string {
 	t.Helper()
 	for i := range 10_000 {
 		if key := fmt.Sprint("k", i); cache.Owner(key) == url {

@@ -20,10 +20,10 @@ import (
 )
 
 func TestNodeStillUsesClusterAfterLeave(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
-		caches := cachetest.Caches(c, "c", o.Load, nil)
+		caches := clustertest.Caches(loading, c, "c", o.Load, nil)
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
 		other := clustertest.OwnedBy(t, c, caches[0], "k", 1)
 		clustertest.WantValue(t, caches[0], key)

@@ -34,10 +34,10 @@ func TestPeersAgreeOnEveryKey(t *testing.T) {
 	bad := map[string]string{"": "empty", strings.Repeat("x", 16<<10+1): "16384"}
 	for _, nodes := range []int{1, 2, 4} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 				c := clustertest.NewCluster(t, nodes)
 				o := &clustertest.Origin{}
-				caches := cachetest.Caches(c, "c", o.Load, nil)
+				caches := clustertest.Caches(loading, c, "c", o.Load, nil)
 				var all []string
 				want := make(map[string]string)
 				for _, suffix := range []string{"", "1", "2"} {

@@ -70,10 +70,10 @@ func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
 // The origin changes at any moment between two checks.
 func TestCopyThatIsReadAllTheTimeEndsWithinThirteenSeconds(t *testing.T) {
 	for after := time.Duration(0); after < 12*time.Second; after += 1900 * time.Millisecond {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			o := &versionedOrigin{ttl: time.Hour}
 			cluster := clustertest.NewCluster(t, 2)
-			caches := cachetest.Caches(cluster, "c", o.load, nil)
+			caches := clustertest.Caches(loading, cluster, "c", o.load, nil)
 			key := clustertest.OwnedBy(t, cluster, caches[0], "k", 1)
 			readFor := func(d time.Duration) (version string) {
 				for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -135,7 +135,7 @@ func TestCopyThatAwaitsItsCheckEndsWithinTenSecondsOfDisturbance(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster, caches, key := withOldCopy(t, 2, &versionedOrigin{ttl: time.Hour}, nil)
+				cluster, caches, key := withOldCopy(t, clustertest.ByLoader, 2, &versionedOrigin{ttl: time.Hour}, nil)
 				versionAt(t, caches[0], key) // starts the check
 				disturb(cluster)
 				time.Sleep(10 * time.Second)
@@ -152,7 +152,7 @@ func TestCopyThatAwaitsItsCheckIsRescued(t *testing.T) {
 	for before := time.Duration(0); before < 5*time.Second; before += 900 * time.Millisecond {
 		synctest.Test(t, func(t *testing.T) {
 			o := &versionedOrigin{ttl: time.Hour}
-			cluster, caches, key := withOldCopy(t, 3, o, nil)
+			cluster, caches, key := withOldCopy(t, clustertest.ByLoader, 3, o, nil)
 			versionAt(t, caches[0], key) // starts the check
 			time.Sleep(before)
 			cluster.Kill(1)

@@ -30,7 +30,7 @@ func (o *versionedOrigin) load(context.Context, string) (string, time.Duration, 
 	return fmt.Sprintf("%-1000d", o.version.Load()), o.ttl, nil
 }
 
-func versionAt(t *testing.T, cache *peercache.Cache[string], key string) string {
+func versionAt(t *testing.T, cache clustertest.Getter[string], key string) string {
 	t.Helper()
 	v, err := cache.Get(t.Context(), key)
 	if err != nil {
@@ -40,10 +40,10 @@ func versionAt(t *testing.T, cache *peercache.Cache[string], key string) string 
 }
 
 // withOldCopy returns the caches of a new cluster, and a key of node 1 of which node 0 has had a copy for a minute.
-func withOldCopy(t *testing.T, nodes int, o *versionedOrigin, opts *peercache.Options) (*cachetest.Cluster, []*peercache.Cache[string], string) {
+func withOldCopy(t *testing.T, loading clustertest.Loading, nodes int, o *versionedOrigin, opts *peercache.Options) (*cachetest.Cluster, []*clustertest.Cache[string], string) {
 	t.Helper()
 	cluster := clustertest.NewCluster(t, nodes)
-	caches := cachetest.Caches(cluster, "c", o.load, opts)
+	caches := clustertest.Caches(loading, cluster, "c", o.load, opts)
 	key := clustertest.OwnedBy(t, cluster, caches[0], "k", 1)
 	versionAt(t, caches[0], key)
 	time.Sleep(time.Minute)
@@ -54,7 +54,7 @@ func TestCopyLastsWhileAllIsWell(t *testing.T) {
 	for _, every := range []time.Duration{100 * time.Millisecond, 15 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			o := &versionedOrigin{ttl: 5 * time.Minute}
-			_, caches, key := withOldCopy(t, 3, o, nil)
+			_, caches, key := withOldCopy(t, clustertest.ByLoader, 3, o, nil)
 			for range 3 * time.Minute / every {
 				versionAt(t, caches[0], key)
 				time.Sleep(every)
@@ -82,8 +82,8 @@ func TestCopyLastsWhileAllIsWell(t *testing.T) {
 }
 
 func TestCopyTTLThatIsSetIsHardLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		_, caches, key := withOldCopy(t, 2, &versionedOrigin{ttl: time.Hour}, &peercache.Options{CopyTTL: 10 * time.Second})
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		_, caches, key := withOldCopy(t, loading, 2, &versionedOrigin{ttl: time.Hour}, &peercache.Options{CopyTTL: 10 * time.Second})
 		if _, ok := caches[0].Peek(key); ok {
 			t.Error("the copy is served after its CopyTTL")
 		}
@@ -107,7 +107,7 @@ func TestCopiesEndWithinTenSecondsOfDisturbance(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster, caches, key := withOldCopy(t, tt.nodes, &versionedOrigin{ttl: time.Hour}, nil)
+				cluster, caches, key := withOldCopy(t, clustertest.ByLoader, tt.nodes, &versionedOrigin{ttl: time.Hour}, nil)
 				if _, ok := caches[0].Peek(key); !ok {
 					t.Fatal("the copy has not lasted for a minute")
 				}
@@ -174,9 +174,9 @@ func TestProcessThatNoInvalidationReachesServesOldCopyForTenSecondsAtMost(t *tes
 }
 
 func TestCopyEndsIfOwnerHasAnotherValue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		o := &versionedOrigin{ttl: time.Hour}
-		_, caches, key := withOldCopy(t, 2, o, nil)
+		_, caches, key := withOldCopy(t, loading, 2, o, nil)
 		caches[1].Resize(1) // which evicts the entry
 		caches[1].Resize(0)
 		o.version.Store(1) // without a Remove
@@ -190,9 +190,9 @@ func TestCopyEndsIfOwnerHasAnotherValue(t *testing.T) {
 }
 
 func TestRefutedCopyIsNotRescued(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, d clustertest.Discovery) {
 		o, c := &versionedOrigin{ttl: time.Hour}, d.NewCluster(t, 3)
-		caches := cachetest.Caches(c, "c", o.load, nil)
+		caches := clustertest.Caches(loading, c, "c", o.load, nil)
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 1)
 		versionAt(t, caches[0], key)
 		caches[1].Resize(1) // which evicts the entry
@@ -215,7 +215,7 @@ func TestRefutedCopyIsNotRescued(t *testing.T) {
 // What this process cannot deliver says nothing about the invalidations that reach it.
 func TestCopiesLastWhileRemoveWaitsForFormerMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cluster, caches, _ := withOldCopy(t, 4, &versionedOrigin{ttl: time.Hour}, nil)
+		cluster, caches, _ := withOldCopy(t, clustertest.ByLoader, 4, &versionedOrigin{ttl: time.Hour}, nil)
 		cluster.Partition([]int{3})
 		_ = caches[0].Remove(t.Context(), "other")
 		time.Sleep(30 * time.Second)
@@ -234,7 +234,7 @@ func TestCopiesLastWhileRemoveWaitsForFormerMember(t *testing.T) {
 func TestOwnerKeepsEntryThatIsHotOnlyInCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}
-		cluster, caches, key := withOldCopy(t, 3, o, &peercache.Options{MaxBytes: 300 << 10})
+		cluster, caches, key := withOldCopy(t, clustertest.ByLoader, 3, o, &peercache.Options{MaxBytes: 300 << 10})
 		for second := range 150 { // the owner's cache is replaced every 25 seconds, by keys that are read twice
 			if second == 75 { // until then the owner has been learning that the key is hot
 				o.loads.Store(0)
@@ -257,7 +257,7 @@ func TestOwnerKeepsEntryThatIsHotOnlyInCopies(t *testing.T) {
 func TestKeyThatIsHotOnlyInCopiesIsRefreshedAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: 2 * time.Minute}
-		_, caches, key := withOldCopy(t, 2, o, &peercache.Options{StaleFor: time.Hour})
+		_, caches, key := withOldCopy(t, clustertest.ByLoader, 2, o, &peercache.Options{StaleFor: time.Hour})
 		for range 300 {
 			versionAt(t, caches[0], key)
 			if _, ok := caches[1].Peek(key); !ok {

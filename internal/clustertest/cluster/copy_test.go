@@ -14,51 +14,62 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
+// The TTL begins when the load ends, however long that has taken, and whichever process has run it.
 func TestCopyExpiresWithItsEntry(t *testing.T) {
+	const reader, owner, third = 0, 1, 2
 	for _, c := range []struct {
 		name             string
 		ttl, max, hot    time.Duration
-		askedAt, freshTo time.Duration // at another node, counted from the load
+		askedAt, freshTo time.Duration // at another node, counted from the end of the load
 	}{
 		{"the entry ends before the copy", 5 * time.Second, 0, 0, 2 * time.Second, 5 * time.Second},
 		{"CopyTTL ends the copy", time.Hour, 0, 3 * time.Second, 2 * time.Second, 5 * time.Second},
 		{"by default the entry ends the copy", time.Minute, 0, 0, 2 * time.Second, time.Minute},
 		{"MaxTTL ends both", time.Hour, 4 * time.Second, 0, 2 * time.Second, 4 * time.Second},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				cluster := cachetest.NewCluster(t, 2) // without delay: the instants of expiry are exact
-				caches := cachetest.Caches(cluster, "c", func(context.Context, string) (string, time.Duration, error) {
-					return "v", c.ttl, nil
-				}, &peercache.Options{CopyTTL: c.hot, MaxTTL: c.max})
-				key := clustertest.OwnedBy(t, cluster, caches[0], "k", 1)
-				start := time.Now()
-				if _, err := caches[1].Get(t.Context(), key); err != nil {
-					t.Fatal(err)
-				}
-				time.Sleep(c.askedAt)
-				if _, err := caches[0].Get(t.Context(), key); err != nil {
-					t.Fatal(err)
-				}
-				early := c.freshTo / 20                                                   // expiry is up to 5 % early
-				time.Sleep(time.Until(start.Add(c.freshTo - early - 2*time.Millisecond))) // TTLs travel in whole milliseconds
-				if _, ok := caches[0].Peek(key); !ok {
-					t.Errorf("the copy is gone before %v", c.freshTo-early)
-				}
-				time.Sleep(early + 2*time.Millisecond)
-				if _, ok := caches[0].Peek(key); ok {
-					t.Errorf("the copy is still there after %v", c.freshTo)
-				}
+		for _, load := range []struct {
+			firstCaller int
+			takes       time.Duration
+		}{{owner, 0}, {owner, 3 * time.Second}, {third, 3 * time.Second}} {
+			t.Run(fmt.Sprintf("%s/a load of %v for node %d", c.name, load.takes, load.firstCaller), func(t *testing.T) {
+				clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+					cluster := cachetest.NewCluster(t, 3) // without delay: the instants of expiry are exact
+					caches := clustertest.Caches(loading, cluster, "c", func(context.Context, string) (string, time.Duration, error) {
+						time.Sleep(load.takes)
+						return "v", c.ttl, nil
+					}, &peercache.Options{CopyTTL: c.hot, MaxTTL: c.max})
+					key := clustertest.OwnedBy(t, cluster, caches[reader], "k", owner)
+					if _, err := caches[load.firstCaller].Get(t.Context(), key); err != nil {
+						t.Fatal(err)
+					}
+					start := time.Now()
+					time.Sleep(c.askedAt)
+					if _, err := caches[reader].Get(t.Context(), key); err != nil {
+						t.Fatal(err)
+					}
+					early := c.freshTo / 20                                                   // expiry is up to 5 % early
+					time.Sleep(time.Until(start.Add(c.freshTo - early - 2*time.Millisecond))) // TTLs travel in whole milliseconds
+					if _, ok := caches[reader].Peek(key); !ok {
+						t.Errorf("the copy is gone before %v", c.freshTo-early)
+					}
+					time.Sleep(early + 2*time.Millisecond)
+					for node, cache := range caches {
+						isOwnerOfLongerEntry := node == owner && c.hot > 0
+						if _, ok := cache.Peek(key); ok != isOwnerOfLongerEntry {
+							t.Errorf("after %v, node %d has the value: %t, want %t", c.freshTo, node, ok, isOwnerOfLongerEntry)
+						}
+					}
+				})
 			})
-		})
+		}
 	}
 }
 
 func TestNegativeCopyTTLDisablesCopies(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 2)
 		o := &clustertest.Origin{}
-		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
+		caches := clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		key := clustertest.OwnedBy(t, c, caches[0], "k", 1)
 		for range 3 {
 			clustertest.WantValue(t, caches[0], key)
@@ -73,12 +84,12 @@ func TestNegativeCopyTTLDisablesCopies(t *testing.T) {
 }
 
 func TestMaxTTLAppliesToCopies(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		b := clustertest.NewBareNodes(t, 2)
 		b.SetPeers()
 		o := &clustertest.Origin{}
-		owner := peercache.New("c", o.Load, &peercache.Options{Node: b.Nodes[1]})
-		short := peercache.New("c", o.Load, &peercache.Options{Node: b.Nodes[0], MaxTTL: time.Second})
+		owner := clustertest.New(loading, "c", o.Load, &peercache.Options{Node: b.Nodes[1]})
+		short := clustertest.New(loading, "c", o.Load, &peercache.Options{Node: b.Nodes[0], MaxTTL: time.Second})
 		key := clustertest.KeyOwnedBy(t, owner, b.Nodes[1].Self().URL)
 		clustertest.WantValue(t, short, key)
 		time.Sleep(time.Second)

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A countingOrigin has one version for all keys.
@@ -33,10 +34,10 @@ func (o *countingOrigin) load(ctx context.Context, _ string) (int64, time.Durati
 func (o *countingOrigin) answerWith(answer func(ctx context.Context) error) { o.answer.Store(&answer) }
 
 // cutOffCluster returns the caches of a cluster in which the first process has read some keys, and these keys.
-func cutOffCluster(t *testing.T, discovery clustertest.Discovery, nodes int, opts peercache.Options,
-) (*cachetest.Cluster, []*peercache.Cache[int64], *countingOrigin, []string) {
+func cutOffCluster(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery, nodes int, opts peercache.Options,
+) (*cachetest.Cluster, []*clustertest.Cache[int64], *countingOrigin, []string) {
 	c, origin := discovery.NewCluster(t, nodes), new(countingOrigin)
-	caches := cachetest.Caches(c, "c", origin.load, &opts)
+	caches := clustertest.Caches(loading, c, "c", origin.load, &opts)
 	var keys []string
 	for node := range nodes {
 		keys = append(keys, clustertest.OwnedBy(t, c, caches[0], "a", node), clustertest.OwnedBy(t, c, caches[0], "b", node))
@@ -47,7 +48,7 @@ func cutOffCluster(t *testing.T, discovery clustertest.Discovery, nodes int, opt
 }
 
 // wantVersion reads the first key with Get, and the others with GetMany.
-func wantVersion(t *testing.T, cache *peercache.Cache[int64], keys []string, want int64) {
+func wantVersion(t *testing.T, cache clustertest.Getter[int64], keys []string, want int64) {
 	t.Helper()
 	values, err := cache.GetMany(t.Context(), keys[1:])
 	first, firstErr := cache.Get(t.Context(), keys[0])
@@ -73,8 +74,11 @@ func TestCutOffProcessServesNoRemovedValueFor15Seconds(t *testing.T) {
 		"replicas, stale ones": {4, peercache.Options{Replicas: 1, StaleFor: time.Hour}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-				c, caches, origin, keys := cutOffCluster(t, discovery, tt.nodes, tt.opts)
+			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
+				if loading == clustertest.ByGetOrLoad && tt.nodes > 4 {
+					testtier.Full(t)
+				}
+				c, caches, origin, keys := cutOffCluster(t, loading, discovery, tt.nodes, tt.opts)
 				c.Partition([]int{0})
 				for range 4 {
 					origin.version.Add(1)
@@ -124,11 +128,11 @@ func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 				if name == "its peers are killed" && discovery == clustertest.Registry {
 					t.Skip("no proof of an end without gossip: see TestProcessWithoutGossipNoticesThatItIsCutOff")
 				}
-				c, caches, origin, keys := cutOffCluster(t, discovery, tt.nodes, peercache.Options{})
+				c, caches, origin, keys := cutOffCluster(t, loading, discovery, tt.nodes, peercache.Options{})
 				tt.lose(t, c)
 				for range 60 {
 					time.Sleep(time.Second)
@@ -143,7 +147,7 @@ func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
 
 func TestProofThatComesLaterEndsCutOff(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-		c, _, _, _ := cutOffCluster(t, discovery, 3, peercache.Options{})
+		c, _, _, _ := cutOffCluster(t, clustertest.ByLoader, discovery, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		c.Kill(1)
@@ -174,7 +178,7 @@ func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 				tt.opts.MaxTTL = 90 * time.Second
-				c, caches, origin, keys := cutOffCluster(t, discovery, 3, tt.opts)
+				c, caches, origin, keys := cutOffCluster(t, clustertest.ByLoader, discovery, 3, tt.opts)
 				c.Partition([]int{0})
 				time.Sleep(30 * time.Second)
 				wantVersion(t, caches[0], keys, 0)
@@ -209,7 +213,7 @@ func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
 
 func TestCutOffProcessServesItsValueWhenCallerCannotWaitForReload(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-		c, caches, origin, keys := cutOffCluster(t, discovery, 3, peercache.Options{})
+		c, caches, origin, keys := cutOffCluster(t, clustertest.ByLoader, discovery, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		origin.version.Add(1)
@@ -228,8 +232,8 @@ func TestCutOffProcessServesItsValueWhenCallerCannotWaitForReload(t *testing.T) 
 }
 
 func TestCutOffProcessDoesNotBringDeletedRowBack(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-		c, caches, origin, keys := cutOffCluster(t, discovery, 3, peercache.Options{})
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
+		c, caches, origin, keys := cutOffCluster(t, loading, discovery, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		for _, want := range []error{peercache.ErrNotFound, clustertest.ErrDown} {
@@ -287,12 +291,12 @@ func TestProcessWithoutGossipNoticesThatItIsCutOff(t *testing.T) {
 
 // Each level is loaded just before the process would stop trusting the level below it.
 func TestCutOffProcessReloadsWhatIsMadeOfOldValues(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c, origin := discovery.NewCluster(t, 3), new(countingOrigin)
-		users := cachetest.Caches(c, "users", origin.load, nil)
-		pages := make([]*peercache.Cache[int64], len(users))
+		users := clustertest.Caches(loading, c, "users", origin.load, nil)
+		pages := make([]*clustertest.Cache[int64], len(users))
 		for i := range pages {
-			pages[i] = peercache.New("pages", peercache.TTL(time.Hour, users[i].Get), &peercache.Options{Node: c.Node(i)})
+			pages[i] = clustertest.New(loading, "pages", peercache.TTL(time.Hour, users[i].Get), &peercache.Options{Node: c.Node(i)})
 		}
 		time.Sleep(2 * time.Second) // each process has synced with a peer
 		c.Partition([]int{0})

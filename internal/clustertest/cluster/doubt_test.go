@@ -21,7 +21,7 @@ func (o *countingOrigin) goDown() { o.answerWith(func(context.Context) error { r
 func (o *countingOrigin) comeUp() { o.answer.Store(nil) }
 
 // missRemove cuts the first of three processes off, and has the others remove keys that it holds.
-func missRemove(t *testing.T, d clustertest.Discovery, c *cachetest.Cluster, writer *peercache.Cache[int64], origin *countingOrigin, keys []string) {
+func missRemove(t *testing.T, d clustertest.Discovery, c *cachetest.Cluster, writer *clustertest.Cache[int64], origin *countingOrigin, keys []string) {
 	t.Helper()
 	c.Partition([]int{0})
 	time.Sleep(d.DropTime())
@@ -33,19 +33,22 @@ func missRemove(t *testing.T, d clustertest.Discovery, c *cachetest.Cluster, wri
 }
 
 func TestValuesOfCutOffStayInDoubtBesideNewcomer(t *testing.T) {
-	for _, isOriginDown := range []bool{false, true} {
+	for _, tt := range []struct {
+		loading      clustertest.Loading
+		isOriginDown bool // then a caller of GetOrLoad gets the error, and no value in doubt
+	}{{clustertest.ByLoader, false}, {clustertest.ByLoader, true}, {clustertest.ByGetOrLoad, false}} {
 		synctest.Test(t, func(t *testing.T) {
-			c, caches, origin, keys := cutOffCluster(t, clustertest.Gossip, 3, peercache.Options{Replicas: 1})
+			c, caches, origin, keys := cutOffCluster(t, tt.loading, clustertest.Gossip, 3, peercache.Options{Replicas: 1})
 			missRemove(t, clustertest.Gossip, c, caches[1], origin, keys)
 			c.Partition([]int{1, 2})
-			if isOriginDown {
+			if tt.isOriginDown {
 				origin.goDown()
 				wantVersion(t, caches[0], keys, 0)
 			}
 			added := c.Add()
 			c.Converge()
-			newcomer := cachetest.Caches(c, "c", origin.load, &peercache.Options{Replicas: 1})[added]
-			if isOriginDown {
+			newcomer := clustertest.Caches(tt.loading, c, "c", origin.load, &peercache.Options{Replicas: 1})[added]
+			if tt.isOriginDown {
 				for range 30 { // beyond the minute after which entries of other owners become copies
 					time.Sleep(3 * time.Second)
 					wantVersion(t, caches[0], keys, 0)
@@ -69,8 +72,8 @@ func TestValuesOfCutOffStayInDoubtBesideNewcomer(t *testing.T) {
 }
 
 func TestValuesOfCutOffStayInDoubtAfterLeave(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
-		c, caches, origin, keys := cutOffCluster(t, d, 3, peercache.Options{CopyTTL: time.Hour})
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, d clustertest.Discovery) {
+		c, caches, origin, keys := cutOffCluster(t, loading, d, 3, peercache.Options{CopyTTL: time.Hour})
 		missRemove(t, d, c, caches[1], origin, keys)
 		if err := c.Node(0).Leave(t.Context()); err != nil {
 			t.Fatal(err)
@@ -82,7 +85,7 @@ func TestValuesOfCutOffStayInDoubtAfterLeave(t *testing.T) {
 // Its load succeeds, so the page has no reprieve of its own.
 func TestValueThatIsMadeOfReprievedOneIsInDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, rows, origin, keys := cutOffCluster(t, clustertest.Gossip, 3, peercache.Options{})
+		c, rows, origin, keys := cutOffCluster(t, clustertest.ByLoader, clustertest.Gossip, 3, peercache.Options{})
 		missRemove(t, clustertest.Gossip, c, rows[1], origin, keys)
 		c.Partition([]int{1, 2})
 		c.Add()
@@ -103,7 +106,7 @@ func TestValueThatIsMadeOfReprievedOneIsInDoubt(t *testing.T) {
 
 func TestCutOffProcessDoubtsRememberedError(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
-		c, caches, origin, _ := cutOffCluster(t, d, 3, peercache.Options{ErrorTTL: time.Hour})
+		c, caches, origin, _ := cutOffCluster(t, clustertest.ByLoader, d, 3, peercache.Options{ErrorTTL: time.Hour})
 		keys := []string{clustertest.OwnedBy(t, c, caches[0], "failing", 0)}
 		origin.goDown()
 		if _, err := caches[0].Get(t.Context(), keys[0]); !errors.Is(err, errNoRoute) {
@@ -122,7 +125,7 @@ func TestCutOffProcessServesCopiesUnlessCopyTTLIsSet(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
-				c, caches, origin, keys := cutOffCluster(t, d, 3, opts)
+				c, caches, origin, keys := cutOffCluster(t, clustertest.ByLoader, d, 3, opts)
 				time.Sleep(15 * time.Second)
 				c.Partition([]int{0})
 				origin.goDown()
@@ -147,7 +150,7 @@ func TestCutOffProcessServesCopiesUnlessCopyTTLIsSet(t *testing.T) {
 
 func TestSlowLoadOfCutOffProcessCompletes(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
-		c, caches, origin, _ := cutOffCluster(t, d, 3, peercache.Options{LoadTimeout: time.Minute})
+		c, caches, origin, _ := cutOffCluster(t, clustertest.ByLoader, d, 3, peercache.Options{LoadTimeout: time.Minute})
 		c.Partition([]int{0})
 		time.Sleep(20 * time.Second)
 		origin.answerWith(func(ctx context.Context) error { return clock.Sleep(ctx, 20*time.Second) })
@@ -166,7 +169,7 @@ func TestSlowLoadOfCutOffProcessCompletes(t *testing.T) {
 
 func TestWriteOfCutOffProcessIsPartial(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
-		c, caches, origin, keys := cutOffCluster(t, d, 3, peercache.Options{})
+		c, caches, origin, keys := cutOffCluster(t, clustertest.ByLoader, d, 3, peercache.Options{})
 		c.Partition([]int{0})
 		var calls sync.WaitGroup
 		for i := range 100 { // from before gossip has dropped anybody until after the process has noticed
@@ -196,7 +199,7 @@ func TestWriteOfCutOffProcessIsPartial(t *testing.T) {
 
 func TestLastSurvivorRemovesWithoutErrorAfterTenMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, caches, _, keys := cutOffCluster(t, clustertest.Gossip, 3, peercache.Options{})
+		c, caches, _, keys := cutOffCluster(t, clustertest.ByLoader, clustertest.Gossip, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(9*time.Minute + 55*time.Second)
 		if err := caches[0].Remove(t.Context(), keys...); !errors.Is(err, peercache.ErrPartial) {
@@ -212,7 +215,7 @@ func TestLastSurvivorRemovesWithoutErrorAfterTenMinutes(t *testing.T) {
 // The last requests of a service still write after its node has left.
 func TestWriteOfCutOffProcessIsPartialAfterLeave(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
-		c, caches, _, keys := cutOffCluster(t, d, 3, peercache.Options{})
+		c, caches, _, keys := cutOffCluster(t, clustertest.ByLoader, d, 3, peercache.Options{})
 		c.Partition([]int{0})
 		time.Sleep(time.Minute)
 		if err := c.Node(0).Leave(t.Context()); err != nil {

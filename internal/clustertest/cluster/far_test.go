@@ -36,14 +36,14 @@ func TestFarPeerAcknowledgesAgainAfterPause(t *testing.T) {
 
 // A round trip to one of the nodes takes 200 ms.
 func TestFarNodeSharesItsKeys(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 3)
 		c.Delay(2, 100*time.Millisecond)
 		o := &clustertest.Origin{}
 		const keys = 200
 		get := func(when string) {
 			var wg sync.WaitGroup
-			for _, cache := range cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1}) {
+			for _, cache := range clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1}) {
 				for i := range keys {
 					wg.Go(func() { clustertest.WantValue(t, cache, fmt.Sprint(i)) })
 				}

@@ -28,10 +28,10 @@ func slowKeys(delay time.Duration) peercache.Loader[string] {
 }
 
 func TestColdKeyIsLoadedOnceInWholeCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 200 * time.Millisecond}
-		caches := cachetest.Caches(c, "c", o.Load, nil)
+		caches := clustertest.Caches(loading, c, "c", o.Load, nil)
 		callers := testtier.FullOr(2000, 500)
 		var wg sync.WaitGroup
 		for _, cache := range caches {
@@ -170,10 +170,10 @@ func TestNextOwnerLoadsOnceWhenOwnerIsDead(t *testing.T) {
 }
 
 func TestSilentOwnerTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 100 * time.Millisecond}
-		caches := cachetest.Caches(c, "c", o.Load, nil)
+		caches := clustertest.Caches(loading, c, "c", o.Load, nil)
 		key := clustertest.OwnedBy(t, c, caches[1], "k", 0)
 		c.Pause(0)
 		start := time.Now()
@@ -193,10 +193,10 @@ func TestSilentOwnerTimesOut(t *testing.T) {
 }
 
 func TestSlowLoadDoesNotTimeOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{Delay: 8 * time.Second}
-		caches := cachetest.Caches(c, "c", o.Load, nil)
+		caches := clustertest.Caches(loading, c, "c", o.Load, nil)
 		key := clustertest.OwnedBy(t, c, caches[1], "k", 0)
 		c.Delay(0, 20*time.Millisecond)
 		clustertest.WantValue(t, caches[1], key)

@@ -27,7 +27,7 @@ import (
 func manyKeys() int { return testtier.FullOr(2000, 400) }
 
 // warm gets n keys, each on the next node in turn, and returns them.
-func warm(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Origin, n int) (keys []string) {
+func warm[C clustertest.Getter[string]](t *testing.T, caches []C, o *clustertest.Origin, n int) (keys []string) {
 	t.Helper()
 	for i := range n {
 		keys = append(keys, fmt.Sprint("key-", i))
@@ -40,7 +40,7 @@ func warm(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Origin
 }
 
 // reload gets all keys again and returns how many loads that caused.
-func reload(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Origin, keys []string) int {
+func reload[C clustertest.Getter[string]](t *testing.T, caches []C, o *clustertest.Origin, keys []string) int {
 	t.Helper()
 	before := o.Total()
 	for i, key := range keys {
@@ -50,10 +50,10 @@ func reload(t *testing.T, caches []*peercache.Cache[string], o *clustertest.Orig
 }
 
 func TestLeaveCausesNoLoads(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
-		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
+		caches := clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, manyKeys())
 		start := time.Now()
 		if err := c.Node(3).Leave(t.Context()); err != nil {
@@ -263,15 +263,15 @@ func removeAs(t *testing.T, b *clustertest.BareNodes, boot uint64) {
 func TestJoinCausesNoLoads(t *testing.T) {
 	for name, wait := range map[string]time.Duration{"at once": 0, "when entries have followed": 2 * time.Minute} {
 		t.Run(name, func(t *testing.T) {
-			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 				c := discovery.NewCluster(t, 3)
 				o := &clustertest.Origin{}
-				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
+				caches := clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 				keys := warm(t, caches, o, manyKeys())
 				c.Add()
 				c.Converge()
 				time.Sleep(wait)
-				caches = cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
+				caches = clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 				if n := reload(t, caches, o, keys); n != 0 {
 					t.Errorf("%d loads after a node has joined, want none", n)
 				}
@@ -320,10 +320,10 @@ func TestManyJoinsInARowCauseNoLoads(t *testing.T) {
 }
 
 func TestRollingRestartCausesNoLoads(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}
-		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1})
+		caches := clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1})
 		keys := warm(t, caches, o, manyKeys())
 		for i := range 3 {
 			if err := c.Node(i).Leave(t.Context()); err != nil {
@@ -333,7 +333,7 @@ func TestRollingRestartCausesNoLoads(t *testing.T) {
 			c.Converge()
 			time.Sleep(10 * time.Second) // the pause of a rolling update
 		}
-		caches = cachetest.Caches(c, "c", o.Load, nil)
+		caches = clustertest.Caches(loading, c, "c", o.Load, nil)
 		if n := reload(t, caches[3:], o, keys); n != 0 {
 			t.Errorf("%d loads after all nodes were replaced, want none", n)
 		}

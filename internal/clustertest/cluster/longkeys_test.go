@@ -29,7 +29,7 @@ func longKeys(n, size int) []string {
 }
 
 // wantLoadsOfKeys reads keys in all caches, and checks that the origin has then had so many loads.
-func wantLoadsOfKeys(t *testing.T, o *clustertest.Origin, caches []*peercache.Cache[string], keys []string, loads int) {
+func wantLoadsOfKeys[C clustertest.Getter[string]](t *testing.T, o *clustertest.Origin, caches []C, keys []string, loads int) {
 	t.Helper()
 	for i, cache := range caches {
 		values, err := cache.GetMany(t.Context(), keys)
@@ -44,11 +44,11 @@ func wantLoadsOfKeys(t *testing.T, o *clustertest.Origin, caches []*peercache.Ca
 
 func TestLongKeysAreLoadedOnceAndInvalidatedExactly(t *testing.T) {
 	for _, size := range []int{1030, 16 << 10} {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			var mu sync.Mutex
 			told := make(map[string]int)
 			o, keys, ctx := new(clustertest.Origin), longKeys(30, size), t.Context()
-			caches := cachetest.Caches(clustertest.NewCluster(t, 3), "c", o.Load, &peercache.Options{OnInvalidate: func(i peercache.Invalidation) {
+			caches := clustertest.Caches(loading, clustertest.NewCluster(t, 3), "c", o.Load, &peercache.Options{OnInvalidate: func(i peercache.Invalidation) {
 				mu.Lock()
 				defer mu.Unlock()
 				told[strings.Join(i.Keys, " ")+i.Prefix]++
@@ -78,6 +78,9 @@ func TestLongKeysAreLoadedOnceAndInvalidatedExactly(t *testing.T) {
 						t.Errorf("after Set at node %d: Get = %.10q, %v, and Lookup = %.10q", i, v, err, e.Value)
 					}
 				}
+			}
+			if loading == clustertest.ByGetOrLoad {
+				return // Verify needs a loader
 			}
 			if differing, err := caches[0].Verify(ctx); !slices.Equal(differing, keys[:1]) || err != nil {
 				t.Errorf("Verify finds %d keys, %v, want the whole key that was set", len(differing), err)

@@ -17,10 +17,10 @@ import (
 func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
-			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 				c := discovery.NewCluster(t, 5)
 				o := &clustertest.Origin{}
-				caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: replicas})
+				caches := clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: replicas})
 				keys := warm(t, caches, o, manyKeys())
 				time.Sleep(time.Second)
 				for dead := range 2 { // between the deaths the remaining nodes restore the replicas
@@ -133,10 +133,10 @@ func TestSetValuesAreReplicated(t *testing.T) {
 
 // replicated returns a cluster of four with caches that keep one replica and no copies. Node
 // 0 has got 800 keys, most of them from peers, so that it may send hedged requests.
-func replicated(t *testing.T, o *clustertest.Origin) (*cachetest.Cluster, []*peercache.Cache[string]) {
+func replicated(t *testing.T, loading clustertest.Loading, o *clustertest.Origin) (*cachetest.Cluster, []*clustertest.Cache[string]) {
 	t.Helper()
 	c := clustertest.NewCluster(t, 4)
-	caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: 1})
+	caches := clustertest.Caches(loading, c, "c", o.Load, &peercache.Options{CopyTTL: -1, Replicas: 1})
 	for i := range 800 {
 		clustertest.WantValue(t, caches[0], fmt.Sprint("warm-", i))
 	}
@@ -145,7 +145,7 @@ func replicated(t *testing.T, o *clustertest.Origin) (*cachetest.Cluster, []*pee
 }
 
 // unheldKeys returns keys that node 1 owns and holds, and whose replica is not on node 0.
-func unheldKeys(t *testing.T, c *cachetest.Cluster, caches []*peercache.Cache[string], n int) (keys []string) {
+func unheldKeys(t *testing.T, c *cachetest.Cluster, caches []*clustertest.Cache[string], n int) (keys []string) {
 	t.Helper()
 	for i := 0; len(keys) < n; i++ {
 		key := clustertest.OwnedBy(t, c, caches[0], fmt.Sprint("slow-", i, "-"), 1)
@@ -159,9 +159,9 @@ func unheldKeys(t *testing.T, c *cachetest.Cluster, caches []*peercache.Cache[st
 }
 
 func TestReplicaAnswersWhileOwnerHangs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		o := &clustertest.Origin{}
-		c, caches := replicated(t, o)
+		c, caches := replicated(t, loading, o)
 		keys := unheldKeys(t, c, caches, 2)
 		loads := o.Total()
 		c.Pause(1)
@@ -185,7 +185,7 @@ func TestReplicaAnswersWhileOwnerHangs(t *testing.T) {
 func TestHedgedFetchDoesNotFailOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
-		c, caches := replicated(t, o)
+		c, caches := replicated(t, clustertest.ByLoader, o)
 		key := unheldKeys(t, c, caches, 1)[0]
 		before := caches[0].Stats()
 		c.Pause(1)
@@ -201,7 +201,7 @@ func TestHedgedFetchDoesNotFailOver(t *testing.T) {
 func TestHedgedRequestCausesNoLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
-		c, caches := replicated(t, o)
+		c, caches := replicated(t, clustertest.ByLoader, o)
 		o.Delay = 100 * time.Millisecond
 		key := clustertest.OwnedBy(t, c, caches[0], "cold-", 1)
 		clustertest.WantValue(t, caches[0], key)
@@ -217,7 +217,7 @@ func TestHedgedRequestCausesNoLoad(t *testing.T) {
 func TestAtMostOneFetchInTwentyIsHedged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
-		c, caches := replicated(t, o)
+		c, caches := replicated(t, clustertest.ByLoader, o)
 		keys := unheldKeys(t, c, caches, testtier.FullOr(500, 200))
 		before := caches[0].Stats()
 		c.Delay(1, 20*time.Millisecond)
@@ -235,7 +235,7 @@ func TestAtMostOneFetchInTwentyIsHedged(t *testing.T) {
 func TestUniformlySlowClusterIsNotHedged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
-		c, caches := replicated(t, o)
+		c, caches := replicated(t, clustertest.ByLoader, o)
 		for i := range 4 {
 			c.Delay(i, 4*time.Millisecond)
 		}

@@ -19,7 +19,7 @@ type row struct {
 }
 
 // keysOf returns n keys that a node owns.
-func keysOf[V any](t *testing.T, c *cachetest.Cluster, cache *peercache.Cache[V], node, n int) (keys []string) {
+func keysOf(t *testing.T, c *cachetest.Cluster, cache clustertest.Ring, node, n int) (keys []string) {
 	t.Helper()
 	for i := range n {
 		keys = append(keys, clustertest.OwnedBy(t, c, cache, fmt.Sprint("tenant/", i, "/"), node))
@@ -69,7 +69,7 @@ func within(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-func want[V comparable](t *testing.T, cache *peercache.Cache[V], key string, value V) {
+func want[V comparable](t *testing.T, cache clustertest.Getter[V], key string, value V) {
 	t.Helper()
 	if got, err := cache.Get(t.Context(), key); err != nil || got != value {
 		t.Errorf("Get(%s) = %.40v, %v, want %.40v", key, got, err, value)

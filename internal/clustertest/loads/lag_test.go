@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 const originLag = 5 * time.Second
@@ -65,11 +66,12 @@ type lagSetup struct {
 	*laggingDB
 	t       *testing.T
 	cluster *cachetest.Cluster // nil without a node
-	caches  []*peercache.Cache[int]
+	loading clustertest.Loading
+	caches  []*clustertest.Cache[int]
 	opts    peercache.Options
 }
 
-// withLag runs a test without a node, and in clusters with and without replicas.
+// withLag runs a test with each Loading: without a node, and in clusters with and without replicas.
 func withLag(t *testing.T, alone bool, test func(s *lagSetup)) {
 	t.Helper()
 	for name, replicas := range map[string]int{"alone": -1, "cluster": 0, "replicas": 1} {
@@ -77,15 +79,15 @@ func withLag(t *testing.T, alone bool, test func(s *lagSetup)) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := &lagSetup{laggingDB: new(laggingDB), t: t, opts: peercache.Options{
+			clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+				s := &lagSetup{laggingDB: new(laggingDB), t: t, loading: loading, opts: peercache.Options{
 					OriginLag: originLag, NotFoundTTL: time.Hour, StaleFor: time.Hour, CopyTTL: time.Hour, Replicas: max(replicas, 0),
 				}}
 				if replicas < 0 {
-					s.caches = append(s.caches, peercache.New("rows", s.load, &s.opts))
+					s.caches = append(s.caches, clustertest.New(loading, "rows", s.load, &s.opts))
 				} else {
 					s.cluster = clustertest.NewCluster(t, 3)
-					s.caches = cachetest.Caches(s.cluster, "rows", s.load, &s.opts)
+					s.caches = clustertest.Caches(loading, s.cluster, "rows", s.load, &s.opts)
 				}
 				time.Sleep(2 * originLag)
 				test(s)
@@ -193,7 +195,13 @@ func TestGetAfterLagJoinsNoWaitingLoad(t *testing.T) {
 		s.with(func() { s.delay = 3 * time.Second })
 		for range 4 {
 			s.change("k")
-			go s.want("k", 0)
+			if s.loading == clustertest.ByLoader {
+				go s.want("k", 0)
+			} else { // the function of a caller that still waits may run for the load after the lag
+				for _, c := range s.caches {
+					go func() { _, _ = c.Get(s.t.Context(), "k") }()
+				}
+			}
 			time.Sleep(10 * time.Millisecond)
 		}
 		time.Sleep(originLag)
@@ -204,10 +212,10 @@ func TestGetAfterLagJoinsNoWaitingLoad(t *testing.T) {
 // The lag of the page's owner ends a moment before that of the user's.
 func TestPageOfOldUserIsNotKept(t *testing.T) {
 	for _, copyTTL := range []time.Duration{-1, time.Hour} {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			s := &lagSetup{laggingDB: new(laggingDB), t: t, cluster: clustertest.NewCluster(t, 2)}
 			var user string
-			s.caches = cachetest.Caches(s.cluster, "rows", func(ctx context.Context, key string) (int, time.Duration, error) {
+			s.caches = clustertest.Caches(loading, s.cluster, "rows", func(ctx context.Context, key string) (int, time.Duration, error) {
 				if key == user {
 					return s.load(ctx, key)
 				}
@@ -224,6 +232,7 @@ func TestPageOfOldUserIsNotKept(t *testing.T) {
 			s.cluster.Delay(1, 0)
 			// This replica has the change only for loads that begin after the lag at the user's owner.
 			s.with(func() { s.writes[1] = s.writes[1].Add(40 * time.Millisecond) })
+			_, _ = s.caches[1].Get(t.Context(), user) // so that also with GetOrLoad, the user is loaded at its owner
 			for range 600 {
 				_, _ = s.caches[0].Get(t.Context(), page)
 				time.Sleep(10 * time.Millisecond)
@@ -287,7 +296,7 @@ func TestNewProcessKnowsWhenLagEnds(t *testing.T) {
 		time.Sleep(time.Second)
 		s.cluster.Add()
 		s.cluster.Converge()
-		s.caches = cachetest.Caches(s.cluster, "rows", s.load, &s.opts)
+		s.caches = clustertest.Caches(s.loading, s.cluster, "rows", s.load, &s.opts)
 		for _, version := range []int{0, 1} {
 			s.takeLoads()
 			for range 3 {
@@ -316,9 +325,12 @@ func TestChangedLetsLoaderReadThePrimary(t *testing.T) {
 }
 
 func TestMoreChangesThanFitKeepThePromise(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		if loading == clustertest.ByGetOrLoad {
+			testtier.Full(t)
+		}
 		s := &lagSetup{laggingDB: new(laggingDB), t: t}
-		s.caches = append(s.caches, peercache.New("rows", s.load, &peercache.Options{OriginLag: originLag, NotFoundTTL: time.Hour}))
+		s.caches = append(s.caches, clustertest.New(loading, "rows", s.load, &peercache.Options{OriginLag: originLag, NotFoundTTL: time.Hour}))
 		s.change("k")
 		time.Sleep(time.Second)
 		others := make([]string, 300_000)
@@ -333,9 +345,9 @@ func TestMoreChangesThanFitKeepThePromise(t *testing.T) {
 }
 
 func TestBusyPrefixCostsOtherKeysNoLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		s := &lagSetup{laggingDB: new(laggingDB), t: t}
-		s.caches = append(s.caches, peercache.New("rows", s.load, &peercache.Options{OriginLag: originLag, NotFoundTTL: time.Hour}))
+		s.caches = append(s.caches, clustertest.New(loading, "rows", s.load, &peercache.Options{OriginLag: originLag, NotFoundTTL: time.Hour}))
 		for i := range 10_000 {
 			s.must(s.caches[0].RemovePrefix(t.Context(), "busy"))
 			time.Sleep(time.Millisecond)
@@ -398,10 +410,10 @@ func TestNotWaitingIsNoPartialError(t *testing.T) {
 }
 
 func TestCallersShareFetchAtEndOfLag(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		const lag = 5 * time.Second
 		cluster := clustertest.NewCluster(t, 2)
-		cache := cachetest.Caches(cluster, "c", slowly(300*time.Millisecond), &peercache.Options{OriginLag: lag})[0]
+		cache := clustertest.Caches(loading, cluster, "c", slowly(300*time.Millisecond), &peercache.Options{OriginLag: lag})[0]
 		key := clustertest.OwnedBy(t, cluster, cache, "hot", 1)
 		time.Sleep(time.Minute)
 		if err := cache.Remove(t.Context(), key); err != nil {
@@ -468,11 +480,11 @@ func TestWarmUpAfterJoinIsStaleAfterFirstLag(t *testing.T) {
 
 // The owner has got the Remove late, so its lag still lasts when that of the asker has ended.
 func TestCallerAsksAgainIfSharedAnswerExpiredBeforeItCame(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		const lag = 5 * time.Second
 		var loads atomic.Int64
 		cluster := clustertest.NewCluster(t, 2)
-		cache := cachetest.Caches(cluster, "c", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
+		cache := clustertest.Caches(loading, cluster, "c", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
 			defer time.Sleep(time.Second)
 			return fmt.Sprint("load ", loads.Add(1)), nil
 		}), &peercache.Options{OriginLag: lag})[0]

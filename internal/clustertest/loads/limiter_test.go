@@ -18,13 +18,13 @@ import (
 )
 
 func TestLimiterBoundsLoadsOfAllItsCaches(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		var all gauge
 		opts := &peercache.Options{Limiter: peercache.NewLimiter(10)}
 		began := time.Now()
 		var callers sync.WaitGroup
 		for range 30 {
-			cache := peercache.New("c", measured(&all, 2*time.Millisecond), opts)
+			cache := clustertest.New(loading, "c", measured(&all, 2*time.Millisecond), opts)
 			callers.Go(func() { wantAll(t, cache, numbered("k", 100)) })
 		}
 		if callers.Wait(); all.most() != 10 || time.Since(began) != 600*time.Millisecond {
@@ -35,9 +35,9 @@ func TestLimiterBoundsLoadsOfAllItsCaches(t *testing.T) {
 
 func TestMaxLoadsHoldsBesideLimiter(t *testing.T) {
 	for _, limit := range []int{10, 0, -1} {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			var queries gauge
-			cache := peercache.New("c", measured(&queries, time.Millisecond), &peercache.Options{Limiter: peercache.NewLimiter(limit), MaxLoads: 3})
+			cache := clustertest.New(loading, "c", measured(&queries, time.Millisecond), &peercache.Options{Limiter: peercache.NewLimiter(limit), MaxLoads: 3})
 			if wantAll(t, cache, numbered("k", 20)); queries.most() != 3 {
 				t.Errorf("NewLimiter(%d): %d loads ran at once, want 3", limit, queries.most())
 			}
@@ -47,9 +47,12 @@ func TestMaxLoadsHoldsBesideLimiter(t *testing.T) {
 
 func TestFloodedCacheDoesNotStarveAnother(t *testing.T) {
 	for _, floodLoad := range []time.Duration{20 * time.Millisecond, 2 * time.Second} {
-		synctest.Test(t, func(t *testing.T) {
+		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+			if loading == clustertest.ByGetOrLoad && floodLoad > time.Second {
+				testtier.Full(t)
+			}
 			opts := &peercache.Options{Limiter: peercache.NewLimiter(4)}
-			flooded, users := peercache.New("flooded", slowly(floodLoad), opts), peercache.New("users", slowly(2*time.Millisecond), opts)
+			flooded, users := clustertest.New(loading, "flooded", slowly(floodLoad), opts), clustertest.New(loading, "users", slowly(2*time.Millisecond), opts)
 			var flood, quiet outcomes
 			for i := range 4000 {
 				if flood.get(t, flooded, strconv.Itoa(i)); i%20 == 0 {
@@ -68,13 +71,13 @@ func TestFloodedCacheDoesNotStarveAnother(t *testing.T) {
 }
 
 func TestErrorOfLimiterNamesIt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		opts := &peercache.Options{Limiter: peercache.NewLimiter(1), LoadTimeout: time.Second}
 		var hung outcomes
 		defer hung.callers.Wait()
-		hung.get(t, peercache.New("hung", slowly(time.Minute), &peercache.Options{Limiter: opts.Limiter, LoadTimeout: time.Hour}), "k")
+		hung.get(t, clustertest.New(loading, "hung", slowly(time.Minute), &peercache.Options{Limiter: opts.Limiter, LoadTimeout: time.Hour}), "k")
 		synctest.Wait()
-		_, err := peercache.New("users", slowly(0), opts).Get(t.Context(), "k")
+		_, err := clustertest.New(loading, "users", slowly(0), opts).Get(t.Context(), "k")
 		if !errors.Is(err, peercache.ErrOverloaded) || !strings.Contains(err.Error(), "Limiter of cache users") {
 			t.Errorf("Get: %v, want ErrOverloaded that names the Limiter", err)
 		}
@@ -82,10 +85,10 @@ func TestErrorOfLimiterNamesIt(t *testing.T) {
 }
 
 func TestMaxLoadsHoldsWhileGoroutineOfLoaderGetsKey(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		var queries, settingQueries gauge
-		settings := peercache.New("settings", measured(&settingQueries, 20*time.Millisecond), &peercache.Options{MaxLoads: 2})
-		users := peercache.New("users", peercache.TTL(time.Hour, func(ctx context.Context, key string) (_ string, err error) {
+		settings := clustertest.New(loading, "settings", measured(&settingQueries, 20*time.Millisecond), &peercache.Options{MaxLoads: 2})
+		users := clustertest.New(loading, "users", peercache.TTL(time.Hour, func(ctx context.Context, key string) (_ string, err error) {
 			var parts sync.WaitGroup
 			parts.Go(func() { _, err = settings.Get(ctx, key) })
 			queries.work(10 * time.Millisecond)
@@ -104,10 +107,10 @@ func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
 	const levels, width, limit = 5, 6, 2
 	for seed := range uint64(testtier.FullOr(200, 20)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				nodes, isBatch := 1+int(seed%3), seed%4 == 0
+			clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+				nodes, isBatch := 1+int(seed%3), seed%4 == 0 && loading == clustertest.ByLoader
 				cluster := clustertest.NewCluster(t, nodes)
-				caches, running := make([][levels]*peercache.Cache[string], nodes), make([]gauge, nodes)
+				caches, running := make([][levels]*clustertest.Cache[string], nodes), make([]gauge, nodes)
 				for node := range nodes {
 					opts := &peercache.Options{Node: cluster.Node(node), Limiter: peercache.NewLimiter(limit)}
 					for level := range levels {
@@ -135,7 +138,7 @@ func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
 							running[node].work(time.Millisecond)
 							return values, time.Hour, nil
 						}
-						caches[node][level] = newEither(fmt.Sprint("level", level), isBatch, load, opts)
+						caches[node][level] = newEither(loading, fmt.Sprint("level", level), isBatch, load, opts)
 					}
 				}
 				rng, began := rand.New(rand.NewPCG(seed, 0)), time.Now()
@@ -184,7 +187,7 @@ func TestLoadersThatGiveUpExceedLimiterTwofoldAtMost(t *testing.T) {
 
 // A loader that reads rows from an open query holds a connection while it gets other keys.
 func TestLoadersThatHoldConnectionsLeaveTheSpareOnesToNestedLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		opts, pool := &peercache.Options{Limiter: peercache.NewLimiter(4)}, make(chan struct{}, 6)
 		withConnection := func(load func(context.Context, string) (string, error)) peercache.Loader[string] {
 			return peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
@@ -194,17 +197,17 @@ func TestLoadersThatHoldConnectionsLeaveTheSpareOnesToNestedLoads(t *testing.T) 
 				return load(ctx, key)
 			})
 		}
-		users := peercache.New("users", withConnection(func(_ context.Context, key string) (string, error) { return key, nil }), opts)
-		wantAll(t, peercache.New("pages", withConnection(users.Get), opts), numbered("k", 50))
+		users := clustertest.New(loading, "users", withConnection(func(_ context.Context, key string) (string, error) { return key, nil }), opts)
+		wantAll(t, clustertest.New(loading, "pages", withConnection(users.Get), opts), numbered("k", 50))
 	})
 }
 
-// newEither returns a cache with a batch loader, or with a plain loader that calls it.
-func newEither(name string, isBatch bool, load peercache.BatchLoader[string], opts *peercache.Options) *peercache.Cache[string] {
+// newEither returns a cache with a batch loader, or one that calls the batch loader for each key.
+func newEither(loading clustertest.Loading, name string, isBatch bool, load peercache.BatchLoader[string], opts *peercache.Options) *clustertest.Cache[string] {
 	if isBatch {
-		return peercache.NewBatch(name, load, opts)
+		return &clustertest.Cache[string]{Cache: peercache.NewBatch(name, load, opts)}
 	}
-	return peercache.New(name, func(ctx context.Context, key string) (string, time.Duration, error) {
+	return clustertest.New(loading, name, func(ctx context.Context, key string) (string, time.Duration, error) {
 		values, ttl, err := load(ctx, []string{key})
 		return values[key], ttl, err
 	}, opts)

@@ -143,9 +143,9 @@ func TestStatsCountCallsOfUsers(t *testing.T) {
 }
 
 func TestEntriesLoadedTogetherExpireApart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		var calls atomic.Int32
-		cache := peercache.New("c", clustertest.Constant(&calls, "v", 100*time.Second), nil)
+		cache := clustertest.New(loading, "c", clustertest.Constant(&calls, "v", 100*time.Second), nil)
 		const n = 1000
 		keys := make([]string, n)
 		for i := range keys {

@@ -14,22 +14,24 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A tree of folders: the path of each is its parent's and its own number. The parent of n is (n-1)/2.
 type folders struct {
-	paths   *peercache.Cache[string]
+	paths   *clustertest.Cache[string]
+	loading clustertest.Loading
 	batch   bool
 	queries gauge
 }
 
-func (f *folders) open(opts *peercache.Options) *peercache.Cache[string] {
+func (f *folders) open(opts *peercache.Options) *clustertest.Cache[string] {
 	if f.batch {
-		f.paths = peercache.NewBatch("paths", f.loadMany, opts)
+		f.paths = &clustertest.Cache[string]{Cache: peercache.NewBatch("paths", f.loadMany, opts)}
 	} else {
-		f.paths = peercache.New("paths", f.load, opts)
+		f.paths = clustertest.New(f.loading, "paths", f.load, opts)
 	}
 	return f.paths
 }
@@ -79,13 +81,16 @@ func pathOf(id string) string {
 
 func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 	for name, c := range map[string]struct {
-		nodes int // 0: a cache without a node
-		batch bool
+		nodes   int // 0: a cache without a node
+		loading clustertest.Loading
+		batch   bool
 	}{
-		"in one process":                    {0, false},
-		"in one process, of a batch loader": {0, true},
-		"in three processes":                {3, false},
-		"in three processes, batch loaders": {3, true},
+		"in one process":                    {0, clustertest.ByLoader, false},
+		"in one process, of a batch loader": {0, clustertest.ByLoader, true},
+		"in one process, by GetOrLoad":      {0, clustertest.ByGetOrLoad, false},
+		"in three processes":                {3, clustertest.ByLoader, false},
+		"in three processes, batch loaders": {3, clustertest.ByLoader, true},
+		"in three processes, by GetOrLoad":  {3, clustertest.ByGetOrLoad, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -96,7 +101,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 				}
 				const maxLoads = 32
 				for i := range all {
-					all[i] = &folders{batch: c.batch}
+					all[i] = &folders{loading: c.loading, batch: c.batch}
 					opts := &peercache.Options{MaxLoads: maxLoads}
 					if cluster != nil {
 						opts.Node = cluster.Node(i)
@@ -181,7 +186,7 @@ func TestNestedRequestsAreLetIn(t *testing.T) {
 
 // needs is a loader of keys that need others of the same cache.
 type needs struct {
-	cache *peercache.Cache[string]
+	cache *clustertest.Cache[string]
 	of    map[string]string
 	loads atomic.Int32
 }
@@ -197,9 +202,9 @@ func (n *needs) load(ctx context.Context, key string) (string, time.Duration, er
 }
 
 func TestKeyThatNeedsItselfFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		n := &needs{of: map[string]string{"a": "a", "b": "c", "c": "d", "d": "b"}}
-		n.cache = peercache.New("c", n.load, nil)
+		n.cache = clustertest.New(loading, "c", n.load, nil)
 		for _, key := range []string{"a", "b"} {
 			start := time.Now()
 			_, err := n.cache.Get(t.Context(), key)
@@ -211,11 +216,11 @@ func TestKeyThatNeedsItselfFails(t *testing.T) {
 }
 
 func TestKeyThatNeedsItselfThroughPeerFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 2)
 		all := []*needs{{}, {}}
 		for i, n := range all {
-			n.cache = peercache.New("c", n.load, &peercache.Options{Node: c.Node(i)})
+			n.cache = clustertest.New(loading, "c", n.load, &peercache.Options{Node: c.Node(i)})
 			defer n.cache.Close()
 		}
 		a, b := clustertest.OwnedBy(t, c, all[0].cache, "a", 0), clustertest.OwnedBy(t, c, all[0].cache, "b", 1)
@@ -234,14 +239,18 @@ func TestKeyThatNeedsItselfThroughPeerFails(t *testing.T) {
 
 // If both loads of a cycle run already, each learns of the other when that joins it.
 func TestCycleOfTwoCallersEndsAndBlocksNoOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		n := &needs{of: map[string]string{"a": "b", "b": "a"}}
-		n.cache = peercache.New("c", n.load, &peercache.Options{MaxLoads: 2, LoadTimeout: 3 * time.Second})
+		n.cache = clustertest.New(loading, "c", n.load, &peercache.Options{MaxLoads: 2, LoadTimeout: 3 * time.Second})
+		atOnce := 5 * time.Millisecond
+		if loading == clustertest.ByGetOrLoad {
+			atOnce *= 2 // an error stays with its caller, so the other caller runs its own function for that key
+		}
 		start := time.Now()
 		var wg sync.WaitGroup
 		for _, key := range []string{"a", "b"} {
 			wg.Go(func() {
-				if _, err := n.cache.Get(t.Context(), key); err == nil || time.Since(start) > 5*time.Millisecond {
+				if _, err := n.cache.Get(t.Context(), key); err == nil || time.Since(start) > atOnce {
 					t.Errorf("Get(%s): %v after %v, want an error at once", key, err, time.Since(start))
 				}
 			})
@@ -258,9 +267,9 @@ func TestCycleOfTwoCallersEndsAndBlocksNoOthers(t *testing.T) {
 }
 
 func TestEndlessNestedLoadsFail(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var cache *peercache.Cache[string]
-		cache = peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		var cache *clustertest.Cache[string]
+		cache = clustertest.New(loading, "c", func(ctx context.Context, key string) (string, time.Duration, error) {
 			v, err := cache.Get(ctx, key+"x")
 			return v, time.Minute, err
 		}, nil)
@@ -273,13 +282,13 @@ func TestEndlessNestedLoadsFail(t *testing.T) {
 // Callers often need the same entry, such as the settings. When it is there, they do not all go on at
 // once.
 func TestLoadersThatWaitedKeepToMaxLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		settings := peercache.New("c", func(context.Context, string) (string, time.Duration, error) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		settings := clustertest.New(loading, "c", func(context.Context, string) (string, time.Duration, error) {
 			time.Sleep(100 * time.Millisecond)
 			return "v", time.Minute, nil
 		}, nil)
 		var working, most atomic.Int32
-		rows := peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
+		rows := clustertest.New(loading, "c", func(ctx context.Context, key string) (string, time.Duration, error) {
 			_, err := settings.Get(ctx, key[:1]) // also in a cache of the same name
 			most.Store(max(most.Load(), working.Add(1)))
 			defer working.Add(-1)
@@ -302,14 +311,14 @@ func TestLoadersThatWaitedKeepToMaxLoads(t *testing.T) {
 
 // All other permits may be held by loaders that wait for a lock, whose holder waits for another key.
 func TestLoaderMayHoldLockWhileItGetsKey(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		opts := &peercache.Options{Limiter: peercache.NewLimiter(2)}
-		slow := peercache.New("slow", func(context.Context, string) (string, time.Duration, error) {
+		slow := clustertest.New(loading, "slow", func(context.Context, string) (string, time.Duration, error) {
 			time.Sleep(500 * time.Millisecond)
 			return "v", -1, nil
 		}, opts)
 		lock := make(chan struct{}, 1)
-		cache := peercache.New("c", func(ctx context.Context, _ string) (string, time.Duration, error) {
+		cache := clustertest.New(loading, "c", func(ctx context.Context, _ string) (string, time.Duration, error) {
 			lock <- struct{}{}
 			defer func() { <-lock }()
 			v, err := slow.Get(ctx, "k")
@@ -325,11 +334,11 @@ func TestLoaderMayHoldLockWhileItGetsKey(t *testing.T) {
 
 // Each loader makes a query, gets three children, and makes another query.
 func TestBurstOfTreesUsesAllOfMaxLoads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		const maxLoads, trees, queriesPerTree, query = 8, 16, 2 * (1 + 3 + 9 + 27), 5 * time.Millisecond
 		var queries gauge
-		var tree *peercache.Cache[string]
-		tree = peercache.New("tree", peercache.TTL(time.Hour, func(ctx context.Context, path string) (_ string, err error) {
+		var tree *clustertest.Cache[string]
+		tree = clustertest.New(loading, "tree", peercache.TTL(time.Hour, func(ctx context.Context, path string) (_ string, err error) {
 			if queries.work(query); strings.Count(path, "/") < 3 {
 				_, err = tree.GetMany(ctx, numbered(path+"/", 3))
 			}
@@ -345,9 +354,11 @@ func TestBurstOfTreesUsesAllOfMaxLoads(t *testing.T) {
 }
 
 func TestNestedGetEndsWithItsOwnContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		slow := peercache.New("slow", slowly(time.Second), nil)
-		cache := peercache.New("c", peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		slow := clustertest.New(loading, "slow", peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
+			return key, clock.Sleep(ctx, time.Second) // a function that ignored its context would hold its caller
+		}), nil)
+		cache := clustertest.New(loading, "c", peercache.TTL(time.Hour, func(ctx context.Context, key string) (string, error) {
 			brief, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 			defer cancel()
 			began := time.Now()
@@ -363,9 +374,9 @@ func TestNestedGetEndsWithItsOwnContext(t *testing.T) {
 }
 
 func TestLoaderWithAnotherContextTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var cache *peercache.Cache[string]
-		cache = peercache.New("c", func(_ context.Context, key string) (string, time.Duration, error) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		var cache *clustertest.Cache[string]
+		cache = clustertest.New(loading, "c", func(_ context.Context, key string) (string, time.Duration, error) {
 			if key == "inner" {
 				return "v", time.Minute, nil
 			}
@@ -417,11 +428,11 @@ func TestBatchLoadersDoNotWaitForEachOther(t *testing.T) {
 
 // A loader may leave work behind that has its context.
 func TestContextOfEndedLoaderIsOrdinary(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var cache *peercache.Cache[string]
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		var cache *clustertest.Cache[string]
 		again := make(chan error)
 		var once sync.Once
-		cache = peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
+		cache = clustertest.New(loading, "c", func(ctx context.Context, key string) (string, time.Duration, error) {
 			once.Do(func() {
 				go func() {
 					time.Sleep(time.Second)
@@ -438,7 +449,7 @@ func TestContextOfEndedLoaderIsOrdinary(t *testing.T) {
 	})
 }
 
-func wantGet(t *testing.T, cache *peercache.Cache[string], key, want string) {
+func wantGet(t *testing.T, cache clustertest.Getter[string], key, want string) {
 	t.Helper()
 	if v, err := cache.Get(t.Context(), key); err != nil || v != want {
 		t.Errorf("Get(%s) = %q, %v, want %q", key, v, err, want)

@@ -16,7 +16,7 @@ import (
 )
 
 // wantAll gets each key on a goroutine of its own, and wants the key as its value.
-func wantAll(t *testing.T, cache *peercache.Cache[string], keys []string) {
+func wantAll(t *testing.T, cache clustertest.Getter[string], keys []string) {
 	t.Helper()
 	var o outcomes
 	for _, key := range keys {
@@ -36,7 +36,7 @@ type outcomes struct {
 }
 
 // get begins a Get, or a GetMany of several keys.
-func (o *outcomes) get(t *testing.T, cache *peercache.Cache[string], keys ...string) {
+func (o *outcomes) get(t *testing.T, cache clustertest.Getter[string], keys ...string) {
 	o.callers.Go(func() {
 		began := time.Now()
 		var value string
@@ -88,10 +88,10 @@ func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
 		"slow loads":              {2, 8, 2 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 				var queries gauge
 				load := measured(&queries, c.load)
-				cache := peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
+				cache := clustertest.New(loading, "c", func(ctx context.Context, key string) (string, time.Duration, error) {
 					if key == "first" {
 						time.Sleep(5 * time.Second) // it makes the connection
 					}
@@ -109,9 +109,9 @@ func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
 }
 
 func TestLastingOverloadIsRefusedAfterLoadTimeoutAndKeepsOriginBusy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		const load, maxLoads, rounds, timeout = 50 * time.Millisecond, 4, 160, 2 * time.Second
-		cache := peercache.New("c", slowly(load), &peercache.Options{MaxLoads: maxLoads, LoadTimeout: timeout})
+		cache := clustertest.New(loading, "c", slowly(load), &peercache.Options{MaxLoads: maxLoads, LoadTimeout: timeout})
 		var o outcomes
 		for _, key := range numbered("k", 2*rounds*maxLoads) {
 			o.get(t, cache, key)
@@ -161,9 +161,9 @@ func TestGetManyEndsDuringFloodOfGets(t *testing.T) {
 }
 
 func TestCallerThatJoinsRunningLoadIsNeverRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		cluster := clustertest.NewCluster(t, 4)
-		caches := cachetest.Caches(cluster, "c", slowly(2*time.Second), &peercache.Options{MaxLoads: 500})
+		caches := clustertest.Caches(loading, cluster, "c", slowly(2*time.Second), &peercache.Options{MaxLoads: 500})
 		keys := keysOf(t, cluster, caches[0], 0, 500)
 		var o outcomes
 		for _, cache := range caches {

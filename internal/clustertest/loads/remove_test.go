@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -16,12 +15,13 @@ import (
 
 // A site has users, and a page for each that is made of the user, in one cache.
 type site struct {
+	loading clustertest.Loading
 	version atomic.Int64
 	renders time.Duration
 }
 
-func (s *site) open(node *peercache.Node) (cache *peercache.Cache[int64]) {
-	cache = peercache.New("site", func(ctx context.Context, key string) (int64, time.Duration, error) {
+func (s *site) open(node *peercache.Node) (cache *clustertest.Cache[int64]) {
+	cache = clustertest.New(s.loading, "site", func(ctx context.Context, key string) (int64, time.Duration, error) {
 		user, isPage := strings.CutSuffix(key, "/page")
 		if !isPage {
 			return s.version.Load(), time.Hour, nil
@@ -35,7 +35,7 @@ func (s *site) open(node *peercache.Node) (cache *peercache.Cache[int64]) {
 
 // A fetch of the page reaches its owner before the invalidation does.
 func TestRemoveLeavesNothingMadeOfRemovedKey(t *testing.T) {
-	type cache = *peercache.Cache[int64]
+	type cache = *clustertest.Cache[int64]
 	for name, remove := range map[string]func(context.Context, cache, string) error{
 		"Remove":       func(ctx context.Context, c cache, user string) error { return c.Remove(ctx, user, user+"/page") },
 		"RemovePrefix": func(ctx context.Context, c cache, user string) error { return c.RemovePrefix(ctx, user) },
@@ -43,8 +43,8 @@ func TestRemoveLeavesNothingMadeOfRemovedKey(t *testing.T) {
 	} {
 		for _, renders := range []time.Duration{0, time.Second} { // the load ends before the call, or after it
 			t.Run(fmt.Sprint(name, "/", renders), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					s := site{renders: renders}
+				clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+					s := site{loading: loading, renders: renders}
 					c := clustertest.NewCluster(t, 3)
 					caches := []cache{s.open(c.Node(0)), s.open(c.Node(1)), s.open(c.Node(2))}
 					user := "user"
@@ -81,8 +81,8 @@ func TestRemoveLeavesNothingMadeOfRemovedKey(t *testing.T) {
 func TestOwnerThatCannotSyncMakesNothingOfRemovedKey(t *testing.T) {
 	for _, left := range []bool{false, true} {
 		t.Run(fmt.Sprint("left=", left), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var s site
+			clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+				s := site{loading: loading}
 				nodes := clustertest.NewBareNodes(t, 2).Nodes
 				owner, asker := s.open(nodes[0]), s.open(nodes[1])
 				for _, n := range nodes {
@@ -122,13 +122,19 @@ func TestOwnerThatCannotSyncMakesNothingOfRemovedKey(t *testing.T) {
 // A reader asks for the page between the removal of the page and that of the user. The keys between them give it
 // the time.
 func TestRemoveOfSeveralKeysIsOneStep(t *testing.T) {
+	for _, loading := range clustertest.Loadings {
+		t.Run(string(loading), func(t *testing.T) { removeBesideReader(t, loading) })
+	}
+}
+
+func removeBesideReader(t *testing.T, loading clustertest.Loading) {
 	node, err := peercache.NewNode("http://127.0.0.1:1", &peercache.NodeOptions{Logger: clustertest.DiscardLogger()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	keys := append(append([]string{"user/page"}, numbered("other", 1000)...), "user")
 	for _, node := range []*peercache.Node{nil, node} {
-		var s site
+		s := site{loading: loading}
 		cache := s.open(node)
 		ctx, stop := context.WithCancel(t.Context())
 		var reader sync.WaitGroup

@@ -41,7 +41,7 @@ func returning[V any](load func() V) peercache.Loader[V] {
 	return func(context.Context, string) (V, time.Duration, error) { return load(), time.Hour, nil }
 }
 
-func mustGet[V any](t *testing.T, cache *peercache.Cache[V], key string) V {
+func mustGet[V any](t *testing.T, cache clustertest.Getter[V], key string) V {
 	t.Helper()
 	v, err := cache.Get(t.Context(), key)
 	if err != nil {

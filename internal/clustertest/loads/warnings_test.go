@@ -152,9 +152,9 @@ func TestCutTTLCausesOneWarning(t *testing.T) {
 }
 
 func TestValueIsNotServedAfterItsExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		const life = 5 * time.Minute
-		cache := peercache.New("tokens", func(context.Context, string) (time.Time, time.Duration, error) {
+		cache := clustertest.New(loading, "tokens", func(context.Context, string) (time.Time, time.Duration, error) {
 			expiry := time.Now().Truncate(life).Add(life)
 			seconds := time.Until(expiry).Truncate(time.Second) // as an origin says it
 			return expiry, peercache.TTLUntil(time.Now().Add(seconds)), nil

@@ -19,9 +19,9 @@ import (
 )
 
 func TestRemoveSupersedesRunningLoad(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		var calls atomic.Int32
-		cache := peercache.New("c", func(context.Context, string) (string, time.Duration, error) {
+		cache := clustertest.New(loading, "c", func(context.Context, string) (string, time.Duration, error) {
 			n := calls.Add(1)
 			time.Sleep(time.Second)
 			return fmt.Sprint("v", n), time.Hour, nil
@@ -51,8 +51,8 @@ func TestRemoveSupersedesRunningLoad(t *testing.T) {
 }
 
 func TestSetSupersedesRunningLoad(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cache := peercache.New("c", func(context.Context, string) (string, time.Duration, error) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
+		cache := clustertest.New(loading, "c", func(context.Context, string) (string, time.Duration, error) {
 			time.Sleep(time.Second)
 			return "loaded", time.Hour, nil
 		}, nil)
@@ -84,10 +84,10 @@ func TestSetSupersedesRunningLoad(t *testing.T) {
 }
 
 func TestRemoveDuringLoadCausesOneMoreLoad(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 5)
 		var calls atomic.Int32
-		caches := cachetest.Caches(c, "c", func(context.Context, string) (int32, time.Duration, error) {
+		caches := clustertest.Caches(loading, c, "c", func(context.Context, string) (int32, time.Duration, error) {
 			n := calls.Add(1)
 			time.Sleep(200 * time.Millisecond)
 			return n, time.Hour, nil

@@ -4,18 +4,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // With a registry, a new process knows its peers up to 0.1 s before they know it. The delay is random, so there are
 // several new processes.
 func TestNewProcessServesNothingRemovedBeforeItsPeersKnowIt(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c, l := discovery.NewCluster(t, 2), new(versionedOrigin)
 		for range 4 {
 			added := c.Add()
-			caches := cachetest.Caches(c, "c", l.load, nil)
+			caches := clustertest.Caches(loading, c, "c", l.load, nil)
 			key := "k"
 			if clustertest.IsReady(c.Node(added)) {
 				key = clustertest.OwnedBy(t, c, caches[added], "k", added)

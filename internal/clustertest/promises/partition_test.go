@@ -14,10 +14,10 @@ import (
 )
 
 func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 5)
 		l := new(versionedOrigin)
-		caches := cachetest.Caches(c, "c", l.load, &peercache.Options{CopyTTL: time.Hour})
+		caches := clustertest.Caches(loading, c, "c", l.load, &peercache.Options{CopyTTL: time.Hour})
 		keys := slices.Concat(keysOfEach(t, c, caches[0], 20)...)
 		readAll := func() {
 			for i, cache := range caches {
@@ -164,14 +164,15 @@ func TestHungPeerDelaysOnlyRemove(t *testing.T) {
 // The node missed invalidations whose tombstones have expired on the others. Peers see it as an
 // owner as soon as it is back.
 func TestLongPartitionedNodeServesNothingOld(t *testing.T) {
-	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
+	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		const away = 3
 		c := discovery.NewCluster(t, 4)
 		l := new(versionedOrigin)
 		opts := &peercache.Options{CopyTTL: time.Hour}
-		caches := cachetest.Caches(c, "c", l.load, opts)
+		caches := clustertest.Caches(loading, c, "c", l.load, opts)
 		owned := keysOfEach(t, c, caches[0], 30)
 		keys := slices.Concat(owned...)
+		l.wantLatest(t, away, caches[away], owned[away]...) // so that also with GetOrLoad, it loads these keys and no others
 		for i, cache := range caches {
 			l.wantLatest(t, i, cache, keys...)
 		}
@@ -183,7 +184,7 @@ func TestLongPartitionedNodeServesNothingOld(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 		late := c.Add() // a node that joined after the Remove
-		caches = cachetest.Caches(c, "c", l.load, opts)
+		caches = clustertest.Caches(loading, c, "c", l.load, opts)
 		time.Sleep(90 * time.Second)
 		// Peek would show none of them, because the node has noticed that it is cut off.
 		if stats := caches[away].Stats(); stats.Entries < int64(len(owned[away])) || stats.Loads != int64(len(owned[away])) {

@@ -58,7 +58,7 @@ func (l *versionedOrigin) count() int {
 }
 
 // wantLatest gets keys, and fails the test if a version is older than the origin's.
-func (l *versionedOrigin) wantLatest(t *testing.T, node int, cache *peercache.Cache[int], keys ...string) {
+func (l *versionedOrigin) wantLatest(t *testing.T, node int, cache clustertest.Getter[int], keys ...string) {
 	t.Helper()
 	for _, key := range keys {
 		want := l.latest(key)
@@ -69,7 +69,7 @@ func (l *versionedOrigin) wantLatest(t *testing.T, node int, cache *peercache.Ca
 }
 
 // wantAny gets keys, and accepts any version.
-func wantAny(t *testing.T, node int, cache *peercache.Cache[int], keys ...string) {
+func wantAny(t *testing.T, node int, cache clustertest.Getter[int], keys ...string) {
 	t.Helper()
 	for _, key := range keys {
 		if _, err := cache.Get(t.Context(), key); err != nil {
@@ -79,7 +79,7 @@ func wantAny(t *testing.T, node int, cache *peercache.Cache[int], keys ...string
 }
 
 // keysOfEach returns, for each node, n keys that it owns.
-func keysOfEach(t *testing.T, c *cachetest.Cluster, cache *peercache.Cache[int], n int) [][]string {
+func keysOfEach(t *testing.T, c *cachetest.Cluster, cache clustertest.Ring, n int) [][]string {
 	t.Helper()
 	keys := make([][]string, c.Len())
 	for node := range keys {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -13,12 +12,12 @@ import (
 )
 
 func TestVersionsShareInvalidationsAndNothingElse(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c, ctx := clustertest.NewCluster(t, 4), t.Context()
 		versions, revision := []string{"", "2", "2", "3"}, 0
-		var caches []*peercache.Cache[string]
+		var caches []*clustertest.Cache[string]
 		for i, version := range versions {
-			caches = append(caches, peercache.New("c", func(_ context.Context, key string) (string, time.Duration, error) {
+			caches = append(caches, clustertest.New(loading, "c", func(_ context.Context, key string) (string, time.Duration, error) {
 				switch {
 				case version == "" && key[0] == 'n':
 					return "", 0, peercache.ErrNotFound
