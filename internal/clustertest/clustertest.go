@@ -193,6 +193,17 @@ func SetWallClock(n *peercache.Node, wall func() time.Time) {
 	*field(fence, "wall").Interface().(*func() time.Time) = wall
 }
 
+// HasRelayed reports whether a node has been the relay for a round of invalidations, and no member has failed its last round. No
+// statistic shows that, so this uses reflection.
+func HasRelayed(n *peercache.Node) bool {
+	relay := field(field(coreOf(n), "invalidations").Elem(), "relay")
+	mu := field(relay, "mu").Interface().(*sync.Mutex)
+	mu.Lock()
+	defer mu.Unlock()
+	lastRoundTook := *field(field(relay, "pacing"), "lag").Interface().(*time.Duration) // above 0 if the network has delays
+	return lastRoundTook > 0 && field(relay, "failing").Elem().Len() == 0
+}
+
 // MemberOf returns a node as gossip describes it to its peers.
 func MemberOf(n *peercache.Node) membership.Member {
 	return *field(coreOf(n), "self").Interface().(*membership.Member)

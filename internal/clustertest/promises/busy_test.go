@@ -3,6 +3,7 @@ package promises_test
 import (
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -46,4 +47,17 @@ func (s *trial) keepBusy(p *process) {
 			}
 		})
 	})
+}
+
+// awaitRelay returns when invalidations go through the relay, and fails the trial if they do not. It is called before the first
+// fault. A check at the end could fail by chance: an early partition or kill may rightly keep the relay off for the whole trial.
+func (s *trial) awaitRelay() {
+	const patience = 10 * time.Second // a healthy cluster needs a fraction of a second
+	hasRelayed := func(p *process) bool { return clustertest.HasRelayed(p.node) }
+	for began := time.Now(); !slices.ContainsFunc(s.living(), hasRelayed); time.Sleep(busyPace) {
+		if time.Since(began) > patience {
+			s.errorf("no invalidation has gone through the relay within %v: the trial does not cover it", patience)
+			return
+		}
+	}
 }

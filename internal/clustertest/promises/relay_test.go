@@ -55,6 +55,9 @@ func (c *busyCluster) write(length time.Duration, each func(err error, took time
 	defer calls.Wait()
 	for n, key := range keys {
 		if n == perSecond/2 {
+			if !clustertest.HasRelayed(c.Node(c.relay)) {
+				c.t.Error("no Remove has gone through the relay: the test does not cover it")
+			}
 			calls.Go(meanwhile)
 		}
 		time.Sleep(rand.N(2 * time.Second / perSecond))

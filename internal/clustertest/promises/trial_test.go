@@ -275,6 +275,9 @@ func (s *trial) run() {
 	for _, p := range s.all() {
 		s.use(p)
 	}
+	if s.busy {
+		s.awaitRelay()
+	}
 	s.disturb(time.Now().Add(s.length))
 	s.stop()
 	s.checkSessions()
