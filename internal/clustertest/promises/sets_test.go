@@ -248,3 +248,23 @@ func TestSetRightAfterSetPeersIsStored(t *testing.T) {
 		}
 	})
 }
+
+// The only processes with the cache are not among the owners of some keys, so they stand in for the owners.
+func TestSetAtStandInOutlastsItsCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 5)
+		time.Sleep(70 * time.Second) // until the rings of the cluster's start no longer count
+		var caches []*peercache.Cache[string]
+		for i := range 2 {
+			caches = append(caches, peercache.New[string]("c", nil, &peercache.Options{Node: c.Node(i), CopyTTL: time.Second}))
+		}
+		const keys = 20
+		for i := range keys {
+			setAtOnce(t, caches, fmt.Sprint("k", i), 1)
+		}
+		time.Sleep(2 * time.Second)
+		for i := range keys {
+			wantOneValue(t, caches, fmt.Sprint("k", i))
+		}
+	})
+}
