@@ -72,6 +72,30 @@ func TestLeaveCausesNoLoads(t *testing.T) {
 	})
 }
 
+// Otherwise the next deploy, or the next eviction, would take the most used entries for the least used.
+func TestHandedOffEntriesKeepTheirHeat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 2)
+		caches := cachetest.Caches(c, "c", clustertest.ValueOf, nil)
+		var keys []string
+		for i := range 50 {
+			keys = append(keys, clustertest.OwnedBy(t, c, caches[1], fmt.Sprint("k", i, "-"), 1))
+			clustertest.WantValue(t, caches[1], keys[i])
+		}
+		hot := keys[20:25]
+		for _, key := range slices.Repeat(hot, 100) {
+			clustertest.WantValue(t, caches[1], key)
+		}
+		if err := c.Node(1).Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		moved := slices.Collect(caches[0].Keys())
+		if len(moved) != len(keys) || !slices.Equal(slices.Sorted(slices.Values(moved[:len(hot)])), hot) {
+			t.Errorf("the new owner has the keys %q, want %d that begin with %q", moved, len(keys), hot)
+		}
+	})
+}
+
 // A peer that is dead, and does not answer, delays a leave by a few seconds.
 func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {

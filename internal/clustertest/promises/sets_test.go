@@ -67,6 +67,41 @@ func TestOneOfConcurrentSetsWins(t *testing.T) {
 	})
 }
 
+// The owner refuses two Sets that do not know of its Remove. The second Set of the near process names the first, and is accepted.
+// When the far Set comes again, it must not count as a Remove of that value.
+func TestSetThatAnotherHasOvertakenLeavesValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const owner, near, far, ms = 0, 1, 2, time.Millisecond
+		c := cachetest.NewCluster(t, 3) // without jitter: the order of the messages is exact
+		caches := cachetest.Caches[string](c, "c", nil, nil)
+		key := clustertest.OwnedBy(t, c, caches[owner], "k", owner)
+		setAtOnce(t, caches, key, len(caches)) // which makes the connections
+		time.Sleep(time.Second)
+		c.Delay(near, 10*ms)
+		c.Delay(far, 40*ms)
+		var writes sync.WaitGroup
+		for _, write := range []struct {
+			node  int
+			after time.Duration
+		}{{far, 0}, {near, 25 * ms}, {owner, 30 * ms}, {near, 41 * ms}} {
+			writes.Go(func() {
+				time.Sleep(write.after)
+				var err error
+				if write.node == owner {
+					err = caches[owner].Remove(t.Context(), key)
+				} else {
+					err = caches[write.node].Set(t.Context(), key, fmt.Sprint("set after ", write.after), time.Hour)
+				}
+				if err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		writes.Wait()
+		wantOneValue(t, caches, key)
+	})
+}
+
 func TestWinnerOfConcurrentSetsOutlivesItsOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 4)
