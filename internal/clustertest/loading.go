@@ -35,12 +35,15 @@ func EachLoading(t *testing.T, test func(t *testing.T, l Loading)) {
 	}
 }
 
-// EachLoadingAndDiscovery is [EachLoading] with each Discovery. Only the full tier combines GetOrLoad with a registry: the two have no
-// code in common that the other three combinations do not run.
+// EachLoadingAndDiscovery is [EachLoading] with each Discovery. Such tests take long. So -short leaves out GetOrLoad, and only the
+// full tier combines it with a registry.
 func EachLoadingAndDiscovery(t *testing.T, test func(t *testing.T, l Loading, d Discovery)) {
 	t.Helper()
 	for _, l := range Loadings {
 		t.Run(string(l), func(t *testing.T) {
+			if l == ByGetOrLoad {
+				testtier.Slow(t)
+			}
 			EachDiscovery(t, func(t *testing.T, d Discovery) {
 				if l == ByGetOrLoad && d == Registry {
 					testtier.Full(t)
