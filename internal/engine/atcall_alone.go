@@ -115,11 +115,11 @@ func (a *loadsAtCall) limitOfLineLocked(k *keyCallers) int {
 	if !hasRecentKey && len(a.callers) <= 1 {
 		return math.MaxInt
 	}
-	spared := max(a.limit/sparedShare, 1)
+	spared := max(a.loader.limit/sparedShare, 1)
 	if k.came > k.line.burst {
 		spared++ // for the leases of the callers that keep coming
 	}
-	return max(a.limit-spared, 1)
+	return max(a.loader.limit-spared, 1)
 }
 
 // IsInBackground implements [admission.Load].

@@ -201,7 +201,7 @@ func (at *attempt) Key() string { return at.name }
 func (a *loadsAtCall) abandon(key string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if k := a.callers[key]; k != nil && k.present-len(k.ready) <= a.limit/abandonedShare {
+	if k := a.callers[key]; k != nil && k.present-len(k.ready) <= a.loader.limit/abandonedShare {
 		k.generation++
 	}
 }

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,7 +16,6 @@ import (
 // of the keys that it loads as an owner. atcall.go tells how they work together.
 type loadsAtCall struct {
 	loader *loader
-	limit  int          // how many functions may run at once, by MaxLoads and the Limiter
 	isUsed atomic.Bool  // there has been a caller or a lease. Until then, a miss takes no lock here
 	inLine atomic.Int64 // callers that wait for the front of a line
 
@@ -32,15 +30,7 @@ type loadsAtCall struct {
 
 // init prepares a for a cache without a loader.
 func (a *loadsAtCall) init(l *loader) {
-	a.loader, a.limit = l, math.MaxInt
-	if l.cfg.MaxLoads > 0 {
-		a.limit = l.cfg.MaxLoads
-	}
-	if pool := l.cfg.Limiter; pool != nil {
-		if _, shared := pool.Usage(); shared > 0 {
-			a.limit = min(a.limit, shared)
-		}
-	}
+	a.loader = l
 	a.callers = make(map[string]*keyCallers)
 	a.leases = make(map[*store.Call]*lease)
 	a.legacies = make(map[string]*legacy)
@@ -77,11 +67,12 @@ type waitingCaller struct {
 
 	// Guarded by the mutex of loadsAtCall. A caller is ready from enter on, while it waits for one call after the other. It becomes
 	// notReady for good when it is given its turn, or when it leaves: with the result of a call, at the end of its context, or refused.
-	index      int           // in keyCallers.ready, or notReady
-	isReleased bool          // it belongs to the first burst of a failing key, so it runs its function without waiting for a turn
-	isOverdue  bool          // it has waited for LoadTimeout
-	atFront    chan struct{} // nil until it gets in line; closed when it comes to the front
-	hasPassed  bool          // it has come to the front
+	index        int           // in keyCallers.ready, or notReady
+	isReleased   bool          // it runs its function without waiting for a turn: it belongs to the first burst of a failing key, or its outer load has no room to wait
+	holdsUpOuter bool          // it counts in the heldUp of its outer load's cache
+	isOverdue    bool          // it has waited for LoadTimeout
+	atFront      chan struct{} // nil until it gets in line; closed when it comes to the front
+	hasPassed    bool          // it has come to the front
 }
 
 const notReady = -1
@@ -130,6 +121,9 @@ func (a *loadsAtCall) leave(me *waitingCaller) {
 	k := me.among
 	k.withdraw(me)
 	k.present--
+	if me.holdsUpOuter {
+		me.outer.loader.heldUp.Add(-1)
+	}
 	if me.hasPassed {
 		k.line.passed--
 	}

@@ -29,6 +29,11 @@ import (
 // groups is the number of groups into which the callers of a failing key are dealt: see failingKey.next (arbitrary).
 const groups = 10
 
+// A load that waits for its turn at a nested key counts against the limit of its own cache. So only a quarter of that limit may wait
+// (arbitrary), and further loads run their functions alone. Otherwise one failing row would fail the healthy pages of a cache that
+// reads it (TestLoadsThatWaitForFailingKeyLeaveRoomInTheirCache). To refuse them instead would fail loads that handle the row's error.
+const heldUpShare = 4
+
 // A failingKey is what a process knows of a key while that is failing. The mutex of loadsAtCall guards it.
 type failingKey struct {
 	turns int           // that callers in this process have been given since the key began to fail
@@ -66,8 +71,23 @@ func (a *loadsAtCall) courseAfter(me *waitingCaller, verdict store.MissCause) co
 		return loadAlone
 	case me.isOverdue:
 		return giveUpWaiting
+	case me.outer == nil || me.holdsUpOuter:
+		return waitForTurn
+	case me.outer.loader.takeRoomToWait():
+		me.holdsUpOuter = true
+		return waitForTurn
 	}
-	return waitForTurn
+	me.isReleased = true
+	return loadAlone
+}
+
+// takeRoomToWait reports whether one more of the loader's calls may wait for its turn at a failing key, and counts it if so.
+func (l *loader) takeRoomToWait() bool {
+	if l.heldUp.Add(1) <= int64(l.limit/heldUpShare) {
+		return true
+	}
+	l.heldUp.Add(-1)
+	return false
 }
 
 // noteOverdue notes that a caller has waited for LoadTimeout, and interrupts it if it waits for a turn.

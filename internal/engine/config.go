@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"math"
 	"math/rand/v2"
 	"time"
 
@@ -138,6 +139,20 @@ type Cluster interface {
 
 	// RoundTrip returns how long a message to a peer and its answer take on their way.
 	RoundTrip(peer string) time.Duration
+}
+
+// loadsAtOnce returns how many loads may run at once, by MaxLoads and the Limiter.
+func (c *Config) loadsAtOnce() int {
+	limit := math.MaxInt
+	if c.MaxLoads > 0 {
+		limit = c.MaxLoads
+	}
+	if c.Limiter != nil {
+		if _, shared := c.Limiter.Usage(); shared > 0 {
+			limit = min(limit, shared)
+		}
+	}
+	return limit
 }
 
 // jitter is the part of its TTL by which an entry may expire early. Otherwise entries that

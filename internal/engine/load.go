@@ -7,6 +7,7 @@ import (
 	"iter"
 	"runtime/debug"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
@@ -22,14 +23,16 @@ type loader struct {
 	*namedStore
 	tracer    *tracer // nil if nothing is traced
 	admission *admission.Controller
-	shortTTL  shortTTL // of a batch loader
+	limit     int          // how many loads may run at once, by MaxLoads and the Limiter
+	heldUp    atomic.Int64 // nested calls of GetOrLoad by these loads that wait for their turns at a failing key
+	shortTTL  shortTTL     // of a batch loader
 	latest    latestCalls
 	failures  failureStreak
 	atCall    loadsAtCall // stays unused in a cache with a loader
 }
 
 func newLoader(n *namedStore) *loader {
-	l := &loader{namedStore: n, tracer: newTracer(n.cfg)}
+	l := &loader{namedStore: n, tracer: newTracer(n.cfg), limit: n.cfg.loadsAtOnce()}
 	run := l.run
 	if !n.cfg.HasLoader() {
 		l.atCall.init(l)
