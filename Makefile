@@ -47,9 +47,9 @@ SVG :=
 FILES = $(wildcard internal/invalidation/*.go internal/peers/*.go) \
 	$(addprefix internal/membership/,admission.go announce.go early.go failed.go leave.go meet.go members.go record.go report.go verdict.go) \
 	$(addprefix internal/store/,accept.go doubt.go invalidate.go lasting.go read.go) \
-	$(addprefix internal/engine/,answer.go confirm.go miss.go set.go write.go) \
+	$(addprefix internal/engine/,answer.go confirm.go miss.go set.go setqueue.go write.go) $(filter-out %_test.go,$(wildcard internal/engine/atcall*.go)) \
 	$(addprefix internal/node/,failures.go leave.go nonmember.go)
-THEN := $(addprefix internal/clustertest/,membership promises cluster loads)
+THEN := $(addprefix internal/clustertest/,atcall membership promises cluster loads)
 
 # The directories contain the versions, so that branches may differ in them.
 lint_dir := $(CURDIR)/.bin/golangci-lint-$(GOLANGCI_LINT)
@@ -172,7 +172,7 @@ fuzz: ## run each fuzz target that matches FUZZ 10,000 times, or for FUZZTIME
 		(cd "$$dir" && go test -vet=off -run='^$$' -fuzz="^$$name\$$" $$budget .) || exit 1; \
 	done; test $$n -gt 0; }
 
-mutate: ## list the conditions in FILES that no test depends on; takes many hours, and resumes (FLAGS='-for 10m')
+mutate: ## list the conditions and calls in FILES that no test depends on; takes many hours, and resumes (FLAGS='-for 10m')
 	go run ./internal/mutate -then '$(THEN)' $(FLAGS) $(FILES)
 
 cover: ## print the test coverage; then go tool cover -html=cover.out shows the rest

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
@@ -112,6 +113,7 @@ func TestOneProcessShowsAll(t *testing.T) {
 }
 
 func TestDeadProcessShowsWithinFiveSeconds(t *testing.T) {
+	testtier.Slow(t)
 	for name, fail := range map[string]func(c *cachetest.Cluster, i int){"killed": (*cachetest.Cluster).Kill, "paused": (*cachetest.Cluster).Pause} {
 		t.Run(name, func(t *testing.T) {
 			inCluster(t, func(t *testing.T, c *cachetest.Cluster, users []*peercache.Cache[string]) {

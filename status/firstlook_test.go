@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
@@ -26,6 +27,7 @@ type period struct {
 }
 
 func TestLookJudgesThePresent(t *testing.T) {
+	testtier.Slow(t)
 	const past = 24 * time.Second
 	const busy, quiet, quick = 20 * time.Millisecond, 7 * time.Second, 3 * time.Millisecond
 	const well, fails, slow = "All is well", "Cache users: 100 % of the loads fail", "Cache users: the origin is slow"

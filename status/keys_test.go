@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
@@ -26,6 +27,7 @@ type hotKeys struct {
 // Callers ask all processes for a key, and one process for another key. Copies answer some of them, and
 // owners the rest.
 func TestHotKeysAreThoseOfAllProcesses(t *testing.T) {
+	testtier.Slow(t)
 	for name, copyTTL := range map[string]time.Duration{"copies": 0, "no copies": -1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -13,10 +13,12 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
 func TestPageShowsOnlyTheBeginningOfLongKeys(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		var version atomic.Int64
 		c := clustertest.NewCluster(t, 2)

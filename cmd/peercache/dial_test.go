@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // startMember starts a node that takes these others for its peers, and returns it with its cache "users".
@@ -84,6 +85,7 @@ func TestDialRemovesWithoutPage(t *testing.T) {
 }
 
 func TestDialNamesProcessesThatDoNotAcknowledge(t *testing.T) {
+	testtier.Slow(t)
 	silent := httptest.NewServer(http.NotFoundHandler())
 	defer silent.Close()
 	node, _ := startMember(t, peercache.NodeOptions{Insecure: true}, peercache.Peer{URL: silent.URL})

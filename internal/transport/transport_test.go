@@ -13,6 +13,7 @@ import (
 	"unsafe"
 	"weak"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -123,6 +124,7 @@ func TestRequestThatCannotBeEncodedIsNotPending(t *testing.T) {
 // A call that was given up stays pending until the response comes: the request may still be on
 // its way, and its bytes count.
 func TestAbandonedCallsEndWithTheirResponse(t *testing.T) {
+	testtier.Slow(t)
 	for name, n := range map[string]int{"some": 20, "more than a connection takes": 9000} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

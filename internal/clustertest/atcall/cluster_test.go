@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // wantOneLoadForEachKey lets three callers in each of the caches ask for 20 new keys at once.
@@ -39,6 +40,7 @@ func wantCached(t *testing.T, caches ...cache) {
 }
 
 func TestMissTakesTwoRequestsAtAnySize(t *testing.T) {
+	testtier.Slow(t)
 	for _, size := range []int{2, 10} {
 		synctest.Test(t, func(t *testing.T) {
 			nodes := clustertest.NewBareNodes(t, size)
@@ -80,6 +82,7 @@ func TestFunctionRunsBesideFloodOfGets(t *testing.T) {
 }
 
 func TestValuesOfFunctionsAreReplicatedAndHandedOff(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c := d.NewCluster(t, 4)
 		in := cachetest.Each(c, func(node *peercache.Node) cache {
@@ -102,6 +105,7 @@ func TestValuesOfFunctionsAreReplicatedAndHandedOff(t *testing.T) {
 }
 
 func TestOtherProcessTakesOverFromFailedOne(t *testing.T) {
+	testtier.Slow(t)
 	const holder = 3
 	for name, fail := range map[string]func(*cachetest.Cluster){
 		"killed":  func(c *cachetest.Cluster) { c.Kill(holder) },
@@ -149,6 +153,7 @@ func TestOtherProcessTakesOverFromFailedOne(t *testing.T) {
 }
 
 func TestEachSideOfPartitionLoadsOnce(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c := d.NewCluster(t, 5)
 		caches := cachetest.Caches[string](c, "c", nil, nil)

@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The limit is that of the process in which the functions run. The owners of their keys spend no permit on them.
@@ -71,6 +72,7 @@ func TestCallerIsRefusedIfItsFunctionGetsNoPermit(t *testing.T) {
 
 // The caller in the busy process comes first, and then gives up or is refused.
 func TestCallerThatGivesUpInQueueHoldsNobody(t *testing.T) {
+	testtier.Slow(t)
 	for owner := range 3 {
 		for _, patience := range []time.Duration{200 * time.Millisecond, time.Minute} {
 			synctest.Test(t, func(t *testing.T) {
@@ -104,6 +106,7 @@ func hangs(context.Context) (string, time.Duration, error) {
 }
 
 func TestKeyWhoseFunctionsHangLeavesMostPermitsFree(t *testing.T) {
+	testtier.Slow(t)
 	for _, patience := range []time.Duration{100 * time.Millisecond, time.Minute} {
 		t.Run(patience.String(), func(t *testing.T) {
 			everywhere(t, &peercache.Options{MaxLoads: 16, LoadTimeout: time.Second}, func(t *testing.T, s setUp) {

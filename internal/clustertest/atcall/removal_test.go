@@ -11,9 +11,11 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestSlowFunctionBringsNoRemovedValueBack(t *testing.T) {
+	testtier.Slow(t)
 	for name, write := range map[string]func(context.Context, cache, string) error{
 		"Remove":       func(ctx context.Context, c cache, key string) error { return c.Remove(ctx, key) },
 		"RemovePrefix": func(ctx context.Context, c cache, key string) error { return c.RemovePrefix(ctx, key[:2]) },

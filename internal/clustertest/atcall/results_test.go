@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 var errDenied = errors.New("the token has expired")
@@ -60,6 +61,7 @@ func (r ownResult) ask(t *testing.T, c cache, key string) {
 }
 
 func TestResultThatIsNotStoredStaysWithItsCaller(t *testing.T) {
+	testtier.Slow(t)
 	results := ownResults()
 	results["over 16 MiB"] = ownResult{value: strings.Repeat("x", 16<<20+1)}
 	for name, own := range results {
@@ -86,6 +88,7 @@ func TestResultThatIsNotStoredStaysWithItsCaller(t *testing.T) {
 }
 
 func TestCallersDoNotFailOneAfterTheOther(t *testing.T) {
+	testtier.Slow(t)
 	for name, own := range ownResults() {
 		t.Run(name, func(t *testing.T) {
 			everywhere(t, nil, func(t *testing.T, s setUp) {
@@ -107,6 +110,7 @@ func TestCallersDoNotFailOneAfterTheOther(t *testing.T) {
 }
 
 func TestNotFoundWithTTLIsSharedAndCached(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct{ option, returned time.Duration }{"NotFoundTTL": {option: time.Minute}, "own TTL": {returned: time.Minute}} {
 		t.Run(name, func(t *testing.T) {
 			everywhere(t, &peercache.Options{NotFound: []error{sql.ErrNoRows}, NotFoundTTL: c.option}, func(t *testing.T, s setUp) {
@@ -135,6 +139,7 @@ func TestNotFoundWithTTLIsSharedAndCached(t *testing.T) {
 
 // The options that change how values are kept cause no second load, also for a value that takes the connection for large ones.
 func TestOneLoadHoweverValuesAreKept(t *testing.T) {
+	testtier.Slow(t)
 	for name, opts := range map[string]*peercache.Options{
 		"no copies": {CopyTTL: -1}, "no memory": {MaxBytes: -1}, "clones": {CloneValues: true}, "replicas": {Replicas: 2}, "stale": {StaleFor: time.Hour},
 	} {
@@ -161,6 +166,7 @@ func TestOneLoadHoweverValuesAreKept(t *testing.T) {
 
 // The TTL begins when the function returns, however long that has taken.
 func TestValueOfFunctionLivesForItsTTL(t *testing.T) {
+	testtier.Slow(t)
 	for name, ttl := range map[string]time.Duration{"own TTL": time.Minute, "MaxTTL": 0, "beyond MaxTTL": time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			everywhere(t, &peercache.Options{MaxTTL: time.Minute, StaleFor: time.Hour}, func(t *testing.T, s setUp) {

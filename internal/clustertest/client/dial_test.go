@@ -18,6 +18,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestDialRefusesMalformedArguments(t *testing.T) {
@@ -50,6 +51,7 @@ func TestDialRefusesMalformedArguments(t *testing.T) {
 }
 
 func TestMembersLetInOnlyClientsWithTheirCredentials(t *testing.T) {
+	testtier.Slow(t)
 	type options = peercache.NodeOptions
 	a, b := []byte(secret), []byte(otherSecret)
 	ours, theirs := newTLS(t), newTLS(t)
@@ -214,6 +216,7 @@ func newUnjoined(t *testing.T, opts peercache.NodeOptions) (*peercache.Node, *pe
 
 // A server with the handler listens before Join. A Remove there would return nil, and reach no other process.
 func TestNodeThatHasNotJoinedServesNoClient(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		opts := peercache.NodeOptions{Cluster: "c", Secret: []byte(secret), Network: clustertest.Network(t)}
 		member, cache := newRealMember(t, opts)

@@ -22,6 +22,7 @@ import (
 // The client was given only the member that fails. That happens before the call, while the request is on its way, while the
 // member waits for its peers, and while the answer is on its way.
 func TestClientGoesOnWithAnotherMember(t *testing.T) {
+	testtier.Slow(t)
 	const delay = 10 * time.Millisecond // of each member: a message between two takes twice as long
 	for name, fail := range map[string]func(*service){
 		"leaves": func(s *service) { s.leave(0) },
@@ -83,6 +84,7 @@ func TestClientGivesUpMemberWhoseCallbackHangs(t *testing.T) {
 }
 
 func TestClientLooksBeyondMemberThatIsCutOff(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newService(t, 3, nil)
 		// The job reaches both sides of the partition, each by the network of a machine on that side.
@@ -163,6 +165,7 @@ func TestClientFailsWhileNoMemberRunsAndThenRecovers(t *testing.T) {
 // Jobs remove keys while the members are replaced one by one, in order or by a kill. The client knows only the address of a load
 // balancer, which also has members that are gone or not yet ready. After each Remove, no member may return an older value.
 func TestRemovesOfClientHoldDuringRandomRollouts(t *testing.T) {
+	testtier.Slow(t)
 	for seed := range uint64(testtier.FullOr(20, 1)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { rollOut(t, rand.New(rand.NewPCG(seed, 0))) })

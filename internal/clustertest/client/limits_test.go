@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -86,6 +87,7 @@ func TestMemberRefusesOtherRequestsOfClients(t *testing.T) {
 }
 
 func TestMemberBoundsWaitingRequestsOfClients(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newServiceWith(t, 2, nil, insecure)
 		s.Pause(1)

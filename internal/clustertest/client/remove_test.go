@@ -19,6 +19,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -134,6 +135,7 @@ func TestPartialErrorOfClientNamesSilentMemberAndDeliveryOutlivesClient(t *testi
 }
 
 func TestClientLeavesNoTraceInCluster(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		log := &clustertest.Warnings{Infos: true}
 		s := newServiceWith(t, 2, nil, func(o *peercache.NodeOptions) { o.Secret, o.Logger = []byte(secret), slog.New(log) })
@@ -223,6 +225,7 @@ func (c *countedConn) Close() error {
 }
 
 func TestClientKeepsOneConnectionUntilClose(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newService(t, 3, nil)
 		var open, dials atomic.Int64

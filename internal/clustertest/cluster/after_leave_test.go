@@ -20,6 +20,7 @@ import (
 )
 
 func TestNodeStillUsesClusterAfterLeave(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 3)
 		o := &clustertest.Origin{}
@@ -89,6 +90,7 @@ func TestNonMemberOfRegistryDoesNotAskItself(t *testing.T) {
 }
 
 func TestNonMemberReachesMembersThatJoinedLater(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
 		var row atomic.Int64
@@ -256,6 +258,7 @@ func TestNothingRemovedIsServedIfAllLeave(t *testing.T) {
 }
 
 func TestNothingRemovedIsServedAfterRandomLeaves(t *testing.T) {
+	testtier.Slow(t)
 	for seed := range testtier.FullOr(uint64(200), 6) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
@@ -447,6 +450,7 @@ func TestLeaveBehindFenceServesNothingOld(t *testing.T) {
 
 // A registry may drop a process from its list long before the process ends.
 func TestNodeThatOthersDroppedServesNothingRemoved(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		b := clustertest.NewBareNodes(t, 3)
 		b.SetPeers()

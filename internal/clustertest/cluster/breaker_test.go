@@ -18,6 +18,7 @@ import (
 )
 
 func TestBreakerOpensAfterOneRefusalOrThreeTimeouts(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		fail  func(*cachetest.Cluster)
 		asked int64
@@ -53,6 +54,7 @@ func TestBreakerOpensAfterOneRefusalOrThreeTimeouts(t *testing.T) {
 // A peer that is short of CPU may be silent for a moment. If that opened the breaker, all its keys would
 // be loaded by the next owners.
 func TestShortSilenceCostsOnlyRequestsUnderWay(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const callers = 16
 		cluster := clustertest.NewCluster(t, 4)
@@ -173,6 +175,7 @@ func TestBreakerClosesWhenPeerReturns(t *testing.T) {
 
 // For 10 s a peer accepts requests and does not answer.
 func TestPausedPeerDelaysFewGets(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 5 * time.Millisecond}

@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // cachesWithCallback returns a cache for each node. Its OnInvalidate calls callback with the index of the node.
@@ -24,6 +25,7 @@ func cachesWithCallback(c *cachetest.Cluster, load peercache.Loader[string], cal
 }
 
 func TestOnInvalidateMayReadTheKeysThatItIsToldOf(t *testing.T) {
+	testtier.Slow(t)
 	writes := map[string]func(context.Context, *peercache.Cache[string], []string) error{
 		"Remove": func(ctx context.Context, c *peercache.Cache[string], keys []string) error {
 			return c.Remove(ctx, keys...)

@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 const closedKeys = 200
@@ -50,6 +51,7 @@ func TestLeaveHandsOffCacheThatWasJustClosed(t *testing.T) {
 }
 
 func TestCloseDuringLeaveLosesNothing(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c, caches, keys, _ := slowPair(t, discovery)
 		time.AfterFunc(time.Second, caches[0].Close)
@@ -83,6 +85,7 @@ func TestClosedCacheShowsNoEntriesWhileTheyWait(t *testing.T) {
 }
 
 func TestInvalidationsReachEntriesOfClosedCache(t *testing.T) {
+	testtier.Slow(t)
 	changes := map[string]func(ctx context.Context, cache *peercache.Cache[string], key string) error{
 		"Remove": func(ctx context.Context, c *peercache.Cache[string], key string) error { return c.Remove(ctx, key) },
 		"RemovePrefix": func(ctx context.Context, c *peercache.Cache[string], key string) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The limits of promise 1: how long a check with the owner takes, and how long a copy that is read all the time outlives the
@@ -36,6 +37,7 @@ func (c countingConn) Write(b []byte) (int, error) {
 }
 
 func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const nodes, keys, seconds = 5, 500, 30
 		var requests atomic.Int64
@@ -69,6 +71,7 @@ func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
 
 // The origin changes at any moment between two checks.
 func TestCopyThatIsReadAllTheTimeEndsWithinThirteenSeconds(t *testing.T) {
+	testtier.Slow(t)
 	for after := time.Duration(0); after < 12*time.Second; after += 1900 * time.Millisecond {
 		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			o := &versionedOrigin{ttl: time.Hour}
@@ -95,6 +98,7 @@ func TestCopyThatIsReadAllTheTimeEndsWithinThirteenSeconds(t *testing.T) {
 
 // The keys are long, so that few of them are many bytes for the process to collect.
 func TestLargeSetOfHotCopiesIsNotFetchedAgain(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const keys, seconds = 24_000, 4
 		cache := cachetest.Caches(clustertest.NewCluster(t, 2), "c", func(context.Context, string) (string, time.Duration, error) {
@@ -149,6 +153,7 @@ func TestCopyThatAwaitsItsCheckEndsWithinTenSecondsOfDisturbance(t *testing.T) {
 
 // The next owner has no entry yet. If it were asked, it would refute the copy that is about to restore that entry.
 func TestCopyThatAwaitsItsCheckIsRescued(t *testing.T) {
+	testtier.Slow(t)
 	for before := time.Duration(0); before < 5*time.Second; before += 900 * time.Millisecond {
 		synctest.Test(t, func(t *testing.T) {
 			o := &versionedOrigin{ttl: time.Hour}

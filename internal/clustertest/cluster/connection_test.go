@@ -57,6 +57,7 @@ func TestFastAnswersDoNotWaitForSlowLoad(t *testing.T) {
 }
 
 func TestSmallValuesDoNotWaitForLargeOne(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := cachetest.NewCluster(t, 2) // without jitter: a small value must take exactly one round trip
 		large := strings.Repeat("v", 16<<20)
@@ -99,6 +100,7 @@ func TestSmallValuesDoNotWaitForLargeOne(t *testing.T) {
 }
 
 func TestLargestValueCanBeSet(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: -1})
@@ -203,6 +205,7 @@ func TestIdleConnectionClosesAndReopens(t *testing.T) {
 
 // A request that begins and ends between two checks of the connection counts as use.
 func TestConnectionInUseStaysOpen(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", (&clustertest.Origin{}).Load, &peercache.Options{CopyTTL: -1})

@@ -51,6 +51,7 @@ func withOldCopy(t *testing.T, loading clustertest.Loading, nodes int, o *versio
 }
 
 func TestCopyLastsWhileAllIsWell(t *testing.T) {
+	testtier.Slow(t)
 	for _, every := range []time.Duration{100 * time.Millisecond, 15 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			o := &versionedOrigin{ttl: 5 * time.Minute}
@@ -92,6 +93,7 @@ func TestCopyTTLThatIsSetIsHardLimit(t *testing.T) {
 
 // Each of these changes the ring. calm_test.go has the disturbance that does not.
 func TestCopiesEndWithinTenSecondsOfDisturbance(t *testing.T) {
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		nodes   int
 		disturb func(*cachetest.Cluster)
@@ -149,6 +151,7 @@ func (c losingConn) Write(b []byte) (int, error) {
 // Gossip goes on in this test, so the ring does not change. The process has had no invalidation for minutes, and no peer's sync
 // reaches it. So it has to keep syncing by itself, for the sake of its copy.
 func TestProcessThatNoInvalidationReachesServesOldCopyForTenSecondsAtMost(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}
 		var blocked atomic.Pointer[string]
@@ -214,6 +217,7 @@ func TestRefutedCopyIsNotRescued(t *testing.T) {
 
 // What this process cannot deliver says nothing about the invalidations that reach it.
 func TestCopiesLastWhileRemoveWaitsForFormerMember(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		cluster, caches, _ := withOldCopy(t, clustertest.ByLoader, 4, &versionedOrigin{ttl: time.Hour}, nil)
 		cluster.Partition([]int{3})
@@ -232,6 +236,7 @@ func TestCopiesLastWhileRemoveWaitsForFormerMember(t *testing.T) {
 }
 
 func TestOwnerKeepsEntryThatIsHotOnlyInCopies(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}
 		cluster, caches, key := withOldCopy(t, clustertest.ByLoader, 3, o, &peercache.Options{MaxBytes: 300 << 10})
@@ -269,6 +274,7 @@ func TestKeyThatIsHotOnlyInCopiesIsRefreshedAhead(t *testing.T) {
 }
 
 func TestCopiesUseFreeRoomOnly(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}
 		cache := cachetest.Caches(clustertest.NewCluster(t, 4), "c", o.load, &peercache.Options{MaxBytes: 1 << 20})[0]
@@ -291,6 +297,7 @@ func TestCopiesUseFreeRoomOnly(t *testing.T) {
 }
 
 func TestHottestCopiesStayInFullCacheWithReplicas(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}
 		caches := cachetest.Caches(clustertest.NewCluster(t, 3), "c", o.load, &peercache.Options{MaxBytes: 2 << 20, Replicas: 1})

@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The TTL begins when the load ends, however long that has taken, and whichever process has run it.
@@ -123,6 +124,7 @@ func TestUnstoredValueIsNotStoredByPeers(t *testing.T) {
 }
 
 func TestFallbackLoadIsStoredAsCopy(t *testing.T) {
+	testtier.Slow(t)
 	for _, c := range []struct {
 		name    string
 		copyTTL time.Duration
@@ -195,6 +197,7 @@ func joinedByFive(t *testing.T) (*cachetest.Cluster, []*peercache.Cache[string],
 }
 
 func TestEntryOfFormerOwnerBecomesCopy(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, caches, keys := joinedByFive(t)
 		time.Sleep(2 * time.Minute) // the ring in which node 0 was alone no longer counts
@@ -218,6 +221,7 @@ func TestEntryOfFormerOwnerBecomesCopy(t *testing.T) {
 }
 
 func TestEntryReadInGraceWindowBecomesCopyLater(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, caches, keys := joinedByFive(t)
 		for _, key := range keys {

@@ -65,6 +65,7 @@ func wantVersion(t *testing.T, cache clustertest.Getter[int64], keys []string, w
 
 // The process reads all the time. In a large cluster, its gossip needs most of a minute to drop all peers.
 func TestCutOffProcessServesNoRemovedValueFor15Seconds(t *testing.T) {
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		nodes int
 		opts  peercache.Options
@@ -112,6 +113,7 @@ func TestCutOffProcessServesNoRemovedValueFor15Seconds(t *testing.T) {
 }
 
 func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		nodes int
 		lose  func(*testing.T, *cachetest.Cluster)
@@ -146,6 +148,7 @@ func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
 }
 
 func TestProofThatComesLaterEndsCutOff(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c, _, _, _ := cutOffCluster(t, clustertest.ByLoader, discovery, 3, peercache.Options{})
 		c.Partition([]int{0})
@@ -164,6 +167,7 @@ func TestProofThatComesLaterEndsCutOff(t *testing.T) {
 
 // The process may be the only one that is left, with an origin that does not stand the additional loads.
 func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		opts   peercache.Options
 		answer func(ctx context.Context) error

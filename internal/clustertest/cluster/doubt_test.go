@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // errNoRoute is the error of an origin that the process does not reach.
@@ -33,6 +34,7 @@ func missRemove(t *testing.T, d clustertest.Discovery, c *cachetest.Cluster, wri
 }
 
 func TestValuesOfCutOffStayInDoubtBesideNewcomer(t *testing.T) {
+	testtier.Slow(t)
 	for _, tt := range []struct {
 		loading      clustertest.Loading
 		isOriginDown bool // then a caller of GetOrLoad gets the error, and no value in doubt
@@ -120,6 +122,7 @@ func TestCutOffProcessDoubtsRememberedError(t *testing.T) {
 
 // The origin fails in the same moment as the network, and callers go on reading before the process has noticed anything.
 func TestCutOffProcessServesCopiesUnlessCopyTTLIsSet(t *testing.T) {
+	testtier.Slow(t)
 	for name, opts := range map[string]peercache.Options{
 		"defaults": {}, "ErrorTTL": {ErrorTTL: time.Second}, "CopyTTL": {CopyTTL: 30 * time.Second},
 	} {
@@ -198,6 +201,7 @@ func TestWriteOfCutOffProcessIsPartial(t *testing.T) {
 }
 
 func TestLastSurvivorRemovesWithoutErrorAfterTenMinutes(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, caches, _, keys := cutOffCluster(t, clustertest.ByLoader, clustertest.Gossip, 3, peercache.Options{})
 		c.Partition([]int{0})

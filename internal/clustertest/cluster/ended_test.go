@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A removal is one call of Remove. Its times count from the start of removeSteadily.
@@ -81,6 +82,7 @@ func newFirewall(t *testing.T) *firewall {
 const idleTime = 2 * time.Minute
 
 func TestRemoveDoesNotWaitForKilledProcess(t *testing.T) {
+	testtier.Slow(t)
 	for name, writers := range map[string]int{"one writer": 1, "all write": 5} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -147,6 +149,7 @@ func TestWaitForSilentMemberEndsWhenItIsDropped(t *testing.T) {
 
 // The process is alive and serves its own callers, although one of its ports refuses connections.
 func TestOneClosedPortProvesNoEnd(t *testing.T) {
+	testtier.Slow(t)
 	for name, closePort := range map[string]func(*testing.T, *firewall, *clustertest.RealNode) (reopen func()){
 		"its sidecar restarts": func(_ *testing.T, f *firewall, node *clustertest.RealNode) func() {
 			f.blocked.Store(hostOf(node), syscall.ECONNREFUSED)
@@ -207,6 +210,7 @@ func TestRefusedConnectionProvesNoEndWithoutGossip(t *testing.T) {
 
 // A network policy rejects the writer's connections. Either the writer's pings get through, or only those of another member.
 func TestProcessThatAnswersPingsHasNotEnded(t *testing.T) {
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		nodes        int
 		losesPackets bool

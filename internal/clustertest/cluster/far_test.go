@@ -10,6 +10,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A new connection takes three round trips. All of them together may take longer than a peer may be
@@ -36,6 +37,7 @@ func TestFarPeerAcknowledgesAgainAfterPause(t *testing.T) {
 
 // A round trip to one of the nodes takes 200 ms.
 func TestFarNodeSharesItsKeys(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 3)
 		c.Delay(2, 100*time.Millisecond)

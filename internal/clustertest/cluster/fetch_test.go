@@ -252,6 +252,7 @@ func TestOwnerThatDiesWhileLoadingIsReplacedAtOnce(t *testing.T) {
 // Each node sees the other as the owner of nearly all keys, because they know different
 // weights.
 func TestDisagreeingRingsDoNotDeadlock(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		nodes, caches, o := disagreeing(t)
 		ownedByOther := 0

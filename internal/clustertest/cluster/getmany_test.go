@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestGetManySendsOneRequestToEachOwner(t *testing.T) {
@@ -193,6 +194,7 @@ func TestSlowKeyDoesNotDelayNextRequestOfGetMany(t *testing.T) {
 }
 
 func TestWaitingGetManyHoldsFewGoroutines(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		release := make(chan struct{})

@@ -9,11 +9,13 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The entries of the old process fit only when the two that stay have handed off a quarter of theirs. That takes longer
 // than the leave, because the new process is further away.
 func TestFullCachesSurviveRolloutWithSlowNewProcess(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const nodes, each = 3, 720 // 90 % of 800: with so few keys, the shares of the nodes differ by some percent
 		c := discovery.NewCluster(t, nodes)

@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
@@ -68,6 +69,7 @@ func slowPair(t *testing.T, discovery clustertest.Discovery) (c *cachetest.Clust
 }
 
 func TestLeaveUsesItsTimeForHottestEntries(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c, caches, keys, hot := slowPair(t, discovery)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -194,6 +196,7 @@ func TestRefusalEndsHandoffAndIsCounted(t *testing.T) {
 }
 
 func TestFullReceiverKeepsHotEntriesOfBoth(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 2)
 		caches := cachetest.Caches(c, "c", loaderOf(400), &peercache.Options{MaxBytes: 1 << 20}) // room for 2,040
@@ -218,6 +221,7 @@ func TestFullReceiverKeepsHotEntriesOfBoth(t *testing.T) {
 
 // The lists of SetPeers still have all of them, so that only their refusals tell.
 func TestLeavesWithoutGossipFindWhoStays(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		b := clustertest.NewBareNodes(t, 5)
 		b.SetPeers()

@@ -75,6 +75,7 @@ func TestRolloutOfFullCachesLosesLittle(t *testing.T) {
 // No ring changes. A process that was killed has its entries back from the replicas, one that has left from the next
 // owners.
 func TestRestartWithoutGossipIsRefilled(t *testing.T) {
+	testtier.Slow(t)
 	for replicas, leaves := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			b := clustertest.NewBareNodes(t, 3)
@@ -198,6 +199,7 @@ func TestMovedEntryExpiresNoLater(t *testing.T) {
 
 // The first node has strings, and the others have numbers.
 func TestGuestsMoveAndEndWithTheirUsers(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 1)
 		o := &clustertest.Origin{}

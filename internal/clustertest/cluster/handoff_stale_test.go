@@ -12,6 +12,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // An outage is an origin whose values live for a minute. While it is down, a load fails after a second.
@@ -51,6 +52,7 @@ func wantServed(t *testing.T, cache *peercache.Cache[int32], keys []string, want
 }
 
 func TestStaleValuesSurviveRolloutAndLiveNoLonger(t *testing.T) {
+	testtier.Slow(t)
 	for replicas := range 2 {
 		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			const staleFor = 2 * time.Minute

@@ -50,6 +50,7 @@ func reload[C clustertest.Getter[string]](t *testing.T, caches []C, o *clusterte
 }
 
 func TestLeaveCausesNoLoads(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
@@ -98,6 +99,7 @@ func TestHandedOffEntriesKeepTheirHeat(t *testing.T) {
 
 // A peer that is dead, and does not answer, delays a leave by a few seconds.
 func TestLeaveBesideDeadNodeCausesNoLoads(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
@@ -170,6 +172,7 @@ func TestAllLeaveWithinASecond(t *testing.T) {
 
 // A node may hear too late that another one leaves, and hand off entries to it.
 func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
@@ -233,6 +236,7 @@ func TestOldRemoveStopsNoHandoff(t *testing.T) {
 // A new process keeps only a part of thousands of earlier ones apart. It must still be able to say that
 // it has applied their invalidations.
 func TestThousandsOfRestartsStopNoHandoff(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		b := clustertest.NewBareNodes(t, 2)
 		o := &clustertest.Origin{}
@@ -285,6 +289,7 @@ func removeAs(t *testing.T, b *clustertest.BareNodes, boot uint64) {
 }
 
 func TestJoinCausesNoLoads(t *testing.T) {
+	testtier.Slow(t)
 	for name, wait := range map[string]time.Duration{"at once": 0, "when entries have followed": 2 * time.Minute} {
 		t.Run(name, func(t *testing.T) {
 			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
@@ -344,6 +349,7 @@ func TestManyJoinsInARowCauseNoLoads(t *testing.T) {
 }
 
 func TestRollingRestartCausesNoLoads(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}
@@ -366,6 +372,7 @@ func TestRollingRestartCausesNoLoads(t *testing.T) {
 
 // The node leaves before its entries have moved to the owners of the last ring.
 func TestLeaveRightAfterJoinCausesNoLoads(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}
@@ -388,6 +395,7 @@ func TestLeaveRightAfterJoinCausesNoLoads(t *testing.T) {
 // If SetPeers tells the nodes their peers, the others see a leaving node as an owner until
 // the next SetPeers.
 func TestLeaveHandsOffEntriesWithoutGossip(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewBareNodes(t, 3)
 		c.SetPeers()
@@ -504,6 +512,7 @@ func TestNewOwnerAsksPreviousOwnersAtOnce(t *testing.T) {
 }
 
 func TestHandoffRestoresNoRemovedEntry(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
@@ -531,6 +540,7 @@ func TestHandoffRestoresNoRemovedEntry(t *testing.T) {
 }
 
 func TestCodecThatExitsGoroutineDelaysNoLeave(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 1)
 		load := func(context.Context, string) (int, time.Duration, error) { return 1, 0, nil }
@@ -564,6 +574,7 @@ func TestCodecThatExitsGoroutineDelaysNoLeave(t *testing.T) {
 
 // The leaving node has a cache that the others lack, as in a deploy that removes one.
 func TestUnknownCacheStopsNoHandoff(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 3)
 		o := &clustertest.Origin{}

@@ -123,6 +123,7 @@ func (c meteredConn) Write(b []byte) (int, error) {
 // a restart, each pair of processes exchanges 16 bytes for it once. The warm-up of two minutes lasts beyond that, because here all
 // restarts come within seconds.
 func TestCostsDoNotGrowWithRestarts(t *testing.T) {
+	testtier.Slow(t)
 	for name, post := range map[string]bool{"connections": false, "POST": true} {
 		t.Run(name, func(t *testing.T) {
 			clustertest.InBubble(t, func(t *testing.T) {
@@ -159,6 +160,7 @@ func TestCostsDoNotGrowWithRestarts(t *testing.T) {
 
 // These writes push invalidations out of the tombstones early, and so raise the horizon.
 func TestBytesOfWritesDoNotGrowWithSquareOfCluster(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		const nodes = 20
 		c := newMeteredCluster(t, nodes, false, peercache.Options{})

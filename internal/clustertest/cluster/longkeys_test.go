@@ -43,6 +43,7 @@ func wantLoadsOfKeys[C clustertest.Getter[string]](t *testing.T, o *clustertest.
 }
 
 func TestLongKeysAreLoadedOnceAndInvalidatedExactly(t *testing.T) {
+	testtier.Slow(t)
 	for _, size := range []int{1030, 16 << 10} {
 		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			var mu sync.Mutex
@@ -91,6 +92,7 @@ func TestLongKeysAreLoadedOnceAndInvalidatedExactly(t *testing.T) {
 
 // The keys are more bytes than a frame may have, in the full tier even those of one owner.
 func TestCallsWithManyLongKeysAreSplit(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, keys := clustertest.NewCluster(t, 2), longKeys(testtier.FullOr(5000, 400), 16<<10)
 		var calls atomic.Int32
@@ -132,6 +134,7 @@ func TestLongKeysFollowTheRing(t *testing.T) {
 }
 
 func TestPartitionedNodeCatchesUpOnLongKeys(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, o, keys := clustertest.NewCluster(t, 4), new(clustertest.Origin), longKeys(300, 16<<10)
 		caches := cachetest.Caches(c, "c", o.Load, &peercache.Options{CopyTTL: time.Hour})

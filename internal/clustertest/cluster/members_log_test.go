@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A loggingT keeps what a cluster logs.
@@ -39,6 +40,7 @@ func (l *loggingT) take(node int) (lines []string) {
 }
 
 func TestNodeLogsMembersThatComeAndGo(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		verbose := flag.Lookup("test.v").Value // clusters log only if it is set
 		before := verbose.String()

@@ -15,6 +15,7 @@ import (
 )
 
 func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
+	testtier.Slow(t)
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
 			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
@@ -42,6 +43,7 @@ func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
 // Without replicas, copies in other processes take the place of the entries, also when they are too old to be
 // served.
 func TestDeathCausesNoLoadsOfCopiedKeys(t *testing.T) {
+	testtier.Slow(t)
 	t.Run("requests notice it", func(t *testing.T) { testDeathOfCopiedKeys(t, true) })
 	t.Run("gossip notices it", func(t *testing.T) { testDeathOfCopiedKeys(t, false) })
 }
@@ -159,6 +161,7 @@ func unheldKeys(t *testing.T, c *cachetest.Cluster, caches []*clustertest.Cache[
 }
 
 func TestReplicaAnswersWhileOwnerHangs(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		o := &clustertest.Origin{}
 		c, caches := replicated(t, loading, o)
@@ -183,6 +186,7 @@ func TestReplicaAnswersWhileOwnerHangs(t *testing.T) {
 
 // The replica's answer has reached the caller long before the owner is given up.
 func TestHedgedFetchDoesNotFailOver(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
 		c, caches := replicated(t, clustertest.ByLoader, o)
@@ -199,6 +203,7 @@ func TestHedgedFetchDoesNotFailOver(t *testing.T) {
 }
 
 func TestHedgedRequestCausesNoLoad(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
 		c, caches := replicated(t, clustertest.ByLoader, o)
@@ -215,6 +220,7 @@ func TestHedgedRequestCausesNoLoad(t *testing.T) {
 }
 
 func TestAtMostOneFetchInTwentyIsHedged(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
 		c, caches := replicated(t, clustertest.ByLoader, o)
@@ -233,6 +239,7 @@ func TestAtMostOneFetchInTwentyIsHedged(t *testing.T) {
 
 // A hedged request is for a fetch that takes longer than usual in its cluster.
 func TestUniformlySlowClusterIsNotHedged(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &clustertest.Origin{}
 		c, caches := replicated(t, clustertest.ByLoader, o)

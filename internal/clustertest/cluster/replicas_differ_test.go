@@ -8,6 +8,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // sumOf adds up a figure of the caches.
@@ -34,6 +35,7 @@ func cachesWithCanary(c *cachetest.Cluster, o *clustertest.Origin) (caches []*pe
 }
 
 func TestCacheIsReplicatedOnceWhileReplicasOfAnotherDiffer(t *testing.T) {
+	testtier.Slow(t)
 	for _, n := range []int{30, 300} { // fewer and more than the pages: a sweep begins with the smaller cache
 		synctest.Test(t, func(t *testing.T) {
 			c := clustertest.NewCluster(t, 3)

@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The interleaving:
@@ -20,6 +21,7 @@ import (
 //  3. No process that the replica can reach has the Set, so the replica skips it.
 //  4. The network heals. The replica must still ask for the Set, and must not hand its old value to the others.
 func TestSkippedInvalidationIsAppliedAfterPartition(t *testing.T) {
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		nodes, companions int  // the companions are cut off together with the replica
 		replaced          bool // the processes that have applied the Set are replaced, so that no log has it
@@ -89,6 +91,7 @@ func TestSkippedInvalidationIsAppliedAfterPartition(t *testing.T) {
 
 // The writer dies with an invalidation that has reached no other process. All skip it, also those that start later.
 func TestInvalidationThatNoProcessHasCostsNoEntries(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const writer, owner = 0, 1
 		c, origin := cachetest.NewCluster(t, 4), new(clustertest.Origin)

@@ -11,11 +11,13 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A network policy rejects all connections of the writer, so that it cannot ask other members to ping either. Three of its
 // packets in a row are lost now and then.
 func TestLostPingsProveNoEnd(t *testing.T) {
+	testtier.Slow(t)
 	for _, size := range []int{2, 4} {
 		t.Run(fmt.Sprint(size, " processes"), func(t *testing.T) {
 			clustertest.InBubble(t, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // An idleSocket receives no packets.
@@ -167,6 +168,7 @@ func (c countingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func TestNodesShareOverTransportWithoutUpgrade(t *testing.T) {
+	testtier.Slow(t)
 	for name, wrap := range map[string]func(http.RoundTripper) http.RoundTripper{
 		"HTTP/2":       func(r http.RoundTripper) http.RoundTripper { return r },
 		"wrapped body": func(r http.RoundTripper) http.RoundTripper { return countingTransport{r} },

@@ -17,6 +17,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Middleware may wrap the ResponseWriter in one that cannot flush, as http.TimeoutHandler
@@ -83,6 +84,7 @@ func (h hosts) network() *peercache.Network {
 // A net.Pipe has no buffer. If the goroutines that read its two ends both write, they wait for each other
 // until the peer counts as silent.
 func TestConnectionWithoutBufferDoesNotStall(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		h, o := make(hosts), &clustertest.Origin{}
 		var nodes []*peercache.Node
@@ -145,6 +147,7 @@ func (h hosts) proxy(t *testing.T, to string, allowed *atomic.Bool, upgrade func
 }
 
 func TestNodesUpgradeOnceProxiesAllowIt(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		proxy func(t *testing.T, h hosts, to string, allowed *atomic.Bool) http.Handler
 	}{

@@ -45,6 +45,7 @@ type roundTripper func(*http.Request) (*http.Response, error)
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 func TestLargeValueOfPeerCausesNoTimeout(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		value := strings.Repeat("v", wire.MaxValue)
 		answer, err := wire.AppendFrame(nil, &wire.Response{Answers: []*wire.Answer{{Value: []byte(value), TtlMs: 1000}}})
@@ -82,6 +83,7 @@ func TestLargeValueOfPeerCausesNoTimeout(t *testing.T) {
 }
 
 func TestTimeToDecodeCausesNoTimeout(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		codec := peercache.Codec{
@@ -200,6 +202,7 @@ func TestGetWaitsForLargeSets(t *testing.T) {
 }
 
 func TestRequestsToPeerAreBounded(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const bound, more = 4096, 100
 		var flying, most atomic.Int64

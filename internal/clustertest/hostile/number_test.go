@@ -152,6 +152,7 @@ func (n *numberTrial) send(bad badNumber, key string, boots map[string]uint64) {
 }
 
 func TestNumberThatDoesNotExistIsForgotten(t *testing.T) {
+	testtier.Slow(t)
 	var all []badNumber
 	for kind := range numberedRequests(0, 0, "") {
 		for _, whose := range []string{"member", "dead process", "no process"} {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -145,6 +146,7 @@ func upgradedPeer(talk func(r *rawConn)) http.HandlerFunc {
 }
 
 func TestGetSurvivesAnyMessageOfPeer(t *testing.T) {
+	testtier.Slow(t)
 	reply := func(m *wire.Response) func(*rawConn) {
 		return func(r *rawConn) {
 			for {
@@ -230,6 +232,7 @@ func TestAnswersToUnknownRequestsAreIgnored(t *testing.T) {
 // SetPeers may still name a peer whose address a stranger has by now. The stranger acknowledges a Remove,
 // and names thousands of hosts that it should also go to.
 func TestPeerNamesLimitedOthers(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		const named = 5000
 		var members []string

@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestBurstBesideSteadyTrafficIsNotRefused(t *testing.T) {
@@ -66,6 +67,7 @@ func TestSlightOverloadOfSlowOriginServesMostOfItsCapacity(t *testing.T) {
 // The rows of a page have no more time than the page's first caller. That must not cost a later caller its values, whichever keys
 // of the batch it wants.
 func TestBatchLoaderServesCallerThatJoinsHastyOne(t *testing.T) {
+	testtier.Slow(t)
 	for _, nodes := range []int{1, 3} {
 		for _, wantsAll := range []bool{true, false} {
 			t.Run(fmt.Sprintf("nodes=%d,wantsAll=%t", nodes, wantsAll), func(t *testing.T) {

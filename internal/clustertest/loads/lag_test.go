@@ -125,6 +125,7 @@ func (s *lagSetup) want(key string, version int) {
 }
 
 func TestEachChangeCostsOneMoreLoad(t *testing.T) {
+	testtier.Slow(t)
 	withLag(t, true, func(s *lagSetup) {
 		ctx, c := s.t.Context(), s.caches[0]
 		for version, invalidate := range []func() error{
@@ -191,6 +192,7 @@ func TestGetAfterLagJoinsNoEarlierLoad(t *testing.T) {
 
 // Two loads of the key run, a third waits for them, and the fourth is to end with the third.
 func TestGetAfterLagJoinsNoWaitingLoad(t *testing.T) {
+	testtier.Slow(t)
 	withLag(t, true, func(s *lagSetup) {
 		s.with(func() { s.delay = 3 * time.Second })
 		for range 4 {
@@ -244,6 +246,7 @@ func TestPageOfOldUserIsNotKept(t *testing.T) {
 
 // The answer with the old value is still on its way when the lag ends.
 func TestSlowAnswerOutlivesNoLag(t *testing.T) {
+	testtier.Slow(t)
 	withLag(t, false, func(s *lagSetup) {
 		key := clustertest.OwnedBy(s.t, s.cluster, s.caches[0], "k", 1)
 		for version, before := range []time.Duration{70 * time.Millisecond, 120 * time.Millisecond, time.Second} {
@@ -288,6 +291,7 @@ func TestValueFromWithinLagIsNeverStale(t *testing.T) {
 }
 
 func TestNewProcessKnowsWhenLagEnds(t *testing.T) {
+	testtier.Slow(t)
 	withLag(t, false, func(s *lagSetup) {
 		s.write()
 		s.must(s.caches[0].RemovePrefix(s.t.Context(), "k"))
@@ -313,6 +317,7 @@ func TestNewProcessKnowsWhenLagEnds(t *testing.T) {
 }
 
 func TestChangedLetsLoaderReadThePrimary(t *testing.T) {
+	testtier.Slow(t)
 	withLag(t, true, func(s *lagSetup) {
 		s.with(func() { s.primary = true })
 		s.change("k")
@@ -325,6 +330,7 @@ func TestChangedLetsLoaderReadThePrimary(t *testing.T) {
 }
 
 func TestMoreChangesThanFitKeepThePromise(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		if loading == clustertest.ByGetOrLoad {
 			testtier.Full(t)
@@ -345,6 +351,7 @@ func TestMoreChangesThanFitKeepThePromise(t *testing.T) {
 }
 
 func TestBusyPrefixCostsOtherKeysNoLoads(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		s := &lagSetup{laggingDB: new(laggingDB), t: t}
 		s.caches = append(s.caches, clustertest.New(loading, "rows", s.load, &peercache.Options{OriginLag: originLag, NotFoundTTL: time.Hour}))
@@ -362,6 +369,7 @@ func TestBusyPrefixCostsOtherKeysNoLoads(t *testing.T) {
 }
 
 func TestChangeAfterPauseCostsOneMoreLoad(t *testing.T) {
+	testtier.Slow(t)
 	withLag(t, false, func(s *lagSetup) {
 		key := clustertest.OwnedBy(s.t, s.cluster, s.caches[0], "k", 1)
 		s.cluster.Delay(2, 100*time.Millisecond) // the fence is up until this peer has answered

@@ -10,11 +10,13 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The list fits into 1 MiB when it is serialized, but not together with its Go value. To store it evicts other entries, so
 // it has to stay.
 func TestValueWithoutRoomForItsDecodedFormStaysSerialized(t *testing.T) {
+	testtier.Slow(t)
 	const limit = 1 << 20
 	list := slices.Repeat([]float64{0.1}, 600<<10/8)
 	for name, tt := range map[string]struct {

@@ -19,6 +19,7 @@ import (
 
 // The owners load more than MaxBytes at once, and more than a connection takes in one write.
 func TestLargeValuesAreLoadedOnce(t *testing.T) {
+	testtier.Slow(t)
 	type sizes struct {
 		keys, size int
 		maxBytes   int64

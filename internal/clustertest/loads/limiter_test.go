@@ -18,6 +18,7 @@ import (
 )
 
 func TestLimiterBoundsLoadsOfAllItsCaches(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		var all gauge
 		opts := &peercache.Options{Limiter: peercache.NewLimiter(10)}
@@ -46,6 +47,7 @@ func TestMaxLoadsHoldsBesideLimiter(t *testing.T) {
 }
 
 func TestFloodedCacheDoesNotStarveAnother(t *testing.T) {
+	testtier.Slow(t)
 	for _, floodLoad := range []time.Duration{20 * time.Millisecond, 2 * time.Second} {
 		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			if loading == clustertest.ByGetOrLoad && floodLoad > time.Second {
@@ -104,6 +106,7 @@ func TestMaxLoadsHoldsWhileGoroutineOfLoaderGetsKey(t *testing.T) {
 // Each key needs up to two keys of the next level, which is another cache, and gets them on goroutines. Callers ask for keys of all
 // levels at once. So loaders join loads and fetches that are queued, or are running and wait for others in turn, here and at peers.
 func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
+	testtier.Slow(t)
 	const levels, width, limit = 5, 6, 2
 	for seed := range uint64(testtier.FullOr(200, 20)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

@@ -38,6 +38,7 @@ func (o *batchOrigin) load(_ context.Context, keys []string) (map[string]string,
 }
 
 func TestLongGetManyIsOneCallAtItsOwner(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		keys, maxLoads int
 		delay          time.Duration

@@ -18,9 +18,11 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestCacheStaysWithinMaxBytes(t *testing.T) {
+	testtier.Slow(t)
 	const maxBytes = 1 << 20
 	cache := peercache.New("c", func(_ context.Context, key string) (string, time.Duration, error) {
 		return strings.Repeat(key, 1+rand.IntN(200)), time.Minute, nil
@@ -46,6 +48,7 @@ func TestCacheStaysWithinMaxBytes(t *testing.T) {
 }
 
 func TestResizeTakesEffectBeforeItReturns(t *testing.T) {
+	testtier.Slow(t)
 	cache := peercache.New("c", func(_ context.Context, key string) (string, time.Duration, error) {
 		return strings.Repeat(key, 100), time.Minute, nil
 	}, &peercache.Options{MaxBytes: 1 << 20})
@@ -173,6 +176,7 @@ func TestEntriesLoadedTogetherExpireApart(t *testing.T) {
 }
 
 func TestCopiesBeyondTheirShareAreEvictedFirst(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 256 << 10
 		c := clustertest.NewCluster(t, 5)

@@ -80,6 +80,7 @@ func pathOf(id string) string {
 }
 
 func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		nodes   int // 0: a cache without a node
 		loading clustertest.Loading

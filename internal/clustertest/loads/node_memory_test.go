@@ -16,6 +16,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // nodeWithMaxBytes returns a node that has not joined, and so owns all keys.
@@ -58,6 +59,7 @@ func TestNodeRejectsNegativeMaxBytes(t *testing.T) {
 }
 
 func TestCachesStayWithinMaxBytesOfNode(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 256 << 10
 		c := pairWithMaxBytes(t, maxBytes)
@@ -90,6 +92,7 @@ func TestCachesStayWithinMaxBytesOfNode(t *testing.T) {
 }
 
 func TestZeroMaxBytesMeansLimitOfNode(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 80 << 20 // more than the default of a cache
 		node := nodeWithMaxBytes(t, maxBytes)
@@ -160,6 +163,7 @@ func TestLargeValueIsCachedInFullNode(t *testing.T) {
 
 // The caches are of very different sizes, so that equal shares would not hold them.
 func TestHandoffEvictsNothingWhileNodeHasRoom(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := pairWithMaxBytes(t, 4<<20)
 		sizes := []int{3000, 300, 30, 3}
@@ -180,6 +184,7 @@ func TestHandoffEvictsNothingWhileNodeHasRoom(t *testing.T) {
 }
 
 func TestValuesOfOtherTypeCountAgainstMaxBytesOfNode(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 1 << 20
 		c := pairWithMaxBytes(t, maxBytes)

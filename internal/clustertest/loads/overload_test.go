@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // wantAll gets each key on a goroutine of its own, and wants the key as its value.
@@ -77,6 +78,7 @@ func measured(queries *gauge, d time.Duration) peercache.Loader[string] {
 }
 
 func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		maxLoads, gets int
 		load           time.Duration
@@ -144,6 +146,7 @@ func TestLongGetManysWaitForEachOtherWithoutRefusal(t *testing.T) {
 }
 
 func TestGetManyEndsDuringFloodOfGets(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		cache := peercache.New("c", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 4})
 		var flood, many outcomes
@@ -208,6 +211,7 @@ func TestSlowOriginOfOneCacheFailsNoOtherCache(t *testing.T) {
 }
 
 func TestReloadsOfStaleValuesLeaveRoomForMisses(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		cache := peercache.New("c", slowly(20*time.Millisecond), &peercache.Options{MaxLoads: 4, StaleFor: time.Hour})
 		old := numbered("old", 4000)

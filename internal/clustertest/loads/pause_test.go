@@ -19,6 +19,7 @@ import (
 // More keys are removed than a log holds, while nodes do not hear of it. Of the caches, "early" may lose its one
 // invalidation, "late" gets it from the log, and "before" has had it.
 func TestOnlyCacheWithLostInvalidationsIsEmptied(t *testing.T) {
+	testtier.Slow(t)
 	for name, away := range map[string]func(*cachetest.Cluster) (back func()){
 		"pause": func(c *cachetest.Cluster) func() {
 			c.Pause(1)

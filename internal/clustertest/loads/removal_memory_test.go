@@ -14,6 +14,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func liveHeap() int {
@@ -36,6 +37,7 @@ func removeMany(t *testing.T, cache *peercache.Cache[string], keys, length int) 
 }
 
 func TestRemovedKeysTakeBoundedMemoryAndGiveItBack(t *testing.T) {
+	testtier.Slow(t)
 	const logBytes, bound = 8 << 20, 32 << 20
 	for name, tt := range map[string]struct {
 		caches, keys, length int

@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Rules for all entries, all calls and all counters, on the paths that are easily forgotten.
@@ -124,6 +125,7 @@ func clearAll(t *testing.T, _ *cachetest.Cluster, cache *peercache.Cache[string]
 }
 
 func TestExpiredEntryIsNeverCountedAsHit(t *testing.T) {
+	testtier.Slow(t)
 	cache := peercache.New("c", func(_ context.Context, key string) (string, time.Duration, error) { return key, time.Hour, nil }, nil)
 	var done atomic.Bool
 	var reader sync.WaitGroup

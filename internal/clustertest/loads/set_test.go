@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A table is an origin whose rows all have one version.
@@ -38,6 +39,7 @@ func connected(t *testing.T, c *cachetest.Cluster, o *table, opts *peercache.Opt
 }
 
 func TestSetThatHasReturnedUndoesNoLaterChange(t *testing.T) {
+	testtier.Slow(t)
 	type cache = *peercache.Cache[row]
 	changes := map[string]func(context.Context, cache, string) error{
 		"Remove":       func(ctx context.Context, c cache, key string) error { return c.Remove(ctx, key) },
@@ -126,6 +128,7 @@ func TestSetSurvivesEarlierRemoveOfItsProcess(t *testing.T) {
 }
 
 func TestSetsSurviveTheDeathOfTheirOwner(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		replicas    int
 		diesEarlier bool
@@ -163,6 +166,7 @@ func TestSetsSurviveTheDeathOfTheirOwner(t *testing.T) {
 }
 
 func TestSetOfUnusableValueRemovesOldOne(t *testing.T) {
+	testtier.Slow(t)
 	type price struct {
 		Amount float64
 		Text   string

@@ -200,6 +200,7 @@ func TestUnstoredAnswerEndsStaleValue(t *testing.T) {
 }
 
 func TestFormerOwnerDoesNotReloadStaleValue(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		b := clustertest.NewBareNodes(t, 5)
 		var at [5]atomic.Int32

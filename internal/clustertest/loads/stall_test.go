@@ -8,10 +8,12 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Near the capacity a backlog takes long to drain, so the order in which it is served decides who fails.
 func TestStallCostsLittleMoreThanWithSemaphore(t *testing.T) {
+	testtier.Slow(t)
 	const ms = time.Millisecond
 	for _, m := range []mix{
 		{traffic: 0.8, stall: 1000 * ms},

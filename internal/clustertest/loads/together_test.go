@@ -11,9 +11,11 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestKeysOfGetManyStayInOneCall(t *testing.T) {
+	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		nodes int
 		opts  peercache.Options

@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A tagsDB has a version for each key, 0 at first. Its values are maps, whose encodings differ from load to load.
@@ -120,6 +121,7 @@ func sumOf(caches []*peercache.Cache[map[int]int]) (sum peercache.Stats) {
 }
 
 func TestForgottenRemoveIsFoundWithinAMinute(t *testing.T) {
+	testtier.Slow(t)
 	for _, nodes := range []int{0, 3} {
 		synctest.Test(t, func(t *testing.T) {
 			db := new(tagsDB)
@@ -234,6 +236,7 @@ func TestGetBehindVerifyKeepsItsTTL(t *testing.T) {
 }
 
 func TestLateRemoveIsNoMismatch(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		db := new(tagsDB)
 		cluster := discovery.NewCluster(t, 3)
@@ -260,6 +263,7 @@ func TestLateRemoveIsNoMismatch(t *testing.T) {
 
 // The new process has never met the one that calls Remove. It joins a member that has, or reaches none.
 func TestJoinDuringSplitIsNoMismatch(t *testing.T) {
+	testtier.Slow(t)
 	for _, camps := range [][][]int{{{0}}, {{0, 1}}} {
 		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			if len(camps[0]) == 2 && discovery == clustertest.Registry {

@@ -16,6 +16,7 @@ import (
 )
 
 func TestNothingRemovedIsServedWhileNodeJoins(t *testing.T) {
+	testtier.Slow(t)
 	t.Parallel()
 	var row atomic.Int64
 	seed := clustertest.NewJoined(t, clustertest.ValueOf)

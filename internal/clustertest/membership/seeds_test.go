@@ -9,7 +9,6 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
-	"github.com/peercache/peercache/internal/testtier"
 )
 
 // askedKey is the key of a context's value: a chan struct{} that receives when a look-up
@@ -33,7 +32,6 @@ func init() {
 }
 
 func TestSilentNameServerDelaysNoOtherSeed(t *testing.T) {
-	testtier.Slow(t)
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1", "localhost"} {
 		t.Run(host, func(t *testing.T) {

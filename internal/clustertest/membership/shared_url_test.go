@@ -10,11 +10,13 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A restart may hand over the listening socket: for a while two processes accept connections at one
 // URL, and a request of a peer can arrive at either.
 func TestNothingRemovedIsServedWhileTwoNodesShareAURL(t *testing.T) {
+	testtier.Slow(t)
 	for name, leavesFirst := range map[string]bool{
 		"joins before the other leaves":  false,
 		"joins after the other has left": true,

@@ -18,6 +18,7 @@ const busyPace = 48 * time.Millisecond
 
 // Each plain run has trials in which the relay delivers most invalidations, and fails to reach some members.
 func TestPromisesHoldInBusyCluster(t *testing.T) {
+	testtier.Slow(t)
 	for _, s := range []scenario{
 		{name: "busy deploys", events: []string{"add", "add", "leave"}, length: 4 * time.Second},
 		{name: "busy with faults", events: []string{"blip", "blip", "stall", "slow", "kill"}, length: 6 * time.Second},

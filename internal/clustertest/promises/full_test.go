@@ -13,10 +13,12 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Each process has room for about 250 values, and they are full of old ones.
 func TestFullCacheKeepsNewestSets(t *testing.T) {
+	testtier.Slow(t)
 	const nodes, room = 3, 250
 	for _, test := range []struct {
 		name     string
@@ -85,6 +87,7 @@ func TestSetsOfCacheWithLoaderMustEarnAdmission(t *testing.T) {
 
 // One-time codes are set, read once and removed. The live ones need a tenth of the node's memory, and no evicted code is ever set again.
 func TestNewSetsSurviveBesideBusyCacheOfTheSameNode(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const total, live = 4000, 200
 		c := cachetest.NewClusterWith(t, 1, func(_ int, opts *peercache.NodeOptions) { opts.MaxBytes = 2 << 20 })

@@ -84,6 +84,7 @@ func TestSetSupersedesRunningLoad(t *testing.T) {
 }
 
 func TestRemoveDuringLoadCausesOneMoreLoad(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c := clustertest.NewCluster(t, 5)
 		var calls atomic.Int32

@@ -5,11 +5,13 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // With a registry, a new process knows its peers up to 0.1 s before they know it. The delay is random, so there are
 // several new processes.
 func TestNewProcessServesNothingRemovedBeforeItsPeersKnowIt(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c, l := discovery.NewCluster(t, 2), new(versionedOrigin)
 		for range 4 {

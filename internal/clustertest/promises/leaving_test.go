@@ -14,12 +14,14 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // These tests are about processes that have not heard of a leave, or of what came after their own.
 
 // The lists still have all nodes, so most keys have several owners that are gone.
 func TestSetPassesOverOwnersThatHaveLeft(t *testing.T) {
+	testtier.Slow(t)
 	for name, wait := range map[string]time.Duration{"draining": time.Second, "left": 3 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -21,6 +21,7 @@ import (
 // and goes. While the origin is up, the process serves no value for longer than 15 seconds and one load after its
 // Remove. While the origin is down, the process serves what it has.
 func TestLongCutOffKeepsItsBoundInRandomSchedules(t *testing.T) {
+	testtier.Slow(t)
 	first := testtier.Seed()
 	for i := range uint64(cmp.Or(*clustertest.Seeds, testtier.FullOr(40, 4))) {
 		seed := first + i
@@ -34,6 +35,7 @@ func TestLongCutOffKeepsItsBoundInRandomSchedules(t *testing.T) {
 // With a registry, the process keeps its list, so a reload first waits for the silent owner. The caller gives up
 // meanwhile, and gets the value in memory. That must not end the reload.
 func TestCutOffProcessReloadsForCallersThatCannotWaitForOwner(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		cutOff{
 			discovery: discovery, nodes: 3, options: peercache.Options{CopyTTL: time.Hour},

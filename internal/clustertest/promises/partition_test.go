@@ -11,9 +11,11 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 5)
 		l := new(versionedOrigin)
@@ -88,6 +90,7 @@ func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
 }
 
 func TestHungPeerDelaysOnlyRemove(t *testing.T) {
+	testtier.Slow(t)
 	for name, hang := range map[string]struct {
 		pause   time.Duration
 		removes int // of keys of each node
@@ -164,6 +167,7 @@ func TestHungPeerDelaysOnlyRemove(t *testing.T) {
 // The node missed invalidations whose tombstones have expired on the others. Peers see it as an
 // owner as soon as it is back.
 func TestLongPartitionedNodeServesNothingOld(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		const away = 3
 		c := discovery.NewCluster(t, 4)
@@ -242,6 +246,7 @@ func awaitSight(t *testing.T, c *cachetest.Cluster, pairs ...[2]int) {
 
 // When the cache is created, its node remembers the Remove, but no longer as a recent one.
 func TestNewCacheGetsNoValueRemovedEarlier(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const away = 2
 		c := discovery.NewCluster(t, 3)

@@ -10,9 +10,11 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestRemovePrefixRemovesGroupEverywhere(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		var o clustertest.Origin
 		c := clustertest.NewCluster(t, 3)

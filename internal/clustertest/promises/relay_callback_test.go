@@ -8,11 +8,13 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A process with an OnInvalidate applies nothing of that cache in a round. The writers have no such function, so they use
 // the relay, and have to learn from its answer that they must tell that process themselves.
 func TestRelayedRemoveReachesOnlyProcessWithOnInvalidate(t *testing.T) {
+	testtier.Slow(t)
 	for name, watcherOf := range map[string]func(*busyCluster) int{
 		"the relay":      func(c *busyCluster) int { return c.relay },
 		"another member": func(c *busyCluster) int { return c.others[0] },

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 var secret = []byte("members serve clients only with a secret")
@@ -76,6 +77,7 @@ func (c *busyCluster) write(length time.Duration, each func(err error, took time
 
 // Without a relay, a call fails for a member that hangs or is cut off, and names only that one.
 func TestFaultOfRelayCausesNoFurtherError(t *testing.T) {
+	testtier.Slow(t)
 	for name, fault := range map[string]struct {
 		begin    func(c *busyCluster)
 		isSilent bool
@@ -109,6 +111,7 @@ func TestFaultOfRelayCausesNoFurtherError(t *testing.T) {
 }
 
 func TestSlowOnInvalidateDelaysNoOtherCacheInBusyCluster(t *testing.T) {
+	testtier.Slow(t)
 	const slow = 500 * time.Millisecond
 	clustertest.InBubble(t, func(t *testing.T) {
 		c := newBusyCluster(t)
@@ -133,6 +136,7 @@ func TestSlowOnInvalidateDelaysNoOtherCacheInBusyCluster(t *testing.T) {
 }
 
 func TestWorkerBehindClientKeepsItsRateInBusyCluster(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		c := newBusyCluster(t)
 		client := c.Dial(&peercache.NodeOptions{Secret: secret})

@@ -22,6 +22,7 @@ import (
 
 // Each plain run has trials in which no fault can explain a miss.
 func TestSetValuesStayInHealthyCluster(t *testing.T) {
+	testtier.Slow(t)
 	for _, s := range []scenario{
 		{name: "steady", events: []string{"close"}, length: 2 * time.Second},
 		{name: "deploys", events: []string{"add", "leave"}, length: 6 * time.Second},

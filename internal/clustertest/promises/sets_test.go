@@ -153,6 +153,7 @@ func flood(goroutines int, pause time.Duration, f func(i int)) (stop func()) {
 
 // Many more Sets arrive than one in each round trip, for longer than a Set may take.
 func TestKeyHasValueThroughoutFloodOfSets(t *testing.T) {
+	testtier.Slow(t)
 	eachLoader(t, func(t *testing.T, load peercache.Loader[string]) {
 		const delay = 10 * time.Millisecond // a round trip takes four times as long
 		c := clustertest.NewCluster(t, testtier.FullOr(20, 4))
@@ -205,6 +206,7 @@ func TestDistantSetEndsBesideCloseWriter(t *testing.T) {
 
 // In a deploy that adds a cache, only some processes have it. Others may have a third version, with another type.
 func TestSetFindsProcessThatGetAsks(t *testing.T) {
+	testtier.Slow(t)
 	for _, test := range []struct{ with, otherType, replicas int }{{1, 0, 0}, {3, 0, 1}, {2, 2, 0}} {
 		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

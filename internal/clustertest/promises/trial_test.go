@@ -20,6 +20,7 @@ import (
 // A seed chooses options, calls and faults. The scheduler and the network make choices of
 // their own, so a seed that has failed may need several runs to fail again.
 func TestPromisesHoldInRandomSchedules(t *testing.T) {
+	testtier.Slow(t)
 	plain := !testtier.IsFull() && *clustertest.Seeds == 0
 	left := cmp.Or(*clustertest.Seeds, testtier.FullOr(100, 6))
 	for seed := testtier.Seed(); left > 0; seed++ {
@@ -38,6 +39,7 @@ func TestPromisesHoldInRandomSchedules(t *testing.T) {
 // The clock of a bubble stands still between two readings. This trial's clock does not, and
 // its entries expire all the time. It checks nothing that a busy machine could break.
 func TestPromisesHoldInRealTime(t *testing.T) {
+	testtier.Slow(t)
 	seed := testtier.Seed()
 	newTrial(t, seed, plan{
 		scenario:  scenario{name: "real time", events: []string{"close"}, length: testtier.FullOr(10*time.Second, time.Second)},

@@ -6,10 +6,12 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The owners keep the values of another type for as long as a process of that type lives, however rarely it asks.
 func TestQuietCanaryKeepsItsValuesUntilItIsGone(t *testing.T) {
+	testtier.Slow(t)
 	for _, end := range []string{"leaves", "is killed"} {
 		t.Run(end, func(t *testing.T) {
 			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {

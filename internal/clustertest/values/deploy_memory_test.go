@@ -8,10 +8,12 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // The values of both versions do not fit into the old process together.
 func TestTypesShareMaxBytes(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const maxBytes = 1 << 20
 		c := discovery.NewCluster(t, 2)
@@ -78,6 +80,7 @@ func TestTypesShareMaxBytes(t *testing.T) {
 
 // A deploy brings a new cache, which the old processes do not have.
 func TestCacheOfFewProcessesLoadsOnce(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 5)
 		o, keys := newOrigin(func() {}), keysOf(100)

@@ -60,6 +60,7 @@ func TestFirstNewProcessAmongTenOld(t *testing.T) {
 // All processes are replaced, one after the other, while all are asked for all keys. Then all are
 // replaced by the old version again.
 func TestRollingDeployLoadsOnceForEachVersion(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		nodes, n := testtier.FullOr(4, 3), testtier.FullOr(200, 100)
 		c := discovery.NewCluster(t, nodes)
@@ -147,6 +148,7 @@ func TestStaleValueIsServedToOtherVersion(t *testing.T) {
 
 // Each value has a replica. One of the processes of the other version dies.
 func TestReplicasHelpBothVersions(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 5)
 		o, keys := newOrigin(func() {}), keysOf(200)

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -72,6 +73,7 @@ func getsHuge[V any](t *testing.T, opts peercache.Options, v V, textOf func(V) s
 }
 
 func TestTooLargeValueIsReturnedAndNotCached(t *testing.T) {
+	testtier.Slow(t)
 	text := func(d document) string { return d.Text }
 	raw := peercache.Codec{
 		Marshal:   func(v any) ([]byte, error) { return []byte(v.(document).Text), nil },
@@ -86,6 +88,7 @@ func TestTooLargeValueIsReturnedAndNotCached(t *testing.T) {
 }
 
 func TestOwnerLoadsTooLargeValueOnceForEachAsker(t *testing.T) {
+	testtier.Slow(t)
 	for _, maxBytes := range []int64{0, -1} {
 		synctest.Test(t, func(t *testing.T) {
 			var o growingOrigin
@@ -130,6 +133,7 @@ func TestCallersOfOneProcessShareLoadOfTooLargeValue(t *testing.T) {
 }
 
 func TestValueThatHasShrunkIsCachedAgain(t *testing.T) {
+	testtier.Slow(t)
 	type cache = *peercache.Cache[string]
 	for name, test := range map[string]struct {
 		change func(ctx context.Context, c cache, key string) error
@@ -162,6 +166,7 @@ func TestValueThatHasShrunkIsCachedAgain(t *testing.T) {
 }
 
 func TestValueThatHasGrownEndsStaleValues(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		var o growingOrigin
 		o.isSmall.Store(true)

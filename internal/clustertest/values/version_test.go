@@ -9,9 +9,11 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 func TestVersionsShareInvalidationsAndNothingElse(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c, ctx := clustertest.NewCluster(t, 4), t.Context()
 		versions, revision := []string{"", "2", "2", "3"}, 0
