@@ -23,7 +23,7 @@ func pagesOfBadRow(t *testing.T, hasLoader bool, opts *peercache.Options, querie
 			return "page", time.Hour, answer(ctx, 10*time.Millisecond, nil)
 		}
 		row, err := rows.GetOrLoad(ctx, "row", queries.returning(50*time.Millisecond, clustertest.ErrDown))
-		return row, time.Hour, err
+		return row, time.Minute, err
 	}
 	var load peercache.Loader[string]
 	if hasLoader {
