@@ -105,7 +105,7 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 	seeds := flags.String("seeds", getenv("SEEDS"), "gossip `addresses` of other processes, separated by commas")
 	flags.StringVar(&c.ops, "ops", cmp.Or(getenv("OPS"), "127.0.0.1:0"), "serve metrics and the status page on `host:port`, which only operators may reach")
 	flags.StringVar(&c.db, "db", cmp.Or(getenv("DB"), filepath.Join(os.TempDir(), "peercache-service.db")), "`file` of the database")
-	cacheMiB := flags.String("cache-mib", cmp.Or(getenv("CACHE_MIB"), "64"), "`mebibytes` for all caches together: half of the memory that the process may use")
+	cacheMiB := flags.String("cache-mib", cmp.Or(getenv("CACHE_MIB"), "64"), "`mebibytes` for all caches together: a third of the process's memory, or half with GOMEMLIMIT")
 	secretFile := flags.String("secret-file", getenv("SECRET_FILE"), "`file` with the secret that all processes share (default $PEERCACHE_SECRET)")
 	if err := flags.Parse(args); err != nil {
 		return c, err

@@ -17,8 +17,8 @@ services:
       SEEDS: users # the name of the service stands for the addresses of all its containers
       OPS: :6060
       DB: /data/users.db
-      CACHE_MIB: 128 # NodeOptions.MaxBytes: half of the limit below
-      GOMEMLIMIT: 230MiB # nine tenths of it
+      CACHE_MIB: 128 # NodeOptions.MaxBytes: half of the limit below, which is safe only with GOMEMLIMIT
+      GOMEMLIMIT: 230MiB # nine tenths of the limit
     ports: ["127.0.0.1:8081-8083:8080", "127.0.0.1:6061-6063:6060"]
     volumes: ["data:/data"]
     deploy: {replicas: 3, resources: {limits: {memory: 256M}}}

@@ -71,7 +71,7 @@ spec:
             - {name: SEEDS, value: users-peers}
             - {name: OPS, value: ":6060"} # kubectl port-forward deploy/users 6060, then /debug/peercache/
             - {name: DB, value: /data/users.db}
-            - {name: CACHE_MIB, value: "128"} # NodeOptions.MaxBytes: half of the limit below
+            - {name: CACHE_MIB, value: "128"} # NodeOptions.MaxBytes: half of the limit below, which is safe only with GOMEMLIMIT
             - {name: GOMEMLIMIT, value: 230MiB} # nine tenths of the limit below
           ports:
             - {name: http, containerPort: 8080}
