@@ -11,7 +11,8 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// A handler tests for the errors of Options.NotFound too, because they do not match ErrNotFound.
+// A handler tests for the errors of Options.NotFound too, because they do not match ErrNotFound. It answers 503
+// for context.DeadlineExceeded as well as for ErrOverloaded: in an overload, a caller's deadline usually comes first.
 func ExampleCache_Get_handler() {
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{NotFound: []error{errNoRow}})
 
@@ -21,7 +22,7 @@ func ExampleCache_Get_handler() {
 		switch {
 		case errors.Is(err, errNoRow), errors.Is(err, peercache.ErrNotFound):
 			http.Error(w, "no such user", http.StatusNotFound)
-		case errors.Is(err, peercache.ErrOverloaded):
+		case errors.Is(err, peercache.ErrOverloaded), errors.Is(err, context.DeadlineExceeded):
 			http.Error(w, "busy, try again", http.StatusServiceUnavailable)
 		case err != nil:
 			http.Error(w, "the user store is not available", http.StatusBadGateway)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"database/sql"
 	"encoding/json"
 	"errors"
@@ -85,7 +86,7 @@ func fail(w http.ResponseWriter, err error) {
 	switch {
 	case errors.Is(err, sql.ErrNoRows): // in whichever process the query ran
 		http.Error(w, "no such user", http.StatusNotFound)
-	case errors.Is(err, peercache.ErrOverloaded):
+	case errors.Is(err, peercache.ErrOverloaded), errors.Is(err, context.DeadlineExceeded):
 		http.Error(w, "busy, try again", http.StatusServiceUnavailable)
 	default:
 		http.Error(w, "the database is not available", http.StatusBadGateway)

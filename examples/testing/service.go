@@ -82,7 +82,7 @@ func (s *service) profile(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case errors.Is(err, peercache.ErrNotFound):
 		http.Error(w, "no such user", http.StatusNotFound)
-	case errors.Is(err, peercache.ErrOverloaded):
+	case errors.Is(err, peercache.ErrOverloaded), errors.Is(err, context.DeadlineExceeded):
 		http.Error(w, "busy, try again", http.StatusServiceUnavailable)
 	case err != nil:
 		http.Error(w, "the user store is not available", http.StatusBadGateway)

@@ -261,6 +261,21 @@ func TestStoreErrorIsNotCached(t *testing.T) {
 	})
 }
 
+func TestRequestThatTimesOutGets503(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := deploy(t, 3)
+		for i, s := range d.service {
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // the store needs a second
+			w := httptest.NewRecorder()
+			s.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "/users/1", nil))
+			cancel()
+			if w.Code != http.StatusServiceUnavailable {
+				t.Errorf("process %d: GET /users/1 = %d %s, want 503", i, w.Code, w.Body)
+			}
+		}
+	})
+}
+
 func TestRenameWithoutNameIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := deploy(t, 1)

@@ -2,6 +2,7 @@ package shop
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -75,7 +76,7 @@ func statusOf(err error) int {
 		return http.StatusBadRequest
 	case errors.Is(err, ErrNoStock):
 		return http.StatusConflict
-	case errors.Is(err, peercache.ErrOverloaded):
+	case errors.Is(err, peercache.ErrOverloaded), errors.Is(err, context.DeadlineExceeded):
 		return http.StatusServiceUnavailable
 	}
 	return http.StatusInternalServerError
