@@ -3,7 +3,6 @@ package peercache_test
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -277,39 +275,6 @@ func ExampleCache_RemovePrefix() {
 	// rendering tenant/7/home
 	// rendering tenant/8/home
 	// rendering tenant/7/home
-}
-
-// An entry that belongs to many groups, which no prefix can express: its key has the generation of each
-// group. To remove a group, remove its generation: the next Get draws a new one, and the old entries are
-// never read again.
-func ExampleCache_Remove_groups() {
-	ctx := context.Background()
-	generations := peercache.New("generations", func(context.Context, string) (string, time.Duration, error) {
-		return rand.Text(), 24 * time.Hour, nil
-	}, &peercache.Options{MaxTTL: 24 * time.Hour, CopyTTL: time.Hour})
-	pages := peercache.New("pages", peercache.TTL(time.Hour, func(_ context.Context, key string) (string, error) {
-		path, _, _ := strings.Cut(key, "@")
-		fmt.Println("rendering", path)
-		return "<html>", nil
-	}), nil)
-	get := func(path string, groups ...string) {
-		of, err := generations.GetMany(ctx, groups)
-		if err != nil {
-			fmt.Println(err)
-		}
-		key := path
-		for _, group := range groups {
-			key += "@" + of[group]
-		}
-		_, _ = pages.Get(ctx, key)
-	}
-	get("/cart", "user 42", "prices")
-	get("/cart", "user 42", "prices")
-	_ = generations.Remove(ctx, "prices")
-	get("/cart", "user 42", "prices")
-	// Output:
-	// rendering /cart
-	// rendering /cart
 }
 
 // An origin that is down gets one request for each key and ErrorTTL.

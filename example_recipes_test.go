@@ -1,0 +1,169 @@
+package peercache_test
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// An Account is a row with two unique keys.
+type Account struct {
+	ID    int64
+	Email string
+	Plan  string
+}
+
+// An accountTable is a database with one account.
+type accountTable struct{ row Account }
+
+func (t *accountTable) AccountByID(_ context.Context, id int64) (Account, error) {
+	fmt.Println("SELECT * … WHERE id =", id)
+	if id != t.row.ID {
+		return Account{}, errNoRow
+	}
+	return t.row, nil
+}
+
+func (t *accountTable) IDByEmail(_ context.Context, email string) (int64, error) {
+	fmt.Println("SELECT id … WHERE email =", email)
+	if email != t.row.Email {
+		return 0, errNoRow
+	}
+	return t.row.ID, nil
+}
+
+// A row with two keys is cached once, under its ID. A second cache maps the other key to that ID. Do not store the row under
+// its second key by a Set inside a load: that can bring back a row that was removed meanwhile.
+func ExampleCache_Get_twoKeys() {
+	ctx := context.Background()
+	db := &accountTable{Account{ID: 7, Email: "ada@example.com", Plan: "free"}}
+	opts := &peercache.Options{NotFound: []error{errNoRow}, NotFoundTTL: time.Minute} // in a cluster, also Node
+
+	accounts := peercache.NewKeyed("accounts", peercache.KeyedTTL(time.Hour, db.AccountByID), opts)
+	ids := peercache.New("account-ids", peercache.TTL(time.Hour, db.IDByEmail), opts)
+
+	accountByEmail := func(ctx context.Context, email string) (Account, error) {
+		id, err := ids.Get(ctx, email)
+		if err != nil {
+			return Account{}, err
+		}
+		return accounts.Get(ctx, id)
+	}
+	fmt.Println(accountByEmail(ctx, "ada@example.com"))
+
+	// One Remove is enough, by whichever key the row is read.
+	db.row.Plan = "pro"
+	if err := accounts.Remove(ctx, 7); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(accountByEmail(ctx, "ada@example.com"))
+
+	// If the address changes, remove the old and the new one too. "Not found" may be cached for the new one.
+	db.row.Email = "countess@example.com"
+	if err := errors.Join(accounts.Remove(ctx, 7), ids.Remove(ctx, "ada@example.com", "countess@example.com")); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(accountByEmail(ctx, "ada@example.com"))
+	// Output:
+	// SELECT id … WHERE email = ada@example.com
+	// SELECT * … WHERE id = 7
+	// {7 ada@example.com free} <nil>
+	// SELECT * … WHERE id = 7
+	// {7 ada@example.com pro} <nil>
+	// SELECT id … WHERE email = ada@example.com
+	// {0  } no row
+}
+
+// Tags, for entries that belong to several groups, which no prefix can express. Each tag has a random generation, and the key of
+// an entry contains the generations of its tags. After a Remove of a tag, the next Get draws a new generation, so the old entries
+// are never read again.
+func ExampleCache_Remove_tags() {
+	ctx := context.Background()
+	var node *peercache.Node // in a cluster, the node of this process
+	render := func(_ context.Context, path string) (string, error) {
+		fmt.Println("rendering", path)
+		return "<html>", nil
+	}
+
+	newGeneration := func(context.Context, string) (string, error) { return rand.Text(), nil }
+	tags := peercache.New("tags", peercache.TTL(24*time.Hour, newGeneration), &peercache.Options{Node: node, MaxTTL: 24 * time.Hour})
+
+	type taggedPath struct{ Path, Generations string }
+	loadPage := func(ctx context.Context, key taggedPath) (string, error) { return render(ctx, key.Path) }
+	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Hour, loadPage), &peercache.Options{Node: node})
+
+	getPage := func(ctx context.Context, path string, pageTags ...string) (string, error) {
+		generations, err := tags.GetMany(ctx, pageTags)
+		if err != nil {
+			return "", err // a key that lacks a generation would outlive the Remove of that tag
+		}
+		key := taggedPath{Path: path}
+		for _, tag := range pageTags {
+			key.Generations += generations[tag]
+		}
+		return pages.Get(ctx, key)
+	}
+
+	visit := func() {
+		_, teaErr := getPage(ctx, "/tea", "product:tea", "brand:acme")
+		_, cakeErr := getPage(ctx, "/cake", "product:cake", "brand:bakery")
+		if err := errors.Join(teaErr, cakeErr); err != nil {
+			log.Fatal(err)
+		}
+	}
+	visit()
+	visit()
+
+	fmt.Println("the brand acme changes")
+	err := tags.Remove(ctx, "brand:acme") // drops every page that has this tag
+	if err != nil {
+		log.Fatal(err)
+	}
+	visit()
+	// Output:
+	// rendering /tea
+	// rendering /cake
+	// the brand acme changes
+	// rendering /tea
+}
+
+// After a 401, a token is removed only if it is still the one that was refused. So a late 401 does not drop its replacement.
+func ExampleCache_Remove_refusedToken() {
+	ctx := context.Background()
+	issued := 0
+	tokens := peercache.New("tokens", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
+		issued++
+		return fmt.Sprint("token ", issued), nil
+	}), nil)
+
+	refused, err := tokens.Get(ctx, "billing")
+	if err != nil {
+		log.Fatal(err)
+	}
+	for range 3 { // three requests have sent that token, and each gets a 401
+		if err := removeRefusedToken(ctx, tokens, "billing", refused); err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(tokens.Get(ctx, "billing"))
+	}
+	// Output:
+	// token 2 <nil>
+	// token 2 <nil>
+	// token 2 <nil>
+}
+
+func removeRefusedToken(ctx context.Context, tokens *peercache.Cache[string], audience, refused string) error {
+	current, err := tokens.Get(ctx, audience)
+	if err != nil {
+		return err
+	}
+	if current != refused {
+		return nil // another request has replaced it already
+	}
+	return tokens.Remove(ctx, audience)
+}
