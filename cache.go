@@ -259,8 +259,9 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 // only if the loader ran in this process. From another process it gets a reconstructed error, wrapped in a
 // [*PeerError] unless it means "not found". Options.Errors says which errors can still be matched then.
 //
-// If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. If too many loads are waiting,
-// the error matches [ErrOverloaded].
+// If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. In an overload, a caller with a
+// deadline therefore usually gets context.DeadlineExceeded. The error matches [ErrOverloaded] if the load has waited for
+// Options.LoadTimeout to begin, or if the queue of loads is full.
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	bytes, decoded, found := c.store.Find(key)
 	if found == store.Hit { // most Gets end here

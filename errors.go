@@ -28,8 +28,11 @@ var (
 	// memory for more requests, and a loader may return it too. [Cache.GetOrLoad] also returns it to a caller that has
 	// waited for Options.LoadTimeout while the functions of other callers kept failing.
 	//
-	// errors.Is finds it in every process. The cache does not retry in another process, because that would put the same
-	// load on the origin.
+	// A caller whose deadline comes first gets context.DeadlineExceeded instead, as most do in an overload. So answer 503
+	// for both errors.
+	//
+	// errors.Is finds ErrOverloaded in every process. The cache does not retry in another process, because that would
+	// put the same load on the origin.
 	ErrOverloaded = engine.ErrOverloaded
 
 	// ErrPartial matches the error of a Set, Remove, RemovePrefix or Clear that some peers have not acknowledged in

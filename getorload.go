@@ -22,14 +22,18 @@ import (
 // a load that overlaps a Remove or Set of the key cannot bring the old value back. load returns its value, TTL and "not found"
 // as a Loader does.
 //
-// Since all callers get one caller's value, load is no check of permissions, and must not read the uncommitted rows of a transaction.
+// Since all callers get one caller's value, load is not a check of permissions, and must not read the uncommitted rows of a transaction.
 // It must read the origin as it is when load is called: an earlier snapshot may be older than a Remove. The cache logs one warning
 // if load takes a transaction from its context.
+//
+// Only key is protected against a concurrent Remove: if load calls Set for a second key, it can bring a removed value back.
+// GetOrLoad is not a lock: two functions of a key can run at once, as after a Remove or during a deploy.
 //
 // # Where the function runs
 //
 // load runs on the goroutine that has called GetOrLoad, at most once, and never after GetOrLoad has returned. So it may use the
-// request, a connection or local variables. It first waits for [Options].MaxLoads and Options.Limiter of this process.
+// request, a connection or local variables. It first waits for [Options].MaxLoads and Options.Limiter of this process. Do not hold
+// a connection during the call if functions take theirs from the same pool: the callers that wait could hold all of them.
 //
 // Its context derives from ctx, also with Options.HideContext. It ends too after Options.LoadTimeout and at [Cache.Close], when the
 // waiting callers get context.DeadlineExceeded or [ErrClosed]. A function that ignores its context holds only its own caller,

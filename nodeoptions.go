@@ -97,9 +97,12 @@ type NodeOptions struct {
 	// node then listens at the URL's port on all addresses.
 	Serve bool
 
-	// MaxBytes limits the memory of all caches of this node together. Set it to half of the memory that the process may
+	// MaxBytes limits the memory of all caches of this node together. Set it to a third of the memory that the process may
 	// use, and leave [Options].MaxBytes at 0. Default 0: the node has no limit, and each cache has its own. NewNode
 	// rejects a negative number.
+	//
+	// A process with full caches takes about 2.5 times MaxBytes, because the garbage collector lets the heap double. To use
+	// half of the memory for the caches, also set GOMEMLIMIT to nine tenths of that memory.
 	//
 	// The limit holds at every moment, and counts what Options.MaxBytes counts. Any cache may use the free memory. When
 	// the limit is reached, memory moves to the cache in which it saves the most loads: a cache whose evicted entries

@@ -37,7 +37,8 @@ type Options struct {
 	// number, the cache stores nothing.
 	//
 	// The limit holds at every moment. It counts keys, values and bookkeeping, and a Go value counts with all the heap
-	// that it keeps alive. If the node has a limit too, the cache stays within both.
+	// that it keeps alive. If the node has a limit too, the cache stays within both. The garbage collector needs room
+	// beyond the limit: NodeOptions.MaxBytes says how much.
 	//
 	// A value that alone is larger than the limit is returned and not cached, and the first one causes a warning in the log.
 	MaxBytes int64
