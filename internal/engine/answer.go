@@ -492,7 +492,7 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 	default:
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil, nil
 	}
-	if g.declinesLoads {
+	if g.declinesLoads && !g.keepsBadKey(key) {
 		return g.decline(key, ""), nil, nil
 	}
 	if isBusy {
@@ -513,6 +513,12 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 	}
 	g.cache.loader.atCall.hurry(load)
 	return a, load, nil
+}
+
+// keepsBadKey reports whether a key is known to be bad, and so is better left to this process's ErrorTTL. Each stand-in would load it
+// anew, and would soon be failing too (TestHotBadKeysBesideFewGoodMissesAddFewLoads).
+func (g getAnswerer) keepsBadKey(key string) bool {
+	return g.cfg.ErrorTTL > 0 && g.cache.loader.failures.isExcused(g.Hash(key))
 }
 
 // decline returns the answer that leaves the load of a key to a stand-in, with the key's stale value if it has one. Now and then it

@@ -140,9 +140,7 @@ func (s *failureStreak) addLocked(hashes iter.Seq[uint64]) {
 		if len(s.keys) < maxKnownKeys && !slices.Contains(s.keys, hash) {
 			s.keys = append(s.keys, hash)
 		}
-		until, isKnown := s.excused[hash]
-		isExcused := isKnown && s.lastFailure < until
-		if !isExcused && !slices.Contains(s.counted, hash) {
+		if !s.isExcusedLocked(hash) && !slices.Contains(s.counted, hash) {
 			s.countLocked(hash)
 			return
 		}
@@ -159,6 +157,18 @@ func (s *failureStreak) countLocked(hash uint64) {
 		s.nextProbe = clock.After(s.since, probeInterval)
 		s.hasEnough.Store(true)
 	}
+}
+
+// isExcused reports whether a key has failed before a recent success.
+func (s *failureStreak) isExcused(hash uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.isExcusedLocked(hash)
+}
+
+func (s *failureStreak) isExcusedLocked(hash uint64) bool {
+	until, isKnown := s.excused[hash]
+	return isKnown && clock.Now() < until
 }
 
 // isFailing reports whether the process declines the loads of its peers, and insists on its own.
