@@ -133,10 +133,10 @@ func requirements(goMod string) (modules []string) {
 }
 
 // checkSleep finds time.Sleep in test files without bubbles. A file has bubbles if it uses
-// synctest, clustertest.EachDiscovery, or a helper with "bubble" in its name. A file without tests may be called from
+// synctest, clustertest.EachDiscovery or EachLoading, or a helper with "bubble" in its name. A file without tests may be called from
 // the bubbles of others, so that one file with bubbles in its directory is enough.
 func checkSleep(sources []source) (findings []string) {
-	bubbles := regexp.MustCompile(`synctest\.Test|[bB]ubble\w*\(|EachDiscovery\(`)
+	bubbles := regexp.MustCompile(`synctest\.Test|[bB]ubble\w*\(|Each(Discovery|Loading\w*)\(`)
 	for _, s := range sources {
 		if !s.isTest() || !strings.Contains(s.text, "time.Sleep") || bubbles.MatchString(s.text) {
 			continue
