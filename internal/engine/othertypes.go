@@ -10,13 +10,17 @@ import (
 )
 
 const (
-	// unableTime is how long a process remembers that a peer has another type or is failing, from its last such answer
+	// unableTime is how long a process remembers that a peer has another type, from its last such answer
 	// on. If the peer is replaced, gossip says so earlier, and SetPeers does not.
 	unableTime = 30 * time.Second
 
 	// noCacheTime is the same for a peer that has no such cache. It may have just started, and be about
 	// to make it.
 	noCacheTime = time.Second
+
+	// failingTime is the same for a peer whose loads keep failing. It may recover at any moment, and until all processes
+	// know that, they choose different stand-ins for a key.
+	failingTime = time.Second
 )
 
 // unablePeers are the peers that cannot load the keys of a cache: they have another type of values in it, no such

@@ -152,7 +152,11 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 	isUnable := a.Status == wire.Status_OTHER_TYPE
 	if isUnable {
 		q.isDeclined = a.Text != "" // a process with another type of values sends none
-		m.unable.add(q.peer, unableTime)
+		if q.isDeclined {
+			m.unable.add(q.peer, failingTime)
+		} else {
+			m.unable.add(q.peer, unableTime)
+		}
 		if a.Value != "" { // a stale value, which the peer cannot replace
 			a.Status = wire.Status_OK
 		}
@@ -216,7 +220,7 @@ func (q *request) unanswered(err error) (routes []route) {
 			r.call.End(&store.Result{Peer: peer, Err: m.cfg.Errors.Peer(peer, r.call.Key(), context.DeadlineExceeded)})
 			continue
 		}
-		m.ownerFailed(&r, err, err == nil && m.isUnable(peer, q.CanLoad))
+		m.ownerFailed(&r, err, err == nil && (q.isDeclined || m.isUnable(peer, q.CanLoad)))
 		routes = append(routes, r)
 	}
 	return routes
