@@ -302,10 +302,14 @@ func TestNewProcessKnowsWhenLagEnds(t *testing.T) {
 		s.cluster.Converge()
 		s.caches = clustertest.Caches(s.loading, s.cluster, "rows", s.load, &s.opts)
 		for _, version := range []int{0, 1} {
+			// The new process has learned of the change by a message, so its lag ends later by the delay of that. If a function
+			// of GetOrLoad runs there meanwhile, its key is rightly loaded once more.
+			s.want("k0", version)
+			time.Sleep(5 * time.Millisecond)
 			s.takeLoads()
 			for range 3 {
 				for i := range 20 {
-					s.want(fmt.Sprint("k", i), version)
+					s.want(fmt.Sprint("k", i+1), version)
 				}
 			}
 			if loads := s.takeLoads(); loads > 20 {
