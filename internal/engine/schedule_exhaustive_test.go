@@ -394,7 +394,7 @@ func raceDetector() bool {
 func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
 	testtier.Slow(t)
 	families := smallFamilies(t)
-	if !testtier.IsFull() || raceDetector() { // the race detector looks within steps, not at their order
+	if !testtier.IsSoak() || raceDetector() { // the race detector looks within steps, not at their order
 		const some = 3 // random ones of each family; an error names the scope
 		random := testtier.Rand()
 		for i, f := range families {
@@ -405,7 +405,7 @@ func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
 		tryAll(t, families, testtier.FullOr(2000, 700))
 		return
 	}
-	if !tryAll(t, families, noLimit) {
+	if !tryAll(t, families, noLimit) { // ten minutes of CPU time
 		t.Error("not all were tried")
 	}
 }
