@@ -171,4 +171,14 @@ func (c *Call) EndWithStale() (ended, wantsReload bool) {
 
 // Forget drops the entry of a key, because the last load of its owner has left none. That is no invalidation: the calls of
 // the key go on, and store their results.
-func (s *Store) Forget(key string) { s.memory.Remove(key) }
+//
+// It keeps a fresh entry of a key that was invalidated lately. That may be the value of the very Set which has left the sender without
+// an entry (TestSetDuringLoadOfStandInIsKept).
+func (s *Store) Forget(key string) {
+	sh := s.shards.of(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if _, isFresh := s.lookFresh(key); !isFresh || len(sh.tombstones.byKey[key].version) == 0 {
+		s.memory.Remove(key)
+	}
+}

@@ -396,6 +396,23 @@ func TestProbeOfStandInDropsNoEntry(t *testing.T) {
 	})
 }
 
+// The Set supersedes the load, which so leaves no entry. The stand-in then tells the owner to drop its stale value.
+func TestSetDuringLoadOfStandInIsKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, keys := withFailingProcess(t, design{processes: 2, keys: 40, ttl: time.Hour, options: peercache.Options{StaleFor: time.Hour, CopyTTL: -1}})
+		standIn := s.processes[1].cache
+		go standIn.Get(t.Context(), keys[0]) //nolint:errcheck // it only starts the load
+		time.Sleep(queryTime / 2)
+		if err := standIn.Set(t.Context(), keys[0], 7, time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if got, err := standIn.Get(t.Context(), keys[0]); got != 7 || err != nil {
+			t.Errorf("Get = %d, %v, want the value of the Set", got, err)
+		}
+	})
+}
+
 func TestRefusalsAfterQuickFailureDoNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		limiter := peercache.NewLimiter(1)
