@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -165,21 +166,33 @@ func TestClientLeavesNoTraceInCluster(t *testing.T) {
 // There are more callers than a member works on at once.
 func TestManyGoroutinesShareClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var removed atomic.Int64
-		s := newService(t, 2, &peercache.Options{OnInvalidate: func(i peercache.Invalidation) { removed.Add(int64(len(i.Keys))) }})
-		client := s.dial(s.urls[0])
 		const callers = 1500
+		s := newService(t, 2, nil)
+		var dropped [2][callers]atomic.Bool // by member and key. They are not counted, because OnInvalidate may be called twice
+		for member := range dropped {
+			cache := peercache.New("d", s.load, &peercache.Options{Node: s.Node(member), OnInvalidate: func(i peercache.Invalidation) {
+				for _, key := range i.Keys {
+					n, _ := strconv.Atoi(key)
+					dropped[member][n].Store(true)
+				}
+			}})
+			defer cache.Close()
+		}
+		client := s.dial(s.urls[0])
 		var calls sync.WaitGroup
 		for i := range callers {
 			calls.Go(func() {
-				if err := client.Remove(t.Context(), "c", fmt.Sprint("k", i)); err != nil {
+				if err := client.Remove(t.Context(), "d", strconv.Itoa(i)); err != nil {
 					t.Error(err)
+				}
+				if !dropped[0][i].Load() || !dropped[1][i].Load() {
+					t.Errorf("Remove of key %d has returned before both members have dropped it", i)
 				}
 			})
 		}
 		calls.Wait()
-		if got := removed.Load(); got != 2*callers {
-			t.Errorf("the two members have dropped %d keys, want %d", got, 2*callers)
+		if got := clustertest.Invalidators(s.Node(1))[clustertest.MemberOf(s.Node(0)).Boot]; got != callers {
+			t.Errorf("the member has made %d invalidations, want one for each of the %d calls", got, callers)
 		}
 	})
 }
