@@ -90,10 +90,6 @@ func TestOriginLagOutlastsLaggingStandby(t *testing.T) {
 		plain := newReplicaCache(w.name+".plain", members, 0, nil)
 		lagged := newReplicaCache(w.name+".lagged", members, originLag, nil)
 		routed := newReplicaCache(w.name+".routed", members, originLag, primary)
-		var tables []Table
-		for _, c := range []*replicaCache{plain, lagged, routed} {
-			tables = append(tables, Table{Name: "users", Cache: c, Keys: byID})
-		}
 		await := func(key string) {
 			t.Helper()
 			eventually(t, "all nodes have removed "+key, func() bool {
@@ -106,7 +102,10 @@ func TestOriginLagOutlastsLaggingStandby(t *testing.T) {
 				t.Fatalf("%s, the nodes serve %q from %s, want %q", when, got, c.nodes[0].Name(), want)
 			}
 		}
-		start(t, w.new(db.config(), tables, testLog(t)))
+		// Each cache has a Follower of its own. One for all would remove a key twice, and the lag would count from the second time.
+		for _, c := range []*replicaCache{plain, lagged, routed} {
+			start(t, w.new(db.config(), []Table{{Name: "users", Cache: c, Keys: byID}}, testLog(t)))
+		}
 		await(everything)
 		<-time.After(originLag) // so that the Clear protects no load below
 
