@@ -172,7 +172,8 @@ func TestKeyedIsEmptiedResizedAndClosed(t *testing.T) {
 	if err := docs.Clear(ctx); err != nil || docs.Stats().Entries != 0 {
 		t.Errorf("Clear = %v and leaves %d entries", err, docs.Stats().Entries)
 	}
-	if docs.Resize(12345); docs.Stats().MaxBytes != 12345 {
+	docs.Resize(12345)
+	if docs.Stats().MaxBytes != 12345 {
 		t.Errorf("MaxBytes = %d after Resize(12345)", docs.Stats().MaxBytes)
 	}
 	docs.Close()
@@ -253,7 +254,8 @@ func (l level) MarshalText() ([]byte, error) {
 }
 
 func (l *level) UnmarshalText(text []byte) error {
-	if *l = 0; string(text) == "high" {
+	*l = 0
+	if string(text) == "high" {
 		*l = 1
 	}
 	return nil

@@ -82,7 +82,8 @@ func (o *origin) change(f func()) {
 func (o *origin) Stat(_ context.Context, name string) (blob.Info, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.stats++; o.down != nil {
+	o.stats++
+	if o.down != nil {
 		return blob.Info{}, o.down
 	}
 	data, ok := o.files[name]

@@ -32,7 +32,8 @@ func withRanges(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		whole, plain := httptest.NewRecorder(), r.Clone(r.Context())
 		plain.Header = nil
-		if next.ServeHTTP(whole, plain); whole.Code != http.StatusOK {
+		next.ServeHTTP(whole, plain)
+		if whole.Code != http.StatusOK {
 			next.ServeHTTP(w, r)
 			return
 		}

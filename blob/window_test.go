@@ -88,7 +88,8 @@ func TestPausedReadersHoldOneChunkEach(t *testing.T) {
 				t.Errorf("%s: paused readers hold %d chunks, want %d", name, got, readers)
 			}
 			o.change(func() { o.top = 0 })
-			if wantFile(t, c, "other", o.put("other", len(want))); o.top != 5 {
+			wantFile(t, c, "other", o.put("other", len(want)))
+			if o.top != 5 {
 				t.Errorf("%s: beside the paused readers, one fetches %d chunks at once, want 5", name, o.top)
 			}
 			close(resume)
@@ -130,7 +131,8 @@ func TestDownloadThatEndsEarlyLeavesItsRoomToOthers(t *testing.T) {
 		c.Handler().ServeHTTP(gone, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/f", nil))
 		time.Sleep(o.delay + time.Millisecond)
 		o.change(func() { o.top = 0 })
-		if downloadPaced(t, c, "f", want, func(int) {}); o.top < 4 {
+		downloadPaced(t, c, "f", want, func(int) {})
+		if o.top < 4 {
 			t.Errorf("the next download fetches %d chunks at once, want 4 or more", o.top)
 		}
 	})

@@ -320,7 +320,8 @@ func FuzzTable(f *testing.F) {
 		requireCaps(t, table)
 		for slot := range consistenthash.Slots {
 			owners := table.AppendOwners(nil, slot, 4)
-			if slices.Sort(owners); len(slices.Compact(owners)) != min(4, table.Len()) {
+			slices.Sort(owners)
+			if len(slices.Compact(owners)) != min(4, table.Len()) {
 				t.Fatalf("owners of slot %d are %v", slot, owners)
 			}
 		}

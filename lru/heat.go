@@ -131,7 +131,8 @@ func (c *Cache[V]) findColder(missing int64, heat int, now int64) victims {
 			exhausted++
 			continue
 		}
-		if exhausted, seenBytes = 0, seenBytes+seen; seen == 0 || found.bytes > before {
+		exhausted, seenBytes = 0, seenBytes+seen
+		if seen == 0 || found.bytes > before {
 			continue
 		}
 		// With a heat of 0 only expired entries are colder, and those are rare.

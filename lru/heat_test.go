@@ -88,7 +88,8 @@ func TestMakeRoomTakesUnusedSpaceFirst(t *testing.T) {
 		},
 	} {
 		c := fullOf(10, 0)
-		if change(c); !c.MakeRoom(evenKey("b", 0), evenTerms.Size, 0, 1) {
+		change(c)
+		if !c.MakeRoom(evenKey("b", 0), evenTerms.Size, 0, 1) {
 			t.Errorf("a cold entry gets no room in place of a %s one", name)
 		}
 	}
@@ -115,7 +116,8 @@ func TestMakeRoomThatFailsEvictsNothing(t *testing.T) {
 				holder = c
 			}
 			terms.Minor = i >= entries-minor
-			if holder.Set(evenKey("a", i), 0, i, terms); i < hot {
+			holder.Set(evenKey("a", i), 0, i, terms)
+			if i < hot {
 				holder.Warm(evenKey("a", i), 3)
 			}
 		}

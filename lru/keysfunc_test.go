@@ -22,7 +22,8 @@ func TestKeysFuncSelectsKeysOfAnyLength(t *testing.T) {
 		got = append(got, key)
 		c.Remove(key) // no lock is held
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		t.Errorf("KeysFunc = %q, want %q", got, want)
 	}
 	for range c.KeysFunc(func([]byte) bool { return true }) {

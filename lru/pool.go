@@ -197,10 +197,12 @@ func (p *Pool) advance(now int64) {
 	var bytesOfSmall int64
 	for i, old := range r.ranking {
 		evictedForItself := old.evictions.Load() > old.given.Load()
-		if old.judgeSize(evictedForItself, next); !old.isLarge.Load() {
+		old.judgeSize(evictedForItself, next)
+		if !old.isLarge.Load() {
 			bytesOfSmall += old.bytes()
 		}
-		if next.ranking[i] = old.endRound(r, next); evictedForItself {
+		next.ranking[i] = old.endRound(r, next)
+		if evictedForItself {
 			next.demand = max(next.demand, next.ranking[i].worth)
 		}
 	}
@@ -273,7 +275,8 @@ func (m *member) noteSet(hash uint32, minor bool, now int64) {
 
 // noteEviction is called for each major entry that is evicted.
 func (m *member) noteEviction(hash, bytes uint32, isWarm bool, now int64) {
-	if m.evictions.Add(1); m.ghosts.wantsMore() {
+	m.evictions.Add(1)
+	if m.ghosts.wantsMore() {
 		m.ghosts.add(hash, evictedEntry{bytes, isWarm, m.pool.turn(now)})
 	}
 	m.pool.evicted.Add(int64(bytes))
@@ -302,7 +305,8 @@ func (m *member) endRound(r, next *round) ranked {
 		worth:    m.ghosts.worth(),
 		luck:     rand.Float64(),
 	}
-	if evictions := m.evictions.Swap(0); m.bytes() > 0 {
+	evictions := m.evictions.Swap(0)
+	if m.bytes() > 0 {
 		entries := float64(m.cache.Len())
 		result.quota = min(max(2*float64(evictions), entries/leastQuotaPart, min(entries/fewEntriesPart, 1)), entries/mostQuotaPart)
 	}

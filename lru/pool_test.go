@@ -38,7 +38,8 @@ func (c *tenant) request(t *testing.T, i int, now time.Duration) {
 	if _, ok := c.Get(key, int64(now)); ok {
 		return
 	}
-	if c.misses++; !c.Set(key, int64(now), i, c.terms(key)) {
+	c.misses++
+	if !c.Set(key, int64(now), i, c.terms(key)) {
 		t.Fatalf("Set(%s) of %d bytes stored nothing", key, c.charge)
 	}
 }
@@ -90,7 +91,8 @@ func TestBusyCacheGetsBytesOfIdleOne(t *testing.T) {
 			}
 			busy := newTenant(p, math.MaxInt64, 256)
 			for i, now := 0, time.Duration(0); now < 2*time.Minute; i, now = i+1, now+2*time.Millisecond {
-				if busy.request(t, key(i), now); hotKey {
+				busy.request(t, key(i), now)
+				if hotKey {
 					old.request(t, 0, now)
 				}
 			}

@@ -63,7 +63,8 @@ func TestEntryThatIsSetAgainIsProtectedAgain(t *testing.T) {
 	c := newWrittenCache()
 	const again, sets = 20, 5 * writtenRoom
 	for i := range sets {
-		if c.set(again+i, true); i%(writtenRoom/5) == 0 {
+		c.set(again+i, true)
+		if i%(writtenRoom/5) == 0 {
 			c.wantKept(t, 0, min(i, again), 100)
 			for key := range again {
 				c.set(key, true)
@@ -80,7 +81,8 @@ func TestEntriesThatAreReadSurviveFloodOfProtectedOnes(t *testing.T) {
 		c.get(i)
 	}
 	for i := range 20 * writtenRoom {
-		if c.set(read+i, true); i%5 == 0 { // each key once while the flood fills the whole cache
+		c.set(read+i, true)
+		if i%5 == 0 { // each key once while the flood fills the whole cache
 			c.get(i / 5 % read)
 		}
 	}
@@ -124,7 +126,8 @@ func TestResizeEvictsProtectedEntriesLast(t *testing.T) {
 	}
 	c.Resize(c.Bytes()/2, 0)
 	c.wantKept(t, writtenRoom*3/4, writtenRoom, 100)
-	if c.Resize(0, 0); c.Len() != 0 {
+	c.Resize(0, 0)
+	if c.Len() != 0 {
 		t.Errorf("%d entries are left, want none", c.Len())
 	}
 }

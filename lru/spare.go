@@ -43,7 +43,8 @@ func (b *budgets) countMinor(n int64) {
 func (c *Cache[V]) evictByShareLocked(s *shard[V], need, missing space, anyKind bool, keep ref, now int64) (freed space) {
 	switch {
 	case c.budget.hasSurplus(missing):
-		if freed = s.evictMinorLocked(keep, now); !anyKind {
+		freed = s.evictMinorLocked(keep, now)
+		if !anyKind {
 			return freed
 		}
 	case need.minor == 0:

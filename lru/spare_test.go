@@ -187,7 +187,8 @@ func TestCachesWhoseMinorEntriesFillRoomKeepTheirBounds(t *testing.T) {
 	}
 	wg.Wait()
 	for _, c := range caches {
-		if c.Clear(); c.Bytes() != 0 || c.MinorBytes() != 0 {
+		c.Clear()
+		if c.Bytes() != 0 || c.MinorBytes() != 0 {
 			t.Errorf("an empty cache has %d bytes, and %d in minor entries", c.Bytes(), c.MinorBytes())
 		}
 	}

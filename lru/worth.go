@@ -102,11 +102,13 @@ func (g *ghostSample) endRound(at float64, caches int) (hasNews bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for hash, e := range g.byHash {
-		if g.countLocked(e, at, 0); at-e.at >= 1<<(ageClasses-1) {
+		g.countLocked(e, at, 0)
+		if at-e.at >= 1<<(ageClasses-1) {
 			delete(g.byHash, hash)
 		}
 	}
-	if g.n.Store(int64(len(g.byHash))); len(g.byHash) == 0 {
+	g.n.Store(int64(len(g.byHash)))
+	if len(g.byHash) == 0 {
 		g.byHash = nil // a map never shrinks
 	}
 	room := min(max(poolGhosts/caches, leastGhosts), mostGhosts) - len(g.byHash)

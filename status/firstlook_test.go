@@ -105,7 +105,8 @@ func loadAsKeySays(_ context.Context, key string) (string, time.Duration, error)
 	if _, err := fmt.Sscan(key, &takes, &fails); err != nil {
 		return "", 0, err
 	}
-	if time.Sleep(takes); fails {
+	time.Sleep(takes)
+	if fails {
 		return "", 0, clustertest.ErrDown
 	}
 	return key, time.Hour, nil

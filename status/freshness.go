@@ -60,7 +60,8 @@ func (f *freshness) add(cache *cacheReport) {
 
 func (f *freshness) sentence() string {
 	text := fmt.Sprintf("Cache %s differed from the origin in ", f.Cache)
-	if checks := plural(f.Verified, "check"); f.Mismatches == 0 {
+	checks := plural(f.Verified, "check")
+	if f.Mismatches == 0 {
 		text += "none of " + checks
 	} else {
 		text += fmt.Sprintf("%s of %s (%s)", count(f.Mismatches), checks, percent(float64(f.Mismatches)/float64(f.Verified)))

@@ -47,7 +47,8 @@ func (c *cluster) mergeHotKeys() {
 	})
 	rank, last := 0, ""
 	c.HotKeys = slices.DeleteFunc(c.HotKeys, func(k hotKey) bool {
-		if rank++; k.Cache != last {
+		rank++
+		if k.Cache != last {
 			rank, last = 1, k.Cache
 		}
 		return rank > report.MaxHotKeys

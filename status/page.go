@@ -197,7 +197,8 @@ func (v view) CacheRows() []cacheRow {
 		if s.maxBytes > 0 {
 			row.FilledWidth = int(100 * min(max(float64(s.bytes)/float64(s.maxBytes), 0), 1))
 		}
-		if row.Parts = partsOf(r, s.hasLoader); !s.hasLoader {
+		row.Parts = partsOf(r, s.hasLoader)
+		if !s.hasLoader {
 			row.Running = "no loader"
 		}
 		row.LoadPlot = v.plot(func(p point) float64 { return p.caches[s.name].loads }, 0)

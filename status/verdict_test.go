@@ -121,7 +121,8 @@ func TestValuesAreComparedWithinEachType(t *testing.T) {
 			{URL: "http://b", Held: report.Held{Found: true, Type: 2, Digest: 2}},
 			{URL: "http://c", Held: report.Held{Found: true, Type: 2, Digest: last}},
 		}}
-		if k.compare(); !strings.Contains(k.Summary(), want) {
+		k.compare()
+		if !strings.Contains(k.Summary(), want) {
 			t.Errorf("%q, want %q", k.Summary(), want)
 		}
 	}

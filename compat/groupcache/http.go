@@ -212,7 +212,8 @@ func localSecret() ([]byte, error) {
 	}
 	defer func() { _ = os.Remove(file.Name()) }()
 	_, err = file.WriteString(rand.Text())
-	if closeErr := file.Close(); err == nil {
+	closeErr := file.Close()
+	if err == nil {
 		err = closeErr
 	}
 	if err != nil {

@@ -33,7 +33,8 @@ func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, re
 	synctest.Test(t, func(t *testing.T) {
 		var originReads, requests atomic.Int64
 		origin := func(ctx context.Context, key string) ([]byte, error) {
-			if originReads.Add(1); key == "popular" { // for other keys no time passes, in which processes would sync
+			originReads.Add(1)
+			if key == "popular" { // for other keys no time passes, in which processes would sync
 				time.Sleep(10 * time.Millisecond)
 			}
 			return make([]byte, 100), ctx.Err()

@@ -83,7 +83,8 @@ func (p *program) interrupt(wantStatus int) {
 	if err := syscall.Kill(-p.Process.Pid, syscall.SIGINT); err != nil {
 		p.t.Fatal(err)
 	}
-	if err := p.Wait(); p.ProcessState.ExitCode() != wantStatus {
+	err := p.Wait()
+	if p.ProcessState.ExitCode() != wantStatus {
 		p.t.Errorf("after Ctrl-C: %v, want status %d\n%s", err, wantStatus, &p.stderr)
 	}
 	if err := syscall.Kill(-p.Process.Pid, 0); !errors.Is(err, syscall.ESRCH) {
@@ -150,7 +151,8 @@ func TestNodesEndWithAKilledDriver(t *testing.T) {
 	if err := p.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if _ = p.Wait(); time.Since(began) >= p.WaitDelay {
+	_ = p.Wait()
+	if time.Since(began) >= p.WaitDelay {
 		t.Error("the nodes are still running")
 	}
 }

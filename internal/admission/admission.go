@@ -201,7 +201,8 @@ func (c *Controller) byDepth(b *Batch, f func(part *Batch)) {
 	for b != nil && b.Len() > 0 {
 		var deeper *Batch
 		least, most := b.depthsOfLoads()
-		if b.depth = most; !c.cfg.IsBatch && least < most {
+		b.depth = most
+		if !c.cfg.IsBatch && least < most {
 			b.depth = least
 			deeper = b.takeDeeper()
 		}

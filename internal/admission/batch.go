@@ -83,7 +83,8 @@ type ticket struct {
 // mixesCallers says that the loads are not all for that caller.
 func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 	b := &Batch{ctx: ctx, mixesCallers: mixesCallers}
-	if b.tickets, b.spareTickets = b.firstPointer[:0], b.firstTicket[:]; n > 1 {
+	b.tickets, b.spareTickets = b.firstPointer[:0], b.firstTicket[:]
+	if n > 1 {
 		b.tickets, b.spareTickets = make([]*ticket, 0, n), make([]ticket, n)
 	}
 	return b
@@ -123,7 +124,8 @@ func (b *Batch) Depth() (depth int, raised <-chan struct{}) {
 func (b *Batch) IsDone() bool { return b.isDone.Load() }
 
 func (b *Batch) raiseDepth(depth int) {
-	if b.depth = depth; b.deeper != nil {
+	b.depth = depth
+	if b.deeper != nil {
 		close(b.deeper)
 		b.deeper = nil
 	}
@@ -152,7 +154,8 @@ func (b *Batch) isInBackground() bool {
 
 // callers is [Load.Callers], together with the callers of the load that this one holds up.
 func (t *ticket) callers() (n int, isAwaited bool) {
-	if n, isAwaited = t.load.Callers(); t.holdsUp != nil {
+	n, isAwaited = t.load.Callers()
+	if t.holdsUp != nil {
 		more, isAlsoAwaited := t.holdsUp.Callers()
 		return n + more, isAwaited || isAlsoAwaited
 	}

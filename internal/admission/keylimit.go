@@ -24,7 +24,8 @@ func loadsFrom(first *ticket) (k keyLoads) {
 			k.waiting = t
 			continue
 		}
-		if k.admitted++; t.batch.isOverdue {
+		k.admitted++
+		if t.batch.isOverdue {
 			k.overdue++
 		}
 	}
@@ -39,7 +40,8 @@ func (l keyLimit) remove(t *ticket) *ticket {
 	for *link != t {
 		link = &(*link).next
 	}
-	if *link, t.next = t.next, nil; first == nil {
+	*link, t.next = t.next, nil
+	if first == nil {
 		delete(l, key)
 	} else {
 		l[key] = first

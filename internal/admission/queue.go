@@ -123,7 +123,8 @@ func (q *queue) put(b *Batch, to line) {
 	case b.queuedAt < b.joinedAt && b.queuedAt <= q.first(to).queuedAt:
 		q.lines[to].MoveToFront(b.element)
 	case to == inOrder && b.hasHadTurn() && q.state(b.joinedAt) == overloaded:
-		if q.lines[to].MoveToFront(b.element); q.lastBegun != nil {
+		q.lines[to].MoveToFront(b.element)
+		if q.lastBegun != nil {
 			q.lines[to].MoveAfter(b.element, q.lastBegun) // does nothing if that has left the line
 		}
 		q.lastBegun = b.element
@@ -134,7 +135,8 @@ func (q *queue) put(b *Batch, to line) {
 func (q *queue) takeFrom(b *Batch, take func() *Batch) *Batch {
 	q.count(b, -1)
 	taken := take()
-	if q.count(b, 1); b.Len() == 0 {
+	q.count(b, 1)
+	if b.Len() == 0 {
 		q.remove(b)
 	}
 	return taken

@@ -14,7 +14,8 @@ import (
 // ReloadFailed logs the error of a load that no caller gets, once a minute at most. It does not wait for the logger or for
 // the error's methods: its caller may be reading the answers of a peer.
 func (l *Log) ReloadFailed(key string, err error) {
-	if l.failures.Add(1); l.failureLines.Allow() {
+	l.failures.Add(1)
+	if l.failureLines.Allow() {
 		go l.logFailure(key, err, l.failures.Swap(0))
 	}
 }

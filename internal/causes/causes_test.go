@@ -164,7 +164,8 @@ func FuzzDescription(f *testing.F) {
 	f.Add(l.Describe(errors.Join(&quotaError{Tenant: "acme", Err: codeError(1)}, sql.ErrTxDone, fs.ErrNotExist)))
 	f.Fuzz(func(t *testing.T, description string) {
 		err := l.Error(description, "text", fs.ErrClosed)
-		if _ = l.Has(err); len(err.Error()) > 1<<10 || !errors.Is(err, fs.ErrClosed) {
+		_ = l.Has(err)
+		if len(err.Error()) > 1<<10 || !errors.Is(err, fs.ErrClosed) {
 			t.Errorf("got %q, want a short text and the error of the status", err)
 		}
 	})

@@ -293,7 +293,8 @@ func TestDepthIsBounded(t *testing.T) {
 			t.Errorf("encoder with %d levels left: %v, want %v", levels, err, want)
 		}
 		d := decoder{data: data, unclaimed: len(data), depth: maxDepth - levels}
-		if d.value(s, reflect.New(s.t).Elem()); d.err != want {
+		d.value(s, reflect.New(s.t).Elem())
+		if d.err != want {
 			t.Errorf("decoder with %d levels left: %v, want %v", levels, d.err, want)
 		}
 	}

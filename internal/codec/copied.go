@@ -191,7 +191,8 @@ func appendAddresses(b []byte, s *shape, v reflect.Value) []byte {
 		b = appendAddresses(b, s.preferred, v)
 	case interfaceKind:
 		m, ok := memberIn(s, v)
-		if b = append(binary.AppendUvarint(b, uint64(len(m.code))), m.code...); ok {
+		b = append(binary.AppendUvarint(b, uint64(len(m.code))), m.code...)
+		if ok {
 			b = appendAddresses(b, m.shape, copyOf(v.Elem()))
 		}
 	case pointerKind, locationKind:

@@ -125,7 +125,8 @@ func (d *decoder) reference(s *shape, v reflect.Value) {
 	if header == 0 {
 		return
 	}
-	if i := header / 2; header%2 == 1 {
+	i := header / 2
+	if header%2 == 1 {
 		if d.require(i < uint64(len(d.completed)) && d.completed[i].v.Type().AssignableTo(s.t)) {
 			v.Set(d.completed[i].v)
 			d.repeated = min(d.repeated+d.completed[i].size, maxCount)

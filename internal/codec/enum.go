@@ -33,14 +33,16 @@ func (e *encoder) enum(s *shape, v reflect.Value) {
 func (d *decoder) enum(s *shape, v reflect.Value) {
 	switch d.uint() {
 	case byPreferred:
-		if d.leaf(s.preferred, v); d.err != nil {
+		d.leaf(s.preferred, v)
+		if d.err != nil {
 			return
 		}
 		if _, ok := s.pair.nameOf(v); ok {
 			d.fail(fmt.Errorf("a value of %v that has no name in the sender's program has one in this program", s.t))
 		}
 	case byFallback:
-		if name := d.string(); d.err == nil {
+		name := d.string()
+		if d.err == nil {
 			d.fail(s.pair.setByName(v, name))
 		}
 	default:

@@ -85,7 +85,8 @@ func eachArrivesAs(t *testing.T, values, wanted any) {
 	for i := range reflect.ValueOf(values).Len() {
 		v, want := reflect.ValueOf(values).Index(i), reflect.ValueOf(wanted).Index(i)
 		got := reflect.New(v.Type())
-		if travelAt(t, v.Addr().Interface(), got.Interface()); !reflect.DeepEqual(got.Elem().Interface(), want.Interface()) {
+		travelAt(t, v.Addr().Interface(), got.Interface())
+		if !reflect.DeepEqual(got.Elem().Interface(), want.Interface()) {
 			t.Errorf("got %#v, want %#v", got.Elem(), want)
 		}
 	}

@@ -99,7 +99,8 @@ func (e *encoder) message(s *shape, v reflect.Value) error {
 }
 
 func (d *decoder) message(v reflect.Value) {
-	if data := d.string(); d.err == nil {
+	data := d.string()
+	if d.err == nil {
 		d.fail(unmarshalOptions.Unmarshal([]byte(data), messageOf(v)))
 	}
 }

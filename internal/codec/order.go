@@ -27,7 +27,8 @@ func (c *comparer) unordered(m encounter, a, b reflect.Value) bool {
 		others := candidates[digest]
 		n := slices.IndexFunc(others, func(j int) bool { return len(others) == 1 || c.try(c.here(s.elem, a.Index(i), b.Index(j))) })
 		if n < 0 {
-			if c.unequalLists[m] = true; isTrial {
+			c.unequalLists[m] = true
+			if isTrial {
 				return false
 			}
 			leftInA = append(leftInA, i)

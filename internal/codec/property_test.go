@@ -144,7 +144,8 @@ func send(t *rapid.T, v reflect.Value, as reflect.Type) reflect.Value {
 		t.Fatalf("%#v: the encoder reports %+v", v, e.losses)
 	}
 	got, d := reflect.New(as).Elem(), decoder{data: string(e.buf), unclaimed: len(e.buf)}
-	if d.value(shapeOf(as, travelling), got); d.err != nil || d.data != "" {
+	d.value(shapeOf(as, travelling), got)
+	if d.err != nil || d.data != "" {
 		t.Fatalf("%v as %v: %v, %d bytes are left", v.Type(), as, d.err, len(d.data))
 	}
 	return got

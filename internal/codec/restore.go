@@ -91,7 +91,8 @@ func (e *encoder) restorationOf(s *shape, v reflect.Value) *restoration {
 	if r.hasSecret { // behind a reference, where the original must not be cleared
 		v = copyOf(v)
 		clearKeptBack(v)
-		if r = nil; copyByParts(s, v, e.tried) == nil {
+		r = nil
+		if copyByParts(s, v, e.tried) == nil {
 			r = findLookups(s, v, true)
 		}
 	}

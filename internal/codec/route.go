@@ -174,7 +174,8 @@ func (d *decoder) partOf(s *shape, v reflect.Value, i uint64) (*shape, reflect.V
 		}
 	case s.kind == mapKind:
 		key := reflect.New(s.key.t).Elem()
-		if d.value(s.key, key); d.err == nil && key.Comparable() && v.MapIndex(key).IsValid() {
+		d.value(s.key, key)
+		if d.err == nil && key.Comparable() && v.MapIndex(key).IsValid() {
 			return s.elem, copyOf(v.MapIndex(key))
 		}
 	}

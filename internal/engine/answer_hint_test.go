@@ -55,7 +55,8 @@ func TestHintWithoutSyncStartsNoLoad(t *testing.T) {
 				Cache: []byte("c"), Keys: [][]byte{[]byte("page")},
 				MinVersions: []*wire.MinVersion{{Version: invalidation.VersionVector{{Boot: 7, Seq: 1}}.ToWire()}},
 			}, &r)
-			if owner.sim.deliverAll(); r.response.GetStatus() != wire.Status_BEHIND {
+			owner.sim.deliverAll()
+			if r.response.GetStatus() != wire.Status_BEHIND {
 				t.Errorf("%s: the answers are %+v and the response %v, want BEHIND", name, r.answers, r.response)
 			}
 		})

@@ -197,7 +197,8 @@ func TestGetForMemoryOnlyIsStillAnswered(t *testing.T) {
 				t.Errorf("%s, also stale: %t: the answer is %+v, want %+v", c.key, c.stale, got, c.want)
 			}
 		}
-		if synctest.Wait(); p.cache.Stats().Loads > 0 {
+		synctest.Wait()
+		if p.cache.Stats().Loads > 0 {
 			t.Error("a request for memory has started a load")
 		}
 	})
@@ -301,7 +302,8 @@ func TestSessionAnswersFromItsLastCacheOnlyIfThatIsNamedAndOpen(t *testing.T) {
 		owner.cache.Close()
 		successor := NewShared(testConfig(), owner.caches)
 		defer successor.Close()
-		if plant(successor, "k", "new", time.Hour); ask(s, transport.Get{}, "k").Value != "new" {
+		plant(successor, "k", "new", time.Hour)
+		if ask(s, transport.Get{}, "k").Value != "new" {
 			t.Error("the closed cache has answered in place of its successor")
 		}
 	})

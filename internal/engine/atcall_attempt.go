@@ -81,7 +81,8 @@ func (at *attempt) ask(isNew bool, outerLoads []uint64, patience time.Duration, 
 	at.NestIn(outerLoads)
 	at.Watch(at, 0)
 	b := admission.NewBatch(context.Background(), 1, false)
-	if b.Add(at); at.outer != nil {
+	b.Add(at)
+	if at.outer != nil {
 		b.NestIn(at.outer.batch)
 	}
 	at.all.loader.admission.Submit(b)

@@ -162,7 +162,8 @@ func (q *askedBack) reply(err error) *reply {
 	case a == nil:
 		return noReply()
 	case a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT || a.Status == wire.Status_KEY_HANGS:
-		if r.isRefused = a.Status != wire.Status_TIMED_OUT; a.Status == wire.Status_KEY_HANGS {
+		r.isRefused = a.Status != wire.Status_TIMED_OUT
+		if a.Status == wire.Status_KEY_HANGS {
 			a.Status = wire.Status_TIMED_OUT // as the error is to match
 		}
 		r.Err = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))
@@ -175,7 +176,8 @@ func (q *askedBack) reply(err error) *reply {
 		// The TTL counts from the arrival of the request. So the entry expires no later than the peer has meant it to, however long
 		// the answer has taken. That matters at the end of an OriginLag.
 		ttl := max(a.TTL-time.Duration(a.Came-q.sentAt), 0)
-		if r.Entry = n.entryOfPeer(a.Value, a.Status == wire.Status_NOT_FOUND, a.Came, ttl); a.TTL <= 0 {
+		r.Entry = n.entryOfPeer(a.Value, a.Status == wire.Status_NOT_FOUND, a.Came, ttl)
+		if a.TTL <= 0 {
 			r.Entry.MakeTransient()
 		}
 	default:

@@ -32,7 +32,8 @@ func (m *missPath) newWaiter(ctx context.Context, many bool) waiter {
 	w := waiter{path: m, loader: loaderCallOf(ctx)}
 	var outerLoads []uint64
 	outerLoads, w.deepened = w.loader.outerLoads()
-	if w.how = m.howToJoin(outerLoads, many); m.cfg.OriginLag > 0 {
+	w.how = m.howToJoin(outerLoads, many)
+	if m.cfg.OriginLag > 0 {
 		w.came = clock.Now()
 	}
 	w.how.Outer, w.how.Patience = w.loader.outerLoad(), patienceOf(ctx, w.loader)
@@ -83,7 +84,8 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(k
 			*r = store.Result{}
 			switch hasEnded := a.call.HasEnded() || a.call.WaitUnless(ctx, w.deepened); {
 			case hasEnded && !w.mustAskAgain(a.call):
-				if a.call.CopyResult(r); a.isNew && w.loader == nil {
+				a.call.CopyResult(r)
+				if a.isNew && w.loader == nil {
 					a.call.Release()
 				}
 			case ctx.Err() != nil:
@@ -140,7 +142,8 @@ func (w *waiter) renew(ctx context.Context, calls []awaitedCall, done func(key s
 			done(a.key, &store.Result{Err: err})
 			continue
 		}
-		if renewed = append(renewed, awaitedCall{a.key, a.call, isNew}); isNew {
+		renewed = append(renewed, awaitedCall{a.key, a.call, isNew})
+		if isNew {
 			toRun.add(a.call, owner)
 		}
 	}

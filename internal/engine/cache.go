@@ -160,7 +160,8 @@ func (c *Cache) Keys() iter.Seq[string] {
 		}
 		offered := make(map[string]bool)
 		for _, key := range s.MostUsedKeys(sortedKeys) {
-			if offered[key] = true; !offer(key) {
+			offered[key] = true
+			if !offer(key) {
 				return
 			}
 		}

@@ -89,7 +89,8 @@ func (cs *Caches) takeClosed(match func(*closedCache) bool) (taken []*closedCach
 		if !match(c) {
 			return false
 		}
-		if taken = append(taken, c); c.timer != nil {
+		taken = append(taken, c)
+		if c.timer != nil {
 			c.timer.Stop()
 		}
 		return true

@@ -55,7 +55,8 @@ func (m *missPath) sendInGroups(ctx context.Context, to step, routes []route, si
 	requests := make([]*request, len(chunks))
 	for i, chunk := range chunks {
 		requests[i] = m.newRequest(ctx, to, chunk)
-		if requests[i].group = group; id.Size > 1 {
+		requests[i].group = group
+		if id.Size > 1 {
 			requests[i].Extra().Group = id
 		}
 	}

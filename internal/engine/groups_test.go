@@ -72,7 +72,8 @@ func TestAdmittedGroupIsSentEvenIfCacheCloses(t *testing.T) {
 			keys[i] = strconv.Itoa(i)
 		}
 		c.GetMany(t.Context(), keys, func(string, store.Value) {})
-		if synctest.Wait(); cluster.asked != 2 {
+		synctest.Wait()
+		if cluster.asked != 2 {
 			t.Errorf("%d requests are sent after Admit, want the 2 of the group", cluster.asked)
 		}
 	})

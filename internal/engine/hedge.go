@@ -69,7 +69,8 @@ func (h *hedger) watch(routes []route) {
 		if r.detour != nil {
 			continue
 		}
-		if h.credit = min(h.credit+1, hedgeSaved*hedgeShare); len(*bucket) < maxHedged {
+		h.credit = min(h.credit+1, hedgeSaved*hedgeShare)
+		if len(*bucket) < maxHedged {
 			*bucket = append(*bucket, watchedFetch{r.call, r.firstOwner})
 		}
 	}

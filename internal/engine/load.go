@@ -251,7 +251,8 @@ func (l *loader) makeResult(r *store.Result, loaded Loaded, start int64) {
 	switch r.Err = loaded.Err; {
 	case loaded.Err == nil:
 		ttl := l.cfg.jitteredTTL(loaded.TTL)
-		if r.Entry = l.store.NewEntry(loaded.Value, clock.After(at, ttl)); loaded.TTL < 0 {
+		r.Entry = l.store.NewEntry(loaded.Value, clock.After(at, ttl))
+		if loaded.TTL < 0 {
 			r.Entry.MakeTransient()
 		}
 		if last := ttl / refreshShare; l.cfg.StaleFor > 0 && time.Duration(at-start) < last { // a slower reload would come too late

@@ -205,7 +205,8 @@ func (m *missPath) fromCall(ctx context.Context, key string, dst *store.Result) 
 		m.callers.leave(c)
 		return
 	}
-	if c.CopyResult(dst); q != nil {
+	c.CopyResult(dst)
+	if q != nil {
 		c.Release()
 	}
 }
@@ -421,7 +422,8 @@ func (m *missPath) isUnable(peer string, canLoad bool) bool {
 func (m *missPath) admit(peer string, admitted map[string]bool) bool {
 	ok, isKnown := admitted[peer]
 	if !isKnown {
-		if ok = m.cluster.Admit(peer); admitted != nil {
+		ok = m.cluster.Admit(peer)
+		if admitted != nil {
 			admitted[peer] = ok
 		}
 	}
@@ -488,7 +490,8 @@ func (m *missPath) loadInPlaceOfOwners(ctx context.Context, here step, routes []
 		how := m.howToJoin(r.call.OuterLoads(), len(routes) > 1)
 		how.Ring, how.Own = r.detour.ring.Version, here.asOwner
 		load, isNew, _ := m.joinLoadHere(r.call.Key(), how) // nil if the cache is closed, which ends the fetch
-		if fetches[i], loads[i] = r.call, load; isNew {
+		fetches[i], loads[i] = r.call, load
+		if isNew {
 			newLoads = append(newLoads, load)
 		}
 	}

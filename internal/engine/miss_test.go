@@ -19,13 +19,15 @@ func TestGetsOfNonMemberShareNoCall(t *testing.T) {
 		for range 2 {
 			go func() { _, _ = getString(t.Context(), p.cache, "k") }()
 		}
-		if p.sim.settle(); len(p.sim.bag) != 2 {
+		p.sim.settle()
+		if len(p.sim.bag) != 2 {
 			t.Fatalf("two Gets have sent %d requests, want 2", len(p.sim.bag))
 		}
 		for _, m := range p.sim.bag {
 			m.fail()
 		}
-		if p.sim.settle(); len(p.sim.loads) != 2 {
+		p.sim.settle()
+		if len(p.sim.loads) != 2 {
 			t.Errorf("two Gets whose owner has failed have started %d loads, want 2", len(p.sim.loads))
 		}
 	})
@@ -40,7 +42,8 @@ func TestGetsAfterPauseWaitForSyncAndThenUseMemory(t *testing.T) {
 		var r waitingReply
 		go func() { own, _ = getString(t.Context(), owner.cache, "k") }()
 		owner.session(asker, nil).Get(&transport.Get{Cache: []byte("c"), Keys: [][]byte{[]byte("k")}}, &r)
-		if owner.sim.deliverAll(); own != "kept" || len(r.answers) != 1 || r.answers[0].Value != "kept" {
+		owner.sim.deliverAll()
+		if own != "kept" || len(r.answers) != 1 || r.answers[0].Value != "kept" {
 			t.Errorf("the caller gets %q and the peer %+v, want the value in memory", own, r.answers)
 		}
 	})
@@ -55,7 +58,8 @@ func TestPreviousOwnerIsAskedOnlyAfterFirstSync(t *testing.T) {
 			defer sim.kill(p)
 			p.table.SetMembers([]peers.Process{{URL: slotURL(1), Boot: 2, Named: peers.Active}})
 			p.see(only(1))
-			if p.see(only(0)); hasSynced {
+			p.see(only(0))
+			if hasSynced {
 				p.inv.BootstrapAlone()
 			}
 			go func() { _, _ = getString(t.Context(), p.cache, "k") }()

@@ -49,7 +49,8 @@ type loaderCallKey struct{}
 func (l *loader) newLoaderCall(b *admission.Batch) (c *loaderCall, cancel func()) {
 	values, mixesCallers := b.Context()
 	// Early reloads go along with the misses of a GetMany, but may have been split from them. Then no caller waits for the call.
-	if values = context.WithoutCancel(values); l.cfg.HideContext || mixesCallers || allLoads(b, (*store.Call).RefreshesAhead) {
+	values = context.WithoutCancel(values)
+	if l.cfg.HideContext || mixesCallers || allLoads(b, (*store.Call).RefreshesAhead) {
 		values = l.tracer.only(values)
 	}
 	c = &loaderCall{Context: values, loader: l, batch: b}
@@ -118,7 +119,8 @@ func (c *loaderCall) outerLoads() (_ []uint64, deepened <-chan struct{}) {
 	first := callOf(c.batch.Load(0))
 	known := first.OuterLoads()
 	outer := make([]uint64, max(depth, len(known))+1)
-	if copy(outer, known); c.batch.Len() == 1 {
+	copy(outer, known)
+	if c.batch.Len() == 1 {
 		outer[len(outer)-1] = c.loader.identify(first.Key())
 	}
 	return outer, deepened

@@ -44,7 +44,8 @@ func TestRepeatedInvalidationWaitsForItsFirstCallback(t *testing.T) {
 		go p.caches.Notify(i)
 		time.Sleep(time.Second / 2)
 		for range 2 { // while the callback runs, and after it has returned
-			if p.caches.Notify(i); calls.Load() != 1 || time.Since(began) != time.Second {
+			p.caches.Notify(i)
+			if calls.Load() != 1 || time.Since(began) != time.Second {
 				t.Errorf("a repetition returns after %v, and there are %d calls, want 1s and one", time.Since(began), calls.Load())
 			}
 		}

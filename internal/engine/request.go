@@ -76,7 +76,8 @@ func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 	q.Timeout, q.Patience = m.cfg.fetchTimeout(len(q.routes)), patienceForPeer(q.routes[0].call)
 	for i := range q.routes {
 		c := q.routes[i].call
-		if q.Keys[i] = c.Key(); c.Depth() > 0 {
+		q.Keys[i] = c.Key()
+		if c.Depth() > 0 {
 			q.Extra().Within = c.OuterLoads() // the same for all
 		}
 		if version := c.MinVersion(); len(version) > 0 { // for a minute after an invalidation of the key
@@ -186,7 +187,8 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 		c.End(&r)
 		return true
 	}
-	if r.Entry = m.entryOfPeer(a.Value, notFound, c.TTLCountsFrom(a.Came), a.TTL); a.TTL <= 0 {
+	r.Entry = m.entryOfPeer(a.Value, notFound, c.TTLCountsFrom(a.Came), a.TTL)
+	if a.TTL <= 0 {
 		r.Entry.MakeTransient()
 	}
 	proof := store.FetchProof(c)

@@ -485,7 +485,8 @@ func TestSearchTriesEveryDistinctOrder(t *testing.T) {
 				}
 				returned[order] = all
 			}
-			if x.all(t, noLimit); !x.complete {
+			x.all(t, noLimit)
+			if !x.complete {
 				t.Fatalf("%d orders are not all", x.runs)
 			}
 			t.Logf("%d of %d orders differ", len(returned), x.runs)

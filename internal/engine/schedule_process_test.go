@@ -284,7 +284,8 @@ func (p *process) serveGet(x *exchange, get *transport.Get, horizon *wire.Versio
 	session, r := p.session(x.from, horizon), &getReply{p, x}
 	if len(get.Keys) == 1 && len(get.MinVersions) == 0 && get.LoadAttempt == 0 && x.number%2 == 0 { // as if it was in a group
 		hit := make([]transport.Answer, 1)
-		if session.Hits(string(get.Cache), 0, []string{string(get.Keys[0])}, hit); hit[0].TTL > 0 {
+		session.Hits(string(get.Cache), 0, []string{string(get.Keys[0])}, hit)
+		if hit[0].TTL > 0 {
 			r.Answer(0, hit[0])
 			return
 		}
@@ -353,7 +354,8 @@ func (p *process) Call(ctx context.Context, peer string, req *wire.Request) (*wi
 	switch op := req.GetOp().(type) {
 	case *wire.Request_Set:
 		kind = "set"
-		if horizon, _ := p.inv.Horizon(0); s.fault != sendsNoHorizon {
+		horizon, _ := p.inv.Horizon(0)
+		if s.fault != sendsNoHorizon {
 			req.Horizon = horizon
 		}
 	case *wire.Request_Sync:
@@ -363,7 +365,8 @@ func (p *process) Call(ctx context.Context, peer string, req *wire.Request) (*wi
 		}
 	case *wire.Request_Peek:
 		kind = "peek"
-		if horizon, _ := p.inv.Horizon(0); s.fault != sendsNoHorizon {
+		horizon, _ := p.inv.Horizon(0)
+		if s.fault != sendsNoHorizon {
 			req.Horizon = horizon
 		}
 	case *wire.Request_Push:

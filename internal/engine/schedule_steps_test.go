@@ -29,7 +29,8 @@ func (s *schedule) step() {
 	case r < 270:
 		s.operate(p)
 	case r < 300:
-		if set := slots(1 + s.rng.IntN(int(s.everyone()))); !p.paused {
+		set := slots(1 + s.rng.IntN(int(s.everyone())))
+		if !p.paused {
 			s.note("ring of %d is %03b", p.slot, set)
 			p.see(set)
 		}

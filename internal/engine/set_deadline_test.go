@@ -62,7 +62,8 @@ func TestSetIsNotRepeatedAfterItsCallerHasGone(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), owner.roundTrip*3/2)
 		defer cancel()
 		_ = p.cache.Set(ctx, "k", store.Value{Bytes: "v"}, time.Minute)
-		if time.Sleep(2 * invalidation.AckTimeout); owner.refusals.Load() != 2 {
+		time.Sleep(2 * invalidation.AckTimeout)
+		if owner.refusals.Load() != 2 {
 			t.Errorf("the value was sent %d times, want twice, both while the caller waited", owner.refusals.Load())
 		}
 	})

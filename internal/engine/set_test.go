@@ -64,7 +64,8 @@ func TestSetAtOwnerLeavesNoMomentWithoutEntry(t *testing.T) {
 		}
 	}
 	isOver.Store(true)
-	if reader.Wait(); misses > 0 {
+	reader.Wait()
+	if misses > 0 {
 		t.Errorf("Peek has found nothing %d times during the Sets, want never", misses)
 	}
 }
@@ -184,7 +185,8 @@ func TestSetPassesOverEachProcessOnceAndOnlyUntilItsDeadline(t *testing.T) {
 			p.cache.own.cluster = owners
 			p.see(1<<maxProcesses - 1)
 			p.enter(lifecycle.Left) // so its URL is another's
-			if _ = p.cache.Set(t.Context(), "k", store.Value{Bytes: "v"}, time.Minute); len(owners.asked) != want {
+			_ = p.cache.Set(t.Context(), "k", store.Value{Bytes: "v"}, time.Minute)
+			if len(owners.asked) != want {
 				t.Errorf("with refusals after %v, %d processes are asked, want %d", delay, len(owners.asked), want)
 			}
 		})

@@ -68,7 +68,8 @@ func (n *namedStore) hasHandedOff() bool { return n.mover.HasLeft() && !n.store.
 func (n *namedStore) storeSet(v *setValue, begun *invalidation.Summary) (begunHere invalidation.VersionVector) {
 	e := n.entryOfSet(v.value, v.ttl)
 	if v.asStandIn {
-		if n.standIn(); !n.mover.Holds(n, v.key()) {
+		n.standIn()
+		if !n.mover.Holds(n, v.key()) {
 			e.MarkEntrusted() // or its first read would make it a copy
 		}
 	}

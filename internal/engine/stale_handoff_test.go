@@ -50,7 +50,8 @@ func TestPushedStaleValueReplacesOnlyAnOlderOne(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			p := newLoneProcess(t, withStaleFor(time.Hour))
 			plant(p.cache, "k", "held", ttl)
-			if pushTo(p, staleEntry("pushed", time.Minute)); valueOfK(p) != want {
+			pushTo(p, staleEntry("pushed", time.Minute))
+			if valueOfK(p) != want {
 				t.Errorf("with an entry whose TTL is %v, the value is %q after the push, want %q", ttl, valueOfK(p), want)
 			}
 		})
@@ -72,7 +73,8 @@ func TestPushedEntryThatMayNotBeServedStaleIsSkipped(t *testing.T) {
 			p := newLoneProcess(t, withStaleFor(tt.staleFor))
 			entry := staleEntry("v", time.Minute)
 			tt.change(entry)
-			if pushTo(p, entry); p.cache.Store().Len() > 0 {
+			pushTo(p, entry)
+			if p.cache.Store().Len() > 0 {
 				t.Errorf("%s: the entry is stored", name)
 			}
 		})
@@ -86,10 +88,12 @@ func TestProvisionalEntryIsNeverStaleAfterItHasMoved(t *testing.T) {
 		e := valueFor(from.cache.Store(), "v", time.Second)
 		e.MarkProvisional()
 		from.cache.Store().SetLocally("k", e)
-		if pushTo(to, from.cache.own.Export("k", handoff.Held)); valueOfK(to) != "v" {
+		pushTo(to, from.cache.own.Export("k", handoff.Held))
+		if valueOfK(to) != "v" {
 			t.Fatal("the entry has not arrived")
 		}
-		if time.Sleep(time.Second); valueOfK(to) != "" {
+		time.Sleep(time.Second)
+		if valueOfK(to) != "" {
 			t.Error("the entry is served stale")
 		}
 	})
@@ -106,7 +110,8 @@ func TestEntryThatMovesWithinLagBecomesStaleOnlyIfSenderKnowsItIsSettled(t *test
 			entry := from.cache.own.Export("k", handoff.Held)
 			entry.Settled = entry.GetSettled() && isSettled
 			pushTo(to, entry)
-			if time.Sleep(time.Second); valueOfK(to) != want {
+			time.Sleep(time.Second)
+			if valueOfK(to) != want {
 				t.Errorf("settled: %t: the value is %q after its TTL, want %q", isSettled, valueOfK(to), want)
 			}
 		})
@@ -126,7 +131,8 @@ func TestDemotedStaleValueLingersForCopyTTLAndIsNotSentAgain(t *testing.T) {
 			if comesBack {
 				pushTo(p, entry)
 			}
-			if time.Sleep(testConfig().CopyTTL); (valueOfK(p) == "v") != comesBack {
+			time.Sleep(testConfig().CopyTTL)
+			if (valueOfK(p) == "v") != comesBack {
 				t.Errorf("handed back: %t: the value is %q after CopyTTL", comesBack, valueOfK(p))
 			}
 		}

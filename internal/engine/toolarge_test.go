@@ -15,14 +15,16 @@ func TestTooLargeKeysTakeBoundedMemory(t *testing.T) {
 	for i := range 2000 {
 		key := strconv.Itoa(i) + strings.Repeat("k", 1000)
 		s.add(key)
-		if s.add(key); !s.has(key) {
+		s.add(key)
+		if !s.has(key) {
 			t.Fatalf("key %d is not remembered", i)
 		}
 	}
 	if n := len(s.keys); n < 900 || n > 1000 {
 		t.Errorf("%d keys of 1,000 bytes, want as many as fit into 1 MiB", n)
 	}
-	if s.apply(new(invalidation.Invalidation)); len(s.keys) != 0 || s.bytes.Load() != 0 {
+	s.apply(new(invalidation.Invalidation))
+	if len(s.keys) != 0 || s.bytes.Load() != 0 {
 		t.Errorf("after a Clear: %d keys and %d bytes, want none", len(s.keys), s.bytes.Load())
 	}
 }
@@ -31,7 +33,8 @@ func TestInvalidationOfOtherKeysKeepsTooLargeKey(t *testing.T) {
 	var s tooLargeKeys
 	s.add("a/1")
 	s.apply(&invalidation.Invalidation{Keys: []string{"a/2"}})
-	if s.apply(&invalidation.Invalidation{Prefix: "b/"}); !s.has("a/1") {
+	s.apply(&invalidation.Invalidation{Prefix: "b/"})
+	if !s.has("a/1") {
 		t.Error("the key is forgotten")
 	}
 }
@@ -42,7 +45,8 @@ func TestFailedLoadKeepsTooLargeKey(t *testing.T) {
 	s.add("k")
 	load := startCall(t, newLoneProcess(t, func(*Config) {}).cache, "k", store.How{Source: store.Load})
 	load.Watch(&s, 0)
-	if load.End(&store.Result{Err: io.ErrUnexpectedEOF}); !s.has("k") {
+	load.End(&store.Result{Err: io.ErrUnexpectedEOF})
+	if !s.has("k") {
 		t.Error("the key is forgotten")
 	}
 }

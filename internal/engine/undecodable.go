@@ -45,7 +45,8 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 			results[key] = store.Result{Err: err}
 			continue
 		}
-		if calls[key] = load; isNew {
+		calls[key] = load
+		if isNew {
 			newLoads = append(newLoads, load)
 		}
 	}

@@ -48,7 +48,8 @@ func (o *outbox) noteDeclinedLocked(e *queuedEntry, ring uint64) {
 	d.isBlind = d.isBlind || ring == 0
 	if d.cancelWatch == nil {
 		ctx, cancel := context.WithCancel(o.ctx)
-		if d.cancelWatch = cancel; !m.cluster.Go(func() { o.watchPeerRing(ctx, e.cache) }) {
+		d.cancelWatch = cancel
+		if !m.cluster.Go(func() { o.watchPeerRing(ctx, e.cache) }) {
 			cancel()
 		}
 	}

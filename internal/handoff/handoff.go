@@ -336,7 +336,8 @@ func (m *Mover) enqueueForHoldersLocked(e queuedEntry, lacks func(*outbox) bool)
 	shared.references++ // it may get into none of the queues
 	defer m.releaseLocked(shared)
 	for _, o := range to {
-		if o.enqueueLocked(shared); o.isBackloggedLocked() {
+		o.enqueueLocked(shared)
+		if o.isBackloggedLocked() {
 			backlogged = o
 		}
 	}

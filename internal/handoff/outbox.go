@@ -114,7 +114,8 @@ func (o *outbox) enqueueLocked(e *queuedEntry) {
 		o.queuedBySweep++
 	}
 	if !o.sending {
-		if o.sending = true; !o.mover.cluster.Go(o.run) {
+		o.sending = true
+		if !o.mover.cluster.Go(o.run) {
 			o.closeLocked()
 		}
 	}
@@ -180,7 +181,8 @@ func (o *outbox) sendBatch(batch []*queuedEntry) error {
 			return err
 		}
 		if !result.mustWait {
-			if o.finishBatch(batch, result, v); isPaced {
+			o.finishBatch(batch, result, v)
+			if isPaced {
 				sleep(o.ctx, restAfter(time.Since(began), roundTrip))
 			}
 			return nil

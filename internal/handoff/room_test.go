@@ -58,7 +58,8 @@ func TestProcessExpectsRoomOnlyWhileItGivesUpEntries(t *testing.T) {
 			p.setPeers("b", tt.peer)
 			p.newCache(tt.replicas).store(keysOwnedBy("b", "ab", 8*wire.MaxKeys))
 			p.setRing("ab")
-			if elapse(tt.after); p.ExpectsRoom() != tt.want {
+			elapse(tt.after)
+			if p.ExpectsRoom() != tt.want {
 				t.Errorf("%s: ExpectsRoom = %t, want %t", name, !tt.want, tt.want)
 			}
 		})

@@ -83,7 +83,8 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 	var indexes []int // for each entry of the push, its index in the batch
 	for i := 0; i < len(batch) && size < terms.fullBytes; i++ {
 		entry := c.Export(batch[i].key, batch[i].why)
-		if result.entries = append(result.entries, entry); entry != nil && (sendsStale || !entry.IsStale()) {
+		result.entries = append(result.entries, entry)
+		if entry != nil && (sendsStale || !entry.IsStale()) {
 			entry.Heat, entry.Holders = batch[i].heat, batch[i].holders
 			push.Entries, indexes = append(push.Entries, entry), append(indexes, i)
 			size += len(entry.AnyKey()) + len(entry.GetValue())

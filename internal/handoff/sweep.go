@@ -30,7 +30,8 @@ func (m *Mover) wakeLocked() {
 		}
 	case m.cancelSweep == nil && m.anyLocked((*outbox).needsSweepLocked):
 		ctx, cancel := context.WithCancel(m.cluster.Lifetime())
-		if m.cancelSweep = cancel; !m.cluster.Go(func() { m.sweepInBackground(ctx) }) {
+		m.cancelSweep = cancel
+		if !m.cluster.Go(func() { m.sweepInBackground(ctx) }) {
 			cancel()
 		}
 	}

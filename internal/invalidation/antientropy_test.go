@@ -23,7 +23,8 @@ func TestQuietProcessWithListCatchesUp(t *testing.T) {
 		a.peers.SetSource(peers.List)
 		b.antiEntropy.stop()
 		a.missRemoveBy(b)
-		if time.Sleep(3 * time.Second); a.holds("k") {
+		time.Sleep(3 * time.Second)
+		if a.holds("k") {
 			t.Error("the process has not caught up within 3 seconds")
 		}
 	})
@@ -40,7 +41,8 @@ func TestProcessWithListIsFencedUntilItHasTriedItsPeers(t *testing.T) {
 			if got, want := p.fence.IsUpSinceStart(), source == peers.List; got != want {
 				t.Errorf("at the start the fence is up: %t, want %t", got, want)
 			}
-			if time.Sleep(time.Second); p.fence.IsUp() {
+			time.Sleep(time.Second)
+			if p.fence.IsUp() {
 				t.Error("a silent peer keeps the fence up")
 			}
 		})
@@ -59,11 +61,13 @@ func TestResumedProcessNeedsSeveralResponsesInLargeCluster(t *testing.T) {
 		}
 		meet(all...)
 		all[0].fence.pause()
-		if time.Sleep(time.Second); !all[0].fence.IsUp() {
+		time.Sleep(time.Second)
+		if !all[0].fence.IsUp() {
 			t.Error("too few responses have lowered the fence")
 		}
 		all[fenceResponses].silent.Store(false)
-		if time.Sleep(time.Second); all[0].fence.IsUp() {
+		time.Sleep(time.Second)
+		if all[0].fence.IsUp() {
 			t.Error("enough responses have not lowered the fence")
 		}
 	})
@@ -120,10 +124,12 @@ func TestGapIsSkippedSoonOnlyIfAllPeersLackIt(t *testing.T) {
 				p.store("k")
 				missed := ID{99, 1}
 				applyAll(p.log, missed.Boot, 2)
-				if time.Sleep(2 * GapTimeout); p.Reached(missed) == tt.isSilent || (p.Stats().Lag > 0) != tt.isSilent {
+				time.Sleep(2 * GapTimeout)
+				if p.Reached(missed) == tt.isSilent || (p.Stats().Lag > 0) != tt.isSilent {
 					t.Errorf("the gap is closed early: %t, and the lag is %v", p.Reached(missed), p.Stats().Lag)
 				}
-				if time.Sleep(lossTimeout); !p.Reached(missed) || p.holds("k") == tt.isIncomplete {
+				time.Sleep(lossTimeout)
+				if !p.Reached(missed) || p.holds("k") == tt.isIncomplete {
 					t.Errorf("the gap is closed: %t, and the cache is kept: %t; want true and %t", p.Reached(missed), p.holds("k"), !tt.isIncomplete)
 				}
 			})
@@ -152,7 +158,8 @@ func TestReturnedPeerCatchesUpWithOldInvalidation(t *testing.T) {
 		time.Sleep(TombstoneTTL + 2*SyncInterval)
 		c.down.Store(false)
 		a.PeerJoined(b.url)
-		if synctest.Wait(); b.holds("k") {
+		synctest.Wait()
+		if b.holds("k") {
 			t.Error("the peer has not caught up")
 		}
 	})
@@ -185,7 +192,8 @@ func TestFailedSyncTurnsToSecondPeer(t *testing.T) {
 		p.cluster.split(p.url, unreachable.url)
 		for range 30 { // the first peer is a random one
 			p.missRemoveBy(peer)
-			if p.antiEntropy.syncRandom(); p.holds("k") {
+			p.antiEntropy.syncRandom()
+			if p.holds("k") {
 				t.Fatal("the process has not caught up")
 			}
 		}

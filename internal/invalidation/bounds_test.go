@@ -241,7 +241,8 @@ func TestMisledProcessEmptiesItsCachesOnWordOfThatPeer(t *testing.T) {
 		applyAll(p.log, last.log.boot, 1)
 		p.store("k")
 		for _, speaker := range []*process{last, peer} {
-			if p.antiEntropy.hear(speaker.url, &syncResult{own: ID{Boot: peer.log.boot}}); p.holds("k") == (speaker == peer) {
+			p.antiEntropy.hear(speaker.url, &syncResult{own: ID{Boot: peer.log.boot}})
+			if p.holds("k") == (speaker == peer) {
 				t.Errorf("after the word of %s the key is held: %t", speaker.url, p.holds("k"))
 			}
 		}

@@ -56,7 +56,8 @@ func (f *Fence) IsRecent(e Epoch) bool { return f.Epoch()-e < trustedEpochs }
 func (f *Fence) Reprieve(timedOut bool) (_ Epoch, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if now := clock.Now(); !f.cutOff.Load() {
+	now := clock.Now()
+	if !f.cutOff.Load() {
 		if f.epochAt >= f.ticksUntil {
 			f.epochAt = now // no epoch has begun for a while
 		}

@@ -72,7 +72,8 @@ func TestCutOffProcessTrustsNewValueForSomeSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, p, _, _ := cutOffProcess(t)
 		loaded := p.fence.Epoch()
-		if time.Sleep(7 * time.Second); p.fence.Doubts(loaded) || p.Stats().CutOff < 7*time.Second {
+		time.Sleep(7 * time.Second)
+		if p.fence.Doubts(loaded) || p.Stats().CutOff < 7*time.Second {
 			t.Errorf("after 7 seconds the value is in doubt: %t, and CutOff = %v", p.fence.Doubts(loaded), p.Stats().CutOff)
 		}
 	})
@@ -81,13 +82,15 @@ func TestCutOffProcessTrustsNewValueForSomeSeconds(t *testing.T) {
 func TestReturnOfLostPeerEndsDoubtWithoutAnyInvalidation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, p, lost, _ := cutOffProcess(t)
-		if p.meetNewcomers(1); !p.MayBeCutOff() {
+		p.meetNewcomers(1)
+		if !p.MayBeCutOff() {
 			t.Error("a newcomer has ended the doubt")
 		}
 		time.Sleep(time.Second) // the syncs with the silent peers end
 		lost.silent.Store(false)
 		p.setMembers(lost)
-		if synctest.Wait(); p.MayBeCutOff() {
+		synctest.Wait()
+		if p.MayBeCutOff() {
 			t.Error("the doubt lasts")
 		}
 	})

@@ -225,7 +225,8 @@ func TestFenceTellsPauseFromStart(t *testing.T) {
 		check("after a pause", false, true)
 		f.lower(1)
 		check("after the sync", false, false)
-		if f.stop(); f.raiseAtStart() {
+		f.stop()
+		if f.raiseAtStart() {
 			t.Error("a fence is raised that nothing will lower")
 		}
 	})
@@ -237,7 +238,8 @@ func TestStopEndsReprieves(t *testing.T) {
 		f.beginCutOff()
 		f.endCutOff()
 		reprieve, _ := f.Reprieve(true)
-		if f.stop(); f.IsRecent(reprieve) {
+		f.stop()
+		if f.IsRecent(reprieve) {
 			t.Error("the reprieve lasts, and no timer will end it")
 		}
 	})
@@ -248,7 +250,8 @@ func TestValueOfPeerStaysInDoubtWhenEpochsWrapAround(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := newTestFence(t)
 		f.cutEpochs.Store(1<<16 - trustedEpochs)
-		if f.beginCutOff(); !f.Doubts(0) {
+		f.beginCutOff()
+		if !f.Doubts(0) {
 			t.Errorf("epoch 0 is trusted in epoch %d", f.Epoch())
 		}
 	})

@@ -59,7 +59,8 @@ func TestGossipAloneEndsNoCutOff(t *testing.T) {
 		_, p, _, _ := cutOffProcess(t)
 		for range 10 {
 			p.peers.NoteContact()
-			if time.Sleep(500 * time.Millisecond); !p.fence.IsCutOff() {
+			time.Sleep(500 * time.Millisecond)
+			if !p.fence.IsCutOff() {
 				t.Fatal("the process is no longer cut off, although it has not synced")
 			}
 		}
@@ -135,13 +136,15 @@ func TestProcessIsCutOffOnlyIfItIsMemberAndHasLostContact(t *testing.T) {
 			c := &cluster{t: t}
 			p := c.start()
 			c.down.Store(!tt.hasSynced)
-			if p.setMembers(c.start(), c.start()); tt.isNonMember {
+			p.setMembers(c.start(), c.start())
+			if tt.isNonMember {
 				p.BecomeNonMember(p.env)
 			}
 			time.Sleep(SyncInterval)
 			c.down.Store(true)
 			for second := 1; second <= 8; second++ {
-				if time.Sleep(time.Second); tt.hasGossip {
+				time.Sleep(time.Second)
+				if tt.hasGossip {
 					p.peers.NoteContact()
 				}
 				if got := p.MayBeCutOff(); second >= 2 && got != tt.want {

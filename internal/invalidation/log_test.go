@@ -244,7 +244,8 @@ func TestProcessRetiredTwiceKeepsItsWatermark(t *testing.T) {
 func TestVersionIsAppliedOnlyIfAllItsIDsAre(t *testing.T) {
 	l, version := newTestLog(), VersionVector{{other, 1}, {third, 1}}
 	for _, boot := range []uint64{other, third} {
-		if applyAll(l, boot, 1); l.appliedAll(version) != (boot == third) {
+		applyAll(l, boot, 1)
+		if l.appliedAll(version) != (boot == third) {
 			t.Errorf("appliedAll = %t after the invalidation of process %d", l.appliedAll(version), boot)
 		}
 	}
@@ -265,7 +266,8 @@ func TestLogNeedsSyncWhileGapIsOpen(t *testing.T) {
 		l := newTestLog()
 		l.bootstrapAlone()
 		applyAll(l, other, 2)
-		if time.Sleep(2 * TombstoneTTL); !l.needsSync() {
+		time.Sleep(2 * TombstoneTTL)
+		if !l.needsSync() {
 			t.Error("the log needs no sync")
 		}
 	})

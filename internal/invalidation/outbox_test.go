@@ -134,7 +134,8 @@ func TestEndedQueueLosesNothing(t *testing.T) {
 		ended := a.outbox.queue(b.url)
 		a.outbox.forget(ended)
 		next := a.outbox.queue(b.url)
-		if a.outbox.forget(ended); a.outbox.count() != 1 || ended.add(nil) || !next.add(nil) {
+		a.outbox.forget(ended)
+		if a.outbox.count() != 1 || ended.add(nil) || !next.add(nil) {
 			t.Error("retryNow finds another queue than the one that has the invalidations")
 		}
 	})
@@ -287,7 +288,8 @@ func TestDeliveryOutlastsLeaveOfItsProcess(t *testing.T) {
 		a.BecomeNonMember(a.newCarrier())
 		b.setMembers()
 		b.silent.Store(false)
-		if a.leave(); <-result != nil {
+		a.leave()
+		if <-result != nil {
 			t.Error("the peer has not acknowledged")
 		}
 	})
@@ -305,14 +307,16 @@ func TestOnlyMemberGoesOnDeliveringAfterItsCall(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c, a, _ := newCluster(t)
-			if c.down.Store(true); tt.before != nil {
+			c.down.Store(true)
+			if tt.before != nil {
 				tt.before(a)
 			}
 			err := a.remove(t.Context(), "k")
 			if tt.after != nil {
 				tt.after(a)
 			}
-			if time.Sleep(time.Second); err == nil || a.Stats().Pending != tt.want {
+			time.Sleep(time.Second)
+			if err == nil || a.Stats().Pending != tt.want {
 				t.Errorf("%s: remove = %v, and Pending = %d, want an error and %d", name, err, a.Stats().Pending, tt.want)
 			}
 		})
@@ -330,7 +334,8 @@ func TestPeerHasToSyncAfterItsWholeQueueWasDropped(t *testing.T) {
 		q.add(nil)
 		time.Sleep(5 * time.Second)
 		c.down.Store(false)
-		if time.Sleep(time.Second); b.holds("k") {
+		time.Sleep(time.Second)
+		if b.holds("k") {
 			t.Error("the peer has not caught up")
 		}
 	})
@@ -343,7 +348,8 @@ func TestQueueOfFormerMemberStaysWhileItHasInvalidations(t *testing.T) {
 		c.down.Store(true)
 		_ = a.remove(t.Context(), "k")
 		a.peers.SetMembers(nil)
-		if a.Retain(); len(a.Backlogs()) != 1 {
+		a.Retain()
+		if len(a.Backlogs()) != 1 {
 			t.Errorf("Backlogs = %v, want that of the former member", a.Backlogs())
 		}
 	})

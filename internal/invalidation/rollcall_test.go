@@ -14,7 +14,8 @@ func TestRollCallReleasesPeerThatOnlyAnotherMemberHadNamed(t *testing.T) {
 			c, a, b := newCluster(t)
 			silent := c.start()
 			silent.silent.Store(true)
-			if b.setMembers(a, silent); isNonMember {
+			b.setMembers(a, silent)
+			if isNonMember {
 				a.BecomeNonMember(a.env)
 			}
 			time.AfterFunc(100*time.Millisecond, func() { b.peers.Report(silent.url, 0, peers.Dropped) })
@@ -57,7 +58,8 @@ func TestRollCallReleasesNoRecipient(t *testing.T) {
 		call := newAcks(a.url, false, a.Recipients(), 1)
 		time.Sleep(time.Millisecond)
 		a.runRollCall()
-		if a.releaseDropped(call); call.isDone() {
+		a.releaseDropped(call)
+		if call.isDone() {
 			t.Error("the call no longer waits for the peer")
 		}
 	})

@@ -20,7 +20,8 @@ func TestSeqSetJoinsRangesThatTouch(t *testing.T) {
 		{6, seqSet{{1, 3, 4}, {1, 6, 7}}},
 		{5, seqSet{{1, 3, 7}}},
 	} {
-		if s.add(ID{1, step.seq}); !slices.Equal(s, step.want) {
+		s.add(ID{1, step.seq})
+		if !slices.Equal(s, step.want) {
 			t.Fatalf("after %d the set is %v, want %v", step.seq, s, step.want)
 		}
 	}

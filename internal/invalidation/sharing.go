@@ -147,7 +147,8 @@ func (s *sharing) begin(l lineup) (shares bool) {
 	if followsAtOnce {
 		s.returned--
 	}
-	if s.inSequence++; s.running > 0 || now > clock.After(s.returnedAt, workerGap) {
+	s.inSequence++
+	if s.running > 0 || now > clock.After(s.returnedAt, workerGap) {
 		s.inSequence = 0
 	}
 	s.running++

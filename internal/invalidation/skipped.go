@@ -109,7 +109,8 @@ func (l *log) setSkippedLocked(boot uint64, skipped seqSet) {
 		return
 	}
 	l.skippedRanges += len(skipped) - len(l.skipped[boot])
-	if l.skipped[boot] = skipped; len(skipped) == 0 {
+	l.skipped[boot] = skipped
+	if len(skipped) == 0 {
 		delete(l.skipped, boot)
 	}
 	if p := l.boots[boot]; p != nil && p.horizon > 0 {

@@ -85,7 +85,8 @@ func TestLogsThatAgreeHaveTheSameDigest(t *testing.T) {
 	if a.digest != b.digest || a.digest != started.digest {
 		t.Errorf("the digests are %#x and %#x, and %#x in a new process, want the same", a.digest, b.digest, started.digest)
 	}
-	if applyAll(b, 1000, 2); a.digest == b.digest {
+	applyAll(b, 1000, 2)
+	if a.digest == b.digest {
 		t.Error("the digest is the same after a skipped invalidation has arrived")
 	}
 }
@@ -208,7 +209,8 @@ func TestSummaryMustReachHorizonOfEachProcess(t *testing.T) {
 		l, peer := newTestLog(), newTestLog()
 		for _, boot := range boots {
 			applyAll(l, boot, 1)
-			if applyAll(peer, boot, 1); boot != behindIn {
+			applyAll(peer, boot, 1)
+			if boot != behindIn {
 				applyAll(l, boot, 3) // so that the process is compared, even if it is not listed
 			}
 		}

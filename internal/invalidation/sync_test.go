@@ -168,7 +168,8 @@ func TestNewProcessBeginsWherePeerSays(t *testing.T) {
 			t.Errorf("dropped %d times, want once more, and then the invalidations count as applied", drops-1)
 		}
 		first := newTestLog()
-		if first.bootstrap(Summary{}, 0, func() { drops++ }); drops != 2 || first.bootstrapping() {
+		first.bootstrap(Summary{}, 0, func() { drops++ })
+		if drops != 2 || first.bootstrapping() {
 			t.Error("a process drops everything where there never was an invalidation")
 		}
 	})
@@ -284,7 +285,8 @@ func TestSyncBringsInvalidationThatIsBeingApplied(t *testing.T) {
 	for name, l := range map[string]*log{"is behind": newTestLog(), "has skipped it": withSkipped()} {
 		peer := newTestLog()
 		peer.toCache = func(*Invalidation) { merge(t, l, peer.respond(l.appliedFor(nil), nil, false)) }
-		if applyAll(peer, other, 2); !l.applied(ID{other, 2}) {
+		applyAll(peer, other, 2)
+		if !l.applied(ID{other, 2}) {
 			t.Errorf("a process that %s has not got it", name)
 		}
 	}

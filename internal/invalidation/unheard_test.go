@@ -9,7 +9,8 @@ func TestOnlyInvalidationThatNoPeerGotIsUnheard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, a, _ := newCluster(t)
 		for want := range uint64(2) {
-			if _ = a.remove(t.Context(), "k"); a.Unheard() != want {
+			_ = a.remove(t.Context(), "k")
+			if a.Unheard() != want {
 				t.Errorf("Unheard = %d, want %d", a.Unheard(), want)
 			}
 			c.down.Store(true)

@@ -121,7 +121,8 @@ type required string
 func (r required) MarshalText() ([]byte, error) { return []byte(r), nil }
 
 func (r *required) UnmarshalText(text []byte) error {
-	if *r = required(text); len(text) == 0 {
+	*r = required(text)
+	if len(text) == 0 {
 		return errors.New("missing")
 	}
 	return nil

@@ -129,7 +129,8 @@ func TestVouchConnectsOnlyToKnownProcesses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			probes := 0
 			g := withoutMemberlist(t, &fakeHost{probe: func(_ string, as State) (uint64, error) {
-				if probes++; as != Active {
+				probes++
+				if as != Active {
 					t.Errorf("the probe says that this process is in state %d: the newcomer would connect back", as)
 				}
 				return test.boot, test.err
@@ -151,7 +152,8 @@ func TestProcessThatYieldsItsURLDoesNotBecomeActiveAlone(t *testing.T) {
 		a := newAdmission(g)
 		a.setContact("")
 		time.AfterFunc(2*refusalTTL, g.end)
-		if a.run(); g.members.self().State != Joining || len(host.learned) > 0 {
+		a.run()
+		if g.members.self().State != Joining || len(host.learned) > 0 {
 			t.Errorf("its state is %d, and it has learned from %q; want %d and nobody", g.members.self().State, host.learned, Joining)
 		}
 	})
@@ -170,7 +172,8 @@ func TestSuccessorBecomesActiveOnlyWhenMembersKnowIt(t *testing.T) {
 		a := newAdmission(g)
 		a.setContact("")
 		go a.run()
-		if synctest.Wait(); g.members.self().State != Joining {
+		synctest.Wait()
+		if g.members.self().State != Joining {
 			t.Error("it is active before the member has answered")
 		}
 		close(isKnown)

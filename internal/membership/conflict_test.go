@@ -29,24 +29,29 @@ func TestProcessThatAnswersAtURLCounts(t *testing.T) {
 		c := urlConflicts{gossip: g}
 
 		put(1)
-		if c.resolve(); probes != 0 || c.due() != nil {
+		c.resolve()
+		if probes != 0 || c.due() != nil {
 			t.Errorf("%d probes though each URL has one process, want none", probes)
 		}
 		second := put(2)
-		if c.resolve(); counts() != 1 || probes != 1 || c.due() == nil {
+		c.resolve()
+		if counts() != 1 || probes != 1 || c.due() == nil {
 			t.Errorf("boot %d counts after %d probes, want 1, which answers, after one", counts(), probes)
 		}
-		if c.resolve(); probes != 1 {
+		c.resolve()
+		if probes != 1 {
 			t.Errorf("%d probes at once, want an answer to count for a while", probes)
 		}
 		answers = 2 // its server listens now
 		time.Sleep(conflictRetry)
-		if c.resolve(); counts() != 2 {
+		c.resolve()
+		if counts() != 2 {
 			t.Errorf("boot %d counts, want 2, which answers now", counts())
 		}
 		answers = 0
 		time.Sleep(conflictRetry)
-		if c.resolve(); counts() != 2 {
+		c.resolve()
+		if counts() != 2 {
 			t.Errorf("boot %d counts, want 2, which answered last", counts())
 		}
 		if len(log.lines) != 0 {
@@ -60,7 +65,8 @@ func TestProcessThatAnswersAtURLCounts(t *testing.T) {
 			t.Errorf("logged %q, want one line about a conflict that lasts", log.lines)
 		}
 		g.members.drop(second)
-		if c.resolve(); counts() != 1 || c.due() != nil {
+		c.resolve()
+		if counts() != 1 || c.due() != nil {
 			t.Errorf("boot %d counts, want 1, the only one that is alive", counts())
 		}
 	})

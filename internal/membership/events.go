@@ -117,7 +117,8 @@ func (e events) NotifyAlive(n *memberlist.Node) error {
 	if now := time.Now(); l.recent == nil || now.After(l.end) {
 		l.recent, l.end = make(map[string]struct{}), now.Add(nameWindow)
 	}
-	if l.recent[n.Name] = struct{}{}; len(l.recent) > consistenthash.MaxNodes || others >= consistenthash.MaxNodes {
+	l.recent[n.Name] = struct{}{}
+	if len(l.recent) > consistenthash.MaxNodes || others >= consistenthash.MaxNodes {
 		delete(l.recent, n.Name)
 		return errTooMany
 	}

@@ -131,7 +131,8 @@ func TestLeaverWaitsForFailedMemberOnlyIfThatHasAnswered(t *testing.T) {
 		if l.withdraw(nil) {
 			t.Error("it has withdrawn before gossip could tell the process that has answered")
 		}
-		if time.Sleep(leavingTime); !l.withdraw(nil) {
+		time.Sleep(leavingTime)
+		if !l.withdraw(nil) {
 			t.Error("it waits for a failed member")
 		}
 	})
@@ -160,7 +161,8 @@ func TestAddressConcernsOnlyFailedMemberThatHadIt(t *testing.T) {
 			}
 			time.Sleep(2 * gossipToTheDead)
 		}
-		if l.forgetFailed(followedAddr); len(l.failedPeers()) > 0 {
+		l.forgetFailed(followedAddr)
+		if len(l.failedPeers()) > 0 {
 			t.Error("the member is remembered, although another cluster has its address")
 		}
 	})

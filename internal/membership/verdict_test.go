@@ -76,7 +76,8 @@ func TestEndNeedsEachSign(t *testing.T) {
 					network.setDown(e.suspect.Addr())
 				}
 				e.g.Examine(suspectURL)
-				if time.Sleep(pingPatience - time.Millisecond); e.hasEnded(suspectURL) {
+				time.Sleep(pingPatience - time.Millisecond)
+				if e.hasEnded(suspectURL) {
 					t.Error("the verdict has not waited for the answers to its pings")
 				}
 				time.Sleep(2 * time.Millisecond)
@@ -101,13 +102,15 @@ func TestEndedMemberIsExaminedUntilItIsDropped(t *testing.T) {
 		for range 10 {
 			e.g.Examine(suspectURL)
 		}
-		if time.Sleep(pingPatience + reexaminePause + time.Millisecond); e.probes.Load() != 2 {
+		time.Sleep(pingPatience + reexaminePause + time.Millisecond)
+		if e.probes.Load() != 2 {
 			t.Errorf("%d probes, want one for all calls of Examine, and one after a pause", e.probes.Load())
 		}
 		time.Sleep(time.Minute)
 		e.probes.Store(0)
 		e.g.Examine(suspectURL)
-		if time.Sleep(time.Minute); e.probes.Load() != 0 || !e.hasEnded(suspectURL) {
+		time.Sleep(time.Minute)
+		if e.probes.Load() != 0 || !e.hasEnded(suspectURL) {
 			t.Errorf("%d probes of a process that gossip has dropped, want none, and that it has ended", e.probes.Load())
 		}
 	})
@@ -122,7 +125,8 @@ func TestFailedMemberEndsOnceItsPortsRefuse(t *testing.T) {
 		e.urlRefuses.Store(true)
 		e.portRefuses.Store(true)
 		e.g.Examine(suspectURL)
-		if time.Sleep(time.Second); !e.hasEnded(suspectURL) {
+		time.Sleep(time.Second)
+		if !e.hasEnded(suspectURL) {
 			t.Error("the process has not ended")
 		}
 	})
@@ -136,10 +140,12 @@ func TestOnlyItsOwnAnswerRevokesVerdict(t *testing.T) {
 			t.Error("a ping is not answered by the process with the URL and the boot ID, or by another")
 		}
 		e.g.members.table.ReportEnd(suspectURL, boot, 0)
-		if e.g.noteAlive(e.witness.members.self().Boot); !e.hasEnded(suspectURL) {
+		e.g.noteAlive(e.witness.members.self().Boot)
+		if !e.hasEnded(suspectURL) {
 			t.Error("the answer of another process has revoked the verdict")
 		}
-		if time.Sleep(4 * probeInterval); e.hasEnded(suspectURL) || e.verdicts.Load() != 1 {
+		time.Sleep(4 * probeInterval)
+		if e.hasEnded(suspectURL) || e.verdicts.Load() != 1 {
 			t.Errorf("the process answers probes; ended: %t, and the host was told %d times, want once", e.hasEnded(suspectURL), e.verdicts.Load())
 		}
 	})

@@ -95,7 +95,8 @@ func TestProcessOffTheListIsAwaitedUntilItStopsServing(t *testing.T) {
 				isAwaited := func() bool { return slices.Contains(n.invalidations.Recipients().Peers, peerURL) }
 				tt.prepare(n, peer)
 				setPeers(t, n)
-				if synctest.Wait(); isAwaited() != tt.isAwaited {
+				synctest.Wait()
+				if isAwaited() != tt.isAwaited {
 					t.Errorf("invalidations wait for it: %t, want %t", isAwaited(), tt.isAwaited)
 				}
 				for _, err := range []syscall.Errno{syscall.ECONNRESET, syscall.ECONNREFUSED} { // it ends
@@ -115,7 +116,8 @@ func TestSilentProcessOffTheListMayBeCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := nodeWithPeers(t, peerURL)
 		setPeers(t, n)
-		if time.Sleep(2 * peers.RecentTime); !n.peers.View().MayBeSplit() || !n.expectsOthers() {
+		time.Sleep(2 * peers.RecentTime)
+		if !n.peers.View().MayBeSplit() || !n.expectsOthers() {
 			t.Errorf("MayBeSplit = %t, and the node expects others: %t; want both", n.peers.View().MayBeSplit(), n.expectsOthers())
 		}
 	})
@@ -129,7 +131,8 @@ func TestNodeSyncsAtOnceWithPeerThatWasTakenForEnded(t *testing.T) {
 		missed := peer.invalidations.Draw("c", nil)
 		peer.invalidations.Apply(missed)
 		n.failures.verdictChanged(peerURL)
-		if synctest.Wait(); !n.invalidations.Applied(missed.ID) {
+		synctest.Wait()
+		if !n.invalidations.Applied(missed.ID) {
 			t.Error("the two have not synced")
 		}
 	})

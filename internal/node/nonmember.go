@@ -214,7 +214,8 @@ func (m *nonMember) refresh() {
 func bestList(answers <-chan *wire.Response, n int) (list []*wire.Member) {
 	for range n {
 		if resp := <-answers; len(resp.GetList()) > 0 {
-			if list = resp.GetList(); resp.GetStatus() == wire.Status_OK {
+			list = resp.GetList()
+			if resp.GetStatus() == wire.Status_OK {
 				break
 			}
 		}

@@ -54,7 +54,8 @@ func TestNonMemberGetsListFromOnlyMemberThatIsLeft(t *testing.T) {
 		}
 		for range 5 { // they are asked in random order
 			n.peers.SetMembers(known)
-			if n.senders.nonMember.Load().refresh(); !slices.Equal(n.peers.View().Others(), []string{peerURL}) {
+			n.senders.nonMember.Load().refresh()
+			if !slices.Equal(n.peers.View().Others(), []string{peerURL}) {
 				t.Fatalf("the members are %q, want only %s", n.peers.View().Others(), peerURL)
 			}
 		}

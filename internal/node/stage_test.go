@@ -196,7 +196,8 @@ func TestOnlyMemberWithoutPeersKeepsItsEntriesAfterAbruptLeave(t *testing.T) {
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		for want, n := range map[lifecycle.Stage]*Node{lifecycle.LeftLast: nodeWithPeers(t), lifecycle.Left: nodeWithPeers(t, peerURL)} {
-			if _ = n.Leave(ended); n.current.stage() != want {
+			_ = n.Leave(ended)
+			if n.current.stage() != want {
 				t.Errorf("the stage is %v, want %v", n.current.stage(), want)
 			}
 		}

@@ -14,7 +14,8 @@ func TestRingEndsWaitOnlyForDroppedProcessThatHasNotSynced(t *testing.T) {
 			}
 			before := table.View()
 			table.Report("a", 1, Dropped)
-			if table.NoteRing(before); !outcomeOf(table).awaited {
+			table.NoteRing(before)
+			if !outcomeOf(table).awaited {
 				t.Error("the process is not awaited, although the ring still has it")
 			}
 			table.NoteRing(table.View())

@@ -119,7 +119,8 @@ func (t *Table) View() *View {
 func (t *Table) SetSource(s Source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.source = s; s == Gossip {
+	t.source = s
+	if s == Gossip {
 		clear(t.byURL)
 	}
 	t.changedLocked()
@@ -166,7 +167,8 @@ func (t *Table) nameLocked(atOneURL ...Process) {
 		if p.Named == Candidate {
 			event = heardOf
 		}
-		if p.Boot = cmp.Or(p.Boot, r.Boot); p != r.Process {
+		p.Boot = cmp.Or(p.Boot, r.Boot)
+		if p != r.Process {
 			r.Process = p
 			t.changedLocked()
 		}

@@ -233,7 +233,8 @@ func TestCandidateThatIsDroppedIsForgotten(t *testing.T) {
 		if v := table.View(); v.Knows("a") || (v.Ended("a") != nil) != isDead {
 			t.Errorf("dead: %t: the candidate is known: %t, and has ended: %v", isDead, v.Knows("a"), v.Ended("a"))
 		}
-		if table.Report("a", 1, Dropped); len(table.byURL) > 0 {
+		table.Report("a", 1, Dropped)
+		if len(table.byURL) > 0 {
 			t.Errorf("dead: %t: the table keeps a process that never was a member", isDead)
 		}
 	}

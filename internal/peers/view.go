@@ -62,7 +62,8 @@ func (t *Table) newViewLocked() *View {
 		if v.IsSelf(r) {
 			continue
 		}
-		if v.others = append(v.others, r.URL); v.ended[r.URL] == nil {
+		v.others = append(v.others, r.URL)
+		if v.ended[r.URL] == nil {
 			v.awaited = append(v.awaited, r.URL)
 		}
 	}
@@ -95,7 +96,8 @@ func (v *View) addEnded(r *Record, now int64) {
 	if v.ended == nil {
 		v.ended = make(map[string]*Record)
 	}
-	if v.ended[r.URL] = r; r.isJustEnded(now) {
+	v.ended[r.URL] = r
+	if r.isJustEnded(now) {
 		v.justEnded = append(v.justEnded, r)
 	}
 }

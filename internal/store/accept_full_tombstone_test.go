@@ -24,7 +24,8 @@ func TestPushedValueOutlivesItsOwnSetInFullTombstone(t *testing.T) {
 	if got := accept(s, "k", resultOf(s, "set", time.Hour), proofs[0].OfEntry(set.Merge(atOwner), -1)); got != Accepted {
 		t.Fatalf("the pushed value has verdict %d, want Accepted", got)
 	}
-	if remove(s, log, "k", set); heldValue(s) != "set" {
+	remove(s, log, "k", set)
+	if heldValue(s) != "set" {
 		t.Error("the invalidation of a Set has dropped that Set's value")
 	}
 }

@@ -168,7 +168,8 @@ func TestTransientAnswerIsNotStored(t *testing.T) {
 	s, _ := newMember()
 	r := resultOf(s, "v", time.Hour)
 	r.Entry.MakeTransient()
-	if accept(s, "k", r, OwnerProof(start(t, s, "k", aFetch))); s.Len() > 0 {
+	accept(s, "k", r, OwnerProof(start(t, s, "k", aFetch)))
+	if s.Len() > 0 {
 		t.Error("the answer is stored")
 	}
 }

@@ -294,7 +294,8 @@ func (l *changeList[T]) add(of T, when invalidation.Span, obsolete int64) {
 		l.compactLocked()
 	}
 	wasFull := len(l.all) == cap(l.all)
-	if l.all = append(l.all, change[T]{of, when}); wasFull {
+	l.all = append(l.all, change[T]{of, when})
+	if wasFull {
 		l.room = cap(l.all)
 	}
 	l.countLocked()
@@ -396,7 +397,8 @@ func (l *changeList[T]) forgetLocked(upTo int64) {
 		old++
 	}
 	if old > 0 {
-		if l.dropOldestLocked(old); len(l.all) <= l.room/4 {
+		l.dropOldestLocked(old)
+		if len(l.all) <= l.room/4 {
 			l.freeSpareRoomLocked()
 		}
 		l.countLocked()

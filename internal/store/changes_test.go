@@ -46,7 +46,8 @@ func TestLoadWithinLagIsKeptUnlessInvalidationIsMissing(t *testing.T) {
 			if got := heldValue(s); got != want || !changed {
 				t.Errorf("after Remove number %d memory has %q, and the key counts as changed: %t, want %q and true", seq, got, changed, want)
 			}
-			if time.Sleep(time.Second); heldValue(s) != "" {
+			time.Sleep(time.Second)
+			if heldValue(s) != "" {
 				t.Error("the value is served after the lag")
 			}
 		})

@@ -79,7 +79,8 @@ func (e *Entry) awaitsDecodingOf(bytes string) bool { return e.decoding != nil &
 func (s *Store) joinDecoding(key string, e *Entry) (shared *decoding, decoded Ref) {
 	own := new(decoding)
 	ok := s.update(key, clock.Now(), func(stored *Entry) {
-		if shared = own; stored.kind != HasValue || stored.bytes != e.bytes {
+		shared = own
+		if stored.kind != HasValue || stored.bytes != e.bytes {
 			return
 		}
 		if stored.decoding == undecoded {

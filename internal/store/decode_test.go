@@ -50,7 +50,8 @@ func TestFirstReadersOfEntryShareOneDecoding(t *testing.T) {
 				}
 			})
 		}
-		if readers.Wait(); decodings.Load() != 1 {
+		readers.Wait()
+		if decodings.Load() != 1 {
 			t.Errorf("%d decodings, want one", decodings.Load())
 		}
 	})

@@ -56,12 +56,14 @@ func newUnreachable(t *testing.T, options ...func(*Config)) (*Store, *peers.Tabl
 func newCutOff(t *testing.T) (s *Store, end func()) {
 	t.Helper()
 	s, table := newUnreachable(t)
-	if time.Sleep(10 * time.Second); !s.fence.IsCutOff() {
+	time.Sleep(10 * time.Second)
+	if !s.fence.IsCutOff() {
 		t.Fatal("the process has not noticed that it is cut off")
 	}
 	return s, func() {
 		table.ReportEnd("a", 1, clock.Now())
-		if time.Sleep(2 * invalidation.SyncInterval); s.fence.IsCutOff() {
+		time.Sleep(2 * invalidation.SyncInterval)
+		if s.fence.IsCutOff() {
 			t.Fatal("the process is still cut off")
 		}
 	}
@@ -150,7 +152,8 @@ func TestOldCopyOutlivesFailedReloadOfCutOffProcessUnlessCopyTTLIsSet(t *testing
 		synctest.Test(t, func(t *testing.T) {
 			s, _ := newUnreachable(t, func(c *Config) { c.CopiesLast, c.CopyTTL, c.ErrorTTL = copiesLast, time.Second, time.Second })
 			fetchCopy(t, s, FetchProof)
-			if time.Sleep(3 * time.Second); copiesLast {
+			time.Sleep(3 * time.Second)
+			if copiesLast {
 				failLoad(t, s) // before the process knows that it is cut off
 			}
 			time.Sleep(10 * time.Second)
@@ -182,11 +185,13 @@ func TestFailedLoadInPlaceOfOwnerKeepsOldCopy(t *testing.T) {
 		s, _ := newOnRing(r, func(c *Config) { c.CopiesLast, c.ErrorTTL = true, time.Hour })
 		fetchCopy(t, s, FetchProof)
 		time.Sleep(testCopyTTL)
-		if failLoad(t, s); s.rememberedFailure("k") != nil {
+		failLoad(t, s)
+		if s.rememberedFailure("k") != nil {
 			t.Error("the failure has replaced the Copy")
 		}
 		s.Forget("k")
-		if failLoad(t, s); s.rememberedFailure("k") == nil {
+		failLoad(t, s)
+		if s.rememberedFailure("k") == nil {
 			t.Error("the failure of a key without a Copy is not remembered")
 		}
 	})

@@ -100,7 +100,8 @@ func (s *Store) DropAllAtJoin() {
 func (s *Store) SetLocally(key string, e *Entry) {
 	defer s.keepRemovalBudget()
 	r, at := s.Ring(), clock.Now()
-	if e.ring = r.Version; !r.Stage.KeepsFullTTL() {
+	e.ring = r.Version
+	if !r.Stage.KeepsFullTTL() {
 		e.makeCopy(clock.After(at, s.cfg.copyTTL()))
 	}
 	sh, hash := s.shards.locate(key)

@@ -58,11 +58,13 @@ func TestRepeatedInvalidationKeepsValueOfLaterSet(t *testing.T) {
 		s, log := newMember()
 		i := invalidation.NewInvalidation(invalidation.ID{Boot: 1, Seq: 1}, "c", tt.keys)
 		s.Apply(i)
-		if log.note(versionVector{i.ID}); tt.isPruned {
+		log.note(versionVector{i.ID})
+		if tt.isPruned {
 			s.PruneTombstones(clock.Never)
 		}
 		accept(s, "k", resultOf(s, "set", time.Hour), SetProof(invalidation.ID{Boot: 2, Seq: 1}, nil, 0))
-		if s.Apply(i); heldValue(s) != "set" {
+		s.Apply(i)
+		if heldValue(s) != "set" {
 			t.Errorf("%s has dropped the value when it came again", name)
 		}
 	}

@@ -144,7 +144,8 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		sh.calls.addPrivate(c)
 		return c, true, nil
 	}
-	if c.replacesEntry = hasRecord; how.InBackground {
+	c.replacesEntry = hasRecord
+	if how.InBackground {
 		c.inBackground.Store(true)
 	}
 	sh.calls.addJoinable(c)

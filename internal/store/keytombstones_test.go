@@ -24,7 +24,8 @@ func TestRepeatedKeyCountsAgainstTombstoneBytes(t *testing.T) {
 	if bytes := (len(stones.order) - stones.head) * len(key); bytes > maxTombstoneBytes {
 		t.Errorf("the tombstones hold %d bytes of keys, want %d at most", bytes, maxTombstoneBytes)
 	}
-	if stones.prune(last, func(invalidation.VersionVector) {}); stones.bytes != 0 {
+	stones.prune(last, func(invalidation.VersionVector) {})
+	if stones.bytes != 0 {
 		t.Errorf("%d bytes are counted after all are pruned", stones.bytes)
 	}
 }
@@ -83,7 +84,8 @@ func TestTombstonesKeepToTheirBytes(t *testing.T) {
 			if bytes > maxTombstoneBytes*11/10 {
 				t.Errorf("the tombstones of a shard take %d bytes, want about %d at most", bytes, maxTombstoneBytes)
 			}
-			if shards[0].prune(at+1, func(invalidation.VersionVector) {}); shards[0].bytes != 0 {
+			shards[0].prune(at+1, func(invalidation.VersionVector) {})
+			if shards[0].bytes != 0 {
 				t.Errorf("%d bytes are counted after all are pruned", shards[0].bytes)
 			}
 		})

@@ -57,7 +57,8 @@ func TestCopyLastsOnlyWhileRingAndCalmDo(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, _ := newMember(func(c *Config) { c.CopiesLast = true })
 				fetchCopy(t, s, OwnerProof)
-				if time.Sleep(testCopyTTL); isBeforeCheck {
+				time.Sleep(testCopyTTL)
+				if isBeforeCheck {
 					event(s)
 				}
 				u, mustAsk := s.AwaitConfirmation("k")
@@ -70,7 +71,8 @@ func TestCopyLastsOnlyWhileRingAndCalmDo(t *testing.T) {
 					s.Confirm(&u, clock.Now())
 				}
 				for _, d := range []time.Duration{ConfirmationTime, time.Minute} {
-					if time.Sleep(d); (heldValue(s) != "") != (name == "nothing") {
+					time.Sleep(d)
+					if (heldValue(s) != "") != (name == "nothing") {
 						t.Errorf("%v after %s (before the check: %t) the Copy is served as %q", d, name, isBeforeCheck, heldValue(s))
 					}
 				}
@@ -83,7 +85,8 @@ func TestCopyEndsAtCopyTTLThatUserHasSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := newMember()
 		fetchCopy(t, s, OwnerProof)
-		if time.Sleep(testCopyTTL); readsOf(s) != "" {
+		time.Sleep(testCopyTTL)
+		if readsOf(s) != "" {
 			t.Error("the Copy is served after CopyTTL")
 		}
 	})

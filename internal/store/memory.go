@@ -253,7 +253,8 @@ func (m *memory) endSweep(last uint64, pause time.Duration) {
 func (r *rewrittenKeys) forget(last uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if maps.DeleteFunc(r.afterRemoval, func(_ string, number uint64) bool { return number <= last }); len(r.afterRemoval) == 0 {
+	maps.DeleteFunc(r.afterRemoval, func(_ string, number uint64) bool { return number <= last })
+	if len(r.afterRemoval) == 0 {
 		r.afterRemoval = nil
 	}
 }

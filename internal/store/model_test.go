@@ -302,7 +302,8 @@ func (m *model) peek() {
 		case c.superseded || !version.Covers(c.MinVersion()) || !m.log.AppliedAll(version):
 			want = Outdated
 		}
-		if m.expect(accept(m.store, key, r, PeekProof(c.Call, version)), want); want != Accepted {
+		m.expect(accept(m.store, key, r, PeekProof(c.Call, version)), want)
+		if want != Accepted {
 			return
 		}
 		if isNewer {
@@ -381,7 +382,8 @@ func (m *model) set(key string) {
 		case !origin.Covers(tombstone) || !origin.Covers(m.log.horizon):
 			want = Outdated
 		}
-		if m.expect(accept(m.store, key, r, SetProof(id, begun, 0)), want); want == Accepted {
+		m.expect(accept(m.store, key, r, SetProof(id, begun, 0)), want)
+		if want == Accepted {
 			m.drop(key, nil)
 			m.entries[key] = e
 		}
@@ -420,12 +422,14 @@ func (m *model) changeRole(key string) {
 		m.store.Entrust(key)
 	case 1:
 		m.logf("demote %s", key)
-		if m.store.Demote(Sent{Key: key, Bytes: e.value}, func() bool { return true }); ok {
+		m.store.Demote(Sent{Key: key, Bytes: e.value}, func() bool { return true })
+		if ok {
 			m.entries[key] = e.asCopy()
 		}
 	default:
 		m.logf("adopt %s", key)
-		if m.store.Adopt(key); ok {
+		m.store.Adopt(key)
+		if ok {
 			m.entries[key] = modelEntry{value: e.value, freshUntil: e.expiresAt, expiresAt: e.expiresAt}
 		}
 	}
@@ -434,7 +438,8 @@ func (m *model) changeRole(key string) {
 func (m *model) check() {
 	for _, key := range modelKeys {
 		exported, isExported := m.store.Export(key)
-		if value := exported.Entry.Bytes(); isExported {
+		if isExported {
+			value := exported.Entry.Bytes()
 			if after := m.values[value]; !after.Covers(m.applied[key]) || !after.Covers(exported.Version) {
 				m.fatalf("%s has %s from after %v as version %v, but %v is applied", key, value, after, exported.Version, m.applied[key])
 			}
@@ -469,7 +474,8 @@ func (m *model) close() {
 	}
 	m.store.Close()
 	for _, c := range slices.Clone(m.calls) {
-		if m.noteEnd(c, ""); !errors.Is(c.Result().Err, ErrClosed) {
+		m.noteEnd(c, "")
+		if !errors.Is(c.Result().Err, ErrClosed) {
 			m.fatalf("a call has ended with %v, want ErrClosed", c.Result().Err)
 		}
 	}

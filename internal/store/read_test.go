@@ -94,10 +94,12 @@ func TestRememberedFailureEndsIfRemoveMayHaveMissedIt(t *testing.T) {
 	for name, event := range map[string]func(*Store){"a pause": pause, "a cut-off": func(*Store) { time.Sleep(10 * time.Second) }} {
 		synctest.Test(t, func(t *testing.T) {
 			s, _ := newUnreachable(t, func(c *Config) { c.ErrorTTL = time.Hour })
-			if failLoad(t, s); s.rememberedFailure("k") == nil || readsOf(s) != "" {
+			failLoad(t, s)
+			if s.rememberedFailure("k") == nil || readsOf(s) != "" {
 				t.Fatalf("the failure is remembered as %v, and served as a value by %q", s.rememberedFailure("k"), readsOf(s))
 			}
-			if event(s); s.rememberedFailure("k") != nil {
+			event(s)
+			if s.rememberedFailure("k") != nil {
 				t.Errorf("the failure is still remembered after %s", name)
 			}
 		})
@@ -117,7 +119,8 @@ func TestResumedProcessServesNewValuesWhilePeersAreSilent(t *testing.T) {
 		s, _ := newUnreachable(t)
 		pause(s)
 		synctest.Wait() // for its syncs to fail
-		if loadOf(t, s, "k"); heldValue(s) != "v" {
+		loadOf(t, s, "k")
+		if heldValue(s) != "v" {
 			t.Error("a value that was loaded after the pause is not served")
 		}
 	})
@@ -129,10 +132,12 @@ func TestLastProcessToLeaveServesValuesForCopyTTL(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s, _ := newMember(func(c *Config) { c.CopiesLast, c.StaleFor = true, time.Hour })
 			setBytes(s, "k", "v")
-			if enter(s, lifecycle.LeftLast); isSetAfterLeave {
+			enter(s, lifecycle.LeftLast)
+			if isSetAfterLeave {
 				setBytes(s, "k", "v")
 			}
-			if time.Sleep(testCopyTTL); readsOf(s) != "" {
+			time.Sleep(testCopyTTL)
+			if readsOf(s) != "" {
 				t.Errorf("set after the leave: %t: the value is served after CopyTTL", isSetAfterLeave)
 			}
 		})

@@ -51,7 +51,8 @@ func TestLongPrefixesStayWithinRemovalBudget(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute)
-		if s.PruneTombstones(clock.Now()); b.used.Load() != 0 {
+		s.PruneTombstones(clock.Now())
+		if b.used.Load() != 0 {
 			t.Errorf("in the end the budget counts %d bytes, want 0", b.used.Load())
 		}
 	})

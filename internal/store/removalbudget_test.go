@@ -43,7 +43,8 @@ func TestOnlyStoreThatHoldsMostPaysForRemovals(t *testing.T) {
 				const keys = 4000
 				for i := range uint64(keys) {
 					largeLog.note(versionOf(1, i+1))
-					if invalidate(large, strconv.Itoa(int(i)), invalidation.ID{Boot: 1, Seq: i + 1}); i%400 == 0 {
+					invalidate(large, strconv.Itoa(int(i)), invalidation.ID{Boot: 1, Seq: i + 1})
+					if i%400 == 0 {
 						remove(small, smallLog, strconv.Itoa(int(i)), versionOf(2, i+1))
 					}
 					if used := small.removals.bytes() + large.removals.bytes(); used > testRemovalBytes {
@@ -66,7 +67,8 @@ func TestOnlyStoreThatHoldsMostPaysForRemovals(t *testing.T) {
 				}
 				time.Sleep(time.Minute)
 				small.PruneTombstones(clock.Now())
-				if large.Close(); b.used.Load() != 0 || large.removals.bytes() != 0 || len(b.stores) != 1 {
+				large.Close()
+				if b.used.Load() != 0 || large.removals.bytes() != 0 || len(b.stores) != 1 {
 					t.Errorf("in the end the budget counts %d bytes in %d stores, and the closed store has %d", b.used.Load(), len(b.stores), large.removals.bytes())
 				}
 			})
@@ -102,7 +104,8 @@ func TestRemovalBudgetStaysExactUnderConcurrentCalls(t *testing.T) {
 			})
 		}
 	}
-	if calls.Wait(); b.used.Load() != 0 {
+	calls.Wait()
+	if b.used.Load() != 0 {
 		t.Errorf("the budget counts %d bytes after all stores are closed", b.used.Load())
 	}
 }

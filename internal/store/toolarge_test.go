@@ -30,12 +30,14 @@ func TestValueThatCanNeverFitIsReported(t *testing.T) {
 	} {
 		var got, want []int64
 		s, _ := newMember(func(cfg *Config) {
-			if cfg.MaxBytes = tt.maxBytes; tt.poolBytes > 0 {
+			cfg.MaxBytes = tt.maxBytes
+			if tt.poolBytes > 0 {
 				cfg.Pool = NewPool(tt.poolBytes)
 			}
 			cfg.TooLarge = func(size, limit int64) { got = append(got, size, limit) }
 		})
-		if tt.store(s); tt.isReported {
+		tt.store(s)
+		if tt.isReported {
 			want = []int64{int64(len("k") + valueBytes + EntryOverhead), limit}
 		}
 		if !slices.Equal(got, want) {

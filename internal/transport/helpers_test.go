@@ -178,7 +178,8 @@ func (p *process) HorizonVersion() uint64 {
 func (p *process) Horizon(known uint64) (*wire.VersionVector, uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.horizonSince = known; p.horizon == known {
+	p.horizonSince = known
+	if p.horizon == known {
 		return nil, known
 	}
 	return &wire.VersionVector{Boots: []uint64{7}, Seqs: []uint64{p.horizon}}, p.horizon

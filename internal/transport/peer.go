@@ -183,7 +183,8 @@ func (p *peer) askAsLarge(q *Query, alone bool) bool {
 // noteSize notes the size of a value that came by the connection for large ones.
 func (p *peer) noteSize(q *Query, size int) {
 	p.wasLarge.Store(size > wire.LargeValue)
-	if place, hash := p.largeKey(q); size > wire.LargeValue && size <= wire.MaxValue/maxExpected {
+	place, hash := p.largeKey(q)
+	if size > wire.LargeValue && size <= wire.MaxValue/maxExpected {
 		place.Store(hash)
 	} else {
 		place.CompareAndSwap(hash, 0)
@@ -456,7 +457,8 @@ func (k *connector) finish(c *clientConn, err error) {
 		p.transport.failure.Store(&err)
 	}
 	refused := address.Refused(err)
-	if again := p.refusing.Swap(refused); refused && p.transport.config.Refusing != nil {
+	again := p.refusing.Swap(refused)
+	if refused && p.transport.config.Refusing != nil {
 		p.transport.config.Refusing(p.url, again)
 	}
 	k.mu.Lock()

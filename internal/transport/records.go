@@ -147,7 +147,8 @@ func (c *securedConn) Read(b []byte) (int, error) {
 func (c *securedConn) Write(b []byte) (int, error) {
 	c.raw.begin()
 	n, err := c.Conn.Write(b)
-	if flushed := c.raw.flush(); err == nil {
+	flushed := c.raw.flush()
+	if err == nil {
 		err = flushed
 	}
 	return n, err

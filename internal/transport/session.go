@@ -255,7 +255,8 @@ func (s *serverConn) rest(id uint64) {
 }
 
 func (s *serverConn) restLocked(id uint64) {
-	if delete(s.working, id); len(s.working) == 0 {
+	delete(s.working, id)
+	if len(s.working) == 0 {
 		s.beats.Stop()
 	}
 }

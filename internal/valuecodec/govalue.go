@@ -47,7 +47,8 @@ func goCodec[V any](fingerprint uint64, decode func(string, *V) error, size func
 		if direct {
 			return box(*v), nil
 		}
-		if spare := clipper.Clip(store.Ref(v)); countsSpare {
+		spare := clipper.Clip(store.Ref(v))
+		if countsSpare {
 			(*withSpare[V])(store.Ref(v)).spare = spare
 		}
 		return store.Ref(v), nil

@@ -79,7 +79,8 @@ func (s *sampler) stepAfter(d time.Duration) {
 func (s *sampler) stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped = true; s.timer != nil {
+	s.stopped = true
+	if s.timer != nil {
 		s.timer.Stop()
 	}
 }

@@ -93,7 +93,8 @@ func TestSamplerLoadsOnlyWithFreePermitAndUntilStop(t *testing.T) {
 		v := c.newVerifier(t, Config{VerifyEvery: every})
 		wantLoads := func(when string, want int) {
 			t.Helper()
-			if statsAfter(v, 3*every); len(c.loadedKeys()) != want {
+			statsAfter(v, 3*every)
+			if len(c.loadedKeys()) != want {
 				t.Errorf("%s: %d loads so far, want %d", when, len(c.loadedKeys()), want)
 			}
 		}

@@ -139,7 +139,8 @@ func (v *Verifier) Verify(ctx context.Context, keys []string) (differing []strin
 			if c.err != nil {
 				errs = append(errs, v.cfg.KeyError(v.store.Ring().URL, c.key, c.err))
 			} else if d := c.difference; d != nil {
-				if differing = append(differing, c.key); !logged[*d] {
+				differing = append(differing, c.key)
+				if !logged[*d] {
 					logged[*d] = true
 					v.cfg.Logger().Info(message, "cache", v.cfg.Name, "field", d.Field, "only_order", d.OnlyOrder)
 				}

@@ -43,7 +43,8 @@ func rollFromAndTo(t *testing.T, w way, program string) {
 	awaitClear(earlier)
 
 	first := g.newProcess(w).start()
-	if g.change(1); first.Stats().Connected {
+	g.change(1)
+	if first.Stats().Connected {
 		t.Error("a new Follower follows while it is the turn of an earlier one")
 	}
 	earlier.stop()

@@ -219,11 +219,13 @@ func TestOnlyProofForOwnRequestCounts(t *testing.T) {
 		return string(payload)
 	}
 	for _, payload := range []string{"", "null", "[", `{"Kind":"later"}`, `{"Kind":"proof","Request":"` + h.id + `"}`, answer(""), answer("other")} {
-		if h.receive(payload); len(h.toClear()) != 1 {
+		h.receive(payload)
+		if len(h.toClear()) != 1 {
 			t.Fatalf("%q spares the Clear", payload)
 		}
 	}
-	if h.receive(answer(h.id)); len(h.toClear()) != 0 {
+	h.receive(answer(h.id))
+	if len(h.toClear()) != 0 {
 		t.Error("the proof for the request does not spare the Clear")
 	}
 }
@@ -263,7 +265,8 @@ func TestFollowerListensToGroupOnlyDuringHandover(t *testing.T) {
 	second.writing.Store(&count)
 	first.lead()
 	second.start()
-	if g.awaitFresh(); listening.Load() != 0 {
+	g.awaitFresh()
+	if listening.Load() != 0 {
 		t.Error("a Follower listens before the handover")
 	}
 	first.writing.Store(nil)

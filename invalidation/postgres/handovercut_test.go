@@ -123,7 +123,8 @@ func TestCutHandoverLeavesNoOldValue(t *testing.T) {
 
 func cutHandover(g *group, w way, s step, f fault) {
 	c := &cut{group: g, way: w, predecessor: g.newProcess(w), successor: g.newProcess(w)}
-	if c.sender, c.other = c.predecessor, c.successor; s.successor {
+	c.sender, c.other = c.predecessor, c.successor
+	if s.successor {
 		c.sender, c.other = c.other, c.sender
 	}
 	if f.prepare != nil {

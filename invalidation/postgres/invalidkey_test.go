@@ -22,7 +22,8 @@ func TestKeyThatCannotMatchIsLoggedOnceAndEndsNoConnection(t *testing.T) {
 				q.add(cache, 0, []string{key})
 				synctest.Wait()
 			}
-			if cache.checkCalls(t, "a/1", "a/2"); len(ended) > 0 {
+			cache.checkCalls(t, "a/1", "a/2")
+			if len(ended) > 0 {
 				t.Errorf("the connection has ended: %v", <-ended)
 			}
 			if strings.Count(log.String(), "no key has that text") != 1 || strings.Count(log.String(), "some peers have not") != partials {

@@ -223,7 +223,8 @@ func TestSlowClientEndsNoConnection(t *testing.T) {
 		_, ended := startRemoving(t, q, nil)
 		q.add(cache, 0, []string{"a"})
 		time.Sleep(time.Minute)
-		if cache.checkCalls(t, "a", "a"); len(ended) > 0 {
+		cache.checkCalls(t, "a", "a")
+		if len(ended) > 0 {
 			t.Errorf("the connection has ended: %v", <-ended)
 		}
 	})

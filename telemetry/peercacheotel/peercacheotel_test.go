@@ -257,7 +257,8 @@ func TestSpanFailsOnlyIfItsGetFails(t *testing.T) {
 	for loaded, want := range map[error]codes.Code{peercache.ErrNotFound: codes.Unset, errors.New("no such table"): codes.Error} {
 		for _, many := range []bool{false, true} {
 			p, spans := startPair(t, func(context.Context, string) (string, time.Duration, error) { return "", 0, loaded }, nil)
-			if key := p.remoteKey("k"); many {
+			key := p.remoteKey("k")
+			if many {
 				_, _ = p.caches[1].GetMany(t.Context(), []string{key})
 			} else {
 				_, _ = p.caches[1].Get(t.Context(), key)

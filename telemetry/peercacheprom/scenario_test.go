@@ -198,7 +198,8 @@ func (s *scenario) resume(i int) { s.cluster.Resume(i); s.setUp(i, true) }
 func (s *scenario) setUp(i int, isUp bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.up[i] = true; !isUp {
+	s.up[i] = true
+	if !isUp {
 		delete(s.up, i)
 	}
 }

@@ -56,7 +56,8 @@ func Start(t *testing.T, addr string, env []string, program string, args ...stri
 		_ = cmd.Wait() // the end of the test's context kills it
 	}()
 	t.Cleanup(func() {
-		if <-ended; t.Failed() {
+		<-ended
+		if t.Failed() {
 			t.Logf("the output of %s:\n%s", program, &output)
 		}
 	})

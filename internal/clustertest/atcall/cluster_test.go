@@ -25,7 +25,8 @@ func wantOneLoadForEachKey(t *testing.T, prefix string, caches ...cache) {
 		key := fmt.Sprint(prefix, i%20)
 		callers.Go(func() { want(t, caches[i/20%len(caches)], key, o.returns(key, 500*time.Millisecond), key) })
 	}
-	if callers.Wait(); o.begun.Load() != 20 {
+	callers.Wait()
+	if o.begun.Load() != 20 {
 		t.Errorf("%d functions have run for the 20 keys %q, want 20", o.begun.Load(), prefix)
 	}
 }
@@ -128,7 +129,8 @@ func TestOtherProcessTakesOverFromFailedOne(t *testing.T) {
 					time.Sleep(100 * time.Millisecond)
 					began := time.Now()
 					fail(c)
-					if others.Wait(); o.begun.Load() != 1 || time.Since(began) > time.Second {
+					others.Wait()
+					if o.begun.Load() != 1 || time.Since(began) > time.Second {
 						t.Errorf("%d further functions have run in %v, want 1 within a second", o.begun.Load(), time.Since(began))
 					}
 
@@ -137,7 +139,8 @@ func TestOtherProcessTakesOverFromFailedOne(t *testing.T) {
 						t.Fatal(err)
 					}
 					first.Wait()
-					if c.Heal(); name == "paused" {
+					c.Heal()
+					if name == "paused" {
 						c.Resume(holder)
 					}
 					time.Sleep(15 * time.Second)

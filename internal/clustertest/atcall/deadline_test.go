@@ -64,7 +64,8 @@ func TestDeadlineOfCallerThatJoinsCounts(t *testing.T) {
 				} else {
 					_, err = s.at(c.request).GetOrLoad(ctx, key, o.returns("v", 200*time.Millisecond))
 				}
-				if job.Wait(); err != nil || o.begun.Load() != 61 {
+				job.Wait()
+				if err != nil || o.begun.Load() != 61 {
 					t.Errorf("the request gets %v, and %d functions have run for 61 keys", err, o.begun.Load())
 				}
 			})

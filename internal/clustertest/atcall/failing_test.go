@@ -65,7 +65,8 @@ func (s setUp) burst(t *testing.T) {
 	for i := range 30 {
 		callers.Go(func() { ownResult{err: errDenied}.ask(t, s.at(i), s.key) })
 	}
-	if callers.Wait(); time.Since(began) > 450*time.Millisecond {
+	callers.Wait()
+	if time.Since(began) > 450*time.Millisecond {
 		t.Errorf("a burst has taken %v, want four times the 100 ms of one function", time.Since(began))
 	}
 }
@@ -314,7 +315,8 @@ func TestFunctionsForOneCallerGoOnBesideFloodOfOtherKeys(t *testing.T) {
 		began := time.Now()
 		for range 12 {
 			callers.Go(func() {
-				if (ownResult{err: peercache.ErrNotFound}).ask(t, c, "missing"); time.Since(began) > 3*time.Second {
+				(ownResult{err: peercache.ErrNotFound}).ask(t, c, "missing")
+				if time.Since(began) > 3*time.Second {
 					t.Errorf("a caller has waited for %v", time.Since(began))
 				}
 			})

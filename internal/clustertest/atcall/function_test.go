@@ -29,7 +29,8 @@ func TestOneFunctionRunsForAllCallersOnItsOwnGoroutine(t *testing.T) {
 			callers.Go(func() {
 				ctx := context.WithValue(t.Context(), callerKey{}, i)
 				got, err := s.at(i).GetOrLoad(ctx, s.key, func(ctx context.Context) (string, time.Duration, error) {
-					if runs.Add(1); ctx.Value(callerKey{}) != i || !strings.Contains(string(debug.Stack()), ").GetOrLoad(") {
+					runs.Add(1)
+					if ctx.Value(callerKey{}) != i || !strings.Contains(string(debug.Stack()), ").GetOrLoad(") {
 						t.Errorf("the function of caller %d has the context of caller %v, and the stack\n%s", i, ctx.Value(callerKey{}), debug.Stack())
 					}
 					time.Sleep(100 * time.Millisecond)
@@ -103,7 +104,8 @@ func TestFunctionThatIgnoresItsContextHoldsOnlyItsCaller(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 		began := time.Now()
-		if want(t, s.at(0), s.key, new(origin).returns("v", 0), "v"); time.Since(began) > 150*time.Millisecond {
+		want(t, s.at(0), s.key, new(origin).returns("v", 0), "v")
+		if time.Since(began) > 150*time.Millisecond {
 			t.Errorf("the other caller has waited for %v", time.Since(began))
 		}
 	})
@@ -117,7 +119,8 @@ func TestWaitersGetErrorAtLoadTimeout(t *testing.T) {
 				var callers sync.WaitGroup
 				callers.Go(func() {
 					_, err := s.at(0).GetOrLoad(t.Context(), s.key, func(ctx context.Context) (string, time.Duration, error) {
-						if <-ctx.Done(); ignoresContext {
+						<-ctx.Done()
+						if ignoresContext {
 							time.Sleep(time.Minute)
 						}
 						return "", 0, errOwn
@@ -143,7 +146,8 @@ func TestWaitersGetErrorAtLoadTimeout(t *testing.T) {
 				}
 				time.Sleep(3 * time.Second)
 				want(t, s.at(0), s.key, new(origin).returns("v", 0), "v")
-				if callers.Wait(); s.sum(func(s peercache.Stats) int64 { return s.LoadErrors }) != 1 {
+				callers.Wait()
+				if s.sum(func(s peercache.Stats) int64 { return s.LoadErrors }) != 1 {
 					t.Errorf("%d LoadErrors, want 1", s.sum(func(s peercache.Stats) int64 { return s.LoadErrors }))
 				}
 			})
@@ -171,7 +175,8 @@ func TestCloseEndsFunctionAndWaitersOfItsProcess(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		began := time.Now()
 		s.at(0).Close()
-		if callers.Wait(); time.Since(began) > 100*time.Millisecond {
+		callers.Wait()
+		if time.Since(began) > 100*time.Millisecond {
 			t.Errorf("the callers have returned %v after Close", time.Since(began))
 		}
 	})

@@ -49,7 +49,8 @@ func TestFunctionsRunWithinLimitsOfTheirProcess(t *testing.T) {
 							}
 						})
 					}
-					if callers.Wait(); time.Since(began) > 1500*time.Millisecond {
+					callers.Wait()
+					if time.Since(began) > 1500*time.Millisecond {
 						t.Errorf("ten functions for each permit have taken %v", time.Since(began))
 					}
 				})
@@ -91,7 +92,8 @@ func TestCallerThatGivesUpInQueueHoldsNobody(t *testing.T) {
 				})
 				time.Sleep(50 * time.Millisecond)
 				began := time.Now()
-				if want(t, idle, key, new(origin).returns("v", 0), "v"); time.Since(began) > min(patience, timeout)+100*time.Millisecond {
+				want(t, idle, key, new(origin).returns("v", 0), "v")
+				if time.Since(began) > min(patience, timeout)+100*time.Millisecond {
 					t.Errorf("owner %d: beside a caller that waits for %v, one in an idle process has waited for %v", owner, patience, time.Since(began))
 				}
 			})
@@ -142,7 +144,8 @@ func TestDepthOfNestingReachesProcessOfFunction(t *testing.T) {
 		get = func(ctx context.Context, in cache, level, id int) (string, error) {
 			return in.GetOrLoad(ctx, fmt.Sprint(level, "/", id), func(ctx context.Context) (string, time.Duration, error) {
 				runs.Add(1)
-				if time.Sleep(50 * time.Millisecond); level == 2 {
+				time.Sleep(50 * time.Millisecond)
+				if level == 2 {
 					return "leaf", time.Hour, nil
 				}
 				v, err := get(ctx, in, level+1, id)
@@ -161,7 +164,8 @@ func TestDepthOfNestingReachesProcessOfFunction(t *testing.T) {
 			}
 			time.Sleep(20 * time.Millisecond)
 		}
-		if callers.Wait(); runs.Load() != 36 || time.Since(began) > 2*time.Second {
+		callers.Wait()
+		if runs.Load() != 36 || time.Since(began) > 2*time.Second {
 			t.Errorf("%d functions have run in %v, want 36 without a timeout", runs.Load(), time.Since(began))
 		}
 	})
@@ -196,7 +200,8 @@ func TestNestedCallerMayRunFunctionForEarlierLoad(t *testing.T) {
 		others.Go(func() { _ = users.Remove(t.Context(), user) })
 		time.Sleep(5 * ms)
 		began, loadSite := time.Now(), getting(pages, clustertest.OwnedBy(t, c, pages, "page", 1), getting(users, user, loadUser))
-		if want(t, sites, clustertest.OwnedBy(t, c, sites, "site", 1), loadSite, "v"); time.Since(began) > time.Second {
+		want(t, sites, clustertest.OwnedBy(t, c, sites, "site", 1), loadSite, "v")
+		if time.Since(began) > time.Second {
 			t.Errorf("the site has taken %v", time.Since(began))
 		}
 	})
@@ -248,7 +253,8 @@ func TestLoadersAndFunctionsNestWithinOneLimiter(t *testing.T) {
 		for i := range 30 {
 			callers.Go(func() { clustertest.WantValue(t, pages(i%3), fmt.Sprint("key", i)) })
 		}
-		if callers.Wait(); time.Since(began) > time.Second {
+		callers.Wait()
+		if time.Since(began) > time.Second {
 			t.Errorf("30 pages have taken %v", time.Since(began))
 		}
 	})

@@ -118,7 +118,8 @@ func TestLoadThatOutlastsOriginLagServesItsWaiters(t *testing.T) {
 		for i := range 9 {
 			callers.Go(func() { want(t, s.at(i), s.key, o.returns("v", 200*time.Millisecond), "v") })
 		}
-		if callers.Wait(); o.begun.Load() != 1 {
+		callers.Wait()
+		if o.begun.Load() != 1 {
 			t.Errorf("%d functions have run, want 1", o.begun.Load())
 		}
 	})

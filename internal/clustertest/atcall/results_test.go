@@ -50,7 +50,8 @@ func (r ownResult) ask(t *testing.T, c cache, key string) {
 		}
 	}()
 	got, err := c.GetOrLoad(t.Context(), key, func(context.Context) (string, time.Duration, error) {
-		if time.Sleep(100 * time.Millisecond); r.panics {
+		time.Sleep(100 * time.Millisecond)
+		if r.panics {
 			panic("nil map")
 		}
 		return r.value, r.ttl, r.err
@@ -79,7 +80,8 @@ func TestResultThatIsNotStoredStaysWithItsCaller(t *testing.T) {
 						}
 					})
 				}
-				if callers.Wait(); o.begun.Load() != 1 {
+				callers.Wait()
+				if o.begun.Load() != 1 {
 					t.Errorf("%d further functions have run, want 1", o.begun.Load())
 				}
 			})
@@ -101,7 +103,8 @@ func TestCallersDoNotFailOneAfterTheOther(t *testing.T) {
 				if _, err := s.at(1).Get(t.Context(), s.key); err != peercache.ErrNotFound { // itself, as for any miss
 					t.Errorf("a Get that has waited gets %v, want a miss", err)
 				}
-				if callers.Wait(); time.Since(began) > 500*time.Millisecond || s.sum(func(s peercache.Stats) int64 { return s.Entries }) != 0 {
+				callers.Wait()
+				if time.Since(began) > 500*time.Millisecond || s.sum(func(s peercache.Stats) int64 { return s.Entries }) != 0 {
 					t.Errorf("the callers have taken %v, want four times the 100 ms of one, and no entry", time.Since(began))
 				}
 			})
@@ -127,7 +130,8 @@ func TestNotFoundWithTTLIsSharedAndCached(t *testing.T) {
 					})
 					time.Sleep(20 * time.Millisecond)
 				}
-				if callers.Wait(); s.sum(func(s peercache.Stats) int64 { return s.Loads + s.LoadErrors }) != 1 {
+				callers.Wait()
+				if s.sum(func(s peercache.Stats) int64 { return s.Loads + s.LoadErrors }) != 1 {
 					t.Errorf("%d loads and errors, want one load", s.sum(func(s peercache.Stats) int64 { return s.Loads + s.LoadErrors }))
 				}
 				time.Sleep(time.Minute)
@@ -152,7 +156,8 @@ func TestOneLoadHoweverValuesAreKept(t *testing.T) {
 						callers.Go(func() { want(t, s.at(j), s.key, o.returns(value, 200*time.Millisecond), value) })
 						time.Sleep(10 * time.Millisecond)
 					}
-					if callers.Wait(); o.begun.Load() != 1 {
+					callers.Wait()
+					if o.begun.Load() != 1 {
 						t.Errorf("value %d: %d functions have run, want 1", i, o.begun.Load())
 					}
 					if err := s.at(0).Remove(t.Context(), s.key); err != nil {
@@ -218,7 +223,8 @@ func TestValueThatCannotBeDecodedIsLoadedByOneCallerHere(t *testing.T) {
 				}
 			})
 		}
-		if callers.Wait(); runs.Load() != 1 {
+		callers.Wait()
+		if runs.Load() != 1 {
 			t.Errorf("%d functions have run, want 1", runs.Load())
 		}
 	})

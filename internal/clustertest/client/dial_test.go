@@ -171,7 +171,8 @@ func TestReverseProxyLetsInOnlyClientsWithCredentials(t *testing.T) {
 				Transport: &http.Transport{DisableKeepAlives: true},
 				Rewrite: func(r *httputil.ProxyRequest) {
 					r.SetURL(backend)
-					if r.Out.Host = r.In.Host; test.noUpgrades {
+					r.Out.Host = r.In.Host
+					if test.noUpgrades {
 						r.Out.Header.Del("Upgrade")
 					}
 				},

@@ -44,7 +44,8 @@ func newServiceWith(t *testing.T, n int, opts *peercache.Options, change func(*p
 	t.Helper()
 	s := &service{t: t, machine: n}
 	s.Cluster = cachetest.NewClusterWith(t, n+1, func(i int, o *peercache.NodeOptions) {
-		if change(o); i == s.machine {
+		change(o)
+		if i == s.machine {
 			s.network = o.Network
 		} else if s.onNewNode != nil {
 			s.onNewNode(o)

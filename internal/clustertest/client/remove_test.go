@@ -253,7 +253,8 @@ func TestClientKeepsOneConnectionUntilClose(t *testing.T) {
 		}}
 		want := func(when string, wantOpen, wantDials int64) {
 			t.Helper()
-			if clustertest.Settle(); open.Load() != wantOpen || dials.Load() != wantDials {
+			clustertest.Settle()
+			if open.Load() != wantOpen || dials.Load() != wantDials {
 				t.Errorf("%s, %d of %d connections are open, want %d of %d", when, open.Load(), dials.Load(), wantOpen, wantDials)
 			}
 		}

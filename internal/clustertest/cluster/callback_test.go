@@ -159,7 +159,8 @@ func TestSlowOnInvalidateDoesNotDelayCatchingUp(t *testing.T) {
 		synctest.Wait()
 		mu.Lock()
 		defer mu.Unlock()
-		if slices.Sort(told); !slices.Equal(slices.Compact(told), keys) { // calls may come twice
+		slices.Sort(told)
+		if !slices.Equal(slices.Compact(told), keys) { // calls may come twice
 			t.Errorf("OnInvalidate was told of %q, want %q", told, keys)
 		}
 	})

@@ -33,7 +33,8 @@ func TestCopyThatOnlyPeekReadsEndsWithinTenSecondsOfMissedRemove(t *testing.T) {
 				if _, ok := caches[0].Peek(key); !ok {
 					t.Fatal("the copy has not lasted")
 				}
-				if block(1, 0); syncsFail {
+				block(1, 0)
+				if syncsFail {
 					block(0, 1)
 				}
 				end := time.Now().Add(10 * time.Second)

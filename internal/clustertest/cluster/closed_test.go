@@ -198,7 +198,8 @@ func TestClosedCacheHandsOffValuesOfOtherType(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(3 * time.Second)
-			if older.Close(); len(c.Node(0).Peers()) > 0 {
+			older.Close()
+			if len(c.Node(0).Peers()) > 0 {
 				leaveFirst(t, c)
 			}
 		}

@@ -42,7 +42,8 @@ func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
 		const nodes, keys, seconds = 5, 500, 30
 		var requests atomic.Int64
 		cluster := cachetest.NewClusterWith(t, nodes, func(i int, opts *peercache.NodeOptions) {
-			if dial := opts.Network.Dial; i == 0 {
+			dial := opts.Network.Dial
+			if i == 0 {
 				opts.Transport = &http.Transport{DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 					conn, err := dial(ctx, network, addr)
 					if err != nil {
@@ -162,7 +163,8 @@ func TestCopyThatAwaitsItsCheckIsRescued(t *testing.T) {
 			time.Sleep(before)
 			cluster.Kill(1)
 			time.Sleep(20 * time.Second)
-			if versionAt(t, caches[2], key); o.loads.Load() != 1 {
+			versionAt(t, caches[2], key)
+			if o.loads.Load() != 1 {
 				t.Errorf("the owner dies after %v: %d loads, want only the first", before, o.loads.Load())
 			}
 		})

@@ -138,7 +138,8 @@ func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
 				tt.lose(t, c)
 				for range 60 {
 					time.Sleep(time.Second)
-					if wantVersion(t, caches[0], keys[:2], 0); origin.loads.Load() != int64(len(keys)) || c.Node(0).Stats().CutOff != 0 {
+					wantVersion(t, caches[0], keys[:2], 0)
+					if origin.loads.Load() != int64(len(keys)) || c.Node(0).Stats().CutOff != 0 {
 						t.Fatalf("%d loads of %d keys, and the process is cut off for %v", origin.loads.Load(), len(keys), c.Node(0).Stats().CutOff)
 					}
 				}
@@ -279,7 +280,8 @@ func TestProcessWithoutGossipNoticesThatItIsCutOff(t *testing.T) {
 					network.blocked.Store(hostOf(peer), tt.dial)
 					peer.Kill()
 				}
-				if time.Sleep(time.Second); tt.removed {
+				time.Sleep(time.Second)
+				if tt.removed {
 					clustertest.SetPeers(t, survivor)
 				}
 				time.Sleep(9 * time.Second)

@@ -156,7 +156,10 @@ func (h *history) traffic(random *rand.Rand) (stop func()) {
 			m, key := members[random.IntN(len(members))], random.IntN(changingKeys)
 			if random.IntN(3) > 0 {
 				h.get(m, key)
-			} else if revision := h.revisions[key].Add(1); m.cache.Remove(h.t.Context(), strconv.Itoa(key)) == nil {
+				continue
+			}
+			revision := h.revisions[key].Add(1)
+			if m.cache.Remove(h.t.Context(), strconv.Itoa(key)) == nil {
 				h.removed[key].Store(revision)
 			}
 		}

@@ -320,7 +320,8 @@ func TestNodeLogsWrongSeeds(t *testing.T) {
 				if err := node.Join(t.Context(), c.seeds...); err != nil {
 					t.Fatal(err)
 				}
-				if lines := log.Lines(); log.Count("seed") != 1 || log.Count("seed", c.atOnce) != 1 {
+				lines := log.Lines()
+				if log.Count("seed") != 1 || log.Count("seed", c.atOnce) != 1 {
 					t.Errorf("Join logs %q, want one line about seeds with %q", lines, c.atOnce)
 				}
 				time.Sleep(10 * time.Second)

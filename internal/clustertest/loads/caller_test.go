@@ -135,7 +135,8 @@ func (w *witness) want(t *testing.T, calls ...string) {
 	time.Sleep(time.Second)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if slices.Sort(w.calls); !slices.Equal(w.calls, calls) {
+	slices.Sort(w.calls)
+	if !slices.Equal(w.calls, calls) {
 		t.Errorf("the calls of the loader are %q, want %q", w.calls, calls)
 	}
 	w.calls = nil

@@ -97,7 +97,8 @@ func TestEntryThatOnlyPeersReadIsHardlyMoreThanOneObject(t *testing.T) {
 		objects, entries := read(0, 2000)
 		moreObjects, moreEntries := read(2000, testtier.FullOr(200_000, 30_000))
 		each := float64(moreObjects-objects) / float64(moreEntries-entries)
-		if t.Logf("%.2f objects for each entry", each); each > 1.6 {
+		t.Logf("%.2f objects for each entry", each)
+		if each > 1.6 {
 			t.Error("want 1.6 at most")
 		}
 	})

@@ -51,7 +51,8 @@ func (db *laggingDB) load(ctx context.Context, _ string) (version int, _ time.Du
 				version++
 			}
 		}
-		if delay = db.delay; db.down {
+		delay = db.delay
+		if db.down {
 			err = clustertest.ErrDown
 		} else if version == 0 {
 			err = peercache.ErrNotFound
@@ -437,7 +438,8 @@ func TestCallersShareFetchAtEndOfLag(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			o.get(t, cache, key)
 		}
-		if o.callers.Wait(); len(o.served) != 200 || cache.Stats().PeerGets != 1 {
+		o.callers.Wait()
+		if len(o.served) != 200 || cache.Stats().PeerGets != 1 {
 			t.Errorf("%d of 200 Gets were served, by %d requests, want all by one", len(o.served), cache.Stats().PeerGets)
 		}
 	})
@@ -454,11 +456,13 @@ func TestOnlyEntriesWithoutKnownChangeAreStaleAfterFirstLag(t *testing.T) {
 		time.Sleep(lag)
 		for key, wait := range map[string]time.Duration{"changed": load, "unchanged": 0} {
 			began := time.Now()
-			if want(t, cache, key, key); time.Since(began) != wait {
+			want(t, cache, key, key)
+			if time.Since(began) != wait {
 				t.Errorf("Get(%s) took %v, want %v", key, time.Since(began), wait)
 			}
 		}
-		if time.Sleep(load); cache.Stats().Loads != 4 {
+		time.Sleep(load)
+		if cache.Stats().Loads != 4 {
 			t.Errorf("%d loads, want two of each key", cache.Stats().Loads)
 		}
 	})
@@ -481,10 +485,12 @@ func TestWarmUpAfterJoinIsStaleAfterFirstLag(t *testing.T) {
 		want(t, cache, key, key)
 		time.Sleep(lag)
 		began := time.Now()
-		if want(t, cache, key, key); time.Since(began) != 0 {
+		want(t, cache, key, key)
+		if time.Since(began) != 0 {
 			t.Errorf("the Get waited for %v, want the stale value at once", time.Since(began))
 		}
-		if time.Sleep(2 * load); cache.Stats().Loads != 2 {
+		time.Sleep(2 * load)
+		if cache.Stats().Loads != 2 {
 			t.Errorf("%d loads, want the first and one after the lag", cache.Stats().Loads)
 		}
 	})
@@ -515,7 +521,8 @@ func TestCallerAsksAgainIfSharedAnswerExpiredBeforeItCame(t *testing.T) {
 		for range 10 {
 			callers.Go(func() { want(t, cache, key, "load 2") })
 		}
-		if callers.Wait(); cache.Stats().PeerGets != 2 {
+		callers.Wait()
+		if cache.Stats().PeerGets != 2 {
 			t.Errorf("%d requests, want 2: the late callers share one", cache.Stats().PeerGets)
 		}
 	})

@@ -90,7 +90,8 @@ func TestTooLargeValueOfOtherTypeEvictsNothing(t *testing.T) {
 		if err := lists.Set(t.Context(), keys[1], list, time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		if time.Sleep(time.Second); texts.Stats().Evictions > 0 {
+		time.Sleep(time.Second)
+		if texts.Stats().Evictions > 0 {
 			t.Errorf("the owner has evicted %d entries for values that it cannot store", texts.Stats().Evictions)
 		}
 	})

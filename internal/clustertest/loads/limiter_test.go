@@ -28,7 +28,8 @@ func TestLimiterBoundsLoadsOfAllItsCaches(t *testing.T) {
 			cache := clustertest.New(loading, "c", measured(&all, 2*time.Millisecond), opts)
 			callers.Go(func() { wantAll(t, cache, numbered("k", 100)) })
 		}
-		if callers.Wait(); all.most() != 10 || time.Since(began) != 600*time.Millisecond {
+		callers.Wait()
+		if all.most() != 10 || time.Since(began) != 600*time.Millisecond {
 			t.Errorf("%d loads ran at once, for %v, want 10 for 600ms", all.most(), time.Since(began))
 		}
 	})
@@ -39,7 +40,8 @@ func TestMaxLoadsHoldsBesideLimiter(t *testing.T) {
 		clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 			var queries gauge
 			cache := clustertest.New(loading, "c", measured(&queries, time.Millisecond), &peercache.Options{Limiter: peercache.NewLimiter(limit), MaxLoads: 3})
-			if wantAll(t, cache, numbered("k", 20)); queries.most() != 3 {
+			wantAll(t, cache, numbered("k", 20))
+			if queries.most() != 3 {
 				t.Errorf("NewLimiter(%d): %d loads ran at once, want 3", limit, queries.most())
 			}
 		})
@@ -57,7 +59,8 @@ func TestFloodedCacheDoesNotStarveAnother(t *testing.T) {
 			flooded, users := clustertest.New(loading, "flooded", slowly(floodLoad), opts), clustertest.New(loading, "users", slowly(2*time.Millisecond), opts)
 			var flood, quiet outcomes
 			for i := range 4000 {
-				if flood.get(t, flooded, strconv.Itoa(i)); i%20 == 0 {
+				flood.get(t, flooded, strconv.Itoa(i))
+				if i%20 == 0 {
 					quiet.get(t, users, strconv.Itoa(i))
 				}
 				time.Sleep(floodLoad / 20)
@@ -97,7 +100,8 @@ func TestMaxLoadsHoldsWhileGoroutineOfLoaderGetsKey(t *testing.T) {
 			parts.Wait()
 			return key, err
 		}), &peercache.Options{MaxLoads: 8})
-		if wantAll(t, users, numbered("k", 40)); queries.most() != 8 || settingQueries.most() != 2 {
+		wantAll(t, users, numbered("k", 40))
+		if queries.most() != 8 || settingQueries.most() != 2 {
 			t.Errorf("%d and %d queries ran at once, want 8 and 2", queries.most(), settingQueries.most())
 		}
 	})
@@ -150,7 +154,8 @@ func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
 					o.get(t, caches[rng.IntN(nodes)][rng.IntN(levels)], strconv.Itoa(rng.IntN(width)))
 					time.Sleep(time.Duration(rng.IntN(200)) * time.Microsecond)
 				}
-				if o.callers.Wait(); len(o.refused) > 0 || time.Since(began) > 900*time.Millisecond {
+				o.callers.Wait()
+				if len(o.refused) > 0 || time.Since(began) > 900*time.Millisecond {
 					t.Errorf("%d Gets were refused, and all took %v", len(o.refused), time.Since(began))
 				}
 				for node := range nodes {
@@ -182,7 +187,8 @@ func TestLoadersThatGiveUpExceedLimiterTwofoldAtMost(t *testing.T) {
 			}), opts)
 		}
 		wantAll(t, cache, numbered("k", limit))
-		if time.Sleep(time.Minute); queries.most() != 2*limit {
+		time.Sleep(time.Minute)
+		if queries.most() != 2*limit {
 			t.Errorf("%d queries ran at once, want %d", queries.most(), 2*limit)
 		}
 	})

@@ -168,7 +168,8 @@ func TestCallersTakeTurns(t *testing.T) {
 			}
 			synctest.Wait()
 			began := time.Now()
-			if want(t, cache, "single", "single"); time.Since(began) > 2*load {
+			want(t, cache, "single", "single")
+			if time.Since(began) > 2*load {
 				t.Errorf("MaxLoads %d: a Get took %v, want one turn and its load", maxLoads, time.Since(began))
 			}
 			callers.Wait()

@@ -340,7 +340,8 @@ func TestBurstOfTreesUsesAllOfMaxLoads(t *testing.T) {
 		var queries gauge
 		var tree *clustertest.Cache[string]
 		tree = clustertest.New(loading, "tree", peercache.TTL(time.Hour, func(ctx context.Context, path string) (_ string, err error) {
-			if queries.work(query); strings.Count(path, "/") < 3 {
+			queries.work(query)
+			if strings.Count(path, "/") < 3 {
 				_, err = tree.GetMany(ctx, numbered(path+"/", 3))
 			}
 			queries.work(query)
@@ -519,7 +520,8 @@ func TestBatchLoaderReleasesLoadersThatItNeeds(t *testing.T) {
 		synctest.Wait()
 		start := time.Now()
 		wantGet(t, pages, "a", "v")
-		if wg.Wait(); time.Since(start) > 100*time.Millisecond {
+		wg.Wait()
+		if time.Since(start) > 100*time.Millisecond {
 			t.Errorf("the loaders waited for %v", time.Since(start))
 		}
 	})

@@ -70,7 +70,8 @@ func TestCachesStayWithinMaxBytesOfNode(t *testing.T) {
 				callers.Go(func() {
 					for range 300 {
 						key := rand.IntN(2000 >> (2 * i))
-						if getRange(t, cache, key, key+1); c.Node(n).Stats().Bytes > maxBytes {
+						getRange(t, cache, key, key+1)
+						if c.Node(n).Stats().Bytes > maxBytes {
 							t.Errorf("node %d holds over MaxBytes", n)
 						}
 					}
@@ -224,7 +225,8 @@ func TestValuesOfOtherTypeMayUseAllFreeMemoryOfNode(t *testing.T) {
 		if got := host.Stats().Entries; got != keys {
 			t.Errorf("the owner holds %d of %d values", got, keys)
 		}
-		if host.Resize(1 << 19); host.Stats().Bytes > 1<<19 || host.Stats().Bytes < 1<<17 {
+		host.Resize(1 << 19)
+		if host.Stats().Bytes > 1<<19 || host.Stats().Bytes < 1<<17 {
 			t.Errorf("with a limit of its own of 512 KiB, the cache holds %d bytes", host.Stats().Bytes)
 		}
 	})
@@ -245,7 +247,8 @@ func TestQuietCachesLetExpiredEntriesGo(t *testing.T) {
 			if s, kept := brief.Stats(), stale.Stats().Entries; s.Entries != 0 || s.Expirations != 2000 || kept != 100 {
 				t.Errorf("%d entries are left after %d expirations, and %d stale ones, want 0, 2000 and 100", s.Entries, s.Expirations, kept)
 			}
-			if time.Sleep(5 * time.Minute); node.Stats().Bytes != 0 {
+			time.Sleep(5 * time.Minute)
+			if node.Stats().Bytes != 0 {
 				t.Errorf("after StaleFor the node holds %d bytes", node.Stats().Bytes)
 			}
 		})

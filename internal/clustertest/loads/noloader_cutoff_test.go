@@ -35,14 +35,16 @@ func TestCutOffCacheWithoutLoaderServesNoValueInDoubtAtDeadline(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		for i := range 300 {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i%3)*time.Millisecond)
-			if key := keys[i/2%len(keys)]; i%2 == 0 {
+			key := keys[i/2%len(keys)]
+			if i%2 == 0 {
 				if got, err := caches[0].Get(ctx, key); err == nil {
 					t.Errorf("Get(%s) returns the removed value %q", key, got)
 				}
 			} else if got, _ := caches[0].GetMany(ctx, keys); len(got) > 0 {
 				t.Errorf("GetMany returns the removed values %q", got)
 			}
-			if cancel(); t.Failed() {
+			cancel()
+			if t.Failed() {
 				return
 			}
 			time.Sleep(100 * time.Millisecond)

@@ -50,7 +50,8 @@ func TestBatchIsNotFoundOnlyIfAllErrorsSaySo(t *testing.T) {
 						t.Errorf("Get at the owner: %v, want the loader's own error", err)
 					}
 				}
-				if mended.Store(true); !c.notFound {
+				mended.Store(true)
+				if !c.notFound {
 					want(t, caches[1], keys[0], keys[0])
 				}
 			})

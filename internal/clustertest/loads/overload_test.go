@@ -23,7 +23,8 @@ func wantAll(t *testing.T, cache clustertest.Getter[string], keys []string) {
 	for _, key := range keys {
 		o.get(t, cache, key)
 	}
-	if o.callers.Wait(); len(o.refused) > 0 {
+	o.callers.Wait()
+	if len(o.refused) > 0 {
 		t.Errorf("%d of %d Gets were refused, want none", len(o.refused), len(keys))
 	}
 }
@@ -139,7 +140,8 @@ func TestLongGetManysWaitForEachOtherWithoutRefusal(t *testing.T) {
 		for i := range 3 {
 			o.get(t, cache, numbered(fmt.Sprint(i, "/"), 100)...) // 25 seconds each
 		}
-		if o.callers.Wait(); len(o.refused) > 0 {
+		o.callers.Wait()
+		if len(o.refused) > 0 {
 			t.Errorf("%d of 3 GetManys were refused, want none", len(o.refused))
 		}
 	})
@@ -151,13 +153,15 @@ func TestGetManyEndsDuringFloodOfGets(t *testing.T) {
 		cache := peercache.New("c", slowly(100*time.Millisecond), &peercache.Options{MaxLoads: 4})
 		var flood, many outcomes
 		for i := range 5000 { // twice the capacity, for a minute
-			if flood.get(t, cache, fmt.Sprint(i)); i == 300 {
+			flood.get(t, cache, fmt.Sprint(i))
+			if i == 300 {
 				many.get(t, cache, numbered("many", 100)...)
 			}
 			time.Sleep(12 * time.Millisecond)
 		}
 		flood.callers.Wait()
-		if many.callers.Wait(); len(many.served) == 0 || many.served[0] > 41*time.Second {
+		many.callers.Wait()
+		if len(many.served) == 0 || many.served[0] > 41*time.Second {
 			t.Errorf("the GetMany was served after %v, want within 40 s, with a sixteenth of the permits", many.served)
 		}
 	})
@@ -174,7 +178,8 @@ func TestCallerThatJoinsRunningLoadIsNeverRefused(t *testing.T) {
 				o.get(t, cache, key)
 			}
 		}
-		if o.callers.Wait(); len(o.refused) > 0 {
+		o.callers.Wait()
+		if len(o.refused) > 0 {
 			t.Errorf("%d Gets of keys that were being loaded were refused", len(o.refused))
 		}
 	})
@@ -221,7 +226,8 @@ func TestReloadsOfStaleValuesLeaveRoomForMisses(t *testing.T) {
 		time.Sleep(time.Hour)
 		var o outcomes
 		for i, key := range old { // five times as many as the origin can take
-			if want(t, cache, key, key); i%20 == 0 {
+			want(t, cache, key, key)
+			if i%20 == 0 {
 				o.get(t, cache, fmt.Sprint("new", i))
 			}
 			time.Sleep(time.Millisecond)

@@ -80,7 +80,8 @@ func TestCacheWithoutNodeGivesMemoryOfOriginLagBack(t *testing.T) {
 		defer cache.Close()
 		before := liveHeap()
 		removeMany(t, cache, 100_000, 8)
-		if time.Sleep(10 * time.Second); liveHeap()-before > 256<<10 {
+		time.Sleep(10 * time.Second)
+		if liveHeap()-before > 256<<10 {
 			t.Errorf("the heap has grown by %d KiB", (liveHeap()-before)>>10)
 		}
 	})

@@ -102,7 +102,8 @@ func TestCloseEndsAllThatWait(t *testing.T) {
 					_, err := caches[0].Get(t.Context(), key)
 					got <- err
 				}()
-				if time.Sleep(time.Second); c.after != nil {
+				time.Sleep(time.Second)
+				if c.after != nil {
 					c.after(t, cluster, caches[0])
 				}
 				caches[0].Close()
@@ -110,7 +111,8 @@ func TestCloseEndsAllThatWait(t *testing.T) {
 				if err := <-got; !errors.Is(err, peercache.ErrClosed) || time.Since(began) > 0 {
 					t.Errorf("Get: %v, %v after Close, want ErrClosed at once", err, time.Since(began))
 				}
-				if synctest.Wait(); int(running.Load()) != c.owner {
+				synctest.Wait()
+				if int(running.Load()) != c.owner {
 					t.Errorf("%d loaders run, want %d at the peer", running.Load(), c.owner)
 				}
 			})

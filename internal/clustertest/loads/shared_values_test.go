@@ -166,7 +166,8 @@ func TestClonedValuesCountAgainstMaxBytes(t *testing.T) {
 	withAndWithoutNode(t, func(t *testing.T, node *peercache.Node, _ *warningLog) {
 		const size = 8 << 10
 		cache := peercache.New("c", returning(func() row { return row{Text: strings.Repeat("x", size-100)} }), &peercache.Options{Node: node, CloneValues: true})
-		if mustGet(t, cache, "k"); cache.Stats().Bytes < size-100 || cache.Stats().Bytes > size+500 {
+		mustGet(t, cache, "k")
+		if cache.Stats().Bytes < size-100 || cache.Stats().Bytes > size+500 {
 			t.Errorf("the cache counts %d bytes, want about %d", cache.Stats().Bytes, size)
 		}
 	})
@@ -260,7 +261,8 @@ func TestListWithoutFixedOrderRaisesNoAlarm(t *testing.T) {
 		var loads, version atomic.Int32
 		cache := peercache.New("c", returning(func() *account {
 			a := newAccount()
-			if a.Boss.Name = fmt.Sprint(version.Load()); loads.Add(1)%10 == 1 { // so two loads in a row mostly agree
+			a.Boss.Name = fmt.Sprint(version.Load())
+			if loads.Add(1)%10 == 1 { // so two loads in a row mostly agree
 				slices.Reverse(a.Roles)
 			}
 			return a

@@ -206,7 +206,8 @@ func (m mix) run(t *testing.T, servers []*server) (s score) {
 			}
 		})
 	}
-	if send(m.traffic, lasts); m.traffic > 1 {
+	send(m.traffic, lasts)
+	if m.traffic > 1 {
 		send(0.5, lasts+8*time.Second)
 	}
 	callers.Wait()

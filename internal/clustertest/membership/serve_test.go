@@ -277,7 +277,8 @@ func TestServeListensAnywhereIfURLIsTranslated(t *testing.T) {
 	var bound []string
 	network := noNetwork()
 	network.Listen = func(_, addr string) (net.Listener, error) {
-		if bound = append(bound, addr); !strings.HasPrefix(addr, "0.0.0.0:") {
+		bound = append(bound, addr)
+		if !strings.HasPrefix(addr, "0.0.0.0:") {
 			return nil, syscall.EADDRNOTAVAIL
 		}
 		return clustertest.NewPipeListener(), nil

@@ -85,7 +85,8 @@ type tally struct{ sent, failed int }
 func (t tally) share() float64 { return float64(t.failed) / float64(max(t.sent, 1)) }
 
 func (t *tally) add(err error) {
-	if t.sent++; err != nil {
+	t.sent++
+	if err != nil {
 		t.failed++
 	}
 }
@@ -168,7 +169,8 @@ func (c *callers) request(id int) error {
 	s, ended := &c.score, c.service.age()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.all.add(err); began >= recovered {
+	s.all.add(err)
+	if began >= recovered {
 		s.later.add(err)
 	}
 	if errors.Is(err, peercache.ErrOverloaded) {

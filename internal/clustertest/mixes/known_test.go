@@ -55,7 +55,8 @@ func TestKnownMixes(t *testing.T) {
 			}
 			synctest.Test(t, func(t *testing.T) {
 				got := m.run(t, m.withCaches(t))[0]
-				if t.Log(got); got.all.share() > c.failed || got.later.share() > c.failedLater {
+				t.Log(got)
+				if got.all.share() > c.failed || got.later.share() > c.failedLater {
 					t.Errorf("%v: %v; want %.0f%% and later %.0f%% at most", m.groups[0], got, 100*c.failed, 100*c.failedLater)
 				}
 			})
@@ -74,7 +75,8 @@ func TestOverloadOfLoadersWithSeveralGetsLeavesOriginUseful(t *testing.T) {
 		m := mix{nodes: 1, permits: 8, isSerial: true, query: 100 * time.Millisecond, groups: []group{g}}
 		synctest.Test(t, func(t *testing.T) {
 			useful := m.usefulShare(m.run(t, m.withCaches(t)))
-			if t.Logf("%v: %.2f", g, useful); useful < want {
+			t.Logf("%v: %.2f", g, useful)
+			if useful < want {
 				t.Errorf("%v: %.2f of the origin's capacity has reached callers, want %.1f", g, useful, want)
 			}
 		})

@@ -107,7 +107,8 @@ func (m mix) withCaches(t *testing.T) *service {
 		pages := peercache.New("pages", peercache.TTL(ttl, func(ctx context.Context, key string) (time.Duration, error) {
 			return s.makePage(ctx, rows, key)
 		}), &peercache.Options{Node: node, Limiter: limiter})
-		if s.servers = append(s.servers, server{pages, rows}); m.isRemote && i == 1 {
+		s.servers = append(s.servers, server{pages, rows})
+		if m.isRemote && i == 1 {
 			url := node.Self().URL
 			s.hasRemoteOwner = func(key string) bool { return rows.Owner(key) == url }
 		}
@@ -158,7 +159,8 @@ func (p *plainRows) load(ctx context.Context, key string) (readAt time.Duration,
 	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if delete(p.loading, key); readAt > 0 {
+		delete(p.loading, key)
+		if readAt > 0 {
 			p.readAt[key] = readAt
 		}
 	}()

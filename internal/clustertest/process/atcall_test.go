@@ -79,7 +79,8 @@ func loadOnce(processes []*process, keys []string) (map[string]string, error) {
 		return nil, err
 	}
 	for i, p := range processes {
-		if loads += p.last.Loads; !maps.Equal(results[i], results[0]) {
+		loads += p.last.Loads
+		if !maps.Equal(results[i], results[0]) {
 			return nil, fmt.Errorf("%s has the values %v, and %s has %v", p, results[i], processes[0], results[0])
 		}
 	}

@@ -182,7 +182,8 @@ func (s *chaos) nap(rng *rand.Rand) {
 // Only a change that begins in its first half second is partial, and on a busy machine there may be none. Then it is repeated.
 func (s *chaos) hang(rng *rand.Rand) {
 	for range 5 {
-		if s.stop(rng, 1, 2500*time.Millisecond); s.partial.Load() > 0 {
+		s.stop(rng, 1, 2500*time.Millisecond)
+		if s.partial.Load() > 0 {
 			return
 		}
 	}

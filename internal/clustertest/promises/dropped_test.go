@@ -19,7 +19,8 @@ func TestRemoveDoesNotWaitForHungProcessThatNoRingHas(t *testing.T) {
 		c.Pause(2)
 		isHung := func(p peercache.Peer) bool { return p.URL == c.Node(2).Self().URL }
 		for paused := time.Now(); slices.ContainsFunc(slices.Concat(c.Node(0).Peers(), c.Node(1).Peers()), isHung); {
-			if time.Sleep(time.Millisecond); time.Since(paused) > time.Minute {
+			time.Sleep(time.Millisecond)
+			if time.Since(paused) > time.Minute {
 				t.Fatal("gossip has not dropped the process")
 			}
 		}

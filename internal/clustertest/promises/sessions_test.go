@@ -106,7 +106,8 @@ func (s *trial) writeSession(ctx context.Context, p *process, key string, ttl ti
 	c := sessionCall{node: p.index, key: key, start: s.history.now(), ttl: ttl}
 	c.err = p.sessions.Set(ctx, key, key, ttl)
 	c.isGone = p.gone.Load()
-	if c.end = s.history.now(); c.err != nil && (!errors.Is(c.err, peercache.ErrPartial) || !s.isFaulty() && ctx.Err() == nil) {
+	c.end = s.history.now()
+	if c.err != nil && (!errors.Is(c.err, peercache.ErrPartial) || !s.isFaulty() && ctx.Err() == nil) {
 		s.errorf("Set of a session by %v, which nothing in this trial explains", c)
 	}
 	s.sessions.add(&s.sessions.writes, c)

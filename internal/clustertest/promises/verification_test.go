@@ -48,7 +48,8 @@ func (s *trial) wantVerificationToGoOn() {
 		before, key := p.cache().Stats().Verified, s.rowOwnedBy(p, "verified").user()
 		for range 20 { // second checks and keys that differ may come first
 			s.get(p, key)
-			if time.Sleep(s.options.VerifyEvery); p.cache().Stats().Verified > before {
+			time.Sleep(s.options.VerifyEvery)
+			if p.cache().Stats().Verified > before {
 				return
 			}
 		}

@@ -66,7 +66,8 @@ func TestChangedValueIsLoggedOnceWithItsPath(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			node, log := loggingNode(t)
 			cache := peercache.New("items", loadItem, &peercache.Options{Node: node, Codec: codec})
-			if getItems(t, cache, 0, 5); len(log.Lines()) > 0 {
+			getItems(t, cache, 0, 5)
+			if len(log.Lines()) > 0 {
 				t.Errorf("exact values have logged %q", log.Lines())
 			}
 			getItems(t, cache, -7777, -7700)
@@ -82,10 +83,12 @@ func TestLaterValuesAreComparedInASample(t *testing.T) {
 		node, log := loggingNode(t)
 		cache := peercache.New("items", loadItem, &peercache.Options{Node: node})
 		getItems(t, cache, 101, 200)
-		if getItems(t, cache, -199, -101); len(log.Lines()) != 0 {
+		getItems(t, cache, -199, -101)
+		if len(log.Lines()) != 0 {
 			t.Errorf("values outside the sample have logged %q", log.Lines())
 		}
-		if getItems(t, cache, -1, -1); log.Count("item.Stock.count") != 1 {
+		getItems(t, cache, -1, -1)
+		if log.Count("item.Stock.count") != 1 {
 			t.Errorf("after a hundred changed values, the log has %q", log.Lines())
 		}
 	})
@@ -118,7 +121,8 @@ func TestClusterOfATestComparesEveryValue(t *testing.T) {
 			return peercache.New("items", loadItem, &peercache.Options{Node: node})
 		})(0)
 		getItems(t, cache, 101, 250)
-		if getItems(t, cache, -1, -1); log.count("item.Stock.count") != 1 {
+		getItems(t, cache, -1, -1)
+		if log.count("item.Stock.count") != 1 {
 			t.Error("the one changed value is not in the test's log")
 		}
 	})
@@ -130,7 +134,8 @@ func TestClusterOfATestComparesEveryValueWithAnyLogger(t *testing.T) {
 		c := cachetest.NewClusterWith(t, 1, func(_ int, opts *peercache.NodeOptions) { opts.Logger = slog.New(log) })
 		cache := cachetest.Caches(c, "items", loadItem, nil)[0]
 		getItems(t, cache, 101, 250)
-		if getItems(t, cache, -1, -1); log.Count("item.Stock.count") != 1 {
+		getItems(t, cache, -1, -1)
+		if log.Count("item.Stock.count") != 1 {
 			t.Errorf("the log has %q, want the one changed value", log.Lines())
 		}
 	})

@@ -29,7 +29,8 @@ type growingOrigin struct {
 }
 
 func (o *growingOrigin) load(context.Context, string) (string, time.Duration, error) {
-	if o.loads.Add(1); o.isSmall.Load() {
+	o.loads.Add(1)
+	if o.isSmall.Load() {
 		return "small", time.Minute, nil
 	}
 	return huge, time.Minute, nil
@@ -193,7 +194,8 @@ func TestGetManyReturnsTooLargeValuesBesideOthers(t *testing.T) {
 			loaded.Add(int64(len(keys)))
 			values := make(map[string]string)
 			for _, key := range keys {
-				if values[key] = key; strings.HasPrefix(key, "huge") {
+				values[key] = key
+				if strings.HasPrefix(key, "huge") {
 					values[key] = huge
 				}
 			}

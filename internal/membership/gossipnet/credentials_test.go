@@ -57,7 +57,8 @@ func TestStreamBeginsWithProofs(t *testing.T) {
 				if err == nil {
 					err = test.server.verify(there, challenge, func(uint64) error { return nil })
 				}
-				if checked = err; err != nil {
+				checked = err
+				if err != nil {
 					_ = there.Close()
 				}
 			})
