@@ -126,8 +126,10 @@ func New(cfg Config) *Controller {
 		cfg.MaxBatch = 1
 	}
 	return &Controller{
-		cfg: cfg, pool: cmp.Or(cfg.Pool, new(Pool)),
-		keys: make(keyLimit), permits: permits{limit: max(cfg.MaxLoads, 0)}, lastTurnAt: clock.Past, strainedUntil: clock.Past,
+		cfg:     cfg,
+		pool:    cmp.Or(cfg.Pool, new(Pool)),
+		keys:    make(keyLimit),
+		permits: permits{limit: max(cfg.MaxLoads, 0)},
 	}
 }
 

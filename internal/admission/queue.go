@@ -95,7 +95,7 @@ func (c *Controller) queueOfLocked(class class) *queue {
 	if i := slices.IndexFunc(c.queues, func(q *queue) bool { return q.class == class }); i >= 0 {
 		return c.queues[i]
 	}
-	q := &queue{class: class, cache: c, lastTurn: c.pool.turns, overload: overload{since: clock.Past, until: clock.Past}}
+	q := &queue{class: class, cache: c, lastTurn: c.pool.turns}
 	if len(c.queues) == 0 {
 		time.AfterFunc(reviewInterval, c.review)
 	}

@@ -269,7 +269,7 @@ func (l *lease) bequeathLocked(took time.Duration) {
 	if l.verdict == store.NotShared || len(l.offers) == 0 {
 		return
 	}
-	left := &legacy{burstLasts: clock.Past}
+	left := new(legacy)
 	if l.verdict == store.KeepsFailing {
 		left.offers = slices.Clone(l.offers)
 	} else {

@@ -74,10 +74,10 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 	isShort := len(keys) > 0 && push.GetEntries()[0].GetHeat() > 0 && !n.store.HasRoom(2*int64(bytes))
 	if isShort && n.mover.ExpectsRoom() && push.GetCanRepeat() {
 		receipt.NoRoomYet = true
-		return &wire.Response{Mark: uint64(clock.Now()), Receipt: receipt}
+		return &wire.Response{Mark: clock.Mark(), Receipt: receipt}
 	}
 	// When the sender read the TTLs, by this process's clock, or earlier: see wire.Push.
-	readAt := min(clock.After(int64(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
+	readAt := min(clock.After(clock.OfMark(push.GetMark()), wire.Duration(push.GetMarkAgeMs())), clock.Now())
 	for i, entry := range push.GetEntries() {
 		switch key := keys[i]; {
 		case wire.CheckKey(key) != nil || wire.CheckValue(len(entry.GetValue())) != nil ||
@@ -90,7 +90,7 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 			receipt.Dropped++
 		}
 	}
-	return &wire.Response{Mark: uint64(clock.Now()), Receipt: receipt}
+	return &wire.Response{Mark: clock.Mark(), Receipt: receipt}
 }
 
 // receiveEntry stores a pushed entry whose TTL counts from readAt, unless it is outdated. It returns false if there is no room.

@@ -14,7 +14,7 @@ import (
 func TestPushDuringPruneBringsNothingBack(t *testing.T) {
 	p := newLoneProcess(t, func(*Config) {})
 	for seq := uint64(1); seq <= 1000 && !t.Failed(); seq++ {
-		push := &wire.Push{Applied: invalidation.VersionVector{{Boot: 7, Seq: seq - 1}}.ToWire(), Mark: uint64(clock.Now())}
+		push := &wire.Push{Applied: invalidation.VersionVector{{Boot: 7, Seq: seq - 1}}.ToWire(), Mark: clock.Mark()}
 		for i := range 50 {
 			push.Entries = append(push.Entries, &wire.Entry{Key: fmt.Append(nil, seq, "-", i), TtlMs: 60_000})
 		}
@@ -51,7 +51,7 @@ func TestReplicaThatLearnedLateAcceptsEntries(t *testing.T) {
 	p.inv.Apply(invalidation.NewInvalidation(invalidation.ID{Boot: 7, Seq: 2}, "c", []string{"k"}))
 	for applied, want := range []bool{false, false, true} {
 		p.cache.own.receivePush(&wire.Push{
-			Applied: invalidation.VersionVector{{Boot: 7, Seq: uint64(applied)}}.ToWire(), Mark: uint64(clock.Now()),
+			Applied: invalidation.VersionVector{{Boot: 7, Seq: uint64(applied)}}.ToWire(), Mark: clock.Mark(),
 			Entries: []*wire.Entry{{Key: []byte("k"), TtlMs: 3_600_000}},
 		}, wire.Status_OK)
 		if _, held := p.cache.Peek("k"); held != want {

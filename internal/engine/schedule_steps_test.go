@@ -420,7 +420,7 @@ func (p *process) runsUntil(until int64) {
 	*private[int64](f, "ranAt") = clock.Now()
 	if !f.IsUp() {
 		private[atomic.Int64](f, "until").Store(until)
-	} else if alone := private[atomic.Int64](f, "aloneUntil"); alone.Load() != math.MinInt64 {
+	} else if alone := private[atomic.Int64](f, "aloneUntil"); alone.Load() != clock.Past {
 		alone.Store(until)
 	}
 }
@@ -428,7 +428,7 @@ func (p *process) runsUntil(until int64) {
 // pausedBehindFence makes the fence, which is up, notice another pause, as its ticker does.
 func (p *process) pausedBehindFence() {
 	f := p.inv.Fence()
-	private[atomic.Int64](f, "aloneUntil").Store(math.MinInt64)
+	private[atomic.Int64](f, "aloneUntil").Store(clock.Past)
 	private[atomic.Int64](f, "count").Add(1)
 }
 

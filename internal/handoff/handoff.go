@@ -160,7 +160,6 @@ func New(cluster Cluster, caches func() []Cache) *Mover {
 	m := &Mover{
 		cluster: cluster, caches: caches, largePushPermits: make(chan struct{}, maxLargePushes),
 		outboxes: make(map[string]*outbox), lastQueued: make(map[entryID]*queuedEntry),
-		sweepBegan: clock.Past, freesUntil: clock.Past, hurriesUntil: clock.Past,
 	}
 	m.changed.L = &m.mu
 	m.view.Store(emptyView())

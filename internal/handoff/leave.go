@@ -63,7 +63,7 @@ func (m *Mover) BeginLeave() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.leave == nil {
-		m.leave = &leaveState{waitsUntil: clock.Past}
+		m.leave = new(leaveState)
 		m.updateViewLocked()
 	}
 }

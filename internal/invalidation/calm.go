@@ -16,17 +16,10 @@ const relianceStep = 10 * time.Second
 // and the owner compares only the first 64 KiB.
 //
 // A process that receives no invalidations cannot tell whether there are none, or whether they are lost. So it keeps
-// syncing with random peers for as long as any copy relies on the Calm.
+// syncing with random peers for as long as any copy relies on the Calm. The zero value is ready.
 type Calm struct {
 	disturbedAt atomic.Int64
 	reliedUntil atomic.Int64
-}
-
-func newCalm() *Calm {
-	c := new(Calm)
-	c.disturbedAt.Store(clock.Past)
-	c.reliedUntil.Store(clock.Past)
-	return c
 }
 
 // HasLastedSince reports whether nothing has disturbed the calm since a time.

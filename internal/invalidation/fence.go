@@ -2,7 +2,6 @@ package invalidation
 
 import (
 	"context"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,8 +39,8 @@ const (
 // A process that is or was cut off from all its peers has a second rule: it doubts values (doubt.go). For both rules, each
 // value has the [Epoch] in which its load began.
 type Fence struct {
-	until        atomic.Int64 // memory may be served up to this time; math.MinInt64 while the fence is up
-	aloneUntil   atomic.Int64 // the same for values from after the last pause; math.MinInt64 unless peers are silent
+	until        atomic.Int64 // memory may be served up to this time; clock.Past while the fence is up
+	aloneUntil   atomic.Int64 // the same for values from after the last pause; clock.Past unless peers are silent
 	hasDoubts    atomic.Bool  // cutOff is set, or doubtsBefore is not 0
 	cutOff       atomic.Bool
 	doubtsBefore atomic.Int64 // the values of earlier epochs stay in doubt; 0 if none do
@@ -69,9 +68,8 @@ type Fence struct {
 type Epoch uint16
 
 func newFence(raised func()) *Fence {
-	f := &Fence{raised: raised, wall: time.Now, movedAt: clock.Past, ticksUntil: clock.Past}
-	f.until.Store(math.MaxInt64)
-	f.aloneUntil.Store(math.MinInt64)
+	f := &Fence{raised: raised, wall: time.Now}
+	f.until.Store(clock.Never)
 	return f
 }
 
@@ -96,7 +94,7 @@ func (f *Fence) raiseAtStart() bool {
 		return false
 	}
 	f.up, f.movedAt = make(chan struct{}), clock.Now()
-	f.until.Store(math.MinInt64)
+	f.until.Store(clock.Past)
 	return true
 }
 
@@ -112,7 +110,7 @@ func (f *Fence) stop() {
 	if f.hasDoubts.Load() {
 		f.beginEpochsLocked(trustedEpochs) // no timer will end the reprieves
 	}
-	f.lowerLocked(math.MaxInt64)
+	f.lowerLocked(clock.Never)
 }
 
 func (f *Fence) tick() {
@@ -133,11 +131,11 @@ func (f *Fence) tick() {
 	case raise:
 		f.raiseLocked(now)
 	case paused:
-		f.aloneUntil.Store(math.MinInt64)
+		f.aloneUntil.Store(clock.Past)
 		f.countPauseLocked() // answers from before say nothing about this pause
 	case f.up == nil:
 		f.until.Store(clock.After(now, pauseLimit))
-	case f.aloneUntil.Load() != math.MinInt64:
+	case f.aloneUntil.Load() != clock.Past:
 		f.aloneUntil.Store(clock.After(now, pauseLimit))
 	}
 	f.mu.Unlock()
@@ -208,7 +206,7 @@ func (f *Fence) raiseLocked(at int64) {
 	f.ranAt = at
 	f.up = make(chan struct{})
 	f.movedAt = at
-	f.until.Store(math.MinInt64)
+	f.until.Store(clock.Past)
 	f.countPauseLocked()
 }
 
@@ -225,7 +223,7 @@ func (f *Fence) movedWithin(d time.Duration) bool {
 }
 
 // IsUp reports whether the fence is up.
-func (f *Fence) IsUp() bool { return f.until.Load() == math.MinInt64 }
+func (f *Fence) IsUp() bool { return f.until.Load() == clock.Past }
 
 // Epoch returns the current epoch.
 func (f *Fence) Epoch() Epoch { return Epoch(f.count.Load() + f.cutEpochs.Load()) }
@@ -258,7 +256,7 @@ func (f *Fence) lower(count int64) bool {
 
 func (f *Fence) lowerLocked(until int64) {
 	f.until.Store(until)
-	f.aloneUntil.Store(math.MinInt64)
+	f.aloneUntil.Store(clock.Past)
 	if f.up != nil {
 		close(f.up)
 		f.up = nil

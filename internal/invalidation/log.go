@@ -83,7 +83,7 @@ type log struct {
 
 func newLog(boot uint64, toCache func(*Invalidation)) *log {
 	return &log{
-		boot: boot, toCache: toCache, notifyLater: func(*Invalidation) {}, maxEntries: maxLogEntries, changedAt: clock.Past,
+		boot: boot, toCache: toCache, notifyLater: func(*Invalidation) {}, maxEntries: maxLogEntries,
 		boots: make(map[uint64]*progress), unsettled: make(map[uint64]*progress), skipped: make(map[uint64]seqSet),
 		peers: make(map[string]peerNote), said: make(map[string]ID), applying: make(map[*Invalidation]struct{}),
 	}

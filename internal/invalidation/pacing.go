@@ -75,7 +75,7 @@ type cycle struct {
 }
 
 func newPacing() pacing {
-	return pacing{cycle: cycle{start: clock.Past}, sendAt: clock.Past, threshold: minThreshold, variance: 1}
+	return pacing{threshold: minThreshold, variance: 1}
 }
 
 // join returns when the round of a call is due. seen is the number of calls in the cluster since the previous one at the relay.

@@ -23,6 +23,9 @@ type traffic struct {
 	work, roundTrip time.Duration // work is the average time between a return and the caller's next call
 }
 
+// modelStart is the time at which a test's own clock starts. As in package clock, the zero time has to be long ago.
+const modelStart = 24 * time.Hour
+
 // A model is a pacing with a clock of its own.
 type model struct {
 	pacing pacing
@@ -31,7 +34,7 @@ type model struct {
 }
 
 func newModel(seed int) *model {
-	return &model{pacing: newPacing(), rng: rand.New(rand.NewPCG(1, uint64(seed)))}
+	return &model{pacing: newPacing(), rng: rand.New(rand.NewPCG(1, uint64(seed))), now: int64(modelStart)}
 }
 
 // run returns the part of the time without waits, and the rate of the scripts as a part of that of direct sends.
@@ -162,7 +165,7 @@ func TestBurstsShareRounds(t *testing.T) {
 		p.noteRound(ms)
 		for start := time.Duration(0); start < bursts*c.period; start += c.period {
 			for at := start; at < start+c.length; at += ms {
-				rounds[p.join(int64(at), 1)] = true
+				rounds[p.join(int64(modelStart+at), 1)] = true
 			}
 		}
 		if got, want := len(rounds)/bursts, 2*int(c.length/roundInterval+2); got > want {

@@ -158,10 +158,14 @@ func New(env Environment, table *peers.Table) *Protocol {
 	p := &Protocol{env: env, url: self.URL, peers: table, log: newLog(self.Boot, env.Apply)}
 	p.log.notifyLater = env.NotifyLater
 	p.outbox.protocol = p
-	p.relay.protocol, p.relay.pacing, p.relay.failing, p.sharing = p, newPacing(), make(map[string]int64), newSharing()
-	p.antiEntropy.protocol, p.antiEntropy.soonAt = p, clock.Now()
-	p.fence, p.calm = newFence(p.antiEntropy.fenceRaised), newCalm()
-	p.isolation.protocol, p.isolation.syncedAt = p, clock.Past
+	p.relay.protocol = p
+	p.relay.pacing = newPacing()
+	p.relay.failing = make(map[string]int64)
+	p.sharing = new(sharing)
+	p.antiEntropy.protocol = p
+	p.fence = newFence(p.antiEntropy.fenceRaised)
+	p.calm = new(Calm)
+	p.isolation.protocol = p
 	return p
 }
 

@@ -53,7 +53,7 @@ const (
 	workerCalls = 6
 )
 
-// A sharing decides which calls of a process go through the relay.
+// A sharing decides which calls of a process go through the relay. The zero value is ready.
 type sharing struct {
 	seen atomic.Int64 // calls of this process and requests with invalidations, since the relay last took the count for its pacing
 
@@ -97,10 +97,6 @@ func relayIn(view *peers.View) *peers.Record {
 		}
 	}
 	return nil
-}
-
-func newSharing() *sharing {
-	return &sharing{windowEnd: clock.Past, busyUntil: clock.Past, pausedUntil: clock.Past, returnedAt: clock.Past, trial: trial{until: clock.Past}}
 }
 
 // BeginCall is [Protocol.Recipients] for a Set or Remove of this process's own program, which may go through the relay. The

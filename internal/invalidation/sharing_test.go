@@ -9,7 +9,7 @@ import (
 )
 
 func newBusySharing() *sharing {
-	s := newSharing()
+	s := new(sharing)
 	s.busyUntil = clock.Never
 	return s
 }

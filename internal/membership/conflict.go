@@ -63,7 +63,7 @@ func (c *urlConflicts) resolve() {
 	for _, url := range urls {
 		conflict := c.known[url]
 		if conflict == nil {
-			conflict = &urlConflict{since: at, asked: at - int64(conflictRetry)}
+			conflict = &urlConflict{since: at}
 		}
 		known[url] = conflict
 		if at-conflict.asked < int64(conflictRetry) {

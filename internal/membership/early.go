@@ -34,7 +34,7 @@ func (l *memberList) earlyLocked(boot uint64) *earlyNews {
 		if len(l.mu.early) >= consistenthash.MaxNodes { // only a stranger or a peer with a bug says so much
 			clear(l.mu.early)
 		}
-		l.mu.early[boot] = &earlyNews{answeredAt: clock.Past, goodbyeAt: clock.Past}
+		l.mu.early[boot] = new(earlyNews)
 	}
 	return l.mu.early[boot]
 }

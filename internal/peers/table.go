@@ -93,9 +93,7 @@ type Table struct {
 
 // New returns the table of a process that knows no members. Its source is Gossip.
 func New(self Process) *Table {
-	t := &Table{self: self, byURL: make(map[string][]*Record)}
-	t.lastContact.Store(clock.Past)
-	return t
+	return &Table{self: self, byURL: make(map[string][]*Record)}
 }
 
 // Self returns this process, as it was passed to New.
@@ -358,7 +356,7 @@ func (t *Table) findLocked(url string, boot uint64) *Record {
 // addLocked adds the record of a Candidate.
 func (t *Table) addLocked(url string) *Record {
 	t.lastID++
-	r := &Record{Process: Process{URL: url}, ID: t.lastID, DroppedAt: clock.Now(), awaitedUntil: clock.Past, inRingUntil: clock.Past}
+	r := &Record{Process: Process{URL: url}, ID: t.lastID, DroppedAt: clock.Now()}
 	t.byURL[url] = append(t.byURL[url], r)
 	t.changedLocked()
 	return r

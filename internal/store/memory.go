@@ -93,7 +93,7 @@ type rewrittenKeys struct {
 }
 
 func newMemory(records *lru.Cache[record], account *removalAccount) memory {
-	return memory{records: records, seed: maphash.MakeSeed(), account: account, sweepAt: clock.Past}
+	return memory{records: records, seed: maphash.MakeSeed(), account: account}
 }
 
 // The following methods are those of the LRU for one key, but they never find a record of a removed prefix.

@@ -113,8 +113,6 @@ func newClientConn(p *peer, body io.ReadWriteCloser, conn net.Conn) *clientConn 
 		free:    -1,
 		retired: p.transport.config.Brief,
 		rested:  -1,
-
-		bookedUntil: clock.Past,
 	}
 	c.in.r = c
 	if conn != nil {

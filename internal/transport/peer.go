@@ -74,7 +74,6 @@ type peer struct {
 
 func newPeer(t *Transport, url string) *peer {
 	p := &peer{transport: t, url: url}
-	p.postUntil.Store(clock.Now())
 	for i := range p.connectors {
 		p.connectors[i].peer, p.connectors[i].large = p, i > 0
 	}

@@ -53,7 +53,7 @@ type suspect struct {
 
 // startSampler returns a sampler, which is idle unless the cache has a VerifyEvery.
 func startSampler(c *comparer) *sampler {
-	s := &sampler{comparer: c, informedAt: clock.Past}
+	s := &sampler{comparer: c}
 	if c.cfg.VerifyEvery > 0 {
 		s.picker = newPicker(&c.cfg, c.store, s.wants)
 		s.stepAfter(c.cfg.VerifyEvery)
