@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/stripe"
@@ -28,14 +29,20 @@ type counters struct {
 	loadDurations, fetchDurations durations
 }
 
-// A counterStripe has the counts of some goroutines. It takes two cache lines, because processors fetch them in pairs.
+// stripeUnit is two cache lines, because processors fetch them in pairs.
+const stripeUnit = 128
+
+// A counterStripe has the counts of some goroutines. It shares no cache line with the next stripe.
 type counterStripe struct {
+	counts
+	_ [stripeUnit - unsafe.Sizeof(counts{})%stripeUnit]byte
+}
+
+type counts struct {
 	loads, loadErrors, overloads, fallbackLoads atomic.Int64
 	clusterMisses, peerErrors, served           atomic.Int64
 	handoffHits, hedges, hedgeWins, handedOff   atomic.Int64
 	staleRejected, lateInvalidations            atomic.Int64
-
-	_ [24]byte
 }
 
 // mine returns the stripe of the calling goroutine.
