@@ -17,7 +17,7 @@ const (
 	maxLocalEvictions = 8
 
 	// maxEmptyRounds is how many rounds through all shards may find nothing to evict before
-	// gather and shrink give up; arbitrary. One round can find nothing while other calls
+	// gatherLocked and shrinkLocked give up; arbitrary. One round can find nothing while other calls
 	// move bytes from the shards ahead of it to those behind it. That is unlikely to happen
 	// several times in a row.
 	maxEmptyRounds = 8
@@ -55,7 +55,7 @@ type budget struct {
 	max atomic.Int64 // changed only by Resize
 
 	// used is the part of max that is in use by entries, reserved by calls that are about
-	// to insert one, or reserved by at most one running gather. It is increased before an
+	// to insert one, or reserved by at most one running gatherLocked. It is increased before an
 	// entry is added or grows, and decreased after one is removed or shrinks. So it is
 	// never less than the sum over the entries.
 	used atomic.Int64
@@ -174,7 +174,7 @@ func (b *budgets) release(r space) {
 // Only a minor entry needs bytes of the minor budget. For it, minor entries are evicted
 // while MinorBytes would be exceeded, and major ones after that. For a major entry, minor
 // entries are evicted as long as the cache has any. If they are all in other shards, only
-// gather can evict them, and reserveLocked returns false. The same holds if another cache
+// gatherLocked can evict them, and reserveLocked returns false. The same holds if another cache
 // of the pool has to make the space. With MinorFillsRoom, spare.go chooses the entries.
 //
 // The space of evicted entries stays reserved for the new one, so that most insertions do not
@@ -210,16 +210,16 @@ func (c *Cache[V]) reserveLocked(s *shard[V], need space, keep ref, now int64) b
 	return false
 }
 
-// gather reserves need, or nothing, and reports whether it did. It reserves free bytes and
+// gatherLocked reserves need, or nothing, and reports whether it did. It reserves free bytes and
 // evicts one entry from each shard in turn, starting after the shard home. It chooses minor
 // or major entries as reserveLocked does, but never keep, which is a node of the shard
 // home. In a pool, other caches may have to make the space instead.
 //
-// gather keeps what it has reserved until it has enough. So each eviction brings it closer,
+// gatherLocked keeps what it has reserved until it has enough. So each eviction brings it closer,
 // and small insertions cannot starve a large one. The caller holds c.gatherMu until the
 // bytes are part of an entry, and sends the notifications after unlocking it. No part of
 // need may be negative.
-func (c *Cache[V]) gather(need space, home int, keep ref, now int64) (ok bool, pending []notification[V]) {
+func (c *Cache[V]) gatherLocked(need space, home int, keep ref, now int64) (ok bool, pending []notification[V]) {
 	if need.all > c.budget.all.max.Load() || need.minor > c.budget.minor.max.Load() {
 		return false, nil // Resize has lowered the bound since: evicting everything would not help
 	}
@@ -227,12 +227,12 @@ func (c *Cache[V]) gather(need space, home int, keep ref, now int64) (ok bool, p
 	if c.member != nil {
 		c.member.pool.gatherMu.Lock()
 		defer c.member.pool.gatherMu.Unlock()
-		have, pending = c.gatherFromPool(need, have, c.Bytes(), pending, now)
+		have, pending = c.gatherFromPoolLocked(need, have, c.Bytes(), pending, now)
 	}
 	withoutMinor := 0 // how many shards in a row had no minor entry to evict
 	for empty, next := 0, home+1; empty < maxEmptyRounds*len(c.shards); next++ {
 		if c.member != nil && empty == 2*len(c.shards) { // neither minor nor major entries are left here
-			have, pending = c.gatherFromPool(need, have, 0, pending, now)
+			have, pending = c.gatherFromPoolLocked(need, have, 0, pending, now)
 		}
 		got := c.budget.reserveFree(need.minus(have))
 		have = have.plus(got)
@@ -268,7 +268,7 @@ func (c *Cache[V]) gather(need space, home int, keep ref, now int64) (ok bool, p
 	return false, pending
 }
 
-// evictMinorFirstLocked evicts one entry of s for gather, in a cache without MinorFillsRoom. It updates withoutMinor.
+// evictMinorFirstLocked evicts one entry of s for gatherLocked, in a cache without MinorFillsRoom. It updates withoutMinor.
 func (c *Cache[V]) evictMinorFirstLocked(s *shard[V], need, have space, withoutMinor *int, keep ref, now int64) (freed space) {
 	if need.minor == 0 || have.minor < need.minor {
 		freed = s.evictMinorLocked(keep, now)
@@ -287,9 +287,9 @@ func (c *Cache[V]) evictMinorFirstLocked(s *shard[V], need, have space, withoutM
 	return freed
 }
 
-// gatherFromPool adds to have as much of need as is free, or as other caches of the pool have to give, and appends to
+// gatherFromPoolLocked adds to have as much of need as is free, or as other caches of the pool have to give, and appends to
 // pending. evictable is how many bytes this cache could free itself.
-func (c *Cache[V]) gatherFromPool(need, have space, evictable int64, pending []notification[V], now int64) (space, []notification[V]) {
+func (c *Cache[V]) gatherFromPoolLocked(need, have space, evictable int64, pending []notification[V], now int64) (space, []notification[V]) {
 	var from donor // stays for the whole entry: a large one would otherwise never get more than a donor's quota
 	for failures := 0; failures < maxEmptyRounds; {
 		if have = have.plus(c.budget.reserveFree(need.minus(have))); have == need {
@@ -352,10 +352,10 @@ func (c *Cache[V]) evictForOther(minorOnly bool, now int64) (evicted bool, notif
 	return false, nil
 }
 
-// shrink evicts entries from each shard in turn until the budgets are not exceeded, minor
+// shrinkLocked evicts entries from each shard in turn until the budgets are not exceeded, minor
 // entries first. It locks each shard at least once. A call that has read the old bound
-// makes its reservation before it unlocks its shard, so shrink sees it.
-func (c *Cache[V]) shrink(now int64) (pending []notification[V]) {
+// makes its reservation before it unlocks its shard, so shrinkLocked sees it.
+func (c *Cache[V]) shrinkLocked(now int64) (pending []notification[V]) {
 	all, minor := &c.budget.all, &c.budget.minor
 	over := func(b *budget) bool { return b.isExceededWith(0) && (b == all || !c.budget.minorFillsRoom) }
 	for empty, next := 0, 0; empty < maxEmptyRounds*len(c.shards); next++ {

@@ -372,7 +372,7 @@ func (c *Cache[V]) setWithGather(key string, now int64, v V, t Terms) bool {
 	s := &c.shards[at]
 
 	c.gatherMu.Lock()
-	ok, pending := c.gather(spaceFor(bytes, t.Minor), at, 0, now)
+	ok, pending := c.gatherLocked(spaceFor(bytes, t.Minor), at, 0, now)
 	if ok {
 		s.mu.Lock()
 		// Another call may have set the key since Set unlocked the shard. That value is
@@ -422,7 +422,7 @@ func (c *Cache[V]) Clear() {
 func (c *Cache[V]) Resize(maxBytes, now int64) {
 	c.gatherMu.Lock()
 	c.setBounds(maxBytes)
-	pending := c.shrink(now)
+	pending := c.shrinkLocked(now)
 	c.gatherMu.Unlock()
 	c.notify(pending)
 }

@@ -197,11 +197,11 @@ func (p *Pool) advance(now int64) {
 	var bytesOfSmall int64
 	for i, old := range r.ranking {
 		evictedForItself := old.evictions.Load() > old.given.Load()
-		old.judgeSize(evictedForItself, next)
+		old.judgeSizeLocked(evictedForItself, next)
 		if !old.isLarge.Load() {
 			bytesOfSmall += old.bytes()
 		}
-		next.ranking[i] = old.endRound(r, next)
+		next.ranking[i] = old.endRoundLocked(r, next)
 		if evictedForItself {
 			next.demand = max(next.demand, next.ranking[i].worth)
 		}
@@ -282,8 +282,8 @@ func (m *member) noteEviction(hash, bytes uint32, isWarm bool, now int64) {
 	m.pool.evicted.Add(int64(bytes))
 }
 
-// endRound ends the round r, and returns the member as the next one ranks it.
-func (m *member) endRound(r, next *round) ranked {
+// endRoundLocked ends the round r, and returns the member as the next one ranks it.
+func (m *member) endRoundLocked(r, next *round) ranked {
 	// No round ends while there is no Set, which may be for hours. So the Sets of a round have come near its beginning, but a
 	// hit may have come just now.
 	if m.hasSet.Swap(false) {
@@ -315,9 +315,9 @@ func (m *member) endRound(r, next *round) ranked {
 	return result
 }
 
-// judgeSize decides whether the cache is small in the next round. A cache that has needed more stays large until it has lost no
-// entry for a while. So a scan stays large for as long as it goes on. Call judgeSize before endRound.
-func (m *member) judgeSize(evictedForItself bool, next *round) {
+// judgeSizeLocked decides whether the cache is small in the next round. A cache that has needed more stays large until it has lost no
+// entry for a while. So a scan stays large for as long as it goes on. Call it before endRoundLocked.
+func (m *member) judgeSizeLocked(evictedForItself bool, next *round) {
 	if evictedForItself || m.isLarge.Load() && m.evictions.Load() > 0 || m.bytes() > m.pool.MaxBytes()/smallPart {
 		m.largeAt = next.began
 	}

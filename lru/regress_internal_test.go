@@ -107,8 +107,8 @@ func TestGatherBeyondTheBoundEvictsNothing(t *testing.T) {
 	}
 	for _, need := range []space{{all: 101 * (Overhead + 1)}, spaceFor(51*(Overhead+1), true)} {
 		was := c.Len()
-		if ok, _ := c.gather(need, 0, 0, 0); ok || c.Len() != was {
-			t.Errorf("gather(%v) = %t and %d of %d entries left, want false and all of them", need, ok, c.Len(), was)
+		if ok, _ := c.gatherLocked(need, 0, 0, 0); ok || c.Len() != was {
+			t.Errorf("gatherLocked(%v) = %t and %d of %d entries left, want false and all of them", need, ok, c.Len(), was)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (c *Cache[V]) updateWithGather(key string, now int64, short space, at int, 
 	c.gatherMu.Lock()
 	defer c.gatherMu.Unlock()
 	var ok bool
-	if ok, pending = c.gather(short, at, r, now); !ok {
+	if ok, pending = c.gatherLocked(short, at, r, now); !ok {
 		return false
 	}
 	r, short, more := c.update(key, now, short, f)

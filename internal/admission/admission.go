@@ -110,7 +110,7 @@ type Controller struct {
 	lastRounds    float64       // of its batch
 	slowestCall   time.Duration // of the latest of them
 	reviews       int           // counts the runs of review
-	strainedUntil int64         // see state
+	strainedUntil int64         // see stateLocked
 	lastPatience  time.Duration // see patienceLocked
 }
 
@@ -147,7 +147,7 @@ func (c *Controller) Done(b *Batch) {
 	defer c.unlock()
 	if b.startedBy != nil {
 		b.startedBy.running--
-		b.startedBy.judge(b, clock.Now())
+		b.startedBy.judgeLocked(b, clock.Now())
 	}
 	c.dropPermitsLocked(b)
 	c.permits.addRunning(b.startDepth, -1)
@@ -193,20 +193,20 @@ func (c *Controller) unlock() {
 }
 
 func (c *Controller) submitLocked(b *Batch) {
-	c.byDepth(c.limitKeysLocked(b), c.startOrQueueLocked)
-	c.byDepth(b, c.startOrQueueLocked)
+	c.byDepthLocked(c.limitKeysLocked(b), c.startOrQueueLocked)
+	c.byDepthLocked(b, c.startOrQueueLocked)
 }
 
-// byDepth calls f for the parts of a batch that is in no queue, and sets their depths. The keys of a batch loader stay together,
+// byDepthLocked calls f for the parts of a batch that is in no queue, and sets their depths. The keys of a batch loader stay together,
 // at the depth of the deepest. Other loads are calls of their own, and must not pass the limit for the sake of another key.
-func (c *Controller) byDepth(b *Batch, f func(part *Batch)) {
+func (c *Controller) byDepthLocked(b *Batch, f func(part *Batch)) {
 	for b != nil && b.Len() > 0 {
 		var deeper *Batch
-		least, most := b.depthsOfLoads()
+		least, most := b.depthsOfLoadsLocked()
 		b.depth = most
 		if !c.cfg.IsBatch && least < most {
 			b.depth = least
-			deeper = b.takeDeeper()
+			deeper = b.takeDeeperLocked()
 		}
 		if b.Len() > 0 {
 			f(b)
@@ -223,7 +223,7 @@ func (c *Controller) startOrQueueLocked(b *Batch) {
 			return
 		}
 		b.hasBegun = true
-		c.startLocked(b.takeFirst(c.keysPerCall(b)))
+		c.startLocked(b.takeFirstLocked(c.keysPerCall(b)))
 	}
 	c.enqueueLocked(b)
 	c.makeRoomLocked()
@@ -259,17 +259,17 @@ func (c *Controller) takeTurnLocked() {
 	c.pool.turns++
 	c.turns++
 	q.lastTurn, c.lastTurn, c.lastTurnAt = c.pool.turns, c.pool.turns, now
-	b := q.next(now)
+	b := q.nextLocked(now)
 	c.lastRounds = b.rounds
 	if b.turns++; b.turns/c.limit() >= q.lines[b.line].Len() { // it also takes the rounds of the batches behind it
 		b.roundAt, b.turns = now, 0
 	}
 	call := b
 	if n := c.keysPerCall(b); b.Len() > n {
-		call, b.hasBegun = q.takeFrom(b, func() *Batch { return b.takeFirst(n) }), true
+		call, b.hasBegun = q.takeFromLocked(b, func() *Batch { return b.takeFirstLocked(n) }), true
 		call.wait = b.wait
 	} else {
-		q.remove(b)
+		q.removeLocked(b)
 	}
 	call.line, call.startedBy, call.startedAt = b.line, q, now
 	q.running++
@@ -284,12 +284,12 @@ func (c *Controller) takeTurnLocked() {
 func (c *Controller) fillLocked(call *Batch, now int64) {
 	for _, q := range c.queues {
 		for q.depth == 0 && q.weight > 0 {
-			b := q.next(now)
+			b := q.nextLocked(now)
 			if call.Len()+b.Len() > c.keysPerCall(b) {
 				break
 			}
-			q.remove(b)
-			call.absorb(b)
+			q.removeLocked(b)
+			call.absorbLocked(b)
 		}
 	}
 }
@@ -304,9 +304,9 @@ func (c *Controller) deepenLocked(keys []string) {
 			switch b, depth := t.batch, depthOf(t.load); {
 			case depth <= b.depth:
 			case b.cache != nil:
-				b.raiseDepth(depth)
+				b.raiseDepthLocked(depth)
 			case b.queue != nil:
-				c.byDepth(b.queue.takeFrom(b, b.takeDeeper), c.enqueueLocked)
+				c.byDepthLocked(b.queue.takeFromLocked(b, b.takeDeeperLocked), c.enqueueLocked)
 			}
 		}
 	}

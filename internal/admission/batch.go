@@ -24,7 +24,7 @@ type Batch struct {
 
 	// While the batch is queued. queue is nil at other times.
 	queue   *queue
-	line    line // stays while it runs, for judge
+	line    line // stays while it runs, for judgeLocked
 	element *list.Element
 	wait
 
@@ -60,7 +60,7 @@ type wait struct {
 	callers     int           // of the load that has the most
 	hasDeadline bool          // a caller has one, at most twice LoadTimeout away (arbitrary: a later one is as good as none)
 	hasBegun    bool          // some of its keys have had their call
-	isPatient   bool          // see hasProvedPatient
+	isPatient   bool          // see hasProvedPatientLocked
 }
 
 // isJob reports whether the batch would hold up other callers for long if it were served in order (the number is arbitrary).
@@ -123,7 +123,7 @@ func (b *Batch) Depth() (depth int, raised <-chan struct{}) {
 // IsDone reports whether [Controller.Done] was called for the batch.
 func (b *Batch) IsDone() bool { return b.isDone.Load() }
 
-func (b *Batch) raiseDepth(depth int) {
+func (b *Batch) raiseDepthLocked(depth int) {
 	b.depth = depth
 	if b.deeper != nil {
 		close(b.deeper)
@@ -131,7 +131,7 @@ func (b *Batch) raiseDepth(depth int) {
 	}
 }
 
-func (b *Batch) depthsOfLoads() (least, most int) {
+func (b *Batch) depthsOfLoadsLocked() (least, most int) {
 	least = MaxDepth
 	for _, t := range b.tickets {
 		depth := depthOf(t.load)
@@ -148,12 +148,12 @@ func (b *Batch) loads() []Load {
 	return loads
 }
 
-func (b *Batch) isInBackground() bool {
+func (b *Batch) isInBackgroundLocked() bool {
 	return !slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.load.IsInBackground() })
 }
 
-// callers is [Load.Callers], together with the callers of the load that this one holds up.
-func (t *ticket) callers() (n int, isAwaited bool) {
+// callersLocked is [Load.Callers], together with the callers of the load that this one holds up.
+func (t *ticket) callersLocked() (n int, isAwaited bool) {
 	n, isAwaited = t.load.Callers()
 	if t.holdsUp != nil {
 		more, isAlsoAwaited := t.holdsUp.Callers()
@@ -162,40 +162,40 @@ func (t *ticket) callers() (n int, isAwaited bool) {
 	return n, isAwaited
 }
 
-// isAwaited reports whether a caller waits for a load that has been queued. The news that a peer's caller has gone may come later than
+// isAwaitedLocked reports whether a caller waits for a load that has been queued. The news that a peer's caller has gone may come later than
 // a quick load ends, so a deadline counts too.
-func (t *ticket) isAwaited(now int64) bool {
-	n, isAwaited := t.callers()
+func (t *ticket) isAwaitedLocked(now int64) bool {
+	n, isAwaited := t.callersLocked()
 	patience := t.load.Patience()
 	return isAwaited && (n > 1 || patience == 0 || time.Duration(now-t.batch.queuedAt) <= patience)
 }
 
-func (t *ticket) wasJoined() bool {
-	n, _ := t.callers()
+func (t *ticket) wasJoinedLocked() bool {
+	n, _ := t.callersLocked()
 	return n > t.counted
 }
 
-func (b *Batch) isAwaited(now int64) bool {
-	return slices.ContainsFunc(b.tickets, func(t *ticket) bool { return t.isAwaited(now) })
+func (b *Batch) isAwaitedLocked(now int64) bool {
+	return slices.ContainsFunc(b.tickets, func(t *ticket) bool { return t.isAwaitedLocked(now) })
 }
 
-// wasJoined reports whether a load of the batch has further callers. Of a long batch, each review sees another part.
-func (b *Batch) wasJoined(review int) bool {
+// wasJoinedLocked reports whether a load of the batch has further callers. Of a long batch, each review sees another part.
+func (b *Batch) wasJoinedLocked(review int) bool {
 	first := review % (1 + (b.Len()-1)/maxCountedKeys) * maxCountedKeys
-	return slices.ContainsFunc(b.tickets[first:min(first+maxCountedKeys, b.Len())], (*ticket).wasJoined)
+	return slices.ContainsFunc(b.tickets[first:min(first+maxCountedKeys, b.Len())], (*ticket).wasJoinedLocked)
 }
 
-// countCallers counts the callers of each load, and returns the greatest number. It leaves out two, who may be the first one's retries.
-func (b *Batch) countCallers() (most int) {
+// countCallersLocked counts the callers of each load, and returns the greatest number. It leaves out two, who may be the first one's retries.
+func (b *Batch) countCallersLocked() (most int) {
 	for _, t := range b.tickets {
-		t.counted, _ = t.callers()
+		t.counted, _ = t.callersLocked()
 		most = max(most, t.counted-2, 1)
 	}
 	return most
 }
 
-// hasHadTurn reports whether the caller of a batch has had a call of a loader. That call is of little use without the others.
-func (b *Batch) hasHadTurn() bool {
+// hasHadTurnLocked reports whether the caller of a batch has had a call of a loader. That call is of little use without the others.
+func (b *Batch) hasHadTurnLocked() bool {
 	return b.hasBegun || b.outer != nil && b.outer.hasNestedCall.Load()
 }
 
@@ -214,32 +214,32 @@ func (b *Batch) adopt(tickets ...*ticket) {
 	b.tickets = append(b.tickets, tickets...)
 }
 
-// takeAll empties the batch. The result shares its memory with the tickets that the batch adopts next.
-func (b *Batch) takeAll() []*ticket {
+// takeAllLocked empties the batch. The result shares its memory with the tickets that the batch adopts next.
+func (b *Batch) takeAllLocked() []*ticket {
 	all := b.tickets
 	b.tickets, b.weight = all[:0], 0
 	return all
 }
 
-// takeFirst moves the first n loads to a batch of their own.
-func (b *Batch) takeFirst(n int) *Batch {
+// takeFirstLocked moves the first n loads to a batch of their own.
+func (b *Batch) takeFirstLocked(n int) *Batch {
 	first := b.sibling()
 	first.adopt(b.tickets[:n]...)
 	b.tickets, b.weight = b.tickets[n:], b.weight-first.weight
 	return first
 }
 
-// takeDeeper moves the loads that are deeper than the batch to a batch of their own.
-func (b *Batch) takeDeeper() *Batch {
-	return b.takeIf(func(t *ticket) bool { return depthOf(t.load) > b.depth })
+// takeDeeperLocked moves the loads that are deeper than the batch to a batch of their own.
+func (b *Batch) takeDeeperLocked() *Batch {
+	return b.takeIfLocked(func(t *ticket) bool { return depthOf(t.load) > b.depth })
 }
 
-// takeJoined moves the loads that have further callers to a batch of their own.
-func (b *Batch) takeJoined() *Batch { return b.takeIf((*ticket).wasJoined) }
+// takeJoinedLocked moves the loads that have further callers to a batch of their own.
+func (b *Batch) takeJoinedLocked() *Batch { return b.takeIfLocked((*ticket).wasJoinedLocked) }
 
-func (b *Batch) takeIf(moves func(*ticket) bool) *Batch {
+func (b *Batch) takeIfLocked(moves func(*ticket) bool) *Batch {
 	taken := b.sibling()
-	for _, t := range b.takeAll() {
+	for _, t := range b.takeAllLocked() {
 		if moves(t) {
 			taken.adopt(t)
 		} else {
@@ -249,8 +249,8 @@ func (b *Batch) takeIf(moves func(*ticket) bool) *Batch {
 	return taken
 }
 
-// absorb adds the loads of another caller's batch.
-func (b *Batch) absorb(other *Batch) {
+// absorbLocked adds the loads of another caller's batch.
+func (b *Batch) absorbLocked(other *Batch) {
 	b.adopt(other.tickets...)
 	b.mixesCallers = true
 }

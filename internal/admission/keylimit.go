@@ -55,7 +55,7 @@ func (l keyLimit) remove(t *ticket) *ticket {
 func (c *Controller) limitKeysLocked(b *Batch) (suspects *Batch) {
 	var hanging []Load
 	var waiting []string
-	for _, t := range b.takeAll() {
+	for _, t := range b.takeAllLocked() {
 		key, to := t.load.Key(), b
 		first := c.keys[key]
 		switch k := loadsFrom(first); {
@@ -138,7 +138,7 @@ func (c *Controller) freeKeysLocked(b *Batch) {
 		case next == nil:
 			next = c.releaseWaitingLocked(waiting)
 		default:
-			next.absorb(c.releaseWaitingLocked(waiting))
+			next.absorbLocked(c.releaseWaitingLocked(waiting))
 		}
 	}
 	if next != nil {

@@ -34,34 +34,34 @@ type overload struct {
 	tooLong      time.Duration // the wait that has lost the latest caller before that state
 }
 
-// judge notes whether a call of the loader that the queue has started was of use, now that it has ended.
-func (q *queue) judge(call *Batch, now int64) {
+// judgeLocked notes whether a call of the loader that the queue has started was of use, now that it has ended.
+func (q *queue) judgeLocked(call *Batch, now int64) {
 	c, o, took := q.cache, &q.overload, time.Duration(now-call.startedAt)
 	c.slowestCall = max(took, c.slowestCall-c.slowestCall/32) // halves within 22 quicker calls (arbitrary)
 	if call.line != inOrder || call.startedAt < o.since || call.Load(0).HidesCallers() {
 		return // it says nothing about the present order
 	}
-	if call.tickets[0].isAwaited(now) {
+	if call.tickets[0].isAwaitedLocked(now) {
 		o.losses = max(o.losses-usefulLoad, 0)
 		return
 	}
 	fits := took < call.allowed // otherwise no order of this queue would have saved it
 	if fits {
-		q.noteLoss(wastedLoad, call.waited(now), now)
+		q.noteLossLocked(wastedLoad, call.waited(now), now)
 	}
 	// A request that makes several Gets under one deadline has first passed through the queues with later deadlines. They serve it in time,
 	// but leave it too little for its last Get. So the loss counts against them, and twice, because its earlier loads are wasted too. A load
 	// that did not fit may just have a hasty caller, so it counts only after an overload.
 	for _, earlier := range c.queues {
-		b := earlier.first(inOrder)
-		if b != nil && b.hasDeadline && earlier.depth == q.depth && earlier.time > q.time && (fits || earlier.remembersOverload(now)) {
-			earlier.noteLoss(2*wastedLoad, b.waited(now), now)
+		b := earlier.firstLocked(inOrder)
+		if b != nil && b.hasDeadline && earlier.depth == q.depth && earlier.time > q.time && (fits || earlier.remembersOverloadLocked(now)) {
+			earlier.noteLossLocked(2*wastedLoad, b.waited(now), now)
 		}
 	}
 }
 
-// noteLoss notes that a wait was too long for a caller. If that has happened too often, the queue becomes overloaded.
-func (q *queue) noteLoss(loss float64, wait time.Duration, now int64) {
+// noteLossLocked notes that a wait was too long for a caller. If that has happened too often, the queue becomes overloaded.
+func (q *queue) noteLossLocked(loss float64, wait time.Duration, now int64) {
 	if q.overload.losses += loss; q.overload.losses >= tooManyLosses {
 		wait = max(min(wait, q.cache.timeFor(1)), time.Millisecond)
 		q.overload = overload{since: now, until: clock.After(now, max(holdFactor*wait, shortestHold)), tooLong: wait}
@@ -69,8 +69,8 @@ func (q *queue) noteLoss(loss float64, wait time.Duration, now int64) {
 	}
 }
 
-// remembersOverload reports whether the queue was overloaded within the last LoadTimeout, so that its callers are likely to be like those
+// remembersOverloadLocked reports whether the queue was overloaded within the last LoadTimeout, so that its callers are likely to be like those
 // that it lost then.
-func (q *queue) remembersOverload(now int64) bool {
+func (q *queue) remembersOverloadLocked(now int64) bool {
 	return now < clock.After(q.overload.until, q.cache.timeFor(1))
 }

@@ -54,7 +54,7 @@ const (
 	leastShare = 16
 )
 
-func (q *queue) state(now int64) state {
+func (q *queue) stateLocked(now int64) state {
 	switch {
 	case now < q.overload.until:
 		return overloaded
@@ -69,10 +69,10 @@ func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 	backlog := c.backlogLocked(now)
 	bestClaim, bestRunning := 0.0, 0
 	for _, q := range c.queues {
-		if !q.mayHaveTurn() {
+		if !q.mayHaveTurnLocked() {
 			continue
 		}
-		claim, running := q.claim(backlog, now), q.running
+		claim, running := q.claimLocked(backlog, now), q.running
 		if c.turns%leastShare == leastShare-1 {
 			claim, running = min(claim, 0), 0
 		}
@@ -86,31 +86,31 @@ func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 // backlogLocked returns the time from a miss to its value, for a caller that overtakes nobody but jobs.
 func (c *Controller) backlogLocked(now int64) (takes time.Duration) {
 	for _, q := range c.queues {
-		if b := q.first(inOrder); b != nil && !b.isJob() {
+		if b := q.firstLocked(inOrder); b != nil && !b.isJob() {
 			takes = max(takes, time.Duration(now-b.queuedAt)+time.Duration(b.rounds*float64(c.slowestCall)))
 		}
 	}
 	return takes
 }
 
-// claim is the last column of the table.
-func (q *queue) claim(backlog time.Duration, now int64) float64 {
-	b := q.next(now)
+// claimLocked is the last column of the table.
+func (q *queue) claimLocked(backlog time.Duration, now int64) float64 {
+	b := q.nextLocked(now)
 	switch {
 	case b.line == abandoned:
 		return -1
 	case b.line == late && b.waited(now) > q.overload.tooLong/2: // its load may well be wasted
 		return 0
 	}
-	urgency := q.urgency(b, backlog, now)
+	urgency := q.urgencyLocked(b, backlog, now)
 	return [...]float64{
 		calm:       urgency,
 		strained:   min(urgency, fairClaim),
 		overloaded: min(max(urgency, fairClaim/b.rounds), fairClaim), // a job gains no equal share because another was canceled
-	}[q.state(now)]
+	}[q.stateLocked(now)]
 }
 
-func (q *queue) urgency(b *Batch, backlog time.Duration, now int64) float64 {
+func (q *queue) urgencyLocked(b *Batch, backlog time.Duration, now int64) float64 {
 	waited := float64(b.callers) * float64(now-b.queuedAt)
 	usual, byDeadline := waited/float64(q.cache.timeFor(1)), waited/float64(b.allowed)
 	wasStrained := now < clock.After(q.cache.strainedUntil, q.cache.timeFor(1)) // so another queue may remember an overload
@@ -123,7 +123,7 @@ func (q *queue) urgency(b *Batch, backlog time.Duration, now int64) float64 {
 		return float64(max(time.Duration(now-b.roundAt)-q.cache.slowestCall/4, 0)) / float64(q.cache.timeFor(1))
 	case b.isJob() && (yields || byDeadline < fairClaim):
 		return 0
-	case !b.isJob() && q.remembersOverload(now):
+	case !b.isJob() && q.remembersOverloadLocked(now):
 		urgency := max(byDeadline, waited/float64(q.overload.tooLong))
 		if q.depth > 0 { // a flood of another cache's loaders must not drag this cache's own callers into its next overload
 			return min(urgency, 2*fairClaim)
@@ -137,26 +137,26 @@ func (q *queue) urgency(b *Batch, backlog time.Duration, now int64) float64 {
 	return usual
 }
 
-// next returns the batch that is to have the queue's next turn. The batches that it passes over stay behind in any later state. They
+// nextLocked returns the batch that is to have the queue's next turn. The batches that it passes over stay behind in any later state. They
 // get the permits that no batch in order needs, the newest first.
-func (q *queue) next(now int64) *Batch {
+func (q *queue) nextLocked(now int64) *Batch {
 	for {
-		if b := cmp.Or(q.first(inOrder), q.last(late), q.last(abandoned)); !q.passOver(b, now) {
+		if b := cmp.Or(q.firstLocked(inOrder), q.lastLocked(late), q.lastLocked(abandoned)); !q.passOverLocked(b, now) {
 			return b
 		}
 	}
 }
 
-// passOver moves a batch to a worse line if it has lost its place, and reports whether it has.
-func (q *queue) passOver(b *Batch, now int64) bool {
+// passOverLocked moves a batch to a worse line if it has lost its place, and reports whether it has.
+func (q *queue) passOverLocked(b *Batch, now int64) bool {
 	switch {
-	case b.line != abandoned && !b.isAwaited(now):
+	case b.line != abandoned && !b.isAwaitedLocked(now):
 		if b.line == inOrder && b.joinedAt >= q.overload.since {
-			q.noteLoss(leftCaller, b.waited(now), now)
+			q.noteLossLocked(leftCaller, b.waited(now), now)
 		}
-		q.put(b, abandoned)
-	case b.line == inOrder && q.state(now) == overloaded && b.waited(now) > q.overload.tooLong/3 && !b.hasHadTurn():
-		q.put(b, late)
+		q.putLocked(b, abandoned)
+	case b.line == inOrder && q.stateLocked(now) == overloaded && b.waited(now) > q.overload.tooLong/3 && !b.hasHadTurnLocked():
+		q.putLocked(b, late)
 	default:
 		return false
 	}

@@ -85,7 +85,7 @@ func (c *Controller) dropPermitsLocked(b *Batch) {
 		c.pool.permits.used--
 	} else if b.resumed != nil { // on another goroutine of the loader
 		c.pool.resuming = slices.DeleteFunc(c.pool.resuming, func(other *Batch) bool { return other == b })
-		b.resume()
+		b.resumeLocked()
 	}
 }
 
@@ -95,11 +95,11 @@ func (b *Batch) tryResumeLocked() bool {
 		return false
 	}
 	b.cache.takePermitsLocked(b)
-	b.resume()
+	b.resumeLocked()
 	return true
 }
 
-func (b *Batch) resume() {
+func (b *Batch) resumeLocked() {
 	if b.resumed != nil {
 		close(b.resumed)
 		b.resumed = nil

@@ -36,7 +36,7 @@ func (p *Pool) grantLocked() {
 	for {
 		var best *Controller
 		for _, q := range p.queues {
-			if q.canStart() && (best == nil || q.cache.goesBeforeLocked(best)) && q.mayHaveTurn() {
+			if q.canStartLocked() && (best == nil || q.cache.goesBeforeLocked(best)) && q.mayHaveTurnLocked() {
 				best = q.cache
 			}
 		}
@@ -47,16 +47,16 @@ func (p *Pool) grantLocked() {
 	}
 }
 
-// mayHaveTurn reports whether a batch of the queue can start, and need not leave that to another cache.
+// mayHaveTurnLocked reports whether a batch of the queue can start, and need not leave that to another cache.
 //
 // Loaders that wait for other keys hold no permits, so their cache would always go first. But they count against the limit on the calls at
 // their depth, and would leave none of those to the Gets of other caches. So they yield to a cache that has fewer such calls.
-func (q *queue) mayHaveTurn() bool {
+func (q *queue) mayHaveTurnLocked() bool {
 	waiting := q.cache.permits.waiting(q.depth)
-	return q.canStart() && (waiting == 0 || !slices.ContainsFunc(q.cache.pool.queues, func(other *queue) bool {
+	return q.canStartLocked() && (waiting == 0 || !slices.ContainsFunc(q.cache.pool.queues, func(other *queue) bool {
 		isForRequests := other.size <= 2 && !other.isBackground // jobs and reloads get one call
 		calls := other.cache.permits.byDepth[q.depth]
-		return other.depth == q.depth && (isForRequests || calls == 0) && calls < waiting && other.canStart()
+		return other.depth == q.depth && (isForRequests || calls == 0) && calls < waiting && other.canStartLocked()
 	}))
 }
 

@@ -20,7 +20,7 @@ type class struct {
 	isBackground bool
 }
 
-// A line is a part of a queue: see next.
+// A line is a part of a queue: see nextLocked.
 type line uint8
 
 const (
@@ -34,11 +34,11 @@ const (
 type queue struct {
 	class
 	cache     *Controller
-	lines     [inOrder + 1]list.List // of *Batch, the oldest first: but see put
+	lines     [inOrder + 1]list.List // of *Batch, the oldest first: but see putLocked
 	weight    int                    // of the batches, as they count against MaxQueuedKeys
 	running   int                    // calls of the loader that have started from it
 	lastTurn  uint64                 // the pool's count of turns at the last one of this queue
-	lastBegun *list.Element          // see put
+	lastBegun *list.Element          // see putLocked
 	overload  overload
 }
 
@@ -57,7 +57,7 @@ func (c *Controller) limit() int {
 // requeueLocked puts a batch in order into the queue of its class.
 func (c *Controller) requeueLocked(b *Batch, now int64) {
 	patience := c.patienceLocked(b)
-	b.joinedAt, b.callers = now, b.countCallers()
+	b.joinedAt, b.callers = now, b.countCallersLocked()
 	b.allowed, b.hasDeadline = min(c.timeFor(b.rounds), patience), patience <= c.timeFor(2)
 	c.queueOfLocked(class{
 		depth:        b.depth,
@@ -65,8 +65,8 @@ func (c *Controller) requeueLocked(b *Batch, now int64) {
 		time:         bits.Len64(uint64(b.allowed.Milliseconds())) / 2,
 		callers:      bits.Len(uint(min(b.callers, 16))),
 		isPatient:    b.isPatient,
-		isBackground: b.isInBackground(),
-	}).put(b, inOrder)
+		isBackground: b.isInBackgroundLocked(),
+	}).putLocked(b, inOrder)
 }
 
 // timeFor returns how long a batch of so many rounds may wait.
@@ -85,7 +85,7 @@ func (c *Controller) patienceLocked(b *Batch) time.Duration {
 	for _, t := range b.tickets {
 		patience = min(patience, cmp.Or(t.load.Patience(), patience))
 	}
-	if b.rounds == 1 && !b.isInBackground() {
+	if b.rounds == 1 && !b.isInBackgroundLocked() {
 		c.lastPatience = patience
 	}
 	return patience
@@ -103,26 +103,26 @@ func (c *Controller) queueOfLocked(class class) *queue {
 	return q
 }
 
-// first and last return the oldest and the newest batch of a line, or nil.
-func (q *queue) first(l line) *Batch { return batchOf(q.lines[l].Front()) }
-func (q *queue) last(l line) *Batch  { return batchOf(q.lines[l].Back()) }
+// firstLocked and last return the oldest and the newest batch of a line, or nil.
+func (q *queue) firstLocked(l line) *Batch { return batchOf(q.lines[l].Front()) }
+func (q *queue) lastLocked(l line) *Batch  { return batchOf(q.lines[l].Back()) }
 
-// put moves a batch to the end of a line, unless it is in that line. There are two exceptions. A batch that has a further caller goes to the
+// putLocked moves a batch to the end of a line, unless it is in that line. There are two exceptions. A batch that has a further caller goes to the
 // front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded queue, the batches whose
 // callers have had a turn go before all others, in order: above all the further Gets of loaders, so that a few end rather than many begin.
-func (q *queue) put(b *Batch, to line) {
+func (q *queue) putLocked(b *Batch, to line) {
 	if b.queue == q && b.line == to {
 		return
 	}
 	if b.queue != nil {
-		b.queue.remove(b)
+		b.queue.removeLocked(b)
 	}
 	b.queue, b.line, b.element = q, to, q.lines[to].PushBack(b)
-	q.count(b, 1)
+	q.countLocked(b, 1)
 	switch {
-	case b.queuedAt < b.joinedAt && b.queuedAt <= q.first(to).queuedAt:
+	case b.queuedAt < b.joinedAt && b.queuedAt <= q.firstLocked(to).queuedAt:
 		q.lines[to].MoveToFront(b.element)
-	case to == inOrder && b.hasHadTurn() && q.state(b.joinedAt) == overloaded:
+	case to == inOrder && b.hasHadTurnLocked() && q.stateLocked(b.joinedAt) == overloaded:
 		q.lines[to].MoveToFront(b.element)
 		if q.lastBegun != nil {
 			q.lines[to].MoveAfter(b.element, q.lastBegun) // does nothing if that has left the line
@@ -131,31 +131,31 @@ func (q *queue) put(b *Batch, to line) {
 	}
 }
 
-// takeFrom returns the result of take, which moves loads out of a queued batch. If none are left, the batch leaves the queue.
-func (q *queue) takeFrom(b *Batch, take func() *Batch) *Batch {
-	q.count(b, -1)
+// takeFromLocked returns the result of take, which moves loads out of a queued batch. If none are left, the batch leaves the queue.
+func (q *queue) takeFromLocked(b *Batch, take func() *Batch) *Batch {
+	q.countLocked(b, -1)
 	taken := take()
-	q.count(b, 1)
+	q.countLocked(b, 1)
 	if b.Len() == 0 {
-		q.remove(b)
+		q.removeLocked(b)
 	}
 	return taken
 }
 
-func (q *queue) remove(b *Batch) {
-	q.count(b, -1)
+func (q *queue) removeLocked(b *Batch) {
+	q.countLocked(b, -1)
 	q.lines[b.line].Remove(b.element)
 	b.queue, b.element = nil, nil
 }
 
-func (q *queue) count(b *Batch, sign int) {
+func (q *queue) countLocked(b *Batch, sign int) {
 	weight := sign * min(b.weight, maxCountedKeys)
 	q.weight += weight
 	q.cache.queuedWeight += weight
 	q.cache.queuedKeys += sign * b.Len()
 }
 
-func (q *queue) canStart() bool { return q.weight > 0 && q.cache.canStartLocked(q.depth) }
+func (q *queue) canStartLocked() bool { return q.weight > 0 && q.cache.canStartLocked(q.depth) }
 
 func batchOf(e *list.Element) *Batch {
 	if e == nil {

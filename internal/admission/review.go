@@ -50,37 +50,37 @@ func (c *Controller) review() {
 	for _, b := range all {
 		switch q := b.queue; {
 		case q == nil: // it has left because another batch was refused
-		case q.hasWaitedTooLong(b, now):
+		case q.hasWaitedTooLongLocked(b, now):
 			c.refuseLocked(b)
-		case b.wasJoined(c.reviews):
-			if b.rounds > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoined() }) {
-				c.byDepth(q.takeFrom(b, b.takeJoined), c.enqueueLocked) // the rest of a job is no more urgent than before
+		case b.wasJoinedLocked(c.reviews):
+			if b.rounds > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoinedLocked() }) {
+				c.byDepthLocked(q.takeFromLocked(b, b.takeJoinedLocked), c.enqueueLocked) // the rest of a job is no more urgent than before
 			} else {
 				c.requeueLocked(b, now)
 			}
-		case q.passOver(b, now):
-		case q.hasProvedPatient(b, now):
+		case q.passOverLocked(b, now):
+		case q.hasProvedPatientLocked(b, now):
 			b.isPatient = true
 			c.requeueLocked(b, now)
 		}
 	}
 }
 
-// hasWaitedTooLong reports whether a batch is to be refused.
-func (q *queue) hasWaitedTooLong(b *Batch, now int64) bool {
+// hasWaitedTooLongLocked reports whether a batch is to be refused.
+func (q *queue) hasWaitedTooLongLocked(b *Batch, now int64) bool {
 	waited, longest := time.Duration(now-b.queuedAt), LongestWait(q.cache.cfg.LoadTimeout)
 	if waited < longest {
 		// Its key may have a later load that waits for it, and an outer loader that waits keeps another from starting.
-		return q.state(now) == overloaded && b.line == abandoned && !b.isAwaited(now)
+		return q.stateLocked(now) == overloaded && b.line == abandoned && !b.isAwaitedLocked(now)
 	}
 	// A long GetMany may wait for others of its size, but not for a cache that stands still, nor without its caller.
 	standsStill := now >= clock.After(q.cache.lastTurnAt, longest)
-	return standsStill || !b.isAwaited(now) || !b.hasBegun && waited >= q.cache.timeFor(b.rounds)
+	return standsStill || !b.isAwaitedLocked(now) || !b.hasBegun && waited >= q.cache.timeFor(b.rounds)
 }
 
-// hasProvedPatient reports whether the caller of a late batch has no near deadline, and has waited clearly longer than the lost
+// hasProvedPatientLocked reports whether the caller of a late batch has no near deadline, and has waited clearly longer than the lost
 // callers and for half of LoadTimeout. Such a caller may be a worker or may hang up soon, and only this tells them apart.
-func (q *queue) hasProvedPatient(b *Batch, now int64) bool {
+func (q *queue) hasProvedPatientLocked(b *Batch, now int64) bool {
 	return b.line == late && !b.hasDeadline && b.waited(now) >= max(q.overload.tooLong*3/2, q.cache.timeFor(1)/2) && !b.Load(0).HidesCallers()
 }
 
@@ -88,9 +88,9 @@ func (q *queue) hasProvedPatient(b *Batch, now int64) bool {
 func (c *Controller) makeRoomLocked() {
 	for c.queuedWeight > MaxQueuedKeys {
 		q := slices.MaxFunc(c.queues, func(a, b *queue) int { return a.weight - b.weight })
-		b := cmp.Or(q.first(abandoned), q.first(late), q.first(inOrder))
+		b := cmp.Or(q.firstLocked(abandoned), q.firstLocked(late), q.firstLocked(inOrder))
 		if b.hasBegun && b.line != abandoned { // its caller has had a part of its values, unlike those that came later
-			b = q.last(b.line)
+			b = q.lastLocked(b.line)
 		}
 		c.refuseLocked(b)
 	}
@@ -103,9 +103,9 @@ func (c *Controller) refuseLocked(b *Batch) {
 		why = PoolOverloaded
 	}
 	c.refusals = append(c.refusals, refusal{b.loads(), why})
-	if now := clock.Now(); !b.queue.isBackground && b.isAwaited(now) {
+	if now := clock.Now(); !b.queue.isBackground && b.isAwaitedLocked(now) {
 		c.strainedUntil = max(c.strainedUntil, clock.After(now, shortestHold))
 	}
-	b.queue.remove(b)
+	b.queue.removeLocked(b)
 	c.freeKeysLocked(b)
 }

@@ -193,7 +193,7 @@ func (m *missPath) takeTurn(ctx context.Context, me *waitingCaller, c *store.Cal
 		defer permits.Load(0).(*attempt).nestIn(me.outer)()
 	}
 	own, isShared := m.loader.runAtCall(ctx, permits, load)
-	if isShared && !c.HasEnded() {
+	if isShared && !c.TryWait() {
 		ctx, cancel := context.WithTimeout(ctx, storeWait)
 		defer cancel()
 		c.Wait(ctx)

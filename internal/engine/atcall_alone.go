@@ -68,7 +68,7 @@ func (a *loadsAtCall) awaitFront(ctx context.Context, me *waitingCaller, closed 
 func (a *loadsAtCall) getInLine(me *waitingCaller) (mayGoOn bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !me.isReady() || me.atFront != nil {
+	if !me.isReadyLocked() || me.atFront != nil {
 		return true
 	}
 	me.atFront = make(chan struct{})
@@ -80,13 +80,13 @@ func (a *loadsAtCall) getInLine(me *waitingCaller) (mayGoOn bool) {
 }
 
 // advanceLocked brings the next caller of a key to the front, if the last one has had its turn or has left. The oldest and the newest go in
-// turns, for the reasons at mostPatient. But the oldest is passed over if its function would probably be cut short.
+// turns, for the reasons at mostPatientLocked. But the oldest is passed over if its function would probably be cut short.
 func (a *loadsAtCall) advanceLocked(k *keyCallers) {
 	l := &k.line
 	if l.front != nil && l.front.index == notReady {
 		l.front = nil
 	}
-	for len(l.waiting) > 0 && !l.waiting[0].isReady() { // also while nobody may pass, or hung functions would let the line grow forever
+	for len(l.waiting) > 0 && !l.waiting[0].isReadyLocked() { // also while nobody may pass, or hung functions would let the line grow forever
 		l.waiting[0], l.waiting = nil, l.waiting[1:]
 	}
 	if l.passed >= a.limitOfLineLocked(k) {
@@ -94,13 +94,13 @@ func (a *loadsAtCall) advanceLocked(k *keyCallers) {
 	}
 	for l.front == nil && len(l.waiting) > 0 {
 		next, last := l.waiting[0], len(l.waiting)-1
-		if !next.isReady() || l.turns%2 == 0 && next.hasHalfOfItsTime(clock.Now()) {
+		if !next.isReadyLocked() || l.turns%2 == 0 && next.hasHalfOfItsTime(clock.Now()) {
 			l.waiting[0], l.waiting = nil, l.waiting[1:]
 		} else {
 			next = l.waiting[last]
 			l.waiting[last], l.waiting = nil, l.waiting[:last]
 		}
-		if next.isReady() {
+		if next.isReadyLocked() {
 			l.front, next.hasPassed = next, true
 			l.turns++
 			l.passed++

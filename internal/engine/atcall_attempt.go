@@ -147,7 +147,7 @@ func (a *loadsAtCall) giveTurn(b *admission.Batch) {
 		if k.failing != nil && at.only == nil {
 			k.failing.turns++
 		}
-		k.withdraw(caller)
+		k.withdrawLocked(caller)
 		a.advanceLocked(k)
 		caller.turn <- b // there is room, and leave looks for it after it has had the mutex
 	}

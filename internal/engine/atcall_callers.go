@@ -119,7 +119,7 @@ func (a *loadsAtCall) leave(me *waitingCaller) {
 	me.timeout.Stop()
 	a.mu.Lock()
 	k := me.among
-	k.withdraw(me)
+	k.withdrawLocked(me)
 	k.present--
 	if me.holdsUpOuter {
 		me.outer.loader.heldUp.Add(-1)
@@ -158,47 +158,47 @@ func (a *loadsAtCall) canLoad(key string) bool {
 // canLoadLocked is canLoad for one caller, or for any if only is nil.
 func (a *loadsAtCall) canLoadLocked(key string, only *waitingCaller) bool {
 	if only != nil {
-		return only.isReady()
+		return only.isReadyLocked()
 	}
 	k := a.callers[key]
-	return k != nil && slices.ContainsFunc(k.ready, (*waitingCaller).isReady)
+	return k != nil && slices.ContainsFunc(k.ready, (*waitingCaller).isReadyLocked)
 }
 
 // chooseLocked returns the caller whose function should run next, or nil. If only is set, no other caller will do.
 func (a *loadsAtCall) chooseLocked(key string, only *waitingCaller) *waitingCaller {
 	k := a.callers[key]
 	switch {
-	case k == nil, only != nil && !only.isReady():
+	case k == nil, only != nil && !only.isReadyLocked():
 		return nil
 	case only != nil:
 		return only
 	case k.failing != nil:
-		if next := k.failing.next(k.ready); next != nil {
+		if next := k.failing.nextLocked(k.ready); next != nil {
 			return next
 		}
 	}
-	return k.mostPatient()
+	return k.mostPatientLocked()
 }
 
-// mostPatient returns the ready caller with the latest deadline, or nil.
+// mostPatientLocked returns the ready caller with the latest deadline, or nil.
 //
 // The order of arrival would not do. If all callers have the same timeout, then after one stall of the origin the oldest caller always
 // has too little time left, and a hot key is never loaded again (TestHotKeyIsLoadedAgainAfterStall). Callers without a deadline may be
 // canceled after a fixed time too. Of those, the newest and the oldest go in turns: the newest has the most time if all are alike, and
 // the oldest has shown that it can wait if they are not (TestPatientCallerLoadsAmongHurriedOnes).
-func (k *keyCallers) mostPatient() (best *waitingCaller) {
+func (k *keyCallers) mostPatientLocked() (best *waitingCaller) {
 	prefersNew := k.turns%2 == 0
 	for _, c := range k.ready {
 		isBetter := best == nil || c.deadline > best.deadline || c.deadline == best.deadline && (c.number > best.number) == prefersNew
-		if isBetter && c.isReady() {
+		if isBetter && c.isReadyLocked() {
 			best = c
 		}
 	}
 	return best
 }
 
-// withdraw notes that the function of a caller must not get a turn any more.
-func (k *keyCallers) withdraw(c *waitingCaller) {
+// withdrawLocked notes that the function of a caller must not get a turn any more.
+func (k *keyCallers) withdrawLocked(c *waitingCaller) {
 	if c.index == notReady {
 		return
 	}
@@ -207,8 +207,8 @@ func (k *keyCallers) withdraw(c *waitingCaller) {
 	k.ready[last], k.ready, c.index = nil, k.ready[:last], notReady
 }
 
-// isReady reports whether the caller has had no turn, and still waits.
-func (c *waitingCaller) isReady() bool { return c.index != notReady && c.stillWaits() }
+// isReadyLocked reports whether the caller has had no turn, and still waits.
+func (c *waitingCaller) isReadyLocked() bool { return c.index != notReady && c.stillWaits() }
 
 func (c *waitingCaller) stillWaits() bool {
 	select {

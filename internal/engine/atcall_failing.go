@@ -26,7 +26,7 @@ import (
 //
 // The success of a function for one caller alone changes nothing. It is not stored, and the other callers may have bad credentials.
 
-// groups is the number of groups into which the callers of a failing key are dealt: see failingKey.next (arbitrary).
+// groups is the number of groups into which the callers of a failing key are dealt: see failingKey.nextLocked (arbitrary).
 const groups = 10
 
 // A load that waits for its turn at a nested key counts against the limit of its own cache. So only a quarter of that limit may wait
@@ -135,22 +135,22 @@ func (a *loadsAtCall) stopFailing(me *waitingCaller) {
 	me.among.failing = nil
 }
 
-// next returns the caller that gets the next turn, or nil if the turn is to go to the most patient caller, as that of any key does.
+// nextLocked returns the caller that gets the next turn, or nil if the turn is to go to the most patient caller, as that of any key does.
 //
 // Perhaps only some callers fail, and those may have the latest deadlines, so the turns rotate. But first in, first out would not do, for the
-// reasons at mostPatient. Nor would the newest caller, if every tenth has good credentials and ten come during each function. So the callers
+// reasons at mostPatientLocked. Nor would the newest caller, if every tenth has good credentials and ten come during each function. So the callers
 // are dealt into groups as they come, and the groups take turns. Of three turns, one goes to each of:
 //
 //   - the caller of the group with the latest deadline, or else the newest;
 //   - the caller of any group with the earliest deadline, or else the oldest. So callers with short timeouts are not outnumbered by those
 //     that stay longer, and no worker of a pool waits forever;
 //   - a random caller of the group, so that no pattern of arrivals shuts some out.
-func (f *failingKey) next(ready []*waitingCaller) *waitingCaller {
+func (f *failingKey) nextLocked(ready []*waitingCaller) *waitingCaller {
 	now := clock.Now()
 	var latest, earliest, random *waitingCaller
 	var members int // of the group
 	for _, c := range ready {
-		if !f.hasEnoughTime(c, now) || !c.isReady() {
+		if !f.hasEnoughTimeLocked(c, now) || !c.isReadyLocked() {
 			continue
 		}
 		if earliest == nil || c.deadline < earliest.deadline || c.deadline == earliest.deadline && c.number < earliest.number {
@@ -170,8 +170,8 @@ func (f *failingKey) next(ready []*waitingCaller) *waitingCaller {
 	return [...]*waitingCaller{latest, earliest, cmp.Or(random, earliest)}[f.turns%3]
 }
 
-// hasEnoughTime reports whether a caller has half of its time left, and more than the last function has taken. A function that is
+// hasEnoughTimeLocked reports whether a caller has half of its time left, and more than the last function has taken. A function that is
 // cut short burdens the origin, and cannot show that it has recovered.
-func (f *failingKey) hasEnoughTime(c *waitingCaller, now int64) bool {
+func (f *failingKey) hasEnoughTimeLocked(c *waitingCaller, now int64) bool {
 	return c.hasHalfOfItsTime(now) && c.deadline > clock.After(now, f.took)
 }

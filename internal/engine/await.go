@@ -82,7 +82,7 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(k
 		var open []awaitedCall
 		for _, a := range slices.Backward(calls) { // a peer answers in order, so the caller sleeps once and not for each key
 			*r = store.Result{}
-			switch hasEnded := a.call.HasEnded() || a.call.WaitUnless(ctx, w.deepened); {
+			switch hasEnded := a.call.TryWait() || a.call.WaitUnless(ctx, w.deepened); {
 			case hasEnded && !w.mustAskAgain(a.call):
 				a.call.CopyResult(r)
 				if a.isNew && w.loader == nil {

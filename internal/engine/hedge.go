@@ -109,7 +109,7 @@ func (h *hedger) look() {
 func (h *hedger) learnLocked() {
 	age := max(int(h.usual), 1)
 	for _, f := range *h.bucketLocked(age) {
-		if f.call.HasEnded() {
+		if f.call.TryWait() {
 			h.usual -= hedgeStep * (1 - hedgeQuantile)
 		} else {
 			h.usual += hedgeStep * hedgeQuantile
@@ -124,7 +124,7 @@ func (h *hedger) lateLocked() (late []watchedFetch) {
 	for age := int(2 * h.usual); age < len(h.buckets); age++ {
 		bucket := h.bucketLocked(age)
 		for _, f := range *bucket {
-			if h.credit >= hedgeShare && !f.call.HasEnded() {
+			if h.credit >= hedgeShare && !f.call.TryWait() {
 				h.credit -= hedgeShare
 				late = append(late, f)
 			}

@@ -472,7 +472,7 @@ func (d *detour) turnToStandIn(hash uint64) {
 // tracer, and its caller reads the answers to all other requests of a connection.
 func (m *missPath) askNextOwners(ctx context.Context, routes []route) {
 	// A replica may have answered meanwhile, or the cache was closed.
-	m.askOwners(ctx, slices.DeleteFunc(routes, func(r route) bool { return r.call.HasEnded() }))
+	m.askOwners(ctx, slices.DeleteFunc(routes, func(r route) bool { return r.call.TryWait() }))
 }
 
 // loadInPlaceOfOwners continues fetches as loads in this process. Each fetch ends with the result of its load.

@@ -26,7 +26,7 @@ func TestCopyDoesNotReplacePushedEntry(t *testing.T) {
 			if got := accept(s, "k", replica, pushProof(t, s, "k", nil)); got != Accepted {
 				t.Fatalf("the push has verdict %d, want Accepted", got)
 			}
-			if got := accept(s, "k", resultOf(s, "v", time.Minute), FetchProof(fetch)); got != Accepted || !fetch.HasEnded() {
+			if got := accept(s, "k", resultOf(s, "v", time.Minute), FetchProof(fetch)); got != Accepted || !fetch.TryWait() {
 				t.Fatalf("the answer has verdict %d, want Accepted and the fetch ended", got)
 			}
 			e, stale, ok := s.Look("k", clock.Now())
@@ -47,7 +47,7 @@ func TestPrunedTombstoneStillRejectsOldValue(t *testing.T) {
 	remove(s, log, "k", versionOf(1, 1))
 	fetch := start(t, s, "k", aFetch)
 	s.PruneTombstones(clock.Never)
-	if got := accept(s, "k", resultOf(s, "old", time.Hour), PeekProof(fetch, nil)); got != Outdated || fetch.HasEnded() {
+	if got := accept(s, "k", resultOf(s, "old", time.Hour), PeekProof(fetch, nil)); got != Outdated || fetch.TryWait() {
 		t.Errorf("a value from before the invalidation has verdict %d, want Outdated and the fetch going on", got)
 	}
 }
@@ -155,7 +155,7 @@ func TestPeekedValueIsOutdatedByInvalidationThatStaleOneHasBrought(t *testing.T)
 	s, log := newMember(func(c *Config) { c.StaleFor = time.Hour })
 	load := start(t, s, "k", ownLoad)
 	log.note(versionOf(1, 1))
-	if got := accept(s, "k", resultOf(s, "new", 0), PeekProof(load, versionOf(1, 1))); got != Accepted || load.HasEnded() {
+	if got := accept(s, "k", resultOf(s, "new", 0), PeekProof(load, versionOf(1, 1))); got != Accepted || load.TryWait() {
 		t.Fatalf("the stale value has verdict %d, want Accepted and the load going on", got)
 	}
 	if got := accept(s, "k", resultOf(s, "old", time.Hour), PeekProof(load, nil)); got != Outdated || heldValue(s) != "" {

@@ -107,7 +107,7 @@ func (c *Call) Wait(ctx context.Context) bool {
 	case <-c.done:
 		return true
 	case <-ctx.Done():
-		return c.HasEnded()
+		return c.TryWait()
 	}
 }
 
@@ -119,7 +119,7 @@ func (c *Call) WaitUnless(ctx context.Context, interrupt <-chan struct{}) bool {
 	case <-ctx.Done():
 	case <-interrupt:
 	}
-	return c.HasEnded()
+	return c.TryWait()
 }
 
 // Result returns the result of a call for which Wait has returned true, or of which a Watcher was told.
@@ -128,9 +128,11 @@ func (c *Call) Result() Result { return Result{Entry: c.entry, Err: c.err, Peer:
 // CopyResult is Result without a second copy on the stack of the caller. dst must be the zero Result.
 func (c *Call) CopyResult(dst *Result) { dst.Entry, dst.Err, dst.Peer = c.entry, c.err, c.peer }
 
-// HasEnded reports whether the call has its result. It takes no lock, and may return false for a moment longer. For a fetch
-// that Release could recycle it returns true only once, so only the fetch's caller may ask: see Retain.
-func (c *Call) HasEnded() bool {
+// TryWait is Wait without waiting. It takes no lock, and may return false for a moment after the call has got its result.
+//
+// Like Wait, it consumes the wake-up of a fetch that Release could recycle: it returns true once, and a later Wait would block.
+// So only the first caller of such a fetch may call it. Other code has to call Retain first.
+func (c *Call) TryWait() bool {
 	select {
 	case <-c.done:
 		return true

@@ -108,7 +108,7 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	}
 	_, hasRecord := s.memory.Peek(key, clock.Past)
 	if hasRecord && (how.ForPeer || !s.fence.IsUpSinceStart()) { // a miss needs no room for an entry on the stack
-		if c := s.endedFromMemory(sh, key, how.Source); c != nil {
+		if c := s.endedFromMemoryLocked(sh, key, how.Source); c != nil {
 			return c, false, nil
 		}
 	}
@@ -152,9 +152,9 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 	return c, true, nil
 }
 
-// endedFromMemory returns a call that has ended with the key's entry, or nil if the key has no fresh one. A load also
+// endedFromMemoryLocked returns a call that has ended with the key's entry, or nil if the key has no fresh one. A load also
 // ends with a remembered failure. A fetch does not, because the owner may be back.
-func (s *Store) endedFromMemory(sh *shard, key string, source Source) *Call {
+func (s *Store) endedFromMemoryLocked(sh *shard, key string, source Source) *Call {
 	var r Result
 	var ok bool
 	if r.Entry, ok = s.lookFresh(key); !ok {

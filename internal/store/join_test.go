@@ -7,7 +7,7 @@ func TestJoinOfFreshItemStartsNothing(t *testing.T) {
 	s := newStandalone()
 	setBytes(s, "k", "v")
 	c, isNew, err := s.Join("k", ownLoad)
-	if err != nil || isNew || !c.HasEnded() || c.Result().Entry.bytes != "v" {
+	if err != nil || isNew || !c.TryWait() || c.Result().Entry.bytes != "v" {
 		t.Errorf("Join = %+v, %t, %v, want a call that has ended with the entry", c, isNew, err)
 	}
 }

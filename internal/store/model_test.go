@@ -220,7 +220,7 @@ func (m *model) join(key string) {
 	case err != nil:
 		m.fatalf("Join = %v", err)
 	case isFresh:
-		if r := c.Result(); isNew || !c.HasEnded() || r.Entry.Bytes() != held.value {
+		if r := c.Result(); isNew || !c.TryWait() || r.Entry.Bytes() != held.value {
 			m.fatalf("Join = a call with %q, want one that has ended with %q", r.Entry.Bytes(), held.value)
 		}
 	case running >= 0:
@@ -277,7 +277,7 @@ func (m *model) settle(c *modelCall, e modelEntry) {
 }
 
 func (m *model) noteEnd(c *modelCall, value string) {
-	if r := c.Result(); c.ends != 1 || !c.HasEnded() || r.Entry.Bytes() != value || (r.Failure() != nil) != (value == "") {
+	if r := c.Result(); c.ends != 1 || !c.TryWait() || r.Entry.Bytes() != value || (r.Failure() != nil) != (value == "") {
 		m.fatalf("the call has ended %d times, with %q, %v, want once with %q", c.ends, r.Entry.Bytes(), r.Err, value)
 	}
 	m.calls, m.ended = slices.DeleteFunc(m.calls, func(other *modelCall) bool { return other == c }), append(m.ended, c)
@@ -461,7 +461,7 @@ func (m *model) check() {
 		}
 	}
 	for _, c := range m.calls {
-		if c.ends > 0 || c.HasEnded() {
+		if c.ends > 0 || c.TryWait() {
 			m.fatalf("a call of %s has ended by itself", c.Key())
 		}
 	}
