@@ -34,7 +34,7 @@ import (
 // MaxDepth is the greatest depth of a load (arbitrary: deeper than folders are).
 const MaxDepth = 256
 
-// A Load is the load of one key. Its methods are called with a lock held.
+// A Load is the load of one key. Its methods are called with the mutex of the pool held, so they must not call the Controller.
 type Load interface {
 	Key() string
 
@@ -42,7 +42,7 @@ type Load interface {
 	// outside of loaders wait, and it never falls.
 	Depth() int
 
-	// RaiseDepth makes Depth at least so great.
+	// RaiseDepth sets Depth to depth, unless it is greater already.
 	RaiseDepth(depth int)
 
 	// IsInBackground reports whether no caller waits for the load, because the key has a value that is still served.
@@ -77,7 +77,7 @@ type Config struct {
 	MaxLoads    int   // the number of the cache's own permits
 	Pool        *Pool // nil if the cache shares no permits
 	IsBatch     bool  // the loader takes many keys in one call
-	MaxBatch    int   // how many, if it does
+	MaxBatch    int   // the most keys in one call of a batch loader
 	LoadTimeout time.Duration
 
 	// Run calls the loader for a batch that has its permits. It is called on a new goroutine, and must call [Controller.Done]
@@ -99,18 +99,21 @@ type Controller struct {
 
 	keys     keyLimit
 	permits  permits
-	queues   []*queue  // while there are any, a timer for review is set
-	refusals []refusal // that unlock has to report
+	queues   []*queue  // a timer for review is set while there are any
+	refusals []refusal // unlock reports them
 
-	queuedKeys    int           // in all queues
-	queuedWeight  int           // of these keys
-	turns         int           // counts the calls that have started from a queue
-	lastTurn      uint64        // the pool's count of turns at the latest of them
-	lastTurnAt    int64         // its time
-	lastRounds    float64       // of its batch
-	slowestCall   time.Duration // of the latest of them
+	queuedKeys   int // the number of keys in all queues
+	queuedWeight int // what these keys count against MaxQueuedKeys
+
+	// A turn is the start of a call of the loader from a queue.
+	turns      int     // counts the turns of this cache
+	lastTurn   uint64  // the pool's count of turns at this cache's last turn
+	lastTurnAt int64   // the time of that turn
+	lastWaves  float64 // the waves of the batch that has had that turn
+
+	slowestCall   time.Duration // the duration of the slowest recent call that has started from a queue
 	reviews       int           // counts the runs of review
-	strainedUntil int64         // see stateLocked
+	strainedUntil int64         // until then no queue of the cache is calm: see order.go
 	lastPatience  time.Duration // see patienceLocked
 }
 
@@ -217,7 +220,7 @@ func (c *Controller) byDepthLocked(b *Batch, f func(part *Batch)) {
 
 // startOrQueueLocked starts as much of a batch as may run now. The rest is queued.
 func (c *Controller) startOrQueueLocked(b *Batch) {
-	for c.canStartLocked(b.depth) { // then no queued batch could have used them
+	for c.canStartLocked(b.depth) { // no queued batch could have used these permits
 		if b.Len() <= c.keysPerCall(b) {
 			c.startLocked(b)
 			return
@@ -258,20 +261,24 @@ func (c *Controller) takeTurnLocked() {
 	q := c.nextQueueLocked(now)
 	c.pool.turns++
 	c.turns++
-	q.lastTurn, c.lastTurn, c.lastTurnAt = c.pool.turns, c.pool.turns, now
+	q.lastTurn, c.lastTurn = c.pool.turns, c.pool.turns
+	c.lastTurnAt = now
 	b := q.nextLocked(now)
-	c.lastRounds = b.rounds
-	if b.turns++; b.turns/c.limit() >= q.lines[b.line].Len() { // it also takes the rounds of the batches behind it
-		b.roundAt, b.turns = now, 0
+	c.lastWaves = b.waves
+	b.turns++
+	if b.turns/c.limit() >= q.lines[b.line].Len() { // the batch also takes one wave for each batch behind it
+		b.waveAt, b.turns = now, 0
 	}
 	call := b
 	if n := c.keysPerCall(b); b.Len() > n {
-		call, b.hasBegun = q.takeFromLocked(b, func() *Batch { return b.takeFirstLocked(n) }), true
+		call = q.takeFromLocked(b, func() *Batch { return b.takeFirstLocked(n) })
+		b.hasBegun = true
 		call.wait = b.wait
 	} else {
 		q.removeLocked(b)
 	}
-	call.line, call.startedBy, call.startedAt = b.line, q, now
+	call.line = b.line
+	call.startedBy, call.startedAt = q, now
 	q.running++
 	if call.depth == 0 && call.Len() < c.keysPerCall(call) {
 		c.fillLocked(call, now)

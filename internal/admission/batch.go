@@ -12,36 +12,36 @@ import (
 // loader, which has one key unless that is a batch loader.
 type Batch struct {
 	ctx          context.Context
-	outer        *Batch // whose loader is the caller; nil if that is no loader of this process
-	mixesCallers bool
-	keyByKey     bool // even a batch loader gets its keys one by one
+	outer        *Batch // the batch whose loader is the caller; nil if the caller is not a loader in this process
+	mixesCallers bool   // see NewBatch
+	keyByKey     bool   // even a batch loader gets these keys one by one
 
-	// Guarded by the mutex of the pool. The tickets are constant once the batch runs.
+	// The mutex of the pool guards the fields below. The tickets are constant once the batch runs.
 	tickets     []*ticket
-	weight      int  // of the tickets: see weightOf
-	waitsForKey bool // its only load waits until another load of the key has returned
+	weight      int  // the sum of weightOf over the tickets
+	waitsForKey bool // the only load of the batch waits until another load of its key has returned
 	depth       int
 
-	// While the batch is queued. queue is nil at other times.
+	// These fields describe a queued batch. queue is nil at other times.
 	queue   *queue
-	line    line // stays while it runs, for judgeLocked
+	line    line // keeps its value while the batch runs, for judgeLocked
 	element *list.Element
 	wait
 
-	// While it runs. cache is nil until then.
+	// These fields describe a running batch. cache is nil until the batch starts.
 	cache      *Controller
 	startDepth int
-	startedBy  *queue // at startedAt; nil if it has not waited
+	startedBy  *queue // the queue that the batch has left at startedAt; nil if it has not waited
 	startedAt  int64
 	deeper     chan struct{} // is closed when depth grows; nil while nobody asks
-	waits      int           // calls of Lend that have had no Reclaim yet
+	waits      int           // counts the calls of Lend that have had no Reclaim yet
 	resumed    chan struct{} // is closed to end the wait in Reclaim; nil while the loader does not wait there
-	hasGivenUp bool          // the context of that wait has ended
+	hasGivenUp bool          // the context of the wait in Reclaim has ended
 	hasPermits bool
 	isOverdue  bool
 
 	isDone        atomic.Bool
-	hasNestedCall atomic.Bool // a load that its loader needs has begun, in any cache
+	hasNestedCall atomic.Bool // a load that the batch's loader needs has begun, in any cache
 
 	// The memory of tickets, if there is only one.
 	firstTicket  [1]ticket
@@ -52,30 +52,30 @@ type Batch struct {
 // A wait describes the wait of a batch for its permits.
 type wait struct {
 	queuedAt    int64
-	joinedAt    int64         // when it was last put in order: at queuedAt, or for a further caller
-	roundAt     int64         // when the next round of its calls began to wait
-	turns       int           // that it has had in that round
-	rounds      float64       // how many times its calls would fill the limit, at least 1
-	allowed     time.Duration // until its most hurried caller gives up, or it is refused
-	callers     int           // of the load that has the most
-	hasDeadline bool          // a caller has one, at most twice LoadTimeout away (arbitrary: a later one is as good as none)
-	hasBegun    bool          // some of its keys have had their call
+	joinedAt    int64         // when the batch was last put in order: at queuedAt, or for a further caller
+	waveAt      int64         // when the next wave of its calls began to wait
+	turns       int           // counts the turns that the batch has had since waveAt
+	waves       float64       // how many times its calls would fill the limit, at least 1
+	allowed     time.Duration // how long it may wait until its most hurried caller gives up, or it is refused
+	callers     int           // the result of countCallersLocked at joinedAt
+	hasDeadline bool          // a caller's deadline is at most twice LoadTimeout away (arbitrary: a later one is as good as none)
+	hasBegun    bool          // the loader has been called for some of its keys
 	isPatient   bool          // see hasProvedPatientLocked
 }
 
 // isJob reports whether the batch would hold up other callers for long if it were served in order (the number is arbitrary).
-func (w *wait) isJob() bool { return w.rounds > 6 }
+func (w *wait) isJob() bool { return w.waves > 6 }
 
-// waited returns how long the latest caller has waited. That is no longer than it was prepared to.
+// waited returns how long the latest caller has waited, but no more than the batch is allowed to wait.
 func (w *wait) waited(now int64) time.Duration { return min(time.Duration(now-w.joinedAt), w.allowed) }
 
 // A ticket stands for a load from its Submit until it is done or refused, in whichever batch it is.
 type ticket struct {
 	load  Load
 	batch *Batch
-	next  *ticket // of the same key
+	next  *ticket // the next ticket of the same key
 
-	counted int  // its callers when its batch was last put in order
+	counted int  // how many callers the load had when its batch was last put in order
 	holdsUp Load // a later load of the key that waits for this one to return, or nil
 }
 
@@ -179,13 +179,14 @@ func (b *Batch) isAwaitedLocked(now int64) bool {
 	return slices.ContainsFunc(b.tickets, func(t *ticket) bool { return t.isAwaitedLocked(now) })
 }
 
-// wasJoinedLocked reports whether a load of the batch has further callers. Of a long batch, each review sees another part.
+// wasJoinedLocked reports whether a load of the batch has got further callers. Each review looks at another part of a long batch.
 func (b *Batch) wasJoinedLocked(review int) bool {
 	first := review % (1 + (b.Len()-1)/maxCountedKeys) * maxCountedKeys
 	return slices.ContainsFunc(b.tickets[first:min(first+maxCountedKeys, b.Len())], (*ticket).wasJoinedLocked)
 }
 
-// countCallersLocked counts the callers of each load, and returns the greatest number. It leaves out two, who may be the first one's retries.
+// countCallersLocked counts the callers of each load, and returns the greatest number, but 1 at least. It leaves out two
+// callers, because they may be retries of the first.
 func (b *Batch) countCallersLocked() (most int) {
 	for _, t := range b.tickets {
 		t.counted, _ = t.callersLocked()

@@ -12,9 +12,9 @@ type keyLimit map[string]*ticket
 
 // keyLoads describe the loads of one key.
 type keyLoads struct {
-	admitted int     // queued or running
-	overdue  int     // of the admitted loads, past LoadTimeout
-	waiting  *ticket // waits for one of them to return; nil if no load does
+	admitted int     // counts the loads that are queued or running
+	overdue  int     // counts the admitted loads that still run after LoadTimeout
+	waiting  *ticket // the load that waits for an admitted load to return, or nil
 }
 
 // loadsFrom describes the list that begins with a ticket.

@@ -6,8 +6,8 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// This file decides when a queue is overloaded. Only lost callers are a reason to leave the order. The length or growth of a queue is
-// none, because a pool of workers that starts looks the same.
+// This file decides when a queue is overloaded. Only lost callers are a reason to leave the plain order. The length or growth
+// of a queue is not a reason, because a pool of workers that starts looks the same.
 //
 // A queue stays overloaded for a fixed time, and then tries the order again. It cannot wait for its losses to end: workers that would
 // all be served in order keep losing for as long as some of them are passed over.
@@ -30,13 +30,14 @@ const (
 // An overload is what a queue has learned from the callers that it has lost.
 type overload struct {
 	losses       float64
-	since, until int64         // of the state overloaded
-	tooLong      time.Duration // the wait that has lost the latest caller before that state
+	since, until int64         // the beginning and the end of the last overload
+	tooLong      time.Duration // how long the caller had waited whose loss began that overload
 }
 
 // judgeLocked notes whether a call of the loader that the queue has started was of use, now that it has ended.
 func (q *queue) judgeLocked(call *Batch, now int64) {
-	c, o, took := q.cache, &q.overload, time.Duration(now-call.startedAt)
+	c, o := q.cache, &q.overload
+	took := time.Duration(now - call.startedAt)
 	c.slowestCall = max(took, c.slowestCall-c.slowestCall/32) // halves within 22 quicker calls (arbitrary)
 	if call.line != inOrder || call.startedAt < o.since || call.Load(0).HidesCallers() {
 		return // it says nothing about the present order
@@ -54,7 +55,8 @@ func (q *queue) judgeLocked(call *Batch, now int64) {
 	// that did not fit may just have a hasty caller, so it counts only after an overload.
 	for _, earlier := range c.queues {
 		b := earlier.firstLocked(inOrder)
-		if b != nil && b.hasDeadline && earlier.depth == q.depth && earlier.time > q.time && (fits || earlier.remembersOverloadLocked(now)) {
+		hasLaterDeadline := b != nil && b.hasDeadline && earlier.depth == q.depth && earlier.time > q.time
+		if hasLaterDeadline && (fits || earlier.remembersOverloadLocked(now)) {
 			earlier.noteLossLocked(2*wastedLoad, b.waited(now), now)
 		}
 	}

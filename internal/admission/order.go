@@ -7,31 +7,72 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// This file decides which batch of a cache gets a free permit.
+// This file decides which batch of a cache gets a free permit. The rule is frozen: see CONTRIBUTING.md.
 //
-// Each queue is in one of three states, which change only by what has happened to callers (losses.go). The queue with the highest claim
-// gets the permit. Among equal claims, that with the fewest running calls does, so that slow loads get no more of the origin than quick ones.
+// It is a priority queue with aging, which for ordinary callers is first in, first out, like a semaphore. When callers time out, it
+// sheds its oldest loads, much as adaptive LIFO does. It differs from both in three ways: a load with many callers ages faster, a
+// deadline counts if the plain order would miss it, and long calls of GetMany and reloads yield to the Gets of single keys.
 //
-//	state       when                                         next batch                   claim
-//	calm        otherwise                                    the oldest                   its urgency
-//	strained    the cache has lately refused a caller, or    the oldest                   its urgency, fairClaim at most
+// # Queues and their states
+//
+// Batches that are alike share a queue (queue.go). Each queue has a next batch, and a claim, which is its priority. The queue with the
+// highest claim gets the permit: that is its turn. Among equal claims, the queue with the fewest running calls goes first, so that slow
+// loads get no more of the origin than quick ones. Every 16th turn goes to the queue that has had none for longest, whatever its claim.
+//
+// A queue is in the first state that fits. The states change only by what has happened to callers (losses.go), and with time:
+//
+//	state       when                                             next batch                   claim
+//	overloaded  the queue has lately lost too many callers       the oldest that is not late  fairClaim; less for several waves
+//	strained    the cache has lately refused a caller, or        the oldest                   its urgency, fairClaim at most
 //	            another of its queues is overloaded
-//	overloaded  the queue has lately lost too many callers   the oldest that is not late  fairClaim (a job's may be less)
+//	recovering  the queue was overloaded within LoadTimeout      the oldest                   its urgency, by the wait that was too long
+//	watchful    the cache was strained within LoadTimeout        the oldest                   its urgency, by its deadline
+//	calm        otherwise                                        the oldest                   its urgency
 //
-// The urgency of a batch is the part of its time that has passed, multiplied by the number of its callers. The time is LoadTimeout, so
-// single callers are served in order, as by a semaphore, and a popular key goes sooner. A caller's own time counts only after an overload
-// or if the order is too slow for it, because those that it overtakes may have as little: the context of an HTTP request has no deadline,
-// and is canceled when the client hangs up.
+// In every state, a batch whose callers have all gone is passed over, and gets only a permit that no other batch wants.
 //
-// A batch of several rounds of calls would hold up everybody while it is the oldest. So for the turn after its own, its urgency is that of one
-// caller, divided by its rounds. A job has LoadTimeout for each round. It has no urgency before fairClaim of its time has passed, nor for the
-// turn after its own. But in a calm cache a job with a deadline waits in order, one round after the other, as it would at a semaphore.
+// # Urgency
 //
-// Under a lasting overload that order serves nobody: each load begins just before its caller gives up. So an overloaded queue passes over
-// the late batches: those that have waited a third as long as the callers that it has lost (arbitrary). The origin then works for callers
-// who can still use the answer. If these are lost too, their shorter wait becomes the measure.
+// The urgency of a batch is its wait, multiplied by its callers, and divided by a time. Two callers do not count, because they may be
+// retries, so one to three callers count as one. The time is:
+//
+//   - LoadTimeout, as a rule, and a second at least. So single callers are served in order, and a popular key goes sooner.
+//   - The time that the most hurried caller allows, once that gives an urgency of fairClaim or more. In a calm queue this applies only
+//     if the plain order is too slow for that caller: its whole time is no longer than the oldest wait plus a slow call. The callers
+//     that it overtakes may have just as little time: the context of an HTTP request has no deadline, and ends when the client hangs up.
+//   - In a recovering queue, the wait that has lost it callers, or the time that the caller allows if that is shorter.
+//
+// For example, a calm cache has one permit and a LoadTimeout of 10 s. Its first load ends at 3 s, when these three are queued:
+//
+//	load  came at  callers  allows  urgency
+//	A     0 s      1                3 s / 10 s = 0.3
+//	B     1 s      6                2 s * 4 / 10 s = 0.8
+//	C     2 s      1        2.5 s   1 s / 2.5 s = 0.4, because 2.5 s is less than the 3 s that A has waited
+//
+// So B runs first, then C, then A. If C allowed 3.5 s, its urgency would be 1 s / 10 s, and it would run last (TestOrderOfTheExample).
+//
+// # Long batches and reloads
+//
+// A wave is as many calls of the loader as the limit allows at once. A batch of several waves would hold up everybody while it is the
+// oldest. So for the turn after its own, its urgency is divided by its waves, and its callers count as one.
+//
+// A job is a batch of more than six waves. It may wait LoadTimeout for each wave. It has no urgency before fairClaim of that time has
+// passed, nor for the turn after its own. So it gets the permits that are left. But in a calm queue, a job with an earlier deadline
+// waits in order, one wave after the other, as it would at a semaphore.
+//
+// No caller waits for a reload in the background. Its urgency is 1/32 at most for each reader of the stale value.
+//
+// # Overload
+//
+// Under a lasting overload the plain order serves nobody: each load begins just before its caller gives up. So an overloaded queue
+// passes over the late batches, which have waited a third as long as the callers that it has lost (arbitrary). The origin then works
+// for callers who can still use the answer. If these callers are lost too, their shorter wait becomes the measure.
+//
+// A batch is never late if its caller has already had a call of a loader. A late batch stays behind when the overload is over: it gets
+// the permits that are left, the newest batch first, until review.go refuses it or puts it back in order.
 
-// A state is a row of the table.
+// A state is one of the three states that cap the claim of a queue. The states recovering and watchful change only the urgency, so they
+// count as calm here: remembersOverloadLocked and wasStrainedLocked tell them.
 type state uint8
 
 const (
@@ -64,7 +105,12 @@ func (q *queue) stateLocked(now int64) state {
 	return calm
 }
 
-// nextQueueLocked returns the queue that gets the cache's next turn. There is one that may have it.
+// wasStrainedLocked reports whether the cache is strained, or was within the last LoadTimeout. One of its queues may then be recovering.
+func (c *Controller) wasStrainedLocked(now int64) bool {
+	return now < clock.After(c.strainedUntil, c.timeFor(1))
+}
+
+// nextQueueLocked returns the queue that gets the cache's next turn. The caller has checked that some queue may have it.
 func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 	backlog := c.backlogLocked(now)
 	bestClaim, bestRunning := 0.0, 0
@@ -76,8 +122,14 @@ func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 		if c.turns%leastShare == leastShare-1 {
 			claim, running = min(claim, 0), 0
 		}
-		if best == nil || cmp.Or(cmp.Compare(claim, bestClaim), bestRunning-running, cmp.Compare(best.lastTurn, q.lastTurn)) > 0 {
-			best, bestClaim, bestRunning = q, claim, running
+		isBest := best == nil || cmp.Or(
+			cmp.Compare(claim, bestClaim),
+			cmp.Compare(bestRunning, running),
+			cmp.Compare(best.lastTurn, q.lastTurn),
+		) > 0
+		if isBest {
+			best = q
+			bestClaim, bestRunning = claim, running
 		}
 	}
 	return best
@@ -87,13 +139,13 @@ func (c *Controller) nextQueueLocked(now int64) (best *queue) {
 func (c *Controller) backlogLocked(now int64) (takes time.Duration) {
 	for _, q := range c.queues {
 		if b := q.firstLocked(inOrder); b != nil && !b.isJob() {
-			takes = max(takes, time.Duration(now-b.queuedAt)+time.Duration(b.rounds*float64(c.slowestCall)))
+			takes = max(takes, time.Duration(now-b.queuedAt)+time.Duration(b.waves*float64(c.slowestCall)))
 		}
 	}
 	return takes
 }
 
-// claimLocked is the last column of the table.
+// claimLocked returns the priority of the queue, which is the last column of the table.
 func (q *queue) claimLocked(backlog time.Duration, now int64) float64 {
 	b := q.nextLocked(now)
 	switch {
@@ -106,21 +158,24 @@ func (q *queue) claimLocked(backlog time.Duration, now int64) float64 {
 	return [...]float64{
 		calm:       urgency,
 		strained:   min(urgency, fairClaim),
-		overloaded: min(max(urgency, fairClaim/b.rounds), fairClaim), // a job gains no equal share because another was canceled
+		overloaded: min(max(urgency, fairClaim/b.waves), fairClaim), // a job gains no equal share because another was canceled
 	}[q.stateLocked(now)]
 }
 
+// urgencyLocked returns the urgency of the queue's next batch. backlog is the result of backlogLocked.
 func (q *queue) urgencyLocked(b *Batch, backlog time.Duration, now int64) float64 {
 	waited := float64(b.callers) * float64(now-b.queuedAt)
-	usual, byDeadline := waited/float64(q.cache.timeFor(1)), waited/float64(b.allowed)
-	wasStrained := now < clock.After(q.cache.strainedUntil, q.cache.timeFor(1)) // so another queue may remember an overload
-	yields := b.rounds > 1 && q.cache.lastRounds >= b.rounds                    // a batch at least as long has had the last turn
+	usual := waited / float64(q.cache.timeFor(1))
+	byDeadline := waited / float64(b.allowed)
+	wasStrained := q.cache.wasStrainedLocked(now)
+	yields := b.waves > 1 && q.cache.lastWaves >= b.waves // a batch at least as long has had the last turn
 	switch {
 	case q.isBackground:
-		return min(usual/b.rounds, float64(b.callers)*claimPerReader, fairClaim)
-	case b.isJob() && b.allowed < q.cache.timeFor(b.rounds) && !wasStrained:
-		// At a semaphore, the keys of a round would begin to wait one by one, as calls end. A quarter of a call makes up for that (measured).
-		return float64(max(time.Duration(now-b.roundAt)-q.cache.slowestCall/4, 0)) / float64(q.cache.timeFor(1))
+		return min(usual/b.waves, float64(b.callers)*claimPerReader, fairClaim)
+	case b.isJob() && b.allowed < q.cache.timeFor(b.waves) && !wasStrained:
+		// At a semaphore, the keys of a wave would begin to wait one by one, as calls end. A quarter of a call
+		// makes up for that (measured).
+		return float64(max(time.Duration(now-b.waveAt)-q.cache.slowestCall/4, 0)) / float64(q.cache.timeFor(1))
 	case b.isJob() && (yields || byDeadline < fairClaim):
 		return 0
 	case !b.isJob() && q.remembersOverloadLocked(now):
@@ -132,7 +187,7 @@ func (q *queue) urgencyLocked(b *Batch, backlog time.Duration, now int64) float6
 	case byDeadline >= fairClaim && (b.allowed <= backlog || b.isJob() || wasStrained):
 		return byDeadline
 	case yields:
-		return usual / b.rounds / float64(b.callers)
+		return usual / b.waves / float64(b.callers)
 	}
 	return usual
 }
@@ -141,7 +196,8 @@ func (q *queue) urgencyLocked(b *Batch, backlog time.Duration, now int64) float6
 // get the permits that no batch in order needs, the newest first.
 func (q *queue) nextLocked(now int64) *Batch {
 	for {
-		if b := cmp.Or(q.firstLocked(inOrder), q.lastLocked(late), q.lastLocked(abandoned)); !q.passOverLocked(b, now) {
+		b := cmp.Or(q.firstLocked(inOrder), q.lastLocked(late), q.lastLocked(abandoned))
+		if !q.passOverLocked(b, now) {
 			return b
 		}
 	}
@@ -155,7 +211,8 @@ func (q *queue) passOverLocked(b *Batch, now int64) bool {
 			q.noteLossLocked(leftCaller, b.waited(now), now)
 		}
 		q.putLocked(b, abandoned)
-	case b.line == inOrder && q.stateLocked(now) == overloaded && b.waited(now) > q.overload.tooLong/3 && !b.hasHadTurnLocked():
+	case b.line == inOrder && q.stateLocked(now) == overloaded &&
+		b.waited(now) > q.overload.tooLong/3 && !b.hasHadTurnLocked():
 		q.putLocked(b, late)
 	default:
 		return false

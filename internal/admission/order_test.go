@@ -65,6 +65,28 @@ func TestCallerWithDeadlineOvertakesAfterQuarterOfItsTime(t *testing.T) {
 	})
 }
 
+// This is the example at the top of order.go.
+func TestOrderOfTheExample(t *testing.T) {
+	for allowed, want := range map[time.Duration][]string{
+		2500 * time.Millisecond: {"first", "B", "C", "A"},
+		3500 * time.Millisecond: {"first", "B", "A", "C"},
+	} {
+		withRig(t, 1, 1, func(r *rig) {
+			r.cfg.LoadTimeout = 10 * time.Second
+			r.submit("first", "A")
+			r.expect("run first")
+			r.sleep(time.Second)
+			r.submit("B")
+			r.loads["B"].joined.Store(5)
+			r.sleep(time.Second)
+			r.patience = allowed
+			r.submit("C")
+			r.sleep(time.Second)
+			r.serveAll(want...)
+		})
+	}
+}
+
 func TestLoadWithManyCallersOvertakes(t *testing.T) {
 	for name, queued := range map[string][]string{
 		"of a Get":                   {"popular"},

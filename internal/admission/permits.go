@@ -7,11 +7,11 @@ import (
 
 // permits count the calls of loaders, for one cache or for one pool. The zero value has no limit.
 type permits struct {
-	limit   int               // 0 or less: none
+	limit   int               // 0 or less means no limit
 	spare   int               // how many more calls than limit may run at one depth
-	used    int               // by the calls that do not wait for other keys
-	running int               // calls that have not returned
-	byDepth [MaxDepth + 1]int // of running, by the depth at which they started
+	used    int               // counts the permits, which only calls hold that do not wait for other keys
+	running int               // counts the calls that have not returned
+	byDepth [MaxDepth + 1]int // the same calls, by the depth at which they started
 }
 
 // canStart reports whether a call of a depth may start. The only call of its depth may exceed the limit by one while a loader waits:
@@ -36,7 +36,7 @@ func (p *permits) addRunning(depth, n int) {
 	p.running += n
 }
 
-// Lend notes that the loader of a batch is about to wait for other keys, and frees its permits. Each call needs one of Reclaim.
+// Lend notes that the loader of a batch is about to wait for other keys, and frees its permits. Reclaim must follow.
 func (c *Controller) Lend(b *Batch) {
 	c.pool.mu.Lock()
 	defer c.unlock()

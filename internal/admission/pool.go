@@ -11,8 +11,8 @@ import (
 type Pool struct {
 	mu       sync.Mutex // guards the fields below, and all Controllers of the pool
 	permits  permits
-	resuming []*Batch // whose loaders wait in Reclaim, in the order in which they began to
-	queues   []*queue // of all caches
+	resuming []*Batch // the batches whose loaders wait in Reclaim, the longest wait first
+	queues   []*queue // the queues of all caches
 	turns    uint64   // counts the calls that have started from a queue
 }
 

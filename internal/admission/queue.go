@@ -20,13 +20,13 @@ type class struct {
 	isBackground bool
 }
 
-// A line is a part of a queue: see nextLocked.
+// A line is a sub-queue. A batch gets a turn only while the better lines of its queue are empty: see nextLocked.
 type line uint8
 
 const (
 	abandoned line = iota // no caller waits for these batches
-	late                  // passed over while the queue was overloaded
-	inOrder
+	late                  // these were passed over while the queue was overloaded
+	inOrder               // all other batches, which are served first in, first out
 )
 
 // A queue holds batches that wait for permits. It stays until all queues of its cache are calm and have been empty for a while, so that it
@@ -34,10 +34,10 @@ const (
 type queue struct {
 	class
 	cache     *Controller
-	lines     [inOrder + 1]list.List // of *Batch, the oldest first: but see putLocked
-	weight    int                    // of the batches, as they count against MaxQueuedKeys
-	running   int                    // calls of the loader that have started from it
-	lastTurn  uint64                 // the pool's count of turns at the last one of this queue
+	lines     [inOrder + 1]list.List // the batches, the oldest first, with the exceptions of putLocked
+	weight    int                    // what the batches count against MaxQueuedKeys
+	running   int                    // counts the running calls of the loader that have started from this queue
+	lastTurn  uint64                 // the pool's count of turns at this queue's last turn
 	lastBegun *list.Element          // see putLocked
 	overload  overload
 }
@@ -45,7 +45,8 @@ type queue struct {
 // enqueueLocked queues a batch whose wait begins now.
 func (c *Controller) enqueueLocked(b *Batch) {
 	now := clock.Now()
-	b.queuedAt, b.roundAt, b.rounds = now, now, max(float64(b.Len())/float64(c.keysPerCall(b))/float64(c.limit()), 1)
+	b.queuedAt, b.waveAt = now, now
+	b.waves = max(float64(b.Len())/float64(c.keysPerCall(b))/float64(c.limit()), 1)
 	c.requeueLocked(b, now)
 }
 
@@ -57,8 +58,10 @@ func (c *Controller) limit() int {
 // requeueLocked puts a batch in order into the queue of its class.
 func (c *Controller) requeueLocked(b *Batch, now int64) {
 	patience := c.patienceLocked(b)
-	b.joinedAt, b.callers = now, b.countCallersLocked()
-	b.allowed, b.hasDeadline = min(c.timeFor(b.rounds), patience), patience <= c.timeFor(2)
+	b.joinedAt = now
+	b.callers = b.countCallersLocked()
+	b.allowed = min(c.timeFor(b.waves), patience)
+	b.hasDeadline = patience <= c.timeFor(2)
 	c.queueOfLocked(class{
 		depth:        b.depth,
 		size:         (bits.Len(uint((b.Len()-1)/c.keysPerCall(b))) + 2) / 3,
@@ -69,14 +72,15 @@ func (c *Controller) requeueLocked(b *Batch, now int64) {
 	}).putLocked(b, inOrder)
 }
 
-// timeFor returns how long a batch of so many rounds may wait.
-func (c *Controller) timeFor(rounds float64) time.Duration {
+// timeFor returns how long a batch of so many waves may wait.
+func (c *Controller) timeFor(waves float64) time.Duration {
 	const longest = 1000 * time.Hour // so that no product overflows
-	return time.Duration(min(max(rounds*float64(c.cfg.LoadTimeout), float64(LongestWait(0))), float64(longest)))
+	return time.Duration(min(max(waves*float64(c.cfg.LoadTimeout), float64(LongestWait(0))), float64(longest)))
 }
 
-// patienceLocked returns the shortest patience of a batch's callers. A peer that does not tell runs the same program, so its callers
-// are taken to be like the latest that did. Then they share that caller's queue, and what it learns.
+// patienceLocked returns the shortest patience of a batch's callers. A peer that hides its callers' deadlines runs the same
+// program, so its callers are taken to be like the latest caller whose deadline is known. They share that caller's queue, and what
+// the queue learns.
 func (c *Controller) patienceLocked(b *Batch) time.Duration {
 	if b.Load(0).HidesCallers() {
 		return cmp.Or(b.Load(0).Patience(), c.lastPatience, clock.Never)
@@ -85,7 +89,7 @@ func (c *Controller) patienceLocked(b *Batch) time.Duration {
 	for _, t := range b.tickets {
 		patience = min(patience, cmp.Or(t.load.Patience(), patience))
 	}
-	if b.rounds == 1 && !b.isInBackgroundLocked() {
+	if b.waves == 1 && !b.isInBackgroundLocked() {
 		c.lastPatience = patience
 	}
 	return patience
@@ -117,7 +121,8 @@ func (q *queue) putLocked(b *Batch, to line) {
 	if b.queue != nil {
 		b.queue.removeLocked(b)
 	}
-	b.queue, b.line, b.element = q, to, q.lines[to].PushBack(b)
+	b.queue, b.line = q, to
+	b.element = q.lines[to].PushBack(b)
 	q.countLocked(b, 1)
 	switch {
 	case b.queuedAt < b.joinedAt && b.queuedAt <= q.firstLocked(to).queuedAt:

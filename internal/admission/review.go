@@ -8,7 +8,13 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// This file refuses queued batches, and moves those whose callers have changed to another queue.
+// This file refuses queued batches, and moves a batch to another queue if its callers have changed. A batch is refused for a wait that
+// has happened, and never for a predicted wait:
+//
+//   - It has waited for LongestWait. A batch of several waves may wait that long for each wave, and without a bound once it has begun,
+//     as long as its caller waits and the cache keeps starting calls.
+//   - Its callers have all gone, and its queue is overloaded.
+//   - The cache has more than MaxQueuedKeys in its queues.
 
 const (
 	// reviewInterval is how often a queue is searched for such batches (arbitrary).
@@ -34,7 +40,8 @@ func (c *Controller) review() {
 	defer c.unlock()
 	now := clock.Now()
 	if c.queuedKeys == 0 && now >= max(c.strainedUntil, clock.After(c.lastTurnAt, shortestHold)) {
-		c.queues, c.pool.queues = nil, slices.DeleteFunc(c.pool.queues, func(q *queue) bool { return q.cache == c })
+		c.queues = nil
+		c.pool.queues = slices.DeleteFunc(c.pool.queues, func(q *queue) bool { return q.cache == c })
 		return
 	}
 	time.AfterFunc(reviewInterval, c.review)
@@ -53,7 +60,7 @@ func (c *Controller) review() {
 		case q.hasWaitedTooLongLocked(b, now):
 			c.refuseLocked(b)
 		case b.wasJoinedLocked(c.reviews):
-			if b.rounds > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoinedLocked() }) {
+			if b.waves > 1 && slices.ContainsFunc(b.tickets, func(t *ticket) bool { return !t.wasJoinedLocked() }) {
 				c.byDepthLocked(q.takeFromLocked(b, b.takeJoinedLocked), c.enqueueLocked) // the rest of a job is no more urgent than before
 			} else {
 				c.requeueLocked(b, now)
@@ -75,13 +82,14 @@ func (q *queue) hasWaitedTooLongLocked(b *Batch, now int64) bool {
 	}
 	// A long GetMany may wait for others of its size, but not for a cache that stands still, nor without its caller.
 	standsStill := now >= clock.After(q.cache.lastTurnAt, longest)
-	return standsStill || !b.isAwaitedLocked(now) || !b.hasBegun && waited >= q.cache.timeFor(b.rounds)
+	return standsStill || !b.isAwaitedLocked(now) || !b.hasBegun && waited >= q.cache.timeFor(b.waves)
 }
 
 // hasProvedPatientLocked reports whether the caller of a late batch has no near deadline, and has waited clearly longer than the lost
 // callers and for half of LoadTimeout. Such a caller may be a worker or may hang up soon, and only this tells them apart.
 func (q *queue) hasProvedPatientLocked(b *Batch, now int64) bool {
-	return b.line == late && !b.hasDeadline && b.waited(now) >= max(q.overload.tooLong*3/2, q.cache.timeFor(1)/2) && !b.Load(0).HidesCallers()
+	longEnough := max(q.overload.tooLong*3/2, q.cache.timeFor(1)/2)
+	return b.line == late && !b.hasDeadline && b.waited(now) >= longEnough && !b.Load(0).HidesCallers()
 }
 
 // makeRoomLocked refuses batches of the longest queues, until MaxQueuedKeys holds.

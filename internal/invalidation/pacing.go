@@ -7,16 +7,24 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
-// How long the relay's rounds wait for further calls. Independent callers come at the same rate whatever the wait, so it only saves
-// requests. A closed loop, such as a script behind a load balancer, makes no call while it waits. So rounds wait unless that lowers
-// the rate of calls, which the relay finds out in two steps:
+// This file decides how long the relay's rounds wait for further calls. The rule is frozen: see CONTRIBUTING.md.
 //
-//  1. While all rounds wait, it watches whether calls are rarer at the end of a wait than at its beginning. That costs nothing, but
-//     proves nothing: a request that makes two Removes in a row looks the same, and the wait only delays the second.
-//  2. Then it puts a sprint of rounds without a wait before each round that waits. If calls come more often in the sprint, the next
-//     sprint is longer. Otherwise it is shorter, until none is left.
+// Independent callers come at the same rate whatever the wait, so the wait only saves requests. A closed loop, such as a script
+// behind a load balancer, makes no call while it waits. So rounds wait unless that lowers the rate of calls. The relay finds that
+// out by a CUSUM test, and then by experiment. It is in one of two phases, and judges each cycle when that has ended:
 //
-// Both steps compare parts of one cycle, so traffic that rises or falls slowly does not mislead them. A wait in proportion to the
+//	phase      a cycle is                          the phase ends when
+//	watching   one round that waits                the cycles' shortfalls add up to more than the threshold
+//	sprinting  a sprint of rounds without a wait,  the next sprint would be shorter than minSprint
+//	           and then one round that waits
+//
+// While it is watching, the relay tests whether calls are rarer at the end of a wait than at its beginning. That costs nothing, but
+// proves nothing: a request that makes two Removes in a row looks the same, and the wait only delays the second.
+//
+// While it is sprinting, the relay tests whether calls come more often in the sprint than in the wait. If they do, the next sprint
+// is longer, and otherwise shorter. A call that finds the relay idle is sent at once, and halves the sprint.
+//
+// Both phases compare parts of one cycle, so traffic that rises or falls slowly does not mislead them. A wait in proportion to the
 // last round's savings would not do: a pool of 32 scripts fills each round, and so do other writes beside a single script.
 
 const (
@@ -47,44 +55,53 @@ const (
 // should spend under 2 % of the time in sprints, and a script beside 500 other writes a second should show within two seconds.
 // pacing_model_test.go measures both.
 const (
-	watchTolerance = 0.2 // the shortfall that a cycle may have in step 1
-	minThreshold   = 10  // the sum of shortfalls beyond that at which sprints begin (a CUSUM test)
-	maxThreshold   = 640 // the same after many sprints in vain, each of which doubles it
+	watchTolerance = 0.2 // the shortfall that a cycle may have while the relay is watching
+	minThreshold   = 10  // sprints begin when the shortfalls beyond watchTolerance add up to this
+	maxThreshold   = 640 // each sprinting phase that ends doubles the threshold, up to this
 
 	sprintTolerance = 1.0 / 3 // the shortfall at which a sprint keeps its length
-	doubling        = 2       // the shortfall beyond that which doubles it
+	doubling        = 2       // a shortfall that exceeds sprintTolerance by this doubles the sprint
 
 	averagedCycles = 32 // over how many cycles the variance is averaged
 )
 
 // A pacing decides when the rounds of a relay are sent.
 type pacing struct {
-	cycle  cycle
-	sendAt int64         // of the last call
+	cycle  cycle         // the present cycle, which also has the phase
+	sendAt int64         // when the round of the last call is due
 	lag    time.Duration // how long the members took to acknowledge the last round
 
-	evidence, threshold float64 // of step 1
-	previous, variance  float64 // of the cycles' shortfalls; the variance is 1 unless calls come in bursts or at even gaps
+	evidence  float64 // the sum of the CUSUM test, while the relay is watching
+	threshold float64 // the evidence beyond which it begins to sprint
+
+	previous float64 // the shortfall of the last cycle
+	variance float64 // the variance of the shortfalls, which is 1 unless calls come in bursts or at even gaps
 }
 
 // A cycle is a round that waits, and the sprint before it, if there is one.
 type cycle struct {
-	start       int64
-	lag, sprint time.Duration
-	calls, late float64
+	start  int64
+	lag    time.Duration // pacing.lag at the start
+	sprint time.Duration // the length of the sprint: 0 while the relay is watching, and at least minSprint while it is sprinting
+	calls  float64       // counts the calls in the cycle
+	late   float64       // counts the calls that came late in the wait: see count
 }
+
+// isWatching reports whether the cycle is in the phase watching. Otherwise it is in the phase sprinting.
+func (c *cycle) isWatching() bool { return c.sprint == 0 }
 
 func newPacing() pacing {
 	return pacing{threshold: minThreshold, variance: 1}
 }
 
-// join returns when the round of a call is due. seen is the number of calls in the cluster since the previous one at the relay.
-// It includes those that went directly: callers do that more often just after a round, which would hide a closed loop.
+// join returns when the round of a call is due. seen is the number of calls in the cluster since the previous call at the
+// relay. It includes the calls that went directly: callers do that more often just after a round, which would hide a closed loop.
 func (p *pacing) join(now, seen int64) int64 {
 	if now > clock.After(p.sendAt, roundInterval) {
 		// The relay was idle, so no closed loop needs a sprint. The cycle is not judged: a burst that has ended in it lacks late
 		// calls too (TestBurstsShareRounds).
-		p.cycle, p.sendAt = cycle{start: now, lag: p.lag, sprint: p.scaleSprint(0.5)}, now
+		p.cycle = cycle{start: now, lag: p.lag, sprint: p.scaleSprint(0.5)}
+		p.sendAt = now
 		return now
 	}
 	if end := p.cycle.end(); now >= end {
@@ -110,16 +127,17 @@ func (p *pacing) nextSprint() time.Duration {
 		return p.cycle.sprint
 	}
 	shortfall := p.standardize(p.cycle.shortfall())
-	if p.cycle.sprint == 0 {
+	if p.cycle.isWatching() {
 		return p.watch(shortfall)
 	}
 	return p.scaleSprint(math.Exp2((shortfall - sprintTolerance) / doubling))
 }
 
-// scaleSprint returns a multiple of the last sprint, within its bounds. Sprints that end make the next ones begin later.
+// scaleSprint returns a multiple of the last sprint, within its bounds. If that ends the sprinting, the relay needs more
+// evidence before it sprints again.
 func (p *pacing) scaleSprint(factor float64) time.Duration {
 	switch sprint := float64(p.cycle.sprint) * factor; {
-	case p.cycle.sprint == 0:
+	case p.cycle.isWatching():
 		return 0
 	case sprint < float64(minSprint):
 		p.threshold = min(2*p.threshold, maxThreshold)
@@ -141,9 +159,10 @@ func (p *pacing) standardize(shortfall float64) float64 {
 	return shortfall / math.Sqrt(p.variance)
 }
 
-// watch is step 1. It returns the first sprint, or 0.
+// watch adds the shortfall of a cycle to the CUSUM test. It returns the length of the first sprint, or 0 to go on watching.
 func (p *pacing) watch(shortfall float64) time.Duration {
-	switch p.evidence += shortfall - watchTolerance; {
+	p.evidence += shortfall - watchTolerance
+	switch {
 	case p.evidence < 0: // whatever has caused sprints in vain seems to be over
 		p.evidence, p.threshold = 0, max(p.threshold*7/8, minThreshold)
 	case p.evidence > p.threshold:
@@ -156,7 +175,7 @@ func (p *pacing) watch(shortfall float64) time.Duration {
 func (c *cycle) end() int64 { return clock.After(c.start, c.length()) }
 
 func (c *cycle) length() time.Duration {
-	if c.sprint == 0 {
+	if c.isWatching() {
 		return roundInterval
 	}
 	return c.lag + catchUpTime + c.sprint + roundInterval
@@ -167,7 +186,7 @@ func (c *cycle) count(now int64, calls float64) {
 	sinceAnswer := (time.Duration(now-c.start) - c.lag + c.length()) % c.length()
 	c.calls += calls
 	switch {
-	case c.sprint == 0:
+	case c.isWatching():
 		c.late += calls * max(0, 1-float64(roundInterval-sinceAnswer)/float64(lateTime))
 	case sinceAnswer < catchUpTime || sinceAnswer >= catchUpTime+c.sprint:
 		c.late += calls
@@ -179,7 +198,7 @@ func (c *cycle) shortfall() float64 {
 	// The mean of what count adds for a call, and of its square.
 	const ramp = float64(lateTime) / float64(roundInterval)
 	mean, meanSquare := ramp/2, ramp/3
-	if c.sprint > 0 {
+	if !c.isWatching() {
 		mean = 1 - float64(c.sprint)/float64(c.length())
 		meanSquare = mean
 	}
