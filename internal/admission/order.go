@@ -22,7 +22,7 @@ import (
 // A queue is in the first state that fits. The states change only by what has happened to callers (losses.go), and with time:
 //
 //	state       when                                             next batch                   claim
-//	overloaded  the queue has lately lost too many callers       the oldest that is not late  fairClaim; less for several waves
+//	overloaded  the queue has lately lost too many callers       the oldest that is not late  fairClaim, or less for a long batch
 //	strained    the cache has lately refused a caller, or        the oldest                   its urgency, fairClaim at most
 //	            another of its queues is overloaded
 //	recovering  the queue was overloaded within LoadTimeout      the oldest                   its urgency, by the wait that was too long

@@ -107,7 +107,7 @@ func (c *Controller) queueOfLocked(class class) *queue {
 	return q
 }
 
-// firstLocked and last return the oldest and the newest batch of a line, or nil.
+// firstLocked and lastLocked return the oldest and the newest batch of a line, or nil.
 func (q *queue) firstLocked(l line) *Batch { return batchOf(q.lines[l].Front()) }
 func (q *queue) lastLocked(l line) *Batch  { return batchOf(q.lines[l].Back()) }
 

@@ -462,6 +462,8 @@ func (g getAnswerer) withError(a transport.Answer, err error) transport.Answer {
 	return a
 }
 
+// limitTTL takes the TTL from an answer that the peer must not store. A "not found" without a TTL would tell callers of GetOrLoad that
+// this process runs an old release, so they get NOT_LOADED in its place.
 func (g getAnswerer) limitTTL(a transport.Answer) transport.Answer {
 	if g.withoutTTL {
 		a.TTL = 0
@@ -513,24 +515,6 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 	}
 	g.cache.loader.atCall.hurry(load)
 	return a, load, nil
-}
-
-// keepsBadKey reports whether a key is known to be bad, and so is better left to this process's ErrorTTL. Each stand-in would load it
-// anew, and would soon be failing too (TestHotBadKeysBesideFewGoodMissesAddFewLoads).
-func (g getAnswerer) keepsBadKey(key string) bool {
-	return g.cfg.ErrorTTL > 0 && g.cache.loader.failures.isExcused(g.Hash(key))
-}
-
-// decline returns the answer that leaves the load of a key to a stand-in, with the key's stale value if it has one. Now and then it
-// starts a probe of the loader. The probe is private, so that no remembered error ends it and no caller gets its error.
-func (g getAnswerer) decline(key, staleValue string) transport.Answer {
-	if wantsProbe := g.cache.loader.failures.noteDeclined(g.Hash(key)); wantsProbe {
-		// Own, because a load that ends with the probe would otherwise keep only a copy.
-		if probe, isNew, _ := g.store.Join(key, store.How{Source: store.Load, Private: true, IsProbe: true, Own: true, ForPeer: true}); isNew {
-			g.cache.loader.start(context.Background(), []*store.Call{probe})
-		}
-	}
-	return transport.Answer{Status: wire.Status_OTHER_TYPE, Text: "its loads keep failing", Value: staleValue}
 }
 
 // runLoads runs the new loads of a request, together with those of the other requests of its group. They go the way of every load:

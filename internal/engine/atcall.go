@@ -27,8 +27,24 @@ import (
 // back is an ordinary Get: it makes the caller's process apply the owner's invalidations of the key first, it names the loads that
 // wait, and it fails within moments if that process dies or hangs.
 //
-// To let the owner grant a lease in its answer, and take the value in a later request, would need no fewer messages. And it would need
-// heartbeats, timeouts and a proof of the value's age of its own.
+// What a caller gets depends on how the function that runs for its key ends:
+//
+//	the function                           its own caller gets  the other callers
+//	returns a value, or "not found" with   that result          get that result, which is stored
+//	a TTL
+//	returns "not found" without a TTL, or  that result          wait while the function of another caller runs. After three such
+//	a value that must not be stored                             results, each runs its own function, and nothing is stored
+//	returns an error, or panics            the error or panic   the same, if the key was not failing before. Otherwise they go on
+//	                                                            taking turns (atcall_failing.go)
+//	returns an error, with ShareErrors     the error            get the error, which is not stored (atcall_errors.go)
+//	outlasts its caller's context          what it returns      wait while the function of another caller runs
+//	runs for LoadTimeout                   what it returns      get an error that matches context.DeadlineExceeded
+//
+// The caller with the latest deadline goes first in its process. A caller whose context ends before its function begins gets the error
+// of that context. A plain Get waits for the lease too, and gets the value or a miss.
+//
+// The owner could instead grant a lease in its answer, and take the value in a later request. That would need no fewer messages, and
+// it would need heartbeats, timeouts and a proof of the value's age of its own.
 //
 //	atcall.go          one caller: it waits, and perhaps runs its function
 //	atcall_callers.go  the callers that wait in this process, and which of them goes next
@@ -40,12 +56,12 @@ import (
 //	atcall_wire.go     the messages, for both sides
 
 const (
-	// maxRounds is how many calls in a row a caller waits for that end with neither a value nor a verdict, before it runs its function for
-	// itself alone (arbitrary). One such call is common: it may be that of a plain Get, or have ended just as the caller came.
-	maxRounds = 4
+	// A caller waits in vain if its call ends with neither a value nor a verdict. After maxVainWaits in a row, it runs its function for
+	// itself alone (arbitrary). One vain wait is common: the call may belong to a plain Get, or have ended just as the caller came.
+	maxVainWaits = 4
 
 	// storeWait is how long a caller whose function has returned a value waits for the owner to store it. That takes one round trip,
-	// unless the owner has failed. The wait only serves callers that expect a cache hit next, so it is as long as that for a silent peer.
+	// unless the owner has failed. The wait only serves callers that expect a cache hit next, so it is as long as the wait for a silent peer.
 	storeWait = 300 * time.Millisecond
 )
 
@@ -60,16 +76,17 @@ type audience uint8
 
 const (
 	wholeCluster audience = iota
-	thisProcess           // which cannot decode the owner's value: see undecodable.go
-	callerAlone           // because the functions of other callers fail, or return what only their own caller may get
+	thisProcess           // this process cannot decode the owner's value: see undecodable.go
+	callerAlone           // the functions of other callers fail, or return what only their own caller may get
 )
 
 // getOrLoad is get for a caller that brings a function.
 func (m *missPath) getOrLoad(ctx context.Context, key string, found store.Finding, load LoadFunc) (store.Value, error) {
 	var r store.Result
 	var hasRun bool
-	if mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp(); !mayBeInMemory || !m.fromMemory(ctx, key, found, &r.Entry) {
-		r, hasRun = m.shareLoad(ctx, strings.Clone(key), wholeCluster, load)
+	mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp()
+	if !mayBeInMemory || !m.fromMemory(ctx, key, found, &r.Entry) {
+		r, hasRun = m.shareLoad(ctx, key, wholeCluster, load)
 	}
 	for reloads := 0; ; reloads++ {
 		m.noteInput(ctx, &r)
@@ -81,17 +98,18 @@ func (m *missPath) getOrLoad(ctx context.Context, key string, found store.Findin
 			return v, err
 		}
 		m.warnOfUndecodable(err)
-		r, hasRun = m.shareLoad(ctx, strings.Clone(key), thisProcess, load)
+		r, hasRun = m.shareLoad(ctx, key, thisProcess, load)
 	}
 }
 
-// shareLoad joins calls of a key until one has a result, or until the caller's own function has run.
-func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load LoadFunc) (r store.Result, hasRun bool) {
+// shareLoad joins one call of a key after the other, until a call has a result for this caller, or the caller's own function has run.
+func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, load LoadFunc) (r store.Result, hasRun bool) {
+	key := strings.Clone(lentKey) // the key's other callers may keep it after this caller has returned
 	w := m.newWaiter(ctx, false)
-	if r.Err = m.checkJoin(ctx, key, &w.how); r.Err != nil {
-		return r, false
+	if err := m.checkJoin(ctx, key, &w.how); err != nil {
+		return store.Result{Err: err}, false
 	}
-	if w.loader != nil { // it lends its permits until the end: its nested function takes others
+	if w.loader != nil { // the caller is a loader. It lends its permits until the end, because its nested function takes others
 		w.loader.beforeWait()
 		defer w.loader.afterWait(ctx)
 	}
@@ -99,46 +117,48 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 	defer interrupt()
 	me := m.loader.atCall.enter(ctx, key, w.loader, interrupt)
 	defer m.loader.atCall.leave(me)
-	for round, vainRounds := 1, 0; ; round++ {
+
+	var vainWaits int
+	for isFirstCall := true; ; isFirstCall = false {
 		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
 		if err != nil {
 			return store.Result{Err: err}, false
 		}
-		if round == 1 && m.tracer != nil {
+		if isFirstCall && m.tracer != nil {
 			var endSpan func(error)
 			ctx, endSpan = m.traceGet(ctx, c, isNew)
 			defer func() { endSpan(r.Failure()) }()
 		}
 		if isNew {
-			c.Retain() // takeTurn waits for it once more
+			c.Retain() // takeTurn may wait for the call a second time
 			m.runIn(ctx, in, c, owner)
 		}
 		w.awaitOne(untilTurn, key, c, &r)
-		cause, isInterrupted := r.Entry.MissCause(), r.Err != nil && untilTurn.Err() != nil
-		switch {
-		case r.Err != nil && ctx.Err() != nil:
-			return store.Result{Err: ctx.Err()}, false
-		case cause == store.SharedError && m.cfg.ShareErrors: // like a value, it makes a turn needless
-			return store.Result{Err: sharedErrorOf(&r.Entry).error}, false
-		case len(me.turn) > 0 && (r.Err != nil || cause != store.NoMiss):
-			return m.takeTurn(ctx, me, c, load), true
-		case isInterrupted: // by noteOverdue
-			return store.Result{Err: m.loader.refuseCaller()}, false
-		case cause == store.NoMiss:
+
+		switch m.whyAwake(ctx, untilTurn, me, &r) {
+		case gotResult:
 			if r.Failure() == nil {
 				m.loader.atCall.stopFailing(me)
 			}
 			return r, false
-		case cause == store.Interrupted:
+		case gotTurn:
+			return m.takeTurn(ctx, me, c, load), true
+		case gotSharedError:
+			return store.Result{Err: sharedErrorOf(&r.Entry).error}, false
+		case leaseWasInterrupted:
 			return store.Result{Err: r.Entry.Reason()}, false
-		case cause == store.NotLoaded, cause == store.SharedError:
-			vainRounds++
-			if vainRounds >= maxRounds {
+		case contextEnded:
+			return store.Result{Err: ctx.Err()}, false
+		case waitedTooLong:
+			return store.Result{Err: m.loader.refuseCaller()}, false
+		case gotNothing:
+			vainWaits++
+			if vainWaits >= maxVainWaits {
 				in = callerAlone
 			}
-		default:
-			vainRounds = 0
-			switch m.loader.atCall.courseAfter(me, cause) {
+		case gotVerdict:
+			vainWaits = 0
+			switch m.loader.atCall.courseAfter(me, r.Entry.MissCause()) {
 			case loadAlone:
 				in = callerAlone
 			case giveUpWaiting:
@@ -146,6 +166,7 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 			case waitForTurn:
 			}
 		}
+
 		if in == callerAlone {
 			if err := m.loader.atCall.awaitFront(untilTurn, me, m.open.Done()); err != nil {
 				return store.Result{Err: err}, false
@@ -155,8 +176,52 @@ func (m *missPath) shareLoad(ctx context.Context, key string, in audience, load 
 	}
 }
 
-// joinIn is join for an audience.
-func (m *missPath) joinIn(ctx context.Context, in audience, me *waitingCaller, how store.How) (c *store.Call, owner string, isNew bool, err error) {
+// An awakening says why a caller's wait for a call is over. After the last two, the caller may join another call.
+type awakening uint8
+
+const (
+	gotResult           awakening = iota // the call has a value, "not found" with a TTL, or an error such as store.ErrClosed
+	gotTurn                              // the caller has the permits to run its function
+	gotSharedError                       // another caller's function has failed, and this cache has ShareErrors
+	leaseWasInterrupted                  // a function has run for LoadTimeout, or the limit on loads has refused the attempts
+	contextEnded                         // the caller has given up
+	waitedTooLong                        // the key is failing, and the caller has had no turn within LoadTimeout
+	gotNothing                           // the call has ended without a result or a verdict for this caller
+	gotVerdict                           // the functions of other callers have returned nothing for this caller
+)
+
+// whyAwake tells why a wait on untilTurn has ended with r. If there are several reasons, the first case wins.
+func (m *missPath) whyAwake(ctx, untilTurn context.Context, me *waitingCaller, r *store.Result) awakening {
+	cause := r.Entry.MissCause()
+	hasValueOrAnswer := r.Err == nil && cause == store.NoMiss
+
+	// giveTurn and noteOverdue both interrupt the wait, and giveTurn sends the permits first. So this is read before me.turn.
+	wasInterrupted := r.Err != nil && untilTurn.Err() != nil
+
+	switch {
+	case r.Err != nil && ctx.Err() != nil:
+		return contextEnded
+	case cause == store.SharedError && m.cfg.ShareErrors: // like a value, it makes a turn needless
+		return gotSharedError
+	case me.holdsPermits() && !hasValueOrAnswer:
+		return gotTurn
+	case wasInterrupted:
+		return waitedTooLong
+	case cause == store.NoMiss:
+		return gotResult
+	case cause == store.Interrupted:
+		return leaseWasInterrupted
+	case cause == store.NotLoaded, cause == store.SharedError:
+		return gotNothing
+	default:
+		return gotVerdict
+	}
+}
+
+// joinIn is join for a caller that shares its load with an audience.
+func (m *missPath) joinIn(
+	ctx context.Context, in audience, me *waitingCaller, how store.How,
+) (c *store.Call, owner string, isNew bool, err error) {
 	if in == wholeCluster {
 		return m.join(ctx, me.key, how)
 	}
@@ -190,7 +255,8 @@ func (m *missPath) runIn(ctx context.Context, in audience, c *store.Call, owner 
 func (m *missPath) takeTurn(ctx context.Context, me *waitingCaller, c *store.Call, load LoadFunc) store.Result {
 	permits := <-me.turn
 	if me.outer != nil {
-		defer permits.Load(0).(*attempt).nestIn(me.outer)()
+		stopNesting := permits.Load(0).(*attempt).nestIn(me.outer)
+		defer stopNesting()
 	}
 	own, isShared := m.loader.runAtCall(ctx, permits, load)
 	if isShared && !c.TryWait() {
@@ -214,7 +280,7 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOutFunction(c) })
 	stopWatching := context.AfterFunc(ctx, func() { l.giveUp(c) }) // the function may ignore its context
 	start := clock.Now()
-	own.Err = panickedError{} // until the function has returned
+	own.Err = panickedError{} // stays only if the function panics
 	var forOthers *sharedError
 	defer func() {
 		stopWatching()
@@ -238,7 +304,8 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 // endAttempt ends the attempt of a function that has returned or panicked. forOthers is nil unless its error is to be shared. It
 // reports whether the owner is to store the function's result.
 func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedError, start, end int64) (isShared bool) {
-	at, hasFailed := c.batch.Load(0).(*attempt), own.Failure() != nil
+	at := c.batch.Load(0).(*attempt)
+	hasFailed := own.Failure() != nil
 	cause := store.NotShared
 	if hasFailed {
 		cause = at.noteFailure(time.Duration(end - start))
@@ -269,7 +336,7 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedE
 		return false
 	}
 	shared := *own
-	shared.Err = nil // of "not found", other callers get the form that is stored
+	shared.Err = nil // other callers get "not found" in the form that is stored
 	isShared = at.End(&shared)
 	own.Entry = shared.Entry // so that the callers in this process share one decoding
 	return isShared

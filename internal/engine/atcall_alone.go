@@ -34,15 +34,17 @@ const (
 
 // A line has the callers of one key that are to run their functions each for itself. The mutex of loadsAtCall guards it.
 type line struct {
-	front   *waitingCaller   // may have an attempt, which is queued. It is nil if no caller waits, or if passed is at its limit
-	waiting []*waitingCaller // the oldest first. Those that are no longer ready are dropped when they reach an end
+	// front is the caller that may have a queued attempt. It is nil if no caller waits, or if passed has reached limitOfLineLocked.
+	front *waitingCaller
+
+	waiting []*waitingCaller // the oldest first. A caller that is no longer ready is dropped when it reaches either end
 	turns   int              // counts the callers that have come to the front
-	passed  int              // those of them that have not returned
-	burst   int              // how many callers the key had had when the first got in line
+	passed  int              // counts the callers that have come to the front, and have not returned yet
+	burst   int              // how many callers the key had had when the first of them got in line
 }
 
-// awaitFront returns when a caller may have an attempt for itself alone, when ctx has ended, or when closed is. It returns an error if
-// the caller has waited as long as a load may be queued.
+// awaitFront returns when a caller may have an attempt for itself alone, when ctx has ended, or when closed is closed. It returns an
+// error if the caller has waited as long as a load may be queued.
 func (a *loadsAtCall) awaitFront(ctx context.Context, me *waitingCaller, closed <-chan struct{}) error {
 	if me.outer != nil || a.getInLine(me) {
 		return nil
@@ -59,7 +61,8 @@ func (a *loadsAtCall) awaitFront(ctx context.Context, me *waitingCaller, closed 
 	case <-timeout.C:
 		l.latest.noteRefusal()
 		l.counters.mine().overloads.Add(1)
-		return fmt.Errorf("%w: cache %s has reached MaxLoads or the limit of its Limiter, and the load has waited too long", ErrOverloaded, l.cfg.Name)
+		return fmt.Errorf("%w: cache %s has reached MaxLoads or the limit of its Limiter, and the load has waited too long",
+			ErrOverloaded, l.cfg.Name)
 	}
 	return nil
 }
@@ -86,7 +89,8 @@ func (a *loadsAtCall) advanceLocked(k *keyCallers) {
 	if l.front != nil && l.front.index == notReady {
 		l.front = nil
 	}
-	for len(l.waiting) > 0 && !l.waiting[0].isReadyLocked() { // also while nobody may pass, or hung functions would let the line grow forever
+	// Callers that have gone are dropped even while nobody may pass. Otherwise hung functions would let the line grow forever.
+	for len(l.waiting) > 0 && !l.waiting[0].isReadyLocked() {
 		l.waiting[0], l.waiting = nil, l.waiting[1:]
 	}
 	if l.passed >= a.limitOfLineLocked(k) {
@@ -133,5 +137,5 @@ func (at *attempt) Patience() time.Duration {
 	return at.Call.Patience()
 }
 
-// standsForLine reports whether the attempt is that of the caller at the front of a line.
+// standsForLine reports whether the attempt belongs to the caller at the front of a line.
 func (at *attempt) standsForLine() bool { return at.only != nil && at.only.outer == nil }

@@ -10,8 +10,8 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// abandonedShare is the part of the limit on loads that the functions of one key may take which ignore that their callers have given
-// up (arbitrary).
+// A function may go on after its caller has given up. abandonedShare is the part of the limit on loads that such functions of one key
+// may take (arbitrary).
 const abandonedShare = 4 // a quarter
 
 // An attempt is one run of the function of a caller in this process. It is a private load, so it waits for permits like any load. The
@@ -20,21 +20,29 @@ const abandonedShare = 4 // a quarter
 type attempt struct {
 	*store.Call
 	all   *loadsAtCall
-	only  *waitingCaller // nil if any caller of the key will do
-	outer *loaderCall    // of the caller who was next when the attempt was made, or nil
-	name  string         // see Key
+	only  *waitingCaller // the caller whose function has to run, or nil if any caller of the key will do
+	outer *loaderCall    // the outer load of the caller who was next when the attempt was made, or nil
+	name  string         // the result of Key. The key in the cache is Call.Key
 
-	// Guarded by the mutex of all. An attempt is queued until hasTurn is set, runs until hasResult is set, and has ended then. A refused
-	// attempt never has a turn. If its runner leaves before it has seen the turn, the turn goes to another caller.
-	askers             []func(outcome) // they must neither wait nor run the user's code
+	// The mutex of all guards the fields below. Two flags encode the state:
+	//
+	//	state    hasTurn  hasResult  it begins when
+	//	queued   false    false      attemptLocked makes the attempt
+	//	running  true     false      giveTurn passes the permits to a caller. If that caller leaves before it has seen them, they
+	//	                             go to another caller
+	//	ended    true     true       the function returns, panics or runs for LoadTimeout; its caller gives up; or no caller is left
+	//	refused  false    true       the admission refuses the attempt, or the cache is closed, while it is queued
+	//
+	// The function of an ended attempt may still be running. It keeps its permits until it returns.
 	hasTurn, hasResult bool
-	runner             *waitingCaller // nil before its turn
+	runner             *waitingCaller  // the caller that has got the permits, or nil
+	askers             []func(outcome) // each is called once, without the mutex, and must neither wait nor run the user's code
 }
 
 // An outcome is what a lease learns of the attempt for which it has asked.
 type outcome struct {
-	ended     *store.Call // nil if all callers have gone while the attempt was queued
-	isRefused bool        // it has ended with an error before it got its permits
+	ended     *store.Call // the attempt's call, or nil if all callers have gone while the attempt was queued
+	isRefused bool        // the attempt has ended with an error before it got its permits
 }
 
 // attemptLocked returns the attempt whose function has yet to begin, for any caller of a key or for only one. That caller must be ready. If
@@ -62,8 +70,8 @@ func (a *loadsAtCall) attemptLocked(key string, only *waitingCaller) (_ *attempt
 	return at, true, nil
 }
 
-// ask has tell called with the outcome of the attempt, for which a chain of loads waits, and callers with a patience. It submits a
-// new attempt.
+// ask makes the attempt call tell with its outcome. outerLoads are the loads that wait for the asker, and patience is how long the
+// asker's callers can wait. If isNew is true, ask also submits the attempt to the admission.
 func (at *attempt) ask(isNew bool, outerLoads []uint64, patience time.Duration, tell func(outcome)) {
 	at.hurry(patience)
 	at.all.mu.Lock()
@@ -215,7 +223,7 @@ func (at *attempt) Callers() (n int, isAwaited bool) {
 	a, key := at.all, at.Call.Key()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	n, _ = at.Call.Callers() // one, and those that have hurried it
+	n, _ = at.Call.Callers() // the first caller, and each caller that has hurried the attempt
 	if k := a.callers[key]; k != nil && at.only == nil {
 		n += k.came - 1
 	}

@@ -17,15 +17,17 @@ import (
 type loadsAtCall struct {
 	loader *loader
 	isUsed atomic.Bool  // there has been a caller or a lease. Until then, a miss takes no lock here
-	inLine atomic.Int64 // callers that wait for the front of a line
+	inLine atomic.Int64 // counts the callers that wait for the front of a line
 
-	mu       sync.Mutex // guards the fields below, and those of their elements. The admission may hold its own mutex when it locks this one
+	// mu guards the fields below, and the fields of their elements. The admission calls attempt.Callers with its own mutex held, so
+	// never call the admission while mu is held.
+	mu       sync.Mutex
 	callers  map[string]*keyCallers
 	leases   map[*store.Call]*lease
 	legacies map[string]*legacy // by key
 
-	keys        int   // counts the elements that callers has had
-	newestKeyAt int64 // when the last of them was added, by package clock
+	keys        int   // counts the keys that have been added to callers
+	newestKeyAt int64 // when the last key was added
 }
 
 // init prepares a for a cache without a loader.
@@ -38,46 +40,58 @@ func (a *loadsAtCall) init(l *loader) {
 
 // keyCallers are the callers of GetOrLoad that wait for one key in this process.
 type keyCallers struct {
-	number  int              // in the order in which keys have got their first caller
-	present int              // also those whose function runs or has run
-	came    int              // all so far
-	turns   int              // that they have been given
-	ready   []*waitingCaller // those whose function may still run, in no order
+	number  int              // loadsAtCall.keys when this key got its first caller
+	present int              // counts the callers between enter and leave, also while their functions run
+	came    int              // counts all callers that the key has had
+	turns   int              // counts the callers that have been given permits
+	ready   []*waitingCaller // the callers whose functions may still get a turn, in no order
 
-	queued     *attempt       // that waits for its permits, or nil. Those for one caller alone do not count
-	forPeers   []namedAttempt // that owners have asked for, and may name again
-	generation int            // see attempt.Key
+	queued     *attempt       // the attempt for any caller that waits for its permits, or nil
+	forPeers   []namedAttempt // the attempts that owners have asked for, and may name again
+	generation int            // is a part of the names of attempts: see abandon
 
 	failing *failingKey // nil unless the key is failing
 	line    line
 }
 
-// A waitingCaller is one call of GetOrLoad that has had a miss.
+// A waitingCaller is one call of GetOrLoad that has had a miss. Between enter and leave it goes through these states, never backwards:
+//
+//	state     encoded as                     the caller
+//	sharing   index >= 0, atFront is nil     waits for one call after the other, and may get the turn of a shared attempt
+//	in line   index >= 0, atFront is open    is to run its function for itself alone, and waits for the front of its key's line
+//	passed    index >= 0, hasPassed          waits for the permits of an attempt of its own
+//	chosen    index is notReady, turn full   has been given permits, and has not seen them yet
+//	running   index is notReady, turn empty  runs its function
+//
+// In the first three states a caller is ready, unless its context has ended: each can lead straight to chosen. A nested caller skips
+// the line. A caller can leave in any state: with the result of a call, at the end of its context, or refused. If it leaves while it is
+// chosen, its permits go to another caller.
 type waitingCaller struct {
 	key       string
 	among     *keyCallers
-	outer     *loaderCall           // that is the caller; nil if no loader or function is
-	hasGone   <-chan struct{}       // of its context
-	cameAt    int64                 // by package clock
-	deadline  int64                 // the same; clock.Never if it has none
-	turn      chan *admission.Batch // gets the permits for its function, once at most
-	interrupt func()                // ends its wait for a call: after that, or if it is refused
-	timeout   *time.Timer           // sets isOverdue
-	number    int                   // in the order of arrival
+	outer     *loaderCall           // the loader or function that has called GetOrLoad, or nil
+	hasGone   <-chan struct{}       // is closed when the caller's context ends
+	cameAt    int64                 // when the caller entered
+	deadline  int64                 // clock.Never if the caller has no deadline
+	turn      chan *admission.Batch // gets the permits for the caller's function, once at most
+	interrupt func()                // ends the caller's wait, when it has got permits or is to be refused
+	timeout   *time.Timer           // calls noteOverdue after LoadTimeout
+	number    int                   // how many callers of the key have come before
 
-	// Guarded by the mutex of loadsAtCall. A caller is ready from enter on, while it waits for one call after the other. It becomes
-	// notReady for good when it is given its turn, or when it leaves: with the result of a call, at the end of its context, or refused.
-	index        int           // in keyCallers.ready, or notReady
-	isReleased   bool          // it runs its function without waiting for a turn: it belongs to the first burst of a failing key, or its outer load has no room to wait
-	holdsUpOuter bool          // it counts in the heldUp of its outer load's cache
-	isOverdue    bool          // it has waited for LoadTimeout
-	atFront      chan struct{} // nil until it gets in line; closed when it comes to the front
-	hasPassed    bool          // it has come to the front
+	// The mutex of loadsAtCall guards the fields below.
+	index     int           // the caller's index in keyCallers.ready, or notReady
+	atFront   chan struct{} // is made when the caller gets in line, and closed when it comes to the front
+	hasPassed bool          // the caller has come to the front
+
+	// These flags matter while the key is failing: see courseAfter.
+	isReleased   bool // the caller need not wait for a turn: it belongs to the first burst, or its outer load has no room to wait
+	holdsUpOuter bool // the caller counts in loader.heldUp of its outer load's cache
+	isOverdue    bool // the caller has waited for LoadTimeout
 }
 
 const notReady = -1
 
-// enter notes a caller. It must call leave, and until then take its turn if that comes.
+// enter adds a caller to its key. The caller must call leave, and until then must take its turn if it gets one.
 func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, interrupt func()) *waitingCaller {
 	me := &waitingCaller{
 		key: key, outer: outer, hasGone: ctx.Done(), cameAt: clock.Now(), deadline: clock.Never,
@@ -203,12 +217,18 @@ func (k *keyCallers) withdrawLocked(c *waitingCaller) {
 		return
 	}
 	last := len(k.ready) - 1
-	k.ready[c.index], k.ready[last].index = k.ready[last], c.index
-	k.ready[last], k.ready, c.index = nil, k.ready[:last], notReady
+	moved := k.ready[last]
+	k.ready[c.index], moved.index = moved, c.index
+	k.ready[last] = nil
+	k.ready = k.ready[:last]
+	c.index = notReady
 }
 
 // isReadyLocked reports whether the caller has had no turn, and still waits.
 func (c *waitingCaller) isReadyLocked() bool { return c.index != notReady && c.stillWaits() }
+
+// holdsPermits reports whether the caller is in the state chosen. Only the caller itself may ask.
+func (c *waitingCaller) holdsPermits() bool { return len(c.turn) > 0 }
 
 func (c *waitingCaller) stillWaits() bool {
 	select {
@@ -219,7 +239,7 @@ func (c *waitingCaller) stillWaits() bool {
 	}
 }
 
-// hasHalfOfItsTime reports whether the caller has no deadline, or has waited for less than half of the time until that (arbitrary).
+// hasHalfOfItsTime reports whether the caller has no deadline, or has waited for less than half of the time until its deadline (arbitrary).
 func (c *waitingCaller) hasHalfOfItsTime(now int64) bool {
 	return c.deadline == clock.Never || c.deadline-now > now-c.cameAt
 }
@@ -227,7 +247,7 @@ func (c *waitingCaller) hasHalfOfItsTime(now int64) bool {
 // patience returns how long the caller will wait at most, or 0 if it has no deadline: see patienceOf.
 func (c *waitingCaller) patience() time.Duration {
 	if load := c.outer.onlyLoad(); load != nil && load.Patience() > 0 {
-		return load.Patience() // and not what is left of it, or the nested loads that are nearest to failing would go first
+		return load.Patience() // the whole patience: with what is left, the nested loads nearest to failing would go first
 	}
 	if c.deadline == clock.Never {
 		return 0

@@ -12,14 +12,14 @@ import (
 )
 
 // With Config.ShareErrors, the error of a function ends its attempt, the lease and all fetches as a miss with the cause store.SharedError.
-// A plain Get takes that for any miss, and nothing is stored.
+// A plain Get takes that for an ordinary miss, and nothing is stored.
 //
-// The option counts in the process of the function, and in that of each waiting caller. An owner passes the error on whether or not it has
-// the option. A caller that does not take the error joins the next call, as if no function had run.
+// A caller gets the error only if both its own process and the process of the function have the option. An owner passes the error on
+// whether or not it has the option. A caller that does not take the error joins the next call, as if no function had run.
 
 // A sharedError is the error of a function on its way to other callers. No caller gets the sharedError itself.
 type sharedError struct {
-	error // for the callers in this process
+	error // the form for the callers in this process
 
 	// The form for peers. It is made on the function's goroutine, because that calls the user's code.
 	status            wire.Status
@@ -46,7 +46,7 @@ func hasEnded(ctx context.Context) bool {
 
 // sharedErrorOf returns the error of an entry with the cause store.SharedError.
 func sharedErrorOf(e *store.Entry) *sharedError {
-	shared, _ := errors.AsType[*sharedError](e.Reason()) // which is one itself, so that no method of the user's is called
+	shared, _ := errors.AsType[*sharedError](e.Reason()) // the reason is a *sharedError, so no method of the user's is called
 	return shared
 }
 
@@ -55,7 +55,7 @@ func (e *sharedError) answer(status wire.Status) transport.Answer {
 	return transport.Answer{Status: status, SharedError: uint8(e.status), Text: e.text, Value: e.description}
 }
 
-// sharedErrorIn returns the error in a peer's answer for a key, or nil if that has none. It calls none of the user's code.
+// sharedErrorIn returns the error in a peer's answer for a key, or nil if the answer has none. It calls none of the user's code.
 func (n *namedStore) sharedErrorIn(a *transport.Answer, peer, key string) *sharedError {
 	if a.SharedError == 0 {
 		return nil

@@ -18,11 +18,11 @@ import (
 //	store.NotShared        stops failing             run their own functions
 //	store.Failed           begins to fail            run their own functions: they are the first burst
 //	                       is failing already        join the next lease, and so wait for their turns
-//	store.KeepsFailing     is failing from now on    the same
+//	store.KeepsFailing     is failing from now on    join the next lease, unless they belong to the first burst
 //
 // The verdict is store.KeepsFailing if a function fails in a process where its key is failing, or if the lease has begun during the first
 // burst (see legacy). So the callers in all processes wait. A key also stops failing when its callers get a value, and when the
-// last of them has returned.
+// last of them has returned. A caller that has had no turn within LoadTimeout gets ErrOverloaded.
 //
 // The success of a function for one caller alone changes nothing. It is not stored, and the other callers may have bad credentials.
 
@@ -36,17 +36,17 @@ const heldUpShare = 4
 
 // A failingKey is what a process knows of a key while that is failing. The mutex of loadsAtCall guards it.
 type failingKey struct {
-	turns int           // that callers in this process have been given since the key began to fail
-	took  time.Duration // the last of their functions
+	turns int           // counts the turns of callers in this process since the key began to fail
+	took  time.Duration // how long the function of the last such turn has run
 }
 
 // A course is what a caller does after a lease that has ended with a verdict.
 type course uint8
 
 const (
-	loadAlone course = iota
-	waitForTurn
-	giveUpWaiting // with the error of refuseCaller
+	loadAlone     course = iota // the caller runs its function for itself alone
+	waitForTurn                 // it joins the next lease
+	giveUpWaiting               // it returns the error of refuseCaller
 )
 
 // courseAfter applies the verdict of a lease for which a caller has waited. All callers of that lease do so, each when it wakes.
@@ -135,7 +135,7 @@ func (a *loadsAtCall) stopFailing(me *waitingCaller) {
 	me.among.failing = nil
 }
 
-// nextLocked returns the caller that gets the next turn, or nil if the turn is to go to the most patient caller, as that of any key does.
+// nextLocked returns the caller that gets the next turn, or nil if the turn is to go to the most patient caller, as for a key that is not failing.
 //
 // Perhaps only some callers fail, and those may have the latest deadlines, so the turns rotate. But first in, first out would not do, for the
 // reasons at mostPatientLocked. Nor would the newest caller, if every tenth has good credentials and ten come during each function. So the callers

@@ -29,7 +29,7 @@ const here = ""
 // and in turns, until one of them has a result that the cache stores:
 //
 //	the attempt ends because                      the lease
-//	the function has returned such a result       ends the load with it
+//	the function has returned a result to store   ends the load with it
 //	the function has returned a shared error      ends the load with it, as store.SharedError
 //	the function has failed, or its result is     asks the next process. After maxFailures it ends the load with its verdict
 //	for its own caller only
@@ -48,27 +48,33 @@ type lease struct {
 	all  *loadsAtCall
 	load *store.Call
 
-	// The fields below are guarded by the mutex of all. A lease collects offers until its load is started, while attempts is 0. Then
-	// it waits for an attempt whenever id is set, and is about to choose the next one or to end the load whenever id is 0.
+	// The mutex of all guards the fields below. attempts and id encode the state:
+	//
+	//	state       attempts  id     it begins when                        the lease
+	//	collecting  0         0      leaseOf makes the lease               collects offers until its load is started
+	//	asking      above 0   not 0  chooseProcessLocked has chosen one    waits for the reply to the attempt with that ID
+	//	choosing    above 0   0      attemptEnded has taken that reply     is about to ask the next process, or to end the load
+	//
+	// A lease is forgotten when its load ends, in whichever state. A reply with another ID than id is ignored.
 
 	only     *waitingCaller // nil unless the load is for one caller alone
 	offers   []string       // the processes that have callers and are not being asked, the oldest offer first
 	rotates  bool           // the oldest offer is always next, because a function has failed in this lease or in its predecessor
-	attempts int
-	began    int64 // the first attempt
+	attempts int            // counts the attempts that the lease has asked for
+	began    int64          // when it asked for the first attempt
 
 	failures int             // counts the functions whose results were not for other callers
-	verdict  store.MissCause // on these results: see noteFailureLocked and legacy
+	verdict  store.MissCause // what the callers are told of these results: see noteFailureLocked and legacy
 
-	refusal       error // the last one
-	isRefusedHere bool
+	refusal       error // the error of the last attempt that the limit on loads has refused, or nil
+	isRefusedHere bool  // the limit of this process has refused an attempt, so this process is not asked again
 
-	// The present attempt.
+	// These fields describe the present attempt, while the lease is asking.
 	id       uint64
-	peer     string
-	local    *attempt      // if peer is here
-	depth    int           // of the load, as the attempt knows it
-	patience time.Duration // the same
+	peer     string        // the process that is asked, which may be here
+	local    *attempt      // the attempt itself, if peer is here
+	depth    int           // the depth of the load that the attempt has been told
+	patience time.Duration // the patience of the load that the attempt has been told
 }
 
 // start runs a new load, and does not wait for it.
@@ -135,7 +141,8 @@ func (a *loadsAtCall) deepen(load *store.Call) {
 		return
 	}
 	l.depth = len(outerLoads)
-	id, peer, local := l.id, l.peer, l.local
+	id := l.id
+	peer, local := l.peer, l.local
 	a.mu.Unlock()
 	if peer == here {
 		local.deepen(outerLoads)
@@ -157,7 +164,8 @@ func (a *loadsAtCall) hurry(load *store.Call) {
 		return
 	}
 	l.patience = patience
-	id, peer, local := l.id, l.peer, l.local
+	id := l.id
+	peer, local := l.peer, l.local
 	a.mu.Unlock()
 	if peer == here {
 		local.hurry(patience)
@@ -166,7 +174,8 @@ func (a *loadsAtCall) hurry(load *store.Call) {
 	l.askBack(&askedBack{peer: peer, onlyHurries: true}, id, load.OuterLoads())
 }
 
-// patienceOfJoined returns the patience of a load if it has had several callers, and otherwise 0. An attempt knows that of its own caller.
+// patienceOfJoined returns the patience of a load if it has had several callers, and otherwise 0. An attempt knows the patience
+// of its own caller anyway.
 func patienceOfJoined(load *store.Call) time.Duration {
 	if !load.WasJoined() {
 		return 0
@@ -194,7 +203,8 @@ func (l *lease) next() {
 	if end == nil && peer == here {
 		var err error
 		if local, isNew, err = l.all.attemptLocked(l.load.Key(), l.only); err != nil {
-			l.id, end = 0, &store.Result{Err: err}
+			l.id = 0
+			end = &store.Result{Err: err}
 		}
 		l.local = local
 	}
@@ -243,13 +253,13 @@ func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 	return nil
 }
 
-// hasFailedEnoughLocked reports whether a lease that has taken a time is to end with its verdict.
+// hasFailedEnoughLocked reports whether the lease is to end with its verdict. took is the time since its first attempt.
 func (l *lease) hasFailedEnoughLocked(took time.Duration) bool {
 	if l.verdict == store.KeepsFailing && took < shortestFailingLease {
 		return false
 	}
 	patience := l.load.Patience()
-	leavesNoTime := patience > 0 && 2*took > patience // for a caller's own function, after one more failure
+	leavesNoTime := patience > 0 && 2*took > patience // one more failure would leave the callers no time for their own functions
 	return l.failures >= maxFailures || l.failures == maxFailures-1 && leavesNoTime
 }
 
@@ -264,7 +274,8 @@ type legacy struct {
 	burstLasts int64
 }
 
-// bequeathLocked leaves a legacy, if callers still wait. The lease is about to end with its verdict, after a time.
+// bequeathLocked leaves a legacy, if callers still wait. The lease is about to end with its verdict, and took is the time
+// since its first attempt.
 func (l *lease) bequeathLocked(took time.Duration) {
 	if l.verdict == store.NotShared || len(l.offers) == 0 {
 		return
@@ -307,7 +318,7 @@ func (l *lease) inheritLocked() {
 type reply struct {
 	store.Result
 	isRefused      bool // Err is from the limit on loads
-	hasMoreCallers bool // of a peer
+	hasMoreCallers bool // further callers wait in the peer that has replied
 }
 
 // noReply is the reply if no function has run to its end.
@@ -334,13 +345,14 @@ func (l *lease) attemptEnded(id uint64, r *reply) {
 		l.noteFailureLocked(cause)
 	}
 	if r.isRefused {
-		l.refusal, l.isRefusedHere = r.Err, l.isRefusedHere || l.peer == here
+		l.refusal = r.Err
+		l.isRefusedHere = l.isRefusedHere || l.peer == here
 	} else if r.hasMoreCallers {
 		l.offerLocked(l.peer)
 	}
 	l.all.mu.Unlock()
 	switch {
-	case r.Err == store.ErrClosed: //nolint:errorlint // itself: Close ends the load too
+	case r.Err == store.ErrClosed: //nolint:errorlint // the error itself: Close ends the load too
 	case cause == store.SharedError:
 		l.load.End(&r.Result)
 	case r.isRefused || cause != store.NoMiss:

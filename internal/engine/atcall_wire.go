@@ -90,7 +90,7 @@ type namedAttempt struct {
 }
 
 // attemptForPeer returns the attempt with an ID, or nil if that is unknown and no caller could run it. If isNew is true, it has yet to
-// be submitted.
+// be submitted. key may point into the buffer of a connection, so it must not be kept.
 //
 // An owner names an attempt again when its load has become deeper or more urgent, or the value is large. The attempt may have ended by then,
 // so it is kept until the next one begins, or the last caller of the key has returned. Otherwise a second function would run.
@@ -120,7 +120,7 @@ func (a *loadsAtCall) attemptForPeer(key string, id uint64) (_ *attempt, isNew b
 // is slow. Beyond the limit the callers in this process run their functions each for itself (arbitrary).
 const maxAttemptsForPeers = 1024
 
-// answerOfAttempt returns the answer to a request that has arrived at a time. The error of an attempt is none of the user's, and a
+// answerOfAttempt returns the answer to a request that has arrived at a time. The error of an attempt is never the user's, and a
 // shared error is serialized already, so this calls none of the user's code.
 func (g getAnswerer) answerOfAttempt(r *reply, arrivedAt int64) (a transport.Answer) {
 	switch cause := r.Entry.MissCause(); {
@@ -155,7 +155,9 @@ func (q *askedBack) End(err error) {
 
 // reply returns how the attempt has ended, after its request has ended with err.
 func (q *askedBack) reply(err error) *reply {
-	n, a, key, r := q.lease.all.loader.namedStore, q.answer, q.Keys[0], new(reply)
+	n := q.lease.all.loader.namedStore
+	a, key := q.answer, q.Keys[0]
+	r := new(reply)
 	switch {
 	case a == nil && errors.Is(err, transport.ErrOverdue):
 		r.Err = n.cfg.Errors.Peer(q.peer, key, context.DeadlineExceeded)
@@ -164,7 +166,7 @@ func (q *askedBack) reply(err error) *reply {
 	case a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT || a.Status == wire.Status_KEY_HANGS:
 		r.isRefused = a.Status != wire.Status_TIMED_OUT
 		if a.Status == wire.Status_KEY_HANGS {
-			a.Status = wire.Status_TIMED_OUT // as the error is to match
+			a.Status = wire.Status_TIMED_OUT // so that the error matches context.DeadlineExceeded
 		}
 		r.Err = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))
 	case a.Status == wire.Status_NOT_SHARED:
@@ -192,7 +194,7 @@ func (q *askedBack) reply(err error) *reply {
 func (g getAnswerer) answerOfLease(e *store.Entry) transport.Answer {
 	switch cause := e.MissCause(); {
 	case cause == store.Interrupted:
-		return g.withError(transport.Answer{}, e.Reason()) // which is no error of the user's
+		return g.withError(transport.Answer{}, e.Reason()) // the reason is not an error of the user's
 	case cause == store.SharedError:
 		return sharedErrorOf(e).answer(wire.Status_NOT_LOADED)
 	case cause == store.NotLoaded && (!g.mayConnectTo(g.canLoadIn) || !g.cluster.Healthy(g.canLoadIn)):

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"iter"
 	"maps"
 	"slices"
@@ -9,6 +10,9 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // This file keeps a process whose loader is broken, by a wrong password or a poisoned pool, from failing the Gets of its peers.
@@ -56,25 +60,44 @@ const (
 	maxKnownKeys = 64
 )
 
+// keepsBadKey reports whether a key is known to be bad, and so is better left to this process's ErrorTTL. Each stand-in would load it
+// anew, and would soon be failing too (TestHotBadKeysBesideFewGoodMissesAddFewLoads).
+func (g getAnswerer) keepsBadKey(key string) bool {
+	return g.cfg.ErrorTTL > 0 && g.cache.loader.failures.isExcused(g.Hash(key))
+}
+
+// decline returns the answer that leaves the load of a key to a stand-in, with the key's stale value if it has one. Now and then it
+// starts a probe of the loader. The probe is private, so that no remembered error ends it and no caller gets its error.
+func (g getAnswerer) decline(key, staleValue string) transport.Answer {
+	if wantsProbe := g.cache.loader.failures.noteDeclined(g.Hash(key)); wantsProbe {
+		// Own, because a load that ends with the probe would otherwise keep only a copy.
+		how := store.How{Source: store.Load, Private: true, IsProbe: true, Own: true, ForPeer: true}
+		if probe, isNew, _ := g.store.Join(key, how); isNew {
+			g.cache.loader.start(context.Background(), []*store.Call{probe})
+		}
+	}
+	return transport.Answer{Status: wire.Status_OTHER_TYPE, Text: "its loads keep failing", Value: staleValue}
+}
+
 // A failureStreak has the loads of a cache that have failed since the last one that succeeded. The zero value is ready. It has
 // three states, and a success leads from each to the first:
 //
 //	working  keys is empty
-//	suspect  keys is not, and counted has fewer than failingKeys
+//	suspect  keys is not empty, and counted has fewer than failingKeys
 //	failing  counted has failingKeys
 type failureStreak struct {
-	// The state, for a healthy process, which so needs no lock. They are written under mu.
+	// These flags mirror the state, so that a healthy process needs no lock. They are written under mu.
 	hasKeys, hasEnough atomic.Bool
 
 	mu          sync.Mutex       // guards the fields below
 	keys        []uint64         // the hashes of the different keys that have failed
 	counted     []uint64         // the first failingKeys of them that had no excuse
-	excused     map[uint64]int64 // until when, by the hash of the key
+	excused     map[uint64]int64 // until when each key is excused, by its hash
 	hasHung     bool             // one of the loads has taken half of LoadTimeout or more
 	since       int64            // when the process became failing
 	lastFailure int64
 	nextProbe   int64
-	owesWarning bool // it has declined a key after warnAfter, and no load has failed since
+	owesWarning bool // the process has declined a key after warnAfter, and no load has failed since
 }
 
 // noteSuccess notes a call of the loader that has returned a value or "not found" for a key. errorTTL is that of the cache.
@@ -193,7 +216,8 @@ func (s *failureStreak) noteDeclined(hash uint64) (wantsProbe bool) {
 	return true
 }
 
-// failingFor returns for how long the process has been failing. It is 0 if it is not, or if no load has failed within reportFor.
+// failingFor returns for how long the process has been failing. It is 0 if the process is not failing, or if
+// no load has failed within reportFor.
 func (s *failureStreak) failingFor() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

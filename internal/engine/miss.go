@@ -297,12 +297,22 @@ type route struct {
 func (r route) key() string { return r.call.Key() }
 
 // A detour is the rest of a route whose first owner has not served it. A Set goes the same way (set.go).
+//
+// A detour begins on the key's preference list. toStandIn says that it has gone beyond that list, for one of two reasons:
+//
+//	set by         because a process                       owners then has
+//	turnToStandIn  cannot load the key: it has another     all processes in the key's order of owners, from the first on
+//	               type or no such cache, or it is failing
+//	addStandIns    has left or ended, and was the last     the processes that follow the preference list in that order
+//	               of the preference list
+//
+// In both cases the detour skips the peers that are known to be unable, and asks the next process to stand in for the key's owners.
 type detour struct {
 	ring       *ring.Ring
-	owners     []string // by ring: those that are still to be tried, in order
-	asked      int      // owners so far
-	toStandIn  bool     // owners are all processes, of which the first that can load the key stands in for the key's owners
-	isTooLarge bool     // for a message, as an owner has said. No owners are left then
+	owners     []string // the processes of that ring that are still to be tried, in order
+	asked      int      // counts the requests against maxAttempts. A process that declines or has given up the key does not count
+	toStandIn  bool
+	isTooLarge bool // an owner has said that the value fits into no message. No owners are left then
 }
 
 // newDetour returns the way along the owners of a key, without one that need not be tried again.
@@ -462,10 +472,12 @@ func (m *missPath) turnToStandIn(r *route) { r.detour.turnToStandIn(m.Hash(r.key
 
 func (d *detour) turnToStandIn(hash uint64) {
 	if d.toStandIn {
-		d.asked-- // it was no attempt
+		d.asked-- // the request does not count, because it has taken no timeout
 		return
 	}
-	d.toStandIn, d.asked, d.owners = true, 0, d.ring.Owners(hash, d.ring.Table.Len())
+	d.toStandIn = true
+	d.asked = 0
+	d.owners = d.ring.Owners(hash, d.ring.Table.Len())
 }
 
 // askNextOwners is askOwners for routes that have come back. It runs on a goroutine of its own, because it may call the user's

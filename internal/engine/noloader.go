@@ -12,6 +12,29 @@ import (
 //
 // Such a cache has a fingerprint of its own. So in a deploy that adds the loader, a new process does not take "not found" from an old
 // owner, and turns to a stand-in that loads the key.
+//
+// These are all the places in which the engine asks HasLoader. In a cache without a loader:
+//
+//	noloader.go    startLoads             a load is a lease, or ends as "not found"
+//	               countClusterMiss       "not found" counts as a miss of the cluster
+//	load.go        newLoader              a free permit goes to a caller of GetOrLoad, and not to a new goroutine
+//	               deepen                 the lease passes a greater depth on to its attempt
+//	               noteCall               the process never counts as failing
+//	miss.go        serveMemoryIfFailed    an entry that is in doubt is not served after a failed call
+//	               nextStep               a fetch passes over the owners that have ended, as a Set does
+//	               ownerFailed            it also passes over the owners that have given up the key
+//	               joinLoadHere           a load counts as a fallback only if a caller of GetOrLoad waits for it
+//	request.go     fetchTimeout           a fetch may take one more LoadTimeout
+//	               endFetch               an answer without a TTL is a miss, and may have the verdict of a lease
+//	answer.go      Session.Get            the peer's callers of GetOrLoad may be asked back
+//	               answer                 a request may ask back
+//	               answerMiss             a process that takes no Sets yet leaves a plain Get to the next owner
+//	callers.go     watch                  the owner is told only of an earlier deadline
+//	namedstore.go  entryOfSet             the entry of a Set is protected in a full store
+//	               entryFromMemoryOfPeer  it stays protected when it moves to another process
+//	caches.go      WarnOfSetsBeforeJoin   the log warns of Sets that a join may have dropped
+//
+// Outside the engine, package verify has no origin to compare such a cache with, and package figures tells the status page.
 
 // HasLoader reports whether the cache has a loader.
 func (c *Config) HasLoader() bool { return c.Load != nil }

@@ -18,7 +18,26 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// This file is the caller's side of a Set in a cluster. setqueue.go has the owner's side.
+// This file is the caller's side of a Set in a cluster. setqueue.go has the owner's side. A Set is a value and an invalidation:
+//
+//  1. The value goes to the process at which a Get would look for it, usually the key's owner. Two processes are tried at most, but
+//     a process that has left, has ended or has another type of values does not count.
+//  2. The owner may ask for the Set again, because another write of the key has come first. The caller repeats it until its deadline,
+//     which is invalidation.AckTimeout after it began.
+//  3. The invalidation goes to all members, which drop their old entries. Set returns when they have acknowledged it.
+//
+// What the caller gets, and what the key has afterwards:
+//
+//	what happens                                      Set returns                        the key has
+//	an owner accepts the value                        nil                                the value, if the owner has room
+//	a concurrent Set or Remove counts as the later    nil                                the other Set's value, or none
+//	no process takes the value                        nil                                no value: the Set acts as a Remove
+//	other writes keep winning until the deadline      an error that names the owner      what those writes leave
+//	a member does not acknowledge in time             an error that names that member    what it would have with nil
+//	the caller's context ends first                   an error that names peers          the value, or none: see abandon
+//
+// Each of these errors is an [*invalidation.UnacknowledgedError]. A process that does not take the value, and is a member, still has
+// to acknowledge the invalidation. If this process is the owner, it stores the value at once, and only step 3 takes time.
 //
 // While rings differ, two concurrent Sets may reach two owners, and the invalidation of each then drops the value of the other. An
 // owner cannot keep its value: it does not know whether that Set had returned before the other one began. Nor can the caller store
@@ -32,15 +51,16 @@ const (
 	maxBehind   = 10
 )
 
-// errOvertaken is the error of the owner in a Set that it has refused until the Set's deadline.
-var errOvertaken = fmt.Errorf("peercache: the value is not stored, because other writes of its key kept reaching the owner first: %w", context.DeadlineExceeded)
+// errOvertaken is the error for the owner if that has refused a Set until the Set's deadline.
+var errOvertaken = fmt.Errorf("peercache: the value is not stored, because other writes of its key kept reaching the owner first: %w",
+	context.DeadlineExceeded)
 
 // A setValue is what a Set brings to the owner of its key.
 type setValue struct {
 	invalidation *invalidation.Invalidation // has the key, and makes all other processes drop their entries
 	value        store.Value
 	ttl          time.Duration
-	epoch        invalidation.Epoch // in which the Set began; 0 for that of a peer
+	epoch        invalidation.Epoch // the epoch in which the Set began, or 0 if it is a peer's Set
 	asStandIn    bool               // the receiver keeps the value even if it is not among the key's owners
 }
 
@@ -58,12 +78,12 @@ type offer struct {
 	unable      *unablePeers
 	ring        *ring.Ring
 	deadline    int64
-	hasReturned atomic.Bool // Set has
+	hasReturned atomic.Bool // the call of Set has returned to its caller
 
-	// For the goroutine that delivers it.
-	begun     invalidation.Summary
-	tried     []string // the peers that the value was sent to
-	mayArrive bool     // one of them has not answered
+	// Only the goroutine that delivers the offer uses the fields below.
+	begun     invalidation.Summary // the invalidations that the offer names
+	tried     []string             // the peers that the value was sent to
+	mayArrive bool                 // one of these peers has not answered, and so may still store the value
 }
 
 // setInCluster is Set in a cache that other processes share.
@@ -71,9 +91,16 @@ func (w *writePath) setInCluster(ctx context.Context, key string, value store.Va
 	p := w.cluster.Protocol()
 	w.awaitFirstSync(ctx, key)
 	recipients, deadline := p.BeginCall(ctx), ackDeadline()
-	o := &offer{setValue: setValue{value: value, ttl: ttl, epoch: p.Fence().Epoch()}, named: w.namedStore, unable: w.unable, ring: w.store.Ring(), deadline: deadline}
+	o := &offer{
+		setValue: setValue{value: value, ttl: ttl, epoch: p.Fence().Epoch()},
+		named:    w.namedStore,
+		unable:   w.unable,
+		ring:     w.store.Ring(),
+		deadline: deadline,
+	}
 	o.invalidation = p.Draw(w.cfg.Name, []string{key})
-	list, owner := []*invalidation.Invalidation{o.invalidation}, o.ring.Owner(w.Hash(key))
+	list := []*invalidation.Invalidation{o.invalidation}
+	owner := o.ring.Owner(w.Hash(key))
 	if o.ring.IsSelf(owner) && !w.hasHandedOff() {
 		if len(recipients.Peers) == 0 || p.Bootstrapping() {
 			w.hasSetBeforeJoin.Store(true)
@@ -130,7 +157,7 @@ func (o *offer) abandon(recipients invalidation.Recipients, cause error) error {
 func (o *offer) deliver(recipients invalidation.Recipients, result chan<- error) {
 	p, list := o.named.cluster.Protocol(), []*invalidation.Invalidation{o.invalidation}
 	owner, err := o.tryOwners()
-	if err != nil && o.mayArrive { // a second invalidation drops the value then
+	if err != nil && o.mayArrive { // if the value arrives after all, a second invalidation drops it
 		list = append(list, p.Draw(o.invalidation.Cache, o.invalidation.Keys))
 	}
 	for _, i := range list {
@@ -139,7 +166,7 @@ func (o *offer) deliver(recipients invalidation.Recipients, result chan<- error)
 		}
 	}
 	// A peer that was tried must get the invalidation, even if it is no longer a member. The wait for the acknowledgements has a
-	// goroutine of its own, which the deadline ends: Leave waits for this one, and the Set goes on after a Leave
+	// goroutine of its own, which the deadline ends: Leave waits for the goroutine of deliver, and the Set goes on after a Leave
 	// (TestWriteOutlastsLeaveOfItsProcess).
 	go func() {
 		published := p.Publish(context.Background(), recipients.With(o.tried), list, o.deadline)
@@ -166,7 +193,8 @@ var errNoOwnerLeft = errors.New("peercache: no owner has accepted the value")
 // tryOwners gives the value to the process at which a Get would look for it: it takes the route of a fetch (step 3 in miss.go). It
 // returns the last process that it has tried.
 //
-// It passes over a process that has ended, but not one whose circuit breaker is open: the Gets of other processes may still ask that.
+// It passes over a process that has ended, but not a process whose circuit breaker is open: the Gets of other
+// processes may still go there.
 func (o *offer) tryOwners() (owner string, err error) {
 	n, hash := o.named, o.named.Hash(o.key())
 	d := &detour{ring: o.ring, owners: o.ring.Owners(hash, ring.Preferred(n.cfg.Replicas))}
@@ -204,7 +232,8 @@ func (d *detour) passOver(hash uint64, replicas int) {
 	d.addStandIns(hash, replicas)
 }
 
-// passOverIfEnded is passOver for a peer that need not be asked, because it is proven to have ended. It reports whether it is.
+// passOverIfEnded is passOver for a peer that need not be asked, because it is proven to have ended. It reports whether
+// the peer has ended.
 func (n *namedStore) passOverIfEnded(d *detour, peer string, hash uint64) bool {
 	hasEnded := n.cluster.Peers().Ended(peer) != nil
 	if hasEnded {
@@ -213,17 +242,21 @@ func (n *namedStore) passOverIfEnded(d *detour, peer string, hash uint64) bool {
 	return hasEnded
 }
 
-// maxPassedOver bounds the requests of a call while all processes leave. If four fifths do, one key in 1,000 needs more.
+// maxPassedOver bounds the requests of a call while all processes leave. If four fifths of them leave, one key in 1,000
+// needs more.
 const maxPassedOver = 32
 
 // addStandIns gives a detour further processes, if it has come to the end of the preference list.
 func (d *detour) addStandIns(hash uint64, replicas int) {
-	if preferred, all := ring.Preferred(replicas), min(d.ring.Table.Len(), maxPassedOver); len(d.owners) == 0 && !d.toStandIn && all > preferred {
-		d.toStandIn, d.owners = true, d.ring.Owners(hash, all)[preferred:]
+	preferred := ring.Preferred(replicas)
+	all := min(d.ring.Table.Len(), maxPassedOver)
+	if len(d.owners) == 0 && !d.toStandIn && all > preferred {
+		d.toStandIn = true
+		d.owners = d.ring.Owners(hash, all)[preferred:]
 	}
 }
 
-// tryOwner sends an owner the value, and repeats that while the owner only asks for it.
+// tryOwner sends an owner the value. It sends the value again if the owner asks for that, or has to catch up first.
 func (o *offer) tryOwner(owner string) error {
 	for behind := 0; ; {
 		begunThere, err := o.send(owner)

@@ -26,7 +26,7 @@ import (
 // So a Set takes two or three round trips, however many others there are.
 
 const (
-	// setQueues is how many keys of a cache can be set at the same time (arbitrary: one takes a microsecond).
+	// setQueues is how many keys of a cache can be set at the same time (arbitrary: a Set takes a microsecond).
 	setQueues = 16
 
 	// maxSetQueueBytes bounds the memory of a queue, to about 500 Sets with short keys. A Set that finds no room comes again like
@@ -53,8 +53,8 @@ type setQueue struct {
 type waitingSet struct {
 	key       string
 	id        invalidation.ID
-	tombstone invalidation.VersionVector // of the key, at the first refusal
-	until     int64                      // by then its caller has given up
+	tombstone invalidation.VersionVector // the key's tombstone when the Set was first refused
+	until     int64                      // the Set is forgotten at this time, because its caller has given up
 }
 
 // hasHandedOff reports whether this process is leaving others behind, and has sent them its last entry. It stays a member a moment
@@ -83,7 +83,9 @@ func (n *namedStore) storeSet(v *setValue, begun *invalidation.Summary) (begunHe
 	return begunHere
 }
 
-func (n *namedStore) storeSetLocked(q *setQueue, v *setValue, e *store.Entry, begun *invalidation.Summary) (begunHere invalidation.VersionVector) {
+func (n *namedStore) storeSetLocked(
+	q *setQueue, v *setValue, e *store.Entry, begun *invalidation.Summary,
+) (begunHere invalidation.VersionVector) {
 	p, key := n.cluster.Protocol(), v.key()
 	storeUnder := func(i *invalidation.Invalidation) store.Verdict {
 		r, proof := store.Result{Entry: *e}, store.SetProof(i.ID, begun, v.epoch)
@@ -99,16 +101,16 @@ func (n *namedStore) storeSetLocked(q *setQueue, v *setValue, e *store.Entry, be
 		verdict = storeUnder(v.invalidation)
 	}
 	switch tombstone := n.store.Version(key); {
-	case verdict == store.Accepted:
+	case verdict == store.Accepted: // the Set wins, and overwrites the waiting Sets that it names
 		for _, id := range named {
 			if !p.Applied(id) {
 				storeUnder(invalidation.NewInvalidation(id, n.cfg.Name, v.invalidation.Keys))
 			}
 		}
-	case verdict != store.Outdated:
+	case verdict != store.Outdated: // the Set is done, although its value is not kept
 	case q.wasOvertakenLocked(v.invalidation.ID, tombstone) && !n.store.HoldsReceived(key):
-		p.Apply(v.invalidation)
-	default:
+		p.Apply(v.invalidation) // a Remove has come while the Set waited, and counts as the later of the two
+	default: // the Set has to come again
 		q.addLocked(key, v.invalidation.ID, tombstone)
 		begunHere = p.Begun().Merge(tombstone)
 		for _, id := range append(waiting, v.invalidation.ID) {
@@ -118,7 +120,7 @@ func (n *namedStore) storeSetLocked(q *setQueue, v *setValue, e *store.Entry, be
 	return begunHere
 }
 
-// namedBy returns those of the IDs that had begun before a Set returned. If begun is nil, the Set has not returned.
+// namedBy returns the IDs of the invalidations that had begun before a Set returned. If begun is nil, the Set has not returned.
 func namedBy(begun *invalidation.Summary, ids []invalidation.ID, p *invalidation.Protocol) []invalidation.ID {
 	if begun == nil || len(ids) == 0 {
 		return ids
@@ -129,7 +131,8 @@ func namedBy(begun *invalidation.Summary, ids []invalidation.ID, p *invalidation
 	return nil
 }
 
-// waitingForLocked returns the Sets of a key that still wait, the oldest first. It forgets those that are over.
+// waitingForLocked returns the Sets of a key that still wait, the oldest first. It forgets the Sets that are
+// applied or given up.
 func (q *setQueue) waitingForLocked(key string, p *invalidation.Protocol) (ids []invalidation.ID) {
 	if len(q.waiting) == 0 {
 		return nil
@@ -159,7 +162,8 @@ func (q *setQueue) addLocked(key string, id invalidation.ID, tombstone invalidat
 	}
 }
 
-// wasOvertakenLocked reports whether a Set waits, and its key has had an invalidation since then. tombstone is that of the key now.
+// wasOvertakenLocked reports whether a Set waits, and its key has had an invalidation since then. tombstone is the key's
+// present tombstone.
 func (q *setQueue) wasOvertakenLocked(id invalidation.ID, tombstone invalidation.VersionVector) bool {
 	i := q.indexLocked(id)
 	return i >= 0 && !q.waiting[i].tombstone.Covers(tombstone)

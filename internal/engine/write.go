@@ -21,7 +21,7 @@ import (
 type writePath struct {
 	*namedStore
 	notifier *notifier
-	unable   *unablePeers // those of the cache's Gets
+	unable   *unablePeers // shared with the cache's Gets
 
 	hasSetBeforeJoin atomic.Bool // a Set has stored a value here while this process knew no peer, or had synced with none
 }
