@@ -92,11 +92,17 @@ type PeerError struct {
 }
 
 func (e *PeerError) Error() string {
+	start := "peercache: key " + wire.Quote(e.Key)
 	cause := wire.ShortenIn(fmt.Sprint(e.Err), e.Key)
-	if e.Peer == "" {
-		return fmt.Sprintf("peercache: key %s: %s", wire.Quote(e.Key), cause)
+	// The cause may be the text of another PeerError of this key, as when the owner passes on the error of a function of GetOrLoad.
+	cause = strings.TrimPrefix(cause, start+": ")
+	if peerAndCause, ok := strings.CutPrefix(cause, start+" at "); ok {
+		cause = "from " + peerAndCause
 	}
-	return fmt.Sprintf("peercache: key %s at %s: %s", wire.Quote(e.Key), e.Peer, cause)
+	if e.Peer == "" {
+		return start + ": " + cause
+	}
+	return start + " at " + e.Peer + ": " + cause
 }
 
 // Unwrap returns Err.

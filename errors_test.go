@@ -118,6 +118,21 @@ func TestErrorsAreTheSameAtEveryNode(t *testing.T) {
 	}
 }
 
+func TestPeerErrorNamesEachKeyOnce(t *testing.T) {
+	at := func(peer, key string, err error) error { return &peercache.PeerError{Peer: peer, Key: key, Err: err} }
+	for want, err := range map[string]error{
+		`peercache: key "k" at A: locked`:                              at("A", "k", errLocked),
+		`peercache: key "k" at A: from B: from C: locked`:              at("A", "k", at("B", "k", at("C", "k", errLocked))),
+		`peercache: key "k" at B: locked`:                              at("B", "k", at("", "k", errLocked)),
+		`peercache: key "k": from B: locked`:                           at("", "k", at("B", "k", errLocked)),
+		`peercache: key "k" at A: peercache: key "other" at B: locked`: at("A", "k", at("B", "other", errLocked)),
+	} {
+		if got := err.Error(); got != want {
+			t.Errorf("the text is %s, want %s", got, want)
+		}
+	}
+}
+
 func TestRememberedCauseCountsAgainstMaxBytes(t *testing.T) {
 	c := peercache.New("errors", func(context.Context, string) (int, time.Duration, error) {
 		return 0, time.Hour, fmt.Errorf("%w: %s", peercache.ErrNotFound, strings.Repeat("x", 10<<10))

@@ -293,3 +293,22 @@ func TestCallersOfMissingRowKeepTheirDeadline(t *testing.T) {
 		callers.Wait()
 	})
 }
+
+// The timeout goes from the function's process to the owner, and from there to a third process.
+func TestErrorThatCrossesTwoProcessesNamesItsKeyOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 3)
+		caches := cachetest.Caches[string](c, "c", nil, &peercache.Options{LoadTimeout: time.Second})
+		key := clustertest.OwnedBy(t, c, caches[0], "key", 1)
+		go func() {
+			_, _ = caches[0].GetOrLoad(t.Context(), key, new(origin).returns("v", time.Minute))
+		}()
+		time.Sleep(100 * time.Millisecond)
+		_, err := caches[2].GetOrLoad(t.Context(), key, unused(t))
+		want := fmt.Sprintf("peercache: key %q at %s: from %s: peercache: the load took longer than LoadTimeout",
+			key, clustertest.MemberOf(c.Node(1)).URL, clustertest.MemberOf(c.Node(0)).URL)
+		if got := fmt.Sprint(err); !strings.HasPrefix(got, want) {
+			t.Errorf("the error is\n%s, want\n%s", got, want)
+		}
+	})
+}
