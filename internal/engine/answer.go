@@ -220,7 +220,7 @@ func (n *namedStore) applyHints(q *transport.Get) (missed bool) {
 			continue
 		}
 		missed = true
-		if n.store.Invalidate(strings.Clone(key), version) {
+		if n.store.Invalidate(strings.Clone(key), version) { // TestHintStaysWithItsKeyWhenBufferIsOverwritten
 			n.counters.mine().lateInvalidations.Add(1)
 		}
 	}
@@ -257,7 +257,8 @@ func (s *Session) getLater(to getAnswerer, q *transport.Get, r transport.Reply, 
 	})
 }
 
-// cloneGet returns a copy of a request, whose keys are overwritten when the next one is read.
+// cloneGet returns a copy of a request for use after Get has returned. The keys of the original are overwritten when the next request is
+// read (TestTracedGetIsAnsweredForItsKeyWhenBufferIsOverwritten). So is Cache, which the copy must not read.
 func cloneGet(q *transport.Get) *transport.Get {
 	kept := *q
 	kept.Keys = make([][]byte, len(q.Keys))

@@ -130,7 +130,7 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 			defer func() { endSpan(r.Failure()) }()
 		}
 		if isNew {
-			c.Retain() // takeTurn may wait for the call a second time
+			c.Retain() // takeTurn may wait for the call a second time (TestCallerWhoseFetchHasEndedDoesNotWaitForItAgain)
 			m.runIn(ctx, in, c, owner)
 		}
 		w.awaitOne(untilTurn, key, c, &r)

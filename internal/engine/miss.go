@@ -445,6 +445,14 @@ func (m *missPath) admit(peer string, admitted map[string]bool) bool {
 
 // ownerFailed prepares the next step of a route whose request has ended without an answer to it. err is that of the request,
 // and may be nil. isUnable says that the peer works, but has no such cache, another type of values in it, or a loader that keeps failing.
+//
+// It retains the fetch, as all code does that takes a fetch away from its first request. Otherwise this could happen, once anything
+// but its present request can end a fetch that is not retained (TestFetchThatOutlivesItsFirstRequestIsNotRecycled):
+//
+//  1. The request ends, and starts askNextOwners on a new goroutine.
+//  2. The fetch ends, and sends its one wake-up.
+//  3. askNextOwners takes that wake-up in TryWait, and the caller waits forever. Or the caller takes it and recycles the fetch, and
+//     askNextOwners sends a request for another caller's key.
 func (m *missPath) ownerFailed(r *route, err error, isUnable bool) {
 	r.call.Retain()
 	if r.detour == nil && errors.Is(err, ErrLeft) {
@@ -498,7 +506,7 @@ func (m *missPath) loadInPlaceOfOwners(ctx context.Context, here step, routes []
 	fetches, loads := make(fetchesOfLoads, len(routes)), make([]*store.Call, len(routes))
 	var newLoads []*store.Call
 	for i, r := range routes {
-		r.call.Retain()
+		r.call.Retain() // the watchers of the load refer to it: see ownerFailed
 		how := m.howToJoin(r.call.OuterLoads(), len(routes) > 1)
 		how.Ring, how.Own = r.detour.ring.Version, here.asOwner
 		load, isNew, _ := m.joinLoadHere(r.call.Key(), how) // nil if the cache is closed, which ends the fetch

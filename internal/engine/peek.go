@@ -190,7 +190,7 @@ func (n *namedStore) lookUpAtOwners(ctx context.Context, r *ring.Ring, key strin
 		case ctx.Err() != nil:
 			return e, false, ctx.Err()
 		case silent == nil && !wire.HasLeft(err):
-			silent = n.cfg.Errors.Peer(owner, strings.Clone(key), err) // a copy, so that the caller's key may stay on its stack
+			silent = n.cfg.Errors.Peer(owner, strings.Clone(key), err) // the error outlives the caller's key, which may be on its stack
 		}
 	}
 	return e, false, silent

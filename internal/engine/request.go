@@ -211,7 +211,7 @@ func (q *request) unanswered(err error) (routes []route) {
 			continue
 		}
 		if r.detour != nil && r.detour.isTooLarge { // the peer has not failed
-			r.call.Retain()
+			r.call.Retain() // as in ownerFailed
 			routes = append(routes, r)
 			continue
 		}

@@ -94,7 +94,7 @@ func newLog(boot uint64, toCache func(*Invalidation)) *log {
 func (l *log) draw(cache string, keys []string) *Invalidation {
 	keys = slices.Clone(keys)
 	for i, key := range keys {
-		keys[i] = strings.Clone(key) // it may be part of a larger string, which the log would keep in memory
+		keys[i] = strings.Clone(key) // the log keeps it, and the caller's string may be part of a buffer or of a larger string
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
