@@ -14,6 +14,10 @@ import (
 // needs space takes it from a cache whose coldest bytes are worth less than its own (worth.go), and otherwise evicts its
 // own entries. So the division moves until a byte is worth the same in all caches, which is where the misses are fewest.
 //
+// The worth cannot protect a cache of few entries, which would have to lose them to show their worth. So a small cache keeps its
+// entries while it is in use. An unused cache gives to any other, down to a 1,024th of the pool. To tell which caches are in use, the
+// first hit of each round sets a flag.
+//
 // The pool ranks its caches once in each round.
 
 // The numbers were chosen with BenchmarkTenCaches of internal/clustertest/loads.

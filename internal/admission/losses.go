@@ -9,6 +9,9 @@ import (
 // This file decides when a queue is overloaded. Only lost callers are a reason to leave the plain order. The length or growth
 // of a queue is not a reason, because a pool of workers that starts looks the same.
 //
+// A request that makes several Gets under one deadline is lost at its last Get, because the earlier Gets have waited too long. So a
+// wasted load also counts against the queues whose callers have later deadlines.
+//
 // A queue stays overloaded for a fixed time, and then tries the order again. It cannot wait for its losses to end: workers that would
 // all be served in order keep losing for as long as some of them are passed over.
 

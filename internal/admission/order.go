@@ -68,8 +68,9 @@ import (
 // passes over the late batches, which have waited a third as long as the callers that it has lost (arbitrary). The origin then works
 // for callers who can still use the answer. If these callers are lost too, their shorter wait becomes the measure.
 //
-// A batch is never late if its caller has already had a call of a loader. A late batch stays behind when the overload is over: it gets
-// the permits that are left, the newest batch first, until review.go refuses it or puts it back in order.
+// A batch is never late if its caller has already had a call of a loader, as the second Get of a loader has. It even goes first, so
+// that the origin's work ends in values. A late batch stays behind when the overload is over: it gets the permits that are left, the
+// newest batch first, until review.go refuses it or puts it back in order.
 
 // A state is one of the three states that cap the claim of a queue. The states recovering and watchful change only the urgency, so they
 // count as calm here: remembersOverloadLocked and wasStrainedLocked tell them.

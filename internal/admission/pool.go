@@ -6,6 +6,9 @@ import (
 	"sync"
 )
 
+// This file decides which cache gets a free permit: the cache that has the fewest. Loaders that wait for nested loads hold no permits,
+// so their cache also yields to a cache that has fewer calls in progress, and leaves up to two calls to other caches that have queues.
+
 // A Pool has the permits that several caches share, and decides who gets a free one. A cache that shares none has a
 // pool of its own, without a limit: the zero value. Its methods are safe for concurrent use.
 type Pool struct {

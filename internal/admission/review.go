@@ -15,6 +15,9 @@ import (
 //     as long as its caller waits and the cache keeps starting calls.
 //   - Its callers have all gone, and its queue is overloaded.
 //   - The cache has more than MaxQueuedKeys in its queues.
+//
+// The caller of a late batch may have no near deadline. It may then be a worker that waits forever, or a client that hangs up soon. So
+// the batch is put back in order when it has waited for half of LoadTimeout, and clearly longer than the lost callers.
 
 const (
 	// reviewInterval is how often a queue is searched for such batches (arbitrary).

@@ -17,7 +17,8 @@ import (
 // delivers to the rest by its own queues. This file has the relay's side, pacing.go its timing, and sharing.go the caller's side.
 //
 // The relay keeps no state that matters, and needs no election: the same acknowledgements reach the caller by another way.
-// Two relays at a time only cost more requests. If the relay fails, the caller sends directly.
+// Two relays at a time only cost more requests. If the relay fails, the caller sends directly. A round leaves out a member that
+// has just failed a round, such as a process of v0.3.0.
 
 const (
 	// maxRounds bounds the rounds that wait for acknowledgements, and so the memory of the relay. It is enough for a member that

@@ -12,7 +12,15 @@ import (
 )
 
 // The caller's side of the relay (relay.go): which calls go through it, and what follows from its answer. A call waits for a
-// round only if that saves requests, and if the wait does no harm.
+// round only if that saves requests, and if the wait does no harm. So a call goes directly to all members in these cases:
+//
+//   - The cluster is not busy, the process has fewer than three peers, or it has 64 calls under way. The relay would save nothing.
+//   - The call has a deadline under a second, a prefix or many keys, or it comes from a client.
+//   - Its process joins or leaves, or its cache has an OnInvalidate.
+//   - It comes from a worker that removes one key after the other. A pool of workers looks like independent callers, and so does a
+//     worker among other callers. So a process with a call in nearly every round tries direct calls once a second (trial.go).
+//   - The relay has lately failed to serve a call. Each process then pauses its sharing, for up to 16 seconds or until the members
+//     change. Otherwise all callers would return at once to a relay that is short of CPU time.
 
 const (
 	// A cluster is busy if other processes have made busyWrites invalidations within busyWindow: 120 a second, which is three

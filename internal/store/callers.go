@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// This file counts the callers of a call. The counts only decide the order of queued loads, in package admission.
+// This file counts the callers of a call. The counts only decide the order of queued loads, in package admission. A nested load
+// has the callers of the load that waits for it. If that is a call of a batch loader, it has the callers of the key that has the most.
 
 // callers describe who waits for a call. The counts leave out its first caller, so that a call without others writes none.
 type callers struct {
