@@ -162,8 +162,8 @@ func (t *ticket) callersLocked() (n int, isAwaited bool) {
 	return n, isAwaited
 }
 
-// isAwaitedLocked reports whether a caller waits for a load that has been queued. The news that a peer's caller has gone may come later than
-// a quick load ends, so a deadline counts too.
+// isAwaitedLocked reports whether a caller waits for a load that has been queued. The news that a peer's caller has gone may come
+// later than a quick load ends, so a deadline counts too.
 func (t *ticket) isAwaitedLocked(now int64) bool {
 	n, isAwaited := t.callersLocked()
 	patience := t.load.Patience()

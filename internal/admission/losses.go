@@ -16,16 +16,17 @@ import (
 // all be served in order keep losing for as long as some of them are passed over.
 
 const (
-	// A load that ends after its callers have gone adds wastedLoad to the losses of its queue, and a caller who leaves before its load
-	// begins adds leftCaller, because that costs the origin nothing. Any other load takes off usefulLoad. So it takes three wasted loads
-	// in a row to reach tooManyLosses, and neither a twentieth of wasted loads nor a tenth of callers who leave is enough in the long run.
+	// A load that ends after its callers have gone adds wastedLoad to the losses of its queue, and a caller who leaves before its
+	// load begins adds leftCaller, because that costs the origin nothing. Any other load takes off usefulLoad. So it takes three
+	// wasted loads in a row to reach tooManyLosses, and neither a twentieth of wasted loads nor a tenth of callers who leave is
+	// enough in the long run.
 	wastedLoad    = 1.0
 	leftCaller    = 1.0 / 2
 	usefulLoad    = 1.0 / 16
 	tooManyLosses = 3
 
-	// A queue stays overloaded for holdFactor times as long as its lost caller had waited, and for shortestHold at least. A shorter time
-	// wastes more loads on trying the order, and a longer one fails workers for longer after an overload (both arbitrary).
+	// A queue stays overloaded for holdFactor times as long as its lost caller had waited, and for shortestHold at least. A shorter
+	// time wastes more loads on trying the order, and a longer one fails workers for longer after an overload (both arbitrary).
 	holdFactor   = 2
 	shortestHold = 2 * time.Second
 )
@@ -53,9 +54,9 @@ func (q *queue) judgeLocked(call *Batch, now int64) {
 	if fits {
 		q.noteLossLocked(wastedLoad, call.waited(now), now)
 	}
-	// A request that makes several Gets under one deadline has first passed through the queues with later deadlines. They serve it in time,
-	// but leave it too little for its last Get. So the loss counts against them, and twice, because its earlier loads are wasted too. A load
-	// that did not fit may just have a hasty caller, so it counts only after an overload.
+	// A request that makes several Gets under one deadline has first passed through the queues with later deadlines. They serve it
+	// in time, but leave it too little for its last Get. So the loss counts against them, and twice, because its earlier loads are
+	// wasted too. A load that did not fit may just have a hasty caller, so it counts only after an overload.
 	for _, earlier := range c.queues {
 		b := earlier.firstLocked(inOrder)
 		hasLaterDeadline := b != nil && b.hasDeadline && earlier.depth == q.depth && earlier.time > q.time
@@ -74,8 +75,8 @@ func (q *queue) noteLossLocked(loss float64, wait time.Duration, now int64) {
 	}
 }
 
-// remembersOverloadLocked reports whether the queue was overloaded within the last LoadTimeout, so that its callers are likely to be like those
-// that it lost then.
+// remembersOverloadLocked reports whether the queue was overloaded within the last LoadTimeout, so that its callers are likely to
+// be like those that it lost then.
 func (q *queue) remembersOverloadLocked(now int64) bool {
 	return now < clock.After(q.overload.until, q.cache.timeFor(1))
 }

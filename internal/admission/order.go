@@ -106,7 +106,8 @@ func (q *queue) stateLocked(now int64) state {
 	return calm
 }
 
-// wasStrainedLocked reports whether the cache is strained, or was within the last LoadTimeout. One of its queues may then be recovering.
+// wasStrainedLocked reports whether the cache is strained, or was within the last LoadTimeout. One of its queues may then be
+// recovering.
 func (c *Controller) wasStrainedLocked(now int64) bool {
 	return now < clock.After(c.strainedUntil, c.timeFor(1))
 }
@@ -193,8 +194,8 @@ func (q *queue) urgencyLocked(b *Batch, backlog time.Duration, now int64) float6
 	return usual
 }
 
-// nextLocked returns the batch that is to have the queue's next turn. The batches that it passes over stay behind in any later state. They
-// get the permits that no batch in order needs, the newest first.
+// nextLocked returns the batch that is to have the queue's next turn. The batches that it passes over stay behind in any later
+// state. They get the permits that no batch in order needs, the newest first.
 func (q *queue) nextLocked(now int64) *Batch {
 	for {
 		b := cmp.Or(q.firstLocked(inOrder), q.lastLocked(late), q.lastLocked(abandoned))

@@ -52,8 +52,9 @@ func (p *Pool) grantLocked() {
 
 // mayHaveTurnLocked reports whether a batch of the queue can start, and need not leave that to another cache.
 //
-// Loaders that wait for other keys hold no permits, so their cache would always go first. But they count against the limit on the calls at
-// their depth, and would leave none of those to the Gets of other caches. So they yield to a cache that has fewer such calls.
+// Loaders that wait for other keys hold no permits, so their cache would always go first. But they count against the limit on the
+// calls at their depth, and would leave none of those to the Gets of other caches. So they yield to a cache that has fewer such
+// calls.
 func (q *queue) mayHaveTurnLocked() bool {
 	waiting := q.cache.permits.waiting(q.depth)
 	return q.canStartLocked() && (waiting == 0 || !slices.ContainsFunc(q.cache.pool.queues, func(other *queue) bool {
@@ -63,17 +64,18 @@ func (q *queue) mayHaveTurnLocked() bool {
 	}))
 }
 
-// crowdsOutLocked reports whether the cache's loaders that wait for other keys have all but a few of the pool's calls at a depth, and
-// another cache has a queue for that depth, even an empty one. These loaders may take long to end, so a quarter of the calls is kept for
-// that cache, but two at most (both arbitrary): they may stay idle.
+// crowdsOutLocked reports whether the cache's loaders that wait for other keys have all but a few of the pool's calls at a depth,
+// and another cache has a queue for that depth, even an empty one. These loaders may take long to end, so a quarter of the calls is
+// kept for that cache, but two at most (both arbitrary): they may stay idle.
 func (c *Controller) crowdsOutLocked(depth int) bool {
 	limit := c.pool.permits.limit
 	return limit > 0 && c.permits.waiting(depth) >= limit-min(limit/4, 2) &&
 		slices.ContainsFunc(c.pool.queues, func(q *queue) bool { return q.cache != c && q.depth == depth })
 }
 
-// goesBeforeLocked reports whether a cache gets a free permit rather than another. The cache that has the fewest permits goes first, and
-// caches with equal numbers take turns. So all that have work get equal numbers, however long their queues are and their loads take.
+// goesBeforeLocked reports whether a cache gets a free permit rather than another. The cache that has the fewest permits goes
+// first, and caches with equal numbers take turns. So all that have work get equal numbers, however long their queues are and their
+// loads take.
 func (c *Controller) goesBeforeLocked(other *Controller) bool {
 	return cmp.Or(cmp.Compare(c.permits.used, other.permits.used), cmp.Compare(c.lastTurn, other.lastTurn)) < 0
 }

@@ -29,8 +29,8 @@ const (
 	inOrder               // all other batches, which are served first in, first out
 )
 
-// A queue holds batches that wait for permits. It stays until all queues of its cache are calm and have been empty for a while, so that it
-// does not forget its lost callers whenever it has caught up.
+// A queue holds batches that wait for permits. It stays until all queues of its cache are calm and have been empty for a while, so
+// that it does not forget its lost callers whenever it has caught up.
 type queue struct {
 	class
 	cache     *Controller
@@ -111,9 +111,10 @@ func (c *Controller) queueOfLocked(class class) *queue {
 func (q *queue) firstLocked(l line) *Batch { return batchOf(q.lines[l].Front()) }
 func (q *queue) lastLocked(l line) *Batch  { return batchOf(q.lines[l].Back()) }
 
-// putLocked moves a batch to the end of a line, unless it is in that line. There are two exceptions. A batch that has a further caller goes to the
-// front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded queue, the batches whose
-// callers have had a turn go before all others, in order: above all the further Gets of loaders, so that a few end rather than many begin.
+// putLocked moves a batch to the end of a line, unless it is in that line. There are two exceptions. A batch that has a further
+// caller goes to the front if it is the oldest (a search for its exact place would take quadratic time). And in an overloaded
+// queue, the batches whose callers have had a turn go before all others, in order: above all the further Gets of loaders, so that a
+// few end rather than many begin.
 func (q *queue) putLocked(b *Batch, to line) {
 	if b.queue == q && b.line == to {
 		return

@@ -235,7 +235,8 @@ func (n *namedStore) applyHints(q *transport.Get) (missed bool) {
 // answers that it must not store. Only a sync shows that. Without one, the peer's Remove may have returned, and the loader must
 // not run (TestOwnerThatCannotSyncMakesNothingOfRemovedKey).
 func (s *Session) getLater(to getAnswerer, q *transport.Get, r transport.Reply, hasHints bool) {
-	waiting, p, peer := &s.caches.catchingUp, s.protocol, s.peer.GetUrl()
+	waiting := &s.caches.catchingUp
+	p, peer := s.protocol, s.peer.GetUrl()
 	if waiting.Load() >= maxCatchingUp {
 		r.Respond(&wire.Response{Status: wire.Status_BEHIND})
 		return
@@ -257,8 +258,9 @@ func (s *Session) getLater(to getAnswerer, q *transport.Get, r transport.Reply, 
 	})
 }
 
-// cloneGet returns a copy of a request for use after Get has returned. The keys of the original are overwritten when the next request is
-// read (TestTracedGetIsAnsweredForItsKeyWhenBufferIsOverwritten). So is Cache, which the copy must not read.
+// cloneGet returns a copy of a request for use after Get has returned. The keys of the original are overwritten when the next
+// request is read (TestTracedGetIsAnsweredForItsKeyWhenBufferIsOverwritten). The copy's Cache still points into that buffer, and
+// must not be read.
 func cloneGet(q *transport.Get) *transport.Get {
 	kept := *q
 	kept.Keys = make([][]byte, len(q.Keys))
@@ -388,7 +390,8 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	case stale:
 		// A load and not a fetch: two nodes that take each other for the owner would answer each other's fetches with their
 		// stale values.
-		if c, isNew, _ := g.store.Join(key, store.How{Source: store.Load, Own: g.store.Ring().Stage.KeepsFullTTL(), InBackground: true}); isNew {
+		how := store.How{Source: store.Load, Own: g.store.Ring().Stage.KeepsFullTTL(), InBackground: true}
+		if c, isNew, _ := g.store.Join(key, how); isNew {
 			newLoad = c
 		}
 	case !g.owns(key):
@@ -480,7 +483,10 @@ func (g getAnswerer) limitTTL(a transport.Answer) transport.Answer {
 // answerMiss is answerKey for a key that is not in memory.
 func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at int64) (a transport.Answer, load, newLoad *store.Call) {
 	r, how := g.store.Ring(), g.howToJoin(q.Within, len(q.Keys) > 1 || q.Group.Size > 1)
-	how.Source, how.Own, how.ForPeer, how.Patience = store.Load, r.Stage.KeepsFullTTL(), true, q.Patience
+	how.Source = store.Load
+	how.Own = r.Stage.KeepsFullTTL()
+	how.ForPeer = true
+	how.Patience = q.Patience
 	if q.StandIn {
 		g.standIn()
 	}
@@ -569,7 +575,8 @@ func (p *pendingGet) sendError(load *store.Call, i int) {
 	a := transport.Answer{Status: wire.Status_LOAD_FAILED, Text: "the loader's error panicked when it was asked for its text"}
 	defer func() {
 		if v := recover(); v != nil {
-			p.cluster.Logger().Error("peercache: panic in a method of a loader's error", "cache", p.cfg.Name, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+			p.cluster.Logger().Error("peercache: panic in a method of a loader's error",
+				"cache", p.cfg.Name, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 		}
 		p.send(i, a)
 	}()

@@ -60,8 +60,9 @@ const (
 	// itself alone (arbitrary). One vain wait is common: the call may belong to a plain Get, or have ended just as the caller came.
 	maxVainWaits = 4
 
-	// storeWait is how long a caller whose function has returned a value waits for the owner to store it. That takes one round trip,
-	// unless the owner has failed. The wait only serves callers that expect a cache hit next, so it is as long as the wait for a silent peer.
+	// storeWait is how long a caller whose function has returned a value waits for the owner to store it. That takes one round
+	// trip, unless the owner has failed. The wait only serves callers that expect a cache hit next, so it is as long as the wait
+	// for a silent peer.
 	storeWait = 300 * time.Millisecond
 )
 

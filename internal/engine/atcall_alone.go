@@ -82,8 +82,9 @@ func (a *loadsAtCall) getInLine(me *waitingCaller) (mayGoOn bool) {
 	return me.hasPassed
 }
 
-// advanceLocked brings the next caller of a key to the front, if the last one has had its turn or has left. The oldest and the newest go in
-// turns, for the reasons at mostPatientLocked. But the oldest is passed over if its function would probably be cut short.
+// advanceLocked brings the next caller of a key to the front, if the last one has had its turn or has left. The oldest and the
+// newest go in turns, for the reasons at mostPatientLocked. But the oldest is passed over if its function would probably be cut
+// short.
 func (a *loadsAtCall) advanceLocked(k *keyCallers) {
 	l := &k.line
 	if l.front != nil && l.front.index == notReady {

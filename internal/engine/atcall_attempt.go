@@ -14,9 +14,9 @@ import (
 // may take (arbitrary).
 const abandonedShare = 4 // a quarter
 
-// An attempt is one run of the function of a caller in this process. It is a private load, so it waits for permits like any load. The
-// caller is chosen when the permits are there. Its result goes to the leases that have asked for it: until the function begins, all leases
-// of a key can share one attempt.
+// An attempt is one run of the function of a caller in this process. It is a private load, so it waits for permits like any load.
+// The caller is chosen when the permits are there. Its result goes to the leases that have asked for it: until the function begins,
+// all leases of a key can share one attempt.
 type attempt struct {
 	*store.Call
 	all   *loadsAtCall
@@ -45,8 +45,8 @@ type outcome struct {
 	isRefused bool        // the attempt has ended with an error before it got its permits
 }
 
-// attemptLocked returns the attempt whose function has yet to begin, for any caller of a key or for only one. That caller must be ready. If
-// isNew is true, the attempt has to be submitted. The only error is store.ErrClosed.
+// attemptLocked returns the attempt whose function has yet to begin, for any caller of a key or for only one. That caller must be
+// ready. If isNew is true, the attempt has to be submitted. The only error is store.ErrClosed.
 func (a *loadsAtCall) attemptLocked(key string, only *waitingCaller) (_ *attempt, isNew bool, _ error) {
 	k := a.callers[key]
 	if only == nil && k.queued != nil {
@@ -104,16 +104,16 @@ func (at *attempt) deepen(outerLoads []uint64) {
 	}
 }
 
-// hurry notes that a caller with a patience waits for the attempt, perhaps in another process. The admission finds that at its next review,
-// because the attempt has a further caller.
+// hurry notes that a caller with a patience waits for the attempt, perhaps in another process. The admission finds that at its next
+// review, because the attempt has a further caller.
 func (at *attempt) hurry(patience time.Duration) {
 	if isMoreHurried(patience, at.Patience()) {
 		at.Hurry(patience)
 	}
 }
 
-// nestIn keeps the attempt deeper than a loader on whose goroutine its function runs, until stop is called. The lease does not see to that:
-// it may be another one than the loader has joined (TestNestedCallerMayRunFunctionForEarlierLoad).
+// nestIn keeps the attempt deeper than a loader on whose goroutine its function runs, until stop is called. The lease does not see
+// to that: it may be another one than the loader has joined (TestNestedCallerMayRunFunctionForEarlierLoad).
 func (at *attempt) nestIn(outer *loaderCall) (stop func()) {
 	outerLoads, deepened := outer.outerLoads()
 	at.deepen(outerLoads)
@@ -132,8 +132,9 @@ func (at *attempt) nestIn(outer *loaderCall) (stop func()) {
 	return func() { close(stopped) }
 }
 
-// dropAskersIfVainLocked returns the askers of a queued attempt for which no caller is left. They should turn to other processes, and
-// not wait in the queue of this one (TestCallerThatGivesUpInQueueHoldsNobody). The attempt keeps its place for later callers. at may be nil.
+// dropAskersIfVainLocked returns the askers of a queued attempt for which no caller is left. They should turn to other processes,
+// and not wait in the queue of this one (TestCallerThatGivesUpInQueueHoldsNobody). The attempt keeps its place for later callers.
+// at may be nil.
 func (at *attempt) dropAskersIfVainLocked() (askers []func(outcome)) {
 	if at != nil && !at.hasTurn && !at.hasResult && !at.all.canLoadLocked(at.Call.Key(), at.only) {
 		askers, at.askers = at.askers, nil

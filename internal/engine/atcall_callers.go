@@ -239,7 +239,8 @@ func (c *waitingCaller) stillWaits() bool {
 	}
 }
 
-// hasHalfOfItsTime reports whether the caller has no deadline, or has waited for less than half of the time until its deadline (arbitrary).
+// hasHalfOfItsTime reports whether the caller has no deadline, or has waited for less than half of the time until its deadline
+// (arbitrary).
 func (c *waitingCaller) hasHalfOfItsTime(now int64) bool {
 	return c.deadline == clock.Never || c.deadline-now > now-c.cameAt
 }

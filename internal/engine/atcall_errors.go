@@ -11,8 +11,8 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// With Config.ShareErrors, the error of a function ends its attempt, the lease and all fetches as a miss with the cause store.SharedError.
-// A plain Get takes that for an ordinary miss, and nothing is stored.
+// With Config.ShareErrors, the error of a function ends its attempt, the lease and all fetches as a miss with the cause
+// store.SharedError. A plain Get takes that for an ordinary miss, and nothing is stored.
 //
 // A caller gets the error only if both its own process and the process of the function have the option. An owner passes the error on
 // whether or not it has the option. A caller that does not take the error joins the next call, as if no function had run.
@@ -26,7 +26,8 @@ type sharedError struct {
 	text, description string
 }
 
-// shareError returns the error with which a function has returned as other callers get it, or nil if it is only for the function's caller.
+// shareError returns the error with which a function has returned as other callers get it, or nil if it is only for the function's
+// caller.
 func (l *loader) shareError(ctx context.Context, r *store.Result) *sharedError {
 	if !l.cfg.ShareErrors || r.Err == nil || hasEnded(ctx) {
 		return nil
@@ -38,7 +39,8 @@ func (l *loader) shareError(ctx context.Context, r *store.Result) *sharedError {
 	return &sharedError{error: r.Err, status: a.Status, text: wire.Clip(a.Text), description: a.Value}
 }
 
-// hasEnded reports whether a context has ended, or is about to. A function may have copied the deadline to a socket, which can time out first.
+// hasEnded reports whether a context has ended, or is about to. A function may have copied the deadline to a socket, which can time
+// out first.
 func hasEnded(ctx context.Context) bool {
 	deadline, hasDeadline := ctx.Deadline()
 	return ctx.Err() != nil || hasDeadline && time.Until(deadline) <= 0

@@ -10,9 +10,9 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// This file decides what callers do after a lease whose functions have returned nothing for them. If each ran its own function, all would
-// learn soon that the origin is down. But a stream of callers would then keep the origin down, and crowd out the one function whose result
-// is stored. So only the first burst of callers does that:
+// This file decides what callers do after a lease whose functions have returned nothing for them. If each ran its own function, all
+// would learn soon that the origin is down. But a stream of callers would then keep the origin down, and crowd out the one function
+// whose result is stored. So only the first burst of callers does that:
 //
 //	verdict of the lease   the key in this process   the waiting callers
 //	store.NotShared        stops failing             run their own functions
@@ -20,9 +20,9 @@ import (
 //	                       is failing already        join the next lease, and so wait for their turns
 //	store.KeepsFailing     is failing from now on    join the next lease, unless they belong to the first burst
 //
-// The verdict is store.KeepsFailing if a function fails in a process where its key is failing, or if the lease has begun during the first
-// burst (see legacy). So the callers in all processes wait. A key also stops failing when its callers get a value, and when the
-// last of them has returned. A caller that has had no turn within LoadTimeout gets ErrOverloaded.
+// The verdict is store.KeepsFailing if a function fails in a process where its key is failing, or if the lease has begun during the
+// first burst (see legacy). So the callers in all processes wait. A key also stops failing when its callers get a value, and when
+// the last of them has returned. A caller that has had no turn within LoadTimeout gets ErrOverloaded.
 //
 // The success of a function for one caller alone changes nothing. It is not stored, and the other callers may have bad credentials.
 
@@ -104,8 +104,9 @@ func (a *loadsAtCall) noteOverdue(me *waitingCaller) {
 // refuseCaller counts a caller that has waited too long for its turn, and returns its error.
 func (l *loader) refuseCaller() error {
 	l.counters.mine().overloads.Add(1)
-	return fmt.Errorf("%w: the functions of GetOrLoad keep failing for a key of cache %s, so they run one at a time, and this caller has had no turn "+
-		"within LoadTimeout (%v): repair the origin, list errors for missing rows in Options.NotFound, or set Options.ShareErrors",
+	return fmt.Errorf("%w: the functions of GetOrLoad keep failing for a key of cache %s, so they run one at a time, "+
+		"and this caller has had no turn within LoadTimeout (%v): "+
+		"repair the origin, list errors for missing rows in Options.NotFound, or set Options.ShareErrors",
 		ErrOverloaded, l.cfg.Name, l.cfg.LoadTimeout)
 }
 
@@ -135,11 +136,12 @@ func (a *loadsAtCall) stopFailing(me *waitingCaller) {
 	me.among.failing = nil
 }
 
-// nextLocked returns the caller that gets the next turn, or nil if the turn is to go to the most patient caller, as for a key that is not failing.
+// nextLocked returns the caller that gets the next turn, or nil if the turn is to go to the most patient caller, as for a key that
+// is not failing.
 //
-// Perhaps only some callers fail, and those may have the latest deadlines, so the turns rotate. But first in, first out would not do, for the
-// reasons at mostPatientLocked. Nor would the newest caller, if every tenth has good credentials and ten come during each function. So the callers
-// are dealt into groups as they come, and the groups take turns. Of three turns, one goes to each of:
+// Perhaps only some callers fail, and those may have the latest deadlines, so the turns rotate. But first in, first out would not
+// do, for the reasons at mostPatientLocked. Nor would the newest caller, if every tenth has good credentials and ten come during
+// each function. So the callers are dealt into groups as they come, and the groups take turns. Of three turns, one goes to each of:
 //
 //   - the caller of the group with the latest deadline, or else the newest;
 //   - the caller of any group with the earliest deadline, or else the oldest. So callers with short timeouts are not outnumbered by those

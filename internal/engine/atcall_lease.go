@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// maxFailures is how many functions of one key may fail, one after the other, before the lease ends (arbitrary). One or two failures
-	// may be those of callers with bad credentials. But if the origin is down, the last of 100 callers must not wait for 99 others.
+	// maxFailures is how many functions of one key may fail, one after the other, before the lease ends (arbitrary). One or two
+	// failures may be those of callers with bad credentials. But if the origin is down, the last of 100 callers must not wait for
+	// 99 others.
 	maxFailures = 3
 
 	// shortestFailingLease is how long a lease goes on at least if its key keeps failing (arbitrary). Its end wakes all callers of the
@@ -25,8 +26,8 @@ const (
 // here stands for this process in a list of the URLs of peers.
 const here = ""
 
-// A lease ends one load of a cache without a loader. It asks the processes in which callers of GetOrLoad wait for the key, one at a time
-// and in turns, until one of them has a result that the cache stores:
+// A lease ends one load of a cache without a loader. It asks the processes in which callers of GetOrLoad wait for the key, one at a
+// time and in turns, until one of them has a result that the cache stores:
 //
 //	the attempt ends because                      the lease
 //	the function has returned a result to store   ends the load with it
@@ -151,8 +152,8 @@ func (a *loadsAtCall) deepen(load *store.Call) {
 	l.askBack(&askedBack{peer: peer}, id, outerLoads)
 }
 
-// hurry passes the deadline of a caller who has joined a call on to the present attempt, which may be queued behind loads that have more
-// time. It does nothing if the call is nil or has no lease.
+// hurry passes the deadline of a caller who has joined a call on to the present attempt, which may be queued behind loads that have
+// more time. It does nothing if the call is nil or has no lease.
 func (a *loadsAtCall) hurry(load *store.Call) {
 	if load == nil || !a.isUsed.Load() || !load.IsLoad() {
 		return
@@ -269,8 +270,9 @@ type legacy struct {
 	// first, the owner above all, would get all turns (TestTurnsRotateAmongProcesses).
 	offers []string
 
-	// After store.Failed, the first burst of callers runs its functions until this time at least. A lease that begins earlier is one of a
-	// failing key. Among many processes only the owner sees that, because none has two callers at once (TestKeyFailsAmongManyProcesses).
+	// After store.Failed, the first burst of callers runs its functions until this time at least. A lease that begins earlier is
+	// one of a failing key. Among many processes only the owner sees that, because none has two callers at once
+	// (TestKeyFailsAmongManyProcesses).
 	burstLasts int64
 }
 

@@ -22,8 +22,8 @@ type askedBack struct {
 	transport.Query
 	peer string
 
-	// onlyHurries marks a request that repeats an attempt only to tell of an earlier deadline. The lease ignores its end: if this request
-	// is refused, the function may still be running.
+	// onlyHurries marks a request that repeats an attempt only to tell of an earlier deadline. The lease ignores its end: if this
+	// request is refused, the function may still be running.
 	onlyHurries bool
 
 	lease  *lease
@@ -92,8 +92,9 @@ type namedAttempt struct {
 // attemptForPeer returns the attempt with an ID, or nil if that is unknown and no caller could run it. If isNew is true, it has yet to
 // be submitted. key may point into the buffer of a connection, so it must not be kept.
 //
-// An owner names an attempt again when its load has become deeper or more urgent, or the value is large. The attempt may have ended by then,
-// so it is kept until the next one begins, or the last caller of the key has returned. Otherwise a second function would run.
+// An owner names an attempt again when its load has become deeper or more urgent, or the value is large. The attempt may have ended
+// by then, so it is kept until the next one begins, or the last caller of the key has returned. Otherwise a second function would
+// run.
 func (a *loadsAtCall) attemptForPeer(key string, id uint64) (_ *attempt, isNew bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -116,8 +117,8 @@ func (a *loadsAtCall) attemptForPeer(key string, id uint64) (_ *attempt, isNew b
 	return at, isNew
 }
 
-// maxAttemptsForPeers bounds the IDs of one key's attempts that have not ended. Each invalidation of the key may cause one, while the function
-// is slow. Beyond the limit the callers in this process run their functions each for itself (arbitrary).
+// maxAttemptsForPeers bounds the IDs of one key's attempts that have not ended. Each invalidation of the key may cause one, while
+// the function is slow. Beyond the limit the callers in this process run their functions each for itself (arbitrary).
 const maxAttemptsForPeers = 1024
 
 // answerOfAttempt returns the answer to a request that has arrived at a time. The error of an attempt is never the user's, and a
@@ -224,8 +225,9 @@ func answerOfMiss(e *store.Entry) transport.Answer {
 	}
 }
 
-// missOfNotShared is the inverse of answerOfMiss for the status NOT_SHARED. v0.5.0 does not tell failures from other results, so where it
-// takes part, callers run their own functions as they do in that release. They must not wait for turns that its leases do not rotate.
+// missOfNotShared is the inverse of answerOfMiss for the status NOT_SHARED. v0.5.0 does not tell failures from other results, so
+// where it takes part, callers run their own functions as they do in that release. They must not wait for turns that its leases do
+// not rotate.
 func missOfNotShared(a *transport.Answer) store.Entry {
 	switch wire.Failure(a.Failure) {
 	case wire.Failure_FAILED:
@@ -239,8 +241,8 @@ func missOfNotShared(a *transport.Answer) store.Entry {
 
 // The caller's process takes that answer.
 
-// cannotAskBack reports whether an answer to a fetch with CanLoad shows that the peer knows nothing of loads at the call: it runs a release
-// up to v0.4.0. The fetch then turns to a stand-in, as if that peer had another type of values.
+// cannotAskBack reports whether an answer to a fetch with CanLoad shows that the peer knows nothing of loads at the call: it runs a
+// release up to v0.4.0. The fetch then turns to a stand-in, as if that peer had another type of values.
 func cannotAskBack(a *transport.Answer) bool { return a.Status == wire.Status_NOT_FOUND && a.TTL <= 0 }
 
 // missOf returns the entry for an answer that is a miss in a cache without a loader. A value without a TTL is one too: it may have

@@ -69,7 +69,14 @@ type missPath struct {
 }
 
 func newMissPath(n *namedStore, l *loader, failovers, skips *atomic.Int64) *missPath {
-	m := &missPath{namedStore: n, fence: n.cluster.Protocol().Fence(), loader: l, tracer: newTracer(n.cfg), failovers: failovers, skips: skips}
+	m := &missPath{
+		namedStore: n,
+		fence:      n.cluster.Protocol().Fence(),
+		loader:     l,
+		tracer:     newTracer(n.cfg),
+		failovers:  failovers,
+		skips:      skips,
+	}
 	m.hedger.named, m.copies.named, m.callers.named = n, n, n
 	m.open, m.close = context.WithCancel(context.Background())
 	return m
@@ -157,10 +164,10 @@ func (m *missPath) waitForFence(ctx context.Context) bool {
 	return m.fence.Wait(ctx)
 }
 
-// serveMemoryIfFailed is for a process that is or was cut off, and so may have doubted its entry of a key. If the call that was to replace
-// the entry has failed, or the caller's deadline has passed, the caller gets the entry after all. The process may be the only
-// survivor, and the loads that its doubt causes must not turn into an outage. Without a loader, the caller has a way
-// of its own to the origin, and the entry stays in doubt.
+// serveMemoryIfFailed is for a process that is or was cut off, and so may have doubted its entry of a key. If the call that was to
+// replace the entry has failed, or the caller's deadline has passed, the caller gets the entry after all. The process may be the
+// only survivor, and the loads that its doubt causes must not turn into an outage. Without a loader, the caller has a way of its
+// own to the origin, and the entry stays in doubt.
 func (m *missPath) serveMemoryIfFailed(key string, r *store.Result) {
 	if err := r.Failure(); err != nil && !errors.Is(err, context.Canceled) && m.cfg.HasLoader() {
 		if e, ok := m.store.Reprieve(key, errors.Is(err, context.DeadlineExceeded)); ok {
@@ -232,7 +239,8 @@ func (m *missPath) join(ctx context.Context, key string, how store.How) (c *stor
 	}
 	switch owner = r.Owner(m.Hash(key)); {
 	case !how.Private && owner == r.URL:
-		how.Source, how.Ring, how.Own = store.Load, r.Version, r.Stage.KeepsFullTTL()
+		how.Source, how.Ring = store.Load, r.Version
+		how.Own = r.Stage.KeepsFullTTL()
 	case owner == ring.NoOwner:
 		c, isNew, err = m.joinLoadHere(key, how)
 		return c, owner, isNew, err
@@ -443,8 +451,9 @@ func (m *missPath) admit(peer string, admitted map[string]bool) bool {
 	return ok
 }
 
-// ownerFailed prepares the next step of a route whose request has ended without an answer to it. err is that of the request,
-// and may be nil. isUnable says that the peer works, but has no such cache, another type of values in it, or a loader that keeps failing.
+// ownerFailed prepares the next step of a route whose request has ended without an answer to it. err is that of the request, and
+// may be nil. isUnable says that the peer works, but has no such cache, another type of values in it, or a loader that keeps
+// failing.
 //
 // It retains the fetch, as all code does that takes a fetch away from its first request. Otherwise this could happen, once anything
 // but its present request can end a fetch that is not retained (TestFetchThatOutlivesItsFirstRequestIsNotRecycled):
@@ -473,9 +482,9 @@ func (m *missPath) ownerFailed(r *route, err error, isUnable bool) {
 	m.failovers.Add(1)
 }
 
-// turnToStandIn makes a route go on from a process that cannot load the key, because it runs a version of the program with
-// another type of values or without this cache, or because its loads keep failing. The key is then loaded by a stand-in: the first process in the order of all the
-// key's owners that can load it. So all processes of this version find the same one.
+// turnToStandIn makes a route go on from a process that cannot load the key, because it runs a version of the program with another
+// type of values or without this cache, or because its loads keep failing. The key is then loaded by a stand-in: the first process
+// in the order of all the key's owners that can load it. So all processes of this version find the same one.
 func (m *missPath) turnToStandIn(r *route) { r.detour.turnToStandIn(m.Hash(r.key())) }
 
 func (d *detour) turnToStandIn(hash uint64) {

@@ -218,7 +218,8 @@ func (o *offer) tryOwners() (owner string, err error) {
 	}
 }
 
-// ownsNoMore reports whether the error of a request shows that the peer has given up the key: it says so, has left, or has closed its port.
+// ownsNoMore reports whether the error of a request shows that the peer has given up the key: it says so, has left, or has closed
+// its port.
 func ownsNoMore(err error) bool {
 	refused, ok := errors.AsType[*wire.RefusedError](err)
 	return ok && refused.Status == wire.Status_NOT_OWNER || handoff.IsGone(err)
