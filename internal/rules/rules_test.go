@@ -1,8 +1,8 @@
 // Package rules_test checks the sources of this repository against rules that the compiler
 // does not know: imports between packages, reasons for dependencies, no sleeping outside of
 // synctest bubbles, no variable that two bubbles would share, no error numbers that Windows does not
-// return, and no mention of a test that does not exist. The tables are the rules. Change a table in a
-// commit of its own that says why.
+// return, no unrelated statement in an if, and no mention of a test that does not exist. The tables are the
+// rules. Change a table in a commit of its own that says why.
 package rules_test
 
 import (
@@ -101,6 +101,7 @@ var rules = map[string]func([]source) (findings []string){
 	"sleep":         checkSleep,
 	"package level": checkPackageLevel,
 	"errno":         checkErrno,
+	"plain if":      checkPlainIf,
 }
 
 func TestSourcesKeepTheRules(t *testing.T) {
@@ -208,6 +209,11 @@ func TestRulesFindViolations(t *testing.T) {
 		{"errno", "a.go", `func f(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) }`, "use address.IsErrno"},
 		{"errno", "a.go", `func f(err error) bool { return address.IsErrno(err, syscall.ECONNREFUSED) }`, ""},
 		{"errno", "a_test.go", `func f(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) }`, ""},
+
+		{"plain if", "a.go", `func f() { if l.id = 0; cause == nil {} }`, "its own line"},
+		{"plain if", "a.go", `func f() { if b.Add(at); b.Len() > 0 {} }`, "its own line"},
+		{"plain if", "a.go", `func f() { if v, ok := m[k]; ok && isNew {} }`, ""},
+		{"plain if", "a.go", `func f() { if r.left--; r.left == 0 {} }`, ""},
 
 		{"package level", "a.go", `var done chan int`, "done holds a channel"},
 		{"package level", "a.go", `var waiting = make(map[string]chan int)`, "waiting holds a channel"},
