@@ -142,3 +142,13 @@ func weighted(nodes []consistenthash.Node) []consistenthash.Node {
 	}
 	return nodes
 }
+
+// BenchmarkWithTen measures the table that follows when ten nodes join at once, as in a deploy.
+func BenchmarkWithTen(b *testing.B) {
+	nodes := members(100)
+	t := consistenthash.New(nodes[:90])
+	b.ReportAllocs()
+	for b.Loop() {
+		t.With(nodes)
+	}
+}

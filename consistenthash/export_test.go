@@ -40,3 +40,12 @@ func ReplaceTop(heap []uint64, r uint64) {
 		heap[i] = uint64(v)
 	}
 }
+
+// DistinctHashes is distinctHashes.
+const DistinctHashes = distinctHashes
+
+// ScoreOfHash is score.
+func ScoreOfHash(hash uint64, weight uint8) uint64 { return uint64(score(hash, weight)) }
+
+// EachSlot calls run as the build of a table of so many nodes does.
+func EachSlot(nodes int, run func(from, to int)) { eachSlot(workersFor(nodes), run) }

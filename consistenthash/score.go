@@ -57,6 +57,20 @@ func (s *scorer) rate(key uint64, node uint16) rating {
 	return score(mix(s.hashes[node]^key), s.weights[node]) | rating(node)
 }
 
+// distinctHashes is a distance at which two hashes have different scores, with any weight. About 2^31 would be enough:
+// scores have 41 bits after the point, and a weight costs 7 of them (TestDistinctHashesHaveDifferentScores).
+const distinctHashes = 1 << 40
+
+// outranks reports whether node a has a better rating than node b for the slot of key. If the two have the same weight, their
+// hashes nearly always decide that, which saves two logarithms.
+func (s *scorer) outranks(key uint64, a, b uint16) bool {
+	hashA, hashB := mix(s.hashes[a]^key), mix(s.hashes[b]^key)
+	if s.weights[a] == s.weights[b] && max(hashA, hashB)-min(hashA, hashB) >= distinctHashes {
+		return hashA > hashB
+	}
+	return score(hashA, s.weights[a])|rating(a) < score(hashB, s.weights[b])|rating(b)
+}
+
 // rateSlot returns the rating of slot for node.
 func (s *scorer) rateSlot(slot, node uint16) rating {
 	return score(mix(s.hashes[node]^slotKey(int(slot))), s.weights[node]) | rating(slot)

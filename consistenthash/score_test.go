@@ -65,3 +65,16 @@ func TestScoreIsDividedByTheWeight(t *testing.T) {
 		}
 	}
 }
+
+// With relies on it: it compares such hashes, and computes no scores.
+func TestDistinctHashesHaveDifferentScores(t *testing.T) {
+	rnd := rand.New(rand.NewPCG(5, 6))
+	for range 100_000 {
+		// The logarithm is flattest just below each power of two, and most of all below 2^64.
+		high := max(uint64(math.MaxUint64)>>rnd.IntN(4)-rnd.Uint64()>>(4+rnd.IntN(60)), consistenthash.DistinctHashes)
+		low, weight := high-consistenthash.DistinctHashes, uint8(1+rnd.IntN(100))
+		if a, b := consistenthash.ScoreOfHash(high, weight), consistenthash.ScoreOfHash(low, weight); a >= b {
+			t.Fatalf("with weight %d, %#x has the score %d and %#x has %d, want a lower first one", weight, high, a, low, b)
+		}
+	}
+}

@@ -67,7 +67,7 @@ type Table struct {
 //   - It ignores nodes beyond [MaxNodes].
 //
 // New takes a few milliseconds for a few nodes, and longer for more. It uses all available
-// processors. [Table.With] is faster if few nodes have changed.
+// processors, except one if there are more than 16 nodes. [Table.With] is faster if few nodes have changed.
 func New(nodes []Node) *Table { return build(normalize(nodes)) }
 
 // normalize returns the nodes of a table, sorted by ID. New documents the rules.
@@ -111,7 +111,7 @@ func (t *Table) fill(rank func(slot int, key uint64)) {
 	}
 	// Caps affect very few slots: make the first candidate the owner of each slot, and
 	// correct the few others afterwards.
-	eachSlot(func(from, to int) {
+	eachSlot(workersFor(len(t.nodes)), func(from, to int) {
 		for slot := from; slot < to; slot++ {
 			key := slotKey(slot)
 			rank(slot, key)
@@ -140,13 +140,32 @@ func (t *Table) packFirsts() {
 	}
 }
 
-// eachSlot calls run for ranges that cover all slots, on as many goroutines as there are
-// processors available. It returns when all calls have returned.
-func eachSlot(run func(from, to int)) {
+// smallTable is the number of nodes up to which a table is built on all processors. Such a
+// table takes a few milliseconds, and a join of a small cluster waits for several.
+const smallTable = 16
+
+// workersFor returns how many goroutines build a table of so many nodes. A large table leaves
+// one processor to the rest of the program.
+//
+// That matters on a machine that is short of CPU time. There the operating system lets a busy
+// thread wait for hundreds of milliseconds, and the thread keeps its Go processor meanwhile.
+// Without a free processor, the process would not answer the probes of gossip. Its peers would
+// drop it and take it back, and each of them would build two more tables
+// (TestLargeTableLeavesOneProcessorFree).
+func workersFor(nodes int) int {
+	processors := runtime.GOMAXPROCS(0)
+	if nodes <= smallTable {
+		return processors
+	}
+	return max(processors-1, 1)
+}
+
+// eachSlot calls run for ranges that cover all slots, on so many goroutines at a time. It
+// returns when all calls have returned.
+func eachSlot(workers int, run func(from, to int)) {
 	// Ranges of this size take 0.1 ms or more. There are enough of them to balance the load
 	// if some processors are busy with other work.
 	const size = 4096
-	workers := runtime.GOMAXPROCS(0)
 	if workers == 1 {
 		run(0, Slots)
 		return

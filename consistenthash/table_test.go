@@ -8,7 +8,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -354,6 +356,26 @@ func TestProcessorCountDoesNotMatter(t *testing.T) {
 		got := consistenthash.New(nodes[1:]).With(nodes)
 		runtime.GOMAXPROCS(before)
 		requireSame(t, got, want)
+	}
+}
+
+func TestLargeTableLeavesOneProcessorFree(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+	for _, c := range []struct{ processors, nodes, want int }{{2, 16, 2}, {2, 17, 1}, {4, 100, 3}, {1, 100, 1}} {
+		runtime.GOMAXPROCS(c.processors)
+		synctest.Test(t, func(t *testing.T) {
+			var running atomic.Int32
+			proceed := make(chan struct{})
+			go consistenthash.EachSlot(c.nodes, func(int, int) {
+				running.Add(1)
+				<-proceed
+			})
+			synctest.Wait()
+			if got := int(running.Load()); got != c.want {
+				t.Errorf("with %d processors, %d goroutines build a table of %d nodes, want %d", c.processors, got, c.nodes, c.want)
+			}
+			close(proceed)
+		})
 	}
 }
 

@@ -95,9 +95,8 @@ func (c *change) rank(slot int, key uint64) {
 // A node that ranks after all of them is appended if all is set and there is room.
 // Otherwise it is left out.
 func (s *scorer) insert(l *candidates, n int, key uint64, node uint16, all bool) int {
-	r := s.rate(key, node)
 	k := n
-	for k > 0 && r < s.rate(key, l[k-1]) {
+	for k > 0 && s.outranks(key, node, l[k-1]) {
 		k--
 	}
 	if k == maxCandidates || k == n && !all {
