@@ -45,6 +45,10 @@ const (
 	// maxNext bounds the peers to sync with at once (arbitrary: five times as many as a cluster is
 	// designed for). Dead ones stay among them, and must leave room for others.
 	maxNext = 1000
+
+	// maxRetries is about how many failed syncs a process repeats in a SyncInterval, and how many of its peers repeat theirs with
+	// it. Each may cost a TLS handshake, so that many take a starved process about a second.
+	maxRetries = 16
 )
 
 // An antiEntropy syncs this process with others. It runs on one goroutine, and on a second one while
@@ -56,6 +60,7 @@ type antiEntropy struct {
 	timer    *time.Timer
 	soonAt   int64    // from when on syncSoon syncs again
 	next     []string // peers to sync with at once
+	failed   []string // peers from next whose sync has failed: see addRetries
 	due      bool     // SyncInterval has passed
 	again    bool     // wake was called since run last looked
 	running  bool     // a goroutine is in run
@@ -147,6 +152,9 @@ func (a *antiEntropy) run() {
 		}
 		a.next, a.due, a.again = nil, false, false
 		a.mu.Unlock()
+		if due {
+			next = a.addRetries(next)
+		}
 		a.syncEach(next)
 		if due {
 			switch {
@@ -161,6 +169,30 @@ func (a *antiEntropy) run() {
 	}
 }
 
+// addRetries returns next with the peers whose failed sync is repeated in this SyncInterval. In a small cluster that is all of
+// them. In a large one, each is chosen with a chance of maxRetries divided by the number of peers.
+//
+// All members sync with a process that has joined. If it is short of CPU time, it finishes no handshake within the time limit.
+// If all members tried again each second, they would keep it that way (TestSlowJoinerIsNotFloodedWithSyncs). The syncs with
+// random peers spread whatever the first members get from that process.
+func (a *antiEntropy) addRetries(next []string) []string {
+	peers := len(a.protocol.Recipients().Peers)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	var later []string
+	for _, peer := range a.failed {
+		switch {
+		case slices.Contains(next, peer):
+		case peers <= maxRetries || rand.N(peers) < maxRetries:
+			next = append(next, peer)
+		default:
+			later = append(later, peer)
+		}
+	}
+	a.failed = later
+	return next
+}
+
 // syncEach syncs with those peers that are recipients. All syncs run at the same time, so that silent
 // peers delay neither the others nor the lowering of the fence. Those that fail are repeated.
 func (a *antiEntropy) syncEach(peers []string) {
@@ -173,11 +205,19 @@ func (a *antiEntropy) syncEach(peers []string) {
 		wg.Go(func() {
 			// A peer that does not know this process yet syncs with it when it does.
 			if err := a.sync(peer); err != nil && !errors.Is(err, errUnknown) {
-				a.syncNext(peer)
+				a.noteFailure(peer)
 			}
 		})
 	}
 	wg.Wait()
+}
+
+func (a *antiEntropy) noteFailure(peer string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.failed) < maxNext && !slices.Contains(a.failed, peer) {
+		a.failed = append(a.failed, peer)
+	}
 }
 
 // syncRandom syncs with a random peer, and with a second one if that fails. Otherwise a process could pick

@@ -2,11 +2,13 @@ package invalidation
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -198,4 +200,45 @@ func TestFailedSyncTurnsToSecondPeer(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The joiner answers nothing for 20 seconds, like a process that is too short of CPU time to finish a handshake. Then it must be found
+// all the same, with the invalidation that only it has.
+func TestSlowJoinerIsNotFloodedWithSyncs(t *testing.T) {
+	testtier.Slow(t)
+	const seconds = 20
+	const least, most = maxRetries * seconds * 3 / 4, maxRetries * seconds * 3 / 2
+	for _, members := range []int{maxRetries, 5 * maxRetries} { // in the small cluster, each member retries every second
+		synctest.Test(t, func(t *testing.T) {
+			cluster := &cluster{t: t}
+			joiner := cluster.start()
+			joiner.BootstrapAlone()
+			all := make([]*process, members)
+			for i := range all {
+				all[i] = cluster.start()
+				all[i].BootstrapAlone()
+			}
+			meet(all...)
+			if err := all[0].remove(t.Context(), "earlier"); err != nil { // without any invalidation, nobody syncs with a joiner
+				t.Fatal(err)
+			}
+			joiner.Apply(joiner.Draw("c", []string{"k"}))
+			joiner.silent.Store(true)
+			for i, p := range all {
+				p.store("k")
+				p.setMembers(slices.Concat(all[:i], all[i+1:], []*process{joiner})...)
+			}
+			time.Sleep(time.Second) // for the first attempt of each member
+			joiner.ignored.Store(0)
+			time.Sleep(seconds * time.Second)
+			if got := int(joiner.ignored.Load()); got < least || got > most {
+				t.Errorf("%d members sent the joiner %d syncs in %d seconds, want %d to %d", members, got, seconds, least, most)
+			}
+			joiner.silent.Store(false)
+			time.Sleep(10 * time.Second)
+			if slices.ContainsFunc(all, func(p *process) bool { return p.holds("k") }) {
+				t.Errorf("not all of %d members have got the joiner's invalidation", members)
+			}
+		})
+	}
 }

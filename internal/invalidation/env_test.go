@@ -43,8 +43,9 @@ type process struct {
 	life    context.Context
 	end     context.CancelCauseFunc
 	work    sync.WaitGroup
-	silent  atomic.Bool // it answers no request
-	isOld   atomic.Bool // like v0.3.0, it neither sends nor understands a Relay
+	silent  atomic.Bool  // it answers no request
+	ignored atomic.Int64 // requests that it has not answered for that reason
+	isOld   atomic.Bool  // like v0.3.0, it neither sends nor understands a Relay
 
 	mu         sync.Mutex // guards the fields below
 	held       map[string]bool
@@ -190,6 +191,7 @@ func (e environment) Call(ctx context.Context, peer string, req *wire.Request) (
 	case processes[i].life.Err() != nil:
 		return nil, wire.StatusError(wire.Status_DRAINING, "")
 	case processes[i].silent.Load():
+		processes[i].ignored.Add(1)
 		select {
 		case <-time.After(300 * time.Millisecond): // as the transport does
 			return nil, errors.New("silent")
