@@ -20,7 +20,7 @@ const (
 	// longer, because the seeds may be gone for good.
 	holdTime = 10 * time.Second
 
-	// holdPause is the pause between rounds meanwhile, and between looks whether another process has come (arbitrary).
+	// holdPause is the pause between scans meanwhile, and between looks whether another process has come (arbitrary).
 	holdPause = 100 * time.Millisecond
 )
 
@@ -65,7 +65,7 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 		if holds {
 			g.awaitSeeds(seeds, holdEnd)
 		}
-		if first && !g.Alone() { // another process has come by itself, or after the round
+		if first && !g.Alone() { // another process has come by itself, or after the scan
 			contact("")
 		}
 		a.setContact("")

@@ -26,7 +26,7 @@
 //
 //	gossip.go    binds the sockets, and starts memberlist
 //	seeds.go     looks up the seeds
-//	round.go     exchanges member lists with a few of them
+//	scan.go      exchanges member lists with a few of them
 //	join.go      waits for seeds that are silent
 //	admission.go asks an active member to connect back, then makes this process active
 //	announce.go  tells the others of its new state
@@ -36,6 +36,8 @@
 //	rejoin.go    tries a failed member at once if it sends a packet
 //	verdict.go   finds proof that a member has ended
 //	leave.go     tells the others that this process leaves, and stops
+//
+// starved.go says what a process leaves for later while it is short of CPU time.
 //
 // Below these, profile.go has memberlist's configuration, log.go its log, and meta.go the encoding of a member. Package
 // gossipnet has its sockets, and refuses strangers. meet.go makes a member count only after it was at the other end of a stream.
@@ -103,8 +105,8 @@ func SystemNetwork() *Network {
 	}
 }
 
-// A Config is what [New] needs. All fields are required, except Keys, AdvertiseHost and
-// AdvertisePort.
+// A Config is what [New] needs. All fields are required, except Keys, Starvation,
+// AdvertiseHost and AdvertisePort.
 type Config struct {
 	Cluster string   // clusters with different names never merge
 	Bind    string   // host:port for gossip, TCP and UDP; port 0 picks one that is free for both
@@ -114,6 +116,8 @@ type Config struct {
 	Logger  *slog.Logger
 	Host    Host
 	Peers   *peers.Table // of Self; gossip reports each change of a process to it at once
+
+	Starvation *clock.Starvation // see starved.go
 
 	// AdvertiseHost and AdvertisePort are the address at which other processes reach Bind. They
 	// default to the bound host and port. If the bound host is 0.0.0.0 or [::], the default is the

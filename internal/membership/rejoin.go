@@ -44,7 +44,11 @@ func (g *Gossip) rejoinRevived() {
 						g.members.noteRejoin(addr, before)
 					}
 				})
-				g.pause(rejoinPause)
+				if g.isStarved() {
+					g.pause(starvedRejoinPause)
+				} else {
+					g.pause(rejoinPause)
+				}
 			}
 		case <-g.ctx.Done():
 			return

@@ -18,7 +18,7 @@ import (
 // DefaultPort is the port of gossip, unless another is chosen.
 const DefaultPort = "7946"
 
-// seedsTimeout bounds a round of the seeds, such as the one that Enter waits for, and each later look-up.
+// seedsTimeout bounds a scan of the seeds, such as the one that Enter waits for, and each later look-up.
 const seedsTimeout = 2 * time.Second
 
 // A Seed is the host and port of another process's gossip.

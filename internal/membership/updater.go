@@ -21,6 +21,7 @@ type ringUpdater struct {
 	gossip    *Gossip
 	conflicts urlConflicts
 	alarm     failureAlarm
+	restUntil time.Time // see rest
 }
 
 func newRingUpdater(g *Gossip) *ringUpdater {
@@ -33,7 +34,7 @@ func (u *ringUpdater) run() {
 	for alone := true; ; {
 		select {
 		case <-g.members.changed:
-			if !u.awaitQuiet() {
+			if !u.rest() || !u.awaitQuiet() {
 				return
 			}
 		case <-u.conflicts.due():
@@ -42,7 +43,11 @@ func (u *ringUpdater) run() {
 		}
 		u.conflicts.resolve()
 		heeding := g.members.takeHeeding()
+		began := time.Now()
 		members := g.install()
+		if g.isStarved() {
+			u.restUntil = time.Now().Add(min(restFactor*time.Since(began), maxRest))
+		}
 		for _, done := range heeding {
 			close(done)
 		}
@@ -55,6 +60,26 @@ func (u *ringUpdater) run() {
 			notify(g.alone)
 		}
 	}
+}
+
+// rest lets a starved process wait between two rings, so that one ring serves many joins (starved.go,
+// TestStarvedProcessBuildsOneRingForManyJoins). It returns false if gossip stops.
+//
+// Only joins wait. A late ring with a new member breaks no promise: that member gets invalidations from the moment when it is
+// met, and its previous owners still answer for its keys. Any other change ends the rest at once, because leaves, failures and
+// restarts have deadlines for the ring: see leavingTime, successorPatience, and ringTime in package peers
+// (TestOnlyJoinsWaitForRestOfStarvedProcess).
+func (u *ringUpdater) rest() bool {
+	g := u.gossip
+	for time.Now().Before(u.restUntil) && g.members.table.View().OnlyAddsTo(g.installed.Load()) {
+		select {
+		case <-g.members.changed:
+		case <-time.After(time.Until(u.restUntil)):
+		case <-g.ctx.Done():
+			return false
+		}
+	}
+	return true
 }
 
 // awaitQuiet waits until it is time for a ring. It returns false if gossip stops.
@@ -80,6 +105,7 @@ func (g *Gossip) install() []*peers.Record {
 	defer func() { <-g.viewing }()
 	view := g.members.table.View()
 	g.host.Install(view)
+	g.installed.Store(view)
 	g.members.table.NoteRing(view)
 	return view.Members()
 }

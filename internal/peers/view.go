@@ -105,6 +105,25 @@ func (v *View) addEnded(r *Record, now int64) {
 // IsOlderThan reports whether the table has changed between v and another view.
 func (v *View) IsOlderThan(other *View) bool { return v.version < other.version }
 
+// OnlyAddsTo reports whether nothing but joins has happened to the members since an earlier view: no member has gone or has
+// begun to leave, and no new member has a URL that another process has or had.
+func (v *View) OnlyAddsTo(earlier *View) bool {
+	for _, was := range earlier.members {
+		if r := v.Member(was.URL); r == nil || r.ID != was.ID {
+			return false
+		}
+	}
+	for _, r := range v.members {
+		was := earlier.Member(r.URL)
+		beginsToLeave := r.Named == Leaving && (was == nil || was.Named != Leaving)
+		reusesURL := was == nil && len(v.byURL[r.URL]) > 1
+		if beginsToLeave || reusesURL {
+			return false
+		}
+	}
+	return true
+}
+
 // The members.
 
 // Members returns the members, one for each URL, sorted by URL. This process is among them, unless the source has not named

@@ -14,27 +14,27 @@ import (
 )
 
 const (
-	// seedsAtOnce is how many addresses a round connects to at the same time, for a name
-	// may stand for hundreds. A dead one takes 2 s, which is the whole round.
+	// seedsAtOnce is how many addresses a scan connects to at the same time, for a name
+	// may stand for hundreds. A dead one takes 2 s, which is the whole scan.
 	seedsAtOnce = 32
 
-	// fewExchanges is with how many addresses a round exchanges member lists at the same time, and with how many
+	// fewExchanges is with how many addresses a scan exchanges member lists at the same time, and with how many
 	// addresses of names in all. One list names all members, and has 70 kB with 200. Three allow for
 	// processes that have only just started themselves.
 	fewExchanges = 3
 )
 
-// A round tries the seeds once.
-type round struct {
+// A scan tries the seeds once.
+type scan struct {
 	gossip     *Gossip
 	connecting chan struct{} // room for seedsAtOnce
 	exchanging chan struct{} // room for fewExchanges
 	exchanges  atomic.Int32  // that have succeeded
 }
 
-// An outcome is that of a round, or of one address in it.
+// An outcome is that of a scan, or of one address in it.
 type outcome struct {
-	reached string // the address, if member lists were exchanged with it; "" for a round
+	reached string // the address, if member lists were exchanged with it; "" for a scan
 	silent  bool   // an address or a name server has neither answered nor refused
 	err     error
 }
@@ -44,7 +44,7 @@ type outcome struct {
 func (g *Gossip) trySeeds(ctx context.Context, seeds []Seed, reachedOne func(addr string)) (all outcome) {
 	ctx, cancel := context.WithTimeout(ctx, seedsTimeout)
 	defer cancel()
-	r := &round{gossip: g, connecting: make(chan struct{}, seedsAtOnce), exchanging: make(chan struct{}, fewExchanges)}
+	r := &scan{gossip: g, connecting: make(chan struct{}, seedsAtOnce), exchanging: make(chan struct{}, fewExchanges)}
 	results := make(chan outcome)
 	found := g.lookUp(ctx, seeds)
 	var addrs []string
@@ -88,7 +88,7 @@ func (o *outcome) add(other outcome) {
 
 // try exchanges member lists with an address, unless that has become needless. If it is one of many, it has to answer
 // before it gets a turn: dead addresses would use up all turns. ofName says that its seed has other addresses too.
-func (r *round) try(ctx context.Context, addr string, many, ofName bool) outcome {
+func (r *scan) try(ctx context.Context, addr string, many, ofName bool) outcome {
 	g := r.gossip
 	needless := func() bool {
 		return slices.Contains(g.members.addrs(), addr) || ofName && r.exchanges.Load() >= fewExchanges
