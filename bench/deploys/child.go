@@ -49,6 +49,8 @@ type command struct {
 
 	Unreachable []string    `json:",omitempty"` // let attempts to connect to these host:port hang
 	Write       *writeOrder `json:",omitempty"`
+
+	Loads bool `json:",omitempty"` // return the number of loads so far
 }
 
 // A fill makes a child request each key whose rank modulo Step is First.
@@ -64,6 +66,7 @@ type message struct {
 type answer struct {
 	Owned []uint32   `json:",omitempty"` // ranks of keys
 	Cost  *leaveCost `json:",omitempty"`
+	Loads int64      `json:",omitempty"`
 	Error string     `json:",omitempty"`
 }
 

@@ -109,7 +109,33 @@ func checkFree(ctx context.Context, address string) error {
 }
 
 // start starts the process of a node and returns when it is ready.
-func (c *cluster) start(ctx context.Context, n *node) error {
+func (c *cluster) start(ctx context.Context, n *node) error { return c.startTogether(ctx, n) }
+
+// startTogether starts the processes of nodes at the same time, and returns when all are ready.
+func (c *cluster) startTogether(ctx context.Context, nodes ...*node) error {
+	jobs := make([]job, len(nodes))
+	for i, n := range nodes {
+		jobs[i] = c.nextJob(n)
+	}
+	errs := make([]error, len(nodes))
+	var wg sync.WaitGroup
+	for i, n := range nodes {
+		wg.Go(func() {
+			var err error
+			if n.child, err = startChild(ctx, jobs[i], c.recorder); err != nil {
+				errs[i] = fmt.Errorf("node %d: %w", n.number, err)
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// mostSeeds is how many seeds a process gets: the processes that were added last.
+const mostSeeds = 8
+
+// nextJob returns the job of the next process of a node.
+func (c *cluster) nextJob(n *node) job {
 	p := c.plan
 	c.starts++
 	j := job{
@@ -121,14 +147,11 @@ func (c *cluster) start(ctx context.Context, n *node) error {
 	if p.writing {
 		j.RemovesPerGet = p.removes / p.rate
 	}
-	for _, other := range c.running() {
+	running := c.running()
+	for _, other := range running[max(len(running)-mostSeeds, 0):] {
 		j.Seeds = append(j.Seeds, other.gossip)
 	}
-	var err error
-	if n.child, err = startChild(ctx, j, c.recorder); err != nil {
-		return fmt.Errorf("node %d: %w", n.number, err)
-	}
-	return nil
+	return j
 }
 
 // running returns the nodes that have a process.

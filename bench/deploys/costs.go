@@ -138,7 +138,8 @@ func (j job) write(ctx context.Context, m *member, order writeOrder) error {
 		if err != nil {
 			return err
 		}
-		if key := newKey(uint32(order.First + i)); order.Set {
+		key := newKey(uint32(order.First + i))
+		if order.Set {
 			err = m.set(ctx, key, j.value(key))
 		} else {
 			err = m.remove(ctx, key)

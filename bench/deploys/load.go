@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -134,10 +135,12 @@ func (s *sheet) take() report {
 type origin struct {
 	job   job
 	sheet *sheet
+	calls atomic.Int64
 }
 
 // load returns the value of a key after loadTime, or at once for a large deploy.
 func (o *origin) load(ctx context.Context, key string) (string, error) {
+	o.calls.Add(1)
 	if o.job.Large {
 		return o.job.value(key), nil
 	}

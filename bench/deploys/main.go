@@ -2,7 +2,7 @@
 // they share. It compares peercache and groupcache, and prints the results as
 // Markdown tables:
 //
-//	go run ./deploys             # everything, in about 45 minutes
+//	go run ./deploys             # everything, in about an hour
 //	go run ./deploys -svg DIR    # also pictures and time series, two files for each scenario
 //	go run ./deploys -short      # a smoke test, less than a minute
 //	go run ./deploys -only kill,join -rate 4000
@@ -70,7 +70,7 @@
 //
 // # Writes
 //
-// The last two tables are of peercache alone. Each cell is the median of -runs
+// The two tables of writes are of peercache alone. Each cell is the median of -runs
 // runs, and each run has a new cluster.
 //
 // The table "writes" has -removes Removes per second beside the Gets, also in an
@@ -85,11 +85,33 @@
 // subtracted, and the rest divided by writes and by nodes. The processes have a
 // secret, each write has a new key, and no Gets run. It needs Linux's /proc.
 //
+// # Cluster sizes
+//
+// The table "sizes" has clusters of 16, 50 and 100 processes with a secret. Each
+// cell is the median of -runs runs, and each run takes these steps:
+//
+//  1. The processes start ten at a time. The next ten start as soon as these are
+//     ready. The cluster has formed when each process knows all others.
+//  2. Each process makes one Remove, which connects it to all others. Then one
+//     process makes 21 Removes, one after the other.
+//  3. The cluster is idle for 5 seconds. Memory is what the system reports as
+//     resident and anonymous, so the program itself is left out.
+//  4. One more process joins. Its cost is the CPU time until -settle after all
+//     know it, less what the members would have used when idle. Then it leaves.
+//  5. The processes request 10,000 keys, each key once. Three of them are replaced
+//     one after the other, each by a new process that starts first. Then all keys
+//     are requested again, and the loads are counted.
+//  6. One process is killed. When the others have dropped it, all keys are
+//     requested again, and the loads are counted.
+//
+// It needs Linux's /proc.
+//
 // The files:
 //
 //   - scenario.go, cluster.go: the events, and the processes they affect.
 //   - losses.go, leaves.go: the two tables of large deploys.
 //   - writes.go, costs.go: the two tables of writes.
+//   - sizes.go: the table of cluster sizes.
 //   - network.go, pause_unix.go: a machine that vanishes, a process that stops.
 //   - child.go, process.go, load.go: a process as its parent sees it, the work
 //     of the process, and its Gets.
@@ -124,8 +146,9 @@ type plan struct {
 
 	disruptions []scenario
 	costs       []cost
-	mostNodes   int     // limits the nodes of costs
-	runs        int     // of each disruption and cost
+	sizes       []size
+	mostNodes   int     // limits the nodes of costs and sizes
+	runs        int     // of each disruption, cost and size
 	removes     float64 // per second, of all nodes together
 	writing     bool    // the processes make these Removes; only in disruptions
 
@@ -181,7 +204,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	flags.IntVar(&p.keys, "keys", p.keys, "number of `keys`")
 	flags.Float64Var(&p.rate, "rate", p.rate, "`Gets` per second, of all nodes together")
 	flags.Float64Var(&p.removes, "removes", p.removes, "`Removes` per second in the table writes, of all nodes together")
-	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes and costs")
+	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes, costs and sizes")
 	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache in all scenarios")
 	flags.DurationVar(&p.after, "after", p.after, "how long to measure after the event")
 	flags.DurationVar(&p.settle, "settle", p.settle, "how long a rolling restart waits after a node is ready")
@@ -222,7 +245,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 			return err
 		}
 	}
-	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites} {
+	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites, p.measureSizes} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -233,7 +256,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 // choices returns the names that -only accepts.
 func choices() []string {
 	return slices.Concat(names(scenarios), []string{"losses"}, names(deploys), []string{"leaves"}, names(leaves),
-		[]string{"writes"}, names(disruptions), []string{"costs"}, names(costs))
+		[]string{"writes"}, names(disruptions), []string{"costs"}, names(costs), []string{"sizes"}, names(sizes))
 }
 
 // choose selects the scenarios, rows and tables in a list separated by commas. An empty list means all.
@@ -252,6 +275,7 @@ func (p *plan) choose(list string) error {
 	p.leaves = slices.DeleteFunc(slices.Clone(leaves), func(l leave) bool { return skips(l.name, "leaves") })
 	p.disruptions = slices.DeleteFunc(slices.Clone(disruptions), func(s scenario) bool { return skips(s.name, "writes") })
 	p.costs = slices.DeleteFunc(slices.Clone(costs), func(c cost) bool { return skips(c.name, "costs") })
+	p.sizes = slices.DeleteFunc(slices.Clone(sizes), func(s size) bool { return skips(s.name, "sizes") })
 	return nil
 }
 

@@ -21,6 +21,7 @@ const longestLeave = 15 * time.Second
 type process struct {
 	job           job
 	sheet         *sheet
+	origin        *origin
 	member        *member
 	gets, removes *generator
 
@@ -72,8 +73,8 @@ func (p *process) start(ctx context.Context) (*http.Server, error) {
 		return nil, err
 	}
 	p.sheet = newSheet(p.job.Epoch, p.job.Tick)
-	o := &origin{job: p.job, sheet: p.sheet}
-	if p.member, err = libs[0].open(p.job, o.load); err != nil {
+	p.origin = &origin{job: p.job, sheet: p.sheet}
+	if p.member, err = libs[0].open(p.job, p.origin.load); err != nil {
 		return nil, err
 	}
 	p.gets = &generator{
@@ -179,6 +180,8 @@ func (p *process) do(ctx context.Context, c command, a *answer) (err error) {
 		p.member.drop(c.Unreachable)
 	case c.Write != nil:
 		return p.job.write(ctx, p.member, *c.Write)
+	case c.Loads:
+		a.Loads = p.origin.calls.Load()
 	case c.Warm > 0:
 		return p.warm(ctx, c.Warm)
 	case c.Leave != nil:

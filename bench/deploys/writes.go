@@ -140,13 +140,16 @@ func (c *cluster) withdraw(n *node) (*child, error) {
 }
 
 // spread formats the median of f over some runs in whole numbers, and the range if the runs differ.
-func spread[T any](runs []T, f func(T) float64) string {
-	whole := func(x float64) string { return strconv.FormatFloat(x, 'f', 0, 64) }
+func spread[T any](runs []T, f func(T) float64) string { return spreadWith(0, runs, f) }
+
+// spreadWith is spread with some decimals.
+func spreadWith[T any](decimals int, runs []T, f func(T) float64) string {
+	format := func(x float64) string { return strconv.FormatFloat(x, 'f', decimals, 64) }
 	values := make([]float64, len(runs))
 	for i, r := range runs {
 		values[i] = f(r)
 	}
-	median, least, most := whole(table.Median(runs, f)), whole(slices.Min(values)), whole(slices.Max(values))
+	median, least, most := format(table.Median(runs, f)), format(slices.Min(values)), format(slices.Max(values))
 	if least == most {
 		return median
 	}
