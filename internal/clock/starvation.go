@@ -14,8 +14,8 @@ const (
 	lateLimit = 30 * time.Millisecond
 
 	// starvedTime is how long a process counts as starved after a late timer. It spans many samples, because even on an
-	// overloaded machine most timers are on time.
-	starvedTime = 3 * time.Second
+	// overloaded machine most timers are on time. And it outlasts the suspicions that gossip has raised meanwhile.
+	starvedTime = 10 * time.Second
 )
 
 // A Starvation tells whether this process is short of CPU time, by how late a timer runs. The zero value is ready, and safe for
@@ -28,7 +28,7 @@ type Starvation struct {
 	until atomic.Int64 // until when the process counts as starved
 }
 
-// IsStarved reports whether the timer has run late within the last 3 seconds, or is late now.
+// IsStarved reports whether the timer has run late within the last 10 seconds, or is late now.
 func (s *Starvation) IsStarved() bool {
 	if s == nil {
 		return false

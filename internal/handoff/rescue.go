@@ -72,6 +72,13 @@ func (m *Mover) awaitRoom(peer string) {
 func isInSync(cluster Cluster, dead string) bool {
 	protocol, members := cluster.Protocol(), cluster.Peers().Others()
 	others := slices.DeleteFunc(slices.Clone(members), func(peer string) bool { return peer == dead || !cluster.Healthy(peer) })
-	synced := slices.ContainsFunc(others[:min(len(others), maxSyncAttempts)], func(peer string) bool { return protocol.CatchUp(peer) == nil })
+	synced := slices.ContainsFunc(peersAfter(cluster.Rings().Load().URL, others), func(peer string) bool { return protocol.CatchUp(peer) == nil })
 	return (synced || len(members) <= 1) && protocol.Fence().Open(clock.Now())
+}
+
+// peersAfter returns the maxSyncAttempts peers that follow a process in the sorted list of its peers, which wraps around. All survivors
+// rescue at the same moment, so they must not all ask the same peer.
+func peersAfter(self string, sorted []string) []string {
+	next, _ := slices.BinarySearch(sorted, self)
+	return slices.Concat(sorted[next:], sorted[:next])[:min(len(sorted), maxSyncAttempts)]
 }

@@ -104,7 +104,7 @@ const nameWindow = 10 * time.Minute
 // NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted. memberlist
 // calls it with its lock held.
 func (e events) NotifyAlive(n *memberlist.Node) error {
-	e.adjustFanOutLocked()
+	e.adjustPaceLocked()
 	if len(n.Name) > maxName || len(n.Meta) > memberlist.MetaMaxSize {
 		return errLong
 	}

@@ -31,7 +31,7 @@ type Gossip struct {
 	sockets    *gossipnet.Sockets
 	log        *lineLog // memberlist's
 	names      nameLimit
-	config     *memberlist.Config // which memberlist goes on reading: see adjustFanOutLocked
+	config     *memberlist.Config // which memberlist goes on reading: see adjustPaceLocked
 	starvation *clock.Starvation
 	udp        *udpWatch
 	resolve    func(ctx context.Context, host string) ([]netip.Addr, error) // for seeds

@@ -92,7 +92,7 @@ func TestStarvedProcessBuildsOneRingForManyJoins(t *testing.T) {
 	}
 }
 
-func TestOnlyJoinsWaitForRestOfStarvedProcess(t *testing.T) {
+func TestUrgentChangeEndsRestOfStarvedProcess(t *testing.T) {
 	first, firstAddr := numbered(1)
 	newcomer, newAddr := numbered(99)
 	leaving := func(m Member) Member { m.State = Leaving; return m }
@@ -107,6 +107,11 @@ func TestOnlyJoinsWaitForRestOfStarvedProcess(t *testing.T) {
 		{"a join", 50, func(t *testing.T, l *memberList) { mustPut(t, l, newcomer, newAddr) }, true},
 		{"a join of a small cluster", fewMembers - 1, func(t *testing.T, l *memberList) { mustPut(t, l, newcomer, newAddr) }, false},
 		{"a death", 50, func(_ *testing.T, l *memberList) { l.drop(first.name()) }, false},
+		{"a proven death", 50, func(t *testing.T, l *memberList) {
+			mustPut(t, l, newcomer, newAddr)
+			l.table.ReportEnd(first.URL, first.Boot, clock.Now())
+			l.drop(first.name())
+		}, true},
 		{"a leave", 50, func(t *testing.T, l *memberList) { mustPut(t, l, leaving(first), firstAddr) }, false},
 		{"a leave of a newcomer", 50, func(t *testing.T, l *memberList) { mustPut(t, l, leaving(newcomer), newAddr) }, false},
 		{"a restart", 50, func(t *testing.T, l *memberList) { mustPut(t, l, successor, firstAddr) }, false},
@@ -170,7 +175,7 @@ func TestStarvedProcessesGossipMoreSlowly(t *testing.T) {
 			t.Errorf("a starved process sent %d packets in a second, want %d at most", got, most)
 		}
 		stop()
-		time.Sleep(10 * time.Second)
+		time.Sleep(settled)
 		if got, least := packetsFor(Leaving), 2*rounds+probes; got < least {
 			t.Errorf("a process that has recovered sent %d packets in a second, want %d at least", got, least)
 		}
@@ -202,6 +207,55 @@ func TestStarvedProcessBringsBackOneMemberAtATime(t *testing.T) {
 			}
 			if got := network.traffic().streams; got != want {
 				t.Errorf("starved: %t: %d exchanges were begun, want %d", isStarved, got, want)
+			}
+		})
+	}
+}
+
+func TestManyDeathsAreReexaminedInTurns(t *testing.T) {
+	for _, c := range []struct {
+		others, ended int
+		want          time.Duration
+	}{{fewMembers - 1, 10, reexaminePause}, {99, 1, reexaminePause}, {99, 10, 10 * reexaminePause}} {
+		g := withoutMemberlist(t, new(fakeHost), slog.DiscardHandler)
+		g.members.authenticated = true
+		for i := 1; i <= c.others; i++ {
+			m, addr := numbered(i)
+			mustPut(t, g.members, m, addr)
+			if i <= c.ended {
+				g.members.table.ReportEnd(m.URL, m.Boot, clock.Now())
+			}
+		}
+		if got := g.untilReexamination(); got != c.want {
+			t.Errorf("%d of %d peers have ended: each is examined every %v, want %v", c.ended, c.others, got, c.want)
+		}
+	}
+}
+
+func TestSilentMemberIsDroppedLaterOnlyIfAllAreStarved(t *testing.T) {
+	testtier.Slow(t)
+	const n = fewMembers + 4
+	const starvedSuspicion = 10 * time.Second // a little more; the usual one lasts 2.6 s once it is confirmed
+	for _, starved := range []int{n - 2, n} {
+		bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+			started := 0
+			network.configure = func(c *Config) {
+				started++
+				if started > n-starved {
+					c.Starvation = new(clock.Starvation)
+					starve(t, c.Starvation)
+				}
+			}
+			all := startJoined(t, n, start)
+			time.Sleep(settled)
+			network.setDown(all[n-1].Addr())
+			hasDropped := func(g *Gossip) bool { return len(g.members.all()) < n }
+			began := time.Now()
+			for !slices.ContainsFunc(all[:n-1], hasDropped) && time.Since(began) < time.Minute {
+				time.Sleep(gossipInterval)
+			}
+			if took := time.Since(began); took > 2*starvedSuspicion || (took > starvedSuspicion) != (starved == n) {
+				t.Errorf("with %d of %d members starved, the first dropped the silent member after %v", starved, n, took)
 			}
 		})
 	}

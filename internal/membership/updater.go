@@ -65,13 +65,13 @@ func (u *ringUpdater) run() {
 // rest lets a starved process wait between two rings, so that one ring serves many joins (starved.go,
 // TestStarvedProcessBuildsOneRingForManyJoins). It returns false if gossip stops.
 //
-// Only joins wait. A late ring with a new member breaks no promise: that member gets invalidations from the moment when it is
-// met, and its previous owners still answer for its keys. Any other change ends the rest at once, because leaves, failures and
-// restarts have deadlines for the ring: see leavingTime, successorPatience, and ringTime in package peers
-// (TestOnlyJoinsWaitForRestOfStarvedProcess).
+// A late ring with a new member breaks no promise: that member gets invalidations from the moment when it is met, and the previous
+// owners still answer for its keys. A ring may also keep a process that is proven dead, because it refuses connections at once. Any
+// other change ends the rest, because leaves, failures and restarts have deadlines for the ring: see leavingTime, successorPatience,
+// and ringTime in package peers (TestUrgentChangeEndsRestOfStarvedProcess).
 func (u *ringUpdater) rest() bool {
 	g := u.gossip
-	for time.Now().Before(u.restUntil) && g.members.table.View().OnlyAddsTo(g.installed.Load()) {
+	for time.Now().Before(u.restUntil) && !g.members.table.View().HasUrgentChange(g.installed.Load()) {
 		select {
 		case <-g.members.changed:
 		case <-time.After(time.Until(u.restUntil)):

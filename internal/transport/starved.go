@@ -19,11 +19,11 @@ import (
 
 // starvedHandshakes is how many connections a starved process makes at a time for its background requests. It is more than one,
 // because each handshake also waits for the peer.
-const starvedHandshakes = 4
+const starvedHandshakes = 2
 
-// isBackground reports whether a request is a sync, or announces a join.
+// isBackground reports whether a request is a sync, announces a join, or asks what has become of a former member.
 func isBackground(req *wire.Request) bool {
-	return req.GetSync() != nil || req.GetAnnounce().GetState() == wire.State_ACTIVE
+	return req.GetSync() != nil || req.GetMembers() != nil || req.GetAnnounce().GetState() == wire.State_ACTIVE
 }
 
 // connectInTurn makes the connection for small requests, unless it exists, as soon as fewer than starvedHandshakes calls do the same.

@@ -31,9 +31,10 @@ func TestStarvedProcessConnectsToFewPeersAtATime(t *testing.T) {
 	}{
 		{"syncs of a healthy process", syncs, false, false, handshake * 3 / 2, peers, peers},
 		{"syncs with time for one handshake", syncs, true, false, handshake * 3 / 2, 2 * starvedHandshakes, starvedHandshakes},
-		{"syncs with enough time", syncs, true, false, time.Second, peers, peers},
-		{"syncs by plain HTTP", syncs, true, true, time.Second, peers, peers},
+		{"syncs with enough time", syncs, true, false, 2 * time.Second, peers, peers},
+		{"syncs by plain HTTP", syncs, true, true, 2 * time.Second, peers, peers},
 		{"a join", announce(wire.State_ACTIVE), true, false, handshake * 3 / 2, 2 * starvedHandshakes, starvedHandshakes},
+		{"former members", &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}}, true, false, handshake * 3 / 2, 2 * starvedHandshakes, starvedHandshakes},
 		{"a leave", announce(wire.State_LEAVING), true, false, handshake * 3 / 2, peers, peers},
 		{"a Set", &wire.Request{Op: &wire.Request_Set{Set: &wire.Set{}}}, true, false, handshake * 3 / 2, peers, peers},
 	} {
