@@ -14,10 +14,12 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// Teams approve a dependency by the table in docs/footprint.md, and by its summary in the README.
+// Teams approve a dependency by the table in docs/reference/licences.md, and by its summaries in docs/footprint.md and
+// the README.
 func TestPagesListLinkedModulesWithTheirLicences(t *testing.T) {
 	testtier.Slow(t)
-	page := readPage(t, "docs/footprint.md")
+	const table = "docs/reference/licences.md"
+	page := readPage(t, table)
 	listed := make(map[string]string)
 	for _, row := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| ([^|]+) \\|").FindAllStringSubmatch(page, -1) {
 		listed[row[1]] = row[2]
@@ -25,12 +27,12 @@ func TestPagesListLinkedModulesWithTheirLicences(t *testing.T) {
 
 	linked := linkedModules(t, "linux", ".")
 	if diff := cmp.Diff(listed, linked); diff != "" {
-		t.Errorf("docs/footprint.md differs from the build (-page +build):\n%s", diff)
+		t.Errorf("%s differs from the build (-page +build):\n%s", table, diff)
 	}
 	for _, system := range []string{"linux", "darwin", "windows"} {
 		for name := range linkedModules(t, system, ".", "./status", "./blob", "./cachetest", "./compat/groupcache") {
 			if listed[name] == "" {
-				t.Errorf("a package links %s on %s, which docs/footprint.md does not list", name, system)
+				t.Errorf("a package links %s on %s, which %s does not list", name, system, table)
 			}
 		}
 	}
@@ -43,7 +45,7 @@ func TestPagesListLinkedModulesWithTheirLicences(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"README.md":         fmt.Sprintf("**Modules:** %d, of which %d are under MPL-2.0", len(linked), mozilla),
-		"docs/footprint.md": fmt.Sprintf("these %d modules, with or without a node. **%d of them are under the Mozilla", len(linked), mozilla),
+		"docs/footprint.md": fmt.Sprintf("[%d modules](reference/licences.md), with or without a node. **%d of them are under the Mozilla", len(linked), mozilla),
 	} {
 		if !strings.Contains(strings.Join(strings.Fields(readPage(t, name)), " "), want) {
 			t.Errorf("%s does not say %q", name, want)
