@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The comment of an option is the only place that has its default, and docs/usage.md is where users find its name.
+// The comment of an option has its default in the first paragraph, and docs/usage.md is where users find its name.
 func TestOptionsBeginWithTheirDefaultsAndAreInTheIndex(t *testing.T) {
 	_, index, _ := strings.Cut(readPage(t, "docs/usage.md"), "\n## Options\n")
 	index, _, _ = strings.Cut(index, "\n## ")

@@ -10,12 +10,12 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// internal/clustertest/README.md has one row for each promise of docs/guarantees.md, which names the tests of that promise.
+// internal/clustertest/README.md has one row for each promise of docs/reference/promises.md, which names the promise's tests.
 // A row repeats the number and the title, so that it cannot end up beside another promise when the numbers change.
 func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 	testtier.Slow(t)
-	const table = "internal/clustertest/README.md"
-	promises := promiseTitles(readPage(t, "docs/guarantees.md"))
+	const page, table = "docs/reference/promises.md", "internal/clustertest/README.md"
+	promises := promiseTitles(readPage(t, page))
 	rows := regexp.MustCompile(`(?m)^\| ([^|\n]*)\|(.*)$`).FindAllStringSubmatch(readPage(t, table), -1)
 	if len(promises) < 10 || len(rows) == 0 {
 		t.Fatalf("%d promises and %d rows: the test proves nothing", len(promises), len(rows))
@@ -28,7 +28,7 @@ func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 		title, names := strings.TrimSpace(row[1]), quoted.FindAllStringSubmatch(row[2], -1)
 		rowsOf[title]++
 		if !slices.Contains(promises, title) {
-			t.Errorf("%s has a row for %q, but docs/guarantees.md has no promise with that number and title", table, title)
+			t.Errorf("%s has a row for %q, but %s has no promise with that number and title", table, title, page)
 		}
 		if len(names) == 0 {
 			t.Errorf("%s names no test for %q, want at least one in backticks", table, title)
@@ -46,12 +46,16 @@ func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 	}
 }
 
-// promiseTitles returns the titles of the promises in text, such as "3. No Get hangs". A promise is a paragraph that
-// begins with a number in bold type, or a subsection, such as "A process that is cut off".
+// promiseTitles returns the titles of the promises in text, such as "3. No Get hangs". Each subsection is a promise.
+// The heading of a numbered promise has only the number, so that links to it never change, and the title follows in bold type.
+// The title of any other promise is its heading, such as "A process that is cut off".
 func promiseTitles(text string) []string {
 	var titles []string
-	for _, match := range regexp.MustCompile(`(?m)^\*\*(\d+\.(?s:.*?))\*\*|^### (.*)$`).FindAllStringSubmatch(text, -1) {
-		title := strings.Join(strings.Fields(match[1]+match[2]), " ") // a bold title may span lines
+	for _, match := range regexp.MustCompile(`(?m)^### (?:Promise (\d+)\n\n\*\*([^*]+)\*\*|(.*)$)`).FindAllStringSubmatch(text, -1) {
+		number, bold, title := match[1], match[2], match[3]
+		if number != "" {
+			title = number + ". " + strings.Join(strings.Fields(bold), " ") // a bold title may span lines
+		}
 		titles = append(titles, strings.TrimRight(title, ".,:"))
 	}
 	return titles
