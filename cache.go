@@ -280,7 +280,7 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 // can tell, for example, "forbidden" from "missing".
 func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, error) {
 	values := make(map[string]V, len(keys))
-	errs := c.getManyInFlight(ctx, keys, func(key string, v V) { values[key] = v })
+	errs := c.getManyInFlight(ctx, keys, func(i int, v V) { values[keys[i]] = v })
 	return values, manyerrors.Join(errs)
 }
 

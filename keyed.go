@@ -145,17 +145,27 @@ func (c *Keyed[K, V]) GetOrLoad(ctx context.Context, key K, load func(context.Co
 // key.
 func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 	var errs []error
-	texts, byText := make([]string, 0, len(keys)), make(map[string]K, len(keys))
-	for _, key := range keys {
-		if text, err := c.text(key); err != nil {
-			errs = append(errs, &PeerError{Key: fmt.Sprint(key), Err: err})
-		} else {
-			texts, byText[text] = append(texts, text), key
-		}
+	texts, ok := c.keys.Texts(keys)
+	if !ok {
+		keys, texts, errs = c.sortOutInvalid(keys)
 	}
 	values := make(map[K]V, len(keys))
-	failed := c.cache.getManyInFlight(ctx, texts, func(text string, v V) { values[byText[text]] = v })
+	failed := c.cache.getManyInFlight(ctx, texts, func(i int, v V) { values[keys[i]] = v })
 	return values, manyerrors.Join(append(errs, failed...))
+}
+
+// sortOutInvalid returns the keys that have a text, their texts, and the error of a GetMany for each other key.
+func (c *Keyed[K, V]) sortOutInvalid(keys []K) (valid []K, texts []string, errs []error) {
+	for _, key := range keys {
+		text, err := c.text(key)
+		if err != nil {
+			errs = append(errs, &PeerError{Key: fmt.Sprint(key), Err: err})
+			continue
+		}
+		valid = append(valid, key)
+		texts = append(texts, text)
+	}
+	return valid, texts, errs
 }
 
 // Peek returns the value of a key if it is in this process's memory, as [Cache.Peek] does.
@@ -210,7 +220,8 @@ func (c *Keyed[K, V]) Verify(ctx context.Context, keys ...K) (differing []K, err
 		return nil, invalid // without texts, all keys would be checked
 	}
 	texts, err = c.cache.Verify(ctx, texts...)
-	if differing = slices.Collect(c.keysOf(slices.Values(texts))); invalid == nil {
+	differing = slices.Collect(c.keysOf(slices.Values(texts)))
+	if invalid == nil {
 		return differing, err
 	}
 	return differing, errors.Join(invalid, err)

@@ -41,18 +41,30 @@ func (c *Cache[V]) loadInFlight(ctx context.Context, key string, found store.Fin
 	return c.codec.Unpack(v.Bytes, v.Decoded)
 }
 
-// getManyInFlight calls found for each of the keys that has a value. Each miss shares the call of its key with the callers of
+// getManyInFlight calls found with the index of each key that has a value. Each miss shares the call of its key with the callers of
 // Get, and the new calls go together: in one request to each owner, and in one call of a batch loader. It returns an error for
 // each key that has failed, in the order of the keys.
-func (c *Cache[V]) getManyInFlight(ctx context.Context, keys []string, found func(key string, v V)) []error {
-	var unreadable []error
-	errs := c.core.GetMany(ctx, keys, func(key string, stored store.Value) {
+func (c *Cache[V]) getManyInFlight(ctx context.Context, keys []string, found func(i int, v V)) []error {
+	var unreadable []*PeerError
+	errs := c.core.GetMany(ctx, keys, func(i int, stored store.Value) {
 		v, err := c.codec.Unpack(stored.Bytes, stored.Decoded)
 		if err != nil {
-			unreadable = append(unreadable, &PeerError{Peer: c.store.Ring().URL, Key: strings.Clone(key), Err: err})
+			unreadable = append(unreadable, &PeerError{Peer: c.store.Ring().URL, Key: strings.Clone(keys[i]), Err: err})
 			return
 		}
-		found(key, v)
+		found(i, v)
 	})
-	return append(c.errors.WithoutNotFound(errs), unreadable...)
+	return appendOncePerKey(c.errors.WithoutNotFound(errs), unreadable)
+}
+
+// appendOncePerKey appends the first error of each key to errs. A repeated hit is deserialized each time, and may fail each time.
+func appendOncePerKey(errs []error, more []*PeerError) []error {
+	seen := make(map[string]bool)
+	for _, err := range more {
+		if !seen[err.Key] {
+			errs = append(errs, err)
+		}
+		seen[err.Key] = true
+	}
+	return errs
 }

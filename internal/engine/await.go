@@ -49,13 +49,14 @@ func (w *waiter) justWaits(c *store.Call, isNew bool) bool {
 type awaitedCall struct {
 	key   string
 	call  *store.Call
+	index int  // of the key, in a GetMany
 	isNew bool // the waiter has started the call, and does not use it after its end
 }
 
 // awaitOne is awaitEach for one call, and sets dst to its result.
 func (w waiter) awaitOne(ctx context.Context, key string, c *store.Call, dst *store.Result) {
 	var result store.Result
-	w.awaitEach(ctx, []awaitedCall{{key: key, call: c}}, func(_ string, r *store.Result) { result = *r })
+	w.awaitEach(ctx, []awaitedCall{{key: key, call: c}}, func(_ awaitedCall, r *store.Result) { result = *r })
 	*dst = result
 }
 
@@ -65,11 +66,11 @@ func (w *waiter) awaitAll(ctx context.Context, calls map[string]*store.Call, res
 	for key, c := range calls {
 		awaited = append(awaited, awaitedCall{key: key, call: c})
 	}
-	w.awaitEach(ctx, awaited, func(key string, r *store.Result) { results[key] = *r })
+	w.awaitEach(ctx, awaited, func(a awaitedCall, r *store.Result) { results[a.key] = *r })
 }
 
 // awaitEach waits for calls that are running, and calls done with the result of each key. r is valid until done returns.
-func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(key string, r *store.Result)) {
+func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(a awaitedCall, r *store.Result)) {
 	if w.loader != nil && len(calls) > 0 {
 		w.loader.beforeWait()
 		defer w.loader.afterWait(ctx)
@@ -95,7 +96,7 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(k
 				open = append(open, a)
 				continue
 			}
-			done(a.key, r)
+			done(a, r)
 		}
 		calls = w.renew(ctx, open, done)
 	}
@@ -122,7 +123,7 @@ func (w *waiter) mustAskAgain(c *store.Call) bool {
 }
 
 // renew returns the calls to wait for in place of those that have not given the caller a result. It calls done for the keys that fail.
-func (w *waiter) renew(ctx context.Context, calls []awaitedCall, done func(key string, r *store.Result)) (renewed []awaitedCall) {
+func (w *waiter) renew(ctx context.Context, calls []awaitedCall, done func(a awaitedCall, r *store.Result)) (renewed []awaitedCall) {
 	if len(calls) == 0 {
 		return nil
 	}
@@ -139,10 +140,11 @@ func (w *waiter) renew(ctx context.Context, calls []awaitedCall, done func(key s
 			a.call.NestIn(w.how.OuterLoads)
 		}
 		if err != nil {
-			done(a.key, &store.Result{Err: err})
+			done(a, &store.Result{Err: err})
 			continue
 		}
-		renewed = append(renewed, awaitedCall{a.key, a.call, isNew})
+		a.isNew = isNew
+		renewed = append(renewed, a)
 		if isNew {
 			toRun.add(a.call, owner)
 		}

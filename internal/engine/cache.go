@@ -98,9 +98,9 @@ func (c *Cache) GetOrLoad(ctx context.Context, key string, found store.Finding, 
 	return c.misses.getOrLoad(ctx, key, found, load)
 }
 
-// GetMany calls found for each of the keys that has a value. It returns an error for each key that has failed, in the order
-// of the keys.
-func (c *Cache) GetMany(ctx context.Context, keys []string, found func(key string, v store.Value)) []error {
+// GetMany calls found with the index of each key that has a value. If a key is repeated, that is its first index, and may be the
+// later ones too. GetMany returns an error for each key that has failed, in the order of the keys.
+func (c *Cache) GetMany(ctx context.Context, keys []string, found func(i int, v store.Value)) []error {
 	return c.misses.getMany(ctx, keys, found)
 }
 

@@ -71,7 +71,7 @@ func TestAdmittedGroupIsSentEvenIfCacheCloses(t *testing.T) {
 		for i := range keys {
 			keys[i] = strconv.Itoa(i)
 		}
-		c.GetMany(t.Context(), keys, func(string, store.Value) {})
+		c.GetMany(t.Context(), keys, func(int, store.Value) {})
 		synctest.Wait()
 		if cluster.asked != 2 {
 			t.Errorf("%d requests are sent after Admit, want the 2 of the group", cluster.asked)

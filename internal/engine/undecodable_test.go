@@ -61,7 +61,7 @@ func TestUndecodableValueFromJoinedLoadIsReplaced(t *testing.T) {
 		for key, get := range map[string]func(key string) (string, error){
 			"Get": func(key string) (string, error) { return getString(t.Context(), c, key) },
 			"GetMany": func(key string) (got string, _ error) {
-				errs := c.GetMany(t.Context(), []string{key}, func(_ string, v store.Value) { got = *(*string)(v.Decoded) })
+				errs := c.GetMany(t.Context(), []string{key}, func(_ int, v store.Value) { got = *(*string)(v.Decoded) })
 				return got, errors.Join(errs...)
 			},
 		} {

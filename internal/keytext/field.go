@@ -193,8 +193,8 @@ func checkEscapes(part string) error {
 	return nil
 }
 
-// parse sets v, which is zero, from its part of a text.
-func (f field) parse(part string, v reflect.Value) error {
+// parse sets v, which is zero, from its part of a text. room is memory for the input of an unmarshaler, or nil for new memory.
+func (f field) parse(part string, v reflect.Value, room []byte) error {
 	if strings.Contains(part, "%") {
 		if err := checkEscapes(part); err != nil {
 			return err
@@ -225,7 +225,10 @@ func (f field) parse(part string, v reflect.Value) error {
 		return err
 	default:
 		pair, _ := reflect.TypeAssert[textPair](v.Addr())
-		if err := pair.UnmarshalText([]byte(part)); err == nil || part != "" {
+		if room == nil {
+			room = make([]byte, 0, len(part))
+		}
+		if err := pair.UnmarshalText(append(room[:0], part...)); err == nil || part != "" {
 			return err
 		}
 		v.SetZero() // many types write their zero value as "", and refuse to read that. The callers check that it fits

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"unsafe"
@@ -91,6 +92,34 @@ func (f *Format[K]) Text(key K) (string, error) {
 	return string(t.buf), nil
 }
 
+// usualText is the room that Texts first makes for each key (arbitrary: most numbers and short names fit).
+const usualText = 16
+
+// Texts is Text for many keys, and allocates a few times for all of them. The texts are parts of larger strings, so copy a text to
+// keep it. ok is false if some key may have no text: [Format.Text] then tells which, and why.
+func (f *Format[K]) Texts(keys []K) (texts []string, ok bool) {
+	t, parsed := f.take(), f.take()
+	defer t.Release()
+	defer parsed.Release()
+	texts = make([]string, len(keys))
+	var all strings.Builder // which never changes the bytes that it has
+	all.Grow(usualText * len(keys))
+	for i, key := range keys {
+		t.key = key
+		if t.spell() != nil {
+			return nil, false
+		}
+		start := all.Len()
+		all.Grow(len(t.buf)) // doubles the room, where Write would add a quarter
+		all.Write(t.buf)
+		texts[i] = all.String()[start:]
+		if f.marshaled && !parsed.readsAs(texts[i], key) {
+			return nil, false
+		}
+	}
+	return texts, true
+}
+
 // Prefix returns the text with which the keys begin whose first n fields are those of key. It returns "" if one of these
 // fields has no text of its own, or if they are none or all. It calls no marshaler of the other fields, which callers
 // leave zero: not every type has a text for that.
@@ -105,7 +134,7 @@ func (f *Format[K]) Prefix(key K, n int) string {
 	for i, field := range f.fields[:n] {
 		part, err := field.appendText(nil, t.values[i])
 		parsed := reflect.New(field.t).Elem()
-		if err != nil || field.parse(string(part), parsed) != nil || !parsed.Equal(t.values[i]) {
+		if err != nil || field.parse(string(part), parsed, nil) != nil || !parsed.Equal(t.values[i]) {
 			return ""
 		}
 		prefix = append(append(prefix, part...), '/')
@@ -118,7 +147,7 @@ func (f *Format[K]) Prefix(key K, n int) string {
 func (f *Format[K]) Parse(text string) (key K, err error) {
 	t := f.take()
 	defer t.Release()
-	if err := t.parse(text); err != nil {
+	if err := t.parse(text, nil); err != nil {
 		return key, err
 	}
 	if err := t.spell(); err != nil {
@@ -194,7 +223,16 @@ func (t *Text[K]) spell() (err error) {
 	return nil
 }
 
-func (t *Text[K]) parse(text string) error {
+// readsAs reports whether a text is parsed as key. It overwrites t, and allocates only what the unmarshalers allocate.
+func (t *Text[K]) readsAs(text string, key K) bool {
+	var zero K
+	t.key = zero
+	t.buf = slices.Grow(t.buf[:0], len(text))
+	return t.parse(text, t.buf) == nil && t.key == key
+}
+
+// parse sets t.key, which is zero. room is as in [field.parse].
+func (t *Text[K]) parse(text string, room []byte) error {
 	if text == emptyText {
 		text = ""
 	}
@@ -205,7 +243,7 @@ func (t *Text[K]) parse(text string) error {
 	for i, field := range fields {
 		var part string
 		part, text, _ = strings.Cut(text, "/")
-		if err := field.parse(part, t.values[i]); err != nil {
+		if err := field.parse(part, t.values[i], room); err != nil {
 			return field.wrap(err)
 		}
 	}

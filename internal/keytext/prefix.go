@@ -34,7 +34,7 @@ func (f *Format[K]) CheckPrefix(prefix string) error {
 // checkWhole returns an error unless part is the text of some value of the field.
 func (f field) checkWhole(part string) error {
 	v := reflect.New(f.t).Elem()
-	if err := f.parse(part, v); err != nil {
+	if err := f.parse(part, v, nil); err != nil {
 		return err
 	}
 	text, err := f.appendText(nil, v)

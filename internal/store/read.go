@@ -51,6 +51,29 @@ func (s *Store) Find(key string) (bytes string, goValue Ref, found Finding) {
 	return bytes, goValue, Hit
 }
 
+// FindAt is Find for a GetMany, whose keys share a reading of the clock. That reading must be from after the call of GetMany. A Miss is
+// not counted, because the key may be repeated: see CountMiss.
+//
+// Find does not call FindAt, because each hit would pay for one more call.
+func (s *Store) FindAt(key string, at int64) (bytes string, goValue Ref, found Finding) {
+	s.memory.dropIfRemoved(key)
+	rec, dropAt, ok := lruOf(&s.memory).Use(key, at)
+	if !ok {
+		return "", nil, Miss
+	}
+	if !rec.isFreshValue(dropAt, at, s.staleFor) || rec.mayBeDue(dropAt, at) || !s.isUndisturbed(rec, at) && !s.isBeyondDoubt(rec, at) {
+		return "", nil, NeedsCheck
+	}
+	if bytes, goValue, ok = rec.value(); !ok {
+		return "", nil, NeedsCheck
+	}
+	s.gets.hit(rec.role() == Copy)
+	return bytes, goValue, Hit
+}
+
+// CountMiss counts a Get for which FindAt has returned Miss.
+func (s *Store) CountMiss() { s.gets.miss() }
+
 // isUndisturbed reports whether the role of a record was decided under the current ring, and the process is not
 // fenced and has no doubts, and the store is open. It has to be small enough to be inlined into the path of a hit.
 func (s *Store) isUndisturbed(rec record, at int64) bool {
