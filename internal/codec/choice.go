@@ -95,9 +95,11 @@ func (e *encoder) pair(s *shape, v reflect.Value) error {
 		e.zero(s, v)
 		return nil
 	}
-	data, arrived, err := s.pair.roundTrip(v)
+	before := e.size()
+	arrived, err := e.marshaled(s.pair, v)
 	switch {
 	case err != nil && v.IsZero():
+		e.truncate(before)
 		e.bytes(nil, true)
 		return nil
 	case err != nil:
@@ -107,8 +109,17 @@ func (e *encoder) pair(s *shape, v reflect.Value) error {
 	case e.compares && !isBuiltIn(s.pair):
 		e.compare(v, arrived, Converted)
 	}
-	e.bytes(data, false)
 	return nil
+}
+
+// marshaled is [pair.roundTrip] for bytes that belong into the encoding, which saves a copy.
+func (e *encoder) marshaled(p *pair, v reflect.Value) (arrived reflect.Value, err error) {
+	data, err := p.marshal(v.Addr().Interface())
+	if err != nil {
+		return arrived, err
+	}
+	e.bytes(data, false)
+	return p.arrive(v.Type(), data)
 }
 
 // zero encodes the zero value of a pair. Many marshalers fail for it, or write what their unmarshalers refuse. But it may
@@ -165,14 +176,15 @@ type mark struct {
 }
 
 func (e *encoder) mark() mark {
-	return mark{len(e.buf), e.depth, len(e.path), len(e.begun), len(e.losses), e.changes, e.completed, e.hasLostKey}
+	return mark{e.size(), e.depth, len(e.path), len(e.begun), len(e.losses), e.changes, e.completed, e.hasLostKey}
 }
 
 func (e *encoder) rewind(to mark) {
 	for _, r := range e.begun[to.begun:] {
 		e.visits.forget(r)
 	}
-	e.buf, e.begun, e.path, e.losses = e.buf[:to.size], e.begun[:to.begun], e.path[:to.steps], e.losses[:to.losses]
+	e.truncate(to.size)
+	e.begun, e.path, e.losses = e.begun[:to.begun], e.path[:to.steps], e.losses[:to.losses]
 	e.depth, e.changes, e.completed, e.hasLostKey = to.depth, to.changes, to.completed, to.hasLostKey
 }
 

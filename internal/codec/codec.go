@@ -53,8 +53,8 @@ type encoderOf[V any] struct {
 	v       V
 }
 
-// maxPooled is the size of the largest encoding whose buffers are used again. Larger ones would be memory that no
-// cache is charged for (arbitrary).
+// maxPooled is about the size of the largest buffer that is used again. Larger ones would be memory that no cache is
+// charged for (arbitrary). large.go says what becomes of a larger encoding.
 const maxPooled = 64 << 10
 
 // New returns the codec of V in a cache that lists no types.
@@ -84,14 +84,20 @@ func (c *Codec[V]) Encode(v V, limit int, r *Report) (string, error) {
 		e = new(encoderOf[V])
 	}
 	e.v, e.encoder.root = v, c.name
+	e.encoder.splits = true
 	if err := e.encoder.whole(c.shape, reflect.ValueOf(&e.v).Elem(), limit, r); err != nil {
 		return "", err
 	}
-	data := string(e.encoder.buf)
+	data, unused := e.encoder.result()
+	var path path
 	if len(data) <= maxPooled {
-		*e = encoderOf[V]{encoder: encoder{buf: e.encoder.buf[:0], audit: audit{path: e.encoder.path[:0]}}}
-		c.encoders.Put(e)
+		path = e.encoder.path[:0]
 	}
+	// Not one literal with these fields, which would take a kilobyte of stack. Each load has a new goroutine, and growing its stack
+	// once more makes a Get that loads a fifth slower.
+	*e = encoderOf[V]{}
+	e.encoder.buf, e.encoder.path = unused, path
+	c.encoders.Put(e)
 	return data, nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"math/bits"
 	"reflect"
 	"slices"
+	"unsafe"
 )
 
 var (
@@ -21,7 +22,9 @@ var (
 // part that has failed.
 type encoder struct {
 	audit
-	buf      []byte
+	buf      []byte // the encoding so far, or its end: see large.go
+	earlier  pieces // what precedes buf
+	splits   bool   // earlier may get further pieces
 	limit    int
 	compares bool // see Report
 
@@ -56,7 +59,7 @@ func (e *encoder) whole(s *shape, v reflect.Value, limit int, r *Report) error {
 		return fmt.Errorf("%s: %w", e.path.format(e.root, true), err)
 	case e.compares && e.hasDerived:
 		decoded := reflect.New(s.t).Elem()
-		if err := new(decoder).whole(s, string(e.buf), decoded); err != nil {
+		if err := new(decoder).whole(s, e.joined(), decoded); err != nil {
 			return err
 		}
 		e.compareDerived(s, v, decoded)
@@ -72,6 +75,9 @@ func (e *encoder) value(s *shape, v reflect.Value) (err error) {
 		return errTooDeep
 	}
 	e.hasDerived = e.hasDerived || s.derives
+	if len(e.buf) > maxPooled {
+		e.splitIfFull()
+	}
 	switch s.kind {
 	case arrayKind:
 		err = e.array(s, v)
@@ -89,7 +95,7 @@ func (e *encoder) value(s *shape, v reflect.Value) (err error) {
 		e.leaf(s, v)
 	}
 	e.depth--
-	if err == nil && len(e.buf) > e.limit {
+	if err == nil && e.size() > e.limit {
 		return ErrTooLarge
 	}
 	return err
@@ -116,7 +122,7 @@ func (e *encoder) leaf(s *shape, v reflect.Value) {
 	case stringKind:
 		e.string(v.String())
 	case bytesKind:
-		e.bytes(v.Bytes(), v.IsNil())
+		e.bytesOfValue(v.Bytes(), v.IsNil())
 	case byteArrayKind:
 		e.buf = append(e.buf, v.Bytes()...)
 	}
@@ -209,6 +215,8 @@ func (e *encoder) count(n int) { e.uint(2 * uint64(n+1)) }
 func (e *encoder) entries(s *shape, v reflect.Value) (int, error) {
 	type key struct{ index, from, to int }
 	entries, keys, start := reflect.MakeSlice(s.entries, v.Len(), v.Len()), make([]key, 0, v.Len()), len(e.buf)
+	splits := e.splits
+	e.splits = false // the keys are sorted within buf
 	for i, iter := 0, v.MapRange(); iter.Next(); i++ {
 		entry, from := entries.Index(i), len(e.buf)
 		entry.Field(0).SetIterKey(iter)
@@ -221,6 +229,7 @@ func (e *encoder) entries(s *shape, v reflect.Value) (int, error) {
 			keys = append(keys, key{i, from - start, len(e.buf) - start})
 		}
 	}
+	e.splits = splits
 	encoded := bytes.Clone(e.buf[start:])
 	e.buf = e.buf[:start]
 	e.count(len(keys))
@@ -261,9 +270,20 @@ func (e *encoder) bool(b bool) {
 
 func (e *encoder) string(s string) {
 	e.uint(uint64(len(s)))
-	e.buf = append(e.buf, s...)
+	e.write(s)
 }
 
+// bytesOfValue is bytes for a part of the value, which does not change while the value is encoded.
+func (e *encoder) bytesOfValue(b []byte, absent bool) {
+	if absent {
+		e.uint(0)
+		return
+	}
+	e.uint(uint64(len(b)) + 1)
+	e.write(unsafe.String(unsafe.SliceData(b), len(b)))
+}
+
+// bytes copies b at once, so that it may be the buffer of a marshaler.
 func (e *encoder) bytes(b []byte, absent bool) {
 	if absent {
 		e.uint(0)

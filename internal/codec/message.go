@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -89,20 +90,27 @@ func (e *encoder) message(s *shape, v reflect.Value) error {
 	if f := s.nestsTooDeeply(v); f != nil {
 		return fmt.Errorf("%s is part of a cycle, or nested too deeply", f.FullName())
 	}
-	buf, err := marshalOptions.MarshalAppend(e.buf, messageOf(v))
+	// The length needs its room first. Package proto leaves none to spare, so inserting it would copy a large message.
+	var size [binary.MaxVarintLen64]byte
+	from, to := len(e.buf), len(e.buf)+len(size)
+	buf, err := marshalOptions.MarshalAppend(append(e.buf, size[:]...), messageOf(v))
 	if err != nil {
 		return err
 	}
-	var size [binary.MaxVarintLen64]byte
-	e.buf = slices.Insert(buf, len(e.buf), binary.AppendUvarint(size[:0], uint64(len(buf)-len(e.buf)))...)
+	e.buf = slices.Replace(buf, from, to, binary.AppendUvarint(size[:0], uint64(len(buf)-to))...)
 	return nil
 }
 
 func (d *decoder) message(v reflect.Value) {
 	data := d.string()
-	if d.err == nil {
-		d.fail(unmarshalOptions.Unmarshal([]byte(data), messageOf(v)))
+	if d.err != nil {
+		return
 	}
+	input := unsafe.Slice(unsafe.StringData(data), len(data)) // package proto only reads it, and copies what it keeps
+	if _, isV2 := reflect.TypeAssert[proto.Message](v.Addr()); !isV2 {
+		input = []byte(data) // a message of the first generation may unmarshal itself, and keep its input
+	}
+	d.fail(unmarshalOptions.Unmarshal(input, messageOf(v)))
 }
 
 // isRecursive reports whether package proto can nest messages of a type without end.

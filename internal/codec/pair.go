@@ -105,13 +105,20 @@ func (p *pair) roundTrip(v reflect.Value) (data []byte, arrived reflect.Value, e
 	if data, err = p.marshal(v.Addr().Interface()); err != nil {
 		return nil, arrived, err
 	}
-	data, arrived = bytes.Clone(data), reflect.New(v.Type()) // a marshaler may use its buffer again
-	own := append([]byte{}, data...)                         // and an unmarshaler may write into its input
+	data = bytes.Clone(data) // a marshaler may use its buffer again
+	arrived, err = p.arrive(v.Type(), data)
+	return data, arrived, err
+}
+
+// arrive returns the value of type t that the bytes of the marshaler become.
+func (p *pair) arrive(t reflect.Type, data []byte) (reflect.Value, error) {
+	arrived := reflect.New(t)
+	own := append([]byte{}, data...) // an unmarshaler may write into its input
 	if err := recovered(func() error { return p.unmarshal(arrived.Interface(), own) }); err != nil {
-		return nil, arrived, fmt.Errorf("%v cannot unmarshal what it has marshaled (%s): %w; "+
-			"fix: correct the value, or give the type other functions with TypeAs in Options.Types", v.Type(), p.name, err)
+		return reflect.Value{}, fmt.Errorf("%v cannot unmarshal what it has marshaled (%s): %w; "+
+			"fix: correct the value, or give the type other functions with TypeAs in Options.Types", t, p.name, err)
 	}
-	return data, arrived.Elem(), nil
+	return arrived.Elem(), nil
 }
 
 // recovering returns a pair whose marshaler returns an error where that of p panics, as those that use encoding/gob
