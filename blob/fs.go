@@ -117,7 +117,24 @@ func (s *fsSource) ReadRange(_ context.Context, name, version string, offset, le
 	case readErr != nil:
 		return nil, readErr
 	}
-	return io.NopCloser(bytes.NewReader(data)), nil
+	return &bufferedRange{bytes.NewReader(data), data}, nil
+}
+
+// A bufferedRange is a range that has been read already, into memory to which nothing else refers. A load takes that memory
+// instead of copying it.
+type bufferedRange struct {
+	*bytes.Reader
+	data []byte
+}
+
+func (*bufferedRange) Close() error { return nil }
+
+// take returns the range if it has n bytes, and none of them was read. Otherwise it returns nil.
+func (r *bufferedRange) take(n int64) []byte {
+	if r.Size() != n || int64(r.Len()) != n {
+		return nil
+	}
+	return r.data
 }
 
 func timeAndSize(stat fs.FileInfo) string {

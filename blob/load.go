@@ -137,13 +137,19 @@ func (l *loader) version(ctx context.Context, name string, smallFile int64) (ent
 
 // chunk reads a chunk from the source.
 func (l *loader) chunk(ctx context.Context, k chunkKey) (string, error) {
-	data := make([]byte, k.length())
+	var data []byte
 	err := retry(ctx, l.timeout, patiently, func(ctx context.Context, progress func()) error {
 		r, err := l.src.ReadRange(ctx, k.name, k.version, k.offset(), k.length())
 		if err != nil {
 			return notEOF(err)
 		}
 		defer r.Close()
+		if buffered, ok := r.(*bufferedRange); ok {
+			if data = buffered.take(k.length()); data != nil {
+				return nil
+			}
+		}
+		data = make([]byte, k.length())
 		return readExactly(r, data, progress)
 	})
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, peercache.ErrNotFound) { // it was there at Open
