@@ -88,10 +88,16 @@ func (q *queue) answer(id uint64, index int, a Answer) {
 	q.size += len(q.buf) - before
 }
 
-// append queues a frame.
+// append queues a frame, which must not change afterwards. Most of a large frame, such as that of a Set or a handoff, is only
+// referred to.
 func (q *queue) append(frame []byte) {
-	q.buf = append(q.buf, frame...)
 	q.size += len(frame)
+	if len(frame) <= wire.LargeValue {
+		q.buf = append(q.buf, frame...)
+		return
+	}
+	q.buf = append(q.buf, frame[:leadBytes]...)
+	q.values = append(q.values, value{len(q.buf), frame[leadBytes:]})
 }
 
 func (q *queue) empty() bool { return q.size == 0 }
