@@ -182,13 +182,21 @@ func NewRoundTripper(dial func(ctx context.Context, network, addr string) (net.C
 	return newRoundTripper(&dialer{connect: dial})
 }
 
+// Each POST needs a connection of its own. A pool that is smaller than a burst closes the rest of them, and the next burst opens them
+// again. So the pool keeps as many as there can be requests. It holds only connections that were needed within the last minute.
+const (
+	maxIdlePerPeer = maxInFlight
+	maxIdle        = 4 * maxIdlePerPeer // to all peers, whose bursts may come one after the other (arbitrary)
+)
+
 func newRoundTripper(d *dialer) *http.Transport {
 	return &http.Transport{
 		DialContext:         d.dial,
 		TLSHandshakeTimeout: bodyTimeout, // requests give up earlier if the peer is silent
 		TLSNextProto:        map[string]func(string, *tls.Conn) http.RoundTripper{},
 		DisableCompression:  true,
-		MaxIdleConnsPerHost: 64, // the default of 2 closes most connections of a busy peer after each request
+		MaxIdleConns:        maxIdle,
+		MaxIdleConnsPerHost: maxIdlePerPeer,
 		IdleConnTimeout:     time.Minute,
 	}
 }
