@@ -46,6 +46,9 @@ const (
 //
 // The source is a [SmallFileSource]. A nil client means [http.DefaultClient]. To sign requests, give the client a
 // Transport that does, or use the module blob/s3. HTTP returns an error if base is not an http or https URL.
+//
+// If the client has no Transport, the source uses a copy of [http.DefaultTransport] that keeps a connection for each
+// concurrent load. In an [http.Transport] of your own, set MaxIdleConnsPerHost to [Options].MaxLoads.
 func HTTP(base string, client *http.Client) (Source, error) {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
@@ -57,6 +60,7 @@ func HTTP(base string, client *http.Client) (Source, error) {
 type httpSource struct {
 	base   url.URL
 	client *http.Client
+	pool   defaultPool // for a client without a Transport
 }
 
 func (s *httpSource) Stat(ctx context.Context, name string) (Info, error) {
@@ -233,6 +237,9 @@ func (s *httpSource) get(ctx context.Context, name string, header http.Header) (
 	req.Header = header
 	req.Header.Set("Accept-Encoding", "identity") // sizes and ranges must be those of the file
 	client, reached := *s.client, atFile
+	if client.Transport == nil {
+		client.Transport = s.pool.transport()
+	}
 	client.CheckRedirect = func(next *http.Request, via []*http.Request) error {
 		err := s.checkRedirect(next, via)
 		if err == nil {
