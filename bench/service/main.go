@@ -74,7 +74,8 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	if err := p.parse(args); err != nil {
 		return err
 	}
-	if p.leaveOutMissing(); len(p.contenders) == 0 || len(p.workloads) == 0 {
+	p.leaveOutMissing()
+	if len(p.contenders) == 0 || len(p.workloads) == 0 {
 		return errors.New("nothing is left to measure")
 	}
 	if p.profiles != "" {

@@ -36,7 +36,8 @@ func openPeercache(ctx context.Context, j job, db *origin) (*cache, error) {
 			// Get does not tell where a value came from. Peek is no use of the entry, and its time counts against peercache.
 			from := fromMemory
 			if _, held := users.Peek(key); !held {
-				if from = fromAnotherProcess; users.Owner(key) == self {
+				from = fromAnotherProcess
+				if users.Owner(key) == self {
 					from = fromOrigin
 				}
 			}

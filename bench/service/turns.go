@@ -174,7 +174,8 @@ func (p *plan) takeRound(c *cast, s *scene, at pace, round int) ([]sample, error
 		if p.together {
 			continue
 		}
-		if turns.Wait(); errs[i] != nil {
+		turns.Wait()
+		if errs[i] != nil {
 			break
 		}
 	}
@@ -191,7 +192,8 @@ func (p *plan) takeTurn(c *cluster, s *scene, at pace, round int) (sample, error
 			return sample{}, err
 		}
 	}
-	if b.Requests = at.turns[round]; c.name == ours && p.profiles != "" {
+	b.Requests = at.turns[round]
+	if c.name == ours && p.profiles != "" {
 		b.Profile = filepath.Join(p.profiles, s.name+"-"+strconv.Itoa(s.processes)+"-"+strconv.Itoa(at.rate))
 	}
 	return c.serve(b)
