@@ -16,14 +16,15 @@ import (
 // measurements. They exchange JSON over the child's standard input and output.
 // The child ends when its input does.
 
-// A job is the first message to a child. Exactly one of Speed, Memory and Bound
-// is set.
+// A job is the first message to a child. Exactly one of its pointers is set.
 type job struct {
 	Library string
 
 	Speed  *speedJob
 	Memory *memoryJob
 	Bound  *boundJob
+	Page   *pageJob
+	Large  *largeJob
 }
 
 // serve runs the job that it reads from in.
@@ -32,6 +33,12 @@ func serve(in io.Reader, out io.Writer) error {
 	var j job
 	if err := requests.Decode(&j); err != nil {
 		return err
+	}
+	switch {
+	case j.Page != nil:
+		return j.Page.serve(j.Library, requests, answers)
+	case j.Large != nil:
+		return j.Large.serve(j.Library, requests, answers)
 	}
 	libs, err := stores.Named(j.Library)
 	if err != nil {

@@ -1,14 +1,15 @@
 // Store compares peercache within one process with other libraries, and prints
 // the results as Markdown tables:
 //
-//	go run ./store                    # all tables, in about 15 minutes
+//	go run ./store                    # all tables, in about 20 minutes
 //	go run ./store -only hit,memory   # some of them
 //	go run ./store -short             # a smoke test, a few seconds for each table
 //
 // The tables are hit (the cost of a Get of a cached key), mixed (Gets and Sets
 // together, with and without evictions), loads (Gets that load and evict),
-// memory (the cost of an entry), structs (hits and memory with structs) and
-// bound (whether limits in bytes hold).
+// pages (GetMany of cached keys), memory (the cost of an entry), structs (hits
+// and memory with structs), bound (whether limits in bytes hold) and large (the
+// cost of GOMEMLIMIT with large values). pages and large ignore -stores.
 //
 // Each store has a process of its own, so the garbage and heap size of one
 // library do not affect another. All libraries take turns: in each round, each
@@ -22,7 +23,8 @@
 //
 //   - child.go: the process that holds a store, and its parent's side.
 //   - speed.go, memory.go, bound.go: the measurements.
-//   - tables.go: the tables.
+//   - tables.go: their tables.
+//   - pages.go, large.go: two more measurements, each with its table.
 package main
 
 import (

@@ -135,6 +135,31 @@ func TestLoadsMeasuresReadThroughCaches(t *testing.T) {
 	}
 }
 
+func TestPagesAreComparedWithLoopOtterAndOtherBuild(t *testing.T) {
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := output(t, "-short", "-only", "pages", "-with", self)
+	for _, r := range pageRows {
+		if row := cells(t, out, r.title); len(row) != 7 || slices.Contains(row, "") || slices.Contains(row, "0.00") {
+			t.Errorf("row: %q, want a name, GOMAXPROCS, a time, three ratios and the allocations", row)
+		}
+	}
+}
+
+func TestLargeValuesAreMeasuredUnderEachLimit(t *testing.T) {
+	out := output(t, "-short", "-only", "large")
+	if n := strings.Count(out, "\n| none |"); n != len(largeJobs) {
+		t.Errorf("%d tables, want %d:\n%s", n, len(largeJobs), out)
+	}
+	for _, limit := range largeLimits {
+		if row := cells(t, out, limit); len(row) != 7 || row[5] == "0.0" {
+			t.Errorf("row: %q, want 6 measurements, loads among them", row)
+		}
+	}
+}
+
 func TestBoundMeasuresCharge(t *testing.T) {
 	out := output(t, "-short", "-only", "bound", "-stores", "peercache/lru,otter")
 	if row := cells(t, out, "peercache/lru"); row[1] < "0.900" || row[1] > "1.000" {

@@ -52,6 +52,7 @@ type sample struct {
 	Misses float64 // includes loads of read-through stores
 
 	Memory memoryUse // of a memoryJob, whose operation is a mark of the garbage collector
+	Large  largeUse  // of a largeJob
 }
 
 // keySize is the length of all keys, in bytes.

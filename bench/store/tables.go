@@ -22,9 +22,11 @@ var tables = []struct {
 	{"hit", printHit},
 	{"mixed", printMixed},
 	{"loads", printLoads},
+	{"pages", printPages},
 	{"memory", printMemory},
 	{"structs", printStructs},
 	{"bound", printBound},
+	{"large", printLarge},
 }
 
 func tableNames() []string {

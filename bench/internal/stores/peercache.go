@@ -46,12 +46,8 @@ func openCache[V any, K kind[V]](c Config, k K, onNode bool, maxBytes int64) (*c
 	s := &cacheStore[V, K]{kind: k}
 	opts := &peercache.Options{MaxBytes: maxBytes, MaxTTL: 24 * time.Hour}
 	if onNode {
-		const self = "http://127.0.0.1:1" // never receives a request
-		node, err := peercache.NewNode(self, &peercache.NodeOptions{Insecure: true, Logger: slog.New(slog.DiscardHandler)})
+		node, err := LoneNode()
 		if err != nil {
-			return nil, err
-		}
-		if err := node.SetPeers(peercache.Peer{URL: self}); err != nil {
 			return nil, err
 		}
 		s.node, opts.Node = node, node
@@ -64,6 +60,16 @@ func openCache[V any, K kind[V]](c Config, k K, onNode bool, maxBytes int64) (*c
 		return k.make(c.Load(key)), ttl, nil
 	}, opts)
 	return s, nil
+}
+
+// LoneNode returns a node that is the only member of its cluster.
+func LoneNode() (*peercache.Node, error) {
+	const self = "http://127.0.0.1:1" // never receives a request
+	node, err := peercache.NewNode(self, &peercache.NodeOptions{Insecure: true, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return nil, err
+	}
+	return node, node.SetPeers(peercache.Peer{URL: self})
 }
 
 // entryCharge returns the size that a cache counts for an entry after it was
