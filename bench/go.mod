@@ -16,6 +16,7 @@ require (
 	github.com/peercache/peercache v0.0.0-20261229092358-dfb21c814ea9
 	github.com/redis/go-redis/v9 v9.23.0
 	github.com/redis/rueidis v1.0.79
+	github.com/redis/rueidis/rueidisaside v1.0.74
 	github.com/ulikunitz/xz v0.5.17
 	github.com/viccon/sturdyc v1.1.5
 	golang.org/x/sys v0.50.0

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 
 	"github.com/peercache/peercache/bench/internal/daemon"
 	"github.com/peercache/peercache/bench/internal/program"
@@ -26,6 +27,11 @@ type alternative struct {
 	// batches means that the client has getMany. The rows of GetMany include only
 	// such alternatives.
 	batches bool
+
+	// tasks are the tasks beside fetch whose rows include the alternative.
+	// noFetch means that no other row does.
+	tasks   []task
+	noFetch bool
 
 	// serve starts the server, in a separate process or in this one, which then
 	// only serves.
@@ -55,15 +61,20 @@ func (a alternative) available() error {
 var alternatives = []alternative{
 	{name: echo, serve: serveEcho, dial: dialEcho},
 	{name: echoTLS, sealed: true, serve: serveEchoTLS, dial: dialEchoTLS},
-	{name: ours, batches: true, serve: serveStream, dial: dialStream},
+	{name: ours, batches: true, tasks: []task{fromOwners, local, set, miss}, serve: serveStream, dial: dialStream},
 	{name: oursHTTP, serve: servePlain, dial: dialStream},
 	{name: oursTLS, sealed: true, batches: true, serve: serveSealed, dial: dialSealed},
 	{name: oursStruct, structs: true, serve: serveStream, dial: dialStream},
 	{name: oursTLSStruct, sealed: true, structs: true, serve: serveSealed, dial: dialSealed},
-	{name: rueidisName, batches: true, serve: serveRedis, dial: dialRueidis, missing: redisMissing},
+	{name: oursAtCall, tasks: []task{miss}, noFetch: true, serve: serveStream, dial: dialStream},
+	{name: rueidisName, batches: true, tasks: []task{fromOwners, local, set}, serve: serveRedis, dial: dialRueidis, missing: redisMissing},
+	{name: rueidisTLS, sealed: true, serve: serveRedisTLS, dial: dialRueidis, missing: redisMissing},
+	{name: rueidisCSC, tasks: []task{local}, noFetch: true, serve: serveRedis, dial: dialRueidisCSC, missing: redisMissing},
+	{name: aside, tasks: []task{miss}, noFetch: true, serve: serveRedis, dial: dialAside, missing: redisMissing},
 	{name: rueidisJSON, structs: true, serve: serveRedis, dial: dialRueidisJSON, missing: redisMissing},
 	{name: goRedis, batches: true, serve: serveRedis, dial: dialGoRedis, missing: redisMissing},
 	{name: memcached, batches: true, serve: serveMemcached, dial: dialMemcached, missing: memcachedMissing},
+	{name: memcachedTLS, sealed: true, serve: serveMemcachedTLS, dial: dialMemcached, missing: memcachedMissing},
 	{name: group, serve: serveGroup, dial: dialGroup},
 	{name: netHTTP, serve: serveHTTP, dial: dialHTTP},
 }
@@ -85,6 +96,12 @@ const (
 	oursStruct    = "peercache-struct"     // Cache[*User].Get
 	oursTLSStruct = "peercache-tls-struct" // the same with a secret
 	rueidisJSON   = "rueidis-json"         // a User through encoding/json
+
+	oursAtCall   = "peercache-getorload" // Cache[ByteView].GetOrLoad
+	rueidisCSC   = "rueidis-csc"         // rueidis with its client-side cache
+	aside        = "rueidisaside"        // rueidis's package for cache-aside, which loads a key once
+	rueidisTLS   = "rueidis-tls"         // rueidis and redis-server with TLS: tls.go
+	memcachedTLS = "memcached-tls"       // gomemcache and memcached with TLS
 )
 
 // A server holds the values.
@@ -114,9 +131,14 @@ type client struct {
 	// put stores a value. Nil means that the server loads values itself.
 	put func(ctx context.Context, key, value string) error
 
-	// owns reports whether the server owns a key, and not the client. Nil means
-	// that it owns all keys.
+	// set replaces a value, which expires after lifetime.
+	set func(ctx context.Context, key string) error
+
+	// owns reports whether a server owns a key, and not the client. Nil means
+	// that the server owns all keys.
 	owns func(key string) bool
+
+	usedKeys atomic.Int64 // how many numbers nextKey has used
 }
 
 // newValue returns a value of the row's size.

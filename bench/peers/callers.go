@@ -23,7 +23,7 @@ type sample struct {
 	Latency latency.Histogram
 	Failed  int64
 	Error   string  // of one failed Get
-	CPU     float64 // seconds of both processes, measured by the parent; 0 if the system does not provide them
+	CPU     float64 // seconds of all processes, measured by the parent; 0 if the system does not provide them
 }
 
 func (s sample) rate() float64 { return float64(s.Gets) / s.Seconds }
@@ -33,19 +33,26 @@ const keySize = 20
 
 func newKey(i int) string { return fmt.Sprintf("user:%0*d", keySize-len("user:"), i) }
 
+// nextKey returns a key that a server owns, and that it has not returned before.
+func (c *client) nextKey() (string, error) {
+	// A client owns half of the keys at most. After so many keys without
+	// success, no server is in the ring.
+	for range 100 {
+		if key := newKey(int(c.usedKeys.Add(1)) - 1); c.owns == nil || c.owns(key) {
+			return key, nil
+		}
+	}
+	return "", errors.New("the server owns no keys")
+}
+
 // fill stores values and reads them once. It returns keys that the server owns.
 func (j job) fill(ctx context.Context, c *client) ([]string, error) {
 	keys := make([]string, 0, j.Keys)
 	value := j.newValue()
-	for i := 0; len(keys) < j.Keys; i++ {
-		key := newKey(i)
-		if c.owns != nil && !c.owns(key) {
-			// Each of two nodes owns half of the keys. After so many keys
-			// without success, the server is not in the ring.
-			if i > 100*j.Keys {
-				return nil, errors.New("the server owns no keys")
-			}
-			continue
+	for range j.Keys {
+		key, err := c.nextKey()
+		if err != nil {
+			return nil, err
 		}
 		if c.put != nil {
 			if err := c.put(ctx, key, value); err != nil {
@@ -80,9 +87,18 @@ func (j job) check(size int, err error) error {
 	return err
 }
 
-// request gets keys with one call: a Get, or in a row of batches a GetMany.
+// request makes one call of the job's task, such as a Get, or in a row of batches a GetMany.
 func (j job) request(ctx context.Context, from *client, keys []string) error {
-	if j.Batch == 0 {
+	switch {
+	case j.Task == set:
+		return from.set(ctx, keys[0])
+	case j.Task == miss:
+		key, err := from.nextKey()
+		if err != nil {
+			return err
+		}
+		return j.check(from.get(ctx, key))
+	case j.Batch == 0:
 		return j.check(from.get(ctx, keys[0]))
 	}
 	size, err := from.getMany(ctx, keys)

@@ -20,12 +20,17 @@ import (
 // A job is the first message to a child.
 type job struct {
 	Alternative string
+	Task        task
 	Size        int // of values, in bytes
 	Structs     bool
 	Callers     int
 	Batch       int // keys in each GetMany; 0 for single Gets
 	Keys        int
 	Heap        int // additional MiB in memory
+	MoreServers int // beside the first
+
+	// Joins is the address of an earlier server, in the job of each further one.
+	Joins string
 
 	// Server is the address of the server in the job of its client. It is empty
 	// in the server's own job.

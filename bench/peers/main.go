@@ -1,13 +1,14 @@
 // Peers compares a fetch from a peer in peercache with fetches from the servers
 // of other libraries. It prints the results as Markdown tables:
 //
-//	go run ./peers          # all rows, in about 14 minutes
+//	go run ./peers          # all rows, in about 18 minutes
 //	go run ./peers -short   # a smoke test, some seconds
 //	go run ./peers -rows 100Bx256,100Bx64 -stores peercache,rueidis
 //
 // A row is a size of values and a number of callers. In the rows many-100Bx8 and
 // many-1KiBx8, each call gets 100 keys, by GetMany or MGET. Each key counts as a
-// Get there, and the latency is that of a whole call.
+// Get there, and the latency is that of a whole call. The rows that begin with
+// owners, local, set and miss measure other tasks, which rows.go describes.
 //
 // Each alternative has two processes on loopback: a server that holds the
 // values, and a client that requests them and keeps nothing. So the garbage of
@@ -28,6 +29,7 @@
 //   - child.go: a process that serves or requests, and its parent's side.
 //   - callers.go: the Gets of a client, and their measurement.
 //   - rows.go, report.go: the rows and their tables.
+//   - turns.go: the processes of a row, and their turns.
 package main
 
 import (
@@ -53,6 +55,7 @@ type plan struct {
 	starts    int
 	rounds    int // after each start
 	burst     time.Duration
+	settle    time.Duration
 	heap      int // MiB
 }
 
@@ -68,6 +71,10 @@ const (
 	// every 4 MiB, which is four Gets of 1 MiB. For large values, the
 	// measurement would then mostly show garbage collection.
 	defaultHeap = 64
+
+	// defaultSettle outlasts the minute after a join, in which each load of
+	// peercache first asks the key's previous owner.
+	defaultSettle = 62 * time.Second
 )
 
 func run(ctx context.Context, args []string, out, warn io.Writer) error {
@@ -79,6 +86,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	flags.IntVar(&p.starts, "starts", program.Starts, "how often the processes are started; each start has its own rounds")
 	flags.IntVar(&p.rounds, "rounds", defaultRounds, "`number` of rounds")
 	flags.DurationVar(&p.burst, "time", defaultBurst, "how long each alternative runs in a round")
+	flags.DurationVar(&p.settle, "settle", defaultSettle, "the least age of the processes that measure Sets and misses")
 	flags.IntVar(&p.heap, "heap", defaultHeap, "additional `MiB` in the memory of each process")
 	var builds []program.Build
 	program.BuildsFlag(flags, &builds)
@@ -91,6 +99,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	}
 	if *short {
 		p.starts, p.rounds, p.burst = 1, 1, 20*time.Millisecond
+		p.settle = 0
 	}
 	if p.starts < 1 || p.rounds < 1 || p.burst <= 0 {
 		return errors.New("-starts, -rounds and -time must be positive")
@@ -106,7 +115,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 		return fmt.Errorf("-stores: %w", err)
 	}
 	for _, a := range p.stores { // not those that the loop adds
-		if strings.HasPrefix(a.name, ours) && a.name != oursHTTP {
+		if strings.HasPrefix(a.name, ours) {
 			for _, a.build = range builds {
 				p.stores = append(p.stores, a)
 			}
@@ -116,7 +125,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 }
 
 // measure runs all rows with the alternatives that this machine has.
-func (p *plan) measure(ctx context.Context) error {
+func (p *plan) measure(ctx context.Context) (err error) {
 	p.stores = slices.DeleteFunc(p.stores, func(a alternative) bool {
 		err := a.available()
 		if err != nil {
@@ -128,20 +137,61 @@ func (p *plan) measure(ctx context.Context) error {
 	if len(p.stores) == 0 {
 		return errors.New("none of the alternatives is available")
 	}
-	for _, r := range p.rows {
-		var samples []series
-		for range p.starts {
-			more, err := p.turns(ctx, r)
-			if err != nil {
+	lineups := make([][]lineup, len(p.rows)) // by row and start
+	for i := range lineups {
+		lineups[i] = make([]lineup, p.starts)
+	}
+	defer func() {
+		for _, l := range slices.Concat(lineups...) {
+			err = errors.Join(err, l.stop())
+		}
+		if ctx.Err() != nil { // the cause of all errors
+			err = ctx.Err()
+		}
+	}()
+	// The processes that have to settle start first, and do so while the other rows are measured.
+	for i, r := range p.rows {
+		for k := 0; r.settles() && k < p.starts; k++ {
+			if err := lineups[i][k].start(ctx, p, r); err != nil {
 				return fmt.Errorf("%s: %w", r.name(), err)
 			}
-			for i := range samples {
-				more[i].samples = append(samples[i].samples, more[i].samples...)
-			}
-			samples = more
 		}
-		p.print(r, samples)
 	}
+	for i, r := range p.rows {
+		if err := p.measureRow(ctx, r, lineups[i]); err != nil {
+			return fmt.Errorf("%s: %w", r.name(), err)
+		}
+	}
+	return nil
+}
+
+// measureRow measures a row with one lineup after the other, and prints its table.
+func (p *plan) measureRow(ctx context.Context, r row, lineups []lineup) error {
+	var samples []series
+	for k := range lineups {
+		l := &lineups[k]
+		var err error
+		if r.settles() {
+			err = l.awaitAge(ctx, p.settle)
+		} else {
+			err = l.start(ctx, p, r)
+		}
+		if err != nil {
+			return err
+		}
+		more, err := l.turns(ctx, p, r)
+		if err != nil {
+			return err
+		}
+		if err := l.stop(); err != nil {
+			return err
+		}
+		for i := range samples {
+			more[i].samples = append(samples[i].samples, more[i].samples...)
+		}
+		samples = more
+	}
+	p.print(r, samples)
 	return nil
 }
 

@@ -130,6 +130,30 @@ func TestGetManyIsMeasuredWhereClientsHaveIt(t *testing.T) {
 	}
 }
 
+func TestEachTaskIsComparedWithItsRivals(t *testing.T) {
+	if redisMissing() != nil || memcachedMissing() != nil {
+		t.Skip("needs redis-server and memcached")
+	}
+	for row, pairs := range map[string][][2]string{
+		"owners-100Bx8": {{ours, rueidisName}},
+		"local-100Bx8":  {{ours, rueidisName}, {ours, rueidisCSC}},
+		"set-100Bx8":    {{ours, rueidisName}},
+		"miss-100Bx8":   {{ours, aside}, {oursAtCall, aside}},
+		"1MiBx4":        {{oursTLS, rueidisTLS}, {oursTLS, memcachedTLS}},
+	} {
+		var stores []string
+		for _, pair := range pairs {
+			stores = append(stores, pair[:]...)
+		}
+		out := output(t, "-short", "-heap", "1", "-rows", row, "-stores", strings.Join(stores, ","))
+		for _, pair := range pairs {
+			if want := "\n" + pair[0] + " / " + pair[1] + ": "; !strings.Contains(out, want) {
+				t.Errorf("no ratio %q in\n%s", want, out)
+			}
+		}
+	}
+}
+
 func TestLargeValuesArriveComplete(t *testing.T) {
 	// A Get of a value with another length fails, and then the program returns an error.
 	out := output(t, "-short", "-heap", "1", "-rows", "1MiBx1", "-stores", echo+","+echoTLS+","+ours+","+netHTTP)
@@ -208,6 +232,7 @@ func TestRunRejectsInvalidArguments(t *testing.T) {
 
 func TestRowsAreNamedAfterSizeAndCallers(t *testing.T) {
 	want := []string{"100Bx256", "100Bx64", "100Bx16", "100Bx1", "300Bx256", "1KiBx256", "64KiBx64", "64KiBx4", "64KiBx1", "1MiBx64", "1MiBx4", "1MiBx1", "many-100Bx8", "many-1KiBx8"}
+	want = append(want, "owners-100Bx8", "local-100Bx8", "set-100Bx8", "miss-100Bx8")
 	if d := cmp.Diff(want, names(rows)); d != "" {
 		t.Errorf("names (-want +got):\n%s", d)
 	}

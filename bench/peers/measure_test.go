@@ -61,6 +61,25 @@ func TestGetManyCountsEachKey(t *testing.T) {
 	})
 }
 
+func TestEachMissHasNewKeyOfServer(t *testing.T) {
+	var asked []string
+	c := &client{
+		get: func(_ context.Context, key string) (int, error) {
+			asked = append(asked, key)
+			return 3, nil
+		},
+		owns: func(key string) bool { return strings.HasSuffix(key, "1") },
+	}
+	j := job{Task: miss, Size: 3, Keys: 1}
+	keys, err := j.fill(t.Context(), c)
+	if err := errors.Join(err, j.request(t.Context(), c, keys), j.request(t.Context(), c, keys)); err != nil {
+		t.Fatal(err)
+	}
+	if d := cmp.Diff([]string{newKey(1), newKey(11), newKey(21)}, asked); d != "" {
+		t.Errorf("keys (-want +got):\n%s", d)
+	}
+}
+
 func TestFillReturnsKeysOfServer(t *testing.T) {
 	j := job{Size: 3, Callers: 1, Keys: 2}
 	held := make(map[string]string)

@@ -13,8 +13,8 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// This file uses peercache with two nodes in one cluster. One node requests
-// keys that the other owns, and keeps no copies.
+// This file uses peercache with a cluster of nodes. One node requests keys that
+// the others own. For a fetch it keeps no copies.
 
 const (
 	cacheName = "bench"
@@ -30,11 +30,15 @@ const (
 // loadOnce returns a loader that loads each value once, when the server is
 // filled. Each key has a value in memory of its own, as in Redis. A second load
 // means that the value was not cached. It returns an error, so that the Get
-// counts as failed.
+// counts as failed. For the task miss, all keys are new, and the loader notes
+// none of them.
 func loadOnce(j job) func(key string) (string, error) {
 	var loaded sync.Map
 	value := j.newValue()
 	return func(key string) (string, error) {
+		if j.Task == miss {
+			return strings.Clone(value), nil
+		}
 		if _, again := loaded.LoadOrStore(key, true); again {
 			return "", fmt.Errorf("%s was loaded twice", key)
 		}
@@ -104,25 +108,41 @@ func (c carrier) start(ctx context.Context) (*peercache.Node, error) {
 	return node, nil
 }
 
-// open opens the cache of a node, and returns it as a client of the node with this URL.
-func (j job) open(node *peercache.Node, url string, load func(key string) (string, error)) *client {
+// open opens the cache of a node, and returns it as a client of the other nodes.
+func (j job) open(node *peercache.Node, load func(key string) (string, error)) *client {
 	if j.Structs {
-		return open(node, url, load, userOf, sizeOf)
+		return open(j, node, load, userOf, sizeOf)
 	}
-	return open(node, url, load, peercache.View[string], peercache.ByteView.Len)
+	return open(j, node, load, peercache.View[string], peercache.ByteView.Len)
 }
 
-func open[V any](node *peercache.Node, url string, load func(key string) (string, error), valueOf func(string) V, size func(V) int) *client {
-	cache := peercache.New(cacheName, peercache.TTL(lifetime, func(_ context.Context, key string) (v V, err error) {
+func open[V any](j job, node *peercache.Node, load func(key string) (string, error), valueOf func(string) V, size func(V) int) *client {
+	opts := &peercache.Options{Node: node, MaxBytes: cacheBytes, CopyTTL: -1}
+	if j.Task == local || j.Task == miss {
+		opts.CopyTTL = 0 // the default
+	}
+	loader := peercache.TTL(lifetime, func(_ context.Context, key string) (v V, err error) {
 		value, err := load(key)
 		if err != nil {
 			return v, err
 		}
 		return valueOf(value), nil
-	}), &peercache.Options{Node: node, MaxBytes: cacheBytes, CopyTTL: -1})
+	})
+	if j.Alternative == oursAtCall {
+		loader = nil
+	}
+	cache, self, value := peercache.New(cacheName, loader, opts), node.Self().URL, j.newValue()
+	loadAtCall := func(context.Context) (V, time.Duration, error) { //nolint:unparam // a function for GetOrLoad
+		return valueOf(strings.Clone(value)), lifetime, nil
+	}
 	return &client{
-		get: func(ctx context.Context, key string) (int, error) {
-			v, err := cache.Get(ctx, key)
+		get: func(ctx context.Context, key string) (_ int, err error) {
+			var v V
+			if loader == nil {
+				v, err = cache.GetOrLoad(ctx, key, loadAtCall)
+			} else {
+				v, err = cache.Get(ctx, key)
+			}
 			if err != nil {
 				return 0, err
 			}
@@ -132,7 +152,8 @@ func open[V any](node *peercache.Node, url string, load func(key string) (string
 			values, err := cache.GetMany(ctx, keys)
 			return totalSize(values, size), err
 		},
-		owns: func(key string) bool { return cache.Owner(key) == url },
+		set:  func(ctx context.Context, key string) error { return cache.Set(ctx, key, valueOf(value), lifetime) },
+		owns: func(key string) bool { return cache.Owner(key) != self },
 	}
 }
 
@@ -141,11 +162,11 @@ func (c carrier) serve(ctx context.Context, j job) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	j.open(node, node.Self().URL, loadOnce(j))
-	if err := node.Join(ctx); err != nil {
+	j.open(node, loadOnce(j))
+	if err := node.Join(ctx, strings.Fields(j.Joins)...); err != nil {
 		return nil, err
 	}
-	return &server{address: node.Self().URL + " " + node.GossipAddr(), pid: os.Getpid()}, nil
+	return &server{address: node.GossipAddr(), pid: os.Getpid()}, nil
 }
 
 func (c carrier) dial(ctx context.Context, j job) (*client, error) {
@@ -153,22 +174,21 @@ func (c carrier) dial(ctx context.Context, j job) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	url, seed, _ := strings.Cut(j.Server, " ")
-	cache := j.open(node, url, func(string) (string, error) { return "", errLoadedHere })
-	if err := node.Join(ctx, seed); err != nil {
+	cache := j.open(node, func(string) (string, error) { return "", errLoadedHere })
+	if err := node.Join(ctx, j.Server); err != nil {
 		return nil, err
 	}
-	if err := meet(ctx, node); err != nil {
+	if err := meet(ctx, node, 2+j.MoreServers); err != nil {
 		return nil, err
 	}
 	return cache, nil
 }
 
-// meet waits until the node knows two nodes, including itself.
-func meet(ctx context.Context, node *peercache.Node) error {
+// meet waits until the node knows n nodes, including itself.
+func meet(ctx context.Context, node *peercache.Node, n int) error {
 	again := time.NewTicker(10 * time.Millisecond)
 	defer again.Stop()
-	for len(node.Peers()) != 2 {
+	for len(node.Peers()) != n {
 		select {
 		case <-again.C:
 		case <-ctx.Done():

@@ -2,9 +2,11 @@ package main
 
 import (
 	"context"
+	"strings"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
+	"github.com/redis/rueidis/rueidisaside"
 
 	"github.com/peercache/peercache/bench/internal/daemon"
 	"github.com/peercache/peercache/bench/internal/user"
@@ -18,6 +20,12 @@ import (
 func redisMissing() error { return daemon.Missing("redis-server") }
 
 func serveRedis(ctx context.Context, _ job) (*server, error) { return serverOf(daemon.Redis(ctx)) }
+
+func serveRedisTLS(ctx context.Context, _ job) (*server, error) {
+	return serveWithCertificate(func(certificate, key string) (*daemon.Server, error) {
+		return daemon.RedisTLS(ctx, certificate, key)
+	})
+}
 
 func dialGoRedis(ctx context.Context, j job) (*client, error) {
 	c := redis.NewClient(&redis.Options{Addr: j.Server})
@@ -46,6 +54,7 @@ func dialRueidis(_ context.Context, j job) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
+	replacement := j.newValue()
 	return &client{
 		get: func(ctx context.Context, key string) (int, error) {
 			value, err := c.Do(ctx, c.B().Get().Key(key).Build()).ToString()
@@ -53,15 +62,57 @@ func dialRueidis(_ context.Context, j job) (*client, error) {
 		},
 		getMany: func(ctx context.Context, keys []string) (int, error) {
 			values, err := rueidis.MGet(c, ctx, keys)
-			return totalSize(values, func(m rueidis.RedisMessage) int {
-				value, _ := m.ToString() // empty for a missing key
-				return len(value)
-			}), err
+			return totalSize(values, sizeOfReply), err
 		},
-		put: func(ctx context.Context, key, value string) error {
-			return c.Do(ctx, c.B().Set().Key(key).Value(value).Build()).Error()
+		put: putBy(c),
+		set: func(ctx context.Context, key string) error {
+			return c.Do(ctx, c.B().Set().Key(key).Value(replacement).Ex(lifetime).Build()).Error()
 		},
 	}, nil
+}
+
+// dialRueidisCSC keeps the replies of Redis in the client, until Redis says that they have changed.
+func dialRueidisCSC(_ context.Context, j job) (*client, error) {
+	c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{j.Server}})
+	if err != nil {
+		return nil, err
+	}
+	return &client{
+		get: func(ctx context.Context, key string) (int, error) {
+			value, err := c.DoCache(ctx, c.B().Get().Key(key).Cache(), lifetime).ToString()
+			return len(value), err
+		},
+		getMany: func(ctx context.Context, keys []string) (int, error) {
+			values, err := rueidis.MGetCache(c, ctx, lifetime, keys)
+			return totalSize(values, sizeOfReply), err
+		},
+		put: putBy(c),
+	}, nil
+}
+
+// dialAside loads a missing key in the client, which holds a lock in Redis meanwhile.
+func dialAside(_ context.Context, j job) (*client, error) {
+	c, err := rueidisaside.NewClient(rueidisaside.ClientOption{ClientOption: rueidis.ClientOption{InitAddress: []string{j.Server}}})
+	if err != nil {
+		return nil, err
+	}
+	loaded := j.newValue()
+	load := func(context.Context, string) (string, error) { return strings.Clone(loaded), nil } //nolint:unparam // a loader
+	return &client{get: func(ctx context.Context, key string) (int, error) {
+		value, err := c.Get(ctx, lifetime, key, load)
+		return len(value), err
+	}}, nil
+}
+
+func putBy(c rueidis.Client) func(ctx context.Context, key, value string) error {
+	return func(ctx context.Context, key, value string) error {
+		return c.Do(ctx, c.B().Set().Key(key).Value(value).Build()).Error()
+	}
+}
+
+func sizeOfReply(m rueidis.RedisMessage) int {
+	value, _ := m.ToString() // empty for a missing key
+	return len(value)
 }
 
 // dialRueidisJSON stores structs as JSON, as most users of Redis do.
@@ -83,7 +134,11 @@ func dialRueidisJSON(_ context.Context, j job) (*client, error) {
 }
 
 func newRueidis(j job) (rueidis.Client, error) {
+	address, config, err := splitAddress(j.Server)
+	if err != nil {
+		return nil, err
+	}
 	// Without DisableCache, rueidis requires a server that tracks the keys it
 	// has sent, even if the client caches nothing.
-	return rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{j.Server}, DisableCache: true})
+	return rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}, TLSConfig: config, DisableCache: true})
 }

@@ -25,7 +25,21 @@ func find(all []series, name string) []sample {
 }
 
 // comparisons are the pairs whose ratios follow a table that has both.
-var comparisons = []struct{ mine, other string }{{ours, memcached}, {oursStruct, ours}, {oursTLSStruct, rueidisJSON}}
+var comparisons = []struct{ mine, other string }{
+	{ours, rueidisName},
+	{ours, memcached},
+	{ours, rueidisCSC},
+	{ours, aside},
+	{oursAtCall, aside},
+	{oursHTTP, ours},
+	{oursStruct, ours},
+	{oursTLS, ours},
+	{oursTLS, rueidisTLS},
+	{oursTLS, memcachedTLS},
+	{rueidisTLS, rueidisName},
+	{memcachedTLS, memcached},
+	{oursTLSStruct, rueidisJSON},
+}
 
 // print prints the table of a row.
 func (p *plan) print(r row, all []series) {
@@ -39,15 +53,23 @@ func (p *plan) print(r row, all []series) {
 		table.Row(p.out, s.cells(find(all, base))...)
 	}
 	for _, c := range comparisons {
-		if mine, other := find(all, c.mine), find(all, c.other); mine != nil && other != nil {
-			fmt.Fprintf(p.out, "\n%s / %s: Gets per second %.2f%s\n", c.mine, c.other, ratios(mine, other, sample.rate), cpuRatio(mine, other))
-		}
+		p.compare(all, c.mine, c.other)
 	}
 	for _, other := range all {
-		if mine := find(all, other.alternative); mine != nil && other.name != other.alternative {
-			fmt.Fprintf(p.out, "\nGets per second, %s / %s: %.2f\n", other.alternative, other.name, ratios(mine, other.samples, sample.rate))
+		if other.name != other.alternative {
+			p.compare(all, other.alternative, other.name)
 		}
 	}
+}
+
+// compare prints the ratios of two alternatives, if both were measured.
+func (p *plan) compare(all []series, name, otherName string) {
+	mine, other := find(all, name), find(all, otherName)
+	if mine == nil || other == nil {
+		return
+	}
+	rate := strconv.FormatFloat(ratios(mine, other, sample.rate), 'g', 3, 64)
+	fmt.Fprintf(p.out, "\n%s / %s: Gets per second %s%s\n", name, otherName, rate, cpuRatio(mine, other))
 }
 
 // cells returns the cells of the series' table row.

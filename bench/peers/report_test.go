@@ -46,7 +46,7 @@ func TestOtherBuildGetsRatioWithinRounds(t *testing.T) {
 		{name: ours + "@old", alternative: ours, samples: []sample{sampleOf(100, 1), sampleOf(200, 1), sampleOf(200, 1)}},
 	})
 	_, got, _ := strings.Cut(out.String(), "|\n\n")
-	if want := "Gets per second, peercache / peercache@old: 2.00\n"; got != want {
+	if want := "peercache / peercache@old: Gets per second 2, CPU for each 0.62\n"; got != want {
 		t.Errorf("below the table: %q, want %q", got, want)
 	}
 }
