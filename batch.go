@@ -11,37 +11,25 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A BatchLoader is a [Loader] that reads many keys in one call, for example with one SQL query:
+// A BatchLoader is a [Loader] that reads many keys in one call (batching), for example with one SQL query:
 //
 //	func loadUsers(ctx context.Context, ids []string) (map[string]User, time.Duration, error) {
 //		users, err := db.Users(ctx, ids) // SELECT … WHERE id = ANY($1)
 //		return users, time.Hour, err
 //	}
 //
-// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns. For a single Get, the loader
-// gets one key. When loads are queued because of [Options].MaxLoads or Options.Limiter, one call may combine the keys
-// of several callers. No call has more than Options.MaxBatch keys.
-//
-// To keep keys that are requested together in one call, a GetMany that has to load some of its keys also reloads the
-// others if they are in the last 5 % of their TTL. It returns their cached values, and does not wait for the new ones.
-//
-// The results decide what happens to each key:
+// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns. One call may combine the
+// keys of several callers. [Options].MaxBatch limits the number of keys.
 //
 //   - A key in vs is cached for ttl, even if err is not nil.
 //   - If err is nil, a key that is missing from vs is "not found". That answer is cached for Options.NotFoundTTL.
 //   - If err is not nil, every key that is missing from vs fails with err. To give each key its own error, return
-//     [KeyErrors]. An err that joins several errors means "not found" only if each of them is or wraps [ErrNotFound]
-//     or an error of Options.NotFound.
+//     [KeyErrors].
 //
-// Keys that the loader was not asked for are ignored, and cause one warning in the log. That happens if a database
-// ignores case, and returns "ada" for "Ada": the key "Ada" then counts as "not found".
+// Spell the keys of vs exactly as in keys: "ada" is not an answer for "Ada". Do not modify keys or vs after returning.
+// The rules for ttl, ctx and panics are the same as for a Loader. [The reference] has the rare cases.
 //
-// The loader must not modify keys or vs after it has returned. The rules for ttl, ctx and panics are those of a
-// Loader.
-//
-// A BatchLoader that itself calls Get or GetMany, on any cache, can cause duplicate loads. Once it has had to wait in
-// such a call, loaders that need a key of its cache no longer share a batch that is already running, because that
-// batch might be waiting for them. From then on, each of those loaders may load the key again.
+// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#batch-loaders
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
 // NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader]. It panics if
@@ -53,15 +41,14 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 	return newCache(name, opts, keyType{}, loaders.Batch[KeyErrors[string]](load, func(text string) (string, error) { return text, nil }))
 }
 
-// KeyErrors is the error that a [BatchLoader] returns to give each failed key its own error. Prefer it to a plain
-// error that is about one key: a call of the loader may serve several callers, and a plain error would also reach
-// callers that asked for other keys. K must be the type of the loader's keys.
+// KeyErrors is the error that a [BatchLoader] returns to give each failed key its own error. Prefer it to a plain error
+// that is about one key: a call of the loader may serve several callers, and a plain error would also reach callers
+// that asked for other keys. K must be the type of the loader's keys.
 //
-// A key in KeyErrors has failed, even if the loader also returned a value for it. A key that has neither an error nor
-// a value is "not found".
+// A key in KeyErrors has failed, even if the loader also returned a value for it. A key that has neither an error nor a
+// value is "not found". The loader may return an empty KeyErrors, wrap it, or [join it with other errors].
 //
-// The loader may return an empty KeyErrors, wrap it, or join it with other errors. If it is joined with an error of
-// another type, the keys that have neither their own error nor a value fail with that other error.
+// [join it with other errors]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#batch-loaders
 type KeyErrors[K comparable] map[K]error //nolint:errname // it holds many
 
 // Error lists up to three of the keys with their errors, and counts the rest.

@@ -13,18 +13,18 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A Client removes keys from the caches of a cluster without being a member. It is for programs that change the origin and do
-// not read from the caches: jobs, workers, migrations and other services. Make one with [Dial].
+// A Client removes keys from the caches of a cluster without joining it. It is for programs that change the origin and
+// do not read from the caches: [jobs], workers, migrations and other services. Create one with [Dial].
 //
-// A client needs no port, no loader and no value type. It owns no keys, and the members keep no state about it, so its
-// process may exit at any time. It sends each call to one member, which removes the keys in the whole cluster. If that
-// member has left, dies or does not respond, the client repeats the call at another member. So [Options].OnInvalidate
-// may be called twice for a key.
+// A client needs no port, no loader and no value type, and its process may exit at any time. It sends each call to one
+// member of the cluster, and to another member if the first fails.
 //
 // All its methods are safe for concurrent use. A program needs only one client for each cluster.
+//
+// [jobs]: https://github.com/peercache/peercache/blob/main/docs/jobs.md
 type Client struct{ core *client.Client }
 
-// Dial connects to a cluster, and returns a [Client] when one of the members has answered:
+// Dial connects to a cluster, and returns a [Client] when a member has answered. ctx limits only Dial itself.
 //
 //	client, err := peercache.Dial(ctx, []string{"http://10.0.0.5:7947"}, &peercache.NodeOptions{Secret: secret})
 //	if err != nil {
@@ -33,23 +33,18 @@ type Client struct{ core *client.Client }
 //	defer client.Close()
 //	return client.Remove(ctx, "users", "gopher")
 //
-// ctx limits only Dial itself, and not the life of the client.
+// urls are the URLs that the members have passed to [NewNode], and not their gossip addresses. One URL is enough. Give
+// a long-running client a DNS name or a load balancer for all members, because a rolling deploy may replace them all
+// between two calls.
 //
-// urls are the URLs that members have passed to [NewNode], and not their gossip addresses. One URL is enough, because
-// the client learns of the other members with each answer. The host of a URL may also be a load balancer, or a DNS name
-// with the addresses of all members. Prefer such a name, or other URLs that do not change, for a client that runs for a
-// long time: a deploy may replace all members between two calls.
-//
-// opts may be nil. Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and Network, and ignores the other
-// fields, so a job can share the configuration of its service. Cluster, and Secret or TLS, must match those of the
-// members. With TLS, the members' certificates must be valid for the hosts of urls, or for ServerName. Members that
-// have neither Secret nor TLS accept clients only if they have set Insecure, even on loopback. Note that a program with
-// the Secret or the certificate could also join the cluster, and then read and write all values.
+// opts may be nil, or the options of the service: Dial ignores the [fields that it does not need]. Cluster, and Secret
+// or TLS, must be the same as in the members. Members without Secret or TLS accept clients only if they set Insecure,
+// even on loopback. Guard these credentials: a program that has them could also read and write all values.
 //
 // Dial returns an error if a URL or an option is malformed, or if no member accepts the client. The error gives the
-// reason for each URL: for example, nothing answers there, the secret differs, or the member runs a release of
-// peercache without Dial. Dial fails after about a second if the URLs refuse connections, and after some seconds if
-// they do not respond.
+// reason for each URL.
+//
+// [fields that it does not need]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#dial
 func Dial(ctx context.Context, urls []string, opts *NodeOptions) (*Client, error) {
 	c, err := newClient(urls, cmp.Or(opts, new(NodeOptions)))
 	if err != nil {
@@ -125,8 +120,8 @@ func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error
 	return errors.Join(manyerrors.Join(invalid), err)
 }
 
-// RemovePrefix deletes all keys that begin with prefix from the named cache, as [Cache.RemovePrefix] does. Its
-// guarantees and errors are those of [Client.Remove]. The empty prefix is an error: use [Client.Clear].
+// RemovePrefix deletes all keys that begin with prefix from the named cache, as [Cache.RemovePrefix] does. It has the
+// same guarantees and errors as [Client.Remove]. The empty prefix is an error: use [Client.Clear].
 func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
@@ -134,8 +129,8 @@ func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 	return partialError(c.core.Send(ctx, cache, &wire.Remove{Prefix: wire.Bytes(prefix)}))
 }
 
-// Clear deletes all keys from the named cache, in all processes of the cluster. Its guarantees and errors are those of
-// [Client.Remove].
+// Clear deletes all keys from the named cache, in all processes of the cluster. It has the same guarantees and errors
+// as [Client.Remove].
 func (c *Client) Clear(ctx context.Context, cache string) error {
 	return partialError(c.core.Send(ctx, cache, &wire.Remove{Clear: true}))
 }

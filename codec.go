@@ -16,15 +16,14 @@ import (
 
 // A Codec replaces the default serialization of values. Most caches need none. Set [Options].Codec if you want a
 // particular format. If the default only rejects a part of your type, use [TypeAs] instead. The two functions have the
-// signatures of encoding/json, so those of most similar packages fit:
+// same signatures as in encoding/json, so most similar packages fit:
 //
 //	peercache.Codec{Marshal: msgpack.Marshal, Unmarshal: msgpack.Unmarshal}
 //
-// Both functions are called concurrently. All processes must use the same codec. With a Codec, the cache cannot
-// detect that a deploy changes the format or the type of the values, so change Options.Version then.
+// Both functions are called concurrently. All processes must use the same codec. With a Codec, the cache cannot detect
+// that a deploy changes the format or the type of the values, so change Options.Version then.
 //
-// A cache without a node does not serialize the values that it stores: it keeps the loader's own, unless it has
-// Options.CloneValues.
+// A cache that has neither a node nor Options.CloneValues does not serialize the values that it stores.
 type Codec struct {
 	// Marshal serializes v, which has the cache's value type V. The cache copies the result.
 	Marshal func(v any) ([]byte, error)

@@ -16,23 +16,19 @@ import (
 )
 
 var (
-	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped, and errors.Is finds it in
-	// every process. The cache treats it as an answer and not as a failed load: it can be cached (see
+	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped, and errors.Is finds it in every
+	// process. The cache treats it as an answer and not as a failed load: it can be cached (negative caching: see
 	// [Options].NotFoundTTL), and it replaces a stale value. Wrap it in other errors that are answers, such as
-	// "forbidden", and list those in Options.Errors.
+	// "forbidden", and list those errors in Options.Errors.
 	ErrNotFound = store.ErrNotFound
 
-	// ErrOverloaded says that the cache refused a load to protect the origin. An HTTP service should answer 503. Get
-	// returns it if the key needs a new load, and that load has waited too long because [Options].MaxLoads or
-	// Options.Limiter is reached: Options.MaxLoads says how long that is. Get also returns it if the key's owner has no
-	// memory for more requests, and a loader may return it too. [Cache.GetOrLoad] also returns it to a caller that has
-	// waited for Options.LoadTimeout while the functions of other callers kept failing.
+	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). The [usual cause] is that
+	// the load has waited too long for [Options].MaxLoads or Options.Limiter. errors.Is finds it in every process.
 	//
-	// A caller whose deadline comes first gets context.DeadlineExceeded instead, as most do in an overload. So answer 503
-	// for both errors.
+	// A caller whose deadline comes first gets context.DeadlineExceeded instead, as most callers do in an overload. So
+	// an HTTP service should answer 503 for both errors.
 	//
-	// errors.Is finds ErrOverloaded in every process. The cache does not retry in another process, because that would
-	// put the same load on the origin.
+	// [usual cause]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#the-errors-of-the-library
 	ErrOverloaded = engine.ErrOverloaded
 
 	// ErrPartial matches the error of a Set, Remove, RemovePrefix or Clear that some peers have not acknowledged in
@@ -49,28 +45,18 @@ var (
 	ErrClosed = store.ErrClosed
 )
 
-// ErrorType returns an element for [Options].Errors that stands for all errors of type E. If the loader returns such
-// an error, errors.As finds it, with its fields, in every process:
+// ErrorType returns an element for [Options].Errors that stands for all errors of type E. If the loader returns one of
+// them, errors.As finds it, with its fields, in every process:
 //
 //	opts := &peercache.Options{Errors: []error{peercache.ErrorType[*RateLimitError]()}}
 //
-// The fields are serialized like the values of a [Cache] without a Codec, and with its Options.Types, up to 32 KiB in
-// total. Tag a field `peercache:"-"` to leave it out.
-//
-// A field that cannot be serialized, such as an *http.Response, is zero in other processes. If the cache has a node,
-// New logs a warning that names the field. To send the field, use [TypeAs] for its type or for E. Or let the loader
-// return an error type of your own, with only the data that callers need. If E has such a field and also its own
-// Marshal and Unmarshal methods, the cache serializes E with those methods.
-//
-// A field of type error is sent in the same way as the loader's error. If the field holds an error of Options.Errors,
-// or one of the errors that need not be listed there, it arrives as that error. Any other error arrives as a
-// substitute, which has the same text, wraps the same listed errors, and gives the same answers to Timeout and
-// Temporary.
-//
-// Processes identify E by its package and name, and each field by its name. So two versions of a program may differ
-// in the fields of E: a field that the sender's version lacks is zero.
+// The fields are serialized like the values of a [Cache], up to 32 KiB in total. Tag a field `peercache:"-"` to leave
+// it out. A field that cannot be serialized, such as an *http.Response, is zero in other processes. [The reference]
+// says how to send it, and what happens when a deploy changes E.
 //
 // ErrorType panics if E is an interface, or if E is not a struct and cannot be serialized.
+//
+// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#error-types
 func ErrorType[E error]() error {
 	t, err := causes.NewType(reflect.TypeFor[E]())
 	if err != nil {
@@ -79,14 +65,16 @@ func ErrorType[E error]() error {
 	return t
 }
 
-// A PeerError reports that a load failed in another process: the loader returned an error there, the load was refused
-// because of [Options].MaxLoads or Options.Limiter, or it timed out. The cache did not retry elsewhere. [Cache.GetMany]
-// returns a PeerError for every failed key, even if the load ran in this process.
+// A PeerError reports that a load failed in another process: the loader returned an error there, or the load was
+// refused or timed out. The cache did not retry elsewhere. [Cache.GetMany] returns a PeerError for every failed key,
+// even if the load ran in this process.
 //
-// Its text contains the peer's URL and up to 128 bytes of the key, so do not show it to the users of your service. Of a
-// key over 1,024 bytes, the text shows only the first 32 bytes. The field Key always has the whole key.
+// Its text contains the peer's URL and [a part of the key], so do not show it to the users of your service. The field
+// Key has the whole key.
+//
+// [a part of the key]: https://github.com/peercache/peercache/blob/main/docs/reference/keys.md#keys-in-errors-logs-and-traces
 type PeerError struct {
-	Peer string // URL of the node where the load failed; in GetMany it may be this node's, or "" without a node
+	Peer string // URL of the process where the load failed; in GetMany it may be this process, or "" without a node
 	Key  string
 	Err  error
 }
@@ -109,19 +97,17 @@ func (e *PeerError) Error() string {
 func (e *PeerError) Unwrap() error { return e.Err }
 
 // A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear within 2 seconds, or
-// before the caller's context ended. The call has taken effect in the calling process and in all other peers. For a
-// call of a [Client], "the calling process" is the member that the client sent the call to.
+// before the caller's context ended. The call has taken effect in all other processes, including the caller's. The
+// peers that the error names [may serve the old value] until they get the message.
 //
-// There is no need to retry: delivery continues until the peers acknowledge or leave, for ten minutes at most. If no
-// reader may see the old value, wait or fail the request. Otherwise it is enough to log the error.
+// You need not retry, because delivery continues in the background. It is usually enough to log the error. If no reader
+// may see the old value, [wait or fail the request].
 //
-// A process that has lost all its peers, two or more, does not wait for them. For ten minutes its calls return a
-// PartialError at once, which names the lost peers.
+// A process that is [cut off] from all its peers may return a PartialError without waiting.
 //
-// Until such a peer gets the message, it may serve the old value, both to its own callers and to other processes. It
-// may serve an entry that it owns or replicates until the TTL and [Options].StaleFor have passed. Its local copies end
-// within 10 seconds of a change of the members or of a failed exchange with a peer, or after Options.CopyTTL if that is
-// set. The calling process does not read the affected keys from these peers.
+// [may serve the old value]: https://github.com/peercache/peercache/blob/main/docs/reference/promises.md#promise-9
+// [wait or fail the request]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#if-remove-returns-an-error
+// [cut off]: https://github.com/peercache/peercache/blob/main/docs/reference/promises.md#a-process-that-is-cut-off
 type PartialError struct {
 	Peers map[string]error // each peer's URL, and why it has not acknowledged; never empty, and no error is nil
 }

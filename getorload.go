@@ -8,9 +8,9 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// GetOrLoad returns the value of a key, and on a cache miss may call load to read it from the origin. Use it if the key cannot
-// hold all that a load needs, such as the credentials of the request. Otherwise prefer a fixed [Loader]. GetOrLoad needs a cache
-// that was created without a loader: in any other it returns an error.
+// GetOrLoad returns the value of a key, and on a cache miss may call load to read it from the origin. Use it if the key
+// cannot hold everything that a load needs, such as the credentials of the request. Otherwise prefer a [Loader].
+// GetOrLoad returns an error if the cache has a loader.
 //
 //	users := peercache.New[User]("users", nil, opts)
 //	u, err := users.GetOrLoad(ctx, id, func(ctx context.Context) (User, time.Duration, error) {
@@ -18,48 +18,23 @@ import (
 //		return u, time.Minute, err
 //	})
 //
-// Of all concurrent callers of a key in the whole cluster, one runs its function, and the others get that value. As with a loader,
-// a load that overlaps a Remove or Set of the key cannot bring the old value back. load returns its value, TTL and "not found"
-// as a Loader does.
+// Of all concurrent callers of a key in the cluster, one runs its function, and the others get that value. load returns
+// a value, a TTL and "not found" as a Loader does. It runs on its caller's goroutine, at most once, and never after
+// GetOrLoad has returned. Its context derives from ctx, and also ends after [Options].LoadTimeout.
 //
-// Since all callers get one caller's value, load is not a check of permissions, and must not read the uncommitted rows of a transaction.
-// It must read the origin as it is when load is called: an earlier snapshot may be older than a Remove. The cache logs one warning
-// if load takes a transaction from its context.
+// If load fails, only its caller gets the error, and the next waiting caller runs its own function. To give the error
+// to all waiting callers, set Options.ShareErrors. [The reference] says what each caller gets in every case.
 //
-// Only key is protected against a concurrent Remove: if load calls Set for a second key, it can bring a removed value back.
-// GetOrLoad is not a lock: two functions of a key can run at once, as after a Remove or during a deploy.
+// Avoid [these mistakes]:
 //
-// # Where the function runs
+//   - Do not check permissions in load, or read through a transaction. All callers get its value.
+//   - Do not return a value that you read earlier, call Set in load, or wrap GetOrLoad in a singleflight. Each of these
+//     can bring back a removed value.
+//   - Do not hold a pooled connection during the call if load uses the same pool. The waiting callers can exhaust it.
+//   - Do not use GetOrLoad as a lock. Two functions of a key can run at once.
 //
-// load runs on the goroutine that has called GetOrLoad, at most once, and never after GetOrLoad has returned. So it may use the
-// request, a connection or local variables. It first waits for [Options].MaxLoads and Options.Limiter of this process. Do not hold
-// a connection during the call if functions take theirs from the same pool: the callers that wait could hold all of them.
-//
-// Its context derives from ctx, also with Options.HideContext. It ends too after Options.LoadTimeout and at [Cache.Close], when the
-// waiting callers get context.DeadlineExceeded or [ErrClosed]. A function that ignores its context holds only its own caller,
-// who gets its result. The first function that runs for LoadTimeout causes a warning in the log. If load calls Get or GetOrLoad, it
-// should pass on that context, as a Loader does.
-//
-// # What other callers get
-//
-// Other callers get only what the cache stores: a value, or "not found" with a TTL (see Options.NotFoundTTL). All else stays with the
-// caller whose function has produced it: an error, a panic, "not found" without a TTL, and a value with a negative TTL or over
-// 16 MiB. Then the function of another caller runs. After three such results in a row, or earlier if time is short, all waiting
-// callers run their own functions, with the permits that other keys leave, and nothing is stored.
-//
-// If the functions of a key keep failing, only that first burst of callers runs them at once. Later callers take turns, one
-// function at a time in the whole cluster, until one succeeds or no caller waits. A caller that has had no turn within
-// Options.LoadTimeout gets [ErrOverloaded]. If the errors do not depend on the caller, set Options.ShareErrors: then all waiting
-// callers get the error of one function.
-//
-// Another caller's function also runs if ctx ends while load is running, or if this process dies. The cache prefers the callers with
-// the most time left. But a load that takes longer than every caller waits never fills the cache.
-//
-// [Cache.Get] waits for a function that is running, and gets its value or a miss. Options.StaleFor, Options.ErrorTTL and Verify have no
-// effect, because they need a function that can run without a caller.
-//
-// Do not wrap GetOrLoad in a singleflight of your own. A caller that comes after a Remove would join an earlier call there, and get the
-// removed value.
+// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#getorload
+// [these mistakes]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#mistakes-to-avoid
 func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
 	if c.atCall == nil || load == nil {
 		return v, c.misusedGetOrLoad()

@@ -7,43 +7,21 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 )
 
-// Join starts gossip, and makes the node a member of the cluster. Call [Node.Leave] before the process exits, or use
-// [Node.Run], which does both. Without [NodeOptions].Serve, a server with [Node.Handler] must be listening before Join.
+// Join starts gossip, and makes this process a member of the cluster. Call [Node.Leave] before the process exits, or
+// use [Node.Run], which does both. Without [NodeOptions].Serve, a server with [Node.Handler] must be listening before
+// Join.
 //
-// seeds are the gossip addresses of other nodes, as host:port. The default port is 7946. A DNS name stands for all its
-// addresses, and is resolved again for as long as the node runs.
+// seeds are the gossip addresses of other processes, as host:port. The default port is 7946. A DNS name stands for all
+// its addresses, and is resolved again for as long as the node runs.
 //
-// Normally Join returns within milliseconds: an active member connects to this node's URL to check it, and then all
-// members start to send the node requests for its keys. Members that do not respond delay Join by 2 seconds at most. If
-// there is no active member yet, the node becomes active at once.
+// Join normally returns within milliseconds. It is not an error if no seed answers: Join returns nil, and the node
+// keeps trying in the background, so processes may start in any order. Until this process finds the others, it is a
+// cluster of its own, and its Removes reach no other process. Let your readiness probe wait for [Node.Ready].
 //
-// # If the cluster cannot be reached
+// Join returns an error only if waiting would not help: for example, a seed is malformed, a port is in use, or the
+// seeds have a different secret. [The reference] lists all errors and delays, and says when Join may be called again.
 //
-// Join tries each seed once, for 2 seconds in total or until ctx ends. It is not an error if no seed answers: Join logs
-// that, returns nil, and the node keeps trying in the background until Leave. So all nodes may start at the same time,
-// and the first may start alone.
-//
-// If no seed answers and some time out, a cluster may exist that this node cannot reach yet. Join still returns nil,
-// but [Node.Ready] waits until a seed answers, for 10 seconds at most. Seeds that refuse the connection, and names that
-// do not exist, cause no such wait.
-//
-// If the member that checks this node's URL does not find the node there, Join also returns nil, but the node owns no
-// keys and is not Ready. It logs a warning once a minute with what the member found instead, and becomes active when
-// that is fixed.
-//
-// If the node's own host name cannot be resolved yet, Join first waits for that, for 10 seconds at most.
-//
-// # Errors
-//
-// Join returns an error only if waiting would not help. After these errors, the node is as it was before the call:
-//
-//   - A seed is malformed.
-//   - Join, SetPeers or Leave was called before.
-//   - The node cannot listen at its gossip address or, with Serve, at its URL.
-//   - Gossip cannot be protected: the node has TLS but no Secret, or it has a Secret under GODEBUG=fips140=only.
-//
-// Join also fails if no seed accepts this node, and one of them has a different secret. That includes the case that
-// only one of the two sides has a secret. After this error the node has left, and cannot join again.
+// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#join
 func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.Join(ctx, seeds) }
 
 // Run joins the cluster, waits until ctx ends, and then leaves within [NodeOptions].LeaveTimeout. It is [Node.Join] and
@@ -53,10 +31,10 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 // because peers connect to it. Call http.Server.Shutdown only after Run has returned, because the node answers peers
 // while it leaves.
 //
-// Run returns nil after the node has left in an orderly way, even if ctx ended while the node was still joining. If
-// Join fails, Run returns that error at once. If leaving takes longer than LeaveTimeout, Run returns
-// context.DeadlineExceeded. If another goroutine calls Leave, Run returns nil when the node has left. If the node had
-// left before Run was called, Run returns an error.
+// Run returns nil after a graceful shutdown. If Join fails, Run returns that error at once. If leaving takes longer
+// than LeaveTimeout, Run returns context.DeadlineExceeded. [The reference] has the other cases.
+//
+// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#run
 func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	select {
 	case <-n.core.Left():
@@ -78,6 +56,6 @@ func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	return n.Leave(leaving)
 }
 
-// GossipAddr returns the node's gossip address as host:port, which other nodes can pass to Join as a seed. It returns
-// "" before Join, and for a node that uses SetPeers.
+// GossipAddr returns the node's gossip address as host:port, which other processes can pass to Join as a seed. It
+// returns "" before Join, and for a node that uses SetPeers.
 func (n *Node) GossipAddr() string { return n.core.GossipAddr() }

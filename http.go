@@ -12,20 +12,17 @@ import (
 // Nodes reach each other over HTTP. This file has the two places where a program takes part in that: the handler, and the
 // network below it. internal/transport carries the requests, and internal/node/session.go says what each of them means.
 
-// Handler returns the HTTP handler that answers this node's peers, and the pattern to mount it at. Use it if your
+// Handler returns the HTTP handler that answers this process's peers, and the pattern to mount it at. Use it if your
 // service should have one port for users and peers. A node with [NodeOptions].Serve does not need it.
 //
 //	mux.Handle(node.Handler())
 //
-// The pattern is a single path below the path of the node's URL. It matches no subtree, so it does not conflict with
-// other routes.
+// The pattern is a single path below the path of the node's URL, so it does not conflict with other routes.
 //
-// Each peer upgrades its HTTP connection, and sends all its requests over it. The server's timeouts do not apply to an
-// upgraded connection, and Leave closes it, not http.Server.Shutdown.
+// Peers [upgrade their connections], as WebSockets do. So middleware around the handler should let it hijack the
+// connection, and must not buffer responses. With a Secret or TLS, peers cannot talk without the upgrade.
 //
-// So middleware around the handler should let it hijack the connection. With a Secret or TLS that is required. Without
-// them, peers fall back to one POST for each request, and try the upgrade again after a minute. The middleware must
-// then not buffer the responses.
+// [upgrade their connections]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#handler
 func (n *Node) Handler() (pattern string, h http.Handler) { return n.core.Handler() }
 
 // A Network opens a node's connections in place of the operating system, for example through a user-space VPN, or in

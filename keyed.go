@@ -25,38 +25,28 @@ import (
 //	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, renderPage), nil)
 //	page, err := pages.Get(ctx, pageKey{"acme", "docs/start"})
 //
-// The process that runs the loader receives only the key, so K must hold all parameters of a load. A Keyed has all
-// methods of a Cache, and they are safe for concurrent use.
+// The loader receives only the key, so K must hold all parameters of a load. A Keyed has all methods of a Cache, and
+// they are safe for concurrent use.
 //
-// # Key types
+// K is a string, integer or bool type, a type with MarshalText and UnmarshalText methods (such as a UUID), or a struct
+// or array of [these types]. time.Time is not allowed: use an integer, such as Unix seconds.
 //
-// K is a string, integer or bool type, a type with MarshalText and UnmarshalText methods (such as a UUID), or a
-// struct or array of such types. Structs may be nested or embedded, and the zero value is a key like any other.
-// time.Time is not allowed, because equal instants can have different texts: use an integer, such as Unix seconds.
-// Floats, pointers and interfaces are not allowed either, unless their type has the two methods.
+// The cache converts each key to a string, [its text]: the fields in order, escaped and joined by "/". The key above
+// has the text "acme/docs%2Fstart". Errors, the status page and RemovePrefix identify a key by its text, which
+// [KeyText] returns.
 //
-// UnmarshalText must restore a key that is == to the original. Otherwise calls with that key return [ErrInvalidKey].
-// Get skips this check on a cache hit.
+// If a deploy changes K so that keys get different texts, a Remove by one version misses the entries of the other. Call
+// Clear after that deploy.
 //
-// # The text of a key
-//
-// The cache converts each key to a string, its text: the fields in order, joined by "/". Within a field, "/" is written
-// as %2F and "%" as %25. The key above has the text "acme/docs%2Fstart". An array of bytes is one field, in lower-case
-// hexadecimal. A nested struct or another array counts as its fields or elements. The text of a key that would
-// otherwise be empty, such as "", is "%". A key whose text has more than 16,384 bytes gets [ErrInvalidKey].
-//
-// Errors, the status page and RemovePrefix identify a key by its text, which [KeyText] returns.
-//
-// If a new version of your program changes K, the two versions share no values, just as if V had changed: see [New].
-// But if they give a key different texts, a Remove by one version misses the entry of the other. Call Clear after
-// such a deploy.
+// [these types]: https://github.com/peercache/peercache/blob/main/docs/reference/keys.md#key-types
+// [its text]: https://github.com/peercache/peercache/blob/main/docs/reference/keys.md#the-text-of-a-key
 type Keyed[K comparable, V any] struct {
 	cache *Cache[V]
 	keys  *keytext.Format[K]
 }
 
-// NewKeyed is like [New], with keys of type K. load follows the rules of a [Loader], or is nil. NewKeyed panics where
-// New does, and also if K is not a valid key type: see [Keyed]. The message names the field.
+// NewKeyed is like [New], with keys of type K. load follows the rules of a [Loader], or is nil. NewKeyed panics in the
+// same cases as New, and also if K is not a valid key type: see [Keyed]. The message names the field.
 func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, key K) (V, time.Duration, error), opts *Options) *Keyed[K, V] {
 	c := newKeyed[K, V](name)
 	if load == nil {
@@ -203,8 +193,8 @@ func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 // [Keyed.Prefix] returns the prefix of the keys that have the same first fields.
 //
 // If no key of type K can begin with prefix, the error matches [ErrInvalidKey]. For example, the key "a/b" of a
-// Keyed[string, V] has the text "a%2Fb", so its prefix is KeyText("a/"), and not "a/". The removal is sent all the
-// same, because another version of the program may have other keys.
+// Keyed[string, V] has the text "a%2Fb", so its prefix is KeyText("a/"), and not "a/". The removal is sent anyway,
+// because another version of the program may have other keys.
 func (c *Keyed[K, V]) RemovePrefix(ctx context.Context, prefix string) error {
 	return c.cache.RemovePrefix(ctx, prefix)
 }
@@ -230,7 +220,7 @@ func (c *Keyed[K, V]) Verify(ctx context.Context, keys ...K) (differing []K, err
 // Keys iterates over the keys whose values are in this process's memory, as [Cache.Keys] does.
 func (c *Keyed[K, V]) Keys() iter.Seq[K] { return c.keysOf(c.cache.Keys()) }
 
-// Owner returns the URL of the node that owns a key, as [Cache.Owner] does.
+// Owner returns the URL of the process that owns a key, as [Cache.Owner] does.
 func (c *Keyed[K, V]) Owner(key K) string { return c.cache.Owner(c.Key(key)) }
 
 // Name returns the name given to NewKeyed.
@@ -251,7 +241,7 @@ func (c *Keyed[K, V]) Key(key K) string {
 	return text
 }
 
-// Prefix returns the prefix of all keys whose first n fields equal those of key, as [KeyPrefix] does:
+// Prefix returns the prefix of all keys that have the same first n fields as key, as [KeyPrefix] does:
 //
 //	err := pages.RemovePrefix(ctx, pages.Prefix(pageKey{Tenant: "acme"}, 1))
 func (c *Keyed[K, V]) Prefix(key K, n int) string { return c.keys.Prefix(key, n) }
@@ -273,8 +263,8 @@ func KeyText[K comparable](key K) string {
 	return text
 }
 
-// KeyPrefix returns the prefix for RemovePrefix that matches all keys of a [Keyed] cache whose first n fields equal
-// those of key. The other fields of key do not matter:
+// KeyPrefix returns the prefix for RemovePrefix that matches all keys of a [Keyed] cache that have the same first n
+// fields as key. The other fields of key do not matter:
 //
 //	peercache.KeyPrefix(pageKey{Tenant: "acme"}, 1) // "acme/"
 //

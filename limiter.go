@@ -11,14 +11,14 @@ import "github.com/peercache/peercache/internal/admission"
 //	users := peercache.New("users", loadUser, &peercache.Options{Limiter: limiter})
 //	orders := peercache.New("orders", loadOrder, &peercache.Options{Limiter: limiter})
 //
-// One cache may use the whole limit while the others have nothing to load. When loads have to wait, the cache with the fewest
-// working loaders goes next, so a cache that is flooded with misses does not starve the others. Waiting and [ErrOverloaded] work as
-// for [Options].MaxLoads, which still limits each cache.
-//
-// A loader that waits for a nested Get lends its share of the limit to other loads. The limit can then be exceeded by one load, or
-// twofold if such loaders give up waiting: see [Loader].
+// The caches [share the limit], so a cache that is flooded with misses does not starve the others. Waiting and
+// [ErrOverloaded] work as for [Options].MaxLoads, which still limits each cache. If loaders call Get, their
+// [nested loads] can exceed the limit, and may need a larger pool.
 //
 // A Limiter is safe for concurrent use, and needs no Close.
+//
+// [share the limit]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#limiter
+// [nested loads]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#nested-loads
 type Limiter struct{ pool *admission.Pool }
 
 // NewLimiter returns a Limiter that lets at most maxLoads loader calls run at once. A call of a batch loader counts as

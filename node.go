@@ -14,8 +14,8 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// A Node connects the caches of this process with those of the other processes of a service. A process normally has one
-// node, which all its caches share:
+// A Node connects this process to the cluster, so that it shares its caches with the other processes of a service. A
+// process normally has one node, which all its caches share:
 //
 //	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{Secret: secret, Serve: true})
 //	if err != nil {
@@ -25,10 +25,11 @@ import (
 //	go serve(users)
 //	return node.Run(ctx, "users.internal:7946") // until ctx ends
 //
-// [Node.Run] finds the other nodes by gossip. It is [Node.Join] and [Node.Leave] in one call. If your platform already
-// knows all processes, call [Node.SetPeers] instead of Join.
+// [Node.Run] finds the other processes by gossip. It is [Node.Join] and [Node.Leave] in one call. If your platform
+// already knows all processes, call [Node.SetPeers] instead of Join.
 //
-// With [NodeOptions].Serve, the node runs its own HTTP server for its peers. Otherwise mount [Node.Handler] on yours.
+// With [NodeOptions].Serve, the node runs its own HTTP server for its peers. Otherwise mount [Node.Handler] on your
+// server.
 //
 // All methods of a Node are safe for concurrent use.
 type Node struct {
@@ -40,16 +41,17 @@ type Node struct {
 }
 
 // NewNode returns a node that its peers reach at rawURL, such as "http://10.0.0.5:7947". opts may be nil. NewNode does
-// no I/O: the node contacts others only after [Node.Run], [Node.Join] or [Node.SetPeers].
+// no I/O: the node contacts other processes only after [Node.Run], [Node.Join] or [Node.SetPeers].
 //
-// rawURL is an http or https URL, with an optional port and path. If it has no host, as in "http://:7947", NewNode
-// fills in this machine's private address: the environment variable POD_IP, or else the only private address of the
-// network interfaces. The URL identifies the node in the cluster. NewNode normalizes it, so that different spellings of
-// one URL mean the same node.
+// rawURL is an http or https URL, with an optional port and path. It [identifies the process] in the cluster. If it has
+// no host, as in "http://:7947", NewNode fills in the environment variable POD_IP, or else the machine's only private
+// address.
 //
 // NewNode returns an error if the URL is malformed or an option is out of range. It also returns an error if the node
 // would be unprotected: its URL or gossip address is not a loopback address, and [NodeOptions] has none of Secret, TLS
 // and Insecure.
+//
+// [identifies the process]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#the-url-of-a-node
 func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 	u, err := address.Own(rawURL)
 	if err != nil {
@@ -84,7 +86,7 @@ func init() {
 	report.WithoutNode = figures.WithoutNode(NodeStats{})
 }
 
-// Self returns this node as its peers see it.
+// Self returns this process as its peers see it.
 func (n *Node) Self() Peer {
 	return Peer{URL: n.core.URL().String(), Zone: n.opts.Zone, Weight: n.opts.Weight}
 }

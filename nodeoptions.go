@@ -38,80 +38,73 @@ type NodeOptions struct {
 	// Cluster is the name of the cluster. Give each service its own name if services can reach each other. Default
 	// "peercache".
 	//
-	// Only nodes with the same name talk to each other. Two services with the same name and Secret merge their clusters
-	// and caches when one gets an IP address that the other had before. A name has 1 to 64 of A-Z a-z 0-9 . _ and -.
+	// Only processes with the same name talk to each other. Two services with the same name and Secret merge their
+	// clusters and caches when one service gets an IP address that the other had before. A name has 1 to 64 of the
+	// characters A-Z a-z 0-9 . _ and -.
 	Cluster string
 
-	// Secret encrypts and authenticates all traffic between nodes, both gossip and requests. Only nodes with the same
-	// secret can join. A node whose addresses are not all loopback needs Secret, TLS or Insecure. Default none.
+	// Secret encrypts and authenticates all traffic between processes, both gossip and requests. Only processes with
+	// the same secret can join. A node whose addresses are not all loopback needs Secret, TLS or Insecure. Default
+	// none.
 	//
 	// Generate it with "openssl rand -hex 32". It must be random, because anyone who records the traffic can try to
 	// guess it offline. NewNode rejects a secret that has fewer than 16 bytes, or that only repeats a few bytes.
 	Secret []byte
 
-	// AlternateSecret is a second secret that the node accepts. Set it while you rotate the secret, which then causes no
-	// downtime. Default none.
+	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret] without downtime. Default
+	// none.
 	//
-	// A rotation takes three rollouts, with Secret and AlternateSecret set to (old, new), then (new, old), then (new,
-	// none).
+	// A rotation takes three rolling deploys, with Secret and AlternateSecret set to (old, new), then (new, old), then
+	// (new, none).
+	//
+	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
 
-	// TLS is for organizations that issue their own certificates: it protects the requests between nodes by mutual
-	// TLS, instead of by the Secret. Default none.
+	// TLS protects the requests between processes by mutual TLS, instead of by the Secret. Set it if your organization
+	// issues its own certificates. Default none.
 	//
-	// TLS does not cover gossip, so Run and Join still need a Secret, and SetPeers does not. NewNode copies the
-	// configuration, and returns an error if it would accept any peer without verification.
+	// TLS does not cover gossip, so Run and Join still need a Secret. SetPeers does not.
 	//
-	// Each node is both a client and a server, so its certificate must allow both uses. Provide it in Certificates,
-	// or through both GetCertificate and GetClientCertificate. TLS runs inside the HTTP connection after an upgrade,
-	// so it works on any port, and with both http and https URLs. The version is TLS 1.3 unless MinVersion or
-	// MaxVersion is set.
+	// Each process is both a client and a server, so its certificate must allow both uses. A node accepts every valid
+	// certificate, including the certificates of other services from the same authority, so check names in
+	// VerifyConnection. NewNode returns an error if the configuration would accept a peer without verification.
+	// [The reference] says how each field of the configuration is used.
 	//
-	// A node accepts every process that has a valid certificate, including other services that use the same
-	// certificate authority. Clients are verified against ClientCAs, or against RootCAs if ClientCAs is nil. A
-	// server's certificate must also be valid for the host of its URL, or for ServerName if that is set. To do the
-	// verification yourself, as SPIFFE requires, set VerifyConnection and InsecureSkipVerify, and set ClientAuth to
-	// tls.RequireAnyClientCert.
-	//
-	// Certificates are checked only when a connection is opened. docs/security.md says what follows for certificates
-	// that are renewed or have leaked, and how to add TLS to a running cluster.
+	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#tls
 	TLS *tls.Config
 
 	// Insecure lets the node run without a Secret or TLS. Set it only if something else, such as a firewall, keeps
-	// outsiders away from the node's URL and its gossip port. Default false: a node without a Secret or TLS may use only
-	// loopback addresses, and not SetPeers.
+	// unauthenticated clients away from the node's URL and its gossip port. Default false: a node without a Secret or
+	// TLS may use only loopback addresses, and not SetPeers.
 	//
-	// Without a Secret, gossip is neither encrypted nor authenticated. Without a Secret and TLS, neither are requests,
-	// and anyone who reaches the node's URL, also through a reverse proxy, can remove keys with [Dial].
+	// Without a Secret, gossip is neither encrypted nor authenticated. If the node has no TLS either, the same is true
+	// of requests, and anyone who reaches the node's URL, even through a reverse proxy, can remove keys with [Dial].
 	Insecure bool
 
-	// Serve makes the node run its own HTTP server for peers. Set it unless the process can have only one port, because
-	// peers then bypass your middleware. Default false: you mount [Node.Handler] on your own server.
+	// Serve makes the node run [its own HTTP server] for peers, which then bypass your middleware. Set it unless the
+	// process can have only one port. Default false: you mount [Node.Handler] on your own server.
 	//
-	// The server listens at the node's URL, from Join or SetPeers until the node has left. It answers only peers, has
-	// timeouts, and limits the number of unauthenticated connections. The URL must have its own port, and the scheme
-	// http. Secret or TLS still encrypts the traffic. If the URL is https or the port is in use, Join or SetPeers
-	// returns an error, and may be called again.
+	// The server listens at the node's URL, which must have its own port and the scheme http. Secret or TLS still
+	// encrypts the traffic. Behind NAT, set the host of Gossip to 0.0.0.0 or [::], and the server listens on all
+	// addresses.
 	//
-	// If the URL's address is not one of this machine's, as behind NAT, set the host of Gossip to 0.0.0.0 or [::]. The
-	// node then listens at the URL's port on all addresses.
+	// [its own HTTP server]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#serve
 	Serve bool
 
-	// MaxBytes limits the memory of all caches of this node together. Set it to a third of the memory that the process may
-	// use, and leave [Options].MaxBytes at 0. Default 0: the node has no limit, and each cache has its own. NewNode
+	// MaxBytes limits the memory of all caches of this node together. Set it to a third of the memory that the process
+	// may use, and leave [Options].MaxBytes at 0. Default 0: the node has no limit, and each cache has its own. NewNode
 	// rejects a negative number.
 	//
-	// A process with full caches takes about 2.5 times MaxBytes, because the garbage collector lets the heap double. To use
-	// half of the memory for the caches, also set GOMEMLIMIT to nine tenths of that memory.
+	// A process with full caches takes about 2.5 times MaxBytes, because the garbage collector lets the heap double. To
+	// use half of the memory for the caches without running out of memory, also set GOMEMLIMIT to nine tenths of that
+	// memory.
 	//
-	// The limit holds at every moment, and counts what Options.MaxBytes counts. Any cache may use the free memory. When
-	// the limit is reached, memory moves to the cache in which it saves the most loads: a cache whose evicted entries
-	// are soon requested again grows, and a cache whose evicted entries are not requested again shrinks. All loads count
-	// the same, however long they take. A cache that nobody uses loses its entries first, but a small one that is read
-	// once a minute keeps them.
+	// Any cache may use the free memory. At the limit, [memory moves] to the cache in which it saves the most loads.
+	//
+	// [memory moves]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#memory-of-several-caches
 	MaxBytes int64
 
-	// Gossip is the host:port at which the node listens for gossip, by which nodes discover each other and detect
+	// Gossip is the host:port at which the node listens for gossip, by which processes find each other and detect
 	// failures. Set it if several processes run on one machine, or if the port is taken. Default the host of the node's
 	// URL, with port 7946.
 	//
@@ -126,53 +119,51 @@ type NodeOptions struct {
 	// the same IP address as the host of the node's URL.
 	AdvertiseGossip string
 
-	// Zone names the node's rack or availability zone. Set it together with [Options].Replicas, so that entries survive
-	// the loss of a zone. Default none.
+	// Zone names the process's rack or availability zone. Set it together with [Options].Replicas, so that entries
+	// survive the loss of a zone. Default none.
 	//
-	// The owner of a key and the nodes that back it up are chosen from different zones where possible. A name has up to
-	// 64 bytes.
+	// The owner of a key and the processes that back it up are chosen from different zones where possible. A name has
+	// up to 64 bytes.
 	Zone string
 
-	// Weight is the node's share of the keys relative to other nodes. Raise it for a process that has more memory than
-	// the others. Default 1, so a Weight of 0 does not make a node that owns no keys: for a job that only removes keys,
-	// use [Dial]. NewNode rejects numbers below 0 or above 100.
+	// Weight is this process's share of the keys relative to other processes. Raise it for a process that has more
+	// memory than the others. Default 1. Every member owns keys, even with a Weight of 0: for a job that only removes
+	// keys, use [Dial]. NewNode rejects numbers below 0 or above 100.
 	Weight int
 
-	// LeaveTimeout is how long [Node.Run] may take to hand its entries to the other nodes and leave, after its context
-	// has ended. Raise it for a process with more than a million entries or a gigabyte, or if the log says that entries
-	// stay behind. Default 15 seconds. NewNode rejects a negative duration.
+	// LeaveTimeout is how long [Node.Run] may take to hand its entries to the other processes and leave, after its
+	// context has ended. Raise it for a process with more than a million entries or a gigabyte, or if the log says that
+	// entries stay behind. Default 15 seconds. NewNode rejects a negative duration.
 	//
-	// Raise the time that your platform gives a process after SIGTERM along with it.
+	// If you raise it, also raise the time that your platform gives a process after SIGTERM.
 	LeaveTimeout time.Duration
 
-	// Transport sends the HTTP requests to peers. Set it if they must pass a proxy, or need your own settings for https.
-	// Default nil: the node opens its own HTTP/1.1 connections through Network, and uses no proxy.
+	// Transport sends the HTTP requests to peers. Set it if they must pass a proxy, or need your own settings for
+	// https. Default nil: the node opens its own HTTP/1.1 connections through Network, and uses no proxy.
 	//
-	// A custom Transport must not follow redirects or buffer responses. It should support protocol upgrades as
-	// http.Transport does, with a response body that is also an io.Writer. All requests to a peer then share one
-	// upgraded connection. With other transports, and with HTTP/2, each request is a separate POST. Peers with a
-	// Secret or TLS refuse those, and the node logs a warning.
+	// A custom Transport must not follow redirects or buffer responses. It should support [protocol upgrades] over
+	// HTTP/1.1, as http.Transport does. Peers with a Secret or TLS require that.
+	//
+	// [protocol upgrades]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#transport
 	Transport http.RoundTripper
 
 	// Network opens all of the node's connections. Set it for a user-space VPN, or for a network in memory. Default nil:
 	// the operating system's network.
 	Network *Network
 
-	// Tracer traces the Gets that miss this process's memory, also across nodes. Set it if your service has distributed
+	// Tracer traces the Gets that miss this process's memory, across processes. Set it if your service has distributed
 	// traces: the module telemetry/peercacheotel has a Tracer. Default none.
 	//
 	// Cache hits are not traced, and are no slower with a Tracer.
 	Tracer Tracer
 
-	// Logger receives the log of the node and its caches. Set it if your service has a logger of its own; zap and
-	// zerolog have handlers for slog. Default slog.Default().
+	// Logger receives the log of the node and its caches. Set it if your service has its own logger: zap and zerolog
+	// have handlers for slog. Default slog.Default().
 	//
-	// Level Info reports members that join, leave, fail or come back. Warnings report mistakes in the setup, such as a
-	// handler that peers cannot reach, and say how to fix them.
+	// Level Info reports processes that join, leave, fail or come back. Warnings report mistakes in the setup, and say
+	// how to fix them. The errors that Get returns are [usually not logged], so log them yourself.
 	//
-	// Errors that Get returns are logged at level Debug at most. The exceptions are panics in loaders, and faults
-	// that need a person, such as a peer with another secret or codec. Each kind of such a fault is logged once a
-	// minute.
+	// [usually not logged]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#errors-in-the-log
 	Logger *slog.Logger
 }
 

@@ -23,8 +23,8 @@ import (
 //
 // Most services set only Node, NotFound, NotFoundTTL and HideContext. The manual [lists all options by need].
 //
-// All processes must give a cache the same Codec, and should give it the same other options. The other options may
-// differ for a while, as during a deploy: each process applies its own limits to what it holds.
+// All processes must give a cache the same Codec. The other options should be the same too, but may differ for a while,
+// as during a rolling deploy: each process applies its own limits to what it holds.
 //
 // [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options
 type Options struct {
@@ -32,22 +32,20 @@ type Options struct {
 	// process, and logs its warnings to slog.Default().
 	Node *Node
 
-	// MaxBytes limits the memory of this cache in this process. Set it in a service with one cache; with several, set
-	// [NodeOptions].MaxBytes instead. Default 64 MiB, or only the node's limit if the node has one. With a negative
-	// number, the cache stores nothing.
+	// MaxBytes limits the memory of this cache in this process: its keys, values and bookkeeping. Set it in a service
+	// with one cache. With several caches, set [NodeOptions].MaxBytes instead. Default 64 MiB, or only the node's limit
+	// if the node has one. With a negative number, the cache stores nothing.
 	//
-	// The limit holds at every moment. It counts keys, values and bookkeeping, and a Go value counts with all the heap
-	// that it keeps alive. If the node has a limit too, the cache stays within both. The garbage collector needs room
-	// beyond the limit: NodeOptions.MaxBytes says how much.
+	// The garbage collector needs room beyond the limit, or the process runs out of memory: NodeOptions.MaxBytes says
+	// how much. [The reference] says what an entry counts.
 	//
-	// A value that alone is larger than the limit is returned and not cached, and the first one causes a warning in the log.
+	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/limits.md#memory
 	MaxBytes int64
 
-	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour. Default 1 hour, also
-	// if negative.
+	// MaxTTL is the longest TTL of any entry, and the meaning of a TTL of 0. Raise it if values should live longer than
+	// an hour. Default 1 hour, also if negative.
 	//
-	// A longer TTL from a loader or from Set is shortened to MaxTTL, and the first time that causes a warning in the
-	// log. A TTL of 0 also means MaxTTL: see [TTLUntil] for a TTL that is computed. MaxTTL does not limit StaleFor, so a
+	// A longer TTL from a loader or from Set is shortened to MaxTTL, with one warning in the log. With StaleFor, a
 	// value can be served for MaxTTL plus StaleFor.
 	MaxTTL time.Duration
 
@@ -56,172 +54,139 @@ type Options struct {
 	//
 	//	NotFound: []error{sql.ErrNoRows}
 	//
-	// If the loader's error is or wraps one of them, the cache treats it like ErrNotFound: the load does not count as
-	// failed, the answer is cached for NotFoundTTL, and GetMany leaves the key out. Get and Lookup return the listed
-	// error itself in every process, so == works. That error does not match ErrNotFound, so callers must test for it. If
-	// the loader returns ErrNotFound, or a batch loader leaves a key out, callers still get ErrNotFound.
+	// An element is a sentinel error or an [ErrorType]. The cache [treats it like ErrNotFound], so the load does not
+	// count as failed, and GetMany leaves the key out. But Get returns the listed error, which does not match
+	// ErrNotFound, so callers must test for the listed error.
 	//
-	// As in Errors, an element is a sentinel error or an [ErrorType]. It need not be listed in Errors too. For an
-	// ErrorType, Get returns the loader's error of that type. If the loader's error also wraps an element of Errors, Get
-	// returns an error that wraps both, so == does not work for it.
-	//
-	// During the deploy that adds an error to NotFound, the old processes still treat that error as a failure. A new
-	// process recognizes it in their answers only if they have it in Errors, or if it needs no listing there, like
-	// sql.ErrNoRows.
+	// [treats it like ErrNotFound]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#not-found
 	NotFound []error
 
-	// NotFoundTTL is how long the cache remembers that a key has no value. Set it so that requests for missing keys do
-	// not all reach the origin. Default 0, also if negative: "not found" is not cached.
+	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set it so that requests
+	// for missing keys do not all reach the origin. Default 0, also if negative: "not found" is not cached.
 	//
 	// It applies when the loader returns ErrNotFound or an error of NotFound with a TTL of 0, and when a batch loader
 	// leaves a key out.
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
-	// transaction from the context. Default false: a loader that runs in the process that called Get sees all values of
-	// that Get's context.
+	// transaction from the context. Default false: a loader that runs in the caller's process [sees those values], so a
+	// Get inside a transaction can cache uncommitted rows for the whole cluster.
 	//
-	// Without HideContext, a Get inside a transaction may cache uncommitted rows, which the whole cluster then serves,
-	// even after a rollback. The cache logs one warning if a loader reads a value with the methods Commit and Rollback
-	// from its context.
+	// With HideContext, that Get does not see the writes of its own transaction, and its load needs a second connection
+	// from the database's pool. Tracing, [Changed] and nested Gets still work. The option does not apply to the
+	// functions of [Cache.GetOrLoad].
 	//
-	// With HideContext, such a Get does not see the writes of its own transaction, and its load needs a second
-	// connection from the database's pool. The loader's context still has the trace of NodeOptions.Tracer, and still
-	// works for [Changed] and nested Gets.
-	//
-	// HideContext does not apply to a function of [Cache.GetOrLoad]. If that reads a transaction from its context, the cache
-	// logs the warning in any case.
+	// [sees those values]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#the-context-of-a-loader
 	HideContext bool
 
-	// ErrorTTL protects an origin that is down from a stream of retries. A second is enough. Default 0, also if
-	// negative: every Get after a failure calls the loader again.
+	// ErrorTTL is how long the cache remembers that a load has failed. Set it to protect an origin that is down from a
+	// stream of retries: a second is enough. Default 0, also if negative: every Get after a failure calls the loader
+	// again.
 	//
-	// For this long after a load has failed or has reached LoadTimeout, the key's owner returns the same error to all
-	// callers in all processes, and does not call the loader. Set, Remove, RemovePrefix and Clear drop a cached error.
-	// An owner whose loads keep failing lets its peers load the key instead: see Stats.LoadsFailingFor.
+	// For that long, all callers of the key get [the cached error], or the stale value if StaleFor has kept one. Set
+	// and Remove drop a cached error. ErrOverloaded and panics are never cached.
 	//
-	// ErrOverloaded and panics are never cached. If the key has a stale value, callers get that value and ErrorTTL does
-	// not apply: see StaleFor. A cached error counts against MaxBytes: see Errors for the form in which it is kept.
+	// [the cached error]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#cached-errors
 	ErrorTTL time.Duration
 
 	// Errors lists the loader's errors that callers check for with errors.Is or errors.As. Default none: the loader
-	// often runs in another process, and an error that is not listed arrives from there as text only, cut to 1,024
-	// bytes. List sentinel errors as they are, and error types with [ErrorType]:
+	// often runs in another process, and an error that is not listed arrives from there as text only. List sentinel
+	// errors as they are, and error types with [ErrorType]:
 	//
 	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
-	// These errors need not be listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
-	// fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
+	// Even a listed error may arrive wrapped, so do not compare it with ==. New panics if two sentinels have the same
+	// text. [Some common errors], such as ErrNotFound, sql.ErrNoRows and the errors of contexts, need not be listed.
+	// The list also matters without a node, for errors that the cache stores: see ErrorTTL and NotFoundTTL.
 	//
-	// Even a listed error may arrive wrapped, so do not compare it with ==. Processes identify a sentinel by its text,
-	// and New panics if two have the same text. GetMany normally leaves out a key that is not found, but reports it as
-	// an error if the loader's error also matches an element of Errors.
-	//
-	// The list also matters within one process, for errors that are cached by ErrorTTL or as "not found". The cache
-	// keeps such an error as it is only if the error is plain data. An error that refers to a map, a function or a lock,
-	// for example through an *http.Request, could keep any amount of memory alive. Of such an error, the cache keeps
-	// only the text and the listed errors that it wraps.
+	// [Some common errors]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#errors-from-another-process
 	Errors []error
 
-	// ShareErrors is for a cache whose [Cache.GetOrLoad] functions depend only on the key, and not on the caller's credentials. Set it
-	// if you have used singleflight before. Default false: the error of a function stays with its caller, and the other callers wait
-	// until their own functions have run.
+	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for it, in every process, as
+	// singleflight does. Set it if your functions depend only on the key, and not on the caller's credentials. Default
+	// false: an error stays with its caller, and the other callers wait to run their own functions.
 	//
-	// With ShareErrors, the error of a function reaches all callers of GetOrLoad that wait for it, in every process, as a loader's
-	// does: see Errors. So does "not found" without a TTL. An outage of the origin then costs one query at a time for each key, and
-	// callers fail as soon as that query does. The error is not cached, and a [Cache.Get] that waits gets a miss. A panic stays with its
-	// caller, and so does any error after that caller's context has ended.
+	// With ShareErrors, an outage of the origin costs one query at a time for each key, and callers fail as soon as
+	// that query does. Set it in all processes, and add the errors that callers check for to Errors. [A shared error]
+	// is not cached, and a panic is not shared. The option has no effect on a cache with a loader.
 	//
-	// A process without the option neither shares its errors nor gets those of others. The option has no effect on a cache with a
-	// loader.
+	// [A shared error]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#shared-errors
 	ShareErrors bool
 
-	// CopyTTL limits how long this process serves its local copy of a value that it fetched from the key's owner (a near
-	// cache). Set it only if you need a hard limit on that time: Set, Remove, RemovePrefix and Clear drop copies too.
-	// Default 0: a copy lives as long as the owner's entry, unless the cluster changes or fails. A negative CopyTTL
-	// turns copies off. The section "Local copies" of docs/usage.md says when a copy ends early, and how much memory
-	// copies take.
+	// CopyTTL limits how long this process serves its [local copy] of a value that it fetched from the key's owner (a
+	// near cache). Set it only if you need a hard limit on that time: Set, Remove, RemovePrefix and Clear drop copies
+	// too. Default 0: a copy lives as long as the owner's entry, but ends early when a process joins, leaves or fails.
+	// A negative CopyTTL turns copies off.
 	//
-	// If this process had to load a value itself because no owner responded, it keeps the value for CopyTTL at most: for
-	// 10 seconds by default, and for one second if CopyTTL is negative.
+	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/reference/limits.md#local-copies
 	CopyTTL time.Duration
 
 	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. Default 0,
 	// also if negative: expired values are never served.
 	//
-	// For this long after an entry has expired, Get still returns the old value at once, and reloads it in the
-	// background (stale-while-revalidate, stale-if-error). After a failed reload, the next one waits for 100 ms, which
-	// doubles up to 5 seconds. No caller gets the error or the panic of a reload, so the cache logs it, once a minute at
-	// most. Removed entries, local copies and "not found" answers are never served stale.
+	// For this long after an entry has expired, Get returns the old value at once, and reloads it in the background
+	// (stale-while-revalidate, stale-if-error). If the reload fails, the cache logs the error, and tries again. A
+	// removed value is never served stale.
 	//
-	// StaleFor also turns on refresh-ahead, so that a popular entry does not expire at all: if it is requested twice in
-	// the last tenth of its TTL, the owner that loaded it reloads it once. There is no refresh-ahead for an entry that
-	// came from a Set or from another process, if the last load took longer than that tenth, or if the TTL is 100 ms or
-	// less. Requests that are answered by a replica (see Replicas) do not count.
+	// StaleFor also turns on [refresh-ahead]: a popular entry is reloaded shortly before it expires.
 	//
-	// Stale entries are kept only by the key's owner and the two processes that are next in line for the key (three if
-	// Replicas is 2). The other processes get the stale value from them.
+	// [refresh-ahead]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#stale-values-and-refresh-ahead
 	StaleFor time.Duration
 
-	// Version is for a deploy that changes what the values mean, such as one that corrects the loader. A deploy keeps
-	// the cached values, so the new processes would go on serving the wrong ones. Give them another Version, which may
-	// be any text. Also change it for a change of the serialization that the cache cannot detect: see [New]. Default "".
+	// Version drops the cached values in a deploy. A deploy normally keeps them, so change Version, to any new text,
+	// when you correct the loader or change what the values mean. Also change it for [a change of the type] that the
+	// cache cannot detect. Default "".
 	//
-	// Processes with different Versions share no value, "not found" answer or error, so the new ones load each key once
-	// more. Set, Remove, RemovePrefix and Clear reach the processes of all Versions. A new name for the cache would not
-	// do: the Removes of the old processes would miss it.
+	// Processes with different Versions share no values or errors, so the new processes load each key once more. Set,
+	// Remove, RemovePrefix and Clear reach all Versions. Do not rename the cache instead, because the Removes of the
+	// old processes would miss the new cache.
+	//
+	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#changes-of-the-type
 	Version string
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
 	// Remove. Set it to the longest replication lag that you expect, in all processes. Default 0, also if negative: the
-	// origin does not lag. New panics if it is over a minute, because nodes remember removals only for that long.
+	// origin does not lag. New panics if it is over a minute.
 	//
-	// If a load begins less than OriginLag after a Set, Remove, RemovePrefix or Clear of its key, the result is cached
-	// only until that period is over, and is never served stale. So the old value is gone OriginLag after the call has
-	// returned nil, and each change costs one extra load. To serve no old value even during the lag, let the loader read
-	// from the primary when [Changed] says so.
+	// A value that is loaded within OriginLag after a Set or Remove is cached only until that period is over. So the
+	// old value is gone by then, and each change costs one extra load. A process that has just started
+	// [loads more often] for a while. To serve no old value even during the lag, let the loader read from the primary
+	// when [Changed] says so.
 	//
-	// A process that has just started cannot know which keys have changed, and loads more often for a while: see
-	// docs/freshness.md.
+	// [loads more often]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#originlag-and-changed
 	OriginLag time.Duration
 
 	// VerifyEvery finds, in production, writes that were not followed by a Remove. A second is a good interval. Default
 	// 0, also if negative: never.
 	//
-	// At this interval, the process reloads one key that it owns, and compares the result with the cached value, as
-	// [Cache.Verify] does. It prefers keys that are in use, and pauses while loads are queued. It does not correct the
-	// entry, but counts the difference in Stats.Mismatches or Stats.Unstable, and logs the field that differs. These
-	// loads do not count in Stats.Loads. The section "Measure it" of docs/freshness.md says how to read the counts.
+	// At this interval, the process reloads one key that it owns, and compares the result with the cached value. It
+	// does not correct the entry, but logs the field that differs, and [counts the difference] in Stats.Mismatches or
+	// Stats.Unstable.
 	//
 	// With VerifyEvery, a cache without a node runs a goroutine, and must be closed with Close.
+	//
+	// [counts the difference]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#measure-it-find-a-missing-remove
 	VerifyEvery time.Duration
 
-	// Replicas is how many nodes store each entry in addition to its owner, in other zones where possible. Set it to 1
-	// if the origin cannot take the reloads after a process has crashed, or if one slow process must not delay Gets of
-	// cached keys. Default 0. New panics unless it is 0, 1 or 2. All nodes should have the same number.
+	// Replicas is how many processes store each entry in addition to its owner, in other zones where possible. Set it
+	// to 1 if the origin cannot take the reloads after a crash, or if one slow process must not delay Gets of cached
+	// keys. Default 0. New panics unless it is 0, 1 or 2.
 	//
-	// Replicas receive entries in the background, and keep them for the full TTL, within their own MaxBytes. CopyTTL
-	// does not apply to them. A replica answers if the owner has failed, or if the owner has not answered after 5 to 50
-	// ms, depending on how long fetches usually take.
+	// [A replica] answers if the owner has failed or is slow. Its entries count against its own MaxBytes. Use the same
+	// number in all processes.
+	//
+	// [A replica]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#replicas
 	Replicas int
 
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin
 	// can take from one process, or use a Limiter if caches share the origin. Default 256. A negative number means no
 	// limit.
 	//
-	// When the limit is reached, further loads wait in a queue, and begin in order. A load goes sooner if several callers
-	// wait for it, or if that order is too slow for its caller's deadline. It goes last if its callers have all
-	// gone. A long GetMany and background reloads get what the other callers leave, but never nothing. Without an
-	// overload, a long GetMany with a deadline also competes with them like MaxLoads workers.
+	// Further loads wait in [a queue], which sheds load in an overload. Give callers deadlines: without one, a caller
+	// waits up to LoadTimeout, and then gets [ErrOverloaded]. A caller whose deadline comes first gets
+	// context.DeadlineExceeded.
 	//
-	// If loads keep ending after their callers have given up, the cache passes over those that have waited longest,
-	// so that an overloaded origin still serves as many callers in time as it can. It tries the plain order again
-	// every few seconds. Give callers deadlines: if nobody gives up, all wait for up to LoadTimeout.
-	//
-	// Get returns ErrOverloaded if its load has waited for LoadTimeout, or for a second if that is more. A caller with a
-	// shorter deadline gets the error of its context instead. A Get of a key whose loader is running shares that load, and
-	// is never refused. A long GetMany may wait to begin for one LoadTimeout for every MaxLoads calls of the loader that it
-	// needs. A loader does not count while it waits for a nested Get: see [Loader].
+	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/reference/promises.md#promise-5
 	MaxLoads int
 
 	// Limiter limits the concurrent loads of several caches together. Set it for caches that share one pool of database
@@ -229,67 +194,61 @@ type Options struct {
 	//
 	// A load starts only when both the Limiter and the cache's MaxLoads allow it. A running load is never interrupted,
 	// so give a cache whose loads can be slow a MaxLoads below the Limiter's limit. Otherwise its loads can take the
-	// whole limit, and the other caches wait until one of them ends.
+	// whole limit, and the other caches wait until a slow load ends.
 	Limiter *Limiter
 
-	// MaxBatch limits the number of keys in one call of a batch loader. Set it for an origin that accepts only so many.
-	// Default 0, also if negative: no limit. A larger GetMany is split into several calls, which run concurrently within
-	// MaxLoads.
+	// MaxBatch limits the number of keys in one call of a batch loader. Set it if the origin limits the size of a
+	// query. Default 0, also if negative: no limit. A larger GetMany is split into several calls, which run
+	// concurrently within MaxLoads.
 	MaxBatch int
 
-	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower it to give up on a
-	// hung one sooner. Default 10 seconds, also if negative.
+	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower it to give up sooner
+	// on an origin that hangs. Default 10 seconds, also if negative.
 	//
-	// After that time, the loader's context is canceled, and the waiting callers get an error that matches
+	// After that time, [the loader's context] is canceled, and the waiting callers get an error that matches
 	// context.DeadlineExceeded. A loader that ignores its context keeps counting against MaxLoads until it returns.
-	// While two such overdue loads of one key are running, Gets of that key fail at once with context.DeadlineExceeded.
+	//
+	// [the loader's context]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#the-context-of-a-loader
 	LoadTimeout time.Duration
 
-	// OnInvalidate is for services that keep maps of their own beside the cache, such as rendered pages. Default none.
+	// OnInvalidate is called in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped,
+	// before that call returns nil. Set it if your service keeps its own maps beside the cache, such as rendered pages.
+	// Default none.
 	//
-	// It is called in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped, before that
-	// call returns nil. It is also called when the cache drops everything for safety. Calls may overlap, come twice, or
-	// tell of keys that were never cached.
+	// Calls may overlap, come twice, or name keys that were never cached. The function should return within
+	// milliseconds, because the Set or Remove waits for it. It may read from any cache. To remove keys from another
+	// cache, it should pass a context that has ended, or two processes may wait for each other. [The reference] says
+	// when your maps can still be stale.
 	//
-	// The function should return within milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a
-	// [*PartialError] if the function takes too long in any process. The function may read from any cache. If it reads
-	// the keys that it was called with, it gets their new values.
-	//
-	// To remove keys from another cache, the function should pass a context that has ended. Otherwise two processes may
-	// each wait here for the other's acknowledgement, and both time out. It is simpler and cheaper if the writer removes
-	// from both caches, from the source first.
-	//
-	// Unlike the cache's own entries, your maps may be stale while a process is paused or cut off, for a second after
-	// that, and after Leave. A process that catches up on missed invalidations calls the function in the background.
+	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#oninvalidate
 	OnInvalidate func(Invalidation)
 
-	// CloneValues is for callers that modify the values that they get, as callers of a Redis client may. Default false:
-	// all callers in a process share one value, and must not modify it.
+	// CloneValues gives each caller its own copy of a value. Set it if callers modify the values that they get, as
+	// callers of a Redis client may. Default false: all callers in a process share one value, and must not modify it.
 	//
-	// With CloneValues, Get, GetMany, Peek and Lookup return a separate copy to each caller. The loader and the caller
-	// of Set may also go on modifying the values that they gave to the cache. The cache keeps only the serialized value,
-	// and deserializes it for each call. So a hit allocates, and takes longer the larger the value is.
+	// The loader and the caller of Set may then go on modifying their values too. The cache [serializes each value],
+	// even without a node, and deserializes it for each call. So a hit allocates, and takes longer for a larger value.
 	//
-	// The rules of serialization that [Cache] describes then apply without a node too. The option changes nothing for a
-	// V of []byte, string or ByteView, and processes with and without it can share a cache.
+	// [serializes each value]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#when-values-are-serialized
 	CloneValues bool
 
 	// Types is for values and errors that contain interfaces, or types of other packages that the default serialization
-	// rejects or changes. The panic of New, or a warning in the node's log, tells when you need it. Default none.
+	// rejects or changes. A panic of New, or a warning in the log, tells you when you need it. Default none.
 	//
-	// [TypeOf] lets a type keep its identity in an interface, and [TypeAs] gives a type two functions that serialize it:
+	// [TypeOf] lets a value keep its type in an interface, and [TypeAs] gives a type two functions that serialize it:
 	//
 	//	Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeAs(marshalUnit, parseUnit)}
 	//
-	// The order does not matter, and caches may share a list. Adding or removing a type that the values can contain
-	// counts as a change of V, so the old and the new version of the program share no values: see [New]. With a Codec,
-	// Types applies only to Errors.
+	// Adding or removing a type that the values can contain counts as a change of V, so old and new processes share no
+	// values. [The reference] has the details.
+	//
+	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#typeof-and-typeas
 	Types []Type
 
-	// Codec replaces the serialization that [Cache] describes. Set it only if you want a particular format: if the cache
-	// rejects just a part of your type, use Types instead. Default none.
+	// Codec replaces the default serialization. Set it only if you want a particular format: if the cache rejects just
+	// a part of your type, use Types instead. Default none.
 	//
-	// With a Codec, the cache cannot detect that a deploy changes the type of the values, so such a deploy needs a new
+	// With a Codec, the cache cannot detect that a deploy changes the type of the values, so that deploy needs a new
 	// Version.
 	Codec Codec
 

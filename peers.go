@@ -9,32 +9,25 @@ import (
 	"github.com/peercache/peercache/internal/membership"
 )
 
-// A Peer describes one node of a cluster. [Node.Peers] returns the current ones, and [Node.SetPeers] takes a list.
+// A Peer describes one process of a cluster. [Node.Peers] returns the current members, and [Node.SetPeers] takes a
+// list.
 type Peer struct {
-	URL    string // the URL at which other nodes reach it, which also identifies it
+	URL    string // the URL at which other processes reach it, which also identifies it
 	Zone   string // its rack or availability zone, as in NodeOptions.Zone; may be ""
-	Weight int    // its share of the keys relative to other nodes, 1 to 100; 0 means 1
+	Weight int    // its share of the keys relative to other processes, 1 to 100; 0 means 1
 }
 
-// SetPeers gives the node the list of all nodes of the cluster, including itself. Use it instead of [Node.Join] if your
-// platform or a service registry knows all processes. Call it again whenever the list changes. All nodes should get the
-// same list.
+// SetPeers gives the node the list of all processes of the cluster, including this one. Use it instead of [Node.Join]
+// if your platform or a service registry knows all processes. Call it again whenever the list changes. All processes
+// should get the same list.
 //
-// SetPeers needs Secret, TLS or Insecure in [NodeOptions], even on loopback: without gossip, the node has no other way
-// to tell its peers from outsiders. If the node's own host name cannot be resolved yet, SetPeers waits for that as Join
-// does.
+// SetPeers needs Secret, TLS or Insecure in [NodeOptions], even on loopback. Without gossip, a dead process stays a
+// member, and Removes return a [*PartialError], until you take it off the list.
 //
-// SetPeers returns an error in these cases, and the last valid list stays in use:
+// SetPeers returns an error if the list is empty, is malformed or lacks this process, and in [a few other cases]. The
+// last valid list then stays in use.
 //
-//   - The list is empty, as it may be after a failed lookup.
-//   - A peer is malformed, or is listed twice.
-//   - This node is not in the list. It would then refuse the requests of the other nodes.
-//   - The node has NodeOptions.Serve, and cannot listen at its URL.
-//   - The node has none of Secret, TLS and Insecure.
-//   - Join or Leave was called before.
-//
-// Only one process at a time may use a URL. A restart in which the old process passes its listening socket to the new
-// one needs Join, because the two processes find each other by gossip.
+// [a few other cases]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#setpeers
 func (n *Node) SetPeers(peers ...Peer) error {
 	members := make([]membership.Member, 0, len(peers))
 	seen := make(map[string]bool, len(peers))

@@ -18,26 +18,26 @@ import (
 //     share of Gets that did not reach the origin.
 //   - LoadTime / LoadCalls is the mean duration of a call of the loader.
 type Stats struct {
-	Gets          int64         // keys requested by Get and GetMany
+	Gets          int64         // keys requested by Get and GetMany; a key that is repeated in one GetMany counts again only as a hit
 	Hits          int64         // Gets answered from this process's memory, including local copies
-	CopyHits      int64         // Hits answered from local copies of other nodes' entries
+	CopyHits      int64         // Hits answered from local copies of peers' entries
 	StaleHits     int64         // Hits answered from expired entries, as StaleFor allows
 	ClusterMisses int64         // Gets for which no process had a value, in a cache without a loader; always 0 with a loader
 	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery; or functions of GetOrLoad that have run
 	LoadErrors    int64         // Loads that failed; "not found" is not a failure
-	LoadCalls     int64         // finished calls of the loader, including those of Verify and VerifyEvery; a batch counts once
+	LoadCalls     int64         // finished calls of the loader, including calls by Verify and VerifyEvery; a batch counts once
 	LoadTime      time.Duration // total duration of the LoadCalls
-	Overloads     int64         // keys refused because the wait for MaxLoads or the Limiter was too long, or earlier loads of the key hang or, in GetOrLoad, keep failing
+	Overloads     int64         // keys refused (load shedding): the wait for MaxLoads or the Limiter was too long, earlier loads of the key hang, or its GetOrLoad functions keep failing
 	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized or is over 16 MiB
 	PeerGets      int64         // keys requested from peers
-	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused; not those of a peer whose loads keep failing
+	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused; a peer whose loads keep failing does not count
 	Served        int64         // keys that peers requested from this process
 
 	HandoffHits       int64 // loads avoided because a previous owner had the entry in memory
 	Hedges            int64 // keys requested from a replica too, because their owner was slow
 	HedgeWins         int64 // Hedges that the replica answered first
-	HandedOff         int64 // entries sent to nodes that have become their owners or replicas
-	StaleRejected     int64 // entries from other nodes that were rejected because they were older than a removal of their key
+	HandedOff         int64 // entries sent to processes that have become their owners or replicas
+	StaleRejected     int64 // entries from peers that were rejected because they were older than a removal of their key
 	Superseded        int64 // loads and fetches whose result was not stored, because their key was set or removed meanwhile
 	LateInvalidations int64 // keys dropped because a peer's request showed that this process had missed their removal
 
@@ -51,14 +51,15 @@ type Stats struct {
 	Bytes       int64 // keys, values and bookkeeping held now, at most MaxBytes
 	MaxBytes    int64 // the current limit, as set by Options or Resize; at most NodeOptions.MaxBytes if that is set
 
-	RunningLoads int64 // calls of the loader that are running now, including those that wait for a nested Get
+	RunningLoads int64 // calls of the loader that are running now, including calls that wait for a nested Get
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
 	MaxLoads     int64 // Options.MaxLoads or its default; math.MaxInt32 if there is no limit
 
-	// LoadsFailingFor is how long the loader has kept failing in this process. It counts from the fifth different key in a row
-	// that has failed, and is 0 again after a load has succeeded, or when none has failed for a minute. Meanwhile, peers whose
-	// loads work load the keys of this process. So if it is 0 in the peers and their loads succeed, this process is broken, and
-	// not the origin. It is always 0 in a cache without a loader.
+	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. Meanwhile, healthy
+	// peers load this process's keys. If it is 0 in the peers and their loads succeed, this process is broken, and not
+	// the origin. [The reference] says when it starts and ends.
+	//
+	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#statsloadsfailingfor
 	LoadsFailingFor time.Duration
 
 	LoadDurations  Histogram // durations of the LoadCalls
@@ -100,11 +101,11 @@ func (c *Cache[V]) forStatusPage() figures.Cache {
 // NodeStats are the statistics of a node since it was created, and its current state.
 //
 // An invalidation is a call of Set, Remove, RemovePrefix or Clear, which is sent to all members. Each process keeps a
-// log of recent invalidations, from which other processes get the ones that they have missed.
+// log of recent invalidations, from which other processes get the invalidations that they have missed.
 type NodeStats struct {
 	Peers          int64         // active members, as in Node.Peers
 	RingVersion    int64         // times that this node has computed its view of the members and of the owners of keys
-	Health         int64         // how slow gossip finds this process itself: 0 is best, see Lifeguard (Dadgar et al., 2018)
+	Health         int64         // gossip's estimate of how slow this process is; 0 is best: see Lifeguard (Dadgar et al., 2018)
 	Failovers      int64         // keys whose owner was asked and failed to answer
 	Skips          int64         // keys whose owner was not asked because its circuit breaker was open
 	Breakers       int64         // peers whose circuit breaker is open now
@@ -120,13 +121,13 @@ type NodeStats struct {
 	Skipped        int64         // invalidations that this process missed, and that no reachable peer had
 	Flushes        int64         // times that caches were emptied, because no peer's log still had the invalidations that they had missed
 	Pauses         int64         // times that the process was paused or its clock jumped by over 1.5 s; it then catches up before it serves from memory
-	Lag            time.Duration // for how long this process has known that it misses invalidations; 0 if it misses none
+	Lag            time.Duration // how long this process has known that it misses invalidations; 0 if it misses none
 	LogEntries     int64         // invalidations in this process's log
 	LogBytes       int64         // memory that the log uses
 	Tombstones     int64         // keys, in all caches, whose recent invalidations are remembered
-	Strangers      int64         // packets, connections and requests refused because they came from outside the cluster
+	Strangers      int64         // packets, connections and requests refused because they came from outside the cluster, as from unauthenticated clients
 	FailedPeers    int64         // members that died or were cut off, and that the node is still trying to reach
-	RingDigest     uint64        // hash of the members and the owners of all keys, equal on all nodes that agree; 0 if this node is not a member
+	RingDigest     uint64        // hash of the members and the owners of all keys, equal in all processes that agree; 0 if this process is not a member
 
 	Bytes    int64 // memory held now by all caches together, including caches that were just closed
 	MaxBytes int64 // NodeOptions.MaxBytes, the limit of Bytes; 0 if there is none
@@ -144,7 +145,7 @@ type NodeStats struct {
 	UnacknowledgedFor time.Duration
 
 	LeftBehind      int64 // entries not handed off: the receiver had no room, Leave ran out of time, or no Leave followed a Close
-	PeersLeftBehind int64 // the LeftBehind of peers that have left; each reports it to one node, because its own statistics end
+	PeersLeftBehind int64 // the LeftBehind of peers that have left; each reports it to one process, because its own statistics end
 
 	Tripped     int64 `json:"-"` // Deprecated: Use BreakerTrips.
 	Silences    int64 `json:"-"` // Deprecated: Use Timeouts.

@@ -6,8 +6,8 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 )
 
-// A Tracer connects a node to a distributed tracing system: see [NodeOptions].Tracer. It traces the Gets that miss
-// this process's memory, also across processes. Module telemetry/peercacheotel has a Tracer for OpenTelemetry.
+// A Tracer connects a node to a distributed tracing system: see [NodeOptions].Tracer. It traces the Gets that miss this
+// process's memory, and follows them across processes. Module telemetry/peercacheotel has a Tracer for OpenTelemetry.
 //
 // The node calls the methods concurrently, from any goroutine. They must not call the cache.
 type Tracer interface {
@@ -28,7 +28,7 @@ type Tracer interface {
 type Span struct {
 	Operation string   // SpanGet, SpanFetch, SpanServe or SpanLoad
 	Cache     string   // the name of the cache
-	Peer      string   // for SpanFetch, the URL of the node that is asked
+	Peer      string   // for SpanFetch, the URL of the peer that is asked
 	Keys      []string // must not be modified; may contain personal data; keys over 1,024 bytes are shortened
 	Shared    []byte   // for a SpanGet that waits for another Get's load or fetch, that Get's span; otherwise nil
 }
@@ -36,8 +36,8 @@ type Span struct {
 // The operations of a [Span].
 const (
 	SpanGet   = engine.SpanGet   // a Get or GetMany waits after a miss in this process's memory
-	SpanFetch = engine.SpanFetch // this node asks a peer for values
-	SpanServe = engine.SpanServe // this node answers a peer
+	SpanFetch = engine.SpanFetch // this process asks a peer for values
+	SpanServe = engine.SpanServe // this process answers a peer
 	SpanLoad  = engine.SpanLoad  // the loader runs; its context contains the span
 )
 
