@@ -1,14 +1,16 @@
 // Package blob serves files of any size from the memory of a cluster.
 //
-// A file is cut into chunks, of 1 MiB by default, which are spread over all nodes. The cluster reads each chunk from
-// the origin once, for as long as it fits into memory. A reader fetches only the chunks that it needs.
-// [Cache.SandboxedHandler] serves uploads over HTTP, and [Cache.Handler] your own files.
+// A file is split into chunks, of 1 MiB by default, which are spread over all processes. The cluster reads each chunk
+// from the origin once, for as long as the chunk fits into memory. A reader fetches only the chunks that it needs.
+// [Cache.SandboxedHandler] serves uploads over HTTP, and [Cache.Handler] serves your own files. [The guide] has an
+// example.
 //
-// The origin is a [Source]. [FS] and [HTTP] return the common ones, and the module blob/s3 has one for object stores.
-// A [Cache] remembers the current version of each name, and a [File] reads that version only: it gets the version
-// that it has opened, or [ErrChanged]. That needs a source that can tell versions apart. The [manual] lists the cases
-// in which FS and HTTP cannot.
+// The origin is a [Source]. [FS] and [HTTP] return the common sources, and the module blob/s3 has a source for object
+// stores. A [Cache] remembers the current version of each name, and a [File] reads that version only: it gets the
+// version that it has opened, or [ErrChanged]. That needs a source that can tell versions apart. The [manual] says when
+// FS and HTTP cannot.
 //
+// [The guide]: https://github.com/peercache/peercache/blob/main/docs/files.md
 // [manual]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 package blob
 
@@ -32,9 +34,9 @@ const localShare = 16
 // ErrChanged means that the source no longer has the version that a [File] reads. Open the file again.
 var ErrChanged = errors.New("blob: the file has changed")
 
-// A Cache has the files of one [Source]. It is safe for concurrent use.
+// A Cache holds the files of one [Source]. It is safe for concurrent use.
 //
-// It implements [peercache.AnyCache], so the modules for metrics accept one that has no node.
+// It implements [peercache.AnyCache], so the modules for metrics accept a Cache that has no node.
 type Cache struct {
 	opts   Options
 	loader *loader
@@ -57,11 +59,12 @@ type Cache struct {
 
 var _ peercache.AnyCache = (*Cache)(nil)
 
-// New returns a cache of the files of src. All processes of the cluster call it with the same name, which has 1
-// to 59 of A-Z a-z 0-9 . _ -. A node lists it under that name. It also lists name.info, which stays empty: through
-// it, removals reach processes of v0.2.0.
+// New returns a cache of the files of src. All processes of the cluster call it with the same name, which has 1 to 59
+// of the characters A-Z a-z 0-9 . _ and -. A node lists the cache under that name. It also lists name.info, which stays
+// empty: through that name, removals reach processes that run peercache v0.2.0.
 //
-// New panics if src is nil, if the name is invalid or taken on the node, or if ChunkSize or Replicas is out of range.
+// New panics if src is nil, if the name is invalid or already in use on the node, or if ChunkSize or Replicas is out of
+// range.
 func New(name string, src Source, opts *Options) *Cache {
 	if src == nil {
 		panic("blob: New needs a Source")
@@ -92,12 +95,13 @@ func New(name string, src Source, opts *Options) *Cache {
 }
 
 // Open returns the version of a file that was current at most [Options].TTL ago, plus Options.StaleFor. It reads no
-// chunk, but a [SmallFileSource] sends a file of up to 64 KiB and one chunk with its version. ctx also limits all reads
-// of the file.
+// chunk, but a [SmallFileSource] sends a small file (up to 64 KiB, and no more than one chunk) together with its
+// version. ctx also limits all reads of the file.
 //
-// Errors are of type [*fs.PathError]. At every node, they wrap [fs.ErrNotExist] if the source has no such file,
+// Errors are of type [*fs.PathError]. In every process, they wrap [fs.ErrNotExist] if the source has no such file,
 // [fs.ErrPermission] if it refuses access, and [fs.ErrInvalid] if the name is empty or too long. They wrap
-// [peercache.ErrOverloaded] if Options.MaxLoads has allowed no call of the source for Options.LoadTimeout.
+// [peercache.ErrOverloaded] if the call of the source has waited for Options.LoadTimeout because Options.MaxLoads was
+// reached.
 func (c *Cache) Open(ctx context.Context, name string) (*File, error) {
 	if err := checkName(name); err != nil {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: err}
@@ -179,7 +183,7 @@ func getInTurn(ctx context.Context, cache *peercache.Cache[entry], key string, p
 // Name returns the name given to New.
 func (c *Cache) Name() string { return c.entries.Name() }
 
-// Owner returns the URL of the node that owns the version of a file, or "" if this process keeps its own versions:
+// Owner returns the URL of the process that owns the version of a file, or "" if this process keeps its own versions:
 // without a node, and with a local source. The chunks have owners of their own.
 func (c *Cache) Owner(name string) string { return c.versions.Owner(versionKey(name)) }
 

@@ -25,9 +25,9 @@ const (
 // A read waits for its turn if [Options].MaxLoads is reached, and the cache retries failures of the source for up to
 // Options.LoadTimeout.
 //
-// Errors other than [io.EOF] and those of a writer are of type [*fs.PathError]. They wrap [ErrChanged] if a
-// chunk is neither in memory nor at the source any more. The next Open then has the new version. After any
-// other error, a read may be repeated.
+// Apart from [io.EOF] and the errors of a writer, errors are of type [*fs.PathError]. They wrap [ErrChanged] if a chunk
+// is neither in memory nor at the source any more. The next Open then has the new version. After any other error, a
+// read may be repeated.
 type File struct {
 	ctx     context.Context
 	cache   *Cache
@@ -63,8 +63,8 @@ func newFile(ctx context.Context, c *Cache, name string, e entry) *File {
 // Info describes the version that f reads.
 func (f *File) Info() Info { return f.version.Info }
 
-// Read implements [io.Reader]. It fetches ahead after two chunks from the start of the file, or after four in a
-// row from elsewhere. Shorter ranges fetch only their chunks.
+// Read implements [io.Reader]. It reads ahead once the caller has read two chunks from the start of the file, or four
+// chunks in a row from elsewhere. Shorter ranges fetch only their chunks.
 func (f *File) Read(p []byte) (int, error) {
 	if f.offset >= f.size {
 		return 0, io.EOF
@@ -82,7 +82,7 @@ func (f *File) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// WriteTo implements [io.WriterTo]. It fetches ahead from the first chunk on.
+// WriteTo implements [io.WriterTo]. It reads ahead from the first chunk on.
 func (f *File) WriteTo(w io.Writer) (written int64, err error) { return f.writeUpTo(w, f.size) }
 
 // writeUpTo writes the bytes from the offset to end, and fetches nothing beyond these.

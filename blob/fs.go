@@ -38,16 +38,17 @@ const (
 )
 
 // FS returns a source of the regular files of fsys. Names that [fs.ValidPath] rejects, or that have a backslash, do not
-// exist. For a directory, pass the FS of an [os.Root]: [os.DirFS] follows symbolic links that leave it.
+// exist. For a directory, pass the FS of an [os.Root]: [os.DirFS] follows symbolic links that lead out of the
+// directory.
 //
-// The source is local (see [Options].Local): each process serves the files that it has itself, also during a deploy.
-// Processes share the chunks of the versions that they have in common.
+// The source is local (see [Options].Local): each process serves its own files, even during a deploy. Processes share
+// the chunks of the versions that they have in common.
 //
-// The version of a file is its size and time of modification. Replace files by renaming. Where the time says little, the
-// version is the hash of the content, for which each process reads the file once:
+// Replace files by renaming. The [version of a file] is its size and modification time. If that time is missing or
+// unreliable, as in an [embed.FS] or a container image, the version may be a hash of the content instead, for which
+// each process reads the file once.
 //
-//   - if the time is missing, as in an [embed.FS], or is a placeholder, as in a reproducible image;
-//   - if the file has up to 16 MiB, and its time has whole seconds, as in any image, or is under two seconds ago.
+// [version of a file]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#versions
 func FS(fsys fs.FS) Source {
 	return &fsSource{fsys: fsys, hashes: lru.New(lru.Options[hashed]{MaxBytes: maxHashBytes})}
 }

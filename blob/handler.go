@@ -29,27 +29,24 @@ const (
 	logEvery = time.Second
 )
 
-// Handler returns a handler for files that the authors of your program wrote: a browser runs their scripts as your service.
-// For files that others have written, such as the uploads in a bucket, use [Cache.SandboxedHandler].
+// Handler returns a handler for files that the authors of your program wrote: a browser runs their scripts as your
+// service. For files that others have written, such as the uploads in a bucket, use [Cache.SandboxedHandler].
 //
-// The name of a file is the request's path without its first slash; use [http.StripPrefix] to serve them below a directory. The
-// handler makes no listings and no index pages.
+// The name of a file is the request's path without its first slash. Use [http.StripPrefix] to serve the files below a
+// path. The handler serves no directory listings or index pages.
 //
-// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. A request with
-// more than 32 ranges gets the whole file. It sends an ETag, the headers of [Info], and Last-Modified unless the time is
-// a placeholder. Content-Type, Content-Disposition and Cache-Control stay as they are if your middleware has set them, but
-// an error has "no-store". A file without a type gets that of its extension, or application/octet-stream.
+// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. It sends an ETag,
+// Last-Modified and the headers of [Info]. Your middleware can [override some headers].
 //
-// The Content-Security-Policy and X-Content-Type-Options of a web server or an object store are added to those of your
-// middleware. The handler logs one warning if it serves HTML or SVG without any policy, unless the source is [Options].Local.
+// If a read fails during a download, the handler aborts the response by a panic with [http.ErrAbortHandler]. A
+// middleware that recovers from panics should pass that panic on.
 //
-// For a GET, it sends no status before it knows that the file can be read. If the file has changed, and the old version
-// is not in memory, it serves the new one. If a read fails later, it aborts the response by a panic with
-// [http.ErrAbortHandler], as [net/http/httputil.ReverseProxy] does. Without an [http.Server], as in a test with a recorder, it
-// returns instead. A HEAD reads no chunk.
+// A missing file is a 404, a refused access a 403, a failed source a 502, and an overload a 503. The error's text goes
+// to [Options].Logger, and never to the client. The reference has [all status codes], and [further details].
 //
-// An error is 404 for a missing file or an invalid name, 403 for [fs.ErrPermission], 405 for another method, 503 for
-// [peercache.ErrOverloaded], and otherwise 502. Its text goes to [Options].Logger, and never to the client.
+// [override some headers]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#headers
+// [all status codes]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#status-codes
+// [further details]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#package-blob
 func (c *Cache) Handler() http.Handler { return c.handler }
 
 type handler struct {

@@ -30,25 +30,22 @@ const (
 	maxDrained = 2 * maxSmallFile
 )
 
-// HTTP returns a source of the files below a URL, such as a web server or a public bucket. It sends only GET, with
-// Range and If-Match, and follows redirects. The query of base goes with each first request, and to no target of a
-// redirect. Names that [fs.ValidPath] rejects, or that have a backslash, do not exist, and neither do those with status
-// 404, 410 or 414. Status 401 and 403 are [fs.ErrPermission].
+// HTTP returns a source of the files below a URL, such as a web server or a public bucket. It returns an error if base
+// is not an http or https URL. The source is a [SmallFileSource].
 //
-// A directory is no file: a name does not exist if its redirects end at a path with a final slash. An index.html that is
-// redirected to its own directory exists if the answer is a file of up to 16 MiB, and can be told from a listing.
+// Names that [fs.ValidPath] rejects or that have a backslash do not exist. Neither do [directories], or names for which
+// the server answers 404, 410 or 414. Status 401 and 403 are [fs.ErrPermission].
 //
-// The version of a file is its ETag. If that is missing or weak, it is the size and Last-Modified. A version that is made
-// of a time is [Info].Guessed if the time is a placeholder or under two seconds ago.
+// The [version of a file] is its strong ETag, or else its size and Last-Modified. For files over 16 MiB, the server
+// must send one of these two headers and the size, and [support Range requests].
 //
-// A file of over 16 MiB is an error if the server ignores Range, does not tell the size, or sends neither a strong ETag
-// nor Last-Modified. Smaller files of such servers work, but each chunk may cost a download of the whole file.
+// A nil client means [http.DefaultClient]. To sign requests, give the client a Transport that does, or use the module
+// blob/s3. If the client has no Transport, the source uses a copy of [http.DefaultTransport] that keeps a connection
+// for each concurrent load. In your own [http.Transport], set MaxIdleConnsPerHost to [Options].MaxLoads.
 //
-// The source is a [SmallFileSource]. A nil client means [http.DefaultClient]. To sign requests, give the client a
-// Transport that does, or use the module blob/s3. HTTP returns an error if base is not an http or https URL.
-//
-// If the client has no Transport, the source uses a copy of [http.DefaultTransport] that keeps a connection for each
-// concurrent load. In an [http.Transport] of your own, set MaxIdleConnsPerHost to [Options].MaxLoads.
+// [directories]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#directories-and-index-pages
+// [version of a file]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#versions
+// [support Range requests]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#package-blob
 func HTTP(base string, client *http.Client) (Source, error) {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {

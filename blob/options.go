@@ -26,12 +26,15 @@ const (
 
 // Options configures a [Cache]. A nil *Options and the zero value of each field mean the defaults.
 type Options struct {
-	// Node is this process's place in a cluster. Nil makes a cache for this process alone.
+	// Node shares the files with the other processes of the node's cluster. Default nil: the cache serves only this
+	// process.
 	Node *peercache.Node
 
-	// MaxBytes limits what this process holds for the cluster, versions and chunks together. Default 256 MiB, or
-	// no limit but the node's if [peercache.NodeOptions].MaxBytes is set. A negative number stores nothing. Each
-	// reader holds one chunk besides, and all readers together up to MaxBytes more: see ReadAhead.
+	// MaxBytes limits what this process holds for the cluster, versions and chunks together. Default 256 MiB, or only
+	// the node's limit if [peercache.NodeOptions].MaxBytes is set. With a negative number, the cache stores nothing.
+	//
+	// Readers need memory beyond the limit. Each reader holds one chunk, and read-ahead can take MaxBytes again: see
+	// ReadAhead.
 	MaxBytes int64
 
 	// TTL is how long Open may return a version without asking the source. Give files that never change a long TTL.
@@ -39,8 +42,8 @@ type Options struct {
 	// minute; with a negative duration, each Open asks.
 	TTL time.Duration
 
-	// NotFoundTTL is how long the cache remembers that a file does not exist. Set it to some seconds if the public
-	// chooses the names. Remove ends it. Default 0: each Open of a missing file asks the source.
+	// NotFoundTTL is how long the cache remembers that a file does not exist (negative caching). Set it to some seconds
+	// if the public chooses the names. Remove drops the answer. Default 0: each Open of a missing file asks the source.
 	NotFoundTTL time.Duration
 
 	// StaleFor keeps files available while the source is down. For this long after the TTL, Open returns the known
@@ -48,7 +51,7 @@ type Options struct {
 	// that was replaced up to TTL + StaleFor ago. Default 0.
 	StaleFor time.Duration
 
-	// Replicas is how many nodes store each version and chunk in addition to its owner, so that a crash costs the
+	// Replicas is how many processes store each version and chunk in addition to its owner, so that a crash costs the
 	// source nothing. Default 0. New panics unless it is 0, 1 or 2.
 	Replicas int
 
@@ -79,8 +82,8 @@ type Options struct {
 	// does not count that part against its own MaxBytes.
 	Local bool
 
-	// Logger gets the errors that [Cache.Handler] does not show to its clients, one a second at most, and its
-	// warning of scripts. Default slog.Default().
+	// Logger gets the errors that [Cache.Handler] does not show to its clients, at most one a second, and the handler's
+	// warning about scripts. Default slog.Default().
 	Logger *slog.Logger
 }
 

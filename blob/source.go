@@ -7,14 +7,14 @@ import (
 )
 
 // A Source is the origin of files. Its methods are called concurrently, in any process of the cluster, and must give
-// the same answers in all of them, unless [Options].Local is set. Names come from the callers of [Cache.Open]
-// unchecked. The methods, and the reader of ReadRange, must return when ctx ends.
+// the same answers in all of them, unless [Options].Local is set. The cache does not validate the names that the
+// callers of [Cache.Open] pass. The methods, and the reader of ReadRange, must return when ctx ends.
 //
-// The cache repeats a call that fails, unless the error wraps [ErrChanged], [io/fs.ErrNotExist], [io/fs.ErrPermission],
-// [io/fs.ErrInvalid] or [errors.ErrUnsupported]. An error can tell more by these methods:
+// The cache retries a call that fails, unless the error wraps [ErrChanged], [io/fs.ErrNotExist], [io/fs.ErrPermission],
+// [io/fs.ErrInvalid] or [errors.ErrUnsupported]. An error can control the retries with these methods:
 //
-//	HTTPStatusCode() int       // of the statuses, only 408, 429 and 5xx are retried
-//	RetryAfter() time.Duration // the least wait before the next call
+//	HTTPStatusCode() int       // only the statuses 408, 429 and 5xx are retried
+//	RetryAfter() time.Duration // the shortest wait before the next call
 type Source interface {
 	// Stat describes the current version of a file. The error wraps [fs.ErrNotExist] if there is none.
 	Stat(ctx context.Context, name string) (Info, error)
@@ -53,9 +53,9 @@ type Info struct {
 	ContentLanguage    string
 	CacheControl       string
 
-	// Guessed says that other content may get the same Version. That is so for a version that is made of a time, if
-	// the time is a placeholder or has not passed yet. The cache then reads the chunks again after [Options].TTL, and
-	// sooner if ModTime is more recent than that.
+	// Guessed says that other content may get the same Version. Set it if the version is made from a modification time
+	// that is a placeholder, or so recent that the file may change again without getting a new time. The cache then
+	// reads the chunks again after [Options].TTL, and sooner if ModTime is more recent than that.
 	Guessed bool
 }
 

@@ -1,8 +1,7 @@
-// Package cachetest runs a cluster of peercache nodes inside a test. The nodes,
-// their gossip and their HTTP servers are real. The network between them is in
-// memory, and the test controls it: [Cluster.Kill], [Cluster.Pause],
-// [Cluster.Partition], [Cluster.Delay], [Cluster.Jitter] and [Cluster.Lose]
-// inject faults.
+// Package cachetest runs a cluster of peercache nodes inside a test. Each node stands for one process of your service.
+// The nodes, their gossip and their HTTP servers are real. The network between them is in memory, and the test controls
+// it: [Cluster.Kill], [Cluster.Pause], [Cluster.Partition], [Cluster.Delay], [Cluster.Jitter] and [Cluster.Lose] inject
+// faults.
 //
 //	synctest.Test(t, func(t *testing.T) {
 //		c := cachetest.NewCluster(t, 3)
@@ -12,20 +11,18 @@
 //		// ...
 //	})
 //
-// [Caches] creates a cache on every node. To run your service's own set-up code
-// on every node instead, use [Each]. To test a job that removes keys, use
-// [Cluster.Dial]. If your service calls SetPeers, as it does with etcd or
-// Consul, start the cluster with [NewRegistryCluster].
+// [Caches] creates a cache on every node. To run your service's own set-up code on every node instead, use [Each]. To
+// test a job that removes keys, use [Cluster.Dial]. If your service calls SetPeers, as it does with etcd or Consul,
+// start the cluster with [NewRegistryCluster].
 //
-// The package works best inside synctest.Test (a "bubble"), where time is
-// simulated. There, the seconds that gossip needs to detect a failure pass in
-// milliseconds, and a test can measure time exactly. Outside a bubble, a
-// cluster runs in real time. Clusters share nothing, so tests may run in
-// parallel.
+// The package works best inside synctest.Test (a "bubble"), where time is simulated. There, the seconds that gossip
+// needs to detect a failure pass in milliseconds, and a test can measure time exactly. Outside a bubble, a cluster runs
+// in real time. Clusters share nothing, so tests may run in parallel.
 //
-// A cluster stops at the end of its test. In a bubble, everything that the
-// nodes share with the test must be created inside that bubble, above all the
-// loader and its channels.
+// A cluster stops at the end of its test. In a bubble, everything that the nodes share with the test must be created
+// inside that bubble, above all the loader and its channels. [The guide] has a whole test.
+//
+// [The guide]: https://github.com/peercache/peercache/blob/main/docs/testing.md
 package cachetest
 
 import (
@@ -142,28 +139,22 @@ func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.No
 	return c
 }
 
-// NewRegistryCluster is [NewClusterWith] for a service that finds its peers in
-// a registry such as etcd or Consul. The nodes do not gossip. A simulated
-// registry lists them, and each node passes that list to
-// [peercache.Node.SetPeers] whenever it changes:
+// NewRegistryCluster is [NewClusterWith] for a service that finds its peers in a registry such as etcd or Consul. The
+// nodes do not gossip. A simulated registry lists them, and each node passes that list to [peercache.Node.SetPeers]
+// whenever it changes:
 //
-//   - A node that is added is listed at once, and a node whose Leave is called
-//     is taken off the list. The other nodes learn of it within 0.2 seconds,
-//     each at another time.
-//   - A node that is killed, paused or cut off stays listed for 10 seconds, until
-//     its lease expires. Invalidations return a [*peercache.PartialError] in
-//     that time.
-//   - A node that cannot reach the registry keeps its last list. When it is
-//     back, it is listed again. If its lease had expired, it removes no peer
-//     from its list for 20 seconds, because those may have had the same outage.
+//   - A node that is added is listed at once, and a node whose Leave is called is taken off the list. The other nodes
+//     learn of it within 0.2 seconds, each at a different time.
+//   - A node that is killed, paused or cut off stays listed for 10 seconds, until its lease expires. Set and Remove
+//     return a [*peercache.PartialError] in that time.
+//   - A node that cannot reach the registry keeps its last list. When it is back, it is listed again. If its lease had
+//     expired, it removes no peer from its list for 20 seconds, because its peers may have had the same outage.
 //
-// In a partitioned cluster, the registry belongs to the group of nodes that
-// Partition did not name. So a Partition that names all nodes is an outage of
-// the registry. [Cluster.Lose] with a share of 1 also cuts a node off from the
+// In a partitioned cluster, the registry belongs to the group of nodes that Partition did not name. So a Partition that
+// names all nodes is an outage of the registry. [Cluster.Lose] with a share of 1 also cuts a node off from the
 // registry. Smaller losses and delays affect only the traffic between nodes.
 //
-// options may be nil. A node that has neither Secret nor TLS gets Insecure,
-// because SetPeers needs one of the three.
+// options may be nil. A node that has neither Secret nor TLS gets Insecure, because SetPeers needs one of the three.
 func NewRegistryCluster(tb testing.TB, n int, options func(i int, opts *peercache.NodeOptions)) *Cluster {
 	tb.Helper()
 	c := newCluster(tb, n, options, newRegistry())
@@ -203,9 +194,8 @@ func (c *Cluster) Node(i int) *peercache.Node {
 	return c.member(i).node
 }
 
-// Add starts one more node with all caches of the cluster, lets it join and
-// returns its index. It does not wait until the other nodes know the new one:
-// call Converge. In a partitioned cluster, the new node belongs to the group of
+// Add starts one more node with all caches of the cluster, lets it join and returns its index. It does not wait until
+// the other nodes know the new node: call Converge. In a partitioned cluster, the new node belongs to the group of
 // nodes that Partition did not name.
 func (c *Cluster) Add() int {
 	c.tb.Helper()

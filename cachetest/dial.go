@@ -6,8 +6,8 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// Dial returns a client of the cluster, for the test of a job that removes keys. It calls [peercache.Dial] with the URLs of all
-// nodes, and fails the test if that fails. The client is closed at the end of the test.
+// Dial returns a client of the cluster, for testing a job that removes keys. It calls [peercache.Dial] with the URLs of
+// all nodes, and fails the test if that fails. The client is closed at the end of the test.
 //
 // As in production, nodes serve a client only if they have a Secret or TLS, or are Insecure. So create the cluster with
 // [NewRegistryCluster], or with [NewClusterWith] and the same Secret that you pass here:
@@ -16,8 +16,8 @@ import (
 //	c := cachetest.NewClusterWith(t, 3, func(_ int, opts *peercache.NodeOptions) { opts.Secret = secret })
 //	client := c.Dial(&peercache.NodeOptions{Secret: secret})
 //
-// opts may be nil. It is copied, and its Network is ignored. In a partitioned cluster, the client belongs to the group of nodes
-// that Partition did not name.
+// opts may be nil. It is copied, and its Network is ignored. In a partitioned cluster, the client belongs to the group
+// of nodes that Partition did not name.
 func (c *Cluster) Dial(opts *peercache.NodeOptions) *peercache.Client {
 	c.tb.Helper()
 	var o peercache.NodeOptions

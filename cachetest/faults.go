@@ -47,10 +47,9 @@ func (c *Cluster) Resume(i int) {
 	c.net.pause(c.member(i).host, false)
 }
 
-// Partition cuts the network between groups of nodes, given by index. Nodes
-// that are in no group form one more group. Between groups, packets are lost,
-// dials wait, and data written to a connection is delivered only after Heal. A
-// second call replaces the first.
+// Partition cuts the network between groups of nodes, given by index (split brain). Nodes that are in no group form one
+// more group. Between groups, packets are lost, dials wait, and data written to a connection is delivered only after
+// Heal. A second call replaces the first.
 func (c *Cluster) Partition(groups ...[]int) {
 	c.tb.Helper()
 	groupOf := map[*host]int{}

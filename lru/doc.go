@@ -43,7 +43,7 @@
 // # Minor entries
 //
 // An entry can be given low priority, for example because it is a copy of data that is
-// stored elsewhere. This package calls such an entry minor, and all others major. By
+// stored elsewhere. This package calls that entry minor, and all others major. By
 // default, minor entries have a smaller bound of their own within MaxBytes, and are evicted
 // before major ones: see [Terms]. With [Options].MinorFillsRoom they may also use all space
 // that major entries leave free, and those that are in use are not evicted first.

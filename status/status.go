@@ -1,34 +1,24 @@
-// Package status shows a whole cluster on one page of any of its processes:
+// Package status shows a whole cluster on one web page, which any of its processes can serve:
 //
 //	mux.Handle("/debug/peercache/", status.Handler(node, nil))
 //
 // The page begins with a verdict: one sentence that says whether the cluster is healthy. Below it are the processes,
 // the load on the origin, the hits, unacknowledged removals, values that differ from the origin, hot keys, recent
 // events and memory. The process that serves the page collects the statistics of its peers over their existing
-// connections, so you need to reach only one process.
+// connections, so you need to reach only one process. [The guide] says how to read the page.
 //
 // The page has no login, so everybody who reaches the address can read it. Mount the handler on a port that only
 // operators reach, or behind your own login, as you would net/http/pprof.
 //
-// # For programs
-//
 // The same address returns JSON to clients that send "Accept: application/json", or add format=json to the query.
-// Durations are in nanoseconds. New fields may be added; none is renamed or removed.
-//
-//	GET                       the verdict, and the figures of each process
-//	GET ?cache=C&key=K        which processes hold it; needs Options.ShowKeys
-//	POST cache=C&key=K        removes keys; key may be repeated; needs Options.Actions, like all that follow
-//	POST cache=C&prefix=P     removes the keys that begin with P
-//	POST cache=C&clear=all    removes all keys
-//	POST cache=C&verify=K     compares the key with the origin, at each process that holds it
-//
-// A POST has its parameters in the body, as a form. A removal returns status 200 when all processes have acknowledged
-// it. If some have not after 2 seconds, it returns status 202. Any other status is an error, with a text as its body.
-// The command peercache sends these requests:
+// [The reference] has the requests that look up, remove and verify keys, and the fields of the answers. A removal
+// returns status 200 when all processes have acknowledged it, or 202 if some have not after 2 seconds. Any other status
+// is an error. The command peercache sends these requests:
 //
 //	go run github.com/peercache/peercache/cmd/peercache@latest status http://10.0.0.5:6060/debug/peercache/
 //
-// The page docs/status.md has the fields of these answers.
+// [The guide]: https://github.com/peercache/peercache/blob/main/docs/status.md
+// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/status.md#json-api
 package status
 
 import (

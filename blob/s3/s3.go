@@ -1,9 +1,9 @@
-// Package s3 makes a [blob.Source] of a bucket in Amazon S3, or in an object store with its API, such as MinIO.
+// Package s3 provides a [blob.Source] for a bucket in Amazon S3, or in an object store with its API, such as MinIO.
 //
 //	files := blob.New("files", s3.New(client, "my-bucket", "public/"), &blob.Options{Node: node})
 //
-// The client is one of the AWS SDK for Go v2. It has the endpoint and the credentials, signs the requests, and retries
-// them. The cache's own retries come on top of the client's.
+// The client is an S3 client of the AWS SDK for Go v2. It has the endpoint and the credentials, signs the requests, and
+// retries them. The cache's own retries come on top of the client's.
 package s3
 
 import (
@@ -36,8 +36,9 @@ type Client interface {
 // proxy or the store resolves "..".
 //
 // The client needs the permission s3:GetObject. Give it s3:ListBucket too: otherwise S3 refuses access to a missing
-// key, and the error is [fs.ErrPermission] in place of [fs.ErrNotExist]. If the store rejects the client's key, signature or
-// token, or the client cannot get its credentials, as when STS refuses its role, the error is neither, and the handlers answer 502.
+// key, and the error is [fs.ErrPermission] instead of [fs.ErrNotExist]. If the store rejects the client's key,
+// signature or token, the error matches neither of the two, and the handlers answer 502. The same happens if the client
+// cannot get its credentials, as when STS refuses its role.
 //
 // The source is a [blob.SmallFileSource].
 func New(client Client, bucket, prefix string) blob.Source {

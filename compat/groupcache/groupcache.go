@@ -1,10 +1,10 @@
-// Package groupcache has the API of github.com/golang/groupcache on top of peercache. A program
-// whose getters need only the key changes one import line:
+// Package groupcache has the API of github.com/golang/groupcache on top of peercache. A program whose getters need only
+// the key changes one import line:
 //
 //	import "github.com/peercache/peercache/compat/groupcache"
 //
-// Processes on one machine then share their groups as before. Processes on several machines need a
-// secret too, set before the first call of [HTTPPool.Set]:
+// Processes on one machine then share their groups as before. Processes on several machines need a secret too, set
+// before the first call of [HTTPPool.Set]:
 //
 //	pool := groupcache.NewHTTPPool("http://10.0.0.5:8080")
 //	pool.NodeOptions.Secret = []byte(os.Getenv("CACHE_SECRET")) // from openssl rand -hex 32
@@ -15,40 +15,29 @@
 //   - Processes find each other: call Run or Join of [HTTPPool.Node] instead of Set.
 //   - Values expire if the getter says so: see [Expire].
 //   - Values can be removed, in all processes: see [Group.Remove].
-//   - A deploy keeps the cache: Run, or Leave at the end of each process, hands off its values.
+//   - A rolling deploy keeps the cache: Run, or Leave at the end of each process, hands off its values.
 //   - If the process that owns a key is dead, slow or paused, another process loads the key instead.
 //
 // New code can use peercache itself, with the same node: pass HTTPPool.Node to peercache.New.
 //
 // # Differences
 //
-// Processes that use the original cannot share values with this package, because its protocol can
-// neither remove values nor authenticate peers. During the rollout each version asks the other,
-// is refused, and loads the value itself.
+//   - Processes that use the original cannot share values with this package, so expect more loads during the rolling
+//     deploy.
+//   - A getter can rely only on its key. No header reaches it from another process, and its context never has the
+//     concrete type of the caller's context. Put parameters into the key: peercache.NewKeyed takes a struct as the key.
+//   - A program cannot implement [PeerPicker], because the cluster chooses the owner of a key.
+//   - An [AtomicInt] is not an integer type: write stats.Gets.Get() where a program has int64(stats.Gets).
+//   - A getter that panics causes a [*peercache.PanicError].
 //
-// As in the original, a getter that fails on another process runs again in the process that asked, so
-// that callers get the getter's original error. The exception is [peercache.ErrNotFound], which is sent
-// between processes.
+// As in the original, a getter that fails in another process runs again in the process that asked, so that callers get
+// the getter's original error. The exception is [peercache.ErrNotFound], which is sent between processes.
 //
-// A getter can rely only on its key. No header reaches it from another process, and its context never
-// has the concrete type of the caller's context. Put parameters into the key: peercache.NewKeyed takes
-// a struct as the key.
+// [The migration guide] has the steps and the other differences, and [the reference] has the details of getters and
+// local copies.
 //
-// A getter that runs in the caller's process gets the values of the caller's context, but not its
-// deadline or cancellation: a load runs to its end even if all callers give up. A getter that panics
-// causes a [*peercache.PanicError].
-//
-// Eviction keeps the values that are likely to be used again, not the most recent ones. Each value
-// counts 104 bytes of bookkeeping against the group's size. Keys that are empty or longer than 1,024
-// bytes, and values over 16 MiB, are loaded at each Get and not stored.
-//
-// A process keeps local copies of values that other processes own. A copy lives as long as the owner's
-// value, but ends within 10 seconds if a process joins, leaves or fails. Copies may use all free space
-// of the group, and an eighth of its size when it is full.
-//
-// A program cannot choose which process owns a key, because the cluster does. So it cannot implement
-// [PeerPicker]. An [AtomicInt] is not an integer type: write stats.Gets.Get() where a program has
-// int64(stats.Gets).
+// [The migration guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/groupcache.md
+// [the reference]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#getters-and-local-copies-in-compatgroupcache
 package groupcache
 
 import (
@@ -124,7 +113,7 @@ func (r *registry) group(name string) *Group {
 	return r.groups[name]
 }
 
-// RegisterNewGroupHook has fn called with each group that NewGroup makes from now on. It panics if it is
+// RegisterNewGroupHook registers fn to be called with each group that NewGroup creates from now on. It panics if it is
 // called twice.
 func RegisterNewGroupHook(fn func(*Group)) {
 	process.mu.Lock()
@@ -135,7 +124,7 @@ func RegisterNewGroupHook(fn func(*Group)) {
 	process.onGroup = fn
 }
 
-// RegisterServerStart has fn called when the first group is made. It panics if it is called twice.
+// RegisterServerStart registers fn to be called when the first group is created. It panics if it is called twice.
 func RegisterServerStart(fn func()) {
 	process.mu.Lock()
 	defer process.mu.Unlock()

@@ -26,8 +26,8 @@ type HTTPPool struct {
 	// headers. That does not work here, so setting both logs a warning.
 	Context func(*http.Request) context.Context
 
-	// Transport returns the http.RoundTripper for requests to peers. It is called once. The
-	// requirements and the default are those of [peercache.NodeOptions].Transport.
+	// Transport returns the http.RoundTripper for requests to peers. It is called once. It has the same requirements
+	// and default as [peercache.NodeOptions].Transport.
 	Transport func(context.Context) http.RoundTripper
 
 	// NodeOptions are the options of this process's peercache node. Processes on several machines need

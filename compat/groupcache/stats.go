@@ -12,7 +12,7 @@ import (
 // Stats are the statistics of a [Group] in this process since it was created. Each field reads the
 // current value, even in a copy of the struct.
 type Stats struct {
-	Gets           AtomicInt // calls of Get, without those of peers
+	Gets           AtomicInt // calls of Get, not counting the requests of peers
 	CacheHits      AtomicInt // Gets answered from this process's memory
 	PeerLoads      AtomicInt // values that peers have sent
 	PeerErrors     AtomicInt // requests that peers have not answered, or answered with an error

@@ -50,67 +50,40 @@ var errLeft = errors.New("peercache: consul: the node has left the cluster")
 // Options configures [Follow]. A nil *Options and the zero value of each field
 // mean the defaults. Follow copies the options.
 type Options struct {
-	// Service is the name of the Consul service whose instances are the nodes
-	// of the cluster. It has 1 to 64 characters from A-Z a-z 0-9 . _ -, and
-	// begins with a letter or a digit. Each cluster needs its own service.
+	// Service is the name of the Consul service whose instances are the processes of the cluster. It has 1 to 64
+	// characters from A-Z a-z 0-9 . _ -, and begins with a letter or a digit. Each cluster needs its own service.
 	// Default "peercache".
 	Service string
 
-	// TTL is how long Consul considers this node healthy without a renewal.
-	// Follow renews every third of TTL. Minimum 1 second, default 10 seconds.
+	// TTL is how long Consul considers this process healthy without a renewal. Follow renews every third of TTL.
+	// Minimum 1 second, default 10 seconds.
 	TTL time.Duration
 
-	// Logger receives the first failure of a series of failed requests, and the
-	// success that ends the series. It also gets a message for an instance that
-	// cannot be used, for peers that disappear together, and when this node is
+	// Logger receives the first failure of a series of failed requests, and the success that ends the series. It also
+	// gets a message for an instance that cannot be used, for peers that disappear together, and when this process is
 	// missing from Consul's answers. Default slog.Default().
 	Logger *slog.Logger
 }
 
-// Follow keeps the peers of node up to date until ctx ends. It registers the
-// node with the agent that client talks to, watches the healthy instances of
-// the service, and deregisters the node at the end. It then returns nil; if
-// Consul does not answer, that takes at most 6 seconds.
+// Follow keeps the peers of node up to date until ctx ends. It registers the process with the agent that client talks
+// to, and watches the [healthy instances] of the service. When ctx ends, it deregisters the process and returns nil,
+// within 6 seconds even if Consul does not answer.
 //
-// Set [peercache.NodeOptions.Serve], or start serving the node's handler before
-// you call Follow. Run Follow only once at a time for each node. To stop, end
-// ctx, wait for Follow, and then call [peercache.Node.Leave].
+// Set [peercache.NodeOptions.Serve], or start serving the node's handler before you call Follow. Run only one Follow at
+// a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].
 //
-// An instance is healthy unless its own check is critical, its agent has failed,
-// or it or its machine is in maintenance. Other checks do not count. If this
-// node is registered but not among the healthy instances for a TTL, and at least
-// 4 seconds, Follow warns once a minute.
+// The node is always [peercache.Node.Ready] and on its own list. [While Consul is down], it keeps its peers, and Follow
+// [retries].
 //
-// The node is [peercache.Node.Ready] and one of its own peers at all times,
-// whatever Consul does:
+// The client determines the token, the namespace, the partition and TLS. The token needs service:write on the service,
+// and node:read on all Consul nodes. A query may take a minute, so the client's HTTP timeout should not be shorter.
 //
-//   - Until the first answer, the node works alone or with the peers that it
-//     already has.
-//   - A failed query changes nothing. Follow retries after a quarter of a
-//     second, and then less and less often, at least every ten seconds. An
-//     answer counts as failed if Consul has left out instances that the
-//     client's token may not read.
-//   - A peer that is missing from an answer is normally removed at once. But
-//     Consul may merely have lost its state, which processes and agents restore
-//     within about a minute. If Follow suspects that, it keeps the peer for 90
-//     seconds. It does so if the previous query failed, if the index went
-//     backwards, if this node is missing too, or if several peers are missing
-//     and they are more than half of the others. After an outage the 90 seconds
-//     start again.
-//   - If the agent has lost the registration, Follow registers the node again
-//     within a third of TTL.
-//   - Instances whose metadata does not describe a node are ignored, and logged
-//     once.
+// Follow returns an error at once if node or client is nil, an option is out of range, the node cannot listen at its
+// URL, or Join or Leave was called. It returns an error later if the node leaves before ctx ends.
 //
-// The client determines the token, the namespace, the partition and TLS. The
-// token needs service:write on the service, and node:read on all nodes. A query
-// may take up to a minute, so the client's HTTP client should have no shorter
-// timeout.
-//
-// Follow returns an error at once if node or client is nil, if an option is out
-// of range, if the node cannot listen at its URL, or if [peercache.Node.Join] or
-// [peercache.Node.Leave] was called. It returns an error later if the node
-// leaves before ctx ends.
+// [healthy instances]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#which-instances-are-peers
+// [While Consul is down]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#when-consul-is-down
+// [retries]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#retries-of-discoveryconsul-and-discoveryetcd
 func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts *Options) error {
 	var o Options
 	if opts != nil {

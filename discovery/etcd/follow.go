@@ -1,20 +1,18 @@
-// Package etcd keeps the peers of a [peercache.Node] up to date with the help
-// of etcd. It replaces gossip.
+// Package etcd keeps the peers of a [peercache.Node] up to date with the help of etcd. It replaces gossip.
 //
-// Each process writes an entry for its node under a common prefix, and watches
-// that prefix for the entries of the others. A lease removes the entry when the
-// process stops renewing it. [Follow] does all of this until its context ends:
+// Each process writes an entry for its node under a common prefix, and watches that prefix for the entries of the
+// others. A lease removes the entry when the process stops renewing it. [Follow] does all of this until its context
+// ends:
 //
 //	list      all entries, and pass them to [peercache.Node.SetPeers]
 //	register  the node's own entry, with a lease that is kept alive
 //	watch     from the revision after the list
 //
-// After any failure it starts again with the list. The order matters: a node
-// knows its peers before they know it and send requests.
+// After any failure it starts again with the list. The order matters: a process knows its peers before they know it and
+// send requests.
 //
-// Only the membership comes from etcd, never a value, so a Get does not depend
-// on it. While etcd is down, the nodes keep the peers they know. The cache
-// itself detects which of them do not answer.
+// Only the membership comes from etcd, never a value, so a Get does not depend on it. While etcd is down, the processes
+// keep the peers that they know. The cache itself detects which of them do not answer.
 //
 // etcd 3.4 and later are supported; with a user name, 3.5 and later.
 package etcd
@@ -47,9 +45,8 @@ const (
 // Options configures [Follow]. A nil *Options and the zero value of each field
 // mean the defaults. Follow copies the options.
 type Options struct {
-	// Prefix is the common prefix of the keys of all nodes of the cluster. It
-	// must end in a slash. Clusters that share an etcd need different prefixes;
-	// one may be inside another. Default "/peercache/".
+	// Prefix is the common prefix of the keys of all processes of the cluster. It must end in a slash. Clusters that
+	// share an etcd need different prefixes; one may be inside another. Default "/peercache/".
 	Prefix string
 
 	// TTL is how long a process that died stays listed. It is rounded up to
@@ -57,48 +54,29 @@ type Options struct {
 	// Minimum 1 second, default 10 seconds.
 	TTL time.Duration
 
-	// Logger receives problems with etcd, and their end. Default
-	// slog.Default().
+	// Logger reports problems with etcd, and the recovery from them. Default slog.Default().
 	Logger *slog.Logger
 }
 
-// Follow registers the node with etcd and keeps its peers up to date until ctx
-// ends. Then it removes the node from etcd, so that the others learn of it at
-// once, and returns nil. The node keeps the peers that it has then.
+// Follow [registers] the process with etcd, and keeps the peers of node up to date until ctx ends. Then it removes the
+// process from etcd, so that its peers learn of that at once, and returns nil. The node keeps its last list.
 //
-// Set [peercache.NodeOptions.Serve], or start serving the node's handler before
-// you call Follow. To stop a service, end ctx, wait for Follow, and then call
-// [peercache.Node.Leave], which keeps answering the other nodes until they have
-// noticed.
+// Set [peercache.NodeOptions.Serve], or start serving the node's handler before you call Follow. Run only one Follow at
+// a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave], which keeps answering
+// the peers until they have noticed.
 //
-// The node is one of its own peers at all times. A failed query, watch or lease
-// does not change the peers: Follow warns once a minute, keeps the last valid
-// list for any length of time, and tries again. The first retry is immediate.
-// The next comes after 0.1 s, and the delay doubles up to a third of the TTL,
-// with jitter. The warning says whether the node is registered: if it is not, it
-// may miss Removes.
+// The node is always on its own list. [While etcd is down], it keeps its peers for any length of time, and Follow
+// [retries].
 //
-// If one member of etcd stops answering, Follow renews the lease at another one,
-// and learns of changes within about a TTL.
+// Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and DialKeepAliveTimeout. The client
+// drops a dead connection after their sum. Follow does not close the client.
 //
-// If the very first query fails, a node without peers works alone until a query
-// succeeds, and is [peercache.Node.Ready] meanwhile. A malformed entry does not
-// change the peers either, and is logged once for each value.
+// Follow returns an error only if a retry cannot help: node or client is nil, an option is out of range, the client was
+// closed, or the node has called Join, has left or cannot listen at its URL.
 //
-// A node may find that its own entry is missing, because etcd lost its data or
-// was unreachable for longer than the TTL. The other nodes have then probably
-// lost theirs too. So for two TTLs, the node adds new peers and removes none.
-//
-// If two processes have the same URL, the one that registered last is listed.
-// The other one logs a warning, and is listed as soon as the later one leaves.
-//
-// Follow returns an error only if a retry cannot help: node or client is nil,
-// an option is out of range, the node has called Join, has left or cannot
-// listen at its URL, or the client was closed. Follow does not close the client.
-// Run it at most once at a time for each node.
-//
-// Give the client all members as Endpoints, and set both DialKeepAliveTime and
-// DialKeepAliveTimeout. The client drops a dead connection after their sum.
+// [registers]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#registration-shutdown-and-crashes
+// [While etcd is down]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#when-etcd-is-down
+// [retries]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#retries-of-discoveryconsul-and-discoveryetcd
 func Follow(ctx context.Context, node *peercache.Node, client *clientv3.Client, opts *Options) error {
 	f, err := newFollower(node, client, opts)
 	if err != nil {

@@ -1,34 +1,25 @@
-// Package postgres removes keys from a cache when PostgreSQL reports that their
-// rows have changed, whichever program changed them.
+// Package postgres removes keys from a cache when PostgreSQL reports that their rows have changed, whichever program
+// changed them (change data capture). It needs PostgreSQL 14 or later. [The README] has a whole example.
 //
 // A [Follower] learns of changes in one of two ways:
 //
-//   - [Notifications] uses LISTEN and NOTIFY. Each table needs a trigger, which
-//     [Table.TriggerSQL] returns.
-//   - [Replication] uses logical replication. It needs no trigger, but a
-//     publication, and a server with wal_level=logical.
+//   - [Notifications] uses LISTEN and NOTIFY. Each table needs a trigger, which [Table.TriggerSQL] returns.
+//   - [Replication] uses logical replication. It needs no trigger, but a publication, and a server with
+//     wal_level=logical.
 //
-// # Why no old value survives
+// A Follower calls Remove once a change is visible on the primary server. A loader that reads from a replica could
+// still get the old row, so its cache needs [peercache.Options].OriginLag, and the loader may use [peercache.Changed].
+// If the loader of one cache reads another cache, list the [Table] of that source first.
 //
-// A Follower calls Remove after the change is visible to new queries on the primary
-// server. After a Remove, no process returns a value whose load began before it. A
-// replica that lags would return the old row again, so a cache whose loader reads
-// from one needs [peercache.Options].OriginLag. See also [peercache.Changed].
+// While the connection is down, the caches may serve old values. The Follower clears them each time it has connected,
+// and also after a [schema change]. In an [Options].Group, a Follower that stops hands over to the next one, so a
+// rolling deploy keeps the caches.
 //
-// Changes are missed while the connection is down. So the Follower clears the caches
-// each time it has connected. Until then, the caches may serve old values, for as long
-// as their TTL and StaleFor allow. In an [Options].Group, a Follower that is stopped hands
-// over to the next one without a Clear, so a deploy keeps the caches.
+// The Follower refuses [a set-up that would lose changes], and logs how to fix it.
 //
-// If the loader of one cache reads another cache, list the [Table] of that source first. The Follower
-// removes in that order, so no entry is made again from an old value of the source.
-//
-// A schema migration can change rows without PostgreSQL reporting them. So the Follower
-// checks the tables every second, and clears the caches that depend on a table that was
-// altered. It does not follow with a set-up that would lose changes, but logs how to
-// fix the set-up.
-//
-// The oldest supported server is PostgreSQL 14.
+// [The README]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md
+// [schema change]: https://github.com/peercache/peercache/blob/main/docs/reference/postgres.md#schema-changes
+// [a set-up that would lose changes]: https://github.com/peercache/peercache/blob/main/docs/reference/postgres.md#refused-set-ups
 package postgres
 
 import (
@@ -107,15 +98,13 @@ type prefixRemover interface {
 // the same form from [Table].Keys.
 type Row func(column string) string
 
-// A Table says which keys of a cache depend on the rows of a table. If several
-// caches do, or if a cache depends on several tables, there is a Table for each
-// pair. A Table needs Keys, Prefixes or both.
+// A Table says which keys of a cache depend on the rows of a table. If several caches do, or if a cache depends on
+// several tables, there is a Table for each pair. A Table needs Keys, Prefixes or both.
 //
-// The order of the Tables counts: list the source first. If the loader of a cache of pages reads a
-// cache of users, both need a Table for the table users, and the Table of the pages comes second.
-// The Follower removes from all caches at once, and then again from each later cache, when the
-// earlier ones are done. The same holds for two Tables with one Cache, but not between the Keys and
-// the Prefixes of one Table.
+// The order of the Tables matters: list the source first. If the loader of a cache of pages reads a cache of users,
+// both need a Table for the table users, and the Table of the pages comes second. The Follower removes from all caches
+// at once, and then again from each later cache, when the earlier ones are done. The same holds for two Tables with one
+// Cache, but not between the Keys and the Prefixes of one Table.
 type Table struct {
 	Schema string // default "public"
 	Name   string // as in the catalog: without quotes, and usually in lower case; not a view
@@ -181,9 +170,9 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Stats are the statistics of a [Follower]. All fields except Connected and Lag are
-// counters since its creation. Removes, RemovedKeys, RemovedPrefixes and Clears leave out the calls
-// that only keep the order of the Tables, and count a removal when those have returned too.
+// Stats are the statistics of a [Follower]. All fields except Connected and Lag are counters since its creation. The
+// Follower repeats some calls to keep the order of the Tables. Removes, RemovedKeys, RemovedPrefixes and Clears leave
+// out these repeated calls, and count a removal only after they have returned.
 type Stats struct {
 	Connected     bool  // this Follower is following changes now; false while it waits in a Group
 	Connections   int64 // times that it has begun to follow
@@ -308,20 +297,19 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 	return f
 }
 
-// Run follows the changes until ctx ends, and then returns nil. It reconnects when the
-// connection is lost, and logs why. If the set-up would lose changes, for example
-// because a trigger is missing, Run logs how to fix it and keeps trying. It returns
-// [peercache.ErrClosed] if a cache was closed.
+// Run follows the changes until ctx ends, and then returns nil. It reconnects when the connection is lost, and logs
+// why. If the set-up would lose changes, for example because a trigger is missing, Run logs how to fix it and keeps
+// trying. It returns [peercache.ErrClosed] if a cache was closed.
 //
-// Each connection has the password that the configuration had when the Follower was created. Set a
-// password that expires in the configuration's AfterNetConnect, as the example ExpiringPassword does.
+// Each connection has the password that the configuration had when the Follower was created. Set a password that
+// expires in the configuration's AfterNetConnect, as the example ExpiringPassword does.
 //
-// Run blocks. Call it once at a time, on its own goroutine. Start it when
-// [peercache.Node.Ready] is closed: a Follower that takes over before its node has joined
-// clears the caches. To stop, end ctx, wait for Run, and then call [peercache.Node.Leave].
+// Run blocks. Call it on its own goroutine, and never twice at the same time. Start it when [peercache.Node.Ready] is
+// closed: a Follower that takes over before its node has joined clears the caches. To stop, end ctx, wait for Run, and
+// then call [peercache.Node.Leave].
 //
-// If other Followers of its [Options].Group are waiting, Run first hands over to one of them.
-// That takes about a second, and at most five. Otherwise it returns at once.
+// If other Followers of its [Options].Group are waiting, Run first hands over to one of them. That takes about a
+// second, and at most five. Otherwise it returns at once.
 func (f *Follower) Run(ctx context.Context) error {
 	var logged string
 	followed := false // since the last refusal

@@ -14,23 +14,21 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// Replication returns a Follower that reads the changes of a publication by logical
-// replication. The publication must include every table of tables, with all rows and
-// all operations:
+// Replication returns a Follower that reads the changes of a publication by logical replication. The publication must
+// include every table of tables, with all rows and all operations:
 //
 //	CREATE PUBLICATION users_cache FOR TABLE users, teams;
 //
-// The server needs wal_level=logical, a free replication slot and a free WAL sender.
-// The user of config needs the attribute REPLICATION. config is made by
-// [pgx.ParseConfig], and must lead to the primary server itself, not to a pooler.
+// The server needs wal_level=logical, a free replication slot and a free WAL sender. The user of config needs the
+// attribute REPLICATION. Create config with [pgx.ParseConfig]. It must lead to the primary server itself, not to a
+// pooler.
 //
-// The slot is temporary: the server drops it when the connection ends. So the slot
-// of a process that has died never fills the server's disk. The Follower never
-// counts as a synchronous standby.
+// The slot is temporary: the server drops it when the connection ends. So the slot of a process that has died never
+// fills the server's disk. The Follower never counts as a synchronous standby.
 //
-// A new slot waits for all transactions that are writing, in any database of the server. Changes
-// go unnoticed meanwhile, so the Follower clears the caches every 10 seconds, and logs what it waits
-// for. If the Follower starts or reconnects beside a batch job, the hit ratio is poor until the job commits.
+// A new slot waits for all transactions that are writing, in any database of the server. Changes go unnoticed
+// meanwhile, so the Follower clears the caches every 10 seconds, and logs what it waits for. If the Follower starts or
+// reconnects beside a batch job, the hit ratio is poor until the job commits.
 //
 // Replication panics for the same invalid arguments as [Notifications].
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {

@@ -16,9 +16,9 @@ import (
 //
 //	metric.NewPeriodicReader(exporter, metric.WithProducer(peercacheotel.Metrics(node)))
 //
-// The metrics are those of telemetry/peercacheprom, with the same names, and with units. Give the
-// MeterProvider a resource with service.instance.id, as the example does. The default resource has none, and
-// then all processes write to the same series.
+// The metrics have the same names as in telemetry/peercacheprom, and also have units. Give the MeterProvider a resource
+// with service.instance.id, as the example does. The default resource has none, and then all processes write to the
+// same series.
 func Metrics(node *peercache.Node) sdkmetric.Producer {
 	return newProducer(peercacheprom.New(node))
 }

@@ -29,9 +29,8 @@ type Options struct {
 // maxKeys bounds how many keys a span has.
 const maxKeys = 10
 
-// NewTracer returns a tracer for [peercache.NodeOptions]. All nodes of a cluster should have one: spans of a
-// node without it are missing from the trace. A Get that is answered from the process's own memory has no
-// span.
+// NewTracer returns a tracer for [peercache.NodeOptions]. All processes of a cluster should have a tracer, or their
+// spans are missing from the trace. A Get that is answered from the process's own memory has no span.
 func NewTracer(provider trace.TracerProvider, opts *Options) peercache.Tracer {
 	t := &tracer{tracer: provider.Tracer("github.com/peercache/peercache")}
 	if opts != nil {

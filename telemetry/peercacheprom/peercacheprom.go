@@ -2,8 +2,10 @@
 //
 //	prometheus.MustRegister(peercacheprom.New(node))
 //
-// The module's README lists the metrics. The module also has alerting rules (alerts.yml) and a Grafana dashboard
+// [The module's README] lists the metrics. The module also has alerting rules (alerts.yml) and a Grafana dashboard
 // (dashboard.json).
+//
+// [The module's README]: https://github.com/peercache/peercache/blob/main/telemetry/peercacheprom/README.md
 package peercacheprom
 
 import (
@@ -14,9 +16,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// New returns a collector for a node and all caches on it. Caches that are made later appear by
-// themselves, and closed ones disappear. A process with several nodes needs a label to tell them apart:
-// see [prometheus.WrapRegistererWith].
+// New returns a collector for a node and all caches on it. Caches that are created later appear automatically, and
+// closed caches disappear. A process with several nodes needs a label to tell them apart: see
+// [prometheus.WrapRegistererWith].
 func New(node *peercache.Node) prometheus.Collector {
 	return &collector{node: node}
 }
