@@ -49,7 +49,9 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 // value is "not found". The loader may return an empty KeyErrors, wrap it, or [join it with other errors].
 //
 // [join it with other errors]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#batch-loaders
-type KeyErrors[K comparable] map[K]error //nolint:errname // it holds many
+//
+//nolint:errname // it holds many
+type KeyErrors[K comparable] map[K]error
 
 // Error lists up to three of the keys with their errors, and counts the rest.
 func (e KeyErrors[K]) Error() string {

@@ -20,7 +20,7 @@ var (
 	// process. The cache treats it as an answer and not as a failed load: it can be cached (negative caching: see
 	// [Options].NotFoundTTL), and it replaces a stale value. Wrap it in other errors that are answers, such as
 	// "forbidden", and list those errors in Options.Errors.
-	ErrNotFound = store.ErrNotFound
+	ErrNotFound = errNotFound() // "peercache: not found"
 
 	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). The [usual cause] is that
 	// the load has waited too long for [Options].MaxLoads or Options.Limiter. errors.Is finds it in every process.
@@ -29,7 +29,7 @@ var (
 	// an HTTP service should answer 503 for both errors.
 	//
 	// [usual cause]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#the-errors-of-the-library
-	ErrOverloaded = engine.ErrOverloaded
+	ErrOverloaded = errOverloaded() // "peercache: overloaded"
 
 	// ErrPartial matches the error of a Set, Remove, RemovePrefix or Clear that some peers have not acknowledged in
 	// time. Use errors.As with a [*PartialError] to learn which peers.
@@ -39,11 +39,19 @@ var (
 	// be converted to its text and back. Nothing was loaded or changed for that key. If keys come from your users, an
 	// HTTP service should answer 400. It is also the error of a removal that no key of a Keyed cache can match: see
 	// [Keyed.RemovePrefix].
-	ErrInvalidKey = wire.ErrInvalidKey
+	ErrInvalidKey = errInvalidKey() // "peercache: invalid key"
 
 	// ErrClosed is returned by a cache or a [Client] after Close.
-	ErrClosed = store.ErrClosed
+	ErrClosed = errClosed() // "peercache: cache closed"
 )
+
+// Internal packages return these errors, and so define them. The functions keep those packages out of the documentation,
+// as in package io/fs.
+
+func errNotFound() error   { return store.ErrNotFound }
+func errOverloaded() error { return engine.ErrOverloaded }
+func errInvalidKey() error { return wire.ErrInvalidKey }
+func errClosed() error     { return store.ErrClosed }
 
 // ErrorType returns an element for [Options].Errors that stands for all errors of type E. If the loader returns one of
 // them, errors.As finds it, with its fields, in every process:

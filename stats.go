@@ -78,7 +78,7 @@ type Stats struct {
 
 // statsOf returns the statistics of an engine and its verifier under their public names.
 func statsOf(s engine.Stats, v verify.Stats) Stats {
-	loads := Histogram(s.LoadDurations)
+	loads := Histogram(s.LoadDurations) // compiles only if Counts has the same length as in the engine
 	return Stats{
 		Gets: s.Gets, Hits: s.Hits, CopyHits: s.CopyHits, StaleHits: s.StaleHits, ClusterMisses: s.ClusterMisses,
 		Loads: s.Loads, LoadErrors: s.LoadErrors, LoadCalls: loads.Count(), LoadTime: loads.Sum,
@@ -206,14 +206,14 @@ func (n *Node) Stats() NodeStats {
 type Histogram struct {
 	// Counts[i] is the number of durations that are longer than Bounds()[i-1], and at most Bounds()[i]. The buckets are
 	// not cumulative. The last element counts the durations that are longer than all bounds.
-	Counts [len(engine.DurationBounds) + 1]int64
+	Counts [17]int64
 
 	Sum time.Duration // total of all durations
 }
 
 // Bounds returns the upper bounds of all Counts but the last: 100 µs, 250 µs, 500 µs, 1 ms and so on, up
 // to 10 s. They are the same in all histograms.
-func (Histogram) Bounds() [len(engine.DurationBounds)]time.Duration { return engine.DurationBounds }
+func (Histogram) Bounds() [16]time.Duration { return engine.DurationBounds }
 
 // Count returns the number of all durations.
 func (h Histogram) Count() int64 {

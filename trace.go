@@ -35,14 +35,14 @@ type Span struct {
 
 // The operations of a [Span].
 const (
-	SpanGet   = engine.SpanGet   // a Get or GetMany waits after a miss in this process's memory
-	SpanFetch = engine.SpanFetch // this process asks a peer for values
-	SpanServe = engine.SpanServe // this process answers a peer
-	SpanLoad  = engine.SpanLoad  // the loader runs; its context contains the span
+	SpanGet   = "get"   // a Get or GetMany waits after a miss in this process's memory
+	SpanFetch = "fetch" // this process asks a peer for values
+	SpanServe = "serve" // this process answers a peer
+	SpanLoad  = "load"  // the loader runs; its context contains the span
 )
 
-// MaxTrace is the largest size of a span that [Tracer].Inject may return: 256 bytes.
-const MaxTrace = engine.MaxTrace
+// MaxTrace is the size in bytes of the largest span that [Tracer].Inject may return.
+const MaxTrace = 256
 
 // An engineTracer is a Tracer as the engine calls it.
 type engineTracer struct{ Tracer }
