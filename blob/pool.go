@@ -18,10 +18,12 @@ type defaultPool struct {
 }
 
 // transport returns the transport for the next request. That is http.DefaultTransport itself if the program has wrapped it, has
-// chosen the size of its pool, or has replaced it since the first request.
+// chosen the size of its pool, or has replaced it since the first request. It is also used if it lacks one of two settings of the
+// standard library's: without ForceAttemptHTTP2, a copy would offer HTTP/2 and not speak it, and without IdleConnTimeout, a copy
+// would keep its connections for good.
 func (p *defaultPool) transport() http.RoundTripper {
 	current, ok := http.DefaultTransport.(*http.Transport)
-	if !ok || current.MaxIdleConnsPerHost != 0 {
+	if !ok || current.MaxIdleConnsPerHost != 0 || !current.ForceAttemptHTTP2 || current.IdleConnTimeout == 0 {
 		return http.DefaultTransport
 	}
 	p.mu.Lock()

@@ -73,7 +73,7 @@ func TestSourceFollowsDefaultTransportOfProgram(t *testing.T) {
 	must(t, err)
 	var used atomic.Bool
 	dialing := func() *http.Transport {
-		return &http.Transport{DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		return &http.Transport{ForceAttemptHTTP2: true, IdleConnTimeout: time.Minute, DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			used.Store(true)
 			return new(net.Dialer).DialContext(ctx, network, addr)
 		}}
@@ -90,6 +90,26 @@ func TestSourceFollowsDefaultTransportOfProgram(t *testing.T) {
 		_, _ = src.Stat(t.Context(), "f")
 		if !used.Swap(false) {
 			t.Errorf("a DefaultTransport that is %s is not used", tt.name)
+		}
+	}
+}
+
+// A copy of such a transport would offer HTTP/2 in the handshake, and then fail to read the answer.
+func TestPlainDefaultTransportOfProgramIsNotCopied(t *testing.T) {
+	for name, transport := range map[string]*http.Transport{
+		"without ForceAttemptHTTP2": {IdleConnTimeout: time.Minute},
+		"without IdleConnTimeout":   {ForceAttemptHTTP2: true},
+	} {
+		var used atomic.Bool
+		transport.RegisterProtocol("http", web(func(http.ResponseWriter, *http.Request) { used.Store(true) })) // a copy lacks it
+		replaceDefaultTransport(t, transport)
+		server := httptest.NewServer(http.NotFoundHandler())
+		t.Cleanup(server.Close)
+		src, err := blob.HTTP(server.URL, nil)
+		must(t, err)
+		_, _ = src.Stat(t.Context(), "f")
+		if !used.Load() {
+			t.Errorf("a DefaultTransport %s is not used itself", name)
 		}
 	}
 }
