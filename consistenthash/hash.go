@@ -8,7 +8,9 @@ import "github.com/zeebo/xxh3"
 // Slots is the number of slots of a [Table]. A slot is a small part of a node's share even in
 // a large cluster: 256 nodes have 256 slots each. Their first owners take 64 KiB, and
 // so fit in a processor's cache.
-const Slots = 1 << slotBits
+const Slots = 1 << 16
+
+var _ [Slots]struct{} = [1 << slotBits]struct{}{} // does not compile if the two constants disagree
 
 const (
 	slotBits = 16

@@ -33,8 +33,8 @@ import (
 //
 // # Urgency
 //
-// The urgency of a batch is its wait, multiplied by its callers, and divided by a time. Two callers do not count, because they may be
-// retries, so one to three callers count as one. The time is:
+// The urgency of a batch is its wait, multiplied by its callers, and divided by a time. n callers count as max(1, n-2), because two of
+// them may be retries. The time is:
 //
 //   - LoadTimeout, as a rule, and a second at least. So single callers are served in order, and a popular key goes sooner.
 //   - The time that the most hurried caller allows, once that gives an urgency of fairClaim or more. In a calm queue this applies only

@@ -75,7 +75,7 @@ func (g *manyGet) getAll(ctx context.Context) {
 	m.waitForFence(ctx)
 	var reloads newCalls
 	// Prefetching the entries would save a tenth if they are not in the processor's cache, and cost as much if they are.
-	at := clock.Now()
+	at := clock.Now() // for all keys: a hit is a value that was fresh when the call began
 	for i := range g.keys {
 		g.findOrJoin(ctx, i, at, &w.how, &reloads)
 	}

@@ -36,6 +36,7 @@ import (
 //	a member does not acknowledge in time             an error that names that member    what it would have with nil
 //	the caller's context ends first                   an error that names peers          the value, or none: see abandon
 //
+// When the context ends, the error names all peers whose acknowledgement is still missing, which may include a healthy owner.
 // Each of these errors is an [*invalidation.UnacknowledgedError]. A process that does not take the value, and is a member, still has
 // to acknowledge the invalidation. If this process is the owner, it stores the value at once, and only step 3 takes time.
 //

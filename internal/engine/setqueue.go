@@ -23,7 +23,8 @@ import (
 //     refused, would keep a distant one waiting forever (TestDistantSetEndsBesideCloseWriter).
 //   - If a Remove has come while a Set waited, and has left the key without a value, the Set counts as the earlier of the two.
 //
-// So a Set takes two or three round trips, however many others there are.
+// So the owner decides a Set within two or three round trips, however many others there are. The invalidation takes one more, and a
+// connection that is not open yet takes several.
 
 const (
 	// setQueues is how many keys of a cache can be set at the same time (arbitrary: a Set takes a microsecond).
