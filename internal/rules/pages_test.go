@@ -1,10 +1,12 @@
 package rules_test
 
 import (
+	"errors"
 	"os"
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -32,8 +34,10 @@ func readPage(t *testing.T, name string) string {
 	return string(text)
 }
 
-// The modules beside this one check their own pages.
-func isPage(name string) bool { return name == "README.md" || path.Dir(name) == "docs" }
+// docs/migrating and the modules beside this one check their own pages.
+func isPage(name string) bool {
+	return name == "README.md" || path.Dir(name) == "docs" || path.Dir(name) == "docs/reference"
+}
 
 func TestPagesShowCodeOfTheExamples(t *testing.T) {
 	var examples strings.Builder
@@ -60,38 +64,50 @@ func TestPagesShowCodeOfTheExamples(t *testing.T) {
 	}
 }
 
+var (
+	heading     = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	notInAnchor = regexp.MustCompile("[^a-z0-9 _-]")
+)
+
+// follow returns an error if a link leads nowhere. The link is the name of a file or directory, relative to the root of the
+// repository, and may end in the anchor of a heading.
+func follow(link string) error {
+	name, anchor, _ := strings.Cut(link, "#")
+	file := path.Join("../..", name)
+	if anchor == "" {
+		_, err := os.Stat(file)
+		return err
+	}
+	page, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	for _, match := range heading.FindAllStringSubmatch(string(page), -1) {
+		words := notInAnchor.ReplaceAllString(strings.ToLower(match[1]), "")
+		if strings.ReplaceAll(words, " ", "-") == anchor {
+			return nil
+		}
+	}
+	return errors.New("the page has no such heading")
+}
+
 func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	testtier.Slow(t)
 	links := regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	headings := regexp.MustCompile(`(?m)^#+ (.*)$`)
-	noAnchor := regexp.MustCompile("[^a-z0-9 _-]")
 	checked := 0
 	eachFile(t, ".md", func(name, text string) {
 		for _, match := range links.FindAllStringSubmatch(text, -1) {
-			target, anchor, _ := strings.Cut(match[1], "#")
-			if strings.Contains(target, "://") || strings.HasPrefix(target, "mailto:") {
+			link := match[1]
+			if strings.Contains(link, "://") || strings.HasPrefix(link, "mailto:") {
 				continue
 			}
 			checked++
-			file := path.Join("../..", path.Dir(name), target)
-			if target == "" {
-				file = path.Join("../..", name)
+			target := path.Dir(name) + "/" + link
+			if strings.HasPrefix(link, "#") {
+				target = name + link
 			}
-			if _, err := os.Stat(file); err != nil {
-				t.Errorf("%s links to %s: %v", name, match[1], err)
-				continue
-			}
-			if anchor == "" {
-				continue
-			}
-			page, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if !slices.ContainsFunc(headings.FindAllStringSubmatch(string(page), -1), func(heading []string) bool {
-				return strings.ReplaceAll(noAnchor.ReplaceAllString(strings.ToLower(heading[1]), ""), " ", "-") == anchor
-			}) {
-				t.Errorf("%s links to %s, which has no such heading", name, match[1])
+			if err := follow(target); err != nil {
+				t.Errorf("%s links to %s: %v", name, link, err)
 			}
 		}
 	})
@@ -100,51 +116,106 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	}
 }
 
-// headlines are the figures of the README. The groups of the two patterns must match the same text.
-// The patterns see each run of white space as one blank.
+// releasedLinks are the pages and sections to which the code of a release refers. That code cannot change any more, and its
+// readers get the pages of main. So never remove a line, and add the links of each new release.
+var releasedLinks = []string{
+	"docs/README.md",
+	"docs/benchmarks.md",
+	"docs/files.md#uploads",
+	"docs/files.md#when-versions-can-be-mixed",
+	"docs/footprint.md",
+	"docs/freshness.md",
+	"docs/freshness.md#measure-it-find-a-missing-remove", // cited as "Measure it", so the heading must begin with that
+	"docs/guarantees.md",
+	"docs/kubernetes.md",
+	"docs/migrating/get-set.md",
+	"docs/security.md",
+	"docs/service.md",
+	"docs/status.md",
+	"docs/usage.md",
+	"docs/usage.md#local-copies",
+	"docs/usage.md#options",
+	"docs/usage.md#options-of-a-node",
+	"docs/values.md",
+}
+
+func TestLinksOfReleasedCodeLeadSomewhere(t *testing.T) {
+	for _, link := range releasedLinks {
+		if err := follow(link); err != nil {
+			t.Errorf("the code of a release refers to %s: %v", link, err)
+		}
+	}
+}
+
+// headlines are the figures of the README, each with its source. The groups of the two patterns must match the same figures.
+// The patterns see only the prose of a page.
 var headlines = []struct{ readme, page, there string }{
-	{`with (\S+) entries \[cost`, "deploys.md", `hold (\S+) entries`},
-	{`\[cost (\S+) loads\]\S+ and (\S+) with groupcache`, "deploys.md", `all five restart, one by one \| peercache \|(?:[^|]+\|){4} (\S+) \| \| \| groupcache \|(?:[^|]+\|){4} (\S+) \|`},
-	{`(\S+) Gets and`, "deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
-	{`(\S+) Removes failed`, "deploys.md", `kill -9. \|(?:[^|]+\|){3} (\S+) \| \d+ \(`},
-	{`at about (\S+) ms of CPU time`, "deploys.md", `plan with (\S+) ms`},
-	{`That cost (\S+) loads`, "deploys.md", `one is killed[^|]+\| peercache \|(?:[^|]+\|){4} (\S+) \|`},
-	{`the kill cost (\S+) loads`, "deploys.md", `kill-replica.svg\) \|(?:[^|]+\|){4} (\S+) \|`},
-	{`a request takes (\S+) times the CPU time`, "benchmarks.md", `takes peercache (\S+) times the CPU time of Redis`},
-	{`and (\S+) times that of Redis`, "benchmarks.md", `and (\S+) times that of Redis with client`},
-	{`\[about (\S+) times .MaxBytes`, "benchmarks.md", `takes about (\S+) times .MaxBytes`},
-	{`Size:\S+ (\S+) MB in the binary.*?, and (\S+) MB with`, "footprint.md", `A cache adds (\S+) MB.*? with a node (\S+) MB`},
-	{`has (\S+) goroutines, and takes (\S+) MiB and (\S+) %`, "footprint.md", `cluster of 3 \| (\S+) [^|]*\| (\S+) [^|]*\| (\S+) `},
-	{`up to (\S+) processes`, "operations.md", `made for up to (\S+) processes`},
+	{`sent (\S+) extra queries.*? groupcache sent ([\d,]+)`, "docs/deploys.md",
+		`all five restart, one by one \| peercache \|(?:[^|]+\|){4} (\S+) \| \| \| groupcache \|(?:[^|]+\|){4} (\S+) \|`},
+	{`(\S+) request failed`, "docs/deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
+	{`(\S+) request failed`, "docs/deploys.md", `\| .kill -9. \|(?:[^|]+\|){3} (\S+) \|`},
+	{`loaded again \((\S+) with .Replicas`, "docs/deploys.md", `\[with .Replicas: 1.\] \|(?:[^|]+\|){4} (\S+) \|`},
+	{`up to (\S+) processes`, "docs/operations.md", `made for up to (\S+) processes`},
+	{`ran at most (\S+) real processes`, "docs/deploys.md", `real processes in the benchmarks has (\d+)`},
+	{`The figures for (\d+)`, "docs/deploys.md", `a cluster of (\d+) after about`},
+	{`about (\S+) ms of CPU time`, "docs/deploys.md", `plan with (\S+) ms`},
+	{`take \[(\S+) times the CPU time`, "docs/benchmarks.md", `\| not measured \| (\S+) `},
+	{`take \[(\S+) times the CPU time`, "docs/benchmarks.md", `\| 10 % \| 2,000 \| (\S+) `},
+	{`takes about (\S+) times its size limit`, "docs/benchmarks.md", `takes about (\S+) times .MaxBytes`},
+	{`any release since (v[\d.]+\d)`, "CHANGELOG.md", `All releases from (\S+) on form one cluster`},
+	{`\| (4) processes, (1) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \| (\S+) [^|]*\| (\S+) `},
+	{`\| (16) processes, (1) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 4,000 \| (\S+) [^|]*\| (\S+) `},
+	{`\| (16) processes, (1) % writes, little traffic \| not measured \| (\S+) \|`, "docs/benchmarks.md",
+		`fit \| (16) \| (1) % \| 1,000 \| not measured \| (\S+) `},
+	{`\| (16) processes, (10) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (16) \| (10) % \| 2,000 \| (\S+) [^|]*\| (\S+) `},
+	{`Modules:\S+ (\d+), of which (\d+)`, "docs/footprint.md", `links \[(\d+) modules.*?(\d+) of them`},
+	{`Size:\S+ (\S+) MB in the binary.*?, and (\S+) MB with`, "docs/footprint.md", `A cache adds (\S+) MB.*? with a node (\S+) MB`},
+	{`takes (\S+) MiB and (\S+) %`, "docs/footprint.md", `cluster of 3 \|[^|]+\| (\S+) [^|]*\| (\S+) `},
 }
 
 func TestFiguresOfReadmeEqualThoseOfPages(t *testing.T) {
-	read := func(name string) string { return strings.Join(strings.Fields(readPage(t, name)), " ") }
-	readme := read("README.md")
+	readme := prose(t, "README.md")
 	unchecked := []byte(readme)
 	for _, h := range headlines {
 		pattern := regexp.MustCompile(h.readme)
-		got, want := pattern.FindStringSubmatch(readme), regexp.MustCompile(h.there).FindStringSubmatch(read("docs/"+h.page))
+		got := pattern.FindStringSubmatch(readme)
+		want := regexp.MustCompile(h.there).FindStringSubmatch(prose(t, h.page))
 		if got == nil || want == nil {
-			t.Errorf("README.md has %q for %#q, and docs/%s has %q for %#q: want a match in both", got, h.readme, h.page, want, h.there)
+			t.Errorf("README.md has %q for %#q, and %s has %q for %#q: want a match in both", got, h.readme, h.page, want, h.there)
 			continue
 		}
-		if !slices.Equal(got[1:], want[1:]) {
-			t.Errorf("README.md says %q, want %q as in docs/%s", got[0], want[1:], h.page)
+		if !slices.EqualFunc(got[1:], want[1:], isSameFigure) {
+			t.Errorf("README.md says %q, want %q as in %s", got[0], want[1:], h.page)
 		}
-		at := pattern.FindStringIndex(readme)
-		clear(unchecked[at[0]:at[1]])
+		for group := range slices.Chunk(pattern.FindStringSubmatchIndex(readme)[2:], 2) {
+			clear(unchecked[group[0]:group[1]])
+		}
 	}
 
-	_, section, ok := strings.Cut(string(unchecked), "## What you get")
-	if !ok {
-		t.Fatal("README.md has no section of headlines: the test proves nothing")
-	}
-	section, _, _ = strings.Cut(section, "## ")
-	section = regexp.MustCompile("`[^`]*`").ReplaceAllString(section, "")
-	for _, figure := range regexp.MustCompile(`\d[\d,.]*`).FindAllString(section, -1) {
+	notFigures := regexp.MustCompile("`[^`]*`|MPL-2\\.0|License 2\\.0")
+	for _, figure := range regexp.MustCompile(`\bv?\d[\d,.]*`).FindAll(notFigures.ReplaceAll(unchecked, nil), -1) {
 		t.Errorf("README.md has the figure %s, which has no row in headlines", figure)
 	}
+}
+
+// prose returns a page without its fenced code and the targets of its links, and with one blank for each run of white space.
+func prose(t *testing.T, name string) string {
+	t.Helper()
+	text := regexp.MustCompile("(?s)```.*?```").ReplaceAllString(readPage(t, name), "")
+	text = regexp.MustCompile(`\]\([^)\s]+\)`).ReplaceAllString(text, "]")
+	return strings.Join(strings.Fields(text), " ")
+}
+
+// isSameFigure reports whether the README quotes a figure correctly. It may round the decimals, and write 0 as a word.
+func isSameFigure(quoted, source string) bool {
+	if quoted == "no" || quoted == "none" {
+		return source == "0"
+	}
+	_, decimals, _ := strings.Cut(quoted, ".")
+	if number, err := strconv.ParseFloat(source, 64); err == nil {
+		return quoted == strconv.FormatFloat(number, 'f', len(decimals), 64)
+	}
+	return quoted == source
 }
 
 func TestExplainedLogLinesAreLogged(t *testing.T) {
