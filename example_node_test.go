@@ -330,7 +330,12 @@ func ExampleNode_Run_kubernetes() {
 	ctx, mux := context.Background(), http.NewServeMux()
 	start := func() error {
 		secret := []byte(os.Getenv("PEERCACHE_SECRET"))
-		node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true, MaxBytes: 192 << 20})
+		node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{
+			Cluster:  "users",
+			Secret:   secret,
+			Serve:    true,
+			MaxBytes: 192 << 20,
+		})
 		if err != nil {
 			return err
 		}

@@ -89,7 +89,7 @@ func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, re
 	return reads, requestsPerMiss
 }
 
-// The figures of get-set.md.
+// The figures of "Requests for a miss" in docs/reference/networking.md.
 func TestCostsOfGetAndSet(t *testing.T) {
 	testtier.Slow(t)
 	for _, processes := range testtier.FullOr([]int{3, 10}, []int{3}) {

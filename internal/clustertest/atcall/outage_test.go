@@ -95,7 +95,7 @@ func (o outage) cost(t *testing.T, way string, processes, perSecond int, timeout
 	return cost
 }
 
-// With -v, the test prints a table. docs/getorload.md has a part of that of the full tier.
+// With -v, the test prints a table. docs/reference/loading.md has a part of the full tier's table.
 func TestOutageCostsWhatItCostsWithLoaderAfterFirstBurst(t *testing.T) {
 	testtier.Slow(t)
 	perSecond := testtier.FullOr(1000, 200)
@@ -159,7 +159,8 @@ func (o outage) judge(costs map[string]outageCost, perSecond int) (faults []stri
 	return faults
 }
 
-// A popular row is missing, and its error is not in NotFound. With -v, the test prints the figures of docs/getorload.md.
+// A popular row is missing, and its error is not in NotFound. With -v, the test prints the figures of
+// docs/reference/loading.md.
 func TestCallersOfFailingKeyWaitOnlyIfTheyComeFasterThanOneFunction(t *testing.T) {
 	testtier.Slow(t)
 	const lasts, timeout = 10 * time.Second, 2 * time.Second
