@@ -58,7 +58,7 @@ spec:
         config.linkerd.io/skip-outbound-ports: "7946,7947"
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
-      terminationGracePeriodSeconds: 40 # preStop, a second for Run (at worst 15), then open requests
+      terminationGracePeriodSeconds: 40 # preStop, 1 to 15 s for Run, then open requests
       containers:
         - name: users
           image: example.com/users:1 # built from the Dockerfile beside this file
