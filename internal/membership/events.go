@@ -101,10 +101,8 @@ type nameLimit struct {
 // nameWindow lets 20 deploys of 200 processes follow each other within it.
 const nameWindow = 10 * time.Minute
 
-// NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted. memberlist
-// calls it with its lock held.
+// NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted.
 func (e events) NotifyAlive(n *memberlist.Node) error {
-	e.adjustPaceLocked()
 	if len(n.Name) > maxName || len(n.Meta) > memberlist.MetaMaxSize {
 		return errLong
 	}

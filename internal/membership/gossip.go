@@ -18,7 +18,6 @@ import (
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/membership/gossipnet"
-	"github.com/peercache/peercache/internal/peers"
 )
 
 // A Gossip tells this process which others are in the cluster, and tells them of it. Its
@@ -31,8 +30,6 @@ type Gossip struct {
 	sockets    *gossipnet.Sockets
 	log        *lineLog // memberlist's
 	names      nameLimit
-	config     *memberlist.Config // which memberlist goes on reading: see adjustPaceLocked
-	starvation *clock.Starvation
 	udp        *udpWatch
 	resolve    func(ctx context.Context, host string) ([]netip.Addr, error) // for seeds
 
@@ -58,8 +55,6 @@ type Gossip struct {
 
 	// viewing is held from when members are read until the host has them: see install. A channel, as calls is.
 	viewing chan struct{}
-
-	installed atomic.Pointer[peers.View] // of the host's ring; nil before the first install
 
 	vouching atomic.Int64 // joining processes that are probed now
 	known    atomic.Bool  // see Known
@@ -189,22 +184,21 @@ func start(c Config, s *gossipnet.Sockets, log *lineLog) (*Gossip, error) {
 	}
 	members.authenticated = encrypted
 	g := &Gossip{
-		host:       c.Host,
-		starvation: c.Starvation,
-		logger:     c.Logger,
-		members:    members,
-		sockets:    s,
-		log:        log,
-		resolve:    address.Lookup,
-		wake:       make(chan struct{}, 1),
-		unknown:    make(chan struct{}, 1),
-		meetings:   make(chan struct{}, maxMeetings),
-		leaveSeen:  make(chan struct{}, 1),
-		alone:      make(chan struct{}, 1),
-		revived:    make(chan string, 1),
-		stopped:    make(chan struct{}),
-		calls:      make(chan struct{}, 1),
-		viewing:    make(chan struct{}, 1),
+		host:      c.Host,
+		logger:    c.Logger,
+		members:   members,
+		sockets:   s,
+		log:       log,
+		resolve:   address.Lookup,
+		wake:      make(chan struct{}, 1),
+		unknown:   make(chan struct{}, 1),
+		meetings:  make(chan struct{}, maxMeetings),
+		leaveSeen: make(chan struct{}, 1),
+		alone:     make(chan struct{}, 1),
+		revived:   make(chan string, 1),
+		stopped:   make(chan struct{}),
+		calls:     make(chan struct{}, 1),
+		viewing:   make(chan struct{}, 1),
 	}
 	g.udp = newUDPWatch(g)
 	log.tcpOnly = g.udp.noteTCPOnlyProbe

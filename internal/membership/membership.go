@@ -37,8 +37,6 @@
 //	verdict.go   finds proof that a member has ended
 //	leave.go     tells the others that this process leaves, and stops
 //
-// starved.go says what a process leaves for later while it is short of CPU time.
-//
 // Below these, profile.go has memberlist's configuration, log.go its log, and meta.go the encoding of a member. Package
 // gossipnet has its sockets, and refuses strangers. meet.go makes a member count only after it was at the other end of a stream.
 package membership
@@ -105,8 +103,8 @@ func SystemNetwork() *Network {
 	}
 }
 
-// A Config is what [New] needs. All fields are required, except Keys, Starvation,
-// AdvertiseHost and AdvertisePort.
+// A Config is what [New] needs. All fields are required, except Keys, AdvertiseHost and
+// AdvertisePort.
 type Config struct {
 	Cluster string   // clusters with different names never merge
 	Bind    string   // host:port for gossip, TCP and UDP; port 0 picks one that is free for both
@@ -116,8 +114,6 @@ type Config struct {
 	Logger  *slog.Logger
 	Host    Host
 	Peers   *peers.Table // of Self; gossip reports each change of a process to it at once
-
-	Starvation *clock.Starvation // see starved.go
 
 	// AdvertiseHost and AdvertisePort are the address at which other processes reach Bind. They
 	// default to the bound host and port. If the bound host is 0.0.0.0 or [::], the default is the

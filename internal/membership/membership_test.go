@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
 
 	"github.com/peercache/peercache/internal/peers"
@@ -146,7 +145,7 @@ func withoutMemberlist(t *testing.T, host Host, log slog.Handler) *Gossip {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &Gossip{host: host, logger: slog.New(log), members: members, config: new(memberlist.Config), viewing: make(chan struct{}, 1)}
+	g := &Gossip{host: host, logger: slog.New(log), members: members, viewing: make(chan struct{}, 1)}
 	g.ctx, g.end = context.WithCancel(t.Context())
 	t.Cleanup(g.end)
 	return g

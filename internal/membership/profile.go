@@ -88,6 +88,5 @@ func (g *Gossip) profile(keys [][]byte) (*memberlist.Config, error) {
 	c.Merge = events{g}
 	c.Alive = events{g}
 	c.Ping = g.udp
-	g.config = c
 	return c, nil
 }

@@ -44,11 +44,7 @@ func (g *Gossip) rejoinRevived() {
 						g.members.noteRejoin(addr, before)
 					}
 				})
-				if g.isStarved() {
-					g.pause(starvedRejoinPause)
-				} else {
-					g.pause(rejoinPause)
-				}
+				g.pause(rejoinPause)
 			}
 		case <-g.ctx.Done():
 			return

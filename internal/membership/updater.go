@@ -21,7 +21,6 @@ type ringUpdater struct {
 	gossip    *Gossip
 	conflicts urlConflicts
 	alarm     failureAlarm
-	restUntil time.Time // see rest
 }
 
 func newRingUpdater(g *Gossip) *ringUpdater {
@@ -34,7 +33,7 @@ func (u *ringUpdater) run() {
 	for alone := true; ; {
 		select {
 		case <-g.members.changed:
-			if !u.rest() || !u.awaitQuiet() {
+			if !u.awaitQuiet() {
 				return
 			}
 		case <-u.conflicts.due():
@@ -43,11 +42,7 @@ func (u *ringUpdater) run() {
 		}
 		u.conflicts.resolve()
 		heeding := g.members.takeHeeding()
-		began := time.Now()
 		members := g.install()
-		if g.isStarved() {
-			u.restUntil = time.Now().Add(min(restFactor*time.Since(began), maxRest))
-		}
 		for _, done := range heeding {
 			close(done)
 		}
@@ -60,26 +55,6 @@ func (u *ringUpdater) run() {
 			notify(g.alone)
 		}
 	}
-}
-
-// rest lets a starved process wait between two rings, so that one ring serves many joins (starved.go,
-// TestStarvedProcessBuildsOneRingForManyJoins). It returns false if gossip stops.
-//
-// A late ring with a new member breaks no promise: that member gets invalidations from the moment when it is met, and the previous
-// owners still answer for its keys. A ring may also keep a process that is proven dead, because it refuses connections at once. Any
-// other change ends the rest, because leaves, failures and restarts have deadlines for the ring: see leavingTime, successorPatience,
-// and ringTime in package peers (TestUrgentChangeEndsRestOfStarvedProcess).
-func (u *ringUpdater) rest() bool {
-	g := u.gossip
-	for time.Now().Before(u.restUntil) && !g.members.table.View().HasUrgentChange(g.installed.Load()) {
-		select {
-		case <-g.members.changed:
-		case <-time.After(time.Until(u.restUntil)):
-		case <-g.ctx.Done():
-			return false
-		}
-	}
-	return true
 }
 
 // awaitQuiet waits until it is time for a ring. It returns false if gossip stops.
@@ -105,7 +80,6 @@ func (g *Gossip) install() []*peers.Record {
 	defer func() { <-g.viewing }()
 	view := g.members.table.View()
 	g.host.Install(view)
-	g.installed.Store(view)
 	g.members.table.NoteRing(view)
 	return view.Members()
 }

@@ -59,21 +59,8 @@ func (g *Gossip) examineUntilDropped(url string) {
 			g.members.setExamined(url, false)
 			return
 		}
-		time.AfterFunc(g.untilReexamination(), func() { g.examineUntilDropped(url) })
+		time.AfterFunc(reexaminePause, func() { g.examineUntilDropped(url) })
 	})
-}
-
-// untilReexamination returns the pause before a member that counts as ended is examined again. In a large cluster, the ended members
-// take turns, so that a process makes two examinations a second however many have died. Each examination costs two connections and
-// eight pings. If ten of a hundred processes die at once, the survivors would otherwise make 1,800 a second
-// (TestManyDeathsAreReexaminedInTurns).
-func (g *Gossip) untilReexamination() time.Duration {
-	view := g.members.table.View()
-	if len(view.Members()) <= fewMembers {
-		return reexaminePause
-	}
-	ended := len(view.Others()) - len(view.Awaited())
-	return time.Duration(max(ended, 1)) * reexaminePause
 }
 
 // examine connects to the URL, and to the gossip port of each process that has it. It reports whether a member counts

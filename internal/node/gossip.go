@@ -80,7 +80,6 @@ func (n *Node) startGossip(ctx context.Context) (*membership.Gossip, error) {
 			handshake: n.handshake, requests: n.requests, invalidations: n.invalidations,
 		},
 
-		Starvation:    &n.starvation,
 		AdvertiseHost: n.opts.AdvertiseHost,
 		AdvertisePort: n.opts.AdvertisePort,
 	})

@@ -78,8 +78,6 @@ type Node struct {
 	ctx  context.Context
 	work *workgroup.Group
 
-	starvation clock.Starvation // for gossip and the transport, which do less while the process is short of CPU time
-
 	// The parts of the node. Method connect tells which part uses which.
 	peers         *peers.Table
 	current       *currentRing
@@ -157,7 +155,6 @@ func (n *Node) connect() {
 		Go:           n.work.Go,
 		Refusing:     func(url string, again bool) { n.discovery.source().Refused(url, again) },
 		AcceptClient: clients.accept,
-		Starvation:   &n.starvation,
 	})
 	n.senders = &senders{current: n.current, member: sender{n.requests, n.work}, newNonMember: n.newNonMember}
 

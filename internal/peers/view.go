@@ -105,26 +105,6 @@ func (v *View) addEnded(r *Record, now int64) {
 // IsOlderThan reports whether the table has changed between v and another view.
 func (v *View) IsOlderThan(other *View) bool { return v.version < other.version }
 
-// HasUrgentChange reports whether the members have changed since an earlier view in a way for which the ring must not wait: a
-// member has begun to leave, or has gone although it may be alive, or a new member has a URL that another process has or had. Other
-// joins are not urgent, and neither is the drop of a process that is proven to have ended.
-func (v *View) HasUrgentChange(earlier *View) bool {
-	for _, was := range earlier.members {
-		if r := v.Member(was.URL); (r == nil || r.ID != was.ID) && v.Ended(was.URL) == nil {
-			return true
-		}
-	}
-	for _, r := range v.members {
-		was := earlier.Member(r.URL)
-		beginsToLeave := r.Named == Leaving && (was == nil || was.Named != Leaving)
-		reusesURL := was == nil && len(v.byURL[r.URL]) > 1
-		if beginsToLeave || reusesURL {
-			return true
-		}
-	}
-	return false
-}
-
 // The members.
 
 // Members returns the members, one for each URL, sorted by URL. This process is among them, unless the source has not named

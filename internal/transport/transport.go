@@ -37,7 +37,6 @@
 //   - handler.go receives HTTP requests. post.go and post_server.go are the two ends of a plain
 //     POST.
 //   - secret.go and certificates.go set up TLS, and records.go buffers its records.
-//   - starved.go limits the handshakes of a process that is short of CPU time.
 //   - cure.go adds advice to errors, which says how to fix the set-up.
 //   - nonpeer.go has what is different for a peercache.Client.
 package transport
@@ -60,8 +59,8 @@ import (
 // Path is where the handler is mounted, below the path of the process's URL.
 const Path = "/_peercache/v1"
 
-// A Config has the parts that a [Transport] works with. Secrets, Brief, Refusing, AcceptClient
-// and Starvation are optional.
+// A Config has the parts that a [Transport] works with. Secrets, Brief, Refusing and AcceptClient
+// are optional.
 type Config struct {
 	URL          string            // of this process, normalized
 	Server       Server            // the process itself
@@ -86,9 +85,6 @@ type Config struct {
 
 	// AcceptClient is [Server.Accept] for a peercache.Client. If it is nil, a client is treated like any other process.
 	AcceptClient func(hello *wire.Hello) (Session, wire.Status, string)
-
-	// Starvation tells whether the process is short of CPU time: see starved.go.
-	Starvation *clock.Starvation
 }
 
 // A Transport sends requests to peers and serves theirs. All its methods are safe for
@@ -100,7 +96,6 @@ type Transport struct {
 	breakers   breakers
 	handshakes handshakes
 	held       heldValues
-	connecting chan struct{}                    // has a value for each connection that connectInTurn is making
 	peers      atomic.Pointer[map[string]*peer] // by URL; the map never changes, it is replaced
 
 	timeouts, protocolErrors                     atomic.Int64
@@ -115,7 +110,7 @@ type Transport struct {
 
 // New returns a transport. It does no I/O.
 func New(c Config) *Transport {
-	t := &Transport{config: c, held: heldValues{limit: maxHeld}, connecting: make(chan struct{}, starvedHandshakes)}
+	t := &Transport{config: c, held: heldValues{limit: maxHeld}}
 	if u, err := url.Parse(c.URL); err == nil { // always: the URL is normalized
 		t.host = u.Host
 	}
@@ -143,13 +138,7 @@ func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*
 			size = wire.MaxValue
 		}
 	}
-	p := t.peer(peer)
-	if isBackground(req) && t.config.Starvation.IsStarved() {
-		if err := p.connectInTurn(ctx); err != nil {
-			return nil, err
-		}
-	}
-	return p.call(ctx, req, size)
+	return t.peer(peer).call(ctx, req, size)
 }
 
 // Probe asks which process answers at a URL, and whether it accepts this hello, within 5 seconds.
