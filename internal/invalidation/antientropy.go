@@ -46,8 +46,8 @@ const (
 	// designed for). Dead ones stay among them, and must leave room for others.
 	maxNext = 1000
 
-	// maxRetries is about how many failed syncs a process repeats in a SyncInterval, and how many of its peers repeat theirs with
-	// it. Each may cost a TLS handshake, so that many take a starved process about a second.
+	// maxRetries is about how many members repeat their sync with one failing peer in a SyncInterval. Each may cost a TLS
+	// handshake, and a process with a fiftieth of a core needs about a second for that many.
 	maxRetries = 16
 )
 
@@ -58,13 +58,13 @@ type antiEntropy struct {
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
-	soonAt   int64    // from when on syncSoon syncs again
-	next     []string // peers to sync with at once
-	failed   []string // peers from next whose sync has failed: see addRetries
-	due      bool     // SyncInterval has passed
-	again    bool     // wake was called since run last looked
-	running  bool     // a goroutine is in run
-	lowering bool     // a goroutine is in lowerFence
+	soonAt   int64          // from when on syncSoon syncs again
+	next     []string       // peers to sync with at once
+	failures map[string]int // in a row, of the syncs with peers from next: see addRetries
+	due      bool           // SyncInterval has passed
+	again    bool           // wake was called since run last looked
+	running  bool           // a goroutine is in run
+	lowering bool           // a goroutine is in lowerFence
 	stopped  bool
 }
 
@@ -170,7 +170,7 @@ func (a *antiEntropy) run() {
 }
 
 // addRetries returns next with the peers whose failed sync is repeated in this SyncInterval. In a small cluster that is all of
-// them. In a large one, each is chosen with a chance of maxRetries divided by the number of peers.
+// them. In a large one, a sync that has failed twice is repeated with a chance of maxRetries divided by the number of peers.
 //
 // All members sync with a process that has joined. If it is short of CPU time, it finishes no handshake within the time limit.
 // If all members tried again each second, they would keep it that way (TestSlowJoinerIsNotFloodedWithSyncs). The syncs with
@@ -179,17 +179,11 @@ func (a *antiEntropy) addRetries(next []string) []string {
 	peers := len(a.protocol.Recipients().Peers)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var later []string
-	for _, peer := range a.failed {
-		switch {
-		case slices.Contains(next, peer):
-		case peers <= maxRetries || rand.N(peers) < maxRetries:
+	for peer, failures := range a.failures {
+		if !slices.Contains(next, peer) && (failures == 1 || peers <= maxRetries || rand.N(peers) < maxRetries) {
 			next = append(next, peer)
-		default:
-			later = append(later, peer)
 		}
 	}
-	a.failed = later
 	return next
 }
 
@@ -200,23 +194,29 @@ func (a *antiEntropy) syncEach(peers []string) {
 	var wg sync.WaitGroup
 	for _, peer := range peers {
 		if !slices.Contains(known, peer) {
+			a.noteResult(peer, false)
 			continue
 		}
 		wg.Go(func() {
 			// A peer that does not know this process yet syncs with it when it does.
-			if err := a.sync(peer); err != nil && !errors.Is(err, errUnknown) {
-				a.noteFailure(peer)
-			}
+			err := a.sync(peer)
+			a.noteResult(peer, err != nil && !errors.Is(err, errUnknown))
 		})
 	}
 	wg.Wait()
 }
 
-func (a *antiEntropy) noteFailure(peer string) {
+// noteResult notes whether a sync of syncEach has to be repeated.
+func (a *antiEntropy) noteResult(peer string, hasFailed bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.failed) < maxNext && !slices.Contains(a.failed, peer) {
-		a.failed = append(a.failed, peer)
+	switch {
+	case !hasFailed:
+		delete(a.failures, peer)
+	case a.failures == nil:
+		a.failures = map[string]int{peer: 1}
+	default:
+		a.failures[peer]++
 	}
 }
 

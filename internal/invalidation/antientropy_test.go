@@ -228,7 +228,7 @@ func TestSlowJoinerIsNotFloodedWithSyncs(t *testing.T) {
 				p.store("k")
 				p.setMembers(slices.Concat(all[:i], all[i+1:], []*process{joiner})...)
 			}
-			time.Sleep(time.Second) // for the first attempt of each member
+			time.Sleep(2 * time.Second) // for the first two attempts of each member
 			joiner.ignored.Store(0)
 			time.Sleep(seconds * time.Second)
 			if got := int(joiner.ignored.Load()); got < least || got > most {
