@@ -57,7 +57,7 @@ func newTestCache(n *Node) *engine.Cache {
 
 // get gets a key as peercache.Cache does after a miss.
 func get(ctx context.Context, c *engine.Cache, key string) error {
-	if errs := c.GetMany(ctx, []string{key}, func(string, store.Value) {}); len(errs) > 0 {
+	if errs := c.GetMany(ctx, []string{key}, func(int, store.Value) {}); len(errs) > 0 {
 		return errs[0]
 	}
 	return nil
