@@ -150,8 +150,10 @@ func TestLinksOfReleasedCodeLeadSomewhere(t *testing.T) {
 // headlines are the figures of the README, each with its source. The groups of the two patterns must match the same figures.
 // The patterns see only the prose of a page.
 var headlines = []struct{ readme, page, there string }{
-	{`sent (\S+) extra queries.*? groupcache sent ([\d,]+)`, "docs/deploys.md",
-		`all five restart, one by one \| peercache \|(?:[^|]+\|){4} (\S+) \| \| \| groupcache \|(?:[^|]+\|){4} (\S+) \|`},
+	{
+		`sent (\S+) extra queries.*? groupcache sent ([\d,]+)`, "docs/deploys.md",
+		`all five restart, one by one \| peercache \|(?:[^|]+\|){4} (\S+) \| \| \| groupcache \|(?:[^|]+\|){4} (\S+) \|`,
+	},
 	{`(\S+) request failed`, "docs/deploys.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
 	{`(\S+) request failed`, "docs/deploys.md", `\| .kill -9. \|(?:[^|]+\|){3} (\S+) \|`},
 	{`loaded again \((\S+) with .Replicas`, "docs/deploys.md", `\[with .Replicas: 1.\] \|(?:[^|]+\|){4} (\S+) \|`},
@@ -165,8 +167,10 @@ var headlines = []struct{ readme, page, there string }{
 	{`any release since (v[\d.]+\d)`, "CHANGELOG.md", `All releases from (\S+) on form one cluster`},
 	{`\| (4) processes, (1) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \| (\S+) [^|]*\| (\S+) `},
 	{`\| (16) processes, (1) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 4,000 \| (\S+) [^|]*\| (\S+) `},
-	{`\| (16) processes, (1) % writes, little traffic \| not measured \| (\S+) \|`, "docs/benchmarks.md",
-		`fit \| (16) \| (1) % \| 1,000 \| not measured \| (\S+) `},
+	{
+		`\| (16) processes, (1) % writes, little traffic \| not measured \| (\S+) \|`, "docs/benchmarks.md",
+		`fit \| (16) \| (1) % \| 1,000 \| not measured \| (\S+) `,
+	},
 	{`\| (16) processes, (10) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (16) \| (10) % \| 2,000 \| (\S+) [^|]*\| (\S+) `},
 	{`Modules:\S+ (\d+), of which (\d+)`, "docs/footprint.md", `links \[(\d+) modules.*?(\d+) of them`},
 	{`Size:\S+ (\S+) MB in the binary.*?, and (\S+) MB with`, "docs/footprint.md", `A cache adds (\S+) MB.*? with a node (\S+) MB`},
