@@ -2,7 +2,7 @@
 // they share. It compares peercache and groupcache, and prints the results as
 // Markdown tables:
 //
-//	go run ./deploys             # everything, in about an hour
+//	go run ./deploys             # everything, in over an hour
 //	go run ./deploys -svg DIR    # also pictures and time series, two files for each scenario
 //	go run ./deploys -short      # a smoke test, less than a minute
 //	go run ./deploys -only kill,join -rate 4000
