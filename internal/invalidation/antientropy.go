@@ -43,7 +43,7 @@ const (
 	maxLogPeers = 3
 
 	// maxNext bounds the peers to sync with at once (arbitrary: five times as many as a cluster is
-	// designed for). Dead ones stay among them, and must leave room for others.
+	// designed for). Peers whose sync has failed are not among them: see addRetries.
 	maxNext = 1000
 
 	// maxRetries is about how many members repeat their sync with one failing peer in a SyncInterval. Each may cost a TLS
