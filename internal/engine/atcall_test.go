@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -123,6 +124,28 @@ func TestAttemptsOfOneKeyAreBounded(t *testing.T) {
 			t.Errorf("%d functions of the key run at once, want 2", n)
 		}
 	})
+}
+
+func TestRequestThatAsksBackBeyondLimitsRunsNoFunction(t *testing.T) {
+	for name, tt := range map[string]struct {
+		depth       int
+		waitingKeys int64
+	}{
+		"too many loads wait for each other": {depth: admission.MaxDepth},
+		"too many keys of peers wait":        {waitingKeys: maxWaitingKeys},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := newAtCallPair(t, 1)
+				p.asker.cache.waitingKeys.Add(tt.waitingKeys)
+				defer p.asker.cache.waitingKeys.Add(-tt.waitingKeys)
+				all := p.askBack(transport.Get{LoadAttempt: 7, Within: make([]uint64, tt.depth)}, "a").all()
+				if len(all) != 1 || all[0].Status != wire.Status_NOT_LOADED || p.runs.Load() > 0 {
+					t.Errorf("the answers are %+v, and %d functions have run, want NOT_LOADED and none", all, p.runs.Load())
+				}
+			})
+		})
+	}
 }
 
 // Each request gets its answers, and runs one function at most. The pair checks that nothing is left behind.

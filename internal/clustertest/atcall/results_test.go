@@ -230,6 +230,28 @@ func TestValueThatCannotBeDecodedIsLoadedByOneCallerHere(t *testing.T) {
 	})
 }
 
+func TestFunctionRunsOnceThoughItsValueCannotBeDecoded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		type row struct{ Name string }
+		errBroken := errors.New("the codec is broken")
+		c := cachetest.NewClusterWith(t, 2, func(_ int, opts *peercache.NodeOptions) { opts.Logger = clustertest.DiscardLogger() })
+		caches := cachetest.Caches[row](c, "c", nil, &peercache.Options{Codec: peercache.Codec{
+			Marshal:   func(v any) ([]byte, error) { return []byte(v.(row).Name), nil },
+			Unmarshal: func([]byte, any) error { return errBroken },
+		}})
+		for owner := range caches {
+			runs := 0
+			_, err := caches[0].GetOrLoad(t.Context(), clustertest.OwnedBy(t, c, caches[0], "key", owner), func(context.Context) (row, time.Duration, error) {
+				runs++
+				return row{"mine"}, 0, nil
+			})
+			if !errors.Is(err, errBroken) || runs != 1 {
+				t.Errorf("a key of process %d: GetOrLoad = %v after %d runs of its function, want the codec's error after one", owner, err, runs)
+			}
+		}
+	})
+}
+
 // A spanNames is a tracer that notes each span with the names of its parents.
 type spanNames struct {
 	mu    sync.Mutex
