@@ -14,9 +14,10 @@ import (
 // seeds are the gossip addresses of other processes, as host:port. The default port is 7946. A DNS name stands for all
 // its addresses, and is resolved again for as long as the node runs.
 //
-// Join normally returns within milliseconds. It is not an error if no seed answers: Join returns nil, and the node
-// keeps trying in the background, so processes may start in any order. Until this process finds the others, it is a
-// cluster of its own, and its Removes reach no other process. Let your readiness probe wait for [Node.Ready].
+// Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16. It is not an error if
+// no seed answers: Join returns nil, and the node keeps trying in the background, so processes may start in any order.
+// Until this process finds the others, it is a cluster of its own, and its Removes reach no other process. Let your
+// readiness probe wait for [Node.Ready].
 //
 // Join returns an error only if waiting would not help: for example, a seed is malformed, a port is in use, or the
 // seeds have a different secret. [The reference] lists all errors and delays, and says when Join may be called again.

@@ -8,8 +8,9 @@ package peercache
 // members ask it for the keys that it owns, and hand off entries to it when they leave. Use the channel in a readiness
 // probe, as the example does.
 //
-// That normally takes milliseconds, and [longer] if seeds or members do not respond. SetPeers closes the channel at
-// once. The channel stays closed after Leave.
+// That normally takes milliseconds. It takes [longer] in a large cluster, and if seeds or members do not respond. Members
+// that are short of CPU time may follow a few seconds after the channel is closed. SetPeers closes the channel at once.
+// The channel stays closed after Leave.
 //
 // [longer]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#join
 func (n *Node) Ready() <-chan struct{} { return n.core.Ready() }

@@ -159,7 +159,7 @@ func (a *antiEntropy) run() {
 		if due {
 			switch {
 			case p.isolation.isSearching():
-				a.syncAll(p.Recipients().Peers)
+				a.search()
 			case p.log.needsSync() || p.peers.View().NeedsPolling() || p.fence.movedWithin(rejoinTime) || p.calm.isReliedOn():
 				a.syncRandom()
 			}
@@ -187,12 +187,13 @@ func (a *antiEntropy) addRetries(next []string) []string {
 	return next
 }
 
-// syncEach syncs with those peers that are recipients. All syncs run at the same time, so that silent
-// peers delay neither the others nor the lowering of the fence. Those that fail are repeated.
+// syncEach syncs with those peers that are recipients. No sync waits for the end of another, so silent peers delay neither the others
+// nor the lowering of the fence. Those that fail are repeated. If there are many, as in a process that has just joined, they are
+// staggered. The syncs that lower the fence are not, because Gets wait for them.
 func (a *antiEntropy) syncEach(peers []string) {
 	known := a.protocol.Recipients().Peers
 	var wg sync.WaitGroup
-	for _, peer := range peers {
+	for peer := range clock.Staggered(a.protocol.env.Context(), peers) {
 		if !slices.Contains(known, peer) {
 			a.noteResult(peer, false)
 			continue
@@ -218,6 +219,15 @@ func (a *antiEntropy) noteResult(peer string, hasFailed bool) {
 	default:
 		a.failures[peer]++
 	}
+}
+
+// search syncs with all peers, because this process may be cut off. It may also just be short of CPU time, so the syncs are staggered.
+func (a *antiEntropy) search() {
+	var wg sync.WaitGroup
+	for peer := range clock.Staggered(a.protocol.env.Context(), a.protocol.Recipients().Peers) {
+		wg.Go(func() { _ = a.sync(peer) }) // the search is repeated until one succeeds
+	}
+	wg.Wait()
 }
 
 // syncRandom syncs with a random peer, and with a second one if that fails. Otherwise a process could pick

@@ -3,9 +3,11 @@ package membership
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -119,10 +121,18 @@ func (g *Gossip) tell(s State, limit time.Duration) bool {
 }
 
 // tellRest is tell for the others that are not in told. It adds their names.
+//
+// A process that has just become active has a connection to hardly any member, so its requests are staggered
+// (TestOnlyAnnouncementsOfJoinAreStaggered). Leaves and restarts cannot wait for that.
 func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bool {
 	var requests sync.WaitGroup
 	reachable, self := true, g.members.self()
-	for _, p := range g.members.filter(func(p *record) bool { return p.standing.isPresent() }) {
+	present := g.members.filter(func(p *record) bool { return p.standing.isPresent() })
+	inTurn := slices.Values(present)
+	if s == Active {
+		inTurn = clock.Staggered(ctx, present)
+	}
+	for p := range inTurn {
 		switch {
 		case p.URL == self.URL || p.standing == rejected:
 			reachable = false

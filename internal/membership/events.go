@@ -66,6 +66,9 @@ func (e events) NotifyLeave(n *memberlist.Node) {
 		notify(e.leaveSeen)
 		return
 	}
+	if e.isSlowed {
+		e.adjustPaceLocked()
+	}
 	e.members.drop(n.Name)
 }
 
@@ -101,8 +104,10 @@ type nameLimit struct {
 // nameWindow lets 20 deploys of 200 processes follow each other within it.
 const nameWindow = 10 * time.Minute
 
-// NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted.
+// NotifyAlive returns an error if memberlist should not add the member: there are too many, or it is evicted. memberlist
+// calls it with its lock held.
 func (e events) NotifyAlive(n *memberlist.Node) error {
+	e.adjustPaceLocked()
 	if len(n.Name) > maxName || len(n.Meta) > memberlist.MetaMaxSize {
 		return errLong
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/membership/gossipnet"
+	"github.com/peercache/peercache/internal/peers"
 )
 
 // A Gossip tells this process which others are in the cluster, and tells them of it. Its
@@ -30,6 +31,9 @@ type Gossip struct {
 	sockets    *gossipnet.Sockets
 	log        *lineLog // memberlist's
 	names      nameLimit
+	config     *memberlist.Config // which memberlist goes on reading: see adjustPaceLocked
+	isSlowed   bool               // config has the slower pace; guarded by memberlist's lock
+	starvation starvation
 	udp        *udpWatch
 	resolve    func(ctx context.Context, host string) ([]netip.Addr, error) // for seeds
 
@@ -56,9 +60,12 @@ type Gossip struct {
 	// viewing is held from when members are read until the host has them: see install. A channel, as calls is.
 	viewing chan struct{}
 
-	vouching atomic.Int64 // joining processes that are probed now
-	known    atomic.Bool  // see Known
-	succeeds atomic.Bool  // a member remembers another process with this one's URL: see awaitRings
+	installed atomic.Pointer[peers.View] // of the host's ring; nil before the first install
+
+	revokedAt atomic.Int64 // when a process that counted as ended last turned out to be alive
+	vouching  atomic.Int64 // joining processes that are probed now
+	known     atomic.Bool  // see Known
+	succeeds  atomic.Bool  // a member remembers another process with this one's URL: see awaitRings
 
 	seedsFail atomic.Bool // see SeedsFail
 

@@ -36,6 +36,7 @@ type memberList struct {
 		failures  int             // since they were last counted
 		yieldsTo  string          // the name of the process that has this one's URL, "" if that is this one
 		heeding   []chan struct{} // closed when the host has the members of now: see note
+		isUrgent  bool            // one of heeding is for a state other than Active
 		withdrawn bool            // this process meets no more others
 		frozen    bool            // nothing changes any more
 	}
@@ -233,6 +234,7 @@ func (l *memberList) note(m Member) <-chan struct{} {
 	}
 	done := make(chan struct{})
 	l.mu.heeding = append(l.mu.heeding, done)
+	l.mu.isUrgent = l.mu.isUrgent || m.State != Active
 	notify(l.changed)
 	return done
 }
@@ -242,8 +244,15 @@ func (l *memberList) takeHeeding() []chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	heeding := l.mu.heeding
-	l.mu.heeding = nil
+	l.mu.heeding, l.mu.isUrgent = nil, false
 	return heeding
+}
+
+// hasUrgentHeeding reports whether a process that leaves, or takes over a URL, waits for the next members of the host.
+func (l *memberList) hasUrgentHeeding() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mu.isUrgent
 }
 
 // newFailures returns how many members have failed since the last call.

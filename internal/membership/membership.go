@@ -37,6 +37,8 @@
 //	verdict.go   finds proof that a member has ended
 //	leave.go     tells the others that this process leaves, and stops
 //
+// starved.go says what a process leaves for later while it is short of CPU time.
+//
 // Below these, profile.go has memberlist's configuration, log.go its log, and meta.go the encoding of a member. Package
 // gossipnet has its sockets, and refuses strangers. meet.go makes a member count only after it was at the other end of a stream.
 package membership

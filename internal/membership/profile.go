@@ -33,7 +33,7 @@ const (
 	// A starved process probes every 2 s at worst, and still notices deaths.
 	awarenessMaxMult = 4
 	// Three members every 100 ms: 200 members hear of a change in about 0.4 s, for at most
-	// 30 packets a second, and none while nothing changes.
+	// 30 packets a second, and none while nothing changes. A starved process sends fewer: see starved.go.
 	gossipInterval = 100 * time.Millisecond
 	gossipNodes    = 3
 	// Each member passes news on 8 * ceil(log10(n+1)) times, twice memberlist's default. The
@@ -88,5 +88,6 @@ func (g *Gossip) profile(keys [][]byte) (*memberlist.Config, error) {
 	c.Merge = events{g}
 	c.Alive = events{g}
 	c.Ping = g.udp
+	g.config = c
 	return c, nil
 }

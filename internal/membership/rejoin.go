@@ -44,7 +44,11 @@ func (g *Gossip) rejoinRevived() {
 						g.members.noteRejoin(addr, before)
 					}
 				})
-				g.pause(rejoinPause)
+				wait := rejoinPause
+				if g.mustSaveWork() {
+					wait = starvedRejoinPause
+				}
+				g.pause(wait)
 			}
 		case <-g.ctx.Done():
 			return

@@ -12,6 +12,11 @@ const (
 	// processes builds few of them, and at the latest ringLatest after the first change.
 	ringQuiet  = 20 * time.Millisecond
 	ringLatest = 200 * time.Millisecond
+
+	// A starved process rests after a ring restFactor times as long as that took: see ringUpdater.rest. maxRest is
+	// well below the minute for which the previous owner of a key still answers for it (ring.Grace).
+	restFactor = 10
+	maxRest    = 5 * time.Second
 )
 
 // A ringUpdater has the host build a ring when the members have changed, and logs anomalies:
@@ -21,6 +26,7 @@ type ringUpdater struct {
 	gossip    *Gossip
 	conflicts urlConflicts
 	alarm     failureAlarm
+	restUntil time.Time // see rest
 }
 
 func newRingUpdater(g *Gossip) *ringUpdater {
@@ -33,7 +39,7 @@ func (u *ringUpdater) run() {
 	for alone := true; ; {
 		select {
 		case <-g.members.changed:
-			if !u.awaitQuiet() {
+			if !u.awaitQuiet() || !u.rest() {
 				return
 			}
 		case <-u.conflicts.due():
@@ -42,7 +48,8 @@ func (u *ringUpdater) run() {
 		}
 		u.conflicts.resolve()
 		heeding := g.members.takeHeeding()
-		members := g.install()
+		members, took := g.install()
+		u.planRest(took)
 		for _, done := range heeding {
 			close(done)
 		}
@@ -55,6 +62,41 @@ func (u *ringUpdater) run() {
 			notify(g.alone)
 		}
 	}
+}
+
+// planRest sets the end of the rest after a ring that has taken some time. An install that changes nothing is quick, and must not
+// shorten the rest.
+func (u *ringUpdater) planRest(took time.Duration) {
+	end := time.Now().Add(min(restFactor*took, maxRest))
+	if u.gossip.mustSaveWork() && end.After(u.restUntil) {
+		u.restUntil = end
+	}
+}
+
+// rest lets a starved process wait between two rings, so that joins cost it a tenth of its time at most. It returns false if gossip stops.
+//
+// A ring takes a few milliseconds of CPU time. If a process is short of that, it takes a hundred times as long, and one ring for each join
+// would keep the process busy. It would answer probes late, the others would drop it and take it back, and each would build two more
+// rings. With the rest, one ring serves many joins (TestSlowRingServesManyJoins).
+//
+// A process whose ring lacks a new member serves no removed value: invalidations go to that member from the moment when it is met. At
+// worst, the two both load a key, or a Get misses in a cache without a loader. Any other change ends the rest, because leaves, failures,
+// returns and restarts have deadlines for the ring: see leavingTime, successorPatience, and ringTime in package peers
+// (TestOnlyJoinsWaitForEndOfRest).
+func (u *ringUpdater) rest() bool {
+	g := u.gossip
+	for time.Now().Before(u.restUntil) && !g.members.hasUrgentHeeding() && g.members.table.View().DiffersOnlyByJoins(g.installed.Load()) {
+		select {
+		case <-g.members.changed:
+			if !u.awaitQuiet() {
+				return false
+			}
+		case <-time.After(time.Until(u.restUntil)):
+		case <-g.ctx.Done():
+			return false
+		}
+	}
+	return true
 }
 
 // awaitQuiet waits until it is time for a ring. It returns false if gossip stops.
@@ -73,15 +115,16 @@ func (u *ringUpdater) awaitQuiet() bool {
 	}
 }
 
-// install has the host build a ring of the members of now, and returns them. Calls take turns, so that an older ring never
-// replaces a newer one.
-func (g *Gossip) install() []*peers.Record {
+// install has the host build a ring of the members of now. It returns them, and how long the host took. Calls take turns, so that an
+// older ring never replaces a newer one.
+func (g *Gossip) install() (members []*peers.Record, took time.Duration) {
 	g.viewing <- struct{}{}
 	defer func() { <-g.viewing }()
-	view := g.members.table.View()
+	view, began := g.members.table.View(), time.Now()
 	g.host.Install(view)
+	g.installed.Store(view)
 	g.members.table.NoteRing(view)
-	return view.Members()
+	return view.Members(), time.Since(began)
 }
 
 // A failureAlarm counts the failures of the last seconds, to report mass failures. The zero

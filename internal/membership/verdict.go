@@ -46,30 +46,51 @@ const (
 // it whenever the URL refuses a connection. It does not wait.
 func (g *Gossip) Examine(url string) {
 	if g.members.table.View().Ended(url) == nil && g.members.setExamined(url, true) {
-		g.examineUntilDropped(url)
+		g.examineUntilDropped(url, g.examine)
 	}
 }
 
-// examineUntilDropped examines a URL on a goroutine, and again after each reexaminePause while a member with it counts as
-// ended. A timer waits in between and no goroutine: if many members end at once, gossip needs long to drop them all
+// examineUntilDropped examines a URL on a goroutine, and looks for a sign of life after each reexaminePause while a member with it
+// counts as ended. A timer waits in between and no goroutine: if many members end at once, gossip needs long to drop them all
 // (TestJoinsAndLeavesLeakNothing).
-func (g *Gossip) examineUntilDropped(url string) {
+func (g *Gossip) examineUntilDropped(url string, examine func(url string)) {
 	g.run(func() {
-		if !g.examine(url) {
+		examine(url)
+		if view := g.members.table.View(); view.Ended(url) == nil || !view.IsMember(url) {
 			g.members.setExamined(url, false)
 			return
 		}
-		time.AfterFunc(reexaminePause, func() { g.examineUntilDropped(url) })
+		time.AfterFunc(reexaminePause, func() { g.examineUntilDropped(url, g.reexamine) })
 	})
 }
 
-// examine connects to the URL, and to the gossip port of each process that has it. It reports whether a member counts
-// as ended now.
-func (g *Gossip) examine(url string) (memberEnded bool) {
+// reexamine looks for a sign of life of a process that counts as ended.
+//
+// An examination costs two connections, three requests and eight pings. If ten of a hundred processes die at once, a thousand
+// examinations a second would starve the survivors. So the members of a large cluster together make only about fewMembers of them in
+// each round (TestManyDeathsCostFewExaminations). Otherwise they send one ping, which is enough to notice that a firewall has opened again.
+//
+// If the firewall has opened only for TCP, an examination or a stream of gossip revokes one verdict. The other verdicts may be false for
+// the same reason, so all are examined then (TestRevokedVerdictCastsDoubtOnOthers).
+func (g *Gossip) reexamine(url string) {
+	view := g.members.table.View()
+	members, ended := len(view.Members()), len(view.Others())-len(view.Awaited())
+	isInDoubt := isWithin(g.revokedAt.Load(), 2*reexaminePause)
+	hasTurn := members <= fewMembers || rand.N(members*max(ended, 1)) < fewMembers
+	switch r := view.Ended(url); {
+	case r == nil || isInDoubt || hasTurn:
+		g.examine(url)
+	case g.Ping(url, r.Boot):
+		g.noteAlive(r.Boot)
+	}
+}
+
+// examine connects to the URL, and to the gossip port of each process that has it.
+func (g *Gossip) examine(url string) {
 	table, began := g.members.table, clock.Now()
 	suspects := g.members.suspects(func(s *record) bool { return s.URL == url })
 	if len(suspects) == 0 {
-		return false // they have all left or were rejected
+		return // they have all left or were rejected
 	}
 	boot, err := g.host.Probe(g.ctx, url, Active)
 	g.noteAlive(boot)
@@ -81,8 +102,6 @@ func (g *Gossip) examine(url string) (memberEnded bool) {
 			g.host.Judged(url)
 		}
 	}
-	view := table.View()
-	return view.Ended(url) != nil && view.IsMember(url)
 }
 
 // seemsDead reports whether the gossip port of a process refuses connections, and nobody gets an answer to a ping.
@@ -141,6 +160,7 @@ func (g *Gossip) refuses(addr string) bool {
 func (g *Gossip) noteAlive(boot uint64) {
 	for _, s := range g.members.suspects(func(s *record) bool { return s.Boot == boot }) {
 		if g.members.table.Report(s.URL, boot, peers.Answered) {
+			g.revokedAt.Store(clock.Now())
 			g.host.Judged(s.URL)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -112,6 +113,77 @@ func TestEndedMemberIsExaminedUntilItIsDropped(t *testing.T) {
 		time.Sleep(time.Minute)
 		if e.probes.Load() != 0 || !e.hasEnded(suspectURL) {
 			t.Errorf("%d probes of a process that gossip has dropped, want none, and that it has ended", e.probes.Load())
+		}
+	})
+}
+
+// addEnded gives the examiner so many further members, of which the first count as ended. memberlist knows none of them, so it drops none.
+func (e *examiner) addEnded(t *testing.T, members, ended int) (urls []string) {
+	t.Helper()
+	e.g.members.authenticated = true
+	for i := 1; i <= members; i++ {
+		m, addr := numbered(i)
+		mustPut(t, e.g.members, m, addr)
+		if i <= ended {
+			e.g.members.table.ReportEnd(m.URL, m.Boot, 0)
+			urls = append(urls, m.URL)
+		}
+	}
+	return urls
+}
+
+func TestManyDeathsCostFewExaminations(t *testing.T) {
+	testtier.Slow(t)
+	const rounds = 1000
+	for name, tt := range map[string]struct {
+		members, ended int
+		least, most    int32
+	}{
+		"ten of a small cluster": {12, 10, 10 * rounds, 10 * rounds},
+		"one of a large cluster": {97, 1, rounds / 20, rounds / 5}, // 120 are expected, with a standard deviation of 11
+		"ten of a large cluster": {97, 10, rounds / 20, rounds / 5},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+				e := startExaminer(t, start, network)
+				for _, url := range e.addEnded(t, tt.members, tt.ended) {
+					e.g.examineUntilDropped(url, e.g.examine)
+				}
+				time.Sleep(rounds*reexaminePause - time.Millisecond)
+				if got := e.probes.Load(); got < tt.least || got > tt.most {
+					t.Errorf("%d examinations, want %d to %d", got, tt.least, tt.most)
+				}
+			})
+		})
+	}
+}
+
+func TestFalseVerdictAmongManyDeathsIsRevokedInOneRound(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		e := startExaminer(t, start, network)
+		e.addEnded(t, 97, 50)
+		e.urlRefuses.Store(true)
+		e.g.members.table.ReportEnd(suspectURL, e.suspect.members.self().Boot, 0)
+		e.g.reexamine(suspectURL)
+		if e.hasEnded(suspectURL) {
+			t.Error("a process that answers pings still counts as ended")
+		}
+	})
+}
+
+func TestRevokedVerdictCastsDoubtOnOthers(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		e := startExaminer(t, start, network)
+		const ended = 50
+		for _, url := range e.addEnded(t, 97, ended) {
+			e.g.examineUntilDropped(url, func(string) {})
+		}
+		time.Sleep(reexaminePause / 2)
+		first, _ := numbered(1)
+		e.g.noteAlive(first.Boot)
+		time.Sleep(reexaminePause)
+		if got := e.probes.Load(); got != ended {
+			t.Errorf("%d examinations in the next round, want %d", got, ended)
 		}
 	})
 }

@@ -105,6 +105,26 @@ func (v *View) addEnded(r *Record, now int64) {
 // IsOlderThan reports whether the table has changed between v and another view.
 func (v *View) IsOlderThan(other *View) bool { return v.version < other.version }
 
+// DiffersOnlyByJoins reports whether the members have changed since an earlier view, and only because new processes have joined or
+// become active. A member that comes back is not new, and neither is a process whose URL another one has or had.
+func (v *View) DiffersOnlyByJoins(earlier *View) bool {
+	joins, kept := 0, 0
+	for _, r := range v.members {
+		switch was := earlier.Member(r.URL); {
+		case was != nil && was.ID == r.ID && was.Process == r.Process:
+			kept++
+		case was != nil && was.ID == r.ID && was.Named == Joining && r.Named == Active:
+			kept++
+			joins++
+		case was == nil && r.Named != Leaving && !earlier.Knows(r.URL) && len(v.byURL[r.URL]) == 1:
+			joins++
+		default:
+			return false
+		}
+	}
+	return joins > 0 && kept == len(earlier.members)
+}
+
 // The members.
 
 // Members returns the members, one for each URL, sorted by URL. This process is among them, unless the source has not named
