@@ -43,7 +43,6 @@ func afterRing(t *testing.T, others int, ringTakes time.Duration, isStarved bool
 	t.Helper()
 	host := &ringCounter{takes: ringTakes}
 	g := withoutMemberlist(t, host, slog.DiscardHandler)
-	g.members.authenticated = true
 	if isStarved {
 		starve(t, g)
 	}

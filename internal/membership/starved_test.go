@@ -143,7 +143,6 @@ func TestStarvedProcessBringsBackOneMemberAtATime(t *testing.T) {
 	for isStarved, want := range map[bool]int64{false: int64(span / rejoinPause), true: 3} {
 		bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
 			g := start("stays", 200)
-			g.members.authenticated = true
 			if isStarved {
 				starve(t, g)
 			}

@@ -120,7 +120,6 @@ func TestEndedMemberIsExaminedUntilItIsDropped(t *testing.T) {
 // addEnded gives the examiner so many further members, of which the first count as ended. memberlist knows none of them, so it drops none.
 func (e *examiner) addEnded(t *testing.T, members, ended int) (urls []string) {
 	t.Helper()
-	e.g.members.authenticated = true
 	for i := 1; i <= members; i++ {
 		m, addr := numbered(i)
 		mustPut(t, e.g.members, m, addr)
