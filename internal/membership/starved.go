@@ -70,8 +70,8 @@ func (l *memberList) staysInLargeCluster() bool {
 //
 // memberlist has no setter for that, but version 0.7.0 reads the field in each round, with its lock held. So only a callback that runs
 // under the same lock may call this method. NotifyAlive does, for each message about a living member. So joins and denials can slow a
-// process down, but deaths cannot. It returns to the full pace when it drops a member, or with an exchange of member lists at the latest,
-// which comes at least once a minute.
+// process down, but deaths cannot. After the shortage, it returns to the full pace when it drops a member, or at the latest with the
+// next exchange of member lists, which comes at least once a minute.
 func (g *Gossip) adjustPaceLocked() {
 	switch mustSave := g.mustSaveWork(); {
 	case mustSave == g.isSlowed:

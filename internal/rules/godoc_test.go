@@ -5,7 +5,6 @@ import (
 	"go/doc/comment"
 	"go/parser"
 	"go/token"
-	"os"
 	"path"
 	"regexp"
 	"slices"
@@ -184,17 +183,12 @@ func isExportedType(receiver ast.Expr) bool {
 // brokenLinksOfComments finds the links to files and headings of this repository that do not exist. It also finds link
 // definitions that their comment does not use, which is how a misspelled link shows.
 func brokenLinksOfComments(s source) (findings []string) {
-	links := regexp.MustCompile(regexp.QuoteMeta(repositoryURL) + `([\w./-]*\w)(?:#([\w-]+))?`)
+	links := regexp.MustCompile(regexp.QuoteMeta(repositoryURL) + `([\w./-]*\w(?:#[\w-]+)?)`)
 	for _, group := range s.file.Comments {
 		text := group.Text()
 		for _, match := range links.FindAllStringSubmatch(text, -1) {
-			url, file, anchor := match[0], match[1], match[2]
-			page, err := os.ReadFile(path.Join("../..", file))
-			switch {
-			case err != nil:
-				findings = append(findings, s.at(group)+err.Error())
-			case anchor != "" && !slices.Contains(anchorsOfHeadings(string(page)), anchor):
-				findings = append(findings, s.at(group)+url+": the page has no such heading")
+			if err := follow(match[1]); err != nil {
+				findings = append(findings, s.at(group)+match[0]+": "+err.Error())
 			}
 		}
 		for _, definition := range new(comment.Parser).Parse(text).Links {
@@ -204,14 +198,4 @@ func brokenLinksOfComments(s source) (findings []string) {
 		}
 	}
 	return findings
-}
-
-// anchorsOfHeadings returns the anchors that GitHub gives the headings of a page.
-func anchorsOfHeadings(page string) (anchors []string) {
-	dropped := regexp.MustCompile(`[^a-z0-9 _-]`)
-	for _, heading := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(page, -1) {
-		words := dropped.ReplaceAllString(strings.ToLower(strings.TrimSpace(heading[1])), "")
-		anchors = append(anchors, strings.ReplaceAll(words, " ", "-"))
-	}
-	return anchors
 }
