@@ -14,12 +14,12 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// Teams approve a dependency by the table in docs/reference/licences.md, and by its summaries in docs/footprint.md and
-// the README.
+// Teams approve a dependency by the table in docs/footprint.md, and by its summaries there and in the README.
 func TestPagesListLinkedModulesWithTheirLicences(t *testing.T) {
 	testtier.Slow(t)
-	const table = "docs/reference/licences.md"
-	page := readPage(t, table)
+	const table = "docs/footprint.md"
+	_, page, _ := strings.Cut(readPage(t, table), "\n## Modules and licences\n")
+	page, _, _ = strings.Cut(page, "\n## ")
 	listed := make(map[string]string)
 	for _, row := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| ([^|]+) \\|").FindAllStringSubmatch(page, -1) {
 		listed[row[1]] = row[2]
@@ -45,7 +45,7 @@ func TestPagesListLinkedModulesWithTheirLicences(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"README.md":         fmt.Sprintf("**Modules:** %d, of which %d are under MPL-2.0", len(linked), mozilla),
-		"docs/footprint.md": fmt.Sprintf("[%d modules](reference/licences.md), with or without a node. **%d of them are under the Mozilla", len(linked), mozilla),
+		"docs/footprint.md": fmt.Sprintf("links %d modules, with or without a node. **%d of them are under the Mozilla", len(linked), mozilla),
 	} {
 		if !strings.Contains(strings.Join(strings.Fields(readPage(t, name)), " "), want) {
 			t.Errorf("%s does not say %q", name, want)

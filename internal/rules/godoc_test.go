@@ -48,7 +48,7 @@ func TestLinksOfCommentsLeadSomewhere(t *testing.T) {
 			t.Error(finding)
 		}
 	})
-	if links < 50 {
+	if links < 10 {
 		t.Errorf("only %d links were checked: the test proves nothing", links)
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// internal/clustertest/README.md has one row for each promise of docs/reference/promises.md, which names the promise's tests.
+// internal/clustertest/README.md has one row for each promise of docs/guarantees.md, which names the promise's tests.
 // A row repeats the number and the title, so that it cannot end up beside another promise when the numbers change.
 func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 	testtier.Slow(t)
-	const page, table = "docs/reference/promises.md", "internal/clustertest/README.md"
+	const page, table = "docs/guarantees.md", "internal/clustertest/README.md"
 	promises := promiseTitles(readPage(t, page))
 	rows := regexp.MustCompile(`(?m)^\| ([^|\n]*)\|(.*)$`).FindAllStringSubmatch(readPage(t, table), -1)
 	if len(promises) < 10 || len(rows) == 0 {
@@ -46,10 +46,12 @@ func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 	}
 }
 
-// promiseTitles returns the titles of the promises in text, such as "3. No Get hangs". Each subsection is a promise.
+// promiseTitles returns the titles of the promises in text, such as "3. No Get hangs". Each subsection of "Promises" is one.
 // The heading of a numbered promise has only the number, so that links to it never change, and the title follows in bold type.
 // The title of any other promise is its heading, such as "A process that is cut off".
 func promiseTitles(text string) []string {
+	_, text, _ = strings.Cut(text, "\n## Promises\n")
+	text, _, _ = strings.Cut(text, "\n## ")
 	var titles []string
 	for _, match := range regexp.MustCompile(`(?m)^### (?:Promise (\d+)\n\n\*\*([^*]+)\*\*|(.*)$)`).FindAllStringSubmatch(text, -1) {
 		number, bold, title := match[1], match[2], match[3]
