@@ -70,16 +70,17 @@ var shown = []struct{ row, name string }{
 }
 
 func service(t *tables) plot.Grid {
+	// The CPU time and the memory are those of the cache alone: service subtracts what it takes without a cache.
 	figures := []struct {
 		unit, column string
 		decimals     int
 	}{
-		{"CPU time of a request, µs", "CPU, µs", 0},
-		{"resident memory, MiB", "resident, MiB", 0},
+		{"added CPU per request, µs", "CPU, µs", 0},
+		{"added memory, MiB", "resident, MiB", 0},
 		{"loads per 100 Gets", "loads, %", 1},
-		{"old values per million Gets", "old values per million", 0},
+		{"removed values per million", "old values per million", 0},
 	}
-	grid := plot.Grid{Title: "A service whose values fit into each process: shorter is better", SameNames: true}
+	grid := plot.Grid{Title: "What a cache adds to a service whose values fit into each process: shorter is better", SameNames: true}
 	longest := make([]float64, len(figures))
 	for _, x := range t.all {
 		conditions, ok := strings.CutPrefix(x.title, "## A service: values that fit into each process, ")
@@ -87,7 +88,7 @@ func service(t *tables) plot.Grid {
 			continue
 		}
 		row := make([]plot.Chart, len(figures))
-		row[0].Title = conditions
+		row[0].Title = strings.Replace(conditions, "% changes", "% writes", 1) // the word of the pages
 		for i, f := range figures {
 			row[i].Unit = f.unit
 			for _, s := range shown {

@@ -54,7 +54,7 @@ func TestMissingTableChangesNoPicture(t *testing.T) {
 
 func TestTablesOfServiceAloneGiveItsPicture(t *testing.T) {
 	const tables = `
-## A service: values that fit into each process, 4 processes
+## A service: values that fit into each process, 4 processes, 1 % changes
 
 |  | loads, % | CPU, µs | resident, MiB | old values per million |
 |---|--:|--:|--:|--:|
@@ -81,7 +81,10 @@ func TestTablesOfServiceAloneGiveItsPicture(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for text, want := range map[string]int{"4 processes": 1, "otter with pub/sub": 1, "29": 1, "304": 1, "1.3": 1, "2,700": 1, "107": 0, "175": 0} {
+	for text, want := range map[string]int{
+		"4 processes, 1 % writes": 1, "added CPU per request, µs": 1, "otter with pub/sub": 1,
+		"29": 1, "304": 1, "1.3": 1, "2,700": 1, "107": 0, "175": 0,
+	} {
 		if got := strings.Count(string(svg), ">"+text+"<"); got != want {
 			t.Errorf("the picture shows %q %d times, want %d", text, got, want)
 		}
