@@ -22,8 +22,8 @@
 //
 // # Differences
 //
-//   - Processes that use the original cannot share values with this package, so expect more loads during the rolling
-//     deploy.
+//   - Processes that use the original cannot share values with this package, because the original's protocol can neither
+//     remove values nor authenticate peers.
 //   - A getter can rely only on its key. No header reaches it from another process, and its context never has the
 //     concrete type of the caller's context. Put parameters into the key: peercache.NewKeyed takes a struct as the key.
 //   - A program cannot implement [PeerPicker], because the cluster chooses the owner of a key.
@@ -33,11 +33,9 @@
 // As in the original, a getter that fails in another process runs again in the process that asked, so that callers get
 // the getter's original error. The exception is [peercache.ErrNotFound], which is sent between processes.
 //
-// [The migration guide] has the steps and the other differences, and [the reference] has the details of getters and
-// local copies.
+// [The migration guide] has the steps and the other differences.
 //
-// [The migration guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/groupcache.md
-// [the reference]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#getters-and-local-copies-in-compatgroupcache
+// [The migration guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/README.md#groupcache
 package groupcache
 
 import (
@@ -63,6 +61,9 @@ type Context = context.Context
 type Getter interface {
 	// Get passes the value of key to one of dest's Set methods. It is called concurrently for
 	// different keys.
+	//
+	// If it runs in the caller's process, ctx has the values of the caller's context, but not its
+	// deadline or cancellation: a load runs to its end even if all callers give up.
 	Get(ctx context.Context, key string, dest Sink) error
 }
 
@@ -96,10 +97,14 @@ var process registry
 
 // NewGroup returns a group of values that getter loads, and that the processes of the pool share. Its
 // name must be the same in all of them. A process holds cacheBytes of the group at most, and stores
-// nothing if that is 0 or less.
+// nothing if that is 0 or less. That includes the [bookkeeping] of each value, and the [local copies]
+// of values that other processes own.
 //
 // The group shares nothing before the first call of [HTTPPool.Set] or [HTTPPool.Node]. So the order of
 // NewGroup and NewHTTPPool does not matter. NewGroup panics if getter is nil or the name is taken.
+//
+// [bookkeeping]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
+// [local copies]: https://github.com/peercache/peercache/blob/main/docs/limits.md#local-copies
 func NewGroup(name string, cacheBytes int64, getter Getter) *Group {
 	return process.newGroup(name, cacheBytes, getter)
 }

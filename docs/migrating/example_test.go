@@ -49,7 +49,7 @@ var (
 	seeds []string        // none: the first process
 )
 
-// For mailgun.md.
+// For the section "mailgun/groupcache" of README.md.
 func Example_mailgun() {
 	ctx := context.Background()
 	users := peercache.New("users", func(ctx context.Context, id string) (User, time.Duration, error) {
@@ -66,7 +66,7 @@ func Example_mailgun() {
 	// <nil>
 }
 
-// For groupcache-go.md.
+// For the section "groupcache-go" of README.md.
 func Example_groupcacheGo() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -90,7 +90,7 @@ func Example_groupcacheGo() {
 	// <nil>
 }
 
-// For galaxycache.md.
+// For the section "galaxycache" of README.md.
 func Example_galaxycache() {
 	ctx := context.Background()
 	users := peercache.New("users", func(ctx context.Context, id string) (User, time.Duration, error) {
@@ -111,7 +111,7 @@ func Example_galaxycache() {
 	// {} false <nil>
 }
 
-// For olric.md.
+// For the section "Olric" of README.md.
 func Example_olric() {
 	ctx := context.Background()
 	users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node, Replicas: 1})
@@ -132,7 +132,7 @@ func Example_olric() {
 	// {Gopherina} <nil>
 }
 
-// For redis-cache.md.
+// For the section "go-redis/cache" of README.md.
 func Example_redisCache() {
 	ctx := context.Background()
 	users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
@@ -146,7 +146,7 @@ func Example_redisCache() {
 	// <nil>
 }
 
-// For one-process.md.
+// For the section "otter, ristretto and sturdyc" of README.md.
 func Example_oneProcess() {
 	ctx := context.Background()
 	users := peercache.NewBatch("users", func(ctx context.Context, ids []string) (map[string]User, time.Duration, error) {
