@@ -135,6 +135,9 @@ func TestLinksOfV050LeadSomewhere(t *testing.T) {
 	}
 }
 
+// threeCells matches the first word of each of the next three cells of a table.
+const threeCells = ` (\S+) [^|]*\| (\S+) [^|]*\| (\S+) [^|]*\|`
+
 // headlines are the figures of the README, each with its source. The groups of the two patterns must match the same figures.
 // The patterns see only the prose of a page.
 var headlines = []struct{ readme, page, there string }{
@@ -145,25 +148,22 @@ var headlines = []struct{ readme, page, there string }{
 	{`(\S+) request failed`, "docs/benchmarks.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
 	{`(\S+) request failed`, "docs/benchmarks.md", `\| .kill -9. \|(?:[^|]+\|){3} (\S+) \|`},
 	{`loaded again \((\S+) with .Replicas`, "docs/benchmarks.md", `\[with .Replicas: 1.\] \|(?:[^|]+\|){4} (\S+) \|`},
-	{`up to (\S+) processes`, "docs/operations.md", `made for up to (\S+) processes`},
+	{`up to (\S+) processes`, "docs/limits.md", `made for up to (\S+) processes`},
 	{`at most (\S+) real processes`, "docs/benchmarks.md", `real processes in the benchmarks has (\d+)`},
 	{`only up to (\S+) of them under`, "docs/benchmarks.md", `on this page ran up to (\d+)`},
 	{`The figures for (\d+)`, "docs/benchmarks.md", `a cluster of (\d+) after about`},
-	{`about (\S+) ms of CPU time`, "docs/benchmarks.md", `plan with (\S+) ms`},
-	{`take \[(\S+) times the CPU time`, "docs/benchmarks.md", `\| not measured \| (\S+) `},
-	{`take \[(\S+) times the CPU time`, "docs/benchmarks.md", `\| 10 % \| 2,000 \| (\S+) `},
+	{`about (\S+) ms of CPU time`, "docs/benchmarks.md", `and (\S+) ms at 500`},
+	{`and (\S+) ms in a quiet cluster`, "docs/benchmarks.md", `(\S+) ms at 30 writes a second`},
 	{`takes about (\S+) times its size limit`, "docs/benchmarks.md", `takes about (\S+) times .MaxBytes`},
 	{`any release since (v[\d.]+\d)`, "CHANGELOG.md", `All releases from (\S+) on form one cluster`},
-	{`\| (4) processes, (1) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \| (\S+) [^|]*\| (\S+) `},
-	{`\| (16) processes, (1) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 4,000 \| (\S+) [^|]*\| (\S+) `},
-	{
-		`\| (16) processes, (1) % writes, little traffic \| not measured \| (\S+) \|`, "docs/benchmarks.md",
-		`fit \| (16) \| (1) % \| 1,000 \| not measured \| (\S+) `,
-	},
-	{`\| (16) processes, (10) % writes \| (\S+) \| (\S+) \|`, "docs/benchmarks.md", `fit \| (16) \| (10) % \| 2,000 \| (\S+) [^|]*\| (\S+) `},
+	{`\| (4) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \|` + threeCells},
+	{`\| (16) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 4,000 \|` + threeCells},
+	{`\| (16) processes, (1) % writes, little traffic \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 1,000 \|` + threeCells},
+	{`\| (16) processes, (10) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (10) % \| 2,000 \|` + threeCells},
 	{`Modules:\S+ (\d+), of which (\d+)`, "docs/footprint.md", `links (\d+) modules.*?(\d+) of them`},
 	{`Size:\S+ (\S+) MB in the binary.*?, and (\S+) MB with`, "docs/footprint.md", `A cache adds (\S+) MB.*? with a node (\S+) MB`},
-	{`takes (\S+) MiB and (\S+) %`, "docs/footprint.md", `cluster of 3 \|[^|]+\| (\S+) [^|]*\| (\S+) `},
+	{`takes (\S+) % of a core`, "docs/footprint.md", `cluster of 3 \|[^|]+\|[^|]+\| (\S+) `},
+	{`(\S+) MiB of resident memory`, "docs/footprint.md", `cluster of 3 \|[^|]+\| (\S+) `},
 }
 
 func TestFiguresOfReadmeEqualThoseOfPages(t *testing.T) {
