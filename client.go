@@ -16,12 +16,16 @@ import (
 // A Client removes keys from the caches of a cluster without joining it. It is for programs that change the origin and
 // do not read from the caches: [jobs], workers, migrations and other services. Create one with [Dial].
 //
-// A client needs no port, no loader and no value type, and its process may exit at any time. It sends each call to one
-// member of the cluster, and to another member if the first fails.
+// A client needs no port, no loader and no value type, and cannot read or set values. It owns no keys, and the members
+// keep no state about it, so its process may exit at any time.
+//
+// It sends each call to one member, which removes the keys in the whole cluster. If that member has left, dies or does not
+// respond, the client repeats the call at its other URLs, and then at the members that it has heard of. So
+// [Options].OnInvalidate may be called twice for a key.
 //
 // All its methods are safe for concurrent use. A program needs only one client for each cluster.
 //
-// [jobs]: https://github.com/peercache/peercache/blob/main/docs/jobs.md
+// [jobs]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
 type Client struct{ core *client.Client }
 
 // Dial connects to a cluster, and returns a [Client] when a member has answered. ctx limits only Dial itself.
@@ -33,18 +37,28 @@ type Client struct{ core *client.Client }
 //	defer client.Close()
 //	return client.Remove(ctx, "users", "gopher")
 //
-// urls are the URLs that the members have passed to [NewNode], and not their gossip addresses. One URL is enough. Give
-// a long-running client a DNS name or a load balancer for all members, because a rolling deploy may replace them all
-// between two calls.
+// urls are the URLs that the members have passed to [NewNode], and not their gossip addresses. One URL is enough, because
+// each answer names other members. But a rolling deploy may replace them all between two calls. So give a long-running
+// client URLs that never change, or a host that stands for all members: a DNS name with several addresses, such as a
+// headless service on Kubernetes, or a load balancer that passes on upgraded connections.
 //
-// opts may be nil, or the options of the service: Dial ignores the [fields that it does not need]. Cluster, and Secret
-// or TLS, must be the same as in the members. Members without Secret or TLS accept clients only if they set Insecure,
-// even on loopback. Guard these credentials: a program that has them could also read and write all values.
+// A firewall must let the client reach the port of the members' URLs, but not the gossip port. Run the client near the
+// cluster, because a round trip to a member may take 200 ms at most.
 //
-// Dial returns an error if a URL or an option is malformed, or if no member accepts the client. The error gives the
-// reason for each URL.
+// opts may be nil, or the options of the service. Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and Network,
+// and ignores the other fields. Cluster, and Secret or TLS, must be the same as in the members. With TLS, the members'
+// certificates must be valid for the host of the URL, or for ServerName. Members without Secret or TLS accept clients only
+// if they set Insecure, even on loopback. Guard these credentials: a program that has them could also read and write all
+// values.
 //
-// [fields that it does not need]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#dial
+// Dial returns an error if a URL or an option is malformed, or if no member accepts the client. In the second case, the
+// error has a reason for each URL, as does the error of a later call that reaches no member:
+//
+//   - "connection refused", or "the peer sent nothing": check the host, the port and the firewall.
+//   - "the peer differs in NodeOptions.Secret or NodeOptions.TLS": give the client the members' Cluster, Secret and TLS.
+//   - "this node cannot tell clients from strangers": give the members and the client a Secret.
+//   - "this node has not joined its cluster yet": wait until it is Ready, or name more members.
+//   - "the member is too old for Dial": upgrade the service to peercache v0.3.0 or later.
 func Dial(ctx context.Context, urls []string, opts *NodeOptions) (*Client, error) {
 	c, err := newClient(urls, cmp.Or(opts, new(NodeOptions)))
 	if err != nil {
@@ -86,18 +100,22 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 }
 
 // Remove deletes keys from the named cache in all processes of the cluster. Change the origin first, and call Remove
-// after the commit. For a [Keyed] cache, [KeyText] returns the text of a key.
+// after the commit.
+//
+// For a [Keyed] cache, [KeyText] returns the text of a key. The client does not know the cache's key type, so a misspelled
+// key removes nothing, and is not an error. The member logs a warning if no key of its cache can have that text.
 //
 // When Remove returns nil, the guarantees of [Cache.Remove] hold: no member serves the old values any more. Otherwise
 // the error is one of these:
 //
 //   - A [*PartialError] names the members that have not acknowledged within 2 seconds. All other members have dropped
-//     the keys. There is no need to retry, because the cluster goes on delivering the removal, even after the client
-//     has exited.
-//   - A key is invalid: [ErrInvalidKey]. The other keys are still removed.
-//   - No member has a cache of that name.
-//   - No member has confirmed the call, because none could be reached or ctx has ended. The keys may still be cached, and the
+//     the keys. There is no need to retry, because the member that got the call goes on delivering the removal, even after
+//     the client has exited.
+//   - "the removal is not confirmed": no member could be reached, or ctx has ended. The keys may still be cached, and the
 //     client does not try again later, so repeat the call or fail the job. The client can still be used.
+//   - "no member has a cache named": the name is not the one that the service passes to [New], or the service does not
+//     have that cache yet.
+//   - [ErrInvalidKey]: a key is empty or too long. The other keys are still removed.
 //   - [ErrClosed] after Close.
 func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error {
 	var invalid []error

@@ -24,20 +24,28 @@ import (
 //
 // ctx must be the context of the loader or of a [Cache.GetOrLoad] function, or derived from it.
 //
-// [cannot know what has changed]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#originlag-and-changed
+// [cannot know what has changed]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
 func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 
 // Verify finds cached values that are out of date. It loads keys again, and returns the keys whose cached value differs
 // from the origin's, sorted. Call it at the end of a test: each key that it returns shows a write that was not followed
-// by a Remove, or a caller that has modified a value. To check continuously in production, set [Options].VerifyEvery.
+// by a Remove, or a caller that has modified a value. The log has the fields that differ, at level Info. To check
+// continuously in production, set [Options].VerifyEvery.
 //
-// Verify checks only keys that are in this process's memory, and all of them if you pass no keys. It changes no entry.
-// The error joins one [*PeerError] for each key that could not be loaded, and the other keys are still compared.
+// Verify checks only keys that are in this process's memory, including local copies and "not found" answers, and all of
+// them if you pass no keys. It skips stale entries, and entries that are removed while it runs. It changes no entry.
 //
-// A value also differs, harmlessly, between a write and its Remove, and during Options.OriginLag. In a cache without a
-// loader, Verify cannot compare with the origin. [The reference] says how values are compared.
+// The loader runs in this process, within MaxLoads and the Limiter, and gets no values of ctx except the trace. The error
+// joins one [*PeerError] for each key that could not be loaded, and the other keys are still compared.
 //
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#verify
+// Verify compares the content of the parts that are serialized, so the order of a map makes no difference. A query
+// without ORDER BY does not fail your test either: if only the order of a slice differs, Verify loads the key up to 32
+// more times, and reports it only if all these loads agree. With a node, it still finds a list that a caller has sorted.
+// It does report the harmless differences between a write and its Remove, and during Options.OriginLag.
+//
+// Verify reads the same value that Get returns, so modifying a value while it runs is a data race. Without a node, a
+// modified value shows only as a difference from the origin. In a cache without a loader, Verify finds only modified
+// values, and only if the cache has a node.
 func (c *Cache[V]) Verify(ctx context.Context, keys ...string) (differing []string, err error) {
 	differing, errs := c.verifier.Verify(ctx, keys)
 	return differing, manyerrors.Join(errs)

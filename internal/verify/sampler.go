@@ -27,6 +27,10 @@ const (
 // that differs between two loads, because it has a time or a token in it, is counted apart. So is one whose lists only
 // have another order: two loads often have the same order by chance.
 //
+// A silent member may only be cut off, and may have called a Remove that has not arrived yet. So nothing counts while a member
+// does not respond, nor for ten minutes after gossip or SetPeers has dropped it. But a process whose list of SetPeers has never had
+// a peer cannot know of processes behind a partition, and counts their writes as mismatches.
+//
 // It runs on a timer, which each step sets again, and so has no goroutine in between.
 type sampler struct {
 	*comparer
