@@ -10,6 +10,9 @@ import (
 
 // A ByteView is an immutable sequence of bytes. Use it instead of []byte as the value type of a cache to avoid a copy
 // at each Get. It is as cheap to pass as a string, and comparable with ==. The zero value is empty.
+//
+// A cache stores a ByteView without a copy. It does the same for a string, except that it copies the string of a loader
+// once, because that may be a part of a larger string.
 type ByteView struct{ s string }
 
 // View returns a ByteView of b. A []byte is copied, a string is not.

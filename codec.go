@@ -20,8 +20,10 @@ import (
 //
 //	peercache.Codec{Marshal: msgpack.Marshal, Unmarshal: msgpack.Unmarshal}
 //
-// Both functions are called concurrently. All processes must use the same codec. With a Codec, the cache cannot detect
-// that a deploy changes the format or the type of the values, so change Options.Version then.
+// Both functions are required, and are called concurrently. All processes must use the same codec.
+//
+// With a Codec, the cache cannot detect that a deploy changes the format or the type of the values, so change
+// Options.Version then. It does not warn of fields that the codec loses either, unless the codec is [JSON].
 //
 // A cache that has neither a node nor Options.CloneValues does not serialize the values that it stores.
 type Codec struct {

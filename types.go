@@ -30,13 +30,17 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 //		func(b []byte) (unique.Handle[string], error) { return unique.Make(string(b)), nil },
 //	)
 //
-// The functions replace T's own Marshal methods, and are used [wherever a T occurs], except inside a type that is
-// serialized by its own Marshal methods. They are called concurrently, and never for the zero value of T. unmarshal may
-// keep its argument. TypeAs panics if a function is nil.
+// The functions replace T's own Marshal methods. To send only a part of T, let them leave the rest out.
+//
+// They are used wherever a T occurs: as the whole value, in a field, behind a pointer, in a map, in an interface, or in an
+// error of Options.Errors. If T is an interface, they are used for the fields and elements that are declared with that
+// type. They are not used in a field that a tag leaves out. Nor are they used inside another type that is serialized by
+// its own Marshal methods: give that outer type functions instead.
+//
+// They are called concurrently, and never for the zero value of T, such as a nil pointer. unmarshal may keep its argument.
+// TypeAs panics if a function is nil.
 //
 // The cache cannot detect that a deploy changes the format of the two functions, so change [Options].Version then.
-//
-// [wherever a T occurs]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#typeof-and-typeas
 func TypeAs[T any](marshal func(T) ([]byte, error), unmarshal func([]byte) (T, error)) Type {
 	if marshal == nil || unmarshal == nil {
 		panic(fmt.Sprintf("peercache: TypeAs[%v] needs both functions", reflect.TypeFor[T]()))

@@ -17,6 +17,15 @@ import (
 //
 // Parts and binary methods make copies. That is wrong for an enum, whose numbers a deploy may change (enum.go), and for a type
 // whose unmarshaler looks up a variable or a constant (restore.go). These try 3 for every value.
+//
+// The rare cases are:
+//
+//   - 3 is also used for a value that the preferred encoding changes, if 3 does not change it.
+//   - A UUID, which here means any [16]byte with a pair, is always encoded by its methods.
+//   - The zero value of a type needs no methods, so it does not matter if they reject it.
+//   - A struct that has its methods only from an embedded type is encoded field by field.
+//   - A marshaler without an unmarshaler is never called to encode a value.
+//   - An UnmarshalJSON without a marshaler is called only to restore the fields that json:"-" leaves out (derive.go).
 
 func hasPair(t reflect.Type) bool { return fallbackPairOf(t) != nil || bestPairOf(t) != nil }
 

@@ -16,6 +16,19 @@ import (
 //   - A value within another whose trial has run its methods too, such as the address in a customer in an order.
 //
 // Such a trial would find nothing, so the encoding is the same without it.
+//
+// A value is spared only if the methods have looked up no pointer, and it has no named integer. Within another value, both types
+// also need JSON methods, and the outer methods must call the inner ones. Otherwise each level is tried by itself. Parts that each
+// have a pointer of their own are all tried, and their methods then also marshal what they share.
+//
+// For all other parts that have marshalers, one encoding makes these calls:
+//
+//   - A named string, float or boolean, and a type with exported fields and without pointers and named integers: none.
+//   - A named integer, even an ID or an amount: Marshal twice and Unmarshal once. The decoder calls each once.
+//   - A type that contains a named integer or a pointer, even one that is only an optional field: Marshal and Unmarshal once,
+//     and Unmarshal twice if the methods change the value.
+//
+// The types of settledPackages, such as those of pgtype, GORM, bson and Kubernetes, are not tried at all.
 
 // A pointerSet stands for all values of a pair that have the same pointers in the same places.
 type pointerSet struct {

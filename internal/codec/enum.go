@@ -12,7 +12,14 @@ import (
 // enum is encoded by its name, which is what its marshaler writes. A value that has no name, such as an unset zero or
 // a number from a newer database, is encoded as it is.
 //
-// The decoder refuses whatever means something else in its own program, and the cache then loads the key itself.
+// The name is written by the methods for JSON if the type has both, otherwise by those for text, otherwise by the binary or
+// gob methods. The keys of maps, and listed types in an interface, are enums like any other. lookups.go has the rules for
+// constants within other types.
+//
+// The decoder refuses whatever means something else in its own program, and the cache then loads the key itself:
+//
+//   - a constant that only the sender has, even if the unmarshaler would return a default for it;
+//   - a value without a name, if its number has a name in the receiver.
 
 // isEnum reports whether a type is an integer that has marshalers. Reflection does not show constants, so that includes amounts
 // and IDs. No deploy renumbers a string, a float or a boolean, so their methods are never called.
@@ -73,6 +80,9 @@ const minQuantity = 1 << 29
 // It may be a time, whose methods write how long it is from now, so that the receiver would read a later one.
 //
 // Times are mostly signed and flags mostly unsigned, which decides for a text with letters and digits, such as "5m" or "read|s3".
+//
+// So a number above minQuantity is sent as a number in two cases. Its type is unsigned, and the marshaler writes no letter. Or its
+// type is signed, it is not a power of two, and the marshaler writes a digit or a control character.
 func isQuantity(v reflect.Value, written []byte) bool {
 	switch {
 	case v.CanInt():

@@ -10,6 +10,19 @@ import (
 
 // Which types have an unmarshaler that may look something up in its program, so that no copy of their parts would do.
 // Only a value shows whether it does: see enum.go and restore.go.
+//
+// Constants keep their meaning within two kinds of types, if the type's methods write their names:
+//
+//   - A struct of one integer, such as struct{ n int }, unless it has only gob methods. With text methods, the struct may
+//     also have some strings.
+//   - A type that contains a named integer type, such as a User with a Role, a []Role or a map[Role]bool.
+//
+// That has limits, which do not apply to an enum with a type and methods of its own:
+//
+//   - Any other plain int, and the index of an array, are sent as numbers, even if the methods write names for them.
+//   - An int64 or uint64 counts as an ID, unless it is the only field of the struct, or its type has a String method.
+//   - If the methods reject a value, its numbers are sent unchecked. If they lose a part of the value, a process with other
+//     numbers may refuse it.
 
 // lookups says what the unmarshaler of a type may look up.
 type lookups struct {

@@ -27,6 +27,10 @@ const (
 )
 
 // A Report asks Encode for the losses of a value.
+//
+// A value is also compared without Compare wherever the encoder has to decide on the fallback (choice.go). In a struct with a
+// lock, only exported fields without pointers, maps and interfaces are compared. The cache logs the harmless kinds, Equivalent
+// and Converted, at level Info. Equivalent applies only to unexported fields.
 type Report struct {
 	Compare bool   // also find those that need a comparison with the decoded value
 	Losses  []Loss // the result

@@ -17,6 +17,18 @@ import (
 //	bool     the second value is exact, so it can replace the parts if the numbers differ
 //	bool     the second value marshals to the same name again. If it does not for the decoder, it points to a default
 //	parts
+//
+// So a pointer that the unmarshaler looks up arrives as that variable, and the other exported fields stay exact. If all fields of
+// a type are exported, its marshaler gets copies of its slices and maps (detach.go), and may change them. It must change nothing
+// behind a pointer field, or within a value of the user's own type in an interface.
+//
+// These still arrive as copies, which are not == to the variables of a package:
+//
+//   - A pointer to a time or to a number of math/big, and the *time.Location within a time. Equal and Cmp compare them.
+//   - A map or a slice that is a package's variable.
+//   - The pointers of a struct with a lock, if it has binary or gob methods that copy them.
+//   - The pointers of a type that has only an unmarshaler, and the pointers in parts that the marshaler omits.
+//   - All pointers of a value whose methods fail, or whose unmarshaler itself fills a field that is tagged only peercache:"-".
 
 // A trial is the result of marshaling and unmarshaling a value.
 type trial struct {
