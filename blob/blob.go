@@ -31,7 +31,8 @@ import (
 // The versions of a local source get 1/localShare of MaxBytes: by default, room for some 40,000 names.
 const localShare = 16
 
-// ErrChanged means that the source no longer has the version that a [File] reads. Open the file again.
+// ErrChanged means that the source no longer has the version that a [File] reads. Open the file again: the error has made
+// the cache drop the old version before its TTL.
 var ErrChanged = errors.New("blob: the file has changed")
 
 // A Cache holds the files of one [Source]. It is safe for concurrent use.
@@ -188,7 +189,8 @@ func (c *Cache) Name() string { return c.entries.Name() }
 func (c *Cache) Owner(name string) string { return c.versions.Owner(versionKey(name)) }
 
 // Stats returns the statistics of this process, for versions and chunks together. So Loads counts the calls of Stat and
-// the chunks that were read, without their retries.
+// the chunks that were read, without their retries. The metrics of a node leave out the calls of Stat if the source is
+// local (see [Options].Local).
 func (c *Cache) Stats() peercache.Stats {
 	s := c.entries.Stats()
 	if c.versions != c.entries {

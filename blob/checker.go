@@ -24,6 +24,10 @@ const (
 // A checker finds out, before a response begins, whether its range can be read. That is so if all its chunks are in
 // memory, or if the source still has the version. Reading the first chunk is not enough: memory may have the start of a
 // file that has since been replaced.
+//
+// It looks for the chunks in the cluster, and reads the first missing chunk from the source. If more than maxLookups of them are
+// in other processes, or the request has several ranges, it may ask the source for the version instead. Without an answer in
+// statPatience, the download begins anyway.
 type checker struct {
 	cache *Cache
 

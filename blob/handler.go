@@ -35,18 +35,50 @@ const (
 // The name of a file is the request's path without its first slash. Use [http.StripPrefix] to serve the files below a
 // path. The handler serves no directory listings or index pages.
 //
-// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. It sends an ETag,
-// Last-Modified and the headers of [Info]. Your middleware can [override some headers].
+// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. A HEAD reads no chunk, and a
+// range reads the whole chunks that it touches. A request with more than 32 ranges gets the whole file.
 //
-// If a read fails during a download, the handler aborts the response by a panic with [http.ErrAbortHandler]. A
-// middleware that recovers from panics should pass that panic on.
+// # Headers
 //
-// A missing file is a 404, a refused access a 403, a failed source a 502, and an overload a 503. The error's text goes
-// to [Options].Logger, and never to the client. The reference has [all status codes], and [further details].
+// The handler sends an ETag, and Last-Modified unless the file's time is the placeholder of a reproducible build. It also
+// passes on these headers of the origin, which your middleware may have set too:
 //
-// [override some headers]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#headers
-// [all status codes]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#status-codes
-// [further details]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#package-blob
+//   - Content-Type, Content-Disposition and Cache-Control: the middleware's value wins. A file without a type gets the
+//     type of its extension, or application/octet-stream.
+//   - Content-Encoding and Content-Language: the origin's value wins. An object that is stored with gzip goes to every
+//     client as it is stored, as S3 sends it.
+//   - Content-Security-Policy and X-Content-Type-Options: both values are sent, so an uploader cannot weaken your policy.
+//     These two come only from [HTTP] and the module blob/s3, or from your own source if it passes its context on to them.
+//
+// The handler logs one warning if it serves HTML or SVG without any Content-Security-Policy, unless the source is [FS] or
+// [Options].Local is set. If the pages are your own, give them a policy, at the origin or in a middleware.
+//
+// # Errors
+//
+//   - 403: the origin refuses access.
+//   - 404: the file does not exist, or its name is invalid.
+//   - 405: the method is neither GET nor HEAD.
+//   - 412 and 416: a precondition has failed, or the range is outside the file.
+//   - 502: the origin has failed, and so have the retries.
+//   - 503: the request has waited for LoadTimeout, because MaxLoads calls of the origin were running.
+//
+// The cause of a 403, 502 or 503 goes to Options.Logger, and never to the client. Every error has "Cache-Control: no-store".
+// The handler also deletes the lifetimes that a middleware has set for the file, in Expires, CDN-Cache-Control,
+// Surrogate-Control and the like.
+//
+// # Downloads that fail
+//
+// If a file was replaced before the request, the client gets a whole file: the old one if that is in memory, and otherwise
+// the new one. To ensure that, the handler checks before it sends a status that it can read the requested range, which may
+// cost a request to the origin. In a cluster, it skips the check for a minute after it has sent the whole file.
+//
+// If a read fails during a download, the handler panics with [http.ErrAbortHandler]. The client then gets an error, also
+// over HTTP/2 and behind a middleware that compresses. Without an [http.Server], as in a test with a recorder, the handler
+// just returns.
+//
+// A middleware may swallow that panic, or give the request a context that is not derived from the server's. Then each
+// wrapper of the ResponseWriter needs an Unwrap method, as for [http.ResponseController], or a truncated download can look
+// complete.
 func (c *Cache) Handler() http.Handler { return c.handler }
 
 type handler struct {

@@ -33,19 +33,37 @@ const (
 // HTTP returns a source of the files below a URL, such as a web server or a public bucket. It returns an error if base
 // is not an http or https URL. The source is a [SmallFileSource].
 //
-// Names that [fs.ValidPath] rejects or that have a backslash do not exist. Neither do [directories], or names for which
-// the server answers 404, 410 or 414. Status 401 and 403 are [fs.ErrPermission].
-//
-// The [version of a file] is its strong ETag, or else its size and Last-Modified. For files over 16 MiB, the server
-// must send one of these two headers and the size, and [support Range requests].
+// The source sends only GET, with Range and If-Match, and follows redirects. The query of base goes with each first
+// request, and never to the target of a redirect.
 //
 // A nil client means [http.DefaultClient]. To sign requests, give the client a Transport that does, or use the module
 // blob/s3. If the client has no Transport, the source uses a copy of [http.DefaultTransport] that keeps a connection
-// for each concurrent load. In your own [http.Transport], set MaxIdleConnsPerHost to [Options].MaxLoads.
+// for each concurrent load. In your own [http.Transport], set MaxIdleConnsPerHost to [Options].MaxLoads, or each burst of
+// loads opens new connections.
 //
-// [directories]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#directories-and-index-pages
-// [version of a file]: https://github.com/peercache/peercache/blob/main/docs/reference/files.md#versions
-// [support Range requests]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#package-blob
+// # Versions
+//
+// The version of a file is its strong ETag, or else its size and Last-Modified, or else a hash of its content. The manual
+// says [when that is not enough]. Mirrors behind one URL must give each file the same ETag and Last-Modified. If they do
+// not, reads fail with an error that names this cause.
+//
+// A file over 16 MiB is an error unless the server supports Range requests, and sends the size and one of these two
+// headers. Smaller files work with any server, but each chunk may then cost a download of the whole file.
+//
+// # Missing files and directories
+//
+// Names that [fs.ValidPath] rejects or that have a backslash do not exist. Neither do names for which the server answers
+// 404, 410 or 414. Status 401 and 403 are [fs.ErrPermission].
+//
+// A directory is not a file: a name does not exist if its redirects end at a path with a final slash. If the server
+// reports an outage at that path, the call is retried instead. Turn directory listings off if the server sends them at a
+// path without a final slash, because the source takes those for files.
+//
+// Some servers, such as [http.FileServer], redirect index.html to its directory, and answer there with either the page or
+// a listing. The answer counts as index.html only if it has "Accept-Ranges: bytes", has up to 16 MiB, and does not begin
+// like a listing of Go, nginx or Apache. Otherwise the file counts as missing.
+//
+// [when that is not enough]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 func HTTP(base string, client *http.Client) (Source, error) {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {

@@ -13,10 +13,16 @@ import (
 // SandboxedHandler returns a handler for files that others have written, such as the uploads in a bucket. For files that the
 // authors of your program wrote, and whose scripts should run, use [Cache.Handler].
 //
-// It answers as Handler does, and adds "Content-Security-Policy: sandbox" and "X-Content-Type-Options: nosniff". A browser
-// then shows an HTML or SVG file without running its scripts or submitting its forms, and does not count it as a page of your
-// service. No policy of the origin or of a middleware before this handler can undo that. Images, audio, video and downloads
-// still work. The [manual] says what happens to PDFs, and what the sandbox does not prevent.
+// It answers as Handler does, and adds "Content-Security-Policy: sandbox" and "X-Content-Type-Options: nosniff". No policy of the
+// origin or of a middleware before this handler can undo that. The [manual] says what the sandbox does not prevent.
+//
+// A browser then treats the files as follows, as tested with Chromium 156:
+//
+//   - HTML, SVG and XML are shown without running their scripts or submitting their forms, and do not count as pages of your service.
+//   - Images and downloads work. So do audio and video, in your pages and in a tab of their own. Their policy is
+//     "sandbox allow-same-origin", which the player needs, and which still forbids scripts.
+//   - A PDF opens in the browser's viewer, in a tab or an iframe.
+//   - Text that a page includes with <script src> does not run, unless its type is JavaScript.
 //
 // [manual]: https://github.com/peercache/peercache/blob/main/docs/files.md#uploads
 func (c *Cache) SandboxedHandler() http.Handler {

@@ -15,6 +15,10 @@ import (
 //
 //	HTTPStatusCode() int       // only the statuses 408, 429 and 5xx are retried
 //	RetryAfter() time.Duration // the shortest wait before the next call
+//
+// After these statuses, and after a broken connection, the cache retries a chunk until Options.LoadTimeout. The waits grow
+// from 50 ms to 2 seconds, and a RetryAfter beyond LoadTimeout fails the read. Open makes seven attempts after the same
+// errors, with waits of about three seconds in all, or more if RetryAfter says so. Other errors get four attempts.
 type Source interface {
 	// Stat describes the current version of a file. The error wraps [fs.ErrNotExist] if there is none.
 	Stat(ctx context.Context, name string) (Info, error)
@@ -27,6 +31,9 @@ type Source interface {
 
 // A SmallFileSource is a Source that gets the content of a small file and its description in one request. The cache
 // calls StatAndRead in place of Stat, and keeps the content with the version.
+//
+// The limit is 64 KiB, or [Options].ChunkSize if that is less. With [HTTP] and the module blob/s3, each request for a
+// version transfers up to that many bytes of any file, even if the client has sent only a HEAD.
 type SmallFileSource interface {
 	Source
 
@@ -55,7 +62,8 @@ type Info struct {
 
 	// Guessed says that other content may get the same Version. Set it if the version is made from a modification time
 	// that is a placeholder, or so recent that the file may change again without getting a new time. The cache then
-	// reads the chunks again after [Options].TTL, and sooner if ModTime is more recent than that.
+	// reads the chunks again after [Options].TTL, and sooner if ModTime is more recent than that. The handler's
+	// ETag changes each time, so a client cannot resume a download across that moment.
 	Guessed bool
 }
 

@@ -40,6 +40,9 @@ type Client interface {
 // signature or token, the error matches neither of the two, and the handlers answer 502. The same happens if the client
 // cannot get its credentials, as when STS refuses its role.
 //
+// Set MaxIdleConnsPerHost of the client's transport to [blob.Options].MaxLoads. Each concurrent load needs a connection,
+// so with a smaller pool each burst of loads opens new connections.
+//
 // The source is a [blob.SmallFileSource].
 func New(client Client, bucket, prefix string) blob.Source {
 	if client == nil || bucket == "" {
