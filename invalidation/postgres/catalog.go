@@ -13,6 +13,9 @@ import (
 // their reports. So the Follower reads the catalog again and again. It clears the caches
 // of a table that differs, and refuses a set-up that would lose changes.
 //
+// A stream of replication also reconnects when a table's place in the publication changes, and with
+// PostgreSQL 14 when the table's partitions change.
+//
 // Event triggers would tell at once, but only a superuser can create them.
 
 // checkEvery is how often the Follower reads the catalog. Arbitrary: a few queries a

@@ -40,6 +40,8 @@ import (
 // A Follower ends step 7 before it begins step 1. So its own first Clear, or the proof that it has
 // got, is part of the proof that it gives.
 //
+// If a cache has more unacknowledged removals than a queue holds, the predecessor clears that cache itself in step 5.
+//
 // The messages are notifications on a channel of the group, which earlier releases do not know. A
 // Follower listens there only during a handover, because every commit that notifies wakes all
 // listeners of its database. Advisory locks tell whether somebody is there to wait for. No proof

@@ -18,8 +18,8 @@
 // The Follower refuses [a set-up that would lose changes], and logs how to fix it.
 //
 // [The README]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md
-// [schema change]: https://github.com/peercache/peercache/blob/main/docs/reference/postgres.md#schema-changes
-// [a set-up that would lose changes]: https://github.com/peercache/peercache/blob/main/docs/reference/postgres.md#refused-set-ups
+// [schema change]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#schema-migrations
+// [a set-up that would lose changes]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#refused-set-ups
 package postgres
 
 import (
@@ -75,10 +75,13 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 //
 // The Followers of an [Options].Group recognize a cache by its method Name() string, which
 // peercache.Cache has. A Cache without that method is cleared whenever another Follower
-// takes over.
+// takes over. By the method Owner, they notice that the removals of one Follower did not
+// reach the cache of the next. So a wrapper should pass on both methods. Two lone nodes
+// that have the same URL cannot be told apart, so give those processes no Group.
 //
 // The methods are called concurrently, and may be called several times for one change. To learn
-// whether a peer answers again, the Follower may remove the key "peercache-probe".
+// whether a peer answers again, the Follower removes one key about once a second: a changed key, or
+// else "peercache-probe".
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
@@ -103,8 +106,16 @@ type Row func(column string) string
 //
 // The order of the Tables matters: list the source first. If the loader of a cache of pages reads a cache of users,
 // both need a Table for the table users, and the Table of the pages comes second. The Follower removes from all caches
-// at once, and then again from each later cache, when the earlier ones are done. The same holds for two Tables with one
-// Cache, but not between the Keys and the Prefixes of one Table.
+// at once, and then again from each later cache, when the earlier ones are done. So for one change, a key of any later
+// cache may be loaded twice, and its OnInvalidate is called twice. Later changes do not wait for these ordered calls.
+//
+// The order holds for keys, prefixes and Clears, and also for two Tables with one Cache. It does not hold between the Keys
+// and the Prefixes of one Table. So if the entries under a prefix are made from other entries of the same cache, give the
+// prefix a later Table of its own. The keys of one cache go into one Remove.
+//
+// While a peer does not acknowledge, the Follower cannot be sure of the order. It repeats the removals of caches that share
+// a table when all peers acknowledge again, usually within two seconds, or clears a cache if too many have gathered. It
+// repeats nothing for a process that the cluster has dropped: that process catches up by itself when it is back.
 type Table struct {
 	Schema string // default "public"
 	Name   string // as in the catalog: without quotes, and usually in lower case; not a view
@@ -118,6 +129,9 @@ type Table struct {
 	// An entry that was loaded by another spelling of its key, such as 007 or a uuid
 	// in upper case, is not removed, and no warning says so. See [Row].
 	//
+	// For a [peercache.Keyed], spell keys as [peercache.KeyText] does. A key or prefix that no key
+	// of that cache can have drops nothing. The Follower logs that once for each cache, and goes on.
+	//
 	// If Keys asks for a column that the server has not sent, the whole cache is
 	// cleared, and the log says how to make the server send it.
 	Keys func(Row) []string
@@ -130,7 +144,7 @@ type Table struct {
 	//
 	// It is called like Keys, so a row that moves drops the lists of its old and of its new
 	// category. The empty prefix clears the cache, which suits searches that any row may
-	// match.
+	// match. A prefix of over 1,024 bytes is cut to that length.
 	//
 	// Cache must have the method RemovePrefix of [peercache.Cache]. A prefix costs each
 	// process a scan of that cache's keys, so keep lists in a cache of their own.
@@ -159,10 +173,11 @@ type Options struct {
 	// keep their entries. So if a deploy changes what [Table].Keys or Prefixes return, or
 	// corrects the order of the Tables, it needs a new group name, whose first Follower clears the caches.
 	//
-	// A waiting Follower also takes over when the connection of the active one ends, or
-	// within half a minute if the active one is paused or its machine has vanished. Then
-	// it begins with a Clear. A process that the active Follower cannot reach gets the
-	// removals when it can be reached again.
+	// A waiting Follower also takes over about a second after the connection of the active one
+	// has ended, or within half a minute if the active one is paused or its machine has vanished.
+	// Then it begins with a Clear, as it does after [a handover that fails].
+	//
+	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 	Group string
 
 	// Logger receives lost connections, and problems with tables and peers.
@@ -195,7 +210,7 @@ type Stats struct {
 //
 // One Follower is enough for a whole cluster, because a Remove reaches every process.
 // With several Followers, each removes the same keys again, and each clears the caches
-// when it connects. [Options].Group avoids that.
+// when it connects. That does no harm to the values, and [Options].Group avoids it.
 type Follower struct {
 	config *pgx.ConnConfig
 	tables map[tableName][]Table

@@ -24,11 +24,16 @@ import (
 // pooler.
 //
 // The slot is temporary: the server drops it when the connection ends. So the slot of a process that has died never
-// fills the server's disk. The Follower never counts as a synchronous standby.
+// fills the server's disk. The price is a Clear after each lost connection, which a permanent slot would save.
 //
-// A new slot waits for all transactions that are writing, in any database of the server. Changes go unnoticed
-// meanwhile, so the Follower clears the caches every 10 seconds, and logs what it waits for. If the Follower starts or
-// reconnects beside a batch job, the hit ratio is poor until the job commits.
+// Each Follower that reads takes one of max_wal_senders and one of max_replication_slots, which are 10 by default. Standbys
+// and backups need them too, so the Follower warns if it leaves too few for pg_basebackup. It never counts as a synchronous
+// standby: no commit waits for it or succeeds because of it, and its flush_lsn in pg_stat_replication is NULL.
+//
+// A new slot waits for all transactions that are writing, in any database of the server, and [Stats].Connected is false
+// meanwhile. After five seconds the Follower logs the transaction, with its process, database, user and application. Changes
+// go unnoticed, so it clears the caches every 10 seconds, unless its predecessor in a handover still follows. Before each
+// Clear it opens a test connection. While that fails, it logs a warning and keeps the caches.
 //
 // Replication panics for the same invalid arguments as [Notifications].
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {

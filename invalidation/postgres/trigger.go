@@ -27,7 +27,8 @@ const maxName = 63
 //
 // To ignore the updates of a column such as last_seen, replace "OR UPDATE" in the statements by
 // "OR UPDATE OF" and all columns that cached values depend on. An UPDATE that sets none of those
-// columns is not reported then, even if a BEFORE trigger changes one.
+// columns is not reported then, even if a BEFORE trigger changes one. PostgreSQL also refuses to
+// drop a listed column or to change its type, until you execute the unedited statements again.
 //
 // The owner of the table executes the statements. They have no parameters, so they can
 // be part of a migration.
