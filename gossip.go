@@ -14,15 +14,27 @@ import (
 // seeds are the gossip addresses of other processes, as host:port. The default port is 7946. A DNS name stands for all
 // its addresses, and is resolved again for as long as the node runs.
 //
-// Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16. It is not an error if
-// no seed answers: Join returns nil, and the node keeps trying in the background, so processes may start in any order.
-// Until this process finds the others, it is a cluster of its own, and its Removes reach no other process. Let your
-// readiness probe wait for [Node.Ready].
+// Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16. It tries each seed
+// once, for 2 seconds in total or until ctx ends. Members that do not respond delay it by 2 seconds at most. If the
+// node's own host name cannot be resolved yet, Join first waits up to 10 seconds for that. Join may return before the
+// process owns keys, so let your readiness probe wait for [Node.Ready].
 //
-// Join returns an error only if waiting would not help: for example, a seed is malformed, a port is in use, or the
-// seeds have a different secret. [The reference] lists all errors and delays, and says when Join may be called again.
+// It is not an error if no seed answers: Join logs that and returns nil, and the node keeps trying in the background
+// until Leave. So processes may start in any order. Until this process finds the others, it is [a cluster of its own],
+// and its Removes reach no other process.
 //
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#join
+// Join returns an error only if waiting would not help. After these errors, the node is as it was before, and you may
+// call Join again:
+//
+//   - A seed is malformed.
+//   - Join, SetPeers or Leave was called before.
+//   - The node cannot listen at its gossip address or, with Serve, at its URL.
+//   - Gossip cannot be protected: the node has TLS but no Secret, or it has a Secret under GODEBUG=fips140=only.
+//
+// Join also fails if no seed accepts this process, and one of the seeds has a different secret, or only one of the two
+// sides has a secret. After this error, the node has left, and cannot join again.
+//
+// [a cluster of its own]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
 func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.Join(ctx, seeds) }
 
 // Run joins the cluster, waits until ctx ends, and then leaves within [NodeOptions].LeaveTimeout. It is [Node.Join] and
@@ -32,10 +44,9 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 // because peers connect to it. Call http.Server.Shutdown only after Run has returned, because the node answers peers
 // while it leaves.
 //
-// Run returns nil after a graceful shutdown. If Join fails, Run returns that error at once. If leaving takes longer
-// than LeaveTimeout, Run returns context.DeadlineExceeded. [The reference] has the other cases.
-//
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#run
+// Run returns nil when the node has left, also if ctx has ended while the node was still joining, or if another
+// goroutine has called Leave. If Join fails, Run returns that error at once. If leaving takes longer than LeaveTimeout,
+// Run returns context.DeadlineExceeded. It is an error to call Run after the node has left.
 func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	select {
 	case <-n.core.Left():

@@ -19,10 +19,17 @@ import (
 //
 // The pattern is a single path below the path of the node's URL, so it does not conflict with other routes.
 //
-// Peers [upgrade their connections], as WebSockets do. So middleware around the handler should let it hijack the
-// connection, and must not buffer responses. With a Secret or TLS, peers cannot talk without the upgrade.
+// Peers [upgrade their connections], as WebSockets do. Your server's timeouts do not apply to an upgraded connection.
+// [Node.Leave] closes it, and http.Server.Shutdown does not. Your server has to follow these rules:
 //
-// [upgrade their connections]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#handler
+//   - Middleware should let the handler hijack the connection, so give a wrapper of the ResponseWriter an Unwrap
+//     method. With a Secret or TLS, peers cannot talk without the upgrade.
+//   - Nothing in front of the handler may buffer responses, as http.TimeoutHandler does, or rewrite the Host header.
+//   - A listener that limits connections must leave room for [the connections of all peers], and for one from each
+//     [Client].
+//
+// [upgrade their connections]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
+// [the connections of all peers]: https://github.com/peercache/peercache/blob/main/docs/limits.md#cluster-size
 func (n *Node) Handler() (pattern string, h http.Handler) { return n.core.Handler() }
 
 // A Network opens a node's connections in place of the operating system, for example through a user-space VPN, or in

@@ -6,15 +6,31 @@ import "context"
 // deploy keeps the cache warm. Call it when the process shuts down, before http.Server.Shutdown. [Node.Run] calls it
 // for you.
 //
-// Give Leave a new context, with a timeout if the process has limited time to stop. The handoff stops shortly before
-// the deadline. That is not an error: a warning and [NodeStats].LeftBehind report the entries that stay behind. If ctx
-// ends during Leave, Leave returns ctx.Err().
+// Give Leave a new context, with a timeout if the process has limited time to stop. Leave takes three steps, and the
+// caches keep working meanwhile:
 //
-// Do not pass a context that has already ended, such as the context of signal.NotifyContext after the signal. The node
-// then stops at once and hands off nothing. Later Gets call the loader, and Set and Remove return a [*PartialError].
+//   - It tells the peers that the process is leaving.
+//   - It hands off the entries, the most used first, and stale values last. There is no limit on their number or size.
+//     The handoff stops shortly before the deadline of ctx, or if the peers accept nothing for 5 seconds. That is not
+//     an error: a warning and [NodeStats].LeftBehind report the entries that stay behind.
+//   - It waits until all peers have confirmed that they no longer need this process. If a peer does not confirm, or if
+//     the node uses SetPeers, the node goes on answering for 2 more seconds.
 //
-// The caches keep working during and after Leave, so that the service can finish its last requests. After Leave, each
-// Get asks the key's owner, and Set and Remove still reach all members. [The reference] has the details.
+// If ctx ends during Leave, Leave returns ctx.Err(). Do not pass a context that has already ended, such as the context
+// of signal.NotifyContext after the signal. The node then stops at once and hands off nothing. Later Gets call the
+// loader, and Set and Remove return a [*PartialError]. A second Leave waits for the first, and its context has the same
+// two effects.
 //
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#leave
+// After Leave, the node no longer answers peers, but the service can finish its last requests. Each Get asks the key's
+// owner, and nothing is kept in memory. Set, Remove, RemovePrefix and Clear [still reach all members], including
+// members that have joined since. If this process was the last member, its caches continue alone.
+//
+// The timers of gossip end within 2 seconds after Leave, and running loads within LoadTimeout. From then on, the node
+// has no goroutine and no connection between calls, except that a request for the list of members may outlive its
+// caller by 1.25 seconds.
+//
+// Leave logs a warning if this process has set or removed keys and no other process has heard of it, for example
+// because the seeds are wrong.
+//
+// [still reach all members]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
 func (n *Node) Leave(ctx context.Context) error { return n.core.Leave(ctx) }

@@ -43,15 +43,13 @@ type Node struct {
 // NewNode returns a node that its peers reach at rawURL, such as "http://10.0.0.5:7947". opts may be nil. NewNode does
 // no I/O: the node contacts other processes only after [Node.Run], [Node.Join] or [Node.SetPeers].
 //
-// rawURL is an http or https URL, with an optional port and path. It [identifies the process] in the cluster. If it has
-// no host, as in "http://:7947", NewNode fills in the environment variable POD_IP, or else the machine's only private
-// address.
+// rawURL is an http or https URL, with an optional port and path. It identifies the process in the cluster. NewNode
+// normalizes it, so different spellings of one URL mean the same process. If it has no host, as in "http://:7947",
+// NewNode fills in the environment variable POD_IP, or else the machine's only private address.
 //
 // NewNode returns an error if the URL is malformed or an option is out of range. It also returns an error if the node
 // would be unprotected: its URL or gossip address is not a loopback address, and [NodeOptions] has none of Secret, TLS
 // and Insecure.
-//
-// [identifies the process]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#the-url-of-a-node
 func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 	u, err := address.Own(rawURL)
 	if err != nil {

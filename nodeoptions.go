@@ -47,15 +47,13 @@ type NodeOptions struct {
 	// the same secret can join. A node whose addresses are not all loopback needs Secret, TLS or Insecure. Default
 	// none.
 	//
-	// Generate it with "openssl rand -hex 32". It must be random, because anyone who records the traffic can try to
-	// guess it offline. NewNode rejects a secret that has fewer than 16 bytes, or that only repeats a few bytes.
+	// Generate it with "openssl rand -hex 32", and pass the text as it is, without decoding it. It must be random,
+	// because anyone who records the traffic can try to guess it offline. NewNode rejects a secret that has fewer than
+	// 16 bytes, or that only repeats a few bytes.
 	Secret []byte
 
 	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret] without downtime. Default
 	// none.
-	//
-	// A rotation takes three rolling deploys, with Secret and AlternateSecret set to (old, new), then (new, old), then
-	// (new, none).
 	//
 	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
@@ -63,14 +61,25 @@ type NodeOptions struct {
 	// TLS protects the requests between processes by mutual TLS, instead of by the Secret. Set it if your organization
 	// issues its own certificates. Default none.
 	//
-	// TLS does not cover gossip, so Run and Join still need a Secret. SetPeers does not.
+	// TLS does not cover gossip, so Run and Join still need a Secret. SetPeers does not. TLS runs inside an upgraded
+	// HTTP connection, so it works on any port, with both http and https URLs.
 	//
-	// Each process is both a client and a server, so its certificate must allow both uses. A node accepts every valid
-	// certificate, including the certificates of other services from the same authority, so check names in
-	// VerifyConnection. NewNode returns an error if the configuration would accept a peer without verification.
-	// [The reference] says how each field of the configuration is used.
+	// A node accepts every valid certificate, including the certificates of other services from the same authority, so
+	// check names in VerifyConnection. NewNode copies the configuration, and returns an error if it would accept a peer
+	// without verification. The node uses the fields as follows:
 	//
-	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#tls
+	//   - Each process is both a client and a server, so its certificate must allow both uses. Provide it in
+	//     Certificates, or through both GetCertificate and GetClientCertificate.
+	//   - The certificates of clients are verified against ClientCAs, or against RootCAs if ClientCAs is nil.
+	//   - The certificate of a server must also be valid for the host of its URL, or for ServerName if that is set.
+	//   - To verify peers yourself, as SPIFFE requires, set VerifyConnection and InsecureSkipVerify, and set ClientAuth
+	//     to tls.RequireAnyClientCert.
+	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
+	//
+	// Certificates are checked only when a connection is opened. [The guide] says what follows for certificates that
+	// are renewed or have leaked, and how to add TLS to a running cluster.
+	//
+	// [The guide]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
 	TLS *tls.Config
 
 	// Insecure lets the node run without a Secret or TLS. Set it only if something else, such as a firewall, keeps
@@ -81,27 +90,31 @@ type NodeOptions struct {
 	// of requests, and anyone who reaches the node's URL, even through a reverse proxy, can remove keys with [Dial].
 	Insecure bool
 
-	// Serve makes the node run [its own HTTP server] for peers, which then bypass your middleware. Set it unless the
+	// Serve makes the node run its own HTTP server for peers, which then bypass your middleware. Set it unless the
 	// process can have only one port. Default false: you mount [Node.Handler] on your own server.
 	//
-	// The server listens at the node's URL, which must have its own port and the scheme http. Secret or TLS still
-	// encrypts the traffic. Behind NAT, set the host of Gossip to 0.0.0.0 or [::], and the server listens on all
-	// addresses.
+	// The server listens at the node's URL, from Join or SetPeers until the node has left. The URL must have its own
+	// port and the scheme http, or those calls return an error. Secret or TLS still encrypts the traffic. The server
+	// answers only peers, and has [timeouts and limits on connections].
 	//
-	// [its own HTTP server]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#serve
+	// If the URL's address is not one of this machine's, as behind NAT, set the host of Gossip to 0.0.0.0 or [::]. The
+	// server then listens at the URL's port on all addresses.
+	//
+	// [timeouts and limits on connections]: https://github.com/peercache/peercache/blob/main/docs/security.md#limits-on-floods
 	Serve bool
 
-	// MaxBytes limits the memory of all caches of this node together. Set it to a third of the memory that the process
-	// may use, and leave [Options].MaxBytes at 0. Default 0: the node has no limit, and each cache has its own. NewNode
-	// rejects a negative number.
+	// MaxBytes limits the memory of all caches of this node together, and counts what [Options].MaxBytes counts. Set it
+	// to a third of the memory that the process may use, because the garbage collector needs the rest, or to half [with
+	// GOMEMLIMIT]. Default 0: the node has no limit, and each cache has its own. NewNode rejects a negative number.
 	//
-	// A process with full caches takes about 2.5 times MaxBytes, because the garbage collector lets the heap double. To
-	// use half of the memory for the caches without running out of memory, also set GOMEMLIMIT to nine tenths of that
-	// memory.
+	// Any cache may use the free memory. At the limit, memory moves to the cache in which it saves the most loads: a
+	// cache grows if its evicted entries are soon requested again, and shrinks if they are not. A cache that nobody
+	// uses loses its entries first.
 	//
-	// Any cache may use the free memory. At the limit, [memory moves] to the cache in which it saves the most loads.
+	// All loads count the same, however long they take. So leave Options.MaxBytes at 0, except to cap a cache whose
+	// loads are much cheaper than the loads of the other caches.
 	//
-	// [memory moves]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#memory-of-several-caches
+	// [with GOMEMLIMIT]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
 	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, by which processes find each other and detect
@@ -122,8 +135,8 @@ type NodeOptions struct {
 	// Zone names the process's rack or availability zone. Set it together with [Options].Replicas, so that entries
 	// survive the loss of a zone. Default none.
 	//
-	// The owner of a key and the processes that back it up are chosen from different zones where possible. A name has
-	// up to 64 bytes.
+	// The owner of a key and the processes that back it up are chosen from different zones where possible. Zones do not
+	// keep requests local: a Get asks the key's owner, wherever that is. A name has up to 64 bytes.
 	Zone string
 
 	// Weight is this process's share of the keys relative to other processes. Raise it for a process that has more
@@ -141,10 +154,10 @@ type NodeOptions struct {
 	// Transport sends the HTTP requests to peers. Set it if they must pass a proxy, or need your own settings for
 	// https. Default nil: the node opens its own HTTP/1.1 connections through Network, and uses no proxy.
 	//
-	// A custom Transport must not follow redirects or buffer responses. It should support [protocol upgrades] over
-	// HTTP/1.1, as http.Transport does. Peers with a Secret or TLS require that.
-	//
-	// [protocol upgrades]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#transport
+	// A custom Transport must not follow redirects or buffer responses. It should support protocol upgrades over
+	// HTTP/1.1 as http.Transport does, with a response body that is also an io.Writer. With other transports, and with
+	// HTTP/2, each request is a separate POST. Peers with a Secret or TLS refuse these requests, and the node logs a
+	// warning.
 	Transport http.RoundTripper
 
 	// Network opens all of the node's connections. Set it for a user-space VPN, or for a network in memory. Default nil:
@@ -157,13 +170,15 @@ type NodeOptions struct {
 	// Cache hits are not traced, and are no slower with a Tracer.
 	Tracer Tracer
 
-	// Logger receives the log of the node and its caches. Set it if your service has its own logger: zap and zerolog
-	// have handlers for slog. Default slog.Default().
+	// Logger receives the log of the node and its caches. Set it if your service has its own logger. Default
+	// slog.Default().
 	//
 	// Level Info reports processes that join, leave, fail or come back. Warnings report mistakes in the setup, and say
-	// how to fix them. The errors that Get returns are [usually not logged], so log them yourself.
+	// how to fix them. Most are repeated once a minute until they are fixed.
 	//
-	// [usually not logged]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#errors-in-the-log
+	// The errors that Get returns are logged at level Debug at most, so log them yourself. The exceptions are panics in
+	// loaders, and faults that need a person, such as a peer with another secret or codec. Each kind of these faults is
+	// logged once a minute.
 	Logger *slog.Logger
 }
 

@@ -21,13 +21,24 @@ type Peer struct {
 // if your platform or a service registry knows all processes. Call it again whenever the list changes. All processes
 // should get the same list.
 //
-// SetPeers needs Secret, TLS or Insecure in [NodeOptions], even on loopback. Without gossip, a dead process stays a
-// member, and Removes return a [*PartialError], until you take it off the list.
+// SetPeers needs Secret, TLS or Insecure in [NodeOptions], even on loopback: without gossip, the node has no other way
+// to tell its peers from unauthenticated clients. If the node's own host name cannot be resolved yet, SetPeers waits
+// for it as Join does.
 //
-// SetPeers returns an error if the list is empty, is malformed or lacks this process, and in [a few other cases]. The
-// last valid list then stays in use.
+// Keep the list [up to date]. A dead process stays a member, and Removes return a [*PartialError], until you take it
+// off the list. Only one process at a time may use a URL, so a restart in which the old process passes its listening
+// socket to the new process needs Join.
 //
-// [a few other cases]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#setpeers
+// SetPeers returns an error in these cases, and the last valid list stays in use:
+//
+//   - The list is empty, as it may be after a failed lookup.
+//   - A peer is malformed, or is listed twice.
+//   - This process is not in the list. It would then refuse the requests of the other processes.
+//   - The node has Serve, and cannot listen at its URL.
+//   - The node has none of Secret, TLS and Insecure.
+//   - Join or Leave was called before.
+//
+// [up to date]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
 func (n *Node) SetPeers(peers ...Peer) error {
 	members := make([]membership.Member, 0, len(peers))
 	seen := make(map[string]bool, len(peers))

@@ -8,11 +8,18 @@ package peercache
 // members ask it for the keys that it owns, and hand off entries to it when they leave. Use the channel in a readiness
 // probe, as the example does.
 //
-// That normally takes milliseconds. It takes [longer] in a large cluster, and if seeds or members do not respond. Members
-// that are short of CPU time may follow a few seconds after the channel is closed. SetPeers closes the channel at once.
-// The channel stays closed after Leave.
+// SetPeers closes the channel at once. After Join, an active member first connects to this process's URL to check it,
+// unless there is no active member yet. That normally takes milliseconds, and longer in these cases:
 //
-// [longer]: https://github.com/peercache/peercache/blob/main/docs/reference/nodes.md#join
+//   - No seed answers, and some seeds time out. A cluster may exist that this process cannot reach yet, so the channel
+//     stays open until a seed answers, for 10 seconds at most. Seeds that refuse the connection, and names that do not
+//     exist, cause no wait.
+//   - The cluster is large, or some members do not respond, as described at [Node.Join]. Members that are short of CPU
+//     time may begin to ask this process for its keys a few seconds after the channel is closed.
+//   - The member that checks the URL does not find this process there. The process then owns no keys until that is
+//     fixed, and logs once a minute what the member has found instead.
+//
+// The channel stays closed after Leave.
 func (n *Node) Ready() <-chan struct{} { return n.core.Ready() }
 
 // Peers returns the active members of the cluster, sorted by URL. The list includes this process from the moment it is
