@@ -2,23 +2,18 @@
 //
 //	mux.Handle("/debug/peercache/", status.Handler(node, nil))
 //
-// The page begins with a verdict: one sentence that says whether the cluster is healthy. Below it are the processes,
-// the load on the origin, the hits, unacknowledged removals, values that differ from the origin, hot keys, recent
-// events and memory. The process that serves the page collects the statistics of its peers over their existing
-// connections, so you need to reach only one process. [The guide] says how to read the page.
+// The process that serves the page collects the statistics of its peers over their existing connections, so you need to
+// reach only one process. [The guide] says how to read the page.
 //
 // The page has no login, so everybody who reaches the address can read it. Mount the handler on a port that only
 // operators reach, or behind your own login, as you would net/http/pprof.
 //
-// The same address returns JSON to clients that send "Accept: application/json", or add format=json to the query.
-// [The reference] has the requests that look up, remove and verify keys, and the fields of the answers. A removal
-// returns status 200 when all processes have acknowledged it, or 202 if some have not after 2 seconds. Any other status
-// is an error. The command peercache sends these requests:
+// The same address has [a JSON API], which the command peercache uses:
 //
 //	go run github.com/peercache/peercache/cmd/peercache@latest status http://10.0.0.5:6060/debug/peercache/
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/status.md
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/status.md#json-api
+// [a JSON API]: https://github.com/peercache/peercache/blob/main/docs/status.md#json-api
 package status
 
 import (
@@ -41,6 +36,8 @@ import (
 type Options struct {
 	// Actions lets users of the page remove keys, clear caches, and compare a key with the origin. These actions need a
 	// POST, and are refused if a browser sends them from a page of another site. Default false.
+	//
+	// The result of a comparison has the loader's errors, with whatever they quote.
 	Actions bool
 
 	// ShowKeys shows the most requested keys, and the keys whose values differed from the origin. It also lets users
@@ -48,7 +45,8 @@ type Options struct {
 	// Default false, because keys may contain personal data.
 	//
 	// A key that is looked up is part of the URL, so it may appear in the logs of a proxy. A key over 1,024 bytes may
-	// be a credential, so the page shows only its first 32 bytes, its length and a digest.
+	// be a credential, so the page and its JSON show only its first 32 bytes, its length and a digest. To look it up,
+	// verify it or remove it, enter the whole key.
 	ShowKeys bool
 }
 
@@ -58,8 +56,13 @@ const maxForm = 1 << 20
 // Handler returns the handler that serves the status page of n's cluster. It works at any path, and also before the
 // node has joined and after it has left. opts may be nil.
 //
-// If n is nil, as in local development, the page shows the open caches of this process that have no node. If several of
-// those caches have the same name, the page shows and changes only the newest.
+// An open page updates itself every 2 seconds, and a tab in the background every 30 seconds at most. A closed page
+// costs nothing. The handler asks the peers at most once a second, however many pages are open, and waits 2 seconds for
+// their answers. A panel stops updating while text in it is selected, so that the text can be copied. The verdict is
+// always updated.
+//
+// If n is nil, as in local development, the page shows the open caches of this process that have no node, and all its
+// actions work. If several of those caches have the same name, the page shows and changes only the newest.
 func Handler(n *peercache.Node, opts *Options) http.Handler {
 	h, self := &handler{node: n, source: report.WithoutNode}, report.ThisProcess
 	if n != nil {
