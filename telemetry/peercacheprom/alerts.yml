@@ -87,9 +87,9 @@ groups:
         annotations:
           summary: Cache {{ $labels.cache }} of {{ $labels.job }} turns requests away
           description: >-
-            {{ $value | humanize }} keys per second are refused: MaxLoads calls of the loader run, and the queue is
-            full or slow. Their callers time out, or get ErrOverloaded. Look at the duration of loads first: the origin may be slow,
-            or the processes get too little CPU time.
+            {{ $value | humanize }} keys per second are refused. Their callers time out, or get ErrOverloaded. Look at the
+            duration of loads first: the origin may be slow, or the processes get too little CPU time. If the GetOrLoad functions
+            of one key keep failing, do not raise MaxLoads: set ShareErrors, or return ErrNotFound and set NotFoundTTL.
 
       # Expired answers alone are no fault: with StaleFor, a key that is read less than once in its TTL always gets one.
       - alert: PeercacheServesStale
