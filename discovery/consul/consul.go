@@ -73,7 +73,7 @@ type Options struct {
 // a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].
 //
 // The node is always [peercache.Node.Ready] and on its own list. [While Consul is down], it keeps its peers, and Follow
-// [retries].
+// retries.
 //
 // The client determines the token, the namespace, the partition and TLS. The token needs service:write on the service,
 // and node:read on all Consul nodes. A query may take a minute, so the client's HTTP timeout should not be shorter.
@@ -83,7 +83,6 @@ type Options struct {
 //
 // [healthy instances]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#which-instances-are-peers
 // [While Consul is down]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#when-consul-is-down
-// [retries]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#retries-of-discoveryconsul-and-discoveryetcd
 func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts *Options) error {
 	var o Options
 	if opts != nil {

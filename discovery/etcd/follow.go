@@ -66,7 +66,7 @@ type Options struct {
 // the peers until they have noticed.
 //
 // The node is always on its own list. [While etcd is down], it keeps its peers for any length of time, and Follow
-// [retries].
+// retries.
 //
 // Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and DialKeepAliveTimeout. The client
 // drops a dead connection after their sum. Follow does not close the client.
@@ -76,7 +76,6 @@ type Options struct {
 //
 // [registers]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#registration-shutdown-and-crashes
 // [While etcd is down]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#when-etcd-is-down
-// [retries]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#retries-of-discoveryconsul-and-discoveryetcd
 func Follow(ctx context.Context, node *peercache.Node, client *clientv3.Client, opts *Options) error {
 	f, err := newFollower(node, client, opts)
 	if err != nil {
