@@ -18,18 +18,25 @@ import (
 //		return users, time.Hour, err
 //	}
 //
-// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns. One call may combine the
-// keys of several callers. [Options].MaxBatch limits the number of keys.
+// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns, up to [Options].MaxBatch in
+// a call. For a single Get, the loader gets one key. Only loads that are queued for Options.MaxLoads or a [Limiter] may
+// be combined into one call for several callers. A call counts as one load against these limits.
 //
 //   - A key in vs is cached for ttl, even if err is not nil.
 //   - If err is nil, a key that is missing from vs is "not found". That answer is cached for Options.NotFoundTTL.
-//   - If err is not nil, every key that is missing from vs fails with err. To give each key its own error, return
-//     [KeyErrors].
+//   - If err is not nil, every key that is missing from vs fails with err. An err that joins several errors means "not
+//     found" only if each of them does. To give each key its own error, return [KeyErrors].
+//   - A key that was not asked for is ignored, and the cache logs one warning. So spell the keys of vs exactly as in
+//     keys: "ada" is not an answer for "Ada".
 //
-// Spell the keys of vs exactly as in keys: "ada" is not an answer for "Ada". Do not modify keys or vs after returning.
-// The rules for ttl, ctx and panics are the same as for a Loader. [The reference] has the rare cases.
+// Do not modify keys or vs after returning. The rules for ttl, ctx and panics are the same as for a Loader.
 //
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#batch-loaders
+// A GetMany that has to load some keys also reloads its other keys that are in the last 5 % of their TTL, so that keys
+// which are read together stay in one query. It returns their cached values, and does not wait for the new values.
+//
+// A batch loader that itself calls Get or GetMany, on any cache, can cause duplicate loads. Once it has had to wait in
+// a nested call, other loaders that need a key of its cache load that key again, and no longer share a running batch.
+// That batch might be waiting for them, which would be a deadlock.
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
 // NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader]. It panics if
@@ -46,9 +53,8 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 // that asked for other keys. K must be the type of the loader's keys.
 //
 // A key in KeyErrors has failed, even if the loader also returned a value for it. A key that has neither an error nor a
-// value is "not found". The loader may return an empty KeyErrors, wrap it, or [join it with other errors].
-//
-// [join it with other errors]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#batch-loaders
+// value is "not found". The loader may return an empty KeyErrors, wrap it, or join it with other errors. If it is
+// joined with an error of another type, the keys that have neither fail with that other error.
 //
 //nolint:errname // it holds many
 type KeyErrors[K comparable] map[K]error

@@ -83,19 +83,17 @@ import (
 // its maps, slices and pointers. If callers do modify values, set [Options].CloneValues. A V of []byte is always
 // copied.
 //
-// A [key] has 1 to 16,384 bytes, or the call returns [ErrInvalidKey]. A value that is larger than Options.MaxBytes, or
-// than 16 MiB when serialized, is returned but [not cached]. Package blob caches files of any size. Entries expire up
-// to 5 % early, so that entries that were loaded together do not expire together.
+// A key has 1 to 16,384 bytes, which may be any bytes. The cache copies the keys that it keeps, so a key may refer to a
+// buffer that you reuse. A value that is larger than Options.MaxBytes, or than 16 MiB when serialized, is returned but
+// [not cached]. Package blob caches files of any size.
 //
-// A cache with a node serializes its values, which needs no tags or registration. Ordinary structs, slices and maps
-// arrive exactly, including unexported fields. To leave a field out, tag it `peercache:"-"`. Values in interfaces,
-// pointers to package variables and types with their own Marshal methods can change. [Values] says what to do about
-// them, and [the reference] has the exact rules.
+// A Get does not extend an entry's TTL. Entries expire up to 5 % early, at random (jitter), so that entries that were
+// loaded together do not expire together.
 //
-// [key]: https://github.com/peercache/peercache/blob/main/docs/reference/keys.md
-// [not cached]: https://github.com/peercache/peercache/blob/main/docs/reference/limits.md#sizes
+// A cache with a node serializes its values, which needs no tags or registration. [Values] says which types need help.
+//
+// [not cached]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 // [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
-// [the reference]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md
 type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
 	codec    valuecodec.Codec[V]
@@ -112,23 +110,21 @@ type Cache[V any] struct {
 // New returns a cache that calls load on a cache miss. opts may be nil. To share the cache with other processes, set
 // [Options].Node, and use the same name in all of them. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
 //
-// load may be nil. You then fill the cache with [Cache.GetOrLoad], or with [Cache.Set] ([cache-aside]), and Get returns
-// [ErrNotFound] for a key that no process has. Some options have no effect [without a loader].
+// load may be nil. You then fill the cache with [Cache.GetOrLoad] or [Cache.Set], as [the guide] shows.
+// Options.StaleFor, ErrorTTL and VerifyEvery then have no effect, because they need a function that can run without a
+// caller. OriginLag, NotFoundTTL and the limits on loads apply only to the functions of GetOrLoad. Processes with and
+// without a loader share no values, as if they had different Versions.
 //
-// New [panics] if the name is invalid or already in use on the node, if an option is invalid, or if V cannot be
-// serialized, for example because it contains a function. It checks V even without a node, so that a unit test finds
-// the mistake. The message names the field and the fix.
-//
-// A deploy may change V: old and new processes then share no values, and removals reach both. For
-// [changes that the cache cannot detect], change Options.Version.
+// New panics if the name is invalid or already in use on the node, or if an option is invalid, such as an element of
+// Errors, NotFound or Types. Without a Codec, it also panics if V [cannot be serialized], for example because it
+// contains a function. It checks V even without a node, so that a unit test finds the mistake. The message names the
+// field and the fix.
 //
 // Peers can cause a call of load before New has returned. If load uses the variable to which you assign New's result,
 // create the cache before the node joins.
 //
-// [cache-aside]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md
-// [without a loader]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#a-cache-without-a-loader
-// [panics]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#panics-of-new
-// [changes that the cache cannot detect]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#changes-of-the-type
+// [the guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md
+// [cannot be serialized]: https://github.com/peercache/peercache/blob/main/docs/values.md#what-cannot-be-serialized
 func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 	if load == nil {
 		return newCache(name, opts, keyType{}, loaders.Loader[V]{})
@@ -224,13 +220,18 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 // The caller must not modify the value, unless the cache has [Options].CloneValues.
 //
 // If the key has no value, the error matches [ErrNotFound], or is the error of Options.NotFound that the loader
-// returned. Test for [all other errors] with errors.Is or errors.As, and not with ==. The loader often runs in another
-// process, and your own errors then match only if Options.Errors lists them.
+// returned. Test for all other errors with errors.Is or errors.As, and not with ==. The loader often runs in another
+// process, and your own errors then match only if Options.Errors lists them. A load also fails if its value has to be
+// serialized and cannot be. [The guide] has an HTTP handler for all errors.
 //
 // If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. In an overload, Get returns
 // context.DeadlineExceeded or [ErrOverloaded], so treat the two alike.
 //
-// [all other errors]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md
+// In a cache without a loader, Get returns ErrNotFound if no process has the key, whatever Options.NotFound lists. That
+// miss is not cached. If a function of [Cache.GetOrLoad] is running for the key, Get waits for it, and gets its value
+// or a miss. [Cache.Lookup] does not wait.
+//
+// [The guide]: https://github.com/peercache/peercache/blob/main/docs/usage.md#errors
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	bytes, decoded, found := c.store.Find(key)
 	if found == store.Hit { // most Gets end here
@@ -242,13 +243,13 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 // GetMany is like [Cache.Get] for many keys. It sends one request to each process that owns some of the missing keys. A
 // key may be repeated, and is then fetched or loaded only once. To load the keys in one query too, use [NewBatch].
 //
-// A key that is not found is left out of the map, and is not an error. If some keys fail, the map still has the values
-// of all other keys, and [the error] joins one [*PeerError] for each failed key.
+// A key that is not found is left out of the map, and is not an error. But if its "not found" error also matches an
+// element of [Options].Errors, GetMany reports it like a failure, so that the caller can tell "forbidden" from
+// "missing".
 //
-// A "not found" error that also matches an element of [Options].Errors is reported like a failure, so that the caller
-// can tell, for example, "forbidden" from "missing".
-//
-// [the error]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#errors-of-getmany
+// If some keys fail, the map still has the values of all other keys. The error joins one [*PeerError] for each failed
+// key, in the order of the keys, even if the load ran in this process. errors.Is and errors.As search all these errors,
+// but the text names only the first three.
 func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, error) {
 	values := make(map[string]V, len(keys))
 	errs := c.getManyInFlight(ctx, keys, func(i int, v V) { values[keys[i]] = v })
@@ -273,17 +274,19 @@ type Entry[V any] struct {
 	TTL   time.Duration // time until the owner's entry expires; 0 or less if it is stale (see Options.StaleFor)
 }
 
-// Lookup returns the cached entry of a key, with its remaining TTL. It never calls the loader, and does not wait for a
-// function of [Cache.GetOrLoad]. It looks in this process's memory, and then asks the process that owns the key. ok is
-// false if neither has the key.
+// Lookup returns the cached entry of a key, with its remaining TTL. It looks in this process's memory, and then asks
+// the process that owns the key. ok is false if neither has the key. If the cache holds the answer "not found", Lookup
+// returns the same error as Get.
 //
-// If the cache holds the answer "not found" for the key, Lookup returns the same error as Get. If the owner cannot be
-// reached, the error may be a [*PeerError].
+// Lookup never calls the loader, and does not wait for a function of [Cache.GetOrLoad]. It stores nothing, and changes
+// none of this process's statistics, so use Get for ordinary reads.
 //
-// Use Get for ordinary reads: Lookup stores nothing, and asks the owner even if this process has a local copy.
-// [The reference] says what it returns when only the copy is left.
+// If the owner does not respond, Lookup asks the process that is next in line for the key. If that fails too, and this
+// process has no local copy, the error is a [*PeerError] that names the owner.
 //
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#reading-without-a-load
+// Lookup asks the owner even if this process has a local copy, because the copy does not know the entry's TTL. It
+// returns the copy only if the owner has no entry or does not respond. The TTL is then the time until the copy ends or
+// is next compared with the owner's entry: at most [Options].CopyTTL, or 10 seconds by default.
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	v, ttl, ok, err := c.core.Lookup(ctx, key)
 	if !ok {
@@ -296,19 +299,21 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 	return Entry[V]{value, ttl}, true, nil
 }
 
-// Set stores v under key, and drops the old value in every process. Call it after you have written v to the origin, to
-// save the next load. It waits and reports errors like [Cache.Remove].
+// Set stores v under key, and drops the old value in every process. v also replaces the result of a load that is
+// running. Call Set after you have written v to the origin, to save the next load. It waits and reports errors like
+// [Cache.Remove].
 //
 // A ttl of 0 means [Options].MaxTTL, which is also the upper limit. A negative ttl removes the key.
 //
 // Prefer Remove if writers can race: of two concurrent Sets, the older value may win. Do not call Set inside a load,
 // where it can bring back a removed value.
 //
-// A nil error means that no member serves the old value, not that v is cached. For example, v may not fit into
-// Options.MaxBytes, or the process may not have joined yet (see [Node.Ready]). If v cannot be serialized or is over
-// 16 MiB, Set removes the key and returns an error. [The reference] lists all cases.
+// A nil error means that no member serves the old value, not that v is cached. Set only removes the key if v does not
+// fit into Options.MaxBytes, and in [some failures]. A process that has not joined its cluster yet keeps v only until
+// it joins, so wait for [Node.Ready]. If v cannot be serialized or is over 16 MiB, Set removes the key and returns that
+// error. After a [*PartialError], the old value is being removed all the same, and v may or may not be stored.
 //
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#set
+// [some failures]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
 func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) error {
 	if ttl < 0 {
 		return c.remove(ctx, []string{key})
@@ -331,23 +336,22 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 }
 
 // Remove deletes keys from the cache in all processes of the cluster. Call it after you have committed the change to
-// the origin, or a Get in between could cache the old value again. One call with many keys is cheaper than many calls.
-// A key that is not cached is not an error. An invalid key is, but the other keys are still removed.
+// the origin, or a Get in between could cache the old value again. A key that is not cached is not an error. An invalid
+// key is, but the other keys are still removed.
 //
 // When Remove returns nil, no member of the cluster serves the old values, and a load that was already running cannot
-// bring them back. A process that is cut off and considered dead is not a member: see [the table of failures].
+// bring them back. A process that is cut off and considered dead is not a member: see [the table of failures]. If some
+// processes do not acknowledge in time, Remove returns a [*PartialError].
 //
-// If some processes have not acknowledged after 2 seconds, Remove returns a [*PartialError]. Those processes may still
-// serve the old values. You need not retry, because delivery continues in the background, so it is usually enough to
-// log the error.
+// Every call costs a round trip to each process, so one call with many keys is cheaper than many calls. Each process
+// drops the keys of a call atomically, [up to a limit].
 //
-// ctx limits only the wait: Remove sends the removal even if ctx has already ended. If it stops waiting because of ctx,
-// the *PartialError also matches ctx.Err().
-//
-// [The reference] covers atomicity, batching and the exact guarantees.
+// ctx limits only the wait: even if it has already ended, Remove drops the keys here and sends the removal to the other
+// processes. So a request that is canceled just after its commit does not lose its Remove. To remove keys without
+// waiting, pass a canceled context.
 //
 // [the table of failures]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#failures
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#remove
+// [up to a limit]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	return c.withUnmatchable(c.remove(ctx, keys), keys, "")
 }
@@ -380,12 +384,11 @@ func (c *Cache[V]) Clear(ctx context.Context) error {
 //
 //	err := pages.RemovePrefix(ctx, "tenant/7/") // drops "tenant/7/home", but not "tenant/70/home"
 //
-// A prefix has 1 to 16,384 bytes. The empty prefix is an error: use [Cache.Clear].
+// A prefix has the same limits as a key. The empty prefix is an error: use [Cache.Clear].
 //
-// RemovePrefix [costs more] than Remove, because each process scans all keys that it holds. A scan takes about 0.1 s
-// for a million keys, and the process keeps serving meanwhile.
-//
-// [costs more]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#removeprefix-and-clear
+// RemovePrefix costs more than Remove, because each process scans all keys that it holds. A scan takes about 0.1 s for
+// a million keys, and the process keeps serving meanwhile. Calls in quick succession share one scan. Their keys are
+// gone at once, also from [Cache.Stats], but freeing the memory may then take 2 s for each million entries.
 func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
@@ -408,22 +411,21 @@ func (c *Cache[V]) withUnmatchable(err error, texts []string, prefix string) err
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
 // returns when the cache is within the new limit. Other processes keep their limits.
 //
-// maxBytes has [the same meaning] as the option: 0 is the default, and with a negative number the cache stores nothing.
-// The cache also stays within [NodeOptions].MaxBytes.
-//
-// [the same meaning]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#resize
+// maxBytes has the same meaning as the option, also if it is 0 or negative.
 func (c *Cache[V]) Resize(maxBytes int64) {
 	c.log.SetMaxBytes(maxBytes)
 	c.core.Resize(cacheLimit(c.node, maxBytes))
 }
 
 // Close ends the cache in this process: it cancels the contexts of its running loads, and frees the cache's name on the
-// node. Waiting callers and later calls get [ErrClosed]. Close does not wait, and a second Close does nothing.
+// node. Waiting callers and later calls get [ErrClosed], and Stats reports no entries. Close does not wait, and a
+// second Close does nothing.
 //
-// Most programs never call Close. It is required only for a cache that has [Options].VerifyEvery and no node. In a
-// cluster, close a cache after [Node.Leave], or [its entries may be lost].
+// Most programs never call Close. It is required only for a cache that has [Options].VerifyEvery and no node.
 //
-// [its entries may be lost]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#close
+// In a cluster, close a cache after [Node.Leave]. The node keeps the entries of a closed cache for 10 more seconds, so
+// that a Leave that is running, or begins in that time, can still hand them off. Otherwise they are dropped, and
+// [NodeStats].LeftBehind counts them.
 func (c *Cache[V]) Close() {
 	if c.node != nil {
 		c.node.listed.Remove(c.core)
@@ -436,10 +438,8 @@ func (c *Cache[V]) Close() {
 func (c *Cache[V]) Name() string { return c.core.Name() }
 
 // Keys iterates over the keys whose values are in this process's memory, including local copies. The 10,000 most used
-// keys come first, [roughly in order of use]. Iterating does not count as a use of the entries, and the loop's body may
-// call the cache.
-//
-// [roughly in order of use]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#reading-without-a-load
+// keys come first, roughly in order of use, with local copies last among them. The rest follow in no particular order.
+// Iterating does not count as a use of the entries, and the loop's body may call the cache.
 func (c *Cache[V]) Keys() iter.Seq[string] { return c.core.Keys() }
 
 // Stats returns the statistics of the cache in this process.

@@ -17,18 +17,22 @@ import (
 
 var (
 	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped, and errors.Is finds it in every
-	// process. The cache treats it as an answer and not as a failed load: it can be cached (negative caching: see
-	// [Options].NotFoundTTL), and it replaces a stale value. Wrap it in other errors that are answers, such as
+	// process. Callers also get it for a key that a [BatchLoader] leaves out, and for a miss in a cache without a
+	// loader.
+	//
+	// The cache treats it as an answer and not as a failed load: it can be cached (see [Options].NotFoundTTL), it
+	// replaces a stale value, and GetMany leaves the key out. Wrap it in other errors that are answers, such as
 	// "forbidden", and list those errors in Options.Errors.
 	ErrNotFound = errNotFound() // "peercache: not found"
 
-	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). The [usual cause] is that
-	// the load has waited too long for [Options].MaxLoads or Options.Limiter. errors.Is finds it in every process.
+	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). errors.Is finds it in
+	// every process. The usual cause is that the load has waited too long for [Options].MaxLoads or Options.Limiter, in
+	// this process or at the key's owner. A caller whose deadline comes first gets context.DeadlineExceeded instead, as
+	// most callers do in an overload. So an HTTP service should answer 503 for both errors.
 	//
-	// A caller whose deadline comes first gets context.DeadlineExceeded instead, as most callers do in an overload. So
-	// an HTTP service should answer 503 for both errors.
-	//
-	// [usual cause]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#the-errors-of-the-library
+	// The other causes are that the queue of loads is full, that the owner has no memory for more requests, that the
+	// loader has returned this error, or that too many functions of a failing key are running in [Cache.GetOrLoad]. For
+	// a failing key, a higher MaxLoads does not help: set Options.ShareErrors, or cache "not found".
 	ErrOverloaded = errOverloaded() // "peercache: overloaded"
 
 	// ErrPartial matches the error of a Set, Remove, RemovePrefix or Clear that some peers have not acknowledged in
@@ -53,18 +57,27 @@ func errOverloaded() error { return engine.ErrOverloaded }
 func errInvalidKey() error { return wire.ErrInvalidKey }
 func errClosed() error     { return store.ErrClosed }
 
-// ErrorType returns an element for [Options].Errors that stands for all errors of type E. If the loader returns one of
-// them, errors.As finds it, with its fields, in every process:
+// ErrorType returns an element for [Options].Errors or Options.NotFound that stands for all errors of type E. If the
+// loader returns one of them, errors.As finds it, with its fields, in every process:
 //
 //	opts := &peercache.Options{Errors: []error{peercache.ErrorType[*RateLimitError]()}}
 //
-// The fields are serialized like the values of a [Cache], up to 32 KiB in total. Tag a field `peercache:"-"` to leave
-// it out. A field that cannot be serialized, such as an *http.Response, is zero in other processes. [The reference]
-// says how to send it, and what happens when a deploy changes E.
+// The fields are serialized like the values of a [Cache], up to 32 KiB in total. Options.Types apply, and a Codec does
+// not. Tag a field `peercache:"-"` to leave it out.
+//
+// A field that cannot be serialized, such as an *http.Response, is zero in other processes. If the cache has a node,
+// New logs a warning that names the field. To send the field, use [TypeAs] for its type or for E. Or let the loader
+// return an error type of your own, with only the data that callers need. If E has such a field and also its own
+// Marshal and Unmarshal methods, the cache serializes E with those methods.
+//
+// A field of type error is sent like the loader's error. If it is an error of Options.Errors, or needs no listing
+// there, it arrives as that error. Any other error arrives as a substitute, which has the same text, wraps the same
+// listed errors, and gives the same answers to Timeout and Temporary.
+//
+// Processes identify E by its package and name, and each field by its name. So a deploy may change the fields of E: a
+// field that the sender's version lacks is zero.
 //
 // ErrorType panics if E is an interface, or if E is not a struct and cannot be serialized.
-//
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#error-types
 func ErrorType[E error]() error {
 	t, err := causes.NewType(reflect.TypeFor[E]())
 	if err != nil {
@@ -74,13 +87,13 @@ func ErrorType[E error]() error {
 }
 
 // A PeerError reports that a load failed in another process: the loader returned an error there, or the load was
-// refused or timed out. The cache did not retry elsewhere. [Cache.GetMany] returns a PeerError for every failed key,
-// even if the load ran in this process.
+// refused or timed out. The cache does not retry elsewhere, because that would put the same load on the origin.
+// [Cache.GetMany] returns a PeerError for every failed key, even if the load ran in this process.
 //
 // Its text contains the peer's URL and [a part of the key], so do not show it to the users of your service. The field
 // Key has the whole key.
 //
-// [a part of the key]: https://github.com/peercache/peercache/blob/main/docs/reference/keys.md#keys-in-errors-logs-and-traces
+// [a part of the key]: https://github.com/peercache/peercache/blob/main/docs/usage.md#long-keys-and-secret-keys
 type PeerError struct {
 	Peer string // URL of the process where the load failed; in GetMany it may be this process, or "" without a node
 	Key  string
@@ -104,18 +117,19 @@ func (e *PeerError) Error() string {
 // Unwrap returns Err.
 func (e *PeerError) Unwrap() error { return e.Err }
 
-// A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear within 2 seconds, or
-// before the caller's context ended. The call has taken effect in all other processes, including the caller's. The
-// peers that the error names [may serve the old value] until they get the message.
+// A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear within 2 seconds. The
+// call has taken effect in all other processes, including the caller's. The peers that the error names
+// [may serve the old value] until they get the message.
 //
 // You need not retry, because delivery continues in the background. It is usually enough to log the error. If no reader
 // may see the old value, [wait or fail the request].
 //
-// A process that is [cut off] from all its peers may return a PartialError without waiting.
+// If the caller's context ends first, the call stops waiting, and the error also matches ctx.Err(). A process that is
+// [cut off] from all its peers may return a PartialError without waiting.
 //
-// [may serve the old value]: https://github.com/peercache/peercache/blob/main/docs/reference/promises.md#promise-9
+// [may serve the old value]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-9
 // [wait or fail the request]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#if-remove-returns-an-error
-// [cut off]: https://github.com/peercache/peercache/blob/main/docs/reference/promises.md#a-process-that-is-cut-off
+// [cut off]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
 type PartialError struct {
 	Peers map[string]error // each peer's URL, and why it has not acknowledged; never empty, and no error is nil
 }

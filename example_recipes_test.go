@@ -79,9 +79,14 @@ func ExampleCache_Get_twoKeys() {
 	// {0  } no row
 }
 
-// Tags, for entries that belong to several groups, which no prefix can express. Each tag has a random generation, and the key of
-// an entry contains the generations of its tags. After a Remove of a tag, the next Get draws a new generation, so the old entries
-// are never read again.
+// Tags, for entries that belong to several groups, which no prefix can express. Each tag has a random generation, and
+// the key of an entry contains the generations of its tags. After a Remove of a tag, the next Get draws a new
+// generation, so the old entries are never read again. When that Remove returns nil, no member serves an old page. A
+// generation that expires or is lost only costs new loads of its pages. The same keys work with GetOrLoad.
+//
+//   - A reader must know a page's tags before the load, and should always pass them in the same order.
+//   - Old pages stay in memory until they expire or are evicted.
+//   - Render from the primary database. A new key does not count as changed, so OriginLag does not protect it.
 func ExampleCache_Remove_tags() {
 	ctx := context.Background()
 	var node *peercache.Node // in a cluster, the node of this process

@@ -10,7 +10,7 @@ import (
 
 // GetOrLoad returns the value of a key, and on a cache miss may call load to read it from the origin. Use it if the key
 // cannot hold everything that a load needs, such as the credentials of the request. Otherwise prefer a [Loader].
-// GetOrLoad returns an error if the cache has a loader.
+// GetOrLoad returns an error if the cache has a loader, or if load is nil.
 //
 //	users := peercache.New[User]("users", nil, opts)
 //	u, err := users.GetOrLoad(ctx, id, func(ctx context.Context) (User, time.Duration, error) {
@@ -18,23 +18,54 @@ import (
 //		return u, time.Minute, err
 //	})
 //
-// Of all concurrent callers of a key in the cluster, one runs its function, and the others get that value. load returns
-// a value, a TTL and "not found" as a Loader does. It runs on its caller's goroutine, at most once, and never after
-// GetOrLoad has returned. Its context derives from ctx, and also ends after [Options].LoadTimeout.
+// Of all concurrent callers of a key in the cluster, one runs its function, and the others get that value. So load must
+// not check permissions, or read through a transaction. GetOrLoad is not a lock: two functions of a key can run at
+// once. [The guide] explains these and other mistakes.
 //
-// If load fails, only its caller gets the error, and the next waiting caller runs its own function. To give the error
-// to all waiting callers, set Options.ShareErrors. [The reference] says what each caller gets in every case.
+// # The function
 //
-// Avoid [these mistakes]:
+// load returns a value, a TTL and "not found" as a Loader does. It runs on its caller's goroutine, at most once, and
+// never after GetOrLoad has returned. Its context derives from ctx, even with [Options].HideContext, and also ends
+// after Options.LoadTimeout and at Close. load must pass on that context, and not the request's, to [Changed] and to a
+// nested Get or GetOrLoad. The cache logs one warning when a function first runs for LoadTimeout, and one when a
+// function takes a transaction from its context.
 //
-//   - Do not check permissions in load, or read through a transaction. All callers get its value.
-//   - Do not return a value that you read earlier, call Set in load, or wrap GetOrLoad in a singleflight. Each of these
-//     can bring back a removed value.
-//   - Do not hold a pooled connection during the call if load uses the same pool. The waiting callers can exhaust it.
-//   - Do not use GetOrLoad as a lock. Two functions of a key can run at once.
+// load counts against Options.MaxLoads and the [Limiter] of this process, whichever process owns the key. If these
+// limits refuse it, the function of a caller in another process runs. If there is none, the callers get
+// [ErrOverloaded].
 //
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#getorload
-// [these mistakes]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#mistakes-to-avoid
+// # What the other callers get
+//
+// A caller whose function runs gets whatever that function returns, however long it takes, or its panic. The callers
+// that wait for it get only what the cache stores: a value, or "not found" with a TTL. Otherwise:
+//
+//   - If the function fails, panics, or returns a result that is not stored, another caller runs its function. To give
+//     errors to all waiting callers, set Options.ShareErrors.
+//   - If the context of the function's caller ends, another caller runs its function at once. The same happens if that
+//     caller's process is killed, or has been silent for 300 ms.
+//   - If the function still runs after LoadTimeout, the waiting callers get context.DeadlineExceeded.
+//   - If the cache is closed in the function's process, the waiting callers in that process get [ErrClosed]. A caller
+//     in another process runs its function.
+//   - If the key is set or removed meanwhile, the function's value is not stored, and goes only to the callers that
+//     came before the change.
+//
+// A process that is joining or has left still gets the values that the cluster has, but for a missing key each of its
+// callers may run its own function.
+//
+// # A key that keeps failing
+//
+// After three results in a row that are not stored, each waiting caller runs its own function, and these results are
+// not stored either. Fewer results are enough if they have taken half of a caller's time, or all of LoadTimeout.
+//
+// At most 16 of these functions run at once for a key in each process. A caller that cannot start its function within a
+// second, or within half of its time, gets ErrOverloaded. A call that is nested in another load is exempt, or outer
+// loads could wait for each other.
+//
+// So a very hot key with slow errors has callers refused, and even a short outage reaches the callers as errors. An
+// origin whose rate limit counts refused calls needs ShareErrors. The guide has [the details].
+//
+// [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
+// [the details]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing
 func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
 	if c.atCall == nil || load == nil {
 		return v, c.misusedGetOrLoad()

@@ -28,18 +28,29 @@ import (
 // The loader receives only the key, so K must hold all parameters of a load. A Keyed has all methods of a Cache, and
 // they are safe for concurrent use.
 //
+// # Key types
+//
 // K is a string, integer or bool type, a type with MarshalText and UnmarshalText methods (such as a UUID), or a struct
-// or array of [these types]. time.Time is not allowed: use an integer, such as Unix seconds.
+// or array of these types, nested or embedded to any depth. The zero value is a key like any other. Floats, pointers
+// and interfaces that lack the two methods are not allowed. Neither is time.Time, because equal instants can have
+// different texts: use an integer, such as Unix seconds.
 //
-// The cache converts each key to a string, [its text]: the fields in order, escaped and joined by "/". The key above
-// has the text "acme/docs%2Fstart". Errors, the status page and RemovePrefix identify a key by its text, which
-// [KeyText] returns.
+// UnmarshalText must restore a key that is == to the original. Otherwise calls with that key return [ErrInvalidKey].
+// Get skips this check on a cache hit.
 //
-// If a deploy changes K so that keys get different texts, a Remove by one version misses the entries of the other. Call
-// Clear after that deploy.
+// # The text of a key
 //
-// [these types]: https://github.com/peercache/peercache/blob/main/docs/reference/keys.md#key-types
-// [its text]: https://github.com/peercache/peercache/blob/main/docs/reference/keys.md#the-text-of-a-key
+// The cache converts each key to a string, its text, which [KeyText] returns. Errors, the status page, RemovePrefix and
+// a [Client] identify a key by its text, and the limit on the length of a key applies to the text. It has the fields in
+// order, joined by "/":
+//
+//	pageKey{"acme", "docs/start"}        acme/docs%2Fstart  within a field, / is written %2F, and % is written %25
+//	[2]byte{0xab, 1}                     ab01               an array of bytes is one field, in lower-case hexadecimal
+//	query{7, sql.NullString{"a", true}}  7/a/true           a nested struct or another array counts as its parts
+//	""                                   %                  a text is never empty
+//
+// If a deploy changes K, the two versions of the program share no values. If they also give a key different texts, a
+// Remove by one version misses the entry of the other. Call Clear after that deploy.
 type Keyed[K comparable, V any] struct {
 	cache *Cache[V]
 	keys  *keytext.Format[K]

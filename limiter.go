@@ -11,14 +11,24 @@ import "github.com/peercache/peercache/internal/admission"
 //	users := peercache.New("users", loadUser, &peercache.Options{Limiter: limiter})
 //	orders := peercache.New("orders", loadOrder, &peercache.Options{Limiter: limiter})
 //
-// The caches [share the limit], so a cache that is flooded with misses does not starve the others. Waiting and
-// [ErrOverloaded] work as for [Options].MaxLoads, which still limits each cache. If loaders call Get, their
-// [nested loads] can exceed the limit, and may need a larger pool.
+// One cache may use the whole limit while the other caches have nothing to load. When loads have to wait, the cache
+// with the fewest working loaders goes next, so a cache that is flooded with misses does not starve the others. Waiting
+// and [ErrOverloaded] work as for [Options].MaxLoads, which still limits each cache.
 //
 // A Limiter is safe for concurrent use, and needs no Close.
 //
-// [share the limit]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#limiter
-// [nested loads]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#nested-loads
+// # Loaders that call Get
+//
+// A [Loader] that waits for a nested Get does not count, but waiting loaders cannot pile up. At each level of nesting,
+// a Limiter lets one loader more than its limit be in progress, whether it works or waits. For example, if the loader
+// of pages gets users, a Limiter of 16 lets 17 pages be in progress, and 17 loaders of pages and users work at once.
+//
+// So if loaders hold a database connection during a nested Get, the pool needs at least two connections more than the
+// limit. For each further level whose loaders also hold a connection, add the limit plus one.
+//
+// More loaders can work at once if nested Gets time out or are canceled. Such a Get returns as long as fewer than twice
+// the limit are working. After LoadTimeout it returns in any case, and its loader goes on with a context that has
+// ended.
 type Limiter struct{ pool *admission.Pool }
 
 // NewLimiter returns a Limiter that lets at most maxLoads loader calls run at once. A call of a batch loader counts as

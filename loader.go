@@ -19,25 +19,42 @@ import (
 // runs in the process that owns the key. So every process needs the same loader, and everything that decides the value,
 // such as a tenant, must be part of the key.
 //
+// # Results
+//
+// The waiting callers get the result, whether it is cached or not.
+//
 //   - A value is cached for ttl. A ttl of 0 means [Options].MaxTTL, which is also the upper limit (an hour by default).
 //   - [ErrNotFound] says that the key has no value. That answer is cached for ttl, or for Options.NotFoundTTL if ttl is
 //     0 (negative caching).
-//   - With a negative ttl, the waiting callers get the result, and it is not cached.
-//   - Any other error goes to all waiting callers, and by default is not cached. A panic reaches them as a
-//     [*PanicError].
+//   - With a negative ttl, neither is cached.
+//   - Any other error is cached only for Options.ErrorTTL, whatever ttl is. The cache does not retry the load.
+//   - A panic reaches the callers as a [*PanicError].
 //
-// ctx is canceled after Options.LoadTimeout, but not when callers give up, because the next caller will want the value
-// too. Do not use its request-scoped values, such as a user or a transaction. ctx has them [only sometimes], and a
-// transaction's uncommitted rows would be cached for the whole cluster. Options.HideContext hides these values.
+// # The context
 //
-// A loader may call Get or GetMany on any cache, and must pass on ctx. Otherwise [nested loads] can block each other
-// until LoadTimeout.
+// ctx is canceled after Options.LoadTimeout, and when the cache is closed. It is not canceled when callers give up,
+// because the next caller will want the value too. Only a load that is still queued in an overload is dropped when all
+// its callers have gone.
 //
-// [The reference] has the exact rules.
+// Do not use request-scoped values of ctx, such as a user or a transaction. ctx has the values of a caller's context
+// only if the load runs in the process of the Get or GetMany that started it, as it always does without a node. It has
+// only the span of [NodeOptions].Tracer in a load for another process, in a background reload, in a load for Verify, in
+// one batch for several callers, and with Options.HideContext.
 //
-// [only sometimes]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#the-context-of-a-loader
-// [nested loads]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#nested-loads
-// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#loaders
+// # Nested loads
+//
+// A loader may call Get or GetMany on any cache, also from several goroutines. It must pass on ctx, or a context
+// derived from it, which tells the cache that the second load is nested in the first. With any other context, outer
+// loads can use up Options.MaxLoads, and then wait until LoadTimeout for inner loads that cannot start.
+//
+// While a loader waits for a nested Get, it does not count against MaxLoads or the [Limiter], and neither does its work
+// on other goroutines. The Get returns when the limit has room for the loader again. The wait counts against the outer
+// load's LoadTimeout.
+//
+// If the load of a key needs that same key, directly or through other loaders, the nested Get returns an error. So does
+// a Get at the end of [a very long chain] of nested loads.
+//
+// [a very long chain]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
 type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration, err error)
 
 // TTL returns a Loader that calls load, and caches every value for ttl:
@@ -56,7 +73,8 @@ func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V
 // value is not cached. For a lifetime in seconds, pass time.Now().Add(lifetime).
 //
 // If callers need the value to stay valid for a while after Get, subtract that time from expiry. Options.StaleFor
-// serves a value beyond its TTL, so do not set it for values that must not be used after expiry.
+// serves a value beyond its TTL, so do not set it for values that must not be used after expiry. The time in which a
+// machine sleeps does not count against a TTL, so on a laptop also check the expiry after Get.
 func TTLUntil(expiry time.Time) time.Duration {
 	if ttl := time.Until(expiry); ttl > 0 {
 		return ttl

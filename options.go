@@ -34,12 +34,14 @@ type Options struct {
 
 	// MaxBytes limits the memory of this cache in this process: its keys, values and bookkeeping. Set it in a service
 	// with one cache. With several caches, set [NodeOptions].MaxBytes instead. Default 64 MiB, or only the node's limit
-	// if the node has one. With a negative number, the cache stores nothing.
+	// if the node has one. If both are set, the cache stays within both. With a negative number, the cache stores
+	// nothing.
 	//
-	// The garbage collector needs room beyond the limit, or the process runs out of memory: NodeOptions.MaxBytes says
-	// how much. [The reference] says what an entry counts.
+	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO). The page of limits says
+	// [what an entry counts]. The garbage collector [needs room] beyond the limit, or the process runs out of memory.
 	//
-	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/limits.md#memory
+	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
+	// [needs room]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL of any entry, and the meaning of a TTL of 0. Raise it if values should live longer than
@@ -50,15 +52,18 @@ type Options struct {
 	MaxTTL time.Duration
 
 	// NotFound lists your own errors that mean "this key has no value". Set it to use a function of your repository as
-	// the loader, without translating its errors to [ErrNotFound]. Default none: only ErrNotFound has that meaning.
+	// the loader, without translating its errors to [ErrNotFound]. Default none: only ErrNotFound has that meaning, and
+	// even sql.ErrNoRows counts as a failed load.
 	//
 	//	NotFound: []error{sql.ErrNoRows}
 	//
-	// An element is a sentinel error or an [ErrorType]. The cache [treats it like ErrNotFound], so the load does not
-	// count as failed, and GetMany leaves the key out. But Get returns the listed error, which does not match
-	// ErrNotFound, so callers must test for the listed error.
+	// An element is a sentinel error or an [ErrorType], and need not be in Errors too. The cache treats it like
+	// ErrNotFound, also if it is wrapped. But Get and Lookup return the listed error itself in every process, or for an
+	// ErrorType the loader's error of that type. So == works, and the error does not match ErrNotFound. Only if the
+	// loader's error also wraps an element of Errors do they return an error that wraps both.
 	//
-	// [treats it like ErrNotFound]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#not-found
+	// During the deploy that adds an error to NotFound, the old processes still treat it as a failure. A new process
+	// recognizes it in their answers only if they have it in Errors, or if it needs no listing there.
 	NotFound []error
 
 	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set it so that requests
@@ -69,24 +74,24 @@ type Options struct {
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
-	// transaction from the context. Default false: a loader that runs in the caller's process [sees those values], so a
-	// Get inside a transaction can cache uncommitted rows for the whole cluster.
+	// transaction from the context. Default false: a [Loader] that runs in the caller's process sees those values, so a
+	// Get inside a transaction can cache uncommitted rows for the whole cluster. The cache then logs one warning if a
+	// loader reads a value with the methods Commit and Rollback from its context.
 	//
 	// With HideContext, that Get does not see the writes of its own transaction, and its load needs a second connection
 	// from the database's pool. Tracing, [Changed] and nested Gets still work. The option does not apply to the
 	// functions of [Cache.GetOrLoad].
-	//
-	// [sees those values]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#the-context-of-a-loader
 	HideContext bool
 
-	// ErrorTTL is how long the cache remembers that a load has failed. Set it to protect an origin that is down from a
-	// stream of retries: a second is enough. Default 0, also if negative: every Get after a failure calls the loader
-	// again.
+	// ErrorTTL is how long the cache remembers that a load has failed or has reached LoadTimeout. Set it to protect an
+	// origin that is down from a stream of retries: a second is enough. Default 0, also if negative: every Get after a
+	// failure calls the loader again.
 	//
-	// For that long, all callers of the key get [the cached error], or the stale value if StaleFor has kept one. Set
-	// and Remove drop a cached error. ErrOverloaded and panics are never cached.
+	// For that long, the key's owner returns the same error to the callers in all processes. Set and all removals drop
+	// a cached error. ErrOverloaded and panics are never cached. ErrorTTL does not apply to a key that has a stale
+	// value, which callers get instead. An owner [whose loads keep failing] lets its peers load the key.
 	//
-	// [the cached error]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#cached-errors
+	// [whose loads keep failing]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	ErrorTTL time.Duration
 
 	// Errors lists the loader's errors that callers check for with errors.Is or errors.As. Default none: the loader
@@ -95,42 +100,56 @@ type Options struct {
 	//
 	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
-	// Even a listed error may arrive wrapped, so do not compare it with ==. New panics if two sentinels have the same
-	// text. [Some common errors], such as ErrNotFound, sql.ErrNoRows and the errors of contexts, need not be listed.
-	// The list also matters without a node, for errors that the cache stores: see ErrorTTL and NotFoundTTL.
+	// An error from another process is wrapped in a [*PeerError], unless it means "not found". So do not compare even a
+	// listed error with ==. Processes identify a sentinel by its text, and New panics if two sentinels of Errors and
+	// NotFound have the same text.
 	//
-	// [Some common errors]: https://github.com/peercache/peercache/blob/main/docs/reference/errors.md#errors-from-another-process
+	// These errors match without being listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
+	// fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
+	//
+	// The list also matters without a node, for cached errors and "not found" answers. An error that refers to a map, a
+	// function or a lock, for example through an *http.Request, could keep any amount of memory alive. So the cache
+	// stores only the text of that error, and the listed errors that it wraps.
 	Errors []error
 
 	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for it, in every process, as
 	// singleflight does. Set it if your functions depend only on the key, and not on the caller's credentials. Default
-	// false: an error stays with its caller, and the other callers wait to run their own functions.
+	// false: an error stays with its caller, and the other callers run their own functions.
 	//
 	// With ShareErrors, an outage of the origin costs one query at a time for each key, and callers fail as soon as
-	// that query does. Set it in all processes, and add the errors that callers check for to Errors. [A shared error]
-	// is not cached, and a panic is not shared. The option has no effect on a cache with a loader.
+	// that query does. From another process, the error arrives as a loader's error does: see Errors. Its [*PeerError]
+	// names the process of the function, or the key's owner.
 	//
-	// [A shared error]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#shared-errors
+	// "Not found" without a TTL is shared too. Neither it nor an error is cached, and a plain Get that waits gets a
+	// miss. A panic stays with its caller, and so does any error after that caller's context has ended.
+	//
+	// Set the option in all processes: a process without it neither shares its errors nor gets the errors of others. It
+	// has no effect on a cache with a loader.
 	ShareErrors bool
 
 	// CopyTTL limits how long this process serves its [local copy] of a value that it fetched from the key's owner (a
 	// near cache). Set it only if you need a hard limit on that time: Set, Remove, RemovePrefix and Clear drop copies
-	// too. Default 0: a copy lives as long as the owner's entry, but ends early when a process joins, leaves or fails.
-	// A negative CopyTTL turns copies off.
+	// too. Default 0: a copy lives as long as the owner's entry, but ends within 10 seconds when a process joins,
+	// leaves or fails, or when this process fails to sync with a peer. A negative CopyTTL turns copies off.
 	//
-	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/reference/limits.md#local-copies
+	// CopyTTL also limits how long a process keeps a value that it had to load itself because no owner responded. That
+	// is 10 seconds if CopyTTL is 0, and one second if it is negative. It does not apply to the entries of Replicas.
+	//
+	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/limits.md#local-copies
 	CopyTTL time.Duration
 
 	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. Default 0,
 	// also if negative: expired values are never served.
 	//
-	// For this long after an entry has expired, Get returns the old value at once, and reloads it in the background
-	// (stale-while-revalidate, stale-if-error). If the reload fails, the cache logs the error, and tries again. A
-	// removed value is never served stale.
+	// For this long after an entry has expired, Get returns the old value at once, and the key's owner reloads it in
+	// the background (stale-while-revalidate, stale-if-error). If the reload fails or panics, the owner tries again
+	// after a pause that grows. No caller gets that error, so the cache logs it, once a minute at most. Removed values,
+	// local copies and "not found" answers are never served stale. Only the owner and the two processes that are next
+	// in line for the key keep a stale entry, or three with two Replicas. The other processes get the value from them.
 	//
-	// StaleFor also turns on [refresh-ahead]: a popular entry is reloaded shortly before it expires.
-	//
-	// [refresh-ahead]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#stale-values-and-refresh-ahead
+	// StaleFor also turns on refresh-ahead: if an entry is requested twice in the last tenth of its TTL, the owner
+	// reloads it once. Requests that a replica answers do not count. An entry gets no refresh-ahead if it came from a
+	// Set or from another process, if its last load took longer than that tenth, or if its TTL is 100 ms or less.
 	StaleFor time.Duration
 
 	// Version drops the cached values in a deploy. A deploy normally keeps them, so change Version, to any new text,
@@ -141,41 +160,49 @@ type Options struct {
 	// Remove, RemovePrefix and Clear reach all Versions. Do not rename the cache instead, because the Removes of the
 	// old processes would miss the new cache.
 	//
-	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#changes-of-the-type
+	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 	Version string
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
 	// Remove. Set it to the longest replication lag that you expect, in all processes. Default 0, also if negative: the
-	// origin does not lag. New panics if it is over a minute.
+	// origin does not lag. New panics if it is over a minute, because processes remember removals only for that long.
 	//
-	// A value that is loaded within OriginLag after a Set or Remove is cached only until that period is over. So the
-	// old value is gone by then, and each change costs one extra load. A process that has just started
-	// [loads more often] for a while. To serve no old value even during the lag, let the loader read from the primary
-	// when [Changed] says so.
+	// A value that is loaded within OriginLag after a Set or Remove is cached only until that period is over, and is
+	// never served stale. So the old value is gone by then, and each change costs one extra load. A process that has
+	// just started [loads more often] for a while. To serve no old value even during the lag, let the loader read from
+	// the primary when [Changed] says so.
 	//
-	// [loads more often]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#originlag-and-changed
+	// [loads more often]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
 	OriginLag time.Duration
 
 	// VerifyEvery finds, in production, writes that were not followed by a Remove. A second is a good interval. Default
 	// 0, also if negative: never.
 	//
 	// At this interval, the process reloads one key that it owns, and compares the result with the cached value. It
-	// does not correct the entry, but logs the field that differs, and [counts the difference] in Stats.Mismatches or
-	// Stats.Unstable.
+	// prefers keys that are in use, and pauses while loads are queued. It does not correct the entry, but
+	// [counts the result] in [Stats].Verified, Mismatches and Unstable.
 	//
-	// With VerifyEvery, a cache without a node runs a goroutine, and must be closed with Close.
+	// A difference is a mismatch if it is still there after 5 seconds plus OriginLag, and the key was not set or
+	// removed meanwhile. A warning names the field, once a minute at most. With a node, VerifyEvery compares the
+	// serialized value, so only [Cache.Verify] notices that a caller has modified a value.
 	//
-	// [counts the difference]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#measure-it-find-a-missing-remove
+	// A Remove may be stuck behind a network partition. So no mismatch is counted while a member does not respond, nor
+	// for ten minutes after a silent member was dropped. But with SetPeers, a process whose list has never had a peer
+	// cannot know of a partition, and counts the writes behind it as mismatches.
+	//
+	// With VerifyEvery, a cache without a node must be closed with Close.
+	//
+	// [counts the result]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#measure-it-find-a-missing-remove
 	VerifyEvery time.Duration
 
 	// Replicas is how many processes store each entry in addition to its owner, in other zones where possible. Set it
 	// to 1 if the origin cannot take the reloads after a crash, or if one slow process must not delay Gets of cached
 	// keys. Default 0. New panics unless it is 0, 1 or 2.
 	//
-	// [A replica] answers if the owner has failed or is slow. Its entries count against its own MaxBytes. Use the same
-	// number in all processes.
+	// A replica receives its entries in the background, and keeps them for their full TTL, within its own MaxBytes. It
+	// answers if the owner has failed or [is slow]. Use the same number in all processes.
 	//
-	// [A replica]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#replicas
+	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	Replicas int
 
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin
@@ -183,10 +210,13 @@ type Options struct {
 	// limit.
 	//
 	// Further loads wait in [a queue], which sheds load in an overload. Give callers deadlines: without one, a caller
-	// waits up to LoadTimeout, and then gets [ErrOverloaded]. A caller whose deadline comes first gets
-	// context.DeadlineExceeded.
+	// waits up to LoadTimeout, and then gets [ErrOverloaded].
 	//
-	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/reference/promises.md#promise-5
+	// A [Loader] that waits for a nested Get does not count. But at each level of nesting, at most MaxLoads loaders are
+	// in progress, whether they work or wait. If nested Gets time out, more loaders can work at once, as with a
+	// [Limiter].
+	//
+	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	MaxLoads int
 
 	// Limiter limits the concurrent loads of several caches together. Set it for caches that share one pool of database
@@ -205,31 +235,40 @@ type Options struct {
 	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower it to give up sooner
 	// on an origin that hangs. Default 10 seconds, also if negative.
 	//
-	// After that time, [the loader's context] is canceled, and the waiting callers get an error that matches
+	// After that time, the loader's context is canceled, and the waiting callers get an error that matches
 	// context.DeadlineExceeded. A loader that ignores its context keeps counting against MaxLoads until it returns.
-	//
-	// [the loader's context]: https://github.com/peercache/peercache/blob/main/docs/reference/loading.md#the-context-of-a-loader
+	// While two overdue loads of one key are running, Gets of that key fail at once with the same error.
 	LoadTimeout time.Duration
 
 	// OnInvalidate is called in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped,
 	// before that call returns nil. Set it if your service keeps its own maps beside the cache, such as rendered pages.
 	// Default none.
 	//
+	// It is also called when the cache drops everything for safety, but not for an entry that expires or is evicted.
 	// Calls may overlap, come twice, or name keys that were never cached. The function should return within
-	// milliseconds, because the Set or Remove waits for it. It may read from any cache. To remove keys from another
-	// cache, it should pass a context that has ended, or two processes may wait for each other. [The reference] says
-	// when your maps can still be stale.
+	// milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a [*PartialError] if it takes too
+	// long in any process.
 	//
-	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/freshness.md#oninvalidate
+	// The function may read from any cache, and gets the new values of its keys. To remove keys from another cache, it
+	// should pass a context that has ended, or two processes may wait for each other. It is simpler and cheaper if the
+	// writer removes from both caches.
+	//
+	// Unlike the cache's own entries, your maps may be stale while the process is paused or cut off, for a second after
+	// that, and after Leave.
 	OnInvalidate func(Invalidation)
 
-	// CloneValues gives each caller its own copy of a value. Set it if callers modify the values that they get, as
+	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the values that they get, as
 	// callers of a Redis client may. Default false: all callers in a process share one value, and must not modify it.
 	//
-	// The loader and the caller of Set may then go on modifying their values too. The cache [serializes each value],
-	// even without a node, and deserializes it for each call. So a hit allocates, and takes longer for a larger value.
+	// The loader and the caller of Set may then go on modifying their values too. The cache keeps only the serialized
+	// value, and deserializes it for each Get, GetMany, Peek and Lookup. So a hit allocates, and takes longer for a
+	// larger value. [The rules of serialization] then apply even without a node: for example, a field tagged
+	// `peercache:"-"` is zero.
 	//
-	// [serializes each value]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#when-values-are-serialized
+	// The option changes nothing for values of type string, []byte and [ByteView]. Processes with and without it can
+	// share a cache.
+	//
+	// [The rules of serialization]: https://github.com/peercache/peercache/blob/main/docs/values.md
 	CloneValues bool
 
 	// Types is for values and errors that contain interfaces, or types of other packages that the default serialization
@@ -239,14 +278,12 @@ type Options struct {
 	//
 	//	Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeAs(marshalUnit, parseUnit)}
 	//
-	// Adding or removing a type that the values can contain counts as a change of V, so old and new processes share no
-	// values. [The reference] has the details.
-	//
-	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/serialization.md#typeof-and-typeas
+	// The order does not matter, and caches may share a list. With a Codec, the list applies only to errors. Adding or
+	// removing a type that the values can contain counts as a change of V, so old and new processes share no values.
 	Types []Type
 
 	// Codec replaces the default serialization. Set it only if you want a particular format: if the cache rejects just
-	// a part of your type, use Types instead. Default none.
+	// a part of your type, use Types instead. Default none. New panics if it has only one of its two functions.
 	//
 	// With a Codec, the cache cannot detect that a deploy changes the type of the values, so that deploy needs a new
 	// Version.

@@ -23,11 +23,11 @@ type Stats struct {
 	CopyHits      int64         // Hits answered from local copies of peers' entries
 	StaleHits     int64         // Hits answered from expired entries, as StaleFor allows
 	ClusterMisses int64         // Gets for which no process had a value, in a cache without a loader; always 0 with a loader
-	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery; or functions of GetOrLoad that have run
-	LoadErrors    int64         // Loads that failed; "not found" is not a failure
+	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery; or functions of GetOrLoad that have run in this process
+	LoadErrors    int64         // Loads that failed; "not found" is not a failure, nor is a function of GetOrLoad whose caller has canceled
 	LoadCalls     int64         // finished calls of the loader, including calls by Verify and VerifyEvery; a batch counts once
 	LoadTime      time.Duration // total duration of the LoadCalls
-	Overloads     int64         // keys refused (load shedding): the wait for MaxLoads or the Limiter was too long, earlier loads of the key hang, or its GetOrLoad functions keep failing
+	Overloads     int64         // keys refused (load shedding): the wait for MaxLoads or the Limiter was too long, earlier loads of the key hang, or too many of its GetOrLoad functions run after failures
 	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized or is over 16 MiB
 	PeerGets      int64         // keys requested from peers
 	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused; a peer whose loads keep failing does not count
@@ -55,11 +55,14 @@ type Stats struct {
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
 	MaxLoads     int64 // Options.MaxLoads or its default; math.MaxInt32 if there is no limit
 
-	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. Meanwhile, healthy
-	// peers load this process's keys. If it is 0 in the peers and their loads succeed, this process is broken, and not
-	// the origin. [The reference] says when it starts and ends.
+	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. Meanwhile,
+	// [healthy peers] load this process's keys. If it is 0 in the peers and their loads succeed, this process is
+	// broken, and not the origin.
 	//
-	// [The reference]: https://github.com/peercache/peercache/blob/main/docs/reference/api.md#statsloadsfailingfor
+	// The time starts when the fifth different key in a row has failed to load. It is 0 again after a load has
+	// succeeded, or when no load has failed for a minute. It is always 0 in a cache without a loader.
+	//
+	// [healthy peers]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	LoadsFailingFor time.Duration
 
 	LoadDurations  Histogram // durations of the LoadCalls
@@ -115,7 +118,7 @@ type NodeStats struct {
 	ProtocolErrors int64         // connections closed because the peer sent malformed messages
 	Rejected       int64         // times that a process was not accepted as an owner of keys; the node's Logger gets the reasons
 	URLConflicts   int64         // URLs used by several live processes: normal for seconds after a restart, otherwise a mistake
-	PartialErrors  int64         // calls of Set, Remove, RemovePrefix and Clear that not all peers acknowledged in time
+	PartialErrors  int64         // calls of Set, Remove, RemovePrefix and Clear that not all peers acknowledged in time, whether or not the caller still waited
 	Pending        int64         // invalidations that peers have not acknowledged yet, counted once for each peer
 	Recovered      int64         // invalidations that this process missed, and got from a peer later
 	Skipped        int64         // invalidations that this process missed, and that no reachable peer had
