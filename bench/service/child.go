@@ -32,9 +32,11 @@ type job struct {
 	Earlier   []string // the addresses of the processes that were started before this one
 	Redis     string   // the address of the server
 	Origin    string   // the path of its file
-	Rows      int
-	MaxBytes  int64 // of the cache in each process
+	Rows      int      // that are read
+	Unread    int      // further rows of the origin, which are only changed
+	MaxBytes  int64    // of the cache in each process
 	Replicas  int
+	Secret    []byte  // of peercache's nodes; nil for none
 	Garbage   int     // bytes that the service allocates for each request
 	MemLimit  float64 // GOMEMLIMIT as a multiple of MaxBytes; 0 for none
 }
@@ -117,7 +119,7 @@ func (j job) start(ctx context.Context, messages *json.Decoder, answers *json.En
 	if err != nil {
 		return nil, err
 	}
-	db, err := openOrigin(j.Origin, j.Rows)
+	db, err := openOrigin(j.Origin, j.Rows+j.Unread)
 	if err != nil {
 		return nil, err
 	}

@@ -38,7 +38,7 @@ type sample struct {
 // start starts the processes, and waits until they know each other. The caller must call stop
 // even if start fails.
 func (c *cluster) start(ctx context.Context, who contender, j job) (err error) {
-	if c.origin, err = createOrigin(j.Rows); err != nil {
+	if c.origin, err = createOrigin(j.Rows + j.Unread); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.origin.unlink()) }() // the processes keep their mappings

@@ -2,7 +2,7 @@
 // fixed rate, change some rows, and load from an origin that takes 2 ms. It prints the results
 // as Markdown tables:
 //
-//	go run ./service -traces DIR   # everything, in about 30 minutes
+//	go run ./service -traces DIR   # everything, in over 30 minutes
 //	go run ./service -short        # a smoke test, some seconds
 //	go run ./service -workloads fits -processes 4 -stores peercache,redis-csc
 //	go run ./service -workloads fits -together -rate 1000 -starts 3   # all stores at the same time, in three runs
@@ -66,6 +66,7 @@ type plan struct {
 	mib      int // the limit of the cache in each process
 	garbage  int // KiB for each request
 	replicas int
+	secret   bool   // peercache has a Secret
 	profiles string // a directory
 }
 
@@ -87,6 +88,9 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	if err != nil {
 		return err
 	}
+	if p.secret {
+		fmt.Fprint(out, "\npeercache has a Secret, and so uses TLS. The other stores do not.\n")
+	}
 	return p.measure(ctx, scenes)
 }
 
@@ -102,7 +106,7 @@ func (p *plan) parse(args []string) error {
 	listFlag(flags, &chosen, "stores", "`stores` to measure: "+names(stores)+"; default all", oneOf(stores))
 	listFlag(flags, &p.workloads, "workloads", "`workloads` to measure: "+names(workloads)+"; default all", oneOf(workloads))
 	listFlag(flags, &p.processes, "processes", "`numbers` of processes; default 4,16", strconv.Atoi)
-	listFlag(flags, &p.writes, "writes", "`percentages` of the requests that change a row; default 1 for fits, 2 for cluster and oltp", between(0, 100))
+	listFlag(flags, &p.writes, "writes", "`percentages` of the requests that change a row; default 1 for fits and unread, 2 for cluster and oltp", between(0, 100))
 	listFlag(flags, &p.rates, "rate", "`numbers` of requests per second, of all processes together; default 4000", strconv.Atoi)
 	listFlag(flags, &p.removes, "removes", "`numbers` of requests per second in the workload removes; default 30,125,500", strconv.Atoi)
 	listFlag(flags, &limits, "memlimit", "also measure peercache with a GOMEMLIMIT of these `multiples` of MaxBytes", between(1, 100))
@@ -120,6 +124,7 @@ func (p *plan) parse(args []string) error {
 	flags.IntVar(&p.mib, "mib", 64, "MaxBytes of each process, in `MiB`; the artificial working sets grow with it")
 	flags.IntVar(&p.garbage, "garbage", 8, "`KiB` that the service allocates for each request, so that turns include garbage collections")
 	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache")
+	flags.BoolVar(&p.secret, "secret", false, "give peercache a Secret, as production needs; the other stores still have no TLS")
 	flags.StringVar(&p.profiles, "profile", "", "write CPU profiles of the turns of peercache to this `directory`, which costs CPU time")
 	short := flags.Bool("short", false, "run a smoke test: small caches, three processes and one short round, unless other flags say otherwise")
 	if err := flags.Parse(args); err != nil {

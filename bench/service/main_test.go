@@ -92,6 +92,14 @@ func TestStoresWithRoomForAllRowsBeginWithAllRows(t *testing.T) {
 	}
 }
 
+func TestChangesOfUnreadRowsCauseFewLoadsWithSecret(t *testing.T) {
+	out := output(t, "-workloads", "unread", "-writes", "25", "-secret", "-stores", ours)
+	// If the changes went to the rows that are read, a quarter of the Gets would load.
+	if loads := figure(t, out, ours, "loads, %"); loads > 10 || !strings.Contains(out, "has a Secret") {
+		t.Errorf("peercache loads for %v %% of the Gets, want few, and a word of the Secret in\n%s", loads, out)
+	}
+}
+
 func TestTurnsIncludeGarbageCollections(t *testing.T) {
 	out := output(t, "-workloads", "fits", "-processes", "1", "-garbage", "128", "-warm", "0", "-stores", "groupcache")
 	if n := figure(t, out, "groupcache", "collections"); n == 0 {

@@ -171,6 +171,32 @@ func TestScenesHaveTheirRateAndShareOfChanges(t *testing.T) {
 	}
 }
 
+func TestMostChangesOfUnreadGoToRowsThatNobodyReads(t *testing.T) {
+	scenes, err := planOf(t, "-workloads unread -processes 4 -mib 1 -warm 0 -rate 2500").scenes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := scenes[0]
+	for round, turn := range s.paces[0].turns {
+		var changes, unread int
+		for _, r := range turn {
+			if r&isChange != 0 {
+				changes++
+			}
+			if r.row() < s.allRows {
+				continue
+			}
+			unread++
+			if r&isChange == 0 || r.row() >= s.allRows+s.unreadRows {
+				t.Fatalf("round %d has the request %#x, want only changes of the %d unread rows", round, r, s.unreadRows)
+			}
+		}
+		if changes != 100 || unread != 96 {
+			t.Errorf("round %d has %d changes, %d of unread rows, want 100 and 96", round, changes, unread)
+		}
+	}
+}
+
 func TestTraceIsReplayedOnlyOnce(t *testing.T) {
 	var file bytes.Buffer
 	w := gzip.NewWriter(&file)

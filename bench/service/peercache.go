@@ -18,7 +18,11 @@ func openPeercache(ctx context.Context, j job, db *origin) (*cache, error) {
 	if err != nil {
 		return nil, err
 	}
-	node, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{Gossip: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
+	node, err := peercache.NewNode("http://"+l.Addr().String(), &peercache.NodeOptions{
+		Gossip: "127.0.0.1:0",
+		Secret: j.Secret,
+		Logger: slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -14,10 +14,11 @@ import (
 // Each row's first reader comes in a list of its own, because the others find what it has loaded.
 func (s *scene) steadyPreload() [][]request {
 	random := rand.New(rand.NewPCG(1, 4))
+	writes := s.writes * (1 - s.unread/100) // the other changes end no copy
 	first, later := make([][]request, s.processes), make([][]request, s.processes)
 	for _, row := range random.Perm(s.allRows) {
 		hasReader, hasCopy, copies := false, make([]bool, s.processes), 0
-		for copies < s.processes && 100*random.Float64() >= s.writes {
+		for copies < s.processes && 100*random.Float64() >= writes {
 			switch i := random.IntN(s.processes); {
 			case !hasReader: // it may have to read again: a client of Redis keeps no value that it has loaded itself
 				hasReader, first[i] = true, append(first[i], request(row))
@@ -50,5 +51,22 @@ func fixChanges(requests []request, writes float64, random *rand.Rand) {
 	changes := int(math.Round(float64(len(requests)) * writes / 100))
 	for _, i := range random.Perm(len(requests))[:changes] {
 		requests[i] |= isChange
+	}
+}
+
+// moveChanges moves the workload's share of the changes to rows that nobody reads. The share is exact, so that all turns are alike.
+func (s *scene) moveChanges(requests []request, random *rand.Rand) {
+	if s.unread == 0 {
+		return
+	}
+	var changes []int
+	for i, r := range requests {
+		if r&isChange != 0 {
+			changes = append(changes, i)
+		}
+	}
+	moved := int(math.Round(float64(len(changes)) * s.unread / 100))
+	for _, k := range random.Perm(len(changes))[:moved] {
+		requests[changes[k]] = request(s.allRows+random.IntN(s.unreadRows)) | isChange
 	}
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -110,8 +111,11 @@ type cast struct {
 func (p *plan) start(ctx context.Context, c *cast, s *scene) error {
 	for _, who := range p.entrants() {
 		j := job{
-			Store: who.name, Processes: s.processes, Rows: s.allRows, MaxBytes: int64(p.mib) << 20,
+			Store: who.name, Processes: s.processes, Rows: s.allRows, Unread: s.unreadRows, MaxBytes: int64(p.mib) << 20,
 			Replicas: p.replicas, Garbage: p.garbage << 10, MemLimit: who.memLimit,
+		}
+		if p.secret {
+			j.Secret = []byte(rand.Text())
 		}
 		added := &cluster{name: who.label()}
 		c.clusters = append(c.clusters, added)

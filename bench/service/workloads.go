@@ -14,6 +14,7 @@ import (
 type workload struct {
 	name, title string
 	writes      float64 // the percentage of requests that change their row
+	unread      float64 // the percentage of the changes that go to further rows, which nobody reads
 
 	// The rows come from a trace in this file, or else from a Zipf distribution over so many
 	// rows for each 64 MiB of a process's cache.
@@ -28,6 +29,8 @@ const oltpFile = "arc-oltp.gz" // a database server: N. Megiddo, D. S. Modha, AR
 
 var workloads = []workload{
 	{name: "fits", title: "values that fit into each process", writes: 1, rows: 30_000, everywhere: true},
+	// Redis tells no client of such a change, while peercache tells every process. The share is arbitrary: nearly all.
+	{name: "unread", title: "changes of rows that nobody holds", writes: 1, unread: 96, rows: 30_000, everywhere: true},
 	{name: "cluster", title: "values that fit only into the cluster", writes: 2, rows: 200_000},
 	{name: "oltp", title: "the trace of a database server", writes: 2, file: oltpFile},
 	{name: "removes", title: "only changes", writes: 100, rows: 30_000, removes: true},
@@ -59,9 +62,10 @@ type scene struct {
 	processes int
 	callers   int // as in the plan
 
-	allRows int
-	warm    [][]request // each list is answered before the next begins
-	paces   []pace
+	allRows    int         // that are read
+	unreadRows int         // they follow allRows in the origin, and are only changed
+	warm       [][]request // each list is answered before the next begins
+	paces      []pace
 }
 
 // A pace is a rate at which a scene is measured. It has a table.
@@ -124,11 +128,15 @@ func (p *plan) newScene(w workload, processes int) (*scene, error) {
 		return nil, err
 	}
 	s.allRows = accesses.Objects
+	if w.unread > 0 {
+		s.unreadRows = s.allRows
+	}
 	rest := requestsOf(accesses)
 	random := rand.New(rand.NewPCG(1, 5))
 	take := func(n int) (taken []request) {
 		taken, rest = rest[:n], rest[n:]
 		fixChanges(taken, w.writes, random)
+		s.moveChanges(taken, random)
 		return taken
 	}
 	s.warm = append(s.preload(), take(warm))
