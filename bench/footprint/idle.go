@@ -16,6 +16,7 @@ import (
 type usage struct {
 	goroutines float64
 	resident   float64 // bytes
+	private    float64 // the resident bytes that are no part of a file
 	cores      float64
 }
 
@@ -59,6 +60,7 @@ func measure(ctx context.Context, dir string, settle, span time.Duration) ([]usa
 		u, n := &usages[p.setup], float64(setups[p.setup].processes)
 		u.goroutines += float64(after[i].goroutines) / n
 		u.resident += float64(after[i].resident) / n
+		u.private += float64(after[i].private) / n
 		u.cores += float64(after[i].cpu-before[i].cpu) / float64(after[i].at.Sub(before[i].at)) / n
 	}
 	return usages, nil
@@ -105,6 +107,7 @@ type sample struct {
 	at         time.Time
 	goroutines int
 	resident   int64
+	private    int64
 	cpu        time.Duration // since its start
 }
 
@@ -117,7 +120,7 @@ func sampleAll(processes []*process, input string) ([]sample, error) {
 			return nil, fmt.Errorf("%s: %w", of.name, err)
 		}
 		var members int
-		if _, err := fmt.Fscanln(p.out, &s.goroutines, &s.resident, &s.cpu, &members); err != nil {
+		if _, err := fmt.Fscanln(p.out, &s.goroutines, &s.resident, &s.private, &s.cpu, &members); err != nil {
 			return nil, fmt.Errorf("%s: %w", of.name, err)
 		}
 		if members != of.processes {

@@ -1,6 +1,7 @@
 // Footprint measures what peercache adds to a program, and prints the tables of docs/footprint.md. It runs on Linux.
 //
 //	go run ./footprint                      # about six minutes
+//	go run ./footprint -settle 5m           # the memory after a node has dropped its old ring tables
 //	go run ./footprint -settle 2s -time 1s  # a smoke test
 //
 // It builds a minimal HTTP service three times: without peercache, with one cache, and with one cache on a node. The
@@ -9,8 +10,9 @@
 // Then it starts these programs on loopback, the last one as clusters with a secret. The processes rest for -settle,
 // because a node does extra work for a minute after a join. Early in that time, each gets the same 1,000 keys, so that it
 // has entries, local copies and connections. CPU time, user and system, is counted for -time after the rest. Goroutines
-// and resident memory are those at the end. A run yields the mean of the processes of a cluster, and the table has the
-// median and the range of the runs.
+// and memory are those at the end. Private memory is the resident memory without mapped files, such as the program, which
+// the processes of a machine share. A run yields the mean of the processes of a cluster, and the table has the median and
+// the range of the runs.
 package main
 
 import (
@@ -86,14 +88,15 @@ func run(ctx context.Context, out io.Writer, runs int, settle, span time.Duratio
 		}
 		results = append(results, result)
 	}
-	fmt.Fprint(out, "\n| the service | goroutines | resident memory, MiB | CPU time, % of a core |\n|---|--:|--:|--:|\n")
+	fmt.Fprint(out, "\n| the service | goroutines | resident memory, MiB | CPU time, % of a core | private memory, MiB |\n|---|--:|--:|--:|--:|\n")
 	for i, s := range setups {
-		var goroutines, memory, cpu []float64
+		var goroutines, memory, cpu, private []float64
 		for _, result := range results {
 			u := result[i]
 			goroutines, memory, cpu = append(goroutines, u.goroutines), append(memory, u.resident/(1<<20)), append(cpu, 100*u.cores)
+			private = append(private, u.private/(1<<20))
 		}
-		fmt.Fprintf(out, "| %s | %s | %s | %s |\n", s.name, summary(goroutines, 0), summary(memory, 0), summary(cpu, 1))
+		fmt.Fprintf(out, "| %s | %s | %s | %s | %s |\n", s.name, summary(goroutines, 0), summary(memory, 0), summary(cpu, 1), summary(private, 0))
 	}
 	return nil
 }

@@ -3,14 +3,19 @@ package main
 import (
 	"math"
 	"math/rand/v2"
+	"os"
+	"runtime/debug"
 	"strings"
 	"sync"
 
+	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/stores"
 )
 
 // A boundJob sets Times as many bytes as the store may hold, in values of
-// various sizes, from several goroutines.
+// various sizes, from several goroutines. It does that twice: for the live heap,
+// which takes forced garbage collections, and then without them for the resident
+// memory.
 type boundJob struct {
 	Bytes   int64 // that the store may hold
 	Times   int
@@ -22,6 +27,8 @@ type boundPeak struct {
 	Charged float64 // by the store's own count, after every Set; 0 if it has none
 	Heap    float64 // live heap, at several times
 	End     float64 // live heap at the end
+
+	Resident float64 // private memory, with the room that the garbage collector takes; 0 if the system does not tell it
 }
 
 const (
@@ -37,6 +44,8 @@ const (
 func (j *boundJob) measure(lib stores.Library) (boundPeak, error) {
 	blob := strings.Repeat("v", largestValue)
 	before := liveHeap().bytes
+	debug.FreeOSMemory()
+	residentBefore := program.ResidentBytes(os.Getpid())
 	store, err := lib.New(stores.Config{
 		Bytes: j.Bytes, Whole: true, KeySize: keySize,
 		Load: func(key string) string { return strings.Clone(blob[:sizeOf(key)]) },
@@ -50,7 +59,7 @@ func (j *boundJob) measure(lib stores.Library) (boundPeak, error) {
 	peak := boundPeak{}
 	keys := make([]int, j.Writers) // number of keys of each writer
 	share := j.Bytes * int64(j.Times) / int64(checks*j.Writers)
-	for range checks {
+	setShare := func() {
 		charged := make([]int64, j.Writers)
 		var wg sync.WaitGroup
 		for w := range j.Writers {
@@ -71,8 +80,16 @@ func (j *boundJob) measure(lib stores.Library) (boundPeak, error) {
 		for _, n := range charged {
 			peak.Charged = max(peak.Charged, float64(n)/float64(j.Bytes))
 		}
+	}
+	for range checks {
+		setShare()
 		peak.End = float64(liveHeap().bytes-before) / float64(j.Bytes)
 		peak.Heap = max(peak.Heap, peak.End)
+	}
+	for range checks {
+		setShare()
+		resident := program.ResidentBytes(os.Getpid()) - residentBefore
+		peak.Resident = max(peak.Resident, float64(resident)/float64(j.Bytes))
 	}
 	return peak, nil
 }

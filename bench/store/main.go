@@ -8,8 +8,9 @@
 // The tables are hit (the cost of a Get of a cached key), mixed (Gets and Sets
 // together, with and without evictions), loads (Gets that load and evict),
 // pages (GetMany of cached keys), memory (the cost of an entry), structs (hits
-// and memory with structs), bound (whether limits in bytes hold) and large (the
-// cost of GOMEMLIMIT with large values). pages and large ignore -stores.
+// and memory with structs), bound (whether limits in bytes hold, and the
+// resident memory of a full cache) and large (the cost of GOMEMLIMIT with large
+// values). pages and large ignore -stores.
 //
 // Each store has a process of its own, so the garbage and heap size of one
 // library do not affect another. All libraries take turns: in each round, each

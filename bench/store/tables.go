@@ -327,13 +327,13 @@ func printBound(ctx context.Context, p *plan) error {
 	j := boundJob{Bytes: int64(p.pick(64, 4)) << 20, Times: 4, Writers: runtime.GOMAXPROCS(0)}
 	fmt.Fprintf(p.out, "\n## Bound: %d MiB, set %d times as many bytes in values of %d B to %d KiB, by %d goroutines\n\n",
 		j.Bytes>>20, j.Times, smallestValue, largestValue>>10, j.Writers)
-	table.Head(p.out, "relative to the bound", "charged at most", "live heap at most", "live heap at the end")
+	table.Head(p.out, "relative to the bound", "charged at most", "live heap at most", "live heap at the end", "resident at most")
 	for _, lib := range libs {
 		var peak boundPeak
 		if err := once(ctx, job{Library: lib.Name, Bound: &j}, &peak); err != nil {
 			return err
 		}
-		table.Row(p.out, lib.Name, known(peak.Charged, 3), fmt.Sprintf("%.2f", peak.Heap), fmt.Sprintf("%.2f", peak.End))
+		table.Row(p.out, lib.Name, known(peak.Charged, 3), fmt.Sprintf("%.2f", peak.Heap), fmt.Sprintf("%.2f", peak.End), known(peak.Resident, 2))
 	}
 	return nil
 }

@@ -42,10 +42,11 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		var size, resident int
-		if _, err := fmt.Sscan(string(statm), &size, &resident); err != nil {
+		var size, resident, shared int // in pages; shared are those of files, such as the program
+		if _, err := fmt.Sscan(string(statm), &size, &resident, &shared); err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println(runtime.NumGoroutine(), resident*os.Getpagesize(), usage.Utime.Nano()+usage.Stime.Nano(), members())
+		page := os.Getpagesize()
+		fmt.Println(runtime.NumGoroutine(), resident*page, (resident-shared)*page, usage.Utime.Nano()+usage.Stime.Nano(), members())
 	}
 }
