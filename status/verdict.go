@@ -255,10 +255,16 @@ func (c *cluster) judgeCaches() {
 		case atLeast > verySlowLoads && c.oldest() < usualAfter:
 			c.problem("Cache %s: the origin is slow. A typical load takes up to %s.", s.name, age(now))
 		}
-		if overloads := c.recent.now[s.name].overloads; overloads > 0 {
+		overloads := c.recent.now[s.name].overloads
+		lacksPermits := loads.refusedAgo > 0 && loads.refusedAgo < refusedFor
+		switch {
+		case overloads > 0 && !lacksPermits && !s.hasLoader:
+			c.problem("Cache %s turned away %s a second: too many callers of GetOrLoad wait for a key whose functions return nothing to store. "+
+				"Set ShareErrors if the origin fails, or NotFound and NotFoundTTL if a row is missing.", s.name, rate(overloads))
+		case overloads > 0:
 			c.problem("Cache %s turned away %s a second: the loader is too slow for MaxLoads.", s.name, rate(overloads))
-		} else if ago := loads.refusedAgo; ago > 0 && ago < refusedFor {
-			c.problem("Cache %s turned away keys %s ago: the loader is too slow for MaxLoads.", s.name, age(ago))
+		case lacksPermits:
+			c.problem("Cache %s turned away keys %s ago: the loader is too slow for MaxLoads.", s.name, age(loads.refusedAgo))
 		}
 	}
 }

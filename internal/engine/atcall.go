@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -34,8 +35,7 @@ import (
 //	a TTL
 //	returns "not found" without a TTL, or  that result          wait while the function of another caller runs. After three such
 //	a value that must not be stored                             results, each runs its own function, and nothing is stored
-//	returns an error, or panics            the error or panic   the same, if the key was not failing before. Otherwise they go on
-//	                                                            taking turns (atcall_failing.go)
+//	returns an error, or panics            the error or panic   the same
 //	returns an error, with ShareErrors     the error            get the error, which is not stored (atcall_errors.go)
 //	outlasts its caller's context          what it returns      wait while the function of another caller runs
 //	runs for LoadTimeout                   what it returns      get an error that matches context.DeadlineExceeded
@@ -52,13 +52,12 @@ import (
 //	atcall_callers.go  the callers that wait in this process, and which of them goes next
 //	atcall_attempt.go  one run of a function, from its wait for permits to its result
 //	atcall_lease.go    the owner's load, which tries one process after the other
-//	atcall_failing.go  what callers do when functions fail, and how their turns rotate then
-//	atcall_alone.go    functions for one caller alone, which yield to other keys
+//	atcall_alone.go    the bound on the callers that run their functions each for itself
 //	atcall_errors.go   errors that reach all callers, with Config.ShareErrors
 //	atcall_wire.go     the messages, for both sides
 
 const (
-	// A caller waits in vain if its call ends with neither a value nor a verdict. After maxVainWaits in a row, it runs its function for
+	// A caller waits in vain if its call ends with neither a result nor store.NotShared. After maxVainWaits in a row, it runs its function for
 	// itself alone (arbitrary). One vain wait is common: the call may belong to a plain Get, or have ended just as the caller came.
 	maxVainWaits = 4
 
@@ -121,13 +120,12 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 	me := m.loader.atCall.enter(ctx, key, w.loader, interrupt)
 	defer m.loader.atCall.leave(me)
 
-	var vainWaits int
-	for isFirstCall := true; ; isFirstCall = false {
+	for calls := 1; ; calls++ {
 		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
 		if err != nil {
 			return store.Result{Err: err}, false
 		}
-		if isFirstCall && m.tracer != nil {
+		if calls == 1 && m.tracer != nil {
 			var endSpan func(error)
 			ctx, endSpan = m.traceGet(ctx, c, isNew)
 			defer func() { endSpan(r.Failure()) }()
@@ -138,87 +136,33 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 		}
 		w.awaitOne(untilTurn, key, c, &r)
 
-		switch m.whyAwake(ctx, untilTurn, me, &r) {
-		case gotResult:
-			if r.Failure() == nil {
-				m.loader.atCall.stopFailing(me)
-			}
-			return r, false
-		case gotTurn:
-			return m.takeTurn(ctx, me, c, load), true
-		case gotSharedError:
-			return store.Result{Err: sharedErrorOf(&r.Entry).error}, false
-		case leaseWasInterrupted:
-			return store.Result{Err: r.Entry.Reason()}, false
-		case contextEnded:
+		switch cause := r.Entry.MissCause(); {
+		case r.Err != nil && ctx.Err() != nil:
 			return store.Result{Err: ctx.Err()}, false
-		case waitedTooLong:
-			return store.Result{Err: m.loader.refuseCaller()}, false
-		case gotNothing:
-			vainWaits++
-			if vainWaits >= maxVainWaits {
-				in = callerAlone
-			}
-		case gotVerdict:
-			vainWaits = 0
-			switch m.loader.atCall.courseAfter(me, r.Entry.MissCause()) {
-			case loadAlone:
-				in = callerAlone
-			case giveUpWaiting:
-				return store.Result{Err: m.loader.refuseCaller()}, false
-			case waitForTurn:
-			}
+		case cause == store.SharedError && m.cfg.ShareErrors: // like a value, it makes a turn needless
+			return store.Result{Err: sharedErrorOf(&r.Entry).error}, false
+		case me.holdsPermits() && (r.Err != nil || cause != store.NoMiss): // a turn interrupts the wait with an error
+			return m.takeTurn(ctx, me, c, load), true
+		case cause == store.NoMiss: // a value, "not found" with a TTL, or an error such as store.ErrClosed
+			return r, false
+		case cause == store.Interrupted: // a function has run for LoadTimeout, or the limit on loads has refused the attempts
+			return store.Result{Err: r.Entry.Reason()}, false
+		case cause == store.NotShared || calls == maxVainWaits:
+			in = callerAlone
 		}
-
-		if in == callerAlone {
-			if err := m.loader.atCall.awaitFront(untilTurn, me, m.open.Done()); err != nil {
-				return store.Result{Err: err}, false
-			}
+		if in == callerAlone && !m.loader.atCall.awaitPlace(untilTurn, me, m.open.Done()) {
+			return store.Result{Err: m.loader.refuseCaller()}, false
 		}
 		w = m.newWaiter(ctx, false)
 	}
 }
 
-// An awakening says why a caller's wait for a call is over. After the last two, the caller may join another call.
-type awakening uint8
-
-const (
-	gotResult           awakening = iota // the call has a value, "not found" with a TTL, or an error such as store.ErrClosed
-	gotTurn                              // the caller has the permits to run its function
-	gotSharedError                       // another caller's function has failed, and this cache has ShareErrors
-	leaseWasInterrupted                  // a function has run for LoadTimeout, or the limit on loads has refused the attempts
-	contextEnded                         // the caller has given up
-	waitedTooLong                        // the key is failing, and the caller has had no turn within LoadTimeout
-	gotNothing                           // the call has ended without a result or a verdict for this caller
-	gotVerdict                           // the functions of other callers have returned nothing for this caller
-)
-
-// whyAwake tells why a wait on untilTurn has ended with r. If there are several reasons, the first case wins.
-func (m *missPath) whyAwake(ctx, untilTurn context.Context, me *waitingCaller, r *store.Result) awakening {
-	cause := r.Entry.MissCause()
-	hasValueOrAnswer := r.Err == nil && cause == store.NoMiss
-
-	// giveTurn and noteOverdue both interrupt the wait, and giveTurn sends the permits first. So this is read before me.turn.
-	wasInterrupted := r.Err != nil && untilTurn.Err() != nil
-
-	switch {
-	case r.Err != nil && ctx.Err() != nil:
-		return contextEnded
-	case cause == store.SharedError && m.cfg.ShareErrors: // like a value, it makes a turn needless
-		return gotSharedError
-	case me.holdsPermits() && !hasValueOrAnswer:
-		return gotTurn
-	case wasInterrupted:
-		return waitedTooLong
-	case cause == store.NoMiss:
-		return gotResult
-	case cause == store.Interrupted:
-		return leaseWasInterrupted
-	case cause == store.NotLoaded, cause == store.SharedError:
-		return gotNothing
-	default:
-		return gotVerdict
-	}
+// refuseCaller counts a caller that has got no place to run its function for itself alone, and returns its error.
+func (l *loader) refuseCaller() error {
+	l.counters.mine().overloads.Add(1)
+	return fmt.Errorf("%w: the functions of GetOrLoad return nothing to store for a key of cache %s, and %d of them run already: "+
+		"if the origin fails, set Options.ShareErrors; if the row is missing, list its error in Options.NotFound and set Options.NotFoundTTL",
+		ErrOverloaded, l.cfg.Name, l.atCall.places())
 }
 
 // joinIn is join for a caller that shares its load with an audience.
@@ -307,14 +251,8 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 // endAttempt ends the attempt of a function that has returned or panicked. forOthers is nil unless its error is to be shared. It
 // reports whether the owner is to store the function's result.
 func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedError, start, end int64) (isShared bool) {
-	at := c.batch.Load(0).(*attempt)
+	at := callOf(c.batch.Load(0))
 	hasFailed := own.Failure() != nil
-	cause := store.NotShared
-	if hasFailed {
-		cause = at.noteFailure(time.Duration(end - start))
-	} else {
-		at.noteSuccess()
-	}
 	switch {
 	case hasFailed && c.Err() != nil:
 		if errors.Is(c.Err(), context.DeadlineExceeded) { // giveUp counts that as a failed load
@@ -328,7 +266,7 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedE
 	}
 	l.latest.add(endedCall{start, end, 1, c.countedFailures([]store.Result{*own})})
 	if hasFailed || own.Entry.IsTransient() {
-		r := store.Result{Entry: store.NewMiss(cause)}
+		r := store.Result{Entry: store.NewMiss(store.NotShared)}
 		if forOthers != nil {
 			r.Entry = store.NewSharedError(forOthers)
 		}

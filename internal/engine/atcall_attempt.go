@@ -153,11 +153,7 @@ func (a *loadsAtCall) giveTurn(b *admission.Batch) {
 		k := caller.among
 		at.runner = caller
 		k.turns++
-		if k.failing != nil && at.only == nil {
-			k.failing.turns++
-		}
 		k.withdrawLocked(caller)
-		a.advanceLocked(k)
 		caller.turn <- b // there is room, and leave looks for it after it has had the mutex
 	}
 	a.mu.Unlock()
@@ -218,9 +214,6 @@ func (a *loadsAtCall) abandon(key string) {
 
 // Callers implements [admission.Load].
 func (at *attempt) Callers() (n int, isAwaited bool) {
-	if at.standsForLine() {
-		return 1, true
-	}
 	a, key := at.all, at.Call.Key()
 	a.mu.Lock()
 	defer a.mu.Unlock()

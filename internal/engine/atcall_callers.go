@@ -17,17 +17,13 @@ import (
 type loadsAtCall struct {
 	loader *loader
 	isUsed atomic.Bool  // there has been a caller or a lease. Until then, a miss takes no lock here
-	inLine atomic.Int64 // counts the callers that wait for the front of a line
+	inLine atomic.Int64 // counts the callers that wait for a place
 
 	// mu guards the fields below, and the fields of their elements. The admission calls attempt.Callers with its own mutex held, so
 	// never call the admission while mu is held.
-	mu       sync.Mutex
-	callers  map[string]*keyCallers
-	leases   map[*store.Call]*lease
-	legacies map[string]*legacy // by key
-
-	keys        int   // counts the keys that have been added to callers
-	newestKeyAt int64 // when the last key was added
+	mu      sync.Mutex
+	callers map[string]*keyCallers
+	leases  map[*store.Call]*lease
 }
 
 // init prepares a for a cache without a loader.
@@ -35,12 +31,10 @@ func (a *loadsAtCall) init(l *loader) {
 	a.loader = l
 	a.callers = make(map[string]*keyCallers)
 	a.leases = make(map[*store.Call]*lease)
-	a.legacies = make(map[string]*legacy)
 }
 
 // keyCallers are the callers of GetOrLoad that wait for one key in this process.
 type keyCallers struct {
-	number  int              // loadsAtCall.keys when this key got its first caller
 	present int              // counts the callers between enter and leave, also while their functions run
 	came    int              // counts all callers that the key has had
 	turns   int              // counts the callers that have been given permits
@@ -50,43 +44,32 @@ type keyCallers struct {
 	forPeers   []namedAttempt // the attempts that owners have asked for, and may name again
 	generation int            // is a part of the names of attempts: see abandon
 
-	failing *failingKey // nil unless the key is failing
-	line    line
+	places chan struct{} // has an element for each place that is taken; nil until a caller needs one
 }
 
 // A waitingCaller is one call of GetOrLoad that has had a miss. Between enter and leave it goes through these states, never backwards:
 //
-//	state     encoded as                     the caller
-//	sharing   index >= 0, atFront is nil     waits for one call after the other, and may get the turn of a shared attempt
-//	in line   index >= 0, atFront is open    is to run its function for itself alone, and waits for the front of its key's line
-//	passed    index >= 0, hasPassed          waits for the permits of an attempt of its own
-//	chosen    index is notReady, turn full   has been given permits, and has not seen them yet
-//	running   index is notReady, turn empty  runs its function
+//	state    encoded as                     the caller
+//	sharing  index >= 0, place is nil       waits for one call after the other, or at last for a place
+//	alone    index >= 0, place is set       waits for the permits of an attempt of its own
+//	chosen   index is notReady, turn full   has been given permits, and has not seen them yet
+//	running  index is notReady, turn empty  runs its function
 //
-// In the first three states a caller is ready, unless its context has ended: each can lead straight to chosen. A nested caller skips
-// the line. A caller can leave in any state: with the result of a call, at the end of its context, or refused. If it leaves while it is
-// chosen, its permits go to another caller.
+// In the first two states a caller is ready, unless its context has ended: it may get the turn of a shared attempt. A caller can leave
+// in any state: with the result of a call, at the end of its context, or refused. If it leaves while it is chosen, its permits go to
+// another caller.
 type waitingCaller struct {
 	key       string
 	among     *keyCallers
 	outer     *loaderCall           // the loader or function that has called GetOrLoad, or nil
 	hasGone   <-chan struct{}       // is closed when the caller's context ends
-	cameAt    int64                 // when the caller entered
 	deadline  int64                 // clock.Never if the caller has no deadline
 	turn      chan *admission.Batch // gets the permits for the caller's function, once at most
-	interrupt func()                // ends the caller's wait, when it has got permits or is to be refused
-	timeout   *time.Timer           // calls noteOverdue after LoadTimeout
+	interrupt func()                // ends the caller's wait, when it has got permits
 	number    int                   // how many callers of the key have come before
+	place     chan struct{}         // keyCallers.places if the caller has a place. Only the caller's goroutine uses this field
 
-	// The mutex of loadsAtCall guards the fields below.
-	index     int           // the caller's index in keyCallers.ready, or notReady
-	atFront   chan struct{} // is made when the caller gets in line, and closed when it comes to the front
-	hasPassed bool          // the caller has come to the front
-
-	// These flags matter while the key is failing: see courseAfter.
-	isReleased   bool // the caller need not wait for a turn: it belongs to the first burst, or its outer load has no room to wait
-	holdsUpOuter bool // the caller counts in loader.heldUp of its outer load's cache
-	isOverdue    bool // the caller has waited for LoadTimeout
+	index int // the caller's index in keyCallers.ready, or notReady. The mutex of loadsAtCall guards it
 }
 
 const notReady = -1
@@ -94,25 +77,22 @@ const notReady = -1
 // enter adds a caller to its key. The caller must call leave, and until then must take its turn if it gets one.
 func (a *loadsAtCall) enter(ctx context.Context, key string, outer *loaderCall, interrupt func()) *waitingCaller {
 	me := &waitingCaller{
-		key: key, outer: outer, hasGone: ctx.Done(), cameAt: clock.Now(), deadline: clock.Never,
+		key: key, outer: outer, hasGone: ctx.Done(), deadline: clock.Never,
 		turn: make(chan *admission.Batch, 1), interrupt: interrupt,
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		me.deadline = clock.After(me.cameAt, time.Until(deadline))
+		me.deadline = clock.After(clock.Now(), time.Until(deadline))
 	}
 	a.noteUse()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	k := a.callers[key]
 	if k == nil {
-		k = &keyCallers{number: a.keys}
-		a.keys++
-		a.newestKeyAt = me.cameAt
+		k = new(keyCallers)
 		a.callers[key] = k
 	}
 	me.among = k
 	me.number, me.index = k.came, len(k.ready)
-	me.timeout = time.AfterFunc(a.loader.cfg.LoadTimeout, func() { a.noteOverdue(me) })
 	k.present++
 	k.came++
 	k.ready = append(k.ready, me)
@@ -130,18 +110,13 @@ func (a *loadsAtCall) noteUse() {
 
 // leave undoes enter. A turn that has come too late goes to another caller.
 func (a *loadsAtCall) leave(me *waitingCaller) {
-	me.timeout.Stop()
+	if me.place != nil {
+		<-me.place
+	}
 	a.mu.Lock()
 	k := me.among
 	k.withdrawLocked(me)
 	k.present--
-	if me.holdsUpOuter {
-		me.outer.loader.heldUp.Add(-1)
-	}
-	if me.hasPassed {
-		k.line.passed--
-	}
-	a.advanceLocked(k)
 	unserved := k.queued.dropAskersIfVainLocked()
 	a.forgetIfIdleLocked(me.key)
 	a.mu.Unlock()
@@ -186,10 +161,6 @@ func (a *loadsAtCall) chooseLocked(key string, only *waitingCaller) *waitingCall
 		return nil
 	case only != nil:
 		return only
-	case k.failing != nil:
-		if next := k.failing.nextLocked(k.ready); next != nil {
-			return next
-		}
 	}
 	return k.mostPatientLocked()
 }
@@ -237,12 +208,6 @@ func (c *waitingCaller) stillWaits() bool {
 	default:
 		return true
 	}
-}
-
-// hasHalfOfItsTime reports whether the caller has no deadline, or has waited for less than half of the time until its deadline
-// (arbitrary).
-func (c *waitingCaller) hasHalfOfItsTime(now int64) bool {
-	return c.deadline == clock.Never || c.deadline-now > now-c.cameAt
 }
 
 // patience returns how long the caller will wait at most, or 0 if it has no deadline: see patienceOf.

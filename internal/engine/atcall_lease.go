@@ -9,19 +9,10 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-const (
-	// maxFailures is how many functions of one key may fail, one after the other, before the lease ends (arbitrary). One or two
-	// failures may be those of callers with bad credentials. But if the origin is down, the last of 100 callers must not wait for
-	// 99 others.
-	maxFailures = 3
-
-	// shortestFailingLease is how long a lease goes on at least if its key keeps failing (arbitrary). Its end wakes all callers of the
-	// key, of which thousands may wait for their turns. But a plain Get waits for that end too.
-	shortestFailingLease = 100 * time.Millisecond
-
-	// legacyTime is how long a legacy is kept for the next lease of its key (arbitrary: waiting callers come back within a round trip).
-	legacyTime = time.Second
-)
+// maxFailures is how many functions of one key may fail, one after the other, before the lease ends (arbitrary). One or two
+// failures may be those of callers with bad credentials. But if the origin is down, the last of 100 callers must not wait for
+// 99 others.
+const maxFailures = 3
 
 // here stands for this process in a list of the URLs of peers.
 const here = ""
@@ -32,7 +23,7 @@ const here = ""
 //	the attempt ends because                      the lease
 //	the function has returned a result to store   ends the load with it
 //	the function has returned a shared error      ends the load with it, as store.SharedError
-//	the function has failed, or its result is     asks the next process. After maxFailures it ends the load with its verdict
+//	the function has failed, or its result is     asks the next process. After maxFailures it ends the load as store.NotShared
 //	for its own caller only
 //	the function's caller has given up, no        asks the next process
 //	caller is left there, or the process fails
@@ -42,7 +33,7 @@ const here = ""
 // If no process is left, the load ends as store.NotLoaded, or with the error of a refusal. A lease also ends when it has lasted for
 // LoadTimeout: as long as new callers come and give up, a plain Get would otherwise wait forever.
 //
-// The verdict tells the callers what to do next: see atcall_failing.go.
+// store.NotShared tells the callers to run their own functions: see atcall_alone.go.
 //
 // A lease has no goroutine, and takes no permit. The end of each attempt drives the next step.
 type lease struct {
@@ -60,12 +51,9 @@ type lease struct {
 
 	only     *waitingCaller // nil unless the load is for one caller alone
 	offers   []string       // the processes that have callers and are not being asked, the oldest offer first
-	rotates  bool           // the oldest offer is always next, because a function has failed in this lease or in its predecessor
 	attempts int            // counts the attempts that the lease has asked for
 	began    int64          // when it asked for the first attempt
-
-	failures int             // counts the functions whose results were not for other callers
-	verdict  store.MissCause // what the callers are told of these results: see noteFailureLocked and legacy
+	failures int            // counts the functions whose results were not for other callers
 
 	refusal       error // the error of the last attempt that the limit on loads has refused, or nil
 	isRefusedHere bool  // the limit of this process has refused an attempt, so this process is not asked again
@@ -224,7 +212,6 @@ func (l *lease) next() {
 func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 	if l.attempts == 0 {
 		l.began = clock.Now()
-		l.inheritLocked()
 	}
 	if l.all.canLoadLocked(l.load.Key(), l.only) && !l.isRefusedHere {
 		l.offerLocked(here)
@@ -235,15 +222,14 @@ func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 	isLate := took >= l.all.loader.cfg.LoadTimeout
 	switch {
 	case l.failures > 0 && isLate, l.hasFailedEnoughLocked(took):
-		l.bequeathLocked(took)
-		return &store.Result{Entry: store.NewMiss(l.verdict)}
+		return &store.Result{Entry: store.NewMiss(store.NotShared)}
 	case l.refusal != nil && (len(l.offers) == 0 || isLate && l.attempts > 1): // the first wait in a queue may take all of LoadTimeout
 		return &store.Result{Entry: store.NewInterrupted(l.refusal)}
 	case l.refusal == nil && (len(l.offers) == 0 || isLate):
 		return &store.Result{Entry: store.NewMiss(store.NotLoaded)}
 	}
 	next := 0
-	if !l.rotates && l.attempts%2 == 1 { // the oldest and the newest offer go in turns, for the reasons at mostPatientLocked
+	if l.attempts%2 == 1 { // the oldest and the newest offer go in turns, for the reasons at mostPatientLocked
 		next = len(l.offers) - 1
 	}
 	l.peer = l.offers[next]
@@ -254,66 +240,11 @@ func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 	return nil
 }
 
-// hasFailedEnoughLocked reports whether the lease is to end with its verdict. took is the time since its first attempt.
+// hasFailedEnoughLocked reports whether the lease is to end as store.NotShared. took is the time since its first attempt.
 func (l *lease) hasFailedEnoughLocked(took time.Duration) bool {
-	if l.verdict == store.KeepsFailing && took < shortestFailingLease {
-		return false
-	}
 	patience := l.load.Patience()
 	leavesNoTime := patience > 0 && 2*took > patience // one more failure would leave the callers no time for their own functions
 	return l.failures >= maxFailures || l.failures == maxFailures-1 && leavesNoTime
-}
-
-// A legacy is what a lease whose functions have failed leaves to the next lease of its key.
-type legacy struct {
-	// After store.KeepsFailing, the next lease goes on with the offers that were left. Otherwise the processes whose callers come back
-	// first, the owner above all, would get all turns (TestTurnsRotateAmongProcesses).
-	offers []string
-
-	// After store.Failed, the first burst of callers runs its functions until this time at least. A lease that begins earlier is
-	// one of a failing key. Among many processes only the owner sees that, because none has two callers at once
-	// (TestKeyFailsAmongManyProcesses).
-	burstLasts int64
-}
-
-// bequeathLocked leaves a legacy, if callers still wait. The lease is about to end with its verdict, and took is the time
-// since its first attempt.
-func (l *lease) bequeathLocked(took time.Duration) {
-	if l.verdict == store.NotShared || len(l.offers) == 0 {
-		return
-	}
-	left := new(legacy)
-	if l.verdict == store.KeepsFailing {
-		left.offers = slices.Clone(l.offers)
-	} else {
-		left.burstLasts = clock.After(clock.Now(), took/time.Duration(2*l.attempts)) // half, because an attempt includes a round trip
-	}
-	a, key := l.all, l.load.Key()
-	a.legacies[key] = left
-	time.AfterFunc(legacyTime, func() {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		if a.legacies[key] == left {
-			delete(a.legacies, key)
-		}
-	})
-}
-
-// inheritLocked takes the legacy of the key, if there is one.
-func (l *lease) inheritLocked() {
-	left := l.all.legacies[l.load.Key()]
-	if left == nil || l.only != nil {
-		return
-	}
-	delete(l.all.legacies, l.load.Key())
-	if l.began < left.burstLasts {
-		l.verdict = store.KeepsFailing
-	}
-	newOffers := l.offers
-	l.offers, l.rotates = left.offers, len(left.offers) > 0
-	for _, process := range newOffers {
-		l.offerLocked(process)
-	}
 }
 
 // A reply says how an attempt has ended, in this process or in a peer.
@@ -343,8 +274,8 @@ func (l *lease) attemptEnded(id uint64, r *reply) {
 		return
 	}
 	l.id = 0
-	if cause == store.NotShared || cause == store.Failed || cause == store.KeepsFailing {
-		l.noteFailureLocked(cause)
+	if cause == store.NotShared {
+		l.failures++
 	}
 	if r.isRefused {
 		l.refusal = r.Err
@@ -363,15 +294,5 @@ func (l *lease) attemptEnded(id uint64, r *reply) {
 		l.load.End(&store.Result{Entry: store.NewInterrupted(r.Err)})
 	case l.load.End(&r.Result):
 		l.all.loader.replicate(l.load.Key(), l.load.ReplacesEntry())
-	}
-}
-
-// noteFailureLocked counts a function whose result is not for other callers. One that has succeeded shows that the origin works, so
-// store.NotShared outranks store.KeepsFailing in the verdict, and that outranks store.Failed.
-func (l *lease) noteFailureLocked(cause store.MissCause) {
-	l.failures++
-	l.rotates = true
-	if l.verdict != store.NotShared && (l.verdict != store.KeepsFailing || cause == store.NotShared) {
-		l.verdict = cause
 	}
 }

@@ -171,18 +171,17 @@ func FuzzRequestThatAsksBack(f *testing.F) {
 
 // Whatever the process of the callers answers, the owner's load ends, and only a result with a TTL is stored, for MaxTTL at most.
 func FuzzAnswerToAttempt(f *testing.F) {
-	f.Add(int32(wire.Status_OK), "v", uint64(1000), false, uint8(0), uint8(0))
-	f.Add(int32(wire.Status_OK), "v", uint64(0), true, uint8(0), uint8(0))
-	f.Add(int32(wire.Status_NOT_FOUND), "\xff", uint64(1<<63), false, uint8(0), uint8(0))
-	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(0), uint8(0))
-	f.Add(int32(wire.Status_TIMED_OUT), "x", uint64(5), true, uint8(0), uint8(0))
-	f.Add(int32(-1), "v", uint64(5), false, uint8(0), uint8(0))
-	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(wire.Failure_KEEPS_FAILING), uint8(0))
-	f.Add(int32(wire.Status_NOT_SHARED), "\xff", uint64(5), true, uint8(0), uint8(wire.Status_NOT_FOUND))
-	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(255), uint8(255))
-	f.Fuzz(func(t *testing.T, status int32, value string, ttlMs uint64, moreCallers bool, failure, sharedError uint8) {
+	f.Add(int32(wire.Status_OK), "v", uint64(1000), false, uint8(0))
+	f.Add(int32(wire.Status_OK), "v", uint64(0), true, uint8(0))
+	f.Add(int32(wire.Status_NOT_FOUND), "\xff", uint64(1<<63), false, uint8(0))
+	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(0))
+	f.Add(int32(wire.Status_TIMED_OUT), "x", uint64(5), true, uint8(0))
+	f.Add(int32(-1), "v", uint64(5), false, uint8(0))
+	f.Add(int32(wire.Status_NOT_SHARED), "\xff", uint64(5), true, uint8(wire.Status_NOT_FOUND))
+	f.Add(int32(wire.Status_NOT_SHARED), "", uint64(0), true, uint8(255))
+	f.Fuzz(func(t *testing.T, status int32, value string, ttlMs uint64, moreCallers bool, sharedError uint8) {
 		a := transport.Answer{Status: wire.Status(status), Value: value, TTL: wire.Duration(ttlMs), MoreCallers: moreCallers}
-		a.Failure, a.SharedError = failure, sharedError
+		a.SharedError = sharedError
 		synctest.Test(t, func(t *testing.T) {
 			p := newAtCallPair(t, 1)
 			p.pass(p.bag[0]) // the fetch
@@ -250,22 +249,17 @@ func (p *atCallPair) callFailing() {
 	})
 }
 
-// An owner that runs v0.5.0 answers NOT_SHARED without a failure. It rotates no turns, so a caller must not wait for one.
-func TestOnlyVerdictOfFailureMakesCallerWait(t *testing.T) {
-	for failure, wantRuns := range map[wire.Failure]int32{wire.Failure_NO_FAILURE: 1, 99: 1, wire.Failure_FAILED: 0, wire.Failure_KEEPS_FAILING: 0} {
-		synctest.Test(t, func(t *testing.T) {
-			p := newAtCallPair(t, 0)
-			p.callFailing()
-			for i, failure := range []wire.Failure{wire.Failure_KEEPS_FAILING, failure} {
-				p.settle()
-				p.exchanges[i].answer(0, transport.Answer{Status: wire.Status_NOT_SHARED, Failure: uint8(failure)})
-			}
-			p.settle()
-			if n := p.runs.Load(); n != wantRuns {
-				t.Errorf("after %v, %d functions have run, want %d", failure, n, wantRuns)
-			}
-		})
-	}
+func TestCallerRunsItsFunctionWhenLeaseEndsAsNotShared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newAtCallPair(t, 0)
+		p.callFailing()
+		p.settle()
+		p.exchanges[0].answer(0, transport.Answer{Status: wire.Status_NOT_SHARED})
+		p.settle()
+		if runs, requests := p.runs.Load(), len(p.exchanges); runs != 1 || requests != 1 {
+			t.Errorf("%d functions have run after %d requests, want 1 after 1", runs, requests)
+		}
+	})
 }
 
 // If the lease went on, a second function would run beside the first.

@@ -171,7 +171,7 @@ func (q *askedBack) reply(err error) *reply {
 		}
 		r.Err = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))
 	case a.Status == wire.Status_NOT_SHARED:
-		r.Entry = missOfNotShared(a)
+		r.Entry = store.NewMiss(store.NotShared)
 		if shared := n.sharedErrorIn(a, q.peer, key); shared != nil {
 			r.Entry = store.NewSharedError(shared)
 		}
@@ -213,30 +213,10 @@ func (g getAnswerer) answerOfLease(e *store.Entry) transport.Answer {
 
 // answerOfMiss returns the answer for an attempt or a lease that has ended without a result for other callers.
 func answerOfMiss(e *store.Entry) transport.Answer {
-	switch e.MissCause() {
-	case store.NotShared:
+	if e.MissCause() == store.NotShared {
 		return transport.Answer{Status: wire.Status_NOT_SHARED}
-	case store.Failed:
-		return transport.Answer{Status: wire.Status_NOT_SHARED, Failure: uint8(wire.Failure_FAILED)}
-	case store.KeepsFailing:
-		return transport.Answer{Status: wire.Status_NOT_SHARED, Failure: uint8(wire.Failure_KEEPS_FAILING)}
-	default:
-		return transport.Answer{Status: wire.Status_NOT_LOADED}
 	}
-}
-
-// missOfNotShared is the inverse of answerOfMiss for the status NOT_SHARED. v0.5.0 does not tell failures from other results, so
-// where it takes part, callers run their own functions as they do in that release. They must not wait for turns that its leases do
-// not rotate.
-func missOfNotShared(a *transport.Answer) store.Entry {
-	switch wire.Failure(a.Failure) {
-	case wire.Failure_FAILED:
-		return store.NewMiss(store.Failed)
-	case wire.Failure_KEEPS_FAILING:
-		return store.NewMiss(store.KeepsFailing)
-	default:
-		return store.NewMiss(store.NotShared)
-	}
+	return transport.Answer{Status: wire.Status_NOT_LOADED}
 }
 
 // The caller's process takes that answer.
@@ -253,7 +233,7 @@ func (q *request) missOf(key string, a *transport.Answer) (_ store.Entry, isMiss
 	}
 	switch errs := q.path.cfg.Errors; {
 	case a.Status == wire.Status_NOT_SHARED:
-		return missOfNotShared(a), true
+		return store.NewMiss(store.NotShared), true
 	case a.Status == wire.Status_NOT_LOADED, a.TTL <= 0 && (a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND):
 		return store.NewMiss(store.NotLoaded), true
 	case q.CanLoad && (a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT):

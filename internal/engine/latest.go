@@ -33,7 +33,8 @@ func (c *Cache) LatestLoaderCalls() []report.LoaderCall {
 	return c.loader.latest.list(max(report.LoaderCallsFor, c.loader.cfg.ErrorTTL))
 }
 
-// RefusedAgo returns the time since a load was last turned away, or 0 if none has been.
+// RefusedAgo returns the time since the limit on loads has last turned a load away, or 0 if it has not. A caller of GetOrLoad that
+// gets no place does not count, so that the status page does not blame MaxLoads.
 func (c *Cache) RefusedAgo() time.Duration {
 	at := c.loader.latest.refusedAt.Load()
 	if at == nil {

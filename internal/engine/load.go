@@ -7,7 +7,6 @@ import (
 	"iter"
 	"runtime/debug"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
@@ -23,9 +22,8 @@ type loader struct {
 	*namedStore
 	tracer    *tracer // nil if nothing is traced
 	admission *admission.Controller
-	limit     int          // how many loads may run at once, by MaxLoads and the Limiter
-	heldUp    atomic.Int64 // nested calls of GetOrLoad by these loads that wait for their turns at a failing key
-	shortTTL  shortTTL     // of a batch loader
+	limit     int      // how many loads may run at once, by MaxLoads and the Limiter
+	shortTTL  shortTTL // of a batch loader
 	latest    latestCalls
 	failures  failureStreak
 	atCall    loadsAtCall // stays unused in a cache with a loader

@@ -25,7 +25,7 @@ import (
 //	               ownerFailed            it also passes over the owners that have given up the key
 //	               joinLoadHere           a load counts as a fallback only if a caller of GetOrLoad waits for it
 //	request.go     fetchTimeout           a fetch may take one more LoadTimeout
-//	               endFetch               an answer without a TTL is a miss, and may have the verdict of a lease
+//	               endFetch               an answer without a TTL is a miss, and may say how a lease has ended
 //	answer.go      Session.Get            the peer's callers of GetOrLoad may be asked back
 //	               answer                 a request may ask back
 //	               answerMiss             a process that takes no Sets yet leaves a plain Get to the next owner

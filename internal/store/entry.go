@@ -158,13 +158,11 @@ type MissCause uint8
 
 // The causes. A plain Get takes all but NoMiss for "not found".
 const (
-	NoMiss       MissCause = iota // the call has another result
-	NotLoaded                     // no caller of GetOrLoad has run its function to the end
-	NotShared                     // a function has returned a result that is only for its own caller
-	Failed                        // all functions that have run have returned errors, or have panicked
-	KeepsFailing                  // the same, and the key was failing before
-	Interrupted                   // a function has run for too long, or has got no permit: see [Entry.Reason]
-	SharedError                   // a function has returned an error for all callers: see [Entry.Reason]
+	NoMiss      MissCause = iota // the call has another result
+	NotLoaded                    // no caller of GetOrLoad has run its function to the end
+	NotShared                    // functions have failed, or have returned results that are only for their own callers
+	Interrupted                  // a function has run for too long, or has got no permit: see [Entry.Reason]
+	SharedError                  // a function has returned an error for all callers: see [Entry.Reason]
 )
 
 // NewMiss returns a transient NotFound entry that has a cause.

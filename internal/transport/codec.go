@@ -41,7 +41,6 @@ const (
 	tagAnswerText        = 5<<3 | byte(delimited)
 	tagAnswerTooLarge    = 10<<3 | byte(varint)
 	tagAnswerMoreCallers = 12<<3 | byte(varint)
-	tagAnswerFailure     = 13<<3 | byte(varint)
 	tagAnswerSharedError = 14<<3 | byte(varint)
 )
 
@@ -207,9 +206,6 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.MoreCallers {
 		size += 2
 	}
-	if a.Failure != 0 {
-		size += 1 + protowire.SizeVarint(uint64(a.Failure))
-	}
 	if a.SharedError != 0 {
 		size += 1 + protowire.SizeVarint(uint64(a.SharedError))
 	}
@@ -242,10 +238,6 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	}
 	if a.MoreCallers {
 		dst = append(dst, tagAnswerMoreCallers, 1)
-	}
-	if a.Failure != 0 {
-		dst = append(dst, tagAnswerFailure)
-		dst = binary.AppendUvarint(dst, uint64(a.Failure))
 	}
 	if a.SharedError != 0 {
 		dst = append(dst, tagAnswerSharedError)
@@ -349,10 +341,6 @@ func (a *keyAnswer) parse(b []byte) error {
 		case tagAnswerMoreCallers:
 			v, n = binary.Uvarint(b[1:])
 			a.MoreCallers = v != 0
-			n++
-		case tagAnswerFailure:
-			v, n = binary.Uvarint(b[1:])
-			a.Failure = narrow(v)
 			n++
 		case tagAnswerSharedError:
 			v, n = binary.Uvarint(b[1:])

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -72,7 +73,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		{1023, Answer{Value: "v", TTL: time.Hour}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "no"}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "too large", TooLarge: true}},
-		{0, Answer{Status: wire.Status_NOT_SHARED, MoreCallers: true, Failure: uint8(wire.Failure_KEEPS_FAILING)}},
+		{0, Answer{Status: wire.Status_NOT_SHARED, MoreCallers: true}},
 		{0, Answer{Status: wire.Status_NOT_LOADED, SharedError: uint8(wire.Status_LOAD_FAILED), Text: "down", Value: "description"}},
 		{0, Answer{Status: wire.Status_NOT_FOUND, Text: "gone", TTL: time.Second}},
 		{200, Answer{Value: strings.Repeat("v", 100_000), TTL: time.Millisecond}},
@@ -93,7 +94,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		}
 		want := &wire.Response{Id: 300, Answers: []*wire.Answer{{
 			Index: uint32(a.i), Status: a.Status, Value: []byte(a.Value), TtlMs: uint64(a.TTL / time.Millisecond), Text: a.Text,
-			TooLarge: a.TooLarge, MoreCallers: a.MoreCallers, Failure: wire.Failure(a.Failure), SharedError: wire.Status(a.SharedError),
+			TooLarge: a.TooLarge, MoreCallers: a.MoreCallers, SharedError: wire.Status(a.SharedError),
 		}}}
 		if !proto.Equal(&got, want) { // cmp takes a second for the long value
 			t.Errorf("an answer, as the generated code reads it (-want +got):\n%s", cmp.Diff(want, &got, protocmp.Transform()))
@@ -111,6 +112,18 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 	}
 }
 
+// v0.6.0 says in field 13 that a key keeps failing.
+func TestAnswerOfV060IsReadWithoutItsFailure(t *testing.T) {
+	answer := []byte{2 << 3, byte(wire.Status_NOT_SHARED), 12 << 3, 1, 13 << 3, 2}
+	var r response
+	if err := r.parse(append([]byte{tagResponseAnswers, byte(len(answer))}, answer...)); err != nil {
+		t.Fatal(err)
+	}
+	if want := []keyAnswer{{0, Answer{Status: wire.Status_NOT_SHARED, MoreCallers: true}}}; !slices.Equal(r.answers, want) {
+		t.Errorf("got %+v, want %+v", r.answers, want)
+	}
+}
+
 // If a hand-written decoder and the generated code both accept a message, they must read the
 // same.
 func FuzzResponse(f *testing.F) {
@@ -118,7 +131,7 @@ func FuzzResponse(f *testing.F) {
 		{Id: 1, Answers: []*wire.Answer{{Index: 3, Value: []byte("v"), TtlMs: 7}}},
 		{Hello: &wire.Hello{Cluster: "c"}, Status: wire.Status_WRONG_CLUSTER, Text: "no"},
 		{Members: []string{"http://a"}},
-		{Id: 2, Answers: []*wire.Answer{{Status: wire.Status_NOT_SHARED, MoreCallers: true, Failure: wire.Failure_FAILED}}},
+		{Id: 2, Answers: []*wire.Answer{{Status: wire.Status_NOT_SHARED, MoreCallers: true}}},
 		{Id: 2, Answers: []*wire.Answer{{Status: wire.Status_NOT_LOADED, SharedError: 256}}},
 	} {
 		b, err := wire.AppendFrame(nil, m)
@@ -141,7 +154,7 @@ func FuzzResponse(f *testing.F) {
 			got := r.answers[i]
 			if int64(got.i) != int64(min(a.GetIndex(), wire.MaxKeys)) || got.Value != string(a.GetValue()) ||
 				uint32(got.Status) != uint32(a.GetStatus()) || got.TTL != wire.Duration(a.GetTtlMs()) || got.TooLarge != a.GetTooLarge() ||
-				got.MoreCallers != a.GetMoreCallers() || got.Failure != narrow(a.GetFailure()) || got.SharedError != narrow(a.GetSharedError()) {
+				got.MoreCallers != a.GetMoreCallers() || got.SharedError != narrow(a.GetSharedError()) {
 				t.Errorf("answer %d is read as %v, by the generated code as %v", i, got, a)
 			}
 		}

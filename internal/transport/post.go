@@ -35,7 +35,6 @@ func (p *peer) askByPost(q *Query) {
 				Status:      a.GetStatus(),
 				TooLarge:    a.GetTooLarge(),
 				MoreCallers: a.GetMoreCallers(),
-				Failure:     narrow(a.GetFailure()),
 				SharedError: narrow(a.GetSharedError()),
 				Value:       wire.String(a.GetValue()),
 				TTL:         wire.Duration(a.GetTtlMs()),

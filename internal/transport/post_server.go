@@ -146,7 +146,6 @@ func (p *postReply) Answer(i int, a Answer) {
 		Status:      a.Status,
 		TooLarge:    a.TooLarge,
 		MoreCallers: a.MoreCallers,
-		Failure:     wire.Failure(a.Failure),
 		SharedError: wire.Status(a.SharedError),
 		Value:       wire.Bytes(a.Value),
 		TtlMs:       uint64(a.TTL / time.Millisecond),

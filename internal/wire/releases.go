@@ -39,6 +39,8 @@ package wire
 //   - Set.stand_in, Entry.from_set and Answer.from_set;
 //   - for GetOrLoad: Get.can_load, Get.load_attempt, Answer.more_callers, and the statuses NOT_LOADED, NOT_SHARED and KEY_HANGS.
 //
-// This code adds:
+// v0.6.0 has added:
 //   - Get.insists, and the answer OTHER_TYPE with a text from a process whose loads keep failing;
-//   - for GetOrLoad: Answer.failure, Answer.shared_error, and Get.patience_ms beside Get.load_attempt.
+//   - for GetOrLoad: Answer.shared_error, and Get.patience_ms beside Get.load_attempt;
+//   - field 13 of an Answer, which only this release sets and reads. With NOT_SHARED, it makes the callers of a failing key take turns.
+//     Without the field they run their own functions.

@@ -195,57 +195,6 @@ func (State) EnumDescriptor() ([]byte, []int) {
 	return file_wire_proto_rawDescGZIP(), []int{1}
 }
 
-// A Failure says why the results of the functions of GetOrLoad are not shared: of one function in the answer to a Get with
-// load_attempt, and of several in the answer to a Get with can_load.
-type Failure int32
-
-const (
-	Failure_NO_FAILURE    Failure = 0 // a function has returned a result that the cache does not store, or its process does not tell
-	Failure_FAILED        Failure = 1 // all have returned errors, or have panicked
-	Failure_KEEPS_FAILING Failure = 2 // the same, and the key was failing before: callers are to wait for their turns
-)
-
-// Enum value maps for Failure.
-var (
-	Failure_name = map[int32]string{
-		0: "NO_FAILURE",
-		1: "FAILED",
-		2: "KEEPS_FAILING",
-	}
-	Failure_value = map[string]int32{
-		"NO_FAILURE":    0,
-		"FAILED":        1,
-		"KEEPS_FAILING": 2,
-	}
-)
-
-func (x Failure) Enum() *Failure {
-	p := new(Failure)
-	*p = x
-	return p
-}
-
-func (x Failure) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Failure) Descriptor() protoreflect.EnumDescriptor {
-	return file_wire_proto_enumTypes[2].Descriptor()
-}
-
-func (Failure) Type() protoreflect.EnumType {
-	return &file_wire_proto_enumTypes[2]
-}
-
-func (x Failure) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Failure.Descriptor instead.
-func (Failure) EnumDescriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{2}
-}
-
 // A Request is one question to a peer.
 type Request struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1267,10 +1216,9 @@ type Answer struct {
 	Provisional bool                   `protobuf:"varint,9,opt,name=provisional,proto3" json:"provisional,omitempty"`        // to a Peek: as in Entry
 	// With LOAD_FAILED: the loader has returned a value that fits into no message, so the asker should load the key itself.
 	// v0.3.0 and the releases before it neither set nor read it.
-	TooLarge    bool    `protobuf:"varint,10,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
-	FromSet     bool    `protobuf:"varint,11,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`                 // to a Peek: as in Entry
-	MoreCallers bool    `protobuf:"varint,12,opt,name=more_callers,json=moreCallers,proto3" json:"more_callers,omitempty"`     // to a Get with load_attempt: further callers of GetOrLoad wait for the key
-	Failure     Failure `protobuf:"varint,13,opt,name=failure,proto3,enum=peercache.wire.v1.Failure" json:"failure,omitempty"` // with NOT_SHARED. Releases up to v0.5.0 neither set nor read it
+	TooLarge    bool `protobuf:"varint,10,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
+	FromSet     bool `protobuf:"varint,11,opt,name=from_set,json=fromSet,proto3" json:"from_set,omitempty"`             // to a Peek: as in Entry
+	MoreCallers bool `protobuf:"varint,12,opt,name=more_callers,json=moreCallers,proto3" json:"more_callers,omitempty"` // to a Get with load_attempt: further callers of GetOrLoad wait for the key
 	// A function of GetOrLoad has returned an error in a process with ShareErrors. The field has the status that a loader's error would
 	// have, and text and value describe the error. The answer's own status is for the receivers that do not take the error, such as
 	// v0.5.0: NOT_SHARED to a Get with load_attempt, and NOT_LOADED to a Get with can_load.
@@ -1391,13 +1339,6 @@ func (x *Answer) GetMoreCallers() bool {
 		return x.MoreCallers
 	}
 	return false
-}
-
-func (x *Answer) GetFailure() Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return Failure_NO_FAILURE
 }
 
 func (x *Answer) GetSharedError() Status {
@@ -3042,7 +2983,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"MinVersion\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12:\n" +
-	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xec\x03\n" +
+	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xbc\x03\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x121\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x19.peercache.wire.v1.StatusR\x06status\x12\x14\n" +
@@ -3056,9 +2997,8 @@ const file_wire_proto_rawDesc = "" +
 	"\ttoo_large\x18\n" +
 	" \x01(\bR\btooLarge\x12\x19\n" +
 	"\bfrom_set\x18\v \x01(\bR\afromSet\x12!\n" +
-	"\fmore_callers\x18\f \x01(\bR\vmoreCallers\x124\n" +
-	"\afailure\x18\r \x01(\x0e2\x1a.peercache.wire.v1.FailureR\afailure\x12<\n" +
-	"\fshared_error\x18\x0e \x01(\x0e2\x19.peercache.wire.v1.StatusR\vsharedError\"\xbd\x01\n" +
+	"\fmore_callers\x18\f \x01(\bR\vmoreCallers\x12<\n" +
+	"\fshared_error\x18\x0e \x01(\x0e2\x19.peercache.wire.v1.StatusR\vsharedErrorJ\x04\b\r\x10\x0e\"\xbd\x01\n" +
 	"\x03Set\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x10\n" +
@@ -3221,13 +3161,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"\x06ACTIVE\x10\x02\x12\v\n" +
 	"\aLEAVING\x10\x03\x12\b\n" +
-	"\x04GONE\x10\x04*8\n" +
-	"\aFailure\x12\x0e\n" +
-	"\n" +
-	"NO_FAILURE\x10\x00\x12\n" +
-	"\n" +
-	"\x06FAILED\x10\x01\x12\x11\n" +
-	"\rKEEPS_FAILING\x10\x02B.Z,github.com/peercache/peercache/internal/wireb\x06proto3"
+	"\x04GONE\x10\x04B.Z,github.com/peercache/peercache/internal/wireb\x06proto3"
 
 var (
 	file_wire_proto_rawDescOnce sync.Once
@@ -3241,102 +3175,100 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_wire_proto_goTypes = []any{
 	(Status)(0),            // 0: peercache.wire.v1.Status
 	(State)(0),             // 1: peercache.wire.v1.State
-	(Failure)(0),           // 2: peercache.wire.v1.Failure
-	(*Request)(nil),        // 3: peercache.wire.v1.Request
-	(*Response)(nil),       // 4: peercache.wire.v1.Response
-	(*Hello)(nil),          // 5: peercache.wire.v1.Hello
-	(*VersionVector)(nil),  // 6: peercache.wire.v1.VersionVector
-	(*Detail)(nil),         // 7: peercache.wire.v1.Detail
-	(*Get)(nil),            // 8: peercache.wire.v1.Get
-	(*Callers)(nil),        // 9: peercache.wire.v1.Callers
-	(*CallersOfKey)(nil),   // 10: peercache.wire.v1.CallersOfKey
-	(*MinVersion)(nil),     // 11: peercache.wire.v1.MinVersion
-	(*Answer)(nil),         // 12: peercache.wire.v1.Answer
-	(*Set)(nil),            // 13: peercache.wire.v1.Set
-	(*Invalidate)(nil),     // 14: peercache.wire.v1.Invalidate
-	(*Relay)(nil),          // 15: peercache.wire.v1.Relay
-	(*Relayed)(nil),        // 16: peercache.wire.v1.Relayed
-	(*Invalidation)(nil),   // 17: peercache.wire.v1.Invalidation
-	(*Peek)(nil),           // 18: peercache.wire.v1.Peek
-	(*Push)(nil),           // 19: peercache.wire.v1.Push
-	(*Guest)(nil),          // 20: peercache.wire.v1.Guest
-	(*Receipt)(nil),        // 21: peercache.wire.v1.Receipt
-	(*Entry)(nil),          // 22: peercache.wire.v1.Entry
-	(*Sync)(nil),           // 23: peercache.wire.v1.Sync
-	(*SyncResponse)(nil),   // 24: peercache.wire.v1.SyncResponse
-	(*Range)(nil),          // 25: peercache.wire.v1.Range
-	(*Probe)(nil),          // 26: peercache.wire.v1.Probe
-	(*Announce)(nil),       // 27: peercache.wire.v1.Announce
-	(*Members)(nil),        // 28: peercache.wire.v1.Members
-	(*Member)(nil),         // 29: peercache.wire.v1.Member
-	(*Report)(nil),         // 30: peercache.wire.v1.Report
-	(*Remove)(nil),         // 31: peercache.wire.v1.Remove
-	(*Removal)(nil),        // 32: peercache.wire.v1.Removal
-	(*Unacknowledged)(nil), // 33: peercache.wire.v1.Unacknowledged
+	(*Request)(nil),        // 2: peercache.wire.v1.Request
+	(*Response)(nil),       // 3: peercache.wire.v1.Response
+	(*Hello)(nil),          // 4: peercache.wire.v1.Hello
+	(*VersionVector)(nil),  // 5: peercache.wire.v1.VersionVector
+	(*Detail)(nil),         // 6: peercache.wire.v1.Detail
+	(*Get)(nil),            // 7: peercache.wire.v1.Get
+	(*Callers)(nil),        // 8: peercache.wire.v1.Callers
+	(*CallersOfKey)(nil),   // 9: peercache.wire.v1.CallersOfKey
+	(*MinVersion)(nil),     // 10: peercache.wire.v1.MinVersion
+	(*Answer)(nil),         // 11: peercache.wire.v1.Answer
+	(*Set)(nil),            // 12: peercache.wire.v1.Set
+	(*Invalidate)(nil),     // 13: peercache.wire.v1.Invalidate
+	(*Relay)(nil),          // 14: peercache.wire.v1.Relay
+	(*Relayed)(nil),        // 15: peercache.wire.v1.Relayed
+	(*Invalidation)(nil),   // 16: peercache.wire.v1.Invalidation
+	(*Peek)(nil),           // 17: peercache.wire.v1.Peek
+	(*Push)(nil),           // 18: peercache.wire.v1.Push
+	(*Guest)(nil),          // 19: peercache.wire.v1.Guest
+	(*Receipt)(nil),        // 20: peercache.wire.v1.Receipt
+	(*Entry)(nil),          // 21: peercache.wire.v1.Entry
+	(*Sync)(nil),           // 22: peercache.wire.v1.Sync
+	(*SyncResponse)(nil),   // 23: peercache.wire.v1.SyncResponse
+	(*Range)(nil),          // 24: peercache.wire.v1.Range
+	(*Probe)(nil),          // 25: peercache.wire.v1.Probe
+	(*Announce)(nil),       // 26: peercache.wire.v1.Announce
+	(*Members)(nil),        // 27: peercache.wire.v1.Members
+	(*Member)(nil),         // 28: peercache.wire.v1.Member
+	(*Report)(nil),         // 29: peercache.wire.v1.Report
+	(*Remove)(nil),         // 30: peercache.wire.v1.Remove
+	(*Removal)(nil),        // 31: peercache.wire.v1.Removal
+	(*Unacknowledged)(nil), // 32: peercache.wire.v1.Unacknowledged
 }
 var file_wire_proto_depIdxs = []int32{
-	5,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
-	6,  // 1: peercache.wire.v1.Request.horizon:type_name -> peercache.wire.v1.VersionVector
-	8,  // 2: peercache.wire.v1.Request.get:type_name -> peercache.wire.v1.Get
-	13, // 3: peercache.wire.v1.Request.set:type_name -> peercache.wire.v1.Set
-	14, // 4: peercache.wire.v1.Request.invalidate:type_name -> peercache.wire.v1.Invalidate
-	18, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
-	19, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
-	23, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
-	26, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
-	28, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
-	30, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
-	27, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
-	31, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
-	15, // 13: peercache.wire.v1.Request.relay:type_name -> peercache.wire.v1.Relay
-	9,  // 14: peercache.wire.v1.Request.callers:type_name -> peercache.wire.v1.Callers
-	5,  // 15: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
+	4,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
+	5,  // 1: peercache.wire.v1.Request.horizon:type_name -> peercache.wire.v1.VersionVector
+	7,  // 2: peercache.wire.v1.Request.get:type_name -> peercache.wire.v1.Get
+	12, // 3: peercache.wire.v1.Request.set:type_name -> peercache.wire.v1.Set
+	13, // 4: peercache.wire.v1.Request.invalidate:type_name -> peercache.wire.v1.Invalidate
+	17, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
+	18, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
+	22, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
+	25, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
+	27, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
+	29, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
+	26, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
+	30, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
+	14, // 13: peercache.wire.v1.Request.relay:type_name -> peercache.wire.v1.Relay
+	8,  // 14: peercache.wire.v1.Request.callers:type_name -> peercache.wire.v1.Callers
+	4,  // 15: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
 	0,  // 16: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
-	12, // 17: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
-	24, // 18: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
-	29, // 19: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
-	21, // 20: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
-	32, // 21: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
-	16, // 22: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
+	11, // 17: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
+	23, // 18: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
+	28, // 19: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
+	20, // 20: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
+	31, // 21: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
+	15, // 22: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
 	1,  // 23: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
-	7,  // 24: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
-	11, // 25: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
-	10, // 26: peercache.wire.v1.Callers.keys:type_name -> peercache.wire.v1.CallersOfKey
-	6,  // 27: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
+	6,  // 24: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
+	10, // 25: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
+	9,  // 26: peercache.wire.v1.Callers.keys:type_name -> peercache.wire.v1.CallersOfKey
+	5,  // 27: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
 	0,  // 28: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
-	6,  // 29: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
-	2,  // 30: peercache.wire.v1.Answer.failure:type_name -> peercache.wire.v1.Failure
-	0,  // 31: peercache.wire.v1.Answer.shared_error:type_name -> peercache.wire.v1.Status
-	6,  // 32: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
-	17, // 33: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	29, // 34: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
-	14, // 35: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
-	6,  // 36: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	22, // 37: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	6,  // 38: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	20, // 39: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	6,  // 40: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	6,  // 41: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	25, // 42: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	6,  // 43: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	17, // 44: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	25, // 45: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	6,  // 46: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	6,  // 47: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	29, // 48: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
-	1,  // 49: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 50: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	33, // 51: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	5,  // 29: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
+	0,  // 30: peercache.wire.v1.Answer.shared_error:type_name -> peercache.wire.v1.Status
+	5,  // 31: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	16, // 32: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	28, // 33: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	13, // 34: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
+	5,  // 35: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	21, // 36: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 37: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	19, // 38: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	5,  // 39: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 40: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	24, // 41: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 42: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	16, // 43: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	24, // 44: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 45: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 46: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	28, // 47: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
+	1,  // 48: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 49: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	32, // 50: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -3364,7 +3296,7 @@ func file_wire_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      2,
 			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
