@@ -515,12 +515,12 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 		return g.withError(a, err), nil, nil
 	}
 	if g.canLoadIn != "" {
-		g.cache.loader.atCall.offer(load, g.canLoadIn)
+		g.cache.loader.leases.Offer(load, g.canLoadIn)
 	}
 	if isNew {
 		return a, load, load
 	}
-	g.cache.loader.atCall.hurry(load)
+	g.cache.loader.leases.Hurry(load)
 	return a, load, nil
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/lease"
 	"github.com/peercache/peercache/internal/store"
 )
 
@@ -40,7 +41,7 @@ import (
 //	outlasts its caller's context          what it returns      wait while the function of another caller runs
 //	runs for LoadTimeout                   what it returns      get an error that matches context.DeadlineExceeded
 //
-// Fewer than three results are enough if time is short: see hasFailedEnoughLocked.
+// Fewer than three results are enough if time is short.
 //
 // The caller with the latest deadline goes first in its process. A caller whose context ends before its function begins gets the error
 // of that context. A plain Get waits for the lease too, and gets the value or a miss.
@@ -48,13 +49,11 @@ import (
 // The owner could instead grant a lease in its answer, and take the value in a later request. That would need no fewer messages, and
 // it would need heartbeats, timeouts and a proof of the value's age of its own.
 //
-//	atcall.go          one caller: it waits, and perhaps runs its function
-//	atcall_callers.go  the callers that wait in this process, and which of them goes next
-//	atcall_attempt.go  one run of a function, from its wait for permits to its result
-//	atcall_lease.go    the owner's load, which tries one process after the other
-//	atcall_alone.go    the bound on the callers that run their functions each for itself
-//	atcall_errors.go   errors that reach all callers, with Config.ShareErrors
-//	atcall_wire.go     the messages, for both sides
+// Package lease decides whose function runs, and when. The engine has the rest:
+//
+//	atcall.go         one caller: it waits, and perhaps runs its function
+//	atcall_errors.go  errors that reach all callers, with Config.ShareErrors
+//	atcall_wire.go    the messages, for both sides
 
 const (
 	// A caller waits in vain if its call ends with neither a result nor store.NotShared. After maxVainWaits in a row, it runs its function for
@@ -111,14 +110,16 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 	if err := m.checkJoin(ctx, key, &w.how); err != nil {
 		return store.Result{Err: err}, false
 	}
+	var outer lease.Outer
 	if w.loader != nil { // the caller is a loader. It lends its permits until the end, because its nested function takes others
+		outer = w.loader
 		w.loader.beforeWait()
 		defer w.loader.afterWait(ctx)
 	}
 	untilTurn, interrupt := context.WithCancel(ctx)
 	defer interrupt()
-	me := m.loader.atCall.enter(ctx, key, w.loader, interrupt)
-	defer m.loader.atCall.leave(me)
+	me := m.loader.leases.Enter(ctx, key, outer, interrupt)
+	defer m.loader.leases.Leave(me)
 
 	for calls := 1; ; calls++ {
 		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
@@ -141,7 +142,7 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 			return store.Result{Err: ctx.Err()}, false
 		case cause == store.SharedError && m.cfg.ShareErrors: // like a value, it makes a turn needless
 			return store.Result{Err: sharedErrorOf(&r.Entry).error}, false
-		case me.holdsPermits() && (r.Err != nil || cause != store.NoMiss): // a turn interrupts the wait with an error
+		case me.HasTurn() && (r.Err != nil || cause != store.NoMiss): // a turn interrupts the wait with an error
 			return m.takeTurn(ctx, me, c, load), true
 		case cause == store.NoMiss: // a value, "not found" with a TTL, or an error such as store.ErrClosed
 			return r, false
@@ -150,7 +151,7 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 		case cause == store.NotShared || calls == maxVainWaits:
 			in = callerAlone
 		}
-		if in == callerAlone && !m.loader.atCall.awaitPlace(untilTurn, me, m.open.Done()) {
+		if in == callerAlone && !m.loader.leases.AwaitPlace(untilTurn, me, m.open.Done()) {
 			return store.Result{Err: m.loader.refuseCaller()}, false
 		}
 		w = m.newWaiter(ctx, false)
@@ -162,26 +163,26 @@ func (l *loader) refuseCaller() error {
 	l.counters.mine().overloads.Add(1)
 	return fmt.Errorf("%w: the functions of GetOrLoad return nothing to store for a key of cache %s, and %d of them run already: "+
 		"if the origin fails, set Options.ShareErrors; if the row is missing, list its error in Options.NotFound and set Options.NotFoundTTL",
-		ErrOverloaded, l.cfg.Name, l.atCall.places())
+		ErrOverloaded, l.cfg.Name, l.leases.Places())
 }
 
 // joinIn is join for a caller that shares its load with an audience.
 func (m *missPath) joinIn(
-	ctx context.Context, in audience, me *waitingCaller, how store.How,
+	ctx context.Context, in audience, me *lease.Caller, how store.How,
 ) (c *store.Call, owner string, isNew bool, err error) {
 	if in == wholeCluster {
-		return m.join(ctx, me.key, how)
+		return m.join(ctx, me.Key(), how)
 	}
-	if err = m.checkJoin(ctx, me.key, &how); err != nil {
+	if err = m.checkJoin(ctx, me.Key(), &how); err != nil {
 		return nil, "", false, err
 	}
 	if in == thisProcess {
-		c, isNew, err = m.joinLoadOfUndecodable(me.key, how)
+		c, isNew, err = m.joinLoadOfUndecodable(me.Key(), how)
 		return c, "", isNew, err
 	}
 	how.Source, how.Private = store.Load, true
-	if c, isNew, err = m.store.Join(me.key, how); err == nil {
-		m.loader.atCall.reserve(c, me)
+	if c, isNew, err = m.store.Join(me.Key(), how); err == nil {
+		m.loader.leases.Reserve(c, me)
 	}
 	return c, "", isNew, err
 }
@@ -199,12 +200,9 @@ func (m *missPath) runIn(ctx context.Context, in audience, c *store.Call, owner 
 }
 
 // takeTurn runs the function of a caller that has waited for a call, and returns its result.
-func (m *missPath) takeTurn(ctx context.Context, me *waitingCaller, c *store.Call, load LoadFunc) store.Result {
-	permits := <-me.turn
-	if me.outer != nil {
-		stopNesting := permits.Load(0).(*attempt).nestIn(me.outer)
-		defer stopNesting()
-	}
+func (m *missPath) takeTurn(ctx context.Context, me *lease.Caller, c *store.Call, load LoadFunc) store.Result {
+	permits, done := me.TakeTurn()
+	defer done()
 	own, isShared := m.loader.runAtCall(ctx, permits, load)
 	if isShared && !c.TryWait() {
 		ctx, cancel := context.WithTimeout(ctx, storeWait)
@@ -298,6 +296,6 @@ func (l *loader) giveUp(c *loaderCall) {
 		r.Counter = &l.counters.mine().loadErrors
 	}
 	attempt := callOf(c.batch.Load(0))
-	l.atCall.abandon(attempt.Key()) // first: the end of this attempt begins the next
+	l.leases.Abandon(attempt.Key()) // first: the end of this attempt begins the next
 	attempt.End(&r)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
+	"github.com/peercache/peercache/internal/lease"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -51,8 +52,8 @@ func newAtCallPair(t *testing.T, callers int) *atCallPair {
 		s.stop()
 		pair.callers.Wait()
 		for _, p := range s.processes {
-			if a := &p.cache.loader.atCall; len(a.callers)+len(a.leases) > 0 || p.cache.waitingKeys.Load() != 0 {
-				t.Errorf("process %d is left with callers of %d keys, %d leases and %d waiting keys of peers", p.slot, len(a.callers), len(a.leases), p.cache.waitingKeys.Load())
+			if keys, leases := p.cache.loader.leases.Len(); keys+leases > 0 || p.cache.waitingKeys.Load() != 0 {
+				t.Errorf("process %d is left with callers of %d keys, %d leases and %d waiting keys of peers", p.slot, keys, leases, p.cache.waitingKeys.Load())
 			}
 		}
 	})
@@ -112,7 +113,7 @@ func TestRepeatedAttemptRunsNoFurtherFunction(t *testing.T) {
 func TestAttemptsOfOneKeyAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newAtCallPair(t, 5)
-		for id := range uint64(maxAttemptsForPeers) {
+		for id := range uint64(lease.MaxAttemptsForPeers) {
 			if all := p.askBack(transport.Get{LoadAttempt: id + 1}, "a").all(); len(all) > 0 {
 				t.Fatalf("attempt %d is answered with %+v before a function has returned", id, all)
 			}
@@ -193,7 +194,7 @@ func FuzzAnswerToAttempt(f *testing.F) {
 				}
 				x.answer(0, a)
 				p.settle()
-				a.MoreCallers = a.MoreCallers && answered < 2*maxFailures // otherwise only LoadTimeout ends it
+				a.MoreCallers = a.MoreCallers && answered < 2*lease.MaxFailures // otherwise only LoadTimeout ends it
 			}
 			e, _, isStored := p.owner.cache.Store().Look("a", in(0))
 			wantStored := a.TTL > 0 && (a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/lease"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -20,35 +21,29 @@ import (
 // An askedBack is a request in which a lease asks a peer for an attempt. It implements [transport.Asker].
 type askedBack struct {
 	transport.Query
-	peer string
-
-	// onlyHurries marks a request that repeats an attempt only to tell of an earlier deadline. The lease ignores its end: if this
-	// request is refused, the function may still be running.
-	onlyHurries bool
-
-	lease  *lease
-	sentAt int64
-	answer *transport.Answer // nil until it has come
+	request lease.Request
+	named   *namedStore
+	sentAt  int64
+	answer  *transport.Answer // nil until it has come
 }
 
-// askBack sends q, which asks its peer for the attempt with an ID, and does not wait. It reports false if that peer cannot be asked.
-func (l *lease) askBack(q *askedBack, id uint64, outerLoads []uint64) bool {
-	n := l.all.loader.namedStore
-	if !n.mayConnectTo(q.peer) || !n.cluster.Admit(q.peer) {
+// askBack is [lease.Config.AskBack].
+func (n *namedStore) askBack(r lease.Request) bool {
+	if !n.mayConnectTo(r.Peer) || !n.cluster.Admit(r.Peer) {
 		return false
 	}
-	q.lease, q.sentAt = l, clock.Now()
+	q := &askedBack{request: r, named: n, sentAt: clock.Now()}
 	q.Query = transport.Query{
-		Asker: q, Cache: n.cfg.Name, Fingerprint: n.cfg.Fingerprint, Keys: []string{l.load.Key()},
-		Context: context.Background(), Timeout: n.cfg.fetchTimeout(1), Patience: patienceOfJoined(l.load),
-		Extras: &transport.Extras{LoadAttempt: id, Within: outerLoads},
+		Asker: q, Cache: n.cfg.Name, Fingerprint: n.cfg.Fingerprint, Keys: []string{r.Load.Key()},
+		Context: context.Background(), Timeout: n.cfg.fetchTimeout(1), Patience: r.Patience,
+		Extras: &transport.Extras{LoadAttempt: r.AttemptID, Within: r.OuterLoads},
 	}
 	// The function may get other keys that the same Remove has dropped here, and must not find their old values in the peer
 	// (TestFunctionSeesNoOtherKeyOfTheSameRemove).
-	if version := l.load.MinVersion(); len(version) > 0 {
+	if version := r.Load.MinVersion(); len(version) > 0 {
 		q.Extras.MinVersions = []*wire.MinVersion{{Version: version.ToWire()}}
 	}
-	n.cluster.Ask(q.peer, &q.Query)
+	n.cluster.Ask(r.Peer, &q.Query)
 	return true
 }
 
@@ -70,63 +65,25 @@ func (g getAnswerer) answerAttempt(q *transport.Get, r transport.Reply) {
 		return
 	}
 	arrivedAt := clock.Now()
-	at, isNew := g.cache.loader.atCall.attemptForPeer(wire.String(q.Keys[0]), q.LoadAttempt)
+	at, isNew := g.cache.loader.leases.AttemptForPeer(wire.String(q.Keys[0]), q.LoadAttempt)
 	if at == nil {
 		r.Answer(0, transport.Answer{Status: wire.Status_NOT_LOADED})
 		return
 	}
 	pending, key := g.answerLater(r, 1, nil), at.Call.Key()
-	at.ask(isNew, q.Within, q.Patience, func(o outcome) {
-		a := g.answerOfAttempt(o.reply(), arrivedAt)
-		a.MoreCallers = g.cache.loader.atCall.canLoad(key)
+	at.Ask(isNew, q.Within, q.Patience, func(reply *lease.Reply) {
+		a := g.answerOfAttempt(reply, arrivedAt)
+		a.MoreCallers = g.cache.loader.leases.CanLoad(key)
 		pending.send(0, a)
 	})
 }
 
-// A namedAttempt is an attempt with the ID by which an owner has asked for it: see wire.Get.load_attempt.
-type namedAttempt struct {
-	id      uint64
-	attempt *attempt
-}
-
-// attemptForPeer returns the attempt with an ID, or nil if that is unknown and no caller could run it. If isNew is true, it has yet to
-// be submitted. key may point into the buffer of a connection, so it must not be kept.
-//
-// An owner names an attempt again when its load has become deeper or more urgent, or the value is large. The attempt may have ended
-// by then, so it is kept until the next one begins, or the last caller of the key has returned. Otherwise a second function would
-// run.
-func (a *loadsAtCall) attemptForPeer(key string, id uint64) (_ *attempt, isNew bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	k := a.callers[key]
-	if k == nil {
-		return nil, false
-	}
-	if i := slices.IndexFunc(k.forPeers, func(n namedAttempt) bool { return n.id == id }); i >= 0 {
-		return k.forPeers[i].attempt, false
-	}
-	k.forPeers = slices.DeleteFunc(k.forPeers, func(n namedAttempt) bool { return n.attempt.hasResult })
-	if len(k.forPeers) == maxAttemptsForPeers || !a.canLoadLocked(key, nil) {
-		return nil, false
-	}
-	at, isNew, err := a.attemptLocked(key, nil)
-	if err != nil {
-		return nil, false
-	}
-	k.forPeers = append(k.forPeers, namedAttempt{id, at})
-	return at, isNew
-}
-
-// maxAttemptsForPeers bounds the IDs of one key's attempts that have not ended. Each invalidation of the key may cause one, while
-// the function is slow. Beyond the limit the callers in this process run their functions each for itself (arbitrary).
-const maxAttemptsForPeers = 1024
-
 // answerOfAttempt returns the answer to a request that has arrived at a time. The error of an attempt is never the user's, and a
 // shared error is serialized already, so this calls none of the user's code.
-func (g getAnswerer) answerOfAttempt(r *reply, arrivedAt int64) (a transport.Answer) {
+func (g getAnswerer) answerOfAttempt(r *lease.Reply, arrivedAt int64) (a transport.Answer) {
 	switch cause := r.Entry.MissCause(); {
 	case r.Err != nil:
-		if a = g.withError(a, r.Err); r.isRefused && a.Status == wire.Status_TIMED_OUT {
+		if a = g.withError(a, r.Err); r.IsRefused && a.Status == wire.Status_TIMED_OUT {
 			a.Status = wire.Status_KEY_HANGS
 		}
 	case cause == store.SharedError:
@@ -146,33 +103,33 @@ func (q *askedBack) Answer(_ int, a *transport.Answer) { q.answer = new(*a) }
 
 // End implements [transport.Asker]. The next step may send a request, which the goroutine that reads all answers should not do.
 func (q *askedBack) End(err error) {
-	if q.onlyHurries {
+	if q.request.OnlyHurries {
 		return
 	}
 	r := q.reply(err)
-	r.hasMoreCallers = q.answer != nil && q.answer.MoreCallers
-	go q.lease.attemptEnded(q.Extras.LoadAttempt, r)
+	r.HasMoreCallers = q.answer != nil && q.answer.MoreCallers
+	go q.request.End(r)
 }
 
 // reply returns how the attempt has ended, after its request has ended with err.
-func (q *askedBack) reply(err error) *reply {
-	n := q.lease.all.loader.namedStore
+func (q *askedBack) reply(err error) *lease.Reply {
+	n, peer := q.named, q.request.Peer
 	a, key := q.answer, q.Keys[0]
-	r := new(reply)
+	r := new(lease.Reply)
 	switch {
 	case a == nil && errors.Is(err, transport.ErrOverdue):
-		r.Err = n.cfg.Errors.Peer(q.peer, key, context.DeadlineExceeded)
+		r.Err = n.cfg.Errors.Peer(peer, key, context.DeadlineExceeded)
 	case a == nil:
-		return noReply()
+		return lease.NoReply()
 	case a.Status == wire.Status_OVERLOADED || a.Status == wire.Status_TIMED_OUT || a.Status == wire.Status_KEY_HANGS:
-		r.isRefused = a.Status != wire.Status_TIMED_OUT
+		r.IsRefused = a.Status != wire.Status_TIMED_OUT
 		if a.Status == wire.Status_KEY_HANGS {
 			a.Status = wire.Status_TIMED_OUT // so that the error matches context.DeadlineExceeded
 		}
-		r.Err = n.cfg.Errors.Peer(q.peer, key, n.cfg.Errors.Decode(a))
+		r.Err = n.cfg.Errors.Peer(peer, key, n.cfg.Errors.Decode(a))
 	case a.Status == wire.Status_NOT_SHARED:
 		r.Entry = store.NewMiss(store.NotShared)
-		if shared := n.sharedErrorIn(a, q.peer, key); shared != nil {
+		if shared := n.sharedErrorIn(a, peer, key); shared != nil {
 			r.Entry = store.NewSharedError(shared)
 		}
 	case a.Status == wire.Status_OK || a.Status == wire.Status_NOT_FOUND && a.TTL > 0:
@@ -184,7 +141,7 @@ func (q *askedBack) reply(err error) *reply {
 			r.Entry.MakeTransient()
 		}
 	default:
-		return noReply()
+		return lease.NoReply()
 	}
 	return r
 }

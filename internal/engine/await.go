@@ -31,7 +31,7 @@ type waiter struct {
 func (m *missPath) newWaiter(ctx context.Context, many bool) waiter {
 	w := waiter{path: m, loader: loaderCallOf(ctx)}
 	var outerLoads []uint64
-	outerLoads, w.deepened = w.loader.outerLoads()
+	outerLoads, w.deepened = w.loader.OuterLoads()
 	w.how = m.howToJoin(outerLoads, many)
 	if m.cfg.OriginLag > 0 {
 		w.came = clock.Now()
@@ -128,7 +128,7 @@ func (w *waiter) renew(ctx context.Context, calls []awaitedCall, done func(a awa
 		return nil
 	}
 	m := w.path
-	w.how.OuterLoads, w.deepened = w.loader.outerLoads()
+	w.how.OuterLoads, w.deepened = w.loader.OuterLoads()
 	var toRun newCalls
 	for _, a := range calls {
 		var owner string

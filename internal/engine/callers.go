@@ -25,9 +25,6 @@ const (
 	// Each report looks at all watched fetches. So the interval grows by callersInterval for every fetchesPerInterval of them (arbitrary),
 	// or a long nested GetMany would take quadratic time.
 	fetchesPerInterval = 1024
-
-	// longestPatience is what a peer is told of a caller without a deadline: see wire.Get.
-	longestPatience = time.Hour
 )
 
 // patienceOf returns how long a caller will wait at most, or 0 if it has no deadline. A loader has no more time than its own callers.
@@ -47,13 +44,7 @@ func patienceOf(ctx context.Context, loader *loaderCall) (patience time.Duration
 
 // patienceForPeer returns the patience of the callers of a fetch, as the owner is told it.
 func patienceForPeer(fetch *store.Call) time.Duration {
-	return min(cmp.Or(fetch.Patience(), longestPatience), longestPatience)
-}
-
-// isMoreHurried reports whether a caller's patience is so much shorter than another that the news is worth a message: by a quarter
-// (arbitrary). Callers with the same timeout differ by microseconds.
-func isMoreHurried(patience, than time.Duration) bool {
-	return patience > 0 && patience <= min(cmp.Or(than, longestPatience), longestPatience)/4*3
+	return min(cmp.Or(fetch.Patience(), store.LongestPatience), store.LongestPatience)
 }
 
 // outerLoad returns the load whose callers the loader stands for in its nested calls, or nil for a caller that is no loader.
@@ -71,14 +62,6 @@ func (c *loaderCall) outerLoad() *store.Call {
 func (c *loaderCall) loads(yield func(*store.Call) bool) {
 	for i := 0; i < c.batch.Len() && yield(callOf(c.batch.Load(i))); i++ {
 	}
-}
-
-// onlyLoad returns the load of a loader that has one key, and otherwise nil: it is unknown which of several keys needs a nested load.
-func (c *loaderCall) onlyLoad() *store.Call {
-	if c == nil || c.batch.Len() > 1 {
-		return nil
-	}
-	return callOf(c.batch.Load(0))
 }
 
 // A callerReporter tells owners what becomes of the callers of one cache's fetches. It watches only the fetches for which that may
@@ -110,9 +93,9 @@ func (r *callerReporter) leave(c *store.Call) {
 }
 
 // watch watches a call that will not be recycled, if it is a fetch. Without a loader, no load is queued at the owner, which only has to
-// pass on an earlier deadline: see lease.hurry.
+// pass on an earlier deadline: see lease.Table.Hurry.
 func (r *callerReporter) watch(c *store.Call) {
-	if c.IsLoad() || !r.named.cfg.HasLoader() && !isMoreHurried(c.Patience(), c.FirstPatience()) {
+	if c.IsLoad() || !r.named.cfg.HasLoader() && !store.IsMoreHurried(c.Patience(), c.FirstPatience()) {
 		return
 	}
 	r.mu.Lock()
@@ -195,7 +178,7 @@ func (s *Session) NoteCallers(req *wire.Request) *wire.Response {
 	for _, c := range changes {
 		joined := int(min(c.GetJoined(), math.MaxUint16)) // so that no sum overflows
 		load := n.store.NotePeerCallers(wire.String(c.GetKey()), joined, cmp.Compare(c.GetAwaited(), 0), wire.Duration(c.GetPatienceMs()))
-		cache.loader.atCall.hurry(load)
+		cache.loader.leases.Hurry(load)
 	}
 	return new(wire.Response)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/peercache/peercache/internal/admission"
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/lease"
 	"github.com/peercache/peercache/internal/store"
 )
 
@@ -22,24 +23,27 @@ type loader struct {
 	*namedStore
 	tracer    *tracer // nil if nothing is traced
 	admission *admission.Controller
-	limit     int      // how many loads may run at once, by MaxLoads and the Limiter
 	shortTTL  shortTTL // of a batch loader
 	latest    latestCalls
 	failures  failureStreak
-	atCall    loadsAtCall // stays unused in a cache with a loader
+	leases    *lease.Table // stays unused in a cache with a loader
 }
 
 func newLoader(n *namedStore) *loader {
-	l := &loader{namedStore: n, tracer: newTracer(n.cfg), limit: n.cfg.loadsAtOnce()}
+	l := &loader{namedStore: n, tracer: newTracer(n.cfg)}
 	run := l.run
 	if !n.cfg.HasLoader() {
-		l.atCall.init(l)
-		run = l.atCall.giveTurn
+		run = func(b *admission.Batch) { l.leases.GiveTurn(b) }
 	}
 	l.admission = admission.New(admission.Config{
 		MaxLoads: n.cfg.MaxLoads, IsBatch: n.cfg.Batch, MaxBatch: n.cfg.MaxBatch, LoadTimeout: n.cfg.LoadTimeout,
 		Pool: n.cfg.Limiter, Run: run, Refuse: l.refuse,
 		Merge: func(earlier, later admission.Load) { callOf(earlier).Lead(callOf(later)) },
+	})
+	l.leases = lease.NewTable(lease.Config{
+		Store: n.store, Admission: l.admission, Limit: n.cfg.loadsAtOnce(), LoadTimeout: n.cfg.LoadTimeout,
+		AskBack: n.askBack,
+		Stored:  func(load *store.Call) { n.replicate(load.Key(), load.ReplacesEntry()) },
 	})
 	return l
 }
@@ -49,7 +53,7 @@ func callOf(load admission.Load) *store.Call {
 	if c, ok := load.(*store.Call); ok {
 		return c
 	}
-	return load.(*attempt).Call
+	return load.(*lease.Attempt).Call
 }
 
 // start runs new loads, and does not wait for them. They get the values of ctx, but do not end with it.
@@ -83,7 +87,7 @@ func (l *loader) deepen(calls iter.Seq[*store.Call]) {
 		case l.cfg.HasLoader():
 			keys = append(keys, c.Key())
 		default:
-			l.atCall.deepen(c)
+			l.leases.Deepen(c)
 		}
 	}
 	if len(keys) > 0 {

@@ -256,7 +256,7 @@ func (m *missPath) join(ctx context.Context, key string, how store.How) (c *stor
 	c, isNew, err = m.store.Join(key, how)
 	m.callers.join(c, isNew, &how)
 	if !isNew {
-		m.loader.atCall.hurry(c)
+		m.loader.leases.Hurry(c)
 	}
 	return c, owner, isNew, err
 }
@@ -364,7 +364,7 @@ func (m *missPath) byNextStep(routes []route) map[step][]route {
 		first, n := &routes[0], 1
 		next := m.nextStep(first, admitted)
 		for first.detour == nil && n < len(routes) && routes[n].detour == nil && routes[n].firstOwner == first.firstOwner &&
-			m.loader.atCall.canLoad(routes[n].key()) == next.canLoad {
+			m.loader.leases.CanLoad(routes[n].key()) == next.canLoad {
 			n++ // it takes the same step
 		}
 		byStep[next], routes = append(byStep[next], routes[:n]...), routes[n:]
@@ -389,7 +389,7 @@ func (m *missPath) askOwnerOf(ctx context.Context, r route, callerReads bool) *r
 // nextStep returns the next owner of a route whose circuit breaker is closed, or that the key is to be loaded here: because
 // this process is the next owner, or because none is left. admitted, unless it is nil, remembers the breakers for other routes.
 func (m *missPath) nextStep(r *route, admitted map[string]bool) step {
-	canLoad := m.loader.atCall.canLoad(r.key())
+	canLoad := m.loader.leases.CanLoad(r.key())
 	if r.detour == nil {
 		if m.admit(r.firstOwner, admitted) {
 			return step{peer: r.firstOwner, canLoad: canLoad}
@@ -545,7 +545,7 @@ func (m *missPath) joinLoadHere(key string, how store.How) (load *store.Call, is
 	if how.Source, how.Private = store.Load, !m.store.Ring().Stage.ServesMemory(); how.Private {
 		how.Own = false
 	}
-	if load, isNew, err = m.store.Join(key, how); isNew && isFallback && (m.cfg.HasLoader() || m.loader.atCall.canLoad(key)) {
+	if load, isNew, err = m.store.Join(key, how); isNew && isFallback && (m.cfg.HasLoader() || m.loader.leases.CanLoad(key)) {
 		m.counters.mine().fallbackLoads.Add(1)
 	}
 	return load, isNew, err

@@ -109,9 +109,12 @@ func allLoads(b *admission.Batch, are func(*store.Call) bool) bool {
 	return true
 }
 
-// outerLoads identifies the loads that wait for a call of this loader: its own outer loads, and then itself. A batch of several
+// Batch implements [lease.Outer].
+func (c *loaderCall) Batch() *admission.Batch { return c.batch }
+
+// OuterLoads identifies the loads that wait for a call of this loader: its own outer loads, and then itself. A batch of several
 // keys has the identity 0, because it is unknown which of its keys needs the value. deepened is closed when more loads wait.
-func (c *loaderCall) outerLoads() (_ []uint64, deepened <-chan struct{}) {
+func (c *loaderCall) OuterLoads() (_ []uint64, deepened <-chan struct{}) {
 	if c == nil {
 		return nil, nil
 	}

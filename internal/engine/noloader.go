@@ -47,7 +47,7 @@ func (m *missPath) startLoads(ctx context.Context, loads []*store.Call) {
 		return
 	}
 	for _, load := range loads {
-		m.loader.atCall.start(load)
+		m.loader.leases.Start(load)
 	}
 }
 

@@ -44,9 +44,10 @@ var mayImport = map[string]string{
 	"internal/admission":    "internal/clock",
 	"internal/errorsize":    "",
 	"internal/store":        "consistenthash lru internal/clock internal/invalidation internal/lifecycle internal/ring internal/stripe",
+	"internal/lease":        "internal/admission internal/clock internal/store",
 	"internal/verify":       "internal/clock internal/report internal/store",
 	"internal/engine": "consistenthash internal/admission internal/clock internal/errorsize internal/handoff internal/invalidation internal/lifecycle internal/report " +
-		"internal/peers internal/ring internal/store internal/stripe internal/transport internal/wire",
+		"internal/lease internal/peers internal/ring internal/store internal/stripe internal/transport internal/wire",
 	"internal/membership/gossipnet": "consistenthash internal/address internal/clock internal/wire",
 
 	"internal/manyerrors": "internal/wire",

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"iter"
 	"sync/atomic"
 	"time"
@@ -69,6 +70,15 @@ func (c *Call) Callers() (n int, isAwaited bool) {
 
 // Patience returns the shortest time that a caller was prepared to wait when it came. It is 0 if none has had a deadline.
 func (c *Call) Patience() time.Duration { return time.Duration(c.callers.patience.Load()) }
+
+// LongestPatience is what a peer is told of a caller without a deadline.
+const LongestPatience = time.Hour
+
+// IsMoreHurried reports whether a caller's patience is so much shorter than another that the news is worth a message: by a quarter
+// (arbitrary). Callers with the same timeout differ by microseconds.
+func IsMoreHurried(patience, than time.Duration) bool {
+	return patience > 0 && patience <= min(cmp.Or(than, LongestPatience), LongestPatience)/4*3
+}
 
 // FirstPatience returns what Patience was before a further caller came.
 func (c *Call) FirstPatience() time.Duration { return c.callers.firstPatience }

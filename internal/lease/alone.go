@@ -1,4 +1,4 @@
-package engine
+package lease
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 //
 // To let these callers take turns would spare the origin. But most errors of a popular key are answers that last, such as 404 or 401,
 // and a queue in front of them grows until its callers time out and fill the server (TestBadKeyLeavesRequestSlotsToOtherKeys).
-// Config.ShareErrors spares the origin without a queue.
+// The option ShareErrors spares the origin without a queue.
 
 const (
 	// maxPlaces is how many callers of one key may run their functions each for itself in a process. A lease lasts for three functions,
@@ -24,29 +24,29 @@ const (
 	placeWait = time.Second
 )
 
-// places returns the number of places of each key. It leaves a third of the limit on loads to other keys (arbitrary).
-func (a *loadsAtCall) places() int {
-	return max(min(maxPlaces, int(float64(a.loader.limit)*2/3)), 1) // the limit may be math.MaxInt
+// Places returns the number of places of each key. It leaves a third of the limit on loads to other keys (arbitrary).
+func (t *Table) Places() int {
+	return max(min(maxPlaces, int(float64(t.cfg.Limit)*2/3)), 1) // the limit may be math.MaxInt
 }
 
-// awaitPlace returns when a caller has a place, when ctx has ended, or when closed is closed. It returns false if the caller has waited
-// for placeWait, or for half of the time that it had left: its function needs the other half. leave frees the place.
+// AwaitPlace returns when a caller has a place, when ctx has ended, or when closed is closed. It returns false if the caller has waited
+// for placeWait, or for half of the time that it had left: its function needs the other half. Leave frees the place.
 //
 // A nested caller needs no place. The holders of the places might wait for permits that they cannot get before its outer load has ended
 // (TestNestedCallersOfMissingRowPassThoseThatWaitForPermit). The limit on the outer loads bounds the number of nested callers.
-func (a *loadsAtCall) awaitPlace(ctx context.Context, me *waitingCaller, closed <-chan struct{}) (mayGoOn bool) {
+func (t *Table) AwaitPlace(ctx context.Context, me *Caller, closed <-chan struct{}) (mayGoOn bool) {
 	if me.outer != nil || me.place != nil {
 		return true
 	}
-	places := a.placesOf(me.among)
+	places := t.placesOf(me.among)
 	select {
 	case places <- struct{}{}:
 		me.place = places
 		return true
 	default:
 	}
-	a.inLine.Add(1)
-	defer a.inLine.Add(-1)
+	t.awaitingPlace.Add(1)
+	defer t.awaitingPlace.Add(-1)
 	timeout := time.NewTimer(min(placeWait, time.Duration(me.deadline-clock.Now())/2))
 	defer timeout.Stop()
 	select {
@@ -61,11 +61,14 @@ func (a *loadsAtCall) awaitPlace(ctx context.Context, me *waitingCaller, closed 
 }
 
 // placesOf returns the semaphore of a key. Most keys never need one.
-func (a *loadsAtCall) placesOf(k *keyCallers) chan struct{} {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (t *Table) placesOf(k *keyCallers) chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	if k.places == nil {
-		k.places = make(chan struct{}, a.places())
+		k.places = make(chan struct{}, t.Places())
 	}
 	return k.places
 }
+
+// AwaitingPlace returns how many callers wait for a place.
+func (t *Table) AwaitingPlace() int64 { return t.awaitingPlace.Load() }

@@ -1,4 +1,4 @@
-package engine
+package lease
 
 import (
 	"math/rand/v2"
@@ -9,10 +9,10 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// maxFailures is how many functions of one key may fail, one after the other, before the lease ends (arbitrary). One or two
+// MaxFailures is how many functions of one key may fail, one after the other, before the lease ends (arbitrary). One or two
 // failures may be those of callers with bad credentials. But if the origin is down, the last of 100 callers must not wait for
 // 99 others.
-const maxFailures = 3
+const MaxFailures = 3
 
 // here stands for this process in a list of the URLs of peers.
 const here = ""
@@ -23,7 +23,7 @@ const here = ""
 //	the attempt ends because                      the lease
 //	the function has returned a result to store   ends the load with it
 //	the function has returned a shared error      ends the load with it, as store.SharedError
-//	the function has failed, or its result is     asks the next process. After maxFailures it ends the load as store.NotShared
+//	the function has failed, or its result is     asks the next process. After MaxFailures it ends the load as store.NotShared
 //	for its own caller only
 //	the function's caller has given up, no        asks the next process
 //	caller is left there, or the process fails
@@ -33,14 +33,14 @@ const here = ""
 // If no process is left, the load ends as store.NotLoaded, or with the error of a refusal. A lease also ends when it has lasted for
 // LoadTimeout: as long as new callers come and give up, a plain Get would otherwise wait forever.
 //
-// store.NotShared tells the callers to run their own functions: see atcall_alone.go.
+// store.NotShared tells the callers to run their own functions: see alone.go.
 //
 // A lease has no goroutine, and takes no permit. The end of each attempt drives the next step.
 type lease struct {
-	all  *loadsAtCall
-	load *store.Call
+	table *Table
+	load  *store.Call
 
-	// The mutex of all guards the fields below. attempts and id encode the state:
+	// The mutex of the Table guards the fields below. attempts and id encode the state:
 	//
 	//	state       attempts  id     it begins when                        the lease
 	//	collecting  0         0      leaseOf makes the lease               collects offers until its load is started
@@ -49,11 +49,11 @@ type lease struct {
 	//
 	// A lease is forgotten when its load ends, in whichever state. A reply with another ID than id is ignored.
 
-	only     *waitingCaller // nil unless the load is for one caller alone
-	offers   []string       // the processes that have callers and are not being asked, the oldest offer first
-	attempts int            // counts the attempts that the lease has asked for
-	began    int64          // when it asked for the first attempt
-	failures int            // counts the functions whose results were not for other callers
+	only     *Caller  // nil unless the load is for one caller alone
+	offers   []string // the processes that have callers and are not being asked, the oldest offer first
+	attempts int      // counts the attempts that the lease has asked for
+	began    int64    // when it asked for the first attempt
+	failures int      // counts the functions whose results were not for other callers
 
 	refusal       error // the error of the last attempt that the limit on loads has refused, or nil
 	isRefusedHere bool  // the limit of this process has refused an attempt, so this process is not asked again
@@ -61,106 +61,106 @@ type lease struct {
 	// These fields describe the present attempt, while the lease is asking.
 	id       uint64
 	peer     string        // the process that is asked, which may be here
-	local    *attempt      // the attempt itself, if peer is here
+	local    *Attempt      // the attempt itself, if peer is here
 	depth    int           // the depth of the load that the attempt has been told
 	patience time.Duration // the patience of the load that the attempt has been told
 }
 
-// start runs a new load, and does not wait for it.
-func (a *loadsAtCall) start(load *store.Call) {
+// Start runs a new load, and does not wait for it.
+func (t *Table) Start(load *store.Call) {
 	var isWanted bool
-	if a.isUsed.Load() {
-		a.mu.Lock()
-		isWanted = a.leases[load] != nil || a.canLoadLocked(load.Key(), nil)
-		a.mu.Unlock()
+	if t.isUsed.Load() {
+		t.mu.Lock()
+		isWanted = t.leases[load] != nil || t.canLoadLocked(load.Key(), nil)
+		t.mu.Unlock()
 	}
 	if !isWanted {
 		load.End(&store.Result{Entry: store.NewMiss(store.NotLoaded)})
 		return
 	}
-	a.leaseOf(load).next()
+	t.leaseOf(load).next()
 }
 
-// offer notes that callers of GetOrLoad wait for a load in a peer.
-func (a *loadsAtCall) offer(load *store.Call, peer string) {
-	l := a.leaseOf(load)
-	a.mu.Lock()
-	defer a.mu.Unlock()
+// Offer notes that callers of GetOrLoad wait for a load in a peer.
+func (t *Table) Offer(load *store.Call, peer string) {
+	l := t.leaseOf(load)
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	l.offerLocked(peer)
 }
 
-// reserve makes a private load run the function of one caller, and of no other.
-func (a *loadsAtCall) reserve(load *store.Call, only *waitingCaller) {
-	l := a.leaseOf(load)
-	a.mu.Lock()
-	defer a.mu.Unlock()
+// Reserve makes a private load run the function of one caller, and of no other.
+func (t *Table) Reserve(load *store.Call, only *Caller) {
+	l := t.leaseOf(load)
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	l.only = only
 }
 
 // leaseOf returns the lease of a load, which may not have been started yet, or may have ended.
-func (a *loadsAtCall) leaseOf(load *store.Call) *lease {
-	a.noteUse()
-	a.mu.Lock()
-	l, exists := a.leases[load]
+func (t *Table) leaseOf(load *store.Call) *lease {
+	t.noteUse()
+	t.mu.Lock()
+	l, exists := t.leases[load]
 	if !exists {
-		l = &lease{all: a, load: load}
-		a.leases[load] = l
+		l = &lease{table: t, load: load}
+		t.leases[load] = l
 	}
-	a.mu.Unlock()
+	t.mu.Unlock()
 	if !exists {
-		load.Watch(a, 0)
+		load.Watch(t, 0)
 	}
 	return l
 }
 
 // CallEnded implements [store.Watcher], and forgets the lease of a load.
-func (a *loadsAtCall) CallEnded(load *store.Call, _ int) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	delete(a.leases, load)
+func (t *Table) CallEnded(load *store.Call, _ int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.leases, load)
 }
 
-// deepen passes the depth of a load on to its present attempt, if it has grown.
-func (a *loadsAtCall) deepen(load *store.Call) {
+// Deepen passes the depth of a load on to its present attempt, if it has grown.
+func (t *Table) Deepen(load *store.Call) {
 	outerLoads := load.OuterLoads()
-	a.mu.Lock()
-	l := a.leases[load]
+	t.mu.Lock()
+	l := t.leases[load]
 	if l == nil || l.id == 0 || l.depth >= len(outerLoads) {
-		a.mu.Unlock()
+		t.mu.Unlock()
 		return
 	}
 	l.depth = len(outerLoads)
 	id := l.id
 	peer, local := l.peer, l.local
-	a.mu.Unlock()
+	t.mu.Unlock()
 	if peer == here {
 		local.deepen(outerLoads)
 		return
 	}
-	l.askBack(&askedBack{peer: peer}, id, outerLoads)
+	l.askBack(Request{Peer: peer, AttemptID: id, OuterLoads: outerLoads})
 }
 
-// hurry passes the deadline of a caller who has joined a call on to the present attempt, which may be queued behind loads that have
+// Hurry passes the deadline of a caller who has joined a call on to the present attempt, which may be queued behind loads that have
 // more time. It does nothing if the call is nil or has no lease.
-func (a *loadsAtCall) hurry(load *store.Call) {
-	if load == nil || !a.isUsed.Load() || !load.IsLoad() {
+func (t *Table) Hurry(load *store.Call) {
+	if load == nil || !t.isUsed.Load() || !load.IsLoad() {
 		return
 	}
-	a.mu.Lock()
-	l, patience := a.leases[load], load.Patience()
-	if l == nil || l.id == 0 || !isMoreHurried(patience, l.patience) {
-		a.mu.Unlock()
+	t.mu.Lock()
+	l, patience := t.leases[load], load.Patience()
+	if l == nil || l.id == 0 || !store.IsMoreHurried(patience, l.patience) {
+		t.mu.Unlock()
 		return
 	}
 	l.patience = patience
 	id := l.id
 	peer, local := l.peer, l.local
-	a.mu.Unlock()
+	t.mu.Unlock()
 	if peer == here {
 		local.hurry(patience)
 		return
 	}
-	l.askBack(&askedBack{peer: peer, onlyHurries: true}, id, load.OuterLoads())
+	l.askBack(Request{Peer: peer, AttemptID: id, OuterLoads: load.OuterLoads(), OnlyHurries: true})
 }
 
 // patienceOfJoined returns the patience of a load if it has had several callers, and otherwise 0. An attempt knows the patience
@@ -183,28 +183,28 @@ func (l *lease) next() {
 	if _, isOpen := l.load.BeginLoad(nil); !isOpen {
 		return
 	}
-	l.all.mu.Lock()
-	outerLoads := l.load.OuterLoads() // with the mutex, so that deepen finds either no attempt or this depth
+	l.table.mu.Lock()
+	outerLoads := l.load.OuterLoads() // with the mutex, so that Deepen finds either no attempt or this depth
 	end := l.chooseProcessLocked(len(outerLoads))
 	id, peer := l.id, l.peer
-	var local *attempt
+	var local *Attempt
 	var isNew bool
 	if end == nil && peer == here {
 		var err error
-		if local, isNew, err = l.all.attemptLocked(l.load.Key(), l.only); err != nil {
+		if local, isNew, err = l.table.attemptLocked(l.load.Key(), l.only); err != nil {
 			l.id = 0
 			end = &store.Result{Err: err}
 		}
 		l.local = local
 	}
-	l.all.mu.Unlock()
+	l.table.mu.Unlock()
 	switch {
 	case end != nil:
 		l.load.End(end)
 	case peer == here:
-		local.ask(isNew, outerLoads, patienceOfJoined(l.load), func(o outcome) { l.attemptEnded(id, o.reply()) })
-	case !l.askBack(&askedBack{peer: peer}, id, outerLoads):
-		l.attemptEnded(id, noReply())
+		local.Ask(isNew, outerLoads, patienceOfJoined(l.load), func(r *Reply) { l.attemptEnded(id, r) })
+	case !l.askBack(Request{Peer: peer, AttemptID: id, OuterLoads: outerLoads}):
+		l.attemptEnded(id, NoReply())
 	}
 }
 
@@ -213,13 +213,13 @@ func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 	if l.attempts == 0 {
 		l.began = clock.Now()
 	}
-	if l.all.canLoadLocked(l.load.Key(), l.only) && !l.isRefusedHere {
+	if l.table.canLoadLocked(l.load.Key(), l.only) && !l.isRefusedHere {
 		l.offerLocked(here)
 	} else {
 		l.offers = slices.DeleteFunc(l.offers, func(process string) bool { return process == here })
 	}
 	took := time.Duration(clock.Now() - l.began)
-	isLate := took >= l.all.loader.cfg.LoadTimeout
+	isLate := took >= l.table.cfg.LoadTimeout
 	switch {
 	case l.failures > 0 && isLate, l.hasFailedEnoughLocked(took):
 		return &store.Result{Entry: store.NewMiss(store.NotShared)}
@@ -244,55 +244,63 @@ func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 func (l *lease) hasFailedEnoughLocked(took time.Duration) bool {
 	patience := l.load.Patience()
 	leavesNoTime := patience > 0 && 2*took > patience // one more failure would leave the callers no time for their own functions
-	return l.failures >= maxFailures || l.failures == maxFailures-1 && leavesNoTime
+	return l.failures >= MaxFailures || l.failures == MaxFailures-1 && leavesNoTime
 }
 
-// A reply says how an attempt has ended, in this process or in a peer.
-type reply struct {
-	store.Result
-	isRefused      bool // Err is from the limit on loads
-	hasMoreCallers bool // further callers wait in the peer that has replied
+// A Request asks a peer for an attempt: see Config.AskBack.
+type Request struct {
+	Peer       string
+	Load       *store.Call   // the load that the lease is to end
+	AttemptID  uint64        // is never 0. A later request names it again if the load has become deeper or more urgent
+	OuterLoads []uint64      // the loads that wait for Load
+	Patience   time.Duration // how long the callers of Load can wait, or 0 if the peer knows that
+
+	// OnlyHurries marks a request that repeats an attempt only to tell of an earlier deadline. Its End must not be called: if this
+	// request is refused, the function may still be running.
+	OnlyHurries bool
+
+	lease *lease
 }
 
-// noReply is the reply if no function has run to its end.
-func noReply() *reply { return &reply{Result: store.Result{Entry: store.NewMiss(store.NotLoaded)}} }
+// End gives the lease the peer's reply. It may send the next request.
+func (r *Request) End(reply *Reply) { r.lease.attemptEnded(r.AttemptID, reply) }
 
-func (o outcome) reply() *reply {
-	if o.ended == nil {
-		return noReply()
-	}
-	return &reply{Result: o.ended.ResultForOtherCall(), isRefused: o.isRefused}
+// askBack completes and sends a request, and reports false if its peer cannot be asked.
+func (l *lease) askBack(r Request) bool {
+	r.lease = l
+	r.Load, r.Patience = l.load, patienceOfJoined(l.load)
+	return l.table.cfg.AskBack(r)
 }
 
 // attemptEnded takes the reply to the attempt with an ID. A peer replies to each request that has named the attempt, and the first
 // reply counts.
-func (l *lease) attemptEnded(id uint64, r *reply) {
+func (l *lease) attemptEnded(id uint64, r *Reply) {
 	cause := r.Entry.MissCause()
-	l.all.mu.Lock()
+	l.table.mu.Lock()
 	if l.id != id {
-		l.all.mu.Unlock()
+		l.table.mu.Unlock()
 		return
 	}
 	l.id = 0
 	if cause == store.NotShared {
 		l.failures++
 	}
-	if r.isRefused {
+	if r.IsRefused {
 		l.refusal = r.Err
 		l.isRefusedHere = l.isRefusedHere || l.peer == here
-	} else if r.hasMoreCallers {
+	} else if r.HasMoreCallers {
 		l.offerLocked(l.peer)
 	}
-	l.all.mu.Unlock()
+	l.table.mu.Unlock()
 	switch {
 	case r.Err == store.ErrClosed: //nolint:errorlint // the error itself: Close ends the load too
 	case cause == store.SharedError:
 		l.load.End(&r.Result)
-	case r.isRefused || cause != store.NoMiss:
+	case r.IsRefused || cause != store.NoMiss:
 		l.next()
 	case r.Err != nil:
 		l.load.End(&store.Result{Entry: store.NewInterrupted(r.Err)})
 	case l.load.End(&r.Result):
-		l.all.loader.replicate(l.load.Key(), l.load.ReplacesEntry())
+		l.table.cfg.Stored(l.load)
 	}
 }
