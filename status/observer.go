@@ -252,6 +252,7 @@ type summary struct {
 	entries, bytes, maxBytes  int64
 	running, queued, maxLoads int64
 	hasLoader                 bool                // in some process, or GetOrLoad has loaded there
+	mayLoadAtCall             bool                // some process has no loader, so its callers can use GetOrLoad
 	versions                  map[string][]string // the URLs of the processes, by their Options.Version
 }
 
@@ -266,6 +267,7 @@ func (c *cluster) summaries() []summary {
 				byName[cache.Name] = s
 			}
 			s.hasLoader = s.hasLoader || !cache.NoLoader || cache.Stats.Loads > 0
+			s.mayLoadAtCall = s.mayLoadAtCall || cache.NoLoader
 			s.versions[cache.Version] = append(s.versions[cache.Version], n.URL)
 			s.entries += cache.Stats.Entries
 			s.bytes += cache.Stats.Bytes

@@ -258,7 +258,7 @@ func (c *cluster) judgeCaches() {
 		overloads := c.recent.now[s.name].overloads
 		lacksPermits := loads.refusedAgo > 0 && loads.refusedAgo < refusedFor
 		switch {
-		case overloads > 0 && !lacksPermits && !s.hasLoader:
+		case overloads > 0 && !lacksPermits && s.mayLoadAtCall:
 			c.problem("Cache %s turned away %s a second: too many callers of GetOrLoad wait for a key whose functions return nothing to store. "+
 				"Set ShareErrors if the origin fails, or NotFound and NotFoundTTL if a row is missing.", s.name, rate(overloads))
 		case overloads > 0:
