@@ -33,6 +33,13 @@ func UpTo(t *testing.T, last string) []string {
 	return numbers[:index(t, numbers, last)+1]
 }
 
+// From returns those of [Numbers] that are not older than first.
+func From(t *testing.T, first string) []string {
+	t.Helper()
+	numbers := Numbers(t)
+	return numbers[index(t, numbers, first):]
+}
+
 // ProgramDir is the directory of the release's module in which [Build] puts the program.
 const ProgramDir = "rollout"
 
