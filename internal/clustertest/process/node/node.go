@@ -4,6 +4,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -13,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -85,6 +87,7 @@ const (
 	BreakLoader  Op = "BreakLoader" // later loads of NoCopies and Copies fail with BrokenText, and are not counted in Loads
 	GetOrLoad    Op = "GetOrLoad"   // for all keys at once, each by four callers, whose functions take Delay
 	BeginLoad    Op = "BeginLoad"   // returns when the function of a GetOrLoad runs, which takes until the process ends
+	Stream       Op = "Stream"      // begins a GetOrLoad of one key after each Pause, and waits for all: see program.stream
 )
 
 // BrokenText is the text of the loader's error after BreakLoader.
@@ -98,7 +101,11 @@ type Request struct {
 	Keys   []string
 	Value  string        // of Set
 	Prefix string        // of RemovePrefix
-	Delay  time.Duration // of GetOrLoad
+	Delay  time.Duration // of GetOrLoad and Stream
+
+	// The callers of a Stream come a Pause apart. The origin is down until a number of them have come, and then up for the rest.
+	Pause              time.Duration
+	WhileDown, WhileUp int
 }
 
 // A Reply is a line of JSON on the standard output.
@@ -110,6 +117,8 @@ type Reply struct {
 	Peers       []string
 	Loads       int64
 	Stats       peercache.NodeStats
+
+	KeepsFailing int64 // counts the answers with the verdict KEEPS_FAILING that the process has sent, if the cluster has no secret
 }
 
 // Main answers requests until the standard input ends. The node logs to the standard error.
@@ -126,7 +135,8 @@ type program struct {
 	typed  *peercache.Cache[record]
 	loads  atomic.Int64
 
-	isBroken atomic.Bool
+	isBroken     atomic.Bool
+	keepsFailing atomic.Int64
 }
 
 func run(ctx context.Context) error {
@@ -149,7 +159,7 @@ func run(ctx context.Context) error {
 	p.typed = peercache.New(Typed, loadRecord, &peercache.Options{Node: p.node, CopyTTL: time.Hour})
 	mux := http.NewServeMux()
 	mux.Handle(p.node.Handler())
-	go func() { _ = http.Serve(l, mux) }() // until the process ends
+	go func() { _ = http.Serve(watchedListener{l, &p.keepsFailing}, mux) }() // until the process ends
 
 	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); in.More(); {
 		var req Request
@@ -161,6 +171,31 @@ func run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// A watchedListener counts the answers with the verdict KEEPS_FAILING of v0.6.0. No statistic of that release tells of them.
+type watchedListener struct {
+	net.Listener
+	keepsFailing *atomic.Int64
+}
+
+func (l watchedListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return watchedConn{c, l.keepsFailing}, nil
+}
+
+type watchedConn struct {
+	net.Conn
+	keepsFailing *atomic.Int64
+}
+
+func (c watchedConn) Write(b []byte) (int, error) {
+	answer := []byte{2 << 3, 20, 13 << 3, 2} // field 2, the status, is NOT_SHARED, and field 13 is KEEPS_FAILING
+	c.keepsFailing.Add(int64(bytes.Count(b, answer)))
+	return c.Conn.Write(b)
 }
 
 func (p *program) load(_ context.Context, key string) (string, time.Duration, error) {
@@ -182,6 +217,7 @@ func (p *program) answer(ctx context.Context, req Request) Reply {
 	defer cancel()
 	results, err := p.call(ctx, req)
 	reply := Reply{Results: results, URL: p.node.Self().URL, Gossip: p.node.GossipAddr(), Loads: p.loads.Load(), Stats: p.node.Stats()}
+	reply.KeepsFailing = p.keepsFailing.Load()
 	if err != nil {
 		reply.Err = err.Error()
 	}
@@ -224,7 +260,7 @@ func (p *program) call(ctx context.Context, req Request) (results map[string]str
 	case BreakLoader:
 		p.isBroken.Store(true)
 		return nil, nil
-	case GetOrLoad, BeginLoad:
+	case GetOrLoad, BeginLoad, Stream:
 		return p.loadAtCall(ctx, cache, req)
 	}
 	results = make(map[string]string)
@@ -258,6 +294,9 @@ func (p *program) loadAtCall(ctx context.Context, cache *peercache.Cache[string]
 	if !ok {
 		return nil, errors.New("this release has no GetOrLoad")
 	}
+	if req.Op == Stream {
+		return nil, p.stream(ctx, loader, req)
+	}
 	if req.Op == BeginLoad {
 		begun := make(chan error, 1)
 		go func() {
@@ -287,6 +326,50 @@ func (p *program) loadAtCall(ctx context.Context, cache *peercache.Cache[string]
 		results[key] = values[i]
 	}
 	return results, err
+}
+
+// stream calls GetOrLoad for one key again and again. While the origin is down, each function fails with an error of its own. stream
+// returns an error if a caller hangs, or gets anything but a value, the error of its own function, or ErrOverloaded.
+func (p *program) stream(ctx context.Context, loader callLoader, req Request) error {
+	const hangsAfter = 20 * time.Second // the usual wait is under a second
+	key := req.Keys[0]
+	var isUp, hasFailed atomic.Bool
+	var callers errgroup.Group
+	for i := range req.WhileDown + req.WhileUp {
+		isUp.Store(i >= req.WhileDown)
+		callers.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, hangsAfter)
+			defer cancel()
+			own := fmt.Errorf("the error of caller %d in %s", i, p.node.Self().URL)
+			value, err := loader.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) {
+				isDown := !isUp.Load()
+				time.Sleep(req.Delay)
+				if isDown {
+					return "", 0, own
+				}
+				return p.load(ctx, key)
+			})
+			switch {
+			case ctx.Err() != nil:
+				return fmt.Errorf("caller %d has hung for %v", i, hangsAfter)
+			case errors.Is(err, own):
+				hasFailed.Store(true)
+			case err == nil && !strings.HasPrefix(value, key):
+				return fmt.Errorf("caller %d has got the value %q", i, value)
+			case err != nil && !errors.Is(err, peercache.ErrOverloaded):
+				return fmt.Errorf("caller %d has got an error that is not its own: %w", i, err)
+			}
+			return nil
+		})
+		time.Sleep(req.Pause)
+	}
+	if err := callers.Wait(); err != nil {
+		return err
+	}
+	if !hasFailed.Load() {
+		return errors.New("no caller has got its own error: the test proves nothing")
+	}
+	return nil
 }
 
 func (p *program) callTyped(ctx context.Context, req Request) (map[string]string, error) {
