@@ -87,9 +87,10 @@ groups:
         annotations:
           summary: Cache {{ $labels.cache }} of {{ $labels.job }} turns requests away
           description: >-
-            {{ $value | humanize }} keys per second are refused. Their callers time out, or get ErrOverloaded. Look at the
-            duration of loads first: the origin may be slow, or the processes get too little CPU time. If the GetOrLoad functions
-            of one key keep failing, do not raise MaxLoads: set ShareErrors, or return ErrNotFound and set NotFoundTTL.
+            {{ $value | humanize }} keys per second are refused. Their callers time out, or get ErrOverloaded. There are two causes, which
+            an open status page tells apart. If loads wait too long for the limit of MaxLoads or a Limiter, look at their duration
+            first: the origin may be slow, or the processes get too little CPU time. If too many callers of GetOrLoad wait for one key
+            whose functions return nothing to store, set ShareErrors if the origin fails, or NotFound and NotFoundTTL if a row is missing.
 
       # Expired answers alone are no fault: with StaleFor, a key that is read less than once in its TTL always gets one.
       - alert: PeercacheServesStale

@@ -241,6 +241,25 @@ func (s *scenario) wantVerdict(i int, want string) {
 	}
 }
 
+// watchProblems keeps the status page of the i-th process open for ten seconds, and returns the problems that it has shown. A first
+// look watches for one second only, and may fall between two bursts of callers that the bound of a key refuses.
+func (s *scenario) watchProblems(i int) string {
+	s.t.Helper()
+	page := status.Handler(s.cluster.Node(i), nil)
+	var all []string
+	for range 5 {
+		time.Sleep(2 * time.Second)
+		w := httptest.NewRecorder()
+		page.ServeHTTP(w, httptest.NewRequestWithContext(s.t.Context(), http.MethodGet, "/?format=json", nil))
+		var got struct{ Problems []string }
+		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
+			s.t.Fatalf("%v: %s", err, w.Body)
+		}
+		all = append(all, got.Problems...)
+	}
+	return strings.Join(all, " ")
+}
+
 // takeWarnings returns the different warnings and errors that running processes have logged since its last call.
 func (s *scenario) takeWarnings() []string {
 	s.mu.Lock()

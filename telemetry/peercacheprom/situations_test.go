@@ -3,6 +3,7 @@ package peercacheprom_test
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,6 +30,9 @@ type situation struct {
 	// Each is a part of the verdict of a first look, right after the fault has begun and just before it ends.
 	// If soon is empty, there is no early look. If verdict is empty, all is well.
 	soon, verdict string
+
+	// If noProblem is set, a page stays open just before the fault ends. It must show the text of problem, and never that of noProblem.
+	problem, noProblem string
 
 	warns, mayWarn []string // parts of the warnings that the log must have, and of those that it may have beside them
 	alerts         []string // the alerts that fire at the end of the fault; no other one ever fires
@@ -176,11 +180,41 @@ var faultySituations = []situation{
 		name: "the origin is overloaded, with deadlines", service: service{loadTime: 500 * time.Millisecond, options: peercache.Options{MaxLoads: 1}},
 		fault: crawl(time.Second), verdict: "the loader is too slow for MaxLoads", alerts: []string{"PeercacheOverloaded"},
 	},
+	{
+		name:    "the origin is overloaded, with GetOrLoad",
+		service: service{loader: getOrLoad, loadTime: 500 * time.Millisecond, options: peercache.Options{MaxLoads: 1}},
+		fault:   crawlWithGetOrLoad, verdict: "too slow for MaxLoads", noProblem: "ShareErrors", alerts: []string{"PeercacheOverloaded"},
+	},
+	{
+		name: "a hot key of GetOrLoad fails", service: service{loader: getOrLoad}, fault: askForBadKey(200*time.Millisecond, errors.New("401")),
+		verdict: "of the loads fail", noProblem: "turned away",
+	},
+	{
+		name: "a hot key of GetOrLoad fails slowly", service: service{loader: getOrLoad, options: peercache.Options{MaxLoads: 6}},
+		fault:   askForBadKey(2*time.Second, errors.New("401")),
+		verdict: "of the loads fail", problem: "Set ShareErrors", noProblem: "MaxLoads", alerts: []string{"PeercacheOverloaded"},
+	},
+	{
+		name: "a hot row of GetOrLoad is missing, and slow", service: service{loader: getOrLoad, options: peercache.Options{MaxLoads: 6}},
+		fault:   askForBadKey(2*time.Second, peercache.ErrNotFound),
+		verdict: anyVerdict, problem: "NotFoundTTL", noProblem: "MaxLoads", alerts: []string{"PeercacheOverloaded"},
+	},
 }
 
 func TestHealthyServiceRaisesNothing(t *testing.T) { testSituations(t, healthySituations) }
 
 func TestFaultIsNamedByItsCauseUntilItEnds(t *testing.T) { testSituations(t, faultySituations) }
+
+// The metric does not tell the two causes apart, so the alert must name both.
+func TestAlertOfOverloadNamesFixesForBadKey(t *testing.T) {
+	_, rule, _ := strings.Cut(read(t, "alerts.yml"), "alert: PeercacheOverloaded")
+	rule, _, _ = strings.Cut(rule, "\n\n")
+	for _, want := range []string{"MaxLoads", "ShareErrors", "NotFound and NotFoundTTL"} {
+		if !strings.Contains(rule, want) {
+			t.Errorf("the alert does not name %s:%s", want, rule)
+		}
+	}
+}
 
 func testSituations(t *testing.T, all []situation) {
 	t.Helper()
@@ -225,6 +259,11 @@ func (sit situation) play(s *scenario) (faultEnd time.Duration) {
 	}
 	time.Sleep(faultTime)
 	s.wantVerdict(s.running()[0], cmp.Or(sit.verdict, allIsWell))
+	if sit.noProblem != "" {
+		if got := s.watchProblems(s.running()[0]); !strings.Contains(got, sit.problem) || strings.Contains(got, sit.noProblem) {
+			s.t.Errorf("the page has the problems %q, want %q and not %q", got, sit.problem, sit.noProblem)
+		}
+	}
 	if sit.verdict == allIsWell { // also for a process that has joined since the fault began
 		s.wantVerdict(s.cluster.Len()-1, allIsWell)
 	}
@@ -314,6 +353,18 @@ func getBadKeys(keys int) func(s *scenario) (end func()) {
 	}
 }
 
+// askForBadKey returns a fault in which ten calls of GetOrLoad a second are for one key, whose functions take a time and return err.
+func askForBadKey(takes time.Duration, err error) func(s *scenario) (end func()) {
+	return func(s *scenario) func() {
+		return s.every(100*time.Millisecond, func(ctx context.Context, n int) {
+			_, _ = s.cacheFor(n).GetOrLoad(ctx, badKey, func(context.Context) (string, time.Duration, error) {
+				time.Sleep(takes)
+				return "", 0, err
+			})
+		})
+	}
+}
+
 func originTakes(d time.Duration) func(s *scenario) (end func()) {
 	return func(s *scenario) func() {
 		usual := s.origin.loadTime.Swap(int64(d))
@@ -330,4 +381,13 @@ func crawl(timeout time.Duration) func(s *scenario) (end func()) {
 			_, _ = s.cacheFor(n).Get(ctx, fmt.Sprint("crawled-", n))
 		})
 	}
+}
+
+// crawlWithGetOrLoad is like crawl for a cache without a loader.
+func crawlWithGetOrLoad(s *scenario) (end func()) {
+	return s.every(100*time.Millisecond, func(ctx context.Context, n int) {
+		process, key := s.processFor(n), fmt.Sprint("crawled-", n)
+		origin := s.origin.from(s.cluster.Node(process))
+		_, _ = s.caches(process).GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) { return origin.load(ctx, key) })
+	})
 }
