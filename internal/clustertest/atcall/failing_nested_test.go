@@ -70,18 +70,3 @@ func TestLoadsThatWaitForFailingKeyLeaveRoomInTheirCache(t *testing.T) {
 		}
 	}
 }
-
-// Twice, because each load must give its room back.
-func TestFewLoadsThatNeedFailingKeyTakeTurns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		queries := newRecorder()
-		getPage := pagesOfBadRow(t, false, nil, queries)
-		for round := range 2 {
-			began := time.Since(queries.began)
-			stream(30, lasting(4*time.Second), func(i int) { _ = getPage(fmt.Sprint("bad", round, "/", i)) })
-			if got := queries.since(began + time.Second).atOnce(); got != 1 {
-				t.Errorf("round %d: %d queries at once after the first burst, want 1", round, got)
-			}
-		}
-	})
-}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,52 +16,38 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// Each caller has an error of its own.
-func TestCallerOfFailingKeyGetsItsOwnErrorOrIsRefusedAtLoadTimeout(t *testing.T) {
-	const timeout = 2 * time.Second
-	everywhere(t, &peercache.Options{LoadTimeout: timeout}, func(t *testing.T, s setUp) {
+// Each caller has an error of its own. Without a cache, 40 callers would be at the origin at once in each process.
+func TestCallerOfFailingKeyGetsItsOwnErrorOrIsRefused(t *testing.T) {
+	const call = 500 * time.Millisecond
+	everywhere(t, nil, func(t *testing.T, s setUp) {
 		loads := newRecorder()
 		var refused atomic.Int64
-		stream(50, lasting(4*time.Second), func(i int) {
+		stream(80*len(s.caches), lasting(2*time.Second), func(i int) {
 			own, began := fmt.Errorf("caller %d", i), time.Now()
-			_, err := s.at(i).GetOrLoad(t.Context(), s.key, loads.returning(150*time.Millisecond, own))
+			_, err := s.at(i).GetOrLoad(t.Context(), s.key, loads.returning(call, own))
 			switch took := time.Since(began); {
-			case errors.Is(err, peercache.ErrOverloaded) && took == timeout:
+			case errors.Is(err, peercache.ErrOverloaded) && took >= placeWait && took < 4*call+placeWait:
 				refused.Add(1)
 			case !errors.Is(err, own):
 				t.Errorf("caller %d gets %v after %v", i, err, took)
 			}
 		})
-		if n := loads.since(time.Second).atOnce(); n != 1 {
-			t.Errorf("%d functions have run at once after the first burst, want 1", n)
+		if n, most := loads.since(0).atOnce(), mostAtOnce(len(s.caches)); n > most {
+			t.Errorf("%d functions have run at once, want %d at most", n, most)
 		}
-		if counted := s.sum(func(s peercache.Stats) int64 { return s.Overloads }); counted != refused.Load() || counted < 100 {
-			t.Errorf("%d callers were refused and %d counted, want most of the 200", refused.Load(), counted)
-		}
-	})
-}
-
-// A load balancer takes the processes in turns, so none of them has two callers at once.
-func TestKeyFailsAmongManyProcesses(t *testing.T) {
-	testtier.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
-		s := newProcesses(t, 8, nil, nil)
-		loads := newRecorder()
-		stream(22, lasting(3*time.Second), func(i int) {
-			_, _ = s.at(i).GetOrLoad(t.Context(), s.key, loads.returning(100*time.Millisecond, errDenied))
-		})
-		if n := loads.since(time.Second).atOnce(); n != 1 {
-			t.Errorf("%d functions have run at once after the first burst, want 1", n)
+		if counted := s.sum(func(s peercache.Stats) int64 { return s.Overloads }); counted != refused.Load() || counted == 0 {
+			t.Errorf("%d callers were refused and %d counted, want some, and all counted", refused.Load(), counted)
 		}
 	})
 }
 
-// burst lets 30 callers ask at once, and fails the test unless all have the error of their functions after four calls in a row.
+// burst lets as many callers ask at once as the lease and the places of one process serve. It fails the test unless all have the error
+// of their functions after four calls in a row.
 func (s setUp) burst(t *testing.T) {
 	t.Helper()
 	var callers sync.WaitGroup
 	began := time.Now()
-	for i := range 30 {
+	for i := range leaseRuns + places {
 		callers.Go(func() { ownResult{err: errDenied}.ask(t, s.at(i), s.key) })
 	}
 	callers.Wait()
@@ -71,7 +56,7 @@ func (s setUp) burst(t *testing.T) {
 	}
 }
 
-func TestKeyStopsFailingWhenNoCallerWaits(t *testing.T) {
+func TestBurstIsServedAlikeAfterEarlierFailures(t *testing.T) {
 	everywhere(t, nil, func(t *testing.T, s setUp) {
 		s.burst(t)
 		s.burst(t)
@@ -86,7 +71,7 @@ func TestKeyStopsFailingWhenNoCallerWaits(t *testing.T) {
 }
 
 // When the origin is back, the row is gone. Nothing is stored, so each caller needs its own function.
-func TestKeyStopsFailingAtSuccessThatIsNotStored(t *testing.T) {
+func TestCallersOfRowThatIsMissingAfterOutageDoNotQueue(t *testing.T) {
 	everywhere(t, nil, func(t *testing.T, s setUp) {
 		loads, requests := newRecorder(), newRecorder()
 		stream(100, lasting(4*time.Second), func(i int) {
@@ -109,7 +94,7 @@ func TestKeyStopsFailingAtSuccessThatIsNotStored(t *testing.T) {
 }
 
 // A function that ignores its context keeps the key's callers in this process from being forgotten.
-func TestKeyStopsFailingWhenItIsLoaded(t *testing.T) {
+func TestFailingKeyIsLoadedBesideAbandonedFunction(t *testing.T) {
 	everywhere(t, nil, func(t *testing.T, s setUp) {
 		var hung sync.WaitGroup
 		defer hung.Wait()
@@ -144,31 +129,9 @@ func TestGetBesideFailingKeyMissesSoon(t *testing.T) {
 	})
 }
 
-func TestTurnsRotateAmongProcesses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const processes = 5
-		s := newProcesses(t, processes, nil, nil)
-		var loads [processes]*recorder
-		for i := range loads {
-			loads[i] = newRecorder()
-		}
-		stream(100, lasting(5*time.Second), func(i int) {
-			ctx, cancel := within(t, 3*time.Second)
-			defer cancel()
-			_, _ = s.at(i).GetOrLoad(ctx, s.key, loads[i%processes].returning(100*time.Millisecond, errDenied))
-		})
-		var turns []int
-		for _, r := range loads {
-			turns = append(turns, len(r.since(time.Second))-len(r.since(5*time.Second)))
-		}
-		if slices.Max(turns)-slices.Min(turns) > 1 || slices.Min(turns) < 7 {
-			t.Errorf("the processes have had %v turns, want 8 each", turns)
-		}
-	})
-}
-
 // The good callers appear when the key is failing already. They are all in the last process, and the others have any deadline or none.
-func TestGoodCredentialsGetFailingKeyCached(t *testing.T) {
+// The key may stay uncached, because only the functions of a lease store their values.
+func TestGoodCredentialsGetValueOfFailingKey(t *testing.T) {
 	testtier.Slow(t)
 	const call = 100 * time.Millisecond
 	for _, processes := range []int{1, 4} {
@@ -177,18 +140,13 @@ func TestGoodCredentialsGetFailingKeyCached(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newProcesses(t, processes, nil, nil)
 					loads := newRecorder()
-					stream(100, func(elapsed time.Duration) bool { return elapsed < 10*time.Second && !s.isCached() }, func(i int) {
-						in, timeout, err := s.at(i), badTimeout, errDenied
-						if i >= 100 && i%10 == offset {
-							in, timeout, err = s.at(processes-1), time.Second, nil
+					stream(100, func(elapsed time.Duration) bool { return elapsed < 3*time.Second && !s.isCached() }, func(i int) {
+						if i < 100 || i%10 != offset {
+							_ = ask(t, s.at(i), s.key, badTimeout, loads.returning(call, errDenied))
+						} else if err := ask(t, s.at(processes-1), s.key, time.Second, loads.returning(call, nil)); err != nil {
+							t.Errorf("%d processes, timeout %v: good caller %d gets %v", processes, badTimeout, i, err)
 						}
-						ctx, cancel := within(t, timeout)
-						defer cancel()
-						_, _ = in.GetOrLoad(ctx, s.key, loads.returning(call, err))
 					})
-					if turns := len(loads.since(time.Second)); !s.isCached() || turns > 60 {
-						t.Errorf("%d processes, timeout %v, offset %d: cached: %t after %d turns", processes, badTimeout, offset, s.isCached(), turns)
-					}
 				})
 			}
 		}
@@ -228,8 +186,8 @@ func TestFailingKeyIsLoadedByCallerWithEnoughTime(t *testing.T) {
 						return loads.returning(600*time.Millisecond, nil)(ctx)
 					})
 				})
-				if n := len(loads.since(2 * time.Second)); !s.isCached() || n > 12 {
-					t.Errorf("cached: %t, after %d functions since the outage, want 12 at most", s.isCached(), n)
+				if n := len(loads.since(2 * time.Second)); !s.isCached() || n > places+1 {
+					t.Errorf("cached: %t, after %d functions since the outage, want %d at most", s.isCached(), n, places+1)
 				}
 			})
 		})
@@ -259,8 +217,8 @@ func TestBadKeyLeavesPermitsToOtherKeys(t *testing.T) {
 					if all := others.since(0); all.failed() > 0 || all.quantile(75) > 50*time.Millisecond {
 						t.Errorf("%d requests for other keys have failed, and a quarter have taken %v, want none and 50 ms", all.failed(), all.quantile(75))
 					}
-					if n := loads.since(0).atOnce(); n < 16 {
-						t.Errorf("%d functions of the bad key have run at once, want 8 in each process", n)
+					if n := loads.since(0).atOnce(); n < 2*6 || n > 2*6+1 {
+						t.Errorf("%d functions of the bad key have run at once, want 6 in each process, and perhaps the lease's", n)
 					}
 				})
 			})
@@ -268,52 +226,12 @@ func TestBadKeyLeavesPermitsToOtherKeys(t *testing.T) {
 	}
 }
 
-// The callers of the key need four fifths of the permits. One other key has a miss, early on.
-func TestUncachedKeyGetsAllPermitsBackAfterMissOfOtherKey(t *testing.T) {
-	for _, limit := range []int{3, 4} {
-		synctest.Test(t, func(t *testing.T) {
-			c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: limit})
-			requests := newRecorder()
-			stream(8*limit, lasting(12*time.Second), func(i int) {
-				if i == 20 {
-					want(t, c, "other", new(origin).returns("v", 0), "v")
-				}
-				_ = requests.record(func() error {
-					ownResult{value: "private", ttl: -1}.ask(t, c, "key")
-					return nil
-				})
-			})
-			if longest := requests.since(8 * time.Second).quantile(100); longest > time.Second {
-				t.Errorf("MaxLoads %d: a caller has waited for %v, although no other key has needed a permit for seconds", limit, longest)
-			}
-		})
-	}
-}
-
-// No further caller comes, so the key needs no permit for a shared load.
-func TestFirstBurstLeavesOnlyOnePermitToOtherKeys(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: 4})
-		loads := newRecorder()
-		var callers sync.WaitGroup
-		for range 12 {
-			callers.Go(func() { _, _ = c.GetOrLoad(t.Context(), "key", loads.returning(100*time.Millisecond, errDenied)) })
-		}
-		time.Sleep(50 * time.Millisecond)
-		want(t, c, "other", new(origin).returns("v", 0), "v")
-		callers.Wait()
-		if n := loads.since(0).atOnce(); n != 3 {
-			t.Errorf("%d functions have run at once, want 3", n)
-		}
-	})
-}
-
 func TestFunctionsForOneCallerGoOnBesideFloodOfOtherKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: 4})
 		var callers sync.WaitGroup
 		began := time.Now()
-		for range 12 {
+		for range 9 { // the lease serves three, and each of the two places three more
 			callers.Go(func() {
 				(ownResult{err: peercache.ErrNotFound}).ask(t, c, "missing")
 				if time.Since(began) > 3*time.Second {
@@ -329,7 +247,7 @@ func TestFunctionsForOneCallerGoOnBesideFloodOfOtherKeys(t *testing.T) {
 	})
 }
 
-func TestCallersOfMissingRowAreRefusedIfTheyGetNoPermit(t *testing.T) {
+func TestCallersOfMissingRowAreRefusedIfTheyGetNoPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		opts := &peercache.Options{MaxLoads: 1, LoadTimeout: time.Second}
 		c := cachetest.Caches[string](cachetest.NewCluster(t, 1), "c", nil, opts)[0]
@@ -381,37 +299,6 @@ func TestNestedCallersOfMissingRowPassThoseThatWaitForPermit(t *testing.T) {
 		})
 		if took := time.Since(began); took > 2*time.Second {
 			t.Errorf("200 queries of 10 ms have taken %v", took)
-		}
-	})
-}
-
-// The function that runs ignores its context, and the other permit is spared for other keys.
-func TestCloseEndsCallersThatWaitToRunAlone(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := peercache.New[string]("c", nil, &peercache.Options{MaxLoads: 2})
-		var runs, closed atomic.Int32
-		var callers sync.WaitGroup
-		defer callers.Wait()
-		for range 10 {
-			callers.Go(func() {
-				_, err := c.GetOrLoad(t.Context(), "key", func(ctx context.Context) (string, time.Duration, error) {
-					if runs.Add(1) > 3 {
-						return hangs(ctx)
-					}
-					return newRecorder().returning(100*time.Millisecond, peercache.ErrNotFound)(ctx)
-				})
-				if errors.Is(err, peercache.ErrClosed) {
-					closed.Add(1)
-				}
-			})
-		}
-		time.Sleep(50 * time.Millisecond)
-		want(t, c, "other", new(origin).returns("v", 0), "v")
-		time.Sleep(time.Second)
-		c.Close()
-		synctest.Wait()
-		if runs.Load() != 4 || closed.Load() != 6 {
-			t.Errorf("%d functions have run, and %d callers have got ErrClosed, want 4 and 6", runs.Load(), closed.Load())
 		}
 	})
 }

@@ -23,7 +23,7 @@ func TestFunctionsRunWithinLimitsOfTheirProcess(t *testing.T) {
 		"MaxLoads": func() peercache.Options { return peercache.Options{MaxLoads: 4} },
 		"Limiter":  func() peercache.Options { return peercache.Options{Limiter: peercache.NewLimiter(4)} },
 	} {
-		for _, keys := range []int{120, 1} {
+		for keys, count := range map[int]int{120: 120, 1: 60} { // one key gets two of the four permits
 			t.Run(fmt.Sprint(name, "/", keys, " keys"), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					in := cachetest.Each(clustertest.NewCluster(t, 3), func(node *peercache.Node) cache {
@@ -34,7 +34,7 @@ func TestFunctionsRunWithinLimitsOfTheirProcess(t *testing.T) {
 					var running [3]atomic.Int32
 					var callers sync.WaitGroup
 					began := time.Now()
-					for i := range 120 {
+					for i := range count {
 						callers.Go(func() {
 							_, err := in(i%3).GetOrLoad(t.Context(), fmt.Sprint(i%keys), func(context.Context) (string, time.Duration, error) {
 								if n := running[i%3].Add(1); n > 4 {
@@ -51,7 +51,7 @@ func TestFunctionsRunWithinLimitsOfTheirProcess(t *testing.T) {
 					}
 					callers.Wait()
 					if time.Since(began) > 1500*time.Millisecond {
-						t.Errorf("ten functions for each permit have taken %v", time.Since(began))
+						t.Errorf("ten functions in a row have taken %v", time.Since(began))
 					}
 				})
 			})

@@ -5,6 +5,8 @@
 //	removal_test.go   no removed value returns
 //	limits_test.go    MaxLoads, Limiter and nested loads
 //	failing_test.go   keys whose functions keep failing, or whose results are not stored
+//	places_test.go    the bound on the callers of a failing key that run their own functions
+//	service_test.go   what a failing key does to a service, with 1, 4 and 16 processes
 //	shared_test.go    ShareErrors
 //	outage_test.go    what an outage of the origin costs, beside a loader
 //	deadline_test.go  the deadlines of callers that join

@@ -2,8 +2,6 @@ package atcall_test
 
 import (
 	"context"
-	"database/sql"
-	"errors"
 	"fmt"
 	"sync"
 	"testing"
@@ -30,13 +28,9 @@ type outage struct {
 	rateLimit int           // unless it is 0, the origin always refuses a call that follows so many within a second, also refused ones
 }
 
-// firstBurst returns how long three calls in a row take to fail, with a margin for messages.
-func (o outage) firstBurst() time.Duration { return 3*o.takes + 20*time.Millisecond }
-
 // An outageCost is what an outage has done to a popular key that was missing when it began.
 type outageCost struct {
 	loads, requests spans
-	lateLoads       spans         // of the callers of GetOrLoad that have come after the first burst
 	recovery        time.Duration // from the end of the outage until the key was cached
 }
 
@@ -63,7 +57,7 @@ func (o outage) cost(t *testing.T, way string, processes, perSecond int, timeout
 	}
 	s := newProcesses(t, processes, loader, &peercache.Options{ShareErrors: way == "ShareErrors"})
 	loads = newRecorder()
-	requests, lateLoads := newRecorder(), newRecorder()
+	requests := newRecorder()
 	isMissing := func(elapsed time.Duration) bool {
 		cost.recovery = elapsed - outageTime
 		return elapsed < longestStream && !s.isCached()
@@ -71,32 +65,21 @@ func (o outage) cost(t *testing.T, way string, processes, perSecond int, timeout
 	stream(perSecond, isMissing, func(i int) {
 		ctx, cancel := within(t, timeout)
 		defer cancel()
-		own := load
-		if time.Since(loads.began) > o.firstBurst() {
-			own = func(ctx context.Context) (v string, ttl time.Duration, err error) {
-				_ = lateLoads.record(func() error {
-					v, ttl, err = load(ctx)
-					return err
-				})
-				return v, ttl, err
-			}
-		}
 		_ = requests.record(func() (err error) {
 			if loader != nil {
 				_, err = s.at(i).Get(ctx, s.key)
 			} else {
-				_, err = s.at(i).GetOrLoad(ctx, s.key, own)
+				_, err = s.at(i).GetOrLoad(ctx, s.key, load)
 			}
 			return err
 		})
 	})
 	cost.loads, cost.requests = loads.since(0), requests.since(0)
-	cost.lateLoads = lateLoads.since(0)
 	return cost
 }
 
-// With -v, the test prints a table. docs/reference/loading.md has a part of the full tier's table.
-func TestOutageCostsWhatItCostsWithLoaderAfterFirstBurst(t *testing.T) {
+// With -v, the test prints a table.
+func TestOutageCostsBoundedLoadsAndWithShareErrorsThoseOfLoader(t *testing.T) {
 	testtier.Slow(t)
 	perSecond := testtier.FullOr(1000, 200)
 	t.Log("| outage | processes | deadline | way | loads | at once | failed callers | median wait | recovery |")
@@ -113,13 +96,16 @@ func TestOutageCostsWhatItCostsWithLoaderAfterFirstBurst(t *testing.T) {
 				}
 				costs := make(map[string]outageCost)
 				for _, way := range []string{"loader", "GetOrLoad", "ShareErrors"} {
+					if way == "GetOrLoad" && o.rateLimit > 0 {
+						continue // a limit that counts refused calls needs ShareErrors
+					}
 					var c outageCost
 					synctest.Test(t, func(t *testing.T) { c = o.cost(t, way, processes, perSecond, timeout) })
 					costs[way] = c
 					t.Logf("| %s | %d | %v | %s | %d | %d | %d of %d | %v | %v |", o.name, processes, timeout, way, len(c.loads), c.loads.atOnce(),
 						c.requests.failed(), len(c.requests), c.requests.quantile(50).Round(time.Millisecond), c.recovery)
 				}
-				for _, fault := range o.judge(costs, perSecond) {
+				for _, fault := range o.judge(costs, processes, perSecond) {
 					t.Errorf("%s, %d processes, timeout %v: %s", o.name, processes, timeout, fault)
 				}
 			}
@@ -128,18 +114,17 @@ func TestOutageCostsWhatItCostsWithLoaderAfterFirstBurst(t *testing.T) {
 }
 
 // judge returns in what GetOrLoad has done worse than it may beside the loader.
-func (o outage) judge(costs map[string]outageCost, perSecond int) (faults []string) {
+func (o outage) judge(costs map[string]outageCost, processes, perSecond int) (faults []string) {
 	loader, hangs := costs["loader"], o.takes > outageTime
 	for _, way := range []string{"GetOrLoad", "ShareErrors"} {
-		c := costs[way]
+		c, hasRun := costs[way]
+		if !hasRun {
+			continue
+		}
 		atMost := func(what string, got, want int) {
 			if got > want {
 				faults = append(faults, fmt.Sprintf("%s has %d %s, want %d at most", way, got, what, want))
 			}
-		}
-		firstBurst := 0
-		if way == "GetOrLoad" && !hangs {
-			firstBurst = int(time.Duration(perSecond) * o.firstBurst() / time.Second)
 		}
 		// A function that hangs ends at its caller's deadline, and the next one begins. One that fails is followed by the next at once,
 		// where a loader waits for the next request.
@@ -147,9 +132,12 @@ func (o outage) judge(costs map[string]outageCost, perSecond int) (faults []stri
 		if !hangs {
 			oneAtATime += int(outageTime / o.takes)
 		}
-		atMost("loads", len(c.loads), oneAtATime+firstBurst)
-		atMost("loads at once", c.loads.atOnce(), max(firstBurst, 1))
-		atMost("loads at once after the first burst", c.lateLoads.atOnce(), 1)
+		atOnce := 1
+		if way == "GetOrLoad" && !hangs {
+			atOnce = mostAtOnce(processes)
+		}
+		atMost("loads", len(c.loads), atOnce*oneAtATime)
+		atMost("loads at once", c.loads.atOnce(), atOnce)
 		atMost("failed callers", c.requests.failed(), loader.requests.failed()+perSecond/10)
 		atMost("ms to recover", int(c.recovery.Milliseconds()), int((loader.recovery + 2*healthyCall).Milliseconds()))
 		if way == "ShareErrors" && !hangs {
@@ -157,39 +145,4 @@ func (o outage) judge(costs map[string]outageCost, perSecond int) (faults []stri
 		}
 	}
 	return faults
-}
-
-// A popular row is missing, and its error is not in NotFound. With -v, the test prints the figures of
-// docs/reference/loading.md.
-func TestCallersOfFailingKeyWaitOnlyIfTheyComeFasterThanOneFunction(t *testing.T) {
-	testtier.Slow(t)
-	const lasts, timeout = 10 * time.Second, 2 * time.Second
-	for _, query := range testtier.FullOr([]time.Duration{5 * time.Millisecond, 50 * time.Millisecond}, []time.Duration{50 * time.Millisecond}) {
-		for _, percent := range testtier.FullOr([]int{50, 90, 120, 200}, []int{90, 200}) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newProcesses(t, 8, nil, nil)
-				loads, requests := newRecorder(), newRecorder()
-				perSecond := int(time.Second/query) * percent / 100
-				stream(perSecond, lasting(lasts), func(i int) {
-					ctx, cancel := within(t, timeout)
-					defer cancel()
-					_ = requests.record(func() error {
-						if _, err := s.at(i).GetOrLoad(ctx, s.key, loads.returning(query, sql.ErrNoRows)); !errors.Is(err, sql.ErrNoRows) {
-							return err
-						}
-						return nil
-					})
-				})
-				all, queries := requests.since(0), len(loads.since(0))
-				t.Logf("queries of %v, %d requests a second: %d queries, a median wait of %v, %d of %d callers timed out",
-					query, perSecond, queries, all.quantile(50).Round(time.Millisecond), all.failed(), len(all))
-				if percent < 100 && (all.failed() > 0 || all.quantile(50) > query+5*time.Millisecond) {
-					t.Error("callers have waited, although they come more slowly than one function runs")
-				}
-				if percent == 200 && queries > int((lasts+timeout)/query) {
-					t.Error("more queries have run than one at a time")
-				}
-			})
-		}
-	}
 }

@@ -295,7 +295,7 @@ func TestFunctionIsTracedBelowItsOwnGet(t *testing.T) {
 	})
 }
 
-// Four queries in a row would outlast the deadline.
+// Four queries in a row would outlast the deadline. Without a cache, four callers would be at the origin at once in each process.
 func TestCallersOfMissingRowKeepTheirDeadline(t *testing.T) {
 	everywhere(t, nil, func(t *testing.T, s setUp) {
 		var callers sync.WaitGroup
@@ -310,7 +310,7 @@ func TestCallersOfMissingRowKeepTheirDeadline(t *testing.T) {
 					t.Errorf("caller %d gets %v, want ErrNotFound", i, err)
 				}
 			})
-			time.Sleep(25 * time.Millisecond)
+			time.Sleep(75 * time.Millisecond / time.Duration(len(s.caches)))
 		}
 		callers.Wait()
 	})

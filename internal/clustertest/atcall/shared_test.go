@@ -174,8 +174,8 @@ func TestFailuresReachPeersByPlainHTTP(t *testing.T) {
 					t.Errorf("caller %d gets %v", i, err)
 				}
 			})
-			if n, atOnce := len(loads.since(0)), loads.since(500*time.Millisecond).atOnce(); atOnce != 1 || shareErrors && n > 16 {
-				t.Errorf("ShareErrors=%t: %d functions have run, and %d at once after the first burst", shareErrors, n, atOnce)
+			if n, atOnce := len(loads.since(0)), loads.since(0).atOnce(); shareErrors && (atOnce != 1 || n > 16) || !shareErrors && atOnce == 1 {
+				t.Errorf("ShareErrors=%t: %d functions have run, and %d at once", shareErrors, n, atOnce)
 			}
 		})
 	}

@@ -2,6 +2,7 @@ package atcall_test
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"testing"
@@ -91,6 +92,18 @@ func stream(perSecond int, goesOn func(elapsed time.Duration) bool, request func
 	requests.Wait()
 }
 
+// randomStream is stream with Poisson arrivals, each at a random process. A request's i selects its process by setUp.at.
+func randomStream(r *rand.Rand, perSecond float64, goesOn func(elapsed time.Duration) bool, request func(i int)) {
+	var requests sync.WaitGroup
+	began := time.Now()
+	for goesOn(time.Since(began)) {
+		i := r.IntN(1 << 30)
+		requests.Go(func() { request(i) })
+		time.Sleep(time.Duration(r.ExpFloat64() / perSecond * float64(time.Second)))
+	}
+	requests.Wait()
+}
+
 func lasting(d time.Duration) func(time.Duration) bool {
 	return func(elapsed time.Duration) bool { return elapsed < d }
 }
@@ -102,6 +115,15 @@ func within(t *testing.T, timeout time.Duration) (context.Context, context.Cance
 		return context.WithCancel(t.Context())
 	}
 	return context.WithTimeout(t.Context(), timeout)
+}
+
+// ask returns the error of GetOrLoad with a timeout, or without a deadline if the timeout is 0.
+func ask(t *testing.T, c cache, key string, timeout time.Duration, load function) error {
+	t.Helper()
+	ctx, cancel := within(t, timeout)
+	defer cancel()
+	_, err := c.GetOrLoad(ctx, key, load)
+	return err
 }
 
 // answer returns err after a time, or the error of ctx if that ends first.
