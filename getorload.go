@@ -55,17 +55,16 @@ import (
 // # A key that keeps failing
 //
 // After three results in a row that are not stored, each waiting caller runs its own function, and these results are
-// not stored either. Fewer results are enough if they have taken half of a caller's time, or all of LoadTimeout.
+// not stored either. Two results are enough if they have taken a second, or a quarter of a caller's time, and one if it
+// has taken LoadTimeout.
 //
-// At most 16 of these functions run at once for a key in each process. A caller that cannot start its function within a
-// second, or within half of its time, gets ErrOverloaded. A call that is nested in another load is exempt, or outer
-// loads could wait for each other.
-//
-// So a very hot key with slow errors has callers refused, and even a short outage reaches the callers as errors. An
-// origin whose rate limit counts refused calls needs ShareErrors. The guide has [the details].
+// At most 16 of these functions run at once for a key in each process, and they take at most two thirds of the limit on
+// loads, rounded up. A caller that cannot start its function within a second, or within half of its remaining time, gets
+// ErrOverloaded. A call that is nested in another load is exempt, or outer loads could wait for each other. The guide
+// has [the prices] of this rule, and says when to set ShareErrors instead.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
-// [the details]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing
+// [the prices]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing
 func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
 	if c.atCall == nil || load == nil {
 		return v, c.misusedGetOrLoad()

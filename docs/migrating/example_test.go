@@ -168,7 +168,7 @@ func Example_oneProcess() {
 }
 
 func TestCodeOfPagesCompiles(t *testing.T) {
-	sources := flat(t, "example_test.go") + flat(t, "getset_example_test.go") +
+	sources := flat(t, "example_test.go") + flat(t, "getset_example_test.go") + flat(t, "../../example_getorload_test.go") +
 		flat(t, "../../compat/groupcache/example_test.go") + flat(t, "../../compat/groupcache/groupcache.go")
 	pages, err := filepath.Glob("*.md")
 	if err != nil || len(pages) == 0 {

@@ -89,7 +89,7 @@ func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, re
 	return reads, requestsPerMiss
 }
 
-// The figures of "Requests for a miss" in docs/reference/networking.md.
+// The requests for a miss, as the manual counts them.
 func TestCostsOfGetAndSet(t *testing.T) {
 	testtier.Slow(t)
 	for _, processes := range testtier.FullOr([]int{3, 10}, []int{3}) {

@@ -16,7 +16,7 @@ import (
 // A Loading is how the caches of a test load missing keys.
 type Loading string
 
-// The promises hold with both. docs/reference/promises.md names each difference.
+// The promises hold with both. docs/guarantees.md names each difference.
 const (
 	ByLoader    Loading = "loader"    // the cache has a Loader, and callers call Get
 	ByGetOrLoad Loading = "GetOrLoad" // the cache has no Loader, and callers pass a function to GetOrLoad

@@ -41,7 +41,7 @@ import (
 //	outlasts its caller's context          what it returns      wait while the function of another caller runs
 //	runs for LoadTimeout                   what it returns      get an error that matches context.DeadlineExceeded
 //
-// Fewer than three results are enough if time is short.
+// Fewer than three results are enough if they are slow.
 //
 // The caller with the latest deadline goes first in its process. A caller whose context ends before its function begins gets the error
 // of that context. A plain Get waits for the lease too, and gets the value or a miss.

@@ -243,8 +243,10 @@ func (l *lease) chooseProcessLocked(depth int) (end *store.Result) {
 // hasFailedEnoughLocked reports whether the lease is to end as store.NotShared. took is the time since its first attempt.
 func (l *lease) hasFailedEnoughLocked(took time.Duration) bool {
 	patience := l.load.Patience()
-	leavesNoTime := patience > 0 && 2*took > patience // one more failure would leave the callers no time for their own functions
-	return l.failures >= MaxFailures || l.failures == MaxFailures-1 && leavesNoTime
+	// During a third slow failure, more callers would gather than there are places, and they would have no time to wait for one
+	// (TestCallersOfHotKeyGetErrorThatIsAnAnswer). To end after one failure would double the calls of an origin with a backlog.
+	isSlow := patience > 0 && 4*took > patience || took > placeWait
+	return l.failures >= MaxFailures || l.failures == MaxFailures-1 && isSlow
 }
 
 // A Request asks a peer for an attempt: see Config.AskBack.

@@ -91,7 +91,7 @@ var cacheCounters = []metric[cacheStats]{
 	{fetches, "ok", func(s cacheStats) float64 { return float64(s.PeerGets - s.PeerErrors) }},
 	{fetches, "error", func(s cacheStats) float64 { return float64(s.PeerErrors) }},
 	of(ofCache, "cluster_misses_total", "Gets for which no process had a value, in a cache without a loader.", func(s cacheStats) int64 { return s.ClusterMisses }),
-	of(ofCache, "overloads_total", "Keys rejected because they waited too long for a load to begin.", func(s cacheStats) int64 { return s.Overloads }),
+	of(ofCache, "overloads_total", "Keys rejected because they waited too long for a load, or a function of GetOrLoad, to begin.", func(s cacheStats) int64 { return s.Overloads }),
 	of(ofCache, "served_total", "Keys that peers requested from this process.", func(s cacheStats) int64 { return s.Served }),
 	of(ofCache, "fallback_loads_total", "Keys loaded here because no owner could answer.", func(s cacheStats) int64 { return s.FallbackLoads }),
 	of(ofCache, "hedges_total", "Keys requested from a replica too, because their owner was slow.", func(s cacheStats) int64 { return s.Hedges }),

@@ -217,8 +217,8 @@ func TestBadKeyLeavesPermitsToOtherKeys(t *testing.T) {
 					if all := others.since(0); all.failed() > 0 || all.quantile(75) > 50*time.Millisecond {
 						t.Errorf("%d requests for other keys have failed, and a quarter have taken %v, want none and 50 ms", all.failed(), all.quantile(75))
 					}
-					if n := loads.since(0).atOnce(); n < 2*6 || n > 2*6+1 {
-						t.Errorf("%d functions of the bad key have run at once, want 6 in each process, and perhaps the lease's", n)
+					if n := loads.since(0).atOnce(); n < 2*7 || n > 2*7+1 {
+						t.Errorf("%d functions of the bad key have run at once, want 7 in each process, and perhaps the lease's", n)
 					}
 				})
 			})

@@ -80,9 +80,10 @@ func TestKeyHasSixteenPlacesOrTwoThirdsOfLimit(t *testing.T) {
 		"defaults":             {0, 0, places},
 		"no limit":             {-1, 0, places},
 		"MaxLoads":             {9, 0, 6},
+		"rounded up":           {10, 0, 7},
 		"MaxLoads of 2":        {2, 0, 1},
 		"MaxLoads of 1":        {1, 0, 1},
-		"the Limiter is lower": {100, 10, 6},
+		"the Limiter is lower": {100, 12, 8},
 		"MaxLoads is lower":    {6, 100, 4},
 		"Limiter of 1":         {-1, 1, 1},
 	} {
@@ -233,4 +234,30 @@ func TestCallerThatWaitsForPlaceMayRunFunctionOfNextLease(t *testing.T) {
 		all.wantEnded(t, 1, nil, leaseTime+placeWait/2)
 		want(t, c, "key", unused(t), "v")
 	})
+}
+
+func TestTwoSlowFailuresEndLease(t *testing.T) {
+	for name, tt := range map[string]struct {
+		call, timeout time.Duration
+		inTurns       time.Duration
+	}{
+		"quick":                 {100 * time.Millisecond, time.Second, 3},
+		"a quarter of the time": {130 * time.Millisecond, time.Second, 2},
+		"within a second":       {500 * time.Millisecond, 0, 3},
+		"over a second":         {510 * time.Millisecond, 0, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, loads := peercache.New[string]("c", nil, nil), newRecorder()
+				var callers sync.WaitGroup
+				for range 8 {
+					callers.Go(func() { _ = ask(t, c, "key", tt.timeout, loads.returning(tt.call, errDenied)) })
+				}
+				callers.Wait()
+				if got, want := time.Since(loads.began), (tt.inTurns+1)*tt.call; got != want {
+					t.Errorf("the callers have returned after %v, want %v", got, want)
+				}
+			})
+		})
+	}
 }

@@ -49,7 +49,7 @@ func TestCallersOfHotKeyGetErrorThatIsAnAnswer(t *testing.T) {
 	}{
 		{5 * time.Millisecond, 4.9},
 		{200 * time.Millisecond, 4.9},
-		{490 * time.Millisecond, 1.5}, // a caller has no time to wait for a place, so the peaks have to stay near five
+		{490 * time.Millisecond, 4.9},
 	} {
 		t.Run(tt.call.String(), func(t *testing.T) {
 			inClusters(t, nil, func(t *testing.T, s setUp) {
@@ -165,14 +165,14 @@ func TestHotBadKeyDelaysNoLoadOfOtherKeysAtMaxLoads(t *testing.T) {
 	})
 }
 
-// The job runs in the first process, with two workers for each permit. It has no deadline.
+// The job runs in the first process, with four workers for each permit. It has no deadline.
 func TestCallersOfMissingRowAreServedBesideJob(t *testing.T) {
 	const call, lasts = 20 * time.Millisecond, 3 * time.Second
 	inClusters(t, &peercache.Options{MaxLoads: 10}, func(t *testing.T, s setUp) {
 		r, requests := testtier.Rand(), newRecorder()
 		var job sync.WaitGroup
 		var rows atomic.Int32
-		for range 20 {
+		for range 40 {
 			job.Go(func() {
 				for time.Since(requests.began) < lasts {
 					want(t, s.at(0), fmt.Sprint(rows.Add(1)), new(origin).returns("v", call), "v")

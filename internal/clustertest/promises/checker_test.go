@@ -108,7 +108,7 @@ func (c *change) confirmed() []int {
 	return all
 }
 
-// promise returns the number, in docs/reference/promises.md, of the promise by which a change binds a node:
+// promise returns the number, in docs/guarantees.md, of the promise by which a change binds a node:
 //
 //   - 7: a call that returns nil binds all nodes that the caller can know,
 //   - 9: a call that returns a *PartialError binds its own node and those that have acknowledged,
