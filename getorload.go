@@ -58,10 +58,10 @@ import (
 // not stored either. Two results are enough if they have taken a second, or a quarter of a caller's time, and one if it
 // has taken LoadTimeout.
 //
-// At most 16 of these functions run at once for a key in each process, and they take at most two thirds of the limit on
-// loads, rounded up. A caller that cannot start its function within a second, or within half of its remaining time, gets
-// ErrOverloaded. A call that is nested in another load is exempt, or outer loads could wait for each other. The guide
-// has [the prices] of this rule, and says when to set ShareErrors instead.
+// At most 16 of these functions run or wait for a permit at once, for a key in each process. They leave a third of the
+// limit on loads to other keys, rounded down. A caller that cannot start within a second, or within half of its remaining
+// time, gets ErrOverloaded. A call that is nested in another load is exempt, or outer loads could wait for each other.
+// The guide has [the prices] of this rule, and says when to set ShareErrors instead.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
 // [the prices]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing

@@ -121,6 +121,7 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 	me := m.loader.leases.Enter(ctx, key, outer, interrupt)
 	defer m.loader.leases.Leave(me)
 
+	takesMemory := in == wholeCluster // otherwise memory has the value that this process cannot decode
 	for calls := 1; ; calls++ {
 		c, owner, isNew, err := m.joinIn(ctx, in, me, w.how)
 		if err != nil {
@@ -151,8 +152,14 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 		case cause == store.NotShared || calls == maxVainWaits:
 			in = callerAlone
 		}
-		if in == callerAlone && !m.loader.leases.AwaitPlace(untilTurn, me, m.open.Done()) {
-			return store.Result{Err: m.loader.refuseCaller()}, false
+		if in == callerAlone {
+			mayGoOn := m.loader.leases.AwaitPlace(untilTurn, me, m.open.Done())
+			if e, ok := m.store.Peek(key); ok && takesMemory { // a later lease has loaded the key meanwhile
+				return store.Result{Entry: e}, false
+			}
+			if !mayGoOn {
+				return store.Result{Err: m.loader.refuseCaller()}, false
+			}
 		}
 		w = m.newWaiter(ctx, false)
 	}
@@ -161,7 +168,7 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 // refuseCaller counts a caller that has got no place to run its function for itself alone, and returns its error.
 func (l *loader) refuseCaller() error {
 	l.counters.mine().overloads.Add(1)
-	return fmt.Errorf("%w: the functions of GetOrLoad return nothing to store for a key of cache %s, and %d of them run already: "+
+	return fmt.Errorf("%w: the functions of GetOrLoad return nothing to store for a key of cache %s, and %d of them run or wait for a permit: "+
 		"if the origin fails, set Options.ShareErrors; if the row is missing, list its error in Options.NotFound and set Options.NotFoundTTL",
 		ErrOverloaded, l.cfg.Name, l.leases.Places())
 }

@@ -261,3 +261,21 @@ func TestTwoSlowFailuresEndLease(t *testing.T) {
 		})
 	}
 }
+
+// The functions in the places are slow. One more caller comes when the origin is back, and goes first because it has no deadline.
+func TestCallerThatWaitsForPlaceGetsValueThatIsLoadedMeanwhile(t *testing.T) {
+	for _, slow := range []time.Duration{placeWait / 2, 2 * placeWait} {
+		synctest.Test(t, func(t *testing.T) {
+			c := peercache.New[string]("c", nil, nil)
+			ctx, cancel := within(t, time.Minute)
+			defer cancel()
+			all := newCrowd(ctx, c, 3*places, newRecorder().returning(slow, errDenied))
+			time.Sleep(leaseTime + time.Millisecond)
+			want(t, c, "key", new(origin).returns("v", 0), "v")
+			all.Wait()
+			if failed := all.requests.since(0).failed(); failed != leaseRuns+places || all.runs.Load() != leaseRuns+places {
+				t.Errorf("%d callers have failed, and %d functions have run, want only those of the lease and the places", failed, all.runs.Load())
+			}
+		})
+	}
+}
