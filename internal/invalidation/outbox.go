@@ -24,7 +24,7 @@ const (
 	// the next attempt begins at once.
 	FirstRetryPause = 100 * time.Millisecond
 
-	// MaxRetryPause makes invalidations reach a peer within half a second of its return.
+	// MaxRetryPause makes an attempt begin within half a second of the end of the last one.
 	MaxRetryPause = 500 * time.Millisecond
 
 	// attemptTimeout bounds one attempt. A peer nearby takes a millisecond.

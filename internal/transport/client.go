@@ -48,6 +48,7 @@ type clientConn struct {
 	boot      uint64        // of the process that has answered the hello
 	token     uint64        // of the process that the hello was for
 	roundTrip time.Duration // of the hellos
+	grace     time.Duration // how much longer than silenceTimeout the peer may be silent
 	buffered  bool          // it is TCP; a write to a net.Pipe, for example, waits until the peer reads
 
 	// The fields below are guarded by the writer's mutex.

@@ -34,9 +34,9 @@ const (
 // within dialTimeout. It also returns the peer's answer to the hello, which may be a refusal: the error
 // is a *[wire.RefusedError] then. Without a secret, the error wraps errPost if the peer, or a proxy
 // before it, refused the upgrade with an HTTP answer.
-func (p *peer) dial(hello *wire.Hello, large bool) (*clientConn, *wire.Response, error) {
+func (p *peer) dial(ctx context.Context, hello *wire.Hello, large bool) (*clientConn, *wire.Response, error) {
 	t := p.transport
-	ctx, steps := watch(t.config.Context, upgradeTimeout)
+	ctx, steps := watch(ctx, upgradeTimeout)
 	defer steps.stop()
 	body, conn, err := p.upgrade(ctx, steps, large)
 	if err != nil {
@@ -53,6 +53,7 @@ func (p *peer) dial(hello *wire.Hello, large bool) (*clientConn, *wire.Response,
 	steps.allow(dialTimeout)
 	c := newClientConn(p, body, conn)
 	c.token = hello.GetToken()
+	c.grace = graceOf(ctx)
 	unwatch := context.AfterFunc(ctx, c.cut)
 	began := clock.Now()
 	resp, err := c.introduce(hello)

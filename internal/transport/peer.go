@@ -31,6 +31,9 @@ const (
 	// v0.1.0 has to queue them, and refuses requests beyond maxQueued.
 	maxExpected = 4
 
+	// patientConnector is the index of the connector for invalidations to a slow peer: see patience.go.
+	patientConnector = 1 + maxExpected
+
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.
 	// Then the upgrade is tried again: the proxy in the way may be gone.
 	postTime = time.Minute
@@ -55,17 +58,18 @@ var errPost = errors.New("the connection is not upgraded")
 type peer struct {
 	transport  *Transport
 	url        string
-	connectors [1 + maxExpected]connector // the first is for small values
+	connectors [patientConnector + 1]connector // the first is for small values, and the next maxExpected for large ones
 
 	queries    atomic.Int32 // under way: see countOf
 	askingBack atomic.Int32 // the same
 
-	failing   atomic.Bool                   // the circuit breaker knows of a failure
-	wasLarge  atomic.Bool                   // the last value on the connection for large ones was large
-	refusing  atomic.Bool                   // it has refused the last connection
-	horizon   atomic.Pointer[provenHorizon] // nil if none is proven
-	postUntil atomic.Int64                  // until then requests go by plain HTTP
-	refusal   atomic.Pointer[error]         // the error of the last upgrade that was refused
+	failing      atomic.Bool                   // the circuit breaker knows of a failure
+	wasLarge     atomic.Bool                   // the last value on the connection for large ones was large
+	refusing     atomic.Bool                   // it has refused the last connection
+	horizon      atomic.Pointer[provenHorizon] // nil if none is proven
+	postUntil    atomic.Int64                  // until then requests go by plain HTTP
+	patientUntil atomic.Int64                  // until then invalidations go by the patient connection
+	refusal      atomic.Pointer[error]         // the error of the last upgrade that was refused
 
 	// largeKeys has the hashes of keys whose last value was large. One may replace another (the number
 	// is arbitrary: as many values of 256 KiB fill a cache of the default size).
@@ -75,8 +79,9 @@ type peer struct {
 func newPeer(t *Transport, url string) *peer {
 	p := &peer{transport: t, url: url}
 	for i := range p.connectors {
-		p.connectors[i].peer, p.connectors[i].large = p, i > 0
+		p.connectors[i].peer, p.connectors[i].large = p, i > 0 && i <= maxExpected
 	}
+	p.connectors[patientConnector].grace = grace
 	return p
 }
 
@@ -165,7 +170,7 @@ func (p *peer) askAsLarge(q *Query, alone bool) bool {
 		return false
 	}
 	q.large = true
-	for i := 1; i < len(p.connectors); i++ {
+	for i := 1; i <= maxExpected; i++ {
 		c := p.connectors[i].live.Load()
 		if c == nil {
 			p.connectors[i].prepare()
@@ -238,17 +243,16 @@ func (p *peer) finish(err error, queries []*Query) {
 
 // call sends a request other than a Get and returns the response, also if that refuses. The
 // peer's circuit breaker learns only of success, because the caller had no choice of peers.
-func (p *peer) call(ctx context.Context, req *wire.Request, size int) (*wire.Response, error) {
-	connector := p.connector(size > wire.LargeValue)
+func (p *peer) call(ctx context.Context, k *connector, req *wire.Request) (*wire.Response, error) {
 	for again := false; ; again = true {
-		c, err := connector.connect(ctx)
+		c, err := k.connect(ctx)
 		var resp *wire.Response
 		if err == nil {
 			resp, err = c.call(ctx, req)
 		}
 		switch {
 		case err == nil:
-			p.succeeded()
+			p.answered(ctx)
 			return resp, resp.Err()
 		case errors.Is(err, errPost):
 			return p.callByPost(ctx, req)
@@ -259,6 +263,13 @@ func (p *peer) call(ctx context.Context, req *wire.Request, size int) (*wire.Res
 			continue
 		}
 		return nil, err
+	}
+}
+
+// answered is succeeded for a call. An answer that may have been late says nothing about the next query.
+func (p *peer) answered(ctx context.Context) {
+	if graceOf(ctx) == 0 {
+		p.succeeded()
 	}
 }
 
@@ -308,6 +319,7 @@ func (p *peer) admit() bool { return !p.failing.Load() || p.transport.breakers.a
 type connector struct {
 	peer  *peer
 	large bool                       // for large values
+	grace time.Duration              // 0 unless the connection is patient
 	live  atomic.Pointer[clientConn] // nil: there is none
 
 	mu      sync.Mutex    // guards the fields below
@@ -431,9 +443,10 @@ func isBusy(err error) bool {
 
 func (k *connector) dial() {
 	t := k.peer.transport
-	c, _, err := k.peer.dial(k.peer.hello(), k.large)
+	ctx := withGrace(t.config.Context, k.grace)
+	c, _, err := k.peer.dial(ctx, k.peer.hello(), k.large)
 	for n := 1; n < mistakenDials && isBusy(err); n++ {
-		c, _, err = k.peer.dial(k.peer.hello(), k.large)
+		c, _, err = k.peer.dial(ctx, k.peer.hello(), k.large)
 	}
 	if err == nil && !k.large { // large values are read into memory of their own
 		c.in.limit = maxBatch

@@ -62,7 +62,7 @@ func (p *peer) askByPost(q *Query) {
 func (p *peer) callByPost(ctx context.Context, req *wire.Request) (resp *wire.Response, err error) {
 	req.Id = 0
 	err = p.converse(ctx, req, func(r *wire.Response) error {
-		p.succeeded()
+		p.answered(ctx)
 		resp = r
 		return r.Err()
 	})

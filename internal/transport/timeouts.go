@@ -142,7 +142,7 @@ func (c *clientConn) sweep() {
 	// Queries are overdue by the time of the previous sweep, and not by now. If this process was
 	// paused, an answer that has already arrived then gets one more sweep to be read.
 	overdue, largest := c.overdueLocked(c.earlier)
-	if silent := time.Duration(now - c.heardAt); c.doubt == 0 && silent >= silenceTimeout-doubtTime+TransferTime(largest).Truncate(sweepInterval) {
+	if silent := time.Duration(now - c.heardAt); c.doubt == 0 && silent >= silenceTimeout+c.grace-doubtTime+TransferTime(largest).Truncate(sweepInterval) {
 		c.doubtLocked()
 	}
 	var err error

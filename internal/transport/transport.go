@@ -33,6 +33,7 @@
 // # Other files
 //
 //   - breaker.go has the circuit breakers, which keep queries away from failing peers.
+//   - patience.go gives the invalidations for a slow peer more time.
 //   - horizon.go tells a peer which invalidations it must have applied before it may answer.
 //   - handler.go receives HTTP requests. post.go and post_server.go are the two ends of a plain
 //     POST.
@@ -125,8 +126,13 @@ func (t *Transport) Ask(peer string, q *Query) { t.peer(peer).ask(q) }
 // there is also an error, a *[wire.RefusedError]. Circuit breakers do not stop a call, and
 // learn only of its success.
 func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
+	p := t.peer(peer)
 	size := 0 // of values, in either direction
 	switch op := req.GetOp().(type) {
+	case *wire.Request_Invalidate:
+		if len(op.Invalidate.GetInvalidations()) > 0 { // a roll call has none, and must soon get past a peer that hangs
+			return p.invalidate(ctx, req)
+		}
 	case *wire.Request_Set:
 		size = len(op.Set.GetValue())
 	case *wire.Request_Push:
@@ -138,7 +144,7 @@ func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*
 			size = wire.MaxValue
 		}
 	}
-	return t.peer(peer).call(ctx, req, size)
+	return p.call(ctx, p.connector(size > wire.LargeValue), req)
 }
 
 // Probe asks which process answers at a URL, and whether it accepts this hello, within 5 seconds.
@@ -150,7 +156,7 @@ func (t *Transport) Probe(ctx context.Context, url string, hello *wire.Hello) (b
 	defer cancel()
 	req := &wire.Request{Op: &wire.Request_Probe{Probe: &wire.Probe{}}}
 	p := newPeer(t, url)
-	c, resp, err := p.dial(hello, false)
+	c, resp, err := p.dial(t.config.Context, hello, false)
 	switch {
 	case errors.Is(err, errPost):
 		req.Hello = hello

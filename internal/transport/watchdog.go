@@ -14,13 +14,15 @@ import (
 type watchdog struct {
 	end   context.CancelCauseFunc
 	timer *time.Timer
-	until atomic.Int64 // when the current step is overdue
+	grace time.Duration // is added to each limit: see withGrace
+	until atomic.Int64  // when the current step is overdue
 }
 
 // watch returns a context that ends with errSilent if the first step takes longer than limit.
 func watch(parent context.Context, limit time.Duration) (context.Context, *watchdog) {
 	ctx, end := context.WithCancelCause(parent)
-	w := &watchdog{end: end}
+	w := &watchdog{end: end, grace: graceOf(parent)}
+	limit += w.grace
 	w.until.Store(clock.After(clock.Now(), limit-clock.ConfirmTime))
 	w.timer = time.AfterFunc(limit-clock.ConfirmTime, w.check)
 	return ctx, w
@@ -28,6 +30,7 @@ func watch(parent context.Context, limit time.Duration) (context.Context, *watch
 
 // allow begins the next step, which may take as long as limit.
 func (w *watchdog) allow(limit time.Duration) {
+	limit += w.grace
 	w.until.Store(clock.After(clock.Now(), limit-clock.ConfirmTime))
 	w.timer.Reset(limit - clock.ConfirmTime)
 }

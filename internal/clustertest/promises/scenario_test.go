@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // A scenario has the events of a trial, and its length. A node that is cut off for more than a
@@ -20,12 +22,12 @@ type scenario struct {
 var scenarios = []scenario{
 	{"calm", []string{"close"}, 2 * time.Second, 4},
 	{"deploys", []string{"add", "add", "leave", "leave", "close"}, 8 * time.Second, 4},
-	{"delays", []string{"delay", "slow", "loss", "close"}, 6 * time.Second, 3},
+	{"delays", []string{"delay", "slow", "throttle", "loss", "close"}, 6 * time.Second, 3},
 	{"stalls", []string{"stall", "blip", "delay", "loss"}, 6 * time.Second, 3},
 	{"stops", []string{"stop", "stall", "close"}, 15 * time.Second, 1},
 	{"splits", []string{"blip", "blip", "split"}, 20 * time.Second, 2},
 	{"churn", []string{"add", "add", "leave", "kill", "delay", "close"}, 10 * time.Second, 3},
-	{"everything", []string{"delay", "slow", "loss", "stall", "stop", "blip", "split", "add", "leave", "kill", "close"}, 20 * time.Second, 3},
+	{"everything", []string{"delay", "slow", "throttle", "loss", "stall", "stop", "blip", "split", "add", "leave", "kill", "close"}, 20 * time.Second, 3},
 	{"long splits", []string{"long split", "long split", "long split", "stall", "add", "leave", "kill"}, 90 * time.Second, 1},
 }
 
@@ -128,6 +130,17 @@ func (s *trial) begin(kind string, healthy []*process) *trouble {
 		d := map[string]time.Duration{"delay": ms(1, 20), "slow": ms(100, 600)}[kind]
 		return s.fault(fmt.Sprint("a delay of ", d), healthy[:1], ms(500, 4000), plight{slow: d+s.delay+s.jitter > nearness},
 			func() { s.cluster.Delay(i, d) }, func() { s.cluster.Delay(i, s.delay) })
+	case "throttle":
+		period := ms(300, 1500)
+		var stop func()
+		return s.fault(fmt.Sprint("answers every ", period), healthy[:1], ms(2000, 6000), plight{slow: true},
+			func() {
+				s.cluster.Delay(i, max(s.delay, time.Millisecond))
+				stop = clustertest.Throttle(s.cluster, i, period)
+			}, func() {
+				stop()
+				s.cluster.Delay(i, s.delay)
+			})
 	case "loss":
 		share := oneOf(s.rng, 0.02, 0.1, 0.3)
 		return s.fault(fmt.Sprint("a loss of ", share), healthy[:1], ms(500, 4000), plight{slow: true},

@@ -1,0 +1,57 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// The limits of timeouts.go suit a Get, which can ask another process. An invalidation needs the acknowledgement of this very peer,
+// and each attempt that is given up is more work for a peer that is short of CPU time. So once an invalidation has met silence, the
+// next ones go by a patient connection: each step of its dial, and each answer, may take longer by a grace time.
+//
+// That connection is a separate one, and its answers close no circuit breaker. Otherwise Gets would return to the slow peer, and
+// would wait for it again (TestMissesDoNotWaitForSlowMember).
+
+const (
+	// grace lets one attempt use most of the 2 seconds that a Remove waits. It is also how much later a patient connection notices that
+	// it is broken, as after a partition.
+	grace = 1500 * time.Millisecond
+
+	// slowAnswer is the time from which an answer keeps the connection in use. It is well below silenceTimeout, because the answers of a
+	// throttled process vary widely (arbitrary).
+	slowAnswer = 100 * time.Millisecond
+
+	// patienceTime is for how long invalidations go by the patient connection after the last slow answer. The first one after that
+	// time tries the usual connection again, which costs it a third of a second if the peer is still slow (arbitrary).
+	patienceTime = 10 * time.Second
+)
+
+// invalidate is call for a request that has invalidations.
+func (p *peer) invalidate(ctx context.Context, req *wire.Request) (*wire.Response, error) {
+	began, k := clock.Now(), p.connector(false)
+	isPatient := began < p.patientUntil.Load()
+	if isPatient {
+		ctx, k = withGrace(ctx, grace), &p.connectors[patientConnector]
+	}
+	resp, err := p.call(ctx, k, req)
+	if now := clock.Now(); errors.Is(err, errSilent) || isPatient && time.Duration(now-began) >= slowAnswer {
+		p.patientUntil.Store(clock.After(now, patienceTime))
+	}
+	return resp, err
+}
+
+type graceKey struct{}
+
+// withGrace returns a context under which a watchdog, and a connection that is dialed, allow so much more time.
+func withGrace(ctx context.Context, more time.Duration) context.Context {
+	return context.WithValue(ctx, graceKey{}, more)
+}
+
+func graceOf(ctx context.Context) time.Duration {
+	more, _ := ctx.Value(graceKey{}).(time.Duration)
+	return more
+}
