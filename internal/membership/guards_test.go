@@ -70,7 +70,7 @@ func TestRivalIsProcessThatMayAnswerAtOwnURL(t *testing.T) {
 				do(l)
 			}
 			l.setState(s)
-			if _, _, got := l.rival(); got != (s <= tt.want) || l.newFailures() > 0 {
+			if _, _, got := l.rival(); got != (s <= tt.want) || l.countFailed() > 0 {
 				t.Errorf("%s: in state %d there is a rival: %t, want %t; or it counts as failed", name, s, got, s <= tt.want)
 			}
 		}

@@ -125,7 +125,7 @@ func TestProcessesThatLeaveTogetherDoNotFail(t *testing.T) {
 			wg.Wait()
 			time.Sleep(time.Second)
 			for _, g := range all[:3] {
-				if n := g.members.newFailures(); n != 0 || len(g.members.all()) != 3 {
+				if n := g.members.countFailed(); n != 0 || len(g.members.all()) != 3 {
 					t.Errorf("to %s %d members have failed and %d are alive, want none and 3", g.members.name, n, len(g.members.all()))
 				}
 			}

@@ -33,7 +33,6 @@ type memberList struct {
 		records   map[string]*record    // by name in memberlist, without self
 		early     map[uint64]*earlyNews // by boot ID
 		joins     uint64
-		failures  int             // since they were last counted
 		yieldsTo  string          // the name of the process that has this one's URL, "" if that is this one
 		heeding   []chan struct{} // closed when the host has the members of now: see note
 		isUrgent  bool            // one of heeding is for a state other than Active
@@ -198,7 +197,6 @@ func (l *memberList) drop(name string) {
 		l.applyLocked(p, superseded)
 	default:
 		p.failedAt, p.rejoins, p.answersAtURL = clock.Now(), 0, false
-		l.mu.failures++
 		l.applyLocked(p, dropped)
 	}
 }
@@ -253,15 +251,6 @@ func (l *memberList) hasUrgentHeeding() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.mu.isUrgent
-}
-
-// newFailures returns how many members have failed since the last call.
-func (l *memberList) newFailures() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	n := l.mu.failures
-	l.mu.failures = 0
-	return n
 }
 
 // freeze makes everything stay as it is.

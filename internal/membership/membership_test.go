@@ -154,6 +154,11 @@ func withoutMemberlist(t *testing.T, host Host, log slog.Handler) *Gossip {
 // failedPeers returns the members that have died or are cut off, as the list has reported them.
 func (l *memberList) failedPeers() []*peers.Record { return l.table.View().Failed() }
 
+// countFailed returns how many records are of members that have failed.
+func (l *memberList) countFailed() int {
+	return len(l.filter(func(p *record) bool { return p.standing.hasFailed() }))
+}
+
 // mustPut puts a member that has answered into a list, and returns its name in memberlist.
 func mustPut(t *testing.T, l *memberList, m Member, addr string) string {
 	t.Helper()

@@ -17,6 +17,10 @@ const (
 	// well below the minute for which the previous owner of a key still answers for it (ring.Grace).
 	restFactor = 10
 	maxRest    = 5 * time.Second
+
+	// alarmWindow is the time within which failures count together. Members that fail at once are
+	// noticed seconds apart, because each waits for its own probe and suspicion.
+	alarmWindow = 10 * time.Second
 )
 
 // A ringUpdater has the host build a ring when the members have changed, and logs anomalies:
@@ -25,7 +29,7 @@ const (
 type ringUpdater struct {
 	gossip    *Gossip
 	conflicts urlConflicts
-	alarm     failureAlarm
+	alarmLog  clock.Limiter
 	restUntil time.Time // see rest
 }
 
@@ -53,14 +57,21 @@ func (u *ringUpdater) run() {
 		for _, done := range heeding {
 			close(done)
 		}
-		if failed, of, many := u.alarm.note(clock.Now(), g.members.newFailures(), len(members)-1); many {
-			g.logger.Warn("peercache: half of the peers or more vanished at once: either they died, or this process "+
-				"is cut off from them or was not scheduled for seconds", "n", failed, "of", of, "within", alarmWindow)
-		}
+		u.warnOfMassFailure(len(members) - 1)
 		was := alone
 		if alone = g.Alone(); alone && !was {
 			notify(g.alone)
 		}
+	}
+}
+
+// warnOfMassFailure warns if several members, and at least half of the peers, have just failed. alive is how many peers remain.
+// It counts members and not failures, because one process may fail again and again (TestMemberThatFailsAgainAndAgainIsNoMassFailure).
+func (u *ringUpdater) warnOfMassFailure(alive int) {
+	failed := len(u.gossip.members.filter(func(p *record) bool { return p.standing.hasFailed() && isWithin(p.failedAt, alarmWindow) }))
+	if failed > 1 && failed >= alive && u.alarmLog.Allow() {
+		u.gossip.logger.Warn("peercache: half of the peers or more vanished at once: either they died, or this process "+
+			"is cut off from them or was not scheduled for seconds", "n", failed, "of", failed+alive, "within", alarmWindow)
 	}
 }
 
@@ -125,34 +136,4 @@ func (g *Gossip) install() (members []*peers.Record, took time.Duration) {
 	g.installed.Store(view)
 	g.members.table.NoteRing(view)
 	return view.Members(), time.Since(began)
-}
-
-// A failureAlarm counts the failures of the last seconds, to report mass failures. The zero
-// value is ready.
-type failureAlarm struct {
-	failures []int64 // their times, the latest last
-	raised   bool    // for the failures that are counted now
-}
-
-// alarmWindow is the time within which failures count together. Those that happen at once are
-// noticed seconds apart, because each waits for its own probe and suspicion.
-const alarmWindow = 10 * time.Second
-
-// note counts new failures. at is the time now, alive how many other members remain. many means
-// that at least half of the others have failed: n of them. It is not reported again before the
-// window is empty. One failure is never many.
-func (a *failureAlarm) note(at int64, failures, alive int) (n, of int, many bool) {
-	for len(a.failures) > 0 && a.failures[0] <= at-int64(alarmWindow) {
-		a.failures = a.failures[1:]
-	}
-	if len(a.failures) == 0 {
-		a.raised = false
-	}
-	for range failures {
-		a.failures = append(a.failures, at)
-	}
-	n = len(a.failures)
-	many = !a.raised && n > 1 && n >= alive
-	a.raised = a.raised || many
-	return n, n + alive, many
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
 )
@@ -72,5 +73,63 @@ func TestMassFailureIsLogged(t *testing.T) {
 		}
 		clustertest.Eventually(t, "both deaths are noticed", clustertest.HavePeers(1, a))
 		clustertest.Eventually(t, "the mass failure is logged", func() bool { return log.Count("vanished at once", "n=2", "of=2") == 1 })
+	})
+}
+
+// watchAlarms returns a cluster of n processes, and the warnings of the first one.
+func watchAlarms(t *testing.T, n int) (*cachetest.Cluster, *clustertest.Warnings) {
+	t.Helper()
+	log := new(clustertest.Warnings)
+	return cachetest.NewClusterWith(t, n, func(i int, o *peercache.NodeOptions) {
+		if i == 0 {
+			o.Logger = slog.New(log)
+		}
+	}), log
+}
+
+func TestMassFailureIsHalfOfThePeersWithinSeconds(t *testing.T) {
+	for name, tt := range map[string]struct {
+		processes, kills int
+		pause            time.Duration // between two kills
+		want             int
+	}{
+		"the only peer":           {processes: 2, kills: 1},
+		"two of five peers":       {processes: 6, kills: 2},
+		"two of four peers":       {processes: 5, kills: 2, want: 1},
+		"all, noticed one by one": {processes: 5, kills: 4, pause: time.Second, want: 1},
+		"all, with time between":  {processes: 4, kills: 3, pause: 25 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testtier.Slow(t)
+			synctest.Test(t, func(t *testing.T) {
+				c, log := watchAlarms(t, tt.processes)
+				for i := range tt.kills {
+					c.Kill(1 + i)
+					time.Sleep(tt.pause)
+				}
+				c.Converge()
+				clustertest.Settle()
+				if got := log.Count("vanished at once"); got != tt.want {
+					t.Errorf("%d warnings of a mass failure, want %d: %q", got, tt.want, log.Lines())
+				}
+			})
+		})
+	}
+}
+
+func TestMemberThatFailsAgainAndAgainIsNoMassFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := watchAlarms(t, 4)
+		for range 5 {
+			c.Pause(3)
+			for len(c.Node(0).Peers()) == 4 {
+				time.Sleep(100 * time.Millisecond)
+			}
+			c.Resume(3)
+			c.Converge()
+		}
+		if log.Count("vanished at once") > 0 {
+			t.Errorf("a healthy process warns of a mass failure: %q", log.Lines())
+		}
 	})
 }
