@@ -29,7 +29,9 @@ const (
 	// starvedRejoinPause replaces rejoinPause. An exchange of member lists ends within that time.
 	starvedRejoinPause = 2 * streamTimeout
 
-	// sampleTime is how long the timer runs whose lateness is measured: one period of a container's CPU limit.
+	// sampleTime is how long the timer runs whose lateness is measured. It equals the period of a container's CPU limit, so a
+	// timer is set and due in the same part of that period, and plain throttling rarely makes it late. That is harmless: the timer
+	// has to find a process whose goroutines queue for a processor.
 	sampleTime = 100 * time.Millisecond
 
 	// lateLimit is how late that timer may run. Go lets a goroutine keep a processor for 10 to 20 ms, so a program that merely
