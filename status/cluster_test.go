@@ -133,6 +133,9 @@ func TestDeadProcessShowsWithinFiveSeconds(t *testing.T) {
 						t.Fatalf("the answer took %v", took)
 					}
 					want := strings.TrimPrefix(dead, "http://") + " does not respond."
+					if got.Nodes[2].State == "active" {
+						want += " It is still a member, so it may lack CPU time."
+					}
 					if i > 0 && got.OK && got.Nodes[2].State == "failed" {
 						want = "All is well: 2 processes answer, and agree on who owns which key. The keys of " +
 							strings.TrimPrefix(dead, "http://") + ", which failed, are taken over."

@@ -126,7 +126,7 @@ func (c *cluster) count(s report.State) (n int) {
 }
 
 func (c *cluster) judgeNodes() {
-	var silent, joining []string
+	var silent, failed, joining []string
 	rings, takenOver := make(map[uint64][]string), c.isTakenOver()
 	for _, n := range c.Nodes {
 		switch {
@@ -139,6 +139,8 @@ func (c *cluster) judgeNodes() {
 				problem += ", and warned: " + clip(e.Text)
 			}
 			joining = append(joining, problem)
+		case n.isSilent() && n.State == report.Failed:
+			failed = append(failed, n.URL)
 		case n.isSilent():
 			silent = append(silent, n.URL)
 		case n.State == report.Alone:
@@ -152,8 +154,13 @@ func (c *cluster) judgeNodes() {
 			rings[n.Stats.RingDigest] = append(rings[n.Stats.RingDigest], n.URL)
 		}
 	}
-	if len(silent) > 0 {
-		c.problem("%s.", subject(silent, "does not respond", "do not respond"))
+	if len(silent) == 1 {
+		c.problem("%s does not respond. It is still a member, so it may lack CPU time.", list(silent))
+	} else if len(silent) > 1 {
+		c.problem("%d processes do not respond: %s. They are still members, so they may lack CPU time.", len(silent), list(silent))
+	}
+	if len(failed) > 0 {
+		c.problem("%s.", subject(failed, "does not respond", "do not respond"))
 	}
 	for _, problem := range joining {
 		c.problem("%s.", problem)

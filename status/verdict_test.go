@@ -15,8 +15,8 @@ import (
 func TestVerdictNamesTheProblem(t *testing.T) {
 	for want, change := range map[string]func(c *cluster){
 		"All is well: 3 processes": func(*cluster) {},
-		"b does not respond.":      func(c *cluster) { c.Nodes[1].Error = errors.New("x").Error() },
-		"2 processes do not respond: b, c.": func(c *cluster) {
+		"b does not respond. It is still a member, so it may lack CPU time.": func(c *cluster) { c.Nodes[1].Error = errors.New("x").Error() },
+		"2 processes do not respond: b, c. They are still members, so they may lack CPU time.": func(c *cluster) {
 			c.Nodes[1].Error, c.Nodes[2].Error = "x", "x"
 		},
 		"All is well: 2 processes": func(c *cluster) { // one was killed and replaced long ago
@@ -30,7 +30,7 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 			c.Nodes[2].State, c.Nodes[2].Error, c.Nodes[2].FailedFor = report.Failed, "x", time.Second
 			c.Nodes[1].Stats.RingDigest++
 		},
-		"2 processes do not respond: a, c.": func(c *cluster) { // so it is unknown whether a has taken over
+		"a does not respond. It is still a member": func(c *cluster) { // so it is unknown whether a has taken over
 			c.Nodes[2].State, c.Nodes[2].Error, c.Nodes[0].Error = report.Failed, "x", "x"
 		},
 		"b is not asked for keys by 2 of 2 others, because requests failed: a, c.": func(c *cluster) {
@@ -97,6 +97,18 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 		if !strings.HasPrefix(o.last.Verdict, want) || o.last.OK != strings.HasPrefix(want, "All is well") {
 			t.Errorf("%q, want %q", o.last.Verdict, want)
 		}
+	}
+}
+
+func TestOnlySilentMemberMayLackCPUTime(t *testing.T) {
+	c := &cluster{Nodes: []node{
+		{Member: report.Member{URL: "http://a", State: report.Failed}, Error: "x"},
+		{Member: report.Member{URL: "http://b", State: report.Active}, Error: "x"},
+	}}
+	c.judge()
+	want := []string{"b does not respond. It is still a member, so it may lack CPU time.", "a does not respond."}
+	if !slices.Equal(c.Problems, want) {
+		t.Errorf("the problems are %q, want %q", c.Problems, want)
 	}
 }
 
