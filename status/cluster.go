@@ -28,7 +28,7 @@ const (
 // A cluster has the reports of all processes. Its exported fields are the answer in JSON.
 type cluster struct {
 	OK        bool        // there are no problems
-	Verdict   string      // the first problem, or that there is none
+	Verdict   string      // the first problem and any slow processes, or that all is well
 	Problems  []string    // the worst first
 	Self      string      // URL of the process that answers
 	Nodes     []node      // by URL

@@ -111,6 +111,7 @@ type recent struct {
 	caches map[string]rates
 	ever   map[string]rates    // since the processes started
 	broken map[string][]string // the URLs of the processes whose loads fail while those of the others succeed
+	slow   string              // a sentence that names the processes whose loads are far slower; "" if there are none
 
 	// The verdict judges the origin by these fields. If a cache has broken processes, they leave out those that keep failing.
 	nowSpan time.Duration
@@ -134,6 +135,7 @@ func (o *observer) since(c *cluster) recent {
 	first := slices.IndexFunc(r.points, func(p point) bool { return c.at.Sub(p.at) < nowTime })
 	now := average(r.points[first:])
 	r.broken = c.findBroken(now.working, last)
+	r.slow = c.findSlow()
 	r.nowSpan, r.now = now.span, now.caches
 	for name := range r.broken {
 		r.now[name] = now.working[name]

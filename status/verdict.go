@@ -73,8 +73,10 @@ func (c *cluster) judge() {
 	c.OK = len(c.Problems) == 0
 	switch active := c.count(report.Active); {
 	case !c.OK:
-		c.Verdict = c.Problems[0]
+		c.Verdict = strings.TrimSpace(c.Problems[0] + " " + c.recent.slow)
 		return
+	case c.recent.slow != "":
+		c.Verdict = c.recent.slow
 	case c.count(report.NoNode) == 1:
 		c.Verdict = "All is well. This process has no node, so it shares its caches with no other."
 	case active == 1:

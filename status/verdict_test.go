@@ -202,3 +202,40 @@ func TestProcessIsNamedOnlyIfLoadsSucceedInTheOthers(t *testing.T) {
 		}
 	}
 }
+
+// Process a is compared with process b, by calls that have all ended just now unless the case says otherwise.
+func TestProcessIsSlowOnlyBesideQuickLoadsOfTheSameTime(t *testing.T) {
+	const ms, s = time.Millisecond, time.Second
+	calls := func(n int, took time.Duration) []report.LoaderCall {
+		return slices.Repeat([]report.LoaderCall{{Took: took, Keys: 1}}, n)
+	}
+	for name, tt := range map[string]struct {
+		own, others []report.LoaderCall
+		want        bool
+	}{
+		"just enough calls":             {calls(8, 2*s), calls(8, 500*ms), true},
+		"too few calls":                 {calls(7, 2*s), calls(20, ms), false},
+		"too few calls of the other":    {calls(20, 2*s), calls(7, ms), false},
+		"the other is v0.4.0":           {calls(20, 2*s), nil, false},
+		"three times as slow":           {calls(20, 900*ms), calls(20, 300*ms), false},
+		"slower, but quick enough":      {calls(20, 400*ms), calls(20, ms), false},
+		"two quick calls":               {append(calls(18, 2*s), calls(2, ms)...), calls(20, ms), true},
+		"three quick calls":             {append(calls(17, 2*s), calls(3, ms)...), calls(20, ms), false},
+		"the other has some slow calls": {calls(20, 2*s), append(calls(15, ms), calls(5, s)...), true},
+		"the other has many slow calls": {calls(20, 2*s), append(calls(14, ms), calls(6, s)...), false},
+		"the other fails at once":       {calls(20, 2*s), slices.Repeat([]report.LoaderCall{{Keys: 1, Failed: 1}}, 20), false},
+		"the other has been idle since": {calls(20, 2*s), slices.Repeat([]report.LoaderCall{{Ago: 3 * s, Keys: 1}}, 20), false},
+	} {
+		c := &cluster{Nodes: []node{
+			{Member: report.Member{URL: "http://a"}, Caches: []cacheReport{{Name: "users", LoaderCalls: tt.own}, {Name: "orders", LoaderCalls: calls(20, ms)}}},
+			{Member: report.Member{URL: "http://b"}, Caches: []cacheReport{{Name: "users", LoaderCalls: tt.others}}},
+		}}
+		want := ""
+		if tt.want {
+			want = "Cache users: loads are far slower in a than in the other processes."
+		}
+		if got := c.findSlow(); got != want {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
