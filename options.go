@@ -238,6 +238,13 @@ type Options struct {
 	// After that time, the loader's context is canceled, and the waiting callers get an error that matches
 	// context.DeadlineExceeded. A loader that ignores its context keeps counting against MaxLoads until it returns.
 	// While two overdue loads of one key are running, Gets of that key fail at once with the same error.
+	//
+	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses then
+	// time out in all processes. With a LoadTimeout near your callers' deadline, its loads fail instead, and
+	// [its peers load its keys]. That needs a cache with a loader. Do it only if healthy loads are far quicker than the
+	// deadline, because it has a price: if the whole origin gets that slow, no load succeeds, and the cache never fills.
+	//
+	// [its peers load its keys]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	LoadTimeout time.Duration
 
 	// OnInvalidate is called in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped,
