@@ -59,8 +59,10 @@ type Stats struct {
 	// [healthy peers] load this process's keys. If it is 0 in the peers and their loads succeed, this process is
 	// broken, and not the origin.
 	//
-	// The time starts when the fifth different key in a row has failed to load. It is 0 again after a load has
-	// succeeded, or when no load has failed for a minute. It is always 0 in a cache without a loader.
+	// The time starts when the fifth different key in a row has failed to load. If the loader has never succeeded
+	// in this process, five failures of fewer keys count too, once a peer has loaded one of those keys. The time is 0
+	// again after a load has succeeded, or when no load has failed for a minute. It is always 0 in a cache without a
+	// loader.
 	//
 	// [healthy peers]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	LoadsFailingFor time.Duration

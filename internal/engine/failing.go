@@ -20,7 +20,8 @@ import (
 //
 // The rule is much like the outlier detection of a load balancer, but the process ejects itself, and only for loads:
 //
-//  1. A process is failing once its loads of failingKeys different keys have failed, and none has succeeded since.
+//  1. A process is failing once its loads of failingKeys different keys have failed, and none has succeeded since. Until its loader has
+//     succeeded once, repeated failures of one key count too, because the process may own only one key of a small cache.
 //  2. A failing process answers its peers from memory. It declines a key that needs a load, with the answer of a process that has
 //     another type of values (guests.go). The asker turns to a stand-in, which is the first process in the key's order of owners
 //     that does not decline. The stand-in loads the key, and gives the entry to the owner.
@@ -28,15 +29,21 @@ import (
 //     loaded by its owner alone. Without this, an outage costs two to four times the loads.
 //  4. Once in probeInterval, the process also loads a key that it declines, to learn whether its loader works again.
 //
-// So loads move, and no error is retried. The callers in the failing process still get its errors. If they did not, a bad release
-// would look healthy, and its rollout would go on to the last process.
+// So loads move, and no error is retried. The callers in the failing process still get its errors, but only for keys that no
+// stand-in has loaded. So a bad release looks almost healthy, and a service should check its origin before Run.
+//
+// Repeated failures may also come from one hot key that fails everywhere. Its owner and its stand-ins then become failing one after
+// the other, and their probes would multiply its loads by up to the number of processes. So a process is unsure until failingKeys
+// different keys have failed, or a peer has loaded one of the keys. Meanwhile it probes no key that has failed, and reports nothing
+// (TestOneHotBadKeyInNewProcessesRaisesNothingAndAtMostDoublesItsLoads).
 //
 // The askers could instead count the errors of each owner, and pass over it. But an owner that hangs sends no error, and askers that
 // avoid the owner would miss its entries and its Sets.
 
 const (
-	// failingKeys is how many keys must fail. They must differ, because one hot key that fails everywhere would otherwise be loaded
-	// by several processes (TestBadKeysAddFewLoads). Each further key costs the peers a Get, and protects fewer small caches.
+	// failingKeys is how many keys must fail. After a first success they must differ, because one hot key that fails everywhere would
+	// otherwise be loaded by several processes (TestBadKeysAddFewLoads). Each further key costs the peers a Get, and protects fewer
+	// small caches.
 	failingKeys = 5
 
 	// probeInterval bounds the loads that a failing process makes for its peers, and the time until it notices a repair (arbitrary).
@@ -60,16 +67,16 @@ const (
 	maxKnownKeys = 64
 )
 
-// keepsBadKey reports whether a key is known to be bad, and so is better left to this process's ErrorTTL. Each stand-in would load it
+// keepsBadKey reports whether a key is probably bad, and so is better left to this process's ErrorTTL. Each stand-in would load it
 // anew, and would soon be failing too (TestHotBadKeysBesideFewGoodMissesAddFewLoads).
 func (g getAnswerer) keepsBadKey(key string) bool {
-	return g.cfg.ErrorTTL > 0 && g.cache.loader.failures.isExcused(g.Hash(key))
+	return g.cfg.ErrorTTL > 0 && g.failures.seemsBad(g.Hash(key), g.cfg.ErrorTTL)
 }
 
 // decline returns the answer that leaves the load of a key to a stand-in, with the key's stale value if it has one. Now and then it
 // starts a probe of the loader. The probe is private, so that no remembered error ends it and no caller gets its error.
 func (g getAnswerer) decline(key, staleValue string) transport.Answer {
-	if wantsProbe := g.cache.loader.failures.noteDeclined(g.Hash(key)); wantsProbe {
+	if wantsProbe := g.failures.noteDeclined(g.Hash(key)); wantsProbe {
 		// Own, because a load that ends with the probe would otherwise keep only a copy.
 		how := store.How{Source: store.Load, Private: true, IsProbe: true, Own: true, ForPeer: true}
 		if probe, isNew, _ := g.store.Join(key, how); isNew {
@@ -89,11 +96,14 @@ type failureStreak struct {
 	// These flags mirror the state, so that a healthy process needs no lock. They are written under mu.
 	hasKeys, hasEnough atomic.Bool
 
+	hasEverSucceeded atomic.Bool
+
 	mu          sync.Mutex       // guards the fields below
 	keys        []uint64         // the hashes of the different keys that have failed
-	counted     []uint64         // the first failingKeys of them that had no excuse
+	counted     []uint64         // the first failingKeys of them that had no excuse; with repeats until hasEverSucceeded
 	excused     map[uint64]int64 // until when each key is excused, by its hash
 	hasHung     bool             // one of the loads has taken half of LoadTimeout or more
+	peerLoaded  bool             // a peer has given this process an entry for one of the keys
 	since       int64            // when the process became failing
 	lastFailure int64
 	nextProbe   int64
@@ -102,6 +112,7 @@ type failureStreak struct {
 
 // noteSuccess notes a call of the loader that has returned a value or "not found" for a key. errorTTL is that of the cache.
 func (s *failureStreak) noteSuccess(errorTTL time.Duration) {
+	s.hasEverSucceeded.Store(true)
 	if !s.hasKeys.Load() {
 		return
 	}
@@ -113,6 +124,7 @@ func (s *failureStreak) noteSuccess(errorTTL time.Duration) {
 	s.keys = s.keys[:0]
 	s.counted = s.counted[:0]
 	s.hasHung = false
+	s.peerLoaded = false
 	s.owesWarning = false
 }
 
@@ -154,6 +166,16 @@ func (s *failureStreak) noteRefusal(hashes iter.Seq[uint64]) {
 	}
 }
 
+// noteEntryOfPeer notes that a peer has pushed an entry, as a stand-in does after its load.
+func (s *failureStreak) noteEntryOfPeer(hash uint64) {
+	if !s.isFailing() {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.peerLoaded = s.peerLoaded || slices.Contains(s.keys, hash)
+}
+
 // addLocked adds the keys of one call, and counts one of them at most: the first that is new and has no excuse. It cannot take the
 // call's first key, because that is never cached, and so may begin every call (TestBatchesThatBeginAlikeCountAsDifferentKeys).
 func (s *failureStreak) addLocked(hashes iter.Seq[uint64]) {
@@ -167,6 +189,9 @@ func (s *failureStreak) addLocked(hashes iter.Seq[uint64]) {
 			s.countLocked(hash)
 			return
 		}
+	}
+	if !s.hasEverSucceeded.Load() && len(s.keys) > 0 {
+		s.countLocked(s.keys[0]) // a repeat, so any key that is counted already will do
 	}
 }
 
@@ -182,13 +207,15 @@ func (s *failureStreak) countLocked(hash uint64) {
 	}
 }
 
-// isExcused reports whether a key has failed before a recent success.
-func (s *failureStreak) isExcused(hash uint64) bool {
+// seemsBad reports whether a key is excused, or has made the process failing but unsure within errorTTL. If a stand-in loaded the key
+// before that error has expired, five loads would take only four times errorTTL, and a hot bad key would cost over twice its loads.
+func (s *failureStreak) seemsBad(hash uint64, errorTTL time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.isExcusedLocked(hash)
+	return s.isExcusedLocked(hash) || s.isUnsureLocked() && slices.Contains(s.keys, hash) && clock.Now() < clock.After(s.since, errorTTL)
 }
 
+// isExcusedLocked reports whether a key has failed before a recent success.
 func (s *failureStreak) isExcusedLocked(hash uint64) bool {
 	until, isKnown := s.excused[hash]
 	return isKnown && clock.Now() < until
@@ -196,6 +223,9 @@ func (s *failureStreak) isExcusedLocked(hash uint64) bool {
 
 // isFailing reports whether the process declines the loads of its peers, and insists on its own.
 func (s *failureStreak) isFailing() bool { return s.hasEnough.Load() }
+
+// isUnsureLocked reports whether a few bad keys could explain why the process is failing.
+func (s *failureStreak) isUnsureLocked() bool { return len(s.keys) < failingKeys && !s.peerLoaded }
 
 // noteDeclined notes that a peer has to load a key in place of this process. It reports whether this process should load the key too,
 // as a probe. A key that has failed before waits a little longer for that, or one hot bad key would get all probes.
@@ -205,24 +235,28 @@ func (s *failureStreak) noteDeclined(hash uint64) (wantsProbe bool) {
 	if !s.isFailing() { // a load has succeeded just now
 		return false
 	}
+	hasFailed := slices.Contains(s.keys, hash)
+	if hasFailed && s.isUnsureLocked() {
+		return false
+	}
 	now := clock.Now()
-	if now >= clock.After(s.since, warnAfter) {
+	if now >= clock.After(s.since, warnAfter) && !s.isUnsureLocked() {
 		s.owesWarning = true
 	}
-	if now < s.nextProbe || now < clock.After(s.nextProbe, probeInterval/2) && slices.Contains(s.keys, hash) {
+	if now < s.nextProbe || now < clock.After(s.nextProbe, probeInterval/2) && hasFailed {
 		return false
 	}
 	s.nextProbe = clock.After(now, probeInterval)
 	return true
 }
 
-// failingFor returns for how long the process has been failing. It is 0 if the process is not failing, or if
+// failingFor returns for how long the process has been failing. It is 0 if the process is not failing, if it is unsure, or if
 // no load has failed within reportFor.
 func (s *failureStreak) failingFor() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := clock.Now()
-	if !s.isFailing() || now > clock.After(s.lastFailure, reportFor) {
+	if !s.isFailing() || s.isUnsureLocked() || now > clock.After(s.lastFailure, reportFor) {
 		return 0
 	}
 	return max(time.Duration(now-s.since), 1)

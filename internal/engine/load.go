@@ -25,7 +25,6 @@ type loader struct {
 	admission *admission.Controller
 	shortTTL  shortTTL // of a batch loader
 	latest    latestCalls
-	failures  failureStreak
 	leases    *lease.Table // stays unused in a cache with a loader
 }
 

@@ -32,6 +32,7 @@ type namedStore struct {
 	guest   *guest // nil in the cache's own store
 
 	standsInUntil atomic.Int64
+	failures      failureStreak // of the loader; stays unused in a guest
 	counters      *counters
 	setQueues     [setQueues]setQueue
 }

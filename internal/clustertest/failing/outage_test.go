@@ -163,11 +163,7 @@ func TestOneHotBadKeyRaisesNothing(t *testing.T) {
 		s := design{processes: 3, keys: 1, ttl: time.Hour, perSecond: 10}.start(t)
 		breakLoaders(s.processes, wrongPassword)
 		s.run(30*time.Second, s.processes)
-		for i, p := range s.processes {
-			if got := p.cache.Stats().LoadsFailingFor; got != 0 || len(p.warnings.Lines()) > 0 {
-				t.Errorf("process %d has LoadsFailingFor %v and the warnings %q", i, got, p.warnings.Lines())
-			}
-		}
+		wantNothingRaised(t, s)
 	})
 }
 
@@ -178,11 +174,7 @@ func TestOutageOfOriginBlamesNoProcess(t *testing.T) {
 		s.run(20*time.Second, s.processes)
 		breakLoaders(s.processes, nil)
 		s.run(6*time.Second, s.processes)
-		for i, p := range s.processes {
-			if got := p.cache.Stats().LoadsFailingFor; got != 0 || len(p.warnings.Lines()) > 0 {
-				t.Errorf("process %d has LoadsFailingFor %v and the warnings %q", i, got, p.warnings.Lines())
-			}
-		}
+		wantNothingRaised(t, s)
 	})
 }
 
