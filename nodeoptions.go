@@ -145,8 +145,9 @@ type NodeOptions struct {
 	Weight int
 
 	// LeaveTimeout is how long [Node.Run] may take to hand its entries to the other processes and leave, after its
-	// context has ended. Raise it for a process with more than a million entries or a gigabyte, or if the log says that
-	// entries stay behind. Default 15 seconds. NewNode rejects a negative duration.
+	// context has ended. Raise it if the log says that entries stay behind. The default is enough for about a million
+	// small entries or a gigabyte if the process has a whole core, and for far less under a tight CPU limit. Default 15
+	// seconds. NewNode rejects a negative duration.
 	//
 	// If you raise it, also raise the time that your platform gives a process after SIGTERM.
 	LeaveTimeout time.Duration
