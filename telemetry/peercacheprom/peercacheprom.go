@@ -108,7 +108,7 @@ var cacheGauges = []metric[cacheStats]{
 	of(ofCache, "loads_running", "Calls of the loader that run now.", func(s cacheStats) int64 { return s.RunningLoads }),
 	of(ofCache, "loads_waiting", "Keys that wait because too many loads run.", func(s cacheStats) int64 { return s.QueuedLoads }),
 	of(ofCache, "loads_limit", "Calls of the loader that may run at once: MaxLoads.", func(s cacheStats) int64 { return s.MaxLoads }),
-	{newDesc("loads_failing_seconds", "How long the loader has kept failing in this process, since the fifth different key in a row; 0 if it has not.", ofCache...), "", func(s cacheStats) float64 { return s.LoadsFailingFor.Seconds() }},
+	{newDesc("loads_failing_seconds", "How long the loader has kept failing in this process; 0 if it has not.", ofCache...), "", func(s cacheStats) float64 { return s.LoadsFailingFor.Seconds() }},
 	of(ofCache, "entries", "Entries in memory.", func(s cacheStats) int64 { return s.Entries }),
 	of(ofCache, "size_bytes", "Memory of the entries.", func(s cacheStats) int64 { return s.Bytes }),
 	of(ofCache, "limit_bytes", "Memory that the entries may take: MaxBytes.", func(s cacheStats) int64 { return s.MaxBytes }),

@@ -81,7 +81,7 @@ func TestGaugeSaysHowLongLoadsHaveKeptFailing(t *testing.T) {
 		_, _ = users.GetMany(t.Context(), []string{"a", "b", "c", "d", "e"})
 		time.Sleep(2500 * time.Millisecond)
 		const want = `
-# HELP peercache_loads_failing_seconds How long the loader has kept failing in this process, since the fifth different key in a row; 0 if it has not.
+# HELP peercache_loads_failing_seconds How long the loader has kept failing in this process; 0 if it has not.
 # TYPE peercache_loads_failing_seconds gauge
 peercache_loads_failing_seconds{cache="users"} 2.5
 `
