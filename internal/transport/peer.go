@@ -322,12 +322,13 @@ type connector struct {
 	grace time.Duration              // 0 unless the connection is patient
 	live  atomic.Pointer[clientConn] // nil: there is none
 
-	mu      sync.Mutex    // guards the fields below
-	dialed  chan struct{} // closed when the dial that is under way ends; nil if none is
-	waiting []*Query      // for that
-	err     error         // of the last dial
-	again   int64         // when the next dial may begin, if the last one failed
-	pause   time.Duration // before the next dial, if this one fails
+	mu      sync.Mutex              // guards the fields below
+	dialed  chan struct{}           // closed when the dial that is under way ends; nil if none is
+	waiting []*Query                // for that
+	abort   context.CancelCauseFunc // ends the last dial, nil before the first
+	err     error                   // of the last dial
+	again   int64                   // when the next dial may begin, if the last one failed
+	pause   time.Duration           // before the next dial, if this one fails
 }
 
 // ask sends a query as soon as there is a connection.
@@ -443,7 +444,11 @@ func isBusy(err error) bool {
 
 func (k *connector) dial() {
 	t := k.peer.transport
-	ctx := withGrace(t.config.Context, k.grace)
+	ctx, abort := context.WithCancelCause(withGrace(t.config.Context, k.grace))
+	defer abort(nil)
+	k.mu.Lock()
+	k.abort = abort
+	k.mu.Unlock()
 	c, _, err := k.peer.dial(ctx, k.peer.hello(), k.large)
 	for n := 1; n < mistakenDials && isBusy(err); n++ {
 		c, _, err = k.peer.dial(ctx, k.peer.hello(), k.large)
@@ -512,9 +517,12 @@ func (k *connector) finish(c *clientConn, err error) {
 	}
 }
 
-// renew forgets the last failure.
+// renew forgets the last failure. It also gives up a patient dial, which may wait for a machine that is gone.
 func (k *connector) renew() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.err, k.pause = nil, 0
+	if k.grace > 0 && k.abort != nil {
+		k.abort(errSilent)
+	}
 }
