@@ -35,6 +35,7 @@ type Gossip struct {
 	isSlowed   bool               // config has the slower pace; guarded by memberlist's lock
 	starvation starvation
 	udp        *udpWatch
+	isInPod    bool
 	resolve    func(ctx context.Context, host string) ([]netip.Addr, error) // for seeds
 
 	seedLog        clock.Limiter
@@ -196,6 +197,7 @@ func start(c Config, s *gossipnet.Sockets, log *lineLog) (*Gossip, error) {
 		members:   members,
 		sockets:   s,
 		log:       log,
+		isInPod:   c.IsInPod,
 		resolve:   address.Lookup,
 		wake:      make(chan struct{}, 1),
 		unknown:   make(chan struct{}, 1),

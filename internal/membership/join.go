@@ -14,26 +14,16 @@ import (
 	"github.com/peercache/peercache/internal/membership/gossipnet"
 )
 
-const (
-	// holdTime is how long a process stays out of the ring if its seeds are silent. The network of a new pod may
-	// take seconds to let it through. As a cluster of its own, its Removes would succeed and reach no other. It is not
-	// longer, because the seeds may be gone for good.
-	holdTime = 10 * time.Second
-
-	// holdPause is the pause between scans meanwhile, and between looks whether another process has come (arbitrary).
-	holdPause = 100 * time.Millisecond
-)
-
 // Enter tries each seed once, for 2 seconds in all. Then it waits, for 1.2 seconds at most,
 // until this process is active or a peer says that it cannot connect to this process's URL.
 // If it is active, Enter also waits until [Gossip.Known] is true: 2 seconds in all at most.
-// If ctx ends, Enter returns earlier. Joining goes on in the background until Stop. If the seeds
-// are silent, the process becomes active only when one answers, or after holdTime.
+// If ctx ends, Enter returns earlier. Joining goes on in the background until Stop. If the process
+// may not be the first although it has met nobody, Enter does not wait for it to become active: see hold.go.
 //
 // Enter fails only if no seed lets this process in and one has another secret. The caller must
 // then call Stop.
 func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
-	holdEnd := time.Now().Add(holdTime)
+	began := time.Now()
 	a := newAdmission(g)
 	g.run(newRingUpdater(g).run)
 	g.run(a.run)
@@ -50,20 +40,22 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 	}
 	o := g.trySeeds(ctx, seeds, contact)
 	g.seedsFail.Store(o.err != nil)
+	h := g.holdAfter(seeds, o)
+	holds := h.limit > 0 && g.Alone()
 	leaving := !g.host.UnlessLeaving(func() {})
 	switch {
 	case o.err == nil, !g.Alone(), leaving:
 	case errors.Is(o.err, gossipnet.ErrOtherSecret):
 		return o.err
+	case isAbsent(o.err) && holds: // awaitSeeds says what the process waits for
 	case isAbsent(o.err):
 		g.logger.Info("peercache: no seed is there yet: this node starts alone, and goes on trying", "seeds", names(seeds))
 	default:
 		g.warnOfSeeds(seeds, o.err)
 	}
-	holds := o.silent && g.Alone()
 	g.run(func() {
 		if holds {
-			g.awaitSeeds(seeds, holdEnd)
+			g.awaitSeeds(seeds, h, began)
 		}
 		if first && !g.Alone() { // another process has come by itself, or after the scan
 			contact("")
@@ -90,26 +82,6 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 	case <-g.ctx.Done():
 	}
 	return nil
-}
-
-// awaitSeeds tries the seeds until this process knows another, until none of them is silent, or until the end.
-func (g *Gossip) awaitSeeds(seeds []Seed, end time.Time) {
-	ctx, cancel := context.WithDeadline(g.ctx, end)
-	defer cancel()
-	g.run(func() {
-		for g.Alone() && pause(ctx, holdPause) {
-		}
-		cancel()
-	})
-	for pause(ctx, holdPause) {
-		if o := g.trySeeds(ctx, seeds, func(string) {}); !o.silent {
-			return
-		}
-	}
-	if g.Alone() && g.ctx.Err() == nil {
-		g.logger.Warn("peercache: the seeds stay silent: this node becomes ready alone, and its Removes reach other nodes only once it "+
-			"finds them", "seeds", names(seeds), "waited", holdTime, "fix", "open the port of gossip between all nodes, for TCP and UDP")
-	}
 }
 
 // join exchanges member lists with the gossip at each of addrs, an ip:port each, and returns

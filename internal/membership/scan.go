@@ -37,6 +37,10 @@ type outcome struct {
 	reached string // the address, if member lists were exchanged with it; "" for a scan
 	silent  bool   // an address or a name server has neither answered nor refused
 	err     error
+
+	// These are set only for a scan.
+	listsSelf   bool // a seed has this process's IP address
+	lookUpFails bool // the name server has given an error other than "no such name", or no answer in time
 }
 
 // trySeeds tries every seed once, each as soon as it is looked up, and calls reachedOne with each address
@@ -48,10 +52,14 @@ func (g *Gossip) trySeeds(ctx context.Context, seeds []Seed, reachedOne func(add
 	results := make(chan outcome)
 	found := g.lookUp(ctx, seeds)
 	var addrs []string
+	pendingLookUps := len(seeds)
 	for waiting := len(seeds); waiting > 0; waiting-- {
 		select {
 		case f := <-found:
 			dns, ok := errors.AsType[*net.DNSError](f.err)
+			pendingLookUps--
+			all.listsSelf = all.listsSelf || slices.ContainsFunc(f.addrs, g.isOwn)
+			all.lookUpFails = all.lookUpFails || f.err != nil && !isAbsent(f.err)
 			unknown := g.notKnown(f.addrs, addrs)
 			all.add(outcome{silent: ok && dns.IsTimeout || ctx.Err() != nil, err: f.err})
 			g.warnOfLoopback(unknown)
@@ -74,6 +82,7 @@ func (g *Gossip) trySeeds(ctx context.Context, seeds []Seed, reachedOne func(add
 			}
 		case <-ctx.Done():
 			all.add(outcome{silent: true, err: ctx.Err()})
+			all.lookUpFails = all.lookUpFails || pendingLookUps > 0
 			return all
 		case <-g.ctx.Done():
 			return outcome{err: errStopped}

@@ -26,6 +26,11 @@ type Seed struct{ host, port string }
 
 func (s Seed) String() string { return net.JoinHostPort(s.host, s.port) }
 
+func (s Seed) isName() bool {
+	_, err := netip.ParseAddr(s.host)
+	return err != nil
+}
+
 // ParseSeeds parses seeds of the form host:port, or host for the [DefaultPort].
 func ParseSeeds(seeds []string) ([]Seed, error) {
 	parsed := make([]Seed, 0, len(seeds))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/engine"
@@ -75,6 +76,7 @@ func (n *Node) startGossip(ctx context.Context) (*membership.Gossip, error) {
 		Network: n.opts.Network,
 		Logger:  n.logger,
 		Peers:   n.peers,
+		IsInPod: os.Getenv("KUBERNETES_SERVICE_HOST") != "",
 		Host: &gossipHost{
 			stages: n.stages, rings: n.rings, peers: n.peers, failures: n.failures,
 			handshake: n.handshake, requests: n.requests, invalidations: n.invalidations,

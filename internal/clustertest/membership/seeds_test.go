@@ -1,6 +1,7 @@
 package membership_test
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
 	"net"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // askedKey is the key of a context's value: a chan struct{} that receives when a look-up
@@ -74,4 +76,51 @@ func TestLeaveEndsLookUpOfJoin(t *testing.T) {
 	if err := <-joined; err == nil {
 		t.Error("Join returned nil after Leave had begun")
 	}
+}
+
+// Outside a pod, the wait for a silent name server has a limit of 10 seconds, and the log names another cause.
+func TestPodServesGetsAndStopsWhileItWaitsForNameServer(t *testing.T) {
+	testtier.Slow(t)
+	const ip = "127.0.0.2" // a process on 127.0.0.1 does not wait
+	listener, err := net.Listen("tcp", ip+":0")
+	if err != nil {
+		t.Skip("this system lacks the address", ip)
+	}
+	defer listener.Close()
+	t.Setenv("KUBERNETES_SERVICE_HOST", "set")
+	waits := make(chan struct{})
+	node, err := peercache.NewNode("http://"+listener.Addr().String(), &peercache.NodeOptions{
+		Insecure: true, Gossip: ip + ":0", Logger: slog.New(slog.NewTextHandler(lineWatcher{"the name server fails", waits}, nil)),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cache := peercache.New("c", new(clustertest.Origin).Load, &peercache.Options{Node: node})
+	ctx, signal := context.WithCancel(t.Context())
+	defer signal()
+	ended := make(chan error)
+	go func() { ended <- node.Run(ctx, "pods.silent.example.:7946") }()
+	select {
+	case <-waits:
+	case <-node.Ready():
+		t.Error("the pod is ready without an answer of its name server")
+	}
+	clustertest.WantValue(t, cache, "key")
+	signal()
+	if err := <-ended; err != nil {
+		t.Errorf("Run = %v, want nil", err)
+	}
+}
+
+// A lineWatcher is a log that closes seen at the only line with a text.
+type lineWatcher struct {
+	text string
+	seen chan struct{}
+}
+
+func (w lineWatcher) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte(w.text)) {
+		close(w.seen)
+	}
+	return len(line), nil
 }
