@@ -22,9 +22,10 @@
 // Each process logs the address of its page for operators, which shows all of them. Stop one with Ctrl-C or
 // SIGTERM: it first hands its entries off to the others.
 //
-// Each flag can also be set by an environment variable: ADDR, PEERS, URL, GOSSIP, SEEDS, OPS, DB, CACHE_MIB and SECRET_FILE.
-// The secret itself is only read from PEERCACHE_SECRET or a file, because every user of a machine can read the flags
-// of its processes. deploy/ has the files for docker compose and Kubernetes.
+// Each flag can also be set by an environment variable: ADDR, PEERS, URL, GOSSIP, SEEDS, OPS, DB, CACHE_MIB,
+// PEERCACHE_CLUSTER, SECRET_FILE and ALTERNATE_SECRET_FILE. The secret itself is only read from PEERCACHE_SECRET or a file,
+// because every user of a machine can read the flags of its processes. While you rotate it, the second secret comes from
+// PEERCACHE_ALTERNATE_SECRET or a file. deploy/ has the files for docker compose and Kubernetes.
 //
 //   - main.go: the flags; starts and stops the process.
 //   - service.go: the requests of users.
@@ -88,7 +89,10 @@ type config struct {
 	seeds  []string // gossip addresses of some other processes
 	ops    string   // host:port for operators
 	db     string   // file of the database
-	secret []byte
+
+	cluster   string // name of the cluster
+	secret    []byte
+	alternate []byte // second secret, during a rotation
 
 	cacheBytes int64 // memory of all caches together
 }
@@ -106,7 +110,9 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 	flags.StringVar(&c.ops, "ops", cmp.Or(getenv("OPS"), "127.0.0.1:0"), "serve metrics and the status page on `host:port`, which only operators may reach")
 	flags.StringVar(&c.db, "db", cmp.Or(getenv("DB"), filepath.Join(os.TempDir(), "peercache-service.db")), "`file` of the database")
 	cacheMiB := flags.String("cache-mib", cmp.Or(getenv("CACHE_MIB"), "64"), "`mebibytes` for all caches together: a third of the process's memory, or half with GOMEMLIMIT")
+	flags.StringVar(&c.cluster, "cluster", cmp.Or(getenv("PEERCACHE_CLUSTER"), "users"), "`name` of the cluster: give each environment its own")
 	secretFile := flags.String("secret-file", getenv("SECRET_FILE"), "`file` with the secret that all processes share (default $PEERCACHE_SECRET)")
+	alternateFile := flags.String("alternate-secret-file", getenv("ALTERNATE_SECRET_FILE"), "`file` with a second secret to accept during a rotation (default $PEERCACHE_ALTERNATE_SECRET)")
 	if err := flags.Parse(args); err != nil {
 		return c, err
 	}
@@ -116,16 +122,23 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 	}
 	c.cacheBytes = mib << 20
 	c.seeds = strings.FieldsFunc(*seeds, func(r rune) bool { return r == ',' || r == ' ' })
-	secret := getenv("PEERCACHE_SECRET")
-	if *secretFile != "" {
-		text, err := os.ReadFile(*secretFile)
+	if c.secret, err = readSecret(*secretFile, getenv("PEERCACHE_SECRET")); err != nil {
+		return c, err
+	}
+	c.alternate, err = readSecret(*alternateFile, getenv("PEERCACHE_ALTERNATE_SECRET"))
+	return c, err
+}
+
+// readSecret returns the text of file, or secret if no file is named.
+func readSecret(file, secret string) ([]byte, error) {
+	if file != "" {
+		text, err := os.ReadFile(file)
 		if err != nil {
-			return c, fmt.Errorf("secret: %w", err)
+			return nil, fmt.Errorf("secret: %w", err)
 		}
 		secret = string(text)
 	}
-	c.secret = []byte(strings.TrimSpace(secret)) // files end in a newline
-	return c, nil
+	return []byte(strings.TrimSpace(secret)), nil // files end in a newline
 }
 
 // run serves until ctx ends, and returns when everything has stopped.
@@ -151,12 +164,13 @@ func run(ctx context.Context, c config, logger *slog.Logger) error {
 		url = "http://" + c.peers
 	}
 	node, err := peercache.NewNode(url, &peercache.NodeOptions{
-		Cluster:  "users",
-		Secret:   c.secret, // without a secret, only loopback addresses are allowed
-		Serve:    c.peers != "",
-		Gossip:   c.gossip,
-		MaxBytes: c.cacheBytes,
-		Logger:   logger,
+		Cluster:         c.cluster,
+		Secret:          c.secret, // without a secret, only loopback addresses are allowed
+		AlternateSecret: c.alternate,
+		Serve:           c.peers != "",
+		Gossip:          c.gossip,
+		MaxBytes:        c.cacheBytes,
+		Logger:          logger,
 	})
 	if err != nil {
 		return err
@@ -198,6 +212,7 @@ func run(ctx context.Context, c config, logger *slog.Logger) error {
 		defer cancel()
 		return errors.Join(err, servers[0].Shutdown(closing), servers[1].Shutdown(closing))
 	})
+	// No timeout: in a pod, Ready may wait for DNS for minutes. The servers already answer, and the probe says "not ready".
 	select {
 	case <-node.Ready():
 		logger.Info("serving", "url", cmp.Or(c.url, "http://"+listeners[0].Addr().String()), "gossip", node.GossipAddr(), "ops", "http://"+listeners[1].Addr().String()+"/debug/peercache/")

@@ -274,6 +274,28 @@ func TestProcessThatCannotLoadDoesNotJoin(t *testing.T) {
 	}
 }
 
+func TestClusterAndAlternateSecretAreSettings(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "alternate")
+	if err := os.WriteFile(file, []byte("in the file\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	env := map[string]string{"PEERCACHE_CLUSTER": "staging", "PEERCACHE_ALTERNATE_SECRET": "in the environment"}
+	for _, test := range []struct {
+		env  map[string]string
+		args []string
+		want string
+	}{
+		{nil, nil, "users|"},
+		{env, nil, "staging|in the environment"},
+		{env, []string{"-cluster", "preview", "-alternate-secret-file", file}, "preview|in the file"},
+	} {
+		c, err := parseConfig(test.args, func(name string) string { return test.env[name] })
+		if got := c.cluster + "|" + string(c.alternate); err != nil || got != test.want {
+			t.Errorf("with %v and %q: %s and the error %v, want %s", test.env, test.args, got, err, test.want)
+		}
+	}
+}
+
 func TestFlagsOverrideEnvironment(t *testing.T) {
 	env := map[string]string{
 		"ADDR": "127.0.0.1:1", "URL": "http://10.0.0.1:1", "GOSSIP": "127.0.0.1:2", "SEEDS": "a,b:3 c",
