@@ -1,6 +1,7 @@
 package peercache_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -331,7 +332,7 @@ func ExampleNode_Run_kubernetes() {
 	start := func() error {
 		secret := []byte(os.Getenv("PEERCACHE_SECRET"))
 		node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{
-			Cluster:  "users",
+			Cluster:  cmp.Or(os.Getenv("PEERCACHE_CLUSTER"), "users"),
 			Secret:   secret,
 			Serve:    true,
 			MaxBytes: 192 << 20,

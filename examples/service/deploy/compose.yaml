@@ -3,7 +3,7 @@
 #   export PEERCACHE_SECRET=$(openssl rand -hex 32)
 #   docker compose up --build
 #
-# They answer at ports 8081 to 8083, and their status pages at ports 6061 to 6063.
+# `docker compose ps` shows the ports of this machine that lead to each service (8080) and its status page (6060).
 name: users
 services:
   users:
@@ -19,7 +19,7 @@ services:
       DB: /data/users.db
       CACHE_MIB: 128 # NodeOptions.MaxBytes: half of the limit below, which is safe only with GOMEMLIMIT
       GOMEMLIMIT: 230MiB # nine tenths of the limit
-    ports: ["127.0.0.1:8081-8083:8080", "127.0.0.1:6061-6063:6060"]
+    ports: ["127.0.0.1::8080", "127.0.0.1::6060"] # any free ports, because podman refuses a range
     volumes: ["data:/data"]
     deploy: {replicas: 3, resources: {limits: {memory: 256M}}}
     stop_grace_period: 30s # Run needs a second or two to hand off the entries, 15 s at worst; then come open requests

@@ -1,10 +1,12 @@
-# Three processes of the service in a cluster. docs/kubernetes.md explains the parts.
+# Three processes of the service, for a Kubernetes of ONE NODE. They share a SQLite file, so they must run on one
+# machine, and a drain of that machine stops the service. With a database server, leave out the volume and the affinity,
+# and add the PodDisruptionBudget and the topologySpreadConstraints of docs/kubernetes.md, which explains the parts.
 #
 #   kubectl create secret generic users --from-literal=secret=$(openssl rand -hex 32)
 #   kubectl apply -f kubernetes.yaml
 #
-# SQLite is a file, so all pods run on one machine here. With a database server, leave out the
-# volume and the affinity.
+# To rotate the secret as in docs/security.md, set the Secret's keys "secret" and "alternate" before each
+# `kubectl rollout restart deploy/users`.
 apiVersion: v1
 kind: Service # for users
 metadata: {name: users}
@@ -17,7 +19,7 @@ kind: Service # for the pods: its name stands for the addresses of all of them
 metadata: {name: users-peers}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # pods that start together find each other before they are ready
+  publishNotReadyAddresses: true # a pod waits for this name to list it or a peer, and is not ready until then
   selector: {app: users}
   ports: # plain TCP, which a service mesh does not parse
     - {name: tcp-gossip, port: 7946, appProtocol: tcp}
@@ -47,6 +49,7 @@ kind: Deployment
 metadata: {name: users}
 spec:
   replicas: 3
+  progressDeadlineSeconds: 600 # longer than a pod may wait for DNS
   selector: {matchLabels: {app: users}}
   template:
     metadata:
@@ -65,6 +68,8 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: PEERCACHE_SECRET, valueFrom: {secretKeyRef: {name: users, key: secret}}}
+            - {name: PEERCACHE_ALTERNATE_SECRET, valueFrom: {secretKeyRef: {name: users, key: alternate, optional: true}}}
+            - {name: PEERCACHE_CLUSTER, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: ADDR, value: ":8080"}
             - {name: PEERS, value: ":7947"} # at POD_IP
@@ -78,7 +83,7 @@ spec:
             - {name: ops, containerPort: 6060}
             - {name: gossip, containerPort: 7946} # UDP too; do not list it twice: kubectl apply merges by number
             - {name: peers, containerPort: 7947}
-          readinessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 1}
+          readinessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 1} # not fit for a liveness or startup probe
           lifecycle: {preStop: {sleep: {seconds: 5}}} # until no requests come: only then SIGTERM
           resources: {requests: {cpu: 100m, memory: 256Mi}, limits: {memory: 256Mi}}
           volumeMounts: [{name: data, mountPath: /data}]

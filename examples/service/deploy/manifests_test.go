@@ -15,6 +15,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
+	policyv1 "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer/json"
@@ -36,6 +37,11 @@ func TestComposeStartsThreeProcesses(t *testing.T) {
 	if n := users.GetScale(); n != 3 || len(users.Environment) != 8 {
 		t.Errorf("%d processes with %d variables, want 3 with 8", n, len(users.Environment))
 	}
+	for _, port := range users.Ports {
+		if port.Published != "" || port.HostIP != "127.0.0.1" {
+			t.Errorf("port %d is published at %s:%s, want any free port on loopback: podman refuses a range", port.Target, port.HostIP, port.Published)
+		}
+	}
 	if _, err := os.Stat(users.Build.Context + "/" + users.Build.Dockerfile); err != nil {
 		t.Error(err)
 	}
@@ -44,16 +50,9 @@ func TestComposeStartsThreeProcesses(t *testing.T) {
 // manifests returns the documents of the example, and those of the pages. A user applies each set as a whole.
 func manifests(t *testing.T) map[string][]string {
 	t.Helper()
-	read := func(name string) string {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return string(text)
-	}
-	sets := map[string][]string{"example": strings.Split(read("kubernetes.yaml"), "\n---\n")}
+	sets := map[string][]string{"example": strings.Split(read(t, "kubernetes.yaml"), "\n---\n")}
 	for _, page := range []string{"kubernetes.md", "security.md"} {
-		blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(read("../../../docs/"+page), -1)
+		blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(read(t, "../../../docs/"+page), -1)
 		if len(blocks) == 0 {
 			t.Errorf("%s has no manifest: the test proves nothing", page)
 		}
@@ -66,11 +65,20 @@ func manifests(t *testing.T) map[string][]string {
 	return sets
 }
 
+func read(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
 // decode returns the objects of documents by kind and name, such as "Service/users".
 func decode(t *testing.T, documents []string) map[string]runtime.Object {
 	t.Helper()
 	scheme := runtime.NewScheme()
-	for _, add := range []func(*runtime.Scheme) error{appsv1.AddToScheme, corev1.AddToScheme, networkingv1.AddToScheme} {
+	for _, add := range []func(*runtime.Scheme) error{appsv1.AddToScheme, corev1.AddToScheme, networkingv1.AddToScheme, policyv1.AddToScheme} {
 		if err := add(scheme); err != nil {
 			t.Fatal(err)
 		}
@@ -95,7 +103,7 @@ func TestKubernetesAcceptsManifests(t *testing.T) {
 	sets := manifests(t)
 	for set, want := range map[string]string{
 		"example": "Deployment/users NetworkPolicy/users PersistentVolumeClaim/users Service/users Service/users-peers",
-		"pages":   "Deployment/users Ingress/users NetworkPolicy/users-peers Service/users Service/users-peers",
+		"pages":   "Deployment/users Ingress/users NetworkPolicy/users-peers PodDisruptionBudget/users Service/users Service/users-peers",
 	} {
 		objects := decode(t, sets[set])
 		if got := strings.Join(slices.Sorted(maps.Keys(objects)), " "); got != want {
@@ -103,6 +111,47 @@ func TestKubernetesAcceptsManifests(t *testing.T) {
 		}
 		if d := objects["Deployment/users"].(*appsv1.Deployment); d.Spec.Selector.MatchLabels["app"] != d.Spec.Template.Labels["app"] {
 			t.Errorf("%s: the deployment does not select its own pods", set)
+		}
+	}
+}
+
+func TestManifestsLetPodsWaitForDNS(t *testing.T) {
+	const longestWait = 5 * 60 // seconds: see Node.Ready
+	for set, documents := range manifests(t) {
+		objects := decode(t, documents)
+		if !objects["Service/users-peers"].(*corev1.Service).Spec.PublishNotReadyAddresses {
+			t.Errorf("%s: the headless service does not list pods that are not ready", set)
+		}
+		spec := objects["Deployment/users"].(*appsv1.Deployment).Spec
+		if spec.ProgressDeadlineSeconds == nil || *spec.ProgressDeadlineSeconds <= longestWait {
+			t.Errorf("%s: want a progressDeadlineSeconds over %d", set, longestWait)
+		}
+		if container := spec.Template.Spec.Containers[0]; container.LivenessProbe != nil || container.StartupProbe != nil {
+			t.Errorf("%s: a liveness or startup probe would restart a pod that waits", set)
+		}
+	}
+}
+
+func TestEachNamespaceHasItsOwnCluster(t *testing.T) {
+	for set, documents := range manifests(t) {
+		env := decode(t, documents)["Deployment/users"].(*appsv1.Deployment).Spec.Template.Spec.Containers[0].Env
+		if !slices.ContainsFunc(env, func(v corev1.EnvVar) bool {
+			return v.Name == "PEERCACHE_CLUSTER" && v.ValueFrom != nil && v.ValueFrom.FieldRef != nil && v.ValueFrom.FieldRef.FieldPath == "metadata.namespace"
+		}) {
+			t.Errorf("%s: PEERCACHE_CLUSTER is not the namespace", set)
+		}
+	}
+}
+
+// The program differs in its TTL, so that no entry expires during a trial.
+func TestTrialsRunTheProgramOfTheManual(t *testing.T) {
+	program := strings.Replace(read(t, "testdata/manual/main.go"), "TTL(time.Hour", "TTL(time.Minute", 1)
+	for _, page := range []string{"operations.md", "kubernetes.md"} {
+		code := regexp.MustCompile("(?s)```go\n(.*?)```").FindStringSubmatch(read(t, "../../../docs/"+page))[1]
+		for line := range strings.Lines(code) {
+			if !strings.Contains(program, line) {
+				t.Errorf("testdata/manual lacks this line of %s: %s", page, line)
+			}
 		}
 	}
 }
