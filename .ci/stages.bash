@@ -4,7 +4,7 @@
 
 usual_stages=(tools test generate processes race modules api examples)
 analysis_stages=(format tidy vet lint vuln) # these only read the sources
-full_stages=(tools test generate race modules long_modules servers newer_go bits32 bench api install examples)
+full_stages=(tools test generate race modules long_modules servers kubernetes newer_go bits32 bench api install examples)
 full_analysis_stages=("${analysis_stages[@]}" platforms realtypes)
 
 # A run of single stages begins with the stage tools if one of them matches this.
@@ -183,6 +183,24 @@ other_postgresql() {
 	else
 		not_tested "PostgreSQL $1, because micromamba is not there or could not install it"
 	fi
+}
+
+stage_kubernetes() { ## only with -full: the manifests on a real Kubernetes, through installs, rollouts, a drain and faults
+	local dir=$tmp/kubernetes release commit
+	read -r release commit < <(tail -n 1 .ci/released)
+	no_kubernetes() { skip_stage "anything on Kubernetes, because $*"; }
+	((EUID == 0)) || no_kubernetes 'only root can give the cluster its range of user IDs'
+	# The pods use a fraction of that, but the scheduler goes by what their manifests request.
+	(($(awk '/^MemTotal:/ {print $2}' /proc/meminfo) >= 10 << 20)) || no_kubernetes 'the pods request 10 GiB of memory on each node'
+	git cat-file -e "$commit^{commit}" 2>/dev/null || no_kubernetes "this clone lacks $release: run git fetch --unshallow"
+	command -v micromamba >/dev/null || no_kubernetes 'micromamba is not there to install it'
+	kubernetes_tools "$dir" || no_kubernetes 'its programs could not be installed'
+	run .ci/kubernetes/cluster "$dir" || no_kubernetes 'this machine denies the namespaces, mounts or network devices of the cluster'
+
+	run .ci/kubernetes/images "$dir/images"
+	cd examples/service/deploy
+	run go test -vet=off -c -o "$dir/trials" # here, because there is no network beside the cluster
+	run "$top/.ci/kubernetes/cluster" "$dir" "$dir/trials" -test.v -test.parallel 10 -test.timeout 30m -test.run "^TestPods.*${PEERCACHE_TRIALS:-}"
 }
 
 stage_newer_go() { ## only with -full: go test ./... with the newer supported Go

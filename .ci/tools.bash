@@ -60,6 +60,15 @@ conda_tools() {
 	done
 }
 
+# kubernetes_tools puts the programs of a cluster into a directory. Debian's packages are only unpacked, because
+# installing them would start services on the machine.
+kubernetes_tools() {
+	mkdir -p "$1" &&
+		run env CONDA_PKGS_DIRS="$tmp/conda-packages" MAMBA_REGISTER_ENVS=false \
+			micromamba create -qy -p "$1/conda" --override-channels -c conda-forge kubernetes-{client,node,server}=1.34 coredns etcd &&
+		unpack_into "$1/debian" containerd containernetworking-plugins iproute2 nftables openssl runc
+}
+
 # note_missing_servers says which tests will skip, because debian_tools could not install their servers.
 note_missing_servers() {
 	local why='because this user may not install it' program
@@ -79,17 +88,25 @@ unpack() {
 		echo 'gcc and libc6-dev are missing, and this user may not install them'
 		return 1
 	fi
-	local apt=(apt-get -q -o "Dir::State=$tmp/apt" -o "Dir::Cache=$tmp/apt" -o Dir::State::status=/var/lib/dpkg/status -o Debug::NoLocking=1) deb program
-	mkdir -p "$tmp/apt/lists/partial" "$tmp/apt/archives/partial" "$tmp/root"
-	run "${apt[@]}" update
-	run "${apt[@]}" -y --no-install-recommends --download-only install "$@"
-	for deb in "$tmp"/apt/archives/*.deb; do
-		run dpkg -x "$deb" "$tmp/root"
-	done
+	local program
+	unpack_into "$tmp/root" "$@"
 	# Each stage is a process of its own, so the programs get scripts that tell them where their libraries are.
 	mkdir -p "$tmp/unpacked/bin"
 	for program in "$tmp"/root/usr/bin/*; do
 		printf '#!/bin/sh\nLD_LIBRARY_PATH=%s exec %s "$@"\n' "$(echo "$tmp"/root/usr/lib/*-linux-*)" "$program" >"$tmp/unpacked/bin/${program##*/}"
 	done
 	chmod +x "$tmp"/unpacked/bin/*
+}
+
+# unpack_into DIR PACKAGE... unpacks Debian's packages, and those of their dependencies that the machine lacks.
+unpack_into() {
+	local root=$1 state=$1.apt deb
+	local apt=(apt-get -q -o "Dir::State=$state" -o "Dir::Cache=$state" -o Dir::State::status=/var/lib/dpkg/status -o Debug::NoLocking=1)
+	shift
+	mkdir -p "$state/lists/partial" "$state/archives/partial" "$root"
+	run "${apt[@]}" update || return
+	run "${apt[@]}" -y --no-install-recommends --download-only --reinstall install "$@" || return
+	for deb in "$state"/archives/*.deb; do
+		run dpkg -x "$deb" "$root" || return
+	done
 }
