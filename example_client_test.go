@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -64,7 +65,8 @@ func exampleService(opts peercache.NodeOptions) (url string, users *peercache.Ca
 // The whole of a job. This example does not run, because its URL is the name of a service on Kubernetes.
 func ExampleClient_Remove() {
 	job := func(ctx context.Context, secret []byte) error {
-		client, err := peercache.Dial(ctx, []string{"http://users-peers:7947"}, &peercache.NodeOptions{Cluster: "users", Secret: secret})
+		opts := &peercache.NodeOptions{Cluster: os.Getenv("PEERCACHE_CLUSTER"), Secret: secret}
+		client, err := peercache.Dial(ctx, []string{"http://users-peers:7947"}, opts)
 		if err != nil {
 			return err
 		}

@@ -200,7 +200,9 @@ stage_kubernetes() { ## only with -full: the manifests on a real Kubernetes, thr
 	run .ci/kubernetes/images "$dir/images"
 	cd examples/service/deploy
 	run go test -vet=off -c -o "$dir/trials" # here, because there is no network beside the cluster
-	run "$top/.ci/kubernetes/cluster" "$dir" "$dir/trials" -test.v -test.parallel 10 -test.timeout 30m -test.run "^TestPods.*${PEERCACHE_TRIALS:-}"
+	local trials="^TestPods.*${PEERCACHE_TRIALS:-}"
+	"$dir/trials" -test.list "$trials" | grep . # fails if none matches
+	run "$top/.ci/kubernetes/cluster" "$dir" "$dir/trials" -test.v -test.parallel 10 -test.timeout 30m -test.run "$trials"
 }
 
 stage_newer_go() { ## only with -full: go test ./... with the newer supported Go

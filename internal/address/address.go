@@ -188,6 +188,19 @@ func Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	return addrs, err
 }
 
+// LookupStrictly is Lookup, but says "no such name" only if no name server has failed. Lookup tries each domain of the search list,
+// and reports only the error of the bare name. So a cache on a Kubernetes node would hide that the cluster's DNS is down.
+func LookupStrictly(ctx context.Context, host string) ([]netip.Addr, error) {
+	addrs, err := Lookup(ctx, host)
+	if dns, ok := errors.AsType[*net.DNSError](err); ok && dns.IsNotFound {
+		strict := net.Resolver{PreferGo: true, StrictErrors: true, Dial: net.DefaultResolver.Dial}
+		if _, hidden := strict.LookupNetIP(ctx, "ip", host); hidden != nil {
+			return nil, hidden
+		}
+	}
+	return addrs, err
+}
+
 // LookupOne returns the address of a host to bind or to advertise, IPv4 if it has one.
 func LookupOne(ctx context.Context, host string) (netip.Addr, error) {
 	addrs, err := Lookup(ctx, host)

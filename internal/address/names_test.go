@@ -3,6 +3,7 @@ package address
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"net/netip"
@@ -17,6 +18,7 @@ import (
 type nameServer struct {
 	delay atomic.Int64
 	fails atomic.Bool
+	hides bool          // it fails for IPv6 at once, and then says that the name does not exist
 	last  atomic.Uint32 // byte of the address
 }
 
@@ -41,7 +43,10 @@ func (s *nameServer) serve(conn net.Conn) {
 	q[2], q[3] = 0x81, 0x80 // a response, without an error
 	clear(q[6:12])
 	switch {
-	case s.fails.Load():
+	case s.hides && isA:
+		time.Sleep(time.Second)
+		q[3] |= 3
+	case s.fails.Load(), s.hides:
 		q[3] |= 2 // the server has failed
 	case isA:
 		q[7] = 1 // one answer: the name of the question, type A, class IN, a TTL of 5 s, 4 bytes
@@ -85,6 +90,24 @@ func TestNamesRememberAddresses(t *testing.T) {
 				t.Errorf("Lookup = %v, %v after %v, want %v after %v", addrs, err, time.Since(start), want, c.took)
 			}
 			time.Sleep(maxLookup)
+		}
+	})
+}
+
+// The resolver reports the last error of several queries. A test cannot set the search list, so here they differ in their type.
+func TestStrictLookupFindsFailureBehindMissingName(t *testing.T) {
+	s, system := &nameServer{hides: true}, net.DefaultResolver
+	t.Cleanup(func() { net.DefaultResolver = system })
+	_, _ = system.LookupHost(t.Context(), "localhost") // reads the configuration, outside of the bubble
+	synctest.Test(t, func(t *testing.T) {
+		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+			near, far := net.Pipe()
+			go s.serve(far)
+			return near, nil
+		}}
+		_, err := LookupStrictly(t.Context(), "one.example.test.")
+		if dns, ok := errors.AsType[*net.DNSError](err); !ok || dns.IsNotFound {
+			t.Errorf("got %v, want a failure of the server", err)
 		}
 	})
 }

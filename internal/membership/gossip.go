@@ -209,6 +209,9 @@ func start(c Config, s *gossipnet.Sockets, log *lineLog) (*Gossip, error) {
 		calls:     make(chan struct{}, 1),
 		viewing:   make(chan struct{}, 1),
 	}
+	if c.IsInPod {
+		g.resolve = address.LookupStrictly
+	}
 	g.udp = newUDPWatch(g)
 	log.tcpOnly = g.udp.noteTCPOnlyProbe
 	config, err := g.profile(c.Keys)

@@ -10,7 +10,7 @@ import (
 
 // A process that has met nobody may be the first of its cluster, or may only be unable to see the others. As a cluster of its own, its
 // Removes would succeed and reach no other process. So it stays out of the ring while its scans leave that open: that is a hold. Each
-// hold has a limit, counted from the start, because the others may be gone for good.
+// hold has a limit, because the others may be gone for good.
 //
 // In a pod, a look-up proves something only if it has the pod's own address. A pod starts before the headless service lists it, and
 // name servers repeat their old answer for its TTL. Other platforms may list only healthy tasks, and would kill a first task that
@@ -76,6 +76,7 @@ func (g *Gossip) awaitSeeds(seeds []Seed, h hold, began time.Time) {
 		}
 		cancel()
 	})
+	since := began // of the limit
 	for logged := ""; ctx.Err() == nil; {
 		if h.cause != logged {
 			logged = h.cause
@@ -89,10 +90,14 @@ func (g *Gossip) awaitSeeds(seeds []Seed, h hold, began time.Time) {
 		if ctx.Err() != nil || !g.Alone() {
 			break // a scan that was cut short says nothing about the name server
 		}
+		g.seedsFail.Store(o.err != nil)
+		if h.limit == noDNSHoldTime { // the first answers after an outage may be old too
+			since = time.Now()
+		}
 		if h = g.holdAfter(seeds, o); h.limit == 0 {
 			return
 		}
-		limit.Reset(time.Until(began.Add(h.limit)))
+		limit.Reset(min(time.Until(since.Add(h.limit)), time.Until(began.Add(noDNSHoldTime))))
 	}
 	if g.Alone() && g.ctx.Err() == nil {
 		g.logger.Warn("peercache: "+h.cause+": this node becomes ready alone, and its Removes reach other nodes only once it finds them",

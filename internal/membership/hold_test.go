@@ -105,6 +105,7 @@ func TestLonePodWaitsUntilItIsListed(t *testing.T) {
 		"the server is silent":        {answer: noAnswer, active: noDNSHoldTime, warning: "the name server fails"},
 		"the server recovers":         {answer: dnsAnswer(serverFailure).until(time.Minute, listOf(1)), active: time.Minute},
 		"no such name, then failures": {answer: dnsAnswer(noSuchName).until(ttl, serverFailure), active: noDNSHoldTime, warning: "the name server fails"},
+		"failures, then no such name": {answer: dnsAnswer(serverFailure).until(time.Minute, noSuchName), active: time.Minute + unlistedHoldTime, warning: "no seed has this pod's address"},
 		"own address among the seeds": {answer: serverFailure, seeds: []string{"peers", "10.0.0.1"}},
 		"only addresses":              {seeds: []string{"10.0.0.8"}},
 		"no seeds":                    {seeds: []string{}},
