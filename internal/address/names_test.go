@@ -18,7 +18,7 @@ import (
 type nameServer struct {
 	delay atomic.Int64
 	fails atomic.Bool
-	hides bool          // it fails for IPv6 at once, and then says that the name does not exist
+	hides bool          // it says at once that the name does not exist, and fails later for IPv6
 	last  atomic.Uint32 // byte of the address
 }
 
@@ -44,9 +44,11 @@ func (s *nameServer) serve(conn net.Conn) {
 	clear(q[6:12])
 	switch {
 	case s.hides && isA:
+		q[3] |= 3 // no such name
+	case s.hides:
 		time.Sleep(time.Second)
-		q[3] |= 3
-	case s.fails.Load(), s.hides:
+		fallthrough
+	case s.fails.Load():
 		q[3] |= 2 // the server has failed
 	case isA:
 		q[7] = 1 // one answer: the name of the question, type A, class IN, a TTL of 5 s, 4 bytes
@@ -94,7 +96,7 @@ func TestNamesRememberAddresses(t *testing.T) {
 	})
 }
 
-// The resolver reports the last error of several queries. A test cannot set the search list, so here they differ in their type.
+// The resolver reports one error of several queries. A test cannot set the search list, so here they differ in their type.
 func TestStrictLookupFindsFailureBehindMissingName(t *testing.T) {
 	s, system := &nameServer{hides: true}, net.DefaultResolver
 	t.Cleanup(func() { net.DefaultResolver = system })
