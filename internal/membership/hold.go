@@ -104,3 +104,13 @@ func (g *Gossip) awaitSeeds(seeds []Seed, h hold, began time.Time) {
 			"seeds", names(seeds), "waited", time.Since(began).Round(time.Second), "fix", h.fix)
 	}
 }
+
+// awaitActivePeer waits briefly, if a pod knows only processes that are joining too. The pod that has found it may have found the cluster
+// at the same moment. If this pod began as the first process instead, it would later empty its caches of the entries that were handed to
+// it (TestPodThatMeetsWaitingPodJoinsTheirCluster).
+func (g *Gossip) awaitActivePeer() {
+	ctx, cancel := context.WithTimeout(g.ctx, admissionPatience)
+	defer cancel()
+	for !g.Alone() && len(g.activePeers()) == 0 && pause(ctx, holdPause) {
+	}
+}

@@ -213,3 +213,23 @@ func TestLeaveEndsWaitOfPodAtOnce(t *testing.T) {
 		}
 	})
 }
+
+// Two pods wait for the name server beside a cluster. The second gets an answer, and reaches the first pod before the cluster.
+func TestPodThatMeetsWaitingPodJoinsTheirCluster(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		network.configure = inPods
+		member, first, second := start("member", 1), start("first", 2), start("second", 3)
+		enterWith(t, member, listOf(1), "peers")
+		enterWith(t, first, serverFailure, "peers")
+		mustJoin(t, second, first.Addr())
+		time.Sleep(2 * holdPause)
+		mustJoin(t, second, member.Addr())
+		wantActive(t, first, time.Now(), 0, 3*time.Second)
+		host := first.host.(*fakeHost)
+		host.mu.Lock()
+		defer host.mu.Unlock()
+		if slices.Contains(host.learned, "") {
+			t.Error("the pod has begun as the first process of a cluster")
+		}
+	})
+}

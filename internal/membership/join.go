@@ -57,6 +57,9 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 		if holds {
 			g.awaitSeeds(seeds, h, began)
 		}
+		if holds && h.limit > holdTime {
+			g.awaitActivePeer()
+		}
 		if first && !g.Alone() { // another process has come by itself, or after the scan
 			contact("")
 		}
