@@ -1,0 +1,46 @@
+package cluster_test
+
+import (
+	"runtime"
+	"strconv"
+	"testing"
+	"testing/synctest"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
+)
+
+// docs/limits.md states these figures under "Memory outside MaxBytes".
+func TestEmptyCacheTakesTheStatedMemory(t *testing.T) {
+	testtier.Slow(t)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+	for _, stated := range []struct{ procs, maxBytes, kib int64 }{
+		{2, 0, 60},
+		{16, 0, 140},
+		{2, 1 << 30, 190},
+	} {
+		runtime.GOMAXPROCS(int(stated.procs))
+		synctest.Test(t, func(t *testing.T) {
+			opts := &peercache.Options{Node: clustertest.NewCluster(t, 1).Node(0), MaxBytes: stated.maxBytes}
+			const caches = 100 // which the node keeps alive
+			before := liveHeap()
+			for i := range caches {
+				peercache.New(strconv.Itoa(i), clustertest.ValueOf, opts)
+			}
+			got := (liveHeap() - before) / caches >> 10
+			t.Logf("%d KiB with GOMAXPROCS %d and MaxBytes %d", got, stated.procs, stated.maxBytes)
+			if got < stated.kib*3/4 || got > stated.kib*5/4 {
+				t.Errorf("a cache takes %d KiB, want about %d", got, stated.kib)
+			}
+		})
+	}
+}
+
+func liveHeap() int64 {
+	runtime.GC()
+	runtime.GC() // the second collection empties each sync.Pool
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapAlloc)
+}
