@@ -102,7 +102,8 @@ type Cache[V any] struct {
 	log      *cachelog.Log
 	core     *engine.Cache
 	verifier *verify.Verifier
-	node     *Node // nil in a cache for this process alone
+	node     *Node   // nil in a cache for this process alone
+	client   *Client // nil unless the cache is a job's
 	keys     keyType
 	version  string
 }
@@ -141,7 +142,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 	if load.IsNone() {
 		o.clearLoaderOptions()
 	}
-	c := &Cache[V]{log: o.log(name, !load.IsNone()), node: o.Node, keys: keys, version: o.Version}
+	c := &Cache[V]{log: o.log(name, !load.IsNone()), node: o.Node, client: o.Client, keys: keys, version: o.Version}
 	var err error
 	if c.codec, c.errors, err = codecsOf[V](&o, c.log); err != nil {
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
@@ -165,7 +166,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 	c.store, c.verifier = c.core.Store(), verify.New(o.verifyConfig(cfg, c.codec.CompareFunc()), c.core)
 	if c.node != nil {
 		c.node.listed.Add(c.forStatusPage())
-	} else {
+	} else if c.client == nil {
 		figures.AddWithoutNode(c, (*Cache[V]).forStatusPage)
 	}
 	return c
@@ -325,6 +326,10 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 	if err == nil {
 		err = wire.CheckValue(size)
 	}
+	if c.client != nil && c.atCall != nil {
+		err = fmt.Errorf("peercache: the value is not stored, and cache %s has no loader to bring it back: "+
+			"with Options.Client, Set only removes the key: call Set in a process with a Node", c.Name())
+	}
 	if err != nil { // the origin has changed all the same
 		if removed := c.remove(ctx, []string{key}); removed != nil {
 			return errors.Join(err, removed)
@@ -411,8 +416,11 @@ func (c *Cache[V]) withUnmatchable(err error, texts []string, prefix string) err
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
 // returns when the cache is within the new limit. Other processes keep their limits.
 //
-// maxBytes has the same meaning as the option, also if it is 0 or negative.
+// maxBytes has the same meaning as the option, also if it is 0 or negative. With Options.Client, Resize does nothing.
 func (c *Cache[V]) Resize(maxBytes int64) {
+	if c.client != nil {
+		return
+	}
 	c.log.SetMaxBytes(maxBytes)
 	c.core.Resize(cacheLimit(c.node, maxBytes))
 }

@@ -14,7 +14,8 @@ import (
 )
 
 // A Client removes keys from the caches of a cluster without joining it. It is for programs that change the origin and
-// do not read from the caches: [jobs], workers, migrations and other services. Create one with [Dial].
+// do not read from the caches: [jobs], workers, migrations and other services. Create one with [Dial]. A job that shares
+// the service's code passes it to its caches as [Options].Client. Other programs call its methods.
 //
 // A client needs no port, no loader and no value type, and cannot read or set values. It owns no keys, and the members
 // keep no state about it, so its process may exit at any time.
@@ -151,6 +152,20 @@ func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 // as [Client.Remove].
 func (c *Client) Clear(ctx context.Context, cache string) error {
 	return partialError(c.core.Send(ctx, cache, &wire.Remove{Clear: true}))
+}
+
+// forwarder returns the engine.Config.Forward of a cache with Options.Client.
+func (c *Client) forwarder(cache string) func(ctx context.Context, keys []string, prefix string) error {
+	return func(ctx context.Context, keys []string, prefix string) error {
+		ctx = context.WithoutCancel(ctx) // the service's code relies on Cache.Remove, which an ended context does not stop
+		switch {
+		case len(keys) > 0:
+			return c.Remove(ctx, cache, keys...)
+		case prefix != "":
+			return c.RemovePrefix(ctx, cache, prefix)
+		}
+		return c.Clear(ctx, cache)
+	}
 }
 
 // Close closes the client's connections. Calls that are running and later calls return [ErrClosed]. Close always

@@ -62,7 +62,27 @@ func exampleService(opts peercache.NodeOptions) (url string, users *peercache.Ca
 	}
 }
 
-// The whole of a job. This example does not run, because its URL is the name of a service on Kubernetes.
+// A job that shares the service's code gives its caches a client in place of a node. This example does not run, because its URL is
+// the name of a service on Kubernetes.
+func ExampleOptions_client() {
+	loadUser := func(_ context.Context, id int64) (string, time.Duration, error) {
+		return fmt.Sprint("user ", id), time.Hour, nil
+	}
+	job := func(ctx context.Context, secret []byte) error {
+		opts := &peercache.NodeOptions{Cluster: os.Getenv("PEERCACHE_CLUSTER"), Secret: secret}
+		client, err := peercache.Dial(ctx, []string{"http://users-peers:7947"}, opts)
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		users := peercache.NewKeyed("users", loadUser, &peercache.Options{Client: client}) // the service sets Node
+		// Change the database, and commit. Then:
+		return users.Remove(ctx, 42, 43)
+	}
+	_ = job
+}
+
+// The whole of a job that shares no code with the service. This example does not run, because its URL is the name of a service on Kubernetes.
 func ExampleClient_Remove() {
 	job := func(ctx context.Context, secret []byte) error {
 		opts := &peercache.NodeOptions{Cluster: os.Getenv("PEERCACHE_CLUSTER"), Secret: secret}

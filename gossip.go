@@ -42,7 +42,7 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 //
 // With NodeOptions.Serve, Run is all that the node needs. Otherwise start the server with [Node.Handler] before Run,
 // because peers connect to it. Call http.Server.Shutdown only after Run has returned, because the node answers peers
-// while it leaves.
+// while it leaves. For the same reason, close the database that your loaders use only after Run has returned.
 //
 // Run returns nil when the node has left, also if ctx has ended while the node was still joining, or if another
 // goroutine has called Leave. If Join fails, Run returns that error at once. If leaving takes longer than LeaveTimeout,

@@ -30,7 +30,25 @@ import (
 type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. Default nil: the cache serves only this
 	// process, and logs its warnings to slog.Default().
+	//
+	// A forgotten Node is easy to miss, because Remove still returns nil. So a node that has joined and has no cache
+	// logs one warning if its process has had caches without a node for 8 to 16 seconds.
 	Node *Node
+
+	// Client is for [a job] or command that shares its code with the service. Set it in place of Node, and the Remove,
+	// RemovePrefix and Clear of that code reach the service's cache of the same name. They return the errors of
+	// [Client.Remove]. Default nil. New panics if Node is set too.
+	//
+	// No removal reaches this cache, so it stores nothing, whatever MaxBytes and Resize say. Each Get, GetMany and
+	// GetOrLoad makes a load of its own, within the limits on loads. Set only removes the key. In a cache without a
+	// loader, nothing could bring that value back, so Set then also returns an error. OnInvalidate is called only for
+	// this cache's own removals, and with OriginLag, [Changed] is always true.
+	//
+	// A removal is sent and awaited even if its context has ended, because the job may exit next. The client's own
+	// timeouts limit that wait, and [Client.Close] ends it. Closing the cache does not close the client.
+	//
+	// [a job]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
+	Client *Client
 
 	// MaxBytes limits the memory of this cache in this process: its keys, values and bookkeeping. Set it in a service
 	// with one cache. With several caches, set [NodeOptions].MaxBytes instead. Default 64 MiB, or only the node's limit
@@ -146,6 +164,9 @@ type Options struct {
 	// after a pause that grows. No caller gets that error, so the cache logs it, once a minute at most. Removed values,
 	// local copies and "not found" answers are never served stale. Only the owner and the two processes that are next
 	// in line for the key keep a stale entry, or three with two Replicas. The other processes get the value from them.
+	//
+	// Every error counts as a failed reload, also a refusal such as a 403. So the old value outlasts a revoked
+	// permission, unless that error is in NotFound.
 	//
 	// StaleFor also turns on refresh-ahead: if an entry is requested twice in the last tenth of its TTL, the owner
 	// reloads it once. Requests that a replica answers do not count. An entry gets no refresh-ahead if it came from a
@@ -332,6 +353,12 @@ func (o *Options) withDefaults() Options {
 		panic(fmt.Sprintf("peercache: Options.OriginLag is %v: it may be up to %v, which is how long nodes remember invalidations",
 			opts.OriginLag, invalidation.TombstoneTTL))
 	}
+	if opts.Client != nil {
+		if opts.Node != nil {
+			panic("peercache: both Options.Node and Options.Client are set: give the service a Node, and a job a Client")
+		}
+		opts.MaxBytes = -1
+	}
 	if opts.MaxBytes == 0 {
 		opts.MaxBytes = defaultMaxBytes
 	}
@@ -366,6 +393,9 @@ func (o *Options) config(name string) *engine.Config {
 	}
 	if o.Limiter != nil {
 		cfg.Limiter = o.Limiter.pool
+	}
+	if o.Client != nil {
+		cfg.Forward = o.Client.forwarder(name)
 	}
 	if o.OnInvalidate != nil {
 		cfg.OnInvalidate = func(keys []string, prefix string) { o.notify(name, keys, prefix) }

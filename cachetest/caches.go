@@ -32,7 +32,7 @@ type cacheSpecOf[C any] struct {
 // The same name with another type of keys or values fails the test.
 //
 // load may be nil, as for [peercache.New]. opts may be nil. It is copied, and
-// its Node is ignored.
+// its Node and Client are ignored.
 func Caches[V any](c *Cluster, name string, load peercache.Loader[V], opts *peercache.Options) []*peercache.Cache[V] {
 	c.tb.Helper()
 	return caches[V](c, name, false, opts, func(opts *peercache.Options) *peercache.Cache[V] {
@@ -123,6 +123,6 @@ func (p *cacheSpecOf[C]) isNamed(name string) bool { return p.name == name }
 
 func (p *cacheSpecOf[C]) start(node *peercache.Node) {
 	opts := p.opts
-	opts.Node = node
+	opts.Node, opts.Client = node, nil
 	p.caches = append(p.caches, p.create(&opts))
 }

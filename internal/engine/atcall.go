@@ -78,16 +78,20 @@ type audience uint8
 const (
 	wholeCluster audience = iota
 	thisProcess           // this process cannot decode the owner's value: see undecodable.go
-	callerAlone           // the functions of other callers fail, or return what only their own caller may get
+	callerAlone           // the functions of other callers fail, or return what only their own caller may get; or the cache has a client
 )
 
 // getOrLoad is get for a caller that brings a function.
 func (m *missPath) getOrLoad(ctx context.Context, key string, found store.Finding, load LoadFunc) (store.Value, error) {
 	var r store.Result
 	var hasRun bool
+	in := wholeCluster
+	if m.cfg.hasClient() {
+		in = callerAlone
+	}
 	mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp()
 	if !mayBeInMemory || !m.fromMemory(ctx, key, found, &r.Entry) {
-		r, hasRun = m.shareLoad(ctx, key, wholeCluster, load)
+		r, hasRun = m.shareLoad(ctx, key, in, load)
 	}
 	for reloads := 0; ; reloads++ {
 		m.noteInput(ctx, &r)

@@ -43,6 +43,10 @@ type Config struct {
 	// prefix. It may call the user's code, and is nil if the keys are strings.
 	CheckRemoval func(texts []string, prefix string) error
 
+	// Forward is nil unless the cache has a peercache.Client. It removes keys in a cluster of which this process is no member or,
+	// if there are no keys, all that begin with prefix. No invalidation comes back to supersede a load, so callers share no loads.
+	Forward func(ctx context.Context, keys []string, prefix string) error
+
 	// As in store.Config.
 	Pool     *store.Pool
 	Decode   func(bytes string) (store.Ref, error)
@@ -140,6 +144,9 @@ type Cluster interface {
 	// RoundTrip returns how long a message to a peer and its answer take on their way.
 	RoundTrip(peer string) time.Duration
 }
+
+// hasClient reports whether the cache only forwards its removals, and hears of no others.
+func (c *Config) hasClient() bool { return c.Forward != nil }
 
 // loadsAtOnce returns how many loads may run at once, by MaxLoads and the Limiter.
 func (c *Config) loadsAtOnce() int {

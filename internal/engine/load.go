@@ -49,10 +49,28 @@ func newLoader(n *namedStore) *loader {
 
 // callOf returns the call that was passed to the admission as a load.
 func callOf(load admission.Load) *store.Call {
-	if c, ok := load.(*store.Call); ok {
-		return c
+	switch load := load.(type) {
+	case *store.Call:
+		return load
+	case separateLoad:
+		return load.Call
 	}
 	return load.(*lease.Attempt).Call
+}
+
+// A separateLoad is a load in a cache with a client, where each caller has its own. It has a key of its own for the admission, which
+// would otherwise run only two loads of a key at once, and merge the others.
+type separateLoad struct{ *store.Call }
+
+// Key implements [admission.Load].
+func (s separateLoad) Key() string { return fmt.Sprintf("%s#%p", s.Call.Key(), s.Call) }
+
+// loadOf is the inverse of callOf, in a cache with a loader.
+func (l *loader) loadOf(c *store.Call) admission.Load {
+	if l.cfg.hasClient() {
+		return separateLoad{c}
+	}
+	return c
 }
 
 // start runs new loads, and does not wait for them. They get the values of ctx, but do not end with it.
@@ -62,7 +80,7 @@ func (l *loader) start(ctx context.Context, loads []*store.Call) {
 	}
 	b := admission.NewBatch(ctx, len(loads), false)
 	for _, load := range loads {
-		b.Add(load)
+		b.Add(l.loadOf(load))
 	}
 	if loads[0].Depth() > 0 {
 		if outer := loaderCallOf(ctx); outer != nil {
@@ -84,7 +102,7 @@ func (l *loader) deepen(calls iter.Seq[*store.Call]) {
 		switch {
 		case c == nil || !c.IsLoad() || c.Depth() == 0:
 		case l.cfg.HasLoader():
-			keys = append(keys, c.Key())
+			keys = append(keys, l.loadOf(c).Key())
 		default:
 			l.leases.Deepen(c)
 		}
@@ -149,7 +167,7 @@ func (l *loader) run(b *admission.Batch) {
 
 // begin tells the loads of a call that they begin, and returns their keys. It returns false if they have ended.
 func (l *loader) begin(c *loaderCall, cancel func()) ([]string, bool) {
-	c.isChanged = l.cfg.OriginLag > 0 && !l.store.Ring().Stage.ServesMemory() // such a process hears of no change
+	c.isChanged = l.cfg.OriginLag > 0 && (l.cfg.hasClient() || !l.store.Ring().Stage.ServesMemory()) // such a process hears of no change
 	keys := make([]string, c.batch.Len())
 	for i := range keys {
 		load := callOf(c.batch.Load(i))
@@ -209,7 +227,7 @@ func (l *loader) noteCall(c *loaderCall, call endedCall, err error) {
 	default:
 		hasHung := time.Duration(call.end-call.start) >= l.cfg.LoadTimeout/2 // the loader may have a shorter timeout of its own
 		if l.failures.noteFailure(l.hashes(c.batch.Len(), c.batch.Load), hasHung) && l.cfg.Log != nil {
-			l.cfg.Log.LoadsKeepFailing(c.batch.Load(0).Key(), err)
+			l.cfg.Log.LoadsKeepFailing(callOf(c.batch.Load(0)).Key(), err)
 		}
 	}
 }
@@ -217,7 +235,7 @@ func (l *loader) noteCall(c *loaderCall, call endedCall, err error) {
 // hashes iterates over the hashes of the keys of n loads.
 func (l *loader) hashes(n int, load func(i int) admission.Load) iter.Seq[uint64] {
 	return func(yield func(uint64) bool) {
-		for i := 0; i < n && yield(l.Hash(load(i).Key())); i++ {
+		for i := 0; i < n && yield(l.Hash(callOf(load(i)).Key())); i++ {
 		}
 	}
 }

@@ -241,6 +241,7 @@ func (m *missPath) join(ctx context.Context, key string, how store.How) (c *stor
 	case !how.Private && owner == r.URL:
 		how.Source, how.Ring = store.Load, r.Version
 		how.Own = r.Stage.KeepsFullTTL()
+		how.Private = m.cfg.hasClient()
 	case owner == ring.NoOwner:
 		c, isNew, err = m.joinLoadHere(key, how)
 		return c, owner, isNew, err

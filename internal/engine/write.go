@@ -33,6 +33,9 @@ func (w *writePath) remove(ctx context.Context, keys []string) error {
 	if len(keys) == 0 {
 		return nil
 	}
+	if w.cfg.hasClient() {
+		return w.forward(ctx, keys, "")
+	}
 	if !w.prepareForPeers(ctx) {
 		for chunk := range wire.KeyChunks(keys) { // so that other calls wait for no more keys than that
 			w.store.RemoveLocally(chunk)
@@ -48,6 +51,9 @@ func (w *writePath) removePrefix(ctx context.Context, prefix string) error {
 	if w.store.IsClosed() {
 		return store.ErrClosed
 	}
+	if w.cfg.hasClient() {
+		return w.forward(ctx, nil, prefix)
+	}
 	if !w.prepareForPeers(ctx) {
 		w.store.RemovePrefixLocally(prefix)
 		w.notifier.notify(nil, prefix)
@@ -60,6 +66,9 @@ func (w *writePath) set(ctx context.Context, key string, value store.Value, ttl 
 	if w.store.IsClosed() {
 		return store.ErrClosed
 	}
+	if w.cfg.hasClient() {
+		return w.forward(ctx, []string{key}, "")
+	}
 	if w.prepareForPeers(ctx) {
 		return w.setInCluster(ctx, key, value, ttl)
 	}
@@ -69,6 +78,13 @@ func (w *writePath) set(ctx context.Context, key string, value store.Value, ttl 
 		w.notifier.notify([]string{key}, "")
 	}
 	return w.resultWithoutPeers()
+}
+
+// forward is a removal in a cache with a client. OnInvalidate comes last, because it may remove what is made of these keys.
+func (w *writePath) forward(ctx context.Context, keys []string, prefix string) error {
+	err := w.cfg.Forward(ctx, keys, prefix)
+	w.notifier.notify(keys, prefix)
+	return err
 }
 
 // resultWithoutPeers returns the result of a call that has changed only this process. A node that has left as the last member

@@ -15,13 +15,23 @@ import (
 	"github.com/peercache/peercache/internal/report"
 )
 
-// withoutNode has the caches of this process that have no node, for the status page. No other object knows of them.
+// withoutNode has the caches of this process that have neither a node nor a client, for the status page and for the
+// warning of a node without caches. No other object knows of them.
 var withoutNode cacheList
 
 // WithoutNode returns this process as the status page sees it if there is no node. noNode is a zero peercache.NodeStats.
 func WithoutNode(noNode any) report.Process {
 	withoutNode.noNode = noNode
 	return &withoutNode
+}
+
+// NamesWithoutNode returns the names of the open caches that have no node, sorted.
+func NamesWithoutNode() (names []string) {
+	caches, _ := withoutNode.open()
+	for _, c := range caches {
+		names = append(names, c.Core.Name())
+	}
+	return names
 }
 
 // A cacheList lists caches without keeping them alive, because most programs never call Close. It implements

@@ -6,8 +6,11 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/figures"
 )
 
 // The choice between Join (gossip.go) and SetPeers (list.go), and what both do to begin.
@@ -53,6 +56,7 @@ func (n *Node) openSockets(ctx context.Context, start startSource) error {
 	s, err := start(ctx)
 	if err == nil {
 		if n.stages.unlessLeaving(func() { n.discovery.setSource(s); n.serve(listener) }) {
+			n.work.Go(n.watchForgottenCaches)
 			return nil
 		}
 		s.Stop()
@@ -61,6 +65,26 @@ func (n *Node) openSockets(ctx context.Context, start startSource) error {
 		_ = listener.Close()
 	}
 	return cmp.Or(err, engine.ErrLeft)
+}
+
+// cachesExpected is how long a process may have only caches without a node: it may be about to make the others (arbitrary).
+const cachesExpected = 8 * time.Second
+
+// watchForgottenCaches warns once if the node has no cache while its process has caches without a node. It ends when it sees a cache
+// of the node: the program then knows of Options.Node, and its other caches are probably local on purpose.
+func (n *Node) watchForgottenCaches() {
+	for hadSome := false; len(n.opts.Listed.All()) == 0; {
+		names := figures.NamesWithoutNode()
+		if hadSome && len(names) > 0 {
+			n.logger.Warn("peercache: the node has no cache, and this process has caches without a node: their Removes reach no other process",
+				"caches", names[:min(len(names), 10)], "fix", "set Options.Node in each cache that the processes should share")
+			return
+		}
+		hadSome = len(names) > 0
+		if clock.Sleep(n.ctx, cachesExpected) != nil {
+			return
+		}
+	}
 }
 
 // A discoveryMethod is how a node finds its peers. It is independent of the stage, and stays after Leave.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/engine"
+	"github.com/peercache/peercache/internal/figures"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/store"
@@ -33,7 +34,8 @@ func newTestNode(t *testing.T) *Node {
 func newTestNodeAt(t *testing.T, host string, toPeers http.RoundTripper) *Node {
 	t.Helper()
 	n, err := New(Config{
-		URL: &url.URL{Scheme: "http", Host: host}, Cluster: "test", Weight: 1,
+		Listed: new(figures.OfNode),
+		URL:    &url.URL{Scheme: "http", Host: host}, Cluster: "test", Weight: 1,
 		Insecure: true, Transport: toPeers, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {

@@ -3,11 +3,12 @@ package shop
 import (
 	"context"
 	"errors"
+	"log/slog"
 
 	"github.com/peercache/peercache"
 )
 
-// RunSale is a job, which runs as a program of its own: it has no node, port or loader. It lowers
+// RunSale is a job, which runs as a program of its own: it has no node and no port. It lowers
 // the prices in a category to a maximum. When it returns nil, all processes serve the new prices.
 // After an error it can be run again.
 //
@@ -21,17 +22,16 @@ func RunSale(ctx context.Context, db Database, urls []string, opts *peercache.No
 	return sale(ctx, db, cluster, category, cents)
 }
 
+// sale uses the service's own caches, so it cannot misspell a name or a key. With a client they store
+// nothing, and send their removals to the cluster.
 func sale(ctx context.Context, db Database, cluster *peercache.Client, category string, cents int64) error {
+	s := newShop(db, nil, cluster, slog.Default())
 	ids, err := db.CapPrices(ctx, category, cents)
 	if err != nil {
 		return err
 	}
-	keys := make([]string, len(ids))
-	for i, id := range ids {
-		keys[i] = peercache.KeyText(id)
-	}
 	return errors.Join(
-		cluster.Remove(ctx, productsCache, keys...),
-		cluster.RemovePrefix(ctx, listsCache, peercache.KeyPrefix(ListKey{Category: category}, 1)),
+		s.products.Remove(ctx, ids...),
+		s.lists.RemovePrefix(ctx, s.lists.Prefix(ListKey{Category: category}, 1)),
 	)
 }

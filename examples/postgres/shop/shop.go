@@ -61,7 +61,7 @@ type Database interface {
 	AddOrder(ctx context.Context, o Order) (Order, error)
 }
 
-// The names of the caches are the same in all processes, and in jobs.
+// The names of the caches are the same in all processes.
 const (
 	productsCache = "products"
 	listsCache    = "lists"
@@ -101,8 +101,14 @@ type Shop struct {
 
 // New returns a shop whose caches are shared through node. With a nil node, they serve only this process.
 func New(db Database, node *peercache.Node, log *slog.Logger) *Shop {
+	return newShop(db, node, nil, log)
+}
+
+// newShop gets a node in the service, and a client in a job.
+func newShop(db Database, node *peercache.Node, client *peercache.Client, log *slog.Logger) *Shop {
 	opts := &peercache.Options{
 		Node:        node,
+		Client:      client,
 		Limiter:     peercache.NewLimiter(maxLoads), // one for all caches, as they share one pool
 		HideContext: true,                           // no loader finds a caller's transaction
 		NotFound:    []error{pgx.ErrNoRows},
