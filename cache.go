@@ -417,6 +417,7 @@ func (c *Cache[V]) withUnmatchable(err error, texts []string, prefix string) err
 // returns when the cache is within the new limit. Other processes keep their limits.
 //
 // maxBytes has the same meaning as the option, also if it is 0 or negative. With Options.Client, Resize does nothing.
+// To switch a cache off, pass -1 in each process, and keep calling Remove.
 func (c *Cache[V]) Resize(maxBytes int64) {
 	if c.client != nil {
 		return

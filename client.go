@@ -157,7 +157,9 @@ func (c *Client) Clear(ctx context.Context, cache string) error {
 // forwarder returns the engine.Config.Forward of a cache with Options.Client.
 func (c *Client) forwarder(cache string) func(ctx context.Context, keys []string, prefix string) error {
 	return func(ctx context.Context, keys []string, prefix string) error {
-		ctx = context.WithoutCancel(ctx) // the service's code relies on Cache.Remove, which an ended context does not stop
+		if ctx.Err() != nil { // the service's code relies on Cache.Remove, which an ended context does not stop
+			ctx = context.WithoutCancel(ctx)
+		}
 		switch {
 		case len(keys) > 0:
 			return c.Remove(ctx, cache, keys...)

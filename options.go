@@ -44,8 +44,8 @@ type Options struct {
 	// loader, nothing could bring that value back, so Set then also returns an error. OnInvalidate is called only for
 	// this cache's own removals, and with OriginLag, [Changed] is always true.
 	//
-	// A removal is sent and awaited even if its context has ended, because the job may exit next. The client's own
-	// timeouts limit that wait, and [Client.Close] ends it. Closing the cache does not close the client.
+	// A context that ends during a removal makes it fail, as with Client.Remove. If the context has ended before, the
+	// removal is still sent and awaited, because the job may exit next. Closing the cache does not close the client.
 	//
 	// [a job]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
 	Client *Client
