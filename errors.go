@@ -70,9 +70,13 @@ func errClosed() error     { return store.ErrClosed }
 // return an error type of your own, with only the data that callers need. If E has such a field and also its own
 // Marshal and Unmarshal methods, the cache serializes E with those methods.
 //
-// A field of type error is sent like the loader's error. If it is an error of Options.Errors, or needs no listing
-// there, it arrives as that error. Any other error arrives as a substitute, which has the same text, wraps the same
-// listed errors, and gives the same answers to Timeout and Temporary.
+// A field of type error is sent like the loader's error. If it is an error of Options.Errors, or one that always
+// counts as listed there, it arrives as that error. Any other error arrives as a substitute, which has the same text,
+// wraps the same listed errors, and gives the same answers to Timeout and Temporary. errors.Is also finds unlisted
+// errors in the substitute, unless the field belongs to an error that is itself in a field.
+//
+// Other processes get a copy of the error. So if E is a pointer and you have a sentinel of type E, list that sentinel
+// too, or errors.Is does not find it there.
 //
 // Processes identify E by its package and name, and each field by its name. So a deploy may change the fields of E: a
 // field that the sender's version lacks is zero.

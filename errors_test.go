@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"strings"
 	"sync/atomic"
@@ -20,6 +21,11 @@ import (
 var (
 	errForbidden = fmt.Errorf("forbidden: %w", peercache.ErrNotFound)
 	errLocked    = errors.New("locked")
+
+	// These are in no list.
+	errNoRecord = errors.New("record not found")
+	errArchived = fmt.Errorf("%w: archived", peercache.ErrNotFound)
+	errDenied   = errors.New(fs.ErrPermission.Error())
 )
 
 type limitError struct{ RetryAfter time.Duration }
@@ -39,6 +45,11 @@ var loaderErrors = map[string]error{
 	"missing row":  fmt.Errorf("%w: %w", peercache.ErrNotFound, sql.ErrNoRows),
 	"forbidden":    fmt.Errorf("tenant b: %w", errForbidden),
 	"gone":         errors.Join(peercache.ErrNotFound, &limitError{time.Hour}),
+
+	"unlisted":         fmt.Errorf("user 7: %w", errNoRecord),
+	"unlisted, joined": errors.Join(errDenied, fmt.Errorf("read: %w", io.EOF)),
+	"missing, old":     fmt.Errorf("user 7: %w", errArchived),
+	"only the texts":   errors.Join(errors.New(errLocked.Error()), errors.New(context.Canceled.Error()), errors.New(peercache.ErrNotFound.Error())),
 }
 
 // identity returns all that a caller can find out about a loader's error.
@@ -47,12 +58,12 @@ func identity(err error) string {
 		err = peer.Err
 	}
 	found := []string{fmt.Sprint(err)}
-	for _, target := range []error{
+	for i, target := range []error{
 		sql.ErrNoRows, fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled, context.DeadlineExceeded,
-		peercache.ErrNotFound, peercache.ErrOverloaded, errForbidden, errLocked,
+		peercache.ErrNotFound, peercache.ErrOverloaded, errForbidden, errLocked, errNoRecord, errArchived, errDenied, io.EOF,
 	} {
 		if errors.Is(err, target) {
-			found = append(found, "is "+target.Error())
+			found = append(found, fmt.Sprint("is ", i, ", ", target))
 		}
 	}
 	if limit, ok := errors.AsType[*limitError](err); ok {
@@ -111,11 +122,52 @@ func TestErrorsAreTheSameAtEveryNode(t *testing.T) {
 			if _, _, err := heir.Lookup(t.Context(), "forbidden"); !errors.Is(err, errForbidden) {
 				t.Errorf("Lookup: %v, want the loader's error", err)
 			}
-			if got := answers.Load(); got != 2*4 {
-				t.Errorf("%d loads of the 4 keys without a value, want one each with and without a node", got)
+			if got := answers.Load(); got != 2*5 {
+				t.Errorf("%d loads of the 5 keys without a value, want one each with and without a node", got)
 			}
 		})
 	}
+}
+
+// Each process asks for many keys, so that the two loads of a key run in all combinations of processes.
+func TestUnlistedErrorMatchesThroughNestedLoads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 3)
+		keys := strings.Split("abcdefghijklmnopqrstuvwxyz", "")
+		inner := cachetest.Caches(c, "inner", func(_ context.Context, key string) (int, time.Duration, error) {
+			return 0, 0, fmt.Errorf("row %s: %w", key, errNoRecord)
+		}, nil)
+		var outer, batched, declaring []*peercache.Cache[int]
+		for i := range inner {
+			load := func(ctx context.Context, key string) (int, time.Duration, error) {
+				_, err := inner[i].Get(ctx, key)
+				return 0, 0, fmt.Errorf("outer: %w", err)
+			}
+			outer = append(outer, peercache.New("outer", load, &peercache.Options{Node: c.Node(i), ErrorTTL: time.Hour}))
+			declaring = append(declaring, peercache.New("declaring", load, &peercache.Options{Node: c.Node(i), NotFound: []error{errNoRecord}}))
+			// The error is large, and only a part of it means "not found", so the cache wraps it in errors without Unwrap.
+			batched = append(batched, peercache.NewBatch("batched", func(ctx context.Context, _ []string) (map[string]int, time.Duration, error) {
+				_, err := inner[i].GetMany(ctx, keys)
+				return nil, 0, errors.Join(err, errArchived, errDenied)
+			}, &peercache.Options{Node: c.Node(i)}))
+		}
+		for i := range inner {
+			for _, key := range keys {
+				if _, err := outer[i].Get(t.Context(), key); !errors.Is(err, errNoRecord) || errors.Is(err, errDenied) {
+					t.Errorf("process %d: %v, want only errNoRecord", i, err)
+				}
+				if _, err := declaring[i].Get(t.Context(), key); err != errNoRecord {
+					t.Errorf("process %d, with NotFound: %v, want errNoRecord itself", i, err)
+				}
+			}
+			for _, key := range keys[:6] {
+				_, err := batched[i].Get(t.Context(), key)
+				if !errors.Is(err, errNoRecord) || !errors.Is(err, errDenied) || errors.Is(err, peercache.ErrNotFound) {
+					t.Errorf("process %d, with a batch: %v, want a failure with errNoRecord and errDenied", i, err)
+				}
+			}
+		}
+	})
 }
 
 func TestPeerErrorNamesEachKeyOnce(t *testing.T) {

@@ -2,6 +2,7 @@
 //
 // The process that has an error describes it: its text, and which errors of a [List] it wraps (wire.Cause). The
 // process that gets the description makes an error of it, in which errors.Is and errors.As find its own such errors.
+// errors.Is finds all other errors by their marks: see marks.go.
 package causes
 
 import (
@@ -113,7 +114,7 @@ func (l *List) describe(err error, depth int) []byte {
 		if !v.IsValid() || depth == maxDepth {
 			continue
 		}
-		typed, err := l.types[name].encode(v, func(inner error) []byte { return l.describe(inner, depth+1) })
+		typed, err := l.types[name].encode(v, func(inner error) []byte { return l.describe(inner, depth+1) }, depth == 0)
 		if err == nil && proto.Size(c)+proto.Size(typed) > MaxBytes {
 			err = fmt.Errorf("its fields have more than %d bytes", MaxBytes)
 		}
@@ -122,6 +123,9 @@ func (l *List) describe(err error, depth int) []byte {
 			continue
 		}
 		c.Types = append(c.Types, typed)
+	}
+	if depth == 0 {
+		c.Marks = marksOf(err)
 	}
 	data, _ := proto.Marshal(c) // which fails only for strings that are not UTF-8
 	return data
@@ -143,6 +147,7 @@ type remote struct {
 	once   sync.Once // guards the fields below
 	text   string
 	causes []error
+	marks  []uint64
 	answer answers
 }
 
@@ -161,7 +166,20 @@ func (e *remote) Is(target error) bool {
 			return slices.Contains(e.causes, known)
 		}
 	}
-	return slices.ContainsFunc(e.causes, func(cause error) bool { return errors.Is(cause, target) })
+	if slices.ContainsFunc(e.causes, func(cause error) bool { return errors.Is(cause, target) }) {
+		return true
+	}
+	if len(e.marks) == 0 || isAmong(target, e.list.listed) || isAmong(target, e.list.notFound) {
+		return false
+	}
+	mark, ok := markOf(target)
+	return ok && slices.Contains(e.marks, mark)
+}
+
+// Marks implements [opaque], so that the marks reach a third process.
+func (e *remote) Marks(func(error) []uint64) []uint64 {
+	e.once.Do(e.decode)
+	return e.marks
 }
 
 func (e *remote) As(target any) bool {
@@ -179,6 +197,9 @@ func (e *remote) decode() {
 		return
 	}
 	e.text = clip(string(c.GetText()))
+	if e.depth == 0 {
+		e.marks = clipMarks(c.GetMarks())
+	}
 	for _, typed := range c.GetTypes() { // first: errors.As must not find a sentinel of the same type instead
 		if t := e.list.types[typed.GetName()]; t != nil && e.depth < maxDepth {
 			e.add(t.decode(typed, e.inner))

@@ -4,6 +4,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"reflect"
 	"strings"
@@ -162,9 +163,16 @@ func TestUnusableListIsRefused(t *testing.T) {
 func FuzzDescription(f *testing.F) {
 	l := listOf(f, typeOf[*quotaError](f), typeOf[codeError](f), sql.ErrTxDone)
 	f.Add(l.Describe(errors.Join(&quotaError{Tenant: "acme", Err: codeError(1)}, sql.ErrTxDone, fs.ErrNotExist)))
+	f.Add(l.Describe(&quotaError{Err: fmt.Errorf("read: %w", io.EOF)}))
+	f.Add(withMarks(make([]uint64, 1000)...))
+	f.Add(withMarks(sumOf(sql.ErrTxDone), sumOf(errOwn)))
+	f.Add("\x2a\x03abc") // less than one mark
 	f.Fuzz(func(t *testing.T, description string) {
 		err := l.Error(description, "text", fs.ErrClosed)
 		_ = l.Has(err)
+		if n := len(marksOf(err)); n > maxMarks || errors.Is(err, errOwn) {
+			t.Errorf("got %d marks, want at most %d, and none that matches an error of the library", n, maxMarks)
+		}
 		if len(err.Error()) > 1<<10 || !errors.Is(err, fs.ErrClosed) {
 			t.Errorf("got %q, want a short text and the error of the status", err)
 		}

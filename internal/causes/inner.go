@@ -37,8 +37,9 @@ func (a *answers) add(name string) {
 
 // inner returns the error in a field of one of e's causes. That is a listed or standard error itself, if its
 // description is the same, and otherwise a remote.
-func (e *remote) inner(description []byte) error {
-	inner := &remote{list: e.list, description: wire.String(description), depth: e.depth + 1}
+func (e *remote) inner(field *wire.CauseField) error {
+	description := field.GetValue()
+	inner := &remote{list: e.list, description: wire.String(description), depth: e.depth + 1, marks: clipMarks(field.GetMarks())}
 	text := inner.Error()
 	for _, cause := range inner.causes {
 		if fmt.Sprint(cause) == text && bytes.Equal(e.list.describe(cause, inner.depth), description) {

@@ -29,11 +29,9 @@ func (l *List) NotFound(err error) (found error) {
 // IsNotFound reports whether err is a declared error, or says by its method Is that it is one. It does not unwrap err.
 func (l *List) IsNotFound(err error) bool {
 	own, hasIs := err.(interface{ Is(error) bool })
-	return slices.ContainsFunc(l.notFound, func(element error) bool {
-		if t, ok := element.(*Type); ok { //nolint:errorlint // itself
-			return reflect.TypeOf(err) == t.t
-		}
-		return reflect.ValueOf(err).Comparable() && err == element || hasIs && own.Is(element) //nolint:errorlint // itself
+	return isAmong(err, l.notFound) || hasIs && slices.ContainsFunc(l.notFound, func(element error) bool {
+		_, isType := element.(*Type) //nolint:errorlint // itself
+		return !isType && own.Is(element)
 	})
 }
 
@@ -71,6 +69,21 @@ func (e *failureError) As(target any) bool {
 		return ok && t.t == reflect.TypeOf(target).Elem()
 	})
 	return !isDeclared && errors.As(e.err, target)
+}
+
+// Marks implements [opaque].
+func (e *failureError) Marks(func(error) []uint64) []uint64 {
+	return marksExcept(e.err, func(part error) bool { return e.list.NotFound(part) != nil })
+}
+
+// isAmong reports whether one of the elements of a list stands for err itself.
+func isAmong(err error, elements []error) bool {
+	return slices.ContainsFunc(elements, func(element error) bool {
+		if t, ok := element.(*Type); ok { //nolint:errorlint // itself
+			return reflect.TypeOf(err) == t.t
+		}
+		return reflect.TypeOf(element).Comparable() && err == element //nolint:errorlint // itself
+	})
 }
 
 // match returns the error in the tree of err for which an element of a list stands, or nil.

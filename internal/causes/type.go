@@ -133,7 +133,7 @@ func (t *Type) find(err error) reflect.Value {
 }
 
 // encode returns a result of find as it travels.
-func (t *Type) encode(v reflect.Value, describe func(error) []byte) (_ *wire.TypedCause, err error) {
+func (t *Type) encode(v reflect.Value, describe func(error) []byte, withMarks bool) (_ *wire.TypedCause, err error) {
 	defer func() {
 		if p := recover(); p != nil { // in a marshaler, or in a method of an inner error
 			err = fmt.Errorf("panic: %v", p)
@@ -150,6 +150,9 @@ func (t *Type) encode(v reflect.Value, describe func(error) []byte) (_ *wire.Typ
 			t.changed(report.Losses)
 		} else if inner, ok := reflect.TypeAssert[error](f.of(v)); ok {
 			out.Value = describe(inner)
+			if withMarks {
+				out.Marks = marksOf(inner)
+			}
 		} else {
 			continue // it is nil
 		}
@@ -160,7 +163,7 @@ func (t *Type) encode(v reflect.Value, describe func(error) []byte) (_ *wire.Typ
 
 // decode is the inverse of encode. Fields that only this process knows are zero. It returns nil if a field has
 // another type here, or cannot be read.
-func (t *Type) decode(typed *wire.TypedCause, inner func(description []byte) error) (result error) {
+func (t *Type) decode(typed *wire.TypedCause, inner func(*wire.CauseField) error) (result error) {
 	defer func() { _ = recover() }() // an unmarshaler of the user's, on the bytes of a peer
 	p := reflect.New(t.t).Elem()
 	if p.Kind() == reflect.Pointer && !slices.ContainsFunc(t.fields, field.isPointer) {
@@ -180,7 +183,7 @@ func (t *Type) decode(typed *wire.TypedCause, inner func(description []byte) err
 		case in == nil || in.GetFingerprint() != f.fingerprint:
 			return nil
 		case f.fingerprint == 0:
-			v.Set(reflect.ValueOf(inner(in.GetValue())))
+			v.Set(reflect.ValueOf(inner(in)))
 		case f.part.Decode(string(in.GetValue()), v) != nil:
 			return nil
 		}

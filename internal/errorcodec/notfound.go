@@ -80,6 +80,9 @@ func (e *mixedError) Is(target error) bool {
 }
 func (e *mixedError) As(target any) bool { return errors.As(e.err, target) }
 
+// Marks stands in for Unwrap in package causes.
+func (e *mixedError) Marks(of func(error) []uint64) []uint64 { return of(e.err) }
+
 // A retoldError is a mixedError with another text.
 type retoldError struct {
 	mixedError

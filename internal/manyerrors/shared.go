@@ -15,6 +15,9 @@ type sharedError struct {
 	text  string
 	is    sync.Map // bool, by target
 	found sync.Map // reflect.Value, by the type of the target; the zero Value if there is none
+
+	once  sync.Once // guards marks
+	marks []uint64
 }
 
 func (e *sharedError) Error() string { return e.text }
@@ -45,4 +48,10 @@ func (e *sharedError) As(target any) bool {
 		reflect.ValueOf(target).Elem().Set(found)
 	}
 	return found.IsValid()
+}
+
+// Marks stands in for Unwrap in package causes.
+func (e *sharedError) Marks(of func(error) []uint64) []uint64 {
+	e.once.Do(func() { e.marks = of(e.err) })
+	return e.marks
 }

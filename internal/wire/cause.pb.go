@@ -25,11 +25,15 @@ const (
 // value of an Answer whose status is a result of a load other than OK, and of an Entry that is not_found. It may be
 // absent. Nothing in it is known by its position, because the lists of two processes differ during a deploy.
 type Cause struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Text          []byte                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
-	Standard      []string               `protobuf:"bytes,2,rep,name=standard,proto3" json:"standard,omitempty"`   // names of errors that all processes know, such as "sql.ErrNoRows"
-	Sentinels     [][]byte               `protobuf:"bytes,3,rep,name=sentinels,proto3" json:"sentinels,omitempty"` // texts of errors in the cache's list
-	Types         []*TypedCause          `protobuf:"bytes,4,rep,name=types,proto3" json:"types,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Text      []byte                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	Standard  []string               `protobuf:"bytes,2,rep,name=standard,proto3" json:"standard,omitempty"`   // names of errors that all processes know, such as "sql.ErrNoRows"
+	Sentinels [][]byte               `protobuf:"bytes,3,rep,name=sentinels,proto3" json:"sentinels,omitempty"` // texts of errors in the cache's list
+	Types     []*TypedCause          `protobuf:"bytes,4,rep,name=types,proto3" json:"types,omitempty"`
+	// The errors in its tree, so that errors.Is also finds those that are in no list. A mark is the first 8 bytes, big-endian, of
+	// SHA-256 of the path of the type's package, a space, the type as %T prints it, a zero byte, and the error's text.
+	// Only the outermost Cause has marks, here and in its fields: all releases compare an inner Cause with their own, byte by byte.
+	Marks         []uint64 `protobuf:"fixed64,5,rep,packed,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -88,6 +92,13 @@ func (x *Cause) GetSentinels() [][]byte {
 func (x *Cause) GetTypes() []*TypedCause {
 	if x != nil {
 		return x.Types
+	}
+	return nil
+}
+
+func (x *Cause) GetMarks() []uint64 {
+	if x != nil {
+		return x.Marks
 	}
 	return nil
 }
@@ -151,6 +162,7 @@ type CauseField struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Fingerprint   uint64                 `protobuf:"fixed64,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"` // of its type; 0 for the type error
 	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`               // in the default encoding of values; for the type error, a Cause
+	Marks         []uint64               `protobuf:"fixed64,4,rep,packed,name=marks,proto3" json:"marks,omitempty"`      // for the type error, as in a Cause
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -206,25 +218,34 @@ func (x *CauseField) GetValue() []byte {
 	return nil
 }
 
+func (x *CauseField) GetMarks() []uint64 {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 var File_cause_proto protoreflect.FileDescriptor
 
 const file_cause_proto_rawDesc = "" +
 	"\n" +
-	"\vcause.proto\x12\x11peercache.wire.v1\"\x8a\x01\n" +
+	"\vcause.proto\x12\x11peercache.wire.v1\"\xa0\x01\n" +
 	"\x05Cause\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\fR\x04text\x12\x1a\n" +
 	"\bstandard\x18\x02 \x03(\tR\bstandard\x12\x1c\n" +
 	"\tsentinels\x18\x03 \x03(\fR\tsentinels\x123\n" +
-	"\x05types\x18\x04 \x03(\v2\x1d.peercache.wire.v1.TypedCauseR\x05types\"W\n" +
+	"\x05types\x18\x04 \x03(\v2\x1d.peercache.wire.v1.TypedCauseR\x05types\x12\x14\n" +
+	"\x05marks\x18\x05 \x03(\x06R\x05marks\"W\n" +
 	"\n" +
 	"TypedCause\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
-	"\x06fields\x18\x02 \x03(\v2\x1d.peercache.wire.v1.CauseFieldR\x06fields\"X\n" +
+	"\x06fields\x18\x02 \x03(\v2\x1d.peercache.wire.v1.CauseFieldR\x06fields\"n\n" +
 	"\n" +
 	"CauseField\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\x06R\vfingerprint\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05valueB.Z,github.com/peercache/peercache/internal/wireb\x06proto3"
+	"\x05value\x18\x03 \x01(\fR\x05value\x12\x14\n" +
+	"\x05marks\x18\x04 \x03(\x06R\x05marksB.Z,github.com/peercache/peercache/internal/wireb\x06proto3"
 
 var (
 	file_cause_proto_rawDescOnce sync.Once

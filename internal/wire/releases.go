@@ -44,3 +44,6 @@ package wire
 //   - for GetOrLoad: Answer.shared_error, and Get.patience_ms beside Get.load_attempt;
 //   - field 13 of an Answer, which only this release sets and reads. With NOT_SHARED, it makes the callers of a failing key take turns.
 //     Without the field they run their own functions.
+//
+// This code has added:
+//   - Cause.marks and CauseField.marks.

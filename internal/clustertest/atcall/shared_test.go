@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"sync"
@@ -33,7 +34,7 @@ func TestSharedErrorReachesAllCallersThatWait(t *testing.T) {
 		failures int64
 	}{
 		"listed":    {fmt.Errorf("the API: %w", errDenied), is(errDenied), 1},
-		"unlisted":  {errors.New("a typo"), func(err error) bool { return strings.Contains(fmt.Sprint(err), "a typo") }, 1},
+		"unlisted":  {fmt.Errorf("a typo: %w", io.EOF), func(err error) bool { return strings.Contains(fmt.Sprint(err), "a typo") && errors.Is(err, io.EOF) }, 1},
 		"overload":  {fmt.Errorf("a nested Get: %w", peercache.ErrOverloaded), is(peercache.ErrOverloaded), 1},
 		"timeout":   {context.DeadlineExceeded, is(context.DeadlineExceeded), 1},
 		"closed":    {peercache.ErrClosed, is(peercache.ErrClosed), 1},

@@ -249,7 +249,7 @@ func TestFailingLoadAffectsOnlyItsKey(t *testing.T) {
 								t.Errorf("Get(%s): %v after %v, want context.DeadlineExceeded after %v", key, err, took, want)
 							}
 						case "fail":
-							if err == nil || !strings.Contains(err.Error(), failure.Error()) || local != errors.Is(err, failure) {
+							if err == nil || !strings.Contains(err.Error(), failure.Error()) || !errors.Is(err, failure) {
 								t.Errorf("Get(%s): %v, want the loader's error", key, err)
 							}
 						}
