@@ -169,7 +169,7 @@ func (e *remote) Is(target error) bool {
 	if slices.ContainsFunc(e.causes, func(cause error) bool { return errors.Is(cause, target) }) {
 		return true
 	}
-	if len(e.marks) == 0 || isAmong(target, e.list.listed) || isAmong(target, e.list.notFound) {
+	if isAmong(target, e.list.listed) || isAmong(target, e.list.notFound) {
 		return false
 	}
 	mark, ok := markOf(target)

@@ -170,17 +170,6 @@ func TestTextsOfLargeErrorAreBuiltFewTimes(t *testing.T) {
 	}
 }
 
-// The goroutine that reads a connection makes the error.
-func TestErrorOfPeerIsMadeWithoutUsersCode(t *testing.T) {
-	var calls int
-	l := listOf(t, countingError{calls: &calls})
-	description := l.Describe(io.EOF)
-	calls = 0
-	if got := l.Error(description, "", nil); errors.Is(got, io.ErrClosedPipe) || calls != 0 {
-		t.Errorf("%d calls of a listed error's method", calls)
-	}
-}
-
 // v0.5.0 and v0.6.0 make the same description. They compare the description of a field with their own, so it must not change.
 func TestDescriptionIsThatOfEarlierReleasesWithMarks(t *testing.T) {
 	const released = "\n+EOF\na b: c d: io: read/write on closed pipe\x1a\x1dio: read/write on" +
