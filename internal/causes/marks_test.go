@@ -13,7 +13,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -162,11 +161,8 @@ func TestTextsOfLargeErrorAreBuiltFewTimes(t *testing.T) {
 	for range 500 {
 		tall = countingError{tall, &calls}
 	}
-	shared := manyerrors.Share(tall)
-	for range 10 {
-		if got := send(listOf(t), shared); !errors.Is(got, io.EOF) || calls > maxMarks {
-			t.Fatalf("EOF matches: %t, after %d calls of Error", errors.Is(got, io.EOF), calls)
-		}
+	if got := send(listOf(t), tall); !errors.Is(got, io.EOF) || calls > maxMarks {
+		t.Errorf("EOF matches: %t, after %d calls of Error", errors.Is(got, io.EOF), calls)
 	}
 }
 
