@@ -222,8 +222,8 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 //
 // If the key has no value, the error matches [ErrNotFound], or is the error of Options.NotFound that the loader
 // returned. Test for all other errors with errors.Is or errors.As, and not with ==. The loader often runs in another
-// process, and your own errors then match only if Options.Errors lists them. A load also fails if its value has to be
-// serialized and cannot be. [The guide] has an HTTP handler for all errors.
+// process, and errors.As then finds your own types only if Options.Errors lists them. A load also fails if its value has
+// to be serialized and cannot be. [The guide] has an HTTP handler for all errors.
 //
 // If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. In an overload, Get returns
 // context.DeadlineExceeded or [ErrOverloaded], so treat the two alike.

@@ -112,9 +112,11 @@ type Options struct {
 	// [whose loads keep failing]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	ErrorTTL time.Duration
 
-	// Errors lists the loader's errors that callers check for with errors.Is or errors.As. Default none: the loader
-	// often runs in another process, and an error that is not listed arrives from there as text only. List sentinel
-	// errors as they are, and error types with [ErrorType]:
+	// Errors lists the loader's errors that callers find with errors.As, that match through an Is method, or whose match
+	// must be exact. Default none: the loader often runs in another process, and in an error from there, errors.Is finds
+	// an unlisted error by its type and text. So any error with a sentinel's type and text matches it there, even
+	// errors.New(err.Error()). Peers get only hashes of the texts that an error wraps, but could test a guess of one. List
+	// sentinel errors as they are, and error types with [ErrorType]:
 	//
 	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
@@ -122,12 +124,12 @@ type Options struct {
 	// listed error with ==. Processes identify a sentinel by its text, and New panics if two sentinels of Errors and
 	// NotFound have the same text.
 	//
-	// These errors match without being listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
+	// These errors always count as listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
 	// fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
 	//
 	// The list also matters without a node, for cached errors and "not found" answers. An error that refers to a map, a
 	// function or a lock, for example through an *http.Request, could keep any amount of memory alive. So the cache
-	// stores only the text of that error, and the listed errors that it wraps.
+	// stores such an error in the form in which another process would get it.
 	Errors []error
 
 	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for it, in every process, as

@@ -45,5 +45,5 @@ package wire
 //   - field 13 of an Answer, which only this release sets and reads. With NOT_SHARED, it makes the callers of a failing key take turns.
 //     Without the field they run their own functions.
 //
-// This code has added:
+// This code adds:
 //   - Cause.marks and CauseField.marks.

@@ -47,6 +47,21 @@ func TestWritesOfJobsCacheReachAllMembers(t *testing.T) {
 	})
 }
 
+func TestRemoveOfJobsCacheEndsAtItsDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewClusterWith(t, 1, func(_ int, o *peercache.NodeOptions) { o.Insecure = true })
+		job := peercache.New[string]("c", nil, &peercache.Options{Client: c.Dial(&peercache.NodeOptions{Insecure: true})})
+		c.Pause(0)
+		defer c.Resume(0)
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		began := time.Now()
+		if err := job.Remove(ctx, "k"); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > 200*time.Millisecond {
+			t.Errorf("got %v after %v, want the error of the deadline", err, time.Since(began))
+		}
+	})
+}
+
 func TestJobsCacheRemovesOnlyWhatItIsAskedTo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, ctx := newService(t, 1, nil), t.Context()
