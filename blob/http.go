@@ -37,9 +37,11 @@ const (
 // request, and never to the target of a redirect.
 //
 // A nil client means [http.DefaultClient]. To sign requests, give the client a Transport that does, or use the module
-// blob/s3. If the client has no Transport, the source uses a copy of [http.DefaultTransport] that keeps a connection
-// for each concurrent load. In your own [http.Transport], set MaxIdleConnsPerHost to [Options].MaxLoads, or each burst of
-// loads opens new connections.
+// blob/s3.
+//
+// [http.DefaultTransport] keeps two idle connections to a host, so over HTTP/1 each burst of loads opens new ones. To
+// avoid that, give the client an [http.Transport] with MaxIdleConnsPerHost set to [Options].MaxLoads. Choose less if the
+// origin limits its connections, because the idle ones of all processes count against that limit.
 //
 // # Versions
 //
@@ -75,7 +77,6 @@ func HTTP(base string, client *http.Client) (Source, error) {
 type httpSource struct {
 	base   url.URL
 	client *http.Client
-	pool   defaultPool // for a client without a Transport
 }
 
 func (s *httpSource) Stat(ctx context.Context, name string) (Info, error) {
@@ -252,9 +253,6 @@ func (s *httpSource) get(ctx context.Context, name string, header http.Header) (
 	req.Header = header
 	req.Header.Set("Accept-Encoding", "identity") // sizes and ranges must be those of the file
 	client, reached := *s.client, atFile
-	if client.Transport == nil {
-		client.Transport = s.pool.transport()
-	}
 	client.CheckRedirect = func(next *http.Request, via []*http.Request) error {
 		err := s.checkRedirect(next, via)
 		if err == nil {
