@@ -161,3 +161,30 @@ func TestSharingResumesWhenMembersChange(t *testing.T) {
 		}
 	})
 }
+
+// A process that has shared calls for only a part of a second must not take its usual rate for a worker's gain.
+func TestWritesAreBatchedSoonAfterInterruption(t *testing.T) {
+	testtier.Slow(t)
+	const perSecond = 800
+	for name, interrupt := range map[string]func(c *cluster, relay *process, writers []*process){
+		"the relay fails": func(c *cluster, relay *process, writers []*process) {
+			relay.isOld.Store(true) // it fails as a relay, but fails no call
+			c.stream(writers, perSecond, 400*time.Millisecond)
+			relay.isOld.Store(false)
+		},
+		"a lull": func(*cluster, *process, []*process) { time.Sleep(3 * busyWindow) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, all := newClusterOf(t, 9)
+				writers := all[1:3]
+				c.stream(writers, perSecond, 400*time.Millisecond)
+				interrupt(c, all[0], writers)
+				c.stream(writers, perSecond, 600*time.Millisecond)
+				if got := c.stream(writers, perSecond, time.Second); got.requests > 3 {
+					t.Errorf("a Remove costs %.1f requests, want 3 at most", got.requests)
+				}
+			})
+		})
+	}
+}

@@ -157,7 +157,11 @@ func (s *sharing) begin(l lineup) (shares bool) {
 	}
 	s.running++
 	isWorker := s.trial.takes(now) || followsAtOnce || s.inSequence >= workerCalls
-	if isWorker || now >= s.busyUntil || now < s.pausedUntil || s.running > maxSharingCalls {
+	if now >= s.busyUntil || now < s.pausedUntil || s.running > maxSharingCalls {
+		s.trial.forgetShared()
+		return false
+	}
+	if isWorker {
 		return false
 	}
 	s.trial.noteShared(now)

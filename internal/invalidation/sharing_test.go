@@ -52,6 +52,42 @@ func TestProcessWithCallInEachRoundBeginsTrial(t *testing.T) {
 	}
 }
 
+// The calls come at the same rate throughout, so a trial has no reason to go on.
+func TestSharingResumesAtOnceAfterTimeWithoutIt(t *testing.T) {
+	const gap = 2 * time.Millisecond
+	for name, interrupt := range map[string]func(*sharing){
+		"a pause for a killed relay": func(s *sharing) { s.pausedUntil = clock.After(clock.Now(), trialInterval) },
+		"a lull":                     func(s *sharing) { s.busyUntil = clock.Past },
+		"a burst":                    func(s *sharing) { s.running += maxSharingCalls },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newBusySharing()
+				s.running = 1 // the calls overlap, unlike a worker's
+				percentShared := func(length time.Duration) int {
+					shared := 0
+					for range length / gap {
+						if s.sharesAfter(gap, lineup{}) {
+							shared++
+						}
+					}
+					return 100 * shared / int(length/gap)
+				}
+				percentShared(trialInterval / 4)
+				interrupt(s)
+				if got := percentShared(trialInterval - gap); got != 0 {
+					t.Errorf("meanwhile, %d %% of the calls go through the relay, want none", got)
+				}
+				s.busyUntil = clock.Never
+				s.running = 1
+				if got := percentShared(3 * trialInterval); got < 90 {
+					t.Errorf("afterwards, %d %% of the calls go through the relay, want 90 at least", got)
+				}
+			})
+		})
+	}
+}
+
 func TestSharingPausesAfterFailureUntilRelayChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newBusySharing()

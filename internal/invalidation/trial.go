@@ -20,7 +20,7 @@ const (
 // for each round than before, as when a worker has doubled its rate. The calls must also have grown by a quarter, or chance alone
 // would keep the trials of a busy process going.
 type trial struct {
-	shared int   // calls that have gone through the relay since the last trial
+	shared int   // calls that have gone through the relay since the last trial or forgetShared
 	since  int64 // when the first of them began
 
 	began, until int64
@@ -42,6 +42,10 @@ func (t *trial) noteShared(now int64) {
 		t.since = now
 	}
 }
+
+// forgetShared is called when a call goes directly because of a pause, a quiet cluster or a burst. A rate that included that time
+// would be too low, and the usual calls would then keep a trial going (TestSharingResumesAtOnceAfterTimeWithoutIt).
+func (t *trial) forgetShared() { t.shared = 0 }
 
 // beginIfDue is called when a call returns, which is when workers go on.
 func (t *trial) beginIfDue(now int64) {
