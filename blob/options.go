@@ -49,6 +49,9 @@ type Options struct {
 	// StaleFor keeps files available while the source is down. For this long after the TTL, Open returns the known
 	// version at once, and asks the source in the background. So the first Open after a pause may return a version
 	// that was replaced up to TTL + StaleFor ago. Default 0.
+	//
+	// A refusal such as a 403 counts as an outage, so a cached file stays available after the source has forbidden it.
+	// S3 also answers 403 for a deleted file if the client lacks s3:ListBucket. Call Remove to drop the file at once.
 	StaleFor time.Duration
 
 	// Replicas is how many processes store each version and chunk in addition to its owner, so that a crash costs the
