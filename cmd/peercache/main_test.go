@@ -220,6 +220,29 @@ func TestWrongURLIsExplained(t *testing.T) {
 	}
 }
 
+func TestTokenInURLIsSentAndNeverPrinted(t *testing.T) {
+	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, `{"OK": true, "Verdict": "query `+strings.ReplaceAll(r.URL.RawQuery, "hidden", "T")+`."}`)
+	}))
+	defer page.Close()
+	moved := httptest.NewServer(http.RedirectHandler(page.URL+"/?token=hidden", http.StatusFound))
+	defer moved.Close()
+	for args, want := range map[string]string{
+		"status URL?token=hidden":                        "query token=T.",
+		"status URL?cache=a&key=b&format=x&token=hidden": "query token=T.", // as copied from a browser
+		"key URL?token=hidden users 42":                  "not the page",
+		"clear MOVED?token=hidden users":                 "redirected",
+		"status TLS?token=hidden":                        "check the scheme",
+	} {
+		line := strings.NewReplacer("URL", page.URL, "MOVED", moved.URL, "TLS", "https://"+page.Listener.Addr().String()).Replace(args)
+		var out bytes.Buffer
+		run(t.Context(), strings.Fields(line), &out, &out)
+		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "hidden") {
+			t.Errorf("%s: got %q, want %q without the token", args, &out, want)
+		}
+	}
+}
+
 func TestFiguresHaveUnits(t *testing.T) {
 	got := strings.Join([]string{size(1023), size(1024), size(5 << 29), size(1<<63 - 1), percent(1, 3), percent(0, 0)}, ", ")
 	if want := "1023 B, 1.0 KiB, 2.5 GiB, 8.0 EiB, 33.3 %, -"; got != want {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -45,12 +46,17 @@ func newPage(address string) (*page, error) {
 // send sends a request to the page and decodes the answer.
 func (p *page) send(ctx context.Context, method string, params url.Values, answer any) error {
 	u := *p.url
+	query := u.Query() // may have a token for a login
+	for _, name := range []string{"cache", "key", "format"} {
+		query.Del(name) // in an address that was copied from a browser
+	}
 	var body io.Reader = http.NoBody
 	if method == http.MethodPost {
 		body = strings.NewReader(params.Encode())
 	} else {
-		u.RawQuery = params.Encode()
+		maps.Copy(query, params)
 	}
+	u.RawQuery = query.Encode()
 	req, err := http.NewRequestWithContext(ctx, method, u.String(), body)
 	if err != nil {
 		return err
@@ -60,8 +66,8 @@ func (p *page) send(ctx context.Context, method string, params url.Values, answe
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
 	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return fmt.Errorf("the page does not answer: check the scheme, host and port of the URL: %w", err)
+	if err != nil { // a url.Error, whose own text has the query
+		return fmt.Errorf("the page does not answer: check the scheme, host and port of %s: %w", redacted(u), errors.Unwrap(err))
 	}
 	defer resp.Body.Close()
 	if resp.Request.Method != method { // most redirects turn a POST into a GET
@@ -69,7 +75,7 @@ func (p *page) send(ctx context.Context, method string, params url.Values, answe
 		if params.Has("verify") {
 			undone = "verified"
 		}
-		return fmt.Errorf("nothing was %s: the request was redirected: try %s", undone, resp.Request.URL.Redacted())
+		return fmt.Errorf("nothing was %s: the request was redirected: try %s", undone, redacted(*resp.Request.URL))
 	}
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusAccepted {
 		return p.refusal(resp)
@@ -101,5 +107,11 @@ func (p *page) refusal(resp *http.Response) error {
 // isOther returns the error for a URL at which something else answers.
 func (p *page) isOther(sign string) error {
 	return fmt.Errorf("%s is not the page of package status (%s): use the port and the path at which the program mounts status.Handler, as in %s",
-		p.url.Redacted(), sign, exampleURL)
+		redacted(*p.url), sign, exampleURL)
+}
+
+// redacted returns an address for an error, without its password and its query, which may have a token.
+func redacted(u url.URL) string {
+	u.RawQuery = ""
+	return u.Redacted()
 }
