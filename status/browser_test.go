@@ -18,6 +18,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -395,4 +396,138 @@ func TestOpenPageStaysCurrent(t *testing.T) {
 	b.await("document.querySelector('#verdict.bad')?.innerText.includes('loads keep failing in " + broken.Host + "') && " +
 		"document.title.startsWith('! peercache') && document.querySelector('#nodes .trouble')?.innerText.includes('cannot load users')")
 	b.shoot("broken")
+}
+
+// wantOnScreen waits for an element with a text, and checks that the reader need not scroll to see it.
+func (b *browser) wantOnScreen(selector, text string) {
+	b.t.Helper()
+	element := fmt.Sprintf("document.querySelector(%q)", selector)
+	b.await(fmt.Sprintf("%s?.innerText.includes(%q)", element, text))
+	b.eval("new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))")
+	if b.eval("(r => r.top > -1 && r.bottom < innerHeight + 1)("+element+".getBoundingClientRect())") != "true" {
+		b.t.Errorf("%q is off the screen", text)
+	}
+}
+
+// wantUpdate waits for the next update, and checks that it succeeds.
+func (b *browser) wantUpdate() {
+	b.t.Helper()
+	b.eval("document.querySelector('#memory').classList.add('marked')")
+	b.await("!document.querySelector('#memory.marked') || !document.querySelector('#old').hidden")
+	if b.eval("document.querySelector('#old').hidden") != "true" {
+		b.t.Errorf("the page at %s does not update", b.eval("location.href"))
+	}
+}
+
+func TestPageWithLongNamesWorksBehindLogin(t *testing.T) {
+	if *screenshots == "" {
+		testtier.Processes(t)
+		testtier.Slow(t)
+	}
+	const (
+		name   = "customer_entitlements_by_organization_and_plan_in_all_regions_v2"
+		tenant = "tenant/3f2b8c1e-7a4d-4e9b-b6f0-5c2d9e8a1b47/organizations/settings/"
+		token  = "a+b/c&d="
+	)
+	b := openBrowser(t)
+	c := clustertest.NewCluster(t, 3)
+	var version atomic.Int64
+	caches := cachetest.Caches(c, name, peercache.TTL(time.Hour, func(context.Context, string) (int64, error) {
+		return version.Load(), nil
+	}), &peercache.Options{VerifyEvery: time.Second})
+	page := status.Handler(c.Node(0), &status.Options{Actions: true, ShowKeys: true})
+	var lookUps atomic.Int64
+	var pausesAtPost atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		query := r.URL.Query()
+		if _, password, _ := r.BasicAuth(); password != "secret" {
+			w.Header().Set("WWW-Authenticate", "Basic")
+			http.Error(w, "no password", http.StatusUnauthorized)
+			return
+		}
+		if tokens := query["token"]; len(tokens) != 1 || tokens[0] != token {
+			t.Errorf("%s %s lacks the token, or repeats it", r.Method, r.URL)
+		}
+		if r.Method == http.MethodGet && query.Has("key") {
+			lookUps.Add(1)
+		}
+		if r.Method == http.MethodPost && pausesAtPost.Load() {
+			c.Pause(2) // only now, or gossip might drop the process before a slow browser has sent the form
+		}
+		query.Del("token") // as a proxy may
+		r.URL.RawQuery = query.Encode()
+		page.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	address := strings.Replace(server.URL, "://", "://user:secret@", 1) + "/?token=" + url.QueryEscape(token)
+	b.call("Page.navigate", map[string]any{"url": address}, nil)
+	b.await("document.querySelector('#verdict')")
+	b.wantUpdate()
+	ctx, stop := context.WithCancel(t.Context())
+	var callers sync.WaitGroup
+	t.Cleanup(callers.Wait)
+	defer stop()
+	callers.Go(func() {
+		for i, tick := 0, time.Tick(time.Millisecond); ctx.Err() == nil; i++ {
+			_, _ = caches[i%2].Get(ctx, tenant+fmt.Sprint(i%3)) // fails only at the end
+			<-tick
+		}
+	})
+	b.await("document.querySelector('#hot a')")
+	version.Add(1) // without a Remove, so that the panel "Freshness" has links
+	b.await("document.querySelector('#freshness a')")
+	wantFit := func(step string) {
+		t.Helper()
+		for _, width := range []int{1280, 1000, 840, 390, 320} {
+			b.resize(width, "light")
+			if wide := b.eval("document.documentElement.scrollWidth"); wide != fmt.Sprint(width) {
+				t.Errorf("%s: the page is %s wide in a window of %d", step, wide, width)
+			}
+			if b.eval("[...document.querySelectorAll('#hot a')].some(a => a.scrollWidth > a.clientWidth)") == "true" {
+				t.Errorf("%s: a hot key is cut off in a window of %d", step, width)
+			}
+			b.shoot(fmt.Sprintf("%s-%d", step, width))
+		}
+	}
+	wantFit("long")
+
+	// follow activates a link or a button, and waits for the next page.
+	follow := func(selector string) {
+		t.Helper()
+		b.eval(fmt.Sprintf("document.body.id = 'left'; (e => { e.scrollIntoView(); e.click() })(document.querySelector(%q))", selector))
+		b.await("document.body.id !== 'left'")
+	}
+	const lookUp = "form[method=get] button"
+	for _, selector := range []string{"#hot a", lookUp, "#freshness a"} {
+		b.await(fmt.Sprintf("document.querySelector(%q)", selector))
+		follow(selector)
+		b.wantOnScreen("caption", tenant)
+	}
+	b.wantUpdate()
+	wantFit("long-key")
+	if got := lookUps.Load(); got != 3 {
+		t.Errorf("got %d lookups, want 3: an update needs none", got)
+	}
+	key := b.eval("document.querySelector('input[name=key]').value")
+	for _, tt := range []struct {
+		width        int
+		pauses       bool
+		button, want string
+	}{
+		{1280, false, "[name=verify]", tenant},
+		{1280, false, "[name=key]", "All processes have acknowledged"},
+		{390, true, "[name=key]", "not acknowledged by all"},
+	} {
+		b.resize(tt.width, "light")
+		pausesAtPost.Store(tt.pauses)
+		follow("form[method=post]:has(" + tt.button + ") button")
+		b.wantOnScreen(".result", tt.want)
+		b.shoot(fmt.Sprintf("result-%d", tt.width))
+
+		// The address still has this key, and yet the page must ask again.
+		b.eval(fmt.Sprintf("document.querySelector('input[name=key]').value = %q", key))
+		follow(lookUp)
+		b.wantOnScreen("caption", key)
+	}
+	wantFit("long-dead")
 }

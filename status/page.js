@@ -9,6 +9,18 @@
   let latest = Date.now(); // the last answer
   let asked = latest;
 
+  // The query may have a token for a login, which every request needs. Only the browser knows it for sure: a proxy may
+  // remove it, or add one that the reader must not see.
+  const query = new URLSearchParams(location.search);
+  query.delete("cache");
+  query.delete("key");
+
+  function addQueryToLinks(page) {
+    for (const link of page.querySelectorAll("a[href]")) {
+      link.setAttribute("href", [link.getAttribute("href"), query].filter(String).join("&"));
+    }
+  }
+
   // hasSelectedText reports whether the reader has selected text in a part, perhaps to copy it. A click leaves an empty
   // selection, and a selected paragraph may end at the very start of the next part.
   function hasSelectedText(part) {
@@ -32,11 +44,14 @@
   }
 
   async function update() {
-    const response = await fetch(location.pathname, {headers: {Accept: "text/html"}, signal: AbortSignal.timeout(10000)});
+    // A relative address would inherit a user and a password, which fetch refuses. The browser sends them by itself.
+    const address = `${location.origin}${location.pathname}?${query}`;
+    const response = await fetch(address, {headers: {Accept: "text/html"}, signal: AbortSignal.timeout(10000)});
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     if (!response.ok || !page.getElementById("verdict")) {
       throw new Error(response.statusText);
     }
+    addQueryToLinks(page);
     for (const part of document.querySelectorAll("[data-live]")) {
       const next = page.getElementById(part.id);
       if (next.outerHTML !== part.outerHTML && (part === verdict || !hasSelectedText(part))) {
@@ -72,6 +87,11 @@
       }
     }
     setTimeout(repeat, interval);
+  }
+
+  addQueryToLinks(document);
+  for (const [name, value] of query) { // a GET form replaces the query, and a POST keeps it
+    document.querySelector("form[method=get]")?.append(Object.assign(document.createElement("input"), {type: "hidden", name, value}));
   }
   setTimeout(repeat, interval);
 })();

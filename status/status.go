@@ -61,6 +61,9 @@ const maxForm = 1 << 20
 // their answers. A panel stops updating while text in it is selected, so that the text can be copied. The verdict is
 // always updated.
 //
+// If your login needs a password or a token in the address, as in ?token=T, the page's script keeps it in updates, links
+// and forms. The parameters cache, key and format belong to the page.
+//
 // If n is nil, as in local development, the page shows the open caches of this process that have no node, and all its
 // actions work. If several of those caches have the same name, the page shows and changes only the newest.
 func Handler(n *peercache.Node, opts *Options) http.Handler {
