@@ -163,9 +163,15 @@ type Options struct {
 	//
 	// For this long after an entry has expired, Get returns the old value at once, and the key's owner reloads it in
 	// the background (stale-while-revalidate, stale-if-error). If the reload fails or panics, the owner tries again
-	// after a pause that grows. No caller gets that error, so the cache logs it, once a minute at most. Removed values,
-	// local copies and "not found" answers are never served stale. Only the owner and the two processes that are next
-	// in line for the key keep a stale entry, or three with two Replicas. The other processes get the value from them.
+	// after a pause that grows. No caller gets that error, so the cache logs it, once a minute at most. Removed values
+	// and "not found" answers are never served stale.
+	//
+	// Only the owner and the two processes that are next in line for the key keep a stale entry, or three with two
+	// Replicas. In the other processes, local copies end with the TTL, and Get asks the owner. Once the reload has
+	// failed twice or has run for a second, these processes keep the stale value for a second at a time, so a hot key
+	// costs each of them about one request a second. The reload's result, also "not found", then reaches them up to a
+	// second later. A shorter or negative CopyTTL applies to these copies too, and none is made in the last two
+	// seconds of StaleFor.
 	//
 	// Every error counts as a failed reload, also a refusal such as a 403. So the old value outlasts a revoked
 	// permission, unless that error is in NotFound.

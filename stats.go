@@ -21,7 +21,7 @@ type Stats struct {
 	Gets          int64         // keys requested by Get and GetMany; a key that is repeated in one GetMany counts again only as a hit
 	Hits          int64         // Gets answered from this process's memory, including local copies
 	CopyHits      int64         // Hits answered from local copies of peers' entries
-	StaleHits     int64         // Hits answered from expired entries, as StaleFor allows
+	StaleHits     int64         // Hits answered from expired values, as StaleFor allows; none of them counts in CopyHits
 	ClusterMisses int64         // Gets for which no process had a value, in a cache without a loader; always 0 with a loader
 	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery; or functions of GetOrLoad that have run in this process
 	LoadErrors    int64         // Loads that failed; "not found" is not a failure, nor is a function of GetOrLoad whose caller has canceled

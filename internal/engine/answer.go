@@ -380,7 +380,7 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	case !ok:
 		return g.answerMiss(q, key, isBusy, at)
 	}
-	ttl := e.TTLForPeer(at) // 0 for a stale value: the peer uses it and does not store it
+	ttl := e.TTLForPeer(at) // 0 for a stale value
 	switch {
 	case !e.WantsReload(at) || isBusy:
 	case stale && g.declinesLoads && fitsRefusal(&e):
@@ -401,7 +401,9 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 			ttl = e.RemainingTTL(at)
 		}
 	}
-	return g.answerOf(&e, ttl), nil, newLoad
+	a = g.answerOf(&e, ttl)
+	a.KeepStale = stale && g.store.PeerMayKeepStale(key, &e, at)
+	return a, nil, newLoad
 }
 
 // fitsRefusal reports whether the value of a stale entry can be a part of an answer with the status OTHER_TYPE.
@@ -424,6 +426,7 @@ func (g getAnswerer) answerAsGuest(q *transport.Get, key string) (a transport.An
 		}
 	default:
 		a = g.answerOf(&e, e.TTLForPeer(at))
+		a.KeepStale = stale && g.store.PeerMayKeepStale(key, &e, at)
 	}
 	return a
 }
@@ -470,7 +473,7 @@ func (g getAnswerer) withError(a transport.Answer, err error) transport.Answer {
 // this process runs an old release, so they get NOT_LOADED in its place.
 func (g getAnswerer) limitTTL(a transport.Answer) transport.Answer {
 	if g.withoutTTL {
-		a.TTL = 0
+		a.TTL, a.KeepStale = 0, false
 	}
 	if g.canLoadIn != "" && cannotAskBack(&a) { // a stored "not found" that the peer must not keep, or that is about to expire
 		return transport.Answer{Status: wire.Status_NOT_LOADED}

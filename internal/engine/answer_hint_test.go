@@ -62,3 +62,10 @@ func TestHintWithoutSyncStartsNoLoad(t *testing.T) {
 		})
 	}
 }
+
+// A stale value may be made of a key that the hinted invalidation removes.
+func TestAnswerAfterMereHintLeavesNoStaleCopy(t *testing.T) {
+	if a := (getAnswerer{withoutTTL: true}).limitTTL(transport.Answer{Value: "v", KeepStale: true}); a.KeepStale {
+		t.Errorf("the answer is %+v, want one that the peer does not keep", a)
+	}
+}

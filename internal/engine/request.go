@@ -191,6 +191,9 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 	if a.TTL <= 0 {
 		r.Entry.MakeTransient()
 	}
+	if a.KeepStale {
+		m.store.MakeStaleCopy(&r.Entry, c.TTLCountsFrom(a.Came))
+	}
 	proof := store.FetchProof(c)
 	if isFromOwner {
 		proof = store.OwnerProof(c)

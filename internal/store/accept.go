@@ -285,15 +285,16 @@ func (s *Store) isOutdatedLocked(p *Proof, tombstone invalidation.VersionVector)
 	return true
 }
 
-// endWithPeersValueLocked ends the call of a proof with a value that a peer has sent. For a fetch, the entry is a Copy.
+// endWithPeersValueLocked ends the call of a proof with a value that a peer has sent. For a fetch, the entry is a Copy
+// or a StaleCopy.
 func (s *Store) endWithPeersValueLocked(p *Proof, r *Result) wakeUp {
 	c := p.call
-	if !c.IsLoad() {
+	if !c.IsLoad() && r.Entry.role != StaleCopy {
 		r.Entry.makeCopy(clock.After(r.CameAt, s.cfg.copyTTL()))
 		r.Entry.transient = r.Entry.transient || s.cfg.CopyTTL < 0
-	}
-	if p.isFromOwner {
-		s.letLast(&r.Entry)
+		if p.isFromOwner {
+			s.letLast(&r.Entry)
+		}
 	}
 	woken, _ := c.endLocked(r, s.cfg.copyTTL())
 	return woken

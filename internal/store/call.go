@@ -54,6 +54,7 @@ type Call struct {
 	outerLoads   atomic.Pointer[[]uint64]   // see nested.go; nil while no loader waits for the call
 	leader       atomic.Pointer[Call]       // the load that this one follows, or nil
 	inBackground atomic.Bool                // see IsInBackground
+	began        int64                      // of a load: when it was asked for
 	callers      callers
 	trace        atomic.Pointer[[]byte]
 	cancel       func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex

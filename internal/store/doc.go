@@ -3,7 +3,7 @@
 // operation. It sends no messages and calls no loader: package engine does that.
 //
 //	read.go           Find, Get and Look decide whether an entry may be served
-//	reload.go         when an entry that is still served is loaded again
+//	reload.go         when an entry that is still served is loaded again, and what peers keep meanwhile
 //	lasting.go        when a Copy is served for longer than CopyTTL
 //	decode.go         the first reader of a serialized value decodes it for all
 //	join.go           Join finds or starts the in-flight call of a key (call.go); nested.go has the loaders that wait for it
@@ -28,6 +28,7 @@
 //	Copy       a fetch, a load in place of an owner, or     Adopt
 //	           Demote
 //	Lingering  Demote, if the entry is stale                CopyTTL at most
+//	StaleCopy  a fetch of a stale value: MakeStaleCopy      a second at most
 //
 // In every role it can be evicted, invalidated or replaced. The table rights in entry.go says what else each role allows.
 // Within that, its times decide what a Get does with it:

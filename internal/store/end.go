@@ -173,7 +173,9 @@ func (s *Store) settleLocked(c *Call, r *Result) {
 	case !keeps && s.staleFor == 0 && !s.fence.HasDoubts(): // there can be no stale or doubted entry
 	case failed:
 		s.PostponeReload(c.key)
-	case r.Entry.role == Copy && s.hasBetterLocked(c, &r.Entry):
+	case !r.Entry.IsHeld() && s.hasBetterLocked(c, &r.Entry):
+	case r.Entry.role == StaleCopy: // putLocked would guess whether it is provisional, but its sender serves it stale
+		s.setLocked(c.key, &r.Entry, clock.Now())
 	case keeps:
 		s.putLocked(c.key, &r.Entry, clock.Now())
 	default:
@@ -196,7 +198,7 @@ func (s *Store) rememberFailureLocked(c *Call, r *Result) {
 //   - A fresh entry that is no Copy. For example, the owner's replica may arrive before the owner's answer
 //     (TestCopyDoesNotReplacePushedEntry).
 //   - After a fetch, any fresh entry. This process has loaded it because it could not decode the owner's.
-//   - The same value, if the Copy is transient. If the entry here is stale, the owner's is probably stale too, and this
+//   - The same value, if the Copy is transient or a StaleCopy. If the entry here is stale, the owner's is probably stale too, and this
 //     one may be needed if the owner dies (TestReplicaKeepsStaleValue).
 func (s *Store) hasBetterLocked(c *Call, copied *Entry) bool {
 	rec, dropAt, ok := s.memory.PeekTerms(c.key, clock.Past) // most fetches find nothing, and read no clock
@@ -205,7 +207,7 @@ func (s *Store) hasBetterLocked(c *Call, copied *Entry) bool {
 	}
 	at := clock.Now()
 	held, stale, ok := s.check(c.key, rec, dropAt, at)
-	isSame := copied.transient && held.kind == HasValue && copied.kind == HasValue && held.bytes == copied.bytes
+	isSame := (copied.transient || copied.role == StaleCopy) && held.kind == HasValue && copied.kind == HasValue && held.bytes == copied.bytes
 	return ok && dropAt > at && (!stale && (held.IsHeld() || !c.IsLoad()) || isSame)
 }
 

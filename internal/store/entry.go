@@ -45,6 +45,10 @@ const (
 	// Lingering is the role of a stale entry that its holders have accepted. A Copy cannot be stale, so this role takes
 	// its place: the entry is served for CopyTTL at most, is not sent again, and is evicted first.
 	Lingering
+
+	// StaleCopy is the role of a stale value that a peer has sent while its reload fails or is slow. Only the callers in this
+	// process get it, and only for a second. It is stale from the start, so no rule for fresh entries applies to it.
+	StaleCopy
 )
 
 // A right is something that may happen to an entry, depending on its role.
@@ -69,6 +73,7 @@ var rights = [maxRoles]right{
 	HandedOff: beServed | skipCheck | beExported | beStale | beReloaded | becomeCopy | beHeld,
 	Copy:      beServed | skipCheck | beExported,
 	Lingering: beServed | beStale | beReloaded | becomeCopy,
+	StaleCopy: beServed | beStale,
 }
 
 // may reports whether the role has all of some rights.

@@ -135,7 +135,7 @@ func (s *Store) MarkHandedOff(sent Sent) {
 	})
 }
 
-// Entrust gives the entry of a key the role Entrusted, unless it is a Copy or Lingering.
+// Entrust gives the entry of a key the role Entrusted, if it is held here.
 func (s *Store) Entrust(key string) {
 	s.update(key, clock.Now(), func(e *Entry) {
 		if e.IsHeld() {

@@ -206,7 +206,9 @@ func (s *Store) newCallLocked(sh *shard, t table, hash uint64, key string) *Call
 	}
 	c.key, c.hash, c.store, c.shard, c.table = strings.Clone(key), hash, s, sh, t
 	c.minVersion, c.epoch = s.tombstones.versionLocked(sh, key), s.fence.Epoch()
-	if !t.isLoad() {
+	if t.isLoad() {
+		c.began = clock.Now()
+	} else {
 		c.lag = s.changes.limitOfFetch(key)
 	}
 	return c

@@ -107,7 +107,7 @@ func (s *Store) Peek(key string) (Entry, bool) {
 	return e, ok && !stale
 }
 
-// lookForCaller is Look for a caller in this process, who also gets an entry that has a reprieve.
+// lookForCaller is Look for a caller in this process, who also gets a StaleCopy, and an entry that has a reprieve.
 func (s *Store) lookForCaller(key string, at int64) (e Entry, stale, ok bool) {
 	if e, stale, ok = s.lookAlsoAtDoubted(key, at); !ok || !s.servesCallers() || s.isInDoubt(&e) && !s.hasReprieve(&e) {
 		return Entry{}, false, false
@@ -170,7 +170,7 @@ func (s *Store) lookFresh(key string) (Entry, bool) {
 	return e, ok && !stale
 }
 
-// lookAlsoAtDoubted is Look, but also returns an entry that is in doubt.
+// lookAlsoAtDoubted is Look, but also returns a StaleCopy, and an entry that is in doubt.
 func (s *Store) lookAlsoAtDoubted(key string, at int64) (e Entry, stale, ok bool) {
 	rec, dropAt, ok := s.memory.PeekTerms(key, at)
 	if !ok {
@@ -189,9 +189,10 @@ func (s *Store) rememberedFailure(key string) error {
 	return nil
 }
 
-// check decides whether a record that the LRU drops at dropAt may be served at a time. It returns the entry in any case.
+// check decides whether a record that the LRU drops at dropAt may be served at a time, also to a peer. It returns the entry in
+// any case.
 func (s *Store) check(key string, rec record, dropAt, at int64) (e Entry, stale, ok bool) {
-	if e, stale, ok = s.checkAlsoDoubted(key, rec, dropAt, at); ok && s.isInDoubt(&e) {
+	if e, stale, ok = s.checkAlsoDoubted(key, rec, dropAt, at); ok && (e.role == StaleCopy || s.isInDoubt(&e)) {
 		return e, false, false
 	}
 	return e, stale, ok
@@ -219,8 +220,8 @@ func (s *Store) checkAlsoDoubted(key string, rec record, dropAt, at int64) (e En
 	if fresh := e.FreshUntil() > at; fresh || !e.canBeStale() {
 		return e, false, fresh
 	}
-	// Only a process that would reload the key serves it stale.
-	stale = r.Prefers(s.Hash(key), ring.Preferred(s.cfg.Replicas), at)
+	// Only a process that would reload the key serves it stale. A StaleCopy ends too soon to need that.
+	stale = e.role == StaleCopy || r.Prefers(s.Hash(key), ring.Preferred(s.cfg.Replicas), at)
 	return e, stale, stale
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // The pause between failed loads that are to replace a stale entry.
@@ -83,4 +84,32 @@ func (s *Store) PostponeReload(key string) {
 		e.failedReloads = min(e.failedReloads+1, maxFailedReloads)
 		e.reloadAt = max(clock.After(at, pause-rand.N(pause/5)), e.expiresAt)
 	})
+}
+
+// PeerMayKeepStale reports whether a peer that gets a stale entry at a time may keep a StaleCopy of it. Otherwise an outage of
+// the origin would turn every Get of a hot key into a fetch.
+//
+// A quick reload must not be followed by a second of old values, however long the entry has been stale. So the reload has to be
+// slow, or to be postponed for the second time: the first time may only have left it to a stand-in.
+func (s *Store) PeerMayKeepStale(key string, e *Entry, at int64) bool {
+	if e.expiresAt+s.staleFor < clock.After(at, 2*wire.StaleCopyTime) { // one for the copy, and one for its way
+		return false
+	}
+	if e.failedReloads > 1 {
+		return true
+	}
+	sh, hash := s.shards.locate(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	load := sh.calls.find(Load.table(), hash, key)
+	return load != nil && clock.After(load.began, wire.StaleCopyTime) <= at
+}
+
+// MakeStaleCopy turns the transient entry of a fetched value into a StaleCopy whose time counts from a time, unless the store
+// keeps no copies or serves no stale values.
+func (s *Store) MakeStaleCopy(e *Entry, from int64) {
+	if keep := min(wire.StaleCopyTime, s.cfg.CopyTTL, s.cfg.StaleFor); keep > 0 {
+		e.role, e.transient = StaleCopy, false
+		e.expiresAt = clock.After(from, keep) - s.staleFor // it is dropped StaleFor after expiresAt
+	}
 }

@@ -42,6 +42,7 @@ const (
 	tagAnswerTooLarge    = 10<<3 | byte(varint)
 	tagAnswerMoreCallers = 12<<3 | byte(varint)
 	tagAnswerSharedError = 14<<3 | byte(varint)
+	tagAnswerKeepStale   = 15<<3 | byte(varint)
 )
 
 // sizeField returns the size of a field of n bytes whose tag takes one byte.
@@ -206,6 +207,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.MoreCallers {
 		size += 2
 	}
+	if a.KeepStale {
+		size += 2
+	}
 	if a.SharedError != 0 {
 		size += 1 + protowire.SizeVarint(uint64(a.SharedError))
 	}
@@ -242,6 +246,9 @@ func appendAnswer(dst []byte, id uint64, index int, a Answer) []byte {
 	if a.SharedError != 0 {
 		dst = append(dst, tagAnswerSharedError)
 		dst = binary.AppendUvarint(dst, uint64(a.SharedError))
+	}
+	if a.KeepStale {
+		dst = append(dst, tagAnswerKeepStale, 1)
 	}
 	if a.Value != "" {
 		dst = append(dst, tagAnswerValue)
@@ -341,6 +348,10 @@ func (a *keyAnswer) parse(b []byte) error {
 		case tagAnswerMoreCallers:
 			v, n = binary.Uvarint(b[1:])
 			a.MoreCallers = v != 0
+			n++
+		case tagAnswerKeepStale:
+			v, n = binary.Uvarint(b[1:])
+			a.KeepStale = v != 0
 			n++
 		case tagAnswerSharedError:
 			v, n = binary.Uvarint(b[1:])

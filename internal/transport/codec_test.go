@@ -71,6 +71,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 	for _, a := range []keyAnswer{
 		{},
 		{1023, Answer{Value: "v", TTL: time.Hour}},
+		{0, Answer{Value: "v", KeepStale: true}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "no"}},
 		{7, Answer{Status: wire.Status_LOAD_FAILED, Text: "too large", TooLarge: true}},
 		{0, Answer{Status: wire.Status_NOT_SHARED, MoreCallers: true}},
@@ -94,7 +95,7 @@ func TestHandWrittenMessagesMatchTheSchema(t *testing.T) {
 		}
 		want := &wire.Response{Id: 300, Answers: []*wire.Answer{{
 			Index: uint32(a.i), Status: a.Status, Value: []byte(a.Value), TtlMs: uint64(a.TTL / time.Millisecond), Text: a.Text,
-			TooLarge: a.TooLarge, MoreCallers: a.MoreCallers, SharedError: wire.Status(a.SharedError),
+			TooLarge: a.TooLarge, MoreCallers: a.MoreCallers, KeepStale: a.KeepStale, SharedError: wire.Status(a.SharedError),
 		}}}
 		if !proto.Equal(&got, want) { // cmp takes a second for the long value
 			t.Errorf("an answer, as the generated code reads it (-want +got):\n%s", cmp.Diff(want, &got, protocmp.Transform()))
@@ -133,6 +134,7 @@ func FuzzResponse(f *testing.F) {
 		{Members: []string{"http://a"}},
 		{Id: 2, Answers: []*wire.Answer{{Status: wire.Status_NOT_SHARED, MoreCallers: true}}},
 		{Id: 2, Answers: []*wire.Answer{{Status: wire.Status_NOT_LOADED, SharedError: 256}}},
+		{Id: 2, Answers: []*wire.Answer{{Value: []byte("v"), KeepStale: true}}},
 	} {
 		b, err := wire.AppendFrame(nil, m)
 		if err != nil {
@@ -154,7 +156,7 @@ func FuzzResponse(f *testing.F) {
 			got := r.answers[i]
 			if int64(got.i) != int64(min(a.GetIndex(), wire.MaxKeys)) || got.Value != string(a.GetValue()) ||
 				uint32(got.Status) != uint32(a.GetStatus()) || got.TTL != wire.Duration(a.GetTtlMs()) || got.TooLarge != a.GetTooLarge() ||
-				got.MoreCallers != a.GetMoreCallers() || got.SharedError != narrow(a.GetSharedError()) {
+				got.MoreCallers != a.GetMoreCallers() || got.KeepStale != a.GetKeepStale() || got.SharedError != narrow(a.GetSharedError()) {
 				t.Errorf("answer %d is read as %v, by the generated code as %v", i, got, a)
 			}
 		}

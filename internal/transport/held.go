@@ -86,5 +86,6 @@ type lateAnswer struct {
 // at returns the answer with the TTL that is left at a time.
 func (l lateAnswer) at(now int64) Answer {
 	l.answer.TTL = max(l.answer.TTL-time.Duration(now-l.since), 0).Truncate(time.Millisecond)
+	l.answer.KeepStale = l.answer.KeepStale && time.Duration(now-l.since) < wire.StaleCopyTime/2 // the other half is for the network
 	return l.answer
 }

@@ -35,6 +35,7 @@ func (p *peer) askByPost(q *Query) {
 				Status:      a.GetStatus(),
 				TooLarge:    a.GetTooLarge(),
 				MoreCallers: a.GetMoreCallers(),
+				KeepStale:   a.GetKeepStale(),
 				SharedError: narrow(a.GetSharedError()),
 				Value:       wire.String(a.GetValue()),
 				TTL:         wire.Duration(a.GetTtlMs()),

@@ -146,6 +146,7 @@ func (p *postReply) Answer(i int, a Answer) {
 		Status:      a.Status,
 		TooLarge:    a.TooLarge,
 		MoreCallers: a.MoreCallers,
+		KeepStale:   a.KeepStale,
 		SharedError: wire.Status(a.SharedError),
 		Value:       wire.Bytes(a.Value),
 		TtlMs:       uint64(a.TTL / time.Millisecond),

@@ -93,6 +93,7 @@ type Answer struct {
 	Status      wire.Status
 	TooLarge    bool  // see wire.Answer
 	MoreCallers bool  // the same
+	KeepStale   bool  // the same
 	SharedError uint8 // the same: a wire.Status
 	Value       string
 	TTL         time.Duration // remaining, in whole milliseconds; 0: do not store the value

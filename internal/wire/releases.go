@@ -46,4 +46,5 @@ package wire
 //     Without the field they run their own functions.
 //
 // This code adds:
-//   - Cause.marks and CauseField.marks.
+//   - Cause.marks and CauseField.marks;
+//   - Answer.keep_stale.

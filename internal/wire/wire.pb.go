@@ -1222,7 +1222,10 @@ type Answer struct {
 	// A function of GetOrLoad has returned an error in a process with ShareErrors. The field has the status that a loader's error would
 	// have, and text and value describe the error. The answer's own status is for the receivers that do not take the error, such as
 	// v0.5.0: NOT_SHARED to a Get with load_attempt, and NOT_LOADED to a Get with can_load.
-	SharedError   Status `protobuf:"varint,14,opt,name=shared_error,json=sharedError,proto3,enum=peercache.wire.v1.Status" json:"shared_error,omitempty"`
+	SharedError Status `protobuf:"varint,14,opt,name=shared_error,json=sharedError,proto3,enum=peercache.wire.v1.Status" json:"shared_error,omitempty"`
+	// To a Get, without ttl_ms: the value is stale, its reload fails or is slow, and it may be served for twice StaleCopyTime at least.
+	// The asker may keep it as a stale value for StaleCopyTime. Releases up to v0.6.0 neither set nor read it, and so keep nothing.
+	KeepStale     bool `protobuf:"varint,15,opt,name=keep_stale,json=keepStale,proto3" json:"keep_stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1346,6 +1349,13 @@ func (x *Answer) GetSharedError() Status {
 		return x.SharedError
 	}
 	return Status_OK
+}
+
+func (x *Answer) GetKeepStale() bool {
+	if x != nil {
+		return x.KeepStale
+	}
+	return false
 }
 
 // A Set gives the owner a value.
@@ -2983,7 +2993,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"MinVersion\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12:\n" +
-	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xbc\x03\n" +
+	"\aversion\x18\x02 \x01(\v2 .peercache.wire.v1.VersionVectorR\aversion\"\xdb\x03\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x121\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x19.peercache.wire.v1.StatusR\x06status\x12\x14\n" +
@@ -2998,7 +3008,9 @@ const file_wire_proto_rawDesc = "" +
 	" \x01(\bR\btooLarge\x12\x19\n" +
 	"\bfrom_set\x18\v \x01(\bR\afromSet\x12!\n" +
 	"\fmore_callers\x18\f \x01(\bR\vmoreCallers\x12<\n" +
-	"\fshared_error\x18\x0e \x01(\x0e2\x19.peercache.wire.v1.StatusR\vsharedErrorJ\x04\b\r\x10\x0e\"\xbd\x01\n" +
+	"\fshared_error\x18\x0e \x01(\x0e2\x19.peercache.wire.v1.StatusR\vsharedError\x12\x1d\n" +
+	"\n" +
+	"keep_stale\x18\x0f \x01(\bR\tkeepStaleJ\x04\b\r\x10\x0e\"\xbd\x01\n" +
 	"\x03Set\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x06R\x03seq\x12\x10\n" +

@@ -89,6 +89,7 @@ type plan struct {
 	busy         bool // another cache has so many writes that invalidations go through the relay
 
 	hasBrokenLoader bool // the loads of the first process fail: see broken_test.go
+	hasOutages      bool // the loads of all processes fail for seconds: see outage_test.go
 }
 
 // fewLoads is a MaxLoads that the readers of a trial reach. A key that hangs leaves one of them.
@@ -139,6 +140,7 @@ func randomPlan(seed uint64) plan {
 		p.loadAtCall()
 	}
 	p.hasBrokenLoader = more.IntN(4) == 0 && !p.atCall
+	p.hasOutages = more.IntN(2) == 0 && p.options.StaleFor > time.Second
 	return p
 }
 
@@ -195,7 +197,7 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 //   - probes_test.go: what holds when the faults of scenario_test.go are over.
 //
 // Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go), a cluster with a past
-// (restarts_test.go), or a process whose loader is broken (broken_test.go).
+// (restarts_test.go), a process whose loader is broken (broken_test.go), or outages of the origin (outage_test.go).
 type trial struct {
 	plan
 
@@ -264,9 +266,9 @@ func (s *trial) run() {
 		}
 		time.Sleep(hangs * s.options.LoadTimeout) // until all loaders have returned
 		if s.t.Failed() {
-			s.t.Logf("batch loader: %v, at the call: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, broken loader: %v, %+v\n"+
+			s.t.Logf("batch loader: %v, at the call: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, broken loader: %v, outages: %v, %+v\n"+
 				"run it alone with -seeds 1 -seed %d -count 20",
-				s.batch, s.atCall, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.hasBrokenLoader, s.options, s.seed)
+				s.batch, s.atCall, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.hasBrokenLoader, s.hasOutages, s.options, s.seed)
 		}
 	}()
 	watcher.Go(func() { s.watch(over) })

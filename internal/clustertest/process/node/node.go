@@ -34,8 +34,12 @@ const (
 	NoCopies = "no-copies" // only owners hold entries
 	Copies   = "copies"    // each process holds all values that it has read
 	Typed    = "typed"     // like Copies, with structs; only for Owner, Get and Remove, and not counted in Loads
+	Stale    = "stale"     // with StaleFor; its values expire within StaleAfter
 	NoLoader = "no-loader" // exists after AddNoLoader, because releases before v0.4.0 have no such caches
 )
+
+// StaleAfter is the MaxTTL of the cache Stale.
+const StaleAfter = 100 * time.Millisecond
 
 // A record is a value of the cache Typed. It has the kinds of fields that most structs have, whose bytes and
 // fingerprint a new release must keep.
@@ -84,7 +88,7 @@ const (
 	RemovePrefix Op = "RemovePrefix"
 	Clear        Op = "Clear"
 	AddNoLoader  Op = "AddNoLoader"
-	BreakLoader  Op = "BreakLoader" // later loads of NoCopies and Copies fail with BrokenText, and are not counted in Loads
+	BreakLoader  Op = "BreakLoader" // later loads of NoCopies, Copies and Stale fail with BrokenText, and are not counted in Loads
 	GetOrLoad    Op = "GetOrLoad"   // for all keys at once, each by four callers, whose functions take Delay
 	BeginLoad    Op = "BeginLoad"   // returns when the function of a GetOrLoad runs, which takes until the process ends
 	Stream       Op = "Stream"      // begins a GetOrLoad of one key after each Pause, and waits for all: see program.stream
@@ -116,6 +120,7 @@ type Reply struct {
 	URL, Gossip string
 	Peers       []string
 	Loads       int64
+	StaleHits   int64 // of the cache Stale
 	Stats       peercache.NodeStats
 
 	KeepsFailing int64 // counts the answers with the verdict KEEPS_FAILING that the process has sent, if the cluster has no secret
@@ -155,6 +160,7 @@ func run(ctx context.Context) error {
 	p.caches = map[string]*peercache.Cache[string]{
 		NoCopies: peercache.New(NoCopies, p.load, &peercache.Options{Node: p.node, CopyTTL: -1}),
 		Copies:   peercache.New(Copies, p.load, &peercache.Options{Node: p.node, CopyTTL: time.Hour}),
+		Stale:    peercache.New(Stale, p.load, &peercache.Options{Node: p.node, MaxTTL: StaleAfter, StaleFor: time.Hour}),
 	}
 	p.typed = peercache.New(Typed, loadRecord, &peercache.Options{Node: p.node, CopyTTL: time.Hour})
 	mux := http.NewServeMux()
@@ -218,6 +224,7 @@ func (p *program) answer(ctx context.Context, req Request) Reply {
 	results, err := p.call(ctx, req)
 	reply := Reply{Results: results, URL: p.node.Self().URL, Gossip: p.node.GossipAddr(), Loads: p.loads.Load(), Stats: p.node.Stats()}
 	reply.KeepsFailing = p.keepsFailing.Load()
+	reply.StaleHits = p.caches[Stale].Stats().StaleHits
 	if err != nil {
 		reply.Err = err.Error()
 	}

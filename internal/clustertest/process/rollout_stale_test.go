@@ -1,0 +1,67 @@
+package process_test
+
+import (
+	"crypto/rand"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache/internal/clustertest/process/node"
+	"github.com/peercache/peercache/internal/releasetest"
+	"github.com/peercache/peercache/internal/testtier"
+)
+
+// Releases up to v0.6.0 know nothing of stale copies. In an outage, each process asks an owner of each version.
+func TestStaleValueIsNeverFreshBesideRelease(t *testing.T) {
+	testtier.Processes(t)
+	testtier.Slow(t)
+	releases := releasetest.From(t, "v0.5.0")
+	for _, release := range testtier.FullOr(releases, releases[len(releases)-1:]) {
+		t.Run(release, func(t *testing.T) {
+			repeatAfterStalls(t, rollout{program: buildReleased(t, release), secret: rand.Text()}, getStaleValues)
+		})
+	}
+}
+
+func getStaleValues(r *rollout) error {
+	for _, v := range []version{released, current, current} {
+		if err := r.start(v); err != nil {
+			return err
+		}
+	}
+	keys, owners, err := r.keyOfEach(node.Stale)
+	if err != nil {
+		return err
+	}
+	for _, p := range r.members {
+		if _, err := p.call(node.Request{Op: node.BreakLoader}); err != nil {
+			return err
+		}
+	}
+	for _, key := range keys {
+		if _, err := owners[key].call(node.Request{Op: node.Set, Cache: node.Stale, Keys: []string{key}, Value: "stale"}); err != nil {
+			return err
+		}
+	}
+	time.Sleep(node.StaleAfter)
+	// Only a copy gives StaleHits to a process that asks for the key of another. So the rounds go on until the mark has been sent.
+	return await(func() error {
+		hasCopy := false
+		for _, key := range keys {
+			for _, p := range r.members {
+				before := p.last.StaleHits
+				if got, err := p.call(node.Request{Op: node.Get, Cache: node.Stale, Keys: []string{key, key}}); got[key] != "stale" {
+					r.t.Fatalf("Get(%s) at %s = %q, %v, want the stale value", key, p, got[key], err)
+				}
+				hasCopy = hasCopy || p != owners[key] && p.last.StaleHits > before
+				if got, err := p.call(node.Request{Op: node.Peek, Cache: node.Stale, Keys: []string{key}}); got[key] != "" || err != nil {
+					r.t.Fatalf("Peek(%s) at %s = %q, %v, want no fresh value", key, p, got[key], err)
+				}
+			}
+		}
+		if !hasCopy {
+			return fmt.Errorf("no process keeps a stale copy of %q: the test proves nothing", keys)
+		}
+		return nil
+	})
+}
