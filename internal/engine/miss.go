@@ -60,6 +60,7 @@ type missPath struct {
 
 	failovers, skips *atomic.Int64 // of the node: see NodeStats
 	codecWarnings    clock.Limiter
+	crashWarnings    clock.Limiter
 
 	// spareManyGets are earlier calls of GetMany. A new one would allocate more for each key than a small value takes.
 	spareManyGets sync.Pool
@@ -320,6 +321,7 @@ type detour struct {
 	ring       *ring.Ring
 	owners     []string // the processes of that ring that are still to be tried, in order
 	asked      int      // counts the requests against maxAttempts. A process that declines or has given up the key does not count
+	crashes    int      // counts the last requests in a row whose connections broke off: see crashes.go
 	toStandIn  bool
 	isTooLarge bool // an owner has said that the value fits into no message. No owners are left then
 }
@@ -507,6 +509,7 @@ func (m *missPath) askNextOwners(ctx context.Context, routes []route) {
 
 // loadInPlaceOfOwners continues fetches as loads in this process. Each fetch ends with the result of its load.
 func (m *missPath) loadInPlaceOfOwners(ctx context.Context, here step, routes []route) {
+	m.warnOfCrashes(routes)
 	if here.asStandIn {
 		m.standIn()
 	}

@@ -3,6 +3,7 @@ package transport
 import (
 	"errors"
 	"io"
+	"net"
 	"runtime"
 	"strings"
 	"time"
@@ -235,6 +236,7 @@ func (c *clientConn) endAll(err error) {
 		r := &c.pending[i]
 		switch {
 		case r.query != nil:
+			r.query.BrokeOff = isBreak(err) // also if unseen: a peer that the query crashes at once looks the same
 			queries = append(queries, r.query)
 		case r.call != nil:
 			calls = append(calls, r.call)
@@ -259,6 +261,13 @@ func (c *clientConn) endAll(err error) {
 	default:
 		c.peer.end(err, queries...)
 	}
+}
+
+// isBreak reports whether a connection has ended with err because it was closed or reset, and not because the peer was silent or
+// has sent something wrong.
+func isBreak(err error) bool {
+	_, isOfNetwork := errors.AsType[*net.OpError](err)
+	return isOfNetwork || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // isUnused reports whether the connection was closed because nothing was pending.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptrace"
+	"sync/atomic"
 
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
@@ -26,6 +27,8 @@ var errOtherProcess = errors.New("peercache: another process has the URL of the 
 func (p *peer) askByPost(q *Query) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(q.Context), q.Timeout)
 	defer cancel()
+	var isSent atomic.Bool
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaders: func() { isSent.Store(true) }})
 	err := p.converse(ctx, q.request(), func(resp *wire.Response) error {
 		for _, a := range resp.GetAnswers() {
 			if int64(a.GetIndex()) >= int64(len(q.Keys)) || len(a.GetValue()) > wire.MaxValue {
@@ -52,6 +55,7 @@ func (p *peer) askByPost(q *Query) {
 		p.abandoned()
 		err = ErrOverdue
 	default:
+		q.BrokeOff = isSent.Load() && isBreak(err)
 		p.failed(err, 1)
 	}
 	p.release(q)

@@ -34,6 +34,9 @@ type Query struct {
 	CanLoad bool // callers of GetOrLoad wait for the keys: see wire.Get
 	Reads   bool // the caller will call Receive
 
+	// BrokeOff is set before the end if the connection was closed or reset after the query was sent, as when the peer crashes.
+	BrokeOff bool
+
 	large bool        // it goes by the connection for large values
 	first bool        // the only key is answered
 	parts *parts      // nil while there is one key and one request
