@@ -402,7 +402,7 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 		}
 	}
 	a = g.answerOf(&e, ttl)
-	a.KeepStale = stale && g.store.PeerMayKeepStale(key, &e, at)
+	a.KeepStale = g.store.PeerMayKeepStale(key, &e, at)
 	return a, nil, newLoad
 }
 
@@ -426,7 +426,7 @@ func (g getAnswerer) answerAsGuest(q *transport.Get, key string) (a transport.An
 		}
 	default:
 		a = g.answerOf(&e, e.TTLForPeer(at))
-		a.KeepStale = stale && g.store.PeerMayKeepStale(key, &e, at)
+		a.KeepStale = g.store.PeerMayKeepStale(key, &e, at)
 	}
 	return a
 }

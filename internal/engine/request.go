@@ -226,7 +226,7 @@ func (q *request) unanswered(err error) (routes []route) {
 			continue
 		}
 		m.ownerFailed(&r, err, err == nil && (q.isDeclined || m.isUnable(peer, q.CanLoad)))
-		r.detour.countCrash(q.BrokeOff && err != nil && m.isInRing(peer)) // a peer that leaves is first taken off the ring
+		r.detour.countCrash(q.BrokeOff && m.isInRing(peer)) // a peer that leaves is first taken off the ring
 		routes = append(routes, r)
 	}
 	return routes

@@ -174,8 +174,6 @@ func (s *Store) settleLocked(c *Call, r *Result) {
 	case failed:
 		s.PostponeReload(c.key)
 	case !r.Entry.IsHeld() && s.hasBetterLocked(c, &r.Entry):
-	case r.Entry.role == StaleCopy: // putLocked would guess whether it is provisional, but its sender serves it stale
-		s.setLocked(c.key, &r.Entry, clock.Now())
 	case keeps:
 		s.putLocked(c.key, &r.Entry, clock.Now())
 	default:

@@ -86,13 +86,13 @@ func (s *Store) PostponeReload(key string) {
 	})
 }
 
-// PeerMayKeepStale reports whether a peer that gets a stale entry at a time may keep a StaleCopy of it. Otherwise an outage of
+// PeerMayKeepStale reports whether a peer that gets an entry at a time may keep a StaleCopy of it. Otherwise an outage of
 // the origin would turn every Get of a hot key into a fetch.
 //
 // A quick reload must not be followed by a second of old values, however long the entry has been stale. So the reload has to be
 // slow, or to be postponed for the second time: the first time may only have left it to a stand-in.
 func (s *Store) PeerMayKeepStale(key string, e *Entry, at int64) bool {
-	if e.expiresAt+s.staleFor < clock.After(at, 2*wire.StaleCopyTime) { // one for the copy, and one for its way
+	if !e.isStale(at) || e.expiresAt+s.staleFor < clock.After(at, 2*wire.StaleCopyTime) { // one for the copy, one for its way
 		return false
 	}
 	if e.failedReloads > 1 {

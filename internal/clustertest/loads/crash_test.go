@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -101,6 +102,10 @@ func TestOtherFailuresOfOwnersAreNotBlamedOnKey(t *testing.T) {
 		_ = s.cluster.Node(i).Leave(within(s.t, 5*time.Second)) // its own load keeps it from ending in time
 		s.cluster.Kill(i)
 	}
+	leaveBriefly := func(s *crashTrial, i int) {
+		time.AfterFunc(time.Second, func() { s.cluster.Kill(i) })
+		leave(s, i)
+	}
 	for name, c := range map[string]struct {
 		fail   func(s *crashTrial, i int)
 		inLoad bool // otherwise before the Get
@@ -108,6 +113,7 @@ func TestOtherFailuresOfOwnersAreNotBlamedOnKey(t *testing.T) {
 		"refused":            {fail: crash},
 		"silent before":      {fail: pause},
 		"silent in the load": {fail: pause, inLoad: true},
+		"is killed in Leave": {fail: leaveBriefly, inLoad: true},
 		"leaves":             {fail: leave, inLoad: true},
 	} {
 		for failing := 1; failing <= 2; failing++ { // the other owner crashes
@@ -144,12 +150,18 @@ func TestCrashesOfOwnersAreNotBlamedOnFunction(t *testing.T) {
 		}
 		time.AfterFunc(200*time.Millisecond, func() { s.cluster.Kill(1) })
 		time.AfterFunc(400*time.Millisecond, func() { s.cluster.Kill(2) })
-		if _, err := caches[0].GetOrLoad(t.Context(), key, func(context.Context) (string, time.Duration, error) {
-			time.Sleep(time.Second)
-			return "v", 0, nil
-		}); err != nil {
-			t.Error(err)
+		var callers sync.WaitGroup
+		for range 3 { // one for each owner, and one for the load here
+			callers.Go(func() {
+				if _, err := caches[0].GetOrLoad(t.Context(), key, func(context.Context) (string, time.Duration, error) {
+					time.Sleep(time.Second)
+					return "v", 0, nil
+				}); err != nil {
+					t.Error(err)
+				}
+			})
 		}
+		callers.Wait()
 		s.log.want(t, 0, crashWarning)
 	})
 }

@@ -37,7 +37,7 @@ func newOutage(t *testing.T, nodes int, opts peercache.Options) *outage {
 	o := &outage{t: t, cluster: clustertest.NewCluster(t, nodes)}
 	o.caches = cachetest.Caches(o.cluster, "c", o.load, &opts)
 	o.key = clustertest.OwnedBy(t, o.cluster, o.caches[0], "k", 0)
-	time.Sleep(2 * opts.OriginLag)
+	time.Sleep(time.Minute) // until the rings of the start no longer count, and the first OriginLag is over
 	o.begin()
 	return o
 }
@@ -146,8 +146,7 @@ func TestHotKeyIsFetchedOnceASecondInOutage(t *testing.T) {
 	}
 }
 
-// The process knows of a recent change, and so would take any entry that has expired for one that was loaded within the lag.
-func TestStaleCopyIsKeptAfterOriginLag(t *testing.T) {
+func TestStaleCopyIsKeptOnlyAfterOriginLag(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOutage(t, 2, peercache.Options{StaleFor: time.Hour, OriginLag: time.Second})
 		if err := o.caches[0].Set(t.Context(), o.key, 1, 10*time.Millisecond); err != nil {
@@ -214,6 +213,28 @@ func TestSlowReloadLeavesStaleCopies(t *testing.T) {
 	})
 }
 
+func TestSlowRefreshAheadLeavesFreshCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, o := clustertest.NewCluster(t, 2), &outage{t: t}
+		o.caches = cachetest.Caches(c, "c", func(ctx context.Context, key string) (int32, time.Duration, error) {
+			v, _, err := o.load(ctx, key)
+			return v, 100 * time.Second, err
+		}, &peercache.Options{StaleFor: time.Hour})
+		o.key = clustertest.OwnedBy(t, c, o.caches[0], "k", 0)
+		o.version.Store(1)
+		o.want(0, 1)
+		o.delay.Store(int64(5 * time.Second))
+		time.Sleep(92 * time.Second)
+		o.want(0, 1)
+		o.want(0, 1)
+		time.Sleep(2 * time.Second)
+		o.want(1, 1)
+		if _, ok := o.caches[1].Peek(o.key); !ok {
+			t.Error("the process has no fresh copy")
+		}
+	})
+}
+
 func TestQuickReloadLeavesNoStaleCopy(t *testing.T) {
 	for failures := range 2 {
 		synctest.Test(t, func(t *testing.T) {
@@ -223,10 +244,10 @@ func TestQuickReloadLeavesNoStaleCopy(t *testing.T) {
 				time.Sleep(100 * time.Millisecond)
 			}
 			o.version.Store(2)
-			o.delay.Store(int64(900 * time.Millisecond))
+			o.delay.Store(int64(700 * time.Millisecond))
 			for range 2 {
 				o.want(1, 1)
-				time.Sleep(500 * time.Millisecond)
+				time.Sleep(400 * time.Millisecond)
 			}
 			o.want(1, 2)
 		})
