@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
-	"github.com/peercache/peercache/internal/wire"
 )
 
 // The pause between failed loads that are to replace a stale entry.
@@ -13,6 +12,10 @@ const (
 	firstReloadPause   = 100 * time.Millisecond
 	longestReloadPause = 5 * time.Second
 )
+
+// staleCopyTime is how long a StaleCopy is served. It trades the fetches of an outage against the delay of the next value (arbitrary),
+// and is a part of the meaning of keep_stale on the wire.
+const staleCopyTime = time.Second
 
 // RefreshAhead notes a request for a fresh entry that [Entry.WantsReload]. At the second such request it returns a new
 // load, which the caller has to run. Otherwise it returns nil. So a key that is rarely requested just expires.
@@ -92,7 +95,7 @@ func (s *Store) PostponeReload(key string) {
 // A quick reload must not be followed by a second of old values, however long the entry has been stale. So the reload has to be
 // slow, or to be postponed for the second time: the first time may only have left it to a stand-in.
 func (s *Store) PeerMayKeepStale(key string, e *Entry, at int64) bool {
-	if !e.isStale(at) || e.expiresAt+s.staleFor < clock.After(at, 2*wire.StaleCopyTime) { // one for the copy, one for its way
+	if !e.isStale(at) || e.expiresAt+s.staleFor < clock.After(at, 2*staleCopyTime) { // one for the copy, one for its way
 		return false
 	}
 	if e.failedReloads > 1 {
@@ -102,13 +105,13 @@ func (s *Store) PeerMayKeepStale(key string, e *Entry, at int64) bool {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	load := sh.calls.find(Load.table(), hash, key)
-	return load != nil && clock.After(load.began, wire.StaleCopyTime) <= at
+	return load != nil && clock.After(load.began, staleCopyTime) <= at
 }
 
 // MakeStaleCopy turns the transient entry of a fetched value into a StaleCopy whose time counts from a time, unless the store
 // keeps no copies or serves no stale values.
 func (s *Store) MakeStaleCopy(e *Entry, from int64) {
-	if keep := min(wire.StaleCopyTime, s.cfg.CopyTTL, s.cfg.StaleFor); keep > 0 {
+	if keep := min(staleCopyTime, s.cfg.CopyTTL, s.cfg.StaleFor); keep > 0 {
 		e.role, e.transient = StaleCopy, false
 		e.expiresAt = clock.After(from, keep) - s.staleFor // it is dropped StaleFor after expiresAt
 	}

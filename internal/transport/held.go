@@ -77,6 +77,9 @@ func (h *heldValues) take(ticket string) (Answer, bool) {
 	return v.at(clock.Now()), true
 }
 
+// maxStaleWait is half of the second that an answer with KeepStale has for its way. The other half is for the network.
+const maxStaleWait = 500 * time.Millisecond
+
 // A lateAnswer is an answer that has to wait.
 type lateAnswer struct {
 	answer Answer
@@ -86,6 +89,6 @@ type lateAnswer struct {
 // at returns the answer with the TTL that is left at a time.
 func (l lateAnswer) at(now int64) Answer {
 	l.answer.TTL = max(l.answer.TTL-time.Duration(now-l.since), 0).Truncate(time.Millisecond)
-	l.answer.KeepStale = l.answer.KeepStale && time.Duration(now-l.since) < wire.StaleCopyTime/2 // the other half is for the network
+	l.answer.KeepStale = l.answer.KeepStale && time.Duration(now-l.since) < maxStaleWait
 	return l.answer
 }

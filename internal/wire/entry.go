@@ -1,11 +1,5 @@
 package wire
 
-import "time"
-
-// StaleCopyTime is how long the asker may keep a value with Answer.keep_stale. It trades the fetches of an outage against the delay of
-// the next value (arbitrary).
-const StaleCopyTime = time.Second
-
 // IsStale reports whether the entry has a stale value.
 func (e *Entry) IsStale() bool { return len(e.GetStaleKey()) > 0 }
 

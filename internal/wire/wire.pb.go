@@ -1223,8 +1223,8 @@ type Answer struct {
 	// have, and text and value describe the error. The answer's own status is for the receivers that do not take the error, such as
 	// v0.5.0: NOT_SHARED to a Get with load_attempt, and NOT_LOADED to a Get with can_load.
 	SharedError Status `protobuf:"varint,14,opt,name=shared_error,json=sharedError,proto3,enum=peercache.wire.v1.Status" json:"shared_error,omitempty"`
-	// To a Get, without ttl_ms: the value is stale, its reload fails or is slow, and it may be served for twice StaleCopyTime at least.
-	// The asker may keep it as a stale value for StaleCopyTime. Releases up to v0.6.0 neither set nor read it, and so keep nothing.
+	// To a Get, without ttl_ms: the value is stale, its reload fails or is slow, and it may be served for two more seconds at least.
+	// The asker may keep it as a stale value for one second. Releases up to v0.6.0 neither set nor read it, and so keep nothing.
 	KeepStale     bool `protobuf:"varint,15,opt,name=keep_stale,json=keepStale,proto3" json:"keep_stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

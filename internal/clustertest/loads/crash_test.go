@@ -36,7 +36,8 @@ func newCrashTrial(t *testing.T, nodes int, inLoad func(s *crashTrial, i int)) *
 	})
 	for i := range slices.Backward(make([]struct{}, nodes)) {
 		s.cache = peercache.New("c", func(ctx context.Context, key string) (string, time.Duration, error) {
-			if inLoad(s, i); i > 0 {
+			inLoad(s, i)
+			if i > 0 {
 				<-ctx.Done()
 			}
 			return key, 0, ctx.Err()
@@ -66,7 +67,8 @@ func crash(s *crashTrial, i int) {
 func TestKeyThatCrashesTwoOwnersIsLoggedBeforeItsLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newCrashTrial(t, 5, func(s *crashTrial, i int) {
-			if crash(s, i); i == 0 {
+			crash(s, i)
+			if i == 0 {
 				s.log.mu.Lock()
 				defer s.log.mu.Unlock()
 				if !strings.Contains(s.log.text.String(), crashWarning) {

@@ -98,7 +98,8 @@ func (o *outage) keepCopy() {
 	o.failReloads()
 	o.want(1, 1)
 	before := o.caches[1].Stats().StaleHits
-	if o.want(1, 1); o.caches[1].Stats().StaleHits == before {
+	o.want(1, 1)
+	if o.caches[1].Stats().StaleHits == before {
 		o.t.Fatal("the process keeps no stale copy")
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/peercache/peercache/internal/clustertest/process/node"
 	"github.com/peercache/peercache/internal/releasetest"
@@ -42,8 +41,10 @@ func getStaleValues(r *rollout) error {
 		if _, err := owners[key].call(node.Request{Op: node.Set, Cache: node.Stale, Keys: []string{key}, Value: "stale"}); err != nil {
 			return err
 		}
+		if err := await(func() error { return wantNotFresh(owners[key], key) }); err != nil {
+			return err
+		}
 	}
-	time.Sleep(node.StaleAfter)
 	// Only a copy gives StaleHits to a process that asks for the key of another. So the rounds go on until the mark has been sent.
 	return await(func() error {
 		hasCopy := false
@@ -54,8 +55,8 @@ func getStaleValues(r *rollout) error {
 					r.t.Fatalf("Get(%s) at %s = %q, %v, want the stale value", key, p, got[key], err)
 				}
 				hasCopy = hasCopy || p != owners[key] && p.last.StaleHits > before
-				if got, err := p.call(node.Request{Op: node.Peek, Cache: node.Stale, Keys: []string{key}}); got[key] != "" || err != nil {
-					r.t.Fatalf("Peek(%s) at %s = %q, %v, want no fresh value", key, p, got[key], err)
+				if err := wantNotFresh(p, key); err != nil {
+					r.t.Fatal(err)
 				}
 			}
 		}
@@ -64,4 +65,12 @@ func getStaleValues(r *rollout) error {
 		}
 		return nil
 	})
+}
+
+func wantNotFresh(p *process, key string) error {
+	got, err := p.call(node.Request{Op: node.Peek, Cache: node.Stale, Keys: []string{key}})
+	if got[key] != "" {
+		return fmt.Errorf("Peek(%s) at %s = %q, want no fresh value", key, p, got[key])
+	}
+	return err
 }

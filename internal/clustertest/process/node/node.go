@@ -34,12 +34,9 @@ const (
 	NoCopies = "no-copies" // only owners hold entries
 	Copies   = "copies"    // each process holds all values that it has read
 	Typed    = "typed"     // like Copies, with structs; only for Owner, Get and Remove, and not counted in Loads
-	Stale    = "stale"     // with StaleFor; its values expire within StaleAfter
+	Stale    = "stale"     // with StaleFor; its values expire within 100 ms
 	NoLoader = "no-loader" // exists after AddNoLoader, because releases before v0.4.0 have no such caches
 )
-
-// StaleAfter is the MaxTTL of the cache Stale.
-const StaleAfter = 100 * time.Millisecond
 
 // A record is a value of the cache Typed. It has the kinds of fields that most structs have, whose bytes and
 // fingerprint a new release must keep.
@@ -160,7 +157,7 @@ func run(ctx context.Context) error {
 	p.caches = map[string]*peercache.Cache[string]{
 		NoCopies: peercache.New(NoCopies, p.load, &peercache.Options{Node: p.node, CopyTTL: -1}),
 		Copies:   peercache.New(Copies, p.load, &peercache.Options{Node: p.node, CopyTTL: time.Hour}),
-		Stale:    peercache.New(Stale, p.load, &peercache.Options{Node: p.node, MaxTTL: StaleAfter, StaleFor: time.Hour}),
+		Stale:    peercache.New(Stale, p.load, &peercache.Options{Node: p.node, MaxTTL: 100 * time.Millisecond, StaleFor: time.Hour}),
 	}
 	p.typed = peercache.New(Typed, loadRecord, &peercache.Options{Node: p.node, CopyTTL: time.Hour})
 	mux := http.NewServeMux()
