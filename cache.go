@@ -349,12 +349,14 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // processes do not acknowledge in time, Remove returns a [*PartialError].
 //
 // Every call costs a round trip to each process, so one call with many keys is cheaper than many calls. Each process
-// drops the keys of a call atomically, [up to a limit].
+// drops the keys of a call atomically, [up to a limit]. A busy cluster sends its calls in batches. A call whose deadline
+// is under a second is not batched, and [costs every process more].
 //
-// ctx limits only the wait: even if it has already ended, Remove drops the keys here and sends the removal to the other
-// processes. So a request that is canceled just after its commit does not lose its Remove. To remove keys without
-// waiting, pass a canceled context.
+// ctx does not cancel the removal: even if it has already ended, Remove drops the keys here and sends the removal to
+// the other processes. So a request that is canceled just after its commit does not lose its Remove. To remove keys
+// without waiting, pass a canceled context.
 //
+// [costs every process more]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
 // [the table of failures]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#failures
 // [up to a limit]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {

@@ -283,7 +283,8 @@ type Options struct {
 	// It is also called when the cache drops everything for safety, but not for an entry that expires or is evicted.
 	// Calls may overlap, come twice, or name keys that were never cached. The function should return within
 	// milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a [*PartialError] if it takes too
-	// long in any process.
+	// long in any process. The writes of a cache with OnInvalidate are never batched, so they take more CPU time in a
+	// busy cluster.
 	//
 	// The function may read from any cache, and gets the new values of its keys. To remove keys from another cache, it
 	// should pass a context that has ended, or two processes may wait for each other. It is simpler and cheaper if the

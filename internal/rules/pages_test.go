@@ -154,6 +154,7 @@ var headlines = []struct{ readme, page, there string }{
 	{`The figures for (\d+)`, "docs/benchmarks.md", `a cluster of (\d+) after about`},
 	{`about (\S+) ms of CPU time`, "docs/benchmarks.md", `and (\S+) ms at 500`},
 	{`and (\S+) ms in a quiet cluster`, "docs/benchmarks.md", `(\S+) ms at 30 writes a second`},
+	{`Writes were measured with (\d+) processes`, "docs/operations.md", `measured with (\d+) processes`},
 	{`takes about (\S+) times its size limit`, "docs/benchmarks.md", `takes about (\S+) times .MaxBytes`},
 	{`any release since (v[\d.]+\d)`, "CHANGELOG.md", `All releases from (\S+) on form one cluster`},
 	{`\| (4) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \|` + threeCells},
