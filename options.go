@@ -170,8 +170,8 @@ type Options struct {
 	// Replicas. In the other processes, local copies end with the TTL, and Get asks the owner. Once the reload has
 	// failed twice or has run for a second, these processes keep the stale value for a second at a time, so a hot key
 	// costs each of them about one request a second. The reload's result, also "not found", then reaches them up to a
-	// second later. A shorter or negative CopyTTL applies to these copies too, and none is made in the last two
-	// seconds of StaleFor.
+	// second later. Only a request starts a reload, so that may begin up to a second later too. A shorter or negative
+	// CopyTTL applies to these copies too, and none is made in the last two seconds of StaleFor.
 	//
 	// Every error counts as a failed reload, also a refusal such as a 403. So the old value outlasts a revoked
 	// permission, unless that error is in NotFound.

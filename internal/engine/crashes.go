@@ -12,6 +12,10 @@ import (
 // maxNamedKeys bounds the keys of one warning (arbitrary). Any key of a GetMany may be the cause.
 const maxNamedKeys = 10
 
+// maxCrashWarnings bounds the warnings of a minute (arbitrary). Harmless keys that the same owners had at that moment get one too,
+// and may come first.
+const maxCrashWarnings = 8
+
 // countCrash notes whether the process that was asked last has broken off while it had the key.
 func (d *detour) countCrash(hasCrashed bool) {
 	d.crashes++
@@ -37,9 +41,18 @@ func (m *missPath) warnOfCrashes(routes []route) {
 			keys = append(keys, wire.Quote(r.key()))
 		}
 	}
-	if n > 0 && m.cfg.HasLoader() && m.crashWarnings.Allow() {
+	if n > 0 && m.cfg.HasLoader() && m.mayWarnOfCrash() {
 		m.cluster.Logger().Warn("peercache: two owners in a row broke off while they had a key, and this process loads it now: "+
 			"if this process crashes too, the load is the likely cause: recover from panics in the loader's own goroutines, and limit the size of what it reads",
 			"cache", m.cfg.Name, "keys", keys, "count", n)
 	}
+}
+
+func (m *missPath) mayWarnOfCrash() bool {
+	for i := range m.crashWarnings {
+		if m.crashWarnings[i].Allow() {
+			return true
+		}
+	}
+	return false
 }

@@ -60,7 +60,7 @@ type missPath struct {
 
 	failovers, skips *atomic.Int64 // of the node: see NodeStats
 	codecWarnings    clock.Limiter
-	crashWarnings    clock.Limiter
+	crashWarnings    [maxCrashWarnings]clock.Limiter
 
 	// spareManyGets are earlier calls of GetMany. A new one would allocate more for each key than a small value takes.
 	spareManyGets sync.Pool

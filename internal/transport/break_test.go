@@ -17,7 +17,7 @@ func TestPostBreaksOffOnlyIfItWasSent(t *testing.T) {
 		refuses bool
 		want    bool
 	}{
-		"crash":   {serve: func() { panic(http.ErrAbortHandler) }, want: true},
+		"crash":   {serve: func() { panic(http.ErrAbortHandler) }, want: true}, //nolint:forbidigo // the server closes the connection
 		"silence": {serve: func() { time.Sleep(5 * time.Second) }},
 		"refused": {refuses: true},
 	} {

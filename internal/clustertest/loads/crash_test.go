@@ -79,8 +79,24 @@ func TestKeyThatCrashesTwoOwnersIsLoggedBeforeItsLoad(t *testing.T) {
 		key, second := s.keys(1, 1)[0], s.keys(3, 1)[0]
 		want(t, s.cache, key, key)
 		want(t, s.cache, second, second)
-		s.log.want(t, 1, crashWarning)
+		s.log.want(t, 2, crashWarning)
 		s.log.want(t, 1, "level=WARN", crashWarning, `\"`+key+`\"`)
+	})
+}
+
+func TestWarningsOfCrashesAreLimitedInRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newCrashTrial(t, 3, func(*crashTrial, int) {})
+		var gets sync.WaitGroup
+		for _, key := range s.keys(1, 20) {
+			gets.Go(func() { want(t, s.cache, key, key) })
+		}
+		for _, owner := range []int{1, 2} {
+			time.Sleep(100 * time.Millisecond)
+			s.cluster.Kill(owner)
+		}
+		gets.Wait()
+		s.log.want(t, 8, crashWarning)
 	})
 }
 

@@ -82,7 +82,7 @@ func TestLeaveEndsLookUpOfJoin(t *testing.T) {
 func TestPodServesGetsAndStopsWhileItWaitsForNameServer(t *testing.T) {
 	testtier.Slow(t)
 	const ip = "127.0.0.2" // a process on 127.0.0.1 does not wait
-	listener, err := net.Listen("tcp", ip+":0")
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", ip+":0")
 	if err != nil {
 		t.Skip("this system lacks the address", ip)
 	}
