@@ -85,7 +85,7 @@ spec:
             - {name: peers, containerPort: 7947}
           readinessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 1} # not fit for a liveness or startup probe
           lifecycle: {preStop: {sleep: {seconds: 5}}} # until no requests come: only then SIGTERM
-          resources: {requests: {cpu: 100m, memory: 256Mi}, limits: {memory: 256Mi}}
+          resources: {requests: {cpu: 200m, memory: 256Mi}, limits: {memory: 256Mi}}
           volumeMounts: [{name: data, mountPath: /data}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: users}}]
       affinity:
