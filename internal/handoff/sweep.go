@@ -136,11 +136,6 @@ func bySize(a, b Cache) int { return cmp.Compare(a.Len(), b.Len()) }
 
 // sleep waits for the time d or until ctx ends. It returns false if ctx has ended.
 func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
+	_ = clock.Sleep(ctx, d) // which may return nil if the time and ctx end together
 	return ctx.Err() == nil
 }
