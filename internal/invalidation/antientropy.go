@@ -276,12 +276,7 @@ func (a *antiEntropy) lowerFence() {
 			continue
 		}
 		p.fence.unanswered(pauses)
-		retry := time.NewTimer(fenceRetry)
-		select {
-		case <-retry.C:
-		case <-p.env.Context().Done():
-		}
-		retry.Stop()
+		_ = clock.Sleep(p.env.Context(), fenceRetry) // if the context ends, so does the loop
 	}
 }
 

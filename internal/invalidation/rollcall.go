@@ -92,12 +92,7 @@ func (p *Protocol) runRollCall() {
 		r.began, r.named = began, named
 		r.mu.Unlock()
 	}
-	pause := time.NewTimer(time.Duration(clock.After(began, rollCallPause) - clock.Now()))
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-	case <-p.env.Context().Done():
-	}
+	_ = clock.Sleep(p.env.Context(), time.Duration(clock.After(began, rollCallPause)-clock.Now()))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.running = false
