@@ -227,7 +227,7 @@ func (m *missPath) takeTurn(ctx context.Context, me *lease.Caller, c *store.Call
 // whether the attempt has ended with the same result. A panic goes on to the caller.
 func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFunc) (own store.Result, isShared bool) {
 	defer l.admission.Done(b)
-	c, cancel := l.newCallOfFunction(ctx, b)
+	c, cancel := l.newCallWithContext(ctx, b)
 	defer cancel()
 	keys, ok := l.begin(c, cancel)
 	if !ok {

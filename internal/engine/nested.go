@@ -53,13 +53,11 @@ func (l *loader) newLoaderCall(b *admission.Batch) (c *loaderCall, cancel func()
 	if l.cfg.HideContext || mixesCallers || allLoads(b, (*store.Call).RefreshesAhead) {
 		values = l.tracer.only(values)
 	}
-	c = &loaderCall{Context: values, loader: l, batch: b}
-	c.ctx, cancel = context.WithTimeout(c, l.cfg.LoadTimeout)
-	return c, cancel
+	return l.newCallWithContext(values, b)
 }
 
-// newCallOfFunction is newLoaderCall for the function of a caller of GetOrLoad, whose context derives from that caller's.
-func (l *loader) newCallOfFunction(ctx context.Context, b *admission.Batch) (c *loaderCall, cancel func()) {
+// newCallWithContext is newLoaderCall for a call whose context derives from ctx. For a function of GetOrLoad, ctx is its caller's.
+func (l *loader) newCallWithContext(ctx context.Context, b *admission.Batch) (c *loaderCall, cancel func()) {
 	c = &loaderCall{Context: ctx, loader: l, batch: b}
 	c.ctx, cancel = context.WithTimeout(c, l.cfg.LoadTimeout)
 	return c, cancel
