@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/figures"
 )
@@ -56,7 +55,7 @@ func (n *Node) openSockets(ctx context.Context, start startSource) error {
 	s, err := start(ctx)
 	if err == nil {
 		if n.stages.unlessLeaving(func() { n.discovery.setSource(s); n.serve(listener) }) {
-			n.work.Go(n.watchForgottenCaches)
+			n.watchForgottenCaches(false)
 			return nil
 		}
 		s.Stop()
@@ -72,19 +71,20 @@ const cachesExpected = 8 * time.Second
 
 // watchForgottenCaches warns once if the node has no cache while its process has caches without a node. It ends when it sees a cache
 // of the node: the program then knows of Options.Node, and its other caches are probably local on purpose.
-func (n *Node) watchForgottenCaches() {
-	for hadSome := false; len(n.opts.Listed.All()) == 0; {
-		names := figures.NamesWithoutNode()
-		if hadSome && len(names) > 0 {
-			n.logger.Warn("peercache: the node has no cache, and this process has caches without a node: their Removes reach no other process",
-				"caches", names[:min(len(names), 10)], "fix", "set Options.Node in each cache that the processes should share")
-			return
-		}
-		hadSome = len(names) > 0
-		if clock.Sleep(n.ctx, cachesExpected) != nil {
-			return
-		}
+//
+// hadSome says that the process had caches without a node at the last look. A timer takes the next look, so that a node has no goroutine
+// for this.
+func (n *Node) watchForgottenCaches(hadSome bool) {
+	if n.ctx.Err() != nil || len(n.opts.Listed.All()) > 0 {
+		return
 	}
+	names := figures.NamesWithoutNode()
+	if hadSome && len(names) > 0 {
+		n.logger.Warn("peercache: the node has no cache, and this process has caches without a node: their Removes reach no other process",
+			"caches", names[:min(len(names), 10)], "fix", "set Options.Node in each cache that the processes should share")
+		return
+	}
+	time.AfterFunc(cachesExpected, func() { n.watchForgottenCaches(len(names) > 0) })
 }
 
 // A discoveryMethod is how a node finds its peers. It is independent of the stage, and stays after Leave.
