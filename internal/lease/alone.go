@@ -9,7 +9,7 @@ import (
 
 // After a lease whose functions have returned nothing for them, the callers of a key run their own functions, as they would without a
 // cache. A semaphore for each key bounds how many do so at once: a caller needs one of its places, and then permits like any load.
-// Quick errors free their places at once, so only slow errors meet the bound.
+// Quick errors free their places at once, so the bound refuses callers only if errors are slow, or if the wait for permits is long.
 //
 // To let these callers take turns would spare the origin. But most errors of a popular key are answers that last, such as 404 or 401,
 // and a queue in front of them grows until its callers time out and fill the server (TestBadKeyLeavesRequestSlotsToOtherKeys).

@@ -30,7 +30,8 @@ const (
 	// holdPause is the pause between scans of silent seeds, and between looks whether another process has come (arbitrary).
 	holdPause = 100 * time.Millisecond
 
-	// lookUpPause is the pause between scans while a pod is not listed. Each costs the name server up to ten queries (arbitrary).
+	// lookUpPause is the pause between scans while a pod is not listed. Each costs the name server some queries for each domain of
+	// the search list (arbitrary).
 	lookUpPause = 500 * time.Millisecond
 )
 
