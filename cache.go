@@ -8,9 +8,7 @@
 //
 //	err = users.Remove(ctx, "gopher")
 //
-// If the key cannot hold everything that a load needs, pass a function to [Cache.GetOrLoad] instead.
-//
-// Keys are strings. [Keyed] is a cache whose keys are integers or structs, such as a tenant and an ID.
+// See [Cache.GetOrLoad] for a cache without a loader, and [Keyed] for keys that are not strings.
 //
 // # In a cluster
 //
@@ -20,15 +18,9 @@
 // process, cause one call of the loader, at the owner, so there is no cache stampede. Remove drops the key in all
 // processes.
 //
-// This documentation calls each running copy of your service a process. Its node connects it to the cluster, and the
-// other processes are its peers. A member is a process that the cluster currently counts as part of it.
+// The [manual] defines the terms process, peer and member.
 //
-// A job or worker that changes the origin, but reads no cache, needs no node: it removes keys through [Dial].
-//
-// # Several caches
-//
-// Limits apply to each cache by default. To limit the memory of all caches of a process together, set
-// [NodeOptions].MaxBytes. To let them share one pool of database connections, give them the same [Limiter].
+// See also [Dial] for jobs, and [NodeOptions].MaxBytes and [Limiter] for limits that several caches share.
 //
 // # The path of a Get
 //
@@ -37,10 +29,6 @@
 // it runs the loader. If not, it sends the key to the owner over HTTP, and the owner answers from its memory or runs
 // the loader. This process then keeps a local copy of the value, so its next Get is a cache hit. Finding the owner
 // needs no request, because all processes compute it from the same list of members.
-//
-// If the owner is dead or does not respond, all processes ask the same second process, which takes over as the owner.
-// If that fails too, the loader runs in the calling process. An error from the loader is not retried: it is returned to
-// the callers.
 //
 // # Further reading
 //
@@ -83,17 +71,14 @@ import (
 // its maps, slices and pointers. If callers do modify values, set [Options].CloneValues. A V of []byte is always
 // copied.
 //
-// A key has 1 to 16,384 bytes, which may be any bytes. The cache copies the keys that it keeps, so a key may refer to a
-// buffer that you reuse. A value that is larger than Options.MaxBytes, or than 16 MiB when serialized, is returned but
-// [not cached]. Package blob caches files of any size.
+// The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. A value that exceeds [the
+// limits on sizes] is returned, but not cached. The manual says [which types a cache can hold].
 //
 // A Get does not extend an entry's TTL. Entries expire up to 5 % early, at random (jitter), so that entries that were
 // loaded together do not expire together.
 //
-// A cache with a node serializes its values, which needs no tags or registration. [Values] says which types need help.
-//
-// [not cached]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
-// [Values]: https://github.com/peercache/peercache/blob/main/docs/values.md
+// [which types a cache can hold]: https://github.com/peercache/peercache/blob/main/docs/values.md
+// [the limits on sizes]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
 	codec    valuecodec.Codec[V]
@@ -218,15 +203,14 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 }
 
 // Get returns the value of a key: from this process's memory, from the process that owns the key, or from the loader.
-// The caller must not modify the value, unless the cache has [Options].CloneValues.
+// The value is shared: see [Cache].
 //
 // If the key has no value, the error matches [ErrNotFound], or is the error of Options.NotFound that the loader
-// returned. Test for all other errors with errors.Is or errors.As, and not with ==. The loader often runs in another
-// process, and errors.As then finds your own types only if Options.Errors lists them. A load also fails if its value has
-// to be serialized and cannot be. [The guide] has an HTTP handler for all errors.
+// returned. Test for all other errors with errors.Is or errors.As, and not with ==: see Options.Errors. [The guide] has
+// an HTTP handler for all errors.
 //
-// If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. In an overload, Get returns
-// context.DeadlineExceeded or [ErrOverloaded], so treat the two alike.
+// If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. For an overload, see
+// [ErrOverloaded].
 //
 // In a cache without a loader, Get returns ErrNotFound if no process has the key, whatever Options.NotFound lists. That
 // miss is not cached. If a function of [Cache.GetOrLoad] is running for the key, Get waits for it, and gets its value
@@ -311,10 +295,12 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 //
 // A nil error means that no member serves the old value, not that v is cached. Set only removes the key if v does not
 // fit into Options.MaxBytes, and in [some failures]. A process that has not joined its cluster yet keeps v only until
-// it joins, so wait for [Node.Ready]. If v cannot be serialized or is over 16 MiB, Set removes the key and returns that
-// error. After a [*PartialError], the old value is being removed all the same, and v may or may not be stored.
+// it joins, so wait for [Node.Ready]. If v cannot be serialized or is [too large for a message], Set removes the key
+// and returns that error. After a [*PartialError], the old value is being removed all the same, and v may or may not be
+// stored.
 //
 // [some failures]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
+// [too large for a message]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) error {
 	if ttl < 0 {
 		return c.remove(ctx, []string{key})
@@ -345,20 +331,18 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // key is, but the other keys are still removed.
 //
 // When Remove returns nil, no member of the cluster serves the old values, and a load that was already running cannot
-// bring them back. A process that is cut off and considered dead is not a member: see [the table of failures]. If some
-// processes do not acknowledge in time, Remove returns a [*PartialError].
+// bring them back. [Promise 7] has the exact rule, and its limits. If some processes do not acknowledge in time, Remove
+// returns a [*PartialError].
 //
-// Every call costs a round trip to each process, so one call with many keys is cheaper than many calls. Each process
-// drops the keys of a call atomically, [up to a limit]. A busy cluster sends its calls in batches. A call whose deadline
-// is under a second is not batched, and [costs every process more].
+// Every call costs a round trip to each process, so one call with many keys is cheaper than many calls. If the cluster
+// has many writes, read [what they cost] before you pass a short deadline.
 //
 // ctx does not cancel the removal: even if it has already ended, Remove drops the keys here and sends the removal to
 // the other processes. So a request that is canceled just after its commit does not lose its Remove. To remove keys
 // without waiting, pass a canceled context.
 //
-// [costs every process more]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
-// [the table of failures]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#failures
-// [up to a limit]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
+// [Promise 7]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
+// [what they cost]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	return c.withUnmatchable(c.remove(ctx, keys), keys, "")
 }
@@ -418,8 +402,10 @@ func (c *Cache[V]) withUnmatchable(err error, texts []string, prefix string) err
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
 // returns when the cache is within the new limit. Other processes keep their limits.
 //
-// maxBytes has the same meaning as the option, also if it is 0 or negative. With Options.Client, Resize does nothing.
-// To switch a cache off, pass -1 in each process, and keep calling Remove.
+// maxBytes has the same meaning as the option, also if it is 0 or negative. The manual says how to [switch a cache off]
+// with it.
+//
+// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/operations.md#switching-a-cache-off-and-on
 func (c *Cache[V]) Resize(maxBytes int64) {
 	if c.client != nil {
 		return
@@ -432,7 +418,7 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 // node. Waiting callers and later calls get [ErrClosed], and Stats reports no entries. Close does not wait, and a
 // second Close does nothing.
 //
-// Most programs never call Close. It is required only for a cache that has [Options].VerifyEvery and no node.
+// Most programs never call Close. For the exception, see [Options].VerifyEvery.
 //
 // In a cluster, close a cache after [Node.Leave]. The node keeps the entries of a closed cache for 10 more seconds, so
 // that a Leave that is running, or begins in that time, can still hand them off. Otherwise they are dropped, and

@@ -14,8 +14,8 @@ import (
 )
 
 // A Client removes keys from the caches of a cluster without joining it. It is for programs that change the origin and
-// do not read from the caches: [jobs], workers, migrations and other services. Create one with [Dial]. A job that shares
-// the service's code passes it to its caches as [Options].Client. Other programs call its methods.
+// do not read from the caches: [jobs], workers, migrations and other services. Create one with [Dial]. See also
+// [Options].Client.
 //
 // A client needs no port, no loader and no value type, and cannot read or set values. It owns no keys, and the members
 // keep no state about it, so its process may exit at any time.
@@ -46,11 +46,11 @@ type Client struct{ core *client.Client }
 // A firewall must let the client reach the port of the members' URLs, but not the gossip port. Run the client near the
 // cluster, because a round trip to a member may take 200 ms at most.
 //
-// opts may be nil, or the options of the service. Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and Network,
-// and ignores the other fields. Cluster, and Secret or TLS, must be the same as in the members. With TLS, the members'
-// certificates must be valid for the host of the URL, or for ServerName. Members without Secret or TLS accept clients only
-// if they set Insecure, even on loopback. Guard these credentials: a program that has them could also read and write all
-// values.
+// opts may be nil, or the options of the service. Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and
+// Network, and ignores the other fields. Cluster, and Secret or TLS, must be the same as in the members. With TLS, the
+// members' certificates must be valid for the host of the URL, or for ServerName. Members without Secret or TLS accept
+// clients only if they set Insecure, even on loopback, because a client looks like an outsider who comes through a
+// reverse proxy. [Guard the credentials] of a client.
 //
 // Dial returns an error if a URL or an option is malformed, or if no member accepts the client. In the second case, the
 // error has a reason for each URL, as does the error of a later call that reaches no member:
@@ -60,6 +60,8 @@ type Client struct{ core *client.Client }
 //   - "this node cannot tell clients from strangers": give the members and the client a Secret.
 //   - "this node has not joined its cluster yet": wait until it is Ready, or name more members.
 //   - "the member is too old for Dial": upgrade the service to peercache v0.3.0 or later.
+//
+// [Guard the credentials]: https://github.com/peercache/peercache/blob/main/docs/security.md#jobs-and-other-clients
 func Dial(ctx context.Context, urls []string, opts *NodeOptions) (*Client, error) {
 	c, err := newClient(urls, cmp.Or(opts, new(NodeOptions)))
 	if err != nil {
@@ -100,18 +102,14 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 	return &Client{client.New(urls, cluster, secrets, opts.Transport, network.Dial)}, nil
 }
 
-// Remove deletes keys from the named cache in all processes of the cluster. Change the origin first, and call Remove
-// after the commit.
+// Remove deletes keys from the named cache in all processes of the cluster.
 //
 // For a [Keyed] cache, [KeyText] returns the text of a key. The client does not know the cache's key type, so a misspelled
 // key removes nothing, and is not an error. The member logs a warning if no key of its cache can have that text.
 //
-// When Remove returns nil, the guarantees of [Cache.Remove] hold: no member serves the old values any more. Otherwise
-// the error is one of these:
+// When Remove returns nil, the guarantees of [Cache.Remove] hold. Otherwise the error is one of these:
 //
-//   - A [*PartialError] names the members that have not acknowledged within 2 seconds. All other members have dropped
-//     the keys. There is no need to retry, because the member that got the call goes on delivering the removal, even after
-//     the client has exited.
+//   - A [*PartialError]. The member that got the call goes on delivering the removal, even after the client has exited.
 //   - "the removal is not confirmed": no member could be reached, or ctx has ended. The keys may still be cached, and the
 //     client does not try again later, so repeat the call or fail the job. The client can still be used.
 //   - "no member has a cache named": the name is not the one that the service passes to [New], or the service does not

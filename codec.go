@@ -24,8 +24,6 @@ import (
 //
 // With a Codec, the cache cannot detect that a deploy changes the format or the type of the values, so change
 // Options.Version then. It does not warn of fields that the codec loses either, unless the codec is [JSON].
-//
-// A cache that has neither a node nor Options.CloneValues does not serialize the values that it stores.
 type Codec struct {
 	// Marshal serializes v, which has the cache's value type V. The cache copies the result.
 	Marshal func(v any) ([]byte, error)

@@ -16,19 +16,15 @@ import (
 )
 
 var (
-	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped, and errors.Is finds it in every
-	// process. Callers also get it for a key that a [BatchLoader] leaves out, and for a miss in a cache without a
-	// loader.
+	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped.
 	//
-	// The cache treats it as an answer and not as a failed load: it can be cached (see [Options].NotFoundTTL), it
-	// replaces a stale value, and GetMany leaves the key out. Wrap it in other errors that are answers, such as
-	// "forbidden", and list those errors in Options.Errors.
+	// The cache treats it as an answer and not as a failed load, so it replaces a stale value. See also
+	// [Options].NotFoundTTL.
 	ErrNotFound = errNotFound() // "peercache: not found"
 
-	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). errors.Is finds it in
-	// every process. The usual cause is that the load has waited too long for [Options].MaxLoads or Options.Limiter, in
-	// this process or at the key's owner. A caller whose deadline comes first gets context.DeadlineExceeded instead, as
-	// most callers do in an overload. So an HTTP service should answer 503 for both errors.
+	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). The usual cause is that
+	// the load has waited too long for [Options].MaxLoads or Options.Limiter, in this process or at the key's owner. A
+	// caller whose deadline comes first gets context.DeadlineExceeded instead, as most callers do in an overload.
 	//
 	// The other causes are that the queue of loads is full, that the owner has no memory for more requests, that the
 	// loader has returned this error, or that too many functions of a failing key are running in [Cache.GetOrLoad]. For
@@ -39,10 +35,11 @@ var (
 	// time. Use errors.As with a [*PartialError] to learn which peers.
 	ErrPartial = errors.New("peercache: some peers did not acknowledge")
 
-	// ErrInvalidKey says that a key or prefix is empty or has more than 16 KiB, or that a key of a [Keyed] cache cannot
-	// be converted to its text and back. Nothing was loaded or changed for that key. If keys come from your users, an
-	// HTTP service should answer 400. It is also the error of a removal that no key of a Keyed cache can match: see
-	// [Keyed.RemovePrefix].
+	// ErrInvalidKey says that a key or prefix is empty or [too long], or that a key of a [Keyed] cache cannot be
+	// converted to its text and back. Nothing was loaded or changed for that key. It is also the error of a removal
+	// that no key of a Keyed cache can match: see [Keyed.RemovePrefix].
+	//
+	// [too long]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 	ErrInvalidKey = errInvalidKey() // "peercache: invalid key"
 
 	// ErrClosed is returned by a cache or a [Client] after Close.
@@ -91,8 +88,7 @@ func ErrorType[E error]() error {
 }
 
 // A PeerError reports that a load failed in another process: the loader returned an error there, or the load was
-// refused or timed out. The cache does not retry elsewhere, because that would put the same load on the origin.
-// [Cache.GetMany] returns a PeerError for every failed key, even if the load ran in this process.
+// refused or timed out. [Cache.GetMany] uses it too.
 //
 // Its text contains the peer's URL and [a part of the key], so do not show it to the users of your service. The field
 // Key has the whole key.
@@ -125,15 +121,14 @@ func (e *PeerError) Unwrap() error { return e.Err }
 // call has taken effect in all other processes, including the caller's. The peers that the error names
 // [may serve the old value] until they get the message.
 //
-// You need not retry, because delivery continues in the background. It is usually enough to log the error. If no reader
-// may see the old value, [wait or fail the request].
+// You need not retry, because delivery continues in the background. The guide says [how to handle the error].
 //
 // If the caller's context ends first, the call stops waiting, and the error also matches ctx.Err(). A process that is
 // [cut off] from all its peers may return a PartialError without waiting.
 //
 // [may serve the old value]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-9
-// [wait or fail the request]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#if-remove-returns-an-error
 // [cut off]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
+// [how to handle the error]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#if-remove-returns-an-error
 type PartialError struct {
 	Peers map[string]error // each peer's URL, and why it has not acknowledged; never empty, and no error is nil
 }

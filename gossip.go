@@ -17,7 +17,7 @@ import (
 // Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16. It tries each seed
 // once, for 2 seconds in total or until ctx ends. Members that do not respond delay it by 2 seconds at most. If the
 // node's own host name cannot be resolved yet, Join first waits up to 10 seconds for that. Join may return before the
-// process owns keys, so let your readiness probe wait for [Node.Ready].
+// process is [Node.Ready].
 //
 // It is not an error if no seed answers: Join logs that and returns nil, and the node keeps trying in the background
 // until Leave. So processes may start in any order. Until this process finds the others, it is [a cluster of its own],
@@ -40,9 +40,8 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 // Run joins the cluster, waits until ctx ends, and then leaves within [NodeOptions].LeaveTimeout. It is [Node.Join] and
 // [Node.Leave] in one call, for the main function of a service or for an errgroup.
 //
-// With NodeOptions.Serve, Run is all that the node needs. Otherwise start the server with [Node.Handler] before Run,
-// because peers connect to it. Call http.Server.Shutdown only after Run has returned, because the node answers peers
-// while it leaves. For the same reason, close the database that your loaders use only after Run has returned.
+// The node answers peers until Run returns. So a server with [Node.Handler], and the database that your loaders use,
+// must be available for that whole time.
 //
 // Run returns nil when the node has left, also if ctx has ended while the node was still joining, or if another
 // goroutine has called Leave. If Join fails, Run returns that error at once. If leaving takes longer than LeaveTimeout,

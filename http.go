@@ -23,7 +23,7 @@ import (
 // [Node.Leave] closes it, and http.Server.Shutdown does not. Your server has to follow these rules:
 //
 //   - Middleware should let the handler hijack the connection, so give a wrapper of the ResponseWriter an Unwrap
-//     method. With a Secret or TLS, peers cannot talk without the upgrade.
+//     method.
 //   - Nothing in front of the handler may buffer responses, as http.TimeoutHandler does, or rewrite the Host header.
 //   - A listener that limits connections must leave room for [the connections of all peers], and for one from each
 //     [Client].

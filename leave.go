@@ -2,9 +2,8 @@ package peercache
 
 import "context"
 
-// Leave takes this process out of the cluster, and hands off its entries to the other processes, so that a rolling
-// deploy keeps the cache warm. Call it when the process shuts down, before http.Server.Shutdown. [Node.Run] calls it
-// for you.
+// Leave takes this process out of the cluster, and hands off its entries to the other processes. Call it when the
+// process shuts down, before http.Server.Shutdown. [Node.Run] calls it for you.
 //
 // Give Leave a new context, with a timeout if the process has limited time to stop. Leave takes three steps, and the
 // caches keep working meanwhile:

@@ -13,15 +13,15 @@ import "github.com/peercache/peercache/internal/admission"
 //
 // One cache may use the whole limit while the other caches have nothing to load. When loads have to wait, the cache
 // with the fewest working loaders goes next, so a cache that is flooded with misses does not starve the others. Waiting
-// and [ErrOverloaded] work as for [Options].MaxLoads, which still limits each cache.
+// and [ErrOverloaded] work as for [Options].MaxLoads.
 //
 // A Limiter is safe for concurrent use, and needs no Close.
 //
 // # Loaders that call Get
 //
-// A [Loader] that waits for a nested Get does not count, but waiting loaders cannot pile up. At each level of nesting,
-// a Limiter lets one loader more than its limit be in progress, whether it works or waits. For example, if the loader
-// of pages gets users, a Limiter of 16 lets 17 pages be in progress, and 17 loaders of pages and users work at once.
+// Loaders that wait for a nested Get (see [Loader]) cannot pile up. At each level of nesting, a Limiter lets one loader
+// more than its limit be in progress, whether it works or waits. For example, if the loader of pages gets users, a
+// Limiter of 16 lets 17 pages be in progress, and 17 loaders of pages and users work at once.
 //
 // So if loaders hold a database connection during a nested Get, the pool needs at least two connections more than the
 // limit. For each further level whose loaders also hold a connection, add the limit plus one.

@@ -73,8 +73,10 @@ func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V
 // value is not cached. For a lifetime in seconds, pass time.Now().Add(lifetime).
 //
 // If callers need the value to stay valid for a while after Get, subtract that time from expiry. Options.StaleFor
-// serves a value beyond its TTL, so do not set it for values that must not be used after expiry. The time in which a
-// machine sleeps does not count against a TTL, so on a laptop also check the expiry after Get.
+// serves a value beyond its TTL, so do not set it for values that must not be used after expiry. On a machine [that may
+// sleep], such as a laptop, also check the expiry after Get.
+//
+// [that may sleep]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-1
 func TTLUntil(expiry time.Time) time.Duration {
 	if ttl := time.Until(expiry); ttl > 0 {
 		return ttl

@@ -25,11 +25,8 @@ import (
 //	go serve(users)
 //	return node.Run(ctx, "users.internal:7946") // until ctx ends
 //
-// [Node.Run] finds the other processes by gossip. It is [Node.Join] and [Node.Leave] in one call. If your platform
-// already knows all processes, call [Node.SetPeers] instead of Join.
-//
-// With [NodeOptions].Serve, the node runs its own HTTP server for its peers. Otherwise mount [Node.Handler] on your
-// server.
+// A node finds its peers through [Node.Run], [Node.Join] or [Node.SetPeers]. It answers them through
+// [NodeOptions].Serve or [Node.Handler].
 //
 // All methods of a Node are safe for concurrent use.
 type Node struct {

@@ -44,8 +44,7 @@ type NodeOptions struct {
 	Cluster string
 
 	// Secret encrypts and authenticates all traffic between processes, both gossip and requests. Only processes with
-	// the same secret can join. A node whose addresses are not all loopback needs Secret, TLS or Insecure. Default
-	// none.
+	// the same secret can join. Default none: see Insecure.
 	//
 	// Generate it with "openssl rand -hex 32", and pass the text as it is, without decoding it. It must be random,
 	// because anyone who records the traffic can try to guess it offline. NewNode rejects a secret that has fewer than
@@ -86,8 +85,9 @@ type NodeOptions struct {
 	// unauthenticated clients away from the node's URL and its gossip port. Default false: a node without a Secret or
 	// TLS may use only loopback addresses, and not SetPeers.
 	//
-	// Without a Secret, gossip is neither encrypted nor authenticated. If the node has no TLS either, the same is true
-	// of requests, and anyone who reaches the node's URL, even through a reverse proxy, can remove keys with [Dial].
+	// Anyone who does reach such a node can change its caches: see [the threat model].
+	//
+	// [the threat model]: https://github.com/peercache/peercache/blob/main/docs/security.md#threat-model
 	Insecure bool
 
 	// Serve makes the node run its own HTTP server for peers, which then bypass your middleware. Set it unless the
@@ -103,9 +103,9 @@ type NodeOptions struct {
 	// [timeouts and limits on connections]: https://github.com/peercache/peercache/blob/main/docs/security.md#limits-on-floods
 	Serve bool
 
-	// MaxBytes limits the memory of all caches of this node together, and counts what [Options].MaxBytes counts. Set it
-	// to a third of the memory that the process may use, because the garbage collector needs the rest, or to half [with
-	// GOMEMLIMIT]. Default 0: the node has no limit, and each cache has its own. NewNode rejects a negative number.
+	// MaxBytes limits the memory of all caches of this node together, and counts what [Options].MaxBytes counts. The
+	// manual says [how much of a container's memory] to give it. Default 0: the node has no limit, and each cache has
+	// its own. NewNode rejects a negative number.
 	//
 	// Any cache may use the free memory. At the limit, memory moves to the cache in which it saves the most loads: a
 	// cache grows if its evicted entries are soon requested again, and shrinks if they are not. A cache that nobody
@@ -114,7 +114,7 @@ type NodeOptions struct {
 	// All loads count the same, however long they take. So leave Options.MaxBytes at 0, except to cap a cache whose
 	// loads are much cheaper than the loads of the other caches.
 	//
-	// [with GOMEMLIMIT]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
+	// [how much of a container's memory]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
 	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, by which processes find each other and detect
@@ -140,8 +140,8 @@ type NodeOptions struct {
 	Zone string
 
 	// Weight is this process's share of the keys relative to other processes. Raise it for a process that has more
-	// memory than the others. Default 1. Every member owns keys, even with a Weight of 0: for a job that only removes
-	// keys, use [Dial]. NewNode rejects numbers below 0 or above 100.
+	// memory than the others. Default 1. Every member owns keys, even with a Weight of 0. NewNode rejects numbers below
+	// 0 or above 100.
 	Weight int
 
 	// LeaveTimeout is how long [Node.Run] may take to hand its entries to the other processes and leave, after its
@@ -156,19 +156,19 @@ type NodeOptions struct {
 	// https. Default nil: the node opens its own HTTP/1.1 connections through Network, and uses no proxy.
 	//
 	// A custom Transport must not follow redirects or buffer responses. It should support protocol upgrades over
-	// HTTP/1.1 as http.Transport does, with a response body that is also an io.Writer. With other transports, and with
-	// HTTP/2, each request is a separate POST. Peers with a Secret or TLS refuse these requests, and the node logs a
-	// warning.
+	// HTTP/1.1 as http.Transport does, with a response body that is also an io.Writer. Other transports, and HTTP/2,
+	// have the same effect as [a proxy that refuses the upgrade].
+	//
+	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 	Transport http.RoundTripper
 
 	// Network opens all of the node's connections. Set it for a user-space VPN, or for a network in memory. Default nil:
 	// the operating system's network.
 	Network *Network
 
-	// Tracer traces the Gets that miss this process's memory, across processes. Set it if your service has distributed
-	// traces: the module telemetry/peercacheotel has a Tracer. Default none.
+	// Tracer is the node's [Tracer]. Set it if your service has distributed traces. Default none.
 	//
-	// Cache hits are not traced, and are no slower with a Tracer.
+	// It does not slow cache hits down.
 	Tracer Tracer
 
 	// Logger receives the log of the node and its caches. Set it if your service has its own logger. Default

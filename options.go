@@ -29,7 +29,7 @@ import (
 // [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options
 type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. Default nil: the cache serves only this
-	// process, and logs its warnings to slog.Default().
+	// process, and logs to slog.Default().
 	//
 	// A forgotten Node is easy to miss, because Remove still returns nil. So a node that has joined and has no cache
 	// logs one warning if its process has had caches without a node for 8 to 16 seconds.
@@ -55,18 +55,18 @@ type Options struct {
 	// if the node has one. If both are set, the cache stays within both. With a negative number, the cache stores
 	// nothing.
 	//
-	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO). The page of limits says
-	// [what an entry counts]. The garbage collector [needs room] beyond the limit, or the process runs out of memory.
+	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO). The manual says [what an
+	// entry counts], and [how much memory the process needs].
 	//
 	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
-	// [needs room]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
+	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL of any entry, and the meaning of a TTL of 0. Raise it if values should live longer than
 	// an hour. Default 1 hour, also if negative.
 	//
-	// A longer TTL from a loader or from Set is shortened to MaxTTL, with one warning in the log. With StaleFor, a
-	// value can be served for MaxTTL plus StaleFor.
+	// A longer TTL from a loader or from Set is shortened to MaxTTL, with one warning in the log. It does not limit
+	// StaleFor.
 	MaxTTL time.Duration
 
 	// NotFound lists your own errors that mean "this key has no value". Set it to use a function of your repository as
@@ -87,8 +87,7 @@ type Options struct {
 	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set it so that requests
 	// for missing keys do not all reach the origin. Default 0, also if negative: "not found" is not cached.
 	//
-	// It applies when the loader returns ErrNotFound or an error of NotFound with a TTL of 0, and when a batch loader
-	// leaves a key out.
+	// [Loader] and [BatchLoader] say when it applies.
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
@@ -96,9 +95,8 @@ type Options struct {
 	// Get inside a transaction can cache uncommitted rows for the whole cluster. The cache then logs one warning if a
 	// loader reads a value with the methods Commit and Rollback from its context.
 	//
-	// With HideContext, that Get does not see the writes of its own transaction, and its load needs a second connection
-	// from the database's pool. Tracing, [Changed] and nested Gets still work. The option does not apply to the
-	// functions of [Cache.GetOrLoad].
+	// With HideContext, that Get does not see the writes of its own transaction. Tracing, [Changed] and nested Gets
+	// still work. The option does not apply to the functions of [Cache.GetOrLoad].
 	HideContext bool
 
 	// ErrorTTL is how long the cache remembers that a load has failed or has reached LoadTimeout. Set it to protect an
@@ -181,13 +179,11 @@ type Options struct {
 	// Set or from another process, if its last load took longer than that tenth, or if its TTL is 100 ms or less.
 	StaleFor time.Duration
 
-	// Version drops the cached values in a deploy. A deploy normally keeps them, so change Version, to any new text,
-	// when you correct the loader or change what the values mean. Also change it for [a change of the type] that the
-	// cache cannot detect. Default "".
+	// Version drops the cached values in a deploy. Change it, to any new text, when you correct the loader or change
+	// what the values mean. Also change it for [a change of the type] that the cache cannot detect. Default "".
 	//
-	// Processes with different Versions share no values or errors, so the new processes load each key once more. Set,
-	// Remove, RemovePrefix and Clear reach all Versions. Do not rename the cache instead, because the Removes of the
-	// old processes would miss the new cache.
+	// Processes with different Versions share their invalidations, but no values or errors. Do not rename the cache
+	// instead, because the Removes of the old processes would miss the new cache.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 	Version string
@@ -197,11 +193,9 @@ type Options struct {
 	// origin does not lag. New panics if it is over a minute, because processes remember removals only for that long.
 	//
 	// A value that is loaded within OriginLag after a Set or Remove is cached only until that period is over, and is
-	// never served stale. So the old value is gone by then, and each change costs one extra load. A process that has
-	// just started [loads more often] for a while. To serve no old value even during the lag, let the loader read from
-	// the primary when [Changed] says so.
+	// never served stale. So each change costs one extra load. See also [Changed], and [promise 11].
 	//
-	// [loads more often]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
+	// [promise 11]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
 	OriginLag time.Duration
 
 	// VerifyEvery finds, in production, writes that were not followed by a Remove. A second is a good interval. Default
@@ -224,9 +218,9 @@ type Options struct {
 	// [counts the result]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#measure-it-find-a-missing-remove
 	VerifyEvery time.Duration
 
-	// Replicas is how many processes store each entry in addition to its owner, in other zones where possible. Set it
-	// to 1 if the origin cannot take the reloads after a crash, or if one slow process must not delay Gets of cached
-	// keys. Default 0. New panics unless it is 0, 1 or 2.
+	// Replicas is how many processes store each entry in addition to its owner. Set it to 1 if the origin cannot take
+	// the reloads after a crash, or if one slow process must not delay Gets of cached keys. Default 0. New panics
+	// unless it is 0, 1 or 2.
 	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within its own MaxBytes. It
 	// answers if the owner has failed or [is slow]. Use the same number in all processes.
@@ -235,21 +229,17 @@ type Options struct {
 	Replicas int
 
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin
-	// can take from one process, or use a Limiter if caches share the origin. Default 256. A negative number means no
-	// limit.
+	// can take from one process. Default 256. A negative number means no limit.
 	//
-	// Further loads wait in [a queue], which sheds load in an overload. Give callers deadlines: without one, a caller
-	// waits up to LoadTimeout, and then gets [ErrOverloaded].
+	// Further loads wait in [a queue], which sheds load in an overload. See [ErrOverloaded].
 	//
-	// A [Loader] that waits for a nested Get does not count. But at each level of nesting, at most MaxLoads loaders are
-	// in progress, whether they work or wait. If nested Gets time out, more loaders can work at once, as with a
-	// [Limiter].
+	// At each level of nested loads (see [Loader]), at most MaxLoads loaders are in progress, whether they work or
+	// wait. If nested Gets time out, more loaders can work at once, as with a [Limiter].
 	//
 	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	MaxLoads int
 
-	// Limiter limits the concurrent loads of several caches together. Set it for caches that share one pool of database
-	// connections. Default nil: only MaxLoads applies.
+	// Limiter puts the loads of this cache under a shared [Limiter]. Default nil: only MaxLoads applies.
 	//
 	// A load starts only when both the Limiter and the cache's MaxLoads allow it. A running load is never interrupted,
 	// so give a cache whose loads can be slow a MaxLoads below the Limiter's limit. Otherwise its loads can take the
@@ -295,7 +285,7 @@ type Options struct {
 	OnInvalidate func(Invalidation)
 
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the values that they get, as
-	// callers of a Redis client may. Default false: all callers in a process share one value, and must not modify it.
+	// callers of a Redis client may. Default false: the callers in a process share one value.
 	//
 	// The loader and the caller of Set may then go on modifying their values too. The cache keeps only the serialized
 	// value, and deserializes it for each Get, GetMany, Peek and Lookup. So a hit allocates, and takes longer for a
@@ -309,21 +299,20 @@ type Options struct {
 	CloneValues bool
 
 	// Types is for values and errors that contain interfaces, or types of other packages that the default serialization
-	// rejects or changes. A panic of New, or a warning in the log, tells you when you need it. Default none.
+	// rejects or changes. Default none.
 	//
 	// [TypeOf] lets a value keep its type in an interface, and [TypeAs] gives a type two functions that serialize it:
 	//
 	//	Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeAs(marshalUnit, parseUnit)}
 	//
-	// The order does not matter, and caches may share a list. With a Codec, the list applies only to errors. Adding or
-	// removing a type that the values can contain counts as a change of V, so old and new processes share no values.
+	// The order does not matter, and caches may share a list. With a Codec, the list applies only to errors. The manual
+	// says what [a change of the list] does in a deploy.
+	//
+	// [a change of the list]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 	Types []Type
 
-	// Codec replaces the default serialization. Set it only if you want a particular format: if the cache rejects just
-	// a part of your type, use Types instead. Default none. New panics if it has only one of its two functions.
-	//
-	// With a Codec, the cache cannot detect that a deploy changes the type of the values, so that deploy needs a new
-	// Version.
+	// Codec sets another format for values: see [Codec]. Default none. New panics if it has only one of its two
+	// functions.
 	Codec Codec
 
 	HotTTL time.Duration // Deprecated: Use CopyTTL. HotTTL applies only if CopyTTL is 0.

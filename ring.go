@@ -24,7 +24,7 @@ package peercache
 //     fixed, and logs once a minute what the member has found instead.
 //
 // While the process waits for its seeds, the log says so, and it warns if it becomes ready alone. Its caches work
-// meanwhile, but its Removes reach no other process. Leave ends the wait at once.
+// meanwhile, as described at Join. Leave ends the wait at once.
 //
 // The channel stays closed after Leave.
 func (n *Node) Ready() <-chan struct{} { return n.core.Ready() }

@@ -55,16 +55,16 @@ type Stats struct {
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
 	MaxLoads     int64 // Options.MaxLoads or its default; math.MaxInt32 if there is no limit
 
-	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. Meanwhile,
-	// [healthy peers] load this process's keys. If it is 0 in the peers and their loads succeed, this process is
-	// broken, and not the origin.
+	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. The guarantees say
+	// [what the cluster does] meanwhile. If it is 0 in the peers and their loads succeed, this process is broken, and
+	// not the origin.
 	//
 	// The time starts when the fifth different key in a row has failed to load. If the loader has never succeeded
 	// in this process, five failures of fewer keys count too, once a peer has loaded one of those keys. The time is 0
 	// again after a load has succeeded, or when no load has failed for a minute. It is always 0 in a cache without a
 	// loader.
 	//
-	// [healthy peers]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
+	// [what the cluster does]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	LoadsFailingFor time.Duration
 
 	LoadDurations  Histogram // durations of the LoadCalls
@@ -140,9 +140,10 @@ type NodeStats struct {
 	RunningLoads int64 // loader calls running now under the Limiters of the node's caches, except Limiters without a limit
 	MaxLoads     int64 // the sum of the limits of those Limiters; 0 if there is none
 
-	// CutOff is how long this process has known that it is cut off from all its peers, and 0 if it is not. While it is
-	// cut off, it misses the Removes of other processes, so it reloads each requested value that is over 10 seconds
-	// old.
+	// CutOff is how long this process has known that it is cut off from all its peers, and 0 if it is not. The
+	// guarantees say [what the process does] meanwhile.
+	//
+	// [what the process does]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
 	CutOff time.Duration
 
 	// UnacknowledgedFor is the age of the oldest invalidation of this process that a member has not acknowledged, and 0 if there

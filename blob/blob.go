@@ -1,14 +1,12 @@
 // Package blob serves files of any size from the memory of a cluster.
 //
 // A file is split into chunks, of 1 MiB by default, which are spread over all processes. The cluster reads each chunk
-// from the origin once, for as long as the chunk fits into memory. A reader fetches only the chunks that it needs.
-// [Cache.SandboxedHandler] serves uploads over HTTP, and [Cache.Handler] serves your own files. [The guide] has an
-// example.
+// from the origin once, for as long as the chunk fits into memory. A reader fetches only the chunks that it needs. [The
+// guide] has an example.
 //
-// The origin is a [Source]. [FS] and [HTTP] return the common sources, and the module blob/s3 has a source for object
-// stores. A [Cache] remembers the current version of each name, and a [File] reads that version only: it gets the
-// version that it has opened, or [ErrChanged]. That needs a source that can tell versions apart. The [manual] says when
-// FS and HTTP cannot.
+// The origin is a [Source]. A [Cache] remembers the current version of each name, and a [File] reads that version only:
+// it gets the version that it has opened, or [ErrChanged]. That needs a source that can tell versions apart. The
+// [manual] says when FS and HTTP cannot.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/files.md
 // [manual]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed

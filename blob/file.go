@@ -22,8 +22,7 @@ const (
 //
 // ReadAt and Info are safe for concurrent use. Read, WriteTo and Seek share an offset, and are not.
 //
-// A read waits for its turn if [Options].MaxLoads is reached, and the cache retries failures of the source for up to
-// Options.LoadTimeout.
+// [Options].MaxLoads and [Source] say how long a read may wait.
 //
 // Apart from [io.EOF] and the errors of a writer, errors are of type [*fs.PathError]. They wrap [ErrChanged] if a chunk
 // is neither in memory nor at the source any more. The next Open then has the new version. After any other error, a

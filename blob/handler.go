@@ -30,7 +30,7 @@ const (
 )
 
 // Handler returns a handler for files that the authors of your program wrote: a browser runs their scripts as your
-// service. For files that others have written, such as the uploads in a bucket, use [Cache.SandboxedHandler].
+// service. For all other files, use [Cache.SandboxedHandler].
 //
 // The name of a file is the request's path without its first slash. Use [http.StripPrefix] to serve the files below a
 // path. The handler serves no directory listings or index pages.

@@ -33,8 +33,9 @@ type Options struct {
 	// MaxBytes limits what this process holds for the cluster, versions and chunks together. Default 256 MiB, or only
 	// the node's limit if [peercache.NodeOptions].MaxBytes is set. With a negative number, the cache stores nothing.
 	//
-	// Readers need memory beyond the limit. Each reader holds one chunk, and read-ahead can take MaxBytes again: see
-	// ReadAhead.
+	// The manual says [what readers need] beyond the limit.
+	//
+	// [what readers need]: https://github.com/peercache/peercache/blob/main/docs/files.md#memory
 	MaxBytes int64
 
 	// TTL is how long Open may return a version without asking the source. Give files that never change a long TTL.
@@ -54,8 +55,7 @@ type Options struct {
 	// S3 also answers 403 for a deleted file if the client lacks s3:ListBucket. Call Remove to drop the file at once.
 	StaleFor time.Duration
 
-	// Replicas is how many processes store each version and chunk in addition to its owner, so that a crash costs the
-	// source nothing. Default 0. New panics unless it is 0, 1 or 2.
+	// Replicas is [peercache.Options].Replicas for versions and chunks. Default 0.
 	Replicas int
 
 	// ChunkSize is the unit in which files are read from the source, stored, and sent between processes. For small

@@ -10,8 +10,7 @@ import (
 	"github.com/peercache/peercache/blob/internal/policy"
 )
 
-// SandboxedHandler returns a handler for files that others have written, such as the uploads in a bucket. For files that the
-// authors of your program wrote, and whose scripts should run, use [Cache.Handler].
+// SandboxedHandler returns a handler for files that others have written, such as the uploads in a bucket.
 //
 // It answers as Handler does, and adds "Content-Security-Policy: sandbox" and "X-Content-Type-Options: nosniff". No policy of the
 // origin or of a middleware before this handler can undo that. The [manual] says what the sandbox does not prevent.

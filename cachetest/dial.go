@@ -9,8 +9,8 @@ import (
 // Dial returns a client of the cluster, for testing a job that removes keys. It calls [peercache.Dial] with the URLs of
 // all nodes, and fails the test if that fails. The client is closed at the end of the test.
 //
-// As in production, nodes serve a client only if they have a Secret or TLS, or are Insecure. So create the cluster with
-// [NewRegistryCluster], or with [NewClusterWith] and the same Secret that you pass here:
+// The nodes check credentials as in production. So create the cluster with [NewRegistryCluster], or with
+// [NewClusterWith] and the same Secret that you pass here:
 //
 //	secret := []byte(rand.Text())
 //	c := cachetest.NewClusterWith(t, 3, func(_ int, opts *peercache.NodeOptions) { opts.Secret = secret })

@@ -5,8 +5,7 @@
 // The process that serves the page collects the statistics of its peers over their existing connections, so you need to
 // reach only one process. [The guide] says how to read the page.
 //
-// The page has no login, so everybody who reaches the address can read it. Mount the handler on a port that only
-// operators reach, or behind your own login, as you would net/http/pprof.
+// The page has no login, so protect it as you would net/http/pprof.
 //
 // The same address has [a JSON API], which the command peercache uses:
 //
@@ -41,12 +40,13 @@ type Options struct {
 	Actions bool
 
 	// ShowKeys shows the most requested keys, and the keys whose values differed from the origin. It also lets users
-	// look up a key: which processes hold it, for how long, and whether their values are equal. Values are never shown.
-	// Default false, because keys may contain personal data.
+	// look up a key: which processes hold it, for how long, and whether their values are equal. Default false, because
+	// keys may contain personal data.
 	//
-	// A key that is looked up is part of the URL, so it may appear in the logs of a proxy. A key over 1,024 bytes may
-	// be a credential, so the page and its JSON show only its first 32 bytes, its length and a digest. To look it up,
-	// verify it or remove it, enter the whole key.
+	// A key that is looked up is part of the URL, so it may appear in the logs of a proxy. The page and its JSON
+	// shorten [a long key]. To look it up, verify it or remove it, enter the whole key.
+	//
+	// [a long key]: https://github.com/peercache/peercache/blob/main/docs/usage.md#long-keys-and-secret-keys
 	ShowKeys bool
 }
 

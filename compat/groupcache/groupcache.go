@@ -12,10 +12,9 @@
 //
 // # What the program gains
 //
-//   - Processes find each other: call Run or Join of [HTTPPool.Node] instead of Set.
+//   - Processes find each other, and hand off their values: see [HTTPPool.Node].
 //   - Values expire if the getter says so: see [Expire].
 //   - Values can be removed, in all processes: see [Group.Remove].
-//   - A rolling deploy keeps the cache: Run, or Leave at the end of each process, hands off its values.
 //   - If the process that owns a key is dead, slow or paused, another process loads the key instead.
 //
 // New code can use peercache itself, with the same node: pass HTTPPool.Node to peercache.New.
@@ -26,7 +25,6 @@
 //     remove values nor authenticate peers.
 //   - A getter can rely only on its key. No header reaches it from another process, and its context never has the
 //     concrete type of the caller's context. Put parameters into the key: peercache.NewKeyed takes a struct as the key.
-//   - A program cannot implement [PeerPicker], because the cluster chooses the owner of a key.
 //   - An [AtomicInt] is not an integer type: write stats.Gets.Get() where a program has int64(stats.Gets).
 //   - A getter that panics causes a [*peercache.PanicError].
 //
@@ -317,11 +315,8 @@ func (g *Group) load(ctx context.Context, key string) (peercache.ByteView, time.
 	return peercache.View(v.s), dest.ttl, nil
 }
 
-// Remove deletes keys from the group in all processes. Change the data first, and then call Remove:
-// when it returns nil, a later Get in any process returns a value whose load began after the call. A
-// [*peercache.PartialError] names the processes that have not acknowledged within 2 seconds.
-// [peercache.Cache.Remove] has the details. If the pool has no peers yet, Remove returns nil, and the
-// peers get the removal when they are set.
+// Remove deletes keys from the group in all processes. It has the same rules and errors as [peercache.Cache.Remove]. If
+// the pool has no peers yet, Remove returns nil, and the peers get the removal when they are set.
 func (g *Group) Remove(ctx context.Context, keys ...string) error {
 	g.registry.mu.Lock()
 	if g.shared.Load() == nil && len(g.removed) <= maxRemoved {

@@ -1,13 +1,9 @@
 // Package consul keeps the peers of a peercache node up to date from a Consul
 // catalog. It replaces gossip.
 //
-// [Follow] registers the node as an instance of a Consul service, with a health
-// check that the process has to renew. It watches the healthy instances of the
-// service by blocking queries, and passes each change to
-// [peercache.Node.SetPeers]. While Consul does not answer, the node keeps its
-// peers.
-//
-// Consul 1.7 and later are supported.
+// [Follow] registers the node as an instance of a Consul service, with a health check that the process has to renew. It
+// watches the healthy instances of the service by blocking queries, and passes each change to
+// [peercache.Node.SetPeers].
 package consul
 
 import (
@@ -75,14 +71,15 @@ type Options struct {
 // The node is always [peercache.Node.Ready] and on its own list. [While Consul is down], it keeps its peers, and Follow
 // retries.
 //
-// The client determines the token, the namespace, the partition and TLS. The token needs service:write on the service,
-// and node:read on all Consul nodes. A query may take a minute, so the client's HTTP timeout should not be shorter.
+// The client determines the token, the namespace, the partition and TLS. The README has [the rules that the token
+// needs]. A query may take a minute, so the client's HTTP timeout should not be shorter.
 //
 // Follow returns an error at once if node or client is nil, an option is out of range, the node cannot listen at its
 // URL, or Join or Leave was called. It returns an error later if the node leaves before ctx ends.
 //
 // [healthy instances]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#which-instances-are-peers
 // [While Consul is down]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#when-consul-is-down
+// [the rules that the token needs]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#acls
 func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts *Options) error {
 	var o Options
 	if opts != nil {

@@ -11,10 +11,8 @@
 // After any failure it starts again with the list. The order matters: a process knows its peers before they know it and
 // send requests.
 //
-// Only the membership comes from etcd, never a value, so a Get does not depend on it. While etcd is down, the processes
-// keep the peers that they know. The cache itself detects which of them do not answer.
-//
-// etcd 3.4 and later are supported; with a user name, 3.5 and later.
+// Only the membership comes from etcd, never a value, so a Get does not depend on it. The cache itself detects which
+// peers do not answer.
 package etcd
 
 import (

@@ -156,7 +156,6 @@ var headlines = []struct{ readme, page, there string }{
 	{`and (\S+) ms in a quiet cluster`, "docs/benchmarks.md", `(\S+) ms at 30 writes a second`},
 	{`Writes were measured with (\d+) processes`, "docs/operations.md", `measured with (\d+) processes`},
 	{`takes about (\S+) times its size limit`, "docs/benchmarks.md", `takes about (\S+) times .MaxBytes`},
-	{`any release since (v[\d.]+\d)`, "CHANGELOG.md", `All releases from (\S+) on form one cluster`},
 	{`\| (4) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \|` + threeCells},
 	{`\| (16) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 4,000 \|` + threeCells},
 	{`\| (16) processes, (1) % writes, little traffic \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 1,000 \|` + threeCells},

@@ -1,25 +1,15 @@
 // Package postgres removes keys from a cache when PostgreSQL reports that their rows have changed, whichever program
-// changed them (change data capture). It needs PostgreSQL 14 or later. [The README] has a whole example.
+// changed them (change data capture). [The README] has the requirements and a whole example.
 //
-// A [Follower] learns of changes in one of two ways:
+// A [Follower] learns of changes through [Notifications] or through [Replication].
 //
-//   - [Notifications] uses LISTEN and NOTIFY. Each table needs a trigger, which [Table.TriggerSQL] returns.
-//   - [Replication] uses logical replication. It needs no trigger, but a publication, and a server with
-//     wal_level=logical.
+// A Follower calls Remove once a change is visible on the primary server. If the loader reads from a replica, see
+// [peercache.Options].OriginLag. If it reads another cache, see [Table].
 //
-// A Follower calls Remove once a change is visible on the primary server. A loader that reads from a replica could
-// still get the old row, so its cache needs [peercache.Options].OriginLag, and the loader may use [peercache.Changed].
-// If the loader of one cache reads another cache, list the [Table] of that source first.
-//
-// While the connection is down, the caches may serve old values. The Follower clears them each time it has connected,
-// and also after a [schema change]. In an [Options].Group, a Follower that stops hands over to the next one, so a
-// rolling deploy keeps the caches.
-//
-// The Follower refuses [a set-up that would lose changes], and logs how to fix it.
+// While the connection is down, the caches may serve old values. The Follower clears them each time it has connected.
+// For deploys, see [Options].Group.
 //
 // [The README]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md
-// [schema change]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#schema-migrations
-// [a set-up that would lose changes]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#refused-set-ups
 package postgres
 
 import (
@@ -73,15 +63,16 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 // comparable, as pointers are. For a [peercache.Keyed], pass the result of its Cache
 // method, and build keys and prefixes with its Key and Prefix methods.
 //
-// The Followers of an [Options].Group recognize a cache by its method Name() string, which
-// peercache.Cache has. A Cache without that method is cleared whenever another Follower
-// takes over. By the method Owner, they notice that the removals of one Follower did not
-// reach the cache of the next. So a wrapper should pass on both methods. Two lone nodes
-// that have the same URL cannot be told apart, so give those processes no Group.
+// The Followers of an [Options].Group recognize a cache by its method Name() string, which peercache.Cache has. Without
+// that method, [a handover fails] for the cache. By the method Owner, they notice that the removals of one Follower did
+// not reach the cache of the next. So a wrapper should pass on both methods. Two lone nodes that have the same URL
+// cannot be told apart, so give those processes no Group.
 //
 // The methods are called concurrently, and may be called several times for one change. To learn
 // whether a peer answers again, the Follower removes one key about once a second: a changed key, or
 // else "peercache-probe".
+//
+// [a handover fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
@@ -126,8 +117,7 @@ type Table struct {
 	// before its change, and as it is after. Invalid keys, which are empty or too long,
 	// are ignored. Calls are never concurrent.
 	//
-	// An entry that was loaded by another spelling of its key, such as 007 or a uuid
-	// in upper case, is not removed, and no warning says so. See [Row].
+	// [Row] says how to spell the keys. No warning reports a wrong spelling.
 	//
 	// For a [peercache.Keyed], spell keys as [peercache.KeyText] does. A key or prefix that no key
 	// of that cache can have drops nothing. The Follower logs that once for each cache, and goes on.
@@ -146,8 +136,7 @@ type Table struct {
 	// category. The empty prefix clears the cache, which suits searches that any row may
 	// match. A prefix of over 1,024 bytes is cut to that length.
 	//
-	// Cache must have the method RemovePrefix of [peercache.Cache]. A prefix costs each
-	// process a scan of that cache's keys, so keep lists in a cache of their own.
+	// Cache must have the method RemovePrefix of [peercache.Cache]. See its comment for what a prefix costs.
 	Prefixes func(Row) []string
 }
 
@@ -313,11 +302,10 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 }
 
 // Run follows the changes until ctx ends, and then returns nil. It reconnects when the connection is lost, and logs
-// why. If the set-up would lose changes, for example because a trigger is missing, Run logs how to fix it and keeps
-// trying. It returns [peercache.ErrClosed] if a cache was closed.
+// why. It also keeps trying after it has [refused a set-up]. It returns [peercache.ErrClosed] if a cache was closed.
 //
-// Each connection has the password that the configuration had when the Follower was created. Set a password that
-// expires in the configuration's AfterNetConnect, as the example ExpiringPassword does.
+// Each connection has the password that the configuration had when the Follower was created. For a password that
+// expires, see the example ExpiringPassword.
 //
 // Run blocks. Call it on its own goroutine, and never twice at the same time. Start it when [peercache.Node.Ready] is
 // closed: a Follower that takes over before its node has joined clears the caches. To stop, end ctx, wait for Run, and
@@ -325,6 +313,8 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 //
 // If other Followers of its [Options].Group are waiting, Run first hands over to one of them. That takes about a
 // second, and at most five. Otherwise it returns at once.
+//
+// [refused a set-up]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#refused-set-ups
 func (f *Follower) Run(ctx context.Context) error {
 	var logged string
 	followed := false // since the last refusal

@@ -30,7 +30,7 @@ type Options struct {
 const maxKeys = 10
 
 // NewTracer returns a tracer for [peercache.NodeOptions]. All processes of a cluster should have a tracer, or their
-// spans are missing from the trace. A Get that is answered from the process's own memory has no span.
+// spans are missing from the trace.
 func NewTracer(provider trace.TracerProvider, opts *Options) peercache.Tracer {
 	t := &tracer{tracer: provider.Tracer("github.com/peercache/peercache")}
 	if opts != nil {
