@@ -13,10 +13,8 @@
 // # In a cluster
 //
 // The cache above serves one process. To share it among the processes of a service, create a [Node] in each process
-// with [NodeOptions].Serve, pass it as [Options].Node, and call [Node.Run]. The processes find each other by gossip,
-// and form a cluster. Consistent hashing makes one process the owner of each key. Concurrent misses for a key, in any
-// process, cause one call of the loader, at the owner, so there is no cache stampede. Remove drops the key in all
-// processes.
+// with [NodeOptions].Serve, pass it as [Options].Node, and call [Node.Run]. Consistent hashing then makes one process
+// the owner of each key.
 //
 // The [manual] defines the terms process, peer and member.
 //
@@ -24,17 +22,15 @@
 //
 // # The path of a Get
 //
-// If this process has the value in memory and it has not expired, Get returns it. Otherwise all callers of the key
-// share one in-flight call, and each caller waits only as long as its own context allows. If this process owns the key,
-// it runs the loader. If not, it sends the key to the owner over HTTP, and the owner answers from its memory or runs
-// the loader. This process then keeps a local copy of the value, so its next Get is a cache hit. Finding the owner
-// needs no request, because all processes compute it from the same list of members.
+// On a miss, all callers of the key in this process share one in-flight call. That call asks the key's owner over HTTP,
+// and the owner answers from its memory or runs the loader. So concurrent misses anywhere cause one load, and no cache
+// stampede. Finding the owner needs no request, because all processes compute it from the same list of members.
 //
 // # Further reading
 //
-// Package cachetest runs a whole cluster in the memory of a test. Package status shows a cluster on a web page. The
-// [manual] has guides for setting up, testing and running a service. [The guarantees] say what Get and Remove do in a
-// crash, an overload or a network partition (split brain).
+// See package cachetest for tests, and package status for a web page. The [manual] has guides for setting up, testing
+// and running a service. [The guarantees] say what Get and Remove do in a crash, an overload or a network partition
+// (split brain).
 //
 // [manual]: https://github.com/peercache/peercache/blob/main/docs/README.md
 // [The guarantees]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md
@@ -71,14 +67,14 @@ import (
 // its maps, slices and pointers. If callers do modify values, set [Options].CloneValues. A V of []byte is always
 // copied.
 //
-// The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. A value that exceeds [the
-// limits on sizes] is returned, but not cached. The manual says [which types a cache can hold].
+// The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. A value that is [too large]
+// is returned, but not cached. The manual says [which types a cache can hold].
 //
 // A Get does not extend an entry's TTL. Entries expire up to 5 % early, at random (jitter), so that entries that were
 // loaded together do not expire together.
 //
 // [which types a cache can hold]: https://github.com/peercache/peercache/blob/main/docs/values.md
-// [the limits on sizes]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
+// [too large]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
 	codec    valuecodec.Codec[V]
@@ -203,7 +199,7 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 }
 
 // Get returns the value of a key: from this process's memory, from the process that owns the key, or from the loader.
-// The value is shared: see [Cache].
+// Do not modify the value: see [Cache].
 //
 // If the key has no value, the error matches [ErrNotFound], or is the error of Options.NotFound that the loader
 // returned. Test for all other errors with errors.Is or errors.As, and not with ==: see Options.Errors. [The guide] has
@@ -233,8 +229,8 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 // "missing".
 //
 // If some keys fail, the map still has the values of all other keys. The error joins one [*PeerError] for each failed
-// key, in the order of the keys, even if the load ran in this process. errors.Is and errors.As search all these errors,
-// but the text names only the first three.
+// key, in the order of the keys. errors.Is and errors.As search all these errors, but the text names only the first
+// three.
 func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, error) {
 	values := make(map[string]V, len(keys))
 	errs := c.getManyInFlight(ctx, keys, func(i int, v V) { values[keys[i]] = v })
@@ -288,16 +284,15 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // running. Call Set after you have written v to the origin, to save the next load. It waits and reports errors like
 // [Cache.Remove].
 //
-// A ttl of 0 means [Options].MaxTTL, which is also the upper limit. A negative ttl removes the key.
+// ttl means the same as for a [Loader], so a negative ttl only removes the key.
 //
 // Prefer Remove if writers can race: of two concurrent Sets, the older value may win. Do not call Set inside a load,
 // where it can bring back a removed value.
 //
-// A nil error means that no member serves the old value, not that v is cached. Set only removes the key if v does not
-// fit into Options.MaxBytes, and in [some failures]. A process that has not joined its cluster yet keeps v only until
-// it joins, so wait for [Node.Ready]. If v cannot be serialized or is [too large for a message], Set removes the key
-// and returns that error. After a [*PartialError], the old value is being removed all the same, and v may or may not be
-// stored.
+// A nil error does not mean that v is cached. Set only removes the key if v does not fit into Options.MaxBytes, and in
+// [some failures]. A process that has not joined its cluster yet keeps v only until it joins, so wait for [Node.Ready].
+// If v cannot be serialized or is [too large for a message], Set removes the key and returns that error. After a
+// [*PartialError], the old value is being removed all the same, and v may or may not be stored.
 //
 // [some failures]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
 // [too large for a message]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
@@ -418,7 +413,7 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 // node. Waiting callers and later calls get [ErrClosed], and Stats reports no entries. Close does not wait, and a
 // second Close does nothing.
 //
-// Most programs never call Close. For the exception, see [Options].VerifyEvery.
+// Most programs never call Close. Only a cache with [Options].VerifyEvery and no node needs it.
 //
 // In a cluster, close a cache after [Node.Leave]. The node keeps the entries of a closed cache for 10 more seconds, so
 // that a Leave that is running, or begins in that time, can still hand them off. Otherwise they are dropped, and

@@ -20,9 +20,8 @@ import (
 // A client needs no port, no loader and no value type, and cannot read or set values. It owns no keys, and the members
 // keep no state about it, so its process may exit at any time.
 //
-// It sends each call to one member, which removes the keys in the whole cluster. If that member has left, dies or does not
-// respond, the client repeats the call at its other URLs, and then at the members that it has heard of. So
-// [Options].OnInvalidate may be called twice for a key.
+// It sends each call to one member, which removes the keys in the whole cluster. If that member has left, dies or does
+// not respond, the client repeats the call at its other URLs, and then at the members that it has heard of.
 //
 // All its methods are safe for concurrent use. A program needs only one client for each cluster.
 //
@@ -102,14 +101,15 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 	return &Client{client.New(urls, cluster, secrets, opts.Transport, network.Dial)}, nil
 }
 
-// Remove deletes keys from the named cache in all processes of the cluster.
+// Remove is [Cache.Remove] for the named cache.
 //
 // For a [Keyed] cache, [KeyText] returns the text of a key. The client does not know the cache's key type, so a misspelled
 // key removes nothing, and is not an error. The member logs a warning if no key of its cache can have that text.
 //
-// When Remove returns nil, the guarantees of [Cache.Remove] hold. Otherwise the error is one of these:
+// The error is one of these:
 //
-//   - A [*PartialError]. The member that got the call goes on delivering the removal, even after the client has exited.
+//   - A [*PartialError] needs no retry: the member that got the call goes on delivering the removal, even after the
+//     client has exited.
 //   - "the removal is not confirmed": no member could be reached, or ctx has ended. The keys may still be cached, and the
 //     client does not try again later, so repeat the call or fail the job. The client can still be used.
 //   - "no member has a cache named": the name is not the one that the service passes to [New], or the service does not
@@ -137,8 +137,7 @@ func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error
 	return errors.Join(manyerrors.Join(invalid), err)
 }
 
-// RemovePrefix deletes all keys that begin with prefix from the named cache, as [Cache.RemovePrefix] does. It has the
-// same guarantees and errors as [Client.Remove]. The empty prefix is an error: use [Client.Clear].
+// RemovePrefix is [Cache.RemovePrefix] for the named cache. It has the errors of [Client.Remove].
 func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
@@ -146,8 +145,7 @@ func (c *Client) RemovePrefix(ctx context.Context, cache, prefix string) error {
 	return partialError(c.core.Send(ctx, cache, &wire.Remove{Prefix: wire.Bytes(prefix)}))
 }
 
-// Clear deletes all keys from the named cache, in all processes of the cluster. It has the same guarantees and errors
-// as [Client.Remove].
+// Clear is [Cache.Clear] for the named cache. It has the errors of [Client.Remove].
 func (c *Client) Clear(ctx context.Context, cache string) error {
 	return partialError(c.core.Send(ctx, cache, &wire.Remove{Clear: true}))
 }

@@ -34,8 +34,10 @@ type Codec struct {
 
 var (
 	// JSON serializes values with encoding/json. Unlike the default serialization, it changes some values: unexported
-	// fields are dropped, a number in an interface becomes a float64, and a time loses the name of its zone. A node
-	// compares a sample of the values with their deserialized copies, and logs the fields that differ.
+	// fields are dropped, a number in an interface becomes a float64, and a time loses the name of its zone. The cache
+	// [warns of such changes].
+	//
+	// [warns of such changes]: https://github.com/peercache/peercache/blob/main/docs/values.md#warnings-about-lost-fields
 	JSON = Codec{Marshal: json.Marshal, Unmarshal: json.Unmarshal}
 
 	// Proto serializes protocol buffer messages, generated for either google.golang.org/protobuf or

@@ -16,10 +16,11 @@ import (
 )
 
 var (
-	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped.
+	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped. See also [Cache.Get] and
+	// [BatchLoader].
 	//
-	// The cache treats it as an answer and not as a failed load, so it replaces a stale value. See also
-	// [Options].NotFoundTTL.
+	// The cache treats it as an answer and not as a failed load, so it replaces a stale value. [Options].NotFoundTTL
+	// caches it.
 	ErrNotFound = errNotFound() // "peercache: not found"
 
 	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). The usual cause is that
@@ -36,8 +37,7 @@ var (
 	ErrPartial = errors.New("peercache: some peers did not acknowledge")
 
 	// ErrInvalidKey says that a key or prefix is empty or [too long], or that a key of a [Keyed] cache cannot be
-	// converted to its text and back. Nothing was loaded or changed for that key. It is also the error of a removal
-	// that no key of a Keyed cache can match: see [Keyed.RemovePrefix].
+	// converted to its text and back. Nothing was loaded or changed for that key. See also [Keyed.RemovePrefix].
 	//
 	// [too long]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 	ErrInvalidKey = errInvalidKey() // "peercache: invalid key"
@@ -88,7 +88,7 @@ func ErrorType[E error]() error {
 }
 
 // A PeerError reports that a load failed in another process: the loader returned an error there, or the load was
-// refused or timed out. [Cache.GetMany] uses it too.
+// refused or timed out. [Cache.GetMany] also returns it for loads in this process.
 //
 // Its text contains the peer's URL and [a part of the key], so do not show it to the users of your service. The field
 // Key has the whole key.

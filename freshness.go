@@ -29,8 +29,8 @@ func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 
 // Verify finds cached values that are out of date. It loads keys again, and returns the keys whose cached value differs
 // from the origin's, sorted. Call it at the end of a test: each key that it returns shows a write that was not followed
-// by a Remove, or a caller that has modified a value. The log has the fields that differ, at level Info. To check
-// continuously in production, set [Options].VerifyEvery.
+// by a Remove, or a caller that has modified a value. The log has the fields that differ, at level Info. See also
+// [Options].VerifyEvery.
 //
 // Verify checks only keys that are in this process's memory, including local copies and "not found" answers, and all of
 // them if you pass no keys. It skips stale entries, and entries that are removed while it runs. It changes no entry.

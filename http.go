@@ -13,7 +13,7 @@ import (
 // network below it. internal/transport carries the requests, and internal/node/session.go says what each of them means.
 
 // Handler returns the HTTP handler that answers this process's peers, and the pattern to mount it at. Use it if your
-// service should have one port for users and peers. A node with [NodeOptions].Serve does not need it.
+// service should have one port for users and peers.
 //
 //	mux.Handle(node.Handler())
 //

@@ -25,8 +25,7 @@ import (
 //	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, renderPage), nil)
 //	page, err := pages.Get(ctx, pageKey{"acme", "docs/start"})
 //
-// The loader receives only the key, so K must hold all parameters of a load. A Keyed has all methods of a Cache, and
-// they are safe for concurrent use.
+// A Keyed has all methods of a Cache, and they are safe for concurrent use.
 //
 // # Key types
 //
@@ -103,8 +102,8 @@ func newKeyed[K comparable, V any](name string) *Keyed[K, V] {
 	return &Keyed[K, V]{keys: formatOf[K](fmt.Sprintf("NewKeyed(%q)", name))}
 }
 
-// Get returns the value of a key, as [Cache.Get] does. Converting the key allocates nothing on a cache hit, apart
-// from what the MarshalText methods in K allocate.
+// Get is like [Cache.Get]. Converting the key allocates nothing on a cache hit, apart from what the MarshalText methods
+// in K allocate.
 func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	text, err := c.keys.Borrow(key)
 	defer text.Release()
@@ -121,8 +120,7 @@ func (c *Keyed[K, V]) Get(ctx context.Context, key K) (v V, _ error) {
 	return c.cache.getInFlight(ctx, text.String(), found)
 }
 
-// GetOrLoad returns the value of a key, and on a cache miss may call load, as [Cache.GetOrLoad] does. A cache hit allocates no
-// more than in [Keyed.Get].
+// GetOrLoad is like [Cache.GetOrLoad]. A cache hit allocates no more than in [Keyed.Get].
 func (c *Keyed[K, V]) GetOrLoad(ctx context.Context, key K, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
 	if c.cache.atCall == nil || load == nil {
 		return v, c.cache.misusedGetOrLoad()
@@ -142,8 +140,7 @@ func (c *Keyed[K, V]) GetOrLoad(ctx context.Context, key K, load func(context.Co
 	return c.cache.loadInFlight(ctx, text.String(), found, load)
 }
 
-// GetMany returns the values of keys, as [Cache.GetMany] does. The Key of each [*PeerError] is the text of the failed
-// key.
+// GetMany is like [Cache.GetMany]. The Key of each [*PeerError] is the text of the failed key.
 func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 	var errs []error
 	texts, ok := c.keys.Texts(keys)
@@ -169,10 +166,10 @@ func (c *Keyed[K, V]) sortOutInvalid(keys []K) (valid []K, texts []string, errs 
 	return valid, texts, errs
 }
 
-// Peek returns the value of a key if it is in this process's memory, as [Cache.Peek] does.
+// Peek is like [Cache.Peek].
 func (c *Keyed[K, V]) Peek(key K) (V, bool) { return c.cache.Peek(c.Key(key)) }
 
-// Lookup returns the cached entry of a key and never calls the loader, as [Cache.Lookup] does.
+// Lookup is like [Cache.Lookup].
 func (c *Keyed[K, V]) Lookup(ctx context.Context, key K) (e Entry[V], ok bool, err error) {
 	text, err := c.text(key)
 	if err != nil {
@@ -181,7 +178,7 @@ func (c *Keyed[K, V]) Lookup(ctx context.Context, key K) (e Entry[V], ok bool, e
 	return c.cache.Lookup(ctx, text)
 }
 
-// Set replaces the value of a key in all processes, as [Cache.Set] does.
+// Set is like [Cache.Set].
 func (c *Keyed[K, V]) Set(ctx context.Context, key K, v V, ttl time.Duration) error {
 	text, err := c.text(key)
 	if err != nil {
@@ -190,7 +187,7 @@ func (c *Keyed[K, V]) Set(ctx context.Context, key K, v V, ttl time.Duration) er
 	return c.cache.Set(ctx, text, v, ttl)
 }
 
-// Remove deletes keys in all processes, as [Cache.Remove] does.
+// Remove is like [Cache.Remove].
 func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 	texts, invalid := c.texts(keys)
 	err := c.cache.remove(ctx, texts)
@@ -200,8 +197,7 @@ func (c *Keyed[K, V]) Remove(ctx context.Context, keys ...K) error {
 	return errors.Join(invalid, err)
 }
 
-// RemovePrefix deletes the keys whose texts begin with prefix in all processes, as [Cache.RemovePrefix] does.
-// [Keyed.Prefix] returns the prefix of the keys that have the same first fields.
+// RemovePrefix is like [Cache.RemovePrefix], for the texts of the keys. Get the prefix from [Keyed.Prefix].
 //
 // If no key of type K can begin with prefix, the error matches [ErrInvalidKey]. For example, the key "a/b" of a
 // Keyed[string, V] has the text "a%2Fb", so its prefix is KeyText("a/"), and not "a/". The removal is sent anyway,
@@ -210,11 +206,10 @@ func (c *Keyed[K, V]) RemovePrefix(ctx context.Context, prefix string) error {
 	return c.cache.RemovePrefix(ctx, prefix)
 }
 
-// Clear deletes all keys in all processes, as [Cache.Clear] does.
+// Clear is like [Cache.Clear].
 func (c *Keyed[K, V]) Clear(ctx context.Context) error { return c.cache.Clear(ctx) }
 
-// Verify returns the keys whose cached values differ from the origin's, as [Cache.Verify] does. They are sorted by
-// their texts. If no keys are given, it checks all that are in this process's memory.
+// Verify is like [Cache.Verify]. It sorts the keys by their texts.
 func (c *Keyed[K, V]) Verify(ctx context.Context, keys ...K) (differing []K, err error) {
 	texts, invalid := c.texts(keys)
 	if invalid != nil && len(texts) == 0 {
@@ -228,10 +223,10 @@ func (c *Keyed[K, V]) Verify(ctx context.Context, keys ...K) (differing []K, err
 	return differing, errors.Join(invalid, err)
 }
 
-// Keys iterates over the keys whose values are in this process's memory, as [Cache.Keys] does.
+// Keys is like [Cache.Keys].
 func (c *Keyed[K, V]) Keys() iter.Seq[K] { return c.keysOf(c.cache.Keys()) }
 
-// Owner returns the URL of the process that owns a key, as [Cache.Owner] does.
+// Owner is like [Cache.Owner].
 func (c *Keyed[K, V]) Owner(key K) string { return c.cache.Owner(c.Key(key)) }
 
 // Name returns the name given to NewKeyed.
@@ -240,10 +235,10 @@ func (c *Keyed[K, V]) Name() string { return c.cache.Name() }
 // Stats returns the statistics of the cache in this process.
 func (c *Keyed[K, V]) Stats() Stats { return c.cache.Stats() }
 
-// Resize changes [Options].MaxBytes for this process, as [Cache.Resize] does.
+// Resize is like [Cache.Resize].
 func (c *Keyed[K, V]) Resize(maxBytes int64) { c.cache.Resize(maxBytes) }
 
-// Close ends the cache in this process, as [Cache.Close] does.
+// Close is like [Cache.Close].
 func (c *Keyed[K, V]) Close() { c.cache.Close() }
 
 // Key returns the text of a key, as [KeyText] does.
@@ -252,7 +247,7 @@ func (c *Keyed[K, V]) Key(key K) string {
 	return text
 }
 
-// Prefix returns the prefix of all keys that have the same first n fields as key, as [KeyPrefix] does:
+// Prefix is like [KeyPrefix]:
 //
 //	err := pages.RemovePrefix(ctx, pages.Prefix(pageKey{Tenant: "acme"}, 1))
 func (c *Keyed[K, V]) Prefix(key K, n int) string { return c.keys.Prefix(key, n) }

@@ -9,9 +9,9 @@ import "context"
 // caches keep working meanwhile:
 //
 //   - It tells the peers that the process is leaving.
-//   - It hands off the entries, the most used first, and stale values last. There is no limit on their number or size.
-//     The handoff stops shortly before the deadline of ctx, or if the peers accept nothing for 5 seconds. That is not
-//     an error: a warning and [NodeStats].LeftBehind report the entries that stay behind.
+//   - It [hands off] the entries, stale values last. There is no limit on their number or size. The handoff stops
+//     shortly before the deadline of ctx, or if the peers accept nothing for 5 seconds. That is not an error: a warning
+//     and [NodeStats].LeftBehind report the entries that stay behind.
 //   - It waits until all peers have confirmed that they no longer need this process. If a peer does not confirm, or if
 //     the node uses SetPeers, the node goes on answering for 2 more seconds.
 //
@@ -32,4 +32,5 @@ import "context"
 // because the seeds are wrong.
 //
 // [still reach all members]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
+// [hands off]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-13
 func (n *Node) Leave(ctx context.Context) error { return n.core.Leave(ctx) }

@@ -31,6 +31,6 @@ import "github.com/peercache/peercache/internal/admission"
 // ended.
 type Limiter struct{ pool *admission.Pool }
 
-// NewLimiter returns a Limiter that lets at most maxLoads loader calls run at once. A call of a batch loader counts as
-// one. With 0 or a negative number there is no limit, as in sql.DB.SetMaxOpenConns.
+// NewLimiter returns a Limiter that lets at most maxLoads loader calls run at once. With 0 or a negative number there
+// is no limit, as in sql.DB.SetMaxOpenConns.
 func NewLimiter(maxLoads int) *Limiter { return &Limiter{admission.NewPool(maxLoads)} }

@@ -15,24 +15,23 @@ import (
 //		return u, time.Hour, err
 //	}
 //
-// The cache calls it once for a key, however many callers wait, and concurrently for different keys. In a cluster, it
-// runs in the process that owns the key. So every process needs the same loader, and everything that decides the value,
-// such as a tenant, must be part of the key.
+// The cache calls it concurrently for different keys. In a cluster, it runs in the process that owns the key. So every
+// process needs the same loader, and everything that decides the value, such as a tenant, must be part of the key.
 //
 // # Results
 //
 // The waiting callers get the result, whether it is cached or not.
 //
-//   - A value is cached for ttl. A ttl of 0 means [Options].MaxTTL, which is also the upper limit (an hour by default).
-//   - [ErrNotFound] says that the key has no value. That answer is cached for ttl, or for Options.NotFoundTTL if ttl is
-//     0 (negative caching).
+//   - A value is cached for ttl. A ttl of 0 means [Options].MaxTTL, which is also the upper limit.
+//   - [ErrNotFound] says that the key has no value. That answer is cached for ttl. For a ttl of 0, see
+//     Options.NotFoundTTL.
 //   - With a negative ttl, neither is cached.
 //   - Any other error is cached only for Options.ErrorTTL, whatever ttl is. The cache does not retry the load.
-//   - A panic reaches the callers as a [*PanicError].
+//   - A panic becomes a [*PanicError].
 //
 // # The context
 //
-// ctx is canceled after Options.LoadTimeout, and when the cache is closed. It is not canceled when callers give up,
+// ctx is canceled after [Options].LoadTimeout, and when the cache is closed. It is not canceled when callers give up,
 // because the next caller will want the value too. Only a load that is still queued in an overload is dropped when all
 // its callers have gone.
 //
@@ -61,8 +60,8 @@ type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration
 //
 //	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
 //
-// [Options].MaxTTL, an hour by default, shortens a longer ttl. If load returns [ErrNotFound], that answer is cached
-// for Options.NotFoundTTL, and not for ttl. TTL panics if load is nil.
+// For a long ttl, see [Options].MaxTTL. If load returns [ErrNotFound], that answer is cached for Options.NotFoundTTL,
+// and not for ttl. TTL panics if load is nil.
 func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V, error)) Loader[V] {
 	return KeyedTTL(ttl, load)
 }

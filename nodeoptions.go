@@ -26,9 +26,7 @@ const defaultLeaveTimeout = 15 * time.Second
 const defaultCluster = "peercache"
 
 // NodeOptions configures a node. A nil *NodeOptions, and the zero value of each field, mean the defaults. [NewNode]
-// copies the struct. Most services set four fields:
-//
-//	&peercache.NodeOptions{Cluster: "users", Secret: secret, Serve: true, MaxBytes: 192 << 20}
+// copies the struct.
 //
 // The manual [lists all options by need]. [Dial] takes the same struct, so that a job can share the configuration of
 // its service.
@@ -44,7 +42,7 @@ type NodeOptions struct {
 	Cluster string
 
 	// Secret encrypts and authenticates all traffic between processes, both gossip and requests. Only processes with
-	// the same secret can join. Default none: see Insecure.
+	// the same secret can join. Default none, which is enough only on loopback.
 	//
 	// Generate it with "openssl rand -hex 32", and pass the text as it is, without decoding it. It must be random,
 	// because anyone who records the traffic can try to guess it offline. NewNode rejects a secret that has fewer than
@@ -60,8 +58,8 @@ type NodeOptions struct {
 	// TLS protects the requests between processes by mutual TLS, instead of by the Secret. Set it if your organization
 	// issues its own certificates. Default none.
 	//
-	// TLS does not cover gossip, so Run and Join still need a Secret. SetPeers does not. TLS runs inside an upgraded
-	// HTTP connection, so it works on any port, with both http and https URLs.
+	// TLS does not cover gossip, so Run and Join still need a Secret. SetPeers does not. TLS works on any port, with
+	// both http and https URLs.
 	//
 	// A node accepts every valid certificate, including the certificates of other services from the same authority, so
 	// check names in VerifyConnection. NewNode copies the configuration, and returns an error if it would accept a peer
@@ -82,16 +80,17 @@ type NodeOptions struct {
 	TLS *tls.Config
 
 	// Insecure lets the node run without a Secret or TLS. Set it only if something else, such as a firewall, keeps
-	// unauthenticated clients away from the node's URL and its gossip port. Default false: a node without a Secret or
-	// TLS may use only loopback addresses, and not SetPeers.
+	// unauthenticated clients away from the node's URL and its gossip port. Default false: see the errors of [NewNode]
+	// and [Node.SetPeers].
 	//
-	// Anyone who does reach such a node can change its caches: see [the threat model].
+	// Without a Secret, gossip is neither encrypted nor authenticated, even with TLS. [The threat model] says what an
+	// outsider can do.
 	//
-	// [the threat model]: https://github.com/peercache/peercache/blob/main/docs/security.md#threat-model
+	// [The threat model]: https://github.com/peercache/peercache/blob/main/docs/security.md#threat-model
 	Insecure bool
 
-	// Serve makes the node run its own HTTP server for peers, which then bypass your middleware. Set it unless the
-	// process can have only one port. Default false: you mount [Node.Handler] on your own server.
+	// Serve makes the node run its own HTTP server for peers, which then bypass your middleware. Most services set it.
+	// Default false: see [Node.Handler].
 	//
 	// The server listens at the node's URL, from Join or SetPeers until the node has left. The URL must have its own
 	// port and the scheme http, or those calls return an error. Secret or TLS still encrypts the traffic. The server
@@ -121,7 +120,7 @@ type NodeOptions struct {
 	// failures. Set it if several processes run on one machine, or if the port is taken. Default the host of the node's
 	// URL, with port 7946.
 	//
-	// Gossip uses both TCP and UDP. Port 0 picks a free port, which [Node.GossipAddr] returns.
+	// Port 0 picks a free port, which [Node.GossipAddr] returns.
 	Gossip string
 
 	// AdvertiseGossip is the host:port at which peers reach this node's gossip. Set it if that differs from Gossip, as
@@ -145,9 +144,8 @@ type NodeOptions struct {
 	Weight int
 
 	// LeaveTimeout is how long [Node.Run] may take to hand its entries to the other processes and leave, after its
-	// context has ended. Raise it if the log says that entries stay behind. The default is enough for about a million
-	// small entries or a gigabyte if the process has a whole core, and for far less under a tight CPU limit. Default 15
-	// seconds. NewNode rejects a negative duration.
+	// context has ended. The default is enough for about a million small entries or a gigabyte if the process has a
+	// whole core, and for far less under a tight CPU limit. Default 15 seconds. NewNode rejects a negative duration.
 	//
 	// If you raise it, also raise the time that your platform gives a process after SIGTERM.
 	LeaveTimeout time.Duration
@@ -166,9 +164,7 @@ type NodeOptions struct {
 	// the operating system's network.
 	Network *Network
 
-	// Tracer is the node's [Tracer]. Set it if your service has distributed traces. Default none.
-	//
-	// It does not slow cache hits down.
+	// Tracer connects the node to your distributed traces: see [Tracer]. It costs cache hits nothing. Default none.
 	Tracer Tracer
 
 	// Logger receives the log of the node and its caches. Set it if your service has its own logger. Default

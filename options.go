@@ -23,8 +23,8 @@ import (
 //
 // Most services set only Node, NotFound, NotFoundTTL and HideContext. The manual [lists all options by need].
 //
-// All processes must give a cache the same Codec. The other options should be the same too, but may differ for a while,
-// as during a rolling deploy: each process applies its own limits to what it holds.
+// All processes should give a cache the same options. Apart from the [Codec], the options may differ for a while, as
+// during a rolling deploy: each process applies its own limits to what it holds.
 //
 // [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options
 type Options struct {
@@ -50,10 +50,9 @@ type Options struct {
 	// [a job]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
 	Client *Client
 
-	// MaxBytes limits the memory of this cache in this process: its keys, values and bookkeeping. Set it in a service
-	// with one cache. With several caches, set [NodeOptions].MaxBytes instead. Default 64 MiB, or only the node's limit
-	// if the node has one. If both are set, the cache stays within both. With a negative number, the cache stores
-	// nothing.
+	// MaxBytes limits the memory of this cache in this process: its keys, values and bookkeeping. With several caches,
+	// prefer [NodeOptions].MaxBytes. Default 64 MiB, or only the node's limit if the node has one. If both are set, the
+	// cache stays within both. With a negative number, the cache stores nothing.
 	//
 	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO). The manual says [what an
 	// entry counts], and [how much memory the process needs].
@@ -62,11 +61,11 @@ type Options struct {
 	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
 	MaxBytes int64
 
-	// MaxTTL is the longest TTL of any entry, and the meaning of a TTL of 0. Raise it if values should live longer than
-	// an hour. Default 1 hour, also if negative.
+	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour. Default 1 hour, also
+	// if negative.
 	//
-	// A longer TTL from a loader or from Set is shortened to MaxTTL, with one warning in the log. It does not limit
-	// StaleFor.
+	// A longer TTL from a loader or from Set is shortened to MaxTTL, with one warning in the log. StaleFor comes on top
+	// of MaxTTL.
 	MaxTTL time.Duration
 
 	// NotFound lists your own errors that mean "this key has no value". Set it to use a function of your repository as
@@ -87,7 +86,7 @@ type Options struct {
 	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set it so that requests
 	// for missing keys do not all reach the origin. Default 0, also if negative: "not found" is not cached.
 	//
-	// [Loader] and [BatchLoader] say when it applies.
+	// A TTL that the [Loader] returns takes precedence.
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
@@ -96,7 +95,7 @@ type Options struct {
 	// loader reads a value with the methods Commit and Rollback from its context.
 	//
 	// With HideContext, that Get does not see the writes of its own transaction. Tracing, [Changed] and nested Gets
-	// still work. The option does not apply to the functions of [Cache.GetOrLoad].
+	// still work. [Cache.GetOrLoad] has its own rules.
 	HideContext bool
 
 	// ErrorTTL is how long the cache remembers that a load has failed or has reached LoadTimeout. Set it to protect an
@@ -105,7 +104,7 @@ type Options struct {
 	//
 	// For that long, the key's owner returns the same error to the callers in all processes. Set and all removals drop
 	// a cached error. ErrOverloaded and panics are never cached. ErrorTTL does not apply to a key that has a stale
-	// value, which callers get instead. An owner [whose loads keep failing] lets its peers load the key.
+	// value, which callers get instead. The guarantees have an exception, for an owner [whose loads keep failing].
 	//
 	// [whose loads keep failing]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	ErrorTTL time.Duration
@@ -132,7 +131,7 @@ type Options struct {
 
 	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for it, in every process, as
 	// singleflight does. Set it if your functions depend only on the key, and not on the caller's credentials. Default
-	// false: an error stays with its caller, and the other callers run their own functions.
+	// false: an error stays with its caller.
 	//
 	// With ShareErrors, an outage of the origin costs one query at a time for each key, and callers fail as soon as
 	// that query does. From another process, the error arrives as a loader's error does: see Errors. Its [*PeerError]
@@ -213,7 +212,7 @@ type Options struct {
 	// for ten minutes after a silent member was dropped. But with SetPeers, a process whose list has never had a peer
 	// cannot know of a partition, and counts the writes behind it as mismatches.
 	//
-	// With VerifyEvery, a cache without a node must be closed with Close.
+	// Without a node, see also [Cache.Close].
 	//
 	// [counts the result]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#measure-it-find-a-missing-remove
 	VerifyEvery time.Duration
@@ -231,7 +230,7 @@ type Options struct {
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin
 	// can take from one process. Default 256. A negative number means no limit.
 	//
-	// Further loads wait in [a queue], which sheds load in an overload. See [ErrOverloaded].
+	// Further loads wait in [a queue].
 	//
 	// At each level of nested loads (see [Loader]), at most MaxLoads loaders are in progress, whether they work or
 	// wait. If nested Gets time out, more loaders can work at once, as with a [Limiter].
@@ -239,7 +238,7 @@ type Options struct {
 	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	MaxLoads int
 
-	// Limiter puts the loads of this cache under a shared [Limiter]. Default nil: only MaxLoads applies.
+	// Limiter is the [Limiter] that this cache shares with others. Default nil: only MaxLoads applies.
 	//
 	// A load starts only when both the Limiter and the cache's MaxLoads allow it. A running load is never interrupted,
 	// so give a cache whose loads can be slow a MaxLoads below the Limiter's limit. Otherwise its loads can take the
@@ -254,9 +253,9 @@ type Options struct {
 	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower it to give up sooner
 	// on an origin that hangs. Default 10 seconds, also if negative.
 	//
-	// After that time, the loader's context is canceled, and the waiting callers get an error that matches
-	// context.DeadlineExceeded. A loader that ignores its context keeps counting against MaxLoads until it returns.
-	// While two overdue loads of one key are running, Gets of that key fail at once with the same error.
+	// After that time, the waiting callers get an error that matches context.DeadlineExceeded. A loader that ignores
+	// its context keeps counting against MaxLoads until it returns. While two overdue loads of one key are running,
+	// Gets of that key fail at once with the same error.
 	//
 	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses then
 	// time out in all processes. With a LoadTimeout near your callers' deadline, its loads fail instead, and
@@ -287,10 +286,9 @@ type Options struct {
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the values that they get, as
 	// callers of a Redis client may. Default false: the callers in a process share one value.
 	//
-	// The loader and the caller of Set may then go on modifying their values too. The cache keeps only the serialized
-	// value, and deserializes it for each Get, GetMany, Peek and Lookup. So a hit allocates, and takes longer for a
-	// larger value. [The rules of serialization] then apply even without a node: for example, a field tagged
-	// `peercache:"-"` is zero.
+	// The loader and the caller of Set may then go on modifying their values too. The cache deserializes the value for
+	// each Get, GetMany, Peek and Lookup. So a hit allocates, and takes longer for a larger value. [The rules of
+	// serialization] then apply even without a node: for example, a field tagged `peercache:"-"` is zero.
 	//
 	// The option changes nothing for values of type string, []byte and [ByteView]. Processes with and without it can
 	// share a cache.
@@ -301,7 +299,7 @@ type Options struct {
 	// Types is for values and errors that contain interfaces, or types of other packages that the default serialization
 	// rejects or changes. Default none.
 	//
-	// [TypeOf] lets a value keep its type in an interface, and [TypeAs] gives a type two functions that serialize it:
+	// Its elements come from [TypeOf] and [TypeAs]:
 	//
 	//	Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeAs(marshalUnit, parseUnit)}
 	//

@@ -21,13 +21,10 @@ type Peer struct {
 // if your platform or a service registry knows all processes. Call it again whenever the list changes. All processes
 // should get the same list.
 //
-// SetPeers needs Secret, TLS or Insecure in [NodeOptions], even on loopback: without gossip, the node has no other way
-// to tell its peers from unauthenticated clients. If the node's own host name cannot be resolved yet, SetPeers waits
-// for it as Join does.
+// If the node's own host name cannot be resolved yet, SetPeers waits for it as Join does.
 //
-// Keep the list [up to date]. A dead process stays a member, and Removes return a [*PartialError], until you take it
-// off the list. Only one process at a time may use a URL, so a restart in which the old process passes its listening
-// socket to the new process needs Join.
+// Keep the list [up to date]: [a dead process on the list] makes Removes fail. Only one process at a time may use a
+// URL, so a restart in which the old process passes its listening socket to the new process needs Join.
 //
 // SetPeers returns an error in these cases, and the last valid list stays in use:
 //
@@ -35,10 +32,12 @@ type Peer struct {
 //   - A peer is malformed, or is listed twice.
 //   - This process is not in the list. It would then refuse the requests of the other processes.
 //   - The node has Serve, and cannot listen at its URL.
-//   - The node has none of Secret, TLS and Insecure.
+//   - The node has none of Secret, TLS and Insecure, even on loopback. Without gossip, it has no other way to tell its
+//     peers from unauthenticated clients.
 //   - Join or Leave was called before.
 //
 // [up to date]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
+// [a dead process on the list]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#failures
 func (n *Node) SetPeers(peers ...Peer) error {
 	members := make([]membership.Member, 0, len(peers))
 	seen := make(map[string]bool, len(peers))

@@ -4,9 +4,8 @@ package peercache
 // knows, by the rendezvous hashing of package consistenthash, so all nodes that know the same members agree without
 // exchanging a message. This file has what a program can learn of the ring. internal/node/ring.go builds it.
 
-// Ready returns a channel that is closed once this process is an active member of its cluster. From then on, the other
-// members ask it for the keys that it owns, and hand off entries to it when they leave. Use the channel in a readiness
-// probe, as the example does.
+// Ready returns a channel that is closed once this process is an active member of its cluster. From then on, it owns
+// keys. Use the channel in a readiness probe, as the example does.
 //
 // SetPeers closes the channel at once. After Join, an active member first connects to this process's URL to check it,
 // unless there is no active member yet. That normally takes milliseconds, and longer in these cases:
@@ -24,7 +23,7 @@ package peercache
 //     fixed, and logs once a minute what the member has found instead.
 //
 // While the process waits for its seeds, the log says so, and it warns if it becomes ready alone. Its caches work
-// meanwhile, as described at Join. Leave ends the wait at once.
+// meanwhile, but its Removes reach no other process. Leave ends the wait at once.
 //
 // The channel stays closed after Leave.
 func (n *Node) Ready() <-chan struct{} { return n.core.Ready() }

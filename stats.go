@@ -27,7 +27,7 @@ type Stats struct {
 	LoadErrors    int64         // Loads that failed; "not found" is not a failure, nor is a function of GetOrLoad whose caller has canceled
 	LoadCalls     int64         // finished calls of the loader, including calls by Verify and VerifyEvery; a batch counts once
 	LoadTime      time.Duration // total duration of the LoadCalls
-	Overloads     int64         // keys refused (load shedding): the wait for MaxLoads or the Limiter was too long, earlier loads of the key hang, or too many of its GetOrLoad functions run after failures
+	Overloads     int64         // keys refused (load shedding): with ErrOverloaded, or because earlier loads of the key hang
 	FallbackLoads int64         // keys loaded in this process because no owner could answer, or the owner's value could not be deserialized or is over 16 MiB
 	PeerGets      int64         // keys requested from peers
 	PeerErrors    int64         // PeerGets that got no answer: the peer failed, timed out or refused; a peer whose loads keep failing does not count
@@ -55,16 +55,15 @@ type Stats struct {
 	QueuedLoads  int64 // keys that wait because MaxLoads or the Limiter is reached
 	MaxLoads     int64 // Options.MaxLoads or its default; math.MaxInt32 if there is no limit
 
-	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. The guarantees say
-	// [what the cluster does] meanwhile. If it is 0 in the peers and their loads succeed, this process is broken, and
-	// not the origin.
+	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. The guarantees have
+	// [the rule for such a process]. If it is 0 in the peers and their loads succeed, this process is broken, and not
+	// the origin.
 	//
-	// The time starts when the fifth different key in a row has failed to load. If the loader has never succeeded
-	// in this process, five failures of fewer keys count too, once a peer has loaded one of those keys. The time is 0
-	// again after a load has succeeded, or when no load has failed for a minute. It is always 0 in a cache without a
-	// loader.
+	// The time starts when that rule begins to apply. If the loader has never succeeded in this process, and fails for
+	// few keys, it starts only once a peer has loaded one of them. The time is 0 again after a load has succeeded, or
+	// when no load has failed for a minute. It is always 0 in a cache without a loader.
 	//
-	// [what the cluster does]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
+	// [the rule for such a process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	LoadsFailingFor time.Duration
 
 	LoadDurations  Histogram // durations of the LoadCalls
@@ -105,8 +104,8 @@ func (c *Cache[V]) forStatusPage() figures.Cache {
 
 // NodeStats are the statistics of a node since it was created, and its current state.
 //
-// An invalidation is a call of Set, Remove, RemovePrefix or Clear, which is sent to all members. Each process keeps a
-// log of recent invalidations, from which other processes get the invalidations that they have missed.
+// An invalidation is a call of Set, Remove, RemovePrefix or Clear. Each process keeps a log of recent invalidations,
+// from which other processes get the invalidations that they have missed.
 type NodeStats struct {
 	Peers          int64         // active members, as in Node.Peers
 	RingVersion    int64         // times that this node has computed its view of the members and of the owners of keys
@@ -125,7 +124,7 @@ type NodeStats struct {
 	Recovered      int64         // invalidations that this process missed, and got from a peer later
 	Skipped        int64         // invalidations that this process missed, and that no reachable peer had
 	Flushes        int64         // times that caches were emptied, because no peer's log still had the invalidations that they had missed
-	Pauses         int64         // times that the process was paused or its clock jumped by over 1.5 s; it then catches up before it serves from memory
+	Pauses         int64         // times that the process was paused or its clock jumped by over 1.5 s
 	Lag            time.Duration // how long this process has known that it misses invalidations; 0 if it misses none
 	LogEntries     int64         // invalidations in this process's log
 	LogBytes       int64         // memory that the log uses
@@ -150,7 +149,7 @@ type NodeStats struct {
 	// is none. It is milliseconds in a healthy cluster. Unlike Pending, it leaves out processes that are no longer members.
 	UnacknowledgedFor time.Duration
 
-	LeftBehind      int64 // entries not handed off: the receiver had no room, Leave ran out of time, or no Leave followed a Close
+	LeftBehind      int64 // entries not handed off, by Leave or after a Close
 	PeersLeftBehind int64 // the LeftBehind of peers that have left; each reports it to one process, because its own statistics end
 
 	Tripped     int64 `json:"-"` // Deprecated: Use BreakerTrips.

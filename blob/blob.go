@@ -35,7 +35,7 @@ var ErrChanged = errors.New("blob: the file has changed")
 
 // A Cache holds the files of one [Source]. It is safe for concurrent use.
 //
-// It implements [peercache.AnyCache], so the modules for metrics accept a Cache that has no node.
+// It implements [peercache.AnyCache].
 type Cache struct {
 	opts   Options
 	loader *loader
@@ -94,8 +94,7 @@ func New(name string, src Source, opts *Options) *Cache {
 }
 
 // Open returns the version of a file that was current at most [Options].TTL ago, plus Options.StaleFor. It reads no
-// chunk, but a [SmallFileSource] sends a small file (up to 64 KiB, and no more than one chunk) together with its
-// version. ctx also limits all reads of the file.
+// chunk, but a [SmallFileSource] sends a small file together with its version. ctx also limits all reads of the file.
 //
 // Errors are of type [*fs.PathError]. In every process, they wrap [fs.ErrNotExist] if the source has no such file,
 // [fs.ErrPermission] if it refuses access, and [fs.ErrInvalid] if the name is empty or too long. They wrap

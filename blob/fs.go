@@ -44,10 +44,10 @@ const (
 // The source is local (see [Options].Local): each process serves its own files, even during a deploy. Processes share
 // the chunks of the versions that they have in common.
 //
-// Read [how files get their versions] before you replace one. For a version that is a hash, each process reads the file
-// once. It reads a file of up to 16 MiB again in each TTL if its time is a placeholder.
+// Replace a file by renaming a new one over it. If [its version] is a hash, each process reads the file once. It reads
+// a file of up to 16 MiB again in each TTL if its time is a placeholder.
 //
-// [how files get their versions]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
+// [its version]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 func FS(fsys fs.FS) Source {
 	return &fsSource{fsys: fsys, hashes: lru.New(lru.Options[hashed]{MaxBytes: maxHashBytes})}
 }

@@ -60,7 +60,7 @@ const (
 //   - 405: the method is neither GET nor HEAD.
 //   - 412 and 416: a precondition has failed, or the range is outside the file.
 //   - 502: the origin has failed, and so have the retries.
-//   - 503: the request has waited for LoadTimeout, because MaxLoads calls of the origin were running.
+//   - 503: [Cache.Open] has returned [peercache.ErrOverloaded].
 //
 // The cause of a 403, 502 or 503 goes to Options.Logger, and never to the client. Every error has "Cache-Control: no-store".
 // The handler also deletes the lifetimes that a middleware has set for the file, in Expires, CDN-Cache-Control,

@@ -38,9 +38,9 @@ type Options struct {
 	// [what readers need]: https://github.com/peercache/peercache/blob/main/docs/files.md#memory
 	MaxBytes int64
 
-	// TTL is how long Open may return a version without asking the source. Give files that never change a long TTL.
-	// The chunks of a version that is still current are not read again, unless it is [Info].Guessed. Default 1
-	// minute; with a negative duration, each Open asks.
+	// TTL is how long Open may return a version without asking the source. The chunks of a version that is still
+	// current are not read again, unless it is [Info].Guessed. Default 1 minute; with a negative duration, each Open
+	// asks.
 	TTL time.Duration
 
 	// NotFoundTTL is how long the cache remembers that a file does not exist (negative caching). Set it to some seconds
@@ -80,9 +80,8 @@ type Options struct {
 	LoadTimeout time.Duration
 
 	// Local is for a Source of your own that may have other files in each process, as during a deploy. Each process
-	// then calls Stat itself, and reads a chunk itself if the chunk's owner cannot. A source from [FS] is always
-	// local. With a Node, a sixteenth of MaxBytes is set aside for these versions and chunks. The node
-	// does not count that part against its own MaxBytes.
+	// then calls Stat itself, and reads a chunk itself if the chunk's owner cannot. With a Node, a sixteenth of
+	// MaxBytes is set aside for these versions and chunks. The node does not count that part against its own MaxBytes.
 	Local bool
 
 	// Logger gets the errors that [Cache.Handler] does not show to its clients, at most one a second, and the handler's

@@ -16,7 +16,7 @@ const maxRemovals = 256
 
 // Remove drops the versions and the chunks of files, in all processes. Change the files first: when Remove returns nil,
 // a later Open in any process returns the new versions. It has the same errors as [peercache.Cache.Remove]. An invalid
-// name removes nothing. [peercache.Client.Remove] has the same effect.
+// name removes nothing.
 //
 // Each name costs as much as a call of [Cache.RemovePrefix], so prefer RemovePrefix for many files.
 func (c *Cache) Remove(ctx context.Context, names ...string) error {

@@ -11,9 +11,7 @@
 //		// ...
 //	})
 //
-// [Caches] creates a cache on every node. To run your service's own set-up code on every node instead, use [Each]. To
-// test a job that removes keys, use [Cluster.Dial]. If your service calls SetPeers, as it does with etcd or Consul,
-// start the cluster with [NewRegistryCluster].
+// See also [Each], [Cluster.Dial] and [NewRegistryCluster].
 //
 // The package works best inside synctest.Test (a "bubble"), where time is simulated. There, the seconds that gossip
 // needs to detect a failure pass in milliseconds, and a test can measure time exactly. Outside a bubble, a cluster runs
@@ -145,8 +143,7 @@ func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.No
 //
 //   - A node that is added is listed at once, and a node whose Leave is called is taken off the list. The other nodes
 //     learn of it within 0.2 seconds, each at a different time.
-//   - A node that is killed, paused or cut off stays listed for 10 seconds, until its lease expires. Set and Remove
-//     return a [*peercache.PartialError] in that time.
+//   - A node that is killed, paused or cut off stays listed for 10 seconds, until its lease expires.
 //   - A node that cannot reach the registry keeps its last list. When it is back, it is listed again. If its lease had
 //     expired, it removes no peer from its list for 20 seconds, because its peers may have had the same outage.
 //
@@ -154,7 +151,7 @@ func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.No
 // names all nodes is an outage of the registry. [Cluster.Lose] with a share of 1 also cuts a node off from the
 // registry. Smaller losses and delays affect only the traffic between nodes.
 //
-// options may be nil. A node that has neither Secret nor TLS gets Insecure, because SetPeers needs one of the three.
+// options may be nil. A node that has neither Secret nor TLS gets Insecure.
 func NewRegistryCluster(tb testing.TB, n int, options func(i int, opts *peercache.NodeOptions)) *Cluster {
 	tb.Helper()
 	c := newCluster(tb, n, options, newRegistry())
@@ -195,8 +192,7 @@ func (c *Cluster) Node(i int) *peercache.Node {
 }
 
 // Add starts one more node with all caches of the cluster, lets it join and returns its index. It does not wait until
-// the other nodes know the new node: call Converge. In a partitioned cluster, the new node belongs to the group of
-// nodes that Partition did not name.
+// the other nodes know the new node: call Converge.
 func (c *Cluster) Add() int {
 	c.tb.Helper()
 	i := c.start()

@@ -16,8 +16,7 @@ import (
 //	c := cachetest.NewClusterWith(t, 3, func(_ int, opts *peercache.NodeOptions) { opts.Secret = secret })
 //	client := c.Dial(&peercache.NodeOptions{Secret: secret})
 //
-// opts may be nil. It is copied, and its Network is ignored. In a partitioned cluster, the client belongs to the group
-// of nodes that Partition did not name.
+// opts may be nil. It is copied, and its Network is ignored.
 func (c *Cluster) Dial(opts *peercache.NodeOptions) *peercache.Client {
 	c.tb.Helper()
 	var o peercache.NodeOptions

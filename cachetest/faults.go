@@ -48,8 +48,8 @@ func (c *Cluster) Resume(i int) {
 }
 
 // Partition cuts the network between groups of nodes, given by index (split brain). Nodes that are in no group form one
-// more group. Between groups, packets are lost, dials wait, and data written to a connection is delivered only after
-// Heal. A second call replaces the first.
+// more group, with the nodes that are added later, and the clients of [Cluster.Dial]. Between groups, packets are lost,
+// dials wait, and data written to a connection is delivered only after Heal. A second call replaces the first.
 func (c *Cluster) Partition(groups ...[]int) {
 	c.tb.Helper()
 	groupOf := map[*host]int{}
@@ -125,8 +125,7 @@ func (c *Cluster) changeLink(i int, set func(*link)) {
 // partitioned cluster, each group must agree on its own members. After a minute
 // Converge fails the test and prints which peers each node sees.
 //
-// In a cluster of [NewRegistryCluster], only the nodes that reach the registry
-// must agree. The others keep their last list.
+// In a cluster of [NewRegistryCluster], only the nodes that reach the registry must agree.
 func (c *Cluster) Converge() {
 	c.tb.Helper()
 	for deadline := time.Now().Add(convergeTimeout); ; {

@@ -7,9 +7,7 @@
 //
 // The page has no login, so protect it as you would net/http/pprof.
 //
-// The same address has [a JSON API], which the command peercache uses:
-//
-//	go run github.com/peercache/peercache/cmd/peercache@latest status http://10.0.0.5:6060/debug/peercache/
+// The same address has [a JSON API].
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/status.md
 // [a JSON API]: https://github.com/peercache/peercache/blob/main/docs/status.md#json-api

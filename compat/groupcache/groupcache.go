@@ -3,29 +3,20 @@
 //
 //	import "github.com/peercache/peercache/compat/groupcache"
 //
-// Processes on one machine then share their groups as before. Processes on several machines need a secret too, set
-// before the first call of [HTTPPool.Set]:
-//
-//	pool := groupcache.NewHTTPPool("http://10.0.0.5:8080")
-//	pool.NodeOptions.Secret = []byte(os.Getenv("CACHE_SECRET")) // from openssl rand -hex 32
-//	pool.Set("http://10.0.0.5:8080", "http://10.0.0.6:8080")
+// Before you deploy to several machines, see [HTTPPool].NodeOptions.
 //
 // # What the program gains
 //
-//   - Processes find each other, and hand off their values: see [HTTPPool.Node].
-//   - Values expire if the getter says so: see [Expire].
-//   - Values can be removed, in all processes: see [Group.Remove].
-//   - If the process that owns a key is dead, slow or paused, another process loads the key instead.
-//
-// New code can use peercache itself, with the same node: pass HTTPPool.Node to peercache.New.
+//   - Gossip, and deploys that keep the cache: see [HTTPPool.Node].
+//   - Expiry: see [Expire].
+//   - Removals: see [Group.Remove].
+//   - Failover: another process takes the place of an owner that does not answer.
 //
 // # Differences
 //
 //   - Processes that use the original cannot share values with this package, because the original's protocol can neither
 //     remove values nor authenticate peers.
-//   - A getter can rely only on its key. No header reaches it from another process, and its context never has the
-//     concrete type of the caller's context. Put parameters into the key: peercache.NewKeyed takes a struct as the key.
-//   - An [AtomicInt] is not an integer type: write stats.Gets.Get() where a program has int64(stats.Gets).
+//   - A getter can rely only on its key: see [Getter], and Context of [HTTPPool].
 //   - A getter that panics causes a [*peercache.PanicError].
 //
 // As in the original, a getter that fails in another process runs again in the process that asked, so that callers get
@@ -93,10 +84,9 @@ type registry struct {
 
 var process registry
 
-// NewGroup returns a group of values that getter loads, and that the processes of the pool share. Its
-// name must be the same in all of them. A process holds cacheBytes of the group at most, and stores
-// nothing if that is 0 or less. That includes the [bookkeeping] of each value, and the [local copies]
-// of values that other processes own.
+// NewGroup returns a group of values that getter loads, and that the processes of the pool share. Its name must be the
+// same in all of them. A process holds cacheBytes of the group at most, and stores nothing if that is 0 or less. That
+// includes [local copies] and [bookkeeping].
 //
 // The group shares nothing before the first call of [HTTPPool.Set] or [HTTPPool.Node]. So the order of
 // NewGroup and NewHTTPPool does not matter. NewGroup panics if getter is nil or the name is taken.
@@ -251,9 +241,8 @@ func cacheName(group string) string {
 // Name returns the name given to NewGroup.
 func (g *Group) Name() string { return g.name }
 
-// Get passes the value of a key to dest: from memory, from the process that owns the key, or from the
-// getter. Callers of a key share one load. If ctx ends first, Get returns its error, and the load
-// continues for others. A nil ctx never ends.
+// Get passes the value of a key to dest: from memory, from the process that owns the key, or from the getter. If ctx
+// ends first, Get returns its error. A nil ctx never ends.
 func (g *Group) Get(ctx context.Context, key string, dest Sink) error {
 	if dest == nil {
 		return errors.New("groupcache: Get needs a Sink")

@@ -33,8 +33,8 @@ type HTTPPool struct {
 	// NodeOptions are the options of this process's peercache node. Processes on several machines need
 	// the same Secret, or TLS or Insecure.
 	//
-	// Processes whose URLs have loopback addresses, such as localhost, need none of these. If they run
-	// as the same user, they share a secret that they store in that user's cache directory.
+	// Processes whose URLs have loopback addresses, such as localhost, need none of these. If they run as the same
+	// user, they generate a secret, and share it in the file peercache/local-secret of that user's cache directory.
 	NodeOptions peercache.NodeOptions
 
 	registry *registry
@@ -149,8 +149,7 @@ func (p *HTTPPool) logger() *slog.Logger {
 // then need different ports in NodeOptions.Gossip. The node also reports the members and the statistics
 // of the cluster.
 //
-// The first call makes the node from the pool's fields. It panics if they are invalid. It also panics
-// if the pool's URL is not a loopback address, and NodeOptions has none of Secret, TLS and Insecure.
+// The first call makes the node from the pool's fields. It panics if [peercache.NewNode] rejects them.
 func (p *HTTPPool) Node() *peercache.Node {
 	p.warnOfHeaders()
 	p.making.Lock()

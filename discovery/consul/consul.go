@@ -1,9 +1,7 @@
 // Package consul keeps the peers of a peercache node up to date from a Consul
 // catalog. It replaces gossip.
 //
-// [Follow] registers the node as an instance of a Consul service, with a health check that the process has to renew. It
-// watches the healthy instances of the service by blocking queries, and passes each change to
-// [peercache.Node.SetPeers].
+// [Follow] does all the work.
 package consul
 
 import (
@@ -62,8 +60,9 @@ type Options struct {
 }
 
 // Follow keeps the peers of node up to date until ctx ends. It registers the process with the agent that client talks
-// to, and watches the [healthy instances] of the service. When ctx ends, it deregisters the process and returns nil,
-// within 6 seconds even if Consul does not answer.
+// to, as an instance of a service with a health check. It watches the [healthy instances] by blocking queries, and
+// passes each change to [peercache.Node.SetPeers]. When ctx ends, it deregisters the process and returns nil, within 6
+// seconds even if Consul does not answer.
 //
 // Set [peercache.NodeOptions.Serve], or start serving the node's handler before you call Follow. Run only one Follow at
 // a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].

@@ -1,15 +1,15 @@
 // Package postgres removes keys from a cache when PostgreSQL reports that their rows have changed, whichever program
-// changed them (change data capture). [The README] has the requirements and a whole example.
+// changed them (change data capture). [The README] has a whole example.
 //
 // A [Follower] learns of changes through [Notifications] or through [Replication].
 //
 // A Follower calls Remove once a change is visible on the primary server. If the loader reads from a replica, see
 // [peercache.Options].OriginLag. If it reads another cache, see [Table].
 //
-// While the connection is down, the caches may serve old values. The Follower clears them each time it has connected.
-// For deploys, see [Options].Group.
+// For deploys, see [Options].Group. The README says [what happens in failures].
 //
 // [The README]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md
+// [what happens in failures]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#failures-and-monitoring
 package postgres
 
 import (
@@ -87,9 +87,9 @@ type prefixRemover interface {
 // lower case, a time as in "2026-01-31 12:00:00+00". It is valid until the function
 // that got it returns.
 //
-// The database also finds a row by other spellings of its key, such as 007 for 7, but a
-// cache removes only the exact key. So normalize keys before you call Get, and return
-// the same form from [Table].Keys.
+// [Normalize your keys] before you call Get, and return the same form from [Table].Keys.
+//
+// [Normalize your keys]: https://github.com/peercache/peercache/blob/main/docs/usage.md#keys
 type Row func(column string) string
 
 // A Table says which keys of a cache depend on the rows of a table. If several caches do, or if a cache depends on
@@ -98,7 +98,7 @@ type Row func(column string) string
 // The order of the Tables matters: list the source first. If the loader of a cache of pages reads a cache of users,
 // both need a Table for the table users, and the Table of the pages comes second. The Follower removes from all caches
 // at once, and then again from each later cache, when the earlier ones are done. So for one change, a key of any later
-// cache may be loaded twice, and its OnInvalidate is called twice. Later changes do not wait for these ordered calls.
+// cache may be loaded twice. Later changes do not wait for these ordered calls.
 //
 // The order holds for keys, prefixes and Clears, and also for two Tables with one Cache. It does not hold between the Keys
 // and the Prefixes of one Table. So if the entries under a prefix are made from other entries of the same cache, give the
@@ -119,8 +119,8 @@ type Table struct {
 	//
 	// [Row] says how to spell the keys. No warning reports a wrong spelling.
 	//
-	// For a [peercache.Keyed], spell keys as [peercache.KeyText] does. A key or prefix that no key
-	// of that cache can have drops nothing. The Follower logs that once for each cache, and goes on.
+	// A key or prefix that no key of a [peercache.Keyed] can have drops nothing. The Follower logs that once for each
+	// cache, and goes on.
 	//
 	// If Keys asks for a column that the server has not sent, the whole cache is
 	// cleared, and the log says how to make the server send it.
@@ -197,9 +197,9 @@ type Stats struct {
 // A Follower removes the keys of changed rows from caches while [Follower.Run]
 // runs. Create it with [Notifications] or [Replication].
 //
-// One Follower is enough for a whole cluster, because a Remove reaches every process.
-// With several Followers, each removes the same keys again, and each clears the caches
-// when it connects. That does no harm to the values, and [Options].Group avoids it.
+// One Follower is enough for a whole cluster, because a Remove reaches every process. With several Followers, each
+// removes the same keys again and causes its own Clears. That does no harm to the values, and [Options].Group avoids
+// it.
 type Follower struct {
 	config *pgx.ConnConfig
 	tables map[tableName][]Table
