@@ -18,14 +18,14 @@ import (
 //		return users, time.Hour, err
 //	}
 //
-// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns, up to [Options].MaxBatch in
-// a call. For a single Get, the loader gets one key. Only loads that are queued for Options.MaxLoads or a [Limiter] may
-// be combined into one call for several callers. A call counts as one load against these limits.
+// For a [Cache.GetMany], each process calls its loader with the missing keys that it owns (see [Options].MaxBatch). For
+// a single Get, the loader gets one key. Only loads that are queued for Options.MaxLoads or a [Limiter] may be combined
+// into one call for several callers. A call counts as one load against these limits.
 //
 //   - A key in vs is cached for ttl, even if err is not nil.
-//   - If err is nil, a key that is missing from vs is "not found". That answer is cached for Options.NotFoundTTL.
+//   - If err is nil, a key that is missing from vs is "not found": see [Options].NotFoundTTL.
 //   - If err is not nil, every key that is missing from vs fails with err. An err that joins several errors means "not
-//     found" only if each of them does. To give each key its own error, return [KeyErrors].
+//     found" only if each of them does. See also [KeyErrors].
 //   - A key that was not asked for is ignored, and the cache logs one warning. So spell the keys of vs exactly as in
 //     keys: "ada" is not an answer for "Ada".
 //
@@ -39,8 +39,7 @@ import (
 // That batch might be waiting for them, which would be a deadlock.
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
-// NewBatch is like [New], with a loader that reads many keys in one call: see [BatchLoader]. It panics if
-// load is nil.
+// NewBatch is like [New], with a [BatchLoader]. It panics if load is nil.
 func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] {
 	if load == nil {
 		panic(fmt.Sprintf("peercache: NewBatch(%q) needs a loader", name))

@@ -4,7 +4,7 @@
 //	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
 //	u, err := users.Get(ctx, "gopher") // calls db.User on a cache miss
 //
-// After you have changed the origin, [Cache.Remove] drops the old value:
+// [Cache.Remove] drops a value that is out of date:
 //
 //	err = users.Remove(ctx, "gopher")
 //
@@ -23,14 +23,14 @@
 // # The path of a Get
 //
 // On a miss, all callers of the key in this process share one in-flight call. That call asks the key's owner over HTTP,
-// and the owner answers from its memory or runs the loader. So concurrent misses anywhere cause one load, and no cache
-// stampede. Finding the owner needs no request, because all processes compute it from the same list of members.
+// and the owner answers from its memory or runs the loader. Finding the owner needs no request, because all processes
+// compute it from the same list of members.
 //
 // # Further reading
 //
 // See package cachetest for tests, and package status for a web page. The [manual] has guides for setting up, testing
-// and running a service. [The guarantees] say what Get and Remove do in a crash, an overload or a network partition
-// (split brain).
+// and running a service. [The guarantees] say what Get and Remove do in a cache stampede, a crash, an overload or a
+// network partition (split brain).
 //
 // [manual]: https://github.com/peercache/peercache/blob/main/docs/README.md
 // [The guarantees]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md
@@ -64,17 +64,16 @@ import (
 // its methods are safe for concurrent use.
 //
 // Do not modify a value that you got from the cache or gave to it: all callers in a process share one value, including
-// its maps, slices and pointers. If callers do modify values, set [Options].CloneValues. A V of []byte is always
-// copied.
+// its maps, slices and pointers. A V of []byte is always copied. See also [Options].CloneValues.
 //
-// The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. A value that is [too large]
-// is returned, but not cached. The manual says [which types a cache can hold].
+// The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. The manual says [which types
+// a cache can hold], and has [the limits on sizes].
 //
 // A Get does not extend an entry's TTL. Entries expire up to 5 % early, at random (jitter), so that entries that were
 // loaded together do not expire together.
 //
 // [which types a cache can hold]: https://github.com/peercache/peercache/blob/main/docs/values.md
-// [too large]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
+// [the limits on sizes]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 type Cache[V any] struct {
 	store    *store.Store // that of core, so that a hit follows one pointer less
 	codec    valuecodec.Codec[V]
@@ -89,13 +88,12 @@ type Cache[V any] struct {
 	version  string
 }
 
-// New returns a cache that calls load on a cache miss. opts may be nil. To share the cache with other processes, set
-// [Options].Node, and use the same name in all of them. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
+// New returns a cache that calls load on a cache miss. opts may be nil. All processes that share the cache use the same
+// name. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
 //
-// load may be nil. You then fill the cache with [Cache.GetOrLoad] or [Cache.Set], as [the guide] shows.
-// Options.StaleFor, ErrorTTL and VerifyEvery then have no effect, because they need a function that can run without a
-// caller. OriginLag, NotFoundTTL and the limits on loads apply only to the functions of GetOrLoad. Processes with and
-// without a loader share no values, as if they had different Versions.
+// load may be nil, as [the guide] shows. Options.StaleFor, ErrorTTL and VerifyEvery then have no effect, because they
+// need a function that can run without a caller. OriginLag, NotFoundTTL and the limits on loads apply only to the
+// functions of GetOrLoad. Processes with and without a loader share no values, as if they had different Versions.
 //
 // New panics if the name is invalid or already in use on the node, or if an option is invalid, such as an element of
 // Errors, NotFound or Types. Without a Codec, it also panics if V [cannot be serialized], for example because it
@@ -198,19 +196,17 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 	return min(cmp.Or(maxBytes, node.opts.MaxBytes), node.opts.MaxBytes)
 }
 
-// Get returns the value of a key: from this process's memory, from the process that owns the key, or from the loader.
-// Do not modify the value: see [Cache].
+// Get returns the value of a key, and loads it if it is not cached.
 //
 // If the key has no value, the error matches [ErrNotFound], or is the error of Options.NotFound that the loader
-// returned. Test for all other errors with errors.Is or errors.As, and not with ==: see Options.Errors. [The guide] has
-// an HTTP handler for all errors.
+// returned. Test for all other errors with errors.Is or errors.As, and not with ==: see [PeerError] and
+// [Options].Errors. [The guide] has an HTTP handler for all errors.
 //
-// If ctx ends first, Get returns ctx.Err(), and the load continues for other callers. For an overload, see
-// [ErrOverloaded].
+// If ctx ends first, Get returns ctx.Err(). For an overload, see [ErrOverloaded].
 //
 // In a cache without a loader, Get returns ErrNotFound if no process has the key, whatever Options.NotFound lists. That
 // miss is not cached. If a function of [Cache.GetOrLoad] is running for the key, Get waits for it, and gets its value
-// or a miss. [Cache.Lookup] does not wait.
+// or a miss.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/usage.md#errors
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
@@ -292,7 +288,7 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // A nil error does not mean that v is cached. Set only removes the key if v does not fit into Options.MaxBytes, and in
 // [some failures]. A process that has not joined its cluster yet keeps v only until it joins, so wait for [Node.Ready].
 // If v cannot be serialized or is [too large for a message], Set removes the key and returns that error. After a
-// [*PartialError], the old value is being removed all the same, and v may or may not be stored.
+// [*PartialError], v may or may not be stored.
 //
 // [some failures]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
 // [too large for a message]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
@@ -325,9 +321,8 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // the origin, or a Get in between could cache the old value again. A key that is not cached is not an error. An invalid
 // key is, but the other keys are still removed.
 //
-// When Remove returns nil, no member of the cluster serves the old values, and a load that was already running cannot
-// bring them back. [Promise 7] has the exact rule, and its limits. If some processes do not acknowledge in time, Remove
-// returns a [*PartialError].
+// When Remove returns nil, no member of the cluster serves the old values. [Promise 7] has the exact rule, and its
+// limits. If some processes do not acknowledge in time, Remove returns a [*PartialError].
 //
 // Every call costs a round trip to each process, so one call with many keys is cheaper than many calls. If the cluster
 // has many writes, read [what they cost] before you pass a short deadline.
@@ -366,7 +361,7 @@ func (c *Cache[V]) Clear(ctx context.Context) error {
 }
 
 // RemovePrefix deletes all keys that begin with prefix from the cache in all processes of the cluster. It has the same
-// guarantees and errors as [Cache.Remove]. To use it, give keys that change together a common prefix:
+// guarantees and errors as [Cache.Remove]. For example:
 //
 //	err := pages.RemovePrefix(ctx, "tenant/7/") // drops "tenant/7/home", but not "tenant/70/home"
 //
@@ -409,15 +404,13 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 	c.core.Resize(cacheLimit(c.node, maxBytes))
 }
 
-// Close ends the cache in this process: it cancels the contexts of its running loads, and frees the cache's name on the
-// node. Waiting callers and later calls get [ErrClosed], and Stats reports no entries. Close does not wait, and a
-// second Close does nothing.
+// Close ends the cache in this process, and frees the cache's name on the node. Waiting callers and later calls get
+// [ErrClosed], and Stats reports no entries. Close does not wait, and a second Close does nothing.
 //
 // Most programs never call Close. Only a cache with [Options].VerifyEvery and no node needs it.
 //
 // In a cluster, close a cache after [Node.Leave]. The node keeps the entries of a closed cache for 10 more seconds, so
-// that a Leave that is running, or begins in that time, can still hand them off. Otherwise they are dropped, and
-// [NodeStats].LeftBehind counts them.
+// that a Leave that is running, or begins in that time, can still hand them off. Otherwise they are dropped.
 func (c *Cache[V]) Close() {
 	if c.node != nil {
 		c.node.listed.Remove(c.core)
@@ -434,5 +427,5 @@ func (c *Cache[V]) Name() string { return c.core.Name() }
 // Iterating does not count as a use of the entries, and the loop's body may call the cache.
 func (c *Cache[V]) Keys() iter.Seq[string] { return c.core.Keys() }
 
-// Stats returns the statistics of the cache in this process.
+// Stats returns the cache's statistics.
 func (c *Cache[V]) Stats() Stats { return statsOf(c.core.Stats(), c.verifier.Stats()) }

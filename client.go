@@ -13,9 +13,8 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// A Client removes keys from the caches of a cluster without joining it. It is for programs that change the origin and
-// do not read from the caches: [jobs], workers, migrations and other services. Create one with [Dial]. See also
-// [Options].Client.
+// A Client removes keys from the caches of a cluster without joining it. Create one with [Dial], as the guide for
+// [jobs] shows. See also [Options].Client.
 //
 // A client needs no port, no loader and no value type, and cannot read or set values. It owns no keys, and the members
 // keep no state about it, so its process may exit at any time.
@@ -46,7 +45,8 @@ type Client struct{ core *client.Client }
 // cluster, because a round trip to a member may take 200 ms at most.
 //
 // opts may be nil, or the options of the service. Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and
-// Network, and ignores the other fields. Cluster, and Secret or TLS, must be the same as in the members. With TLS, the
+// Network, and ignores the other fields. Cluster must be the same as in the members, whose secret may be the client's
+// Secret or its AlternateSecret. With TLS, the client needs no secret, but a certificate that the members accept. The
 // members' certificates must be valid for the host of the URL, or for ServerName. Members without Secret or TLS accept
 // clients only if they set Insecure, even on loopback, because a client looks like an outsider who comes through a
 // reverse proxy. [Guard the credentials] of a client.
@@ -103,8 +103,9 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 
 // Remove is [Cache.Remove] for the named cache.
 //
-// For a [Keyed] cache, [KeyText] returns the text of a key. The client does not know the cache's key type, so a misspelled
-// key removes nothing, and is not an error. The member logs a warning if no key of its cache can have that text.
+// For a [Keyed] cache, share the key type with the service, and spell keys with [KeyText] and prefixes with
+// [KeyPrefix]. The client does not know the cache's key type, so a misspelled key removes nothing, and is not an error.
+// The member logs a warning if no key of its cache can have that text.
 //
 // The error is one of these:
 //
@@ -114,7 +115,7 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 //     client does not try again later, so repeat the call or fail the job. The client can still be used.
 //   - "no member has a cache named": the name is not the one that the service passes to [New], or the service does not
 //     have that cache yet.
-//   - [ErrInvalidKey]: a key is empty or too long. The other keys are still removed.
+//   - [ErrInvalidKey]: a key is empty or too long.
 //   - [ErrClosed] after Close.
 func (c *Client) Remove(ctx context.Context, cache string, keys ...string) error {
 	var invalid []error

@@ -14,16 +14,17 @@ import (
 	"github.com/peercache/peercache/internal/valuecodec"
 )
 
-// A Codec replaces the default serialization of values. Most caches need none. Set [Options].Codec if you want a
-// particular format. If the default only rejects a part of your type, use [TypeAs] instead. The two functions have the
-// same signatures as in encoding/json, so most similar packages fit:
+// A Codec replaces the default serialization of values. Set [Options].Codec if you want a particular format. For a
+// single type within a value, see [TypeAs]. The two functions have the same signatures as in encoding/json, so most
+// similar packages fit:
 //
 //	peercache.Codec{Marshal: msgpack.Marshal, Unmarshal: msgpack.Unmarshal}
 //
-// Both functions are required, and are called concurrently. All processes must use the same codec.
+// Both functions are called concurrently, and [New] panics if one is missing. All processes must use the same codec.
 //
-// With a Codec, the cache cannot detect that a deploy changes the format or the type of the values, so change
-// Options.Version then. It does not warn of fields that the codec loses either, unless the codec is [JSON].
+// Before a deploy changes the codec or the type of the values, read [Changing the type].
+//
+// [Changing the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 type Codec struct {
 	// Marshal serializes v, which has the cache's value type V. The cache copies the result.
 	Marshal func(v any) ([]byte, error)
@@ -34,15 +35,11 @@ type Codec struct {
 
 var (
 	// JSON serializes values with encoding/json. Unlike the default serialization, it changes some values: unexported
-	// fields are dropped, a number in an interface becomes a float64, and a time loses the name of its zone. The cache
-	// [warns of such changes].
-	//
-	// [warns of such changes]: https://github.com/peercache/peercache/blob/main/docs/values.md#warnings-about-lost-fields
+	// fields are dropped, a number in an interface becomes a float64, and a time loses the name of its zone.
 	JSON = Codec{Marshal: json.Marshal, Unmarshal: json.Unmarshal}
 
 	// Proto serializes protocol buffer messages, generated for either google.golang.org/protobuf or
-	// github.com/golang/protobuf. A cache does not need it: the default serialization handles messages too, and also
-	// detects changes to their descriptors.
+	// github.com/golang/protobuf. A cache does not need it: the default serialization handles messages too.
 	Proto = Codec{Marshal: marshalProto, Unmarshal: unmarshalProto}
 )
 

@@ -19,21 +19,21 @@ var (
 	// ErrNotFound says that a key has no value. A loader returns it, alone or wrapped. See also [Cache.Get] and
 	// [BatchLoader].
 	//
-	// The cache treats it as an answer and not as a failed load, so it replaces a stale value. [Options].NotFoundTTL
-	// caches it.
+	// The cache treats it as an answer and not as a failed load, so it replaces a stale value. For negative caching,
+	// see [Options].NotFoundTTL.
 	ErrNotFound = errNotFound() // "peercache: not found"
 
-	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding). The usual cause is that
-	// the load has waited too long for [Options].MaxLoads or Options.Limiter, in this process or at the key's owner. A
-	// caller whose deadline comes first gets context.DeadlineExceeded instead, as most callers do in an overload.
+	// ErrOverloaded says that the cache refused a load to protect the origin (load shedding), in this process or at the
+	// key's owner. [Promise 5] has the rules. A caller whose deadline comes first gets context.DeadlineExceeded
+	// instead, as most callers do in an overload.
 	//
-	// The other causes are that the queue of loads is full, that the owner has no memory for more requests, that the
-	// loader has returned this error, or that too many functions of a failing key are running in [Cache.GetOrLoad]. For
-	// a failing key, a higher MaxLoads does not help: set Options.ShareErrors, or cache "not found".
+	// Callers also get it if the owner has no memory for more requests, or if the loader has returned it. See also
+	// [Cache.GetOrLoad].
+	//
+	// [Promise 5]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	ErrOverloaded = errOverloaded() // "peercache: overloaded"
 
-	// ErrPartial matches the error of a Set, Remove, RemovePrefix or Clear that some peers have not acknowledged in
-	// time. Use errors.As with a [*PartialError] to learn which peers.
+	// ErrPartial matches every [*PartialError] in errors.Is.
 	ErrPartial = errors.New("peercache: some peers did not acknowledge")
 
 	// ErrInvalidKey says that a key or prefix is empty or [too long], or that a key of a [Keyed] cache cannot be
@@ -59,8 +59,8 @@ func errClosed() error     { return store.ErrClosed }
 //
 //	opts := &peercache.Options{Errors: []error{peercache.ErrorType[*RateLimitError]()}}
 //
-// The fields are serialized like the values of a [Cache], up to 32 KiB in total. Options.Types apply, and a Codec does
-// not. Tag a field `peercache:"-"` to leave it out.
+// The fields are serialized like the values of a [Cache], up to [a limit on their size]. Options.Types apply, and a
+// Codec does not. Tag a field `peercache:"-"` to leave it out.
 //
 // A field that cannot be serialized, such as an *http.Response, is zero in other processes. If the cache has a node,
 // New logs a warning that names the field. To send the field, use [TypeAs] for its type or for E. Or let the loader
@@ -79,6 +79,8 @@ func errClosed() error     { return store.ErrClosed }
 // field that the sender's version lacks is zero.
 //
 // ErrorType panics if E is an interface, or if E is not a struct and cannot be serialized.
+//
+// [a limit on their size]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 func ErrorType[E error]() error {
 	t, err := causes.NewType(reflect.TypeFor[E]())
 	if err != nil {
@@ -88,7 +90,8 @@ func ErrorType[E error]() error {
 }
 
 // A PeerError reports that a load failed in another process: the loader returned an error there, or the load was
-// refused or timed out. [Cache.GetMany] also returns it for loads in this process.
+// refused or timed out. It wraps that error, even if [Options].Errors lists it. [Cache.GetMany] also returns it for
+// loads in this process. Get does not wrap "not found" in a PeerError.
 //
 // Its text contains the peer's URL and [a part of the key], so do not show it to the users of your service. The field
 // Key has the whole key.
@@ -123,11 +126,9 @@ func (e *PeerError) Unwrap() error { return e.Err }
 //
 // You need not retry, because delivery continues in the background. The guide says [how to handle the error].
 //
-// If the caller's context ends first, the call stops waiting, and the error also matches ctx.Err(). A process that is
-// [cut off] from all its peers may return a PartialError without waiting.
+// If the caller's context ends first, the call stops waiting, and the error also matches ctx.Err().
 //
 // [may serve the old value]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-9
-// [cut off]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
 // [how to handle the error]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#if-remove-returns-an-error
 type PartialError struct {
 	Peers map[string]error // each peer's URL, and why it has not acknowledged; never empty, and no error is nil

@@ -19,24 +19,23 @@ import (
 //	return replica.User(ctx, id)
 //
 // Changed reports whether the key, or any key of a [BatchLoader], was set or removed less than [Options].OriginLag
-// before the loader was called. It also returns true while this process [cannot know what has changed], as just after
-// its start. Without OriginLag, it always returns false.
+// before the loader was called. [Promise 11] says when else it returns true. Without OriginLag, it always returns
+// false.
 //
 // ctx must be the context of the loader or of a [Cache.GetOrLoad] function, or derived from it.
 //
-// [cannot know what has changed]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
+// [Promise 11]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
 func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 
 // Verify finds cached values that are out of date. It loads keys again, and returns the keys whose cached value differs
-// from the origin's, sorted. Call it at the end of a test: each key that it returns shows a write that was not followed
-// by a Remove, or a caller that has modified a value. The log has the fields that differ, at level Info. See also
-// [Options].VerifyEvery.
+// from the origin's, sorted. Each key that it returns shows a write that was not followed by a Remove, or a caller that
+// has modified a value. The log has the fields that differ, at level Info. See also [Options].VerifyEvery.
 //
 // Verify checks only keys that are in this process's memory, including local copies and "not found" answers, and all of
 // them if you pass no keys. It skips stale entries, and entries that are removed while it runs. It changes no entry.
 //
-// The loader runs in this process, within MaxLoads and the Limiter, and gets no values of ctx except the trace. The error
-// joins one [*PeerError] for each key that could not be loaded, and the other keys are still compared.
+// The loader runs in this process, within MaxLoads and the Limiter. The error joins one [*PeerError] for each key that
+// could not be loaded, and the other keys are still compared.
 //
 // Verify compares the content of the parts that are serialized, so the order of a map makes no difference. A query
 // without ORDER BY does not fail your test either: if only the order of a slice differs, Verify loads the key up to 32

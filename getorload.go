@@ -19,8 +19,7 @@ import (
 //	})
 //
 // Of all concurrent callers of a key in the cluster, one runs its function, and the others get that value. So load must
-// not check permissions, or read through a transaction. GetOrLoad is not a lock: two functions of a key can run at
-// once. [The guide] explains these and other mistakes.
+// not check permissions. [The guide] explains this and other mistakes.
 //
 // # The function
 //
@@ -39,15 +38,14 @@ import (
 // A caller whose function runs gets whatever that function returns, however long it takes, or its panic. The callers
 // that wait for it get only what the cache stores: a value, or "not found" with a TTL. Otherwise:
 //
-//   - If the function fails, panics, or returns a result that is not stored, another caller runs its function. To give
-//     errors to all waiting callers, set Options.ShareErrors.
+//   - If the function fails, panics, or returns a result that is not stored, another caller runs its function. See also
+//     Options.ShareErrors.
 //   - If the context of the function's caller ends, another caller runs its function at once. The same happens if that
 //     caller's process is killed, or has been silent for 300 ms.
 //   - If the function still runs after LoadTimeout, the waiting callers get context.DeadlineExceeded.
-//   - If the cache is closed in the function's process, the waiting callers in that process get [ErrClosed]. A caller
-//     in another process runs its function.
-//   - If the key is set or removed meanwhile, the function's value is not stored, and goes only to the callers that
-//     came before the change.
+//   - If the cache is closed in the function's process, a caller in another process runs its function.
+//   - If the key is set or removed meanwhile, the function's value goes only to the callers that came before the
+//     change.
 //
 // A process that is joining or has left still gets the values that the cluster has, but for a missing key each of its
 // callers may run its own function.
@@ -59,9 +57,9 @@ import (
 // has taken LoadTimeout.
 //
 // At most 16 of these functions run or wait for a permit at once, for a key in each process. They leave a third of the
-// limit on loads to other keys, rounded down. A caller that cannot start within a second, or within half of its remaining
-// time, gets ErrOverloaded. A call that is nested in another load is exempt, or outer loads could wait for each other.
-// The guide has [the prices] of this rule, and says when to set ShareErrors instead.
+// limit on loads to other keys, rounded down. A caller that cannot start within a second, or within half of its
+// remaining time, gets ErrOverloaded. A call that is nested in another load is exempt, or outer loads could wait for
+// each other. The guide has [the prices] of this rule.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
 // [the prices]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing

@@ -7,8 +7,8 @@ import (
 	"github.com/peercache/peercache/internal/engine"
 )
 
-// Join starts gossip, and makes this process a member of the cluster. Call [Node.Leave] before the process exits, or
-// use [Node.Run], which does both. A server with [Node.Handler] must be listening before Join.
+// Join starts gossip, and makes this process a member of the cluster. Most programs use [Node.Run] instead, which also
+// calls [Node.Leave].
 //
 // seeds are the gossip addresses of other processes, as host:port. The default port is 7946. A DNS name stands for all
 // its addresses, and is resolved again for as long as the node runs.
@@ -39,8 +39,8 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 // Run joins the cluster, waits until ctx ends, and then leaves within [NodeOptions].LeaveTimeout. It is [Node.Join] and
 // [Node.Leave] in one call, for the main function of a service or for an errgroup.
 //
-// The node answers peers until Run returns. So start a server with [Node.Handler] before Run. Shut it down, and close
-// the database that your loaders use, only after Run has returned.
+// The node answers peers until Run returns, so close the database that your loaders use only after that. [Node.Handler]
+// says when to start and stop a server that mounts it.
 //
 // Run returns nil when the node has left, also if ctx has ended while the node was still joining, or if another
 // goroutine has called Leave. If Join fails, Run returns that error at once. If leaving takes longer than LeaveTimeout,

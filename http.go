@@ -19,22 +19,24 @@ import (
 //
 // The pattern is a single path below the path of the node's URL, so it does not conflict with other routes.
 //
-// Peers [upgrade their connections], as WebSockets do. Your server's timeouts do not apply to an upgraded connection.
-// [Node.Leave] closes it, and http.Server.Shutdown does not. Your server has to follow these rules:
+// Your server's timeouts do not apply to a peer's [upgraded connection]. [Node.Leave] closes it, and
+// http.Server.Shutdown does not. Your server has to follow these rules:
 //
+//   - It must be listening before Run, Join or SetPeers is called.
+//   - It must not shut down until Run or Leave has returned.
 //   - Middleware should let the handler hijack the connection, so give a wrapper of the ResponseWriter an Unwrap
 //     method.
 //   - Nothing in front of the handler may buffer responses, as http.TimeoutHandler does, or rewrite the Host header.
 //   - A listener that limits connections must leave room for [the connections of all peers], and for one from each
 //     [Client].
 //
-// [upgrade their connections]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 // [the connections of all peers]: https://github.com/peercache/peercache/blob/main/docs/limits.md#cluster-size
+// [upgraded connection]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 func (n *Node) Handler() (pattern string, h http.Handler) { return n.core.Handler() }
 
-// A Network opens a node's connections in place of the operating system, for example through a user-space VPN, or in
-// the memory of a test. The node resolves host names first, so every address is an IP address with a port. All three
-// functions must be set, and must be safe for concurrent use.
+// A Network opens a node's connections in place of the operating system: see [NodeOptions].Network. The node resolves
+// host names first, so every address is an IP address with a port. All three functions must be set, and must be safe
+// for concurrent use.
 type Network struct {
 	// Dial connects to addr; network is "tcp". It must return soon after ctx ends.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)

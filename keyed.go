@@ -40,8 +40,7 @@ import (
 // # The text of a key
 //
 // The cache converts each key to a string, its text, which [KeyText] returns. Errors, the status page, RemovePrefix and
-// a [Client] identify a key by its text, and the limit on the length of a key applies to the text. It has the fields in
-// order, joined by "/":
+// a [Client] identify a key by its text. The text has the fields in order, joined by "/":
 //
 //	pageKey{"acme", "docs/start"}        acme/docs%2Fstart  within a field, / is written %2F, and % is written %25
 //	[2]byte{0xab, 1}                     ab01               an array of bytes is one field, in lower-case hexadecimal
@@ -73,8 +72,7 @@ func NewKeyed[K comparable, V any](name string, load func(ctx context.Context, k
 	return c
 }
 
-// NewKeyedBatch is like [NewKeyed], with a loader that reads many keys in one call. load follows the rules of a
-// [BatchLoader], and must not be nil.
+// NewKeyedBatch is like [NewKeyed], but load follows the rules of a [BatchLoader], and must not be nil.
 func NewKeyedBatch[K comparable, V any](name string, load func(ctx context.Context, keys []K) (map[K]V, time.Duration, error), opts *Options) *Keyed[K, V] {
 	if load == nil {
 		panic(fmt.Sprintf("peercache: NewKeyedBatch(%q) needs a loader", name))
@@ -140,7 +138,7 @@ func (c *Keyed[K, V]) GetOrLoad(ctx context.Context, key K, load func(context.Co
 	return c.cache.loadInFlight(ctx, text.String(), found, load)
 }
 
-// GetMany is like [Cache.GetMany]. The Key of each [*PeerError] is the text of the failed key.
+// GetMany is like [Cache.GetMany].
 func (c *Keyed[K, V]) GetMany(ctx context.Context, keys []K) (map[K]V, error) {
 	var errs []error
 	texts, ok := c.keys.Texts(keys)
@@ -232,7 +230,7 @@ func (c *Keyed[K, V]) Owner(key K) string { return c.cache.Owner(c.Key(key)) }
 // Name returns the name given to NewKeyed.
 func (c *Keyed[K, V]) Name() string { return c.cache.Name() }
 
-// Stats returns the statistics of the cache in this process.
+// Stats is like [Cache.Stats].
 func (c *Keyed[K, V]) Stats() Stats { return c.cache.Stats() }
 
 // Resize is like [Cache.Resize].
@@ -257,8 +255,7 @@ func (c *Keyed[K, V]) Prefix(key K, n int) string { return c.keys.Prefix(key, n)
 // as [Keyed.RemovePrefix] does.
 func (c *Keyed[K, V]) Cache() *Cache[V] { return c.cache }
 
-// KeyText returns the text by which a [Keyed] cache knows a key. It is for programs that remove keys without having the
-// cache, such as a job with a [Client]:
+// KeyText returns the text by which a [Keyed] cache knows a key:
 //
 //	peercache.KeyText(pageKey{"acme", "docs/start"}) // "acme/docs%2Fstart"
 //

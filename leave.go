@@ -3,15 +3,14 @@ package peercache
 import "context"
 
 // Leave takes this process out of the cluster, and hands off its entries to the other processes. Call it when the
-// process shuts down, before http.Server.Shutdown. [Node.Run] calls it for you.
+// process shuts down.
 //
 // Give Leave a new context, with a timeout if the process has limited time to stop. Leave takes three steps, and the
 // caches keep working meanwhile:
 //
 //   - It tells the peers that the process is leaving.
-//   - It [hands off] the entries, stale values last. There is no limit on their number or size. The handoff stops
-//     shortly before the deadline of ctx, or if the peers accept nothing for 5 seconds. That is not an error: a warning
-//     and [NodeStats].LeftBehind report the entries that stay behind.
+//   - It [hands off] the entries. There is no limit on their number or size. The handoff stops shortly before the
+//     deadline of ctx, or if the peers accept nothing for 5 seconds. That is not an error: see [NodeStats].LeftBehind.
 //   - It waits until all peers have confirmed that they no longer need this process. If a peer does not confirm, or if
 //     the node uses SetPeers, the node goes on answering for 2 more seconds.
 //

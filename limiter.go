@@ -3,8 +3,7 @@ package peercache
 import "github.com/peercache/peercache/internal/admission"
 
 // A Limiter limits how many loaders of several caches run at once in this process. Use one when the caches read from
-// the same database, and set its limit to the size of the connection pool, minus the connections that the rest of your
-// service needs:
+// the same database. The manual says [how to choose its limit].
 //
 //	db.SetMaxOpenConns(20)
 //	limiter := peercache.NewLimiter(16)
@@ -12,8 +11,7 @@ import "github.com/peercache/peercache/internal/admission"
 //	orders := peercache.New("orders", loadOrder, &peercache.Options{Limiter: limiter})
 //
 // One cache may use the whole limit while the other caches have nothing to load. When loads have to wait, the cache
-// with the fewest working loaders goes next, so a cache that is flooded with misses does not starve the others. Waiting
-// and [ErrOverloaded] work as for [Options].MaxLoads.
+// with the fewest working loaders goes next, so a cache that is flooded with misses does not starve the others.
 //
 // A Limiter is safe for concurrent use, and needs no Close.
 //
@@ -26,9 +24,11 @@ import "github.com/peercache/peercache/internal/admission"
 // So if loaders hold a database connection during a nested Get, the pool needs at least two connections more than the
 // limit. For each further level whose loaders also hold a connection, add the limit plus one.
 //
-// More loaders can work at once if nested Gets time out or are canceled. Such a Get returns as long as fewer than twice
-// the limit are working. After LoadTimeout it returns in any case, and its loader goes on with a context that has
-// ended.
+// If nested Gets time out or are canceled, more loaders can work at once than a Limiter or [Options].MaxLoads allows.
+// Such a Get returns as long as fewer than twice the limit are working. After LoadTimeout it returns in any case, and
+// its loader goes on with a context that has ended.
+//
+// [how to choose its limit]: https://github.com/peercache/peercache/blob/main/docs/operations.md#protecting-the-database
 type Limiter struct{ pool *admission.Pool }
 
 // NewLimiter returns a Limiter that lets at most maxLoads loader calls run at once. With 0 or a negative number there

@@ -22,11 +22,10 @@ import (
 //
 // The waiting callers get the result, whether it is cached or not.
 //
-//   - A value is cached for ttl. A ttl of 0 means [Options].MaxTTL, which is also the upper limit.
-//   - [ErrNotFound] says that the key has no value. That answer is cached for ttl. For a ttl of 0, see
-//     Options.NotFoundTTL.
-//   - With a negative ttl, neither is cached.
-//   - Any other error is cached only for Options.ErrorTTL, whatever ttl is. The cache does not retry the load.
+//   - A value is cached for ttl. A ttl of 0 means [Options].MaxTTL.
+//   - For [ErrNotFound], see [Options].NotFoundTTL.
+//   - With a negative ttl, neither a value nor ErrNotFound is cached.
+//   - With any other error, ttl has no effect: see [Options].ErrorTTL.
 //   - A panic becomes a [*PanicError].
 //
 // # The context
@@ -60,20 +59,19 @@ type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration
 //
 //	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
 //
-// For a long ttl, see [Options].MaxTTL. If load returns [ErrNotFound], that answer is cached for Options.NotFoundTTL,
-// and not for ttl. TTL panics if load is nil.
+// See also [Options].MaxTTL and Options.NotFoundTTL. TTL panics if load is nil.
 func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V, error)) Loader[V] {
 	return KeyedTTL(ttl, load)
 }
 
 // TTLUntil returns the TTL for a value that expires at a given time, such as a token. Use it in a [Loader] or for
-// [Cache.Set], instead of computing the TTL yourself: a result of 0 would mean [Options].MaxTTL, and an expired token
-// would be served for an hour. If the time has come, or is the zero Time, TTLUntil returns a negative TTL, so that the
-// value is not cached. For a lifetime in seconds, pass time.Now().Add(lifetime).
+// [Cache.Set], instead of computing the TTL yourself: a result of 0 would keep an expired token in the cache. If the
+// time has come, or is the zero Time, TTLUntil returns a negative TTL, so that the value is not cached. For a lifetime
+// in seconds, pass time.Now().Add(lifetime).
 //
-// If callers need the value to stay valid for a while after Get, subtract that time from expiry. Options.StaleFor
-// serves a value beyond its TTL, so do not set it for values that must not be used after expiry. On a machine [that may
-// sleep], such as a laptop, also check the expiry after Get.
+// If callers need the value to stay valid for a while after Get, subtract that time from expiry. Do not set
+// [Options].StaleFor for values that must not be used after expiry. On a machine [that may sleep], such as a laptop,
+// also check the expiry after Get.
 //
 // [that may sleep]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-1
 func TTLUntil(expiry time.Time) time.Duration {

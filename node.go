@@ -14,8 +14,7 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// A Node connects this process to the cluster, so that it shares its caches with the other processes of a service. A
-// process normally has one node, which all its caches share:
+// A Node connects this process to the cluster. A process normally has one node, which all its caches share:
 //
 //	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{Secret: secret, Serve: true})
 //	if err != nil {
@@ -38,7 +37,7 @@ type Node struct {
 }
 
 // NewNode returns a node that its peers reach at rawURL, such as "http://10.0.0.5:7947". opts may be nil. NewNode does
-// no I/O: the node contacts other processes only after [Node.Run], [Node.Join] or [Node.SetPeers].
+// no I/O.
 //
 // rawURL is an http or https URL, with an optional port and path. It identifies the process in the cluster. NewNode
 // normalizes it, so different spellings of one URL mean the same process. If it has no host, as in "http://:7947",

@@ -28,13 +28,12 @@ const defaultCluster = "peercache"
 // NodeOptions configures a node. A nil *NodeOptions, and the zero value of each field, mean the defaults. [NewNode]
 // copies the struct.
 //
-// The manual [lists all options by need]. [Dial] takes the same struct, so that a job can share the configuration of
-// its service.
+// The manual [lists all options by need].
 //
 // [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options-of-a-node
 type NodeOptions struct {
-	// Cluster is the name of the cluster. Give each service its own name if services can reach each other. Default
-	// "peercache".
+	// Cluster is the name of the cluster. Give each service its own name if services can reach each other. Do the same
+	// for staging and production. Default "peercache".
 	//
 	// Only processes with the same name talk to each other. Two services with the same name and Secret merge their
 	// clusters and caches when one service gets an IP address that the other had before. A name has 1 to 64 of the
@@ -42,15 +41,14 @@ type NodeOptions struct {
 	Cluster string
 
 	// Secret encrypts and authenticates all traffic between processes, both gossip and requests. Only processes with
-	// the same secret can join. Default none, which is enough only on loopback.
+	// the same secret can join. Default none: see the errors of [NewNode].
 	//
 	// Generate it with "openssl rand -hex 32", and pass the text as it is, without decoding it. It must be random,
 	// because anyone who records the traffic can try to guess it offline. NewNode rejects a secret that has fewer than
 	// 16 bytes, or that only repeats a few bytes.
 	Secret []byte
 
-	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret] without downtime. Default
-	// none.
+	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret]. Default none.
 	//
 	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
@@ -73,8 +71,8 @@ type NodeOptions struct {
 	//     to tls.RequireAnyClientCert.
 	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
 	//
-	// Certificates are checked only when a connection is opened. [The guide] says what follows for certificates that
-	// are renewed or have leaked, and how to add TLS to a running cluster.
+	// [The guide] says what to do about certificates that are renewed or have leaked, and how to add TLS to a running
+	// cluster.
 	//
 	// [The guide]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
 	TLS *tls.Config
@@ -107,8 +105,7 @@ type NodeOptions struct {
 	// its own. NewNode rejects a negative number.
 	//
 	// Any cache may use the free memory. At the limit, memory moves to the cache in which it saves the most loads: a
-	// cache grows if its evicted entries are soon requested again, and shrinks if they are not. A cache that nobody
-	// uses loses its entries first.
+	// cache grows if its evicted entries are soon requested again, and shrinks if they are not.
 	//
 	// All loads count the same, however long they take. So leave Options.MaxBytes at 0, except to cap a cache whose
 	// loads are much cheaper than the loads of the other caches.
@@ -127,8 +124,8 @@ type NodeOptions struct {
 	// with a container's mapped port. Default the address of Gossip, with 0.0.0.0 or [::] replaced by the host of the
 	// node's URL.
 	//
-	// Both TCP and UDP must be mapped. The host may be left out, as in ":17946". Without a Secret, the host must have
-	// the same IP address as the host of the node's URL.
+	// The host may be left out, as in ":17946". Without a Secret, the host must have the same IP address as the host of
+	// the node's URL.
 	AdvertiseGossip string
 
 	// Zone names the process's rack or availability zone. Set it together with [Options].Replicas, so that entries
@@ -143,11 +140,11 @@ type NodeOptions struct {
 	// 0 or above 100.
 	Weight int
 
-	// LeaveTimeout is how long [Node.Run] may take to hand its entries to the other processes and leave, after its
-	// context has ended. The default is enough for about a million small entries or a gigabyte if the process has a
-	// whole core, and for far less under a tight CPU limit. Default 15 seconds. NewNode rejects a negative duration.
+	// LeaveTimeout is how long [Node.Run] may take to leave, after its context has ended. Raise it for a large cache or
+	// a tight CPU limit: the benchmarks say [how long a leave takes]. Default 15 seconds. NewNode rejects a negative
+	// duration.
 	//
-	// If you raise it, also raise the time that your platform gives a process after SIGTERM.
+	// [how long a leave takes]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#how-long-a-leave-takes
 	LeaveTimeout time.Duration
 
 	// Transport sends the HTTP requests to peers. Set it if they must pass a proxy, or need your own settings for

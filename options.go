@@ -50,9 +50,8 @@ type Options struct {
 	// [a job]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
 	Client *Client
 
-	// MaxBytes limits the memory of this cache in this process: its keys, values and bookkeeping. With several caches,
-	// prefer [NodeOptions].MaxBytes. Default 64 MiB, or only the node's limit if the node has one. If both are set, the
-	// cache stays within both. With a negative number, the cache stores nothing.
+	// MaxBytes limits the memory of this cache in this process. See also [NodeOptions].MaxBytes. Default 64 MiB, or
+	// only the node's limit if the node has one. With a negative number, the cache stores nothing.
 	//
 	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO). The manual says [what an
 	// entry counts], and [how much memory the process needs].
@@ -70,7 +69,7 @@ type Options struct {
 
 	// NotFound lists your own errors that mean "this key has no value". Set it to use a function of your repository as
 	// the loader, without translating its errors to [ErrNotFound]. Default none: only ErrNotFound has that meaning, and
-	// even sql.ErrNoRows counts as a failed load.
+	// even sql.ErrNoRows counts as a failed load. So list such an error even if you do not cache it.
 	//
 	//	NotFound: []error{sql.ErrNoRows}
 	//
@@ -86,16 +85,16 @@ type Options struct {
 	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set it so that requests
 	// for missing keys do not all reach the origin. Default 0, also if negative: "not found" is not cached.
 	//
-	// A TTL that the [Loader] returns takes precedence.
+	// If a [Loader] returns that answer with a ttl other than 0, its ttl takes precedence. The ttl that you pass to
+	// [TTL] does not, and neither does the ttl of a [BatchLoader] for the keys that it leaves out.
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
-	// transaction from the context. Default false: a [Loader] that runs in the caller's process sees those values, so a
-	// Get inside a transaction can cache uncommitted rows for the whole cluster. The cache then logs one warning if a
-	// loader reads a value with the methods Commit and Rollback from its context.
+	// transaction from the context. Default false: a Get inside a transaction can cache uncommitted rows for the whole
+	// cluster. The cache then logs one warning if a loader reads a value with the methods Commit and Rollback from its
+	// context.
 	//
-	// With HideContext, that Get does not see the writes of its own transaction. Tracing, [Changed] and nested Gets
-	// still work. [Cache.GetOrLoad] has its own rules.
+	// With HideContext, tracing, [Changed] and nested Gets still work. [Cache.GetOrLoad] has its own rules.
 	HideContext bool
 
 	// ErrorTTL is how long the cache remembers that a load has failed or has reached LoadTimeout. Set it to protect an
@@ -117,9 +116,8 @@ type Options struct {
 	//
 	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
-	// An error from another process is wrapped in a [*PeerError], unless it means "not found". So do not compare even a
-	// listed error with ==. Processes identify a sentinel by its text, and New panics if two sentinels of Errors and
-	// NotFound have the same text.
+	// Processes identify a sentinel by its text, and New panics if two sentinels of Errors and NotFound have the same
+	// text.
 	//
 	// These errors always count as listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
 	// fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
@@ -130,29 +128,31 @@ type Options struct {
 	Errors []error
 
 	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for it, in every process, as
-	// singleflight does. Set it if your functions depend only on the key, and not on the caller's credentials. Default
-	// false: an error stays with its caller.
+	// singleflight does. It does not suit all functions, so read [when to set it]. Default false: an error stays with
+	// its caller.
 	//
 	// With ShareErrors, an outage of the origin costs one query at a time for each key, and callers fail as soon as
 	// that query does. From another process, the error arrives as a loader's error does: see Errors. Its [*PeerError]
 	// names the process of the function, or the key's owner.
 	//
-	// "Not found" without a TTL is shared too. Neither it nor an error is cached, and a plain Get that waits gets a
-	// miss. A panic stays with its caller, and so does any error after that caller's context has ended.
+	// "Not found" without a TTL is shared too. Neither it nor an error is cached, or given to a plain Get. A panic
+	// stays with its caller, and so does any error after that caller's context has ended.
 	//
 	// Set the option in all processes: a process without it neither shares its errors nor gets the errors of others. It
 	// has no effect on a cache with a loader.
+	//
+	// [when to set it]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#when-to-set-shareerrors
 	ShareErrors bool
 
-	// CopyTTL limits how long this process serves its [local copy] of a value that it fetched from the key's owner (a
-	// near cache). Set it only if you need a hard limit on that time: Set, Remove, RemovePrefix and Clear drop copies
-	// too. Default 0: a copy lives as long as the owner's entry, but ends within 10 seconds when a process joins,
-	// leaves or fails, or when this process fails to sync with a peer. A negative CopyTTL turns copies off.
+	// CopyTTL limits how long this process serves its [local copy] of a value. Set it only if you need a hard limit on
+	// that time: Set, Remove, RemovePrefix and Clear drop copies too. Default 0: a copy lives as long as the owner's
+	// entry, but ends within 10 seconds when a process joins, leaves or fails, or when this process fails to sync with
+	// a peer. A negative CopyTTL turns copies off.
 	//
 	// CopyTTL also limits how long a process keeps a value that it had to load itself because no owner responded. That
 	// is 10 seconds if CopyTTL is 0, and one second if it is negative. It does not apply to the entries of Replicas.
 	//
-	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/limits.md#local-copies
+	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/usage.md#local-copies
 	CopyTTL time.Duration
 
 	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. Default 0,
@@ -181,10 +181,11 @@ type Options struct {
 	// Version drops the cached values in a deploy. Change it, to any new text, when you correct the loader or change
 	// what the values mean. Also change it for [a change of the type] that the cache cannot detect. Default "".
 	//
-	// Processes with different Versions share their invalidations, but no values or errors. Do not rename the cache
-	// instead, because the Removes of the old processes would miss the new cache.
+	// [Promise 12] says what holds during that deploy. Do not rename the cache instead, because the Removes of the old
+	// processes would miss the new cache.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
+	// [Promise 12]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-12
 	Version string
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
@@ -222,7 +223,8 @@ type Options struct {
 	// unless it is 0, 1 or 2.
 	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within its own MaxBytes. It
-	// answers if the owner has failed or [is slow]. Use the same number in all processes.
+	// answers if the owner has failed or [is slow]. While a deploy changes the number, the processes with the lower
+	// number decline the extra replicas.
 	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	Replicas int
@@ -233,16 +235,15 @@ type Options struct {
 	// Further loads wait in [a queue].
 	//
 	// At each level of nested loads (see [Loader]), at most MaxLoads loaders are in progress, whether they work or
-	// wait. If nested Gets time out, more loaders can work at once, as with a [Limiter].
+	// wait. See also [Limiter].
 	//
 	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	MaxLoads int
 
 	// Limiter is the [Limiter] that this cache shares with others. Default nil: only MaxLoads applies.
 	//
-	// A load starts only when both the Limiter and the cache's MaxLoads allow it. A running load is never interrupted,
-	// so give a cache whose loads can be slow a MaxLoads below the Limiter's limit. Otherwise its loads can take the
-	// whole limit, and the other caches wait until a slow load ends.
+	// A running load is never interrupted, so give a cache whose loads can be slow a MaxLoads below the Limiter's
+	// limit. Otherwise its loads can take the whole limit, and the other caches wait until a slow load ends.
 	Limiter *Limiter
 
 	// MaxBatch limits the number of keys in one call of a batch loader. Set it if the origin limits the size of a
@@ -253,16 +254,16 @@ type Options struct {
 	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower it to give up sooner
 	// on an origin that hangs. Default 10 seconds, also if negative.
 	//
-	// After that time, the waiting callers get an error that matches context.DeadlineExceeded. A loader that ignores
-	// its context keeps counting against MaxLoads until it returns. While two overdue loads of one key are running,
-	// Gets of that key fail at once with the same error.
+	// After that time, the waiting callers get an error that matches context.DeadlineExceeded. That holds even if the
+	// loader ignores its context. It then keeps counting against MaxLoads and [the limit for its key] until it returns.
 	//
-	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses then
-	// time out in all processes. With a LoadTimeout near your callers' deadline, its loads fail instead, and
-	// [its peers load its keys]. That needs a cache with a loader. Do it only if healthy loads are far quicker than the
-	// deadline, because it has a price: if the whole origin gets that slow, no load succeeds, and the cache never fills.
+	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses
+	// then time out in all processes. With a LoadTimeout near your callers' deadline, it becomes [a process whose loads
+	// fail], which does less harm. Choose that only if healthy loads are far quicker than the deadline, because it has
+	// a price: if the whole origin gets that slow, no load succeeds, and the cache never fills.
 	//
-	// [its peers load its keys]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
+	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
+	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	LoadTimeout time.Duration
 
 	// OnInvalidate is called in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped,
@@ -272,8 +273,7 @@ type Options struct {
 	// It is also called when the cache drops everything for safety, but not for an entry that expires or is evicted.
 	// Calls may overlap, come twice, or name keys that were never cached. The function should return within
 	// milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a [*PartialError] if it takes too
-	// long in any process. The writes of a cache with OnInvalidate are never batched, so they take more CPU time in a
-	// busy cluster.
+	// long in any process.
 	//
 	// The function may read from any cache, and gets the new values of its keys. To remove keys from another cache, it
 	// should pass a context that has ended, or two processes may wait for each other. It is simpler and cheaper if the
@@ -284,11 +284,11 @@ type Options struct {
 	OnInvalidate func(Invalidation)
 
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the values that they get, as
-	// callers of a Redis client may. Default false: the callers in a process share one value.
+	// callers of a Redis client may. Default false: see [Cache].
 	//
 	// The loader and the caller of Set may then go on modifying their values too. The cache deserializes the value for
 	// each Get, GetMany, Peek and Lookup. So a hit allocates, and takes longer for a larger value. [The rules of
-	// serialization] then apply even without a node: for example, a field tagged `peercache:"-"` is zero.
+	// serialization] then apply even without a node.
 	//
 	// The option changes nothing for values of type string, []byte and [ByteView]. Processes with and without it can
 	// share a cache.
@@ -296,8 +296,7 @@ type Options struct {
 	// [The rules of serialization]: https://github.com/peercache/peercache/blob/main/docs/values.md
 	CloneValues bool
 
-	// Types is for values and errors that contain interfaces, or types of other packages that the default serialization
-	// rejects or changes. Default none.
+	// Types extends the default serialization of values and errors. Default none.
 	//
 	// Its elements come from [TypeOf] and [TypeAs]:
 	//
@@ -309,14 +308,13 @@ type Options struct {
 	// [a change of the list]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 	Types []Type
 
-	// Codec sets another format for values: see [Codec]. Default none. New panics if it has only one of its two
-	// functions.
+	// Codec sets another format for values: see [Codec]. Default none.
 	Codec Codec
 
 	HotTTL time.Duration // Deprecated: Use CopyTTL. HotTTL applies only if CopyTTL is 0.
 }
 
-// An Invalidation tells [Options].OnInvalidate which keys were set or removed.
+// An Invalidation is the argument of [Options].OnInvalidate.
 type Invalidation struct {
 	Keys   []string // the keys of a Set or Remove; must not be modified
 	Prefix string   // if Keys is empty, all keys with this prefix were removed; "" then means all keys

@@ -12,9 +12,9 @@ import (
 // A Peer describes one process of a cluster. [Node.Peers] returns the current members, and [Node.SetPeers] takes a
 // list.
 type Peer struct {
-	URL    string // the URL at which other processes reach it, which also identifies it
-	Zone   string // its rack or availability zone, as in NodeOptions.Zone; may be ""
-	Weight int    // its share of the keys relative to other processes, 1 to 100; 0 means 1
+	URL    string // as in NewNode
+	Zone   string // as in NodeOptions.Zone; may be ""
+	Weight int    // as in NodeOptions.Weight; 0 means 1
 }
 
 // SetPeers gives the node the list of all processes of the cluster, including this one. Use it instead of [Node.Join]

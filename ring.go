@@ -17,13 +17,12 @@ package peercache
 //     its seeds, but no seed has its own IP address. The name server may be repeating an old answer, so the channel stays
 //     open until the process meets another or is listed. That takes 40 seconds at most, or 5 minutes if the name server
 //     fails. A process that gossips on 127.0.0.1 or ::1, as in a test, does not wait.
-//   - The cluster is large, or some members do not respond, as described at [Node.Join]. Members that are short of CPU
-//     time may begin to ask this process for its keys a few seconds after the channel is closed.
+//   - The cluster is large, or some members do not respond, as described at [Node.Join].
 //   - The member that checks the URL does not find this process there. The process then owns no keys until that is
 //     fixed, and logs once a minute what the member has found instead.
 //
-// While the process waits for its seeds, the log says so, and it warns if it becomes ready alone. Its caches work
-// meanwhile, but its Removes reach no other process. Leave ends the wait at once.
+// While the process waits for its seeds, the log says so, and it warns if it becomes ready alone. Leave ends the wait
+// at once.
 //
 // The channel stays closed after Leave.
 func (n *Node) Ready() <-chan struct{} { return n.core.Ready() }

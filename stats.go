@@ -15,7 +15,7 @@ import (
 //
 //   - Hits / Gets is the share of Gets that this process answered from its own memory.
 //   - 1 - (Loads + ClusterMisses) / Gets, each summed over all processes, is the hit ratio of the whole cluster: the
-//     share of Gets that did not reach the origin.
+//     share of Gets that did not reach the origin. It is higher, because a peer's memory often answers a miss.
 //   - LoadTime / LoadCalls is the mean duration of a call of the loader.
 type Stats struct {
 	Gets          int64         // keys requested by Get and GetMany; a key that is repeated in one GetMany counts again only as a hit
@@ -42,13 +42,13 @@ type Stats struct {
 	LateInvalidations int64 // keys dropped because a peer's request showed that this process had missed their removal
 
 	Verified   int64 // entries that VerifyEvery has compared with the origin
-	Mismatches int64 // Verified entries that differed, and still did seconds later: a write was not followed by a Remove
+	Mismatches int64 // Verified entries that differed, by the rule of Options.VerifyEvery
 	Unstable   int64 // entries that could not be compared: two loads of the key differed, or only the order of a slice differed
 
 	Evictions   int64 // entries evicted to make room for others
 	Expirations int64 // entries dropped because they had expired
 	Entries     int64 // entries held now, including local copies, cached "not found" answers and cached errors
-	Bytes       int64 // keys, values and bookkeeping held now, at most MaxBytes
+	Bytes       int64 // memory held now, as Options.MaxBytes counts it
 	MaxBytes    int64 // the current limit, as set by Options or Resize; at most NodeOptions.MaxBytes if that is set
 
 	RunningLoads int64 // calls of the loader that are running now, including calls that wait for a nested Get
@@ -56,14 +56,14 @@ type Stats struct {
 	MaxLoads     int64 // Options.MaxLoads or its default; math.MaxInt32 if there is no limit
 
 	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. The guarantees have
-	// [the rule for such a process]. If it is 0 in the peers and their loads succeed, this process is broken, and not
-	// the origin.
+	// [the rule for such a process]. The manual says [how to tell a broken process from an outage].
 	//
 	// The time starts when that rule begins to apply. If the loader has never succeeded in this process, and fails for
 	// few keys, it starts only once a peer has loaded one of them. The time is 0 again after a load has succeeded, or
 	// when no load has failed for a minute. It is always 0 in a cache without a loader.
 	//
 	// [the rule for such a process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
+	// [how to tell a broken process from an outage]: https://github.com/peercache/peercache/blob/main/docs/operations.md#one-process-cannot-load
 	LoadsFailingFor time.Duration
 
 	LoadDurations  Histogram // durations of the LoadCalls
@@ -112,7 +112,7 @@ type NodeStats struct {
 	Health         int64         // gossip's estimate of how slow this process is; 0 is best: see Lifeguard (Dadgar et al., 2018)
 	Failovers      int64         // keys whose owner was asked and failed to answer
 	Skips          int64         // keys whose owner was not asked because its circuit breaker was open
-	Breakers       int64         // peers whose circuit breaker is open now
+	Breakers       int64         // peers that are not asked now, because requests to them failed (their circuit breaker is open)
 	BreakerTrips   int64         // times that a circuit breaker has opened
 	Timeouts       int64         // requests abandoned because the peer sent nothing for too long
 	Connections    int64         // open upgraded connections for requests to peers; connections for plain POSTs are not counted

@@ -29,7 +29,7 @@ type Span struct {
 	Operation string   // SpanGet, SpanFetch, SpanServe or SpanLoad
 	Cache     string   // the name of the cache
 	Peer      string   // for SpanFetch, the URL of the peer that is asked
-	Keys      []string // must not be modified; may contain personal data; keys over 1,024 bytes are shortened
+	Keys      []string // must not be modified; may contain personal data
 	Shared    []byte   // for a SpanGet that waits for another Get's load or fetch, that Get's span; otherwise nil
 }
 

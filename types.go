@@ -7,17 +7,16 @@ import (
 	"github.com/peercache/peercache/internal/codec"
 )
 
-// A Type is an element of [Options].Types, which tells the default serialization about a type that it cannot handle
-// by itself. Create one with [TypeOf] or [TypeAs].
+// A Type is an element of [Options].Types. Create one with [TypeOf] or [TypeAs].
 type Type struct{ listed codec.Type }
 
 // TypeOf says that values of type T may be in an interface, and should keep their type there:
 //
 //	opts := &peercache.Options{Types: []peercache.Type{peercache.TypeOf[Circle](), peercache.TypeOf[*Polygon]()}}
 //
-// That works for fields of type any, and also for interfaces with methods, which New otherwise rejects. T must be
-// exactly the type in the interface: Circle, *Circle and []Circle are three types. Its values are serialized by the
-// usual rules. New panics if that is impossible, or if T is itself an interface.
+// That works for fields of type any, and also for interfaces with methods. T must be exactly the type in the interface:
+// Circle, *Circle and []Circle are three types. Its values are serialized by the usual rules. New panics if that is
+// impossible, or if T is itself an interface.
 //
 // Processes identify T by its package and name.
 func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
@@ -40,7 +39,9 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 // They are called concurrently, and never for the zero value of T, such as a nil pointer. unmarshal may keep its argument.
 // TypeAs panics if a function is nil.
 //
-// The cache cannot detect that a deploy changes the format of the two functions, so change [Options].Version then.
+// Before a deploy changes the two functions, read [Changing the type].
+//
+// [Changing the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 func TypeAs[T any](marshal func(T) ([]byte, error), unmarshal func([]byte) (T, error)) Type {
 	if marshal == nil || unmarshal == nil {
 		panic(fmt.Sprintf("peercache: TypeAs[%v] needs both functions", reflect.TypeFor[T]()))

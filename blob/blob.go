@@ -1,15 +1,13 @@
 // Package blob serves files of any size from the memory of a cluster.
 //
-// A file is split into chunks, of 1 MiB by default, which are spread over all processes. The cluster reads each chunk
-// from the origin once, for as long as the chunk fits into memory. A reader fetches only the chunks that it needs. [The
-// guide] has an example.
+// A file is split into chunks, which are spread over all processes. The cluster reads each chunk from the origin once,
+// for as long as the chunk fits into memory. [The guide] has an example.
 //
-// The origin is a [Source]. A [Cache] remembers the current version of each name, and a [File] reads that version only:
-// it gets the version that it has opened, or [ErrChanged]. That needs a source that can tell versions apart. The
-// [manual] says when FS and HTTP cannot.
+// The origin is a [Source]. A [Cache] remembers the current version of each name, and opens it as a [File]. The manual
+// says [when versions can be mixed].
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/files.md
-// [manual]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
+// [when versions can be mixed]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 package blob
 
 import (
@@ -29,8 +27,8 @@ import (
 // The versions of a local source get 1/localShare of MaxBytes: by default, room for some 40,000 names.
 const localShare = 16
 
-// ErrChanged means that the source no longer has the version that a [File] reads. Open the file again: the error has made
-// the cache drop the old version before its TTL.
+// ErrChanged means that a chunk of the version that a [File] reads is neither in memory nor at the source any more.
+// Open the file again: the error has made the cache drop the old version before its TTL.
 var ErrChanged = errors.New("blob: the file has changed")
 
 // A Cache holds the files of one [Source]. It is safe for concurrent use.
@@ -93,8 +91,8 @@ func New(name string, src Source, opts *Options) *Cache {
 	return c
 }
 
-// Open returns the version of a file that was current at most [Options].TTL ago, plus Options.StaleFor. It reads no
-// chunk, but a [SmallFileSource] sends a small file together with its version. ctx also limits all reads of the file.
+// Open returns the latest version of a file that the cache knows: see [Options].TTL. It reads no chunk. For small
+// files, see [SmallFileSource]. ctx also limits all reads of the file.
 //
 // Errors are of type [*fs.PathError]. In every process, they wrap [fs.ErrNotExist] if the source has no such file,
 // [fs.ErrPermission] if it refuses access, and [fs.ErrInvalid] if the name is empty or too long. They wrap

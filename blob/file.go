@@ -24,8 +24,8 @@ const (
 //
 // [Options].MaxLoads and [Source] say how long a read may wait.
 //
-// Apart from [io.EOF] and the errors of a writer, errors are of type [*fs.PathError]. They wrap [ErrChanged] if a chunk
-// is neither in memory nor at the source any more. After any other error, a read may be repeated.
+// Apart from [io.EOF] and the errors of a writer, errors are of type [*fs.PathError]. After any error but [ErrChanged],
+// a read may be repeated.
 type File struct {
 	ctx     context.Context
 	cache   *Cache

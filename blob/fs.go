@@ -41,13 +41,12 @@ const (
 // exist. For a directory, pass the FS of an [os.Root]: [os.DirFS] follows symbolic links that lead out of the
 // directory.
 //
-// The source is local (see [Options].Local): each process serves its own files, even during a deploy. Processes share
-// the chunks of the versions that they have in common.
+// The source is local (see [Options].Local). Processes share the chunks of the versions that they have in common.
 //
-// Replace a file by renaming a new one over it. If [its version] is a hash, each process reads the file once. It reads
-// a file of up to 16 MiB again in each TTL if its time is a placeholder.
+// Before you replace a file, read [when versions can be mixed]. If the version of a file is a hash, each process reads
+// the file once. It reads a file of up to 16 MiB again in each TTL if its time is a placeholder.
 //
-// [its version]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
+// [when versions can be mixed]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 func FS(fsys fs.FS) Source {
 	return &fsSource{fsys: fsys, hashes: lru.New(lru.Options[hashed]{MaxBytes: maxHashBytes})}
 }

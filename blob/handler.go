@@ -76,9 +76,9 @@ const (
 // over HTTP/2 and behind a middleware that compresses. Without an [http.Server], as in a test with a recorder, the handler
 // just returns.
 //
-// A middleware may swallow that panic, or give the request a context that is not derived from the server's. Then each
-// wrapper of the ResponseWriter needs an Unwrap method, as for [http.ResponseController], or a truncated download can look
-// complete.
+// A middleware that recovers from panics should pass that one on, as for httputil.ReverseProxy. If a middleware
+// swallows it, or gives the request a context that is not derived from the server's, each wrapper of the ResponseWriter
+// needs an Unwrap method, as for [http.ResponseController], or a truncated download can look complete.
 func (c *Cache) Handler() http.Handler { return c.handler }
 
 type handler struct {

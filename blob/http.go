@@ -54,8 +54,8 @@ const (
 //
 // # Missing files and directories
 //
-// Names that [fs.ValidPath] rejects or that have a backslash do not exist. Neither do names for which the server answers
-// 404, 410 or 414. Status 401 and 403 are [fs.ErrPermission].
+// Names follow the rules of [FS]. A file is missing if the server answers 404, 410 or 414. Status 401 and 403 are
+// [fs.ErrPermission].
 //
 // A directory is not a file: a name does not exist if its redirects end at a path with a final slash. If the server
 // reports an outage at that path, the call is retried instead. Turn directory listings off if the server sends them at a

@@ -66,12 +66,12 @@ type Options struct {
 	// ReadAhead is how many chunks a sequential reader fetches in advance, while MaxLoads leaves room for that.
 	// Default 4; negative means none.
 	//
-	// All readers of the cache together hold at most MaxBytes in advance, or ReadAhead chunks if that is more. A reader
-	// drops its share if it stays at one chunk for a second, and for ten times as long as that chunk took to arrive.
+	// A reader drops these chunks if it stays at one chunk for a second, and for ten times as long as that chunk took
+	// to arrive.
 	ReadAhead int
 
 	// MaxLoads is how many calls of the source this process makes at once. Reads wait for their turn until their
-	// context ends, and Open waits for about LoadTimeout. Default 64; negative means no limit.
+	// context ends, unlike [Cache.Open]. Default 64; negative means no limit.
 	MaxLoads int
 
 	// LoadTimeout is how long the source may take for a chunk or a Stat, retries included. A call that delivers
@@ -84,8 +84,7 @@ type Options struct {
 	// MaxBytes is set aside for these versions and chunks. The node does not count that part against its own MaxBytes.
 	Local bool
 
-	// Logger gets the errors that [Cache.Handler] does not show to its clients, at most one a second, and the handler's
-	// warning about scripts. Default slog.Default().
+	// Logger receives the log of [Cache.Handler], with at most one error a second. Default slog.Default().
 	Logger *slog.Logger
 }
 

@@ -14,9 +14,8 @@ import (
 // maxRemovals bounds the goroutines of one Remove (arbitrary).
 const maxRemovals = 256
 
-// Remove drops the versions and the chunks of files, in all processes. Change the files first: when Remove returns nil,
-// a later Open in any process returns the new versions. It has the same errors as [peercache.Cache.Remove]. An invalid
-// name removes nothing.
+// Remove drops the versions and the chunks of files, in all processes. It has the same rules and errors as
+// [peercache.Cache.Remove]. An invalid name removes nothing.
 //
 // Each name costs as much as a call of [Cache.RemovePrefix], so prefer RemovePrefix for many files.
 func (c *Cache) Remove(ctx context.Context, names ...string) error {

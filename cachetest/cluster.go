@@ -17,8 +17,8 @@
 // needs to detect a failure pass in milliseconds, and a test can measure time exactly. Outside a bubble, a cluster runs
 // in real time. Clusters share nothing, so tests may run in parallel.
 //
-// A cluster stops at the end of its test. In a bubble, everything that the nodes share with the test must be created
-// inside that bubble, above all the loader and its channels. [The guide] has a whole test.
+// In a bubble, everything that the nodes share with the test must be created inside that bubble, above all the loader
+// and its channels. [The guide] has a whole test.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/testing.md
 package cachetest
@@ -191,8 +191,8 @@ func (c *Cluster) Node(i int) *peercache.Node {
 	return c.member(i).node
 }
 
-// Add starts one more node with all caches of the cluster, lets it join and returns its index. It does not wait until
-// the other nodes know the new node: call Converge.
+// Add starts one more node, lets it join and returns its index. It does not wait until the other nodes know the new
+// node: call Converge.
 func (c *Cluster) Add() int {
 	c.tb.Helper()
 	i := c.start()

@@ -6,8 +6,8 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// Dial returns a client of the cluster, for testing a job that removes keys. It calls [peercache.Dial] with the URLs of
-// all nodes, and fails the test if that fails. The client is closed at the end of the test.
+// Dial returns a client of the cluster. It calls [peercache.Dial] with the URLs of all nodes, and fails the test if
+// that fails. The client is closed at the end of the test.
 //
 // The nodes check credentials as in production. So create the cluster with [NewRegistryCluster], or with
 // [NewClusterWith] and the same Secret that you pass here:

@@ -8,8 +8,8 @@ import "github.com/peercache/peercache"
 //	service := cachetest.Each(c, func(node *peercache.Node) *Service { return NewService(db, node) })
 //	u, err := service(0).User(ctx, "gopher")
 //
-// Use it for a service that creates its caches itself, and for loaders that read other caches of their own node. The
-// cluster closes the caches of its nodes at the end of the test. setUp must not call the cluster's methods.
+// Use it for a service that creates its caches itself, and for loaders that read other caches of their own node. setUp
+// must not call the cluster's methods.
 func Each[S any](c *Cluster, setUp func(node *peercache.Node) S) func(i int) S {
 	c.tb.Helper()
 	spec := &setUpSpec[S]{setUp: setUp}

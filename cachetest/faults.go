@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// All is an index for [Cluster.Delay], [Cluster.Jitter] and [Cluster.Lose]. It
-// stands for every node, including nodes that are added later. A later call
-// for one node replaces the value for that node.
+// All is an index for the methods that allow it. It stands for every node, including nodes that are added later. A
+// later call for one node replaces the value for that node.
 const All = math.MinInt32 // not -1, which a failed search returns
 
 const (

@@ -29,7 +29,7 @@ import (
 	"github.com/peercache/peercache/internal/wire"
 )
 
-// Options configure the page. A nil *Options and the zero value mean a read-only page that shows no keys.
+// Options configure the page. A nil *Options and the zero value mean the defaults.
 type Options struct {
 	// Actions lets users of the page remove keys, clear caches, and compare a key with the origin. These actions need a
 	// POST, and are refused if a browser sends them from a page of another site. Default false.
@@ -39,10 +39,10 @@ type Options struct {
 
 	// ShowKeys shows the most requested keys, and the keys whose values differed from the origin. It also lets users
 	// look up a key: which processes hold it, for how long, and whether their values are equal. Default false, because
-	// keys may contain personal data.
+	// keys may contain personal data or secrets.
 	//
-	// A key that is looked up is part of the URL, so it may appear in the logs of a proxy. The page and its JSON
-	// shorten [a long key]. To look it up, verify it or remove it, enter the whole key.
+	// A key that is looked up is part of the URL, so it may appear in the logs of a proxy. To look up, verify or remove
+	// [a long key], enter the whole key.
 	//
 	// [a long key]: https://github.com/peercache/peercache/blob/main/docs/usage.md#long-keys-and-secret-keys
 	ShowKeys bool

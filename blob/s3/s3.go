@@ -32,16 +32,14 @@ type Client interface {
 // New returns a source of the objects of a bucket. The key of a file is prefix followed by its name, so end the prefix
 // of a directory with a slash. The version of a file is its ETag. New panics if client is nil or bucket is empty.
 //
-// Names that [fs.ValidPath] rejects, or that have a backslash, do not exist. So no name leaves the prefix, even if a
-// proxy or the store resolves "..".
+// Names follow the rules of [blob.FS]. So no name leaves the prefix, even if a proxy or the store resolves "..".
 //
 // The client needs the permission s3:GetObject. Give it s3:ListBucket too: otherwise S3 refuses access to a missing
 // key, and the error is [fs.ErrPermission] instead of [fs.ErrNotExist]. If the store rejects the client's key,
 // signature or token, the error matches neither of the two, and the handlers answer 502. The same happens if the client
 // cannot get its credentials, as when STS refuses its role.
 //
-// Set MaxIdleConnsPerHost of the client's transport to [blob.Options].MaxLoads. Each concurrent load needs a connection,
-// so with a smaller pool each burst of loads opens new connections.
+// Size the client's pool of idle connections as for [blob.HTTP].
 //
 // The source is a [blob.SmallFileSource].
 func New(client Client, bucket, prefix string) blob.Source {

@@ -10,13 +10,12 @@
 //   - Gossip, and deploys that keep the cache: see [HTTPPool.Node].
 //   - Expiry: see [Expire].
 //   - Removals: see [Group.Remove].
-//   - Failover: another process takes the place of an owner that does not answer.
+//   - Failover: see [the guarantees].
 //
 // # Differences
 //
 //   - Processes that use the original cannot share values with this package, because the original's protocol can neither
 //     remove values nor authenticate peers.
-//   - A getter can rely only on its key: see [Getter], and Context of [HTTPPool].
 //   - A getter that panics causes a [*peercache.PanicError].
 //
 // As in the original, a getter that fails in another process runs again in the process that asked, so that callers get
@@ -25,6 +24,7 @@
 // [The migration guide] has the steps and the other differences.
 //
 // [The migration guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/README.md#groupcache
+// [the guarantees]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#gets-while-an-owner-hangs
 package groupcache
 
 import (
@@ -51,8 +51,8 @@ type Getter interface {
 	// Get passes the value of key to one of dest's Set methods. It is called concurrently for
 	// different keys.
 	//
-	// If it runs in the caller's process, ctx has the values of the caller's context, but not its
-	// deadline or cancellation: a load runs to its end even if all callers give up.
+	// If it runs in the caller's process, ctx has the values of the caller's context, but not its deadline or
+	// cancellation.
 	Get(ctx context.Context, key string, dest Sink) error
 }
 
@@ -84,14 +84,12 @@ type registry struct {
 
 var process registry
 
-// NewGroup returns a group of values that getter loads, and that the processes of the pool share. Its name must be the
-// same in all of them. A process holds cacheBytes of the group at most, and stores nothing if that is 0 or less. That
-// includes [local copies] and [bookkeeping].
+// NewGroup returns a [Group] that the processes of the pool share. Its name must be the same in all of them. A process
+// holds cacheBytes of the group at most, and stores nothing if that is 0 or less. That includes [local copies].
 //
 // The group shares nothing before the first call of [HTTPPool.Set] or [HTTPPool.Node]. So the order of
 // NewGroup and NewHTTPPool does not matter. NewGroup panics if getter is nil or the name is taken.
 //
-// [bookkeeping]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
 // [local copies]: https://github.com/peercache/peercache/blob/main/docs/limits.md#local-copies
 func NewGroup(name string, cacheBytes int64, getter Getter) *Group {
 	return process.newGroup(name, cacheBytes, getter)
@@ -241,8 +239,7 @@ func cacheName(group string) string {
 // Name returns the name given to NewGroup.
 func (g *Group) Name() string { return g.name }
 
-// Get passes the value of a key to dest: from memory, from the process that owns the key, or from the getter. If ctx
-// ends first, Get returns its error. A nil ctx never ends.
+// Get passes the value of a key to dest. If ctx ends first, Get returns its error. A nil ctx never ends.
 func (g *Group) Get(ctx context.Context, key string, dest Sink) error {
 	if dest == nil {
 		return errors.New("groupcache: Get needs a Sink")
@@ -304,8 +301,7 @@ func (g *Group) load(ctx context.Context, key string) (peercache.ByteView, time.
 	return peercache.View(v.s), dest.ttl, nil
 }
 
-// Remove deletes keys from the group in all processes. It has the same rules and errors as [peercache.Cache.Remove]. If
-// the pool has no peers yet, Remove returns nil, and the peers get the removal when they are set.
+// Remove is like [peercache.Cache.Remove].
 func (g *Group) Remove(ctx context.Context, keys ...string) error {
 	g.registry.mu.Lock()
 	if g.shared.Load() == nil && len(g.removed) <= maxRemoved {

@@ -17,21 +17,19 @@ import (
 
 const defaultBasePath = "/_groupcache/"
 
-// An HTTPPool connects this process with its peers, the other processes that have the same groups. It is
-// the handler of their requests. Set its fields before the first call of Set or Node.
+// An HTTPPool connects this process with its peers, the other processes that have the same groups. Set its fields
+// before the first call of Set or Node.
 type HTTPPool struct {
-	// Context returns the context that a getter gets when a peer has asked for the value. The request
-	// has the pool's URL, and none of the peer's headers. By default, the context has no values.
-	// Programs written for the original may use Context and Transport together to pass parameters in
-	// headers. That does not work here, so setting both logs a warning.
+	// Context returns the context that a getter gets when a peer has asked for the value. The request has the pool's
+	// URL, and none of the peer's headers. By default, the context has no values. Setting Transport too logs a warning.
 	Context func(*http.Request) context.Context
 
 	// Transport returns the http.RoundTripper for requests to peers. It is called once. It has the same requirements
 	// and default as [peercache.NodeOptions].Transport.
 	Transport func(context.Context) http.RoundTripper
 
-	// NodeOptions are the options of this process's peercache node. Processes on several machines need
-	// the same Secret, or TLS or Insecure.
+	// NodeOptions are the options of this process's peercache node. Before you deploy to several machines, read about
+	// Secret, TLS and Insecure in [peercache.NewNode].
 	//
 	// Processes whose URLs have loopback addresses, such as localhost, need none of these. If they run as the same
 	// user, they generate a secret, and share it in the file peercache/local-secret of that user's cache directory.
@@ -144,10 +142,9 @@ func (p *HTTPPool) logger() *slog.Logger {
 	return slog.Default()
 }
 
-// Node returns this process's peercache node. Call its Run, or Join and Leave, instead of Set: then the
-// processes find each other, and hand off their values when they end. Processes on the same machine
-// then need different ports in NodeOptions.Gossip. The node also reports the members and the statistics
-// of the cluster.
+// Node returns this process's peercache node. Call its Run, or Join and Leave, instead of Set. Processes on the same
+// machine then need different ports in NodeOptions.Gossip. The node also reports the members and the statistics of the
+// cluster.
 //
 // The first call makes the node from the pool's fields. It panics if [peercache.NewNode] rejects them.
 func (p *HTTPPool) Node() *peercache.Node {

@@ -13,8 +13,8 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 )
 
-// A PeerPicker finds the process that owns a key. Only [NoPeers] and [HTTPPool] are PeerPickers, because the
-// cluster decides about owners. A program that has its own list of processes passes it to [HTTPPool.Set].
+// A PeerPicker finds the process that owns a key. Only [NoPeers] and [HTTPPool] are PeerPickers, because the cluster
+// decides about owners.
 type PeerPicker interface {
 	// PickPeer returns the owner of a key and true, or nil and false if this process is the owner.
 	PickPeer(key string) (peer ProtoGetter, ok bool)

@@ -106,7 +106,7 @@ const (
 
 // CacheStats are the statistics of a part of a [Group].
 type CacheStats struct {
-	Bytes     int64 // keys, values and bookkeeping
+	Bytes     int64 // memory, as the limit of NewGroup counts it
 	Items     int64 // values
 	Gets      int64 // times that a Get of this process looked there
 	Hits      int64 // times that it found the value

@@ -1,7 +1,4 @@
-// Package consul keeps the peers of a peercache node up to date from a Consul
-// catalog. It replaces gossip.
-//
-// [Follow] does all the work.
+// Package consul keeps the peers of a peercache node up to date from a Consul catalog.
 package consul
 
 import (
@@ -53,22 +50,18 @@ type Options struct {
 	// Minimum 1 second, default 10 seconds.
 	TTL time.Duration
 
-	// Logger receives the first failure of a series of failed requests, and the success that ends the series. It also
-	// gets a message for an instance that cannot be used, for peers that disappear together, and when this process is
-	// missing from Consul's answers. Default slog.Default().
+	// Logger reports problems with Consul, and the recovery from them. Default slog.Default().
 	Logger *slog.Logger
 }
 
-// Follow keeps the peers of node up to date until ctx ends. It registers the process with the agent that client talks
-// to, as an instance of a service with a health check. It watches the [healthy instances] by blocking queries, and
-// passes each change to [peercache.Node.SetPeers]. When ctx ends, it deregisters the process and returns nil, within 6
-// seconds even if Consul does not answer.
+// Follow registers the process with the agent that client talks to, as an instance of a service with a health check. It
+// watches the [healthy instances] by blocking queries, and passes each change to [peercache.Node.SetPeers]. When ctx
+// ends, it deregisters the process, so that its peers know at once, and returns nil. That takes 6 seconds at most, even
+// if Consul does not answer.
 //
-// Set [peercache.NodeOptions.Serve], or start serving the node's handler before you call Follow. Run only one Follow at
-// a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].
+// Run only one Follow at a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].
 //
-// The node is always [peercache.Node.Ready] and on its own list. [While Consul is down], it keeps its peers, and Follow
-// retries.
+// The node is always [peercache.Node.Ready] and on its own list. The README says what happens [while Consul is down].
 //
 // The client determines the token, the namespace, the partition and TLS. The README has [the rules that the token
 // needs]. A query may take a minute, so the client's HTTP timeout should not be shorter.
@@ -77,8 +70,8 @@ type Options struct {
 // URL, or Join or Leave was called. It returns an error later if the node leaves before ctx ends.
 //
 // [healthy instances]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#which-instances-are-peers
-// [While Consul is down]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#when-consul-is-down
 // [the rules that the token needs]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#acls
+// [while Consul is down]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#when-consul-is-down
 func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts *Options) error {
 	var o Options
 	if opts != nil {

@@ -1,8 +1,6 @@
-// Package etcd keeps the peers of a [peercache.Node] up to date with the help of etcd. It replaces gossip.
+// Package etcd keeps the peers of a [peercache.Node] up to date with the help of etcd.
 //
-// Each process writes an entry for its node under a common prefix, and watches that prefix for the entries of the
-// others. A lease removes the entry when the process stops renewing it. [Follow] does all of this until its context
-// ends:
+// [Follow] takes three steps:
 //
 //	list      all entries, and pass them to [peercache.Node.SetPeers]
 //	register  the node's own entry, with a lease that is kept alive
@@ -11,8 +9,7 @@
 // After any failure it starts again with the list. The order matters: a process knows its peers before they know it and
 // send requests.
 //
-// Only the membership comes from etcd, never a value, so a Get does not depend on it. The cache itself detects which
-// peers do not answer.
+// Only the membership comes from etcd, never a value. The cache itself detects which peers do not answer.
 package etcd
 
 import (
@@ -57,14 +54,11 @@ type Options struct {
 }
 
 // Follow [registers] the process with etcd, and keeps the peers of node up to date until ctx ends. Then it removes the
-// process from etcd, so that its peers learn of that at once, and returns nil. The node keeps its last list.
+// process from etcd, and returns nil. The node keeps its last list.
 //
-// Set [peercache.NodeOptions.Serve], or start serving the node's handler before you call Follow. Run only one Follow at
-// a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave], which keeps answering
-// the peers until they have noticed.
+// Run only one Follow at a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].
 //
-// The node is always on its own list. [While etcd is down], it keeps its peers for any length of time, and Follow
-// retries.
+// The node is always on its own list. The README says what happens [while etcd is down].
 //
 // Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and DialKeepAliveTimeout. The client
 // drops a dead connection after their sum. Follow does not close the client.
@@ -73,7 +67,7 @@ type Options struct {
 // closed, or the node has called Join, has left or cannot listen at its URL.
 //
 // [registers]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#registration-shutdown-and-crashes
-// [While etcd is down]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#when-etcd-is-down
+// [while etcd is down]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#when-etcd-is-down
 func Follow(ctx context.Context, node *peercache.Node, client *clientv3.Client, opts *Options) error {
 	f, err := newFollower(node, client, opts)
 	if err != nil {

@@ -18,11 +18,11 @@ const channel = "peercache"
 // Notifications returns a Follower that listens to the notifications of triggers. Each of the tables needs the triggers
 // of [Table.TriggerSQL]. A notification without a payload, by "NOTIFY peercache", clears the caches.
 //
-// Create config with [pgx.ParseConfig]. It must lead to the primary server, because a replica gets no notifications.
-// The Follower refuses a pooler that shares connections between transactions.
+// Create config with [pgx.ParseConfig]. It must lead to the primary server, because a replica gets no notifications. A
+// pooler such as PgBouncer works in session mode. The Follower refuses a pooler that shares connections between
+// transactions.
 //
-// Notifications panics if config is nil, tables is empty, or a [Table] is incomplete: each needs Name, Cache, and Keys
-// or Prefixes. With Prefixes, its Cache must have the method RemovePrefix.
+// Notifications panics if config is nil, tables is empty, or a [Table] lacks a field or a method that it needs.
 func Notifications(config *pgx.ConnConfig, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
 	f.follow = f.listen

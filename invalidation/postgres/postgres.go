@@ -3,8 +3,7 @@
 //
 // A [Follower] learns of changes through [Notifications] or through [Replication].
 //
-// A Follower calls Remove once a change is visible on the primary server. If the loader reads from a replica, see
-// [peercache.Options].OriginLag. If it reads another cache, see [Table].
+// A Follower calls Remove once a change is visible on the primary server.
 //
 // For deploys, see [Options].Group. The README says [what happens in failures].
 //
@@ -63,16 +62,16 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 // comparable, as pointers are. For a [peercache.Keyed], pass the result of its Cache
 // method, and build keys and prefixes with its Key and Prefix methods.
 //
-// The Followers of an [Options].Group recognize a cache by its method Name() string, which peercache.Cache has. Without
-// that method, [a handover fails] for the cache. By the method Owner, they notice that the removals of one Follower did
-// not reach the cache of the next. So a wrapper should pass on both methods. Two lone nodes that have the same URL
-// cannot be told apart, so give those processes no Group.
+// The Followers of an [Options].Group recognize a cache in [a handover] by its method Name() string, which
+// peercache.Cache has. By the method Owner, they notice that the removals of one Follower did not reach the cache of
+// the next. So a wrapper should pass on both methods. Two lone nodes that have the same URL cannot be told apart, so
+// give those processes no Group.
 //
 // The methods are called concurrently, and may be called several times for one change. To learn
 // whether a peer answers again, the Follower removes one key about once a second: a changed key, or
 // else "peercache-probe".
 //
-// [a handover fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
+// [a handover]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
@@ -83,47 +82,48 @@ type prefixRemover interface {
 	RemovePrefix(ctx context.Context, prefix string) error
 }
 
-// A Row returns the text of a column as PostgreSQL prints it: "" for NULL, a uuid in
-// lower case, a time as in "2026-01-31 12:00:00+00". It is valid until the function
-// that got it returns.
+// A Row returns the text of a column as PostgreSQL prints it, and "" for NULL. It is valid until the function that got
+// it returns. The README has [the forms of common types].
 //
-// [Normalize your keys] before you call Get, and return the same form from [Table].Keys.
-//
-// [Normalize your keys]: https://github.com/peercache/peercache/blob/main/docs/usage.md#keys
+// [the forms of common types]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#keys
 type Row func(column string) string
 
 // A Table says which keys of a cache depend on the rows of a table. If several caches do, or if a cache depends on
-// several tables, there is a Table for each pair. A Table needs Keys, Prefixes or both.
+// several tables, there is a Table for each pair. A Table needs Name, Cache, and Keys or Prefixes or both.
 //
-// The order of the Tables matters: list the source first. If the loader of a cache of pages reads a cache of users,
-// both need a Table for the table users, and the Table of the pages comes second. The Follower removes from all caches
-// at once, and then again from each later cache, when the earlier ones are done. So for one change, a key of any later
-// cache may be loaded twice. Later changes do not wait for these ordered calls.
+// If the loader of one cache reads another cache, both need a Table for the same table. List the source first: the
+// cache that the loader reads. The Follower removes from all caches at once, and then again from each later cache, when
+// the earlier ones are done. So for one change, a key of any later cache may be loaded twice. Later changes do not wait
+// for these ordered calls.
 //
 // The order holds for keys, prefixes and Clears, and also for two Tables with one Cache. It does not hold between the Keys
 // and the Prefixes of one Table. So if the entries under a prefix are made from other entries of the same cache, give the
 // prefix a later Table of its own. The keys of one cache go into one Remove.
 //
-// While a peer does not acknowledge, the Follower cannot be sure of the order. It repeats the removals of caches that share
-// a table when all peers acknowledge again, usually within two seconds, or clears a cache if too many have gathered. It
-// repeats nothing for a process that the cluster has dropped: that process catches up by itself when it is back.
+// While a peer does not acknowledge, the Follower cannot be sure of the order. It repeats the removals of caches that
+// share a table when all peers acknowledge again, usually within two seconds, or clears a cache if [too many] have
+// gathered. It repeats nothing for a process that the cluster has dropped: that process catches up by itself when it is
+// back.
+//
+// [too many]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#failures-and-monitoring
 type Table struct {
 	Schema string // default "public"
 	Name   string // as in the catalog: without quotes, and usually in lower case; not a view
 
 	Cache Cache
 
-	// Keys returns the keys that depend on a row. It is called with each row as it was
-	// before its change, and as it is after. Invalid keys, which are empty or too long,
-	// are ignored. Calls are never concurrent.
+	// Keys is called with each row as it was before its change, and as it is after, and returns the keys to remove.
+	// Invalid keys (see [peercache.ErrInvalidKey]) are ignored. Calls are never concurrent.
 	//
-	// [Row] says how to spell the keys. No warning reports a wrong spelling.
+	// No warning reports a wrong [spelling of a key].
 	//
 	// A key or prefix that no key of a [peercache.Keyed] can have drops nothing. The Follower logs that once for each
 	// cache, and goes on.
 	//
 	// If Keys asks for a column that the server has not sent, the whole cache is
 	// cleared, and the log says how to make the server send it.
+	//
+	// [spelling of a key]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#keys
 	Keys func(Row) []string
 
 	// Prefixes is for lists and searches, whose keys cannot be computed from a row. It
@@ -132,9 +132,8 @@ type Table struct {
 	//
 	//	Prefixes: func(row postgres.Row) []string { return []string{row("category") + "/"} }
 	//
-	// It is called like Keys, so a row that moves drops the lists of its old and of its new
-	// category. The empty prefix clears the cache, which suits searches that any row may
-	// match. A prefix of over 1,024 bytes is cut to that length.
+	// It is called like Keys, so a row that moves drops the lists of its old and of its new category. The empty prefix
+	// clears the cache. A prefix of over 1,024 bytes is cut to that length.
 	//
 	// Cache must have the method RemovePrefix of [peercache.Cache]. See its comment for what a prefix costs.
 	Prefixes func(Row) []string
@@ -153,18 +152,17 @@ func (t Table) withDefaults() Table {
 
 // Options configures a [Follower]. A nil *Options means the defaults.
 type Options struct {
-	// Group lets every process of a cluster run a Follower, while only one Follower of
-	// the group reads from the database at a time. Give each cluster that uses a
-	// database its own group name. Default "": the Follower does not coordinate with
-	// others.
+	// Group lets every process of a cluster run a Follower, while only one Follower of the group reads from the
+	// database at a time. Each waiting Follower holds one connection. Give each cluster that uses a database its own
+	// group name. Default "": the Follower does not coordinate with others.
 	//
-	// When the active Follower is stopped, it hands over to a waiting one, and the caches
-	// keep their entries. So if a deploy changes what [Table].Keys or Prefixes return, or
-	// corrects the order of the Tables, it needs a new group name, whose first Follower clears the caches.
+	// When the active Follower is stopped, it hands over to a waiting one, and the caches keep their entries. So if a
+	// deploy changes what [Table].Keys or Prefixes return, or corrects the order of the Tables, it needs a new group
+	// name, whose first Follower clears the caches. Both groups then follow until the last old process has stopped.
 	//
-	// A waiting Follower also takes over about a second after the connection of the active one
-	// has ended, or within half a minute if the active one is paused or its machine has vanished.
-	// Then it begins with a Clear, as it does after [a handover that fails].
+	// A waiting Follower also takes over about a second after the connection of the active one has ended, or within
+	// half a minute if the active one is paused or its machine has vanished. The README says what follows [a handover
+	// that fails].
 	//
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 	Group string
@@ -194,8 +192,7 @@ type Stats struct {
 	Lag time.Duration
 }
 
-// A Follower removes the keys of changed rows from caches while [Follower.Run]
-// runs. Create it with [Notifications] or [Replication].
+// A Follower removes the keys of changed rows from caches while [Follower.Run] runs.
 //
 // One Follower is enough for a whole cluster, because a Remove reaches every process. With several Followers, each
 // removes the same keys again and causes its own Clears. That does no harm to the values, and [Options].Group avoids
@@ -304,12 +301,10 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // Run follows the changes until ctx ends, and then returns nil. It reconnects when the connection is lost, and logs
 // why. It also keeps trying after it has [refused a set-up]. It returns [peercache.ErrClosed] if a cache was closed.
 //
-// Each connection has the password that the configuration had when the Follower was created. For a password that
-// expires, see the example ExpiringPassword.
+// For a password that expires, see the example ExpiringPassword.
 //
 // Run blocks. Call it on its own goroutine, and never twice at the same time. Start it when [peercache.Node.Ready] is
-// closed: a Follower that takes over before its node has joined clears the caches. To stop, end ctx, wait for Run, and
-// then call [peercache.Node.Leave].
+// closed. To stop, end ctx, wait for Run, and only then call [peercache.Node.Leave] and close the caches.
 //
 // If other Followers of its [Options].Group are waiting, Run first hands over to one of them. That takes about a
 // second, and at most five. Otherwise it returns at once.

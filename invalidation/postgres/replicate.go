@@ -19,23 +19,22 @@ import (
 //
 //	CREATE PUBLICATION users_cache FOR TABLE users, teams;
 //
-// The server needs wal_level=logical, a free replication slot and a free WAL sender. The user of config needs the
-// attribute REPLICATION. Create config with [pgx.ParseConfig]. It must lead to the primary server itself, not to a
-// pooler.
+// The server needs wal_level=logical. The user of config needs the attribute REPLICATION. Create config with
+// [pgx.ParseConfig]. It must lead to the primary server itself, not to a pooler.
 //
 // The slot is temporary: the server drops it when the connection ends. So the slot of a process that has died never
 // fills the server's disk. The price is a Clear after each lost connection, which a permanent slot would save.
 //
-// Each Follower that reads takes one of max_wal_senders and one of max_replication_slots, which are 10 by default. Standbys
-// and backups need them too, so the Follower warns if it leaves too few for pg_basebackup. It never counts as a synchronous
-// standby: no commit waits for it or succeeds because of it, and its flush_lsn in pg_stat_replication is NULL.
+// Each Follower that reads needs a free WAL sender and a free slot: max_wal_senders and max_replication_slots are 10 by
+// default. Standbys and backups need them too, so the Follower warns if it leaves too few for pg_basebackup. It never
+// counts as a synchronous standby: no commit waits for it or succeeds because of it, and its flush_lsn in
+// pg_stat_replication is NULL.
 //
-// A new slot waits for all transactions that are writing, in any database of the server, and [Stats].Connected is false
-// meanwhile. After five seconds the Follower logs the transaction, with its process, database, user and application. Changes
-// go unnoticed, so it clears the caches every 10 seconds, unless its predecessor in a handover still follows. Before each
-// Clear it opens a test connection. While that fails, it logs a warning and keeps the caches.
+// The README says what [long transactions] do to a Follower.
 //
 // Replication panics for the same invalid arguments as [Notifications].
+//
+// [long transactions]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#long-transactions
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
 	f.follow = func(ctx context.Context) error { return f.replicate(ctx, publication) }

@@ -16,9 +16,8 @@ import (
 //
 //	metric.NewPeriodicReader(exporter, metric.WithProducer(peercacheotel.Metrics(node)))
 //
-// The metrics have the same names as in telemetry/peercacheprom, and also have units. Give the MeterProvider a resource
-// with service.instance.id, as the example does. The default resource has none, and then all processes write to the
-// same series.
+// The metrics have the same names as in telemetry/peercacheprom. Set up the MeterProvider's resource as the example
+// does.
 func Metrics(node *peercache.Node) sdkmetric.Producer {
 	return newProducer(peercacheprom.New(node))
 }

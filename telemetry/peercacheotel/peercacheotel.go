@@ -21,8 +21,8 @@ import (
 
 // Options configures a tracer. Nil and the zero value mean the defaults.
 type Options struct {
-	// Keys adds up to ten keys to each span, and also the texts of errors, which often quote a key. Default
-	// false, because keys may contain personal data: a span that fails then has only the type of its error.
+	// Keys adds the first ten keys to each span, and also the texts of errors, which often quote a key. Default false,
+	// because keys may contain personal data: a span that fails then has only the type of its error.
 	Keys bool
 }
 

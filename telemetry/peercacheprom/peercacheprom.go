@@ -2,8 +2,7 @@
 //
 //	prometheus.MustRegister(peercacheprom.New(node))
 //
-// [The module's README] lists the metrics. The module also has alerting rules (alerts.yml) and a Grafana dashboard
-// (dashboard.json).
+// [The module's README] describes the metrics, the alerts and the dashboard.
 //
 // [The module's README]: https://github.com/peercache/peercache/blob/main/telemetry/peercacheprom/README.md
 package peercacheprom
@@ -23,9 +22,8 @@ func New(node *peercache.Node) prometheus.Collector {
 	return &collector{node: node}
 }
 
-// NewCache returns a collector for a cache that has no node. It exports the per-cache metrics, which have the label
-// "cache". You may register several such collectors, also together with the collector of a node, as long as all caches
-// have different names.
+// NewCache returns a collector for a cache that has no node. It exports only the per-cache metrics. You may register
+// several such collectors, also together with the collector of a node, as long as all caches have different names.
 func NewCache(cache peercache.AnyCache) prometheus.Collector { return &cacheCollector{cache: cache} }
 
 type cacheCollector struct {
