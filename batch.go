@@ -23,7 +23,8 @@ import (
 // into one call for several callers. A call counts as one load against these limits.
 //
 //   - A key in vs is cached for ttl, even if err is not nil.
-//   - If err is nil, a key that is missing from vs is "not found": see [Options].NotFoundTTL.
+//   - If err is nil, a key that is missing from vs is "not found". That answer is cached for [Options].NotFoundTTL,
+//     whatever ttl is.
 //   - If err is not nil, every key that is missing from vs fails with err. An err that joins several errors means "not
 //     found" only if each of them does. See also [KeyErrors].
 //   - A key that was not asked for is ignored, and the cache logs one warning. So spell the keys of vs exactly as in

@@ -91,9 +91,10 @@ type Cache[V any] struct {
 // New returns a cache that calls load on a cache miss. opts may be nil. All processes that share the cache use the same
 // name. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
 //
-// load may be nil, as [the guide] shows. Options.StaleFor, ErrorTTL and VerifyEvery then have no effect, because they
-// need a function that can run without a caller. OriginLag, NotFoundTTL and the limits on loads apply only to the
-// functions of GetOrLoad. Processes with and without a loader share no values, as if they had different Versions.
+// load may be nil, for a cache that its callers fill, as [the guide] shows. Options.StaleFor, ErrorTTL and VerifyEvery
+// then have no effect, because they need a function that can run without a caller. OriginLag, NotFoundTTL and the
+// limits on loads apply only to the functions of GetOrLoad. Processes with and without a loader share no values, as if
+// they had different Versions.
 //
 // New panics if the name is invalid or already in use on the node, or if an option is invalid, such as an element of
 // Errors, NotFound or Types. Without a Codec, it also panics if V [cannot be serialized], for example because it
@@ -196,7 +197,7 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 	return min(cmp.Or(maxBytes, node.opts.MaxBytes), node.opts.MaxBytes)
 }
 
-// Get returns the value of a key, and loads it if it is not cached.
+// Get returns the value of a key, and loads it if it is not cached. Do not modify the value: see [Cache].
 //
 // If the key has no value, the error matches [ErrNotFound], or is the error of Options.NotFound that the loader
 // returned. Test for all other errors with errors.Is or errors.As, and not with ==: see [PeerError] and

@@ -45,7 +45,7 @@ type Client struct{ core *client.Client }
 // cluster, because a round trip to a member may take 200 ms at most.
 //
 // opts may be nil, or the options of the service. Dial uses Cluster, Secret, AlternateSecret, TLS, Transport and
-// Network, and ignores the other fields. Cluster must be the same as in the members, whose secret may be the client's
+// Network, and ignores the other fields. Cluster must be the same as in the members. Their secret must be the client's
 // Secret or its AlternateSecret. With TLS, the client needs no secret, but a certificate that the members accept. The
 // members' certificates must be valid for the host of the URL, or for ServerName. Members without Secret or TLS accept
 // clients only if they set Insecure, even on loopback, because a client looks like an outsider who comes through a

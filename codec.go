@@ -22,9 +22,8 @@ import (
 //
 // Both functions are called concurrently, and [New] panics if one is missing. All processes must use the same codec.
 //
-// Before a deploy changes the codec or the type of the values, read [Changing the type].
-//
-// [Changing the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
+// With a Codec, the cache cannot detect that a deploy changes the codec or the type of the values, so change
+// [Options].Version then.
 type Codec struct {
 	// Marshal serializes v, which has the cache's value type V. The cache copies the result.
 	Marshal func(v any) ([]byte, error)

@@ -27,8 +27,8 @@ var (
 	// key's owner. [Promise 5] has the rules. A caller whose deadline comes first gets context.DeadlineExceeded
 	// instead, as most callers do in an overload.
 	//
-	// Callers also get it if the owner has no memory for more requests, or if the loader has returned it. See also
-	// [Cache.GetOrLoad].
+	// Callers also get ErrOverloaded if the owner has no memory for more requests, or if the loader has returned it.
+	// [Cache.GetOrLoad] has further causes.
 	//
 	// [Promise 5]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	ErrOverloaded = errOverloaded() // "peercache: overloaded"

@@ -19,12 +19,12 @@ import (
 //	return replica.User(ctx, id)
 //
 // Changed reports whether the key, or any key of a [BatchLoader], was set or removed less than [Options].OriginLag
-// before the loader was called. [Promise 11] says when else it returns true. Without OriginLag, it always returns
-// false.
+// before the loader was called. It also returns true while this process joins, after it has left, and while it [assumes
+// that all keys have changed], as just after its start. Without OriginLag, it always returns false.
 //
 // ctx must be the context of the loader or of a [Cache.GetOrLoad] function, or derived from it.
 //
-// [Promise 11]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
+// [assumes that all keys have changed]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
 func Changed(ctx context.Context) bool { return engine.Changed(ctx) }
 
 // Verify finds cached values that are out of date. It loads keys again, and returns the keys whose cached value differs

@@ -21,6 +21,9 @@ import (
 // Of all concurrent callers of a key in the cluster, one runs its function, and the others get that value. So load must
 // not check permissions. [The guide] explains this and other mistakes.
 //
+// A second function of a key can start while the first is still running: when the first caller gives up, after a
+// Remove, during a deploy, or when a process fails.
+//
 // # The function
 //
 // load returns a value, a TTL and "not found" as a Loader does. It runs on its caller's goroutine, at most once, and
@@ -53,8 +56,8 @@ import (
 // # A key that keeps failing
 //
 // After three results in a row that are not stored, each waiting caller runs its own function, and these results are
-// not stored either. Two results are enough if they have taken a second, or a quarter of a caller's time, and one if it
-// has taken LoadTimeout.
+// not stored either. That begins sooner if the results are slow: after two that have taken a second or a quarter of a
+// caller's timeout, and after one that has taken LoadTimeout.
 //
 // At most 16 of these functions run or wait for a permit at once, for a key in each process. They leave a third of the
 // limit on loads to other keys, rounded down. A caller that cannot start within a second, or within half of its

@@ -11,15 +11,17 @@ import "github.com/peercache/peercache/internal/admission"
 //	orders := peercache.New("orders", loadOrder, &peercache.Options{Limiter: limiter})
 //
 // One cache may use the whole limit while the other caches have nothing to load. When loads have to wait, the cache
-// with the fewest working loaders goes next, so a cache that is flooded with misses does not starve the others.
+// with the fewest working loaders goes next, so a cache that is flooded with misses does not starve the others. Waiting
+// works as for [Options].MaxLoads.
 //
 // A Limiter is safe for concurrent use, and needs no Close.
 //
 // # Loaders that call Get
 //
 // Loaders that wait for a nested Get (see [Loader]) cannot pile up. At each level of nesting, a Limiter lets one loader
-// more than its limit be in progress, whether it works or waits. For example, if the loader of pages gets users, a
-// Limiter of 16 lets 17 pages be in progress, and 17 loaders of pages and users work at once.
+// more than its limit have begun and not yet returned. For example, suppose that the loader of pages gets users. With a
+// Limiter of 16, up to 17 loaders of pages may have begun. Of all loaders of both caches, up to 17 work at once, and
+// the others wait.
 //
 // So if loaders hold a database connection during a nested Get, the pool needs at least two connections more than the
 // limit. For each further level whose loaders also hold a connection, add the limit plus one.

@@ -22,8 +22,8 @@ import (
 //
 // The waiting callers get the result, whether it is cached or not.
 //
-//   - A value is cached for ttl. A ttl of 0 means [Options].MaxTTL.
-//   - For [ErrNotFound], see [Options].NotFoundTTL.
+//   - A value is cached for ttl, up to [Options].MaxTTL. A ttl of 0 means that limit.
+//   - [ErrNotFound] is cached for ttl too, but a ttl of 0 then means Options.NotFoundTTL.
 //   - With a negative ttl, neither a value nor ErrNotFound is cached.
 //   - With any other error, ttl has no effect: see [Options].ErrorTTL.
 //   - A panic becomes a [*PanicError].
@@ -59,7 +59,8 @@ type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration
 //
 //	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
 //
-// See also [Options].MaxTTL and Options.NotFoundTTL. TTL panics if load is nil.
+// [Options].MaxTTL shortens a longer ttl. For [ErrNotFound], Options.NotFoundTTL applies instead of ttl. TTL panics if
+// load is nil.
 func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V, error)) Loader[V] {
 	return KeyedTTL(ttl, load)
 }

@@ -71,8 +71,8 @@ type NodeOptions struct {
 	//     to tls.RequireAnyClientCert.
 	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
 	//
-	// [The guide] says what to do about certificates that are renewed or have leaked, and how to add TLS to a running
-	// cluster.
+	// Certificates are checked only when a connection is opened. [The guide] says what follows for certificates that
+	// are renewed or have leaked, and how to add TLS to a running cluster.
 	//
 	// [The guide]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
 	TLS *tls.Config

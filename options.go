@@ -85,8 +85,7 @@ type Options struct {
 	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set it so that requests
 	// for missing keys do not all reach the origin. Default 0, also if negative: "not found" is not cached.
 	//
-	// If a [Loader] returns that answer with a ttl other than 0, its ttl takes precedence. The ttl that you pass to
-	// [TTL] does not, and neither does the ttl of a [BatchLoader] for the keys that it leaves out.
+	// A [Loader] can choose another time for each key.
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a
@@ -108,16 +107,18 @@ type Options struct {
 	// [whose loads keep failing]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	ErrorTTL time.Duration
 
-	// Errors lists the loader's errors that callers find with errors.As, that match through an Is method, or whose match
-	// must be exact. Default none: the loader often runs in another process, and in an error from there, errors.Is finds
-	// an unlisted error by its type and text. So any error with a sentinel's type and text matches it there, even
-	// errors.New(err.Error()). Peers get only hashes of the texts that an error wraps, but could test a guess of one. List
-	// sentinel errors as they are, and error types with [ErrorType]:
+	// Errors lists the loader's errors that have to reach other processes exactly. List an error if callers look for it
+	// with errors.As, or if it matches through an Is method. Default none. List sentinel errors as they are, and error
+	// types with [ErrorType]:
 	//
 	//	Errors: []error{ErrSuspended, peercache.ErrorType[*RateLimitError]()}
 	//
-	// Processes identify a sentinel by its text, and New panics if two sentinels of Errors and NotFound have the same
-	// text.
+	// In an error from another process, errors.Is still finds an unlisted sentinel, by its type and text. So any error
+	// with that type and text matches too, even errors.New(err.Error()). List the sentinel to make its match exact.
+	// Peers get only hashes of the texts that an error wraps, but could test a guess of one.
+	//
+	// Processes identify a listed sentinel by its text, and New panics if two sentinels of Errors and NotFound have the
+	// same text.
 	//
 	// These errors always count as listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
 	// fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
@@ -163,12 +164,12 @@ type Options struct {
 	// after a pause that grows. No caller gets that error, so the cache logs it, once a minute at most. Removed values
 	// and "not found" answers are never served stale.
 	//
-	// Only the owner and the two processes that are next in line for the key keep a stale entry, or three with two
-	// Replicas. In the other processes, local copies end with the TTL, and Get asks the owner. Once the reload has
-	// failed twice or has run for a second, these processes keep the stale value for a second at a time, so a hot key
-	// costs each of them about one request a second. The reload's result, also "not found", then reaches them up to a
-	// second later. Only a request starts a reload, so that may begin up to a second later too. A shorter or negative
-	// CopyTTL applies to these copies too, and none is made in the last two seconds of StaleFor.
+	// The stale entry stays in the owner, and in the two processes that are next in line for the key, or three with two
+	// Replicas. All other processes ask the owner at each Get. Once the reload has failed twice or has run for a
+	// second, they keep each answer for one second, so that a hot key does not flood the owner. A reload may then begin
+	// up to a second later, because only a request starts it. Its result, also "not found", may reach them a second
+	// late too. A shorter or negative CopyTTL applies to these copies, and none is made in the last two seconds of
+	// StaleFor.
 	//
 	// Every error counts as a failed reload, also a refusal such as a 403. So the old value outlasts a revoked
 	// permission, unless that error is in NotFound.
@@ -181,11 +182,11 @@ type Options struct {
 	// Version drops the cached values in a deploy. Change it, to any new text, when you correct the loader or change
 	// what the values mean. Also change it for [a change of the type] that the cache cannot detect. Default "".
 	//
-	// [Promise 12] says what holds during that deploy. Do not rename the cache instead, because the Removes of the old
-	// processes would miss the new cache.
+	// Processes with different Versions share their invalidations, but no value, "not found" answer or error. So each
+	// version loads a key once. Do not rename the cache instead, because the Removes of the old processes would miss
+	// the new cache.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
-	// [Promise 12]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-12
 	Version string
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
@@ -255,12 +256,14 @@ type Options struct {
 	// on an origin that hangs. Default 10 seconds, also if negative.
 	//
 	// After that time, the waiting callers get an error that matches context.DeadlineExceeded. That holds even if the
-	// loader ignores its context. It then keeps counting against MaxLoads and [the limit for its key] until it returns.
+	// loader ignores its context. Such a loader keeps counting against MaxLoads and [the limit for its key] until it
+	// returns.
 	//
 	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses
-	// then time out in all processes. With a LoadTimeout near your callers' deadline, it becomes [a process whose loads
-	// fail], which does less harm. Choose that only if healthy loads are far quicker than the deadline, because it has
-	// a price: if the whole origin gets that slow, no load succeeds, and the cache never fills.
+	// then time out in all processes. With a LoadTimeout near your callers' deadline, those loads fail instead, so the
+	// rule for [a process whose loads fail] protects its peers. Choose that only if healthy loads are far quicker than
+	// the deadline, because it has a price: if the whole origin gets that slow, no load succeeds, and the cache never
+	// fills.
 	//
 	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
 	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
@@ -273,7 +276,7 @@ type Options struct {
 	// It is also called when the cache drops everything for safety, but not for an entry that expires or is evicted.
 	// Calls may overlap, come twice, or name keys that were never cached. The function should return within
 	// milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a [*PartialError] if it takes too
-	// long in any process.
+	// long in any process. The writes of a cache with OnInvalidate are [never batched].
 	//
 	// The function may read from any cache, and gets the new values of its keys. To remove keys from another cache, it
 	// should pass a context that has ended, or two processes may wait for each other. It is simpler and cheaper if the
@@ -281,6 +284,8 @@ type Options struct {
 	//
 	// Unlike the cache's own entries, your maps may be stale while the process is paused or cut off, for a second after
 	// that, and after Leave.
+	//
+	// [never batched]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
 	OnInvalidate func(Invalidation)
 
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the values that they get, as

@@ -39,9 +39,7 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 // They are called concurrently, and never for the zero value of T, such as a nil pointer. unmarshal may keep its argument.
 // TypeAs panics if a function is nil.
 //
-// Before a deploy changes the two functions, read [Changing the type].
-//
-// [Changing the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
+// The cache cannot detect that a deploy changes the format of the two functions, so change [Options].Version then.
 func TypeAs[T any](marshal func(T) ([]byte, error), unmarshal func([]byte) (T, error)) Type {
 	if marshal == nil || unmarshal == nil {
 		panic(fmt.Sprintf("peercache: TypeAs[%v] needs both functions", reflect.TypeFor[T]()))

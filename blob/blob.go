@@ -33,7 +33,8 @@ var ErrChanged = errors.New("blob: the file has changed")
 
 // A Cache holds the files of one [Source]. It is safe for concurrent use.
 //
-// It implements [peercache.AnyCache].
+// It implements [peercache.AnyCache], which the modules for metrics need for a cache without a node. A node's metrics
+// show the cache under its name.
 type Cache struct {
 	opts   Options
 	loader *loader

@@ -66,8 +66,8 @@ type Options struct {
 	// ReadAhead is how many chunks a sequential reader fetches in advance, while MaxLoads leaves room for that.
 	// Default 4; negative means none.
 	//
-	// A reader drops these chunks if it stays at one chunk for a second, and for ten times as long as that chunk took
-	// to arrive.
+	// All readers of the cache together hold at most MaxBytes in advance, or ReadAhead chunks if that is more. A reader
+	// drops its share if it stays at one chunk for a second, and for ten times as long as that chunk took to arrive.
 	ReadAhead int
 
 	// MaxLoads is how many calls of the source this process makes at once. Reads wait for their turn until their

@@ -10,9 +10,9 @@ import (
 	"github.com/peercache/peercache/blob/internal/policy"
 )
 
-// SandboxedHandler returns a handler that answers as [Cache.Handler] does, and adds "Content-Security-Policy: sandbox"
-// and "X-Content-Type-Options: nosniff". No policy of the origin or of a middleware before this handler can undo that.
-// The [manual] says what the sandbox does not prevent.
+// SandboxedHandler returns a handler for files that others have written, such as uploads. It answers as [Cache.Handler]
+// does, and adds "Content-Security-Policy: sandbox" and "X-Content-Type-Options: nosniff". No policy of the origin or
+// of a middleware before this handler can undo that. The [manual] says what the sandbox does not prevent.
 //
 // A browser then treats the files as follows, as tested with Chromium 156:
 //

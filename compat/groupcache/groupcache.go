@@ -85,7 +85,8 @@ type registry struct {
 var process registry
 
 // NewGroup returns a [Group] that the processes of the pool share. Its name must be the same in all of them. A process
-// holds cacheBytes of the group at most, and stores nothing if that is 0 or less. That includes [local copies].
+// holds cacheBytes of the group at most, and stores nothing if that is 0 or less. The limit counts what
+// [peercache.Options].MaxBytes counts, including [local copies].
 //
 // The group shares nothing before the first call of [HTTPPool.Set] or [HTTPPool.Node]. So the order of
 // NewGroup and NewHTTPPool does not matter. NewGroup panics if getter is nil or the name is taken.
@@ -301,7 +302,8 @@ func (g *Group) load(ctx context.Context, key string) (peercache.ByteView, time.
 	return peercache.View(v.s), dest.ttl, nil
 }
 
-// Remove is like [peercache.Cache.Remove].
+// Remove is like [peercache.Cache.Remove]. If the pool has no peers yet, Remove returns nil, and the peers get the
+// removal when they are set.
 func (g *Group) Remove(ctx context.Context, keys ...string) error {
 	g.registry.mu.Lock()
 	if g.shared.Load() == nil && len(g.removed) <= maxRemoved {

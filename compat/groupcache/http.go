@@ -21,7 +21,8 @@ const defaultBasePath = "/_groupcache/"
 // before the first call of Set or Node.
 type HTTPPool struct {
 	// Context returns the context that a getter gets when a peer has asked for the value. The request has the pool's
-	// URL, and none of the peer's headers. By default, the context has no values. Setting Transport too logs a warning.
+	// URL, and none of the headers that the peer's Transport adds, so setting both fields logs a warning. By default,
+	// the context has no values.
 	Context func(*http.Request) context.Context
 
 	// Transport returns the http.RoundTripper for requests to peers. It is called once. It has the same requirements
@@ -142,9 +143,9 @@ func (p *HTTPPool) logger() *slog.Logger {
 	return slog.Default()
 }
 
-// Node returns this process's peercache node. Call its Run, or Join and Leave, instead of Set. Processes on the same
-// machine then need different ports in NodeOptions.Gossip. The node also reports the members and the statistics of the
-// cluster.
+// Node returns this process's peercache node. To use gossip, call its Run, or Join and Leave, instead of Set. Processes
+// on the same machine then need different ports in NodeOptions.Gossip. The node also reports the members and the
+// statistics of the cluster.
 //
 // The first call makes the node from the pool's fields. It panics if [peercache.NewNode] rejects them.
 func (p *HTTPPool) Node() *peercache.Node {

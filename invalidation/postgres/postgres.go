@@ -161,8 +161,7 @@ type Options struct {
 	// name, whose first Follower clears the caches. Both groups then follow until the last old process has stopped.
 	//
 	// A waiting Follower also takes over about a second after the connection of the active one has ended, or within
-	// half a minute if the active one is paused or its machine has vanished. The README says what follows [a handover
-	// that fails].
+	// half a minute if the active one is paused or its machine has vanished. That counts as [a handover that fails].
 	//
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 	Group string

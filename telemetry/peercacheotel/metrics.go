@@ -16,8 +16,10 @@ import (
 //
 //	metric.NewPeriodicReader(exporter, metric.WithProducer(peercacheotel.Metrics(node)))
 //
-// The metrics have the same names as in telemetry/peercacheprom. Set up the MeterProvider's resource as the example
-// does.
+// The metrics have the same names as in telemetry/peercacheprom. The MeterProvider needs a resource that identifies the
+// process, as [the README] shows.
+//
+// [the README]: https://github.com/peercache/peercache/blob/main/telemetry/peercacheotel/README.md#metrics
 func Metrics(node *peercache.Node) sdkmetric.Producer {
 	return newProducer(peercacheprom.New(node))
 }
