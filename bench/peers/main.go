@@ -15,13 +15,18 @@
 // one alternative does not affect another. All alternatives take turns: in each
 // round, each runs for a moment while the others wait.
 //
+// Each caller has its own keys, because most libraries merge requests for one
+// key. CPU time is that of both processes, on Linux only. A Get that fails or
+// causes a load does not count, and their share stands beside the name.
+//
 // The tables show medians over the rounds, and the ratio to rueidis as the
 // median of the ratios within rounds. On a machine with other work, the ratios
 // vary much less than the times. With -with, a line below each table has the
 // ratio of this build to the other one.
 //
 // The program starts redis-server and memcached from PATH. If one is missing,
-// the program says so and leaves out the alternatives that need it.
+// the program says so and leaves out the alternatives that need it. Both must
+// have been built with TLS, as Debian's are.
 //
 // The files:
 //
@@ -66,10 +71,9 @@ const (
 	defaultRounds = 7
 	defaultBurst  = 150 * time.Millisecond
 
-	// defaultHeap is additional memory in each process: the default of
-	// Options.MaxBytes. Without it, the runtime would collect garbage after
-	// every 4 MiB, which is four Gets of 1 MiB. For large values, the
-	// measurement would then mostly show garbage collection.
+	// defaultHeap is additional memory in each process: the default of Options.MaxBytes. Without it, the runtime would
+	// collect garbage after every 4 MiB, which is four Gets of 1 MiB. Collections would then make large values two or
+	// three times slower with every library.
 	defaultHeap = 64
 
 	// defaultSettle outlasts the minute after a join, in which each load of

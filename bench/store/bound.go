@@ -12,10 +12,9 @@ import (
 	"github.com/peercache/peercache/bench/internal/stores"
 )
 
-// A boundJob sets Times as many bytes as the store may hold, in values of
-// various sizes, from several goroutines. It does that twice: for the live heap,
-// which takes forced garbage collections, and then without them for the resident
-// memory.
+// A boundJob sets Times as many bytes as the store may hold, in values of various sizes, from several goroutines at
+// full speed. It does that twice: for the live heap, which takes forced garbage collections, and then without them for
+// the resident memory, with the default settings of the garbage collector.
 type boundJob struct {
 	Bytes   int64 // that the store may hold
 	Times   int

@@ -25,6 +25,8 @@ import (
 
 // This file measures what GOMEMLIMIT costs a process that serves large values from a full cache on a node. One goroutine makes
 // all requests. A request copies a value, as a write to a socket does, and makes some garbage.
+//
+// Each limit has a process of its own. Its CPU time is the sum over all rounds, so that garbage collections count with their weight.
 
 const (
 	mib = 1 << 20

@@ -25,6 +25,8 @@ import (
 // A page is 100 different keys that are all cached. One goroutine reads pages into maps. The time is the CPU time of the process,
 // so it includes the garbage collector, and what a library does on other goroutines. On other systems than Linux it is the time
 // of the goroutine.
+//
+// otter has expiry. With -procs 1, it does less work on other goroutines, and compares better.
 
 const (
 	pageSize = 100

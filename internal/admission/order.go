@@ -71,6 +71,10 @@ import (
 // A batch is never late if its caller has already had a call of a loader, as the second Get of a loader has. It even goes first, so
 // that the origin's work ends in values. A late batch stays behind when the overload is over: it gets the permits that are left, the
 // newest batch first, until review.go refuses it or puts it back in order.
+//
+// Under an overload some callers must fail. A semaphore fails those with the least time, and these queues share the losses among the
+// kinds of callers. So a backlog of callers without a deadline drains more slowly than at a semaphore, and can cause losses for up to
+// LoadTimeout after their spike.
 
 // A state is one of the three states that cap the claim of a queue. The states recovering and watchful change only the urgency, so they
 // count as calm here: remembersOverloadLocked and wasStrainedLocked tell them.

@@ -28,6 +28,10 @@
 // A process that receives an entry relies on the sending process to reach the other holders, unless the rings of the
 // two processes name different holders: see [Mover.Spread].
 //
+// A receiver declines the entries of which it is not a holder by its own ring and Replicas, unless the sender cannot wait.
+// So two processes that disagree do not both give an entry up. An answer of v0.1.0 has no receipt. It ends the sending, but
+// makes no entry a copy.
+//
 // Each entry is sent with its version: the invalidations that had been applied to the key when the value was loaded or
 // set. The receiver rejects the entry unless that version covers all invalidations that the receiver has applied to the
 // key, so that no removed value comes back.

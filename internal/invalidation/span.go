@@ -34,7 +34,8 @@ func (s Span) Join(other *Span) *Span {
 func (i *Invalidation) IsLate() bool { return i.When.Earliest < i.at }
 
 // toAgedWire is like toWire, and adds the invalidation's age at the time now, for a peer that gets it late by a sync.
-// The age is never negative, although the invalidation may have arrived after the caller read now.
+// So a new process knows when the OriginLag of each key ends. The age is never negative, although the invalidation may
+// have arrived after the caller read now.
 func (i *Invalidation) toAgedWire(now int64) *wire.Invalidation {
 	w := i.toWire()
 	w.MinAgeMs = uint64(time.Duration(max(now-i.When.Latest, 0)) / time.Millisecond)

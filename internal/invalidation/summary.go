@@ -18,6 +18,9 @@ import (
 // processes that are running, and one digest of all others. Those other processes have ended, so their watermarks no
 // longer change, and are normally equal on all members. If the receiver computes a different digest, it refuses the
 // request, and the sender repeats it with the whole list (TestCostsDoNotGrowWithRestarts).
+//
+// Otherwise the whole list is sent only at the first contact of two processes, and always to releases up to v0.2.0. It takes
+// 16 bytes for each of up to 4,096 processes.
 
 // maxNotedPeers bounds the peers whose processes an abridged summary lists (arbitrary: five times as many as a cluster is
 // designed for). The invalidations of further ones only cause repeated requests.

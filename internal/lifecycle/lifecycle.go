@@ -1,9 +1,9 @@
 // Package lifecycle says what a process may do at each point of its life in a cluster.
 //
 // A [Stage] is where the process stands between its start and its end. The node is the only code that changes the
-// stage, by the table of [Stage.After], and it publishes the stage in the current ring. A [State] adds the conditions
-// that come and go within a stage, such as a fence after a pause. [State.Refusal] says what the process answers to each
-// request of a peer.
+// stage, by the table of [Stage.After], and it publishes the stage in the current ring. So a reader sees the stage and
+// the owners of keys change together. A [State] adds the conditions that come and go within a stage, such as a fence
+// after a pause. [State.Refusal] says what the process answers to each request of a peer.
 //
 //	stage       gets invalidations  own Gets                      own Sets and Removes
 //	Standalone  needs none          use memory, load here         change only this process

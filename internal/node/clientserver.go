@@ -20,6 +20,8 @@ import (
 
 // The member's side of a peercache.Client. The member makes each invalidation under its own ID, as if its own program had called Remove.
 // So the cluster learns nothing of the client, and promise 7 needs no new mechanism.
+//
+// A client may repeat its call, because a second invalidation only removes the keys once more, while the call still runs.
 
 // maxBytesOfAllClients bounds the requests of clients that a member works on, by [wire.Remove.Cost]. It has room for
 // four clients that send all they may (arbitrary).

@@ -6,6 +6,9 @@
 // This file has the states, what each of them means to the readers, and the events that lead from one to the next. table.go
 // takes the reports, and view.go answers the readers' questions.
 //
+// A cache hit touches neither the table nor its view. Other packages have lists by URL only for something else, such as
+// connections and queues.
+//
 // # What happens to a peer
 //
 // The members come from one of two kinds of [Source]. With gossip:

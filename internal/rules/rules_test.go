@@ -3,6 +3,9 @@
 // synctest bubbles, no variable that two bubbles would share, no error numbers that Windows does not
 // return, no unrelated statement in an if, and no mention of a test that does not exist. The tables are the
 // rules. Change a table in a commit of its own that says why.
+//
+// The other files check the versions and licences of dependencies, the links of pages and comments (also to
+// pkg.go.dev), the code of pages, and that go doc names no internal package.
 package rules_test
 
 import (

@@ -1,6 +1,7 @@
 // Package store holds what one cache knows in one process: its entries, its in-flight calls, the tombstones of recent
-// invalidations, and the times of recent changes. It owns the locks of all four, and each exported method is a whole
-// operation. It sends no messages and calls no loader: package engine does that.
+// invalidations, and the times of recent changes. It owns the locks of all four, because an invalidation has to change
+// all four in one step. Each exported method is a whole operation. It sends no messages and calls no loader: package
+// engine does that.
 //
 //	read.go           Find, Get and Look decide whether an entry may be served
 //	reload.go         when an entry that is still served is loaded again, and what peers keep meanwhile
