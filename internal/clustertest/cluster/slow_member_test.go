@@ -201,8 +201,11 @@ func TestRemoveFailsBesideMemberThatIsSlowerStill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSlowMember(t, 4, time.Second, false)
 		s.stop()
-		s.Pause(slowNode)
-		defer s.Resume(slowNode)
+		// Gossip may suspect the slow node by now. It would then drop the node during the Remove, which would return nil.
+		time.Sleep(10 * time.Second)
+		defer s.wantNoDrop(t)()
+		s.Delay(slowNode, 1100*time.Millisecond) // in each direction
+		defer s.Delay(slowNode, 0)
 		partial, ok := errors.AsType[*peercache.PartialError](s.caches[0].Remove(t.Context(), "key"))
 		if url := s.Node(slowNode).Self().URL; !ok || len(partial.Peers) != 1 || partial.Peers[url] == nil {
 			t.Errorf("got %v, want a *PartialError that names %s", partial, url)
