@@ -76,6 +76,7 @@ stage_examples() { ## run each program in examples
 	done
 }
 
+# Without --foreground, timeout sends its signal twice. The second can kill a program that has just stopped cleanly.
 example() {
 	case $1 in
 	local) run go run ./examples/local ;;
@@ -88,22 +89,22 @@ example() {
 	hello)
 		# Ends with SIGINT. Its port is free in a fresh container.
 		run go build -o "$tmp/hello" ./examples/hello
-		run timeout --preserve-status --kill-after=10 --signal=INT 2 "$tmp/hello" -web 127.0.0.1:18080 -gossip 127.0.0.1:17946
+		run timeout --foreground --preserve-status --kill-after=10 --signal=INT 2 "$tmp/hello" -web 127.0.0.1:18080 -gossip 127.0.0.1:17946
 		;;
 	files)
 		# The same.
 		run go build -o "$tmp/files" ./examples/files
-		run timeout --preserve-status --kill-after=10 --signal=INT 2 "$tmp/files" -dir docs -web 127.0.0.1:18080 -peers 127.0.0.1:17947 -gossip 127.0.0.1:17946
+		run timeout --foreground --preserve-status --kill-after=10 --signal=INT 2 "$tmp/files" -dir docs -web 127.0.0.1:18080 -peers 127.0.0.1:17947 -gossip 127.0.0.1:17946
 		;;
 	testing)
 		# Serves until SIGINT. Its exit status says whether it stopped cleanly.
 		run go build -o "$tmp/testing" ./examples/testing
-		run timeout --preserve-status --kill-after=10 --signal=INT 2 "$tmp/testing" -addr 127.0.0.1:0
+		run timeout --foreground --preserve-status --kill-after=10 --signal=INT 2 "$tmp/testing" -addr 127.0.0.1:0
 		;;
 	service)
 		# The same with SIGTERM. Its tests start three processes.
 		(cd examples/service && run in_workspace go build -o "$tmp/service" .)
-		run env PEERCACHE_SECRET=0123456789abcdef timeout --preserve-status --kill-after=15 2 "$tmp/service" -addr 127.0.0.1:0 -gossip 127.0.0.1:0
+		run env PEERCACHE_SECRET=0123456789abcdef timeout --foreground --preserve-status --kill-after=15 2 "$tmp/service" -addr 127.0.0.1:0 -gossip 127.0.0.1:0
 		;;
 	postgres)
 		if postgresql; then
