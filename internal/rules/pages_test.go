@@ -152,18 +152,19 @@ var headlines = []struct{ readme, page, there string }{
 	{`at most (\S+) real processes`, "docs/benchmarks.md", `real processes in the benchmarks has (\d+)`},
 	{`only up to (\S+) of them under`, "docs/benchmarks.md", `on this page ran up to (\d+)`},
 	{`The figures for (\d+)`, "docs/benchmarks.md", `a cluster of (\d+) after about`},
-	{`about (\S+) ms of CPU time`, "docs/benchmarks.md", `and (\S+) ms at 500`},
-	{`and (\S+) ms in a quiet cluster`, "docs/benchmarks.md", `(\S+) ms at 30 writes a second`},
+	{`about (\S+) ms of CPU time`, "docs/benchmarks.md", `\| 500 \| (\S+) \|`},
+	{`and (\S+) ms in a quiet cluster`, "docs/benchmarks.md", `\| 30 \| (\S+) \|`},
 	{`Writes were measured with (\d+) processes`, "docs/operations.md", `measured with (\d+) processes`},
 	{`takes about (\S+) times its size limit`, "docs/benchmarks.md", `takes about (\S+) times .MaxBytes`},
 	{`\| (4) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \|` + threeCells},
 	{`\| (16) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 4,000 \|` + threeCells},
 	{`\| (16) processes, (1) % writes, little traffic \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 1,000 \|` + threeCells},
+	{`with writes to keys that nobody holds \|` + threeCells, "docs/benchmarks.md", `nobody holds \| 16 \| 1 % \| 1,000 \|` + threeCells},
 	{`\| (16) processes, (10) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (10) % \| 2,000 \|` + threeCells},
 	{`Modules:\S+ (\d+), of which (\d+)`, "docs/footprint.md", `links (\d+) modules.*?(\d+) of them`},
 	{`Size:\S+ (\S+) MB in the binary.*?, and (\S+) MB with`, "docs/footprint.md", `A cache adds (\S+) MB.*? with a node (\S+) MB`},
-	{`takes (\S+) % of a core`, "docs/footprint.md", `cluster of 3 \|[^|]+\|[^|]+\| (\S+) `},
-	{`(\S+) MiB of resident memory`, "docs/footprint.md", `cluster of 3 \|[^|]+\| (\S+) `},
+	{`takes (\S+) % of a core`, "docs/footprint.md", `cluster of 3 \|(?:[^|]+\|){3} (\S+) `},
+	{`(\S+) MiB of private memory`, "docs/footprint.md", `cluster of 3 \|[^|]+\| (\S+) `},
 }
 
 func TestFiguresOfReadmeEqualThoseOfPages(t *testing.T) {
