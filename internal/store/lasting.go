@@ -27,7 +27,7 @@ const (
 	ConfirmationTime = 7400 * time.Millisecond
 
 	// confirmationLead is how long before the end of CopyTTL a Get starts the confirmation. So a Copy that is read all the time is
-	// served for 13 seconds at most after its owner was last asked, as promise 1 says.
+	// served for 13 seconds at most after its owner was last asked, as docs/limits.md says.
 	confirmationLead = ConfirmationTime - 3*time.Second
 )
 
