@@ -97,9 +97,10 @@ func comeAndGo() error {
 			return fmt.Errorf("peers are %v, want only the node that stays", stay.Peers())
 		}
 	}
-	// Gossip ends up to five seconds after a Leave that was cut short.
+	// Gossip ends up to five seconds after a Leave that was cut short. And a guest that is proven dead is no peer any more, but
+	// is pinged until gossip has dropped it. With many such guests, some pings are under way at every moment.
 	g, d := fewest(func(g, d int, unchanged time.Duration) bool {
-		return g <= goroutines && d <= descriptors || unchanged > 6*time.Second
+		return g <= goroutines && d <= descriptors || unchanged > 2*time.Minute
 	})
 	fmt.Printf("%d joins and leaves in %v: goroutines %d, then %d; descriptors %d, then %d\n",
 		n, time.Since(start).Round(time.Millisecond), goroutines, g, descriptors, d)
