@@ -167,8 +167,13 @@ func TestHangingPeerIsNamedAndDelaysNoOther(t *testing.T) {
 		t.Parallel()
 	}
 	_, nodes, caches, m := fourAndOne(t)
+	spacing := 5 * time.Millisecond
+	if testtier.IsSoak() {
+		// The soak judges the delays. So it stays below the rate at which Removes wait up to 25 ms for a batch.
+		spacing = 10 * time.Millisecond
+	}
 	var keys []string
-	for i := range stopFor(2200*time.Millisecond, 1200*time.Millisecond) / (5 * time.Millisecond) {
+	for i := range stopFor(2200*time.Millisecond, 1200*time.Millisecond) / spacing {
 		key := fmt.Sprint("key-", int(i))
 		keys = append(keys, key)
 		m.get(key)
@@ -214,7 +219,7 @@ func TestHangingPeerIsNamedAndDelaysNoOther(t *testing.T) {
 		defer mu.Unlock()
 		reached = append(reached, time.Since(start))
 	}
-	pace := time.NewTicker(5 * time.Millisecond)
+	pace := time.NewTicker(spacing)
 	defer pace.Stop()
 	for i, key := range keys {
 		<-pace.C
