@@ -30,7 +30,7 @@ import "github.com/peercache/peercache/internal/admission"
 // Such a Get returns as long as fewer than twice the limit are working. After LoadTimeout it returns in any case, and
 // its loader goes on with a context that has ended.
 //
-// [how to choose its limit]: https://github.com/peercache/peercache/blob/main/docs/operations.md#protecting-the-database
+// [how to choose its limit]: https://github.com/peercache/peercache/blob/main/docs/service.md#several-caches-one-limit
 type Limiter struct{ pool *admission.Pool }
 
 // NewLimiter returns a Limiter that lets at most maxLoads loader calls run at once. With 0 or a negative number there

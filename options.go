@@ -179,12 +179,15 @@ type Options struct {
 	// Set or from another process, if its last load took longer than that tenth, or if its TTL is 100 ms or less.
 	StaleFor time.Duration
 
-	// Version drops the cached values in a deploy. Change it, to any new text, when you correct the loader or change
-	// what the values mean. Also change it for [a change of the type] that the cache cannot detect. Default "".
+	// Version drops the cached values in a deploy. Change it when you correct the loader or change what the values
+	// mean. Also change it for [a change of the type] that the cache cannot detect. Default "".
 	//
 	// Processes with different Versions share their invalidations, but no value, "not found" answer or error. So each
 	// version loads a key once. Do not rename the cache instead, because the Removes of the old processes would miss
 	// the new cache.
+	//
+	// Choose a text that was not in use before. The cluster keeps the values of a Version for a minute or two after
+	// its last process has gone, so a rollback can bring them back. Values that were removed meanwhile stay removed.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 	Version string
@@ -203,8 +206,8 @@ type Options struct {
 	// 0, also if negative: never.
 	//
 	// At this interval, the process reloads one key that it owns, and compares the result with the cached value. It
-	// prefers keys that are in use, and pauses while loads are queued. It does not correct the entry, but
-	// [counts the result] in [Stats].Verified, Mismatches and Unstable.
+	// prefers keys that are in use, and pauses while loads are queued. It does not correct the entry, but [counts the
+	// result] in [Stats].Verified, Mismatches and Unstable. If the load fails, the log says "a reload has failed".
 	//
 	// A difference is a mismatch if it is still there after 5 seconds plus OriginLag, and the key was not set or
 	// removed meanwhile. A warning names the field, once a minute at most. With a node, VerifyEvery compares the
@@ -225,9 +228,10 @@ type Options struct {
 	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within its own MaxBytes. It
 	// answers if the owner has failed or [is slow]. While a deploy changes the number, the processes with the lower
-	// number decline the extra replicas.
+	// number decline the extra replicas. See also [NodeOptions].Zone, and [the loads after a crash].
 	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
+	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
 	Replicas int
 
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin

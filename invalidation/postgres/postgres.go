@@ -1,7 +1,7 @@
 // Package postgres removes keys from a cache when PostgreSQL reports that their rows have changed, whichever program
 // changed them (change data capture). [The README] has a whole example.
 //
-// A [Follower] learns of changes through [Notifications] or through [Replication].
+// Create a [Follower] with [Notifications] or [Replication].
 //
 // A Follower calls Remove once a change is visible on the primary server.
 //
@@ -102,8 +102,7 @@ type Row func(column string) string
 //
 // While a peer does not acknowledge, the Follower cannot be sure of the order. It repeats the removals of caches that
 // share a table when all peers acknowledge again, usually within two seconds, or clears a cache if [too many] have
-// gathered. It repeats nothing for a process that the cluster has dropped: that process catches up by itself when it is
-// back.
+// gathered. A process that the cluster has dropped needs no repeated removals.
 //
 // [too many]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#failures-and-monitoring
 type Table struct {
@@ -115,7 +114,7 @@ type Table struct {
 	// Keys is called with each row as it was before its change, and as it is after, and returns the keys to remove.
 	// Invalid keys (see [peercache.ErrInvalidKey]) are ignored. Calls are never concurrent.
 	//
-	// No warning reports a wrong [spelling of a key].
+	// Mind the [spelling of a key].
 	//
 	// A key or prefix that no key of a [peercache.Keyed] can have drops nothing. The Follower logs that once for each
 	// cache, and goes on.
