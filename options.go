@@ -186,8 +186,9 @@ type Options struct {
 	// version loads a key once. Do not rename the cache instead, because the Removes of the old processes would miss
 	// the new cache.
 	//
-	// Choose a text that was not in use before. The cluster keeps the values of a Version for a minute or two after
-	// its last process has gone, so a rollback can bring them back. Values that were removed meanwhile stay removed.
+	// Choose a text that was not in use before. The cluster keeps the values of a Version for a minute or two after its
+	// last process has gone, so a rollback can bring them back. Values that were removed meanwhile stay removed. The
+	// status page shows the Version of each process.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
 	Version string

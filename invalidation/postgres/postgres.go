@@ -114,7 +114,7 @@ type Table struct {
 	// Keys is called with each row as it was before its change, and as it is after, and returns the keys to remove.
 	// Invalid keys (see [peercache.ErrInvalidKey]) are ignored. Calls are never concurrent.
 	//
-	// Mind the [spelling of a key].
+	// No warning reports a wrong [spelling of a key].
 	//
 	// A key or prefix that no key of a [peercache.Keyed] can have drops nothing. The Follower logs that once for each
 	// cache, and goes on.
