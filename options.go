@@ -53,8 +53,9 @@ type Options struct {
 	// MaxBytes limits the memory of this cache in this process. See also [NodeOptions].MaxBytes. Default 64 MiB, or
 	// only the node's limit if the node has one. With a negative number, the cache stores nothing.
 	//
-	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO). The manual says [what an
-	// entry counts], and [how much memory the process needs].
+	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO), so a scan of keys that are
+	// read once does not evict popular keys. The manual says [what an entry counts], and [how much memory the process
+	// needs].
 	//
 	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
 	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
