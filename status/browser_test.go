@@ -315,6 +315,7 @@ func TestPageInBrowser(t *testing.T) {
 	b.call("Input.insertText", map[string]any{"text": key}, nil)
 	b.press("Enter", 13)
 	b.await("document.querySelector('caption')?.innerText.includes(" + fmt.Sprintf("%q", key) + ")")
+	b.await("document.activeElement.matches('caption')") // autofocus comes with the first frame, which may follow the load
 	b.shoot("key")
 	b.eval("document.querySelector('form[method=post] input[name=key]').focus()")
 	b.press("Enter", 13)
