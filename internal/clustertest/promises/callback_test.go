@@ -51,7 +51,16 @@ func (s *trial) onInvalidate(c *cache, dropped peercache.Invalidation) {
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 	defer cancel()
-	s.read(ctx, c, keys...)
+	if !s.atCall {
+		s.read(ctx, c, keys...)
+		return
+	}
+	// GetOrLoad returns only after its caller's function, and some functions of a trial ignore their context for over a second.
+	go func() {
+		defer cancel()
+		s.read(ctx, c, keys...)
+	}()
+	<-ctx.Done()
 }
 
 func drops(i peercache.Invalidation, key string) bool {
