@@ -143,11 +143,21 @@ func (h *history) value(from source, lifetime time.Duration) int {
 	return from.serial
 }
 
-// limit records that the lifetime of a value has begun by now.
+// limit records that a Set has returned nil, so that the lifetime of its value has begun by now. That does not hold if the caller
+// has dropped a living member meanwhile: the value may still be on its way to that process.
 func (h *history) limit(serial int, lifetime time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.values[serial-1].until = h.nowLocked().at + lifetime
+	until := h.now().at + lifetime
+	time.AfterFunc(time.Nanosecond, func() { // the list of members may change in this instant
+		s := h.sees()
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		value := &h.values[serial-1]
+		caller := value.set.node
+		isDropped := func(n int) bool { return !slices.Contains(s[caller], n) && !h.network[n].gone }
+		if h.network[caller].gone || !slices.ContainsFunc(value.set.sights[0][caller], isDropped) {
+			value.until = until
+		}
+	})
 }
 
 // miss records that a loader has not found a key.
