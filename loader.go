@@ -59,8 +59,8 @@ type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration
 //
 //	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
 //
-// ttl means the same as in the result of a [Loader]. For [ErrNotFound], [Options].NotFoundTTL applies instead. TTL
-// panics if load is nil.
+// [Options].MaxTTL shortens a longer ttl. For [ErrNotFound], Options.NotFoundTTL applies instead of ttl. TTL panics if
+// load is nil.
 func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V, error)) Loader[V] {
 	return KeyedTTL(ttl, load)
 }
