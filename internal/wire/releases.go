@@ -45,6 +45,6 @@ package wire
 //   - field 13 of an Answer, which only this release sets and reads. With NOT_SHARED, it makes the callers of a failing key take turns.
 //     Without the field they run their own functions.
 //
-// This code adds:
+// v0.7.0 has added:
 //   - Cause.marks and CauseField.marks;
 //   - Answer.keep_stale.
