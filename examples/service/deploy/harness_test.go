@@ -60,7 +60,7 @@ spec:
       readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 2, failureThreshold: 100}
 `
 
-// A trial is a namespace with the service and testdata/driver, which sends it a steady load.
+// A trial is a namespace with the service and internal/driver, which sends it a steady load.
 type trial struct {
 	t          *testing.T
 	kubeconfig string

@@ -1,5 +1,5 @@
 // Manual is the program of docs/operations.md, with the probe of docs/kubernetes.md, for the trials on Kubernetes.
-// TestTrialsRunTheProgramOfTheManual compares it with these pages. Its database is ../driver.
+// TestTrialsRunTheProgramOfTheManual compares it with these pages. Its database is ../../internal/driver.
 package main
 
 import (

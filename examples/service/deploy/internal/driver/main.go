@@ -1,5 +1,6 @@
 // Driver runs in a pod beside the service under trial. It sends a steady load to the service, counts what goes wrong, and
-// is the database of ../manual. The trials control it by GET requests, which kubectl can send through the API server:
+// is the database of ../../testdata/manual. The trials control it by GET requests, which kubectl can send through the
+// API server:
 //
 //	/lookup?name=N   looks a name up, and answers with the addresses or the error
 //	/start?host=H    starts the writes, as soon as the service at H answers
@@ -36,10 +37,8 @@ const (
 // minWrites keeps a short step from passing because it has hardly tried to get an old value (arbitrary).
 const minWrites = 20
 
-// kube-proxy chooses a pod for each connection, so each request gets a new one. The timeout is for a busy machine.
-var client = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 30 * time.Second}
-
 type driver struct {
+	client  *http.Client
 	service atomic.Value // its URL
 	keys    atomic.Int64 // the number of constant keys; 0 until they are written
 	rows    sync.Map
@@ -49,7 +48,9 @@ type driver struct {
 }
 
 func main() {
-	d := &driver{counts: make(map[string]int)}
+	// kube-proxy chooses a pod for each connection, so each request gets a new one. The timeout is for a busy machine.
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 30 * time.Second}
+	d := &driver{client: client, counts: make(map[string]int)}
 	http.HandleFunc("GET /rows/{id}", d.readRow)
 	http.HandleFunc("PUT /rows/{id}", d.writeRow)
 	http.HandleFunc("GET /lookup", func(w http.ResponseWriter, r *http.Request) {
@@ -192,7 +193,7 @@ func (d *driver) send(method, path, body string) (status int, answer []byte, err
 	if err != nil {
 		return 0, nil, err
 	}
-	response, err := client.Do(request)
+	response, err := d.client.Do(request)
 	if err != nil {
 		return 0, nil, err
 	}
