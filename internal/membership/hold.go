@@ -50,9 +50,12 @@ func (g *Gossip) holdAfter(seeds []Seed, o outcome) hold {
 	case awaitsListing && o.lookUpFails:
 		return hold{noDNSHoldTime, lookUpPause, "the name server fails", "repair the cluster's DNS"}
 	case awaitsListing:
+		// Even a single replica needs its seed, or it never meets the pods of a rollout or a scaling. So the fix does not offer
+		// to skip the wait (TestUnlistedPodAdvisesToCheckItsSeedAndNotToDropIt).
 		return hold{
 			unlistedHoldTime, lookUpPause, "no seed has this pod's address",
-			"let a seed be a headless service with publishNotReadyAddresses; if this pod is the only one, pass no seed",
+			"DNS may need 30 s; after that, check that a seed is the name of this pod's headless service, " +
+				"and that the service has publishNotReadyAddresses",
 		}
 	case o.silent:
 		return hold{holdTime, holdPause, "the seeds stay silent", "open the port of gossip between all nodes, for TCP and UDP"}

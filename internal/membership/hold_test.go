@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -230,6 +231,31 @@ func TestPodThatMeetsWaitingPodJoinsTheirCluster(t *testing.T) {
 		defer host.mu.Unlock()
 		if slices.Contains(host.learned, "") {
 			t.Error("the pod has begun as the first process of a cluster")
+		}
+	})
+}
+
+// A service of one replica has two pods in each rollout, and more after a scaling. Without a seed, they would never meet.
+func TestUnlistedPodAdvisesToCheckItsSeedAndNotToDropIt(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		log := &recordedLog{least: slog.LevelInfo}
+		network.configure = func(c *Config) { c.IsInPod, c.Logger = true, slog.New(log) }
+		enterWith(t, start("a", 1), noSuchName, "peers")
+		time.Sleep(unlistedHoldTime + time.Second)
+		lines := log.with("no seed has this pod's address")
+		if len(lines) != 2 {
+			t.Fatalf("the log has %q, want a line at the start of the wait and a line at its end", lines)
+		}
+		for _, line := range lines {
+			_, fix, _ := strings.Cut(line, "fix=")
+			for _, want := range []string{"check that a seed", "headless service", "publishNotReadyAddresses"} {
+				if !strings.Contains(fix, want) {
+					t.Errorf("the fix is %q, want %q in it", fix, want)
+				}
+			}
+			if strings.Contains(fix, "no seed") {
+				t.Errorf("the fix is %q, want no advice to do without seeds", fix)
+			}
 		}
 	})
 }
