@@ -33,6 +33,8 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from: [{podSelector: {matchLabels: {app: users}}}]
+    - from: [{podSelector: {matchLabels: {users-client: "true"}}}] # jobs that call Dial; never give them the label app: users
+      ports: [{port: peers}]
     - ports: [{port: http}]
     - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
       ports: [{port: ops}]

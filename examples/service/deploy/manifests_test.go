@@ -17,6 +17,7 @@ import (
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer/json"
 )
@@ -141,6 +142,64 @@ func TestEachNamespaceHasItsOwnCluster(t *testing.T) {
 			t.Errorf("%s: PEERCACHE_CLUSTER is not the namespace", set)
 		}
 	}
+}
+
+// A job must not need the labels of the service's pods: the PodDisruptionBudget would select it, and then refuse every eviction.
+func TestPolicyAdmitsJobsToPortForPeersByTheirOwnLabel(t *testing.T) {
+	job := labels.Set{"users-client": "true"}
+	if label := "`users-client: \"true\"`"; !strings.Contains(read(t, "../../../docs/freshness.md"), label) {
+		t.Errorf("the guide for jobs does not name the label %s", label)
+	}
+	for set, documents := range manifests(t) {
+		var ofJob, ofStranger []string
+		for _, object := range decode(t, documents) {
+			switch object := object.(type) {
+			case *networkingv1.NetworkPolicy:
+				ofJob = append(ofJob, openPorts(t, object, job)...)
+				ofStranger = append(ofStranger, openPorts(t, object, labels.Set{"app": "other"})...)
+			case *policyv1.PodDisruptionBudget:
+				if selects(t, object.Spec.Selector, job) {
+					t.Errorf("%s: the disruption budget selects jobs", set)
+				}
+			}
+		}
+		slices.Sort(ofJob)
+		if want := []string{"http", "peers"}; !slices.Equal(ofJob, want) {
+			t.Errorf("%s: a job reaches the ports %q, want %q", set, ofJob, want)
+		}
+		if want := []string{"http"}; !slices.Equal(ofStranger, want) {
+			t.Errorf("%s: a pod without the label reaches the ports %q, want %q", set, ofStranger, want)
+		}
+	}
+}
+
+// openPorts returns the ports that a policy opens to a pod of its own namespace. A rule without ports yields "all".
+func openPorts(t *testing.T, policy *networkingv1.NetworkPolicy, pod labels.Set) (ports []string) {
+	t.Helper()
+	isPod := func(peer networkingv1.NetworkPolicyPeer) bool {
+		return peer.NamespaceSelector == nil && selects(t, peer.PodSelector, pod)
+	}
+	for _, rule := range policy.Spec.Ingress {
+		if len(rule.From) > 0 && !slices.ContainsFunc(rule.From, isPod) {
+			continue
+		}
+		if len(rule.Ports) == 0 {
+			ports = append(ports, "all")
+		}
+		for _, port := range rule.Ports {
+			ports = append(ports, port.Port.String())
+		}
+	}
+	return ports
+}
+
+func selects(t *testing.T, selector *metav1.LabelSelector, pod labels.Set) bool {
+	t.Helper()
+	parsed, err := metav1.LabelSelectorAsSelector(selector)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return parsed.Matches(pod)
 }
 
 // The program differs in its TTL, so that no entry expires during a trial.
