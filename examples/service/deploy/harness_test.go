@@ -35,6 +35,11 @@ const (
 
 	// strayLoads allows for a busy machine, on which a Get may stop waiting for an owner. One pod owns at least four times as many keys.
 	strayLoads = keys / 20
+
+	// strayPartials is the number of Removes that may fail in a step, however long the step is. On a busy machine, a pod may stall
+	// and miss a deadline. That fails one Remove of each of the driver's writers: three, and a fourth while it fills the cache.
+	// On two cores, more than five were seen only at a load average above 200.
+	strayPartials = 5
 )
 
 // nameServer is held for writing by the trial that stops the cluster's DNS, and for reading by trials that need it.
@@ -81,6 +86,23 @@ type counts struct {
 	Partial    int // Removes that have returned an error
 	Old        int // reads that began after a Remove had returned nil, and got an earlier value
 	Loads      int // of the keys that never change
+}
+
+// removesWork reports whether hardly any Remove has failed. Some must have returned nil, because only those can show an old value.
+func (c counts) removesWork() bool { return c.Removes > 0 && c.Partial <= strayPartials }
+
+func TestLongStepAllowsNoMoreFailedRemovesThanShortStep(t *testing.T) {
+	for step, want := range map[counts]bool{
+		{}:                                    false,
+		{Removes: 60}:                         true,
+		{Removes: 60, Partial: strayPartials}: true,
+		{Removes: 60, Partial: strayPartials + 1}:   false,
+		{Removes: 1000, Partial: strayPartials + 1}: false,
+	} {
+		if got := step.removesWork(); got != want {
+			t.Errorf("%d Removes with nil and %d with an error pass: %t, want %t", step.Removes, step.Partial, got, want)
+		}
+	}
 }
 
 // newTrial makes a namespace with a Secret and the driver, and removes it at the end of the test. Trials run in parallel.
@@ -204,9 +226,9 @@ func (tr *trial) judgeAnswers(step string, maxLoads int) counts {
 	if got.Loads > maxLoads {
 		tr.t.Errorf("%s: %d loads of %d keys, want at most %d", step, got.Loads, keys, maxLoads)
 	}
-	// On a busy machine, a pod may miss the deadline of a Remove. But only a Remove that returns nil can show an old value.
-	if got.Removes == 0 || got.Partial > got.Removes/10 {
-		tr.t.Errorf("%s: %d Removes returned nil and %d an error, want ten times as many with nil", step, got.Removes, got.Partial)
+	if !got.removesWork() {
+		tr.t.Errorf("%s: %d Removes returned nil and %d an error, want some with nil and at most %d with an error",
+			step, got.Removes, got.Partial, strayPartials)
 	}
 	return got
 }

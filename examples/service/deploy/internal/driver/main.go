@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -26,16 +27,18 @@ import (
 	"time"
 )
 
-// The load is about 25 requests a second, so that two cores can serve all trials at once.
+// The load is about 35 requests a second, so that two cores can serve all trials at once.
 const (
-	writers       = 3
-	writeInterval = time.Second
-	readsPerWrite = 4 // with five pods, most of these reach another pod than the write
-	readInterval  = 100 * time.Millisecond
+	writers            = 3
+	writeInterval      = time.Second
+	readsPerWrite      = 4 // right after the write; with five pods, most of these reach another pod than the write
+	readsBetweenWrites = 3 // evenly spaced, and the last comes just before the next write
+	readInterval       = 100 * time.Millisecond
 )
 
-// minWrites keeps a short step from passing because it has hardly tried to get an old value (arbitrary).
-const minWrites = 20
+// minWrites keeps a short step from passing because it has hardly tried to get an old value. It is twelve times the
+// strayPartials of ../../harness_test.go, so that the Removes that may fail are a small part of any step.
+const minWrites = 60
 
 type driver struct {
 	client  *http.Client
@@ -109,7 +112,7 @@ func (d *driver) run() {
 		time.Sleep(readInterval)
 	}
 	for i := range writers {
-		go d.keepChanging("changing-" + strconv.Itoa(i))
+		go d.keepChanging("changing-"+strconv.Itoa(i), math.MaxInt)
 	}
 	for range time.Tick(readInterval) {
 		if keys := d.keys.Load(); keys > 0 {
@@ -119,17 +122,29 @@ func (d *driver) run() {
 }
 
 // keepChanging is the only writer of its key. After a write whose Remove has returned nil, no read may get an earlier version.
-func (d *driver) keepChanging(id string) {
-	for version := 1; ; version++ {
+// It also reads between the writes, because a removed value can come back late, for example by a handoff.
+func (d *driver) keepChanging(id string, versions int) {
+	confirmed := 0 // the last version whose Remove has returned nil
+	for version := 1; version <= versions; version++ {
 		if d.write(id, version) {
+			confirmed = version
 			for range readsPerWrite {
-				if got, ok := d.read(id); ok && got < version {
-					d.count("Old")
-					log.Printf("%s has version %d after the Remove for version %d", id, got, version)
-				}
+				d.readChanging(id, confirmed)
 			}
 		}
-		time.Sleep(writeInterval)
+		for range readsBetweenWrites {
+			time.Sleep(writeInterval / readsBetweenWrites)
+			if confirmed > 0 { // until then, the row may not exist
+				d.readChanging(id, confirmed)
+			}
+		}
+	}
+}
+
+func (d *driver) readChanging(id string, confirmed int) {
+	if got, ok := d.read(id); ok && got < confirmed {
+		d.count("Old")
+		log.Printf("%s has version %d after the Remove for version %d", id, got, confirmed)
 	}
 }
 
