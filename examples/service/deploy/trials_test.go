@@ -16,7 +16,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// With v0.6.0, each pod was ready as a cluster of its own for as long as DNS cached "no such name", and served old values.
+// DNS caches "no such name" for the seed. A pod that did not wait for a new answer would be ready as a cluster of its own, and
+// serve old values.
 func TestPodsFormOneClusterAtFirstInstall(t *testing.T) {
 	tr := newTrial(t, "install")
 	tr.installAndJudge(manifests(t)["pages"], manualImage)
@@ -73,14 +74,7 @@ func TestPodsSurviveDrainAndCrash(t *testing.T) {
 
 func TestPodsUpgradeFromLastReleaseAndBack(t *testing.T) {
 	tr := newTrial(t, "upgrade")
-	tr.install(manifests(t)["pages"], releasedImage)
-	// The pods of v0.6.0 are ready before they have met.
-	tr.eventually("DNS lists the pods", func() bool { return !tr.seedIsUnknown() })
-	tr.eventually("the pods of the release form one cluster", func() bool {
-		tr.fill()
-		got := tr.count()
-		return got.Old == 0 && got.Loads <= keys+strayLoads
-	})
+	tr.installAndJudge(manifests(t)["pages"], releasedImage)
 	tr.kubectl("set", "image", tr.workload, "users="+manualImage)
 	tr.awaitRollout()
 	tr.judge("upgrade", strayLoads)
@@ -89,7 +83,7 @@ func TestPodsUpgradeFromLastReleaseAndBack(t *testing.T) {
 	tr.judge("back", strayLoads)
 }
 
-// With v0.6.0, the new pods became ready alone, and Kubernetes ended the warm pods.
+// If the new pods became ready alone, Kubernetes would end the warm pods.
 func TestPodsHoldRolloutWhileDNSIsDown(t *testing.T) {
 	tr := newTrial(t, "dns")
 	tr.installAndJudge(manifests(t)["pages"], manualImage)
