@@ -17,7 +17,7 @@ func ExampleHandler() {
 		panic(err)
 	}
 	debug := http.NewServeMux()
-	debug.Handle("/debug/peercache/", status.Handler(node, &status.Options{Actions: true}))
+	debug.Handle("/debug/peercache/", status.Handler(node, &status.Options{Actions: true, ShowKeys: true}))
 	// Then: http.ListenAndServe("127.0.0.1:6060", debug)
 
 	w := httptest.NewRecorder()
