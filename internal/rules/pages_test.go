@@ -148,6 +148,8 @@ var headlines = []struct{ readme, page, there string }{
 	{`(\S+) request failed`, "docs/benchmarks.md", `one is killed[^|]+\| peercache \| (\S+) \|`},
 	{`(\S+) request failed`, "docs/benchmarks.md", `\| .kill -9. \|(?:[^|]+\|){3} (\S+) \|`},
 	{`loaded again \((\S+) with .Replicas`, "docs/benchmarks.md", `\[with .Replicas: 1.\] \|(?:[^|]+\|){4} (\S+) \|`},
+	{`A hit\] takes about (\S+) µs`, "docs/benchmarks.md", `A hit takes about (\S+) µs`},
+	{`a fetch\] (\S+) µs`, "docs/benchmarks.md", `p99, µs \|\S* \|\S+ \| \S+peercache\S+ \| (\S+) \|`},
 	{`up to (\S+) processes`, "docs/limits.md", `made for up to (\S+) processes`},
 	{`at most (\S+) real processes`, "docs/benchmarks.md", `real processes in the benchmarks has (\d+)`},
 	{`only up to (\S+) of them under`, "docs/benchmarks.md", `on this page ran up to (\d+)`},
