@@ -96,12 +96,16 @@ func TestOutageCostsBoundedLoadsAndWithShareErrorsThoseOfLoader(t *testing.T) {
 				}
 				costs := make(map[string]outageCost)
 				for _, way := range []string{"loader", "GetOrLoad", "ShareErrors"} {
-					if way == "GetOrLoad" && o.rateLimit > 0 {
-						continue // a limit that counts refused calls needs ShareErrors
+					// A limit that counts refused calls needs ShareErrors. The row without it is only for the table of the benchmarks.
+					isJudged := way != "GetOrLoad" || o.rateLimit == 0
+					if !isJudged && (!testtier.IsFull() || processes == 1 || timeout == 0) {
+						continue
 					}
 					var c outageCost
 					synctest.Test(t, func(t *testing.T) { c = o.cost(t, way, processes, perSecond, timeout) })
-					costs[way] = c
+					if isJudged {
+						costs[way] = c
+					}
 					t.Logf("| %s | %d | %v | %s | %d | %d | %d of %d | %v | %v |", o.name, processes, timeout, way, len(c.loads), c.loads.atOnce(),
 						c.requests.failed(), len(c.requests), c.requests.quantile(50).Round(time.Millisecond), c.recovery)
 				}
