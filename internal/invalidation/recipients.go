@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -24,9 +25,9 @@ type knownRecipients struct {
 	self string
 }
 
-// Recipients returns the processes that must acknowledge a new invalidation: the members that are not proven dead, and the
-// former members that may still be serving. Call it when a Set, Remove, RemovePrefix or Clear begins, and pass the result
-// to Publish.
+// Recipients returns the processes that must acknowledge a new invalidation: the members that are not proven dead and have not
+// opted out, and the former members that may still be serving. Call it when a Set, Remove, RemovePrefix or Clear begins, and pass
+// the result to Publish.
 func (p *Protocol) Recipients() Recipients {
 	view := p.peers.View()
 	known := p.known.Load()
@@ -38,6 +39,11 @@ func (p *Protocol) Recipients() Recipients {
 		p.known.Store(known)
 	}
 	r := known.With(view.Returning())
+	// A process that has opted out revokes that only with the members that its gossip still names. It may have dropped this
+	// process, and be serving (TestPausedMemberSkipsNobody, TestKeptOutProcessServesNothingRemoved).
+	if optedOut := view.OptedOut(); len(optedOut) > 0 && (p.isNonMember() || p.fence.IsUpAfterPause(clock.Now())) {
+		r = r.With(optedOut)
+	}
 	for _, ended := range view.JustEnded() {
 		r.ended = append(r.ended, &wire.Member{Url: ended.URL, Boot: ended.Boot})
 	}

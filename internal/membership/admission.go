@@ -25,6 +25,10 @@ const (
 	// itself. If the process really is unreachable, some member says so again every second or two.
 	refusalTTL = 10 * time.Second
 
+	// longestAttempt is the most that one attempt counts towards these two times. A process that was paused has had no chance to
+	// hear a refusal (TestRefusalDoesNotExpireDuringPause).
+	longestAttempt = 2 * time.Second
+
 	// The pause between two attempts is admissionFirst, and doubles up to admissionRetry. It
 	// varies by half. The first is short because the member that is asked may not know the
 	// newcomer: gossip takes a tenth of a second. The last is about the delay for a newcomer
@@ -66,12 +70,16 @@ type admission struct {
 	knownBy atomic.Int64 // by package clock: until when members may answer that they have this process in their rings
 
 	reach    *Reach
+	optOut   *optOut
 	yielding time.Time // since when this process has yielded its URL, zero if it does not
 }
 
 func newAdmission(g *Gossip) *admission {
 	reach := &Reach{URL: g.members.self().URL, Logger: g.logger, Look: g.look}
-	return &admission{gossip: g, contact: make(chan string, 1), active: make(chan struct{}), known: make(chan struct{}), refused: make(chan struct{}), reach: reach}
+	return &admission{
+		gossip: g, reach: reach, optOut: &optOut{gossip: g},
+		contact: make(chan string, 1), active: make(chan struct{}), known: make(chan struct{}), refused: make(chan struct{}),
+	}
 }
 
 // restartPatience restarts knownPatience, the time for which this process waits for silent members
@@ -92,7 +100,7 @@ func (a *admission) setContact(addr string) {
 //   - at once when it knows of no active member;
 //   - admissionPatience after its first contact, if no member has said whether it does;
 //   - refusalTTL after the last member said that it does not;
-//   - but not while it yields its URL to another process.
+//   - but not while it yields its URL to another process, or a member may still skip it (optout.go).
 //
 // Then it starts to watch whether members reach this process. It also returns when the process leaves, or
 // when gossip stops.
@@ -103,9 +111,9 @@ func (a *admission) run() {
 	case <-a.gossip.ctx.Done():
 		return
 	}
-	patience := time.Now().Add(admissionPatience)
-	wait := admissionFirst
-	for refused := false; ; {
+	began := time.Now()
+	patience, wait := admissionPatience, admissionFirst
+	for last, refused := began, false; ; {
 		peer, known := a.pick(contact)
 		contact = ""
 		v := unanswered
@@ -113,30 +121,39 @@ func (a *admission) run() {
 		if known && !yields {
 			v = a.ask(peer)
 		}
+		patience -= min(time.Since(last), longestAttempt)
+		last = time.Now()
 		if v == unreachable || yields {
-			patience = time.Now().Add(refusalTTL)
+			patience = refusalTTL
 			a.restartPatience()
 			if !refused {
 				refused = true
 				close(a.refused)
 			}
 		}
-		switch {
-		case yields:
-		case v == reachable: // before this process answers any request
-			a.gossip.host.Learn(peer)
-			a.reach.well()
-		case !known:
-			a.gossip.host.Learn("")
+		if v == unreachable && time.Since(began) >= optOutAfter {
+			a.optOut.start()
 		}
-		if !yields && (v == reachable || !known || !time.Now().Before(patience)) {
+		isAdmitted := !yields && (v == reachable || !known || patience <= 0)
+		if isAdmitted && a.optOut.revoke() {
+			a.restartPatience()
+			continue // that may have taken long, and the members may be others now
+		}
+		if isAdmitted {
+			switch {
+			case v == reachable: // before this process answers any request
+				a.gossip.host.Learn(peer)
+				a.reach.well()
+			case !known:
+				a.gossip.host.Learn("")
+			}
 			a.awaitRings()
 			if a.activate() {
 				a.reach.Start(a.gossip.ctx, a.gossip.run)
 			}
 			return
 		}
-		if !a.gossip.pause(min(wait/2+rand.N(wait), time.Until(patience))) {
+		if !a.gossip.pause(min(wait/2+rand.N(wait), patience)) {
 			return
 		}
 		wait = min(2*wait, admissionRetry)

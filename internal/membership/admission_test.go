@@ -26,7 +26,7 @@ var errNoAnswer = errors.New("no answer")
 func TestRefusalExpiresIfNotRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var asked atomic.Int32
-		host := &fakeHost{probe: func(string, State) (uint64, error) {
+		host := &fakeHost{optOut: func(Member, bool) error { return nil }, probe: func(string, State) (uint64, error) {
 			if asked.Add(1) > 20 {
 				return 0, errNoAnswer
 			}

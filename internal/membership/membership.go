@@ -29,6 +29,7 @@
 //	scan.go      exchanges member lists with a few of them
 //	join.go      enters the cluster; hold.go waits if the seeds leave open whether this process is the first
 //	admission.go asks an active member to connect back, then makes this process active
+//	optout.go    if no member can, asks the members not to wait for this process meanwhile
 //	announce.go  tells the others of its new state
 //	reach.go     logs what keeps it and its peers from reaching each other
 //	udp.go       logs that packets do not get through
@@ -156,6 +157,10 @@ type Host interface {
 	// Announce sends a peer a request with the state of this process. It returns nil once the peer
 	// has answered that its ring reflects that state: see [Gossip.Heed].
 	Announce(ctx context.Context, url string, s State) error
+
+	// OptOut asks a member not to wait for this process, or revokes that. It returns nil once that member has answered that
+	// its invalidations do as they were asked: see [Gossip.HeedOptOut].
+	OptOut(ctx context.Context, to Member, isRevoked bool) error
 
 	// Judged notes that a process at a URL was reported to the table as ended, or as alive after all. It must not block.
 	Judged(url string)

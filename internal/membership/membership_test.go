@@ -50,8 +50,9 @@ func TestMain(m *testing.M) {
 
 // A fakeHost is the node around a Gossip. The zero value reaches no other process.
 type fakeHost struct {
-	probe func(url string, as State) (boot uint64, err error)
-	heed  func(ctx context.Context, url string, s State) bool
+	probe  func(url string, as State) (boot uint64, err error)
+	heed   func(ctx context.Context, url string, s State) bool
+	optOut func(to Member, isRevoked bool) error
 
 	mu        sync.Mutex // guards the fields below
 	leaving   bool
@@ -88,6 +89,13 @@ func (h *fakeHost) Announce(ctx context.Context, url string, s State) error {
 		return errors.New("no answer")
 	}
 	return nil
+}
+
+func (h *fakeHost) OptOut(_ context.Context, to Member, isRevoked bool) error {
+	if h.optOut == nil {
+		return errors.New("no answer")
+	}
+	return h.optOut(to, isRevoked)
 }
 
 func (h *fakeHost) UnlessLeaving(f func()) bool {

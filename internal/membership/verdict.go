@@ -74,7 +74,7 @@ func (g *Gossip) examineUntilDropped(url string, examine func(url string)) {
 // the same reason, so all are examined then (TestRevokedVerdictCastsDoubtOnOthers).
 func (g *Gossip) reexamine(url string) {
 	view := g.members.table.View()
-	members, ended := len(view.Members()), len(view.Others())-len(view.Awaited())
+	members, ended := len(view.Members()), len(view.Others())-len(view.Awaited())-len(view.OptedOut())
 	isInDoubt := isWithin(g.revokedAt.Load(), 2*reexaminePause)
 	hasTurn := members <= fewMembers || rand.N(members*max(ended, 1)) < fewMembers
 	switch r := view.Ended(url); {

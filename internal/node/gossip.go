@@ -141,6 +141,11 @@ func (h *gossipHost) Announce(ctx context.Context, url string, s membership.Stat
 	return err
 }
 
+func (h *gossipHost) OptOut(ctx context.Context, to membership.Member, isRevoked bool) error {
+	_, err := h.requests.Call(ctx, to.URL, &wire.Request{Op: &wire.Request_OptOut{OptOut: &wire.OptOut{Receiver: to.Boot, Revoked: isRevoked}}})
+	return err
+}
+
 func (h *gossipHost) AskToPing(ctx context.Context, peer, url string, boot uint64) bool {
 	resp, err := h.requests.Call(ctx, peer, &wire.Request{Op: &wire.Request_Probe{Probe: &wire.Probe{Suspect: &wire.Member{Url: url, Boot: boot}}}})
 	return err == nil && len(resp.GetList()) > 0

@@ -74,6 +74,12 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 			}
 			r.Respond(resp)
 		})
+	case *wire.Request_OptOut:
+		resp := new(wire.Response)
+		if !s.discovery.source().HeedOptOut(s.peer, req.GetOptOut()) {
+			resp.Status = wire.Status_BUSY
+		}
+		r.Respond(resp)
 	case *wire.Request_Report:
 		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(s.report(req)) })
 	case *wire.Request_Probe:

@@ -50,9 +50,9 @@ package peers
 //	           is a    is in     a Remove       counts as   counts for  counts as
 //	           member  the ring  waits for it   departed    a cut-off   failed
 //	Candidate  no      no        (4)            (4)         no          no
-//	Joining    yes     no        yes            no          (3)         no
+//	Joining    yes     no        yes (6)        no          (3)         no
 //	Active     yes     yes       yes            no          (3)         no
-//	Leaving    yes     no        yes            no          (3)         no
+//	Leaving    yes     no        yes (6)        no          (3)         no
 //	Dead       (1)     (1)       no             no          no          no
 //	Lost       no      no        (2)            no          yes         yes
 //	Ended      no      no        no (5)         no          no          yes
@@ -72,6 +72,9 @@ package peers
 // It also counts as departed then, because it may end without ever being listed.
 //
 // (5) But as (2) for its URL, if gossip has heard of a successor there.
+//
+// (6) Unless it has opted out, because its peers cannot reach it, and has never been Active: see [View.OptedOut]. Then it does
+// not count for a cut-off either.
 //
 // What is queued for a departed process is dropped when its URL refuses a connection. A process without contact is cut
 // off if two or more records count for that. A failed process is shown on the status page. While one has failed or

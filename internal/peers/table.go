@@ -39,6 +39,8 @@ type Process struct {
 	Boot   uint64 // its boot ID; 0 from a List
 	Token  uint64 // which a hello to it must present; 0 from a List
 	Named  State  // Candidate, Joining, Active or Leaving
+
+	HasOptedOut bool // it has never been Active, and has asked that invalidations do not wait for it; false from a List
 }
 
 // A Record is what the table knows of one process.

@@ -48,3 +48,6 @@ package wire
 // v0.7.0 has added:
 //   - Cause.marks and CauseField.marks;
 //   - Answer.keep_stale.
+//
+// This code adds:
+//   - OptOut.

@@ -221,6 +221,7 @@ type Request struct {
 	//	*Request_Remove
 	//	*Request_Relay
 	//	*Request_Callers
+	//	*Request_OptOut
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -422,6 +423,15 @@ func (x *Request) GetCallers() *Callers {
 	return nil
 }
 
+func (x *Request) GetOptOut() *OptOut {
+	if x != nil {
+		if x, ok := x.Op.(*Request_OptOut); ok {
+			return x.OptOut
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -478,6 +488,10 @@ type Request_Callers struct {
 	Callers *Callers `protobuf:"bytes,21,opt,name=callers,proto3,oneof"`
 }
 
+type Request_OptOut struct {
+	OptOut *OptOut `protobuf:"bytes,22,opt,name=opt_out,json=optOut,proto3,oneof"`
+}
+
 func (*Request_Get) isRequest_Op() {}
 
 func (*Request_Set) isRequest_Op() {}
@@ -503,6 +517,8 @@ func (*Request_Remove) isRequest_Op() {}
 func (*Request_Relay) isRequest_Op() {}
 
 func (*Request_Callers) isRequest_Op() {}
+
+func (*Request_OptOut) isRequest_Op() {}
 
 // A Response is all or a part of the answer to a request. A Get has one Answer for each
 // key, in any order, in any number of responses. A Peek has one response, with an Answer
@@ -2548,6 +2564,60 @@ func (x *Announce) GetState() State {
 	return State_UNKNOWN
 }
 
+// An OptOut asks the peer not to wait for the sender's acknowledgements. A joining process sends it if its peers cannot reach
+// it, and revokes it before it serves from memory. Releases up to v0.7.0 answer BAD_REQUEST, and go on waiting.
+type OptOut struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Receiver      uint64                 `protobuf:"fixed64,1,opt,name=receiver,proto3" json:"receiver,omitempty"` // the boot ID of the process that is asked. Another process at its URL answers BUSY
+	Revoked       bool                   `protobuf:"varint,2,opt,name=revoked,proto3" json:"revoked,omitempty"`    // the peer must wait for the sender again, and ignore any OptOut that arrives later
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OptOut) Reset() {
+	*x = OptOut{}
+	mi := &file_wire_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OptOut) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OptOut) ProtoMessage() {}
+
+func (x *OptOut) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OptOut.ProtoReflect.Descriptor instead.
+func (*OptOut) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *OptOut) GetReceiver() uint64 {
+	if x != nil {
+		return x.Receiver
+	}
+	return 0
+}
+
+func (x *OptOut) GetRevoked() bool {
+	if x != nil {
+		return x.Revoked
+	}
+	return false
+}
+
 // A Members asks for the members of the cluster. A process sends it that has left, and so gets no
 // gossip. A client sends it too, and is answered with only some URLs, in Response.members.
 type Members struct {
@@ -2558,7 +2628,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2640,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2653,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 // A Member is a process of the cluster as gossip describes it.
@@ -2601,7 +2671,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +2683,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +2696,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Member) GetUrl() string {
@@ -2685,7 +2755,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2697,7 +2767,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2710,7 +2780,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Report) GetKey() []byte {
@@ -2747,7 +2817,7 @@ type Remove struct {
 
 func (x *Remove) Reset() {
 	*x = Remove{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2759,7 +2829,7 @@ func (x *Remove) String() string {
 func (*Remove) ProtoMessage() {}
 
 func (x *Remove) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2772,7 +2842,7 @@ func (x *Remove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Remove.ProtoReflect.Descriptor instead.
 func (*Remove) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Remove) GetKeys() [][]byte {
@@ -2808,7 +2878,7 @@ type Removal struct {
 
 func (x *Removal) Reset() {
 	*x = Removal{}
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2820,7 +2890,7 @@ func (x *Removal) String() string {
 func (*Removal) ProtoMessage() {}
 
 func (x *Removal) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2833,7 +2903,7 @@ func (x *Removal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Removal.ProtoReflect.Descriptor instead.
 func (*Removal) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{29}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Removal) GetUnacknowledged() []*Unacknowledged {
@@ -2861,7 +2931,7 @@ type Unacknowledged struct {
 
 func (x *Unacknowledged) Reset() {
 	*x = Unacknowledged{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +2943,7 @@ func (x *Unacknowledged) String() string {
 func (*Unacknowledged) ProtoMessage() {}
 
 func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +2956,7 @@ func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unacknowledged.ProtoReflect.Descriptor instead.
 func (*Unacknowledged) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Unacknowledged) GetUrl() string {
@@ -2908,7 +2978,7 @@ var File_wire_proto protoreflect.FileDescriptor
 const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"wire.proto\x12\x11peercache.wire.v1\"\xf8\x06\n" +
+	"wire.proto\x12\x11peercache.wire.v1\"\xae\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x05hello\x18\x02 \x01(\v2\x18.peercache.wire.v1.HelloR\x05hello\x12\x14\n" +
@@ -2931,7 +3001,8 @@ const file_wire_proto_rawDesc = "" +
 	"\bannounce\x18\x12 \x01(\v2\x1b.peercache.wire.v1.AnnounceH\x00R\bannounce\x123\n" +
 	"\x06remove\x18\x13 \x01(\v2\x19.peercache.wire.v1.RemoveH\x00R\x06remove\x120\n" +
 	"\x05relay\x18\x14 \x01(\v2\x18.peercache.wire.v1.RelayH\x00R\x05relay\x126\n" +
-	"\acallers\x18\x15 \x01(\v2\x1a.peercache.wire.v1.CallersH\x00R\acallersB\x04\n" +
+	"\acallers\x18\x15 \x01(\v2\x1a.peercache.wire.v1.CallersH\x00R\acallers\x124\n" +
+	"\aopt_out\x18\x16 \x01(\v2\x19.peercache.wire.v1.OptOutH\x00R\x06optOutB\x04\n" +
 	"\x02op\"\xbc\x04\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
@@ -3114,7 +3185,10 @@ const file_wire_proto_rawDesc = "" +
 	"\x05Probe\x123\n" +
 	"\asuspect\x18\x01 \x01(\v2\x19.peercache.wire.v1.MemberR\asuspect\":\n" +
 	"\bAnnounce\x12.\n" +
-	"\x05state\x18\x01 \x01(\x0e2\x18.peercache.wire.v1.StateR\x05state\"\t\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x18.peercache.wire.v1.StateR\x05state\">\n" +
+	"\x06OptOut\x12\x1a\n" +
+	"\breceiver\x18\x01 \x01(\x06R\breceiver\x12\x18\n" +
+	"\arevoked\x18\x02 \x01(\bR\arevoked\"\t\n" +
 	"\aMembers\"\xa0\x01\n" +
 	"\x06Member\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +
@@ -3188,7 +3262,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 }
 
 var file_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_wire_proto_goTypes = []any{
 	(Status)(0),            // 0: peercache.wire.v1.Status
 	(State)(0),             // 1: peercache.wire.v1.State
@@ -3217,12 +3291,13 @@ var file_wire_proto_goTypes = []any{
 	(*Range)(nil),          // 24: peercache.wire.v1.Range
 	(*Probe)(nil),          // 25: peercache.wire.v1.Probe
 	(*Announce)(nil),       // 26: peercache.wire.v1.Announce
-	(*Members)(nil),        // 27: peercache.wire.v1.Members
-	(*Member)(nil),         // 28: peercache.wire.v1.Member
-	(*Report)(nil),         // 29: peercache.wire.v1.Report
-	(*Remove)(nil),         // 30: peercache.wire.v1.Remove
-	(*Removal)(nil),        // 31: peercache.wire.v1.Removal
-	(*Unacknowledged)(nil), // 32: peercache.wire.v1.Unacknowledged
+	(*OptOut)(nil),         // 27: peercache.wire.v1.OptOut
+	(*Members)(nil),        // 28: peercache.wire.v1.Members
+	(*Member)(nil),         // 29: peercache.wire.v1.Member
+	(*Report)(nil),         // 30: peercache.wire.v1.Report
+	(*Remove)(nil),         // 31: peercache.wire.v1.Remove
+	(*Removal)(nil),        // 32: peercache.wire.v1.Removal
+	(*Unacknowledged)(nil), // 33: peercache.wire.v1.Unacknowledged
 }
 var file_wire_proto_depIdxs = []int32{
 	4,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
@@ -3234,53 +3309,54 @@ var file_wire_proto_depIdxs = []int32{
 	18, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
 	22, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
 	25, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
-	27, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
-	29, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
+	28, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
+	30, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
 	26, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
-	30, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
+	31, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
 	14, // 13: peercache.wire.v1.Request.relay:type_name -> peercache.wire.v1.Relay
 	8,  // 14: peercache.wire.v1.Request.callers:type_name -> peercache.wire.v1.Callers
-	4,  // 15: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
-	0,  // 16: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
-	11, // 17: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
-	23, // 18: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
-	28, // 19: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
-	20, // 20: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
-	31, // 21: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
-	15, // 22: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
-	1,  // 23: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
-	6,  // 24: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
-	10, // 25: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
-	9,  // 26: peercache.wire.v1.Callers.keys:type_name -> peercache.wire.v1.CallersOfKey
-	5,  // 27: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
-	0,  // 28: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
-	5,  // 29: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
-	0,  // 30: peercache.wire.v1.Answer.shared_error:type_name -> peercache.wire.v1.Status
-	5,  // 31: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
-	16, // 32: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	28, // 33: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
-	13, // 34: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
-	5,  // 35: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
-	21, // 36: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
-	5,  // 37: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
-	19, // 38: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
-	5,  // 39: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
-	5,  // 40: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	24, // 41: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 42: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	16, // 43: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	24, // 44: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 45: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 46: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	28, // 47: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
-	1,  // 48: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 49: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	32, // 50: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	27, // 15: peercache.wire.v1.Request.opt_out:type_name -> peercache.wire.v1.OptOut
+	4,  // 16: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
+	0,  // 17: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
+	11, // 18: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
+	23, // 19: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
+	29, // 20: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
+	20, // 21: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
+	32, // 22: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
+	15, // 23: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
+	1,  // 24: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
+	6,  // 25: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
+	10, // 26: peercache.wire.v1.Get.min_versions:type_name -> peercache.wire.v1.MinVersion
+	9,  // 27: peercache.wire.v1.Callers.keys:type_name -> peercache.wire.v1.CallersOfKey
+	5,  // 28: peercache.wire.v1.MinVersion.version:type_name -> peercache.wire.v1.VersionVector
+	0,  // 29: peercache.wire.v1.Answer.status:type_name -> peercache.wire.v1.Status
+	5,  // 30: peercache.wire.v1.Answer.version:type_name -> peercache.wire.v1.VersionVector
+	0,  // 31: peercache.wire.v1.Answer.shared_error:type_name -> peercache.wire.v1.Status
+	5,  // 32: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
+	16, // 33: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
+	29, // 34: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	13, // 35: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
+	5,  // 36: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
+	21, // 37: peercache.wire.v1.Push.entries:type_name -> peercache.wire.v1.Entry
+	5,  // 38: peercache.wire.v1.Push.applied:type_name -> peercache.wire.v1.VersionVector
+	19, // 39: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
+	5,  // 40: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
+	5,  // 41: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
+	24, // 42: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	5,  // 43: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	16, // 44: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	24, // 45: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 46: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 47: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	29, // 48: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
+	1,  // 49: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 50: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	33, // 51: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -3302,6 +3378,7 @@ func file_wire_proto_init() {
 		(*Request_Remove)(nil),
 		(*Request_Relay)(nil),
 		(*Request_Callers)(nil),
+		(*Request_OptOut)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3309,7 +3386,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

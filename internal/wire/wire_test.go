@@ -50,6 +50,7 @@ func samples() []proto.Message {
 		{Op: &wire.Request_Sync{Sync: &wire.Sync{Applied: ids, Bootstrap: true}}},
 		{Op: &wire.Request_Probe{Probe: &wire.Probe{}}},
 		{Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State_GONE}}},
+		{Op: &wire.Request_OptOut{OptOut: &wire.OptOut{Receiver: 1, Revoked: true}}},
 		{Op: &wire.Request_Report{Report: &wire.Report{Key: []byte("k"), HotKeys: true}}},
 		{},
 	} {

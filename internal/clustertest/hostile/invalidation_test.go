@@ -125,13 +125,16 @@ func TestUnverifiedPeerIsNotDialedWithoutSecret(t *testing.T) {
 
 // joinFor makes a peer that does not gossip a member in the gossip of a node: another node with
 // the peer's URL joins. So the peer can name members that gossip does not know.
+//
+// The other node can send no requests. Otherwise it would learn that it is not reached at the URL, and opt out of invalidations.
 func joinFor(t *testing.T, peer, node *clustertest.RealNode, secret []byte) {
 	t.Helper()
 	if err := node.Join(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	<-node.Ready()
-	gossip := clustertest.NewNode(t, peer.Self().URL, peercache.NodeOptions{Secret: secret})
+	mute := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("no route") }}
+	gossip := clustertest.NewNode(t, peer.Self().URL, peercache.NodeOptions{Secret: secret, Transport: mute})
 	if err := gossip.Join(t.Context(), node.GossipAddr()); err != nil {
 		t.Fatal(err)
 	}

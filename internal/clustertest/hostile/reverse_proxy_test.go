@@ -83,6 +83,7 @@ func attackAsPeer(t *testing.T, s *target, host string) {
 		{Op: &wire.Request_Probe{Probe: &wire.Probe{}}},
 		{Op: &wire.Request_Members{Members: &wire.Members{}}},
 		{Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State_GONE}}},
+		{Op: &wire.Request_OptOut{OptOut: &wire.OptOut{Receiver: 1, Revoked: true}}},
 	} {
 		req.Hello = hello
 		status, answers := s.post(t, frame(t, req), func(r *http.Request) { r.Host = host })

@@ -201,11 +201,20 @@ func (r *rollout) leave() error {
 
 // start starts a process, and waits until it is a member. Its only seed is the oldest member.
 func (r *rollout) start(v version) error {
+	if err := r.launch(v); err != nil {
+		return err
+	}
+	return await(r.checkOneRing)
+}
+
+// launch starts a process with further environment variables, and returns when its Join has returned.
+func (r *rollout) launch(v version, env ...string) error {
 	cmd := clustertest.Command(r.t, "rollout")
 	if v == released {
 		cmd = exec.CommandContext(r.t.Context(), r.program)
 	}
 	cmd.Env = append(cmd.Environ(), node.EnvCluster+"="+r.cluster, node.EnvSecret+"="+r.secret)
+	cmd.Env = append(cmd.Env, env...)
 	cmd.Stderr = r.t.Output()
 	p, err := startProcess(v, cmd)
 	if err != nil {
@@ -216,10 +225,8 @@ func (r *rollout) start(v version) error {
 		req.Seeds = []string{r.members[0].last.Gossip}
 	}
 	r.members = append(r.members, p)
-	if _, err := p.call(req); err != nil {
-		return err
-	}
-	return await(r.checkOneRing)
+	_, err = p.call(req)
+	return err
 }
 
 // check checks the cluster after process p has joined or left.

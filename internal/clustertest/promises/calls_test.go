@@ -317,10 +317,10 @@ func (s *trial) set(ctx context.Context, c *cache, r row, v value, ttl time.Dura
 
 // change checks and records the result of a Set, Remove, RemovePrefix or Clear.
 func (s *trial) change(ctx context.Context, c *cache, call *change, err error) {
-	s.history.finish(call, err, !s.isFaulty())
+	s.history.finish(call, err, s.bindsAll())
 	switch {
 	case err == nil:
-		if s.callbacks && call.everywhere {
+		if s.callbacks && !s.isFaulty() {
 			s.checkCallbacks(call)
 		}
 	case errors.Is(err, peercache.ErrPartial) && (s.isFaulty() || ctx.Err() != nil):

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -27,9 +28,15 @@ var scenarios = []scenario{
 	{"stops", []string{"stop", "stall", "close"}, 15 * time.Second, 1},
 	{"splits", []string{"blip", "blip", "split"}, 20 * time.Second, 2},
 	{"churn", []string{"add", "add", "leave", "kill", "delay", "close"}, 10 * time.Second, 3},
-	{"everything", []string{"delay", "slow", "throttle", "loss", "stall", "stop", "blip", "split", "add", "leave", "kill", "close"}, 20 * time.Second, 3},
+	{firewalls, []string{"walled newcomer", "walled newcomer", "blocked port", "add", "leave"}, 10 * time.Second, 2},
+	{"everything", []string{
+		"delay", "slow", "throttle", "loss", "stall", "stop", "blip", "split", "walled newcomer", "blocked port", "add", "leave", "kill", "close",
+	}, 20 * time.Second, 3},
 	{"long splits", []string{"long split", "long split", "long split", "stall", "add", "leave", "kill"}, 90 * time.Second, 1},
 }
+
+// firewalls is the name of the scenario whose only faults are blocked ports for peers.
+const firewalls = "firewalls"
 
 // burstSplit is the name, and the only event, of the scenario that splitDuringBurst drives.
 const burstSplit = "split during a burst"
@@ -46,6 +53,12 @@ func randomScenario(rng *rand.Rand) scenario {
 // must reach all processes, also those that join, leave or have left.
 func (s *trial) isFaulty() bool {
 	return s.realTime || s.history.hasKilled() || !s.isHealthy()
+}
+
+// bindsAll reports whether an invalidation that returns nil must have reached all processes. That also holds behind firewalls that
+// let gossip pass, because gossip drops no process then.
+func (s *trial) bindsAll() bool {
+	return !s.isFaulty() || s.name == firewalls && s.discovery == clustertest.Gossip
 }
 
 // isHealthy reports whether none of the scenario's events is a fault.
@@ -103,15 +116,17 @@ func (s *trial) disturb(end time.Time) {
 // begin begins an event at some of the healthy processes. It returns nil if the event has no
 // end, or did not begin.
 func (s *trial) begin(kind string, healthy []*process) *trouble {
+	ms := func(from, to int) time.Duration {
+		return time.Duration(from+s.rng.IntN(to-from)) * time.Millisecond
+	}
 	switch {
 	case kind == "add" || kind == "leave" || kind == "kill":
 		s.changeMembers(kind, healthy)
 		return nil
+	case kind == "walled newcomer":
+		return s.addWalled(ms(500, 6000))
 	case len(healthy) < 2:
 		return nil
-	}
-	ms := func(from, to int) time.Duration {
-		return time.Duration(from+s.rng.IntN(to-from)) * time.Millisecond
 	}
 	p, i := healthy[0], healthy[0].index
 	switch kind {
@@ -145,6 +160,8 @@ func (s *trial) begin(kind string, healthy []*process) *trouble {
 		share := oneOf(s.rng, 0.02, 0.1, 0.3)
 		return s.fault(fmt.Sprint("a loss of ", share), healthy[:1], ms(500, 4000), plight{slow: true},
 			func() { s.cluster.Lose(i, share) }, func() { s.cluster.Lose(i, 0) })
+	case "blocked port":
+		return s.block(p, ms(200, 3000))
 	case "stall", "stop":
 		length := map[string]time.Duration{"stall": ms(100, 1200), "stop": 10 * time.Second}[kind]
 		return s.fault("a pause", healthy[:1], length, plight{slow: true}, func() { s.cluster.Pause(i) }, func() { s.cluster.Resume(i) })
@@ -154,6 +171,22 @@ func (s *trial) begin(kind string, healthy []*process) *trouble {
 	}
 	length := map[string]time.Duration{"blip": ms(10, 2000), "split": ms(5000, 12000), "long split": ms(30000, 90000)}[kind]
 	return s.partition(healthy[:1+s.rng.IntN(len(healthy)/2)], length)
+}
+
+// addWalled adds a node that its peers cannot reach for some time, if the cluster allows that.
+func (s *trial) addWalled(length time.Duration) *trouble {
+	if !s.agreed() || !s.hasRoom() {
+		return nil
+	}
+	s.firewall.Set(cachetest.All, s.cluster.Len(), oneOf(s.rng, clustertest.Drop, clustertest.Reject))
+	return s.block(s.add(), length)
+}
+
+// block blocks the port at which a process serves its peers. Its gossip, and its own requests, still pass.
+func (s *trial) block(p *process, length time.Duration) *trouble {
+	rule := oneOf(s.rng, clustertest.Drop, clustertest.Reject)
+	return s.fault(fmt.Sprintf("a firewall (%s)", rule), []*process{p}, length, plight{slow: true},
+		func() { s.firewall.Set(cachetest.All, p.index, rule) }, func() { s.firewall.Set(cachetest.All, p.index, clustertest.Accept) })
 }
 
 // partition cuts the network between a camp and all other processes.
@@ -184,9 +217,8 @@ func (s *trial) changeMembers(kind string, healthy []*process) {
 		return // otherwise the only member that knows a cut-off node could go
 	}
 	if kind == "add" {
-		if len(s.all()) < s.nodes+2 { // larger rings make the test slower and find nothing more
-			s.note(fmt.Sprintf("node %d joins", s.cluster.Add()), nil, nil)
-			s.use(s.grow())
+		if s.hasRoom() {
+			s.add()
 		}
 		return
 	}
@@ -201,6 +233,16 @@ func (s *trial) changeMembers(kind string, healthy []*process) {
 		return
 	}
 	s.leaveCluster(healthy[0])
+}
+
+// hasRoom reports whether a node may be added. Larger rings make the test slower and find nothing more.
+func (s *trial) hasRoom() bool { return len(s.all()) < s.nodes+2 }
+
+func (s *trial) add() *process {
+	s.note(fmt.Sprintf("node %d joins", s.cluster.Add()), nil, nil)
+	p := s.grow()
+	s.use(p)
+	return p
 }
 
 // leaveCluster makes a process begin to leave. The channel is closed when it has left.

@@ -36,6 +36,20 @@ func TestPromisesHoldInRandomSchedules(t *testing.T) {
 	}
 }
 
+// Each plain run has a trial in which peers cannot reach new processes and members.
+func TestPromisesHoldBehindFirewalls(t *testing.T) {
+	testtier.Slow(t)
+	for seed, left := testtier.Seed(), cmp.Or(*clustertest.Seeds, testtier.FullOr(10, 1)); left > 0; seed++ {
+		if p := randomPlan(seed); p.name == firewalls && p.discovery == clustertest.Gossip && !p.isLong() {
+			left--
+			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) { newTrial(t, seed, p).run() })
+			})
+		}
+	}
+}
+
 // The clock of a bubble stands still between two readings. This trial's clock does not, and
 // its entries expire all the time. It checks nothing that a busy machine could break.
 func TestPromisesHoldInRealTime(t *testing.T) {
@@ -205,6 +219,7 @@ type trial struct {
 	seed       uint64
 	rng        *rand.Rand // for the test's own goroutine
 	cluster    *cachetest.Cluster
+	firewall   clustertest.Firewall
 	history    *history
 	sessions   sessionRecord
 	rows       []row          // that writers change
@@ -232,10 +247,13 @@ func newTrial(t *testing.T, seed uint64, p plan) *trial {
 		seed:    seed,
 		rng:     rand.New(rand.NewPCG(seed, 1)),
 		rand:    rand.New(rand.NewPCG(seed, 2)),
-		cluster: p.discovery.NewClusterWith(t, p.nodes, p.setNodeOptions),
 		history: newHistory(),
 		setting: make(map[row]bool),
 	}
+	s.cluster = p.discovery.NewClusterWith(t, p.nodes, func(i int, opts *peercache.NodeOptions) {
+		p.setNodeOptions(i, opts)
+		s.firewall.Guard(i, opts)
+	})
 	if !p.realTime { // there, a loader does not know exactly when its load began
 		s.history.record.lag = p.options.OriginLag
 	}

@@ -27,6 +27,7 @@ import (
 const (
 	EnvCluster = "PEERCACHE_TEST_RELEASE_CLUSTER"
 	EnvSecret  = "PEERCACHE_TEST_RELEASE_SECRET"
+	EnvLogin   = "PEERCACHE_TEST_RELEASE_LOGIN" // if it is set, the process answers its peers 401 until RemoveLogin
 )
 
 // The names of the caches. Their loader never returns the same value twice, so each load shows.
@@ -84,6 +85,7 @@ const (
 	Remove       Op = "Remove"
 	RemovePrefix Op = "RemovePrefix"
 	Clear        Op = "Clear"
+	RemoveLogin  Op = "RemoveLogin"
 	AddNoLoader  Op = "AddNoLoader"
 	BreakLoader  Op = "BreakLoader" // later loads of NoCopies, Copies and Stale fail with BrokenText, and are not counted in Loads
 	GetOrLoad    Op = "GetOrLoad"   // for all keys at once, each by four callers, whose functions take Delay
@@ -138,6 +140,7 @@ type program struct {
 	loads  atomic.Int64
 
 	isBroken     atomic.Bool
+	hasLogin     atomic.Bool
 	keepsFailing atomic.Int64
 }
 
@@ -161,7 +164,15 @@ func run(ctx context.Context) error {
 	}
 	p.typed = peercache.New(Typed, loadRecord, &peercache.Options{Node: p.node, CopyTTL: time.Hour})
 	mux := http.NewServeMux()
-	mux.Handle(p.node.Handler())
+	p.hasLogin.Store(os.Getenv(EnvLogin) != "")
+	pattern, handler := p.node.Handler()
+	mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+		if p.hasLogin.Load() {
+			http.Error(w, "log in first", http.StatusUnauthorized)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	})
 	go func() { _ = http.Serve(watchedListener{l, &p.keepsFailing}, mux) }() // until the process ends
 
 	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); in.More(); {
@@ -260,6 +271,9 @@ func (p *program) call(ctx context.Context, req Request) (results map[string]str
 		return nil, cache.Clear(ctx)
 	case AddNoLoader:
 		p.caches[NoLoader] = peercache.New[string](NoLoader, nil, &peercache.Options{Node: p.node, LoadTimeout: time.Hour})
+		return nil, nil
+	case RemoveLogin:
+		p.hasLogin.Store(false)
 		return nil, nil
 	case BreakLoader:
 		p.isBroken.Store(true)

@@ -1,0 +1,84 @@
+package process_test
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/peercache/peercache/internal/clustertest/process/node"
+	"github.com/peercache/peercache/internal/testtier"
+)
+
+// releaseWithoutOptOut is the last release that waits for each joining process.
+const releaseWithoutOptOut = "v0.7.0"
+
+// A new process has a login in front of its handler, until the test removes it.
+func TestProcessBehindLoginMissesNoRemoveBesideRelease(t *testing.T) {
+	testtier.Processes(t)
+	testtier.Slow(t)
+	for _, release := range testtier.FullOr([]string{"v0.1.0", releaseWithoutOptOut}, []string{releaseWithoutOptOut}) {
+		program := buildReleased(t, release)
+		for _, versions := range [][3]version{{current, current, current}, {current, released, current}, {current, current, released}} {
+			t.Run(fmt.Sprint(release, versions), func(t *testing.T) {
+				t.Parallel()
+				repeatAfterStalls(t, rollout{program: program, secret: rand.Text()}, func(r *rollout) error {
+					if err := r.startBehindLogin(versions); err != nil {
+						return err
+					}
+					if err := r.removeBesideNewcomer(versions[1] == current && versions[2] == current); err != nil {
+						return err
+					}
+					return r.removeLogin()
+				})
+			})
+		}
+	}
+}
+
+// startBehindLogin starts two members, and a newcomer that they cannot reach.
+func (r *rollout) startBehindLogin(versions [3]version) error {
+	return errors.Join(r.start(versions[0]), r.start(versions[1]), r.launch(versions[2], node.EnvLogin+"=1"))
+}
+
+// removeBesideNewcomer checks that the Removes of the first member begin to work, or that they keep failing.
+func (r *rollout) removeBesideNewcomer(wantSuccess bool) error {
+	if wantSuccess {
+		return await(r.readAndRemove)
+	}
+	for range 2 { // a newcomer opts out during the first
+		if r.readAndRemove() == nil {
+			r.t.Fatal("Remove = nil, although a process of the release takes part, which knows no opt-out")
+		}
+	}
+	return nil
+}
+
+// removeLogin removes the newcomer's login, and checks the Removes until the newcomer is in the ring.
+func (r *rollout) removeLogin() error {
+	if _, err := r.members[2].call(node.Request{Op: node.RemoveLogin}); err != nil {
+		return err
+	}
+	if err := await(func() error { return errors.Join(r.readAndRemove(), r.checkOneRing()) }); err != nil {
+		return err
+	}
+	return r.readAndRemove()
+}
+
+// readAndRemove lets the newcomer read a key before and after the first member has removed it. It returns the error of a call.
+func (r *rollout) readAndRemove() error {
+	const key = "k"
+	get, newcomer := node.Request{Op: node.Get, Cache: node.Copies, Keys: []string{key}}, r.members[2]
+	before, err := newcomer.call(get)
+	if err != nil {
+		return err
+	}
+	if _, err := r.members[0].call(node.Request{Op: node.Remove, Cache: node.Copies, Keys: []string{key}}); err != nil {
+		return err
+	}
+	after, err := newcomer.call(get)
+	if err == nil && after[key] == before[key] {
+		r.t.Fatalf("%s returns %q after its Remove has returned nil", newcomer, after[key])
+	}
+	return err
+}

@@ -1,0 +1,336 @@
+package promises_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
+)
+
+// A walledCluster has newcomers whose URLs a firewall blocks. They read keys, and the other processes remove those keys. The test
+// fails if a newcomer reads a value whose Remove has returned nil.
+type walledCluster struct {
+	*cachetest.Cluster
+
+	t        *testing.T
+	rng      *rand.Rand // for the test's own goroutine
+	rule     clustertest.Rule
+	firewall clustertest.Firewall
+	origin   versionedOrigin
+	calls    sync.WaitGroup
+	running  context.Context // ends with the readers and writers
+
+	mu      sync.Mutex     // guards the fields below
+	removed map[string]int // by key: the version that Gets have to return at least
+	failed  map[int]error  // by node: the first error of a Remove
+	slowest time.Duration  // of the Removes
+}
+
+// walledKeys are few, so that the reads and the Removes of a key follow each other closely.
+var walledKeys = []string{"a", "b", "c", "d"}
+
+// eachWall runs a test with a firewall that drops and one that rejects, one of them with a secret.
+func eachWall(t *testing.T, members int, test func(c *walledCluster)) {
+	t.Helper()
+	for run := range uint64(testtier.FullOr(12, 2)) {
+		seed := testtier.Seed() + run
+		rule, hasSecret := []clustertest.Rule{clustertest.Drop, clustertest.Reject}[seed%2], (seed+seed/2)%2 == 0
+		t.Run(fmt.Sprintf("%s,secret=%v,seed=%d", rule, hasSecret, seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { runWalled(t, seed, members, rule, hasSecret, test) })
+		})
+	}
+}
+
+func runWalled(t *testing.T, seed uint64, members int, rule clustertest.Rule, hasSecret bool, test func(c *walledCluster)) {
+	t.Helper()
+	running, stop := context.WithCancel(t.Context())
+	c := &walledCluster{
+		t: t, rng: rand.New(rand.NewPCG(seed, 0)), rule: rule, running: running, removed: make(map[string]int), failed: make(map[int]error),
+	}
+	c.Cluster = cachetest.NewClusterWith(t, members, func(i int, opts *peercache.NodeOptions) {
+		c.firewall.Guard(i, opts)
+		if hasSecret {
+			opts.Secret = secret
+		}
+	})
+	c.Jitter(cachetest.All, clustertest.Jitter)
+	defer c.calls.Wait()
+	defer stop()
+	test(c)
+}
+
+func (c *walledCluster) cache(i int) *peercache.Cache[int] {
+	return cachetest.Caches(c.Cluster, "c", c.origin.load, &peercache.Options{CopyTTL: time.Hour})[i]
+}
+
+// addWalled adds a process that no peer can reach, and lets it read.
+func (c *walledCluster) addWalled() int {
+	c.firewall.Set(cachetest.All, c.Len(), c.rule)
+	i := c.Add()
+	cache := c.cache(i)
+	c.repeat(40*time.Millisecond, func(key string) {
+		c.mu.Lock()
+		want := c.removed[key]
+		c.mu.Unlock()
+		if got, err := cache.Get(c.running, key); err == nil && got < want {
+			c.t.Errorf("node %d: Get(%s) = version %d, after the Remove for version %d has returned nil", i, key, got, want)
+		}
+	})
+	return i
+}
+
+// write lets processes remove keys.
+func (c *walledCluster) write(nodes ...int) {
+	for _, i := range nodes {
+		cache := c.cache(i)
+		c.repeat(100*time.Millisecond, func(key string) { c.remove(i, key, cache.Remove) })
+	}
+}
+
+// repeat calls f with random keys until the test ends, each time on a goroutine of its own. pause is the mean time between two calls.
+func (c *walledCluster) repeat(pause time.Duration, f func(key string)) {
+	rng := rand.New(rand.NewPCG(c.rng.Uint64(), 0))
+	c.calls.Go(func() {
+		for c.running.Err() == nil && !c.t.Failed() {
+			key := oneOf(rng, walledKeys...)
+			c.calls.Go(func() { f(key) })
+			time.Sleep(upTo(rng, 2*pause))
+		}
+	})
+}
+
+func (c *walledCluster) remove(node int, key string, remove func(context.Context, ...string) error) {
+	began, version := time.Now(), c.origin.commit(key)
+	err := remove(c.t.Context(), key)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.slowest = max(c.slowest, time.Since(began))
+	if err == nil {
+		c.removed[key] = max(c.removed[key], version)
+	} else if c.failed[node] == nil {
+		c.failed[node] = err
+	}
+}
+
+// wantNoFailures fails the test if a Remove of some nodes has failed. It returns the time of the slowest Remove since its last call.
+func (c *walledCluster) wantNoFailures(nodes ...int) (slowest time.Duration) {
+	c.t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, i := range nodes {
+		if err := c.failed[i]; err != nil {
+			c.t.Errorf("node %d: Remove: %v", i, err)
+		}
+	}
+	slowest, c.slowest = c.slowest, 0
+	return slowest
+}
+
+func (c *walledCluster) leave(nodes ...int) {
+	var leaves sync.WaitGroup
+	for _, i := range nodes {
+		node := c.Node(i)
+		leaves.Go(func() {
+			if err := node.Leave(c.t.Context()); err != nil {
+				c.t.Errorf("Leave of node %d: %v", i, err)
+			}
+		})
+	}
+	leaves.Wait()
+}
+
+func (c *walledCluster) wantReady(i int, want bool) {
+	c.t.Helper()
+	if got := clustertest.IsReady(c.Node(i)); got != want {
+		c.t.Errorf("node %d is ready: %v, want %v", i, got, want)
+	}
+}
+
+// settle waits until a newcomer has opted out, and then for a random part of the second in which it repeats its requests.
+func (c *walledCluster) settle() { time.Sleep(3*time.Second + upTo(c.rng, time.Second)) }
+
+func TestKeptOutProcessFailsNoRemovesOfMembers(t *testing.T) {
+	for name, test := range map[string]struct {
+		members   int
+		meanwhile func(c *walledCluster, walled int)
+	}{
+		"it stays": {3, func(c *walledCluster, walled int) {
+			c.wantNoFailures(0)
+			time.Sleep(12 * time.Second)
+			if slowest := c.wantNoFailures(0); slowest > 50*time.Millisecond {
+				c.t.Errorf("the slowest Remove has taken %v, want no wait", slowest)
+			}
+			c.wantReady(walled, false)
+		}},
+		"a member joins, and another leaves": {3, func(c *walledCluster, _ int) {
+			added := c.Add()
+			c.write(added)
+			c.leave(2)
+			time.Sleep(3 * time.Second)
+			c.wantNoFailures(added)
+		}},
+		"two more beside the only member": {1, func(c *walledCluster, _ int) {
+			c.addWalled()
+			c.addWalled()
+			time.Sleep(10 * time.Second)
+		}},
+		"the release is rolled back": {3, func(c *walledCluster, walled int) {
+			second := c.addWalled()
+			c.settle()
+			c.leave(walled, second)
+		}},
+		"its port opens": {3, func(c *walledCluster, walled int) {
+			c.firewall.Set(cachetest.All, walled, clustertest.Accept)
+			time.Sleep(2 * time.Second)
+			c.wantReady(walled, true)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachWall(t, test.members, func(c *walledCluster) {
+				walled := c.addWalled()
+				time.Sleep(2 * time.Second)
+				c.write(0)
+				time.Sleep(time.Second + upTo(c.rng, time.Second))
+				test.meanwhile(c, walled)
+				time.Sleep(3 * time.Second)
+				c.wantNoFailures(0)
+			})
+		})
+	}
+}
+
+// The members forget the opt-out when gossip drops the process.
+func TestKeptOutProcessOptsOutAgainAfterItWasDropped(t *testing.T) {
+	testtier.Slow(t)
+	eachWall(t, 3, func(c *walledCluster) {
+		walled := c.addWalled()
+		c.settle()
+		c.Pause(walled)
+		clustertest.Eventually(c.t, "gossip drops the process", func() bool { return c.Node(0).Stats().FailedPeers > 0 })
+		c.Resume(walled)
+		clustertest.Eventually(c.t, "the process is back", func() bool { return c.Node(0).Stats().FailedPeers == 0 })
+		if time.Sleep(3 * time.Second); clustertest.IsReady(c.Node(walled)) {
+			return // it has had no answer for 10 seconds, or has dropped all members, and so has begun to serve
+		}
+		c.write(0)
+		time.Sleep(3 * time.Second)
+		c.wantNoFailures(0)
+	})
+}
+
+// In each of these schedules, the newcomer begins to serve although some process cannot reach it.
+func TestKeptOutProcessServesNothingRemoved(t *testing.T) {
+	testtier.Slow(t)
+	for name, test := range map[string]struct {
+		members  int
+		schedule func(c *walledCluster, walled int)
+	}{
+		"the last member leaves, and finishes its requests": {1, func(c *walledCluster, walled int) {
+			c.leave(0)
+			time.Sleep(5 * time.Second)
+			c.wantReady(walled, true)
+		}},
+		"the last member stops without a word, and finishes its requests": {1, func(c *walledCluster, walled int) {
+			ended, cancel := context.WithTimeout(c.t.Context(), time.Millisecond)
+			defer cancel()
+			_ = c.Node(0).Leave(ended) // its error is the deadline
+			time.Sleep(15 * time.Second)
+			c.wantReady(walled, true)
+		}},
+		"two members leave at once": {2, func(c *walledCluster, walled int) {
+			c.leave(0, 1)
+			time.Sleep(5 * time.Second)
+			c.wantReady(walled, true)
+		}},
+		"the member that vouches dies, and the link to the other is cut": {2, func(c *walledCluster, walled int) {
+			c.firewall.Set(walled, 1, c.rule)
+			c.firewall.Set(0, walled, clustertest.Accept)
+			time.Sleep(upTo(c.rng, 3*time.Second))
+			c.Kill(0)
+			time.Sleep(20 * time.Second)
+			c.wantReady(walled, false)
+			c.firewall.Set(walled, 1, clustertest.Accept)
+			c.firewall.Set(1, walled, clustertest.Accept)
+			time.Sleep(3 * time.Second)
+			c.wantReady(walled, true)
+		}},
+		"its requests stall for longer than a refusal lasts": {2, func(c *walledCluster, walled int) {
+			c.firewall.Set(walled, 0, c.rule)
+			c.firewall.Set(walled, 1, c.rule)
+			time.Sleep(15 * time.Second) // gossip goes on, so it drops nobody
+			c.wantReady(walled, false)
+		}},
+		"its port opens for one member only": {3, func(c *walledCluster, walled int) {
+			c.firewall.Set(0, walled, clustertest.Accept)
+			clustertest.Eventually(c.t, "the process is ready", func() bool { return clustertest.IsReady(c.Node(walled)) })
+			time.Sleep(3 * time.Second)
+		}},
+		"its port opens while a member hangs": {3, func(c *walledCluster, walled int) {
+			c.Pause(2)
+			c.firewall.Set(cachetest.All, walled, clustertest.Accept)
+			time.Sleep(12 * time.Second)
+			c.wantReady(walled, true)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachWall(t, test.members, func(c *walledCluster) {
+				walled := c.addWalled()
+				for i := range min(test.members, 2) {
+					c.write(i)
+				}
+				c.settle()
+				test.schedule(c, walled)
+			})
+		})
+	}
+}
+
+func TestKeptOutProcessMissesNoRemoveOfRelayOrClientWhenItsPortOpens(t *testing.T) {
+	testtier.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		const members, client = 5, -1
+		runWalled(t, testtier.Seed(), members, clustertest.Drop, true, func(c *walledCluster) {
+			job := c.Dial(&peercache.NodeOptions{Secret: secret})
+			walled := c.addWalled()
+			c.settle()
+			for i := range members {
+				cache := c.cache(i)
+				c.repeat(12*time.Millisecond, func(key string) { c.remove(i, key, cache.Remove) })
+			}
+			c.repeat(50*time.Millisecond, func(key string) {
+				c.remove(client, key, func(ctx context.Context, keys ...string) error { return job.Remove(ctx, "c", keys...) })
+			})
+			if time.Sleep(time.Second); !clustertest.HasRelayed(c.Node(0)) {
+				t.Error("no Remove has gone through the relay: the test does not cover it")
+			}
+			c.firewall.Set(cachetest.All, walled, clustertest.Accept)
+			time.Sleep(3 * time.Second)
+			c.wantReady(walled, true)
+			c.wantNoFailures(client, 0, 1, 2, 3, 4)
+		})
+	})
+}
+
+// While the member was paused, the newcomer may have dropped it, and begun to serve and to remove keys.
+func TestPausedMemberSkipsNobody(t *testing.T) {
+	eachWall(t, 1, func(c *walledCluster) {
+		c.addWalled()
+		c.settle()
+		if err := c.cache(0).Remove(c.t.Context(), "k"); err != nil {
+			c.t.Fatalf("Remove before the pause: %v", err)
+		}
+		clustertest.SetWallClock(c.Node(0), func() time.Time { return time.Now().Add(time.Hour) })
+		clustertest.Eventually(c.t, "the member notices the pause", func() bool { return c.Node(0).Stats().Pauses > 0 })
+		if err := c.cache(0).Remove(c.t.Context(), "k"); err == nil {
+			c.t.Error("Remove after the pause = nil, want an error that names the newcomer")
+		}
+	})
+}
