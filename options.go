@@ -289,7 +289,7 @@ type Options struct {
 	// writer removes from both caches.
 	//
 	// Unlike the cache's own entries, your maps may be stale while the process is paused or cut off, for a second after
-	// that, and after Leave.
+	// that, while its peers cannot reach it at its start, and after Leave.
 	//
 	// [never batched]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
 	OnInvalidate func(Invalidation)

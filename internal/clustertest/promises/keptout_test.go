@@ -42,7 +42,7 @@ func eachWall(t *testing.T, members int, test func(c *walledCluster)) {
 	t.Helper()
 	for run := range uint64(testtier.FullOr(12, 2)) {
 		seed := testtier.Seed() + run
-		rule, hasSecret := []clustertest.Rule{clustertest.Drop, clustertest.Reject}[seed%2], (seed+seed/2)%2 == 0
+		rule, hasSecret := []clustertest.Rule{clustertest.Drop, clustertest.Reject}[seed%2], seed/2%2 == 0
 		t.Run(fmt.Sprintf("%s,secret=%v,seed=%d", rule, hasSecret, seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runWalled(t, seed, members, rule, hasSecret, test) })
 		})
