@@ -98,6 +98,7 @@ func TestStrangeReportBreaksNothing(t *testing.T) {
 		stats := peercache.NodeStats{RingDigest: 1}
 		about := fill(nodeReport{Stats: stats})
 		about = strings.Replace(about, `"NotAsked":null`, fmt.Sprintf(`"NotAsked":[%s,"http://127.0.0.1:1"]`, hostile), 1)
+		about = strings.Replace(about, `"StillAwaited":null`, fmt.Sprintf(`"StillAwaited":[%s]`, hostile), 1)
 		about = strings.Replace(about, `"Events":null`, fmt.Sprintf(`"Events":[{"Ago":%d,"Text":%s}]`, n, hostile), 1)
 		about = strings.Replace(about, `"Unacknowledged":null`, fmt.Sprintf(`"Unacknowledged":[{"Peer":%s,"Invalidations":%d,"For":%d}]`, hostile, n, n), 1)
 		cache := strings.Replace(fill(cacheReport{}), `"Name":""`, `"Name":`+string(hostile), 1)

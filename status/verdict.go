@@ -231,7 +231,22 @@ func (c *cluster) backlogs() (all []backlog) {
 	return all
 }
 
+// stillAwaited returns the sorted URLs of the former members for which the Removes of any process wait. A former member syncs
+// with one peer a second, so in a large cluster only a few processes report it at a time.
+func (c *cluster) stillAwaited() (urls []string) {
+	for i := range c.Nodes {
+		urls = append(urls, c.Nodes[i].StillAwaited...)
+	}
+	slices.Sort(urls)
+	return slices.Compact(urls)
+}
+
 func (c *cluster) judgeInvalidations() {
+	if urls := c.stillAwaited(); len(urls) > 0 {
+		c.problem("%s. Removes and Sets wait for a former member that serves, and fail if they do not reach it: "+
+			"look for a firewall or a changed address, or stop the process.",
+			subject(urls, "is no longer a member, but still serves", "are no longer members, but still serve"))
+	}
 	for _, b := range c.backlogs() {
 		// A former member acknowledges nothing, and the panel of removals says so. This process may have joined after its end.
 		isMember := slices.ContainsFunc(c.Nodes, func(n node) bool { return n.URL == b.peer && n.State != report.Failed })

@@ -50,6 +50,12 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 			c.Nodes[0].Unacknowledged = []report.Backlog{{Peer: "http://b", Invalidations: 2, For: 30 * time.Second}}
 			c.Nodes[2].Unacknowledged = []report.Backlog{{Peer: "http://b", Invalidations: 3, For: time.Second}}
 		},
+		"gone is no longer a member, but still serves. Removes and Sets wait": func(c *cluster) {
+			c.Nodes[0].StillAwaited, c.Nodes[2].StillAwaited = []string{"http://gone"}, []string{"http://gone"}
+		},
+		"2 processes are no longer members, but still serve: x, y. Removes": func(c *cluster) {
+			c.Nodes[1].StillAwaited, c.Nodes[2].StillAwaited = []string{"http://y"}, []string{"http://x", "http://y"}
+		},
 		"c has been cut off from all its peers for 9.0 s": func(c *cluster) { c.Nodes[2].Stats.CutOff = 9 * time.Second },
 		"c has missed invalidations for 6.0 s":            func(c *cluster) { c.Nodes[2].Stats.Lag = 6 * time.Second },
 		"Cache users turned away 4.0 a second":            func(c *cluster) { c.Nodes[0].Caches[0].Stats.Overloads += 40 },

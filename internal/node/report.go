@@ -93,5 +93,29 @@ func (n *Node) about() figures.Process {
 	for _, b := range n.invalidations.Backlogs() {
 		about.Unacknowledged = append(about.Unacknowledged, report.Backlog(b))
 	}
+	about.StillAwaited = stillAwaited(n.peers.View(), about.Unacknowledged)
 	return about
+}
+
+// stillAwaited returns the sorted URLs of the former members that Removes wait for, because those processes go on syncing. It
+// leaves out what is normal in a death or a deploy (TestDeathOrDeployLeavesNoFormerMemberOnThePage): any former member in its
+// first [peers.RecentTime], and a process that a list has dropped and that still acknowledges, as one that leaves does.
+func stillAwaited(view *peers.View, backlogs []report.Backlog) (urls []string) {
+	failed := view.Failed()
+	for _, url := range view.Returning() {
+		r := view.Departed(url)
+		if i := slices.IndexFunc(failed, func(r *peers.Record) bool { return r.URL == url }); i >= 0 {
+			r = failed[i]
+		}
+		if r == nil || clock.Now() < clock.After(r.DroppedAt, peers.RecentTime) {
+			continue
+		}
+		// The backlog alone would not do: a list's former members lose their queues after seconds, and Removes may be rare.
+		isLate := slices.ContainsFunc(backlogs, func(b report.Backlog) bool { return b.Peer == url && b.For > time.Second })
+		if isLate || r.State == peers.Lost || r.State == peers.Silent {
+			urls = append(urls, url)
+		}
+	}
+	slices.Sort(urls)
+	return urls
 }

@@ -87,6 +87,7 @@ type Node struct {
 	Age            time.Duration // since the node was made
 	NotAsked       []string      // peers that it does not ask for keys, because they failed
 	Unacknowledged []Backlog     // by peer
+	StillAwaited   []string      // former members that go on serving, so that its Removes wait for them; not reported up to v0.7.0
 	Events         []Event       // the last ones, the oldest first
 }
 
