@@ -134,7 +134,7 @@ func TestDeadProcessShowsWithinFiveSeconds(t *testing.T) {
 					}
 					want := strings.TrimPrefix(dead, "http://") + " does not respond."
 					if got.Nodes[2].State == "active" {
-						want += " It is still a member, so it may lack CPU time."
+						want += " It is still a member, so it may lack CPU time, or a firewall may block its port for peers or drop large packets."
 					}
 					if i > 0 && got.OK && got.Nodes[2].State == "failed" {
 						want = "All is well: 2 processes answer, and agree on who owns which key. The keys of " +

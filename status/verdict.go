@@ -157,9 +157,11 @@ func (c *cluster) judgeNodes() {
 		}
 	}
 	if len(silent) == 1 {
-		c.problem("%s does not respond. It is still a member, so it may lack CPU time.", list(silent))
+		c.problem("%s does not respond. It is still a member, so it may lack CPU time, "+
+			"or a firewall may block its port for peers or drop large packets.", list(silent))
 	} else if len(silent) > 1 {
-		c.problem("%d processes do not respond: %s. They are still members, so they may lack CPU time.", len(silent), list(silent))
+		c.problem("%d processes do not respond: %s. They are still members, so they may lack CPU time, "+
+			"or a firewall may block their ports for peers or drop large packets.", len(silent), list(silent))
 	}
 	if len(failed) > 0 {
 		c.problem("%s.", subject(failed, "does not respond", "do not respond"))

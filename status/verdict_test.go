@@ -15,8 +15,11 @@ import (
 func TestVerdictNamesTheProblem(t *testing.T) {
 	for want, change := range map[string]func(c *cluster){
 		"All is well: 3 processes": func(*cluster) {},
-		"b does not respond. It is still a member, so it may lack CPU time.": func(c *cluster) { c.Nodes[1].Error = errors.New("x").Error() },
-		"2 processes do not respond: b, c. They are still members, so they may lack CPU time.": func(c *cluster) {
+		"b does not respond. It is still a member, so it may lack CPU time, or a firewall may block its port for peers or drop large packets.": func(c *cluster) {
+			c.Nodes[1].Error = errors.New("x").Error()
+		},
+		"2 processes do not respond: b, c. They are still members, so they may lack CPU time, " +
+			"or a firewall may block their ports for peers or drop large packets.": func(c *cluster) {
 			c.Nodes[1].Error, c.Nodes[2].Error = "x", "x"
 		},
 		"All is well: 2 processes": func(c *cluster) { // one was killed and replaced long ago
@@ -112,7 +115,10 @@ func TestOnlySilentMemberMayLackCPUTime(t *testing.T) {
 		{Member: report.Member{URL: "http://b", State: report.Active}, Error: "x"},
 	}}
 	c.judge()
-	want := []string{"b does not respond. It is still a member, so it may lack CPU time.", "a does not respond."}
+	want := []string{
+		"b does not respond. It is still a member, so it may lack CPU time, or a firewall may block its port for peers or drop large packets.",
+		"a does not respond.",
+	}
 	if !slices.Equal(c.Problems, want) {
 		t.Errorf("the problems are %q, want %q", c.Problems, want)
 	}
