@@ -8,6 +8,7 @@ import (
 
 // A load may end its process, as by a panic on a goroutine of the loader. A fetch of such a key ends two owners, and then this
 // process. To refuse the third try would fail Gets whenever two processes die together. So the key is only logged.
+// A firewall that resets connections looks the same from here, so the warning names both causes.
 
 // maxNamedKeys bounds the keys of one warning (arbitrary). Any key of a GetMany may be the cause.
 const maxNamedKeys = 10
@@ -43,6 +44,7 @@ func (m *missPath) warnOfCrashes(routes []route) {
 	}
 	if n > 0 && m.cfg.HasLoader() && m.mayWarnOfCrash() {
 		m.cluster.Logger().Warn("peercache: two owners in a row broke off while they had a key, and this process loads it now: "+
+			"either they have crashed, or a firewall or proxy has reset their connections: "+
 			"if this process crashes too, the load is the likely cause: recover from panics in the loader's own goroutines, and limit the size of what it reads",
 			"cache", m.cfg.Name, "keys", keys, "count", n)
 	}

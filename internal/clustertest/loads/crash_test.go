@@ -80,6 +80,7 @@ func TestKeyThatCrashesTwoOwnersIsLoggedBeforeItsLoad(t *testing.T) {
 		want(t, s.cache, key, key)
 		want(t, s.cache, second, second)
 		s.log.want(t, 2, crashWarning)
+		s.log.want(t, 2, crashWarning, "recover from panics", "a firewall") // a reset connection looks like a crash
 		s.log.want(t, 1, "level=WARN", crashWarning, `\"`+key+`\"`)
 	})
 }
