@@ -34,6 +34,18 @@ groups:
             {{ $labels.instance }} waits for a member to acknowledge its invalidations, or knows that it has missed some. The
             errors of Set, Remove, RemovePrefix and Clear name the peers that did not acknowledge.
 
+      # Whatever the cause: the alert above misses a former member that still serves. Calls must fail in every two minutes, in any
+      # process of the cluster. One hang or one lost machine fails calls for seconds, and so counts for under three minutes.
+      - alert: PeercacheInvalidationsFailing
+        expr: sum by (job, namespace) (increase(peercache_invalidations_partial_total[2m])) > 0
+        for: 4m
+        labels: {severity: critical}
+        annotations:
+          summary: Sets and Removes of {{ $labels.job }} have kept failing for minutes
+          description: >-
+            Some process does not acknowledge them, and may serve old values. The status page and the errors of Set, Remove,
+            RemovePrefix and Clear name it. Look for a firewall, a changed address or a lack of CPU time, or stop that process.
+
       - alert: PeercacheCutOff
         expr: peercache_cut_off_seconds > 30
         labels: {severity: critical}
@@ -118,6 +130,17 @@ groups:
           description: >-
             Requests to them failed, so that others load their keys. Gossip still reaches them. Look for a proxy or a
             firewall in front of the HTTP port, or a lack of CPU time.
+
+      # The hash is 0 in a process that is no active member. The second clause leaves out a process that has left, which has no peers.
+      - alert: PeercacheProcessCannotJoin
+        expr: peercache_ring_hash == 0 and peercache_peers > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has found its cluster, but cannot join it"
+          description: >-
+            It is not ready, owns no keys and serves nothing from memory. Its peers do not reach it at its URL, or another process
+            has that URL. Its log and the status page name the cause: look for a firewall or a login in front of the port for peers.
 
       - alert: PeercacheAddressShared
         expr: peercache_url_conflicts > 0

@@ -8,6 +8,8 @@ tests:
       - {series: 'peercache_ring_hash{job="api", instance="a"}', values: '4503599627370495x40'}
       - {series: 'peercache_ring_hash{job="api", instance="b"}', values: '4503599627370495x40'}
       - {series: 'peercache_ring_hash{job="api", instance="leaving"}', values: '0x40'}
+      - {series: 'peercache_peers{job="api", instance="leaving"}', values: '0x40'}
+      - {series: 'peercache_peers{job="api", instance="a"}', values: '2x40'}
       - {series: 'peercache_ring_hash{job="web", instance="a"}', values: '4503599627370494x40'}
       - {series: 'peercache_invalidations_pending{job="api", instance="a"}', values: '9x40'}
       - {series: 'peercache_invalidations_partial_total{job="api", instance="a"}', values: '3x40'}
@@ -24,6 +26,8 @@ tests:
       - {eval_time: 20m, alertname: PeercacheDiffersFromOrigin}
       - {eval_time: 20m, alertname: PeercacheProcessesDisagree}
       - {eval_time: 20m, alertname: PeercacheInvalidationsLate}
+      - {eval_time: 20m, alertname: PeercacheInvalidationsFailing}
+      - {eval_time: 20m, alertname: PeercacheProcessCannotJoin}
       - {eval_time: 20m, alertname: PeercacheOverloaded}
       - {eval_time: 20m, alertname: PeercacheServesStale}
       - {eval_time: 20m, alertname: PeercachePeerNotAsked}
@@ -119,6 +123,18 @@ tests:
       - {series: 'peercache_invalidations_unacknowledged_seconds{job="api", instance="a"}', values: '0.015x20'}
     alert_rule_test:
       - {eval_time: 5m, alertname: PeercacheInvalidationsLate}
+
+  - name: one failed call every 90 seconds, in two processes by turns, and a minute of failures in another cluster
+    interval: 30s
+    input_series:
+      - {series: 'peercache_invalidations_partial_total{job="api", instance="a"}', values: '0 1x5 2x5 3x5'}
+      - {series: 'peercache_invalidations_partial_total{job="api", instance="b"}', values: '0x3 1x5 2x5 3x2'}
+      - {series: 'peercache_invalidations_partial_total{job="web", instance="a"}', values: '0x3 50 150 200x12'}
+    promql_expr_test:
+      - expr: group by (alertname, job) (last_over_time(ALERTS{alertstate="firing"}[9m]))
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="PeercacheInvalidationsFailing", job="api"}', value: 1}
 
   - name: a broken process beside one of v0.5.0, which lacks the gauge
     interval: 30s

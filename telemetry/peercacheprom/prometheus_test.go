@@ -29,7 +29,8 @@ import (
 )
 
 // A real Prometheus scrapes real nodes. First all is well and no alert fires. Then the test causes the
-// situation of each alert but PeercacheDiffersFromOrigin, for which a difference must last seconds.
+// situation of each alert but PeercacheDiffersFromOrigin, for which a difference must last seconds, and
+// PeercacheProcessCannotJoin, which the table of situations has.
 func TestPrometheusRaisesAlerts(t *testing.T) {
 	testtier.Processes(t)
 	program, err := exec.LookPath("prometheus")
@@ -102,6 +103,7 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 		_, _ = broken.GetMany(t.Context(), keys)
 	})
 	p.provoke(t, "PeercacheInvalidationsLate", func() { _ = echo.Remove(ended, "k") })
+	p.provoke(t, "PeercacheInvalidationsFailing", func() { _ = echo.Remove(ended, "k") })
 
 	if err := gossiping.Join(t.Context()); err != nil {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -56,6 +58,11 @@ type scenario struct {
 	scrapes *scrapes
 	work    sync.WaitGroup
 
+	// The firewalls. See addFirewalls.
+	outside              *peercache.Network // of the first process
+	isThirdShutIn        atomic.Bool
+	isFourthPortRejected atomic.Bool
+
 	mu       sync.Mutex                          // guards the fields below
 	up       map[int]bool                        // the processes that get requests, are scraped, and whose log counts
 	warnings map[string]bool                     // that were logged since takeWarnings
@@ -73,7 +80,10 @@ func startScenario(t *testing.T, svc service) *scenario {
 	if svc.hasRegistry {
 		newCluster = cachetest.NewRegistryCluster
 	}
-	s.cluster = newCluster(t, len(s.up), func(i int, opts *peercache.NodeOptions) { opts.Logger = slog.New(warningLog{s, i}) })
+	s.cluster = newCluster(t, len(s.up), func(i int, opts *peercache.NodeOptions) {
+		opts.Logger = slog.New(warningLog{s, i})
+		opts.Network = s.addFirewalls(i, opts.Network)
+	})
 	s.caches = cachetest.Each(s.cluster, func(node *peercache.Node) *peercache.Cache[string] { return s.newCache(svc, node) })
 	t.Cleanup(s.work.Wait) // t.Context has ended by then
 	s.start = time.Now()
@@ -88,6 +98,26 @@ func startScenario(t *testing.T, svc service) *scenario {
 		s.every(10*time.Second, func(ctx context.Context, n int) { _ = s.cacheFor(n).Remove(ctx, keyOf(n)) })
 	}
 	return s
+}
+
+// addFirewalls returns the network of the i-th process with two faults that a situation can switch on. The third process can dial
+// past a partition, so that it reaches its peers while they do not reach it. The fourth can have its port for peers closed.
+func (s *scenario) addFirewalls(i int, own *peercache.Network) *peercache.Network {
+	if i == 0 {
+		s.outside = own
+	}
+	network := *own
+	network.Dial = func(ctx context.Context, kind, addr string) (net.Conn, error) {
+		switch {
+		case i == 2 && s.isThirdShutIn.Load():
+			return s.outside.Dial(ctx, kind, addr)
+		case addr == "127.0.0.4:8080" && s.isFourthPortRejected.Load():
+			return nil, &net.OpError{Op: "dial", Net: kind, Err: syscall.EHOSTUNREACH}
+		default:
+			return own.Dial(ctx, kind, addr)
+		}
+	}
+	return &network
 }
 
 func (s *scenario) newCache(svc service, node *peercache.Node) *peercache.Cache[string] {

@@ -76,6 +76,7 @@ type alertCheck struct {
 	when     string
 	from, to time.Duration
 	want     []string
+	ignored  string // an alert that may fire or not
 }
 
 // checkAlerts has promtool evaluate alerts.yml on the series. The scrapes must have ended.
@@ -91,7 +92,8 @@ func (s *scrapes) checkAlerts(t *testing.T, checks []alertCheck) {
 		for _, alert := range c.want {
 			want = append(want, object{"labels": fmt.Sprintf("{alertname=%q}", alert), "value": 1})
 		}
-		query := fmt.Sprintf(`group by (alertname) (last_over_time(ALERTS{alertstate="firing"}[%.0fs])) # %s`, (c.to - c.from).Seconds(), c.when)
+		query := fmt.Sprintf(`group by (alertname) (last_over_time(ALERTS{alertstate="firing", alertname!=%q}[%.0fs])) # %s`,
+			c.ignored, (c.to - c.from).Seconds(), c.when)
 		queries = append(queries, object{"expr": query, "eval_time": fmt.Sprintf("%.0fs", c.to.Seconds()), "exp_samples": want})
 	}
 	rules, err := filepath.Abs("alerts.yml")

@@ -36,6 +36,7 @@ type situation struct {
 
 	warns, mayWarn []string // parts of the warnings that the log must have, and of those that it may have beside them
 	alerts         []string // the alerts that fire at the end of the fault; no other one ever fires
+	mayAlert       string   // an exception: this alert may fire too, and must end with the fault
 }
 
 const (
@@ -59,6 +60,9 @@ const (
 	keepFailingHere = keepFailingIn + "this process"
 	thirdIsBroken   = "Cache users: " + keepFailingIn + "127.0.0.3:8080, and succeed in the other processes"
 	cannotLoad      = "PeercacheProcessCannotLoad"
+
+	notReached  = "peers do not reach this node at its URL"
+	removesFail = "PeercacheInvalidationsFailing"
 )
 
 var healthySituations = []situation{
@@ -112,18 +116,28 @@ var faultySituations = []situation{
 		verdict: "127.0.0.3:8080 has not acknowledged 1 invalidation", alerts: []string{"PeercacheInvalidationsLate"},
 	},
 	{
-		name: "a hang", fault: func(s *scenario) func() { s.pause(2); return func() { s.resume(2) } },
+		name: "a hang", isQuick: true, fault: func(s *scenario) func() { s.pause(2); return func() { s.resume(2) } },
 		soon: "127.0.0.3:8080 does not respond", verdict: "The keys of 127.0.0.3:8080, which failed, are taken over",
 		mayWarn: []string{halfVanished},
 	},
 	{
 		name: "too little CPU time", fault: starve, verdict: anyVerdict,
-		mayWarn: []string{halfVanished, cutOff, "this node reaches none of its peers"},
+		mayWarn:  []string{halfVanished, cutOff, "this node reaches none of its peers"},
+		mayAlert: removesFail, // by chance, the rare Removes may all succeed for two minutes, while gossip has dropped the process
 	},
 	{
 		name: "a cut-off", fault: func(s *scenario) func() { s.cluster.Partition([]int{0}); return s.cluster.Heal },
 		soon: "not respond", verdict: "127.0.0.1:8080 has been cut off from all its peers",
-		warns: []string{cutOff}, mayWarn: []string{halfVanished}, alerts: []string{"PeercacheCutOff", "PeercacheProcessesDisagree"},
+		warns: []string{cutOff}, mayWarn: []string{halfVanished}, alerts: []string{"PeercacheCutOff", removesFail, "PeercacheProcessesDisagree"},
+	},
+	{
+		name: "a process that reaches its peers, but not they it", isQuick: true, service: service{hasRegistry: true}, fault: shutInThird,
+		verdict: "127.0.0.3:8080 is no longer a member, but still serves", mayWarn: []string{notReached},
+		alerts: []string{removesFail, "PeercacheProcessesDisagree"},
+	},
+	{
+		name: "a new process that its peers do not reach", isQuick: true, service: service{noWrites: true}, fault: addUnreachable,
+		verdict: "127.0.0.4:8080 cannot join", warns: []string{notReached}, alerts: []string{"PeercacheProcessCannotJoin"},
 	},
 	{
 		name: "one process has a wrong password", isQuick: true, fault: refuseThird,
@@ -229,11 +243,11 @@ func testSituations(t *testing.T, all []situation) {
 				s := startScenario(t, sit.service)
 				scraped, faultEnd = s.scrapes, sit.play(s)
 			})
-			checks := []alertCheck{{"at any time", 0, scraped.duration(), sit.alerts}}
+			checks := []alertCheck{{"at any time", 0, scraped.duration(), sit.alerts, sit.mayAlert}}
 			if sit.fault != nil {
 				checks = append(checks,
-					alertCheck{"at the end of the fault", faultEnd - scrapeInterval, faultEnd, sit.alerts},
-					alertCheck{"after the fault", faultEnd + alertsEnd, scraped.duration(), nil})
+					alertCheck{"at the end of the fault", faultEnd - scrapeInterval, faultEnd, sit.alerts, sit.mayAlert},
+					alertCheck{"after the fault", faultEnd + alertsEnd, scraped.duration(), nil, ""})
 			}
 			scraped.checkAlerts(t, checks)
 		})
@@ -333,6 +347,23 @@ func starve(s *scenario) (end func()) {
 		time.Sleep(5500 * time.Millisecond)
 		s.resume(2)
 	})
+}
+
+// shutInThird lets nothing in to the third process, whose own connections still work.
+func shutInThird(s *scenario) (end func()) {
+	s.isThirdShutIn.Store(true)
+	s.cluster.Partition([]int{2})
+	return func() {
+		s.isThirdShutIn.Store(false)
+		s.cluster.Heal()
+	}
+}
+
+// addUnreachable starts a process whose firewall opens only the gossip port.
+func addUnreachable(s *scenario) (end func()) {
+	s.isFourthPortRejected.Store(true)
+	s.setUp(s.cluster.Add(), true)
+	return func() { s.isFourthPortRejected.Store(false) }
 }
 
 func originFails(s *scenario) (end func()) {
