@@ -28,7 +28,7 @@ func TestProcessBehindLoginStaysOutAfterPause(t *testing.T) {
 		if err := newcomer.Signal(syscall.SIGSTOP); err != nil {
 			return err
 		}
-		time.Sleep(12 * time.Second)
+		<-time.After(12 * time.Second) // the fault itself, and no wait for an event
 		if err := newcomer.Signal(syscall.SIGCONT); err != nil {
 			return err
 		}

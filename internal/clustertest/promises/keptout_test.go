@@ -217,7 +217,8 @@ func TestKeptOutProcessOptsOutAgainAfterItWasDropped(t *testing.T) {
 		clustertest.Eventually(c.t, "gossip drops the process", func() bool { return c.Node(0).Stats().FailedPeers > 0 })
 		c.Resume(walled)
 		clustertest.Eventually(c.t, "the process is back", func() bool { return c.Node(0).Stats().FailedPeers == 0 })
-		if time.Sleep(3 * time.Second); clustertest.IsReady(c.Node(walled)) {
+		time.Sleep(3 * time.Second)
+		if clustertest.IsReady(c.Node(walled)) {
 			return // it has had no answer for 10 seconds, or has dropped all members, and so has begun to serve
 		}
 		c.write(0)
@@ -308,7 +309,8 @@ func TestKeptOutProcessMissesNoRemoveOfRelayOrClientWhenItsPortOpens(t *testing.
 			c.repeat(50*time.Millisecond, func(key string) {
 				c.remove(client, key, func(ctx context.Context, keys ...string) error { return job.Remove(ctx, "c", keys...) })
 			})
-			if time.Sleep(time.Second); !clustertest.HasRelayed(c.Node(0)) {
+			time.Sleep(time.Second)
+			if !clustertest.HasRelayed(c.Node(0)) {
 				t.Error("no Remove has gone through the relay: the test does not cover it")
 			}
 			c.firewall.Set(cachetest.All, walled, clustertest.Accept)
