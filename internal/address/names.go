@@ -12,9 +12,9 @@ const (
 	// name server nearby takes a few milliseconds).
 	freshTime = 50 * time.Millisecond
 
-	// maxLookup bounds a look-up that goes on in the background. It is the time after which the
-	// resolvers of most systems ask again.
-	maxLookup = 5 * time.Second
+	// MaxLookup bounds a look-up that goes on in the background. Most resolvers wait 5 seconds for a name server that is
+	// down before they ask the next, and may do so for several search domains.
+	MaxLookup = 30 * time.Second
 
 	// maxNames bounds the hosts that are remembered: as many as a cluster can have nodes.
 	maxNames = 4096
@@ -28,7 +28,7 @@ type Names struct {
 }
 
 // Lookup is like the function [Lookup]. If it returns remembered addresses, it goes on looking up in the
-// background, so that the next call returns the new ones.
+// background, so that the next call returns the new ones. It also goes on if ctx ends: see [WithLifetime].
 func (n *Names) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return Lookup(ctx, host)
@@ -47,9 +47,12 @@ func (n *Names) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 		err   error
 	}
 	found := make(chan result, 1)
-	go func() { // ends after maxLookup
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxLookup)
+	go func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), MaxLookup)
 		defer cancel()
+		if lifetime, ok := ctx.Value(lifetimeKey{}).(context.Context); ok {
+			defer context.AfterFunc(lifetime, cancel)()
+		}
 		addrs, err := Lookup(ctx, host)
 		if err == nil && len(addrs) > 0 {
 			n.remember(host, addrs)
@@ -67,6 +70,14 @@ func (n *Names) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+}
+
+type lifetimeKey struct{}
+
+// WithLifetime returns a context under which the background look-ups of [Names] end when lifetime does. It is a value of the
+// context, because nothing else of a request reaches the dialer of an http.Transport.
+func WithLifetime(ctx, lifetime context.Context) context.Context {
+	return context.WithValue(ctx, lifetimeKey{}, lifetime)
 }
 
 func (n *Names) remember(host string, addrs []netip.Addr) {

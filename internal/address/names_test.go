@@ -91,7 +91,7 @@ func TestNamesRememberAddresses(t *testing.T) {
 			if want := netip.AddrFrom4([4]byte{10, 0, 0, c.want}); err != nil || !slices.Equal(addrs, []netip.Addr{want}) || time.Since(start) != c.took {
 				t.Errorf("Lookup = %v, %v after %v, want %v after %v", addrs, err, time.Since(start), want, c.took)
 			}
-			time.Sleep(maxLookup)
+			time.Sleep(MaxLookup)
 		}
 	})
 }
@@ -110,6 +110,74 @@ func TestStrictLookupFindsFailureBehindMissingName(t *testing.T) {
 		_, err := LookupStrictly(t.Context(), "one.example.test.")
 		if dns, ok := errors.AsType[*net.DNSError](err); !ok || dns.IsNotFound {
 			t.Errorf("got %v, want a failure of the server", err)
+		}
+	})
+}
+
+// withSlowNameServer runs a test in a bubble in which a look-up takes 6 s, as if the first name server were down. The time passes in
+// Dial, whatever timeout the machine's resolver has for a query. dials counts the calls of Dial that wait.
+func withSlowNameServer(t *testing.T, test func(t *testing.T, dials *atomic.Int32)) {
+	system := net.DefaultResolver
+	t.Cleanup(func() { net.DefaultResolver = system })
+	_, _ = system.LookupHost(t.Context(), "localhost") // reads the configuration, outside of the bubble
+	synctest.Test(t, func(t *testing.T) {
+		var dials atomic.Int32
+		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			dials.Add(1)
+			defer dials.Add(-1)
+			answers := time.After(6 * time.Second)
+			select {
+			case <-answers:
+			case <-ctx.Done():
+				if errors.Is(ctx.Err(), context.Canceled) {
+					return nil, ctx.Err()
+				}
+				<-answers
+			}
+			near, far := net.Pipe()
+			go new(nameServer).serve(far)
+			return timelessConn{near}, nil
+		}}
+		test(t, &dials)
+	})
+}
+
+// A timelessConn has no deadline.
+type timelessConn struct{ net.Conn }
+
+func (timelessConn) SetDeadline(time.Time) error { return nil }
+
+func TestNamesRememberAnswerThatCallerHasNotWaitedFor(t *testing.T) {
+	withSlowNameServer(t, func(t *testing.T, _ *atomic.Int32) {
+		var names Names
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		if addrs, err := names.Lookup(ctx, "slow.example.test."); err == nil {
+			t.Errorf("the first Lookup = %v, want an error", addrs)
+		}
+		time.Sleep(15 * time.Second)
+		began := time.Now()
+		if addrs, err := names.Lookup(t.Context(), "slow.example.test."); len(addrs) != 1 || time.Since(began) > freshTime {
+			t.Errorf("the second Lookup = %v, %v after %v, want an address within %v", addrs, err, time.Since(began), freshTime)
+		}
+		time.Sleep(MaxLookup)
+	})
+}
+
+func TestBackgroundLookupEndsWithItsLifetime(t *testing.T) {
+	withSlowNameServer(t, func(t *testing.T, dials *atomic.Int32) {
+		lifetime, end := context.WithCancel(t.Context())
+		ctx, cancel := context.WithTimeout(WithLifetime(t.Context(), lifetime), 100*time.Millisecond)
+		defer cancel()
+		_, _ = new(Names).Lookup(ctx, "slow.example.test.")
+		synctest.Wait()
+		if dials.Load() == 0 {
+			t.Error("the look-up has ended with its caller's context")
+		}
+		end()
+		synctest.Wait()
+		if dials.Load() != 0 {
+			t.Error("the look-up outlives its lifetime")
 		}
 	})
 }
