@@ -37,6 +37,7 @@ type Gossip struct {
 	udp        *udpWatch
 	isInPod    bool
 	resolve    func(ctx context.Context, host string) ([]netip.Addr, error) // for seeds
+	lookups    map[Seed]*lookup                                             // see lookUp
 
 	seedLog        clock.Limiter
 	loopbackLogged atomic.Bool
@@ -199,6 +200,7 @@ func start(c Config, s *gossipnet.Sockets, log *lineLog) (*Gossip, error) {
 		log:       log,
 		isInPod:   c.IsInPod,
 		resolve:   address.Lookup,
+		lookups:   make(map[Seed]*lookup),
 		wake:      make(chan struct{}, 1),
 		unknown:   make(chan struct{}, 1),
 		meetings:  make(chan struct{}, maxMeetings),

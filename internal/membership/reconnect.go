@@ -1,10 +1,10 @@
 package membership
 
 import (
-	"context"
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -20,8 +20,8 @@ const (
 	reconnectAlone = time.Second
 	reconnectOften = 10 * time.Second
 
-	// reconnectAtOnce is how many seeds a round tries, and how many failed members
-	// (arbitrary; enough to get past a dead one).
+	// reconnectAtOnce is how many addresses a round tries of each kind: failed members, seeds that
+	// are addresses, and addresses of names (arbitrary; enough to get past a dead one).
 	reconnectAtOnce = 2
 
 	// seedsExpected is how long a process may be the first of its cluster before that is a warning: its
@@ -48,28 +48,9 @@ func (g *Gossip) reconnect(seeds []Seed) {
 		}
 		timer.Stop()
 		g.members.expire()
-		addrs := g.members.dueForReconnect(time.Since(last))
-		addrs = addrs[:min(len(addrs), reconnectAtOnce)]
+		failed := g.members.dueForReconnect(time.Since(last))
 		last = time.Now()
-		ctx, cancel := context.WithTimeout(g.ctx, seedsTimeout)
-		found, err := g.lookUpAll(ctx, seeds)
-		cancel()
-		if err != nil {
-			g.logger.Debug("peercache: cannot look up all seeds", "err", err)
-		}
-		silent := err
-		rand.Shuffle(len(found), func(i, j int) { found[i], found[j] = found[j], found[i] })
-		for _, addr := range found[:min(len(found), reconnectAtOnce)] {
-			if !slices.Contains(addrs, addr) { // a failed member may also be a seed
-				addrs = append(addrs, addr)
-			}
-		}
-		if len(addrs) > 0 && g.ctx.Err() == nil {
-			if _, err := g.join(addrs); err != nil {
-				g.logger.Debug("peercache: no answer from seeds and failed members", "addrs", addrs, "err", err)
-				silent = errors.Join(silent, err)
-			}
-		}
+		silent := g.reconnectOnce(seeds, failed[:min(len(failed), reconnectAtOnce)])
 		met = met || !g.Alone()
 		g.seedsFail.Store(silent != nil)
 		g.members.table.SetSearching(!met && silent != nil && !isAbsent(silent))
@@ -77,6 +58,37 @@ func (g *Gossip) reconnect(seeds []Seed) {
 			g.warnOfSeeds(seeds, silent)
 		}
 	}
+}
+
+// reconnectOnce tries some failed members and seeds. Only the seeds that are names wait for the name server. The error says why a
+// look-up has failed, and why no address has answered.
+func (g *Gossip) reconnectOnce(seeds []Seed, failed []string) error {
+	byName := slices.DeleteFunc(slices.Clone(seeds), func(s Seed) bool { return !s.isName() })
+	byAddress := slices.DeleteFunc(slices.Clone(seeds), Seed.isName)
+
+	addrs, _ := g.lookUpAll(byAddress, failed) // at once; a failed member may also be a seed
+	addrs = slices.Concat(failed, addrs[:min(len(addrs), reconnectAtOnce)])
+	var (
+		wg       sync.WaitGroup
+		reached  int
+		addrsErr error
+	)
+	wg.Go(func() { reached, addrsErr = g.join(addrs) })
+
+	found, lookupErr := g.lookUpAll(byName, addrs)
+	found = found[:min(len(found), reconnectAtOnce)]
+	reachedByName, namesErr := g.join(found)
+	wg.Wait()
+
+	if lookupErr != nil {
+		g.logger.Debug("peercache: cannot look up all seeds", "err", lookupErr)
+	}
+	err := errors.Join(addrsErr, namesErr)
+	if err == nil || reached+reachedByName > 0 {
+		return lookupErr
+	}
+	g.logger.Debug("peercache: no answer from seeds and failed members", "addrs", append(addrs, found...), "err", err)
+	return errors.Join(lookupErr, err)
 }
 
 // SeedsFail reports whether the last attempt to reach the seeds has failed, in any way. It is false without seeds, and if they are

@@ -56,6 +56,7 @@ func (g *Gossip) trySeeds(ctx context.Context, seeds []Seed, reachedOne func(add
 	for waiting := len(seeds); waiting > 0; waiting-- {
 		select {
 		case f := <-found:
+			f.isTaken = true
 			dns, ok := errors.AsType[*net.DNSError](f.err)
 			pendingLookUps--
 			all.listsSelf = all.listsSelf || slices.ContainsFunc(f.addrs, g.isOwn)
@@ -82,7 +83,10 @@ func (g *Gossip) trySeeds(ctx context.Context, seeds []Seed, reachedOne func(add
 			}
 		case <-ctx.Done():
 			all.add(outcome{silent: true, err: ctx.Err()})
-			all.lookUpFails = all.lookUpFails || pendingLookUps > 0
+			if pendingLookUps > 0 {
+				all.lookUpFails = true
+				all.add(outcome{err: errLookupPending})
+			}
 			return all
 		case <-g.ctx.Done():
 			return outcome{err: errStopped}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"net/url"
@@ -18,7 +19,7 @@ import (
 // DefaultPort is the port of gossip, unless another is chosen.
 const DefaultPort = "7946"
 
-// seedsTimeout bounds a scan of the seeds, such as the one that Enter waits for, and each later look-up.
+// seedsTimeout bounds a scan of the seeds, such as the one that Enter waits for, and each later wait for look-ups.
 const seedsTimeout = 2 * time.Second
 
 // A Seed is the host and port of another process's gossip.
@@ -79,46 +80,78 @@ func (g *Gossip) warnOfLoopback(addrs []string) {
 	}
 }
 
-// A lookedUp has the addresses of a seed.
-type lookedUp struct {
+// A lookup finds the addresses of a seed. It outlives the scan that has begun it, because each look-up takes 5 seconds while the first
+// name server is down. A longer seedsTimeout would not do: Join would wait for the name server.
+type lookup struct {
+	done  chan struct{} // closed when addrs and err are set
 	addrs []string
 	err   error
+
+	isTaken bool // a scan has used the answer, so the next scan asks again
 }
 
-// lookUp looks up all seeds at the same time, and sends one result for each as it comes: a
-// name server that does not answer delays no other seed.
-func (g *Gossip) lookUp(ctx context.Context, seeds []Seed) <-chan lookedUp {
-	found := make(chan lookedUp, len(seeds)) // room for all, also if the caller is gone
+var errLookupPending = errors.New("the name server has not answered yet")
+
+// lookUp looks up all seeds at the same time, and sends each lookup when it is done, until ctx ends: a name server that does not
+// answer delays no other seed. If an earlier scan has not waited for the answer of a seed, lookUp sends that answer.
+//
+// The receiver sets isTaken. That field and g.lookups need no lock, because one scan runs at a time.
+func (g *Gossip) lookUp(ctx context.Context, seeds []Seed) <-chan *lookup {
+	found := make(chan *lookup, len(seeds)) // room for all, also if the caller is gone
 	for _, seed := range seeds {
+		l := g.lookups[seed]
+		if l == nil || l.isTaken {
+			l = g.beginLookup(seed)
+			g.lookups[seed] = l
+		}
 		g.run(func() {
-			var f lookedUp
-			ips, err := g.resolve(ctx, seed.host)
-			for _, ip := range ips {
-				f.addrs = append(f.addrs, net.JoinHostPort(ip.String(), seed.port))
+			select {
+			case <-l.done:
+				found <- l
+			case <-ctx.Done():
 			}
-			f.err = err
-			found <- f
 		})
 	}
 	return found
 }
 
-// lookUpAll returns the addresses of seeds that are not members of this cluster. The error
+func (g *Gossip) beginLookup(seed Seed) *lookup {
+	l := &lookup{done: make(chan struct{})}
+	g.run(func() {
+		defer close(l.done)
+		ctx, cancel := context.WithTimeout(g.ctx, address.MaxLookup)
+		defer cancel()
+		ips, err := g.resolve(ctx, seed.host)
+		for _, ip := range ips {
+			l.addrs = append(l.addrs, net.JoinHostPort(ip.String(), seed.port))
+		}
+		l.err = err
+	})
+	return l
+}
+
+// lookUpAll returns the addresses of seeds that are neither members of this cluster nor among others, in random order. The error
 // says why some may be missing.
-func (g *Gossip) lookUpAll(ctx context.Context, seeds []Seed) ([]string, error) {
+func (g *Gossip) lookUpAll(seeds []Seed, others []string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(g.ctx, seedsTimeout)
+	defer cancel()
 	found := g.lookUp(ctx, seeds)
 	var addrs []string
-	var errs []error
-	for range seeds {
+	var err error
+	for waiting := len(seeds); waiting > 0; waiting-- {
 		select {
-		case f := <-found:
-			addrs = append(addrs, g.notKnown(f.addrs, addrs)...)
-			errs = append(errs, f.err)
+		case l := <-found:
+			l.isTaken = true
+			addrs = append(addrs, l.addrs...)
+			err = errors.Join(err, l.err)
 		case <-ctx.Done(): // also after Stop, when nothing is looked up
-			return addrs, errors.Join(append(errs, ctx.Err())...)
+			err = errors.Join(err, errLookupPending)
+			waiting = 0
 		}
 	}
-	return addrs, errors.Join(errs...)
+	addrs = g.notKnown(addrs, others)
+	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
+	return addrs, err
 }
 
 // notKnown returns those of addrs that are neither members of this cluster nor among others.

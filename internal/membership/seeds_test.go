@@ -1,0 +1,137 @@
+package membership
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// delayed gives an answer after a time, unless the look-up is given up before.
+func delayed(d time.Duration, answer dnsAnswer) dnsAnswer {
+	return func(ctx context.Context) ([]netip.Addr, error) {
+		if !pause(ctx, d) {
+			return nil, &net.DNSError{IsTimeout: true}
+		}
+		return answer(ctx)
+	}
+}
+
+// awaitPeer returns how long after began a process knows another, or more than limit.
+func awaitPeer(g *Gossip, began time.Time, limit time.Duration) time.Duration {
+	for g.Alone() && time.Since(began) <= limit {
+		time.Sleep(10 * time.Millisecond)
+	}
+	return time.Since(began)
+}
+
+func TestProcessJoinsThroughSlowNameServer(t *testing.T) {
+	for _, isInPod := range []bool{false, true} {
+		for _, ms := range []time.Duration{2000, 2050, 4100, 5000, 9500, 15_000, 29_000} { // also as a scan ends, and between two scans
+			lookup := ms * time.Millisecond
+			t.Run(fmt.Sprintf("pod %t, %v", isInPod, lookup), func(t *testing.T) {
+				bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+					network.configure = func(c *Config) { c.IsInPod = isInPod }
+					enterWith(t, start("member", 1), nil)
+					began, g := time.Now(), start("new", 2)
+					enterWith(t, g, delayed(lookup, listOf(1, 2)), "peers")
+					if isInPod || lookup < holdTime {
+						time.Sleep(time.Until(began.Add(lookup - time.Millisecond)))
+						if g.members.self().State == Active && g.Alone() {
+							t.Error("the process is active and alone")
+						}
+					}
+					latest := lookup + 2*reconnectAlone
+					if took := awaitPeer(g, began, latest); took > latest {
+						t.Errorf("the process is alone after %v", took)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestSeedHasOneLookupAtATimeUntilStop(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
+		var begun, running atomic.Int32
+		g := start("a", 1)
+		enterWith(t, g, func(ctx context.Context) ([]netip.Addr, error) {
+			begun.Add(1)
+			if n := running.Add(1); n > 1 {
+				t.Errorf("%d look-ups run at once, want one", n)
+			}
+			defer running.Add(-1)
+			<-ctx.Done()
+			return nil, &net.DNSError{IsTimeout: true}
+		}, "peers", "peers")
+		time.Sleep(75 * time.Second)
+		if n := begun.Load(); n != 3 {
+			t.Errorf("%d look-ups have begun in 75 s, want 3 of 30 s each", n)
+		}
+		began := time.Now()
+		if _, err := g.Leave(t.Context(), func() {}); err != nil {
+			t.Error(err)
+		}
+		g.Stop()
+		if took := time.Since(began); took > 0 {
+			t.Errorf("Leave and Stop took %v, want no wait", took)
+		}
+		if n := running.Load(); n != 0 {
+			t.Errorf("%d look-ups run after Stop, want none", n)
+		}
+	})
+}
+
+func TestLateAnswerIsUsedOnce(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
+		enterWith(t, start("member", 1), nil)
+		began, g := time.Now(), start("new", 2)
+		enterWith(t, g, delayed(5*time.Second, noSuchName).until(time.Second, listOf(1)), "peers")
+		const latest = 5*time.Second + 2*reconnectAlone
+		if took := awaitPeer(g, began, latest); took > latest {
+			t.Errorf("the process is alone after %v, although the name has existed for 4 s", took)
+		}
+	})
+}
+
+func TestWarningNamesSlowNameServer(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		log := &recordedLog{least: slog.LevelWarn}
+		network.configure = func(c *Config) { c.Logger = slog.New(log) }
+		enterWith(t, start("a", 1), noAnswer, "peers")
+		if got := log.with("the name server has not answered yet"); len(got) != 1 {
+			t.Errorf("the warnings are %q, want one that names the name server", log.with(""))
+		}
+	})
+}
+
+func TestReconnectTriesAddressesBeforeNameServerAnswers(t *testing.T) {
+	for _, kind := range []string{"seed", "failed member"} {
+		t.Run(kind, func(t *testing.T) {
+			bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
+				other, g := start("other", 1), start("a", 2)
+				g.resolve = func(ctx context.Context, host string) ([]netip.Addr, error) {
+					if ip, err := netip.ParseAddr(host); err == nil {
+						return []netip.Addr{ip}, nil
+					}
+					return noAnswer(ctx)
+				}
+				seeds := []Seed{{"peers", DefaultPort}}
+				if kind == "seed" {
+					seeds = append(seeds, Seed{"10.0.0.1", DefaultPort})
+				} else {
+					g.members.drop(mustPut(t, g.members, Member{URL: "http://gone", Weight: 1, Boot: 1, State: Active}, other.Addr()))
+				}
+				g.run(func() { g.reconnect(seeds) })
+				const latest = reconnectAlone*3/2 + 100*time.Millisecond // the first round has begun
+				if took := awaitPeer(g, time.Now(), latest); took > latest {
+					t.Errorf("the process is alone after %v", took)
+				}
+			})
+		})
+	}
+}
