@@ -97,6 +97,15 @@ func (f *frameReader) ready() bool {
 // partial reports whether a frame has begun to arrive.
 func (f *frameReader) partial() bool { return f.to > f.from || f.large != nil }
 
+// partialSize returns the whole size of that frame, 0 if it is not known yet.
+func (f *frameReader) partialSize() int {
+	if f.large != nil {
+		return f.size
+	}
+	_, size, _ := f.peek()
+	return size
+}
+
 // peek returns the size of the next frame, and how many bytes say so: 0 if they have not
 // arrived yet.
 func (f *frameReader) peek() (head, size int, err error) {

@@ -10,6 +10,7 @@ import (
 	"net/http/httptrace"
 	"sync/atomic"
 
+	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -160,6 +161,10 @@ func (p *peer) send(ctx context.Context, frame []byte, steps *watchdog, each fun
 	if err != nil {
 		return err
 	}
+	if len(frame) > wire.LargeValue {
+		r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(timedBody{bytes.NewReader(frame), steps}), nil }
+		r.Body, _ = r.GetBody()
+	}
 	resp, err := p.transport.config.RoundTripper.RoundTrip(r) // not a Client: no redirects, no cookies
 	if err != nil {
 		return err
@@ -184,7 +189,7 @@ func (p *peer) send(ctx context.Context, frame []byte, steps *watchdog, each fun
 
 // post returns a POST to the peer's handler.
 func (p *peer) post(ctx context.Context, body io.Reader) (*http.Request, error) {
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, p.url+Path, body)
+	r, err := http.NewRequestWithContext(address.WithLifetime(ctx, p.transport.config.Context), http.MethodPost, p.url+Path, body)
 	if err != nil {
 		return nil, err
 	}
@@ -196,6 +201,20 @@ func (p *peer) post(ctx context.Context, body io.Reader) (*http.Request, error) 
 	// again if an idle connection turns out to be closed. It is not sent.
 	r.Header["Idempotency-Key"] = nil
 	return r, nil
+}
+
+// A timedBody is the body of a large POST. A peer sends no heartbeats before it has read a POST, so each part that the
+// connection takes counts as a sign of life instead.
+type timedBody struct {
+	r     *bytes.Reader
+	steps *watchdog
+}
+
+func (t timedBody) Read(p []byte) (int, error) {
+	if t.r.Len() > 0 {
+		t.steps.allow(silenceTimeout + TransferTime(int(t.r.Size())))
+	}
+	return t.r.Read(p)
 }
 
 // A timedReader reads a response, and times the peer's silence. Only waits for bytes count, not

@@ -42,6 +42,7 @@ type serverConn struct {
 	reply   connReply
 	inFrame bool  // the read deadline is that of a request that has begun to arrive
 	readSet int64 // when the read deadline was last set for an idle connection
+	beatAt  int64 // when the last heartbeat for an arriving request was sent
 
 	// The fields below are guarded by the writer's mutex.
 
@@ -128,15 +129,29 @@ func (s *serverConn) introduce() error {
 // and bodyTimeout to finish one that has begun to arrive.
 func (s *serverConn) Read(b []byte) (int, error) {
 	switch now := clock.Now(); {
-	case !s.in.partial() && s.session != nil:
-		if s.inFrame || time.Duration(now-s.readSet) > idleTimeoutServer/15 { // sooner it is not worth the call
-			s.idleDeadline(now)
-		}
-	case !s.inFrame:
+	case s.session == nil: // introduce has set the deadline, and the answer to the hello must be the first frame
+	case s.in.partial():
+		s.awaitRest(now)
+	case s.inFrame || time.Duration(now-s.readSet) > idleTimeoutServer/15: // sooner it is not worth the call
+		s.idleDeadline(now)
+	}
+	return s.src.Read(b)
+}
+
+// awaitRest is called each time that a part of a request has arrived. It sends heartbeats, because on a narrow or long link a large
+// request takes longer than silenceTimeout. A timer must not send them: if the rest of the request is lost, the peer has to notice
+// that as silence (TestRequestThatStopsArrivingIsSilence).
+func (s *serverConn) awaitRest(now int64) {
+	if !s.inFrame {
 		s.inFrame = true
 		_ = s.conn.SetReadDeadline(time.Now().Add(bodyTimeout))
 	}
-	return s.src.Read(b)
+	if now >= clock.After(s.beatAt, beatInterval) && s.in.partialSize() > promptBytes {
+		s.beatAt = now
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.beatLocked()
+	}
 }
 
 func (s *serverConn) idleDeadline(now int64) {

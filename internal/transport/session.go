@@ -269,6 +269,10 @@ func (s *serverConn) beat() {
 		return
 	}
 	s.beats.Reset(beatInterval)
+	s.beatLocked()
+}
+
+func (s *serverConn) beatLocked() {
 	if s.out.full() {
 		return // the queue itself shows that this process is alive, once the peer accepts it
 	}

@@ -14,19 +14,24 @@ const (
 	// millisecond; 250 ms are enough for a peer that is 200 ms away, or forgive one lost packet.
 	dialTimeout = 250 * time.Millisecond
 
-	// lookupTimeout bounds the look-up of a peer's name. Some name servers take a second.
+	// lookupTimeout bounds the wait for the look-up of a peer's name. Some name servers take a second. A slower look-up goes on,
+	// and a later connection uses its answer: see address.Names.
 	lookupTimeout = 2 * time.Second
 
 	// upgradeTimeout bounds the steps up to the upgrade if the RoundTripper does not tell of them.
 	upgradeTimeout = 2 * dialTimeout
 
 	// silenceTimeout is how long a peer may send nothing while a request is pending. A peer
-	// that works on one sends a heartbeat every beatInterval. Three of them fit, so that a
-	// lost packet, which takes 200 ms to be sent again, is not taken for a death. (After
-	// three such failures breaker.go stops queries; membership/profile.go says when the
-	// peer leaves the cluster.)
+	// that works on a request, or is still receiving one, sends a heartbeat every beatInterval.
+	// Three of them fit, so that a lost packet, which takes 200 ms to be sent again, is not
+	// taken for a death. (After three such failures breaker.go stops queries;
+	// membership/profile.go says when the peer leaves the cluster.)
 	silenceTimeout = 300 * time.Millisecond
 	beatInterval   = 100 * time.Millisecond
+
+	// promptBytes is the size up to which a request gets no heartbeats while it arrives. It is three packets, which TCP sends at
+	// once. So Gets that a read has cut in two cost no extra write.
+	promptBytes = 4 << 10
 
 	// AnswerTimeout is the longest time that a living peer takes for a small request that it
 	// can answer at once: a look-up, four steps of a connection, and the answer. A silent peer is
