@@ -21,8 +21,10 @@ const (
 	// memory of a handoff does not grow with the cluster, and the network has room for Gets (arbitrary).
 	maxLargePushes = 8
 
-	// pushTimeout is the timeout of one request. The time to transfer its bytes is added.
-	pushTimeout = time.Second
+	// pushTimeout is the timeout of one request. The time to transfer its bytes on a fast link is added. It lets maxLargePushes full
+	// requests share 17 Mbit/s, and is below Patience, so that a leaving process can try again. A peer that hangs is noticed much
+	// earlier, by its silence.
+	pushTimeout = 4 * time.Second
 )
 
 var errFenced = errors.New("peercache: this process was paused, and has not caught up yet")
