@@ -50,7 +50,9 @@ const (
 	// How long a member that was cut off is still told of its death, and can deny it
 	// without joining again.
 	gossipToTheDead = time.Minute
-	// Passes tunnels and overlay networks unfragmented.
+	// The payload of the largest packet, as in memberlist's default. With the headers of UDP and IP it has 1,428 bytes, or 1,448 with IPv6.
+	// That fits Ethernet and VXLAN, but is fragmented in a tunnel with a smaller MTU, such as WireGuard's 1,420. Packets are that
+	// full only while many members change. If their fragments are dropped, other packets and the full exchange bring the news.
 	packetBytes = 1400
 )
 

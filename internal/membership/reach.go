@@ -30,7 +30,8 @@ const (
 	reachPeers = 3
 
 	// reachTimeout bounds each half of a look, at peers and at this process itself. Peers that drop
-	// packets take 250 ms each.
+	// packets take 250 ms each. A peer's answer takes about ten round trips, for a connection in each direction. So from round
+	// trips of 150 ms on, the warning that this process reaches no peer can be false.
 	reachTimeout = 1500 * time.Millisecond
 )
 
