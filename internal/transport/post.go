@@ -212,7 +212,7 @@ type timedBody struct {
 
 func (t timedBody) Read(p []byte) (int, error) {
 	if t.r.Len() > 0 {
-		t.steps.allow(silenceTimeout + TransferTime(int(t.r.Size())))
+		t.steps.extend(silenceTimeout + TransferTime(int(t.r.Size())))
 	}
 	return t.r.Read(p)
 }

@@ -35,6 +35,13 @@ func (w *watchdog) allow(limit time.Duration) {
 	w.timer.Reset(limit - clock.ConfirmTime)
 }
 
+// extend is allow, unless the current step has more time left (TestLongLeaveLogsProgressAndLosesNothing).
+func (w *watchdog) extend(limit time.Duration) {
+	if w.until.Load() < clock.After(clock.Now(), limit+w.grace-clock.ConfirmTime) {
+		w.allow(limit)
+	}
+}
+
 // rest stops the timer until the next call of allow, for a time in which this process is working, and not
 // waiting for the peer.
 func (w *watchdog) rest() {
