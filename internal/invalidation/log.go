@@ -270,6 +270,21 @@ func (l *log) since(cache string, at int64) []*Invalidation {
 	return recent
 }
 
+// ownAfter returns this process's invalidations after a sequence number, as far as the log still has them.
+func (l *log) ownAfter(seq uint64) (own []*Invalidation) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if seq >= l.seq {
+		return nil
+	}
+	for _, i := range l.entries[l.start:] {
+		if i.Boot == l.boot && i.Seq > seq {
+			own = append(own, i)
+		}
+	}
+	return own
+}
+
 // progressLocked returns the progress of a process. It creates one for a process that is new
 // or retired.
 func (l *log) progressLocked(boot uint64) *progress {

@@ -199,15 +199,11 @@ func (q *queue) attempt(carrier Carrier, batch []delivery, before int, mustSync 
 // ensureSynced returns nil if the peer has applied all that this process drew up to seq. If
 // not, the request makes the peer sync with this process.
 func (q *queue) ensureSynced(carrier Carrier, seq uint64) error {
-	p := q.outbox.protocol
-	resp, err := call(carrier, q.peer, &wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{Applied: p.AppliedFor(nil).ToWire()}}}, attemptTimeout)
-	if err != nil {
-		return err
-	}
-	if ParseVersionVector(resp.GetSync().GetApplied()).Of(p.log.boot) < seq {
+	watermark, err := q.outbox.protocol.watermarkAt(carrier, q.peer)
+	if err == nil && watermark < seq {
 		return errNotYet
 	}
-	return nil
+	return err
 }
 
 // excuse drops the deliveries that the peer no longer needs, because it has left or ended, and tells their calls. An

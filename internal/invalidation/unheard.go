@@ -1,6 +1,10 @@
 package invalidation
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/peercache/peercache/internal/wire"
+)
 
 // An unheard counts the invalidations of this process that no other process has received, so that Leave can warn of
 // them. A peer that has received one invalidation also gets all earlier ones, because it syncs when it sees a gap. So
@@ -22,4 +26,26 @@ func raise(to *atomic.Uint64, seq uint64) {
 func (p *Protocol) Unheard() uint64 {
 	returned, heard := p.unheard.returned.Load(), p.unheard.heard.Load()
 	return returned - min(returned, heard)
+}
+
+// SendMissing asks a peer which of this process's invalidations it lacks, and queues those for it. It waits only for the answer.
+//
+// It is for a process that its peers cannot reach, so that they cannot fetch its invalidations from before it joined. They would
+// serve the old values. And because they skip no gap of a living process, their horizons would pass their watermarks after a
+// minute, and they would refuse each other's requests (TestRemoveOfKeptOutProcessFromBeforeItsJoinReachesMembers).
+func (p *Protocol) SendMissing(peer string) {
+	if p.unheard.returned.Load() == 0 {
+		return
+	}
+	watermark, err := p.watermarkAt(p.env, peer)
+	if missing := p.log.ownAfter(watermark); err == nil && len(missing) > 0 {
+		p.outbox.send([]string{peer}, missing, newAcks(p.url, true, Recipients{}, len(missing))) // no call waits for them
+	}
+}
+
+// watermarkAt returns the number up to which a peer has applied the invalidations of this process. If it lacks some, the request
+// makes it sync with this process.
+func (p *Protocol) watermarkAt(carrier Carrier, peer string) (uint64, error) {
+	resp, err := call(carrier, peer, &wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{Applied: p.AppliedFor(nil).ToWire()}}}, attemptTimeout)
+	return ParseVersionVector(resp.GetSync().GetApplied()).Of(p.log.boot), err
 }

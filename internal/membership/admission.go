@@ -131,8 +131,8 @@ func (a *admission) run() {
 				close(a.refused)
 			}
 		}
-		if v == unreachable && time.Since(began) >= optOutAfter {
-			a.optOut.start()
+		if v == unreachable {
+			a.relieve(peer, time.Since(began))
 		}
 		isAdmitted := !yields && (v == reachable || !known || patience <= 0)
 		if isAdmitted && a.optOut.revoke() {
@@ -158,6 +158,15 @@ func (a *admission) run() {
 		}
 		wait = min(2*wait, admissionRetry)
 	}
+}
+
+// relieve spares the members the consequences of a process that they cannot reach. A peer has just refused this process, which has
+// been joining for some time.
+func (a *admission) relieve(peer string, joining time.Duration) {
+	if joining >= optOutAfter {
+		a.optOut.start()
+	}
+	a.gossip.host.SendMissing(peer) // the other members get them from this one
 }
 
 // yields reports whether another live process has this process's URL. It logs that, because only

@@ -142,6 +142,10 @@ type Host interface {
 	// becomes active. An empty peer means that no other process is active.
 	Learn(peer string)
 
+	// SendMissing sends a peer the invalidations of this process that it lacks, and cannot fetch because it does not reach this
+	// process. It returns within a few seconds.
+	SendMissing(peer string)
+
 	// Probe returns the boot ID of the process that answers at a peer's URL, on a new
 	// connection, within a few seconds. The hello says that this process is in state as:
 	// if that is Joining, the peer connects back before it answers.

@@ -84,6 +84,8 @@ func (h *fakeHost) AskToPing(context.Context, string, string, uint64) bool { ret
 
 func (h *fakeHost) Judged(string) {}
 
+func (h *fakeHost) SendMissing(string) {}
+
 func (h *fakeHost) Announce(ctx context.Context, url string, s State) error {
 	if h.heed == nil || !h.heed(ctx, url, s) {
 		return errors.New("no answer")

@@ -107,6 +107,7 @@ type gossipHost struct {
 func (h *gossipHost) Install(view *peers.View)    { h.rings.install(view) }
 func (h *gossipHost) Judged(url string)           { h.failures.verdictChanged(url) }
 func (h *gossipHost) Refused(from string)         { h.handshake.Refused(from) }
+func (h *gossipHost) SendMissing(peer string)     { h.invalidations.SendMissing(peer) }
 func (h *gossipHost) UnlessLeaving(f func()) bool { return h.stages.unlessLeaving(f) }
 
 func (h *gossipHost) Learn(peer string) {

@@ -336,3 +336,40 @@ func TestPausedMemberSkipsNobody(t *testing.T) {
 		}
 	})
 }
+
+// Members fetch such a Remove from an ordinary newcomer. If they lacked it for a minute, they would also stop answering each other,
+// because the newcomer's next Remove shows them the gap.
+func TestRemoveOfKeptOutProcessFromBeforeItsJoinReachesMembers(t *testing.T) {
+	eachWall(t, 2, func(c *walledCluster) {
+		early := cachetest.Each(c.Cluster, func(node *peercache.Node) *peercache.Cache[int] {
+			cache := peercache.New("early", c.origin.load, &peercache.Options{Node: node, CopyTTL: time.Hour})
+			c.t.Cleanup(cache.Close)
+			if !clustertest.IsReady(node) { // the newcomer, before it joins
+				c.origin.commit(walledKeys...)
+				if err := cache.Remove(c.t.Context(), walledKeys...); err != nil {
+					c.t.Errorf("Remove before Join: %v", err)
+				}
+			}
+			return cache
+		})
+		for i := range 2 {
+			c.origin.wantLatest(c.t, i, early(i), walledKeys...)
+		}
+		c.firewall.Set(cachetest.All, c.Len(), c.rule)
+		if err := early(c.Add()).Remove(c.t.Context(), "later"); err != nil {
+			c.t.Errorf("Remove after Join: %v", err)
+		}
+		time.Sleep(3 * time.Second)
+		for i := range 2 {
+			c.origin.wantLatest(c.t, i, early(i), walledKeys...)
+		}
+		time.Sleep(70 * time.Second)
+		loads := c.origin.count()
+		for i := range 2 {
+			c.origin.wantLatest(c.t, i, early(i), "w", "x", "y", "z")
+		}
+		if got := c.origin.count() - loads; got != 4 {
+			c.t.Errorf("two members have loaded 4 keys %d times, want each once", got)
+		}
+	})
+}
