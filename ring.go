@@ -19,8 +19,8 @@ package peercache
 //     fails. A process that gossips on 127.0.0.1 or ::1, as in a test, does not wait.
 //   - The cluster is large, or some members do not respond, as described at [Node.Join].
 //   - The member that checks the URL does not find this process there. The process then owns no keys until that is
-//     fixed, and logs once a minute what the member has found instead. If that has lasted over a second, the process
-//     then also waits for an answer from each member that it has reached meanwhile, or until gossip drops that member.
+//     fixed, and logs once a minute what the member has found instead. If that has lasted over a second, and a member
+//     hangs, the process needs up to 5 seconds more.
 //
 // While the process waits for its seeds, the log says so, and it warns if it becomes ready alone. Leave ends the wait
 // at once.

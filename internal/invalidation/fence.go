@@ -54,6 +54,7 @@ type Fence struct {
 	wall       func() time.Time // the clock of the machine, which goes on while the machine sleeps
 	up         chan struct{}    // closed when the fence is lowered; nil while it is down
 	movedAt    int64            // when it last went up or down
+	pausedAt   int64            // when the last pause was found
 	epochAt    int64            // when the last of the cutEpochs began
 	ticksUntil int64            // until then epochs begin although the process is not cut off, so that reprieves end
 	ranAt      int64            // when the process was last known to run
@@ -211,8 +212,16 @@ func (f *Fence) raiseLocked(at int64) {
 }
 
 func (f *Fence) countPauseLocked() {
+	f.pausedAt = clock.Now()
 	f.pausedIn.Store(f.cutEpochs.Load())
 	f.count.Add(1)
+}
+
+// hasPausedSince reports whether a pause was found at or after a time.
+func (f *Fence) hasPausedSince(at int64) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.pausedAt >= at
 }
 
 // movedWithin reports whether the fence last went up or down less than d ago.

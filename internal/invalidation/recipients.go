@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -39,10 +38,11 @@ func (p *Protocol) Recipients() Recipients {
 		p.known.Store(known)
 	}
 	r := known.With(view.Returning())
-	// A process that has opted out revokes that only with the members that its gossip still names. It may have dropped this
-	// process, and be serving (TestPausedMemberSkipsNobody, TestKeptOutProcessServesNothingRemoved).
-	if optedOut := view.OptedOut(); len(optedOut) > 0 && (p.isNonMember() || p.fence.IsUpAfterPause(clock.Now())) {
-		r = r.With(optedOut)
+	for _, out := range view.OptedOut() {
+		// The clock stands still while the machine sleeps, so an opt-out may seem to outlast a pause (TestPausedMemberSkipsNobody).
+		if !out.HasOptedOut() || p.fence.hasPausedSince(out.OptedOutAt) {
+			r = r.With([]string{out.URL})
+		}
 	}
 	for _, ended := range view.JustEnded() {
 		r.ended = append(r.ended, &wire.Member{Url: ended.URL, Boot: ended.Boot})

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,14 +21,9 @@ const (
 	// process holds no entries, so it may load any key.
 	admissionPatience = time.Second
 
-	// refusalTTL is how long a process stays out of the ring after a member has said that it cannot
-	// reach the process. The refusal expires because that member may have died since, or be faulty
-	// itself. If the process really is unreachable, some member says so again every second or two.
+	// refusalTTL is how long a process stays out of the ring once the last member that could not reach it is no longer
+	// active. If the process really is unreachable, another member says so within a second or two.
 	refusalTTL = 10 * time.Second
-
-	// longestAttempt is the most that one attempt counts towards these two times. A process that was paused has had no chance to
-	// hear a refusal (TestRefusalDoesNotExpireDuringPause).
-	longestAttempt = 2 * time.Second
 
 	// The pause between two attempts is admissionFirst, and doubles up to admissionRetry. It
 	// varies by half. The first is short because the member that is asked may not know the
@@ -67,10 +63,13 @@ type admission struct {
 	known   chan struct{} // closed when the host has seen that Known is true
 	refused chan struct{} // closed when a member could not connect to the URL
 
+	closeRefused sync.Once
+
 	knownBy atomic.Int64 // by package clock: until when members may answer that they have this process in their rings
 
 	reach    *Reach
 	optOut   *optOut
+	refuser  string    // the URL of the last member that could not connect to the URL
 	yielding time.Time // since when this process has yielded its URL, zero if it does not
 }
 
@@ -99,8 +98,8 @@ func (a *admission) setContact(addr string) {
 //   - when an active member reaches it;
 //   - at once when it knows of no active member;
 //   - admissionPatience after its first contact, if no member has said whether it does;
-//   - refusalTTL after the last member said that it does not;
-//   - but not while it yields its URL to another process, or a member may still skip it (optout.go).
+//   - refusalTTL after the end of the last member that said that it does not;
+//   - but not while it yields its URL to another process, or a member may skip it (optout.go).
 //
 // Then it starts to watch whether members reach this process. It also returns when the process leaves, or
 // when gossip stops.
@@ -112,8 +111,8 @@ func (a *admission) run() {
 		return
 	}
 	began := time.Now()
-	patience, wait := admissionPatience, admissionFirst
-	for last, refused := began, false; ; {
+	patience, wait := began.Add(admissionPatience), admissionFirst
+	for {
 		peer, known := a.pick(contact)
 		contact = ""
 		v := unanswered
@@ -121,52 +120,49 @@ func (a *admission) run() {
 		if known && !yields {
 			v = a.ask(peer)
 		}
-		patience -= min(time.Since(last), longestAttempt)
-		last = time.Now()
-		if v == unreachable || yields {
-			patience = refusalTTL
-			a.restartPatience()
-			if !refused {
-				refused = true
-				close(a.refused)
-			}
-		}
 		if v == unreachable {
-			a.relieve(peer, time.Since(began))
+			a.noteRefusal(peer, time.Since(began))
 		}
-		isAdmitted := !yields && (v == reachable || !known || patience <= 0)
-		if isAdmitted && a.optOut.revoke() {
+		if yields || v == unreachable || v == unanswered && slices.Contains(a.gossip.activePeers(), a.refuser) {
+			patience = time.Now().Add(refusalTTL)
 			a.restartPatience()
-			continue // that may have taken long, and the members may be others now
+			a.closeRefused.Do(func() { close(a.refused) })
 		}
-		if isAdmitted {
-			switch {
-			case v == reachable: // before this process answers any request
-				a.gossip.host.Learn(peer)
-				a.reach.well()
-			case !known:
-				a.gossip.host.Learn("")
-			}
-			a.awaitRings()
-			if a.activate() {
-				a.reach.Start(a.gossip.ctx, a.gossip.run)
-			}
+		switch isAdmitted := !yields && (v == reachable || !known || !time.Now().Before(patience)); {
+		case isAdmitted && a.optOut.revoke():
+			a.restartPatience() // that may have taken seconds, so ask again: the members may be others now
+		case isAdmitted:
+			a.enterRing(peer, v)
 			return
-		}
-		if !a.gossip.pause(min(wait/2+rand.N(wait), patience)) {
+		case !a.gossip.pause(min(wait/2+rand.N(wait), time.Until(patience))):
 			return
 		}
 		wait = min(2*wait, admissionRetry)
 	}
 }
 
-// relieve spares the members the consequences of a process that they cannot reach. A peer has just refused this process, which has
-// been joining for some time.
-func (a *admission) relieve(peer string, joining time.Duration) {
+// noteRefusal notes that a peer does not reach this process, which has been joining for some time. It spares the members the
+// consequences.
+func (a *admission) noteRefusal(peer string, joining time.Duration) {
+	a.refuser = peer
 	if joining >= optOutAfter {
 		a.optOut.start()
 	}
 	a.gossip.host.SendMissing(peer) // the other members get them from this one
+}
+
+// enterRing makes this process active. peer is the member that it has asked last, "" if it knows none, and v is that member's answer.
+func (a *admission) enterRing(peer string, v verdict) {
+	if v == reachable || peer == "" {
+		a.gossip.host.Learn(peer) // before this process answers any request
+	}
+	if v == reachable {
+		a.reach.well()
+	}
+	a.awaitRings()
+	if a.activate() {
+		a.reach.Start(a.gossip.ctx, a.gossip.run)
+	}
 }
 
 // yields reports whether another live process has this process's URL. It logs that, because only

@@ -15,38 +15,33 @@ import (
 
 var errNoAnswer = errors.New("no answer")
 
-// The newcomer's server starts a moment late, so one member says that it does not reach it.
-// After that no member answers: that one may have died, and others hang.
-//
-//	newcomer                               member
-//	do you reach me? (its server starts)
-//	                                       cannot connect
-//	                                       dies
-//	do you reach me? do you reach me? …
-func TestRefusalExpiresIfNotRepeated(t *testing.T) {
+// The newcomer's server starts a moment late, so one member says that it does not reach it. That member dies, and the other
+// has never answered.
+func TestRefusalExpiresAfterItsMemberIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var asked atomic.Int32
-		host := &fakeHost{optOut: func(Member, bool) error { return nil }, probe: func(string, State) (uint64, error) {
-			if asked.Add(1) > 20 {
+		refuser := Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}
+		var hasRefused atomic.Bool
+		host := &fakeHost{probe: func(url string, _ State) (uint64, error) {
+			if url != refuser.URL || hasRefused.Swap(true) {
 				return 0, errNoAnswer
 			}
 			return 1, wire.StatusError(wire.Status_UNREACHABLE, "refused")
 		}}
 		g := withoutMemberlist(t, host, slog.DiscardHandler)
-		mustPut(t, g.members, Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}, "127.0.0.2:7946")
+		mustPut(t, g.members, refuser, "127.0.0.2:7946")
+		mustPut(t, g.members, Member{URL: "http://127.0.0.3:8080", Weight: 1, Boot: 2, State: Active}, "127.0.0.3:7946")
 		a := newAdmission(g)
 		go a.run()
 		a.setContact("127.0.0.2:7946")
 		active := func() bool { return g.members.self().State == Active }
-		for asked.Load() <= 20 {
-			time.Sleep(admissionFirst)
-			if asked.Load() <= 20 && active() {
-				t.Fatalf("the process is in the ring after %d refusals", asked.Load())
-			}
+		time.Sleep(3 * refusalTTL)
+		if active() {
+			t.Fatal("the process is in the ring, although the member that has refused it is active")
 		}
+		g.members.drop(refuser.name())
 		time.Sleep(refusalTTL / 2)
 		if active() {
-			t.Errorf("the process is in the ring %v after a refusal", refusalTTL/2)
+			t.Errorf("the process is in the ring %v after the end of that member", refusalTTL/2)
 		}
 		time.Sleep(refusalTTL)
 		if !active() {

@@ -69,7 +69,8 @@ type Gossip struct {
 	known     atomic.Bool  // see Known
 	succeeds  atomic.Bool  // a member remembers another process with this one's URL: see awaitRings
 
-	seedsFail atomic.Bool // see SeedsFail
+	seedsFail   atomic.Bool // see SeedsFail
+	hasOptedOut atomic.Bool // see HasOptedOut
 
 	wg sync.WaitGroup // all goroutines but memberlist's, the sockets' and two in leave.go
 	mu struct {       // guards wg's Add against its Wait; the member list has a mutex of its own

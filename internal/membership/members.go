@@ -155,8 +155,8 @@ func (l *memberList) put(name, addr string, meta []byte) (meet bool, err error) 
 		l.mu.joins++
 		p.joined = l.mu.joins
 	}
+	m.State = max(m.State, p.told)
 	p.Member = m
-	p.noteState(m.State)
 	l.applyLocked(p, seenAlive)
 	l.applyEarlyNewsLocked(p)
 	return p.standing.isUnmet() && !was.isUnmet(), nil
@@ -227,7 +227,7 @@ func (l *memberList) note(m Member) <-chan struct{} {
 		l.applyLocked(p, saidGoodbye)
 	} else {
 		p.told = max(p.told, m.State)
-		p.noteState(max(p.State, m.State))
+		p.State = max(p.State, p.told)
 		l.reportLocked(p.URL)
 	}
 	done := make(chan struct{})
@@ -266,9 +266,6 @@ func (l *memberList) applyLocked(p *record, e event) {
 	t, ok := transitions[p.standing][e]
 	if !ok || l.mu.frozen {
 		return
-	}
-	if t.next != met && p.optOut == optedOut {
-		p.optOut = notOptedOut // the process may drop this one too, and then it revokes nothing here
 	}
 	if p.standing = t.next; p.standing == unknown {
 		delete(l.mu.records, p.key)

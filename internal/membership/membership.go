@@ -162,9 +162,12 @@ type Host interface {
 	// has answered that its ring reflects that state: see [Gossip.Heed].
 	Announce(ctx context.Context, url string, s State) error
 
-	// OptOut asks a member not to wait for this process, or revokes that. It returns nil once that member has answered that
-	// its invalidations do as they were asked: see [Gossip.HeedOptOut].
-	OptOut(ctx context.Context, to Member, isRevoked bool) error
+	// OptOut asks a member not to wait for this process until [peers.OptOutTime] after the mark of its last answer, which may be 0.
+	// It returns the mark of this answer, or 0 if there is none.
+	OptOut(ctx context.Context, to Member, mark uint64) (next uint64)
+
+	// OptIn revokes that, and reports whether the member has answered that it waits for this process again.
+	OptIn(ctx context.Context, to Member) bool
 
 	// Judged notes that a process at a URL was reported to the table as ended, or as alive after all. It must not block.
 	Judged(url string)

@@ -52,7 +52,8 @@ func TestMain(m *testing.M) {
 type fakeHost struct {
 	probe  func(url string, as State) (boot uint64, err error)
 	heed   func(ctx context.Context, url string, s State) bool
-	optOut func(to Member, isRevoked bool) error
+	optOut func(mark uint64) (next uint64)
+	optIn  func() bool
 
 	mu        sync.Mutex // guards the fields below
 	leaving   bool
@@ -93,12 +94,14 @@ func (h *fakeHost) Announce(ctx context.Context, url string, s State) error {
 	return nil
 }
 
-func (h *fakeHost) OptOut(_ context.Context, to Member, isRevoked bool) error {
+func (h *fakeHost) OptOut(_ context.Context, _ Member, mark uint64) uint64 {
 	if h.optOut == nil {
-		return errors.New("no answer")
+		return 0
 	}
-	return h.optOut(to, isRevoked)
+	return h.optOut(mark)
 }
+
+func (h *fakeHost) OptIn(context.Context, Member) bool { return h.optIn != nil && h.optIn() }
 
 func (h *fakeHost) UnlessLeaving(f func()) bool {
 	h.mu.Lock()

@@ -2,193 +2,135 @@ package membership
 
 import (
 	"log/slog"
-	"slices"
 	"sync"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
 
-var (
-	oldMember = Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 2, State: Active}
-	newcomer  = Member{URL: "http://127.0.0.3:8080", Weight: 1, Boot: 3, State: Joining}
-)
+var onlyMember = Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 2, State: Active}
 
 // A refusedProcess is a joining process with one active member, which says that it does not reach the process.
 type refusedProcess struct {
 	*Gossip
 
-	mu          sync.Mutex // guards the fields below
-	isReachable bool
-	stall       time.Duration // of the next question whether the member reaches the process, which then gets no answer
-	probeErr    error         // of the process's own connections to the member
-	answer      error         // to an opt-out, and to its revocation
-	requests    []bool        // whether each was a revocation
+	mu        sync.Mutex // guards the fields below
+	verdict   error      // the member's answer to the question whether it reaches the process
+	isSilent  bool       // the member gets opt-outs and does not answer them, and gets no revocations
+	skipsFrom int64      // the mark of the member's opt-out, or clock.Past
+	requests  int
 }
 
-func startRefused(t *testing.T, setUp func(p *refusedProcess)) *refusedProcess {
+func startRefused(t *testing.T, isSilent bool) *refusedProcess {
 	t.Helper()
-	p := new(refusedProcess)
-	setUp(p)
-	p.Gossip = withoutMemberlist(t, &fakeHost{probe: p.probe, optOut: p.optOut}, slog.DiscardHandler)
-	mustPut(t, p.members, oldMember, "127.0.0.2:7946")
+	p := &refusedProcess{verdict: wire.StatusError(wire.Status_UNREACHABLE, "refused"), isSilent: isSilent}
+	p.Gossip = withoutMemberlist(t, &fakeHost{probe: p.probe, optOut: p.optOut, optIn: p.optIn}, slog.DiscardHandler)
+	mustPut(t, p.members, onlyMember, "127.0.0.2:7946")
 	a := newAdmission(p.Gossip)
 	go a.run()
 	a.setContact("127.0.0.2:7946")
 	return p
 }
 
-func (p *refusedProcess) probe(_ string, as State) (uint64, error) {
+func (p *refusedProcess) probe(string, State) (uint64, error) {
 	p.mu.Lock()
-	isReachable, stall, err := p.isReachable, p.stall, p.probeErr
-	p.stall = 0
-	p.mu.Unlock()
-	switch {
-	case stall > 0:
-		time.Sleep(stall)
-		return 0, errNoAnswer
-	case as != Joining:
-		return oldMember.Boot, err
-	case !isReachable:
-		return oldMember.Boot, wire.StatusError(wire.Status_UNREACHABLE, "refused")
+	defer p.mu.Unlock()
+	return onlyMember.Boot, p.verdict
+}
+
+func (p *refusedProcess) optOut(mark uint64) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.requests++
+	if mark != 0 {
+		p.skipsFrom = clock.OfMark(mark)
 	}
-	return oldMember.Boot, nil
+	if p.isSilent {
+		return 0
+	}
+	return clock.Mark()
 }
 
-func (p *refusedProcess) optOut(_ Member, isRevoked bool) error {
+func (p *refusedProcess) optIn() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.requests = append(p.requests, isRevoked)
-	return p.answer
+	if !p.isSilent {
+		p.skipsFrom = clock.Past
+	}
+	return !p.isSilent
 }
 
-// after makes a change, and returns some time later whether the process is active, and which requests it has sent so far.
-func (p *refusedProcess) after(d time.Duration, change func()) (isActive bool, requests []bool) {
-	p.mu.Lock()
-	change()
-	p.mu.Unlock()
-	time.Sleep(d)
+func (p *refusedProcess) change(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.members.self().State == Active, slices.Clone(p.requests)
+	f()
+}
+
+func (p *refusedProcess) isSkipped() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return clock.After(p.skipsFrom, peers.OptOutTime) > clock.Now()
+}
+
+// awaitActive returns how long the process takes to become active, or a minute. It fails the test if the member skips the process
+// at a time when the process may serve.
+func (p *refusedProcess) awaitActive(t *testing.T) time.Duration {
+	t.Helper()
+	for began := time.Now(); ; time.Sleep(time.Millisecond) {
+		synctest.Wait()
+		isActive := p.members.self().State == Active
+		if p.isSkipped() && (isActive || !p.HasOptedOut()) {
+			t.Fatalf("the member skips the process, which is active: %v, and has opted out: %v", isActive, p.HasOptedOut())
+		}
+		if took := time.Since(began); isActive || took >= time.Minute {
+			return took
+		}
+	}
 }
 
 func TestProcessThatIsRefusedOnlyBrieflyDoesNotOptOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := startRefused(t, func(*refusedProcess) {})
+		p := startRefused(t, false)
 		time.Sleep(optOutAfter * 9 / 10)
-		if isActive, requests := p.after(time.Second, func() { p.isReachable = true }); !isActive || len(requests) > 0 {
-			t.Errorf("active: %v, after %d requests, want true, after none", isActive, len(requests))
+		p.change(func() { p.verdict = nil })
+		if took := p.awaitActive(t); took > time.Second || p.requests > 0 {
+			t.Errorf("active after %v and %d requests, want a second at most, and none", took, p.requests)
 		}
 	})
 }
 
-func TestProcessBecomesActiveOnlyWhenItsOptOutIsRevoked(t *testing.T) {
-	unknownRequest := wire.StatusError(wire.Status_BAD_REQUEST, "this node does not know the operation")
+func TestProcessBecomesActiveOnlyWhenNoMemberSkipsIt(t *testing.T) {
 	for name, test := range map[string]struct {
-		before, after error // the member's answers, before and after it reaches the process
-		wantActive    bool
+		neverAnswers bool
+		change       func(p *refusedProcess)
+		least, most  time.Duration
 	}{
-		"the member answers":                        {nil, nil, true},
-		"it is silent":                              {nil, errNoAnswer, false},
-		"it refuses connections":                    {nil, syscall.ECONNREFUSED, false},
-		"another process at its URL answers":        {nil, wire.StatusError(wire.Status_BUSY, ""), false},
-		"an older process at its URL answers":       {nil, unknownRequest, false},
-		"it has answered no request, but got them":  {errNoAnswer, errNoAnswer, false},
-		"it runs a release that knows no such call": {unknownRequest, unknownRequest, true},
+		"the member reaches it":           {false, func(p *refusedProcess) { p.verdict = nil }, 0, time.Second},
+		"and then is silent":              {false, func(p *refusedProcess) { p.verdict, p.isSilent = nil, true }, 3 * time.Second, peers.OptOutTime},
+		"and runs an earlier release":     {true, func(p *refusedProcess) { p.verdict = nil }, 0, time.Second},
+		"the member no longer answers":    {false, func(p *refusedProcess) { p.verdict, p.isSilent = errNoAnswer, true }, time.Minute, time.Minute},
+		"gossip drops the member":         {false, func(p *refusedProcess) { p.members.drop(onlyMember.name()) }, 0, time.Second},
+		"gossip drops it, and it is away": {false, func(p *refusedProcess) { p.isSilent = true; p.members.drop(onlyMember.name()) }, 3 * time.Second, peers.OptOutTime},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := startRefused(t, func(p *refusedProcess) { p.answer = test.before })
-				if isActive, requests := p.after(2*time.Second, func() {}); isActive || len(requests) == 0 || slices.Contains(requests, true) {
-					t.Fatalf("while refused: active: %v, revocations: %v, want only opt-outs", isActive, requests)
+				p := startRefused(t, test.neverAnswers)
+				time.Sleep(2 * time.Second)
+				for range 100 {
+					if p.isSkipped() == test.neverAnswers {
+						t.Fatalf("the member skips the refused process: %v, want %v", p.isSkipped(), !test.neverAnswers)
+					}
+					time.Sleep(100 * time.Millisecond)
 				}
-				isActive, requests := p.after(time.Minute, func() { p.isReachable, p.answer = true, test.after })
-				if isActive != test.wantActive || !requests[len(requests)-1] {
-					t.Errorf("active: %v, want %v; the last request is a revocation: %v", isActive, test.wantActive, requests[len(requests)-1])
-				}
-				if isActive, _ := p.after(time.Second, func() { p.members.drop(oldMember.name()) }); !isActive {
-					t.Error("the process waits for a member that gossip has dropped")
+				p.change(func() { test.change(p) })
+				if took := p.awaitActive(t); took < test.least || took > test.most+time.Millisecond {
+					t.Errorf("active after %v, want %v to %v", took, test.least, test.most)
 				}
 			})
-		})
-	}
-}
-
-func TestMemberThatWasNeverReachedIsNotAsked(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := startRefused(t, func(p *refusedProcess) { p.probeErr, p.answer = errNoAnswer, errNoAnswer })
-		time.Sleep(5 * time.Second)
-		if isActive, requests := p.after(2*time.Second, func() { p.isReachable = true }); !isActive || len(requests) > 0 {
-			t.Errorf("active: %v, after %d requests, want true, after none", isActive, len(requests))
-		}
-	})
-}
-
-// A process that has been paused is unknown to the members for a moment, so they give it no answer.
-func TestRefusalDoesNotExpireDuringPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := startRefused(t, func(*refusedProcess) {})
-		time.Sleep(5 * time.Second)
-		if isActive, requests := p.after(time.Minute, func() { p.stall = 2 * refusalTTL }); isActive || slices.Contains(requests, true) {
-			t.Errorf("active: %v, has revoked its opt-out: %v, want neither", isActive, slices.Contains(requests, true))
-		}
-	})
-}
-
-func TestMemberSkipsOnlyProcessThatHasOptedOut(t *testing.T) {
-	const addr = "127.0.0.3:7946"
-	type step func(t *testing.T, g *Gossip)
-	request := func(req *wire.OptOut) step {
-		return func(_ *testing.T, g *Gossip) { g.HeedOptOut(&wire.Hello{Url: newcomer.URL, Boot: newcomer.Boot}, req) }
-	}
-	gossip := func(boot uint64, s State) step {
-		return func(t *testing.T, g *Gossip) {
-			mustPut(t, g.members, Member{URL: newcomer.URL, Weight: 1, Boot: boot, State: s}, addr)
-		}
-	}
-	var (
-		joins, optsOut, revokes = gossip(newcomer.Boot, Joining), request(&wire.OptOut{}), request(&wire.OptOut{Revoked: true})
-		isActive, leaves        = gossip(newcomer.Boot, Active), gossip(newcomer.Boot, Leaving)
-
-		isDropped    step = func(_ *testing.T, g *Gossip) { g.members.drop(newcomer.name()) }
-		saysIsActive step = func(_ *testing.T, g *Gossip) {
-			g.members.note(Member{URL: newcomer.URL, Boot: newcomer.Boot, State: Active})
-		}
-	)
-	for name, test := range map[string]struct {
-		steps     []step
-		isSkipped bool
-	}{
-		"it has not asked":                           {[]step{joins}, false},
-		"it has asked":                               {[]step{joins, optsOut}, true},
-		"it leaves without having served":            {[]step{joins, optsOut, leaves}, true},
-		"it has asked another process at this URL":   {[]step{joins, request(&wire.OptOut{Receiver: 9})}, false},
-		"it has asked before gossip knew it":         {[]step{optsOut, joins}, false},
-		"it has revoked":                             {[]step{joins, optsOut, revokes}, false},
-		"its revocation has overtaken its request":   {[]step{joins, revokes, optsOut}, false},
-		"it has revoked while it was dropped":        {[]step{joins, isDropped, revokes, joins, optsOut}, false},
-		"it was dropped, and is back":                {[]step{joins, optsOut, isDropped, joins}, false},
-		"it was dropped, and has asked again":        {[]step{joins, optsOut, isDropped, joins, optsOut}, true},
-		"gossip says that it is active":              {[]step{joins, optsOut, isActive}, false},
-		"it says that it is active":                  {[]step{joins, optsOut, saysIsActive}, false},
-		"it has been active, and leaves":             {[]step{joins, optsOut, isActive, leaves, optsOut}, false},
-		"it asks when it leaves":                     {[]step{leaves, optsOut}, false},
-		"an active process has its URL":              {[]step{gossip(4, Active), joins, optsOut}, false},
-		"a successor that has not asked has its URL": {[]step{joins, optsOut, gossip(4, Joining)}, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			g := withoutMemberlist(t, new(fakeHost), slog.DiscardHandler)
-			for _, do := range test.steps {
-				do(t, g)
-			}
-			view := g.members.table.View()
-			if got := !slices.Contains(view.Awaited(), newcomer.URL); got != test.isSkipped || !view.IsMember(newcomer.URL) {
-				t.Errorf("skipped: %v, want %v; a member: %v, want true", got, test.isSkipped, view.IsMember(newcomer.URL))
-			}
 		})
 	}
 }

@@ -16,16 +16,6 @@ type record struct {
 	isExamined   bool   // Gossip.Examine is busy with its URL
 	failedAt     int64  // by package clock
 	rejoins      int    // exchanges of member lists since then, one after the other, that have not brought it back
-
-	optOut optOutState
-}
-
-// noteState notes a state that the process has announced, by gossip or by a request.
-func (p *record) noteState(s State) {
-	p.State = max(s, p.told)
-	if s == Active {
-		p.optOut = optedIn
-	}
 }
 
 // A standing is the state of a record. It is what this process has concluded, whereas a [State] is what a process says of itself.

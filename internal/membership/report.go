@@ -9,9 +9,8 @@ import "github.com/peercache/peercache/internal/peers"
 // its own URL, unless it yields: see rival.
 func (l *memberList) reportLocked(url string) {
 	var named []peers.Process
-	name := func(m Member, isMember, hasOptedOut bool) {
+	name := func(m Member, isMember bool) {
 		p := m.Process()
-		p.HasOptedOut = hasOptedOut
 		if !isMember {
 			p.Named = peers.Candidate
 		}
@@ -23,11 +22,11 @@ func (l *memberList) reportLocked(url string) {
 		if rival := l.recordLocked(l.mu.yieldsTo); rival.standing == met {
 			member = rival.Member
 		}
-		name(l.mu.self, member == l.mu.self, false)
+		name(l.mu.self, member == l.mu.self)
 	}
 	for _, p := range l.mu.records {
 		if p.URL == url && p.standing.isNamed() {
-			name(p.Member, p.Member == member, p.optOut == optedOut)
+			name(p.Member, p.Member == member)
 		}
 	}
 	l.table.Name(named...)

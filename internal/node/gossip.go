@@ -142,9 +142,14 @@ func (h *gossipHost) Announce(ctx context.Context, url string, s membership.Stat
 	return err
 }
 
-func (h *gossipHost) OptOut(ctx context.Context, to membership.Member, isRevoked bool) error {
-	_, err := h.requests.Call(ctx, to.URL, &wire.Request{Op: &wire.Request_OptOut{OptOut: &wire.OptOut{Receiver: to.Boot, Revoked: isRevoked}}})
-	return err
+func (h *gossipHost) OptOut(ctx context.Context, to membership.Member, mark uint64) (next uint64) {
+	resp, _ := h.requests.Call(ctx, to.URL, &wire.Request{Op: &wire.Request_OptOut{OptOut: &wire.OptOut{Receiver: to.Boot, Mark: mark}}})
+	return resp.GetMark() // only an answer that agrees has one
+}
+
+func (h *gossipHost) OptIn(ctx context.Context, to membership.Member) bool {
+	_, err := h.requests.Call(ctx, to.URL, &wire.Request{Op: &wire.Request_OptOut{OptOut: &wire.OptOut{Receiver: to.Boot, Revoked: true}}})
+	return err == nil
 }
 
 func (h *gossipHost) AskToPing(ctx context.Context, peer, url string, boot uint64) bool {

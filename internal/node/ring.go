@@ -106,7 +106,8 @@ func (b *ringBuilder) install(view *peers.View) {
 	own := view.Member(b.self.URL)
 	isSelf := own != nil && view.IsSelf(own)
 	active := isSelf && own.State == peers.Active
-	if own != nil && !isSelf || isSelf && own.State == peers.Joining && len(view.Others()) > 0 {
+	isJoining := isSelf && own.State == peers.Joining && (len(view.Others()) > 0 || b.discovery.source().HasOptedOut())
+	if own != nil && !isSelf || isJoining {
 		b.stages.apply(lifecycle.Excluded) // the other members may not send this process their invalidations
 	} else {
 		b.wasActive.Store(b.wasActive.Load() || active)

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
@@ -75,11 +76,7 @@ func (s *session) Do(req *wire.Request, r transport.Reply) {
 			r.Respond(resp)
 		})
 	case *wire.Request_OptOut:
-		resp := new(wire.Response)
-		if !s.discovery.source().HeedOptOut(s.peer, req.GetOptOut()) {
-			resp.Status = wire.Status_BUSY
-		}
-		r.Respond(resp)
+		r.Respond(s.answerOptOut(req.GetOptOut()))
 	case *wire.Request_Report:
 		r.Go(func(_ context.Context, r transport.Reply) { r.Respond(s.report(req)) })
 	case *wire.Request_Probe:
@@ -114,6 +111,22 @@ func (s *session) answerProbe(ctx context.Context, probe *wire.Probe) *wire.Resp
 		return &wire.Response{List: []*wire.Member{suspect}}
 	}
 	return new(wire.Response)
+}
+
+// answerOptOut answers when the table of peers has the change.
+func (s *session) answerOptOut(req *wire.OptOut) *wire.Response {
+	url, boot, from := s.peer.GetUrl(), s.peer.GetBoot(), int64(clock.Past)
+	if req.GetMark() != 0 {
+		from = clock.OfMark(req.GetMark())
+	}
+	switch {
+	case req.GetReceiver() != s.peers.Self().Boot || boot == 0:
+	case req.GetRevoked() && s.peers.OptIn(url, boot):
+		return new(wire.Response)
+	case !req.GetRevoked() && s.peers.OptOut(url, boot, from):
+		return &wire.Response{Mark: clock.Mark()}
+	}
+	return &wire.Response{Status: wire.Status_BUSY}
 }
 
 // members answers a wire.Members. SetPeers fails once Leave was called, so the list of a leaving process grows old. The status

@@ -30,9 +30,8 @@ type source interface {
 	// Heed handles the request in which a peer announces its state, and reports whether the ring reflects that state now.
 	Heed(ctx context.Context, peer *wire.Hello, s membership.State) bool
 
-	// HeedOptOut handles the request in which a joining peer asks that invalidations do not wait for it, or revokes that. It
-	// reports whether they follow the request from now on.
-	HeedOptOut(peer *wire.Hello, req *wire.OptOut) bool
+	// HasOptedOut reports whether this process has promised some member to serve nothing from memory.
+	HasOptedOut() bool
 
 	// Known reports whether the other members have this process in their rings, as far as the source can tell.
 	Known() bool
@@ -71,7 +70,7 @@ type noSource struct{}
 
 func (noSource) Refused(string, bool)                                     {}
 func (noSource) Heed(context.Context, *wire.Hello, membership.State) bool { return false }
-func (noSource) HeedOptOut(*wire.Hello, *wire.OptOut) bool                { return false }
+func (noSource) HasOptedOut() bool                                        { return false }
 func (noSource) Ping(string, uint64) (answers bool)                       { return false }
 func (noSource) Known() bool                                              { return true }
 func (noSource) Alone() bool                                              { return true }

@@ -4,7 +4,7 @@
 //	gossip, SetPeers, hellos, probes  ──report──►  Table  ──View──►  ring, invalidations, handoff, guests, Verify, log, status page
 //
 // This file has the states, what each of them means to the readers, and the events that lead from one to the next. table.go
-// takes the reports, and view.go answers the readers' questions.
+// takes the reports, and view.go answers the readers' questions. optout.go has both for members that cannot be reached.
 //
 // A cache hit touches neither the table nor its view. Other packages have lists by URL only for something else, such as
 // connections and queues.
@@ -73,8 +73,7 @@ package peers
 //
 // (5) But as (2) for its URL, if gossip has heard of a successor there.
 //
-// (6) Unless it has opted out, because its peers cannot reach it, and has never been Active: see [View.OptedOut]. Then it does
-// not count for a cut-off either.
+// (6) Unless it has opted out, because its peers cannot reach it: see optout.go. Then it does not count for a cut-off either.
 //
 // What is queued for a departed process is dropped when its URL refuses a connection. A process without contact is cut
 // off if two or more records count for that. A failed process is shown on the status page. While one has failed or

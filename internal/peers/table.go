@@ -39,8 +39,6 @@ type Process struct {
 	Boot   uint64 // its boot ID; 0 from a List
 	Token  uint64 // which a hello to it must present; 0 from a List
 	Named  State  // Candidate, Joining, Active or Leaving
-
-	HasOptedOut bool // it has never been Active, and has asked that invalidations do not wait for it; false from a List
 }
 
 // A Record is what the table knows of one process.
@@ -56,6 +54,10 @@ type Record struct {
 	// that time, so any new process at that URL began to listen later.
 	CheckedAt int64
 
+	// OptedOutAt is the time from which the process has promised to serve nothing for [OptOutTime], or clock.Past.
+	OptedOutAt int64
+
+	optedInAt    int64 // when it last revoked that
 	awaitedUntil int64 // it may be serving until then, even if it is no member
 	inRingUntil  int64 // the ring in use may have it until then, although gossip has dropped it
 }

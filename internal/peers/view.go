@@ -31,7 +31,7 @@ type View struct {
 	byURL     map[string][]*Record // without this process
 	others    []string             // see Others
 	awaited   []string             // see Awaited
-	optedOut  []string             // see OptedOut
+	optedOut  []*Record            // see OptedOut
 	returning []*Record            // processes that are no members and may be serving, as of when the view was made
 	ended     map[string]*Record   // see Ended
 	justEnded []*Record            // see JustEnded, as of when the view was made
@@ -66,8 +66,8 @@ func (t *Table) newViewLocked() *View {
 		v.others = append(v.others, r.URL)
 		switch {
 		case v.ended[r.URL] != nil:
-		case r.HasOptedOut && !v.HasSuccessor(r.URL, r.Boot): // it cannot speak for another process at its URL
-			v.optedOut = append(v.optedOut, r.URL)
+		case r.HasOptedOut() && !v.HasSuccessor(r.URL, r.Boot): // it cannot speak for another process at its URL
+			v.optedOut = append(v.optedOut, r)
 		default:
 			v.awaited = append(v.awaited, r.URL)
 		}
@@ -193,9 +193,6 @@ func (v *View) Find(r *Record) *Record {
 // Awaited returns the Others that have neither ended nor opted out. A Remove waits for them, and for the Returning.
 func (v *View) Awaited() []string { return v.awaited }
 
-// OptedOut returns the Others that serve nothing from memory, and have promised to tell this process before they do.
-func (v *View) OptedOut() []string { return v.optedOut }
-
 // Returning returns the URLs of the processes that are no members, and may be serving all the same: see [RecentTime].
 func (v *View) Returning() (urls []string) {
 	for _, r := range v.returning {
@@ -249,7 +246,7 @@ func (v *View) Failed() []*Record { return v.filter((*Record).HasFailed) }
 // members that are not Dead and have not opted out, and the processes that were lost after that time or less than [SplitTime] before it.
 func (v *View) MayBeAlive(lastContact int64) []*Record {
 	return v.filter(func(r *Record) bool {
-		return r.IsMember() && r.State != Dead && !r.HasOptedOut || r.State.isLost() && clock.After(r.DroppedAt, SplitTime) >= lastContact
+		return r.IsMember() && r.State != Dead && !r.HasOptedOut() || r.State.isLost() && clock.After(r.DroppedAt, SplitTime) >= lastContact
 	})
 }
 

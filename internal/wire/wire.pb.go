@@ -532,7 +532,7 @@ type Response struct {
 	Answers       []*Answer              `protobuf:"bytes,5,rep,name=answers,proto3" json:"answers,omitempty"`
 	Members       []string               `protobuf:"bytes,8,rep,name=members,proto3" json:"members,omitempty"`              // URLs of all members that the sender knows: in the answer to an Invalidate if their hash differs, and to a Sync of an unknown process
 	Sync          *SyncResponse          `protobuf:"bytes,9,opt,name=sync,proto3" json:"sync,omitempty"`                    // the answer to a Sync; with only the watermarks, to a Push or Set that is refused as BEHIND
-	Mark          uint64                 `protobuf:"fixed64,10,opt,name=mark,proto3" json:"mark,omitempty"`                 // the sender's clock, in the answer to a Push; the next Push returns it
+	Mark          uint64                 `protobuf:"fixed64,10,opt,name=mark,proto3" json:"mark,omitempty"`                 // the sender's clock, in the answer to a Push or an OptOut; the next such request returns it
 	List          []*Member              `protobuf:"bytes,11,rep,name=list,proto3" json:"list,omitempty"`                   // all members that the sender knows: the answer to a Members
 	Report        [][]byte               `protobuf:"bytes,12,rep,name=report,proto3" json:"report,omitempty"`               // the answer to a Report: JSON, as package report has it
 	Receipt       *Receipt               `protobuf:"bytes,13,opt,name=receipt,proto3" json:"receipt,omitempty"`             // the answer to a Push; v0.1.0 sends none, and may have dropped any entry
@@ -2565,11 +2565,12 @@ func (x *Announce) GetState() State {
 }
 
 // An OptOut asks the peer not to wait for the sender's acknowledgements. A joining process sends it if its peers cannot reach
-// it, and revokes it before it serves from memory. Releases up to v0.7.0 answer BAD_REQUEST, and go on waiting.
+// it. The answer has a mark. Releases up to v0.7.0 answer BAD_REQUEST, and go on waiting.
 type OptOut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Receiver      uint64                 `protobuf:"fixed64,1,opt,name=receiver,proto3" json:"receiver,omitempty"` // the boot ID of the process that is asked. Another process at its URL answers BUSY
-	Revoked       bool                   `protobuf:"varint,2,opt,name=revoked,proto3" json:"revoked,omitempty"`    // the peer must wait for the sender again, and ignore any OptOut that arrives later
+	Mark          uint64                 `protobuf:"fixed64,2,opt,name=mark,proto3" json:"mark,omitempty"`         // of the last answer: the sender serves nothing from memory for 5 seconds from then. 0 promises nothing
+	Revoked       bool                   `protobuf:"varint,3,opt,name=revoked,proto3" json:"revoked,omitempty"`    // the peer must wait for the sender again, and ignore the marks that it has given so far
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2607,6 +2608,13 @@ func (*OptOut) Descriptor() ([]byte, []int) {
 func (x *OptOut) GetReceiver() uint64 {
 	if x != nil {
 		return x.Receiver
+	}
+	return 0
+}
+
+func (x *OptOut) GetMark() uint64 {
+	if x != nil {
+		return x.Mark
 	}
 	return 0
 }
@@ -3185,10 +3193,11 @@ const file_wire_proto_rawDesc = "" +
 	"\x05Probe\x123\n" +
 	"\asuspect\x18\x01 \x01(\v2\x19.peercache.wire.v1.MemberR\asuspect\":\n" +
 	"\bAnnounce\x12.\n" +
-	"\x05state\x18\x01 \x01(\x0e2\x18.peercache.wire.v1.StateR\x05state\">\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x18.peercache.wire.v1.StateR\x05state\"R\n" +
 	"\x06OptOut\x12\x1a\n" +
-	"\breceiver\x18\x01 \x01(\x06R\breceiver\x12\x18\n" +
-	"\arevoked\x18\x02 \x01(\bR\arevoked\"\t\n" +
+	"\breceiver\x18\x01 \x01(\x06R\breceiver\x12\x12\n" +
+	"\x04mark\x18\x02 \x01(\x06R\x04mark\x12\x18\n" +
+	"\arevoked\x18\x03 \x01(\bR\arevoked\"\t\n" +
 	"\aMembers\"\xa0\x01\n" +
 	"\x06Member\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +

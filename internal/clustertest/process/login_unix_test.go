@@ -12,7 +12,7 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// The pause is longer than a refusal lasts, and gossip drops the process meanwhile.
+// The pause is longer than an opt-out lasts, and gossip drops the process meanwhile.
 func TestProcessBehindLoginStaysOutAfterPause(t *testing.T) {
 	testtier.Processes(t)
 	testtier.Slow(t)

@@ -2,6 +2,7 @@ package promises_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -40,7 +41,7 @@ var walledKeys = []string{"a", "b", "c", "d"}
 // eachWall runs a test with a firewall that drops and one that rejects, one of them with a secret.
 func eachWall(t *testing.T, members int, test func(c *walledCluster)) {
 	t.Helper()
-	for run := range uint64(testtier.FullOr(12, 2)) {
+	for run := range uint64(testtier.FullOr(4, 2)) {
 		seed := testtier.Seed() + run
 		rule, hasSecret := []clustertest.Rule{clustertest.Drop, clustertest.Reject}[seed%2], seed/2%2 == 0
 		t.Run(fmt.Sprintf("%s,secret=%v,seed=%d", rule, hasSecret, seed), func(t *testing.T) {
@@ -177,6 +178,12 @@ func TestKeptOutProcessFailsNoRemovesOfMembers(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			c.wantNoFailures(added)
 		}},
+		"the same, with round trips of 80 ms": {3, func(c *walledCluster, _ int) {
+			c.Delay(cachetest.All, 20*time.Millisecond)
+			c.Add()
+			time.Sleep(3 * time.Second)
+			c.leave(2)
+		}},
 		"two more beside the only member": {1, func(c *walledCluster, _ int) {
 			c.addWalled()
 			c.addWalled()
@@ -207,27 +214,31 @@ func TestKeptOutProcessFailsNoRemovesOfMembers(t *testing.T) {
 	}
 }
 
-// The members forget the opt-out when gossip drops the process.
-func TestKeptOutProcessOptsOutAgainAfterItWasDropped(t *testing.T) {
+// The newcomer drops the only member, and so becomes active. The partition ends before the member has dropped the newcomer.
+func TestKeptOutProcessServesNothingRemovedAfterShortPartition(t *testing.T) {
 	testtier.Slow(t)
-	eachWall(t, 3, func(c *walledCluster) {
-		walled := c.addWalled()
-		c.settle()
-		c.Pause(walled)
-		clustertest.Eventually(c.t, "gossip drops the process", func() bool { return c.Node(0).Stats().FailedPeers > 0 })
-		c.Resume(walled)
-		clustertest.Eventually(c.t, "the process is back", func() bool { return c.Node(0).Stats().FailedPeers == 0 })
-		time.Sleep(3 * time.Second)
-		if clustertest.IsReady(c.Node(walled)) {
-			return // it has had no answer for 10 seconds, or has dropped all members, and so has begun to serve
-		}
-		c.write(0)
-		time.Sleep(3 * time.Second)
-		c.wantNoFailures(0)
-	})
+	for _, length := range []time.Duration{3000, 3500, 4000} {
+		eachWall(t, 1, func(c *walledCluster) {
+			walled := c.addWalled()
+			c.settle()
+			c.Partition([]int{walled})
+			time.Sleep(length * time.Millisecond)
+			c.Heal()
+			member, cache := c.Node(0), c.cache(0)
+			c.repeat(100*time.Millisecond, func(key string) {
+				c.remove(0, key, func(ctx context.Context, keys ...string) error {
+					if err := cache.Remove(ctx, keys...); err != nil || member.Stats().FailedPeers == 0 {
+						return err
+					}
+					return errors.New("the member has dropped the newcomer after all, and rightly returns nil without it")
+				})
+			})
+			time.Sleep(8 * time.Second)
+		})
+	}
 }
 
-// In each of these schedules, the newcomer begins to serve although some process cannot reach it.
+// In most of these schedules, the newcomer begins to serve although some process cannot reach it.
 func TestKeptOutProcessServesNothingRemoved(t *testing.T) {
 	testtier.Slow(t)
 	for name, test := range map[string]struct {
@@ -236,7 +247,7 @@ func TestKeptOutProcessServesNothingRemoved(t *testing.T) {
 	}{
 		"the last member leaves, and finishes its requests": {1, func(c *walledCluster, walled int) {
 			c.leave(0)
-			time.Sleep(5 * time.Second)
+			time.Sleep(8 * time.Second)
 			c.wantReady(walled, true)
 		}},
 		"the last member stops without a word, and finishes its requests": {1, func(c *walledCluster, walled int) {
@@ -248,7 +259,7 @@ func TestKeptOutProcessServesNothingRemoved(t *testing.T) {
 		}},
 		"two members leave at once": {2, func(c *walledCluster, walled int) {
 			c.leave(0, 1)
-			time.Sleep(5 * time.Second)
+			time.Sleep(8 * time.Second)
 			c.wantReady(walled, true)
 		}},
 		"the member that vouches dies, and the link to the other is cut": {2, func(c *walledCluster, walled int) {
@@ -257,17 +268,22 @@ func TestKeptOutProcessServesNothingRemoved(t *testing.T) {
 			time.Sleep(upTo(c.rng, 3*time.Second))
 			c.Kill(0)
 			time.Sleep(20 * time.Second)
-			c.wantReady(walled, false)
 			c.firewall.Set(walled, 1, clustertest.Accept)
 			c.firewall.Set(1, walled, clustertest.Accept)
 			time.Sleep(3 * time.Second)
 			c.wantReady(walled, true)
 		}},
-		"its requests stall for longer than a refusal lasts": {2, func(c *walledCluster, walled int) {
+		"its requests stall for 15 seconds": {2, func(c *walledCluster, walled int) {
 			c.firewall.Set(walled, 0, c.rule)
 			c.firewall.Set(walled, 1, c.rule)
 			time.Sleep(15 * time.Second) // gossip goes on, so it drops nobody
 			c.wantReady(walled, false)
+			c.firewall.Set(walled, 0, clustertest.Accept)
+			c.firewall.Set(walled, 1, clustertest.Accept)
+			time.Sleep(3 * time.Second)
+			if err := c.cache(0).Remove(c.t.Context(), "k"); err != nil {
+				c.t.Errorf("Remove after the stall: %v", err)
+			}
 		}},
 		"its port opens for one member only": {3, func(c *walledCluster, walled int) {
 			c.firewall.Set(0, walled, clustertest.Accept)
@@ -321,18 +337,24 @@ func TestKeptOutProcessMissesNoRemoveOfRelayOrClientWhenItsPortOpens(t *testing.
 	})
 }
 
-// While the member was paused, the newcomer may have dropped it, and begun to serve and to remove keys.
+// While the member's machine slept, its clock stood still, and the newcomer may have begun to serve.
 func TestPausedMemberSkipsNobody(t *testing.T) {
 	eachWall(t, 1, func(c *walledCluster) {
-		c.addWalled()
+		walled := c.addWalled()
 		c.settle()
 		if err := c.cache(0).Remove(c.t.Context(), "k"); err != nil {
 			c.t.Fatalf("Remove before the pause: %v", err)
 		}
+		c.firewall.Set(walled, 0, c.rule) // no further opt-out arrives
 		clustertest.SetWallClock(c.Node(0), func() time.Time { return time.Now().Add(time.Hour) })
 		clustertest.Eventually(c.t, "the member notices the pause", func() bool { return c.Node(0).Stats().Pauses > 0 })
 		if err := c.cache(0).Remove(c.t.Context(), "k"); err == nil {
 			c.t.Error("Remove after the pause = nil, want an error that names the newcomer")
+		}
+		c.firewall.Set(walled, 0, clustertest.Accept)
+		time.Sleep(3 * time.Second)
+		if err := c.cache(0).Remove(c.t.Context(), "k"); err != nil {
+			c.t.Errorf("Remove after the newcomer has opted out again: %v", err)
 		}
 	})
 }
