@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -113,36 +114,33 @@ const tellRetry = 25 * time.Millisecond
 
 // tell sends this process's state to every other member in a direct request, which arrives sooner
 // than gossip. It returns true as soon as all have answered that their rings reflect the state, and
-// false if that takes longer than limit.
-func (g *Gossip) tell(s State, limit time.Duration) bool {
-	ctx, cancel := context.WithTimeout(g.ctx, limit)
-	defer cancel()
-	return g.tellRest(ctx, s, make(map[string]bool))
-}
-
-// tellRest is tell for the others that are not in told. It adds their names.
+// false if that takes longer than limit. It does not wait for a process that has opted out, which its peers cannot reach.
 //
 // A process that has just become active has a connection to hardly any member, so its requests are staggered
 // (TestOnlyAnnouncementsOfJoinAreStaggered). Leaves and restarts cannot wait for that.
-func (g *Gossip) tellRest(ctx context.Context, s State, told map[string]bool) bool {
+func (g *Gossip) tell(s State, limit time.Duration) bool {
+	ctx, cancel := context.WithTimeout(g.ctx, limit)
+	defer cancel()
 	var requests sync.WaitGroup
 	reachable, self := true, g.members.self()
-	present := g.members.filter(func(p *record) bool { return p.standing.isPresent() })
-	inTurn := slices.Values(present)
+	isToBeTold := func(p *record) bool {
+		isIt := func(r *peers.Record) bool { return r.Boot == p.Boot && r.HasOptedOut() }
+		return p.standing.isPresent() && !slices.ContainsFunc(g.members.table.View().OptedOut(), isIt)
+	}
+	others := g.members.filter(isToBeTold)
+	inTurn := slices.Values(others)
 	if s == Active {
-		inTurn = clock.Staggered(ctx, present)
+		inTurn = clock.Staggered(ctx, others)
 	}
 	for p := range inTurn {
-		switch {
-		case p.URL == self.URL || p.standing == rejected:
+		if p.URL == self.URL || p.standing == rejected {
 			reachable = false
-		case !told[p.key]:
-			told[p.key] = true
-			requests.Go(func() {
-				for g.host.Announce(ctx, p.URL, s) != nil && g.members.get(p.key).standing.isPresent() && pause(ctx, tellRetry) {
-				}
-			})
+			continue
 		}
+		requests.Go(func() {
+			for g.host.Announce(ctx, p.URL, s) != nil && isToBeTold(new(g.members.get(p.key))) && pause(ctx, tellRetry) {
+			}
+		})
 	}
 	requests.Wait()
 	if !reachable && s > Active { // those that cannot be told have no ring with this process anyway

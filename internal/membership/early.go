@@ -80,27 +80,24 @@ func (l *memberList) applyEarlyNewsLocked(p *record) {
 	}
 }
 
-// withdraw makes this process refuse further meetings, and reports whether it did. told has the names of the
-// processes that know that this process has left. withdraw fails if a known process that is not gone is
-// missing from told.
-//
-// It also fails for leavingTime after a meeting with a process that gossip has not named yet, and that
-// therefore cannot be told. After that time, gossip has told that process that this one is leaving.
-func (l *memberList) withdraw(told map[string]bool) bool {
+// withdraw makes this process refuse further meetings.
+func (l *memberList) withdraw() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for name, p := range l.mu.records {
-		if !told[name] && p.standing.isPresent() {
-			return false
-		}
-	}
-	for _, news := range l.mu.early {
-		if !news.isNamed && isWithin(news.answeredAt, leavingTime) {
-			return false
-		}
-	}
 	l.mu.withdrawn = true
-	return true
+}
+
+// lacksNames reports whether another process has met this one, and gossip has not named it yet.
+func (l *memberList) lacksNames() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for boot, news := range l.mu.early {
+		// A seed may lead back to this process, as the address of a load balancer does.
+		if !news.isNamed && isWithin(news.answeredAt, answerTTL) && news.goodbyeAt == clock.Past && boot != l.mu.self.Boot {
+			return true
+		}
+	}
+	return false
 }
 
 // isWithin reports whether less than d has passed since a time of package clock, which may be clock.Past.

@@ -118,14 +118,14 @@ func TestStopIsFinal(t *testing.T) {
 	if n, err := a.join([]string{b.Addr()}); n != 0 || !errors.Is(err, errStopped) {
 		t.Errorf("join after stop = %d, %v, want 0, %v", n, err, errStopped)
 	}
-	if _, err := a.tellLeave(time.Second, func() {}); !errors.Is(err, errStopped) {
+	if _, err := a.tellLeave(t.Context(), time.Second, func() {}); !errors.Is(err, errStopped) {
 		t.Errorf("leave after stop = %v, want %v", err, errStopped)
 	}
 	a.Stats()
 	var calls sync.WaitGroup // everything at once, while it stops
 	for range 4 {
 		calls.Go(b.Stop)
-		calls.Go(func() { _, _ = b.tellLeave(time.Second, func() {}) })
+		calls.Go(func() { _, _ = b.tellLeave(t.Context(), time.Second, func() {}) })
 		calls.Go(func() { _, _ = b.join([]string{a.Addr()}) })
 		calls.Go(func() { b.setState(Active); b.members.all(); b.members.addrs(); b.Stats() })
 	}

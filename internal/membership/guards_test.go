@@ -128,11 +128,11 @@ func TestLeaverWaitsForFailedMemberOnlyIfThatHasAnswered(t *testing.T) {
 		for _, do := range append(waysIn()[failed], answers) {
 			do(l)
 		}
-		if l.withdraw(nil) {
-			t.Error("it has withdrawn before gossip could tell the process that has answered")
+		if !l.lacksNames() {
+			t.Error("it does not wait for the name of a failed member that has answered")
 		}
-		time.Sleep(leavingTime)
-		if !l.withdraw(nil) {
+		time.Sleep(answerTTL)
+		if l.lacksNames() {
 			t.Error("it waits for a failed member")
 		}
 	})

@@ -26,6 +26,10 @@ const (
 	// that have heard of this one but have not met it.
 	lastRound = gossipInterval * 3 / 2
 
+	// namePatience is how long this process waits for gossip to name the processes that have met it. In a fast deploy of a
+	// hundred processes, gossip is late by seconds. More would not fit into leaveTimeout.
+	namePatience = 3 * time.Second
+
 	// latecomerPause is how often this process looks whether gossip has named a process that has met it
 	// (arbitrary: a round of gossip takes 20 times as long).
 	latecomerPause = 5 * time.Millisecond
@@ -43,9 +47,8 @@ const (
 // Leave returns when enough members have been told, or when there are no others. That takes 5
 // seconds at most, plus the time of meanwhile. It fails only if ctx ends first, or after Stop.
 //
-// heeded is true if all members have confirmed both steps: that their rings are without this
-// process, and that they no longer count it as a member. Otherwise some of them may still send it
-// requests.
+// heeded is true if all members have confirmed that their rings are without this process, and that
+// they no longer count it as a member. Otherwise some of them may still send it requests.
 func (g *Gossip) Leave(ctx context.Context, meanwhile func()) (heeded bool, err error) {
 	g.setState(Leaving)
 	type result struct {
@@ -54,7 +57,7 @@ func (g *Gossip) Leave(ctx context.Context, meanwhile func()) (heeded bool, err 
 	}
 	told := make(chan result, 1)
 	if !g.run(func() {
-		heeded, err := g.tellLeave(leaveTimeout, meanwhile)
+		heeded, err := g.tellLeave(ctx, leaveTimeout, meanwhile)
 		told <- result{heeded, err}
 	}) {
 		return false, errStopped
@@ -84,8 +87,8 @@ func (g *Gossip) Leave(ctx context.Context, meanwhile func()) (heeded bool, err 
 // do not, it returns when memberlist has told enough of them, which takes 0.4 to 0.8 s, or with an
 // error after timeout or when Stop is called. In each case there is no way back, and the sockets
 // stay open until Stop. A second call returns at once. meanwhile is called after the others have
-// been told that this process is leaving, and before they are told that it has left.
-func (g *Gossip) tellLeave(timeout time.Duration, meanwhile func()) (heeded bool, err error) {
+// been told that this process is leaving, and before they are told that it has left. Of ctx, only the deadline counts.
+func (g *Gossip) tellLeave(ctx context.Context, timeout time.Duration, meanwhile func()) (heeded bool, err error) {
 	select {
 	case g.calls <- struct{}{}:
 	case <-g.ctx.Done():
@@ -101,19 +104,22 @@ func (g *Gossip) tellLeave(timeout time.Duration, meanwhile func()) (heeded bool
 	g.left = true
 	g.members.setState(Leaving)
 	timeout = max(timeout, time.Millisecond) // 0 means forever
-	spent, heeded, ok := g.tellLeaving(timeout / 2)
+	spent, ok := g.tellLeaving(timeout / 2)
 	if !ok {
 		<-g.calls
 		return false, errStopped
 	}
 	meanwhile()
-	if heeded = heeded && g.tellGone(); heeded {
-		timeout = min(timeout, spent+lastRound)
+	end := time.Now().Add(timeout - spent)
+	heeded = g.tellGone(ctx, end)
+	rest := max(time.Until(end), time.Nanosecond)
+	if heeded {
+		rest = min(rest, lastRound)
 	}
 	done := make(chan error, 1)
 	// Not in wg: memberlist's wait ends only at its timeout. So it can outlive a Stop that
 	// interrupts it, waiting in a select and touching nothing.
-	go func() { done <- g.memberlist.Leave(timeout - spent) }()
+	go func() { done <- g.memberlist.Leave(rest) }()
 	over := false
 	select {
 	case <-g.leaveSeen: // past the check that makes memberlist's Leave panic after Shutdown
@@ -135,50 +141,55 @@ func (g *Gossip) tellLeave(timeout time.Duration, meanwhile func()) (heeded bool
 }
 
 // tellLeaving gives the others time to hear that this process is leaving, and returns how
-// much of the limit that took, and whether all have answered. It is not ok if Stop was called.
-func (g *Gossip) tellLeaving(limit time.Duration) (spent time.Duration, heeded, ok bool) {
+// much of the limit it has waited in vain. It is not ok if Stop was called.
+func (g *Gossip) tellLeaving(limit time.Duration) (spent time.Duration, ok bool) {
 	each := min(limit, leavingTime)
 	sent := min(updateWait, each/2)
 	for range leavingTries {
 		// announce may have told it already; twice is worse than once, see announceAgain.
 		if !g.members.announced() && !g.interruptible(func() { _ = g.memberlist.UpdateNode(sent) }) {
-			return spent, false, false
+			return spent, false
 		}
 		if g.tell(Leaving, each-sent) {
-			return spent, true, true
+			return spent, true
 		}
 		if g.ctx.Err() != nil {
-			return spent, false, false
+			return spent, false
 		}
 		spent += each
 		if g.members.announced() || spent+each > limit { // see announce
 			break
 		}
 	}
-	return spent, false, true
+	return spent, true
 }
 
-// tellGone tells all processes that have met this one that it has left, also those that meet it
-// meanwhile. Then it withdraws, so that no other meets it. It returns false if some have not
-// answered within goneTime. It does not withdraw then, because the silent members still name this
-// process in their acknowledgements, and joining processes must then be able to meet it.
+// tellGone says goodbye to all processes that have met this one, and reports whether all have answered. It leaves half of the
+// time until end to gossip, or goneTime if that is less.
 //
-// To tell the members of one moment is not enough, because requests overtake gossip:
+// A process that is not told goes on naming this one in its acknowledgements. Then the Removes of all members wait for an address
+// that may be gone (TestRemovesDoNotWaitForProcessThatHasLeft). So the steps have this order:
 //
-//  1. A tells B that it has left. B's memberlist still has A as active.
-//  2. C joins by B and meets A. Then memberlist drops A, and C takes that for a death.
-//  3. A has synced with C, so C names A in acknowledgements for 3 seconds. D joins, cannot meet A, and its Removes
-//     are partial (TestLeaveIsNoFailureToNodesThatJoin).
-func (g *Gossip) tellGone() bool {
-	ctx, cancel := context.WithTimeout(g.ctx, goneTime)
-	defer cancel()
-	for told := make(map[string]bool); g.tellRest(ctx, Gone, told); pause(ctx, latecomerPause) {
-		if g.members.withdraw(told) {
-			g.sockets.Withdraw()
-			return true
-		}
+//  1. This process refuses further meetings. Otherwise new processes could keep coming.
+//  2. It waits until gossip has named all that have met it, because it has no URL to tell them before.
+//  3. It says goodbye, even if some names are missing, or a peer has not confirmed that this process is leaving.
+//
+// The goodbye does not go out before the wait. Other leavers would then no longer tell this process of their own leave, and its
+// acknowledgements would name them.
+func (g *Gossip) tellGone(ctx context.Context, end time.Time) bool {
+	g.members.withdraw()
+	g.sockets.Withdraw()
+	patience := min(namePatience, time.Until(end)-2*goneTime)
+	if deadline, ok := ctx.Deadline(); ok {
+		left := time.Until(deadline)
+		patience = min(patience, left-min(goneTime, left/2))
 	}
-	return false
+	waiting, cancel := context.WithTimeout(g.ctx, patience)
+	defer cancel()
+	for g.members.lacksNames() && pause(waiting, latecomerPause) {
+	}
+	hasAllNames := !g.members.lacksNames()
+	return g.tell(Gone, min(goneTime, time.Until(end)/2)) && hasAllNames
 }
 
 // interruptible runs f, which may outlive a Stop as memberlist's waits do, and reports

@@ -16,13 +16,13 @@ func TestLeaveIsSeen(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
 		network.configure = func(c *Config) { c.Host = new(fakeHost) } // so that only gossip tells them
 		a, b, c := joinThree(t, start("a", 1), start("b", 2), start("c", 3))
-		if _, err := a.tellLeave(5*time.Second, func() {}); err != nil {
+		if _, err := a.tellLeave(t.Context(), 5*time.Second, func() {}); err != nil {
 			t.Error(err)
 		}
 		for _, g := range []*Gossip{b, c} {
 			awaitStates(t, g, 2*time.Second, "http://b joining, http://c joining")
 		}
-		if _, err := a.tellLeave(5*time.Second, func() {}); err != nil {
+		if _, err := a.tellLeave(t.Context(), 5*time.Second, func() {}); err != nil {
 			t.Errorf("the second leave: %v", err)
 		}
 		a.setState(Active)
@@ -34,7 +34,7 @@ func TestLeaveIsSeen(t *testing.T) {
 
 func TestLeaveAloneReturns(t *testing.T) {
 	g := startTest(t, testConfig("a"))
-	if _, err := g.tellLeave(0, func() {}); err != nil {
+	if _, err := g.tellLeave(t.Context(), 0, func() {}); err != nil {
 		t.Error(err)
 	}
 }
@@ -45,16 +45,16 @@ func TestLeaveIsBoundedAndFinal(t *testing.T) {
 		mustJoin(t, b, a.Addr())
 		time.Sleep(time.Second) // the join is announced
 		begin := time.Now()
-		if _, err := b.tellLeave(0, func() {}); err == nil { // sooner than a packet is sent
-			t.Error("tellLeave(0) = nil, want an error")
+		if _, err := b.tellLeave(t.Context(), 0, func() {}); err == nil { // sooner than a packet is sent
+			t.Error("tellLeave(t.Context(), 0) = nil, want an error")
 		}
 		if took := time.Since(begin); took > time.Millisecond {
-			t.Errorf("tellLeave(0) took %v, want at most %v", took, time.Millisecond)
+			t.Errorf("tellLeave(t.Context(), 0) took %v, want at most %v", took, time.Millisecond)
 		}
 		awaitStates(t, a, time.Second, "http://a joining")
 		time.Sleep(2 * gossipToTheDead) // memberlist has forgotten it
 		b.setState(Active)
-		if _, err := b.tellLeave(time.Second, func() {}); err != nil {
+		if _, err := b.tellLeave(t.Context(), time.Second, func() {}); err != nil {
 			t.Errorf("leave again: %v", err)
 		}
 		time.Sleep(time.Minute)
@@ -72,7 +72,7 @@ func TestStopEndsLeaveAndJoin(t *testing.T) {
 		begin := time.Now()
 		var calls sync.WaitGroup
 		calls.Go(func() {
-			if _, err := b.tellLeave(time.Hour, func() {}); !errors.Is(err, errStopped) {
+			if _, err := b.tellLeave(t.Context(), time.Hour, func() {}); !errors.Is(err, errStopped) {
 				t.Errorf("tellLeave = %v, want %v", err, errStopped)
 			}
 		})
@@ -119,7 +119,7 @@ func TestProcessesThatLeaveTogetherDoNotFail(t *testing.T) {
 				wg.Go(func() {
 					g.setState(Leaving)
 					time.Sleep(rand.N(2 * updateWait))
-					_, _ = g.tellLeave(5*time.Second, func() {})
+					_, _ = g.tellLeave(t.Context(), 5*time.Second, func() {})
 				})
 			}
 			wg.Wait()
@@ -221,8 +221,8 @@ func TestLeaveDoesNotWaitForUnmetProcess(t *testing.T) {
 	}
 }
 
-// A member that has not answered still names the process in acknowledgements.
-func TestUnheededLeaveStillMeetsOthers(t *testing.T) {
+// A process that met it now would get no goodbye.
+func TestUnheededLeaveMeetsNoOthers(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
 		all := startJoined(t, 2, start)
 		all[1].run(newRingUpdater(all[1]).run)
@@ -230,6 +230,57 @@ func TestUnheededLeaveStillMeetsOthers(t *testing.T) {
 		if heeded, err := all[0].Leave(t.Context(), func() { network.setDown(all[1].Addr()) }); heeded || err != nil {
 			t.Errorf("Leave = %t, %v, want false, nil", heeded, err)
 		}
-		mustJoin(t, start("late", 2), all[0].Addr())
+		if n, _ := start("late", 2).join([]string{all[0].Addr()}); n > 0 {
+			t.Error("a new process meets the process that has left")
+		}
 	})
+}
+
+func TestGoodbyeWaitsForNamesOnlyWithinItsBounds(t *testing.T) {
+	for name, test := range map[string]struct {
+		lacksName, isSilent bool
+		timeout             time.Duration
+		wantGoodbye         time.Duration // after so long
+	}{
+		"all names are known":        {false, false, time.Minute, 0},
+		"a name is missing":          {true, false, time.Minute, namePatience},
+		"the same, with a deadline":  {true, false, 2 * time.Second, 2*time.Second - goneTime},
+		"the same, with a short one": {true, false, 400 * time.Millisecond, 200 * time.Millisecond},
+		"a peer is silent too":       {true, true, time.Minute, leavingTime + namePatience},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+				goodbyes := make(chan time.Time, 1)
+				network.configure = func(c *Config) {
+					c.Host = &fakeHost{heed: func(_ context.Context, _ string, s State) bool {
+						if s == Gone && len(goodbyes) == 0 {
+							goodbyes <- time.Now()
+						}
+						return !test.isSilent
+					}}
+				}
+				leaver, peer := start("a", 1), start("b", 2)
+				mustJoin(t, peer, leaver.Addr())
+				time.Sleep(time.Second)
+				if test.lacksName {
+					if err := leaver.members.noteAnswer(7, nil); err != nil {
+						t.Fatal(err)
+					}
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), test.timeout)
+				defer cancel()
+				began := time.Now()
+				heeded, _ := leaver.Leave(ctx, func() {}) // the deadline may pass after the goodbye
+				if took := time.Since(began); took > leaveTimeout || heeded == test.lacksName {
+					t.Errorf("Leave has taken %v, want %v at most; heeded: %v, want %v", took, leaveTimeout, heeded, !test.lacksName)
+				}
+				if len(goodbyes) == 0 {
+					t.Fatal("the peer has got no goodbye")
+				}
+				if got := (<-goodbyes).Sub(began); (got - test.wantGoodbye).Abs() > latecomerPause {
+					t.Errorf("the goodbye comes after %v, want %v", got, test.wantGoodbye)
+				}
+			})
+		})
+	}
 }

@@ -199,24 +199,27 @@ func TestForgedPacketMakesNoMember(t *testing.T) {
 }
 
 // A process that has just met the leaver does not know yet that it leaves, and the leaver cannot tell it without its name.
-func TestLeaverWaitsForAllThatMetItAndThenMeetsNoOther(t *testing.T) {
+func TestLeaverMeetsNoOtherAndWaitsForAllThatHaveMetIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := withoutMemberlist(t, new(fakeHost), slog.DiscardHandler).members
 		from := net.TCPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.2:7946"))
+		if err := members.noteAnswer(members.self().Boot, from); err != nil || members.lacksNames() {
+			t.Fatalf("it has met itself: %v; it waits for a name: %v", err, members.lacksNames())
+		}
 		if err := members.noteAnswer(1, from); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(leavingTime - time.Millisecond)
-		if members.withdraw(nil) {
-			t.Error("it has withdrawn before gossip could tell the process that has answered")
+		members.withdraw()
+		time.Sleep(namePatience)
+		if !members.lacksNames() {
+			t.Error("it does not wait for the name of the process that has answered")
 		}
-		time.Sleep(time.Millisecond)
-		name := mustPut(t, members, Member{URL: "http://127.0.0.3:8080", Weight: 1, Boot: 3, State: Active}, "127.0.0.3:7946")
-		if members.withdraw(nil) {
-			t.Error("it has withdrawn before it has told a member")
+		m := Member{URL: "http://127.0.0.2:8080", Weight: 1, Boot: 1, State: Active}
+		if _, err := members.put(m.name(), from.String(), m.encode()); err != nil {
+			t.Fatal(err)
 		}
-		if !members.withdraw(map[string]bool{name: true}) {
-			t.Errorf("it has not withdrawn after %v", leavingTime)
+		if members.lacksNames() {
+			t.Error("it still waits when gossip has named the process")
 		}
 		if err := members.noteAnswer(2, from); !errors.Is(err, gossipnet.ErrWithdrawn) {
 			t.Errorf("another process answers: %v, want %v", err, gossipnet.ErrWithdrawn)

@@ -172,9 +172,13 @@ func TestKeptOutProcessFailsNoRemovesOfMembers(t *testing.T) {
 			c.wantReady(walled, false)
 		}},
 		"a member joins, and another leaves": {3, func(c *walledCluster, _ int) {
+			began := time.Now()
 			added := c.Add()
 			c.write(added)
 			c.leave(2)
+			if took := time.Since(began); took > 1500*time.Millisecond {
+				c.t.Errorf("a join and a leave have taken %v, want no wait for the process that is kept out", took)
+			}
 			time.Sleep(3 * time.Second)
 			c.wantNoFailures(added)
 		}},
