@@ -12,7 +12,8 @@ import "context"
 //   - It [hands off] the entries. There is no limit on their number or size. The handoff stops shortly before the
 //     deadline of ctx, or if the peers accept nothing for 5 seconds. That is not an error: see [NodeStats].LeftBehind.
 //   - It waits until all peers have confirmed that they no longer need this process. If a peer does not confirm, or if
-//     the node uses SetPeers, the node goes on answering for 2 more seconds.
+//     the node uses SetPeers, the node goes on answering for 2 more seconds. If a new process has just contacted the
+//     node, it first waits up to 3 seconds until gossip has named that process, so that it can tell it too.
 //
 // If ctx ends during Leave, Leave returns ctx.Err(). Do not pass a context that has already ended, such as the context
 // of signal.NotifyContext after the signal. The node then stops at once and hands off nothing. Later Gets call the

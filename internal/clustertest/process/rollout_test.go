@@ -209,6 +209,19 @@ func (r *rollout) start(v version) error {
 
 // launch starts a process with further environment variables, and returns when its Join has returned.
 func (r *rollout) launch(v version, env ...string) error {
+	req := node.Request{Op: node.Join}
+	if len(r.members) > 0 {
+		req.Seeds = []string{r.members[0].last.Gossip}
+	}
+	p, err := r.spawn(v, env...)
+	if err == nil {
+		_, err = p.call(req)
+	}
+	return err
+}
+
+// spawn adds a process that has not joined yet.
+func (r *rollout) spawn(v version, env ...string) (*process, error) {
 	cmd := clustertest.Command(r.t, "rollout")
 	if v == released {
 		cmd = exec.CommandContext(r.t.Context(), r.program)
@@ -217,16 +230,10 @@ func (r *rollout) launch(v version, env ...string) error {
 	cmd.Env = append(cmd.Env, env...)
 	cmd.Stderr = r.t.Output()
 	p, err := startProcess(v, cmd)
-	if err != nil {
-		return err
+	if err == nil {
+		r.members = append(r.members, p)
 	}
-	req := node.Request{Op: node.Join}
-	if len(r.members) > 0 {
-		req.Seeds = []string{r.members[0].last.Gossip}
-	}
-	r.members = append(r.members, p)
-	_, err = p.call(req)
-	return err
+	return p, err
 }
 
 // check checks the cluster after process p has joined or left.
