@@ -145,15 +145,15 @@ func TestRemoveReachesMembersThatPeersKnow(t *testing.T) {
 }
 
 // By an older ring, process 0 sends a Set's value to an owner that is no longer a member. The
-// value may arrive there at any time, so that this owner must get the invalidation too.
+// value may arrive there at any time, so that this owner must get the invalidation too. The Set
+// waits for it as for any dropped process: until a roll call has shown that no member knows it.
 func TestSetNamesTriedOwner(t *testing.T) {
 	directed(t, 3, func(t *testing.T, s *schedule, key string) {
 		zero := s.processes[0]
 		s.changeView(zero, only(0))
 		s.invalidate(zero, "Set", []string{key})
 		s.settle()
-		s.wait(invalidation.AckTimeout)
-		s.wait(invalidation.AckTimeout)
+		s.wait(invalidation.AckTimeout - publishTime + 2*clock.ConfirmTime) // the value is given up
 		s.settle()
 		if op := s.ops[0]; op.done == s.clock {
 			t.Error("Set returned nil, and the owner, which may get the value still, does not know of it")

@@ -14,7 +14,6 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -22,8 +21,8 @@ import (
 //
 //  1. The value goes to the process at which a Get would look for it, usually the key's owner. Two processes are tried at most, but
 //     a process that has left, has ended or has another type of values does not count.
-//  2. The owner may ask for the Set again, because another write of the key has come first. The caller repeats it until its deadline,
-//     which is invalidation.AckTimeout after it began.
+//  2. The owner may ask for the Set again, because another write of the key has come first. The caller repeats it until only
+//     publishTime is left of its deadline, which is invalidation.AckTimeout after it began.
 //  3. The invalidation goes to all members, which drop their old entries. Set returns when they have acknowledged it.
 //
 // What the caller gets, and what the key has afterwards:
@@ -31,7 +30,7 @@ import (
 //	what happens                                      Set returns                        the key has
 //	an owner accepts the value                        nil                                the value, if the owner has room
 //	a concurrent Set or Remove counts as the later    nil                                the other Set's value, or none
-//	no process takes the value                        nil                                no value: the Set acts as a Remove
+//	no process takes the value in time                nil                                no value: the Set acts as a Remove
 //	other writes keep winning until the deadline      an error that names the owner      what those writes leave
 //	a member does not acknowledge in time             an error that names that member    what it would have with nil
 //	the caller's context ends first                   an error that names peers          the value, or none: see abandon
@@ -52,7 +51,12 @@ const (
 	maxBehind   = 10
 )
 
-// errOvertaken is the error for the owner if that has refused a Set until the Set's deadline.
+// publishTime is the last part of a Set's time, which is kept for its invalidation. A value that is still on its way then is given
+// up, so that the Set acts as a Remove and does not fail (TestSetOverNarrowLinkStoresOrRemovesWithinTwoSeconds). It is as long as a
+// healthy peer may be silent.
+const publishTime = 300 * time.Millisecond
+
+// errOvertaken is the error for the owner if that has refused a Set until the Set's time was over.
 var errOvertaken = fmt.Errorf("peercache: the value is not stored, because other writes of its key kept reaching the owner first: %w",
 	context.DeadlineExceeded)
 
@@ -86,6 +90,9 @@ type offer struct {
 	tried     []string             // the peers that the value was sent to
 	mayArrive bool                 // one of these peers has not answered, and so may still store the value
 }
+
+// timeLeft returns for how long the value may still be offered.
+func (o *offer) timeLeft() time.Duration { return time.Duration(o.deadline-clock.Now()) - publishTime }
 
 // setInCluster is Set in a cache that other processes share.
 func (w *writePath) setInCluster(ctx context.Context, key string, value store.Value, ttl time.Duration) error {
@@ -201,7 +208,7 @@ func (o *offer) tryOwners() (owner string, err error) {
 	d := &detour{ring: o.ring, owners: o.ring.Owners(hash, ring.Preferred(n.cfg.Replicas))}
 	for {
 		owner, ok := d.next(o.unable.has, func(peer string) bool { return !n.passOverIfEnded(d, peer, hash) })
-		if !ok {
+		if !ok || o.timeLeft() <= 0 {
 			return "", errNoOwnerLeft
 		}
 		if !o.ring.IsSelf(owner) && !slices.Contains(o.tried, owner) {
@@ -213,7 +220,7 @@ func (o *offer) tryOwners() (owner string, err error) {
 			return owner, err
 		case o.unable.note(owner, err):
 			d.turnToStandIn(hash)
-		case ownsNoMore(err) && clock.Now() < o.deadline:
+		case ownsNoMore(err):
 			d.passOver(hash, n.cfg.Replicas)
 		}
 	}
@@ -265,7 +272,7 @@ func (o *offer) tryOwner(owner string) error {
 		refused, _ := errors.AsType[*wire.RefusedError](err)
 		switch {
 		case begunThere != nil:
-			if o.hasReturned.Load() || o.deadline <= clock.Now() {
+			if o.hasReturned.Load() || o.timeLeft() <= 0 {
 				return errOvertaken
 			}
 			o.begun = invalidation.SummaryOf(begunThere.Merge(invalidation.VersionVector{o.invalidation.ID}))
@@ -298,7 +305,7 @@ func (o *offer) send(owner string) (begunThere invalidation.VersionVector, err e
 		TtlMs:   uint64(max(n.cfg.cappedTTL(o.ttl)/time.Millisecond, 1)),
 		Begun:   o.begun.ToWire(),
 		StandIn: o.asStandIn,
-	}}}, transport.AnswerTimeout+transport.TransferTime(len(o.value.Bytes)))
+	}}}, o.timeLeft())
 	if err == nil {
 		return nil, nil
 	}

@@ -178,7 +178,7 @@ func TestSetIsStoredHereIfThisProcessIsNextOwner(t *testing.T) {
 }
 
 func TestSetPassesOverEachProcessOnceAndOnlyUntilItsDeadline(t *testing.T) {
-	for delay, want := range map[time.Duration]int{time.Millisecond: maxProcesses, invalidation.AckTimeout: maxAttempts} {
+	for delay, want := range map[time.Duration]int{time.Millisecond: maxProcesses, invalidation.AckTimeout / 2: 2, invalidation.AckTimeout: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			p := newLoneProcess(t, func(*Config) {})
 			owners := &scriptedOwners{Cluster: p.cache.own.cluster, errs: []error{syscall.ECONNREFUSED}, delay: delay}

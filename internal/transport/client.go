@@ -332,9 +332,24 @@ func (c *clientConn) call(ctx context.Context, req *wire.Request) (*wire.Respons
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) && !clock.Confirm(wait.ended) {
 			return wait.resp, wait.err
 		}
+		if len(req.GetSet().GetValue()) > wire.LargeValue && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			c.dropBacklog()
+		}
 		// It stays pending: the request may still be on its way, and the response will come.
 		return nil, context.Cause(ctx)
 	}
+}
+
+// dropBacklog closes the connection if it is still writing when a large Set has timed out. Heartbeats keep a narrow link open, so
+// values that nobody waits for would otherwise pile up ahead of all later ones (TestSetsThatWereGivenUpDoNotDelayLaterOnes).
+// peer.call repeats the other pending calls on a new connection.
+func (c *clientConn) dropBacklog() {
+	c.mu.Lock()
+	if !c.writing {
+		c.mu.Unlock()
+		return
+	}
+	c.failLocked(errUnused)
 }
 
 func (c *call) ended() bool {
