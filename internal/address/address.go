@@ -177,11 +177,18 @@ func IsLoopback(host string) bool {
 }
 
 // Lookup returns all addresses of a host, which may be an address itself.
+//
+// Each call sends its own queries. Calls of one net.Resolver share a pending query, even if that is lost.
 func Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
+	usual := net.DefaultResolver
+	return lookUpWith(ctx, &net.Resolver{PreferGo: usual.PreferGo, StrictErrors: usual.StrictErrors, Dial: usual.Dial}, host)
+}
+
+func lookUpWith(ctx context.Context, resolver *net.Resolver, host string) ([]netip.Addr, error) {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return []netip.Addr{addr.Unmap()}, nil
 	}
-	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	addrs, err := resolver.LookupNetIP(ctx, "ip", host)
 	for i := range addrs {
 		addrs[i] = addrs[i].Unmap()
 	}

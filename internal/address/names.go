@@ -2,6 +2,7 @@ package address
 
 import (
 	"context"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -53,7 +54,7 @@ func (n *Names) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 		if lifetime, ok := ctx.Value(lifetimeKey{}).(context.Context); ok {
 			defer context.AfterFunc(lifetime, cancel)()
 		}
-		addrs, err := Lookup(ctx, host)
+		addrs, err := lookUpWith(ctx, net.DefaultResolver, host) // all dials of a host share one query
 		if err == nil && len(addrs) > 0 {
 			n.remember(host, addrs)
 		}

@@ -181,3 +181,18 @@ func TestBackgroundLookupEndsWithItsLifetime(t *testing.T) {
 		}
 	})
 }
+
+func TestLookupDoesNotShareQueryOfPendingLookup(t *testing.T) {
+	withSlowNameServer(t, func(t *testing.T, dials *atomic.Int32) {
+		var counts [2]int32
+		for i := range counts {
+			go func() { _, _ = Lookup(t.Context(), "slow.example.test.") }()
+			synctest.Wait()
+			counts[i] = dials.Load()
+		}
+		if counts[1] <= counts[0] {
+			t.Errorf("%d queries are pending for one look-up, and %d for two, want more", counts[0], counts[1])
+		}
+		time.Sleep(MaxLookup)
+	})
+}

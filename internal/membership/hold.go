@@ -81,9 +81,10 @@ func (g *Gossip) awaitSeeds(seeds []Seed, h hold, began time.Time) {
 		cancel()
 	})
 	since := began // of the limit
-	for logged := ""; ctx.Err() == nil; {
-		if h.cause != logged {
-			logged = h.cause
+	// With a slow name server, the scans alternate between two causes.
+	for logged := make(map[string]bool); ctx.Err() == nil; {
+		if !logged[h.cause] {
+			logged[h.cause] = true
 			g.logger.Info("peercache: this node may not be the first, and is not ready until it finds another: "+h.cause,
 				"seeds", names(seeds), "limit", h.limit, "fix", h.fix)
 		}

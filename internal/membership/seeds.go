@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/peercache/peercache/internal/address"
@@ -115,17 +116,28 @@ func (g *Gossip) lookUp(ctx context.Context, seeds []Seed) <-chan *lookup {
 	return found
 }
 
+// beginLookup asks the name server for a seed. If that takes longer than a scan, it asks once more and takes the first answer: the
+// query may be lost, and a resolver repeats it only after 5 seconds (TestOneLostQueryDelaysJoinByOneScan).
 func (g *Gossip) beginLookup(seed Seed) *lookup {
 	l := &lookup{done: make(chan struct{})}
-	g.run(func() {
-		defer close(l.done)
-		ctx, cancel := context.WithTimeout(g.ctx, address.MaxLookup)
+	ctx, cancel := context.WithTimeout(g.ctx, address.MaxLookup)
+	var first sync.Once
+	ask := func() {
 		defer cancel()
 		ips, err := g.resolve(ctx, seed.host)
-		for _, ip := range ips {
-			l.addrs = append(l.addrs, net.JoinHostPort(ip.String(), seed.port))
+		first.Do(func() {
+			for _, ip := range ips {
+				l.addrs = append(l.addrs, net.JoinHostPort(ip.String(), seed.port))
+			}
+			l.err = err
+			close(l.done)
+		})
+	}
+	g.run(ask)
+	g.run(func() {
+		if pause(ctx, seedsTimeout) {
+			ask()
 		}
-		l.err = err
 	})
 	return l
 }

@@ -55,22 +55,22 @@ func TestProcessJoinsThroughSlowNameServer(t *testing.T) {
 	}
 }
 
-func TestSeedHasOneLookupAtATimeUntilStop(t *testing.T) {
+func TestSeedHasTwoLookupsAtMostUntilStop(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 		var begun, running atomic.Int32
 		g := start("a", 1)
 		enterWith(t, g, func(ctx context.Context) ([]netip.Addr, error) {
 			begun.Add(1)
-			if n := running.Add(1); n > 1 {
-				t.Errorf("%d look-ups run at once, want one", n)
+			if n := running.Add(1); n > 2 {
+				t.Errorf("%d look-ups run at once, want two at most", n)
 			}
 			defer running.Add(-1)
 			<-ctx.Done()
 			return nil, &net.DNSError{IsTimeout: true}
 		}, "peers", "peers")
 		time.Sleep(75 * time.Second)
-		if n := begun.Load(); n != 3 {
-			t.Errorf("%d look-ups have begun in 75 s, want 3 of 30 s each", n)
+		if n := begun.Load(); n != 6 {
+			t.Errorf("%d look-ups have begun in 75 s, want two in each 30 s", n)
 		}
 		began := time.Now()
 		if _, err := g.Leave(t.Context(), func() {}); err != nil {
@@ -86,14 +86,40 @@ func TestSeedHasOneLookupAtATimeUntilStop(t *testing.T) {
 	})
 }
 
+func TestOneLostQueryDelaysJoinByOneScan(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
+		enterWith(t, start("member", 1), nil)
+		began, g := time.Now(), start("new", 2)
+		enterWith(t, g, delayed(5*time.Second, listOf(1, 2)).until(time.Second, listOf(1, 2)), "peers")
+		const latest = seedsTimeout + 2*holdPause
+		if took := awaitPeer(g, began, latest); took > latest {
+			t.Errorf("the process is alone after %v", took)
+		}
+	})
+}
+
+func TestUnlistedPodWithSlowNameServerLogsEachCauseOnce(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		log := &recordedLog{least: slog.LevelInfo}
+		network.configure = func(c *Config) { c.IsInPod, c.Logger = true, slog.New(log) }
+		enterWith(t, start("a", 1), delayed(5*time.Second, noSuchName), "peers")
+		time.Sleep(noDNSHoldTime)
+		for _, cause := range []string{"the name server fails", "no seed has this pod's address"} {
+			if n := len(log.with("until it finds another: " + cause)); n != 1 {
+				t.Errorf("%d lines say %q, want one", n, cause)
+			}
+		}
+	})
+}
+
 func TestLateAnswerIsUsedOnce(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 		enterWith(t, start("member", 1), nil)
 		began, g := time.Now(), start("new", 2)
-		enterWith(t, g, delayed(5*time.Second, noSuchName).until(time.Second, listOf(1)), "peers")
+		enterWith(t, g, delayed(5*time.Second, noSuchName).until(3*time.Second, listOf(1)), "peers")
 		const latest = 5*time.Second + 2*reconnectAlone
 		if took := awaitPeer(g, began, latest); took > latest {
-			t.Errorf("the process is alone after %v, although the name has existed for 4 s", took)
+			t.Errorf("the process is alone after %v, although the name has existed for 2 s", took)
 		}
 	})
 }
