@@ -107,7 +107,8 @@ type failureStreak struct {
 	since       int64            // when the process became failing
 	lastFailure int64
 	nextProbe   int64
-	owesWarning bool // the process has declined a key after warnAfter, and no load has failed since
+	owesWarning bool  // the process has declined a key after warnAfter, and no load that began since has failed
+	declinedAt  int64 // when owesWarning was set
 }
 
 // noteSuccess notes a call of the loader that has returned a value or "not found" for a key. errorTTL is that of the cache.
@@ -142,15 +143,19 @@ func (s *failureStreak) excuseKeysLocked(errorTTL time.Duration) {
 	}
 }
 
-// noteFailure notes a call of the loader whose keys have all failed, and reports whether to warn.
-func (s *failureStreak) noteFailure(hashes iter.Seq[uint64], hasHung bool) (warn bool) {
+// noteFailure notes a call of the loader whose keys have all failed, and reports whether to warn. A call that began before
+// the process declined a key causes no warning: it may have hung since an outage that is over, which is why the peers no longer insist
+// (TestLoadThatHasHungSinceOutageCausesNoWarning).
+func (s *failureStreak) noteFailure(hashes iter.Seq[uint64], began int64, hasHung bool) (warn bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hasHung = s.hasHung || hasHung
 	s.addLocked(hashes)
-	warn = s.owesWarning
+	if !s.owesWarning || began < s.declinedAt {
+		return false
+	}
 	s.owesWarning = false
-	return warn
+	return true
 }
 
 // noteRefusal notes loads that have got no permit. That is not a failure of the loader, unless loads hang: a few of them may then hold
@@ -240,8 +245,8 @@ func (s *failureStreak) noteDeclined(hash uint64) (wantsProbe bool) {
 		return false
 	}
 	now := clock.Now()
-	if now >= clock.After(s.since, warnAfter) && !s.isUnsureLocked() {
-		s.owesWarning = true
+	if now >= clock.After(s.since, warnAfter) && !s.isUnsureLocked() && !s.owesWarning {
+		s.owesWarning, s.declinedAt = true, now
 	}
 	if now < s.nextProbe || now < clock.After(s.nextProbe, probeInterval/2) && hasFailed {
 		return false

@@ -226,7 +226,7 @@ func (l *loader) noteCall(c *loaderCall, call endedCall, err error) {
 		l.failures.noteSuccess(l.cfg.ErrorTTL)
 	default:
 		hasHung := time.Duration(call.end-call.start) >= l.cfg.LoadTimeout/2 // the loader may have a shorter timeout of its own
-		if l.failures.noteFailure(l.hashes(c.batch.Len(), c.batch.Load), hasHung) && l.cfg.Log != nil {
+		if l.failures.noteFailure(l.hashes(c.batch.Len(), c.batch.Load), call.start, hasHung) && l.cfg.Log != nil {
 			l.cfg.Log.LoadsKeepFailing(callOf(c.batch.Load(0)).Key(), err)
 		}
 	}
