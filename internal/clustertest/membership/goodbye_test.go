@@ -61,7 +61,8 @@ type lateConn struct {
 }
 
 func (c lateConn) WriteTo(b []byte, to net.Addr) (int, error) {
-	if packet := bytes.Clone(b); c.cluster.mute.Load() != int64(c.node) {
+	packet := bytes.Clone(b)
+	if c.cluster.mute.Load() != int64(c.node) {
 		time.AfterFunc(time.Duration(c.cluster.delay.Load()), func() { _, _ = c.PacketConn.WriteTo(packet, to) })
 	}
 	return len(b), nil

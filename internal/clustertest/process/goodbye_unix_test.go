@@ -61,7 +61,8 @@ func leaveAndJoinAtOnce(r *rollout) error {
 	var joins error
 	for _, v := range []version{current, released} {
 		p, err := r.spawn(v)
-		if joins = errors.Join(joins, err); err == nil {
+		joins = errors.Join(joins, err)
+		if err == nil {
 			calls.Go(func() error {
 				_, err := p.call(node.Request{Op: node.Join, Seeds: []string{seed}})
 				return errors.Join(err, w.use(p, false))
