@@ -20,7 +20,8 @@ import (
 // keep no state about it, so its process may exit at any time.
 //
 // It sends each call to one member, which removes the keys in the whole cluster. If that member has left, dies or does
-// not respond, the client repeats the call at its other URLs, and then at the members that it has heard of.
+// not respond, the client repeats the call: at its other URLs, once more at the same URL, which may be a load balancer,
+// and then at the members that it has heard of.
 //
 // All its methods are safe for concurrent use. A program needs only one client for each cluster.
 //
@@ -111,8 +112,8 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 //
 //   - A [*PartialError] needs no retry: the member that got the call goes on delivering the removal, even after the
 //     client has exited.
-//   - "the removal is not confirmed": no member could be reached, or ctx has ended. The keys may still be cached, and the
-//     client does not try again later, so repeat the call or fail the job. The client can still be used.
+//   - "the removal is not confirmed": no member could be reached, or ctx has ended. The removal may never have been sent,
+//     and the client does not try again later, so repeat the call or fail the job. The client can still be used.
 //   - "no member has a cache named": the name is not the one that the service passes to [New], or the service does not
 //     have that cache yet.
 //   - [ErrInvalidKey]: a key is empty or too long.

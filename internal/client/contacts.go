@@ -49,7 +49,7 @@ type contacts struct {
 
 	mu      sync.Mutex // guards the fields below
 	last    string     // has answered last; "" before the first answer
-	learned []string   // from that answer; replaced, never changed
+	learned []string   // from the last answer that has named members; replaced, never changed
 }
 
 // ask sends a request to one URL after the other, and returns the first answer of a member. Its status is OK or UNKNOWN_CACHE. The
@@ -63,13 +63,17 @@ func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, 
 	for round := 1; ; round++ {
 		var lone *wire.Response
 		var loneURL string
-		for _, url := range c.inOrder() {
+		urls := c.inOrder()
+		for i, url := range urls {
+			if isRepeat := i > 0 && url == urls[0]; isRepeat && (round > 1 || !slices.Contains(failures.urls, url)) {
+				continue // the repeat is only for a connection of an earlier call that has failed
+			}
 			resp, err := c.try(ctx, url, req)
 			switch {
 			case err == nil && resp.GetRemoval().GetCutOff():
 				lone, loneURL = resp, url
 			case err == nil:
-				c.noteAnswer(url, resp.GetMembers())
+				c.noteAnswer(url, resp)
 				return resp, nil
 			case c.open.Err() != nil:
 				return nil, store.ErrClosed
@@ -81,7 +85,7 @@ func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, 
 			}
 		}
 		if lone != nil {
-			c.noteAnswer(loneURL, lone.GetMembers())
+			c.noteAnswer(loneURL, lone)
 			return lone, nil
 		}
 		if round == askRounds || failures.areFinal() || time.Duration(clock.Now()-began) > askPatience {
@@ -92,15 +96,27 @@ func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, 
 	}
 }
 
-// inOrder returns each URL once. The one that has answered last comes first, because the client has a connection to it. The given
+// inOrder returns the URLs to try. The one that has answered last comes first, because the client has a connection to it. The given
 // URLs come before the learned ones, which the client's network may not reach.
+//
+// If the first URL is a given one, it is repeated before the learned ones. It may be a load balancer, where a new connection
+// arrives at another member (TestClientReturnsToLoadBalancerBeforeItTriesAddressesOfMembers).
 func (c *contacts) inOrder() (urls []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, url := range slices.Concat([]string{c.last}, c.given, c.learned) {
-		if url != "" && !slices.Contains(urls, url) {
-			urls = append(urls, url)
+	add := func(more ...string) {
+		for _, url := range more {
+			if url != "" && !slices.Contains(urls, url) {
+				urls = append(urls, url)
+			}
 		}
+	}
+	add(c.last)
+	add(c.given...)
+	firstLearned := len(urls)
+	add(c.learned...)
+	if len(urls) > firstLearned && slices.Contains(c.given, c.last) {
+		return slices.Insert(urls, firstLearned, c.last)
 	}
 	return urls
 }
@@ -129,11 +145,19 @@ func (c *contacts) try(ctx context.Context, url string, req *wire.Request) (*wir
 }
 
 // noteAnswer remembers who has answered, and the members that it has named.
-func (c *contacts) noteAnswer(url string, members []string) {
+//
+// A leaving member of v0.7.0 or earlier names none, and the client then needs its list most. So the list stays. A member that is
+// cut off names none either, but its answer counts only after the whole list has failed. That list is dropped, or each call to
+// the last survivor would wait for it.
+func (c *contacts) noteAnswer(url string, resp *wire.Response) {
+	members := resp.GetMembers()
 	members = slices.DeleteFunc(members[:min(len(members), MaxContacts)], func(member string) bool { return !address.IsNormal(member) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.last, c.learned = url, members
+	c.last = url
+	if len(members) > 0 || resp.GetRemoval().GetCutOff() {
+		c.learned = members
+	}
 }
 
 // An unreachedError says that no member has answered a request, and why.

@@ -106,7 +106,7 @@ func (s *clientServer) contacts() (urls []string) {
 	if s.isCutOff() {
 		return nil // the client tries all its URLs then, and would come here a second time
 	}
-	peers := s.current.owners()
+	peers := s.current.load().Table.Nodes() // also while this process leaves: the client needs another member then
 	for _, i := range rand.Perm(len(peers))[:min(len(peers), client.MaxContacts)] {
 		urls = append(urls, peers[i].ID)
 	}
