@@ -152,8 +152,11 @@ func (t Table) withDefaults() Table {
 // Options configures a [Follower]. A nil *Options means the defaults.
 type Options struct {
 	// Group lets every process of a cluster run a Follower, while only one Follower of the group reads from the
-	// database at a time. Each waiting Follower holds one connection. Give each cluster that uses a database its own
-	// group name. Default "": the Follower does not coordinate with others.
+	// database at a time. Each waiting Follower holds one connection. Default "": the Follower does not coordinate
+	// with others.
+	//
+	// Give each cluster that uses a database its own group name, for example with its region. If [several clusters] share
+	// a name, only one of them follows, and the others serve old values without a warning.
 	//
 	// When the active Follower is stopped, it hands over to a waiting one, and the caches keep their entries. So if a
 	// deploy changes what [Table].Keys or Prefixes return, or corrects the order of the Tables, it needs a new group
@@ -163,6 +166,7 @@ type Options struct {
 	// half a minute if the active one is paused or its machine has vanished. That counts as [a handover that fails].
 	//
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
+	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/operations.md#several-clusters
 	Group string
 
 	// Logger receives lost connections, and problems with tables and peers.

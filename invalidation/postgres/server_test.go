@@ -338,12 +338,18 @@ func needServer(t *testing.T) {
 // eventually waits until a claim is true.
 func eventually(t *testing.T, claim string, holds func() bool) {
 	t.Helper()
-	late := time.After(20 * time.Second)
+	within(t, 20*time.Second, claim, holds)
+}
+
+// within is eventually with a time limit of the caller's choice.
+func within(t *testing.T, limit time.Duration, claim string, holds func() bool) {
+	t.Helper()
+	late := time.After(limit)
 	for !holds() {
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-late:
-			t.Fatalf("not true after 20 s: %s", claim)
+			t.Fatalf("not true after %v: %s", limit, claim)
 		}
 	}
 }
