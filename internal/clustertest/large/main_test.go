@@ -1,0 +1,22 @@
+// Package large_test measures a large cluster of whole nodes in fake time, under a load of reads and writes. It uses only the public
+// API and package clustertest, so a copy of this directory also measures an earlier release.
+//
+//	PEERCACHE_TEST=full go test ./internal/clustertest/large -v -timeout 0 -cpu 1 -nodes 100 -seeds 3
+//
+// Fake time stands still while a node computes. So the figures show what the protocols cost, but not a shortage of CPU time. A seed
+// fixes the load and the times of the events. Gossip and the network's delays differ in each run.
+package large_test
+
+import (
+	"flag"
+	"testing"
+
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+var (
+	nodes     = flag.Int("nodes", 50, "the number of processes in the cluster")
+	hasSecret = flag.Bool("secret", true, "whether the nodes have a Secret")
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
