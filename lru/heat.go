@@ -35,11 +35,26 @@ const (
 // Hot, [Cache.MakeRoom] and [Cache.Warm] are for moving entries from one cache to another without displacing more
 // popular ones.
 func (c *Cache[V]) Hot(minHeat int, now int64) iter.Seq2[Entry[V], int] {
+	return c.HotFunc(minHeat, now, nil)
+}
+
+// HotFunc is like [Cache.Hot], but yields only the entries for whose keys match returns true. It copies only those entries,
+// and so is several times faster if they are few. match runs with a shard locked: it must be fast, must not call the cache,
+// and must neither keep nor change its argument. A nil match selects all keys.
+func (c *Cache[V]) HotFunc(minHeat int, now int64, match func(key []byte) bool) iter.Seq2[Entry[V], int] {
 	return func(yield func(Entry[V], int) bool) {
+		var key []byte
 		for i := range c.shards {
 			s := &c.shards[i]
-			isHot := func(_ ref, n *node[V]) bool {
-				return n.queue() != minorQueue && !n.expired(now) && s.heatLocked(n) >= minHeat
+			isHot := func(r ref, n *node[V]) bool {
+				if n.queue() == minorQueue || n.expired(now) || minHeat > 0 && s.heatLocked(n) < minHeat {
+					return false
+				}
+				if match == nil {
+					return true
+				}
+				key = s.slab.appendKey(key[:0], r)
+				return match(key)
 			}
 			if !c.walk(s, isHot, func(f visited[V]) bool { return yield(f.Entry, heatOf(f.rank)) }) {
 				return

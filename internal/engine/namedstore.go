@@ -192,18 +192,18 @@ func (n *namedStore) replicate(key string, replaced bool) {
 
 // The methods of [handoff.Cache].
 
-func (n *namedStore) Hash(key string) uint64   { return n.store.Hash(key) }
-func (n *namedStore) Replicas() int            { return n.cfg.Replicas }
-func (n *namedStore) Len() int                 { return n.store.HeldLen() }
-func (n *namedStore) Copies() iter.Seq[string] { return n.store.Copies() }
-func (n *namedStore) Adopt(key string)         { n.store.Adopt(key) }
-func (n *namedStore) Delivered(entries int)    { n.counters.mine().handedOff.Add(int64(entries)) }
+func (n *namedStore) Hash(key string) uint64 { return n.store.Hash(key) }
+func (n *namedStore) Replicas() int          { return n.cfg.Replicas }
+func (n *namedStore) Len() int               { return n.store.HeldLen() }
+func (n *namedStore) Adopt(key string)       { n.store.Adopt(key) }
+func (n *namedStore) Delivered(entries int)  { n.counters.mine().handedOff.Add(int64(entries)) }
 
-func (n *namedStore) Entries(minHeat int, stale bool) iter.Seq2[string, int] {
-	if stale {
-		return n.store.StaleToHandOff(minHeat)
-	}
-	return n.store.ToHandOff(minHeat)
+func (n *namedStore) Entries(inSlot func(slot int) bool, minHeat int, stale bool) iter.Seq2[string, int] {
+	return n.store.ToHandOffIn(inSlot, minHeat, stale)
+}
+
+func (n *namedStore) Copies(inSlot func(slot int) bool) iter.Seq[string] {
+	return n.store.Copies(inSlot)
 }
 
 func (n *namedStore) Export(key string, why handoff.Reason) *wire.Entry {

@@ -339,26 +339,26 @@ func (c *fakeCache) Len() (n int) {
 	return n
 }
 
-func (c *fakeCache) Entries(minHeat int, stale bool) iter.Seq2[string, int] {
+func (c *fakeCache) Entries(inSlot func(int) bool, minHeat int, stale bool) iter.Seq2[string, int] {
 	if stale {
-		return c.walk(isStale, minHeat)
+		return c.walk(inSlot, isStale, minHeat)
 	}
-	return c.walk(isEntry, minHeat)
+	return c.walk(inSlot, isEntry, minHeat)
 }
 
-func (c *fakeCache) Copies() iter.Seq[string] {
+func (c *fakeCache) Copies(inSlot func(int) bool) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		c.walk(isCopy, 0)(func(key string, _ int) bool { return yield(key) })
+		c.walk(inSlot, isCopy, 0)(func(key string, _ int) bool { return yield(key) })
 	}
 }
 
 // walk iterates in the order of the keys, so that each run of a test makes the same batches.
-func (c *fakeCache) walk(s state, minHeat int) iter.Seq2[string, int] {
+func (c *fakeCache) walk(inSlot func(int) bool, s state, minHeat int) iter.Seq2[string, int] {
 	return func(yield func(string, int) bool) {
 		for _, key := range slices.Sorted(maps.Keys(c.snapshot())) {
 			c.process.mu.Lock()
 			it := c.items[key]
-			matches := it.state == s && it.heat >= minHeat
+			matches := it.state == s && it.heat >= minHeat && inSlot(slotOf(c, key))
 			if matches {
 				c.walked++
 			}

@@ -97,10 +97,13 @@ type Cache interface {
 	// Entries iterates over the keys and heats of the entries whose heat is at least minHeat. The heat of an entry
 	// counts its recent requests. Entries yields either the fresh entries or the stale ones. It skips copies, and
 	// entries that Retire was called for.
-	Entries(minHeat int, stale bool) iter.Seq2[string, int]
+	//
+	// It also skips the slots for which inSlot returns false, before it copies anything. inSlot may run with a lock of
+	// the cache held, so it must take no lock.
+	Entries(inSlot func(slot int) bool, minHeat int, stale bool) iter.Seq2[string, int]
 
-	// Copies iterates over the keys of the copies.
-	Copies() iter.Seq[string]
+	// Copies iterates over the keys of the copies in some slots. inSlot is as for Entries.
+	Copies(inSlot func(slot int) bool) iter.Seq[string]
 
 	// Export returns the entry of a key in the form in which it is sent, or nil if there is nothing to send.
 	Export(key string, why Reason) *wire.Entry
@@ -228,11 +231,14 @@ func (m *Mover) Restarted(peer string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	v := m.view.Load()
-	if i := v.index(peer); i < 0 || i == v.self {
+	i := v.index(peer)
+	if i < 0 || i == v.self {
 		return
 	}
 	m.outboxLocked(peer).closeLocked()
-	m.outboxLocked(peer).slotsToSweep.fill()
+	for _, replicas := range m.replicaCounts() {
+		m.outboxLocked(peer).slotsToSweep.byReplicas[replicas].addAll(v.slotsOf(i, replicas))
+	}
 	m.wakeLocked()
 }
 

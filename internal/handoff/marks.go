@@ -29,6 +29,12 @@ func (k *marks) has(e *queuedEntry) bool {
 	return k.byReplicas[e.cache.Replicas()].has(e.slot) || len(k.byCache) > 0 && k.byCache[e.cache].has(e.slot)
 }
 
+// of returns a function that reports whether a slot is marked for a cache. The marks must not change afterwards.
+func (k *marks) of(c Cache) func(slot int) bool {
+	shared, own := k.byReplicas[c.Replicas()], k.byCache[c]
+	return func(slot int) bool { return shared.has(slot) || own.has(slot) }
+}
+
 // add marks a slot for all caches with a number of replicas.
 func (k *marks) add(slot, replicas int) { k.byReplicas[replicas].add(slot) }
 
@@ -42,10 +48,18 @@ func (k *marks) addForCache(slot int, c Cache) {
 	k.byCache[c] = slots
 }
 
-// fill marks all slots for all caches.
-func (k *marks) fill() {
-	for replicas := range k.byReplicas {
-		k.byReplicas[replicas].fill()
+// include adds all marks of more, and shares no memory with it.
+func (k *marks) include(more *marks) {
+	for replicas, slots := range more.byReplicas {
+		k.byReplicas[replicas].include(slots)
+	}
+	for c, slots := range more.byCache {
+		if k.byCache == nil {
+			k.byCache = make(map[Cache]slotSet)
+		}
+		all := k.byCache[c]
+		all.include(slots)
+		k.byCache[c] = all
 	}
 }
 
@@ -92,9 +106,10 @@ func (s *slotSet) addAll(more slotSet) {
 	}
 }
 
-// fill adds all slots.
-func (s *slotSet) fill() {
-	for slot := range consistenthash.Slots {
-		s.add(slot)
+// include is like addAll, but shares no memory with more.
+func (s *slotSet) include(more slotSet) {
+	if s.isEmpty() && !more.isEmpty() {
+		more.bits = new(*more.bits)
 	}
+	s.addAll(more)
 }

@@ -41,10 +41,7 @@ func (m *Mover) Rescue(dead string) {
 		if c.Replicas() > 0 {
 			continue // the replicas have the dead peer's entries
 		}
-		for key := range c.Copies() {
-			if from.Owner(slotOf(c, key)) != owner {
-				continue
-			}
+		for key := range c.Copies(func(slot int) bool { return from.Owner(slot) == owner }) {
 			next := slices.DeleteFunc(r.Owners(c.Hash(key), 2), func(url string) bool { return url == dead })
 			switch {
 			case len(next) == 0:

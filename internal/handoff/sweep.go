@@ -58,7 +58,7 @@ func (m *Mover) sweepInBackground(ctx context.Context) {
 // have expired meanwhile. It reports whether it finished before ctx ended.
 //
 // If the ring changes meanwhile, the sweep goes on with the new ring. The change marks slots for the next sweep, which
-// finds the entries that this sweep had already passed.
+// finds the entries that this sweep has passed over.
 func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 	m.mu.Lock()
 	m.sweepBegan = clock.Now()
@@ -88,17 +88,23 @@ func (m *Mover) sweep(ctx context.Context, heats ...int) bool {
 
 // walk queues the fresh or the stale entries that peers may lack and whose heat is at least minHeat. It then waits until
 // each of these entries has been sent, or left to the next sweep.
+//
+// Few entries move in a large cluster, so the caches test the slot before they copy an entry. They do that with a lock held
+// that comes after the Mover's mutex, so they get a snapshot of the marks. Later marks start another sweep.
 func (m *Mover) walk(ctx context.Context, caches []Cache, minHeat int, stale bool) {
+	var marked marks
 	m.mu.Lock()
 	for _, o := range m.outboxes {
 		*o.deferredCountLocked(stale) = 0 // this walk finds the deferred entries, and would count them twice
+		marked.include(&o.slotsInSweep)
+		marked.include(&o.slotsToSweep)
 	}
 	m.mu.Unlock()
 	for _, c := range caches {
 		if ctx.Err() != nil {
 			return
 		}
-		for key, heat := range c.Entries(minHeat, stale) {
+		for key, heat := range c.Entries(marked.of(c), minHeat, stale) {
 			if ctx.Err() != nil {
 				return
 			}

@@ -57,6 +57,17 @@ func (v *view) holds(slot, replicas int) bool {
 	return v.table.Len() == 0 || slices.Contains(v.appendHolders(buf[:0], slot, replicas), v.self)
 }
 
+// slotsOf returns the slots of which the node with an index is a holder.
+func (v *view) slotsOf(node, replicas int) (slots slotSet) {
+	var buf [ring.MaxPreferred]int
+	for slot := range consistenthash.Slots {
+		if slices.Contains(v.appendHolders(buf[:0], slot, replicas), node) {
+			slots.add(slot)
+		}
+	}
+	return slots
+}
+
 // digestOfHolders returns the field Holders of wire.Entry: a hash of a slot's holders that does not depend on their
 // order. It is 0 for a cache without replicas.
 func (v *view) digestOfHolders(slot, replicas int) (digest uint64) {

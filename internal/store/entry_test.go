@@ -73,7 +73,7 @@ func TestRoleOfEntryChangesAsDocumented(t *testing.T) {
 			for range s.ToHandOff(0) {
 				isToHandOff = true
 			}
-			for range s.Copies() {
+			for range s.Copies(func(int) bool { return true }) {
 				isAmongCopies = true
 			}
 			if isToHandOff != (tt.want == Owned || tt.want == Entrusted) || isAmongCopies != (tt.want == Copy) {

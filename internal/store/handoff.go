@@ -3,7 +3,9 @@ package store
 import (
 	"iter"
 	"slices"
+	"unsafe"
 
+	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 )
@@ -56,18 +58,19 @@ func (s *Store) HasRoom(bytes int64) bool { return s.memory.MakeRoom("", bytes, 
 
 // ToHandOff iterates over the keys and heats of the fresh Owned and Entrusted entries whose heat is at least minHeat. The heat
 // of an entry counts its recent requests.
-func (s *Store) ToHandOff(minHeat int) iter.Seq2[string, int] { return s.toHandOff(minHeat, false) }
+func (s *Store) ToHandOff(minHeat int) iter.Seq2[string, int] {
+	return s.ToHandOffIn(func(int) bool { return true }, minHeat, false)
+}
 
-// StaleToHandOff is ToHandOff for the stale entries.
-func (s *Store) StaleToHandOff(minHeat int) iter.Seq2[string, int] { return s.toHandOff(minHeat, true) }
-
-func (s *Store) toHandOff(minHeat int, stale bool) iter.Seq2[string, int] {
+// ToHandOffIn is ToHandOff for the fresh or the stale entries in the slots that inSlot selects. It copies no other entry.
+// inSlot runs with a shard of the LRU locked, so it must take no lock.
+func (s *Store) ToHandOffIn(inSlot func(slot int) bool, minHeat int, stale bool) iter.Seq2[string, int] {
 	return func(yield func(string, int) bool) {
 		if stale && s.staleFor == 0 {
 			return
 		}
 		at := clock.Now()
-		for found, heat := range s.memory.Hot(minHeat, at) {
+		for found, heat := range s.memory.HotFunc(minHeat, at, s.bySlot(inSlot)) {
 			e := found.Value.unpack(found.Terms.Expires, &s.cfg)
 			if e.role.may(awaitHandoff) && e.isStale(at) == stale && !yield(found.Key, heat) {
 				return
@@ -76,14 +79,22 @@ func (s *Store) toHandOff(minHeat int, stale bool) iter.Seq2[string, int] {
 	}
 }
 
-// Copies iterates over the keys of the copies.
-func (s *Store) Copies() iter.Seq[string] {
+// Copies iterates over the keys of the copies in the slots that inSlot selects. inSlot is as for ToHandOffIn.
+func (s *Store) Copies(inSlot func(slot int) bool) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for key, rec := range s.memory.All(clock.Now()) {
-			if rec.role() == Copy && !yield(key) {
+		at := clock.Now()
+		for key := range s.memory.KeysFunc(s.bySlot(inSlot)) {
+			if rec, ok := s.memory.Peek(key, at); ok && rec.role() == Copy && !yield(key) {
 				return
 			}
 		}
+	}
+}
+
+// bySlot turns a test of slots into a test of keys, for the LRU.
+func (s *Store) bySlot(inSlot func(slot int) bool) func(key []byte) bool {
+	return func(key []byte) bool {
+		return inSlot(consistenthash.Slot(s.Hash(unsafe.String(unsafe.SliceData(key), len(key)))))
 	}
 }
 

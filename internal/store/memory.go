@@ -64,11 +64,10 @@ type memory struct {
 // methods for one key are not in the interface. They are called through lruOf, so that their arguments do not escape to
 // the heap.
 type records interface {
-	All(now int64) iter.Seq2[string, record]
 	Bytes() int64
 	Clear()
 	Close()
-	Hot(minHeat int, now int64) iter.Seq2[lru.Entry[record], int]
+	HotFunc(minHeat int, now int64, match func(key []byte) bool) iter.Seq2[lru.Entry[record], int]
 	HotKeys(n int) []lru.HotKey
 	Hottest(n int, now int64) []lru.Entry[record]
 	HottestOf(n int, now int64, wanted func(key string, rec record) bool) []lru.Entry[record]
