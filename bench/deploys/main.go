@@ -106,12 +106,18 @@
 //
 // It needs Linux's /proc.
 //
+// The table "joins" has the CPU time of a member with a full cache. The cluster
+// forms as above. One member loads the keys that it owns: about 200,000, with values
+// of 1 KiB. The other caches stay empty, or the machine would lack the memory. Then
+// one more process joins, takes its share of these entries, leaves, and gives them
+// back. Each of the two changes is measured as in step 4.
+//
 // The files:
 //
 //   - scenario.go, cluster.go: the events, and the processes they affect.
 //   - losses.go, leaves.go: the two tables of large deploys.
 //   - writes.go, costs.go: the two tables of writes.
-//   - sizes.go: the table of cluster sizes.
+//   - sizes.go, joins.go: the two tables of cluster sizes.
 //   - network.go, pause_unix.go: a machine that vanishes, a process that stops.
 //   - child.go, process.go, load.go: a process as its parent sees it, the work
 //     of the process, and its Gets.
@@ -147,12 +153,13 @@ type plan struct {
 	disruptions []scenario
 	costs       []cost
 	sizes       []size
-	mostNodes   int     // limits the nodes of costs and sizes
-	runs        int     // of each disruption, cost and size
+	joins       []size
+	mostNodes   int     // limits the nodes of costs, sizes and joins
+	runs        int     // of each disruption, cost, size and join
 	removes     float64 // per second, of all nodes together
 	writing     bool    // the processes make these Removes; only in disruptions
 
-	shrink    int // divides the entries of deploys and leaves
+	shrink    int // divides the entries of deploys, leaves and joins
 	libraries []library
 	nodes     int
 	keys      int
@@ -204,7 +211,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	flags.IntVar(&p.keys, "keys", p.keys, "number of `keys`")
 	flags.Float64Var(&p.rate, "rate", p.rate, "`Gets` per second, of all nodes together")
 	flags.Float64Var(&p.removes, "removes", p.removes, "`Removes` per second in the table writes, of all nodes together")
-	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes, costs and sizes")
+	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes, costs, sizes and joins")
 	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache in all scenarios")
 	flags.DurationVar(&p.after, "after", p.after, "how long to measure after the event")
 	flags.DurationVar(&p.settle, "settle", p.settle, "how long a rolling restart waits after a node is ready")
@@ -245,7 +252,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 			return err
 		}
 	}
-	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites, p.measureSizes} {
+	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites, p.measureSizes, p.measureJoins} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -256,7 +263,8 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 // choices returns the names that -only accepts.
 func choices() []string {
 	return slices.Concat(names(scenarios), []string{"losses"}, names(deploys), []string{"leaves"}, names(leaves),
-		[]string{"writes"}, names(disruptions), []string{"costs"}, names(costs), []string{"sizes"}, names(sizes))
+		[]string{"writes"}, names(disruptions), []string{"costs"}, names(costs), []string{"sizes"}, names(sizes),
+		[]string{"joins"}, names(joins))
 }
 
 // choose selects the scenarios, rows and tables in a list separated by commas. An empty list means all.
@@ -276,6 +284,7 @@ func (p *plan) choose(list string) error {
 	p.disruptions = slices.DeleteFunc(slices.Clone(disruptions), func(s scenario) bool { return skips(s.name, "writes") })
 	p.costs = slices.DeleteFunc(slices.Clone(costs), func(c cost) bool { return skips(c.name, "costs") })
 	p.sizes = slices.DeleteFunc(slices.Clone(sizes), func(s size) bool { return skips(s.name, "sizes") })
+	p.joins = slices.DeleteFunc(slices.Clone(joins), func(s size) bool { return skips(s.name, "joins") })
 	return nil
 }
 
