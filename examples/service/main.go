@@ -22,7 +22,10 @@
 // Each process logs the address of its page for operators, which shows all of them. Stop one with Ctrl-C or
 // SIGTERM: it first hands its entries off to the others.
 //
-// Each flag can also be set by an environment variable: ADDR, PEERS, URL, GOSSIP, SEEDS, OPS, DB, CACHE_MIB,
+// With -cache-off, a process reads from the database, stores nothing, and still removes what it changes. Use that for the
+// first deploy of a service that had no cache, and before a rollback: docs/operations.md has the steps.
+//
+// Each flag can also be set by an environment variable: ADDR, PEERS, URL, GOSSIP, SEEDS, OPS, DB, CACHE_MIB, CACHE_OFF,
 // PEERCACHE_CLUSTER, SECRET_FILE and ALTERNATE_SECRET_FILE. The secret itself is only read from PEERCACHE_SECRET or a file,
 // because every user of a machine can read the flags of its processes. While you rotate it, the second secret comes from
 // PEERCACHE_ALTERNATE_SECRET or a file. deploy/ has the files for docker compose and Kubernetes.
@@ -95,6 +98,7 @@ type config struct {
 	alternate []byte // second secret, during a rotation
 
 	cacheBytes int64 // memory of all caches together
+	cacheOff   bool  // see service.setCacheOff
 }
 
 // parseConfig reads the flags, and environment variables for flags that are not
@@ -110,6 +114,11 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 	flags.StringVar(&c.ops, "ops", cmp.Or(getenv("OPS"), "127.0.0.1:0"), "serve metrics and the status page on `host:port`, which only operators may reach")
 	flags.StringVar(&c.db, "db", cmp.Or(getenv("DB"), filepath.Join(os.TempDir(), "peercache-service.db")), "`file` of the database")
 	cacheMiB := flags.String("cache-mib", cmp.Or(getenv("CACHE_MIB"), "64"), "`mebibytes` for all caches together: a third of the process's memory, or half with GOMEMLIMIT")
+	off, err := strconv.ParseBool(cmp.Or(getenv("CACHE_OFF"), "false"))
+	if err != nil {
+		return c, fmt.Errorf("CACHE_OFF is %q: set true or false", getenv("CACHE_OFF"))
+	}
+	flags.BoolVar(&c.cacheOff, "cache-off", off, "read from the database and store nothing, but still remove changed users from the caches of other processes")
 	flags.StringVar(&c.cluster, "cluster", cmp.Or(getenv("PEERCACHE_CLUSTER"), "users"), "`name` of the cluster: give each environment its own")
 	secretFile := flags.String("secret-file", getenv("SECRET_FILE"), "`file` with the secret that all processes share (default $PEERCACHE_SECRET)")
 	alternateFile := flags.String("alternate-secret-file", getenv("ALTERNATE_SECRET_FILE"), "`file` with a second secret to accept during a rotation (default $PEERCACHE_ALTERNATE_SECRET)")
@@ -182,6 +191,7 @@ func run(ctx context.Context, c config, logger *slog.Logger) error {
 		users: peercache.NewKeyedBatch("users", store.load, &peercache.Options{Node: node, Limiter: limiter, NotFoundTTL: time.Second, MaxBatch: maxIDs}),
 		ready: func() bool { return ctx.Err() == nil && isClosed(node.Ready()) },
 	}
+	s.setCacheOff(c.cacheOff)
 
 	mux := http.NewServeMux()
 	if c.peers == "" {

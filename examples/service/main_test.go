@@ -296,6 +296,26 @@ func TestClusterAndAlternateSecretAreSettings(t *testing.T) {
 	}
 }
 
+func TestCacheOffIsASetting(t *testing.T) {
+	for _, test := range []struct {
+		env          string
+		args         []string
+		want, refuse bool
+	}{
+		{},
+		{env: "true", want: true},
+		{args: []string{"-cache-off"}, want: true},
+		{env: "true", args: []string{"-cache-off=false"}},
+		{env: "yes", refuse: true}, // it must not mean that the cache is on
+	} {
+		env := map[string]string{"CACHE_OFF": test.env}
+		c, err := parseConfig(test.args, func(name string) string { return env[name] })
+		if c.cacheOff != test.want || (err != nil) != test.refuse {
+			t.Errorf("off is %t and the error %v, want %+v", c.cacheOff, err, test)
+		}
+	}
+}
+
 func TestFlagsOverrideEnvironment(t *testing.T) {
 	env := map[string]string{
 		"ADDR": "127.0.0.1:1", "URL": "http://10.0.0.1:1", "GOSSIP": "127.0.0.1:2", "SEEDS": "a,b:3 c",

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"sync/atomic"
 
 	"github.com/peercache/peercache"
 )
@@ -16,6 +17,35 @@ type service struct {
 	store *store
 	users *peercache.Keyed[UserID, User]
 	ready func() bool // whether a load balancer may send requests here
+
+	cacheOff atomic.Bool // see setCacheOff
+}
+
+// setCacheOff switches the cache off or on in this process. The example calls it once, before the node joins. You may also call
+// it whenever a feature flag changes. Processes may switch in any order, because put calls Remove in either case.
+func (s *service) setCacheOff(off bool) {
+	s.cacheOff.Store(off)
+	if off {
+		s.users.Resize(-1) // store nothing
+	} else {
+		s.users.Resize(0) // your Options.MaxBytes
+	}
+}
+
+// user reads a user. If the cache is off, it leaves the cache out: a cache that stores nothing would still ask the key's owner.
+func (s *service) user(ctx context.Context, id UserID) (User, error) {
+	if s.cacheOff.Load() {
+		return s.store.user(ctx, id)
+	}
+	return s.users.Get(ctx, id)
+}
+
+// manyUsers is like user. It leaves out users that do not exist.
+func (s *service) manyUsers(ctx context.Context, ids []UserID) (map[UserID]User, error) {
+	if s.cacheOff.Load() {
+		return s.store.users(ctx, ids)
+	}
+	return s.users.GetMany(ctx, ids)
 }
 
 func (s *service) routes(mux *http.ServeMux) {
@@ -26,7 +56,7 @@ func (s *service) routes(mux *http.ServeMux) {
 }
 
 func (s *service) get(w http.ResponseWriter, r *http.Request) {
-	u, err := s.users.Get(r.Context(), UserID(r.PathValue("id")))
+	u, err := s.user(r.Context(), UserID(r.PathValue("id")))
 	if err != nil {
 		fail(w, err)
 		return
@@ -40,7 +70,7 @@ func (s *service) getMany(w http.ResponseWriter, r *http.Request) {
 	for _, id := range r.URL.Query()["id"] {
 		ids = append(ids, UserID(id))
 	}
-	users, err := s.users.GetMany(r.Context(), ids)
+	users, err := s.manyUsers(r.Context(), ids)
 	if err != nil {
 		fail(w, err)
 		return
@@ -48,7 +78,8 @@ func (s *service) getMany(w http.ResponseWriter, r *http.Request) {
 	reply(w, http.StatusOK, users)
 }
 
-// put changes the database first, and then removes the user from the cache of all processes.
+// put changes the database first, and then removes the user from the cache of all processes. It does so also if the cache
+// is off here, because the cache may be on in another process.
 func (s *service) put(w http.ResponseWriter, r *http.Request) {
 	id := UserID(r.PathValue("id"))
 	u := User{ID: id}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -74,9 +75,32 @@ func (s *store) check(ctx context.Context) error {
 	return nil
 }
 
-// load is the loader of the cache: one query for all users that are missing. A user that does not exist gets
-// the error that a query for one row would return. ErrNotFound makes the cache remember it, as an answer.
-func (s *store) load(ctx context.Context, ids []UserID) (map[UserID]User, time.Duration, error) {
+// user returns a user, or sql.ErrNoRows.
+func (s *store) user(ctx context.Context, id UserID) (User, error) {
+	users, err := s.users(ctx, []UserID{id})
+	if err != nil {
+		return User{}, err
+	}
+	u, ok := users[id]
+	if !ok {
+		return User{}, sql.ErrNoRows
+	}
+	return u, nil
+}
+
+// users returns the users that exist, with one query for up to maxIDs of them.
+func (s *store) users(ctx context.Context, ids []UserID) (map[UserID]User, error) {
+	users := make(map[UserID]User, len(ids))
+	for some := range slices.Chunk(ids, maxIDs) {
+		if err := s.query(ctx, some, users); err != nil {
+			return nil, err
+		}
+	}
+	return users, nil
+}
+
+// query adds the users that it finds to found.
+func (s *store) query(ctx context.Context, ids []UserID, found map[UserID]User) error {
 	s.logger.Info("query", "users", ids)
 	args := make([]any, len(ids))
 	for i, id := range ids {
@@ -84,18 +108,24 @@ func (s *store) load(ctx context.Context, ids []UserID) (map[UserID]User, time.D
 	}
 	rows, err := s.db.QueryContext(ctx, selectUsers+" where id in (?"+strings.Repeat(", ?", len(ids)-1)+")", args...)
 	if err != nil {
-		return nil, 0, err
+		return err
 	}
 	defer rows.Close()
-	users := make(map[UserID]User, len(ids))
 	for rows.Next() {
 		var u User
 		if err := rows.Scan(&u.ID, &u.Name); err != nil {
-			return nil, 0, err
+			return err
 		}
-		users[u.ID] = u
+		found[u.ID] = u
 	}
-	if err := rows.Err(); err != nil {
+	return rows.Err()
+}
+
+// load is the loader of the cache: one query for all users that are missing. A user that does not exist gets
+// the error that a query for one row would return. ErrNotFound makes the cache remember it, as an answer.
+func (s *store) load(ctx context.Context, ids []UserID) (map[UserID]User, time.Duration, error) {
+	users, err := s.users(ctx, ids)
+	if err != nil {
 		return nil, 0, err
 	}
 	missing := make(peercache.KeyErrors[UserID])
