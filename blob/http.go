@@ -43,6 +43,10 @@ const (
 // avoid that, give the client an [http.Transport] with MaxIdleConnsPerHost set to [Options].MaxLoads. Choose less if the
 // origin limits its connections, because the idle ones of all processes count against that limit.
 //
+// Over HTTP/2, the default transport keeps using a connection that has gone silent, so loads and their retries can fail
+// for many minutes. To avoid that, set SendPingTimeout and PingTimeout in the transport's [http.HTTP2Config], such as to
+// 5 seconds each.
+//
 // # Versions
 //
 // The version of a file is its strong ETag, or else its size and Last-Modified, or else a hash of its content. The manual

@@ -66,6 +66,9 @@ type Options struct {
 // The client determines the token, the namespace, the partition and TLS. The README has [the rules that the token
 // needs]. A query may take a minute, so the client's HTTP timeout should not be shorter.
 //
+// The client should talk to one agent. Behind a load balancer over several agents, a process that has stopped can stay
+// listed for some seconds, and Removes fail meanwhile.
+//
 // Follow returns an error at once if node or client is nil, an option is out of range, the node cannot listen at its
 // URL, or Join or Leave was called. It returns an error later if the node leaves before ctx ends.
 //

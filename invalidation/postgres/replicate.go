@@ -25,6 +25,9 @@ import (
 // The slot is temporary: the server drops it when the connection ends. So the slot of a process that has died never
 // fills the server's disk. The price is a Clear after each lost connection, which a permanent slot would save.
 //
+// Stop the Follower before you drop its database or upgrade the server to a new major version: its slot makes DROP
+// DATABASE fail, even WITH (FORCE), and a hosted server may refuse the upgrade. [Notifications] has no slot.
+//
 // Each Follower that reads needs a free WAL sender and a free slot: max_wal_senders and max_replication_slots are 10 by
 // default. Standbys and backups need them too, so the Follower warns if it leaves too few for pg_basebackup. It never
 // counts as a synchronous standby: no commit waits for it or succeeds because of it, and its flush_lsn in

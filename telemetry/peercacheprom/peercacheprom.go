@@ -24,6 +24,9 @@ func New(node *peercache.Node) prometheus.Collector {
 
 // NewCache returns a collector for a cache that has no node. It exports only the per-cache metrics. You may register
 // several such collectors, also together with the collector of a node, as long as all caches have different names.
+//
+// A registry cannot unregister the collector. So if you close the cache and register another one of the same name, every
+// scrape of that registry fails. If you replace caches, give them a node, whose collector follows them.
 func NewCache(cache peercache.AnyCache) prometheus.Collector { return &cacheCollector{cache: cache} }
 
 type cacheCollector struct {
