@@ -51,12 +51,14 @@ type Options struct {
 	Client *Client
 
 	// MaxBytes limits the memory of this cache in this process. See also [NodeOptions].MaxBytes. Default 64 MiB, or
-	// only the node's limit if the node has one. With a negative number, the cache stores nothing.
+	// only the node's limit if the node has one. With a negative number, the cache stores nothing. Each read
+	// then still goes to the key's owner and shares its loads, so that alone does not [switch a cache off].
 	//
 	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO), so a scan of keys that are
 	// read once does not evict popular keys. The manual says [what an entry counts], and [how much memory the process
 	// needs].
 	//
+	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/operations.md#switching-a-cache-off-and-on
 	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
 	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
 	MaxBytes int64
