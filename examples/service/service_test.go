@@ -67,7 +67,7 @@ func TestProcessThatIsOffRemovesFromProcessThatIsOn(t *testing.T) {
 		on.setCacheOff(true)
 		off.setCacheOff(true)
 		on.setCacheOff(false)
-		for _, id := range strings.Split("abcdefghijklmnop", "") { // enough that each process owns some
+		for id := range strings.SplitSeq("abcdefghijklmnop", "") { // enough that each process owns some
 			for _, name := range []string{"old", "new"} {
 				user := `{"id":"` + id + `","name":"` + name + `"}`
 				answer(t, off, http.MethodPut, "/users/"+id, user)
