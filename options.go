@@ -44,8 +44,9 @@ type Options struct {
 	// loader, nothing could bring that value back, so Set then also returns an error. OnInvalidate is called only for
 	// this cache's own removals, and with OriginLag, [Changed] is always true.
 	//
-	// A context that ends during a removal makes it fail, as with Client.Remove. If the context has ended before, the
-	// removal is still sent and awaited, because the job may exit next. Closing the cache does not close the client.
+	// A context that ends during a removal makes it fail, and the removal may never be sent. If the context has ended
+	// before, the removal is still sent and awaited, because the job may exit next. That blocks for some seconds while
+	// the cluster is away. Closing the cache does not close the client.
 	//
 	// [a job]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
 	Client *Client
