@@ -199,7 +199,7 @@ func (n *namedStore) Adopt(key string)       { n.store.Adopt(key) }
 func (n *namedStore) Delivered(entries int)  { n.counters.mine().handedOff.Add(int64(entries)) }
 
 func (n *namedStore) Entries(inSlot func(slot int) bool, minHeat int, stale bool) iter.Seq2[string, int] {
-	return n.store.ToHandOffIn(inSlot, minHeat, stale)
+	return n.store.ToHandOff(inSlot, minHeat, stale)
 }
 
 func (n *namedStore) Copies(inSlot func(slot int) bool) iter.Seq[string] {

@@ -103,9 +103,9 @@ func TestSetKeepsHeatOfItsKey(t *testing.T) {
 	for range 100 {
 		s.Find("k")
 	}
-	want := maps.Collect(s.ToHandOff(0))["k"]
+	want := maps.Collect(s.ToHandOff(everySlot, 0, false))["k"]
 	accept(s, "k", resultOf(s, "new", time.Minute), SetProof(invalidation.ID{Boot: 1, Seq: 1}, nil, 0))
-	if got := maps.Collect(s.ToHandOff(0))["k"]; got < want || want == 0 || heldValue(s) != "new" {
+	if got := maps.Collect(s.ToHandOff(everySlot, 0, false))["k"]; got < want || want == 0 || heldValue(s) != "new" {
 		t.Errorf("after a Set the key has heat %d and value %q, want at least %d and new", got, heldValue(s), want)
 	}
 }

@@ -70,10 +70,10 @@ func TestRoleOfEntryChangesAsDocumented(t *testing.T) {
 				t.Errorf("after %q the entry has role %d and is served: %t, want role %d and served", tt.steps, e.role, ok, tt.want)
 			}
 			isToHandOff, isAmongCopies := false, false
-			for range s.ToHandOff(0) {
+			for range s.ToHandOff(everySlot, 0, false) {
 				isToHandOff = true
 			}
-			for range s.Copies(func(int) bool { return true }) {
+			for range s.Copies(everySlot) {
 				isAmongCopies = true
 			}
 			if isToHandOff != (tt.want == Owned || tt.want == Entrusted) || isAmongCopies != (tt.want == Copy) {

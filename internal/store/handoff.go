@@ -56,15 +56,10 @@ func (s *Store) HeldLen() int { return s.memory.MajorLen() }
 // HasRoom reports whether so many more bytes fit in place of copies and expired entries alone.
 func (s *Store) HasRoom(bytes int64) bool { return s.memory.MakeRoom("", bytes, 0, clock.Now()) }
 
-// ToHandOff iterates over the keys and heats of the fresh Owned and Entrusted entries whose heat is at least minHeat. The heat
-// of an entry counts its recent requests.
-func (s *Store) ToHandOff(minHeat int) iter.Seq2[string, int] {
-	return s.ToHandOffIn(func(int) bool { return true }, minHeat, false)
-}
-
-// ToHandOffIn is ToHandOff for the fresh or the stale entries in the slots that inSlot selects. It copies no other entry.
-// inSlot runs with a shard of the LRU locked, so it must take no lock.
-func (s *Store) ToHandOffIn(inSlot func(slot int) bool, minHeat int, stale bool) iter.Seq2[string, int] {
+// ToHandOff iterates over the keys and heats of the Owned and Entrusted entries, either the fresh or the stale ones, in the
+// slots that inSlot selects and with a heat of at least minHeat. The heat of an entry counts its recent requests. It copies no
+// entry of another slot. inSlot runs with a shard of the LRU locked, so it must take no lock.
+func (s *Store) ToHandOff(inSlot func(slot int) bool, minHeat int, stale bool) iter.Seq2[string, int] {
 	return func(yield func(string, int) bool) {
 		if stale && s.staleFor == 0 {
 			return
@@ -79,7 +74,7 @@ func (s *Store) ToHandOffIn(inSlot func(slot int) bool, minHeat int, stale bool)
 	}
 }
 
-// Copies iterates over the keys of the copies in the slots that inSlot selects. inSlot is as for ToHandOffIn.
+// Copies iterates over the keys of the copies in the slots that inSlot selects. inSlot is as for ToHandOff.
 func (s *Store) Copies(inSlot func(slot int) bool) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		at := clock.Now()

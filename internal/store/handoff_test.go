@@ -12,6 +12,8 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 )
 
+func everySlot(int) bool { return true }
+
 func TestWalksOfHandoffCopyOnlyKeysOfTheirSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const keys = 2000
@@ -34,7 +36,7 @@ func TestWalksOfHandoffCopyOnlyKeysOfTheirSlots(t *testing.T) {
 		}
 		var held, copies []string
 		allocations := testing.AllocsPerRun(1, func() {
-			held = slices.Sorted(maps.Keys(maps.Collect(s.ToHandOffIn(inSlot, 0, false))))
+			held = slices.Sorted(maps.Keys(maps.Collect(s.ToHandOff(inSlot, 0, false))))
 			copies = slices.Sorted(s.Copies(inSlot))
 		})
 		slices.Sort(wantHeld)
