@@ -157,6 +157,7 @@ var headlines = []struct{ readme, page, there string }{
 	{`about (\S+) ms of CPU time`, "docs/benchmarks.md", `\| 500 \| (\S+) \|`},
 	{`and (\S+) ms in a quiet cluster`, "docs/benchmarks.md", `\| 30 \| (\S+) \|`},
 	{`Writes were measured with (\d+) processes`, "docs/operations.md", `measured with (\d+) processes`},
+	{`about (\S+) s for each replaced process`, "docs/operations.md", `a replacement costs each \[about (\S+) s of CPU`},
 	{`takes about (\S+) times its size limit`, "docs/benchmarks.md", `takes about (\S+) times .MaxBytes`},
 	{`\| (4) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (4) \| (1) % \| 1,000 \|` + threeCells},
 	{`\| (16) processes, (1) % writes \|` + threeCells, "docs/benchmarks.md", `fit \| (16) \| (1) % \| 4,000 \|` + threeCells},
