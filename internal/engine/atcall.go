@@ -162,7 +162,7 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 				return store.Result{Entry: e}, false
 			}
 			if !mayGoOn {
-				return store.Result{Err: m.loader.refuseCaller()}, false
+				return store.Result{Err: m.loader.refuseCaller(me)}, false
 			}
 		}
 		w = m.newWaiter(ctx, false)
@@ -170,11 +170,17 @@ func (m *missPath) shareLoad(ctx context.Context, lentKey string, in audience, l
 }
 
 // refuseCaller counts a caller that has got no place to run its function for itself alone, and returns its error.
-func (l *loader) refuseCaller() error {
+func (l *loader) refuseCaller(me *lease.Caller) error {
 	l.counters.mine().overloads.Add(1)
+	places, hasUnstoredValues := l.leases.Places(me)
+	if hasUnstoredValues {
+		return fmt.Errorf("%w: the functions of GetOrLoad return values that are not stored for a key of cache %s, and %d of them run or wait for a permit: "+
+			"if the origin can take more, raise Options.MaxLoads, and the limit of the Limiter if there is one",
+			ErrOverloaded, l.cfg.Name, places)
+	}
 	return fmt.Errorf("%w: the functions of GetOrLoad return nothing to store for a key of cache %s, and %d of them run or wait for a permit: "+
 		"if the origin fails, set Options.ShareErrors; if the row is missing, list its error in Options.NotFound and set Options.NotFoundTTL",
-		ErrOverloaded, l.cfg.Name, l.leases.Places())
+		ErrOverloaded, l.cfg.Name, places)
 }
 
 // joinIn is join for a caller that shares its load with an audience.
@@ -262,6 +268,7 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedError, start, end int64) (isShared bool) {
 	at := callOf(c.batch.Load(0))
 	hasFailed := own.Failure() != nil
+	l.leases.NoteEnd(at.Key(), !hasFailed && own.Entry.IsTransient() && !own.Entry.IsNotFound())
 	switch {
 	case hasFailed && c.Err() != nil:
 		if errors.Is(c.Err(), context.DeadlineExceeded) { // giveUp counts that as a failed load
@@ -294,19 +301,21 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedE
 
 // timeOutFunction ends the attempt of a function that has run for LoadTimeout.
 func (l *loader) timeOutFunction(c *loaderCall) {
+	l.leases.NoteEnd(callOf(c.batch.Load(0)).Key(), false)
 	l.timeOut(c)
 	if l.cfg.Log != nil {
 		l.cfg.Log.FunctionTimedOut()
 	}
 }
 
-// giveUp ends the attempt of a function whose caller's context has ended. That says nothing about the origin, unless it was a deadline.
+// giveUp ends the attempt of a function whose caller's context has ended. It counts as a failed load only if that was a deadline.
 func (l *loader) giveUp(c *loaderCall) {
 	r := store.Result{Entry: store.NewMiss(store.NotLoaded)}
 	if errors.Is(c.Err(), context.DeadlineExceeded) {
 		r.Counter = &l.counters.mine().loadErrors
 	}
 	attempt := callOf(c.batch.Load(0))
-	l.leases.Abandon(attempt.Key()) // first: the end of this attempt begins the next
+	l.leases.NoteEnd(attempt.Key(), false) // the function may hang, and never return
+	l.leases.Abandon(attempt.Key())        // first: the end of this attempt begins the next
 	attempt.End(&r)
 }

@@ -14,6 +14,10 @@ import (
 // To let these callers take turns would spare the origin. But most errors of a popular key are answers that last, such as 404 or 401,
 // and a queue in front of them grows until its callers time out and fill the server (TestBadKeyLeavesRequestSlotsToOtherKeys).
 // The option ShareErrors spares the origin without a queue.
+//
+// A value that must not be stored, such as a private page, shows that the origin works. While the last function of a key in this
+// process has returned one, maxPlaces does not apply. The owner's answer does not say why a lease has ended, so a process learns that
+// only from its own functions.
 
 const (
 	// maxPlaces is how many callers of one key may run their functions each for itself in a process. A lease lasts for three functions,
@@ -24,13 +28,27 @@ const (
 	// placeWait is how long a caller waits for a place at most. Measured: a quarter of it refuses up to 2.7 times as many callers, and
 	// twice as much serves no more.
 	placeWait = time.Second
+
+	// maxRemembered bounds Table.unstored (arbitrary). With the longest keys, that is 4 MiB.
+	maxRemembered = 256
 )
 
-// Places returns the number of places of each key. It leaves a third of the limit on loads to other keys, in whole permits, and one permit
-// if the limit is 2. With 6 of 10 places instead of 7, up to 7 % of the callers fail in TestCallersOfMissingRowAreServedBesideJob.
-func (t *Table) Places() int {
+// Places returns the number of places that the key of a caller has now, and whether they are those of a key with unstored values.
+func (t *Table) Places(me *Caller) (n int, hasUnstoredValues bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.placesLocked(me.among), me.among.hasUnstoredValues
+}
+
+// placesLocked leaves a third of the limit on loads to other keys, in whole permits, and one permit if the limit is 2. With 6 of 10
+// places instead of 7, up to 7 % of the callers fail in TestCallersOfMissingRowAreServedBesideJob.
+func (t *Table) placesLocked(k *keyCallers) int {
 	spared := max(t.cfg.Limit/3, 1)
-	return max(min(t.cfg.Limit-spared, maxPlaces), 1)
+	places := max(t.cfg.Limit-spared, 1)
+	if k.hasUnstoredValues {
+		return places
+	}
+	return min(places, maxPlaces)
 }
 
 // AwaitPlace returns when a caller has a place, when ctx has ended, or when closed is closed. It returns false if the caller has waited
@@ -39,39 +57,77 @@ func (t *Table) Places() int {
 // A nested caller needs no place. The holders of the places might wait for permits that they cannot get before its outer load has ended
 // (TestNestedCallersOfMissingRowPassThoseThatWaitForPermit). The limit on the outer loads bounds the number of nested callers.
 func (t *Table) AwaitPlace(ctx context.Context, me *Caller, closed <-chan struct{}) (mayGoOn bool) {
-	if me.outer != nil || me.place != nil {
+	if me.outer != nil {
 		return true
 	}
-	places := t.placesOf(me.among)
-	select {
-	case places <- struct{}{}:
-		me.place = places
-		return true
-	default:
+	k := me.among
+	t.mu.Lock()
+	if !me.hasPlace && k.placesTaken < t.placesLocked(k) { // nobody waits while a place is free
+		me.hasPlace = true
+		k.placesTaken++
 	}
+	if me.hasPlace {
+		t.mu.Unlock()
+		return true
+	}
+	me.gotPlace = make(chan struct{})
+	inLine := k.placeLine.PushBack(me)
+	t.mu.Unlock()
+
 	t.awaitingPlace.Add(1)
 	defer t.awaitingPlace.Add(-1)
 	timeout := time.NewTimer(min(placeWait, time.Duration(me.deadline-clock.Now())/2))
 	defer timeout.Stop()
+	mayGoOn = true
 	select {
-	case places <- struct{}{}:
-		me.place = places
+	case <-me.gotPlace:
 	case <-ctx.Done():
 	case <-closed:
 	case <-timeout.C:
-		return false
+		mayGoOn = false
 	}
-	return true
-}
-
-// placesOf returns the semaphore of a key. Most keys never need one.
-func (t *Table) placesOf(k *keyCallers) chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if k.places == nil {
-		k.places = make(chan struct{}, t.Places())
+	k.placeLine.Remove(inLine) // does nothing if the caller has got a place
+	return mayGoOn || me.hasPlace
+}
+
+// NoteEnd notes how a function of a key has ended: with a value that must not be stored, or in any other way. Callers keep their
+// places if the key has fewer afterwards.
+func (t *Table) NoteEnd(key string, isUnstoredValue bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if k := t.callers[key]; k != nil {
+		k.hasUnstoredValues = isUnstoredValue
+		t.fillPlacesLocked(k)
 	}
-	return k.places
+}
+
+// fillPlacesLocked gives the free places of a key to the callers that have waited longest.
+func (t *Table) fillPlacesLocked(k *keyCallers) {
+	for k.placeLine.Len() > 0 && k.placesTaken < t.placesLocked(k) {
+		next := k.placeLine.Remove(k.placeLine.Front()).(*Caller)
+		next.hasPlace = true
+		k.placesTaken++
+		close(next.gotPlace)
+	}
+}
+
+// rememberLocked keeps hasUnstoredValues of a key whose last caller has left. Otherwise each burst would begin with maxPlaces in all
+// processes but those that the lease asks (TestSecondBurstForValueWithNegativeTTLIsServedInAllProcesses).
+func (t *Table) rememberLocked(key string, k *keyCallers) {
+	switch {
+	case !k.hasUnstoredValues:
+		delete(t.unstored, key)
+	case k.came > 1 && !t.unstored[key]: // the many keys with single callers would push out the popular ones
+		if len(t.unstored) == maxRemembered {
+			for other := range t.unstored {
+				delete(t.unstored, other)
+				break
+			}
+		}
+		t.unstored[key] = true
+	}
 }
 
 // AwaitingPlace returns how many callers wait for a place.

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"container/list"
 	"context"
 	"slices"
 	"time"
@@ -20,14 +21,16 @@ type keyCallers struct {
 	forPeers   []namedAttempt // the attempts that owners have asked for, and may name again
 	generation int            // is a part of the names of attempts: see Abandon
 
-	places chan struct{} // has an element for each place that is taken; nil until a caller needs one
+	placesTaken       int       // counts the callers that have a place
+	placeLine         list.List // the callers that wait for a place, the oldest first
+	hasUnstoredValues bool      // the function that has ended last has returned a value that must not be stored
 }
 
 // A Caller is one call of GetOrLoad that has had a miss. Between Enter and Leave it goes through these states, never backwards:
 //
 //	state    encoded as                     the caller
-//	sharing  index >= 0, place is nil       waits for one call after the other, or at last for a place
-//	alone    index >= 0, place is set       waits for the permits of an attempt of its own
+//	sharing  index >= 0, not hasPlace       waits for one call after the other, or at last for a place
+//	alone    index >= 0, hasPlace           waits for the permits of an attempt of its own
 //	chosen   index is notReady, turn full   has been given permits, and has not seen them yet
 //	running  index is notReady, turn empty  runs its function
 //
@@ -43,9 +46,11 @@ type Caller struct {
 	turn      chan *admission.Batch // gets the permits for the caller's function, once at most
 	interrupt func()                // ends the caller's wait, when it has got permits
 	number    int                   // how many callers of the key have come before
-	place     chan struct{}         // keyCallers.places if the caller has a place. Only the caller's goroutine uses this field
 
-	index int // the caller's index in keyCallers.ready, or notReady. The mutex of the Table guards it
+	// The mutex of the Table guards the fields below.
+	index    int // the caller's index in keyCallers.ready, or notReady
+	hasPlace bool
+	gotPlace chan struct{} // is closed when a caller in keyCallers.placeLine gets its place
 }
 
 const notReady = -1
@@ -74,7 +79,7 @@ func (t *Table) Enter(ctx context.Context, key string, outer Outer, interrupt fu
 	defer t.mu.Unlock()
 	k := t.callers[key]
 	if k == nil {
-		k = new(keyCallers)
+		k = &keyCallers{hasUnstoredValues: t.unstored[key]}
 		t.callers[key] = k
 	}
 	me.among = k
@@ -106,11 +111,12 @@ func (c *Caller) TakeTurn() (permits *admission.Batch, done func()) {
 
 // Leave undoes Enter. A turn that has come too late goes to another caller.
 func (t *Table) Leave(me *Caller) {
-	if me.place != nil {
-		<-me.place
-	}
 	t.mu.Lock()
 	k := me.among
+	if me.hasPlace {
+		k.placesTaken--
+		t.fillPlacesLocked(k)
+	}
 	k.withdrawLocked(me)
 	k.present--
 	unserved := k.queued.dropAskersIfVainLocked()
@@ -127,6 +133,7 @@ func (t *Table) Leave(me *Caller) {
 func (t *Table) forgetIfIdleLocked(key string) {
 	if k := t.callers[key]; k != nil && k.present == 0 && k.queued == nil {
 		delete(t.callers, key)
+		t.rememberLocked(key, k)
 	}
 }
 

@@ -33,14 +33,15 @@ type Table struct {
 
 	// mu guards the fields below, and the fields of their elements. The admission calls Attempt.Callers with its own mutex held, so
 	// never call the admission while mu is held.
-	mu      sync.Mutex
-	callers map[string]*keyCallers
-	leases  map[*store.Call]*lease
+	mu       sync.Mutex
+	callers  map[string]*keyCallers
+	leases   map[*store.Call]*lease
+	unstored map[string]bool // keys that had hasUnstoredValues when their last caller left
 }
 
 // NewTable returns a Table without callers.
 func NewTable(cfg Config) *Table {
-	return &Table{cfg: cfg, callers: make(map[string]*keyCallers), leases: make(map[*store.Call]*lease)}
+	return &Table{cfg: cfg, callers: make(map[string]*keyCallers), leases: make(map[*store.Call]*lease), unstored: make(map[string]bool)}
 }
 
 // Len returns the number of keys that have callers or a queued attempt, and the number of leases. Tests find leaks by it.

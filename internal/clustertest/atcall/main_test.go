@@ -6,6 +6,7 @@
 //	limits_test.go    MaxLoads, Limiter and nested loads
 //	failing_test.go   keys whose functions keep failing, or whose results are not stored
 //	places_test.go    the bound on the callers of a failing key that run their own functions
+//	unstored_test.go  the higher bound for values with a negative TTL
 //	service_test.go   what a failing key does to a service, with 1, 4 and 16 processes
 //	shared_test.go    ShareErrors
 //	outage_test.go    what an outage of the origin costs, beside a loader

@@ -1,0 +1,168 @@
+package lease
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A line is callers of one key that have asked for a place, in the order of their arrival.
+type line struct {
+	table   *Table
+	callers []*Caller
+
+	mu      sync.Mutex // guards the fields below
+	placed  []int      // the indexes of the callers that may go on
+	refused int
+}
+
+func newLine(limit int) *line { return &line{table: NewTable(Config{Limit: limit})} }
+
+// add lets n more callers ask for a place, one after the other.
+func (l *line) add(ctx context.Context, n int) {
+	for range n {
+		i, me := len(l.callers), l.table.Enter(ctx, "key", nil, nil)
+		l.callers = append(l.callers, me)
+		go func() {
+			mayGoOn := l.table.AwaitPlace(ctx, me, nil)
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			if mayGoOn {
+				l.placed = append(l.placed, i)
+			} else {
+				l.refused++
+			}
+		}()
+		synctest.Wait()
+	}
+}
+
+func (l *line) leave(from, to int) {
+	for _, me := range l.callers[from:to] {
+		l.table.Leave(me)
+	}
+}
+
+// want fails the test unless exactly the first callers have gone on.
+func (l *line) want(t *testing.T, placed, refused int) {
+	t.Helper()
+	synctest.Wait()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.placed) != placed || slices.Max(l.placed) != placed-1 || l.refused != refused {
+		t.Errorf("callers %v have gone on and %d were refused, want the first %d and %d", l.placed, l.refused, placed, refused)
+	}
+}
+
+func TestKeyWithUnstoredValuesHasTwoThirdsOfLimit(t *testing.T) {
+	for _, tt := range []struct{ limit, usual, want int }{
+		{1, 1, 1}, {2, 1, 1}, {10, 7, 7}, {24, 16, 16}, {25, 16, 17}, {256, 16, 171}, {math.MaxInt, 16, math.MaxInt - math.MaxInt/3},
+	} {
+		table := NewTable(Config{Limit: tt.limit})
+		me, other := table.Enter(t.Context(), "key", nil, nil), table.Enter(t.Context(), "other", nil, nil)
+		table.NoteEnd("key", true)
+		if got, _ := table.Places(me); got != tt.want {
+			t.Errorf("limit %d: the key has %d places, want %d", tt.limit, got, tt.want)
+		}
+		if got, _ := table.Places(other); got != tt.usual {
+			t.Errorf("limit %d: another key has %d places, want %d", tt.limit, got, tt.usual)
+		}
+	}
+}
+
+func TestUnstoredValueGivesPlacesToCallersThatWaitLongest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(30)
+		l.add(t.Context(), 25)
+		l.want(t, maxPlaces, 0)
+		l.table.NoteEnd("key", true)
+		l.want(t, 20, 0)
+		l.leave(0, 1)
+		l.want(t, 21, 0)
+		time.Sleep(placeWait)
+		l.want(t, 21, 4)
+	})
+}
+
+func TestFailureLetsNobodyGoOnUntilFewerThanSixteenPlacesAreTaken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(256)
+		l.add(t.Context(), 1)
+		l.table.NoteEnd("key", true)
+		l.add(t.Context(), 19)
+		l.table.NoteEnd("key", false)
+		l.add(t.Context(), 2)
+		l.leave(0, 4)
+		l.want(t, 20, 0)
+		l.leave(4, 5)
+		l.want(t, 21, 0)
+		l.table.NoteEnd("key", true)
+		l.want(t, 22, 0)
+	})
+}
+
+func TestCallerThatHasStoppedWaitingGetsNoPlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(256)
+		l.add(t.Context(), maxPlaces+1)
+		time.Sleep(placeWait)
+		ctx, cancel := context.WithCancel(t.Context())
+		l.add(ctx, 1)
+		cancel()
+		synctest.Wait()
+		l.table.NoteEnd("key", true)
+		k := l.callers[0].among
+		if k.placesTaken != maxPlaces {
+			t.Errorf("%d places are taken, want %d", k.placesTaken, maxPlaces)
+		}
+		l.leave(0, len(l.callers))
+		if keys, _ := l.table.Len(); k.placesTaken != 0 || keys != 0 || l.table.AwaitingPlace() != 0 {
+			t.Errorf("%d places, %d keys and %d waiting callers are left, want none", k.placesTaken, keys, l.table.AwaitingPlace())
+		}
+	})
+}
+
+// visit lets callers of a key come together and leave. It reports whether the key had unstored values when they came.
+func visit(t *testing.T, table *Table, key string, callers int, isUnstoredValue bool) (had bool) {
+	t.Helper()
+	for range callers {
+		me := table.Enter(t.Context(), key, nil, nil)
+		defer table.Leave(me)
+		_, had = table.Places(me)
+	}
+	table.NoteEnd(key, isUnstoredValue)
+	return had
+}
+
+func TestKeyWithoutCallersIsRememberedUntilFunctionEndsOtherwise(t *testing.T) {
+	table := NewTable(Config{Limit: 256})
+	visit(t, table, "key", 2, true)
+	for i := range 10 * maxRemembered {
+		visit(t, table, fmt.Sprint(i), 1, true)
+	}
+	if !visit(t, table, "key", 1, true) || !visit(t, table, "key", 1, false) {
+		t.Error("the key is forgotten after keys with single callers, or after a single caller of its own")
+	}
+	if visit(t, table, "key", 1, false) {
+		t.Error("the key is remembered after a failure")
+	}
+}
+
+func TestRememberedKeysAreBounded(t *testing.T) {
+	table := NewTable(Config{Limit: 256})
+	for i := range 2 * maxRemembered {
+		key := fmt.Sprint(i)
+		visit(t, table, key, 2, true)
+		if !visit(t, table, key, 2, true) {
+			t.Fatalf("the newest key %s is not remembered", key)
+		}
+	}
+	if n := len(table.unstored); n != maxRemembered {
+		t.Errorf("%d keys are remembered, want %d", n, maxRemembered)
+	}
+}
