@@ -15,8 +15,9 @@ type Tracer interface {
 	// function that ends the span. The cache passes that function the operation's error, or nil.
 	Start(ctx context.Context, s Span) (context.Context, func(err error))
 
-	// Inject serializes the span in ctx for a request to a peer, in at most MaxTrace bytes. It returns nil if the
-	// span is not being recorded, and then the peer records no span either.
+	// Inject serializes the span in ctx for a request to a peer, in at most MaxTrace bytes. It should also
+	// serialize a span that is not sampled. Otherwise the loader does not learn that decision, and each of its queries
+	// may begin a trace. Inject returns nil if ctx has no span, and then the peer starts no span either.
 	Inject(ctx context.Context) []byte
 
 	// Extract returns a context that contains the span that a peer's Inject has serialized. It must tolerate
@@ -32,7 +33,7 @@ type Span struct {
 	Cache     string   // the name of the cache
 	Peer      string   // for SpanFetch, the URL of the peer that is asked
 	Keys      []string // must not be modified; may contain personal data
-	Shared    []byte   // for a SpanGet that waits for another Get's load or fetch, that Get's span; otherwise nil
+	Shared    []byte   // for a SpanGet that waits for another Get's load or fetch, that Get's span, sampled or not; otherwise nil
 }
 
 // The operations of a [Span].

@@ -103,7 +103,7 @@ func (t *tracer) startFetch(peer string, q *transport.Query) (end func(error)) {
 	return end
 }
 
-// startServe begins the span of a peer's request, if the peer records one. Otherwise, or if t is nil, end is nil.
+// startServe begins the span of a peer's request, if the peer has sent one. Otherwise, or if t is nil, end is nil.
 func (t *tracer) startServe(q *transport.Get) (_ context.Context, end func(error)) {
 	if t == nil {
 		return context.Background(), nil

@@ -30,7 +30,7 @@ type Options struct {
 const maxKeys = 10
 
 // NewTracer returns a tracer for [peercache.NodeOptions]. All processes of a cluster should have a tracer, or their
-// spans are missing from the trace.
+// spans are missing from the trace. The decision not to sample a request reaches the loader too, in any process.
 func NewTracer(provider trace.TracerProvider, opts *Options) peercache.Tracer {
 	t := &tracer{tracer: provider.Tracer("github.com/peercache/peercache")}
 	if opts != nil {
@@ -70,7 +70,7 @@ func (t *tracer) Start(ctx context.Context, s peercache.Span) (context.Context, 
 	}
 	attributes = append(attributes, addressOf(s.Peer)...)
 	options := []trace.SpanStartOption{trace.WithSpanKind(is.kind), trace.WithAttributes(attributes...)}
-	if shared := trace.SpanContextFromContext(t.Extract(context.Background(), s.Shared)); shared.IsValid() {
+	if shared := trace.SpanContextFromContext(t.Extract(context.Background(), s.Shared)); shared.IsSampled() {
 		options = append(options, trace.WithLinks(trace.Link{SpanContext: shared}))
 	}
 	ctx, span := t.tracer.Start(ctx, is.name, options...)
@@ -107,9 +107,10 @@ var (
 	headers    = []string{"traceparent", "tracestate"}
 )
 
-// Inject implements [peercache.Tracer].
+// Inject implements [peercache.Tracer]. It also passes on a span that is not sampled, or each query of the owner's
+// loader would begin a trace.
 func (t *tracer) Inject(ctx context.Context) []byte {
-	if !trace.SpanContextFromContext(ctx).IsSampled() {
+	if !trace.SpanContextFromContext(ctx).IsValid() {
 		return nil
 	}
 	carrier := make(propagation.MapCarrier)
