@@ -14,6 +14,11 @@ require (
 	pgregory.net/rapid v1.3.0
 )
 
+// Serf is not linked. Consul's client asks for Serf v0.10, which imports a package that memberlist's go-metrics no longer has,
+// so a program with both would not build. Remove this line and internal/require when the releases of
+// github.com/hashicorp/consul/api that are in use ask for Serf v0.11.0 or later.
+require github.com/hashicorp/serf v0.11.0
+
 require (
 	github.com/google/btree v1.1.3 // indirect
 	github.com/hashicorp/errwrap v1.1.0 // indirect

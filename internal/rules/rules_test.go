@@ -81,6 +81,7 @@ var testsMayImport = map[string]string{
 // pattern of the files that may import it.
 var dependencies = map[string]struct{ why, files string }{
 	"github.com/hashicorp/memberlist":    {"gossip", `^internal/membership/`},
+	"github.com/hashicorp/serf":          {"its version alone, so that programs with Consul's client build", `^internal/require/`},
 	"github.com/golang/protobuf":         {"values may be messages of the first generation of generated code", `^codec\.go$`},
 	"google.golang.org/protobuf":         {"messages between peers, and values", ``},
 	"github.com/zeebo/xxh3":              {"a hash that is equal on all machines", ``},
@@ -201,6 +202,7 @@ func TestRulesFindViolations(t *testing.T) {
 
 		{"dependencies", "peers.go", `import "github.com/hashicorp/memberlist"`, "peers.go must not import github.com/hashicorp/memberlist"},
 		{"dependencies", "internal/transport/codec.go", `import "github.com/golang/protobuf/proto"`, "must not import"},
+		{"dependencies", "node.go", `import _ "github.com/hashicorp/serf/version"`, "must not import"},
 		{"dependencies", "codec.go", `import "github.com/golang/protobuf/proto"`, ""},
 		{"dependencies", "cache.go", `import "github.com/google/go-cmp/cmp"`, "must not import"},
 		{"dependencies", "cache_test.go", `import "github.com/google/go-cmp/cmp"`, ""},
