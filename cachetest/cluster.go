@@ -99,8 +99,10 @@ type member struct {
 //
 // tb's Cleanup stops the nodes and closes their caches, which ends the contexts
 // of running loads. A load that still runs 10 seconds later fails the test.
-// With -v, the test's output contains the nodes' log at level Info and above,
-// up to the cleanup. A healthy test logs no warning.
+//
+// The output of a test that fails contains the nodes' warnings and errors, up to
+// the cleanup. With -v, the output of every test and benchmark contains their log
+// at level Info and above. A healthy test logs no warning.
 //
 // The nodes' addresses are in 127.0.0.0/16, so they need neither Secret nor
 // Insecure. Nothing outside the cluster can reach them.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"math"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,11 +28,21 @@ func (l *testLog) handler() slog.Handler {
 	if !testing.Testing() {
 		return l.wrap(slog.DiscardHandler)
 	}
-	return nodeHandler{slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo}), l, !testing.Verbose()}
+	h := nodeHandler{Handler: slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo}), log: l, least: slog.LevelInfo}
+	// Without -v, go test prints the log of a test only if the test fails, but the log of a benchmark always.
+	if !testing.Verbose() {
+		h.least = slog.LevelWarn
+		if strings.HasPrefix(l.tb.Name(), "Benchmark") { // tb may be a wrapper of a *testing.B
+			h.least = math.MaxInt
+		}
+	}
+	return h
 }
 
 // wrap returns the handler of a node whose lines go to h instead of the test's log.
-func (l *testLog) wrap(h slog.Handler) slog.Handler { return nodeHandler{Handler: h, log: l} }
+func (l *testLog) wrap(h slog.Handler) slog.Handler {
+	return nodeHandler{Handler: h, log: l, least: math.MinInt}
+}
 
 func (l *testLog) Write(line []byte) (int, error) {
 	l.mu.Lock()
@@ -54,9 +65,9 @@ type nodeHandler struct {
 	slog.Handler
 	log *testLog
 
-	// onlyLosses drops all lines but those about values and errors that do not
-	// arrive as they were. These explain a failed test also without -v.
-	onlyLosses bool
+	// least is the lowest level of the lines that are kept. Lines about values and
+	// errors that do not arrive as they were are kept at any level.
+	least slog.Level
 }
 
 // ComparesEveryValue tells the node to compare each value that it serializes
@@ -65,16 +76,16 @@ func (nodeHandler) ComparesEveryValue() {}
 
 func (h nodeHandler) Handle(ctx context.Context, r slog.Record) error {
 	isLoss := strings.HasPrefix(r.Message, "peercache: a value") || strings.HasPrefix(r.Message, "peercache: an error reaches")
-	if !isLoss && (h.onlyLosses || h.log.stopping.Load()) {
+	if !isLoss && (r.Level < h.least || h.log.stopping.Load()) {
 		return nil
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
 func (h nodeHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return nodeHandler{h.Handler.WithAttrs(attrs), h.log, h.onlyLosses}
+	return nodeHandler{h.Handler.WithAttrs(attrs), h.log, h.least}
 }
 
 func (h nodeHandler) WithGroup(name string) slog.Handler {
-	return nodeHandler{h.Handler.WithGroup(name), h.log, h.onlyLosses}
+	return nodeHandler{h.Handler.WithGroup(name), h.log, h.least}
 }

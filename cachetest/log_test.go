@@ -34,6 +34,14 @@ func TestLogIgnoresLinesAfterTestEnds(t *testing.T) {
 	}
 }
 
+func TestLineAboutLossIsKeptAtLevelInfo(t *testing.T) {
+	tb := &logged{TB: t}
+	slog.New((&testLog{tb: tb}).handler()).Info("peercache: a value arrives without a field")
+	if len(tb.lines) != 1 {
+		t.Errorf("logged %q, want one line", tb.lines)
+	}
+}
+
 func TestBubbleIsDetected(t *testing.T) {
 	if inBubble() {
 		t.Error("inBubble() = true outside a bubble")
