@@ -1,6 +1,7 @@
 package atcall_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -220,58 +221,54 @@ func TestKeyWithErrorsAndUnstoredValuesInTurnRefusesNobody(t *testing.T) {
 	}
 }
 
-// The key has values with a negative TTL until the origin breaks.
-func TestKeyHasSixteenPlacesAgainWhenItsFunctionsFail(t *testing.T) {
-	testtier.Slow(t)
-	const call, breaksAt = 500 * time.Millisecond, 3 * time.Second
+// The second process has seen values with a negative TTL, and then one more function. Later its callers join a lease whose functions
+// all run in the first process.
+func TestKeyHasSixteenPlacesAgainAfterAnyOtherResult(t *testing.T) {
+	const callers, loadTimeout = places + 9, 5 * time.Second
 	ignoresContext := func(context.Context) (string, time.Duration, error) {
-		time.Sleep(30 * time.Second)
+		time.Sleep(time.Minute)
 		return "", 0, errDenied
 	}
 	for name, tt := range map[string]struct {
-		broken               function
-		timeout, loadTimeout time.Duration
+		last    function
+		timeout time.Duration
+		want    int
 	}{
-		"error":     {broken: newRecorder().returning(call, errDenied)},
-		"not found": {broken: newRecorder().returning(call, peercache.ErrNotFound)},
-		"not found with a negative TTL": {broken: func(ctx context.Context) (string, time.Duration, error) {
-			return "", -1, answer(ctx, call, peercache.ErrNotFound)
-		}},
-		"panic": {broken: func(context.Context) (string, time.Duration, error) {
-			time.Sleep(call)
-			panic("nil map")
-		}},
-		"the caller's deadline": {broken: ignoresContext, timeout: 2 * time.Second},
-		"LoadTimeout":           {broken: ignoresContext, loadTimeout: 2 * time.Second},
+		"the same result": {last: newRecorder().private(0), want: callers},
+		"error":           {last: newRecorder().returning(0, errDenied), want: places},
+		"not found":       {last: newRecorder().returning(0, peercache.ErrNotFound), want: places},
+		"not found with a negative TTL": {
+			last: func(context.Context) (string, time.Duration, error) { return "", -1, peercache.ErrNotFound }, want: places,
+		},
+		"panic":                 {last: func(context.Context) (string, time.Duration, error) { panic("nil map") }, want: places},
+		"the caller's deadline": {last: ignoresContext, timeout: time.Second, want: places},
+		"LoadTimeout":           {last: ignoresContext, want: places},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newProcesses(t, 1, nil, &peercache.Options{LoadTimeout: tt.loadTimeout}).at(0)
-				began := time.Now()
-				var running, mostBefore, latePlaces atomic.Int64
-				stream(40, lasting(12*time.Second), func(int) {
-					defer func() { _ = recover() }()
-					_ = ask(t, c, "key", tt.timeout, func(ctx context.Context) (string, time.Duration, error) {
-						n := running.Add(1)
-						defer running.Add(-1)
-						if time.Since(began) < breaksAt {
-							if n > places+1 {
-								mostBefore.Store(n)
-							}
-							return newRecorder().private(call)(ctx)
-						}
-						// The functions of leases need no place.
-						if time.Since(began) > breaksAt+3*time.Second && n > places+leaseRuns {
-							latePlaces.Add(1)
-						}
-						return tt.broken(ctx)
-					})
-				})
-				if mostBefore.Load() == 0 {
-					t.Errorf("no more than %d functions have run at once before the origin broke, want more", places+1)
+				s, loads := newProcesses(t, 2, nil, &peercache.Options{LoadTimeout: loadTimeout}), newRecorder()
+				var all sync.WaitGroup
+				defer all.Wait()
+				inSecond := func(n int, timeout time.Duration, load function) {
+					for range n {
+						all.Go(func() {
+							defer func() { _ = recover() }()
+							_ = ask(t, s.at(1), s.key, timeout, load)
+						})
+					}
 				}
-				if n := latePlaces.Load(); n > places {
-					t.Errorf("%d functions have begun while all places were taken, want only those of leases", n)
+				inSecond(2, 0, newRecorder().private(leaseCall))
+				time.Sleep(time.Second)
+				inSecond(1, tt.timeout, tt.last)
+				time.Sleep(cmp.Or(tt.timeout, loadTimeout) + time.Second)
+
+				first := newCrowd(t.Context(), s.at(0), 0, nil)
+				defer first.Wait()
+				time.Sleep(leaseTime - leaseCall/2)
+				inSecond(callers, 0, loads.returning(placeWait/2, errDenied))
+				time.Sleep(2 * placeWait)
+				if got := loads.since(0); got.atOnce() != tt.want || len(got) != callers {
+					t.Errorf("%d functions have run, and %d at once, want %d and %d", len(got), got.atOnce(), callers, tt.want)
 				}
 			})
 		})
