@@ -137,7 +137,7 @@ func BenchmarkUnsampledGet(b *testing.B) {
 				}
 			})
 			caches := cachetest.Caches(c, "users", peercache.TTL(time.Hour, loadUser), &peercache.Options{CopyTTL: -1})
-			ctx := request(context.Background(), 1, false)
+			ctx := request(b.Context(), 1, false)
 			if _, err := caches[0].Get(ctx, "k"); err != nil {
 				b.Fatal(err)
 			}
