@@ -91,10 +91,10 @@ type Cache[V any] struct {
 // New returns a cache that calls load on a cache miss. opts may be nil. All processes that share the cache use the same
 // name. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
 //
-// load may be nil, for a cache that its callers fill, as [the guide] shows. Options.StaleFor, ErrorTTL and VerifyEvery
-// then have no effect, because they need a function that can run without a caller. OriginLag, NotFoundTTL and the
-// limits on loads apply only to the functions of GetOrLoad. Processes with and without a loader share no values, as if
-// they had different Versions.
+// load may be nil, for a cache that its callers fill, as [the guide] shows. Options.StaleFor, StaleWait, ErrorTTL and
+// VerifyEvery then have no effect, because they need a function that can run without a caller. OriginLag, NotFoundTTL
+// and the limits on loads apply only to the functions of GetOrLoad. Processes with and without a loader share no
+// values, as if they had different Versions.
 //
 // New panics if the name is invalid or already in use on the node, or if an option is invalid, such as an element of
 // Errors, NotFound or Types. Without a Codec, it also panics if V [cannot be serialized], for example because it
@@ -154,7 +154,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 
 // clearLoaderOptions turns off the options that need a fixed loader. Without one, nobody could replace a stale value or verify an
 // entry, and an error belongs to the caller whose function has returned it.
-func (o *Options) clearLoaderOptions() { o.ErrorTTL, o.StaleFor, o.VerifyEvery = 0, 0, 0 }
+func (o *Options) clearLoaderOptions() { o.ErrorTTL, o.StaleFor, o.StaleWait, o.VerifyEvery = 0, 0, 0, 0 }
 
 // fingerprint returns a number that is equal in the processes that may share entries. types is that of the keys and values, and
 // all that v0.3.0 and the releases before it know.

@@ -164,9 +164,10 @@ type Options struct {
 	// also if negative: expired values are never served.
 	//
 	// For this long after an entry has expired, Get returns the old value at once, and the key's owner reloads it in
-	// the background (stale-while-revalidate, stale-if-error). If the reload fails or panics, the owner tries again
-	// after a pause that grows. No caller gets that error, so the cache logs it, once a minute at most. Removed values
-	// and "not found" answers are never served stale.
+	// the background (stale-while-revalidate). So a key that is read less than once in its TTL always gets an old value,
+	// unless you set StaleWait too. If the reload fails or panics, the owner tries again after a pause that grows. No
+	// caller gets that error, so the cache logs it, once a minute at most. Removed values and "not found" answers are
+	// never served stale.
 	//
 	// The stale entry stays in the owner, and in the two processes that are next in line for the key, or three with two
 	// Replicas. All other processes ask the owner at each Get. Once the reload has failed twice or has run for a
@@ -182,6 +183,21 @@ type Options struct {
 	// reloads it once. Requests that a replica answers do not count. An entry gets no refresh-ahead if it came from a
 	// Set or from another process, if its last load took longer than that tenth, or if its TTL is 100 ms or less.
 	StaleFor time.Duration
+
+	// StaleWait keeps StaleFor from serving expired values while the origin is well (stale-if-error). Set it to a few
+	// times the usual time of a load. Default 0, also if negative: no Get waits. It has no effect without StaleFor.
+	//
+	// A Get that finds only an expired value waits for the key's reload, until StaleWait after that reload began, and
+	// for less than half of the time until its own deadline. It returns the reload's value or "not found". If the reload
+	// fails or is too slow, it returns the expired value. If that was removed meanwhile, it waits on, as after a miss. A
+	// GetMany waits once for all its keys. A Get that waits counts as a miss, and not in [Stats].StaleHits.
+	//
+	// In an outage, only the first few Gets wait: none waits for a key whose reload has just failed, or while the
+	// reloads of the key's owner keep failing or are slower than StaleWait. So an origin that is always slower gives
+	// expired values, and so does a deadline under 50 ms plus twice the time of a load. See also [the limits].
+	//
+	// [the limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#waiting-for-reloads
+	StaleWait time.Duration
 
 	// Version drops the cached values in a deploy. Change it when you correct the loader or change what the values
 	// mean. Also change it for [a change of the type] that the cache cannot detect. Default "".
@@ -387,6 +403,7 @@ func (o *Options) withDefaults() Options {
 		opts.MaxBatch = math.MaxInt32
 	}
 	opts.StaleFor = min(max(opts.StaleFor, 0), longest)
+	opts.StaleWait = min(max(opts.StaleWait, 0), opts.StaleFor)
 	return opts
 }
 
@@ -396,7 +413,8 @@ func (o *Options) config(name string) *engine.Config {
 		Name: name, Identity: rand.Uint64(),
 		MaxBytes: o.MaxBytes, MaxTTL: o.MaxTTL, NotFoundTTL: o.NotFoundTTL, ErrorTTL: o.ErrorTTL,
 		CopyTTL: cmp.Or(o.CopyTTL, defaultCopyTTL), CopiesLast: o.CopyTTL == 0,
-		StaleFor: o.StaleFor, LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
+		StaleFor: o.StaleFor, StaleWait: o.StaleWait,
+		LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
 		OriginLag: o.OriginLag, HideContext: o.HideContext, ShareErrors: o.ShareErrors,
 	}
 	if o.Limiter != nil {

@@ -390,9 +390,12 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	case stale:
 		// A load and not a fetch: two nodes that take each other for the owner would answer each other's fetches with their
 		// stale values.
-		how := store.How{Source: store.Load, Own: g.store.Ring().Stage.KeepsFullTTL(), InBackground: true}
-		if c, isNew, _ := g.store.Join(key, how); isNew {
-			newLoad = c
+		reload, isNew := g.joinReload(key)
+		if isNew {
+			newLoad = reload
+		}
+		if hold := g.holdForPeer(q, &e, reload, isNew); hold != nil {
+			return a, hold, newLoad
 		}
 	case !g.owns(key):
 		ttl = e.RemainingTTL(at) // only the owner refreshes ahead, so this process needs no further request

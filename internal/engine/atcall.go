@@ -90,7 +90,7 @@ func (m *missPath) getOrLoad(ctx context.Context, key string, found store.Findin
 		in = callerAlone
 	}
 	mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp()
-	if !mayBeInMemory || !m.fromMemory(ctx, key, found, &r.Entry) {
+	if !mayBeInMemory || !m.fromMemory(ctx, key, found, &r) {
 		r, hasRun = m.shareLoad(ctx, key, in, load)
 	}
 	for reloads := 0; ; reloads++ {

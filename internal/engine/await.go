@@ -37,6 +37,11 @@ func (m *missPath) newWaiter(ctx context.Context, many bool) waiter {
 		w.came = clock.Now()
 	}
 	w.how.Outer, w.how.Patience = w.loader.outerLoad(), patienceOf(ctx, w.loader)
+	if w.loader != nil && m.cfg.StaleWait > 0 {
+		for outer := range w.loader.loads {
+			w.how.Patience = m.store.TimeLeft(w.how.Patience, outer)
+		}
+	}
 	return w
 }
 
@@ -89,6 +94,8 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(a
 				if a.isNew && w.loader == nil {
 					a.call.Release()
 				}
+			case ctx.Err() != nil && a.call.EndHold(): // without StaleWait, the caller would have got the stale value
+				a.call.CopyResult(r)
 			case ctx.Err() != nil:
 				r.Err = ctx.Err()
 				w.path.callers.leave(a.call)

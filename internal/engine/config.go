@@ -56,7 +56,7 @@ type Config struct {
 	// As in peercache.Options, with the defaults filled in.
 	MaxBytes                                         int64
 	MaxTTL, NotFoundTTL, ErrorTTL, CopyTTL, StaleFor time.Duration
-	LoadTimeout, OriginLag                           time.Duration
+	StaleWait, LoadTimeout, OriginLag                time.Duration
 	Replicas, MaxLoads, MaxBatch                     int
 	CopiesLast                                       bool            // CopyTTL was not set: see store.Config
 	Limiter                                          *admission.Pool // nil if there is none

@@ -115,7 +115,10 @@ func (g *manyGet) findOrJoin(ctx context.Context, i int, at int64, how *store.Ho
 	}
 	if finding == store.Miss {
 		m.store.CountMiss()
-	} else if e, ok := m.checkMemory(key, reloads); ok {
+	} else if e, hold, ok := m.checkMemory(ctx, key, reloads); hold != nil {
+		g.awaited = append(g.awaited, awaitedCall{key: key, call: hold, index: i})
+		return
+	} else if ok {
 		g.ready = append(g.ready, keyResult{i, store.Result{Entry: e}})
 		return
 	}

@@ -25,6 +25,7 @@ type loader struct {
 	admission *admission.Controller
 	shortTTL  shortTTL // of a batch loader
 	latest    latestCalls
+	pace      reloadPace
 	leases    *lease.Table // stays unused in a cache with a loader
 }
 
@@ -81,6 +82,7 @@ func (l *loader) start(ctx context.Context, loads []*store.Call) {
 	b := admission.NewBatch(ctx, len(loads), false)
 	for _, load := range loads {
 		b.Add(l.loadOf(load))
+		l.pace.noteStart(load, l.cfg.StaleWait)
 	}
 	if loads[0].Depth() > 0 {
 		if outer := loaderCallOf(ctx); outer != nil {
@@ -246,6 +248,7 @@ func (l *loader) end(c *loaderCall, i int, r *store.Result) {
 	if hasFailed && !slices.Contains(c.uncounted, i) {
 		r.Counter = &l.counters.mine().loadErrors
 	}
+	l.pace.noteEnd(load, l.cfg.StaleWait)                                 // first: the callers may go on to their next keys at once
 	if load.End(r) && !hasFailed && !load.Verifies() && !load.IsProbe() { // neither leaves an entry, and the holders would drop theirs
 		l.replicate(load.Key(), load.ReplacesEntry())
 	}

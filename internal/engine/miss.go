@@ -17,7 +17,7 @@ import (
 // This file has the path of a Get that is not a plain cache hit, from top to bottom:
 //
 //  1. Memory may have an entry after all: one that is stale, "not found", not yet decoded, from before a change of the ring,
-//     or a copy that has outlived CopyTTL (confirm.go).
+//     or a copy that has outlived CopyTTL (confirm.go). With a StaleWait, the caller of a stale entry waits for its reload (stalewait.go).
 //  2. Otherwise the caller joins the key's in-flight call, or starts one, and waits for it. The call is a fetch if another
 //     process owns the key, and a load if this one does.
 //  3. A fetch asks the owners of the key in order, two at most. An owner that is unreachable, silent or refuses is passed over,
@@ -89,7 +89,7 @@ func newMissPath(n *namedStore, l *loader, failovers, skips *atomic.Int64) *miss
 // fetch pass results by pointer, and leave rare cases to other functions.
 func (m *missPath) get(ctx context.Context, key string, found store.Finding) (store.Value, error) {
 	var r store.Result
-	if mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp(); !mayBeInMemory || !m.fromMemory(ctx, key, found, &r.Entry) {
+	if mayBeInMemory := found == store.NeedsCheck || m.fence.IsUp(); !mayBeInMemory || !m.fromMemory(ctx, key, found, &r) {
 		hasDoubts := m.fence.HasDoubts() && ctx.Err() == nil
 		m.fromCall(ctx, key, &r)
 		if hasDoubts {
@@ -110,25 +110,29 @@ func (m *missPath) get(ctx context.Context, key string, found store.Finding) (st
 
 // Step 1: memory.
 
-// fromMemory sets dst to the entry of a key if that may be served, and reports whether it has. After a pause
-// of the process, the fence is up and blocks memory until the process has the invalidations that it missed. fromMemory waits for that.
-func (m *missPath) fromMemory(ctx context.Context, key string, found store.Finding, dst *store.Entry) (ok bool) {
+// fromMemory sets dst to the entry of a key if that may be served, or to the result of waiting for its reload, and reports whether it has. After
+// a pause of the process, the fence is up and blocks memory until the process has the invalidations that it missed. fromMemory waits for that.
+func (m *missPath) fromMemory(ctx context.Context, key string, found store.Finding, dst *store.Result) (ok bool) {
 	if found == store.NeedsCheck {
 		var reloads newCalls
-		if *dst, ok = m.checkMemory(key, &reloads); ok {
+		var hold *store.Call
+		if dst.Entry, hold, ok = m.checkMemory(ctx, key, &reloads); ok {
 			m.runReloads(ctx, &reloads)
+			if hold != nil {
+				m.awaitHold(ctx, key, hold, dst)
+			}
 			return true
 		}
 	}
 	if m.waitForFence(ctx) {
-		*dst, ok = m.store.Peek(key)
+		dst.Entry, ok = m.store.Peek(key)
 	}
 	return ok
 }
 
 // checkMemory returns the entry of a key if it may be served, and counts the Get. If the entry is stale or about to expire, a
-// call that replaces it may be added to reloads.
-func (m *missPath) checkMemory(key string, reloads *newCalls) (store.Entry, bool) {
+// call that replaces it may be added to reloads. If hold is not nil, the caller has to wait for that call instead of taking the entry.
+func (m *missPath) checkMemory(ctx context.Context, key string, reloads *newCalls) (e store.Entry, hold *store.Call, ok bool) {
 	at := clock.Now()
 	e, stale, ok := m.store.Get(key, at)
 	switch {
@@ -136,15 +140,28 @@ func (m *missPath) checkMemory(key string, reloads *newCalls) (store.Entry, bool
 		m.copies.add(key)
 	case !ok || !e.WantsReload(at):
 	case stale:
-		if c, owner, isNew, _ := m.join(context.Background(), key, store.How{InBackground: true}); isNew {
+		c, owner, isNew, _ := m.join(context.Background(), key, store.How{InBackground: true})
+		if isNew {
 			reloads.add(c, owner)
 		}
+		hold = m.holdForCaller(ctx, &e, c, isNew)
 	case m.owns(key): // only the owner refreshes ahead, so that there is one load in the cluster
 		if c := m.store.RefreshAhead(key, at); c != nil {
 			reloads.add(c, "")
 		}
 	}
-	return e, ok
+	if hold != nil {
+		m.store.CountMiss()
+	} else if stale {
+		m.store.CountStaleHit()
+	}
+	return e, hold, ok
+}
+
+// joinReload returns the load that replaces the stale entry of a key, or nil if the cache is closed. If isNew is true, the caller has to run it.
+func (n *namedStore) joinReload(key string) (load *store.Call, isNew bool) {
+	load, isNew, _ = n.store.Join(key, store.How{Source: store.Load, Own: n.store.Ring().Stage.KeepsFullTTL(), InBackground: true})
+	return load, isNew
 }
 
 // runReloads runs calls for which no caller waits. They get none of the values of ctx but the trace: the request that has found
@@ -522,6 +539,7 @@ func (m *missPath) loadInPlaceOfOwners(ctx context.Context, here step, routes []
 		r.call.Retain() // the watchers of the load refer to it: see ownerFailed
 		how := m.howToJoin(r.call.OuterLoads(), len(routes) > 1)
 		how.Ring, how.Own = r.detour.ring.Version, here.asOwner
+		how.Patience = m.store.TimeLeft(0, r.call)
 		load, isNew, _ := m.joinLoadHere(r.call.Key(), how) // nil if the cache is closed, which ends the fetch
 		fetches[i], loads[i] = r.call, load
 		if isNew {

@@ -40,7 +40,8 @@ type namedStore struct {
 func newNamedStore(cfg *Config, cluster Cluster, mover *handoff.Mover) *namedStore {
 	return &namedStore{cfg: cfg, cluster: cluster, mover: mover, counters: new(counters), store: store.New(store.Config{
 		Name: cfg.Name, MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Replicas: cfg.Replicas,
-		CopyTTL: cfg.CopyTTL, CopiesLast: cfg.CopiesLast, StaleFor: cfg.StaleFor, ErrorTTL: cfg.ErrorTTL, OriginLag: cfg.OriginLag,
+		CopyTTL: cfg.CopyTTL, CopiesLast: cfg.CopiesLast, StaleFor: cfg.StaleFor, StaleWait: cfg.StaleWait,
+		ErrorTTL: cfg.ErrorTTL, OriginLag: cfg.OriginLag,
 		Decode: cfg.Decode, Measure: cfg.Measure, PanicError: cfg.Errors.Panic, ReloadFailed: cfg.reloadFailed, TooLarge: cfg.TooLarge,
 		Rings: cluster.Rings(), Log: cluster.Protocol(),
 	})}

@@ -63,17 +63,19 @@ func (m *missPath) peekAtUnableOwners(loads []*store.Call) []*store.Call {
 	return slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
 }
 
-// serveStale ends the loads whose keys have a stale value by now, and returns the other loads. The callers get that value at
-// once, as they would have from its previous owner, and a new load replaces it in the background.
+// serveStale ends the loads whose keys have a stale value by now, and returns the other loads. The callers get that value as
+// they would have from its previous owner, and a new load replaces it in the background.
 func (m *missPath) serveStale(ctx context.Context, loads []*store.Call) []*store.Call {
 	var reloads []*store.Call
 	loads = slices.DeleteFunc(loads, func(load *store.Call) bool {
-		key := load.Key()
+		if m.holdForLoad(load, &reloads) {
+			return true
+		}
 		ended, wantsReload := load.EndWithStale()
 		if !wantsReload {
 			return ended
 		}
-		if reload, isNew, _ := m.store.Join(key, store.How{Source: store.Load, Own: m.store.Ring().Stage.KeepsFullTTL(), InBackground: true}); isNew {
+		if reload, isNew := m.joinReload(load.Key()); isNew {
 			reloads = append(reloads, reload)
 		}
 		return true

@@ -73,7 +73,7 @@ func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 	q.path, q.peer, q.StandIn, q.CanLoad = m, to.peer, to.asStandIn, to.canLoad
 	q.Insists = m.loader.failures.isFailing()
 	q.Cache, q.Fingerprint, q.Context, q.Asker = m.cfg.Name, m.cfg.Fingerprint, ctx, q
-	q.Timeout, q.Patience = m.cfg.fetchTimeout(len(q.routes)), patienceForPeer(q.routes[0].call)
+	q.Timeout, q.Patience = m.cfg.fetchTimeout(len(q.routes)), m.store.TimeLeft(patienceForPeer(q.routes[0].call), q.routes[0].call)
 	for i := range q.routes {
 		c := q.routes[i].call
 		q.Keys[i] = c.Key()

@@ -29,6 +29,7 @@ type Call struct {
 	replacesEntry  bool               // memory had a record of the key when the call began
 	onlyVerifies   bool               // a load whose result is compared with the entry
 	isProbe        bool               // a load that only tries the loader
+	isHold         bool               // it only watches a reload: see stalewait.go
 
 	// Guarded by the shard's mutex.
 	joinable     bool      // later callers of the key wait for this call
@@ -52,9 +53,9 @@ type Call struct {
 	// and each cache line that it has to take from the caller's processor delays all of them.
 	minVersion   invalidation.VersionVector // the key's tombstone when the call began
 	outerLoads   atomic.Pointer[[]uint64]   // see nested.go; nil while no loader waits for the call
-	leader       atomic.Pointer[Call]       // the load that this one follows, or nil
+	leader       atomic.Pointer[Call]       // the load that this one follows, the reload of a hold, or nil
 	inBackground atomic.Bool                // see IsInBackground
-	began        int64                      // of a load: when it was asked for
+	began        int64                      // of a load, and with a StaleWait of a fetch: when it was asked for
 	callers      callers
 	trace        atomic.Pointer[[]byte]
 	cancel       func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex

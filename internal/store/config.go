@@ -23,6 +23,7 @@ type Config struct {
 	Name                                   string
 	MaxBytes                               int64
 	CopyTTL, StaleFor, ErrorTTL, OriginLag time.Duration
+	StaleWait                              time.Duration
 	Replicas                               int
 
 	// CopiesLast lets copies outlive CopyTTL while all is well: see lasting.go.

@@ -5,6 +5,7 @@
 //
 //	read.go           Find, Get and Look decide whether an entry may be served
 //	reload.go         when an entry that is still served is loaded again, and what peers keep meanwhile
+//	stalewait.go      how long a Get waits for that reload
 //	lasting.go        when a Copy is served for longer than CopyTTL
 //	decode.go         the first reader of a serialized value decodes it for all
 //	join.go           Join finds or starts the in-flight call of a key (call.go); nested.go has the loaders that wait for it
@@ -48,7 +49,8 @@
 //	Join starts it as a private call or follower  no        no
 //	it is superseded: an invalidation of its      no        no
 //	key, a pause, the end of an OriginLag
-//	a more deeply nested caller replaces a fetch  no        no
+//	a more deeply nested or more hurried caller   no        no
+//	replaces a fetch; StepAside
 //	End, EndWith, EndFromMemory or Accept         no        stores now    the result
 //	Close                                         no        no            ErrClosed
 //

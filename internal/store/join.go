@@ -118,8 +118,9 @@ func (s *Store) Join(key string, how How) (c *Call, isNew bool, err error) {
 		table, caller = table.ofLoaders(), AnyCaller
 	}
 	running := s.joinableLocked(sh, table, hash, key)
-	if running != nil && !table.isLoad() && caller != LoaderGetMany && running.Depth() < len(how.OuterLoads) {
-		// The owner has to learn how deep its load is nested, and only a new request tells it. Later callers join that one.
+	if running != nil && !table.isLoad() && caller != LoaderGetMany && (running.Depth() < len(how.OuterLoads) || s.mayOutlast(running, &how)) {
+		// The owner has to learn how deep its load is nested, or how soon it has to answer. Only a new request tells it. Later callers
+		// join that one.
 		sh.calls.makePrivate(running)
 		running = nil
 	}
@@ -206,9 +207,10 @@ func (s *Store) newCallLocked(sh *shard, t table, hash uint64, key string) *Call
 	}
 	c.key, c.hash, c.store, c.shard, c.table = strings.Clone(key), hash, s, sh, t
 	c.minVersion, c.epoch = s.tombstones.versionLocked(sh, key), s.fence.Epoch()
-	if t.isLoad() {
+	if t.isLoad() || s.cfg.StaleWait > 0 {
 		c.began = clock.Now()
-	} else {
+	}
+	if !t.isLoad() {
 		c.lag = s.changes.limitOfFetch(key)
 	}
 	return c

@@ -71,7 +71,7 @@ func (s *Store) FindAt(key string, at int64) (bytes string, goValue Ref, found F
 	return bytes, goValue, Hit
 }
 
-// CountMiss counts a Get for which FindAt has returned Miss.
+// CountMiss counts a Get for which FindAt has returned Miss, or that waits for the reload of a stale entry.
 func (s *Store) CountMiss() { s.gets.miss() }
 
 // isUndisturbed reports whether the role of a record was decided under the current ring, and the process is not
@@ -86,19 +86,25 @@ func (s *Store) isBeyondDoubt(rec record, at int64) bool {
 }
 
 // Get returns the entry of a key for which Find has returned NeedsCheck, if the entry may be served to a caller in this
-// process at a time. stale says that only StaleFor allows that. Get counts a hit or a miss.
+// process at a time. stale says that only StaleFor allows that. Get counts a hit or a miss, except for a stale entry: the
+// caller may yet wait for its reload, and calls CountStaleHit or CountMiss.
 func (s *Store) Get(key string, at int64) (e Entry, stale, ok bool) {
 	e, stale, ok = s.lookForCaller(key, at)
 	if !ok {
 		s.gets.miss()
 		return Entry{}, false, false
 	}
-	s.gets.hit(e.role == Copy)
-	e.isUnconfirmed = e.isUnconfirmed || s.isDueForConfirmation(&e, at)
-	if stale {
-		s.gets.mine().staleHits.Add(1)
+	if !stale {
+		s.gets.hit(e.role == Copy)
 	}
+	e.isUnconfirmed = e.isUnconfirmed || s.isDueForConfirmation(&e, at)
 	return e, stale, true
+}
+
+// CountStaleHit counts a Get that has taken a stale entry at once.
+func (s *Store) CountStaleHit() {
+	s.gets.hit(false)
+	s.gets.mine().staleHits.Add(1)
 }
 
 // Peek returns the entry of a key if it is fresh, and may be served to a caller in this process. It counts nothing.

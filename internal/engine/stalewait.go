@@ -1,0 +1,120 @@
+package engine
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/transport"
+)
+
+// With a StaleWait, the process that has a stale entry holds it back until the entry's reload has ended, for StaleWait at most. This
+// is the "soft timeout" of other caches. The caller waits for a hold (internal/store/stalewait.go) as it waits for the call of a
+// miss. There are three kinds of callers:
+//
+//   - A Get or GetMany in this process. In a replica, its reload is a fetch, whose answer the owner holds back in turn.
+//   - A peer's request. To the peer, that is a slow answer.
+//   - A load that has just got the stale entry from a previous owner of its key. It waits on behalf of its own callers.
+//
+// In an outage, waiting is in vain. So nobody waits while the loads of this process keep failing (failing.go), or while its reloads
+// are slow (reloadPace). The reloads go on meanwhile, and the first that is quick ends both states.
+
+// holdFor returns the hold for which a caller with a stale entry has to wait, or nil if it takes that entry at once. how describes
+// the caller.
+func (m *missPath) holdFor(e *store.Entry, reload *store.Call, isNew bool, how *store.How) *store.Call {
+	isTroubled := m.failures.isFailing() || m.loader.pace.isSlow(m.cfg.StaleWait)
+	if reload == nil || isTroubled || m.checkNested(how.OuterLoads, reload.Key()) != nil { // a loader may read its own old value
+		return nil
+	}
+	return m.store.Hold(e, reload, isNew, how)
+}
+
+// holdForCaller is holdFor for a caller in this process.
+func (m *missPath) holdForCaller(ctx context.Context, e *store.Entry, reload *store.Call, isNew bool) *store.Call {
+	if m.cfg.StaleWait == 0 || ctx.Err() != nil {
+		return nil
+	}
+	w := m.newWaiter(ctx, false)
+	return m.holdFor(e, reload, isNew, &w.how)
+}
+
+// awaitHold waits for the hold of a Get, and sets dst to its result.
+func (m *missPath) awaitHold(ctx context.Context, key string, hold *store.Call, dst *store.Result) {
+	if m.tracer != nil {
+		var endSpan func(error)
+		ctx, endSpan = m.traceGet(ctx, hold, false)
+		defer func() { endSpan(dst.Failure()) }()
+	}
+	m.newWaiter(ctx, false).awaitOne(ctx, key, hold, dst)
+}
+
+// holdForPeer is holdFor for a key of a peer's request. Releases up to v0.4.0 do not say how long their callers can wait.
+func (g getAnswerer) holdForPeer(q *transport.Get, e *store.Entry, reload *store.Call, isNew bool) *store.Call {
+	if g.cfg.StaleWait == 0 || q.Patience == 0 {
+		return nil
+	}
+	how := g.howToJoin(q.Within, false)
+	how.ForPeer, how.Patience = true, q.Patience
+	return g.cache.misses.holdFor(e, reload, isNew, &how)
+}
+
+// holdForLoad is for a load that has asked the previous owners of its key. If the key has a stale entry now, it starts the reload
+// as another load, and has the first load end with a hold. It returns false if the first load is not to wait.
+func (m *missPath) holdForLoad(load *store.Call, reloads *[]*store.Call) (isHeld bool) {
+	if m.cfg.StaleWait == 0 || load.HidesCallers() {
+		return false
+	}
+	at := clock.Now()
+	e, stale, _ := m.store.Look(load.Key(), at)
+	if !stale || !e.WantsReload(at) {
+		return false
+	}
+	load.StepAside()
+	reload, isNew := m.joinReload(load.Key())
+	if isNew {
+		*reloads = append(*reloads, reload)
+	}
+	how := m.howToJoin(load.OuterLoads(), false)
+	how.ForPeer, how.Patience = true, m.store.TimeLeft(0, load) // the first load decodes the value, if any caller needs that
+	hold := m.holdFor(&e, reload, isNew, &how)
+	if hold != nil {
+		hold.Watch(fetchesOfLoads{load}, 0)
+	}
+	return hold != nil
+}
+
+// A reloadPace notices that the reloads of a process are slower than StaleWait, even if none of them ends. The zero value is ready.
+type reloadPace struct {
+	// waitingSince is when the first reload was asked for that has followed the last quick one, or clock.Past. Each slow reload that
+	// ends moves it to StaleWait ago.
+	waitingSince atomic.Int64
+}
+
+// isSlow reports whether a reload has run for wait within the last store.TroubleTime, and none has been quicker since.
+func (p *reloadPace) isSlow(wait time.Duration) bool {
+	overdue := time.Duration(clock.Now() - clock.After(p.waitingSince.Load(), wait))
+	return overdue >= 0 && overdue < store.TroubleTime
+}
+
+// noteStart notes that a load is passed to the admission.
+func (p *reloadPace) noteStart(load *store.Call, wait time.Duration) {
+	if wait == 0 || !load.ReplacesEntry() {
+		return
+	}
+	if now, since := clock.Now(), p.waitingSince.Load(); clock.After(since, wait+store.TroubleTime) <= now {
+		p.waitingSince.CompareAndSwap(since, now)
+	}
+}
+
+// noteEnd notes that the loader has returned for a load, or has timed out.
+func (p *reloadPace) noteEnd(load *store.Call, wait time.Duration) {
+	switch {
+	case wait == 0 || !load.ReplacesEntry():
+	case clock.After(load.Began(), wait) > clock.Now():
+		p.waitingSince.Store(clock.Past)
+	case p.isSlow(wait):
+		p.waitingSince.Store(clock.Now() - int64(wait))
+	}
+}

@@ -1,0 +1,150 @@
+package store
+
+import (
+	"time"
+
+	"github.com/peercache/peercache/internal/clock"
+)
+
+// With a StaleWait, a Get that finds a stale value waits a little for the reload of its key. This file decides for how long, and has
+// the call for which the Get waits. internal/engine/stalewait.go has the callers.
+//
+// That call is a *hold*: it holds the stale value back from one caller. It loads nothing, and only watches the reload, which runs in
+// the background as it does without StaleWait. A hold ends in one of three ways:
+//
+//	if                                             its caller gets
+//	the reload has a value or "not found"          that result
+//	the reload fails, or the hold's time is up     the entry that memory has at that moment
+//	the same, but memory has no entry any more     the reload's result or error, whenever that comes, as after a miss
+//
+// So no value is put aside, and a removed value is no fallback (TestRemovedValueIsNoFallback).
+
+const (
+	// waitMargin is the part of a caller's time that no hold takes, for the way from the owner and for late timers (arbitrary).
+	waitMargin = 50 * time.Millisecond
+
+	// TroubleTime is how long a failed or slow reload keeps later callers from waiting. An outage renews it within LoadTimeout. A
+	// key that is read rarely must not get an old value because of an outage long ago (arbitrary).
+	TroubleTime = 30 * time.Second
+)
+
+// longestHold returns how long a value may be held back from a caller that has some time left, or has no deadline if that is 0. It
+// is half of that time at most, so that the holds of one request never add up to its deadline (TestGetsInARowGetOldValuesInTime).
+func (c *Config) longestHold(left time.Duration) time.Duration {
+	if left == 0 {
+		return c.StaleWait
+	}
+	return min(c.StaleWait, max(left-waitMargin, 0)/2)
+}
+
+// TimeLeft returns the Patience to tell an owner for the callers of a fetch, or for a loader's Get. That is the given patience,
+// unless the callers of these calls have used so much of their time that a hold has to be shorter. A caller that has just waited for
+// a silent owner would otherwise miss its deadline at the next one.
+func (s *Store) TimeLeft(patience time.Duration, c *Call) time.Duration {
+	if s.cfg.StaleWait == 0 {
+		return patience
+	}
+	for ; c != nil; c = c.callers.outer {
+		if c.Patience() == 0 {
+			continue
+		}
+		left := max(c.Patience()-time.Duration(clock.Now()-c.began), time.Millisecond) // less than is left for a caller that came later
+		if s.cfg.longestHold(left) < s.cfg.longestHold(patience) {
+			patience = left
+		}
+	}
+	return patience
+}
+
+// mayOutlast reports whether the owner may hold its answer to a running fetch for too long for a further caller. That caller then
+// sends a request of its own. Callers with the same timeout differ by microseconds, and share the fetch.
+func (s *Store) mayOutlast(fetch *Call, how *How) bool {
+	return s.cfg.StaleWait > 0 && s.cfg.longestHold(how.Patience) < s.cfg.longestHold(fetch.FirstPatience())/4*3
+}
+
+// Hold returns the hold for a caller that has found a stale entry, or nil if the caller should take that entry at once. reload is
+// the call that replaces the entry. If isNew is true, the caller has started it, and runs it next.
+func (s *Store) Hold(e *Entry, reload *Call, isNew bool, how *How) *Call {
+	at := clock.Now()
+	untilDropped := time.Duration(max(e.expiresAt+s.staleFor-at, 1)) // which is a deadline too
+	wait := min(s.cfg.longestHold(how.Patience), s.cfg.longestHold(untilDropped), time.Duration(clock.After(reload.began, s.cfg.StaleWait)-at))
+	reload.shard.mu.Lock()
+	if wait <= 0 && !reload.hasEnded || !s.isWorthWaitingLocked(e, reload, isNew, how) { // it may have ended since the caller found e
+		reload.shard.mu.Unlock()
+		return nil
+	}
+	if reload.reusable { // as in Retain
+		reload.reusable = false
+	}
+	c := s.newCallLocked(reload.shard, Load.table(), reload.hash, reload.key)
+	c.isOwn, c.isHold, c.isAwaited = true, true, how.decodes()
+	c.leader.Store(reload) // which so gets the depth of a loader that waits
+	reload.shard.calls.addPrivate(c)
+	reload.shard.mu.Unlock()
+
+	if isNew {
+		reload.NestIn(how.OuterLoads)
+	}
+	c.NestIn(how.OuterLoads)
+	reload.Watch(hold{c, time.AfterFunc(wait, func() { c.EndHold() })}, 0)
+	return c
+}
+
+// isWorthWaitingLocked reports whether a reload is likely to give a caller a value that it may take.
+func (s *Store) isWorthWaitingLocked(e *Entry, reload *Call, isNew bool, how *How) bool {
+	switch {
+	case e.failedReloads > 0 && clock.After(e.reloadAt, TroubleTime) > clock.Now():
+	case s.isInDoubt(e): // it is served only because its last reload has failed
+	case how.Caller != AnyCaller && !isNew && s.loadersNest.Load(): // the reload's batch may wait for this loader: see Caller
+	case !reload.IsLoad() && reload.lag != nil: // see IsTooOldFor
+	default:
+		return true
+	}
+	return false
+}
+
+// EndHold ends a hold with the entry of its key, and reports whether the call has a result. It returns false for any other call.
+func (c *Call) EndHold() bool {
+	if !c.isHold {
+		return false
+	}
+	if e, _, ok := c.store.Look(c.key, clock.Now()); ok {
+		c.End(&Result{Entry: e, oldestInput: &e.epoch})
+		<-c.done // for a moment, if another goroutine has ended it
+	}
+	return c.TryWait()
+}
+
+// A hold is the [Watcher] with which a reload ends the call of a caller that waits for it.
+type hold struct {
+	call  *Call
+	timer *time.Timer
+}
+
+func (h hold) CallEnded(reload *Call, _ int) {
+	h.timer.Stop()
+	r := reload.ResultForOtherCall()
+	if r.Entry.role == StaleCopy { // the owner's reloads fail or are slow, so the next callers of this replica need not wait for its answer
+		at := clock.Now()
+		reload.store.update(reload.key, at, func(e *Entry) {
+			if e.isStale(at) && e.WantsReload(at) {
+				e.failedReloads, e.reloadAt = max(e.failedReloads, 1), at
+			}
+		})
+	}
+	if r.Failure() == nil || !h.call.EndHold() {
+		h.call.End(&r)
+	}
+}
+
+// Began returns when a load was asked for.
+func (c *Call) Began() int64 { return c.began }
+
+// StepAside turns a load that has not begun into a private call, so that the key's next load is a new one.
+func (c *Call) StepAside() {
+	c.shard.mu.Lock()
+	defer c.shard.mu.Unlock()
+	if c.joinable {
+		c.shard.calls.makePrivate(c)
+	}
+}
