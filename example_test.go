@@ -294,8 +294,19 @@ func ExampleOptions_errorTTL() {
 	// connection refused
 }
 
+// Never old while the database is well: a Get of an expired user waits for the reload. If that fails or takes over
+// 200 ms, the Get returns the old value, for up to an hour.
+func ExampleOptions_staleWait() {
+	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{
+		StaleFor: time.Hour, StaleWait: 200 * time.Millisecond,
+	})
+	_, err := users.Get(context.Background(), "gopher")
+	fmt.Println(err)
+	// Output: <nil>
+}
+
 // Refresh-ahead: a user that is requested often is reloaded in the last 6 seconds of each minute, and no Get
-// waits for that. If the database is down, the old value is served for another hour.
+// waits for that. Nor does a Get of an expired user: it returns the old value, which may be an hour old.
 func ExampleOptions_refreshAhead() {
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{StaleFor: time.Hour})
 	_, err := users.Get(context.Background(), "gopher")

@@ -16,6 +16,7 @@
 //	confirm.go      asks owners whether the local copies that are in use still have the right value
 //	hedge.go        asks a replica if the owner is slow
 //	load.go         calls the user's loader, within the limits of package admission
+//	stalewait.go    lets a Get with a stale entry wait for its reload
 //	failing.go      lets peers load the keys of a process whose loads keep failing
 //	crashes.go      logs a key whose owners have crashed one after the other
 //	latest.go       remembers how the last calls of the loader have ended, for the status page

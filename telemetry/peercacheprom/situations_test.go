@@ -73,6 +73,7 @@ var healthySituations = []situation{
 	{name: "GetOrLoad", service: service{loader: getOrLoad}},
 	{name: "a batch loader", service: service{loader: batchLoader, options: peercache.Options{MaxBatch: 2}}},
 	{name: "StaleFor", isQuick: true, service: service{options: peercache.Options{StaleFor: time.Hour}, hasRareKeys: true}},
+	{name: "StaleWait", service: service{options: withStaleWait, hasRareKeys: true}},
 	{name: "StaleFor and a rare error", service: service{options: peercache.Options{StaleFor: time.Hour, ErrorTTL: time.Second}, hasBadKey: true}},
 	{name: "NotFoundTTL", service: service{options: peercache.Options{NotFoundTTL: time.Second}}},
 	{name: "Replicas", service: service{options: peercache.Options{Replicas: 1}}},
@@ -174,6 +175,14 @@ var faultySituations = []situation{
 	},
 	{
 		name: "the origin is down, with StaleFor", service: service{options: peercache.Options{StaleFor: time.Hour}}, fault: originFails,
+		verdict: "Cache users: 100 % of the loads fail", warns: []string{reloadFailed}, alerts: []string{"PeercacheServesStale"},
+	},
+	{
+		name: "the origin is down, with StaleWait", service: service{options: withStaleWait}, fault: originFails,
+		verdict: "Cache users: 100 % of the loads fail", warns: []string{reloadFailed}, alerts: []string{"PeercacheServesStale"},
+	},
+	{
+		name: "the origin hangs, with StaleWait", service: service{options: withStaleWait}, fault: originTakes(time.Hour),
 		verdict: "Cache users: 100 % of the loads fail", warns: []string{reloadFailed}, alerts: []string{"PeercacheServesStale"},
 	},
 	{name: "the origin is down, with GetOrLoad", service: service{loader: getOrLoad}, fault: originFails, verdict: "Cache users: 100 % of the loads fail"},
@@ -422,3 +431,5 @@ func crawlWithGetOrLoad(s *scenario) (end func()) {
 		_, _ = s.caches(process).GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) { return origin.load(ctx, key) })
 	})
 }
+
+var withStaleWait = peercache.Options{StaleFor: time.Hour, StaleWait: 200 * time.Millisecond}

@@ -2,8 +2,10 @@ package process_test
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/peercache/peercache/internal/clustertest/process/node"
 	"github.com/peercache/peercache/internal/releasetest"
@@ -65,6 +67,52 @@ func getStaleValues(r *rollout) error {
 		}
 		return nil
 	})
+}
+
+// Only the current processes have the option. It works for the keys that they own, also for the callers in the released process.
+func TestStaleWaitWorksBesideRelease(t *testing.T) {
+	testtier.Processes(t)
+	testtier.Slow(t)
+	t.Parallel()
+	repeatAfterStalls(t, rollout{program: buildReleased(t, "v0.7.0"), secret: rand.Text()}, waitForReloads)
+}
+
+func waitForReloads(r *rollout) error {
+	if err := errors.Join(r.start(released), r.start(current), r.start(current)); err != nil {
+		return err
+	}
+	keys, owners, err := r.keyOfEach(node.Waiting)
+	if err != nil {
+		return err
+	}
+	for _, isOutage := range []bool{false, true} {
+		for _, key := range keys {
+			for _, p := range r.members {
+				isOld, err := r.getExpired(p, owners[key], key)
+				if want := isOutage || owners[key].version == released; err != nil || isOld != want {
+					return fmt.Errorf("Get at %s of a key of %s, in an outage: %v: the old value: %v, %w, want %v", p, owners[key], isOutage, isOld, err, want)
+				}
+			}
+		}
+		for _, p := range r.members {
+			if _, err := p.call(node.Request{Op: node.BreakLoader}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// getExpired sets a key, lets it expire, and reports whether a Get in a process returns the expired value.
+func (r *rollout) getExpired(p, owner *process, key string) (isOld bool, err error) {
+	req := node.Request{Op: node.Set, Cache: node.Waiting, Keys: []string{key}, Value: "old"}
+	if _, err := owner.call(req); err != nil {
+		return false, err
+	}
+	<-time.After(150 * time.Millisecond) // its TTL; a request that looked for its end could start the reload
+	req.Op = node.Get
+	got, err := p.call(req)
+	return got[key] == "old", err
 }
 
 func wantNotFresh(p *process, key string) error {

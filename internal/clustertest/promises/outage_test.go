@@ -1,11 +1,14 @@
 package promises_test
 
 import (
+	"cmp"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
@@ -14,23 +17,25 @@ import (
 
 func TestPromisesHoldInOutages(t *testing.T) {
 	testtier.Slow(t)
-	for _, s := range []scenario{
-		{name: "deploys", events: []string{"add", "add", "leave"}, length: 10 * time.Second},
-		{name: "faults", events: []string{"blip", "delay", "stall", "kill"}, length: 10 * time.Second},
-	} {
-		t.Run(s.name, func(t *testing.T) {
-			t.Parallel()
-			seed := testtier.Seed()
-			synctest.Test(t, func(t *testing.T) {
-				newTrial(t, seed, plan{
-					scenario: s, discovery: discoveryOf(seed), hasOutages: true, batch: seed%2 == 0, nodes: 4, users: 6,
-					pace: s.length / 64, work: 20 * time.Millisecond, jitter: time.Millisecond, ttls: []time.Duration{300 * time.Millisecond},
-					options: peercache.Options{
-						MaxTTL: time.Hour, StaleFor: 3500 * time.Millisecond, MaxLoads: 256, LoadTimeout: 400 * time.Millisecond,
-					},
-				}).run()
+	deploys := scenario{name: "deploys", events: []string{"add", "add", "leave"}, length: 10 * time.Second}
+	faults := scenario{name: "faults", events: []string{"blip", "delay", "stall", "kill"}, length: 10 * time.Second}
+	for i, s := range []scenario{deploys, faults} {
+		for n := range uint64(cmp.Or(*clustertest.Seeds, testtier.FullOr(2, 1))) {
+			seed := testtier.Seed() + n
+			staleWait := []time.Duration{0, 100 * time.Millisecond}[(seed+uint64(i))%2]
+			t.Run(fmt.Sprintf("%s,seed=%d,StaleWait=%v", s.name, seed, staleWait), func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					newTrial(t, seed, plan{
+						scenario: s, discovery: discoveryOf(seed), hasOutages: true, batch: seed%2 == 0, nodes: 4, users: 6,
+						pace: s.length / 64, work: 20 * time.Millisecond, jitter: time.Millisecond, ttls: []time.Duration{300 * time.Millisecond},
+						options: peercache.Options{
+							MaxTTL: time.Hour, StaleFor: 3500 * time.Millisecond, StaleWait: staleWait, MaxLoads: 256, LoadTimeout: 400 * time.Millisecond,
+						},
+					}).run()
+				})
 			})
-		})
+		}
 	}
 }
 

@@ -68,7 +68,7 @@ func TestPromisesHoldInRealTime(t *testing.T) {
 		ttls:      []time.Duration{time.Millisecond, 20 * time.Millisecond, time.Second},
 		options: peercache.Options{
 			MaxBytes: 4 << 10, NotFoundTTL: 10 * time.Millisecond, ErrorTTL: 10 * time.Millisecond, CopyTTL: 5 * time.Millisecond,
-			StaleFor: time.Minute, Replicas: 1, MaxLoads: fewLoads, LoadTimeout: 50 * time.Millisecond,
+			StaleFor: time.Minute, StaleWait: 2 * time.Millisecond, Replicas: 1, MaxLoads: fewLoads, LoadTimeout: 50 * time.Millisecond,
 			OriginLag: 10 * time.Millisecond, VerifyEvery: 5 * time.Millisecond,
 		},
 	}).run()
@@ -155,6 +155,7 @@ func randomPlan(seed uint64) plan {
 	}
 	p.hasBrokenLoader = more.IntN(4) == 0 && !p.atCall
 	p.hasOutages = more.IntN(2) == 0 && p.options.StaleFor > time.Second
+	p.options.StaleWait = oneOf(more, 0, 10*ms, 200*ms)
 	return p
 }
 

@@ -267,8 +267,9 @@ func TestLoaderDoesNotWaitForItsOwnReload(t *testing.T) {
 					}
 					return db.loadMany(ctx, keys)
 				}
-				if cache = peercache.NewBatch("c", loadMany, options(0)); !isBatch {
-					cache.Close()
+				if isBatch {
+					cache = peercache.NewBatch("c", loadMany, options(0))
+				} else {
 					cache = peercache.New("c", func(ctx context.Context, key string) (int64, time.Duration, error) {
 						rows, ttl, err := loadMany(ctx, []string{key})
 						return rows[key], ttl, err

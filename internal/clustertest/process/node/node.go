@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -36,6 +37,7 @@ const (
 	Copies   = "copies"    // each process holds all values that it has read
 	Typed    = "typed"     // like Copies, with structs; only for Owner, Get and Remove, and not counted in Loads
 	Stale    = "stale"     // with StaleFor; its values expire within 100 ms
+	Waiting  = "waiting"   // like Stale, with a StaleWait of a second if the library has that option
 	NoLoader = "no-loader" // exists after AddNoLoader, because releases before v0.4.0 have no such caches
 )
 
@@ -87,7 +89,7 @@ const (
 	Clear        Op = "Clear"
 	RemoveLogin  Op = "RemoveLogin"
 	AddNoLoader  Op = "AddNoLoader"
-	BreakLoader  Op = "BreakLoader" // later loads of NoCopies, Copies and Stale fail with BrokenText, and are not counted in Loads
+	BreakLoader  Op = "BreakLoader" // later loads of all caches but Typed fail with BrokenText, and are not counted in Loads
 	GetOrLoad    Op = "GetOrLoad"   // for all keys at once, each by four callers, whose functions take Delay
 	BeginLoad    Op = "BeginLoad"   // returns when the function of a GetOrLoad runs, which takes until the process ends
 	Stream       Op = "Stream"      // begins a GetOrLoad of one key after each Pause, and waits for all: see program.stream
@@ -162,6 +164,11 @@ func run(ctx context.Context) error {
 		Copies:   peercache.New(Copies, p.load, &peercache.Options{Node: p.node, CopyTTL: time.Hour}),
 		Stale:    peercache.New(Stale, p.load, &peercache.Options{Node: p.node, MaxTTL: 100 * time.Millisecond, StaleFor: time.Hour}),
 	}
+	waiting := &peercache.Options{Node: p.node, MaxTTL: 100 * time.Millisecond, StaleFor: time.Hour}
+	if field := reflect.ValueOf(waiting).Elem().FieldByName("StaleWait"); field.IsValid() {
+		field.SetInt(int64(time.Second))
+	}
+	p.caches[Waiting] = peercache.New(Waiting, p.load, waiting)
 	p.typed = peercache.New(Typed, loadRecord, &peercache.Options{Node: p.node, CopyTTL: time.Hour})
 	mux := http.NewServeMux()
 	p.hasLogin.Store(os.Getenv(EnvLogin) != "")
