@@ -16,10 +16,11 @@ import (
 //
 //   - A Get or GetMany in this process. In a replica, its reload is a fetch, whose answer the owner holds back in turn.
 //   - A peer's request. To the peer, that is a slow answer.
-//   - A load that has just got the stale entry from a previous owner of its key. It waits on behalf of its own callers.
+//   - The callers of a miss, if their load has just got the stale entry from a previous owner of the key. They cannot stop waiting for
+//     that load one by one. So it ends with a hold, and a second load calls the loader.
 //
 // In an outage, waiting is in vain. So nobody waits while the loads of this process keep failing (failing.go), or while its reloads
-// are slow (reloadPace). The reloads go on meanwhile, and the first that is quick ends both states.
+// are slower than StaleWait (reloadPace). The reloads go on meanwhile, and callers wait again once one has succeeded within StaleWait.
 
 // holdFor returns the hold for which a caller with a stale entry has to wait, or nil if it takes that entry at once. how describes
 // the caller.

@@ -29,7 +29,6 @@ type Call struct {
 	replacesEntry  bool               // memory had a record of the key when the call began
 	onlyVerifies   bool               // a load whose result is compared with the entry
 	isProbe        bool               // a load that only tries the loader
-	isHold         bool               // it only watches a reload: see stalewait.go
 
 	// Guarded by the shard's mutex.
 	joinable     bool      // later callers of the key wait for this call
@@ -56,6 +55,7 @@ type Call struct {
 	leader       atomic.Pointer[Call]       // the load that this one follows, the reload of a hold, or nil
 	inBackground atomic.Bool                // see IsInBackground
 	began        int64                      // of a load, and with a StaleWait of a fetch: when it was asked for
+	heldBack     *Entry                     // of a hold: the stale entry that its caller has found; otherwise nil. See stalewait.go
 	callers      callers
 	trace        atomic.Pointer[[]byte]
 	cancel       func() // ends the context of the loader; nil until the load begins. Guarded by the shard's mutex

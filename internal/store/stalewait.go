@@ -1,6 +1,7 @@
 package store
 
 import (
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -10,14 +11,15 @@ import (
 // the call for which the Get waits. internal/engine/stalewait.go has the callers.
 //
 // That call is a *hold*: it holds the stale value back from one caller. It loads nothing, and only watches the reload, which runs in
-// the background as it does without StaleWait. A hold ends in one of three ways:
+// the background as it does without StaleWait. What the caller gets depends on what comes first:
 //
-//	if                                             its caller gets
-//	the reload has a value or "not found"          that result
-//	the reload fails, or the hold's time is up     the entry that memory has at that moment
-//	the same, but memory has no entry any more     the reload's result or error, whenever that comes, as after a miss
+//	if                                                             the caller gets
+//	the reload has a value or "not found"                          that result
+//	the reload fails, the hold's time is up, the caller's context  the entry that memory has then, or else the one that the caller
+//	ends, or the store is closed                                   has found
+//	the same, but the key was invalidated meanwhile                the reload's result or error, when that comes, as after a miss
 //
-// So no value is put aside, and a removed value is no fallback (TestRemovedValueIsNoFallback).
+// So a removed value is no fallback (TestRemovedValueIsNoFallback).
 
 const (
 	// waitMargin is the part of a caller's time that no hold takes, for the way from the owner and for late timers (arbitrary).
@@ -29,7 +31,7 @@ const (
 )
 
 // longestHold returns how long a value may be held back from a caller that has some time left, or has no deadline if that is 0. It
-// is half of that time at most, so that the holds of one request never add up to its deadline (TestGetsInARowGetOldValuesInTime).
+// is half of that time at most, so that all holds of one request together leave it waitMargin (TestGetsInARowGetOldValuesInTime).
 func (c *Config) longestHold(left time.Duration) time.Duration {
 	if left == 0 {
 		return c.StaleWait
@@ -37,9 +39,9 @@ func (c *Config) longestHold(left time.Duration) time.Duration {
 	return min(c.StaleWait, max(left-waitMargin, 0)/2)
 }
 
-// TimeLeft returns the Patience to tell an owner for the callers of a fetch, or for a loader's Get. That is the given patience,
-// unless the callers of these calls have used so much of their time that a hold has to be shorter. A caller that has just waited for
-// a silent owner would otherwise miss its deadline at the next one.
+// TimeLeft lowers a patience to the time that the callers of c have left, if that makes a hold shorter. It also looks at the callers of
+// the loads that wait for c. Patience is the time that a caller had when it came. Without this, a caller that has just waited for a silent
+// owner would miss its deadline at the next owner, and so would the caller of a loader that makes several Gets.
 func (s *Store) TimeLeft(patience time.Duration, c *Call) time.Duration {
 	if s.cfg.StaleWait == 0 {
 		return patience
@@ -48,7 +50,7 @@ func (s *Store) TimeLeft(patience time.Duration, c *Call) time.Duration {
 		if c.Patience() == 0 {
 			continue
 		}
-		left := max(c.Patience()-time.Duration(clock.Now()-c.began), time.Millisecond) // less than is left for a caller that came later
+		left := max(c.Patience()-time.Duration(clock.Now()-c.began), time.Millisecond) // as if all callers had come at the start
 		if s.cfg.longestHold(left) < s.cfg.longestHold(patience) {
 			patience = left
 		}
@@ -77,8 +79,8 @@ func (s *Store) Hold(e *Entry, reload *Call, isNew bool, how *How) *Call {
 		reload.reusable = false
 	}
 	c := s.newCallLocked(reload.shard, Load.table(), reload.hash, reload.key)
-	c.isOwn, c.isHold, c.isAwaited = true, true, how.decodes()
-	c.leader.Store(reload) // which so gets the depth of a loader that waits
+	c.isOwn, c.isAwaited, c.heldBack = true, how.decodes(), new(*e)
+	c.leader.Store(reload) // if the caller is a loader, NestIn passes its depth on to the reload
 	reload.shard.calls.addPrivate(c)
 	reload.shard.mu.Unlock()
 
@@ -103,16 +105,38 @@ func (s *Store) isWorthWaitingLocked(e *Entry, reload *Call, isNew bool, how *Ho
 	return false
 }
 
-// EndHold ends a hold with the entry of its key, and reports whether the call has a result. It returns false for any other call.
+// EndHold ends a hold with the entry of its key unless that was removed, and reports whether the hold has a result. It returns false
+// for any other call.
 func (c *Call) EndHold() bool {
-	if !c.isHold {
+	if c.heldBack == nil {
 		return false
 	}
-	if e, _, ok := c.store.Look(c.key, clock.Now()); ok {
+	e, _, ok := c.store.lookAlsoAtDoubted(c.key, clock.Now()) // the caller came before any doubt
+	if !ok {
+		// An invalidation supersedes the reload. Otherwise the entry was evicted, or the process has left meanwhile.
+		c.shard.mu.Lock()
+		e, ok = *c.heldBack, c.leader.Load().storesResult
+		c.shard.mu.Unlock()
+	}
+	if ok {
 		c.End(&Result{Entry: e, oldestInput: &e.epoch})
 		<-c.done // for a moment, if another goroutine has ended it
 	}
 	return c.TryWait()
+}
+
+// endAllHolds is called before Close ends the reloads.
+func (s *Store) endAllHolds() {
+	if s.cfg.StaleWait == 0 {
+		return
+	}
+	var holds []*Call
+	s.shards.each(func(sh *shard) {
+		holds = append(holds, slices.DeleteFunc(sh.calls.all(), func(c *Call) bool { return c.heldBack == nil })...)
+	})
+	for _, c := range holds {
+		c.EndHold()
+	}
 }
 
 // A hold is the [Watcher] with which a reload ends the call of a caller that waits for it.

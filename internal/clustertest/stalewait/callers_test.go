@@ -314,3 +314,57 @@ func TestStaleEntryThatDeployHasMovedIsHeldBack(t *testing.T) {
 		}
 	}
 }
+
+func TestCallerGetsOldValueThatIsLostDuringItsWait(t *testing.T) {
+	for name, test := range map[string]struct {
+		processes int
+		lose      func(t *testing.T, c *cachetest.Cluster, owner *peercache.Cache[int64])
+	}{
+		"it is evicted":              {1, func(_ *testing.T, _ *cachetest.Cluster, owner *peercache.Cache[int64]) { owner.Resize(-1) }},
+		"its owner closes the cache": {2, func(_ *testing.T, _ *cachetest.Cluster, owner *peercache.Cache[int64]) { owner.Close() }},
+		"the only member leaves": {1, func(t *testing.T, c *cachetest.Cluster, _ *peercache.Cache[int64]) {
+			if err := c.Node(0).Leave(t.Context()); err != nil {
+				t.Error(err)
+			}
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db, c := newDatabase(), newCluster(t, test.processes)
+				caches := cachetest.Caches(c, "c", db.load, options(0))
+				key := clustertest.OwnedBy(t, c, caches[0], "k", 0)
+				db.expire(t, caches[0], []string{key}, hangs)
+				var gets sync.WaitGroup
+				defer gets.Wait()
+				for _, cache := range caches {
+					gets.Go(func() { want(t.Context(), t, cache, key, old, staleWait+network) })
+				}
+				time.Sleep(usualLoad)
+				test.lose(t, c, caches[0])
+			})
+		})
+	}
+}
+
+func TestValueThatIsRemovedInCacheWithoutNodeIsNoFallback(t *testing.T) {
+	for name, remove := range map[string]func(ctx context.Context, c *peercache.Cache[int64]) error{
+		"Remove":       func(ctx context.Context, c *peercache.Cache[int64]) error { return c.Remove(ctx, "k") },
+		"RemovePrefix": func(ctx context.Context, c *peercache.Cache[int64]) error { return c.RemovePrefix(ctx, "k") },
+		"Clear":        func(ctx context.Context, c *peercache.Cache[int64]) error { return c.Clear(ctx) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db := newDatabase()
+				cache := peercache.New("c", db.load, options(0))
+				defer cache.Close()
+				db.expire(t, cache, []string{"k"}, isSlow)
+				time.AfterFunc(usualLoad, func() {
+					if err := remove(t.Context(), cache); err != nil {
+						t.Error(err)
+					}
+				})
+				want(t.Context(), t, cache, "k", current, time.Second)
+			})
+		})
+	}
+}
