@@ -1,7 +1,9 @@
 // Package large_test measures a large cluster of whole nodes in fake time, under a load of reads and writes. It uses only the public
 // API and package clustertest, so a copy of this directory also measures an earlier release.
 //
-//	PEERCACHE_TEST=full go test ./internal/clustertest/large -v -timeout 0 -cpu 1 -nodes 100 -seeds 3
+//	PEERCACHE_TEST=full GOMEMLIMIT=9GiB go test ./internal/clustertest/large -v -timeout 0 -cpu 1 -nodes 100 -seeds 3
+//
+// A run of 50 nodes takes about a minute of CPU time and 4 GB of memory, and a run of 100 over three minutes.
 //
 // Fake time stands still while a node computes. So the figures show what the protocols cost, but not a shortage of CPU time. A seed
 // fixes the load and the times of the events. Gossip and the network's delays differ in each run.
