@@ -68,12 +68,11 @@ import (
 //
 // A value with a negative TTL goes only to the caller of its function. The callers take turns and then run their own
 // functions as above, but the value is not a failure. While the last function of a key in this process has returned
-// such a value, the bound of 16 does not apply, and the key may use two thirds of the limit on loads: 171 functions by
-// default. The same holds for a value that is too large to store.
+// such a value, the key may exceed the bound of 16, until all keys together use two thirds of the limit on loads: 171
+// functions by default. The same holds for a value that is too large to store.
 //
 // The bound of 16 applies until the first function of the key has ended in this process, and again after an error, a
-// panic, "not found", or a function whose context has ended. A process remembers the last result of up to 256 keys that
-// have no callers.
+// panic or "not found". A process remembers the last result of up to 256 keys that have no callers.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
 // [the prices]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing

@@ -174,7 +174,7 @@ func (l *loader) refuseCaller(me *lease.Caller) error {
 	l.counters.mine().overloads.Add(1)
 	places, hasUnstoredValues := l.leases.Places(me)
 	if hasUnstoredValues {
-		return fmt.Errorf("%w: the functions of GetOrLoad return values that are not stored for a key of cache %s, and %d of them run or wait for a permit: "+
+		return fmt.Errorf("%w: the functions of GetOrLoad return values that are not stored for keys of cache %s, and %d of them run or wait for a permit: "+
 			"if the origin can take more, raise Options.MaxLoads, and the limit of the Limiter if there is one",
 			ErrOverloaded, l.cfg.Name, places)
 	}

@@ -16,8 +16,8 @@ import (
 // The option ShareErrors spares the origin without a queue.
 //
 // A value that must not be stored, such as a private page, shows that the origin works. While the last function of a key in this
-// process has returned one, maxPlaces does not apply. The owner's answer does not say why a lease has ended, so a process learns that
-// only from its own functions.
+// process has returned one, the key gets places beyond maxPlaces, as long as all keys together leave a third of the limit on loads. The
+// owner's answer does not say why a lease has ended, so a process learns that only from its own functions.
 
 const (
 	// maxPlaces is how many callers of one key may run their functions each for itself in a process. A lease lasts for three functions,
@@ -33,22 +33,44 @@ const (
 	maxRemembered = 256
 )
 
-// Places returns the number of places that the key of a caller has now, and whether they are those of a key with unstored values.
+// Places returns the number of places that the key of a caller may have now, and whether they are those of a key with unstored values.
 func (t *Table) Places(me *Caller) (n int, hasUnstoredValues bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.placesLocked(me.among), me.among.hasUnstoredValues
+	if me.among.hasUnstoredValues {
+		return t.twoThirds(), true
+	}
+	return min(t.twoThirds(), maxPlaces), false
 }
 
-// placesLocked leaves a third of the limit on loads to other keys, in whole permits, and one permit if the limit is 2. With 6 of 10
+// twoThirds leaves a third of the limit on loads to other keys, in whole permits, and one permit if the limit is 2. With 6 of 10
 // places instead of 7, up to 7 % of the callers fail in TestCallersOfMissingRowAreServedBesideJob.
-func (t *Table) placesLocked(k *keyCallers) int {
+func (t *Table) twoThirds() int {
 	spared := max(t.cfg.Limit/3, 1)
-	places := max(t.cfg.Limit-spared, 1)
-	if k.hasUnstoredValues {
-		return places
+	return max(t.cfg.Limit-spared, 1)
+}
+
+func (t *Table) hasFreePlaceLocked(k *keyCallers) bool {
+	return k.placesTaken < min(t.twoThirds(), maxPlaces) || k.hasUnstoredValues && t.placesTaken < t.twoThirds()
+}
+
+func (t *Table) takePlaceLocked(c *Caller) {
+	c.hasPlace = true
+	c.among.placesTaken++
+	t.placesTaken++
+}
+
+// freePlaceLocked gives a place of a key to the next caller of that key, or of another one.
+func (t *Table) freePlaceLocked(k *keyCallers) {
+	k.placesTaken--
+	t.placesTaken--
+	t.fillPlacesLocked(k)
+	for other := range t.withLine { // while a place is free, these are few: each has maxPlaces of them
+		if t.placesTaken >= t.twoThirds() {
+			break
+		}
+		t.fillPlacesLocked(other)
 	}
-	return min(places, maxPlaces)
 }
 
 // AwaitPlace returns when a caller has a place, when ctx has ended, or when closed is closed. It returns false if the caller has waited
@@ -62,9 +84,8 @@ func (t *Table) AwaitPlace(ctx context.Context, me *Caller, closed <-chan struct
 	}
 	k := me.among
 	t.mu.Lock()
-	if !me.hasPlace && k.placesTaken < t.placesLocked(k) { // nobody waits while a place is free
-		me.hasPlace = true
-		k.placesTaken++
+	if !me.hasPlace && t.hasFreePlaceLocked(k) { // nobody waits while a place is free
+		t.takePlaceLocked(me)
 	}
 	if me.hasPlace {
 		t.mu.Unlock()
@@ -72,6 +93,7 @@ func (t *Table) AwaitPlace(ctx context.Context, me *Caller, closed <-chan struct
 	}
 	me.gotPlace = make(chan struct{})
 	inLine := k.placeLine.PushBack(me)
+	t.withLine[k] = true
 	t.mu.Unlock()
 
 	t.awaitingPlace.Add(1)
@@ -89,6 +111,9 @@ func (t *Table) AwaitPlace(ctx context.Context, me *Caller, closed <-chan struct
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	k.placeLine.Remove(inLine) // does nothing if the caller has got a place
+	if k.placeLine.Len() == 0 {
+		delete(t.withLine, k)
+	}
 	return mayGoOn || me.hasPlace
 }
 
@@ -105,10 +130,9 @@ func (t *Table) NoteEnd(key string, isUnstoredValue bool) {
 
 // fillPlacesLocked gives the free places of a key to the callers that have waited longest.
 func (t *Table) fillPlacesLocked(k *keyCallers) {
-	for k.placeLine.Len() > 0 && k.placesTaken < t.placesLocked(k) {
+	for k.placeLine.Len() > 0 && t.hasFreePlaceLocked(k) {
 		next := k.placeLine.Remove(k.placeLine.Front()).(*Caller)
-		next.hasPlace = true
-		k.placesTaken++
+		t.takePlaceLocked(next)
 		close(next.gotPlace)
 	}
 }

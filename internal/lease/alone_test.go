@@ -14,6 +14,7 @@ import (
 // A line is callers of one key that have asked for a place, in the order of their arrival.
 type line struct {
 	table   *Table
+	key     string
 	callers []*Caller
 
 	mu      sync.Mutex // guards the fields below
@@ -21,12 +22,12 @@ type line struct {
 	refused int
 }
 
-func newLine(limit int) *line { return &line{table: NewTable(Config{Limit: limit})} }
+func newLine(limit int) *line { return &line{table: NewTable(Config{Limit: limit}), key: "key"} }
 
 // add lets n more callers ask for a place, one after the other.
 func (l *line) add(ctx context.Context, n int) {
 	for range n {
-		i, me := len(l.callers), l.table.Enter(ctx, "key", nil, nil)
+		i, me := len(l.callers), l.table.Enter(ctx, l.key, nil, nil)
 		l.callers = append(l.callers, me)
 		go func() {
 			mayGoOn := l.table.AwaitPlace(ctx, me, nil)
@@ -57,6 +58,31 @@ func (l *line) want(t *testing.T, placed, refused int) {
 	if len(l.placed) != placed || slices.Max(l.placed) != placed-1 || l.refused != refused {
 		t.Errorf("callers %v have gone on and %d were refused, want the first %d and %d", l.placed, l.refused, placed, refused)
 	}
+}
+
+func TestKeysWithUnstoredValuesShareTheirPlacesBeyondSixteen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first := newLine(60) // so 40 are shared
+		second := &line{table: first.table, key: "other"}
+		for _, l := range []*line{first, second} {
+			l.add(t.Context(), 1)
+			l.table.NoteEnd(l.key, true)
+			l.add(t.Context(), 34)
+		}
+		first.want(t, 35, 0)
+		second.want(t, maxPlaces, 0)
+		first.leave(0, 11)
+		second.want(t, maxPlaces, 0)
+		first.leave(11, 15)
+		second.want(t, 20, 0)
+		time.Sleep(placeWait)
+		second.want(t, 20, 15)
+		first.leave(15, 35)
+		second.leave(0, 35)
+		if table := first.table; table.placesTaken != 0 || len(table.withLine) != 0 {
+			t.Errorf("%d places are taken and %d keys have a line after all callers have left, want none", table.placesTaken, len(table.withLine))
+		}
+	})
 }
 
 func TestKeyWithUnstoredValuesHasTwoThirdsOfLimit(t *testing.T) {

@@ -114,8 +114,7 @@ func (t *Table) Leave(me *Caller) {
 	t.mu.Lock()
 	k := me.among
 	if me.hasPlace {
-		k.placesTaken--
-		t.fillPlacesLocked(k)
+		t.freePlaceLocked(k)
 	}
 	k.withdrawLocked(me)
 	k.present--

@@ -37,11 +37,17 @@ type Table struct {
 	callers  map[string]*keyCallers
 	leases   map[*store.Call]*lease
 	unstored map[string]bool // keys that had hasUnstoredValues when their last caller left
+
+	placesTaken int                  // of all keys
+	withLine    map[*keyCallers]bool // the keys of the callers that wait for a place
 }
 
 // NewTable returns a Table without callers.
 func NewTable(cfg Config) *Table {
-	return &Table{cfg: cfg, callers: make(map[string]*keyCallers), leases: make(map[*store.Call]*lease), unstored: make(map[string]bool)}
+	return &Table{
+		cfg: cfg, callers: make(map[string]*keyCallers), leases: make(map[*store.Call]*lease),
+		unstored: make(map[string]bool), withLine: make(map[*keyCallers]bool),
+	}
 }
 
 // Len returns the number of keys that have callers or a queued attempt, and the number of leases. Tests find leaks by it.

@@ -190,6 +190,27 @@ func TestFallbackValuesLeaveThirdOfLimitToOtherKeys(t *testing.T) {
 	})
 }
 
+// An outage hits several popular keys at once, and each would need more than its share.
+func TestKeysWithFallbackValuesShareTwoThirdsOfLimit(t *testing.T) {
+	testtier.Slow(t)
+	for _, keys := range []int{2, 5} {
+		synctest.Test(t, func(t *testing.T) {
+			const call = 10 * time.Millisecond
+			c, loads, others := peercache.New[string]("c", nil, nil), newRecorder(), newRecorder()
+			stream(200, lasting(10*time.Second), func(i int) {
+				_ = others.record(func() error { return ask(t, c, fmt.Sprint(i), time.Second, new(origin).returns("v", call)) })
+				_ = ask(t, c, fmt.Sprint("key", i%keys), 0, loads.private(2*time.Second))
+			})
+			if n := loads.since(0).atOnce(); n < placesOfValues {
+				t.Errorf("%d keys: %d functions have run at once, want %d at least", keys, n, placesOfValues)
+			}
+			if all := others.since(0); all.failed() > 0 || all.quantile(100) > call {
+				t.Errorf("%d keys: %d requests for other keys have failed, and one has taken %v, want none and %v", keys, all.failed(), all.quantile(100), call)
+			}
+		})
+	}
+}
+
 // One caller in every so many has a bad token. Each request also reads another key.
 func TestKeyWithErrorsAndUnstoredValuesInTurnRefusesNobody(t *testing.T) {
 	testtier.Slow(t)
