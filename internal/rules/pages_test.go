@@ -154,7 +154,7 @@ var headlines = []struct{ readme, page, there string }{
 	{`at most (\S+) real processes`, "docs/benchmarks.md", `real processes in the benchmarks has (\d+)`},
 	{`only up to (\S+) of them under`, "docs/benchmarks.md", `on this page ran up to (\d+)`},
 	{`and (\d+) under load in simulated`, "docs/benchmarks.md", `With 50 and (\d+) processes, a rollout`},
-	{`The figures for (\d+)`, "docs/benchmarks.md", `a cluster of (\d+) after about`},
+	{`With (\d+), a fast rollout fails`, "docs/benchmarks.md", `With (\d+) processes, the rollout still fails`},
 	{`about (\S+) ms of CPU time`, "docs/benchmarks.md", `\| 500 \| (\S+) \|`},
 	{`and (\S+) ms in a quiet cluster`, "docs/benchmarks.md", `\| 30 \| (\S+) \|`},
 	{`Writes were measured with (\d+) processes`, "docs/operations.md", `measured with (\d+) processes`},
