@@ -308,7 +308,7 @@ type Options struct {
 	// writer removes from both caches.
 	//
 	// Unlike the cache's own entries, your maps may be stale while the process is paused or cut off, for a second after
-	// that, while its peers cannot reach it at its start, and after Leave.
+	// that, and after Leave. They may also be stale at its start, until its peers have heard of it and can reach it.
 	//
 	// [never batched]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
 	OnInvalidate func(Invalidation)
