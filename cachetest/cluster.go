@@ -82,7 +82,11 @@ type Cluster struct {
 
 	mu      sync.Mutex // guards the fields below
 	members []*member
-	specs   []cacheSpec // in the order of the first calls of Caches, and of the calls of Each
+
+	// addresses has the index of the node whose address a later node gets, as after a restart. Only the library's own tests fill it.
+	addresses map[int]int
+
+	specs []cacheSpec // in the order of the first calls of Caches, and of the calls of Each
 }
 
 // A member is one process of the cluster.
@@ -211,7 +215,11 @@ func (c *Cluster) start() int {
 	if i >= hostsPerNet*256 {
 		c.tb.Fatalf("cachetest: no addresses left after %d nodes", i)
 	}
-	h := c.net.host(netip.AddrFrom4([4]byte{127, 0, byte(i / hostsPerNet), byte(i%hostsPerNet + 1)}))
+	ip := netip.AddrFrom4([4]byte{127, 0, byte(i / hostsPerNet), byte(i%hostsPerNet + 1)})
+	if predecessor, ok := c.addresses[i]; ok {
+		ip = c.members[predecessor].host.ip
+	}
+	h := c.net.host(ip)
 	at := netip.AddrPortFrom(h.ip, peerPort).String()
 	m := &member{
 		host:   h,

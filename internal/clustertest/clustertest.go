@@ -25,6 +25,8 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/tables"
 	"github.com/peercache/peercache/internal/testtier"
 )
@@ -208,6 +210,26 @@ func HasRelayed(n *peercache.Node) bool {
 // MemberOf returns a node as gossip describes it to its peers.
 func MemberOf(n *peercache.Node) membership.Member {
 	return *field(coreOf(n), "self").Interface().(*membership.Member)
+}
+
+// AddAt is Add for a node that gets the address, and so the URL, of a node that was killed. Users need no such restart, so it has no
+// API and uses reflection. No other goroutine may add a node meanwhile.
+func AddAt(c *cachetest.Cluster, killed int) int {
+	*field(reflect.ValueOf(c), "addresses").Interface().(*map[int]int) = map[int]int{c.Len(): killed}
+	return c.Add()
+}
+
+// BootAt returns the boot ID of the process that a node takes for the member at a URL, or 0.
+func BootAt(n *peercache.Node, url string) uint64 {
+	if r := (*field(coreOf(n), "peers").Interface().(**peers.Table)).View().Member(url); r != nil {
+		return r.Boot
+	}
+	return 0
+}
+
+// Inspect returns what the memory of a cache has of a key.
+func Inspect[V any](c *peercache.Cache[V], key string) (_ store.Inspected, ok bool) {
+	return store.NewTamperer(*field(reflect.ValueOf(c), "store").Interface().(**store.Store)).Inspect(key)
 }
 
 // coreOf returns the *node.Node behind a node.

@@ -49,3 +49,21 @@ func (t *Tamperer) SetExpiry(key string, expiresAt int64) {
 		}
 	})
 }
+
+// An Inspected is what memory has of a key, whether or not it may be served.
+type Inspected struct {
+	Kind               Kind
+	Role               Role
+	IsStale, IsInDoubt bool
+}
+
+// Inspect returns what memory has of a key, and changes nothing. The trials of a cluster use it to count the states that they reach.
+func (t *Tamperer) Inspect(key string) (_ Inspected, ok bool) {
+	at := clock.Now()
+	rec, dropAt, ok := t.store.memory.PeekTerms(key, at)
+	if !ok {
+		return Inspected{}, false
+	}
+	e := rec.unpack(dropAt, &t.store.cfg)
+	return Inspected{e.kind, e.role, e.isStale(at), t.store.isInDoubt(&e)}, true
+}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // callbackPatience is how long OnInvalidate waits for its Gets. It must return within milliseconds, and the loads of a
@@ -93,6 +94,9 @@ func (s *trial) checkCallbacks(call *change) {
 		c := p.cache()
 		if !s.hasCallback(p) || c.opened.order > call.start.order {
 			continue
+		}
+		if s.discovery == clustertest.Registry && !slices.Contains(call.sights[0][call.node], p.index) && time.Since(p.started) < time.Second {
+			continue // the caller may not have heard of it yet
 		}
 		for key := range call.floors {
 			if !c.wasTold(key, call.start) && c.closing.Load() == nil && !p.gone.Load() {

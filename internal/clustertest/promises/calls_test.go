@@ -17,8 +17,8 @@ import (
 
 // use gives a process readers and writers.
 func (s *trial) use(p *process) {
-	p.used = true
-	for range 3 {
+	p.used.Store(true)
+	for range 2 { // most other reads come with the writes
 		s.attend(p, s.pace, s.readSome)
 	}
 	s.attend(p, 3*s.pace, s.changeSome)
@@ -234,9 +234,15 @@ func (s *trial) record(c *cache, key string, start stamp, v value, found, reload
 
 // changeSome changes random rows of the origin, and calls Clear, RemovePrefix, Set or Remove.
 func (s *trial) changeSome(rng *rand.Rand, c *cache) {
+	r := pick(rng, s.rows)
+	if rng.IntN(3) > 0 {
+		lead := min(oneOf(rng, s.roundTrip(), s.work), s.pace)
+		s.surround(rng, r, c.process, time.Now().Add(lead))
+		time.Sleep(lead)
+		defer s.readAfterWrite(rng, r)
+	}
 	ctx, cancel := s.context(rng, 5)
 	defer cancel()
-	r := pick(rng, s.rows)
 	switch n := rng.IntN(100); {
 	case n < 2 && !s.noClear:
 		s.history.commit(s.rows...)

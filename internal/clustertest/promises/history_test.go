@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // A history writes the record of a running cluster, and is the origin of its keys.
@@ -237,11 +238,22 @@ func (h *history) sees() sight {
 	for i, n := range nodes {
 		for _, p := range n.Peers() {
 			if j := slices.Index(urls, p.URL); j >= 0 {
-				s[i] = append(s[i], j)
+				s[i] = append(s[i], whoIsAt(n, nodes, urls, j))
 			}
 		}
 	}
 	return s
+}
+
+// whoIsAt returns which of the nodes with the URL of the first-th a node takes for the member. After a restart, that is the first one
+// until the node has met a later one.
+func whoIsAt(n *peercache.Node, nodes []*peercache.Node, urls []string, first int) int {
+	for j := len(urls) - 1; j > first; j-- {
+		if urls[j] == urls[first] && clustertest.BootAt(n, urls[j]) == clustertest.MemberOf(nodes[j]).Boot {
+			return j
+		}
+	}
+	return first
 }
 
 // begin records that a node is about to call Set, Remove, RemovePrefix or Clear. A page must

@@ -133,6 +133,10 @@ func (s *trial) newLoad(ctx context.Context, p *process, keys []string) *load {
 	if s.mood.calm || isQuiet(keys[0]) {
 		return l
 	}
+	if !s.isBroken(p) && s.aim.steer(l) {
+		s.overdue = s.overdue || slices.ContainsFunc(keys, isPage)
+		return l
+	}
 	if s.isBroken(p) || s.isOriginDown(l.began) {
 		l.fault, l.failsAll = func() error { return clustertest.ErrDown }, true
 		return l

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/store"
 )
 
 // A process is a node of a trial with its cache.
@@ -16,7 +18,8 @@ type process struct {
 	node    *peercache.Node
 	isNew   bool // it has the new type of values
 	started time.Time
-	used    bool        // it has readers and writers; for the test's own goroutine
+	used    atomic.Bool // it has readers and writers
+	address int         // the index of the first process that has had its URL
 	gone    atomic.Bool // it was killed, or has begun to leave
 	current atomic.Pointer[cache]
 	stats   peercache.NodeStats // the last ones that were checked
@@ -35,7 +38,7 @@ func (p *process) cache() *cache { return p.current.Load() }
 func (s *trial) grow() *process {
 	i := s.started
 	s.started++
-	p := &process{index: i, node: s.cluster.Node(i), started: time.Now()}
+	p := &process{index: i, address: i, node: s.cluster.Node(i), started: time.Now()}
 	p.isNew = i == 1 && s.newShare > 0 || i > 1 && s.rng.Float64() < s.newShare
 	s.history.add(p.node)
 	if s.sharesLimits {
@@ -124,6 +127,7 @@ type untyped interface {
 	getMany(ctx context.Context, keys []string) (map[string]value, error)
 	lookUp(ctx context.Context, key string) (value, bool, error)
 	peek(key string) (value, bool)
+	inspect(key string) (store.Inspected, bool)
 	set(ctx context.Context, key string, v value, ttl time.Duration) error
 
 	Remove(ctx context.Context, keys ...string) error
@@ -189,6 +193,10 @@ func (c typed[V]) lookUp(ctx context.Context, key string) (value, bool, error) {
 func (c typed[V]) peek(key string) (value, bool) {
 	v, ok := c.Peek(key)
 	return value(v), ok
+}
+
+func (c typed[V]) inspect(key string) (store.Inspected, bool) {
+	return clustertest.Inspect(c.Cache, key)
 }
 
 func (c typed[V]) set(ctx context.Context, key string, v value, ttl time.Duration) error {

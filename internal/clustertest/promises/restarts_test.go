@@ -16,7 +16,7 @@ func (s *trial) age() {
 	}
 	// In half of the trials one process lives through all restarts. The others know the past only from their peers.
 	var oldest *process
-	if s.rng.IntN(2) == 0 {
+	if s.rng.IntN(2) == 0 || s.hasBrokenLoader {
 		oldest = s.all()[0]
 	}
 	for range s.restarts {
@@ -33,7 +33,7 @@ func (s *trial) restart(stays func(*process) bool) {
 	s.write(s.grow().cache(), rows[0], s.rng.IntN(2) == 0)
 
 	// Only processes without readers and writers can exit: a call must not outlive its process.
-	p := oneOf(s.rng, slices.DeleteFunc(s.living(), func(p *process) bool { return p.used || stays(p) })...)
+	p := oneOf(s.rng, slices.DeleteFunc(s.living(), func(p *process) bool { return p.used.Load() || stays(p) })...)
 	s.write(p.cache(), pick(s.rng, s.rows), s.rng.IntN(2) == 0)
 	if s.isFaulty() && s.rng.IntN(4) == 0 {
 		s.kill(p)

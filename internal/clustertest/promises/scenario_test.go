@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache/cachetest"
@@ -27,16 +28,27 @@ var scenarios = []scenario{
 	{"stalls", []string{"stall", "blip", "delay", "loss"}, 6 * time.Second, 3},
 	{"stops", []string{"stop", "stall", "close"}, 15 * time.Second, 1},
 	{"splits", []string{"blip", "blip", "split"}, 20 * time.Second, 2},
-	{"churn", []string{"add", "add", "leave", "kill", "delay", "close"}, 10 * time.Second, 3},
+	{"churn", []string{"add", "add", "leave", "kill", "restart", "delay", "close"}, 10 * time.Second, 3},
+	{races, []string{"add", "leave"}, 8 * time.Second, 3},
+	{collisions, []string{"add", "add", "leave", "kill", "restart", "stall", "blip"}, 8 * time.Second, 6},
+	{doubts, []string{"add", "leave", "kill", "restart", "stall", "blocked port"}, 22 * time.Second, 3},
 	{firewalls, []string{"walled newcomer", "walled newcomer", "blocked port", "add", "leave"}, 10 * time.Second, 2},
 	{"everything", []string{
-		"delay", "slow", "throttle", "loss", "stall", "stop", "blip", "split", "walled newcomer", "blocked port", "add", "leave", "kill", "close",
+		"delay", "slow", "throttle", "loss", "stall", "stop", "blip", "split", "walled newcomer", "blocked port", "add", "leave", "kill", "restart", "close",
 	}, 20 * time.Second, 3},
 	{"long splits", []string{"long split", "long split", "long split", "stall", "add", "leave", "kill"}, 90 * time.Second, 1},
 }
 
-// firewalls is the name of the scenario whose only faults are blocked ports for peers.
-const firewalls = "firewalls"
+// The names of scenarios that differ by more than their events.
+const (
+	firewalls  = "firewalls"  // its only faults are blocked ports for peers
+	races      = "races"      // its events come only with the rounds of aim_test.go. No fault delays a write, or excuses an old value
+	collisions = "collisions" // the same with faults
+	doubts     = "doubts"     // the same, once one process has been cut off for so long that it doubts its values
+)
+
+// doubtTime is how long a process is cut off until its older values are in doubt.
+const doubtTime = 10 * time.Second
 
 // burstSplit is the name, and the only event, of the scenario that splitDuringBurst drives.
 const burstSplit = "split during a burst"
@@ -66,51 +78,90 @@ func (s scenario) isHealthy() bool {
 	return !slices.ContainsFunc(s.events, func(e string) bool { return e != "add" && e != "leave" && e != "close" })
 }
 
+// hasOnlyRounds reports whether all events of the scenario come with the rounds of aim_test.go.
+func (s scenario) hasOnlyRounds() bool { return s.name == races || s.name == collisions || s.name == doubts }
+
 // A trouble is an event that has an end.
 type trouble struct {
-	at     []*process
-	length time.Duration
-	stop   func()
+	at   []*process
+	end  time.Time
+	stop func()
 }
 
-// disturb makes the scenario's events, at most two at a time, and ends them all.
+// disturb makes the scenario's events, at most two at a time, and ends them all. Each round has an event.
 func (s *trial) disturb(end time.Time) {
 	if s.name == burstSplit {
 		s.splitDuringBurst()
 		return
 	}
-	var now []*trouble
-	bursts := s.bursts
-	for {
+	if s.name == doubts {
+		s.troubles = append(s.troubles, s.partition([]*process{oneOf(s.rng, s.living()...)}, s.length))
+		time.Sleep(doubtTime)
+	}
+	for bursts := s.bursts; ; {
 		wait := upTo(s.rng, min(s.length/8, 600*time.Millisecond))
+		round, isRound := s.aim.nextRound(time.Now().Add(s.roundTrip()))
+		if isRound = isRound && time.Until(round) < wait+s.roundTrip(); isRound {
+			wait = time.Until(round) + s.offset(s.rng, s.roundTrip())
+		}
 		time.Sleep(wait)
 		over := !time.Now().Before(end)
-		now = slices.DeleteFunc(now, func(f *trouble) bool {
-			f.length -= wait
-			done := over || f.length <= 0
+		s.troubles = slices.DeleteFunc(s.troubles, func(f *trouble) bool {
+			done := over || !time.Now().Before(f.end)
 			if done {
 				f.stop()
 			}
 			return done
 		})
-		if over {
+		switch {
+		case over:
 			return
-		}
-		if len(now) == 2 || s.rng.IntN(3) > 0 {
-			continue
-		}
-		if bursts > 0 && s.rng.IntN(2) == 0 {
+		case isRound:
+			s.collide()
+		case s.hasOnlyRounds() || s.rng.IntN(5) > 0:
+		case bursts > 0 && s.rng.IntN(2) == 0:
 			bursts--
 			s.burstBeforeEvent()
-		}
-		healthy := slices.DeleteFunc(s.living(), func(p *process) bool {
-			return slices.ContainsFunc(now, func(f *trouble) bool { return slices.Contains(f.at, p) })
-		})
-		s.rng.Shuffle(len(healthy), func(i, j int) { healthy[i], healthy[j] = healthy[j], healthy[i] })
-		if f := s.begin(oneOf(s.rng, s.events...), healthy); f != nil {
-			now = append(now, f)
+			fallthrough
+		default:
+			s.beginAny()
 		}
 	}
+}
+
+// collide begins an event at a round. If that moves a key, a second event may meet the handoff.
+func (s *trial) collide() {
+	owners := s.ownersOfOldRows()
+	states := s.statesOfTargets()
+	event := s.beginAny()
+	s.cover(event, states)
+	if (event == "join" || event == "leave") && s.chaseHandoff(owners) && (s.hasOnlyRounds() || s.rng.IntN(2) == 0) {
+		states := s.statesOf(s.aim.target(handedOff))
+		s.cover(s.beginAny(), states)
+	}
+}
+
+// beginAny begins one of the scenario's events that the cluster allows now. It returns its name among allEvents, or "".
+func (s *trial) beginAny() (event string) {
+	healthy := slices.DeleteFunc(s.living(), func(p *process) bool {
+		return slices.ContainsFunc(s.troubles, func(f *trouble) bool { return slices.Contains(f.at, p) })
+	})
+	s.rng.Shuffle(len(healthy), func(i, j int) { healthy[i], healthy[j] = healthy[j], healthy[i] })
+	for range 3 {
+		if kind := oneOf(s.rng, s.events...); kind == "add" || kind == "leave" || kind == "kill" || kind == "restart" {
+			if s.changeMembers(kind, healthy) {
+				return strings.Replace(kind, "add", "join", 1)
+			}
+		} else if len(s.troubles) < 2 {
+			if f := s.begin(kind, healthy); f != nil {
+				s.troubles = append(s.troubles, f)
+				return map[string]string{"stall": "pause", "stop": "pause", "blip": "cut", "split": "cut", "long split": "cut", "blocked port": "cut"}[kind]
+			} else if kind == "close" {
+				break
+			}
+		}
+	}
+	return ""
 }
 
 // begin begins an event at some of the healthy processes. It returns nil if the event has no
@@ -120,9 +171,6 @@ func (s *trial) begin(kind string, healthy []*process) *trouble {
 		return time.Duration(from+s.rng.IntN(to-from)) * time.Millisecond
 	}
 	switch {
-	case kind == "add" || kind == "leave" || kind == "kill":
-		s.changeMembers(kind, healthy)
-		return nil
 	case kind == "walled newcomer":
 		return s.addWalled(ms(500, 6000))
 	case len(healthy) < 2:
@@ -175,24 +223,24 @@ func (s *trial) begin(kind string, healthy []*process) *trouble {
 
 // addWalled adds a node that its peers cannot reach for some time, if the cluster allows that.
 func (s *trial) addWalled(length time.Duration) *trouble {
-	if !s.agreed() || !s.hasRoom() {
+	if !s.agreed(s.living()) || !s.hasRoom() {
 		return nil
 	}
 	s.firewall.Set(cachetest.All, s.cluster.Len(), oneOf(s.rng, clustertest.Drop, clustertest.Reject))
-	return s.block(s.add(), length)
+	return s.block(s.add(nil), length)
 }
 
 // block blocks the port at which a process serves its peers. Its gossip, and its own requests, still pass.
 func (s *trial) block(p *process, length time.Duration) *trouble {
 	rule := oneOf(s.rng, clustertest.Drop, clustertest.Reject)
 	return s.fault(fmt.Sprintf("a firewall (%s)", rule), []*process{p}, length, plight{slow: true},
-		func() { s.firewall.Set(cachetest.All, p.index, rule) }, func() { s.firewall.Set(cachetest.All, p.index, clustertest.Accept) })
+		func() { s.firewall.Set(cachetest.All, p.address, rule) }, func() { s.firewall.Set(cachetest.All, p.address, clustertest.Accept) })
 }
 
 // partition cuts the network between a camp and all other processes.
 func (s *trial) partition(camp []*process, length time.Duration) *trouble {
 	endIsolation := func() {}
-	if len(camp) == 1 && len(s.living()) > 2 && s.agreed() {
+	if len(camp) == 1 && len(s.living()) > 2 && s.agreed(s.living()) {
 		endIsolation = s.history.isolate(camp[0].index)
 	}
 	return s.fault("a partition", camp, length, plight{cutOff: true}, func() { s.cluster.Partition(indexes(camp)) }, func() {
@@ -205,42 +253,60 @@ func (s *trial) partition(camp []*process, length time.Duration) *trouble {
 func (s *trial) fault(name string, at []*process, length time.Duration, state plight, begin, end func()) *trouble {
 	s.note(fmt.Sprintf("nodes %d: %s begins", indexes(at), name), at, func(p *plight) { *p = state })
 	begin()
-	return &trouble{at, length, func() {
+	return &trouble{at, time.Now().Add(length), func() {
 		end()
 		s.note(fmt.Sprintf("nodes %d: %s ends", indexes(at), name), at, func(p *plight) { *p = plight{} })
 	}}
 }
 
-// changeMembers adds a node, or ends the first of the healthy ones, if the cluster allows that.
-func (s *trial) changeMembers(kind string, healthy []*process) {
-	if s.isFaulty() && !s.agreed() {
-		return // otherwise the only member that knows a cut-off node could go
+// changeMembers adds a node, or ends the first of the healthy ones, or both at one URL. It reports whether the cluster allows that.
+func (s *trial) changeMembers(kind string, healthy []*process) bool {
+	if s.isFaulty() && !s.agreed(s.living()) && (s.name != doubts || !s.agreed(healthy)) {
+		return false // otherwise the only member that knows a cut-off node could go
 	}
 	if kind == "add" {
-		if s.hasRoom() {
-			s.add()
-		}
-		return
+		return s.hasRoom() && s.add(nil) != nil
 	}
 	// Nodes that have left ask for the members once a second. If all that they know leave within
 	// that time, they have lost the cluster, and their calls are rightly partial.
-	isKnown := func(p *process) bool { return s.isFounder(p) || time.Since(p.started) > 2*time.Second+s.pace }
-	if len(healthy) < 2 || !slices.ContainsFunc(healthy[1:], isKnown) {
-		return
+	isKnown := func(p *process) bool {
+		return s.isFounder(p) || s.name != doubts && time.Since(p.started) > 2*time.Second+s.pace
 	}
-	if kind == "kill" {
-		s.kill(healthy[0])
-		return
+	if len(healthy) < 2 || s.name == races && len(healthy) <= s.nodes || !slices.ContainsFunc(healthy[1:], isKnown) {
+		return false
 	}
-	s.leaveCluster(healthy[0])
+	switch p := healthy[0]; kind {
+	case "leave":
+		s.leaveCluster(p)
+	case "kill":
+		s.kill(p)
+	default:
+		if s.rng.IntN(3) == 0 {
+			<-s.leaveCluster(p)
+		}
+		s.kill(p)
+		time.Sleep(oneOf(s.rng, 0, 0, upTo(s.rng, 400*time.Millisecond)))
+		s.add(p)
+	}
+	return true
 }
 
-// hasRoom reports whether a node may be added. Larger rings make the test slower and find nothing more.
-func (s *trial) hasRoom() bool { return len(s.all()) < s.nodes+2 }
+// hasRoom reports whether a node may be added. More processes make the test slower and find nothing more.
+func (s *trial) hasRoom() bool {
+	return len(s.running()) < s.nodes+2 || s.hasOnlyRounds() && s.name != races && len(s.living()) < s.nodes
+}
 
-func (s *trial) add() *process {
-	s.note(fmt.Sprintf("node %d joins", s.cluster.Add()), nil, nil)
-	p := s.grow()
+// add starts a process, at the URL of one that was killed unless that is nil.
+func (s *trial) add(predecessor *process) *process {
+	var p *process
+	if predecessor == nil {
+		s.note(fmt.Sprintf("node %d joins", s.cluster.Add()), nil, nil)
+		p = s.grow()
+	} else {
+		s.note(fmt.Sprintf("node %d restarts node %d", clustertest.AddAt(s.cluster, predecessor.index), predecessor.index), nil, nil)
+		p = s.grow()
+		p.address = predecessor.address
+	}
 	s.use(p)
 	return p
 }
@@ -265,9 +331,9 @@ func (s *trial) kill(p *process) {
 	s.cluster.Kill(p.index)
 }
 
-// agreed reports whether the living nodes know each other.
-func (s *trial) agreed() bool {
-	sees, living := s.history.sees(), indexes(s.living())
+// agreed reports whether some nodes know each other.
+func (s *trial) agreed(processes []*process) bool {
+	sees, living := s.history.sees(), indexes(processes)
 	for _, i := range living {
 		for _, j := range living {
 			if !slices.Contains(sees[i], j) {

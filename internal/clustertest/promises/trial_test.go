@@ -23,8 +23,11 @@ func TestPromisesHoldInRandomSchedules(t *testing.T) {
 	testtier.Slow(t)
 	plain := !testtier.IsFull() && *clustertest.Seeds == 0
 	left := cmp.Or(*clustertest.Seeds, testtier.FullOr(100, 6))
+	met, trials := new(coverage), left
+	t.Cleanup(func() { met.report(t, trials) })
 	for seed := testtier.Seed(); left > 0; seed++ {
 		p := randomPlan(seed)
+		p.coverage = met
 		if plain && p.isLong() {
 			continue
 		}
@@ -38,9 +41,24 @@ func TestPromisesHoldInRandomSchedules(t *testing.T) {
 
 // Each plain run has a trial in which peers cannot reach new processes and members.
 func TestPromisesHoldBehindFirewalls(t *testing.T) {
+	runPlans(t, 1, func(p plan) bool { return p.name == firewalls && p.discovery == clustertest.Gossip })
+}
+
+// Each plain run has trials in which keys in all states meet events of all kinds.
+func TestPromisesHoldInCollisions(t *testing.T) {
+	for _, name := range []string{races, collisions} { // a busy trial costs as much as four others, and has a test of its own
+		runPlans(t, 3, func(p plan) bool { return p.name == name && !p.busy && !p.atCall })
+		runPlans(t, 1, func(p plan) bool { return p.name == name && !p.busy && p.atCall })
+	}
+	runPlans(t, 2, func(p plan) bool { return p.name == doubts && !p.busy })
+}
+
+// runPlans runs the first n random plans of a kind, and more in the full tier.
+func runPlans(t *testing.T, n int, isOfKind func(plan) bool) {
+	t.Helper()
 	testtier.Slow(t)
-	for seed, left := testtier.Seed(), cmp.Or(*clustertest.Seeds, testtier.FullOr(10, 1)); left > 0; seed++ {
-		if p := randomPlan(seed); p.name == firewalls && p.discovery == clustertest.Gossip && !p.isLong() {
+	for seed, left := testtier.Seed(), cmp.Or(*clustertest.Seeds, testtier.FullOr(3*n, n)); left > 0; seed++ {
+		if p := randomPlan(seed); isOfKind(p) && !p.isLong() {
 			left--
 			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 				t.Parallel()
@@ -104,6 +122,8 @@ type plan struct {
 
 	hasBrokenLoader bool // the loads of the first process fail: see broken_test.go
 	hasOutages      bool // the loads of all processes fail for seconds: see outage_test.go
+
+	coverage *coverage // nil if nothing is counted
 }
 
 // fewLoads is a MaxLoads that the readers of a trial reach. A key that hangs leaves one of them.
@@ -149,6 +169,12 @@ func randomPlan(seed uint64) plan {
 	}
 	if p.length > deliveryTime { // after ten minutes of a partition, the writes of the other side rightly count as mismatches
 		p.options.VerifyEvery = 0
+	}
+	if p.hasOnlyRounds() { // all states are possible, and processes can go
+		p.nodes, p.options.MaxBytes, p.options.MaxTTL = max(p.nodes, 4), 0, time.Hour
+		p.options.StaleFor, p.options.CopyTTL = time.Minute, max(p.options.CopyTTL, 0)
+		p.options.NotFoundTTL, p.options.ErrorTTL = max(p.options.NotFoundTTL, 300*ms), max(p.options.ErrorTTL, 200*ms)
+		p.noClear, p.options.Replicas = true, p.options.Replicas%2 // two replicas would leave hardly any process with copies
 	}
 	if more.IntN(4) == 0 {
 		p.loadAtCall()
@@ -211,8 +237,9 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 //   - sessions_test.go: values that are missing in a cache without a loader,
 //   - probes_test.go: what holds when the faults of scenario_test.go are over.
 //
-// Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go), a cluster with a past
-// (restarts_test.go), a process whose loader is broken (broken_test.go), or outages of the origin (outage_test.go).
+// aim_test.go makes calls and events meet. Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go),
+// a cluster with a past (restarts_test.go), a process whose loader is broken (broken_test.go), or outages of the origin
+// (outage_test.go).
 type trial struct {
 	plan
 
@@ -221,11 +248,13 @@ type trial struct {
 	rng        *rand.Rand // for the test's own goroutine
 	cluster    *cachetest.Cluster
 	firewall   clustertest.Firewall
+	aim        aim
 	history    *history
 	sessions   sessionRecord
 	rows       []row          // that writers change
 	keys       []string       // that readers get
 	quietKeys  []string       // the users of the quiet rows so far; for the test's own goroutine
+	troubles   []*trouble     // that have not ended; the same
 	started    int            // processes so far; the same
 	calls      sync.WaitGroup // readers, writers and Leaves
 	burstCalls atomic.Int64   // calls of bursts that have not returned
@@ -301,6 +330,9 @@ func (s *trial) run() {
 	if s.busy {
 		s.awaitRelay()
 	}
+	if !s.realTime {
+		s.startRounds()
+	}
 	s.disturb(time.Now().Add(s.length))
 	s.stop()
 	s.checkSessions()
@@ -361,6 +393,17 @@ func (s *trial) all() []*process {
 // living returns the processes that were not killed and do not leave.
 func (s *trial) living() []*process {
 	return slices.DeleteFunc(s.all(), func(p *process) bool { return p.gone.Load() })
+}
+
+// running returns the processes that have readers and writers, also those that leave or have left.
+func (s *trial) running() []*process {
+	return slices.DeleteFunc(s.all(), func(p *process) bool { return !p.used.Load() || s.history.isKilled(p.index) })
+}
+
+func (s *trial) isStopped() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stopped
 }
 
 // errorf fails the test. It prints only the first error of each kind.
