@@ -77,7 +77,7 @@ func (g getAnswerer) keepsBadKey(key string) bool {
 // starts a probe of the loader. The probe is private, so that no remembered error ends it and no caller gets its error.
 func (g getAnswerer) decline(key, staleValue string) transport.Answer {
 	if wantsProbe := g.failures.noteDeclined(g.Hash(key)); wantsProbe {
-		// Own, because a load that ends with the probe would otherwise keep only a copy.
+		// Own, because a load that ends with the probe would otherwise keep only a copy (TestGetBehindProbeKeepsItsTTL).
 		how := store.How{Source: store.Load, Private: true, IsProbe: true, Own: true, ForPeer: true}
 		if probe, isNew, _ := g.store.Join(key, how); isNew {
 			g.cache.loader.start(context.Background(), []*store.Call{probe})

@@ -34,3 +34,37 @@ func TestLoadThatHasHungSinceOutageCausesNoWarning(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyEntryOfKeyThatHasFailedHereShowsThatLoaderIsBroken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const bad, other = 1, 2
+		var s failureStreak
+		for range failingKeys {
+			s.noteFailure(slices.Values([]uint64{bad}), clock.Now(), false)
+		}
+		if s.noteEntryOfPeer(other); s.failingFor() > 0 {
+			t.Error("the process reports that it is failing after a peer has pushed another key, want it to stay unsure")
+		}
+		if s.noteEntryOfPeer(bad); s.failingFor() == 0 {
+			t.Error("the process stays unsure after a peer has loaded the key that fails here")
+		}
+	})
+}
+
+// The key cannot fail again before its ErrorTTL is over.
+func TestExcuseOfBadKeyOutlastsErrorTTL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const bad, errorTTL = 1, 5 * excuseTime
+		var s failureStreak
+		s.noteFailure(slices.Values([]uint64{bad}), clock.Now(), false)
+		s.noteSuccess(errorTTL)
+		time.Sleep(errorTTL + excuseTime - time.Second)
+		if !s.seemsBad(bad, errorTTL) {
+			t.Error("the key has no excuse when it fails next")
+		}
+		time.Sleep(time.Second)
+		if s.seemsBad(bad, errorTTL) {
+			t.Error("the key is still excused a minute after its ErrorTTL")
+		}
+	})
+}

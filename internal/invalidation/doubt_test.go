@@ -79,6 +79,16 @@ func TestCutOffProcessTrustsNewValueForSomeSeconds(t *testing.T) {
 	})
 }
 
+// The peer that has sent the value may have loaded it before a Remove that both have missed.
+func TestCutOffProcessDoubtsReceivedValueAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, p, _, _ := cutOffProcess(t)
+		if !p.fence.Doubts(p.fence.EpochOfReceived()) {
+			t.Error("a value of unknown age is trusted like one that is loaded now")
+		}
+	})
+}
+
 func TestReturnOfLostPeerEndsDoubtWithoutAnyInvalidation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, p, lost, _ := cutOffProcess(t)

@@ -168,3 +168,24 @@ func TestRoundsLeaveOutFailingMemberUntilItIsBack(t *testing.T) {
 		}
 	})
 }
+
+// Only the relay knows the new member, so the other acknowledgements do not name it.
+func TestRoundReachesMemberThatJoinsWhileItCollects(t *testing.T) {
+	withRoundMembers(t, func(t *testing.T, relay, caller, _ *roundMember) {
+		r := &relay.relay
+		open := &round{sendAt: clock.After(clock.Now(), 10*roundTrip), full: make(chan struct{}), done: make(chan struct{})}
+		r.mu.Lock()
+		r.next, r.running = open, 1
+		r.mu.Unlock()
+		go r.run(open)
+		time.Sleep(roundTrip)
+
+		c := relay.cluster
+		c.start().setMembers(relay.process)
+		relay.setMembers(c.processes[1:]...)
+		caller.removeShared(t, "k")
+		if len(open.messages) != 1 {
+			t.Errorf("the round has %d invalidations, want that of the caller", len(open.messages))
+		}
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -92,6 +93,22 @@ func TestEndNeedsEachSign(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A proof excuses the invalidations from before its time. A successor may take the URL while the pings are awaited, and needs the later ones.
+func TestProofOfEndCountsFromStartOfExamination(t *testing.T) {
+	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+		e := startExaminer(t, start, network)
+		e.suspect.Stop()
+		e.urlRefuses.Store(true)
+		e.portRefuses.Store(true)
+		began := clock.Now()
+		e.g.Examine(suspectURL)
+		time.Sleep(pingPatience + time.Millisecond)
+		if proof := e.g.members.table.View().Ended(suspectURL); proof == nil || proof.CheckedAt != began {
+			t.Errorf("the proof is %+v, want one from %d, when the URL has refused", proof, began)
+		}
+	})
 }
 
 func TestEndedMemberIsExaminedUntilItIsDropped(t *testing.T) {

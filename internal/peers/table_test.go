@@ -206,11 +206,15 @@ func TestProcessThatIsNotListedYetIsAwaitedOnlyAtFirst(t *testing.T) {
 			t.Error("a process that has not said hello is sent invalidations")
 		}
 		table.Greeted("new", 3)
-		for _, want := range []bool{true, false} {
-			if got := table.Synced("new"); got != want || slices.Contains(table.View().Returning(), "new") != want {
-				t.Errorf("Synced = %t, and %q are awaited, want %t", got, table.View().Returning(), want)
+		const promised = 10 * time.Second
+		for _, step := range []struct {
+			after time.Duration
+			want  bool
+		}{{0, true}, {promised - 1, true}, {RecentTime, false}} {
+			time.Sleep(step.after)
+			if got := table.Synced("new"); got != step.want || slices.Contains(table.View().Returning(), "new") != step.want {
+				t.Errorf("after %v more, Synced = %t, and %q are awaited, want %t", step.after, got, table.View().Returning(), step.want)
 			}
-			time.Sleep(listingTime)
 		}
 	})
 }

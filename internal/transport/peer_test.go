@@ -27,6 +27,13 @@ func TestUnusableAddressesAreNeverDialed(t *testing.T) {
 
 // A process that is leaving may still answer on its connections when another one has its URL.
 func TestRenewEndsConnectionToFormerProcess(t *testing.T) {
+	for _, connector := range []int{0, 1, maxExpected, patientConnector} {
+		wantRenewToEndConnection(t, connector)
+	}
+}
+
+func wantRenewToEndConnection(t *testing.T, connector int) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		var dials atomic.Int32
@@ -43,11 +50,12 @@ func TestRenewEndsConnectionToFormerProcess(t *testing.T) {
 		}{{1, 1}, {1, 1}, {2, 2}} {
 			a.token.Store(step.token)
 			a.Renew(b.url)
-			if _, err := a.Call(t.Context(), b.url, &wire.Request{Op: &wire.Request_Members{Members: new(wire.Members)}}); err != nil {
+			p := a.peer(b.url)
+			if _, err := p.call(t.Context(), &p.connectors[connector], &wire.Request{Op: &wire.Request_Members{Members: new(wire.Members)}}); err != nil {
 				t.Fatal(err)
 			}
 			if got := dials.Load(); got != step.dials {
-				t.Fatalf("%d connections after Renew with token %d, want %d", got, step.token, step.dials)
+				t.Fatalf("connector %d: %d connections after Renew with token %d, want %d", connector, got, step.token, step.dials)
 			}
 		}
 	})

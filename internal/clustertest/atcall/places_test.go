@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // The numbers of the rule for a key whose functions keep failing.
@@ -276,6 +278,37 @@ func TestCallerThatWaitsForPlaceGetsValueThatIsLoadedMeanwhile(t *testing.T) {
 			if failed := all.requests.since(0).failed(); failed != leaseRuns+places || all.runs.Load() != leaseRuns+places {
 				t.Errorf("%d callers have failed, and %d functions have run, want only those of the lease and the places", failed, all.runs.Load())
 			}
+		})
+	}
+}
+
+// The value that was loaded meanwhile is still in memory: for a handoff after Close, or behind the fence after a pause.
+func TestCallerThatWaitsForPlaceGetsNoValueThatMayNotBeServed(t *testing.T) {
+	for _, event := range []string{"Close", "a pause"} {
+		t.Run(event, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := clustertest.NewCluster(t, 2)
+				caches, owner := cachetest.Caches[string](cluster, "c", nil, nil), 0
+				if caches[0].Owner("key") != cluster.Node(0).Self().URL {
+					owner = 1
+				}
+				time.Sleep(time.Minute) // until no load asks previous owners
+				ctx, cancel := within(t, time.Minute)
+				defer cancel()
+				all := newCrowd(ctx, caches[owner], 3*places, newRecorder().returning(2*placeWait, errDenied))
+				time.Sleep(leaseTime + time.Millisecond)
+				want(t, caches[owner], "key", new(origin).returns("v", 0), "v")
+				if event == "Close" {
+					caches[owner].Close()
+				} else {
+					cluster.Partition([]int{owner}) // so that it cannot catch up
+					clustertest.SetWallClock(cluster.Node(owner), func() time.Time { return time.Now().Add(time.Hour) })
+				}
+				all.Wait()
+				if requests := all.requests.since(0); requests.failed() != len(requests) {
+					t.Errorf("%d callers have got the value after %s, want none", len(requests)-requests.failed(), event)
+				}
+			})
 		})
 	}
 }

@@ -396,6 +396,33 @@ func TestProbeOfStandInDropsNoEntry(t *testing.T) {
 	})
 }
 
+// Two superseded loads of the key run, the probe waits for them, and that of a caller in the failing process is to end with it.
+func TestGetBehindProbeKeepsItsTTL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, keys := withFailingProcess(t, design{processes: 2, keys: 200, ttl: time.Hour})
+		owner, key := s.processes[0], keys[0]
+		time.Sleep(previousOwnersTime)
+		breakLoaders(s.processes, func(context.Context, int) error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		for range 2 {
+			go func() { _, _ = owner.cache.Get(t.Context(), key) }()
+			time.Sleep(10 * time.Millisecond)
+			_ = owner.cache.Remove(t.Context(), key)
+		}
+		breakLoaders(s.processes[1:], wrongPassword) // so that the stand-in gives the owner no entry
+		_, _ = s.processes[1].cache.Get(t.Context(), key)
+		if _, err := owner.cache.Get(t.Context(), key); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Minute)
+		if _, ok := owner.cache.Peek(key); !ok || owner.loads.Load() != 3 {
+			t.Errorf("after %d loads, the value is there: %t; want three loads, and the value for its TTL", owner.loads.Load(), ok)
+		}
+	})
+}
+
 // The Set supersedes the load, which so leaves no entry. The stand-in then tells the owner to drop its stale value.
 func TestSetDuringLoadOfStandInIsKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
