@@ -154,7 +154,9 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 
 // clearLoaderOptions turns off the options that need a fixed loader. Without one, nobody could replace a stale value or verify an
 // entry, and an error belongs to the caller whose function has returned it.
-func (o *Options) clearLoaderOptions() { o.ErrorTTL, o.StaleFor, o.StaleWait, o.VerifyEvery = 0, 0, 0, 0 }
+func (o *Options) clearLoaderOptions() {
+	o.ErrorTTL, o.StaleFor, o.StaleWait, o.VerifyEvery = 0, 0, 0, 0
+}
 
 // fingerprint returns a number that is equal in the processes that may share entries. types is that of the keys and values, and
 // all that v0.3.0 and the releases before it know.

@@ -24,7 +24,9 @@ import (
 // The heat of an entry decides when it is evicted, and how early it is handed off. A Set changes only the value.
 func TestSetAtOwnerKeepsHeatOfEntry(t *testing.T) {
 	p := newLoneProcess(t, func(*Config) {})
-	heat := func() int { return maps.Collect(p.cache.Store().ToHandOff(func(int) bool { return true }, 0, false))["k"] }
+	heat := func() int {
+		return maps.Collect(p.cache.Store().ToHandOff(func(int) bool { return true }, 0, false))["k"]
+	}
 	plant(p.cache, "k", "old", time.Hour)
 	cold := heat()
 	for range 100 {

@@ -79,7 +79,9 @@ func (s scenario) isHealthy() bool {
 }
 
 // hasOnlyRounds reports whether all events of the scenario come with the rounds of aim_test.go.
-func (s scenario) hasOnlyRounds() bool { return s.name == races || s.name == collisions || s.name == doubts }
+func (s scenario) hasOnlyRounds() bool {
+	return s.name == races || s.name == collisions || s.name == doubts
+}
 
 // A trouble is an event that has an end.
 type trouble struct {
