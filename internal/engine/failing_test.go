@@ -42,10 +42,12 @@ func TestOnlyEntryOfKeyThatHasFailedHereShowsThatLoaderIsBroken(t *testing.T) {
 		for range failingKeys {
 			s.noteFailure(slices.Values([]uint64{bad}), clock.Now(), false)
 		}
-		if s.noteEntryOfPeer(other); s.failingFor() > 0 {
+		s.noteEntryOfPeer(other)
+		if s.failingFor() > 0 {
 			t.Error("the process reports that it is failing after a peer has pushed another key, want it to stay unsure")
 		}
-		if s.noteEntryOfPeer(bad); s.failingFor() == 0 {
+		s.noteEntryOfPeer(bad)
+		if s.failingFor() == 0 {
 			t.Error("the process stays unsure after a peer has loaded the key that fails here")
 		}
 	})

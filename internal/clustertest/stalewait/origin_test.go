@@ -121,8 +121,8 @@ func keysUpTo(n int) (keys []string) {
 	return keys
 }
 
-// want fails the test unless a Get returns a version within some time. It returns how long the Get has taken.
-func want(ctx context.Context, t *testing.T, cache clustertest.Getter[int64], key string, version int64, within time.Duration) time.Duration {
+// want fails the test unless a Get returns a version within some time.
+func want(ctx context.Context, t *testing.T, cache clustertest.Getter[int64], key string, version int64, within time.Duration) {
 	t.Helper()
 	began := time.Now()
 	got, err := cache.Get(ctx, key)
@@ -130,7 +130,6 @@ func want(ctx context.Context, t *testing.T, cache clustertest.Getter[int64], ke
 	if got != version || err != nil || took > within {
 		t.Errorf("Get(%s) = %d, %v after %v, want %d within %v", key, got, err, took, version, within)
 	}
-	return took
 }
 
 // An outcome describes the Gets of expired keys that are read once each, and the work for those and for one hot key.
