@@ -205,8 +205,8 @@ func selects(t *testing.T, selector *metav1.LabelSelector, pod labels.Set) bool 
 // The program differs in its TTL, so that no entry expires during a trial.
 func TestTrialsRunTheProgramOfTheManual(t *testing.T) {
 	program := strings.Replace(read(t, "testdata/manual/main.go"), "TTL(time.Hour", "TTL(time.Minute", 1)
-	for _, page := range []string{"operations.md", "kubernetes.md"} {
-		code := regexp.MustCompile("(?s)```go\n(.*?)```").FindStringSubmatch(read(t, "../../../docs/"+page))[1]
+	for page, heading := range map[string]string{"operations.md": "## Start and stop", "kubernetes.md": "# "} {
+		code := regexp.MustCompile("(?s)" + heading + ".*?```go\n(.*?)```").FindStringSubmatch(read(t, "../../../docs/"+page))[1]
 		for line := range strings.Lines(code) {
 			if !strings.Contains(program, line) {
 				t.Errorf("testdata/manual lacks this line of %s: %s", page, line)
