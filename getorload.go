@@ -72,7 +72,8 @@ import (
 // functions by default. The same holds for a value that is too large to store.
 //
 // The bound of 16 applies until the first function of the key has ended in this process, and again after an error, a
-// panic or "not found". A process remembers the last result of up to 256 keys that have no callers.
+// panic, "not found", or the end of a running function's context. A process remembers the last result of up to 256 keys
+// that have no callers.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
 // [the prices]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing
