@@ -297,7 +297,7 @@ func TestProcessThatWasTakenForEndedCountsAgain(t *testing.T) {
 		time.Sleep(time.Second)
 		deaf.Store(false)
 		network.blocked.Clear()
-		time.Sleep(time.Second)
+		time.Sleep(3 * time.Second) // promise 10: the next periodic sync alone may be 1.25 s away
 		for _, when := range []string{"during", "after"} {
 			if _, held := alive.Cache.Peek(key); held {
 				t.Errorf("the process holds a key that was removed %s the time of the firewall", when)
