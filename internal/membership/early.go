@@ -3,6 +3,7 @@ package membership
 import (
 	"net"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
@@ -93,7 +94,20 @@ func (l *memberList) lacksNames() bool {
 	defer l.mu.Unlock()
 	for boot, news := range l.mu.early {
 		// A seed may lead back to this process, as the address of a load balancer does.
-		if !news.isNamed && isWithin(news.answeredAt, answerTTL) && news.goodbyeAt == clock.Past && boot != l.mu.self.Boot {
+		isUnnamed := !news.isNamed && isWithin(news.answeredAt, answerTTL) && news.goodbyeAt == clock.Past && boot != l.mu.self.Boot
+		if isUnnamed && !l.isRejectedLocked(boot) {
+			return true
+		}
+	}
+	return false
+}
+
+// isRejectedLocked reports whether gossip has named the process with a boot ID, but its meta data keep it out. Only the end of
+// its name has the boot ID then.
+func (l *memberList) isRejectedLocked(boot uint64) bool {
+	suffix := Member{Boot: boot}.name()
+	for _, p := range l.mu.records {
+		if p.standing == rejected && strings.HasSuffix(p.key, suffix) {
 			return true
 		}
 	}

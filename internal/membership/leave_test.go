@@ -284,3 +284,34 @@ func TestGoodbyeWaitsForNamesOnlyWithinItsBounds(t *testing.T) {
 		})
 	}
 }
+
+// Gossip has named such a process, so no wait would bring its URL. It may open a stream before or after it is rejected.
+func TestLeaveDoesNotWaitForNameOfRejectedProcess(t *testing.T) {
+	for name, answersFirst := range map[string]bool{"the stream comes first": true, "gossip comes first": false} {
+		t.Run(name, func(t *testing.T) {
+			l := sampleList(t)
+			answer := func(boot uint64) {
+				if err := l.noteAnswer(boot, nil); err != nil {
+					t.Fatal(err)
+				}
+			}
+			m := Member{URL: "http://10.0.0.2:8080", Weight: 1, Boot: 0x123, State: Active}
+			if answersFirst {
+				answer(m.Boot)
+			}
+			if _, err := l.put(m.name(), "10.0.0.2:7946", []byte("of a later protocol")); err == nil {
+				t.Fatal("put has accepted the meta data")
+			}
+			if !answersFirst {
+				answer(m.Boot)
+			}
+			if l.lacksNames() {
+				t.Error("a leave would wait for the name of the rejected process")
+			}
+			answer(0x23)
+			if !l.lacksNames() {
+				t.Error("a leave would not wait for the name of another process")
+			}
+		})
+	}
+}
