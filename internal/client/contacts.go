@@ -65,7 +65,7 @@ func (c *contacts) ask(ctx context.Context, req *wire.Request) (*wire.Response, 
 		var loneURL string
 		urls := c.inOrder()
 		for i, url := range urls {
-			if isRepeat := i > 0 && url == urls[0]; isRepeat && (round > 1 || !slices.Contains(failures.urls, url)) {
+			if isRepeat := i > 0 && url == urls[0]; isRepeat && (round > 1 || !failures.mayMendByReconnecting(url)) {
 				continue // the repeat is only for a connection of an earlier call that has failed
 			}
 			resp, err := c.try(ctx, url, req)
@@ -173,6 +173,13 @@ func (e *unreachedError) note(url string, err error) {
 		return
 	}
 	e.urls, e.errs = append(e.urls, url), append(e.errs, err)
+}
+
+// mayMendByReconnecting reports whether a URL has failed, and not after a whole attemptTimeout of a member's work. A second try
+// of that member would only double the wait (TestClientDoesNotReturnToMemberWhoseCallbackHangs).
+func (e *unreachedError) mayMendByReconnecting(url string) bool {
+	i := slices.Index(e.urls, url)
+	return i >= 0 && !errors.Is(e.errs[i], errAttemptTimeout)
 }
 
 // areFinal reports whether all URLs have refused the client's credentials, which another round would not change.

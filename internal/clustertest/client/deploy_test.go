@@ -128,3 +128,21 @@ func TestClientTriesDeadURLTwiceAndThenStaysWithAnotherMember(t *testing.T) {
 		}
 	})
 }
+
+// The connection to such a member is sound, so a second try would only double the wait.
+func TestClientDoesNotReturnToMemberWhoseCallbackHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		defer close(release)
+		var hasHung atomic.Bool
+		s := newService(t, 2, nil)
+		hangs := &peercache.Options{Node: s.Node(0), OnInvalidate: func(peercache.Invalidation) { hasHung.Store(true); <-release }}
+		peercache.New[int64]("hangs", nil, hangs)
+		peercache.New[int64]("hangs", nil, &peercache.Options{Node: s.Node(1)})
+		client, began := s.dial(s.urls[0]), time.Now()
+		err := client.Remove(t.Context(), "hangs", "k")
+		if took := time.Since(began); !hasHung.Load() || !errors.Is(err, peercache.ErrPartial) || took > 13*time.Second {
+			t.Errorf("Remove = %v after %v, want the other member's PartialError after one attempt of 10 s, and its wait of 2 s", err, took)
+		}
+	})
+}
