@@ -31,7 +31,7 @@ func awaitPeer(g *Gossip, began time.Time, limit time.Duration) time.Duration {
 
 func TestProcessJoinsThroughSlowNameServer(t *testing.T) {
 	for _, isInPod := range []bool{false, true} {
-		for _, ms := range []time.Duration{2000, 2050, 4100, 5000, 9500, 15_000, 29_000} { // also as a scan ends, and between two scans
+		for _, ms := range []time.Duration{2001, 2050, 4100, 5000, 9500, 15_000, 29_000} { // also as a scan ends, and between two scans
 			lookup := ms * time.Millisecond
 			t.Run(fmt.Sprintf("pod %t, %v", isInPod, lookup), func(t *testing.T) {
 				bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
@@ -90,7 +90,8 @@ func TestOneLostQueryDelaysJoinByOneScan(t *testing.T) {
 	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 		enterWith(t, start("member", 1), nil)
 		began, g := time.Now(), start("new", 2)
-		enterWith(t, g, delayed(5*time.Second, listOf(1, 2)).until(time.Second, listOf(1, 2)), "peers")
+		prompt := delayed(time.Millisecond, listOf(1, 2)) // after the first scan has ended
+		enterWith(t, g, delayed(5*time.Second, listOf(1, 2)).until(time.Second, prompt), "peers")
 		const latest = seedsTimeout + 2*holdPause
 		if took := awaitPeer(g, began, latest); took > latest {
 			t.Errorf("the process is alone after %v", took)

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -227,6 +228,7 @@ func TestOnlyItsOwnAnswerRevokesVerdict(t *testing.T) {
 		if !e.g.Ping(suspectURL, boot) || e.g.Ping(suspectURL, boot+1) || e.g.Ping("http://witness", boot) {
 			t.Error("a ping is not answered by the process with the URL and the boot ID, or by another")
 		}
+		synctest.Wait() // for a probe of gossip at this instant, which the suspect answers
 		e.g.members.table.ReportEnd(suspectURL, boot, 0)
 		e.g.noteAlive(e.witness.members.self().Boot)
 		if !e.hasEnded(suspectURL) {
