@@ -114,7 +114,10 @@ const tellRetry = 25 * time.Millisecond
 
 // tell sends this process's state to every other member in a direct request, which arrives sooner
 // than gossip. It returns true as soon as all have answered that their rings reflect the state, and
-// false if that takes longer than limit. It does not wait for a process that has opted out, which its peers cannot reach.
+// false if that takes longer than limit.
+//
+// It sends no request to a process that has opted out, which its peers cannot reach. But it gives gossip all of limit to tell that
+// process of the state Leaving, or the process would take the leave for a death (TestKeptOutProcessTakesNoLeaveForFailure).
 //
 // A process that has just become active has a connection to hardly any member, so its requests are staggered
 // (TestOnlyAnnouncementsOfJoinAreStaggered). Leaves and restarts cannot wait for that.
@@ -122,7 +125,8 @@ func (g *Gossip) tell(s State, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(g.ctx, limit)
 	defer cancel()
 	var requests sync.WaitGroup
-	reachable, self := true, g.members.self()
+	self := g.members.self()
+	reachable := s != Leaving || len(g.members.table.View().OptedOut()) == 0
 	isToBeTold := func(p *record) bool {
 		isIt := func(r *peers.Record) bool { return r.Boot == p.Boot && r.HasOptedOut() }
 		return p.standing.isPresent() && !slices.ContainsFunc(g.members.table.View().OptedOut(), isIt)

@@ -218,6 +218,29 @@ func TestKeptOutProcessFailsNoRemovesOfMembers(t *testing.T) {
 	}
 }
 
+// Only gossip can tell the newcomer that a member leaves. If it took two leaves for deaths, it would count as cut off, and its
+// Removes would fail for ten minutes.
+func TestKeptOutProcessTakesNoLeaveForFailure(t *testing.T) {
+	const members = 3
+	eachWall(t, members, func(c *walledCluster) {
+		walled := c.addWalled()
+		c.settle()
+		c.Delay(walled, 70*time.Millisecond) // so a member has ended before the newcomer can ask it why gossip has dropped it
+		for i := range members {
+			c.leave(i)
+			c.Pause(i) // its address goes with it
+			time.Sleep(upTo(c.rng, time.Second))
+		}
+		time.Sleep(15 * time.Second)
+		if n := c.Node(walled).Stats().FailedPeers; n != 0 {
+			c.t.Errorf("the newcomer counts %d failed members, want none", n)
+		}
+		if err := c.cache(walled).Remove(c.t.Context(), "k"); err != nil {
+			c.t.Errorf("Remove in the only process: %v", err)
+		}
+	})
+}
+
 // The newcomer drops the only member, and so becomes active. The partition ends before the member has dropped the newcomer.
 func TestKeptOutProcessServesNothingRemovedAfterShortPartition(t *testing.T) {
 	testtier.Slow(t)
