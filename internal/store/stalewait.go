@@ -78,8 +78,9 @@ func (s *Store) Hold(e *Entry, reload *Call, isNew bool, how *How) *Call {
 	if reload.reusable { // as in Retain
 		reload.reusable = false
 	}
+	reload.isAwaited = reload.isAwaited || how.decodes() // the reload and not each hold: see TestCallersThatWaitShareOneDecoding
 	c := s.newCallLocked(reload.shard, Load.table(), reload.hash, reload.key)
-	c.isOwn, c.isAwaited, c.heldBack = true, how.decodes(), new(*e)
+	c.isOwn, c.heldBack = true, new(*e)
 	c.leader.Store(reload) // if the caller is a loader, NestIn passes its depth on to the reload
 	reload.shard.calls.addPrivate(c)
 	reload.shard.mu.Unlock()

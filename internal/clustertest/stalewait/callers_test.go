@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -364,6 +366,56 @@ func TestValueThatIsRemovedInCacheWithoutNodeIsNoFallback(t *testing.T) {
 					}
 				})
 				want(t.Context(), t, cache, "k", current, time.Second)
+			})
+		})
+	}
+}
+
+// A countedRow is a version that counts in rowDecodings how often it is decoded.
+type countedRow int64
+
+var rowDecodings atomic.Int64
+
+func (r countedRow) MarshalBinary() ([]byte, error) { return strconv.AppendInt(nil, int64(r), 10), nil }
+
+func (r *countedRow) UnmarshalBinary(b []byte) error {
+	rowDecodings.Add(1)
+	version, err := strconv.ParseInt(string(b), 10, 64)
+	*r = countedRow(version)
+	return err
+}
+
+func TestCallersThatWaitShareOneDecoding(t *testing.T) {
+	for name, test := range map[string]struct {
+		origin  mood
+		version countedRow
+	}{"healthy": {isHealthy, current}, "fails": {fails, old}, "hangs": {hangs, old}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db := newDatabase()
+				caches := cachetest.Caches(newCluster(t, 3), "c", func(ctx context.Context, key string) (countedRow, time.Duration, error) {
+					version, ttl, err := db.load(ctx, key)
+					return countedRow(version), ttl, err
+				}, options(1))
+				if _, err := caches[0].Get(t.Context(), "k"); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(2 * time.Second)
+				db.change(test.origin)
+				rowDecodings.Store(0)
+				var gets sync.WaitGroup
+				for i := range 90 { // in the owner, in its replica, and in a process that lacks the key
+					gets.Go(func() {
+						if got, err := caches[i%3].Get(t.Context(), "k"); got != test.version || err != nil {
+							t.Errorf("Get = %d, %v, want %d", got, err, test.version)
+						}
+					})
+				}
+				gets.Wait()
+				const most = 3 + 1 // cachetest decodes each loaded value once more, to compare it
+				if got := rowDecodings.Load(); got > most {
+					t.Errorf("the value was decoded %d times, want %d at most", got, most)
+				}
 			})
 		})
 	}
