@@ -248,7 +248,7 @@ func (l *loader) end(c *loaderCall, i int, r *store.Result) {
 	if hasFailed && !slices.Contains(c.uncounted, i) {
 		r.Counter = &l.counters.mine().loadErrors
 	}
-	l.pace.noteEnd(load, l.cfg.StaleWait)                                 // first: the callers may go on to their next keys at once
+	l.pace.noteEnd(load, l.cfg.StaleWait, hasFailed)                      // first: the callers may go on to their next keys at once
 	if load.End(r) && !hasFailed && !load.Verifies() && !load.IsProbe() { // neither leaves an entry, and the holders would drop theirs
 		l.replicate(load.Key(), load.ReplacesEntry())
 	}

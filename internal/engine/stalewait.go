@@ -93,7 +93,7 @@ type reloadPace struct {
 	waitingSince atomic.Int64
 }
 
-// isSlow reports whether a reload has run for wait within the last store.TroubleTime, and none has been quicker since.
+// isSlow reports whether a reload has run for wait within the last store.TroubleTime, and none has succeeded sooner since.
 func (p *reloadPace) isSlow(wait time.Duration) bool {
 	overdue := time.Duration(clock.Now() - clock.After(p.waitingSince.Load(), wait))
 	return overdue >= 0 && overdue < store.TroubleTime
@@ -109,12 +109,15 @@ func (p *reloadPace) noteStart(load *store.Call, wait time.Duration) {
 	}
 }
 
-// noteEnd notes that the loader has returned for a load, or has timed out.
-func (p *reloadPace) noteEnd(load *store.Call, wait time.Duration) {
+// noteEnd notes that the loader has returned for a load, or has timed out. A quick failure does not make up for an earlier
+// reload that is slow (TestQuickErrorsOfSlowOriginMakeNobodyWaitAgain).
+func (p *reloadPace) noteEnd(load *store.Call, wait time.Duration, hasFailed bool) {
 	switch {
 	case wait == 0 || !load.ReplacesEntry():
 	case clock.After(load.Began(), wait) > clock.Now():
-		p.waitingSince.Store(clock.Past)
+		if !hasFailed || p.waitingSince.Load() >= load.Began() {
+			p.waitingSince.Store(clock.Past)
+		}
 	case p.isSlow(wait):
 		p.waitingSince.Store(clock.Now() - int64(wait))
 	}

@@ -243,6 +243,33 @@ func TestExpiredValuesAreServedOnlyIfOriginIsUnwell(t *testing.T) {
 	}
 }
 
+// An overloaded origin rejects half of its queries at once, and is slow with the others. So no wait can give a new value.
+func TestQuickErrorsOfSlowOriginMakeNobodyWaitAgain(t *testing.T) {
+	sheds := func(n int64) (time.Duration, error) {
+		if n%2 == 0 {
+			return fails(n)
+		}
+		return isSlow(n)
+	}
+	const few = 6 // the Gets of the first StaleWait, and one that follows an error
+	if got := readExpired(t, 1, sheds, options(0)); got.failed > 0 || got.waited > few {
+		t.Errorf("%d Gets fail and %d wait in vain, want none and %d at most", got.failed, got.waited, few)
+	}
+}
+
+func TestQuickErrorOfOneReloadLeavesNextKeyFresh(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newDatabase()
+		cache := peercache.New("c", db.load, options(0))
+		defer cache.Close()
+		db.expire(t, cache, keysUpTo(2), fails)
+		want(t.Context(), t, cache, "0", old, usualLoad)
+		db.change(isHealthy)
+		time.Sleep(time.Second)
+		want(t.Context(), t, cache, "1", current, usualLoad)
+	})
+}
+
 func TestGetsWaitAgainAfterOutage(t *testing.T) {
 	for name, outage := range map[string]mood{"fails": fails, "hangs": hangs, "is slow": isSlow} {
 		t.Run(name, func(t *testing.T) {
