@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // This file decides which cache gets a free permit: the cache that has the fewest. Loaders that wait for nested loads hold no permits,
@@ -12,6 +13,8 @@ import (
 // A Pool has the permits that several caches share, and decides who gets a free one. A cache that shares none has a
 // pool of its own, without a limit: the zero value. Its methods are safe for concurrent use.
 type Pool struct {
+	places atomic.Int64 // see Places
+
 	mu       sync.Mutex // guards the fields below, and all Controllers of the pool
 	permits  permits
 	resuming []*Batch // the batches whose loaders wait in Reclaim, the longest wait first
@@ -32,6 +35,13 @@ func (p *Pool) Usage() (running, limit int) {
 	defer p.mu.Unlock()
 	return p.permits.running, p.permits.limit
 }
+
+// Places returns how many callers of GetOrLoad have a place in all caches of the pool (see package lease), and the pool's limit, which is
+// 0 if it has none. It takes no lock.
+func (p *Pool) Places() (taken, limit int) { return int(p.places.Load()), p.permits.limit }
+
+// AddPlaces counts places that are taken, or freed if n is negative. It takes no lock.
+func (p *Pool) AddPlaces(n int) { p.places.Add(int64(n)) }
 
 // grantLocked resumes loaders, and then starts queued batches, while there are permits for them.
 func (p *Pool) grantLocked() {

@@ -41,7 +41,7 @@ func newLoader(n *namedStore) *loader {
 		Merge: func(earlier, later admission.Load) { callOf(earlier).Lead(callOf(later)) },
 	})
 	l.leases = lease.NewTable(lease.Config{
-		Store: n.store, Admission: l.admission, Limit: n.cfg.loadsAtOnce(), LoadTimeout: n.cfg.LoadTimeout,
+		Store: n.store, Admission: l.admission, Limit: n.cfg.loadsAtOnce(), Limiter: n.cfg.Limiter, LoadTimeout: n.cfg.LoadTimeout,
 		AskBack: n.askBack,
 		Stored:  func(load *store.Call) { n.replicate(load.Key(), load.ReplacesEntry()) },
 	})

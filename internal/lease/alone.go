@@ -38,35 +38,44 @@ func (t *Table) Places(me *Caller) (n int, hasUnstoredValues bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if me.among.hasUnstoredValues {
-		return t.twoThirds(), true
+		return twoThirds(t.cfg.Limit), true
 	}
-	return min(t.twoThirds(), maxPlaces), false
+	return min(twoThirds(t.cfg.Limit), maxPlaces), false
 }
 
 // twoThirds leaves a third of the limit on loads to other keys, in whole permits, and one permit if the limit is 2. With 6 of 10
 // places instead of 7, up to 7 % of the callers fail in TestCallersOfMissingRowAreServedBesideJob.
-func (t *Table) twoThirds() int {
-	spared := max(t.cfg.Limit/3, 1)
-	return max(t.cfg.Limit-spared, 1)
+func twoThirds(limit int) int {
+	spared := max(limit/3, 1)
+	return max(limit-spared, 1)
 }
 
 func (t *Table) hasFreePlaceLocked(k *keyCallers) bool {
-	return k.placesTaken < min(t.twoThirds(), maxPlaces) || k.hasUnstoredValues && t.placesTaken < t.twoThirds()
+	return k.placesTaken < min(twoThirds(t.cfg.Limit), maxPlaces) || k.hasUnstoredValues && t.leavesThirdLocked()
+}
+
+// leavesThirdLocked reports whether one more place would leave a third of the cache's limit, and of its Limiter. Other caches do not
+// announce the places that they free: a key finds them when its next caller comes, or its next function ends.
+func (t *Table) leavesThirdLocked() bool {
+	ofAllCaches, shared := t.cfg.Limiter.Places()
+	return t.placesTaken < twoThirds(t.cfg.Limit) && (shared == 0 || ofAllCaches < twoThirds(shared))
 }
 
 func (t *Table) takePlaceLocked(c *Caller) {
 	c.hasPlace = true
 	c.among.placesTaken++
 	t.placesTaken++
+	t.cfg.Limiter.AddPlaces(1)
 }
 
 // freePlaceLocked gives a place of a key to the next caller of that key, or of another one.
 func (t *Table) freePlaceLocked(k *keyCallers) {
 	k.placesTaken--
 	t.placesTaken--
+	t.cfg.Limiter.AddPlaces(-1)
 	t.fillPlacesLocked(k)
 	for other := range t.withLine { // while a place is free, these are few: each has maxPlaces of them
-		if t.placesTaken >= t.twoThirds() {
+		if !t.leavesThirdLocked() {
 			break
 		}
 		t.fillPlacesLocked(other)
@@ -84,7 +93,8 @@ func (t *Table) AwaitPlace(ctx context.Context, me *Caller, closed <-chan struct
 	}
 	k := me.among
 	t.mu.Lock()
-	if !me.hasPlace && t.hasFreePlaceLocked(k) { // nobody waits while a place is free
+	t.fillPlacesLocked(k) // earlier callers go first
+	if !me.hasPlace && t.hasFreePlaceLocked(k) {
 		t.takePlaceLocked(me)
 	}
 	if me.hasPlace {

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/peercache/peercache/internal/admission"
 )
 
 // A line is callers of one key that have asked for a place, in the order of their arrival.
@@ -81,6 +83,30 @@ func TestKeysWithUnstoredValuesShareTheirPlacesBeyondSixteen(t *testing.T) {
 		second.leave(0, 35)
 		if table := first.table; table.placesTaken != 0 || len(table.withLine) != 0 {
 			t.Errorf("%d places are taken and %d keys have a line after all callers have left, want none", table.placesTaken, len(table.withLine))
+		}
+	})
+}
+
+func TestCachesOfOneLimiterShareTheirPlacesBeyondSixteen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Limit: 60, Limiter: admission.NewPool(60)} // so 40 are shared
+		first, second := &line{table: NewTable(cfg), key: "key"}, &line{table: NewTable(cfg), key: "key"}
+		for _, l := range []*line{first, second} {
+			l.add(t.Context(), 1)
+			l.table.NoteEnd(l.key, true)
+			l.add(t.Context(), 34)
+		}
+		first.want(t, 35, 0)
+		second.want(t, maxPlaces, 0)
+		first.leave(0, 15)
+		second.add(t.Context(), 1) // it finds the free places, and does not pass the line
+		second.want(t, 20, 0)
+		time.Sleep(placeWait)
+		second.want(t, 20, 16)
+		first.leave(15, 35)
+		second.leave(0, 36)
+		if taken, _ := cfg.Limiter.Places(); taken != 0 {
+			t.Errorf("%d places are taken after all callers have left, want none", taken)
 		}
 	})
 }

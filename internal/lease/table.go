@@ -14,6 +14,7 @@ type Config struct {
 	Store       *store.Store
 	Admission   *admission.Controller // has to run its batches by [Table.GiveTurn]
 	Limit       int                   // how many loads may run at once, by MaxLoads and the Limiter
+	Limiter     *admission.Pool       // nil if the cache shares no permits
 	LoadTimeout time.Duration
 
 	// AskBack sends a request for an attempt, and does not wait. It reports false if the peer cannot be asked. Otherwise
@@ -44,6 +45,9 @@ type Table struct {
 
 // NewTable returns a Table without callers.
 func NewTable(cfg Config) *Table {
+	if cfg.Limiter == nil {
+		cfg.Limiter = new(admission.Pool)
+	}
 	return &Table{
 		cfg: cfg, callers: make(map[string]*keyCallers), leases: make(map[*store.Call]*lease),
 		unstored: make(map[string]bool), withLine: make(map[*keyCallers]bool),

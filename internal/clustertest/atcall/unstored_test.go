@@ -211,6 +211,27 @@ func TestKeysWithFallbackValuesShareTwoThirdsOfLimit(t *testing.T) {
 	}
 }
 
+// The same, but the keys are in different caches that share a Limiter.
+func TestCachesWithFallbackValuesShareTwoThirdsOfLimiter(t *testing.T) {
+	testtier.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		const call, limit = 10 * time.Millisecond, 99
+		opts, loads, others := &peercache.Options{Limiter: peercache.NewLimiter(limit)}, newRecorder(), newRecorder()
+		healthy := peercache.New[string]("healthy", nil, opts)
+		slow := []*peercache.Cache[string]{peercache.New[string]("a", nil, opts), peercache.New[string]("b", nil, opts)}
+		stream(100, lasting(15*time.Second), func(i int) {
+			_ = others.record(func() error { return ask(t, healthy, fmt.Sprint(i), time.Second, new(origin).returns("v", call)) })
+			_ = ask(t, slow[i%len(slow)], "key", 0, loads.private(3*time.Second))
+		})
+		if n := loads.since(0).atOnce(); n < limit*2/3 {
+			t.Errorf("%d functions have run at once, want %d at least", n, limit*2/3)
+		}
+		if all := others.since(0); all.failed() > 0 || all.quantile(100) > call {
+			t.Errorf("%d requests for the healthy cache have failed, and one has taken %v, want none and %v", all.failed(), all.quantile(100), call)
+		}
+	})
+}
+
 // One caller in every so many has a bad token. Each request also reads another key.
 func TestKeyWithErrorsAndUnstoredValuesInTurnRefusesNobody(t *testing.T) {
 	testtier.Slow(t)
