@@ -193,8 +193,9 @@ type Options struct {
 	// GetMany waits once for all its keys. A Get that waits counts as a miss, and not in [Stats].StaleHits.
 	//
 	// In an outage, a busy service waits only in its first few Gets: none waits for 30 seconds after the key's reload has
-	// failed or a reload was too slow, or while the loads of the key's owner keep failing. An origin that is always too
-	// slow gives expired values, and so does a deadline under 50 ms plus twice the time of a load. See also [the limits].
+	// failed, or after a slow reload unless a quick one follows, or while the loads of the key's owner keep failing. An
+	// origin that is always too slow gives expired values, and so does a deadline under 50 ms plus twice the time of a
+	// load. See also [the limits].
 	//
 	// [the limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#waiting-for-reloads
 	StaleWait time.Duration
