@@ -134,7 +134,7 @@ func TestCopyThatAwaitsItsCheckEndsWithinTenSecondsOfDisturbance(t *testing.T) {
 		"a process joins": func(c *cachetest.Cluster) { c.Add() },
 		"a sync fails": func(c *cachetest.Cluster) {
 			c.Pause(1)
-			time.Sleep(1400 * time.Millisecond)
+			time.Sleep(1600 * time.Millisecond) // the next sync begins within 1.25 s, and fails after 0.3 s
 			c.Resume(1)
 		},
 	} {
