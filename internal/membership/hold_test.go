@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -39,12 +40,9 @@ func listOf(hosts ...byte) dnsAnswer {
 
 // until gives one answer for a time after its first use, and then another.
 func (first dnsAnswer) until(d time.Duration, then dnsAnswer) dnsAnswer {
-	var end time.Time
+	end := sync.OnceValue(func() time.Time { return time.Now().Add(d) })
 	return func(ctx context.Context) ([]netip.Addr, error) {
-		if end.IsZero() {
-			end = time.Now().Add(d)
-		}
-		if time.Now().Before(end) {
+		if time.Now().Before(end()) {
 			return first(ctx)
 		}
 		return then(ctx)

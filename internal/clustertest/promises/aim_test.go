@@ -81,7 +81,9 @@ func (s *trial) startRounds() {
 	s.aim.old = s.newQuietRows(8)
 	s.aim.first, s.aim.end = time.Now().Add(ripenTime), time.Now().Add(s.length)
 	s.aim.period = max(ripenTime+300*time.Millisecond, s.length/12)
+	s.aim.mu.Lock() // loads are running already
 	s.aim.targets, s.aim.moods = make(map[keyState]*target), make(map[row]rowMood)
+	s.aim.mu.Unlock()
 	o := s.options
 	for state, isPossible := range map[keyState]bool{
 		missing: true, fresh: true, inDoubt: true, stale: o.StaleFor > 0, staleCopy: o.StaleFor > time.Second && o.CopyTTL >= 0,
