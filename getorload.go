@@ -69,9 +69,9 @@ import (
 // A value with a negative TTL goes only to the caller of its function. The callers take turns and then run their own
 // functions as above, but the value is not a failure. While the last function of a key in this process has returned
 // such a value, the key may exceed the bound of 16, until all keys together use two thirds of the limit on loads: 171
-// functions by default. The keys of all caches that share a [Limiter] count together. Keys that come later still get
-// their 16, so several of them can fill the limit until the first functions have ended. The same holds for a value that
-// is too large to store.
+// functions by default. The same holds for a value that is too large to store. The keys of all caches that share a
+// [Limiter] count together. Keys that come later still get their 16, so several of them can fill the limit until the
+// first functions have ended.
 //
 // The bound of 16 applies until the first function of the key has ended in this process, and again after an error, a
 // panic, "not found", or the end of a running function's context. A process remembers the last result of up to 256 keys

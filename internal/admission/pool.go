@@ -36,8 +36,8 @@ func (p *Pool) Usage() (running, limit int) {
 	return p.permits.running, p.permits.limit
 }
 
-// Places returns how many callers of GetOrLoad have a place in all caches of the pool (see package lease), and the pool's limit, which is
-// 0 if it has none. It takes no lock.
+// Places returns how many callers of GetOrLoad, in all caches of the pool, may run a function for themselves alone: package lease
+// calls that a place. It also returns the pool's limit, which is 0 if it has none. That never changes, so Places takes no lock.
 func (p *Pool) Places() (taken, limit int) { return int(p.places.Load()), p.permits.limit }
 
 // AddPlaces counts places that are taken, or freed if n is negative. It takes no lock.

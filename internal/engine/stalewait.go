@@ -93,7 +93,7 @@ type reloadPace struct {
 	waitingSince atomic.Int64
 }
 
-// isSlow reports whether a reload has run for wait within the last store.TroubleTime, and none has succeeded sooner since.
+// isSlow reports whether a reload has run for wait within the last store.TroubleTime, and no quick one has succeeded since.
 func (p *reloadPace) isSlow(wait time.Duration) bool {
 	overdue := time.Duration(clock.Now() - clock.After(p.waitingSince.Load(), wait))
 	return overdue >= 0 && overdue < store.TroubleTime

@@ -33,7 +33,7 @@ const (
 	maxRemembered = 256
 )
 
-// Places returns the number of places that the key of a caller may have now, and whether they are those of a key with unstored values.
+// Places returns the number of places that the key of a caller may have at most now, and whether they are those of a key with unstored values.
 func (t *Table) Places(me *Caller) (n int, hasUnstoredValues bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
