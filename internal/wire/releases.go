@@ -49,5 +49,5 @@ package wire
 //   - Cause.marks and CauseField.marks;
 //   - Answer.keep_stale.
 //
-// This code adds:
+// v0.8.0 has added:
 //   - OptOut.
