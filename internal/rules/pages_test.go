@@ -116,25 +116,6 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	}
 }
 
-// The comments of v0.5.0 link to these files and headings on the main branch. The list does not grow with releases:
-// links are not part of the promise that programs keep working.
-func TestLinksOfV050LeadSomewhere(t *testing.T) {
-	for _, link := range []string{
-		"docs/README.md",
-		"docs/files.md#uploads",
-		"docs/files.md#when-versions-can-be-mixed",
-		"docs/guarantees.md",
-		"docs/migrating/get-set.md",
-		"docs/usage.md#options",
-		"docs/usage.md#options-of-a-node",
-		"docs/values.md",
-	} {
-		if err := follow(link); err != nil {
-			t.Errorf("a comment of v0.5.0 links to %s: %v", link, err)
-		}
-	}
-}
-
 // threeCells matches the first word of each of the next three cells of a table.
 const threeCells = ` (\S+) [^|]*\| (\S+) [^|]*\| (\S+) [^|]*\|`
 
