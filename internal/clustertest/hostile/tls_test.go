@@ -98,6 +98,39 @@ func TestClusterWithSecretAdoptsTLS(t *testing.T) {
 	checkFetch(t, next[0], next[1])
 }
 
+// So docs/security.md gives jobs their TLS between the two deploys: neither earlier nor later would work.
+func TestJobCanAdoptTLSOnlyBetweenTheTwoDeploys(t *testing.T) {
+	required := newTLS(t)
+	optional := required.Clone()
+	optional.ClientAuth = tls.VerifyClientCertIfGiven
+	for _, c := range []struct {
+		name        string
+		member, job *tls.Config
+		accepted    bool
+	}{
+		{"with TLS before the deploys", nil, required, false},
+		{"without TLS between them", optional, nil, true},
+		{"with TLS between them", optional, required, true},
+		{"without TLS after them", required, nil, false},
+		{"with TLS after them", required, required, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			member := newSecret(t, secretA, nil, withTLS(c.member))
+			if err := member.Join(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			opts := &peercache.NodeOptions{Cluster: member.Cluster(), Secret: secretA, TLS: c.job}
+			client, err := peercache.Dial(t.Context(), []string{member.Self().URL}, opts)
+			if err == nil {
+				defer client.Close()
+			}
+			if (err == nil) != c.accepted {
+				t.Errorf("Dial = %v, want accepted: %v", err, c.accepted)
+			}
+		})
+	}
+}
+
 // The log of both nodes says which options to check.
 func TestNodeWithOtherTLSGetsNothing(t *testing.T) {
 	config := newTLS(t)
