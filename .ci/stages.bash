@@ -14,6 +14,9 @@ stage_tools() { ## install missing programs and servers
 	debian_tools
 	conda_tools
 	note_missing_servers
+	if $full; then
+		redis_tools
+	fi
 }
 
 stage_test() { ## go test ./...; with -full, also real processes, all releases and the longer forms
@@ -219,9 +222,10 @@ stage_bits32() { ## only with -full: hashes, messages and the LRU on 32 bits
 	fi
 }
 
-stage_bench() { ## only with -full: the tests of the benchmarks, and a short run of each
+stage_bench() { ## only with -full: the switch from Redis; the tests of the benchmarks, and a short run of each
+	command -v redis-server >/dev/null || not_tested 'all that needs a real redis-server, which only .ci/run -full installs'
 	cd bench
-	run in_workspace go test -vet=off -p 1 ./...
+	run in_workspace env PEERCACHE_TEST=processes go test -vet=off -p 1 ./...
 	run in_workspace go run ./hitratio -synthetic -limit 20000
 	local benchmark
 	for benchmark in store peers service deploys; do

@@ -60,6 +60,12 @@ conda_tools() {
 	done
 }
 
+# redis_tools only unpacks Debian's Redis, because installing it would start a service on the machine.
+# The program redis-server is a link to a program of redis-tools.
+redis_tools() {
+	command -v redis-server >/dev/null || unpack redis-server redis-tools
+}
+
 # kubernetes_tools puts the programs of a cluster into a directory. Debian's packages are only unpacked, because
 # installing them would start services on the machine.
 kubernetes_tools() {
@@ -80,9 +86,9 @@ note_missing_servers() {
 	postgresql || not_tested "invalidation/postgres and examples/postgres with a real PostgreSQL, $why"
 }
 
-# unpack is for users that may not install packages. It unpacks the packages and
-# their dependencies in the temporary directory. A compiler would not find its
-# headers there.
+# unpack provides programs without installing their packages, so any user may call it. It
+# unpacks the packages and their dependencies in the temporary directory. A compiler would
+# not find its headers there.
 unpack() {
 	if [[ " $* " == *' gcc '* ]]; then
 		echo 'gcc and libc6-dev are missing, and this user may not install them'
