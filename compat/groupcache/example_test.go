@@ -14,7 +14,7 @@ import (
 	"github.com/peercache/peercache/compat/groupcache"
 )
 
-// A program for groupcache: only the import is another one.
+// This getter reads only memory, so it needs no timeout.
 var colors = groupcache.NewGroup("colors", 64<<20, groupcache.GetterFunc(
 	func(_ context.Context, key string, dest groupcache.Sink) error {
 		color, ok := table[key]
@@ -36,6 +36,23 @@ func ExampleGroup_Get() {
 	// Output:
 	// #FF0000 <nil>
 	// unknown color
+}
+
+// A getter that can hang needs a timeout of its own.
+func ExampleGetterFunc() {
+	query := func(ctx context.Context, key string) (string, error) { return table[key], ctx.Err() } // stands for a database
+	getter := groupcache.GetterFunc(func(ctx context.Context, key string, dest groupcache.Sink) error {
+		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+		defer cancel()
+		color, err := query(ctx, key)
+		if err != nil {
+			return err
+		}
+		return dest.SetString(color)
+	})
+	var color string
+	fmt.Println(getter.Get(context.Background(), "red", groupcache.StringSink(&color)), color)
+	// Output: <nil> #FF0000
 }
 
 // Change the data first, then call Remove.
@@ -67,6 +84,16 @@ func ExampleHTTPPool_Set() {
 	pool := groupcache.NewHTTPPool("http://10.0.0.5:8080")
 	pool.NodeOptions.Secret = []byte(os.Getenv("CACHE_SECRET")) // from openssl rand -hex 32
 	pool.Set("http://10.0.0.5:8080", "http://10.0.0.6:8080")
+	log.Fatal(http.ListenAndServe(":8080", nil))
+}
+
+// Beside another groupcache, which has the default path, the pool needs a path of its own.
+func ExampleNewHTTPPoolOpts() {
+	self := "http://10.0.0.5:8080"
+	pool := groupcache.NewHTTPPoolOpts(self, &groupcache.HTTPPoolOptions{BasePath: "/_peercache/"})
+	http.Handle("/_peercache/", pool)
+	pool.NodeOptions.Secret = []byte(os.Getenv("CACHE_SECRET"))
+	pool.Set(self, "http://10.0.0.6:8080")
 	log.Fatal(http.ListenAndServe(":8080", nil))
 }
 

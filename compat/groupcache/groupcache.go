@@ -1,7 +1,9 @@
 // Package groupcache has the API of github.com/golang/groupcache on top of peercache. A program whose getters need only
-// the key changes one import line:
+// the key makes two changes. It replaces the import:
 //
 //	import "github.com/peercache/peercache/compat/groupcache"
+//
+// And it gives each [Getter] a timeout of its own, because the caller's timeout no longer ends the getter.
 //
 // Before you deploy to several machines, see [HTTPPool].NodeOptions.
 //
@@ -33,6 +35,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"net/http"
 	"regexp"
@@ -51,8 +54,16 @@ type Getter interface {
 	// Get passes the value of key to one of dest's Set methods. It is called concurrently for
 	// different keys.
 	//
-	// If it runs in the caller's process, ctx has the values of the caller's context, but not its deadline or
-	// cancellation.
+	// Give Get a timeout of its own. Unlike in the original, ctx does not end with the caller's context, but only
+	// after 24 hours. While a call hangs, every Get of its key waits for that call, in every process. So begin with:
+	//
+	//	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	//	defer cancel()
+	//
+	// If a call runs for a minute, the group logs a warning to the pool's NodeOptions.Logger, or else to
+	// slog.Default(). Each group does so once a minute at most.
+	//
+	// If Get runs in the caller's process, ctx has the values of the caller's context.
 	Get(ctx context.Context, key string, dest Sink) error
 }
 
@@ -69,7 +80,8 @@ const maxKey = 1024
 // maxRemoved bounds Group.removed (arbitrary). If there are more keys, the peers drop the whole group.
 const maxRemoved = 1024
 
-// loadTimeout is as good as none: the original has none, and callers have their own contexts.
+// loadTimeout is as good as none: the original has none, and callers have their own contexts. Nor does a getter's
+// context end when its callers have gone. That would cut slow getters short, and cache what they have read so far.
 const loadTimeout = 24 * time.Hour
 
 // A registry has the groups and the pool of a process. Tests have several, as if they were processes.
@@ -190,6 +202,8 @@ type Group struct {
 
 	repeats atomic.Int64 // Gets that went to both
 
+	warnedAt atomic.Pointer[time.Time] // of a slow getter; nil before the first warning
+
 	// Keys that were removed before the pool had a node, for the peers; guarded by the registry's mutex.
 	removed []string
 }
@@ -296,10 +310,32 @@ func (g *Group) load(ctx context.Context, key string) (peercache.ByteView, time.
 	}
 	var v ByteView
 	dest := &sink{fill: func(loaded ByteView) error { v = loaded; return nil }}
+	warning := time.AfterFunc(slowGetter, g.warnOfSlowGetter)
+	defer warning.Stop()
 	if err := g.getter.Get(ctx, key, dest); err != nil {
 		return peercache.ByteView{}, dest.ttl, err
 	}
 	return peercache.View(v.s), dest.ttl, nil
+}
+
+// slowGetter is how long a getter runs before the group warns of it, and the least time between two warnings (arbitrary).
+const slowGetter = time.Minute
+
+func (g *Group) warnOfSlowGetter() {
+	now := time.Now()
+	last := g.warnedAt.Load()
+	if last != nil && now.Sub(*last) < slowGetter {
+		return
+	}
+	if !g.warnedAt.CompareAndSwap(last, &now) {
+		return // another call of the getter warns
+	}
+	logger := slog.Default()
+	if p := g.registry.pool.Load(); p != nil {
+		logger = p.logger()
+	}
+	logger.Warn("groupcache: a getter has run for a minute, and all Gets of its key wait for it. The caller's timeout does not end it: "+
+		"give the getter a timeout of its own, with context.WithTimeout", "group", g.name)
 }
 
 // Remove is like [peercache.Cache.Remove]. If the pool has no peers yet, Remove returns nil, and the peers get the
