@@ -49,6 +49,70 @@ var (
 	seeds []string        // none: the first process
 )
 
+// An oldCache stands for Redis, or any other cache that the service uses today.
+type oldCache map[string]User
+
+func (c oldCache) User(ctx context.Context, id string) (User, error) {
+	if user, ok := c[id]; ok {
+		return user, nil
+	}
+	user, err := db.User(ctx, id)
+	if err == nil {
+		c[id] = user
+	}
+	return user, err
+}
+
+func (c oldCache) Delete(_ context.Context, id string) error {
+	delete(c, id)
+	return nil
+}
+
+// For the section "Switch in three deploys" of README.md. Two processes share the old cache: one runs step 1, and the
+// other runs step 2. Package bench/switching tests the steps with real processes and a real Redis.
+func Example_threeDeploys() {
+	type (
+		reader func(ctx context.Context, id string) (User, error)
+		writer func(ctx context.Context, id string, user User) error
+	)
+	old := oldCache{}
+	step1 := func() (reader, writer) {
+		users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
+		users.Resize(-1) // store nothing
+		read := old.User
+		write := func(ctx context.Context, id string, user User) error {
+			db.Update(id, user)
+			return errors.Join(old.Delete(ctx, id), users.Remove(ctx, id))
+		}
+		return read, write
+	}
+	step2 := func() (reader, writer) {
+		users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
+		read := users.Get
+		write := func(ctx context.Context, id string, user User) error {
+			db.Update(id, user)
+			return errors.Join(old.Delete(ctx, id), users.Remove(ctx, id))
+		}
+		return read, write
+	}
+
+	ctx := context.Background()
+	defer db.Update("42", db["42"])
+	read1, _ := step1()
+	read2, write2 := step2()
+	fmt.Println(read1(ctx, "42"))
+	fmt.Println(read2(ctx, "42"))
+	fmt.Println(write2(ctx, "42", User{"Gopherina"}))
+	fmt.Println(read1(ctx, "42"))
+	fmt.Println(read2(ctx, "42"))
+	// Output:
+	// {Gopher} <nil>
+	// {Gopher} <nil>
+	// <nil>
+	// {Gopherina} <nil>
+	// {Gopherina} <nil>
+}
+
 // For the section "mailgun/groupcache" of README.md.
 func Example_mailgun() {
 	ctx := context.Background()
