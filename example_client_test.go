@@ -1,6 +1,7 @@
 package peercache_test
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -69,7 +70,7 @@ func ExampleOptions_client() {
 		return fmt.Sprint("user ", id), time.Hour, nil
 	}
 	job := func(ctx context.Context, secret []byte) error {
-		opts := &peercache.NodeOptions{Cluster: os.Getenv("PEERCACHE_CLUSTER"), Secret: secret}
+		opts := &peercache.NodeOptions{Cluster: cmp.Or(os.Getenv("PEERCACHE_CLUSTER"), "users"), Secret: secret}
 		client, err := peercache.Dial(ctx, []string{"http://users-peers:7947"}, opts)
 		if err != nil {
 			return err
@@ -85,7 +86,7 @@ func ExampleOptions_client() {
 // The whole of a job that shares no code with the service. This example does not run, because its URL is the name of a service on Kubernetes.
 func ExampleClient_Remove() {
 	job := func(ctx context.Context, secret []byte) error {
-		opts := &peercache.NodeOptions{Cluster: os.Getenv("PEERCACHE_CLUSTER"), Secret: secret}
+		opts := &peercache.NodeOptions{Cluster: cmp.Or(os.Getenv("PEERCACHE_CLUSTER"), "users"), Secret: secret}
 		client, err := peercache.Dial(ctx, []string{"http://users-peers:7947"}, opts)
 		if err != nil {
 			return err

@@ -326,7 +326,7 @@ func ExampleNode_Run() {
 // A pod on Kubernetes: docs/kubernetes.md has the manifests. This example does not run, because its seed is
 // the name of a service there.
 //
-//nolint:errcheck // of ListenAndServe: shown short, serveUsers checks it
+//nolint:errcheck,noctx // shown short: serveUsers checks the error of Serve
 func ExampleNode_Run_kubernetes() {
 	ctx, mux := context.Background(), http.NewServeMux()
 	start := func() error {
@@ -342,8 +342,12 @@ func ExampleNode_Run_kubernetes() {
 		}
 		users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
 		mux.Handle("GET /users/{id}", showUser(users))
-		server := &http.Server{Addr: ":8080", Handler: mux, ReadHeaderTimeout: 5 * time.Second}
-		go server.ListenAndServe()
+		listener, err := net.Listen("tcp", ":8080")
+		if err != nil {
+			return err
+		}
+		server := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
+		go server.Serve(listener)
 		ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 		defer stop()
 		err = node.Run(ctx, "users-peers") // joins, waits for SIGTERM, and leaves

@@ -2,6 +2,7 @@ package peercache_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,44 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/testtier"
 )
+
+// The recipe of ExampleCache_Remove_retry.
+func TestRepeatedRemovePausesAndEndsWithItsContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewCluster(t, 3)
+		var calls atomic.Int32 // of Remove in process 0
+		first := c.Node(0)
+		cache := cachetest.Each(c, func(node *peercache.Node) *peercache.Cache[string] {
+			opts := &peercache.Options{Node: node}
+			if node == first {
+				opts.OnInvalidate = func(peercache.Invalidation) { calls.Add(1) }
+			}
+			return peercache.New[string]("roles", nil, opts)
+		})(0)
+		removeWithin := func(timeout time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			calls.Store(0)
+			return removeUntilAcknowledged(ctx, cache, "gopher")
+		}
+
+		c.Pause(2)
+		if err := removeWithin(0); !errors.Is(err, peercache.ErrPartial) || calls.Load() != 1 {
+			t.Errorf("with a context that has ended: %v after %d calls, want a PartialError after 1", err, calls.Load())
+		}
+		time.AfterFunc(2500*time.Millisecond, func() { c.Resume(2) })
+		if err := removeWithin(time.Minute); err != nil || calls.Load() < 2 {
+			t.Errorf("beside a peer that hangs for a while: %v after %d calls, want nil after several", err, calls.Load())
+		}
+
+		c.Converge()
+		c.Partition([]int{0}, []int{1, 2})
+		time.Sleep(time.Minute)
+		if err := removeWithin(9500 * time.Millisecond); !errors.Is(err, peercache.ErrPartial) || calls.Load() > 10 {
+			t.Errorf("cut off: %v after %d calls, want a PartialError after 10 at most", err, calls.Load())
+		}
+	})
+}
 
 // The recipe of ExampleCache_Remove_dependent, while all processes read.
 func TestDependentCacheIsRemovedAfterSource(t *testing.T) {

@@ -188,7 +188,13 @@ func run(ctx context.Context, c config, logger *slog.Logger) error {
 	limiter := peercache.NewLimiter(maxConnections * 3 / 4)
 	s := &service{
 		store: store,
-		users: peercache.NewKeyedBatch("users", store.load, &peercache.Options{Node: node, Limiter: limiter, NotFoundTTL: time.Second, MaxBatch: maxIDs}),
+		users: peercache.NewKeyedBatch("users", store.load, &peercache.Options{
+			Node:        node,
+			MaxBytes:    usersMaxBytes,
+			Limiter:     limiter,
+			NotFoundTTL: time.Second,
+			MaxBatch:    maxIDs,
+		}),
 		ready: func() bool { return ctx.Err() == nil && isClosed(node.Ready()) },
 	}
 	s.setCacheOff(c.cacheOff)

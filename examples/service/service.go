@@ -21,6 +21,9 @@ type service struct {
 	cacheOff atomic.Bool // see setCacheOff
 }
 
+// usersMaxBytes is Options.MaxBytes of the cache. With 0, only the node's limit applies, which -cache-mib sets.
+const usersMaxBytes = 0
+
 // setCacheOff switches the cache off or on in this process. The example calls it once, before the node joins. You may also call
 // it whenever a feature flag changes. Processes may switch in any order, because put calls Remove in either case.
 func (s *service) setCacheOff(off bool) {
@@ -28,7 +31,7 @@ func (s *service) setCacheOff(off bool) {
 	if off {
 		s.users.Resize(-1) // store nothing
 	} else {
-		s.users.Resize(0) // your Options.MaxBytes
+		s.users.Resize(usersMaxBytes) // the same constant as in Options.MaxBytes
 	}
 }
 

@@ -27,7 +27,7 @@ func main() {
 	}
 }
 
-//nolint:errcheck // of ListenAndServe, as in the manual
+//nolint:errcheck // of Serve, as in the manual
 func serve(ctx context.Context, mux *http.ServeMux, db database) error {
 	secret := []byte(os.Getenv("PEERCACHE_SECRET"))
 	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{
@@ -50,8 +50,12 @@ func serve(ctx context.Context, mux *http.ServeMux, db database) error {
 			http.Error(w, "joining", http.StatusServiceUnavailable)
 		}
 	})
-	server := &http.Server{Addr: ":8080", Handler: mux, ReadHeaderTimeout: 5 * time.Second}
-	go server.ListenAndServe()
+	listener, err := net.Listen("tcp", ":8080")
+	if err != nil {
+		return err
+	}
+	server := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
+	go server.Serve(listener)
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	err = node.Run(ctx, "users-peers") // joins, waits for SIGTERM, and leaves
