@@ -294,8 +294,8 @@ func ExampleOptions_errorTTL() {
 	// connection refused
 }
 
-// Never old while the database is well: a Get of an expired user waits for the reload. If that fails or takes over
-// 200 ms, the Get returns the old value, for up to an hour.
+// A Get of an expired user waits for the reload. If that fails or takes over 200 ms, the Get returns the old value,
+// for up to an hour. A Get with a short deadline stops waiting sooner.
 func ExampleOptions_staleWait() {
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{
 		StaleFor: time.Hour, StaleWait: 200 * time.Millisecond,

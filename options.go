@@ -184,20 +184,23 @@ type Options struct {
 	// Set or from another process, if its last load took longer than that tenth, or if its TTL is 100 ms or less.
 	StaleFor time.Duration
 
-	// StaleWait keeps StaleFor from serving expired values while the origin is well (stale-if-error). Set it to a few
-	// times the usual time of a load. Default 0, also if negative: no Get waits. It has no effect without StaleFor.
+	// StaleWait makes a Get wait for the reload of an expired value, so that StaleFor serves the old value mainly when
+	// the origin fails or is slow (stale-if-error). Set it to a few times the usual time of a load. Default 0, also if
+	// negative: no Get waits. It has no effect without StaleFor.
 	//
-	// A Get that finds only an expired value waits for the key's reload, until StaleWait after that reload began, and
-	// for less than half of the time until its own deadline. It returns the reload's value or "not found". If the reload
-	// fails or is too slow, it returns the expired value. If that was removed meanwhile, it waits on, as after a miss. A
-	// GetMany waits once for all its keys. A Get that waits counts as a miss, and not in [Stats].StaleHits.
+	// The Get returns the reload's value or "not found". It returns the expired value if the reload fails, or has not
+	// ended StaleWait after it began. If the key was removed meanwhile, the Get waits on, as after a miss. A GetMany
+	// waits once for all its keys, so StaleWait has to cover all their loads.
 	//
-	// In an outage, a busy service waits only in its first few Gets: none waits for 30 seconds after the key's reload has
-	// failed, or after a slow reload unless a quick one follows, or while the loads of the key's owner keep failing. An
-	// origin that is always too slow gives expired values, and so does a deadline under 50 ms plus twice the time of a
-	// load. See also [the limits].
+	// A Get waits for less than half of the time until its deadline. So it needs a deadline of over 50 ms plus twice
+	// the time of a load, or it gets the expired value from a healthy origin too.
 	//
-	// [the limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#waiting-for-reloads
+	// After a failed or slow reload, Gets may return expired values at once for about half a minute. So in an outage, a
+	// busy service waits only in its first few Gets. [The limits] have the exact times, and rarer cases.
+	//
+	// A Get that waits counts as a miss, and not in [Stats].StaleHits, even if it returns the expired value.
+	//
+	// [The limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#waiting-for-reloads
 	StaleWait time.Duration
 
 	// Version drops the cached values in a deploy. Change it when you correct the loader or change what the values

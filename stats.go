@@ -17,11 +17,14 @@ import (
 //   - 1 - (Loads + ClusterMisses) / Gets, each summed over all processes, is the hit ratio of the whole cluster: the
 //     share of Gets that did not reach the origin. It is higher, because a peer's memory often answers a miss.
 //   - LoadTime / LoadCalls is the mean duration of a call of the loader.
+//
+// StaleHits / Gets is not the share of old answers, which can be many times higher. A Get counts as a miss if it gets
+// an expired value from a peer, or after it has waited for a reload (see [Options].StaleWait).
 type Stats struct {
-	Gets          int64         // keys requested by Get and GetMany; a key that is repeated in one GetMany counts again only as a hit
+	Gets          int64         // keys requested by Get, GetMany and GetOrLoad; a key that is repeated in one GetMany counts again only as a hit
 	Hits          int64         // Gets answered from this process's memory, including local copies
 	CopyHits      int64         // Hits answered from local copies of peers' entries
-	StaleHits     int64         // Hits answered from expired values, as StaleFor allows; none of them counts in CopyHits
+	StaleHits     int64         // Hits answered at once from expired values in this process, as StaleFor allows; none of them counts in CopyHits
 	ClusterMisses int64         // Gets for which no process had a value, in a cache without a loader; always 0 with a loader
 	Loads         int64         // keys passed to the loader, except by Verify and VerifyEvery; or functions of GetOrLoad that have run in this process
 	LoadErrors    int64         // Loads that failed; "not found" is not a failure, nor is a function of GetOrLoad whose caller has canceled
