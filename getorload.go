@@ -44,7 +44,7 @@ import (
 //   - If the function fails, panics, or returns a result that is not stored, another caller runs its function. See also
 //     Options.ShareErrors.
 //   - If the context of the function's caller ends, another caller runs its function at once. The same happens if that
-//     caller's process is killed, or has been silent for 300 ms.
+//     caller's process is killed or hangs.
 //   - If the function still runs after LoadTimeout, the waiting callers get context.DeadlineExceeded.
 //   - If the cache is closed in the function's process, a caller in another process runs its function.
 //   - If the key is set or removed meanwhile, the function's value goes only to the callers that came before the
@@ -55,30 +55,22 @@ import (
 //
 // # A key that keeps failing
 //
-// After three results in a row that are not stored, each waiting caller runs its own function, and these results are
-// not stored either. That begins sooner if the results are slow: after two that have taken a second or a quarter of a
-// caller's timeout, and after one that has taken LoadTimeout.
+// After a few results in a row that are not stored, or sooner if they are slow, each waiting caller runs its own
+// function. These results are not stored either.
 //
-// At most 16 of these functions run or wait for a permit at once, for a key in each process. They leave a third of the
-// limit on loads to other keys, rounded down. A caller that cannot start within a second, or within half of its
-// remaining time, gets ErrOverloaded. A call that is nested in another load is exempt, or outer loads could wait for
-// each other. The guide has [the prices] of this rule.
+// A process limits how many of these functions run at once for a key, so that other keys can still be loaded. A caller
+// that cannot start within a second, or within half of its remaining time, gets ErrOverloaded. A call that is nested in
+// another load is exempt from that limit. The guide has [the prices] of this rule, and [the limits] have its numbers.
 //
 // # A value with a negative TTL
 //
-// A value with a negative TTL goes only to the caller of its function. The callers take turns and then run their own
-// functions as above, but the value is not a failure. While the last function of a key in this process has returned
-// such a value, the key may exceed the bound of 16, until all keys together use two thirds of the limit on loads: 171
-// functions by default. The same holds for a value that is too large to store. The keys of all caches that share a
-// [Limiter] count together. Keys that come later still get their 16, so several of them can fill the limit until the
-// first functions have ended.
-//
-// The bound of 16 applies until the first function of the key has ended in this process, and again after an error, a
-// panic, "not found", or the end of a running function's context. A process remembers the last result of up to 256 keys
-// that have no callers.
+// A value with a negative TTL, or one that is too large to store, goes only to the caller of its function. The other
+// callers take turns and then run their own functions, as above. But such a value is not a failure, so a process lets
+// more functions of its key run at once.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
 // [the prices]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing
+// [the limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#getorload
 func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
 	if c.atCall == nil || load == nil {
 		return v, c.misusedGetOrLoad()
