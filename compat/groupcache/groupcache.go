@@ -60,6 +60,8 @@ type Getter interface {
 	//	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	//	defer cancel()
 	//
+	// Choose a time above your slowest load, and return an error when it ends: a partial value would be cached.
+	//
 	// If a call runs for a minute, the group logs a warning to the pool's NodeOptions.Logger, or else to
 	// slog.Default(). Each group does so once a minute at most.
 	//
