@@ -43,10 +43,10 @@ type Batch struct {
 	isDone        atomic.Bool
 	hasNestedCall atomic.Bool // a load that the batch's loader needs has begun, in any cache
 
-	// The memory of tickets, if there is only one.
+	// The memory of tickets, if there is only one. Several tickets do not share an array: a load has its value when it ends,
+	// and the array would keep all values until the last load ends (TestOwnerLetsGoOfWhatItHasAnswered).
 	firstTicket  [1]ticket
 	firstPointer [1]*ticket
-	spareTickets []ticket
 }
 
 // A wait describes the wait of a batch for its permits.
@@ -83,9 +83,9 @@ type ticket struct {
 // mixesCallers says that the loads are not all for that caller.
 func NewBatch(ctx context.Context, n int, mixesCallers bool) *Batch {
 	b := &Batch{ctx: ctx, mixesCallers: mixesCallers}
-	b.tickets, b.spareTickets = b.firstPointer[:0], b.firstTicket[:]
+	b.tickets = b.firstPointer[:0]
 	if n > 1 {
-		b.tickets, b.spareTickets = make([]*ticket, 0, n), make([]ticket, n)
+		b.tickets = make([]*ticket, 0, n)
 	}
 	return b
 }
@@ -95,8 +95,11 @@ func (b *Batch) NestIn(outer *Batch) { b.outer = outer }
 
 // Add adds one of the n loads to a new batch.
 func (b *Batch) Add(l Load) {
-	t := &b.spareTickets[0]
-	t.load, b.spareTickets = l, b.spareTickets[1:]
+	t := &b.firstTicket[0]
+	if cap(b.tickets) > 1 {
+		t = new(ticket)
+	}
+	t.load = l
 	b.adopt(t)
 }
 
@@ -215,17 +218,24 @@ func (b *Batch) adopt(tickets ...*ticket) {
 	b.tickets = append(b.tickets, tickets...)
 }
 
-// takeAllLocked empties the batch. The result shares its memory with the tickets that the batch adopts next.
-func (b *Batch) takeAllLocked() []*ticket {
+// takeEachLocked empties the batch, and yields its tickets. The batch may adopt a ticket again when that is yielded, and keeps no
+// reference to the others.
+func (b *Batch) takeEachLocked(yield func(*ticket) bool) {
 	all := b.tickets
 	b.tickets, b.weight = all[:0], 0
-	return all
+	for i, t := range all {
+		all[i] = nil
+		if !yield(t) {
+			return
+		}
+	}
 }
 
 // takeFirstLocked moves the first n loads to a batch of their own.
 func (b *Batch) takeFirstLocked(n int) *Batch {
 	first := b.sibling()
 	first.adopt(b.tickets[:n]...)
+	clear(b.tickets[:n])
 	b.tickets, b.weight = b.tickets[n:], b.weight-first.weight
 	return first
 }
@@ -240,7 +250,7 @@ func (b *Batch) takeJoinedLocked() *Batch { return b.takeIfLocked((*ticket).wasJ
 
 func (b *Batch) takeIfLocked(moves func(*ticket) bool) *Batch {
 	taken := b.sibling()
-	for _, t := range b.takeAllLocked() {
+	for t := range b.takeEachLocked {
 		if moves(t) {
 			taken.adopt(t)
 		} else {

@@ -55,7 +55,7 @@ func (l keyLimit) remove(t *ticket) *ticket {
 func (c *Controller) limitKeysLocked(b *Batch) (suspects *Batch) {
 	var hanging []Load
 	var waiting []string
-	for _, t := range b.takeAllLocked() {
+	for t := range b.takeEachLocked {
 		key, to := t.load.Key(), b
 		first := c.keys[key]
 		switch k := loadsFrom(first); {
