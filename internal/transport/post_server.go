@@ -125,6 +125,9 @@ func (p *postReply) expect(n int) {
 
 // leave leaves f to the handler, which then waits for n less.
 func (p *postReply) leave(n int, f func()) {
+	if p.ctx.Err() != nil {
+		return // the handler will not run f, which would keep its value until the request's last load ends
+	}
 	p.mu.Lock()
 	p.waiting -= n
 	p.todo = append(p.todo, f)

@@ -225,13 +225,20 @@ func (r *connAnswers) Answer(i int, a Answer) {
 	s.writeSoonLocked()
 }
 
-// divert returns the answer that makes the peer ask for a value on the connection for large ones.
+// divert returns the answer that makes the peer ask for a value on the connection for large ones. It holds no value for a
+// broken connection, because the peer would never get the ticket (TestNothingIsKeptForDeadPeer).
 func (s *serverConn) divert(a Answer) Answer {
 	large := Answer{Status: wire.Status_LARGE}
-	if s.lane == laneSmall {
+	if s.lane == laneSmall && !s.isBroken() {
 		large.Value = s.transport.held.hold(s.boot, a)
 	}
 	return large
+}
+
+func (s *serverConn) isBroken() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.broken != nil
 }
 
 // work notes that a request is being worked on. The peer gets heartbeats from now on.
