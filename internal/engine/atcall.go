@@ -239,7 +239,7 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 	if !ok {
 		return store.Result{Err: store.ErrClosed}, false
 	}
-	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOutFunction(c) })
+	overdue := c.startTimer((*loader).timeOutFunction)
 	stopWatching := context.AfterFunc(ctx, func() { l.giveUp(c) }) // the function may ignore its context
 	start := clock.Now()
 	own.Err = panickedError{} // stays only if the function panics
@@ -248,7 +248,7 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 		stopWatching()
 		end := clock.Now()
 		l.counters.loadDurations.add(time.Duration(end - start))
-		isShared = overdue.Stop() && l.endAttempt(c, &own, forOthers, start, end)
+		isShared = c.stopTimer(overdue) && l.endAttempt(c, &own, forOthers, start, end)
 	}()
 	loadCtx := c.ctx
 	if l.tracer != nil {

@@ -147,13 +147,13 @@ func (l *loader) run(b *admission.Batch) {
 	if !ok {
 		return // the cache was closed while the loads were queued
 	}
-	overdue := time.AfterFunc(l.cfg.LoadTimeout, func() { l.timeOut(c) }) // context.AfterFunc costs five allocations
+	overdue := c.startTimer((*loader).timeOut)
 	start := clock.Now()
 	var results []store.Result // nil until the function has returned
 	defer func() {             // also when it panics or ends the goroutine
 		end := clock.Now()
 		l.counters.loadDurations.add(time.Duration(end - start))
-		inTime := overdue.Stop()
+		inTime := c.stopTimer(overdue)
 		if results == nil {
 			results = l.resultsOfPanic(recover(), b)
 		}
@@ -170,7 +170,10 @@ func (l *loader) run(b *admission.Batch) {
 // begin tells the loads of a call that they begin, and returns their keys. It returns false if they have ended.
 func (l *loader) begin(c *loaderCall, cancel func()) ([]string, bool) {
 	c.isChanged = l.cfg.OriginLag > 0 && (l.cfg.hasClient() || !l.store.Ring().Stage.ServesMemory()) // such a process hears of no change
-	keys := make([]string, c.batch.Len())
+	keys := c.onlyKey[:]
+	if c.batch.Len() != 1 {
+		keys = make([]string, c.batch.Len())
+	}
 	for i := range keys {
 		load := callOf(c.batch.Load(i))
 		isChanged, ok := load.BeginLoad(cancel)

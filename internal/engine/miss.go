@@ -558,7 +558,10 @@ func (m *missPath) loadInPlaceOfOwners(ctx context.Context, here step, routes []
 // fetchesOfLoads is a [store.Watcher] that ends its i-th fetch with the result of the i-th load.
 type fetchesOfLoads []*store.Call
 
-func (fetches fetchesOfLoads) CallEnded(load *store.Call, i int) { fetches[i].EndWith(load) }
+func (fetches fetchesOfLoads) CallEnded(load *store.Call, i int) {
+	fetches[i].EndWith(load)
+	fetches[i] = nil // or the other loads would keep its value (TestNothingIsKeptOfKeysThatAreLoadedInPlaceOfDeadOwner)
+}
 
 // joinLoadHere joins the load of a key whose owners could not provide its value. Unless how.Own is set, a new load counts
 // as a fallback, and its value is kept as a copy.

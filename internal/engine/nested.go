@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/admission"
@@ -27,14 +28,11 @@ import (
 // A loaderCall is one call of the user's loader, for one key or, of a batch loader, for many. Nil stands for a caller that is no
 // loader.
 type loaderCall struct {
-	// The values for the loader, to which the loaderCall adds itself: that saves an allocation. This context does not end, unless it is
-	// that of a caller of GetOrLoad.
-	context.Context
+	*loaderContext
 
-	ctx       context.Context // the loader's: the loaderCall with the deadline of LoadTimeout
+	ctx       context.Context // the loader's: the loaderContext with the deadline of LoadTimeout
 	loader    *loader
 	batch     *admission.Batch
-	isChanged bool        // see Changed; set before the user's function runs
 	uncounted []int       // the indexes of the loads that only verify, and would spoil the hit ratio; set with isChanged
 	hasWaited atomic.Bool // for other keys
 	inputs    store.Inputs
@@ -42,8 +40,21 @@ type loaderCall struct {
 	shareCallers sync.Once // see outerLoad
 }
 
-// A loaderCallKey is the key of a loaderCall in the context of its loader.
-type loaderCallKey struct{}
+// A loaderContext has the values for a loader, to which it adds itself. It does not end, unless it is that of a caller of GetOrLoad.
+//
+// A context may stay reachable long after its call, for example from a stopped timer, which the runtime drops only later. So it lets go
+// of the call at the end, and with it of the loaded values (TestContextOfLoaderKeepsNoValue).
+type loaderContext struct {
+	context.Context
+
+	call      atomic.Pointer[loaderCall] // nil once the loader has returned in time
+	log       LoaderLog
+	isChanged bool      // see Changed; set before the user's function runs
+	onlyKey   [1]string // the memory for the keys of a call that has one, which saves an allocation
+}
+
+// A loaderContextKey is the key of a loaderContext in the context of its loader.
+type loaderContextKey struct{}
 
 // newLoaderCall returns the call for a batch, and the function that ends its context.
 func (l *loader) newLoaderCall(b *admission.Batch) (c *loaderCall, cancel func()) {
@@ -58,19 +69,35 @@ func (l *loader) newLoaderCall(b *admission.Batch) (c *loaderCall, cancel func()
 
 // newCallWithContext is newLoaderCall for a call whose context derives from ctx. For a function of GetOrLoad, ctx is its caller's.
 func (l *loader) newCallWithContext(ctx context.Context, b *admission.Batch) (c *loaderCall, cancel func()) {
-	c = &loaderCall{Context: ctx, loader: l, batch: b}
-	c.ctx, cancel = context.WithTimeout(c, l.cfg.LoadTimeout)
+	c = &loaderCall{loaderContext: &loaderContext{Context: ctx, log: l.cfg.Log}, loader: l, batch: b}
+	c.call.Store(c)
+	c.ctx, cancel = context.WithTimeout(c.loaderContext, l.cfg.LoadTimeout)
 	return c, cancel
 }
 
+// startTimer calls timeOut at LoadTimeout, unless stopTimer comes first. context.AfterFunc would cost five allocations.
+func (c *loaderContext) startTimer(timeOut func(*loader, *loaderCall)) *time.Timer {
+	l := c.call.Load().loader
+	return time.AfterFunc(l.cfg.LoadTimeout, func() { timeOut(l, c.call.Load()) })
+}
+
+// stopTimer is called when the loader has returned, and reports whether that was before LoadTimeout.
+func (c *loaderContext) stopTimer(timer *time.Timer) (inTime bool) {
+	if !timer.Stop() {
+		return false
+	}
+	c.call.Store(nil)
+	return true
+}
+
 // Value implements [context.Context].
-func (c *loaderCall) Value(key any) any {
-	if key == (loaderCallKey{}) {
+func (c *loaderContext) Value(key any) any {
+	if key == (loaderContextKey{}) {
 		return c
 	}
 	value := c.Context.Value(key)
-	if log := c.loader.cfg.Log; value != nil && log != nil {
-		log.TookFromContext(value)
+	if value != nil && c.log != nil {
+		c.log.TookFromContext(value)
 	}
 	return value
 }
@@ -78,7 +105,11 @@ func (c *loaderCall) Value(key any) any {
 // loaderCallOf returns the call whose loader has this context, or one from which it is derived. It returns nil if there is none,
 // or if that loader has returned.
 func loaderCallOf(ctx context.Context) *loaderCall {
-	if c, _ := ctx.Value(loaderCallKey{}).(*loaderCall); c != nil && !c.batch.IsDone() {
+	values, _ := ctx.Value(loaderContextKey{}).(*loaderContext)
+	if values == nil {
+		return nil
+	}
+	if c := values.call.Load(); c != nil && !c.batch.IsDone() {
 		return c
 	}
 	return nil
@@ -86,7 +117,7 @@ func loaderCallOf(ctx context.Context) *loaderCall {
 
 // Changed reports whether ctx is that of a loader, one of whose keys was invalidated within OriginLag before its call.
 func Changed(ctx context.Context) bool {
-	c, _ := ctx.Value(loaderCallKey{}).(*loaderCall)
+	c, _ := ctx.Value(loaderContextKey{}).(*loaderContext)
 	return c != nil && c.isChanged
 }
 
