@@ -18,6 +18,7 @@ func TestEmptyCacheTakesTheStatedMemory(t *testing.T) {
 	for _, stated := range []struct{ procs, maxBytes, kib int64 }{
 		{2, 0, 60},
 		{16, 0, 140},
+		{64, 0, 330},
 		{2, 1 << 30, 190},
 	} {
 		runtime.GOMAXPROCS(int(stated.procs))
