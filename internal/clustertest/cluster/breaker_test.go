@@ -180,6 +180,7 @@ func TestPausedPeerDelaysFewGets(t *testing.T) {
 		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 5 * time.Millisecond}
 		caches := cachetest.Caches(c, "c", o.Load, nil)
+		time.Sleep(time.Minute + time.Second) // until no load waits for a previous owner of its key
 		const keys = 5000
 		var mu sync.Mutex
 		var took []time.Duration

@@ -41,6 +41,8 @@ func newSlowMember(t *testing.T, n int, answer time.Duration, isFar bool) *slowM
 		c.Delay(slowNode, answer/2)
 		s.stop = func() { c.Delay(slowNode, 0) }
 	} else {
+		// Gossip probes at each half second. If the node ran in step with that, it could miss every probe, and be dropped.
+		time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(1200 * time.Millisecond)))
 		c.Delay(slowNode, time.Millisecond)
 		s.stop = sync.OnceFunc(clustertest.Throttle(c, slowNode, answer))
 	}
