@@ -75,6 +75,7 @@ func (w *waiter) awaitAll(ctx context.Context, calls map[string]*store.Call, res
 }
 
 // awaitEach waits for calls that are running, and calls done with the result of each key. r is valid until done returns.
+// It overwrites calls.
 func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(a awaitedCall, r *store.Result)) {
 	if w.loader != nil && len(calls) > 0 {
 		w.loader.beforeWait()
@@ -86,7 +87,7 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(a
 			w.path.loader.deepen(callsOf(calls))
 		}
 		var open []awaitedCall
-		for _, a := range slices.Backward(calls) { // a peer answers in order, so the caller sleeps once and not for each key
+		for i, a := range slices.Backward(calls) { // a peer answers in order, so the caller sleeps once and not for each key
 			*r = store.Result{}
 			switch hasEnded := a.call.TryWait() || a.call.WaitUnless(ctx, w.deepened); {
 			case hasEnded && !w.mustAskAgain(a.call):
@@ -104,6 +105,7 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(a
 				continue
 			}
 			done(a, r)
+			calls[i].call = nil // it has the encoded value, and the caller may have decoded that (TestGetManyKeepsNoValueTwice)
 		}
 		calls = w.renew(ctx, open, done)
 	}

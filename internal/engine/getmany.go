@@ -88,6 +88,7 @@ func (g *manyGet) getAll(ctx context.Context) {
 		defer func() { endSpan(g.firstFailure) }()
 	}
 	m.run(callCtx, &g.newCalls)
+	g.newCalls = newCalls{fetches: emptied(g.newCalls.fetches)} // the queue for the loader may have kept the slice of the loads
 	for i := range g.ready { // only now: to decode a value takes time, and may run the user's code
 		g.deliver(ctx, g.ready[i].index, &g.ready[i].Result)
 	}
@@ -221,11 +222,10 @@ func (g *manyGet) errorsInOrder() (errs []error) {
 	return errs
 }
 
-// reset prepares the map and the slices for a later call. The slice of the loads is not among them, because the queue for the loader may
-// have kept that.
+// reset prepares the map and the slices for a later call.
 func (g *manyGet) reset() {
 	clear(g.seen)
-	*g = manyGet{seen: g.seen, ready: emptied(g.ready), awaited: emptied(g.awaited), newCalls: newCalls{fetches: emptied(g.newCalls.fetches)}}
+	*g = manyGet{seen: g.seen, ready: emptied(g.ready), awaited: emptied(g.awaited), newCalls: g.newCalls}
 }
 
 // emptied returns s without elements, and lets go of what these refer to.

@@ -66,6 +66,9 @@ func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", wire.ContentType)
 	w.Header().Set("Cache-Control", "no-store")
 	p.serve(&req)
+	// If the peer has gone, the request's running loads would keep the answers that were not sent (TestAnswersForPeerThatDiesAreDropped).
+	cancel()
+	p.take()
 }
 
 // refuse returns an HTTP status for a request that cannot be a peer's, or 0. That keeps out

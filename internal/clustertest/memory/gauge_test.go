@@ -105,15 +105,14 @@ func (g *gauge) grownLocked() int {
 	return liveHeap() - g.base
 }
 
-// waitFor returns when a cache has no more loads to make. It may have refused some, whose callers have gone.
-func (g *gauge) waitFor(c *cache) {
+// wait returns when total bytes have been made.
+func (g *gauge) wait() {
 	g.t.Helper()
-	clustertest.Eventually(g.t, "the loads have ended", func() bool {
+	clustertest.Eventually(g.t, "all values are loaded", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		return g.made >= total || c.Stats().Overloads > 0
+		return g.made >= total
 	})
-	g.look()
 }
 
 func liveHeap() int {
@@ -129,6 +128,13 @@ func mib(bytes int) float64 { return float64(bytes) / (1 << 20) }
 // options returns those of a cache whose loads may wait for a gauge.
 func options(node *peercache.Node) *peercache.Options {
 	return &peercache.Options{Node: node, MaxBytes: maxBytes, MaxLoads: maxLoads, LoadTimeout: time.Minute}
+}
+
+// withoutQueue is options for loads whose callers go away. A queue may refuse these, and a test would then see too few values.
+func withoutQueue(node *peercache.Node) *peercache.Options {
+	opts := options(node)
+	opts.MaxLoads = -1
+	return opts
 }
 
 // keysOf returns n keys of an owner. The owner of a cache without a node is "".

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -112,9 +113,9 @@ func TestNothingIsKeptForCallerThatHasGivenUp(t *testing.T) {
 			c, g := newPair(t, small)
 			ctx, giveUp := context.WithCancel(t.Context())
 			defer giveUp()
-			all := caches(t, c, after(giveUp, g.load), options(nil))
+			all := caches(t, c, after(giveUp, g.load), withoutQueue(nil))
 			_, _ = all[0].GetMany(ctx, keysOf(all[0], c.Node(owner).Self().URL, g.count()))
-			g.waitFor(all[owner])
+			g.wait()
 		})
 	}
 }
@@ -123,11 +124,11 @@ func TestNothingIsKeptOfKeysThatAreLoadedInPlaceOfDeadOwner(t *testing.T) {
 	c, g := newPair(t, small)
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
-	asker := caches(t, c, after(giveUp, g.load), options(nil))[0]
+	asker := caches(t, c, after(giveUp, g.load), withoutQueue(nil))[0]
 	keys := keysOf(asker, c.Node(1).Self().URL, g.count())
 	c.Kill(1)
 	_, _ = asker.GetMany(ctx, keys)
-	g.waitFor(asker)
+	g.wait()
 }
 
 func TestNothingIsKeptForDeadPeer(t *testing.T) {
@@ -144,16 +145,47 @@ func TestNothingIsKeptForDeadPeer(t *testing.T) {
 				if node == asker { // which goes on in this program, and must take no memory
 					return peercache.New("values", peercache.TTL(time.Hour, nothing), options(node))
 				}
-				return peercache.New("values", after(func() { giveUp(); <-hasDied }, g.load), options(node))
+				return peercache.New("values", after(func() { giveUp(); <-hasDied }, g.load), withoutQueue(node))
 			})
 			emptyAtEnd(t, of(1))
 			_, _ = of(0).GetMany(ctx, keysOf(of(0), c.Node(1).Self().URL, g.count()))
 			c.Kill(0)
 			<-time.After(50 * time.Millisecond) // for the owner to see the end of the connection
 			close(hasDied)
-			g.waitFor(of(1))
+			g.wait()
 		})
 	}
+}
+
+// The peer hangs while answers for it pile up, and then dies. The last load of its request goes on.
+func TestAnswersForPeerThatDiesAreDropped(t *testing.T) {
+	testtier.Full(t)
+	c := cachetest.NewRegistryCluster(t, 2, withoutUpgrades)
+	g := newGauge(t, small, 1)
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	hangs := make(chan struct{})
+	var loads atomic.Int64
+	asker := c.Node(0)
+	of := cachetest.Each(c, func(node *peercache.Node) *cache {
+		if node == asker {
+			return peercache.New("values", peercache.TTL(time.Hour, nothing), options(node))
+		}
+		load := func(context.Context, string) (peercache.ByteView, time.Duration, error) {
+			if loads.Add(1) == int64(g.count()) {
+				<-t.Context().Done()
+			}
+			return peercache.View(strings.Repeat("v", small)), time.Hour, nil
+		}
+		return peercache.New("values", after(func() { giveUp(); <-hangs }, load), withoutQueue(node))
+	})
+	emptyAtEnd(t, of(1))
+	_, _ = of(0).GetMany(ctx, keysOf(of(0), c.Node(1).Self().URL, g.count()))
+	c.Pause(0)
+	close(hangs)
+	clustertest.Eventually(t, "the last load has begun", func() bool { return loads.Load() == int64(g.count()) })
+	c.Kill(0)
+	g.look()
 }
 
 func nothing(context.Context, string) (peercache.ByteView, error) { return peercache.ByteView{}, nil }
@@ -170,6 +202,31 @@ func (p plainHTTP) RoundTrip(r *http.Request) (*http.Response, error) {
 		return &http.Response{StatusCode: http.StatusNotImplemented, Body: http.NoBody}, nil
 	}
 	return p.RoundTripper.RoundTrip(r)
+}
+
+type document struct{ Text string }
+
+// While the caller's result grows, the encoded values go. Together they are one copy of each value.
+func TestGetManyKeepsNoValueTwice(t *testing.T) {
+	c, g := newPair(t, small)
+	g.allowed += total
+	opts := options(nil)
+	opts.Replicas = 1 // so that no fetch is recycled
+	opts.Codec = peercache.Codec{
+		Marshal: func(any) ([]byte, error) { return make([]byte, small), nil },
+		Unmarshal: func(_ []byte, v any) error {
+			v.(*document).Text = g.value().String()
+			return nil
+		},
+	}
+	all := cachetest.Caches(c, "documents", peercache.TTL(time.Hour, func(context.Context, string) (document, error) { return document{}, nil }), opts)
+	keys := keysOf(all[0], c.Node(1).Self().URL, g.count())
+	if values, err := all[0].GetMany(t.Context(), keys); err != nil || len(values) != len(keys) {
+		t.Errorf("GetMany returned %d of %d values, and %v", len(values), len(keys), err)
+	}
+	for _, c := range all {
+		c.Resize(-1)
+	}
 }
 
 // Each outer load makes a small value of a large one.
@@ -204,7 +261,7 @@ func TestReloadsOfStaleKeysAreNotKept(t *testing.T) {
 	<-time.After(2 * time.Millisecond)
 	haveGrown.Store(true)
 	getAll(t, c, keys)
-	g.waitFor(c)
+	g.wait()
 }
 
 func TestGetOrLoadKeepsNothing(t *testing.T) {
