@@ -166,7 +166,9 @@ type Host interface {
 	// It returns the mark of this answer, or 0 if there is none.
 	OptOut(ctx context.Context, to Member, mark uint64) (next uint64)
 
-	// OptIn revokes that, and reports whether the member has answered that it waits for this process again.
+	// OptIn revokes that, and reports whether the member waits for this process again, and this process has the member's
+	// invalidations. One of them may have skipped this process, and not have reached any other member yet
+	// (TestKeptOutProcessCatchesUpWithEachMember).
 	OptIn(ctx context.Context, to Member) bool
 
 	// Judged notes that a process at a URL was reported to the table as ended, or as alive after all. It must not block.

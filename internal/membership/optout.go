@@ -65,8 +65,8 @@ func (o *optOut) start() {
 	o.end, o.ended = end, ended
 }
 
-// revoke ends the opt-out, and waits until no member skips this process, for peers.OptOutTime at most. It returns false at once if
-// there is nothing to revoke.
+// revoke ends the opt-out, and waits until no member skips this process, which takes peers.OptOutTime at most. A sync that is
+// running then may take some seconds more. revoke returns false at once if there is nothing to revoke.
 func (o *optOut) revoke() (hasWaited bool) {
 	if o.end == nil {
 		return false

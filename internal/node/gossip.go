@@ -149,7 +149,7 @@ func (h *gossipHost) OptOut(ctx context.Context, to membership.Member, mark uint
 
 func (h *gossipHost) OptIn(ctx context.Context, to membership.Member) bool {
 	_, err := h.requests.Call(ctx, to.URL, &wire.Request{Op: &wire.Request_OptOut{OptOut: &wire.OptOut{Receiver: to.Boot, Revoked: true}}})
-	return err == nil
+	return err == nil && h.invalidations.CatchUp(to.URL) == nil
 }
 
 func (h *gossipHost) AskToPing(ctx context.Context, peer, url string, boot uint64) bool {

@@ -364,6 +364,52 @@ func TestKeptOutProcessMissesNoRemoveOfRelayOrClientWhenItsPortOpens(t *testing.
 	})
 }
 
+// A Remove skips the newcomer, and does not reach the key's owner. The newcomer's port opens, and it gets the old value from the
+// owner. Then the owner crashes, and the Remove returns nil. Only the owner's acknowledgement would have named the newcomer.
+func TestKeptOutProcessCatchesUpWithEachMember(t *testing.T) {
+	testtier.Slow(t)
+	const writer, owner = 0, 1
+	checked := 0
+	for run := range uint64(testtier.FullOr(40, 10)) { // the newcomer asks members at random
+		synctest.Test(t, func(t *testing.T) {
+			runWalled(t, testtier.Seed()+run, 2, clustertest.Reject, true, func(c *walledCluster) {
+				c.firewall.Set(cachetest.All, c.Len(), c.rule)
+				walled := c.Add()
+				c.settle()
+				var keys []string // several, so that the owner keeps some when the newcomer is in the ring
+				for i := range 8 {
+					keys = append(keys, clustertest.OwnedBy(t, c.Cluster, c.cache(owner), fmt.Sprint(i, "/"), owner))
+				}
+				if _, err := c.cache(owner).GetMany(t.Context(), keys); err != nil {
+					t.Fatal(err)
+				}
+
+				c.firewall.Set(writer, owner, c.rule)
+				c.firewall.Set(owner, writer, c.rule)
+				version, removed := c.origin.commit(keys...), make(chan error)
+				go func() { removed <- c.cache(writer).Remove(t.Context(), keys...) }()
+				synctest.Wait()
+				c.firewall.Set(cachetest.All, walled, clustertest.Accept)
+				<-c.Node(walled).Ready()
+				_, _ = c.cache(walled).GetMany(t.Context(), keys) // the Remove has not returned, so old values are right
+				c.Kill(owner)
+				if <-removed != nil {
+					return
+				}
+				checked++
+				for _, key := range keys {
+					if got, err := c.cache(walled).Get(t.Context(), key); err != nil || got != version {
+						t.Errorf("Get(%s) = version %d, %v, after the Remove for version %d has returned nil", key, got, err, version)
+					}
+				}
+			})
+		})
+	}
+	if checked == 0 {
+		t.Error("no Remove has returned nil: the test proves nothing")
+	}
+}
+
 // While the member's machine slept, its clock stood still, and the newcomer may have begun to serve.
 func TestPausedMemberSkipsNobody(t *testing.T) {
 	eachWall(t, 1, func(c *walledCluster) {
