@@ -12,7 +12,7 @@ import "context"
 //   - It [hands off] the entries. There is no limit on their number or size. The handoff stops shortly before the
 //     deadline of ctx, or if the peers accept nothing for 5 seconds. That is not an error: see [NodeStats].LeftBehind.
 //   - It waits until all peers have confirmed that they no longer need this process. If a new process has just
-//     contacted the node, it first waits up to 3 seconds until gossip has named that process, so that it can tell it
+//     contacted the node, it first waits up to 3 seconds until it has the URL of that process, so that it can tell it
 //     too. If a process does not confirm, or if the node uses SetPeers, the node goes on answering for 2 more seconds.
 //
 // If ctx ends during Leave, Leave returns ctx.Err(). Limit it by a deadline, for which Leave plans: after a cancel, the

@@ -52,12 +52,17 @@ func (e events) NotifyUpdate(n *memberlist.Node) {
 		return
 	}
 	name, addr := n.Name, n.Address()
-	meet, err := e.members.put(name, addr, n.Meta)
+	isNew, err := e.members.put(name, addr, n.Meta)
 	if err != nil {
 		e.log.printRejection(fmt.Sprintf("keeping %s at %s out of the ring: %v", name, addr, err))
 	}
-	if meet {
-		e.run(func() { e.meet(name, addr) })
+	if isNew {
+		isJoining := e.members.self().State == Joining
+		e.run(func() {
+			if e.meet(name, addr) && isJoining {
+				e.introduce(addr)
+			}
+		})
 	}
 }
 

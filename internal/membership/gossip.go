@@ -39,6 +39,8 @@ type Gossip struct {
 	resolve    func(ctx context.Context, host string) ([]netip.Addr, error) // for seeds
 	lookups    map[Seed]*lookup                                             // see lookUp
 
+	introduction []byte // the packet that tells a member of this process: see meet.go
+
 	seedLog        clock.Limiter
 	loopbackLogged atomic.Bool
 
@@ -219,6 +221,9 @@ func start(c Config, s *gossipnet.Sockets, log *lineLog) (*Gossip, error) {
 	log.tcpOnly = g.udp.noteTCPOnlyProbe
 	config, err := g.profile(c.Keys)
 	if err != nil {
+		return nil, err
+	}
+	if g.introduction, err = s.Introduction(members.name, members.encodedSelf(), config.BuildVsnArray()); err != nil {
 		return nil, err
 	}
 	g.ctx, g.end = context.WithCancel(context.Background())

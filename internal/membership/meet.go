@@ -11,6 +11,10 @@ import "time"
 // invalidations at once. If a meeting needed another stream, one lost packet could delay it by a second.
 // Meanwhile, a joining process would become active and miss invalidations
 // (TestNothingRemovedIsServedAfterJoinWithPacketLoss).
+//
+// A meeting tells the other process only a boot ID. In a fast deploy, gossip has more news than fits into its packets, and brings the
+// URL many seconds later. Until then the other process could not say goodbye to the newcomer, and Removes would wait for an
+// address that is gone (TestLeaverSaysGoodbyeToNewcomersOfWhichGossipHasNotTold). So a joining process introduces itself after each meeting.
 
 const (
 	// maxMeetings is how many members are met at a time (arbitrary: with 200 members, each of which
@@ -27,22 +31,38 @@ const (
 	meetPatience = time.Second
 )
 
-// meet contacts a member until it answers, or is gone.
-func (g *Gossip) meet(name, addr string) {
+// meet contacts a member until it has answered, or is gone. It reports whether the member has answered, which may have been before
+// the call: a scan connects to more seeds than it exchanges lists with.
+func (g *Gossip) meet(name, addr string) bool {
 	for wait := meetRetry; g.members.get(name).standing.isUnmet(); wait = min(2*wait, maxMeetRetry) {
 		select {
 		case g.meetings <- struct{}{}:
 		case <-g.ctx.Done():
-			return
+			return false
 		}
 		if conn, err := g.sockets.DialTimeout(addr, streamTimeout); err == nil { // which notes the answer
 			_ = conn.Close()
 		}
 		<-g.meetings
 		if g.members.get(name).standing.isUnmet() && !g.pause(wait) {
-			return
+			return false
 		}
 	}
+	return g.members.get(name).standing == met
+}
+
+// introduce sends a member the first "alive" message about this process. To the member that is ordinary gossip, which changes
+// nothing if it has heard of the process already. If the packet is lost, gossip remains.
+//
+// The message says that this process is joining, so it is only for members of which the process has heard in that state. If active
+// members sent it to a newcomer, that could know no active member, and enter unchecked (TestOnlyJoiningProcessIntroducesItself).
+func (g *Gossip) introduce(addr string) { _, _ = g.sockets.WriteTo(g.introduction, addr) }
+
+// exchangeAgain exchanges member lists with the seed once more, in the background, after this process has introduced itself to all.
+// Of two processes that join at the same time by different seeds, at least one learns of the other that way. Gossip may be too late:
+// the old members know both newcomers, so they can leave before it has brought any news (TestNewcomersOfTwoSeedsFindEachOther).
+func (g *Gossip) exchangeAgain(seed string) {
+	g.run(func() { _, _ = g.join([]string{seed}) })
 }
 
 // awaitMeetings returns when all members are met of which this process knows, or after meetPatience.

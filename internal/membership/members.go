@@ -133,8 +133,8 @@ func (l *memberList) addrs() (addrs []string) {
 }
 
 // put notes that the process with this name is alive at addr, and decodes its meta data. It does not keep meta. It
-// returns true if the process now has to be met: see meet.go. The error is another reason to keep the process out of the ring.
-func (l *memberList) put(name, addr string, meta []byte) (meet bool, err error) {
+// returns true if the process is new here, or is back: see meet.go. The error is a reason to keep the process out of the ring.
+func (l *memberList) put(name, addr string, meta []byte) (isNew bool, err error) {
 	m, err := l.check(name, addr, meta)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -159,7 +159,7 @@ func (l *memberList) put(name, addr string, meta []byte) (meet bool, err error) 
 	p.Member = m
 	l.applyLocked(p, seenAlive)
 	l.applyEarlyNewsLocked(p)
-	return p.standing.isUnmet() && !was.isUnmet(), nil
+	return p.standing.isNamed() && !was.isNamed(), nil
 }
 
 // check returns the member that meta data describe, or the reason to keep it out of the ring.

@@ -11,6 +11,11 @@ import (
 // first segment is lost waits for a second. At most 16 run at once: each ends within twice streamTimeout.
 const rejoinPause = 250 * time.Millisecond
 
+// rejoinDelay is the time from a packet to the attempt. The packet may be the introduction of a new process at the failed member's
+// address, and memberlist needs a moment to read it. Otherwise half of all members would exchange lists with a process that
+// restarts (TestIntroductionAtAddressOfFailedMemberCausesNoExchanges).
+const rejoinDelay = 25 * time.Millisecond
+
 // notePacket is called for each packet. If the packet comes from the address of a failed member, rejoinRevived contacts
 // that member soon.
 func (g *Gossip) notePacket(from net.Addr) {
@@ -38,6 +43,9 @@ func (g *Gossip) rejoinRevived() {
 	for {
 		select {
 		case addr := <-g.revived:
+			if !g.pause(rejoinDelay) {
+				return
+			}
 			if before, ok := g.members.mayRejoin(addr); ok { // the last attempt may have brought it back
 				g.run(func() {
 					if n, _ := g.join([]string{addr}); n > 0 { // otherwise the next packet repeats it
@@ -48,7 +56,7 @@ func (g *Gossip) rejoinRevived() {
 				if g.mustSaveWork() {
 					wait = starvedRejoinPause
 				}
-				g.pause(wait)
+				g.pause(wait - rejoinDelay)
 			}
 		case <-g.ctx.Done():
 			return

@@ -89,7 +89,7 @@ var dependencies = map[string]struct{ why, files string }{
 	"github.com/google/go-cmp":           {"differences in tests", `_test\.go$`},
 	"go.uber.org/goleak":                 {"goroutines that tests leave behind", `_test\.go$|^internal/clustertest/`},
 	"pgregory.net/rapid":                 {"properties, with small counterexamples", `_test\.go$`},
-	"github.com/hashicorp/go-msgpack/v2": {"packets of memberlist that strangers forge in tests", `_test\.go$`},
+	"github.com/hashicorp/go-msgpack/v2": {"memberlist's encoding, for a newcomer's introduction and in tests", `_test\.go$|^internal/membership/gossipnet/introduction\.go$`},
 }
 
 // ofOneBubble matches types whose values belong to the synctest bubble that made or first

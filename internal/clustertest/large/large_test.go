@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
 )
@@ -35,14 +38,18 @@ func TestLargeClusterServesThroughPausesRolloutAndLostMachine(t *testing.T) {
 	if *nodes <= 2*machineSize {
 		t.Fatalf("-nodes is %d, want more than %d, so that most processes survive the lost machine", *nodes, 2*machineSize)
 	}
+	chosen := slices.DeleteFunc(slices.Clone(phases), func(p phase) bool { return !strings.Contains(p.name, *only) })
+	if len(chosen) == 0 {
+		t.Fatalf("-phase is %q, want a part of a phase's name: event, pauses, rollout or machine", *only)
+	}
 	var runs [][]*tally
 	for i := range uint64(max(*clustertest.Seeds, 1)) {
 		seed := testtier.Seed() + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				run := measure(t, seed)
-				t.Logf("%d processes:\n%s", *nodes, table(run))
-				for i, p := range phases {
+				run := measure(newService(t, *nodes, chooseSecret), chosen, seed)
+				t.Logf("%d processes:\n%s", *nodes, table(chosen, run))
+				for i, p := range chosen {
 					run[i].check(t, p)
 				}
 				runs = append(runs, run)
@@ -50,19 +57,24 @@ func TestLargeClusterServesThroughPausesRolloutAndLostMachine(t *testing.T) {
 		})
 	}
 	if len(runs) > 1 {
-		t.Logf("%d processes, medians of %d runs, with their range:\n%s", *nodes, len(runs), table(runs...))
+		t.Logf("%d processes, medians of %d runs, with their range:\n%s", *nodes, len(runs), table(chosen, runs...))
 	}
 }
 
-// measure takes a new cluster through all phases, and returns a tally for each.
-func measure(t *testing.T, seed uint64) []*tally {
-	s := newService(t)
+func chooseSecret(opts *peercache.NodeOptions) {
+	if *hasSecret {
+		opts.Secret = []byte("sixteen bytes or more")
+	}
+}
+
+// measure takes a cluster through some phases, and returns a tally for each.
+func measure(s *service, phases []phase, seed uint64) []*tally {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	stop := s.startLoad(rand.New(rand.NewPCG(seed, 1)))
 	defer stop()
 	var run []*tally
 	for _, p := range phases {
-		start, counts := time.Now(), new(tally)
+		start, counts := time.Now(), &tally{processes: s.size}
 		s.tally.Store(counts)
 		p.run(s, rng)
 		s.cluster.Converge()

@@ -3,7 +3,8 @@
 //
 //	PEERCACHE_TEST=full GOMEMLIMIT=9GiB go test ./internal/clustertest/large -v -timeout 0 -cpu 1 -nodes 100 -seeds 3
 //
-// A run of 50 nodes takes about a minute of CPU time and 4 GB of memory, and a run of 100 over three minutes.
+// A run of 50 nodes takes about a minute of CPU time and 4 GB of memory, and a run of 100 over three minutes. With -nodes 200
+// -phase rollout, it takes over 20 minutes and 13 GB.
 //
 // Fake time stands still while a node computes. So the figures show what the protocols cost, but not a shortage of CPU time. A seed
 // fixes the load and the times of the events. Gossip and the network's delays differ in each run.
@@ -19,6 +20,7 @@ import (
 var (
 	nodes     = flag.Int("nodes", 50, "the number of processes in the cluster")
 	hasSecret = flag.Bool("secret", true, "whether the nodes have a Secret")
+	only      = flag.String("phase", "", "run only the phases whose names contain this text, such as rollout")
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }

@@ -35,6 +35,7 @@ const (
 // A service is a cluster with one cache, its origin, and a load balancer.
 type service struct {
 	t       *testing.T
+	size    int // the number of processes between deploys
 	cluster *cachetest.Cluster
 	cacheOf func(i int) *peercache.Cache[int64]
 	tally   atomic.Pointer[tally] // of the current phase
@@ -59,15 +60,13 @@ type row struct {
 	isLoaded bool  // this version has been loaded
 }
 
-// newService returns a settled cluster that has all keys in its cache.
-func newService(t *testing.T) *service {
-	s := &service{t: t}
+// newService returns a settled cluster that has all keys in its cache. configure changes the options of each node.
+func newService(t *testing.T, size int, configure func(*peercache.NodeOptions)) *service {
+	s := &service{t: t, size: size}
 	s.tally.Store(new(tally))
-	s.cluster = cachetest.NewClusterWith(t, *nodes, func(_ int, opts *peercache.NodeOptions) {
+	s.cluster = cachetest.NewClusterWith(t, size, func(_ int, opts *peercache.NodeOptions) {
 		opts.Logger = slog.New(slog.DiscardHandler)
-		if *hasSecret {
-			opts.Secret = []byte("sixteen bytes or more")
-		}
+		configure(opts)
 		s.countRequests(opts)
 	})
 	s.cluster.Jitter(cachetest.All, clustertest.Jitter)
@@ -75,11 +74,11 @@ func newService(t *testing.T) *service {
 		return peercache.New("rows", s.load, &peercache.Options{Node: node})
 	})
 	var warming sync.WaitGroup
-	for i := range *nodes {
+	for i := range size {
 		p := s.process(i)
 		s.list(p)
 		warming.Go(func() {
-			for key := i; key < keys; key += *nodes {
+			for key := i; key < keys; key += size {
 				if _, err := p.cache.Get(t.Context(), strconv.Itoa(key)); err != nil {
 					t.Errorf("node %d: Get of a cold key: %v", i, err)
 				}
@@ -175,12 +174,12 @@ func (s *service) startLoad(rng *rand.Rand) (stop func()) {
 		})
 	}
 	calls.Go(func() {
-		getsPerWrite := *nodes * getsPerSecond / writesPerSecond
+		getsPerWrite := s.size * getsPerSecond / writesPerSecond
 		for running.Err() == nil {
 			start(s.write)
 			for range getsPerWrite {
 				start(s.get)
-				time.Sleep(time.Second / time.Duration(*nodes*getsPerSecond))
+				time.Sleep(time.Second / time.Duration(s.size*getsPerSecond))
 			}
 		}
 	})

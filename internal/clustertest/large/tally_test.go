@@ -16,7 +16,8 @@ const slowWrite = 100 * time.Millisecond
 
 // A tally counts the calls that began in one phase.
 type tally struct {
-	took time.Duration // the length of the phase
+	took      time.Duration // the length of the phase
+	processes int
 
 	writes, slowWrites, gets atomic.Int64
 	extraLoads               atomic.Int64 // loads of a version that had been loaded before
@@ -77,11 +78,13 @@ var columns = []struct {
 	{"failed", func(c *tally) int64 { return c.failedGets.count() }},
 	{"old values", func(c *tally) int64 { return c.oldValues.count() }},
 	{"extra loads", func(c *tally) int64 { return c.extraLoads.Load() }},
-	{"requests/s/process", func(c *tally) int64 { return int64(float64(c.requests.Load())/c.took.Seconds()/float64(*nodes) + 0.5) }},
+	{"requests/s/process", func(c *tally) int64 {
+		return int64(float64(c.requests.Load())/c.took.Seconds()/float64(c.processes) + 0.5)
+	}},
 }
 
 // table has a row for each phase, with the medians of the runs. Where the runs differ, it adds their range.
-func table(runs ...[]*tally) string {
+func table(phases []phase, runs ...[]*tally) string {
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	fmt.Fprint(w, "phase")

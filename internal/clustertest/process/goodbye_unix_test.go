@@ -19,15 +19,19 @@ import (
 )
 
 // Processes of both versions leave and join at once, while one member is silent for a second. Up to v0.7.0, a process that leaves
-// beside a silent member says no goodbye.
+// beside a silent member says no goodbye. Up to v0.8.0, a newcomer does not introduce itself.
 func TestNothingRemovedIsServedWhileVersionsLeaveAndJoin(t *testing.T) {
 	testtier.Processes(t)
 	testtier.Slow(t)
-	program := buildReleased(t, "v0.7.0")
-	for name, secret := range map[string]string{"with a secret": rand.Text(), "without a secret": ""} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			repeatAfterStalls(t, rollout{program: program, secret: secret}, leaveAndJoinAtOnce)
+	for _, release := range []string{"v0.7.0", "v0.8.0"} {
+		t.Run(release, func(t *testing.T) {
+			program := buildReleased(t, release)
+			for name, secret := range map[string]string{"with a secret": rand.Text(), "without a secret": ""} {
+				t.Run(name, func(t *testing.T) {
+					t.Parallel()
+					repeatAfterStalls(t, rollout{program: program, secret: secret}, leaveAndJoinAtOnce)
+				})
+			}
 		})
 	}
 }

@@ -136,6 +136,16 @@ func (c *credentials) open(packet []byte) (content []byte, ok bool) {
 	return nil, false
 }
 
+// seal encrypts a message with the primary key as memberlist would, if there is a secret.
+func (c *credentials) seal(message []byte) []byte {
+	if len(c.ciphers) == 0 {
+		return message
+	}
+	nonce := make([]byte, nonceSize)
+	rand.Read(nonce)
+	return c.ciphers[0].Seal(append([]byte{encryptionVersion}, nonce...), nonce, message, nil)
+}
+
 // greet begins a stream that this process has opened, and returns the boot ID of the other process. The
 // error says what is at the other end.
 func (c *credentials) greet(conn io.ReadWriter) (boot uint64, err error) {

@@ -1,10 +1,11 @@
 // Package gossipnet is the network below memberlist: a TCP listener and a UDP socket with the same port, which pass on only what
 // processes of this cluster send. As in memberlist, a "packet" is a UDP message, and a "stream" is a TCP connection.
 //
-//	sockets.go      listens, dials, and sends and receives packets
-//	accept.go       accepts streams, and bounds how many strangers can hold open
-//	credentials.go  tells the processes of this cluster from strangers
-//	messages.go     refuses the messages of memberlist that no such process sends
+//	sockets.go       listens, dials, and sends and receives packets
+//	accept.go        accepts streams, and bounds how many strangers can hold open
+//	credentials.go   tells the processes of this cluster from strangers
+//	messages.go      refuses the messages of memberlist that no such process sends
+//	introduction.go  makes the one packet that a process sends without memberlist
 //
 // It replaces memberlist's own NetTransport, which knows no other network than the operating system's, hands packets over an
 // unbuffered channel, and leaves streams open when it is shut down.
