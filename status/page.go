@@ -277,7 +277,7 @@ func partsOf(r rates, hasLoader bool) (parts []part) {
 	}{
 		{"own entries", "own", r.hits - r.copyHits - r.staleHits},
 		{"copies", "copy", r.copyHits},
-		{"expired values", "stale", r.staleHits},
+		{"own expired values, at once", "stale", r.staleHits},
 		{"peers", "peer", missed - loaded},
 		{origin, "load", loaded},
 	} {

@@ -104,11 +104,11 @@ groups:
             first: the origin may be slow, or the processes get too little CPU time. If too many callers of GetOrLoad wait for one key
             whose functions return nothing to store, set ShareErrors if the origin fails, or NotFound and NotFoundTTL if a row is missing.
 
-      # Expired answers alone are no fault: with StaleFor, a key that is read less than once in its TTL always gets one.
+      # Expired answers alone are no fault: with StaleFor, a key that is read less than once in its TTL always gets one. But beside
+      # failing loads, any suffices: most old answers come from a peer or after a wait, and those count as misses.
       - alert: PeercacheServesStale
         expr: >-
-          sum by (job, namespace, cache) (rate(peercache_gets_total{result="stale"}[5m]))
-          / sum by (job, namespace, cache) (rate(peercache_gets_total[5m])) > 0.05
+          sum by (job, namespace, cache) (rate(peercache_gets_total{result="stale"}[5m])) > 0
           and (sum by (job, namespace, cache) (rate(peercache_loads_total{result="error"}[5m])
           unless ignoring (result) peercache:suspect_processes)
           / sum by (job, namespace, cache) (rate(peercache_loads_total[5m])) > 0.05
@@ -118,8 +118,9 @@ groups:
         annotations:
           summary: Cache {{ $labels.cache }} of {{ $labels.job }} answers with expired values
           description: >-
-            {{ $value | humanizePercentage }} of the Gets are answered by values whose TTL has ended, and loads fail or are
-            turned away. The log has the errors of the loader.
+            Gets are answered by values whose TTL has ended, and loads fail or are turned away. There are two causes, which the
+            loader's errors in the log tell apart. If the origin or a part of it is down or overloaded, StaleFor hides that from
+            the callers. If a few keys always fail, let the loader return ErrNotFound for them, or list their error in NotFound.
 
       - alert: PeercachePeerNotAsked
         expr: peercache_breakers_open > 0

@@ -77,7 +77,7 @@ type (
 
 var (
 	ofCache = []string{"cache"}
-	gets    = newDesc("gets_total", "Keys that callers in this process asked for: answered from memory (hit), from a copy of another process's entry (copy), by an expired value (stale), or not from memory (miss).", "cache", "result")
+	gets    = newDesc("gets_total", "Keys that callers in this process asked for: answered from memory (hit), from a copy of another process's entry (copy), at once by an expired value in this process (stale), or otherwise (miss), which includes expired values from a peer or after a wait.", "cache", "result")
 	loads   = newDesc("loads_total", "Keys passed to the loader.", "cache", "result")
 	fetches = newDesc("fetches_total", "Keys requested from peers.", "cache", "result")
 )

@@ -101,7 +101,7 @@ func TestMetricsHaveTheStatistics(t *testing.T) {
 			_, _ = users.Get(t.Context(), key)
 		}
 		want := `
-# HELP peercache_gets_total Keys that callers in this process asked for: answered from memory (hit), from a copy of another process's entry (copy), by an expired value (stale), or not from memory (miss).
+# HELP peercache_gets_total Keys that callers in this process asked for: answered from memory (hit), from a copy of another process's entry (copy), at once by an expired value in this process (stale), or otherwise (miss), which includes expired values from a peer or after a wait.
 # TYPE peercache_gets_total counter
 peercache_gets_total{cache="users",result="copy"} 0
 peercache_gets_total{cache="users",result="hit"} 2

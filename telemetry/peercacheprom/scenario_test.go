@@ -323,8 +323,9 @@ const badKey = "bad"
 
 // An origin is the database of the service.
 type origin struct {
-	loadTime atomic.Int64 // a time.Duration
-	isDown   atomic.Bool  // it refuses connections, so loads fail at once
+	loadTime    atomic.Int64 // a time.Duration
+	isDown      atomic.Bool  // it refuses connections, so loads fail at once
+	isShardDown atomic.Bool  // the same for a quarter of the keys
 
 	refused, dropped atomic.Pointer[peercache.Node] // the loads of one process fail at once, or hang
 }
@@ -346,7 +347,10 @@ func (c connection) load(ctx context.Context, key string) (string, time.Duration
 }
 
 func (c connection) loadAll(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
-	isBad := func(key string) bool { return strings.HasPrefix(key, badKey) }
+	isBad := func(key string) bool {
+		id, _ := strconv.Atoi(key)
+		return strings.HasPrefix(key, badKey) || c.isShardDown.Load() && id%4 == 3
+	}
 	if c.isDown.Load() || c.refused.Load() == c.node || slices.ContainsFunc(keys, isBad) {
 		return nil, 0, errors.New("the origin has failed")
 	}

@@ -185,6 +185,14 @@ var faultySituations = []situation{
 		name: "the origin hangs, with StaleWait", service: service{options: withStaleWait}, fault: originTakes(time.Hour),
 		verdict: "Cache users: 100 % of the loads fail", warns: []string{reloadFailed}, alerts: []string{"PeercacheServesStale"},
 	},
+	{
+		name: "one shard of the origin is down, with StaleWait", service: service{options: withStaleWait, pause: 200 * time.Millisecond}, fault: shardFails,
+		verdict: "of the loads fail", warns: []string{reloadFailed}, mayWarn: []string{keepFailingHere}, alerts: []string{"PeercacheServesStale"},
+	},
+	{
+		name: "a few keys always fail, with StaleFor", service: service{options: peercache.Options{StaleFor: time.Hour}}, fault: getBadKeys(3),
+		verdict: "of the loads fail", alerts: []string{"PeercacheServesStale"},
+	},
 	{name: "the origin is down, with GetOrLoad", service: service{loader: getOrLoad}, fault: originFails, verdict: "Cache users: 100 % of the loads fail"},
 	{
 		name: "the origin hangs", service: service{options: peercache.Options{ErrorTTL: time.Second}}, fault: originTakes(time.Hour),
@@ -228,13 +236,18 @@ func TestHealthyServiceRaisesNothing(t *testing.T) { testSituations(t, healthySi
 
 func TestFaultIsNamedByItsCauseUntilItEnds(t *testing.T) { testSituations(t, faultySituations) }
 
-// The metric does not tell the two causes apart, so the alert must name both.
-func TestAlertOfOverloadNamesFixesForBadKey(t *testing.T) {
-	_, rule, _ := strings.Cut(read(t, "alerts.yml"), "alert: PeercacheOverloaded")
-	rule, _, _ = strings.Cut(rule, "\n\n")
-	for _, want := range []string{"MaxLoads", "ShareErrors", "NotFound and NotFoundTTL"} {
-		if !strings.Contains(rule, want) {
-			t.Errorf("the alert does not name %s:%s", want, rule)
+// The metrics do not tell trouble at the origin from bad keys, so these alerts must name both causes.
+func TestAlertsNameFixesForBadKeys(t *testing.T) {
+	for alert, wants := range map[string][]string{
+		"PeercacheOverloaded":  {"MaxLoads", "ShareErrors", "NotFound and NotFoundTTL"},
+		"PeercacheServesStale": {"origin", "a few keys always fail", "NotFound"},
+	} {
+		_, rule, _ := strings.Cut(read(t, "alerts.yml"), "alert: "+alert)
+		rule, _, _ = strings.Cut(rule, "\n\n")
+		for _, want := range wants {
+			if !strings.Contains(rule, want) {
+				t.Errorf("%s does not name %s:%s", alert, want, rule)
+			}
 		}
 	}
 }
@@ -378,6 +391,11 @@ func addUnreachable(s *scenario) (end func()) {
 func originFails(s *scenario) (end func()) {
 	s.origin.isDown.Store(true)
 	return func() { s.origin.isDown.Store(false) }
+}
+
+func shardFails(s *scenario) (end func()) {
+	s.origin.isShardDown.Store(true)
+	return func() { s.origin.isShardDown.Store(false) }
 }
 
 // refuseThird lets all loads of the third process fail.
