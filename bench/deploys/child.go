@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -33,6 +34,8 @@ type job struct {
 	Lag      time.Duration // of the load balancer
 
 	RemovesPerGet float64 // 0 for no Removes
+
+	Sizing *sizing `json:",omitempty"` // for the table of memory: MaxBytes limits the node, and the process has a GOMEMLIMIT
 }
 
 // A command is a later message to a child. One of its fields is set.
@@ -51,6 +54,9 @@ type command struct {
 	Write       *writeOrder `json:",omitempty"`
 
 	Loads bool `json:",omitempty"` // return the number of loads so far
+
+	Export      *exportOrder  `json:",omitempty"`
+	KeepLoading time.Duration `json:",omitempty"` // request new large values for so long
 }
 
 // A fill makes a child request each key whose rank modulo Step is First.
@@ -67,6 +73,7 @@ type answer struct {
 	Owned []uint32   `json:",omitempty"` // ranks of keys
 	Cost  *leaveCost `json:",omitempty"`
 	Loads int64      `json:",omitempty"`
+	Heap  uint64     `json:",omitempty"` // by how many bytes the live heap grew at most
 	Error string     `json:",omitempty"`
 }
 
@@ -86,6 +93,11 @@ const lingering = 5 * time.Second
 type child struct {
 	*program.Child
 	answers chan answer // closed after the process has ended or sent invalid data
+
+	// Only a child whose job has a Sizing is watched.
+	peak        atomic.Int64 // the most anonymous resident memory so far, in bytes
+	limit       atomic.Int64 // the child is killed above so many bytes; 0 for no limit
+	outOfMemory atomic.Bool  // it was killed for that
 }
 
 // startChild starts a child and sends it its job. It returns when the child has
@@ -96,8 +108,15 @@ func startChild(ctx context.Context, j job, rec *recorder) (*child, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &child{started, make(chan answer)}
-	go c.listen(ctx, rec)
+	c := &child{Child: started, answers: make(chan answer)}
+	ended := make(chan struct{})
+	go func() {
+		c.listen(ctx, rec)
+		close(ended)
+	}()
+	if j.Sizing != nil {
+		go c.watch(ended)
+	}
 	if _, err := c.answer(); err != nil {
 		c.kill()
 		return nil, err

@@ -18,7 +18,8 @@ type cluster struct {
 	plan     *plan
 	lib      library
 	replicas int
-	maxBytes int64 // of a large deploy; otherwise 0
+	maxBytes int64   // of a large deploy; otherwise 0
+	sizing   *sizing // for the table of memory; otherwise nil
 	recorder *recorder
 	nodes    []*node // by number, running or not
 	starts   uint64  // number of starts
@@ -141,7 +142,7 @@ func (c *cluster) nextJob(n *node) job {
 	j := job{
 		Library: c.lib.name, Address: n.address, Gossip: n.gossip,
 		Keys: p.keys, Size: p.size, Replicas: c.replicas, Seed: c.starts,
-		MaxBytes: cmp.Or(c.maxBytes, cacheBytes), Large: c.maxBytes > 0,
+		MaxBytes: cmp.Or(c.maxBytes, cacheBytes), Large: c.maxBytes > 0, Sizing: c.sizing,
 		Epoch: c.recorder.epoch.UnixNano(), Tick: p.tick, Lag: p.lag,
 	}
 	if p.writing {

@@ -48,7 +48,8 @@ type member struct {
 	leave    func(ctx context.Context) error        // tells the others, unless the library is static
 
 	// Only peercache has these.
-	remove func(ctx context.Context, key string) error
-	set    func(ctx context.Context, key, value string) error
-	drop   func(addresses []string) // lets attempts to connect to them hang
+	remove  func(ctx context.Context, key string) error
+	set     func(ctx context.Context, key, value string) error
+	getMany func(ctx context.Context, keys []string) error // drops the values
+	drop    func(addresses []string)                       // lets attempts to connect to them hang
 }

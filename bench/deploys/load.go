@@ -138,9 +138,13 @@ type origin struct {
 	calls atomic.Int64
 }
 
-// load returns the value of a key after loadTime, or at once for a large deploy.
+// load returns the value of a key after loadTime, or at once for a large deploy. The large values of the table of
+// memory have their own size and time.
 func (o *origin) load(ctx context.Context, key string) (string, error) {
 	o.calls.Add(1)
+	if strings.HasPrefix(key, largePrefix) {
+		return o.job.Sizing.loadLarge(ctx)
+	}
 	if o.job.Large {
 		return o.job.value(key), nil
 	}

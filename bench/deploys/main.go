@@ -8,6 +8,7 @@
 //	go run ./deploys -only kill,join -rate 4000
 //	go run ./deploys -only losses,leaves
 //	go run ./deploys -only writes,costs -runs 5
+//	go run ./deploys -only memory
 //
 // # What runs
 //
@@ -112,12 +113,35 @@
 // one more process joins, takes its share of these entries, leaves, and gives them
 // back. Each of the two changes is measured as in step 4.
 //
+// # Memory
+//
+// The table "memory" has three processes with a secret, and with the sizes of
+// examples/service/deploy/kubernetes.yaml: a NodeOptions.MaxBytes of 128 MiB and a
+// GOMEMLIMIT of 230 MiB, for a container of 256 MiB. There is no real container. The
+// parent reads each process's anonymous resident memory from Linux's /proc every 2
+// milliseconds. Each cell is the highest of -runs runs.
+//
+// Each run has a new cluster, and begins with churn: the processes load twice as many
+// values of 5 KiB as their caches can hold, and then make -rate Gets per second for
+// these keys, for 5 seconds. In all rows but the first, one of these events follows:
+//
+//   - A rolling deploy beside such Gets. Each new process starts before an old one
+//     leaves, so the row has six processes.
+//   - An export: the first process requests 4,000 new values of 192 KiB by GetMany,
+//     with a MaxLoads of 24 and loads of 5 milliseconds. If it requests all in one call,
+//     the parent kills it above 256 MiB, and watches the others for 5 more seconds.
+//   - Running loads: in each process, MaxLoads callers request new values for 5
+//     seconds. A load holds its value for a second. These rows also have the growth
+//     of the live heap, which is what the loads and their answers need. 256 loads of
+//     1 MiB cannot fit into the container, and the row shows by how much.
+//
 // The files:
 //
 //   - scenario.go, cluster.go: the events, and the processes they affect.
 //   - losses.go, leaves.go: the two tables of large deploys.
 //   - writes.go, costs.go: the two tables of writes.
 //   - sizes.go, joins.go: the two tables of cluster sizes.
+//   - memory.go: the table of memory.
 //   - network.go, pause_unix.go: a machine that vanishes, a process that stops.
 //   - child.go, process.go, load.go: a process as its parent sees it, the work
 //     of the process, and its Gets.
@@ -154,12 +178,13 @@ type plan struct {
 	costs       []cost
 	sizes       []size
 	joins       []size
+	strains     []strain
 	mostNodes   int     // limits the nodes of costs, sizes and joins
-	runs        int     // of each disruption, cost, size and join
+	runs        int     // of each disruption, cost, size, join and strain
 	removes     float64 // per second, of all nodes together
 	writing     bool    // the processes make these Removes; only in disruptions
 
-	shrink    int // divides the entries of deploys, leaves and joins
+	shrink    int // divides the entries of deploys, leaves and joins, and the sizes of strains
 	libraries []library
 	nodes     int
 	keys      int
@@ -211,7 +236,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	flags.IntVar(&p.keys, "keys", p.keys, "number of `keys`")
 	flags.Float64Var(&p.rate, "rate", p.rate, "`Gets` per second, of all nodes together")
 	flags.Float64Var(&p.removes, "removes", p.removes, "`Removes` per second in the table writes, of all nodes together")
-	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes, costs, sizes and joins")
+	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes, costs, sizes, joins and memory")
 	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache in all scenarios")
 	flags.DurationVar(&p.after, "after", p.after, "how long to measure after the event")
 	flags.DurationVar(&p.settle, "settle", p.settle, "how long a rolling restart waits after a node is ready")
@@ -252,7 +277,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 			return err
 		}
 	}
-	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites, p.measureSizes, p.measureJoins} {
+	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites, p.measureSizes, p.measureJoins, p.measureMemory} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -264,7 +289,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 func choices() []string {
 	return slices.Concat(names(scenarios), []string{"losses"}, names(deploys), []string{"leaves"}, names(leaves),
 		[]string{"writes"}, names(disruptions), []string{"costs"}, names(costs), []string{"sizes"}, names(sizes),
-		[]string{"joins"}, names(joins))
+		[]string{"joins"}, names(joins), []string{"memory"}, names(strains))
 }
 
 // choose selects the scenarios, rows and tables in a list separated by commas. An empty list means all.
@@ -285,6 +310,7 @@ func (p *plan) choose(list string) error {
 	p.costs = slices.DeleteFunc(slices.Clone(costs), func(c cost) bool { return skips(c.name, "costs") })
 	p.sizes = slices.DeleteFunc(slices.Clone(sizes), func(s size) bool { return skips(s.name, "sizes") })
 	p.joins = slices.DeleteFunc(slices.Clone(joins), func(s size) bool { return skips(s.name, "joins") })
+	p.strains = slices.DeleteFunc(slices.Clone(strains), func(s strain) bool { return skips(s.name, "memory") })
 	return nil
 }
 

@@ -27,11 +27,16 @@ func openPeercache(j job, load loader) (*member, error) {
 	if j.Large {
 		nodeOpts.Secret = []byte("the secret of the processes of a benchmark")
 	}
+	opts := &peercache.Options{MaxBytes: j.MaxBytes}
+	if j.Sizing != nil {
+		nodeOpts.MaxBytes = j.MaxBytes
+		opts = &peercache.Options{MaxLoads: j.Sizing.MaxLoads}
+	}
 	node, err := peercache.NewNode("http://"+j.Address, nodeOpts)
 	if err != nil {
 		return nil, err
 	}
-	opts := &peercache.Options{Node: node, MaxBytes: j.MaxBytes}
+	opts.Node = node
 	if err := replicate(opts, j.Replicas); err != nil {
 		return nil, err
 	}
@@ -80,6 +85,10 @@ func openPeercache(j job, load loader) (*member, error) {
 		remove:   func(ctx context.Context, key string) error { return cache.Remove(ctx, key) },
 		set: func(ctx context.Context, key, value string) error {
 			return cache.Set(ctx, key, peercache.View(value), lifetime)
+		},
+		getMany: func(ctx context.Context, keys []string) error {
+			_, err := cache.GetMany(ctx, keys)
+			return err
 		},
 		drop: links.drop,
 	}, nil

@@ -3,12 +3,15 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"sync"
 	"syscall"
 	"time"
@@ -72,6 +75,9 @@ func (p *process) start(ctx context.Context) (*http.Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	if p.job.Sizing != nil {
+		debug.SetMemoryLimit(softLimit) // as GOMEMLIMIT does
+	}
 	p.sheet = newSheet(p.job.Epoch, p.job.Tick)
 	p.origin = &origin{job: p.job, sheet: p.sheet}
 	if p.member, err = libs[0].open(p.job, p.origin.load); err != nil {
@@ -121,6 +127,11 @@ func (p *process) leave(ctx context.Context, server *http.Server) error {
 	defer cancel()
 	err := p.member.leave(leaving)
 	p.sheet.leaves(time.Since(begin))
+	if p.job.Sizing != nil && errors.Is(err, context.DeadlineExceeded) {
+		// On busy cores, the handoff of a full cache can take longer. A service would end now too, so the peaks are valid.
+		fmt.Fprintf(os.Stderr, "deploys: a process did not finish its handoff within %v\n", longestLeave)
+		err = nil
+	}
 	wg.Wait()
 	ctx, cancel = context.WithTimeout(ctx, lingering)
 	defer cancel()
@@ -186,6 +197,10 @@ func (p *process) do(ctx context.Context, c command, a *answer) (err error) {
 		return p.warm(ctx, c.Warm)
 	case c.Leave != nil:
 		a.Cost, err = p.measureLeave(ctx, *c.Leave)
+	case c.Export != nil:
+		return p.export(ctx, *c.Export)
+	case c.KeepLoading > 0:
+		a.Heap, err = p.keepLoading(ctx, c.KeepLoading)
 	case c.Owned, c.Missing:
 		for n := range uint32(p.job.Keys) {
 			if key := newKey(n); p.member.owns(key) && (c.Owned || !p.member.holds(ctx, key)) {
