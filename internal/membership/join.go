@@ -32,9 +32,7 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 		if first { // before this process keeps anything in memory: others may have its URL
 			a.restartPatience()
 			g.awaitMeetings()
-			if addr != "" {
-				g.exchangeAgain(addr)
-			}
+			g.exchangeAgain(addr)
 			g.yieldURL()
 			first = false
 		}

@@ -1,6 +1,9 @@
 package membership
 
-import "time"
+import (
+	"math/rand/v2"
+	"time"
+)
 
 // A process that gossip names becomes a member only after this process has "met" it: the two had a TCP
 // stream, opened by either of them, on which the other process stated its boot ID. UDP packets are not proof
@@ -61,7 +64,16 @@ func (g *Gossip) introduce(addr string) { _, _ = g.sockets.WriteTo(g.introductio
 // exchangeAgain exchanges member lists with the seed once more, in the background, after this process has introduced itself to all.
 // Of two processes that join at the same time by different seeds, at least one learns of the other that way. Gossip may be too late:
 // the old members know both newcomers, so they can leave before it has brought any news (TestNewcomersOfTwoSeedsFindEachOther).
+//
+// seed is "" if the process has found its cluster only after its first scan. Any active member serves as well.
 func (g *Gossip) exchangeAgain(seed string) {
+	if seed == "" {
+		active := g.members.filter(func(p *record) bool { return p.standing == met && p.State == Active })
+		if len(active) == 0 {
+			return
+		}
+		seed = active[rand.N(len(active))].addr
+	}
 	g.run(func() { _, _ = g.join([]string{seed}) })
 }
 

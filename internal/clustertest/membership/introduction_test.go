@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -91,6 +92,13 @@ func TestGossipReplacesLostIntroductions(t *testing.T) {
 
 // Both newcomers are in the lists of both old processes at once. So those leave before gossip has told one newcomer of the other.
 func TestNewcomersOfTwoSeedsFindEachOther(t *testing.T) {
+	t.Run("at once", func(t *testing.T) { joinByTwoSeeds(t, 0) })
+	t.Run("after their seeds have been silent", func(t *testing.T) { joinByTwoSeeds(t, time.Second) })
+}
+
+// joinByTwoSeeds replaces both processes of a cluster. The network of the newcomers opens after a time.
+func joinByTwoSeeds(t *testing.T, closedFor time.Duration) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		var isFull atomic.Bool
 		var old []string // gossip addresses
@@ -100,7 +108,7 @@ func TestNewcomersOfTwoSeedsFindEachOther(t *testing.T) {
 			if i < 2 {
 				old = append(old, opts.Gossip)
 			} else {
-				joinOnlyBy(opts, old[i-2])
+				joinFirstBy(opts, old[i-2], old, time.Now().Add(closedFor))
 			}
 		})
 		c.Delay(cachetest.All, time.Millisecond)
@@ -131,12 +139,17 @@ func TestNewcomersOfTwoSeedsFindEachOther(t *testing.T) {
 	})
 }
 
-// joinOnlyBy lets a node ask no other process than one seed for its member list. Its other connections work.
-func joinOnlyBy(opts *peercache.NodeOptions, seed string) {
-	dial := opts.Network.Dial
+// joinFirstBy lets a node get its first member list only from one seed, and later ones only from old processes, although cachetest
+// gives it all as seeds. Its other connections work, once its network opens.
+func joinFirstBy(opts *peercache.NodeOptions, seed string, old []string, opens time.Time) {
+	dial, firstDial := opts.Network.Dial, sync.OnceValue(time.Now)
 	opts.Network.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if time.Now().Before(opens) {
+			return nil, errors.New("the network is not open yet")
+		}
+		isLater := firstDial().Before(time.Now())
 		conn, err := dial(ctx, network, addr)
-		if err != nil || addr == seed {
+		if err != nil || addr == seed || isLater && slices.Contains(old, addr) {
 			return conn, err
 		}
 		return withoutJoins{conn}, nil
