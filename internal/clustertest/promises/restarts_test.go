@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // age gives the cluster a past before the trial's readers, writers and faults begin. Each process that has ever
@@ -30,11 +32,16 @@ func (s *trial) age() {
 func (s *trial) restart(stays func(*process) bool) {
 	rows := s.newQuietRows(1)
 	s.note(fmt.Sprintf("node %d joins", s.cluster.Add()), nil, nil)
-	s.write(s.grow().cache(), rows[0], s.rng.IntN(2) == 0)
+	newcomer := s.grow()
+	s.write(newcomer.cache(), rows[0], s.rng.IntN(2) == 0)
 
 	// Only processes without readers and writers can exit: a call must not outlive its process.
 	p := oneOf(s.rng, slices.DeleteFunc(s.living(), func(p *process) bool { return p.used.Load() || stays(p) })...)
 	s.write(p.cache(), pick(s.rng, s.rows), s.rng.IntN(2) == 0)
+	if p == newcomer && s.discovery == clustertest.Registry {
+		// If it ended before all lists have it, the writes of the next newcomer could fail: see promise 8 in docs/guarantees.md.
+		s.cluster.Converge()
+	}
 	if s.isFaulty() && s.rng.IntN(4) == 0 {
 		s.kill(p)
 	} else {

@@ -320,9 +320,11 @@ func (s *trial) leaveCluster(p *process) <-chan struct{} {
 	left := make(chan struct{})
 	s.calls.Go(func() {
 		defer close(left)
+		start := s.history.now()
 		if err := p.node.Leave(s.t.Context()); err != nil {
 			s.errorf("Leave of node %d: %v", p.index, err)
 		}
+		s.sessions.add(&s.sessions.leaves, sessionCall{start: start, end: s.history.now()})
 	})
 	return left
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
@@ -62,6 +63,7 @@ func (c sessionCall) String() string {
 type sessionRecord struct {
 	mu             sync.Mutex // guards the fields below
 	writes, misses []sessionCall
+	leaves         []sessionCall // only their times
 }
 
 func (r *sessionRecord) add(to *[]sessionCall, c sessionCall) {
@@ -137,7 +139,7 @@ func (s *trial) checkSessions() {
 	}
 	firstFault, memberChanges := s.history.disturbances()
 	for _, miss := range s.sessions.misses {
-		if miss.end.at >= firstFault {
+		if miss.end.at >= firstFault || s.mayAwaitHandoff(miss) {
 			continue
 		}
 		writes := slices.DeleteFunc(slices.Clone(s.sessions.writes), func(w sessionCall) bool { return w.key != miss.key || w.start.order > miss.end.order })
@@ -145,6 +147,14 @@ func (s *trial) checkSessions() {
 			s.errorf("%s is missing in %v\nafter the Set of %v\nThe members changed at %v. The last writes: %v", miss.key, miss, lost, memberChanges, writes[max(len(writes)-8, 0):])
 		}
 	}
+}
+
+// mayAwaitHandoff reports whether a process was leaving during a miss, and its handoff may have waited for room in small caches. With a
+// registry, the leaver is no member any more, so the new owner of a key cannot ask it. docs/migrating/get-set.md states that limit.
+func (s *trial) mayAwaitHandoff(miss sessionCall) bool {
+	return s.discovery == clustertest.Registry && s.options.MaxBytes > 0 && slices.ContainsFunc(s.sessions.leaves, func(leave sessionCall) bool {
+		return leave.start.at <= miss.end.at && miss.start.at <= leave.end.at-s.discovery.DrainTime()
+	})
 }
 
 // lostSet returns a Set whose value, or that of a concurrent or later Set, a Get should have found. writes are those of its key that

@@ -162,7 +162,7 @@ func randomPlan(seed uint64) plan {
 		p.nodes = max(p.nodes, 5) // a relay needs four, also after one has gone
 	}
 	p.pace = p.length / 32
-	p.options.OriginLag = oneOf(rng, 0, 0, 0, p.pace, 4*p.pace)
+	p.options.OriginLag = oneOf(rng, 0, 0, 0, p.pace, min(4*p.pace, time.Minute)) // New rejects more
 	p.primary = p.options.OriginLag > 0 && rng.IntN(3) == 0
 	if seed%2 == 0 { // not in all: it asks for invalidations, which could hide that a process misses them
 		p.options.VerifyEvery = min(p.pace, 500*ms)
