@@ -230,6 +230,9 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 // If some keys fail, the map still has the values of all other keys. The error joins one [*PeerError] for each failed
 // key, in the order of the keys. errors.Is and errors.As search all these errors, but the text names only the first
 // three.
+//
+// Ask in pages whose values fit into a small part of the process's memory. Neither the result counts against MaxBytes,
+// nor the values that their owners keep until this process has received them.
 func (c *Cache[V]) GetMany(ctx context.Context, keys []string) (map[string]V, error) {
 	values := make(map[string]V, len(keys))
 	errs := c.getManyInFlight(ctx, keys, func(i int, v V) { values[keys[i]] = v })

@@ -262,7 +262,8 @@ type Options struct {
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin
 	// can take from one process. Default 256. A negative number means no limit.
 	//
-	// Further loads wait in [a queue].
+	// Further loads wait in [a queue]. The values of running loads do not count against MaxBytes, so choose a small limit
+	// for values of 100 KiB or more.
 	//
 	// At each level of nested loads (see [Loader]), at most MaxLoads loaders are in progress, whether they work or
 	// wait. See also [Limiter].

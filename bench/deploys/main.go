@@ -4,7 +4,7 @@
 //
 //	go run ./deploys             # everything, in over an hour
 //	go run ./deploys -svg DIR    # also pictures and time series, two files for each scenario
-//	go run ./deploys -short      # a smoke test, less than a minute
+//	go run ./deploys -short      # a smoke test, a minute or two
 //	go run ./deploys -only kill,join -rate 4000
 //	go run ./deploys -only losses,leaves
 //	go run ./deploys -only writes,costs -runs 5
@@ -130,6 +130,8 @@
 //   - An export: the first process requests 4,000 new values of 192 KiB by GetMany,
 //     with a MaxLoads of 24 and loads of 5 milliseconds. If it requests all in one call,
 //     the parent kills it above 256 MiB, and watches the others for 5 more seconds.
+//     Two cores cannot receive the values as fast as such loads make them, so a further
+//     row has loads of 50 milliseconds.
 //   - Running loads: in each process, MaxLoads callers request new values for 5
 //     seconds. A load holds its value for a second. These rows also have the growth
 //     of the live heap, which is what the loads and their answers need. 256 loads of

@@ -53,6 +53,7 @@ var strains = []strain{
 	{name: "deploy-replica", title: "rolling deploy, `Replicas: 1`", event: rollOut, replicas: 1},
 	{name: "export-pages", title: "export in pages of 50", event: exportPages, sizing: sizing{24, exportSize, loadTime}},
 	{name: "export-whole", title: "export in one `GetMany`", event: exportWhole, sizing: sizing{24, exportSize, loadTime}},
+	{name: "export-slow", title: "the same with loads of 50 ms", event: exportWhole, sizing: sizing{24, exportSize, 50 * time.Millisecond}},
 	{name: "loads-100k-24", title: "24 running loads of 100 KiB", event: keepLoading, sizing: sizing{24, 100 << 10, slowLoadTime}},
 	{name: "loads-100k-256", title: "256 running loads of 100 KiB", event: keepLoading, sizing: sizing{256, 100 << 10, slowLoadTime}},
 	{name: "loads-1m-24", title: "24 running loads of 1 MiB", event: keepLoading, sizing: sizing{24, 1 << 20, slowLoadTime}},

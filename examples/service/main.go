@@ -113,7 +113,7 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 	seeds := flags.String("seeds", getenv("SEEDS"), "gossip `addresses` of other processes, separated by commas")
 	flags.StringVar(&c.ops, "ops", cmp.Or(getenv("OPS"), "127.0.0.1:0"), "serve metrics and the status page on `host:port`, which only operators may reach")
 	flags.StringVar(&c.db, "db", cmp.Or(getenv("DB"), filepath.Join(os.TempDir(), "peercache-service.db")), "`file` of the database")
-	cacheMiB := flags.String("cache-mib", cmp.Or(getenv("CACHE_MIB"), "64"), "`mebibytes` for all caches together: a third of the process's memory, or half with GOMEMLIMIT")
+	cacheMiB := flags.String("cache-mib", cmp.Or(getenv("CACHE_MIB"), "64"), "`mebibytes` for all caches together: half of the process's memory at most, with GOMEMLIMIT at nine tenths")
 	off, err := strconv.ParseBool(cmp.Or(getenv("CACHE_OFF"), "false"))
 	if err != nil {
 		return c, fmt.Errorf("CACHE_OFF is %q: set true or false", getenv("CACHE_OFF"))

@@ -84,7 +84,7 @@ func NodeOptions(secret []byte, log *slog.Logger) *peercache.NodeOptions {
 	return &peercache.NodeOptions{
 		Cluster:  "shop",
 		Secret:   secret,
-		MaxBytes: 256 << 20, // of all caches together: a third of the process's memory, or half with GOMEMLIMIT
+		MaxBytes: 256 << 20, // of all caches together: half of the process's memory, with GOMEMLIMIT at nine tenths
 		Logger:   log,
 	}
 }
