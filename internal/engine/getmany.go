@@ -89,7 +89,7 @@ func (g *manyGet) getAll(ctx context.Context) {
 	}
 	m.run(callCtx, &g.newCalls)
 	g.newCalls = newCalls{fetches: emptied(g.newCalls.fetches)} // the queue for the loader may have kept the slice of the loads
-	for i := range g.ready { // only now: to decode a value takes time, and may run the user's code
+	for i := range g.ready {                                    // only now: to decode a value takes time, and may run the user's code
 		g.deliver(ctx, g.ready[i].index, &g.ready[i].Result)
 	}
 	w.awaitEach(callCtx, g.awaited, func(a awaitedCall, r *store.Result) {

@@ -161,7 +161,7 @@ func TestOnlyJoiningProcessIntroducesItself(t *testing.T) {
 }
 
 func TestLateIntroductionChangesNothing(t *testing.T) {
-	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+	bubble(t, func(t *testing.T, start startFunc, _ *memoryNet) {
 		all := startJoined(t, 2, start)
 		member, process := all[0], all[1]
 		repeat := func(want string) {

@@ -1,10 +1,10 @@
 // Package large_test measures a large cluster of whole nodes in fake time, under a load of reads and writes. It uses only the public
 // API and package clustertest, so a copy of this directory also measures an earlier release.
 //
-//	PEERCACHE_TEST=full GOMEMLIMIT=9GiB go test ./internal/clustertest/large -v -timeout 0 -cpu 1 -nodes 100 -seeds 3
+//	PEERCACHE_TEST=full GOMEMLIMIT=9GiB go test ./internal/clustertest/large -run Large -v -timeout 0 -cpu 1 -nodes 100 -seeds 3
 //
 // A run of 50 nodes takes about a minute of CPU time and 4 GB of memory, and a run of 100 over three minutes. With -nodes 200
-// -phase rollout, it takes over 20 minutes and 13 GB.
+// -phase rollout, it takes about 20 minutes and 15 GB.
 //
 // Fake time stands still while a node computes. So the figures show what the protocols cost, but not a shortage of CPU time. A seed
 // fixes the load and the times of the events. Gossip and the network's delays differ in each run.
