@@ -148,6 +148,8 @@ func TestNothingRemovedIsServedWhileLeavesAndJoinsOverlap(t *testing.T) {
 // overlap lets three nodes leave and four join within a second and a half, while nodes 0 and 1 stay.
 func (c *lateCluster) overlap(rng *rand.Rand, hasSilentPeer bool) {
 	var removed atomic.Int64 // the version that Gets have to return at least
+	var writers atomic.Int64 // the nodes that have reached a seed. Before that, a Remove returns nil and reaches nobody
+	writers.Store(int64(c.Len()))
 	var steps, calls sync.WaitGroup
 	running, stop := context.WithCancel(c.t.Context())
 	read := func(i int) {
@@ -164,7 +166,7 @@ func (c *lateCluster) overlap(rng *rand.Rand, hasSilentPeer bool) {
 	}
 	calls.Go(func() {
 		for running.Err() == nil {
-			if version := c.version.Add(1); c.cache(int(version)%c.Len()).Remove(running, "k") == nil {
+			if version := c.version.Add(1); c.cache(int(version%writers.Load())).Remove(running, "k") == nil {
 				removed.Store(version)
 			}
 			time.Sleep(40 * time.Millisecond)
@@ -183,6 +185,7 @@ func (c *lateCluster) overlap(rng *rand.Rand, hasSilentPeer bool) {
 	}
 	for range 4 {
 		at(func() {
+			time.AfterFunc(20*time.Millisecond, func() { writers.Add(1) })
 			i := c.Add()
 			calls.Go(func() { read(i) })
 		})
