@@ -173,11 +173,7 @@ func TestCallerGetsErrorOfItsOwnGetter(t *testing.T) {
 	for i, s := range servers {
 		elsewhere := 0
 		for k := range 40 {
-			var v string
-			if err := s.group.Get(t.Context(), fmt.Sprint(k), StringSink(&v)); err != errs[i] {
-				t.Errorf("process %d, key %d: error %v, want its own", i, k, err)
-			}
-			err := s.group.Get(t.Context(), fmt.Sprint("missing ", k), StringSink(&v))
+			err := s.group.Get(t.Context(), fmt.Sprint("missing ", k), StringSink(new(string)))
 			if !errors.Is(err, peercache.ErrNotFound) {
 				t.Errorf("process %d, key missing %d: error %v, want ErrNotFound", i, k, err)
 			}
@@ -187,6 +183,14 @@ func TestCallerGetsErrorOfItsOwnGetter(t *testing.T) {
 		}
 		if elsewhere == 0 {
 			t.Errorf("process %d loaded all missing keys itself", i)
+		}
+	}
+	// These keys come last, because a process whose loads keep failing leaves its keys to its peers.
+	for k := range 40 {
+		for i, s := range servers {
+			if err := s.group.Get(t.Context(), fmt.Sprint(k), StringSink(new(string))); err != errs[i] {
+				t.Errorf("process %d, key %d: error %v, want its own", i, k, err)
+			}
 		}
 	}
 }
