@@ -88,8 +88,9 @@ func (g *manyGet) getAll(ctx context.Context) {
 		defer func() { endSpan(g.firstFailure) }()
 	}
 	m.run(callCtx, &g.newCalls)
-	g.newCalls = newCalls{fetches: emptied(g.newCalls.fetches)} // the queue for the loader may have kept the slice of the loads
-	for i := range g.ready {                                    // only now: to decode a value takes time, and may run the user's code
+	// These lists would keep the values of the calls. The slice of the loads is not reused: the queue for the loader may have kept it.
+	g.newCalls = newCalls{fetches: emptied(g.newCalls.fetches)}
+	for i := range g.ready { // only now: to decode a value takes time, and may run the user's code
 		g.deliver(ctx, g.ready[i].index, &g.ready[i].Result)
 	}
 	w.awaitEach(callCtx, g.awaited, func(a awaitedCall, r *store.Result) {
