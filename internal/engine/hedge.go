@@ -141,7 +141,7 @@ func (h *hedger) hedge(late []watchedFetch) {
 	if len(late) == 0 {
 		return
 	}
-	if state := n.cluster.State(); state.Bootstrapping || !state.Stage.ServesMemory() {
+	if !n.cluster.State().Stage.ServesMemory() || n.cluster.Protocol().Bootstrapping() {
 		return // it cannot tell whether an entry from a peer's memory is outdated
 	}
 	r := n.store.Ring()

@@ -586,7 +586,7 @@ func (m *missPath) askPreviousOwners(ctx context.Context, loads []*store.Call) {
 	}
 	m.cluster.ExpectJoin()
 	r := m.store.Ring()
-	if len(r.Recent) == 0 || !r.Stage.ServesMemory() || m.cluster.State().Bootstrapping {
+	if len(r.Recent) == 0 || !r.Stage.ServesMemory() || m.cluster.Protocol().Bootstrapping() {
 		m.startLoads(ctx, loads)
 		return
 	}

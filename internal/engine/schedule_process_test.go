@@ -133,7 +133,7 @@ func (p *process) ForgetTombstones(before int64)          { p.caches.Prune(befor
 func (p *process) State() lifecycle.State {
 	fence := p.inv.Fence()
 	return lifecycle.State{
-		Stage: p.ring.Load().Stage, Fenced: !fence.Open(clock.Now()), Bootstrapping: p.inv.Bootstrapping(),
+		Stage: p.ring.Load().Stage, Fenced: !fence.Open(clock.Now()), InFirstSync: p.inv.InFirstSync(),
 	}
 }
 

@@ -51,6 +51,9 @@ const (
 	maxBehind   = 10
 )
 
+// firstSyncPatience is how much of its time a Set may spend in awaitFirstSync. The other half is for its invalidation.
+const firstSyncPatience = invalidation.AckTimeout / 2
+
 // publishTime is the last part of a Set's time, which is kept for its invalidation. A value that is still on its way then is given
 // up, so that the Set acts as a Remove and does not fail (TestSetOverNarrowLinkStoresOrRemovesWithinTwoSeconds). It is as long as a
 // healthy peer may be silent.
@@ -97,8 +100,8 @@ func (o *offer) timeLeft() time.Duration { return time.Duration(o.deadline-clock
 // setInCluster is Set in a cache that other processes share.
 func (w *writePath) setInCluster(ctx context.Context, key string, value store.Value, ttl time.Duration) error {
 	p := w.cluster.Protocol()
-	w.awaitFirstSync(ctx, key)
-	recipients, deadline := p.BeginCall(ctx), ackDeadline()
+	waited := w.awaitFirstSync(ctx, key)
+	recipients, deadline := p.BeginCall(ctx), ackDeadline()-int64(waited)
 	o := &offer{
 		setValue: setValue{value: value, ttl: ttl, epoch: p.Fence().Epoch()},
 		named:    w.namedStore,
@@ -137,14 +140,21 @@ func (w *writePath) setInCluster(ctx context.Context, key string, value store.Va
 }
 
 // awaitFirstSync makes a Set wait if its owner is this process, and has yet to sync with its peers. SetPeers returns before that sync,
-// which may empty the cache (TestSetRightAfterSetPeersIsStored). The Set waits as long as it would for another owner.
-func (w *writePath) awaitFirstSync(ctx context.Context, key string) {
+// which may drop the value (TestSetRightAfterSetPeersIsStored). The Set waits as long as it would for another owner, and up to
+// firstSyncPatience while the first attempt to sync is under way.
+func (w *writePath) awaitFirstSync(ctx context.Context, key string) (waited time.Duration) {
 	p := w.cluster.Protocol()
-	for range maxBehind {
-		if !p.Bootstrapping() || len(p.Recipients().Peers) == 0 || !w.owns(key) || clock.Sleep(ctx, behindPause) != nil {
-			return
+	for p.InFirstSync() && len(p.Recipients().Peers) > 0 && w.owns(key) {
+		patience := maxBehind * behindPause
+		if p.Fence().IsUpSinceStart() {
+			patience = firstSyncPatience
 		}
+		if waited >= patience || clock.Sleep(ctx, behindPause) != nil {
+			break
+		}
+		waited += behindPause
 	}
+	return waited
 }
 
 // abandon is for a Set whose caller stops waiting. It makes the Set take effect in this process now. A Get that asks the owner

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
@@ -54,7 +55,8 @@ const (
 // An antiEntropy syncs this process with others. It runs on one goroutine, and on a second one while
 // the fence is up; on none while there is nothing to do.
 type antiEntropy struct {
-	protocol *Protocol
+	protocol  *Protocol
+	hasSynced atomic.Bool // a peer has sent all that it can, or this process was the first
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
@@ -357,10 +359,11 @@ func (a *antiEntropy) sync(peer string) (err error) {
 			again = true // the response may have been full of retired processes' invalidations
 		}
 		theirs = append(VersionVector{}, s.applied.listed...) // not nil
-		switch {
-		case again:
+		if again {
 			continue
-		case s.unknown:
+		}
+		a.hasSynced.Store(true)
+		if s.unknown {
 			a.protocol.isolation.noteAnswer()
 			return errUnknown
 		}

@@ -483,8 +483,23 @@ func (p *Protocol) CatchUpWithAll() bool {
 // peer yet which invalidations came before it.
 func (p *Protocol) Bootstrapping() bool { return p.log.bootstrapping() }
 
+// InFirstSync reports whether this process has just started, and may lack the recent invalidations that came before it. They arrive
+// at least one round trip after Bootstrapping has ended. Until then the process should store no value of a Set or push. Otherwise:
+//
+//  1. A removes a key. Then the key's new owner starts, and learns where to begin.
+//  2. B sets the key, and the new owner stores the value.
+//  3. The sync brings the older invalidation of A, which drops the value (TestSetAtNewOwnerOutlivesEarlierWrites).
+//
+// That concerns a process with a list, which owns keys at once. With gossip, a process syncs before it owns any.
+func (p *Protocol) InFirstSync() bool {
+	return !p.antiEntropy.hasSynced.Load() && (p.log.bootstrapping() || p.peers.View().NeedsPolling())
+}
+
 // BootstrapAlone notes that this process is the first, and has no peer to learn from.
-func (p *Protocol) BootstrapAlone() { p.log.bootstrapAlone() }
+func (p *Protocol) BootstrapAlone() {
+	p.log.bootstrapAlone()
+	p.antiEntropy.hasSynced.Store(true)
+}
 
 // Fence returns the fence of the process's memory.
 func (p *Protocol) Fence() *Fence { return p.fence }

@@ -10,8 +10,8 @@ type State struct {
 	// Meanwhile it trusts nothing that it stored before the pause.
 	Fenced bool
 
-	// Bootstrapping is set in a new process until a peer has told it which invalidations came before it.
-	Bootstrapping bool
+	// InFirstSync is set in a new process until it has the invalidations that came before it.
+	InFirstSync bool
 
 	// YieldsURL is set in a process that is no member while another process listens at its URL. If the two share a
 	// socket, a connection that is meant for the other process can arrive at this one.
@@ -37,8 +37,8 @@ const (
 //	            Active  Leaving   Joining    Draining   later stages     in any stage
 //	Hello       serves  serves    serves     serves     DRAINING         YieldsURL: BUSY
 //	Get, Peek   serves  serves    serves(1)  serves(1)  (2)              Fenced: BEHIND (3)
-//	Set         serves  serves    NOT_OWNER  NOT_OWNER  (2)              Fenced, Bootstrapping: BEHIND
-//	Push        serves  DRAINING  BUSY       DRAINING   (2)              Fenced, Bootstrapping: BEHIND
+//	Set         serves  serves    NOT_OWNER  NOT_OWNER  (2)              Fenced, InFirstSync: BEHIND
+//	Push        serves  DRAINING  BUSY       DRAINING   (2)              Fenced, InFirstSync: BEHIND
 //	Invalidate  serves  serves    serves     serves     (2)              YieldsURL: BUSY
 //
 // (1) A process that is no member may have missed invalidations. It can still answer a member, because the request of a
@@ -73,7 +73,7 @@ func (s State) Refusal(req Request, peerIsMember bool) wire.Status {
 		return wire.Status_DRAINING // it would have to hand the entries off again
 	case req == Push && s.Stage == Joining:
 		return wire.Status_BUSY // it empties its caches when it becomes a member
-	case s.Fenced, (req == Push || req == Set) && s.Bootstrapping:
+	case s.Fenced, (req == Push || req == Set) && s.InFirstSync:
 		return wire.Status_BEHIND // it cannot tell which entries are outdated, and may be about to drop all
 	}
 	return wire.Status_OK

@@ -41,13 +41,13 @@ func TestRefusalsAreThoseOfTheTable(t *testing.T) {
 		{State{Stage: LeftLast}, nonMember, answers{draining, ok, ok, ok, draining, ok}},
 
 		{State{Stage: Active, Fenced: true}, member, answers{ok, behind, behind, behind, behind, ok}},
-		{State{Stage: Active, Bootstrapping: true}, member, answers{ok, ok, ok, behind, behind, ok}},
+		{State{Stage: Active, InFirstSync: true}, member, answers{ok, ok, ok, behind, behind, ok}},
 		{State{Stage: Joining, YieldsURL: true}, member, answers{busy, ok, ok, notOwner, busy, busy}},
 
 		// Two reasons at once.
 		{State{Stage: Left, YieldsURL: true}, member, answers{busy, ok, ok, notOwner, draining, busy}},
 		{State{Stage: Leaving, Fenced: true}, member, answers{ok, behind, behind, behind, draining, ok}},
-		{State{Stage: Joining, Bootstrapping: true}, member, answers{ok, ok, ok, notOwner, busy, ok}},
+		{State{Stage: Joining, InFirstSync: true}, member, answers{ok, ok, ok, notOwner, busy, ok}},
 		{State{Stage: Joining, Fenced: true}, nonMember, answers{ok, notOwner, notOwner, notOwner, busy, ok}},
 	} {
 		for i, req := range requests {

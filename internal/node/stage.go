@@ -94,7 +94,7 @@ type stateReader struct {
 // state returns the whole state. It raises the fence if the process has paused and has not noticed that yet.
 func (r stateReader) state() lifecycle.State {
 	s := r.stageAndURL()
-	s.Fenced, s.Bootstrapping = r.invalidations.Fence().IsUpAfterPause(clock.Now()), r.invalidations.Bootstrapping()
+	s.Fenced, s.InFirstSync = r.invalidations.Fence().IsUpAfterPause(clock.Now()), r.invalidations.InFirstSync()
 	return s
 }
 

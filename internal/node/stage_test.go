@@ -169,11 +169,11 @@ func TestNonMemberBecomesMemberOnlyBeforeLeave(t *testing.T) {
 	})
 }
 
-func TestStateSaysThatNodeIsBootstrappingUntilPeerAnswers(t *testing.T) {
+func TestStateSaysThatNodeIsInFirstSyncUntilPeerAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := nodeWithPeers(t, "http://127.0.0.1:8081")
 		synctest.Wait() // for its first attempt to sync
-		if got, want := n.states.state(), (lifecycle.State{Bootstrapping: true}); got != want {
+		if got, want := n.states.state(), (lifecycle.State{InFirstSync: true}); got != want {
 			t.Errorf("with a silent peer, the state is %+v, want %+v", got, want)
 		}
 		if got, want := nodeWithPeers(t).states.state(), (lifecycle.State{}); got != want {
