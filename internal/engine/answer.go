@@ -497,9 +497,9 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 		g.standIn()
 	}
 	switch {
-	case !g.cfg.HasLoader() && g.canLoadIn == "" && (!r.Stage.ServesMemory() || g.cluster.Protocol().Bootstrapping()):
-		// Such a process takes no Sets and asks no previous owner. It would deny a value that the next owner has. For GetOrLoad it
-		// loads the key, as it does for its own callers.
+	case !g.cfg.HasLoader() && g.canLoadIn == "" && (!r.Stage.ServesMemory() || g.cluster.Protocol().InFirstSync()):
+		// Such a process takes no Sets, and may get nothing from a previous owner. It would deny a value that the next owner has.
+		// For GetOrLoad it loads the key, as it does for its own callers.
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil, nil
 	case g.isPreferred(r, key, at): // perhaps only by an older ring, so how.Ring stays 0
 	case q.StandIn && r.Stage.ServesMemory():

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
+	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/transport"
@@ -334,4 +335,29 @@ func TestProcessThatTakesNoSetsDeniesNoValue(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The process knows where to begin, but the response with the recent invalidations is still on its way.
+func TestProcessInMiddleOfFirstSyncDeniesNoValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sim := newSimulation(0, sound)
+		sim.loadsAtCall = true
+		old, p := newProcess(sim, 0, 1), newProcess(sim, 1, 2)
+		sim.processes = []*process{old, p}
+		defer sim.kill(old)
+		defer sim.kill(p)
+		old.inv.BootstrapAlone()
+		old.learn(only(0) | only(1))
+		p.table.SetSource(peers.List)
+		p.learn(only(0) | only(1))
+		p.inv.SyncSoon(old.url)
+		for sim.settle(); p.inv.Bootstrapping(); sim.settle() {
+			m := sim.bag[0]
+			sim.bag = sim.bag[1:]
+			sim.pass(m)
+		}
+		if a := ask(p.session(old, nil), transport.Get{}, "k"); a.Status != wire.Status_NOT_OWNER {
+			t.Errorf("the answer is %+v, want NOT_OWNER", a)
+		}
+	})
 }

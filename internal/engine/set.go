@@ -51,9 +51,6 @@ const (
 	maxBehind   = 10
 )
 
-// firstSyncPatience is how much of its time a Set may spend in awaitFirstSync. The other half is for its invalidation.
-const firstSyncPatience = invalidation.AckTimeout / 2
-
 // publishTime is the last part of a Set's time, which is kept for its invalidation. A value that is still on its way then is given
 // up, so that the Set acts as a Remove and does not fail (TestSetOverNarrowLinkStoresOrRemovesWithinTwoSeconds). It is as long as a
 // healthy peer may be silent.
@@ -140,16 +137,19 @@ func (w *writePath) setInCluster(ctx context.Context, key string, value store.Va
 }
 
 // awaitFirstSync makes a Set wait if its owner is this process, and has yet to sync with its peers. SetPeers returns before that sync,
-// which may drop the value (TestSetRightAfterSetPeersIsStored). The Set waits as long as it would for another owner, and up to
-// firstSyncPatience while the first attempt to sync is under way.
+// which may drop the value (TestSetRightAfterSetPeersIsStored).
+//
+// While the first attempt to sync is under way, the Set waits for up to half of its time. The other half is for its invalidation. If
+// no peer has responded at all, it waits at least as long as it would for another owner.
 func (w *writePath) awaitFirstSync(ctx context.Context, key string) (waited time.Duration) {
 	p := w.cluster.Protocol()
 	for p.InFirstSync() && len(p.Recipients().Peers) > 0 && w.owns(key) {
-		patience := maxBehind * behindPause
-		if p.Fence().IsUpSinceStart() {
-			patience = firstSyncPatience
+		left := invalidation.AckTimeout - waited
+		if deadline, ok := ctx.Deadline(); ok {
+			left = min(left, time.Until(deadline))
 		}
-		if waited >= patience || clock.Sleep(ctx, behindPause) != nil {
+		waits := p.Fence().IsUpSinceStart() && waited < left || p.Bootstrapping() && waited < maxBehind*behindPause
+		if !waits || clock.Sleep(ctx, behindPause) != nil {
 			break
 		}
 		waited += behindPause

@@ -492,7 +492,11 @@ func (p *Protocol) Bootstrapping() bool { return p.log.bootstrapping() }
 //
 // That concerns a process with a list, which owns keys at once. With gossip, a process syncs before it owns any.
 func (p *Protocol) InFirstSync() bool {
-	return !p.antiEntropy.hasSynced.Load() && (p.log.bootstrapping() || p.peers.View().NeedsPolling())
+	if !p.antiEntropy.hasSynced.Load() {
+		return p.log.bootstrapping() || p.peers.View().NeedsPolling()
+	}
+	// The first peer to respond may be just as new. So the others get some time too, but a silent one must not keep Sets out.
+	return p.fence.IsUpSinceStart() && p.fence.movedWithin(FencePatience)
 }
 
 // BootstrapAlone notes that this process is the first, and has no peer to learn from.

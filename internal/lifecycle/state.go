@@ -10,7 +10,7 @@ type State struct {
 	// Meanwhile it trusts nothing that it stored before the pause.
 	Fenced bool
 
-	// InFirstSync is set in a new process until it has the invalidations that came before it.
+	// InFirstSync is set in a new process while it asks its peers for the invalidations that came before it.
 	InFirstSync bool
 
 	// YieldsURL is set in a process that is no member while another process listens at its URL. If the two share a

@@ -1,6 +1,7 @@
 package promises_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -11,65 +12,109 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
-// The first sync of a new process brings it the invalidations of the last minute. They must not drop a value that was set after
-// them. One key after the other is set while the process starts, so that some Sets meet each step of that sync.
+// The first sync of a new process brings it the invalidations of the last minute. They must not drop a value that was set after them.
 func TestSetAtNewOwnerOutlivesEarlierWrites(t *testing.T) {
-	type cache = *peercache.Cache[string]
-	earlierWrites := map[string]func(ctx context.Context, c cache, key string) error{
-		"Set":            func(ctx context.Context, c cache, key string) error { return c.Set(ctx, key, "old", time.Hour) },
-		"Remove":         func(ctx context.Context, c cache, key string) error { return c.Remove(ctx, key) },
-		"Remove of many": func(ctx context.Context, c cache, key string) error { return c.Remove(ctx, key, "other") },
-		"RemovePrefix":   func(ctx context.Context, c cache, key string) error { return c.RemovePrefix(ctx, key) },
-	}
-	const keys, newcomer = 100, 2
-	keyOf := func(i int) string { return fmt.Sprintf("key-%03d", i) }
-	setters := map[string]struct {
-		node  int
-		delay time.Duration // of the network
-	}{
-		"a member":              {1, 3 * time.Millisecond},
-		"the new process":       {newcomer, 3 * time.Millisecond},
-		"a distant new process": {newcomer, 20 * time.Millisecond},
+	testtier.Slow(t)
+	earlierWrites := map[string]keyWrite{
+		"Set":            func(ctx context.Context, c stringCache, key string) error { return c.Set(ctx, key, "old", time.Hour) },
+		"Remove":         func(ctx context.Context, c stringCache, key string) error { return c.Remove(ctx, key) },
+		"Remove of many": func(ctx context.Context, c stringCache, key string) error { return c.Remove(ctx, key, "other") },
+		"RemovePrefix":   func(ctx context.Context, c stringCache, key string) error { return c.RemovePrefix(ctx, key) },
 	}
 	for name, write := range earlierWrites {
-		for by, setter := range setters {
+		for by, s := range map[string]scaleUp{
+			"a member":                 {added: 1, setter: oldProcess, delay: 3 * time.Millisecond},
+			"the new process":          {added: 1, setter: newProcess, delay: 6 * time.Millisecond},
+			"a distant new process":    {added: 1, setter: newProcess, delay: 40 * time.Millisecond},
+			"one of two new processes": {added: 2, setter: newProcess, delay: 6 * time.Millisecond},
+		} {
 			t.Run(name+", then Set by "+by, func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					c := clustertest.Registry.NewCluster(t, 2)
-					cacheOf := cachetest.Each(c, func(node *peercache.Node) cache {
-						return peercache.New[string]("c", nil, &peercache.Options{Node: node})
-					})
-					for i := range keys {
-						if err := write(t.Context(), cacheOf(0), keyOf(i)); err != nil {
-							t.Fatal(err)
-						}
-					}
-					c.Delay(cachetest.All, setter.delay)
-					c.Add()
-					// The registry might tell the member only after the sync.
-					if err := c.Node(1).SetPeers(c.Node(0).Self(), c.Node(1).Self(), c.Node(newcomer).Self()); err != nil {
-						t.Fatal(err)
-					}
-					var sets sync.WaitGroup
-					for i := range keys {
-						sets.Go(func() {
-							if err := cacheOf(setter.node).Set(t.Context(), keyOf(i), "new", time.Hour); err != nil {
-								t.Error(err)
-							}
-						})
-						time.Sleep(time.Millisecond)
-					}
-					sets.Wait()
-					time.Sleep(time.Second)
-					for i := range keys {
-						if v, err := cacheOf(newcomer).Get(t.Context(), keyOf(i)); v != "new" || err != nil {
-							t.Errorf("Get(%s) = %q, %v, want the value of its last Set", keyOf(i), v, err)
-						}
-					}
-				})
+				synctest.Test(t, func(t *testing.T) { s.run(t, write) })
 			})
+		}
+	}
+}
+
+// After many writes, the first sync takes more round trips than a Set can wait.
+func TestLongFirstSyncFailsNoSet(t *testing.T) {
+	testtier.Slow(t)
+	removeOthers := func(ctx context.Context, c stringCache, key string) error {
+		others := make([]string, 500)
+		for i := range others {
+			others[i] = fmt.Sprint(key, "/", i)
+		}
+		return c.Remove(ctx, others...)
+	}
+	for by, s := range map[string]scaleUp{
+		"a member":                         {added: 1, setter: oldProcess, delay: 8 * time.Millisecond},
+		"the new process, with a deadline": {added: 1, setter: newProcess, delay: 8 * time.Millisecond, timeout: 200 * time.Millisecond},
+	} {
+		t.Run(by, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { s.run(t, removeOthers) })
+		})
+	}
+}
+
+type (
+	stringCache = *peercache.Cache[string]
+	keyWrite    func(ctx context.Context, c stringCache, key string) error
+)
+
+// The last of the two old processes of a scaleUp, and the first new one.
+const oldProcess, newProcess = 1, 2
+
+// A scaleUp adds processes to a cluster with a registry. One key after the other is set meanwhile, so that some Sets meet each step
+// of the first sync.
+type scaleUp struct {
+	added   int
+	setter  int
+	delay   time.Duration // of the old processes
+	timeout time.Duration // of a Set; 0 means a minute
+}
+
+// run makes an earlier write of each key, and then scales up. It fails the test unless each value that is set is found afterwards.
+func (s scaleUp) run(t *testing.T, earlier keyWrite) {
+	c := clustertest.Registry.NewCluster(t, 2)
+	cache := cachetest.Each(c, func(node *peercache.Node) stringCache {
+		return peercache.New[string]("c", nil, &peercache.Options{Node: node})
+	})
+	keys := make([]string, 100)
+	for i := range keys {
+		keys[i] = fmt.Sprintf("key-%03d", i)
+		if err := earlier(t.Context(), cache(0), keys[i]); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Delay(0, s.delay)
+	c.Delay(oldProcess, s.delay)
+	list := []peercache.Peer{c.Node(0).Self(), c.Node(oldProcess).Self()}
+	for range s.added {
+		list = append(list, c.Node(c.Add()).Self())
+	}
+	for i := range list { // the registry might tell them only after the sync
+		if err := c.Node(i).SetPeers(list...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var sets sync.WaitGroup
+	for _, key := range keys {
+		sets.Go(func() {
+			ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(s.timeout, time.Minute))
+			defer cancel()
+			if err := cache(s.setter).Set(ctx, key, "new", time.Hour); err != nil {
+				t.Error(err)
+			}
+		})
+		time.Sleep(time.Millisecond)
+	}
+	sets.Wait()
+	time.Sleep(2 * time.Second)
+	for _, key := range keys {
+		if v, err := cache(newProcess).Get(t.Context(), key); v != "new" || err != nil {
+			t.Errorf("Get(%s) = %q, %v, want the value of its last Set", key, v, err)
 		}
 	}
 }
