@@ -31,6 +31,7 @@ func TestSetAtNewOwnerOutlivesEarlierWrites(t *testing.T) {
 			"a distant new process":    {added: 1, setter: newProcess, delay: 40 * time.Millisecond},
 			"one of two new processes": {added: 2, setter: newProcess, delay: 6 * time.Millisecond},
 		} {
+			s.getsAtOnce = true
 			t.Run(name+", then Set by "+by, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { s.run(t, write) })
 			})
@@ -73,6 +74,10 @@ type scaleUp struct {
 	setter  int
 	delay   time.Duration // of the old processes
 	timeout time.Duration // of a Set; 0 means a minute
+
+	// getsAtOnce makes the setter also get each value right after its Set. That may miss if the first sync brings more keys than the
+	// tombstones hold: the new owner's horizon then names Sets that are still under way, and the previous owners refuse its Peek.
+	getsAtOnce bool
 }
 
 // run makes an earlier write of each key, and then scales up. It fails the test unless each value that is set is found afterwards.
@@ -99,6 +104,11 @@ func (s scaleUp) run(t *testing.T, earlier keyWrite) {
 			t.Fatal(err)
 		}
 	}
+	wantNew := func(process int, key string) {
+		if v, err := cache(process).Get(t.Context(), key); v != "new" || err != nil {
+			t.Errorf("process %d: Get(%s) = %q, %v, want the value of its last Set", process, key, v, err)
+		}
+	}
 	var sets sync.WaitGroup
 	for _, key := range keys {
 		sets.Go(func() {
@@ -107,14 +117,15 @@ func (s scaleUp) run(t *testing.T, earlier keyWrite) {
 			if err := cache(s.setter).Set(ctx, key, "new", time.Hour); err != nil {
 				t.Error(err)
 			}
+			if s.getsAtOnce {
+				wantNew(s.setter, key)
+			}
 		})
 		time.Sleep(time.Millisecond)
 	}
 	sets.Wait()
 	time.Sleep(2 * time.Second)
 	for _, key := range keys {
-		if v, err := cache(newProcess).Get(t.Context(), key); v != "new" || err != nil {
-			t.Errorf("Get(%s) = %q, %v, want the value of its last Set", key, v, err)
-		}
+		wantNew(newProcess, key)
 	}
 }
