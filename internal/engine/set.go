@@ -45,7 +45,7 @@ import (
 
 // An owner that lacks invalidations, or has just started or resumed, refuses Sets until it has synced. A Set asks it again after
 // behindPause, maxBehind times at most, because Gets would not look for the value at the next owner. That is long enough for a
-// round of the relay, and well below the time after which a silent owner is passed over.
+// round of the relay and for firstSyncGrace in package invalidation, and well below the time after which a silent owner is passed over.
 const (
 	behindPause = 10 * time.Millisecond
 	maxBehind   = 10

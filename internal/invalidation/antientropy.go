@@ -34,6 +34,10 @@ const (
 	fewPeers       = 10
 	fenceResponses = 3
 
+	// firstSyncGrace is how long a new process waits for its other peers after its first sync with one of them, which may be just
+	// as new. It refuses Sets meanwhile, and their senders repeat them for only 100 ms (TestSilentPeerKeepsNoSetFromNewOwner).
+	firstSyncGrace = 80 * time.Millisecond
+
 	// rejoinTime is how long a process goes on syncing after it has lowered its fence. Gossip may
 	// have forgotten it, and need up to 90 s in a cluster of 1,000 to have it back. Until then,
 	// peers send it invalidations only if it has synced recently.
@@ -55,8 +59,8 @@ const (
 // An antiEntropy syncs this process with others. It runs on one goroutine, and on a second one while
 // the fence is up; on none while there is nothing to do.
 type antiEntropy struct {
-	protocol  *Protocol
-	hasSynced atomic.Bool // a peer has sent all that it can, or this process was the first
+	protocol    *Protocol
+	firstSyncAt atomic.Int64 // when a peer had first sent all that it can, or this process was alone; 0 until then
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
@@ -362,7 +366,7 @@ func (a *antiEntropy) sync(peer string) (err error) {
 		if again {
 			continue
 		}
-		a.hasSynced.Store(true)
+		a.noteFirstSync()
 		if s.unknown {
 			a.protocol.isolation.noteAnswer()
 			return errUnknown
@@ -374,6 +378,9 @@ func (a *antiEntropy) sync(peer string) (err error) {
 		return nil
 	}
 }
+
+// noteFirstSync sets firstSyncAt, unless it is set.
+func (a *antiEntropy) noteFirstSync() { a.firstSyncAt.CompareAndSwap(0, clock.Now()) }
 
 // request sends a peer one Sync and returns its response. theirs are the peer's watermarks, if they
 // are known. A process that has just started first learns where to begin.

@@ -492,17 +492,17 @@ func (p *Protocol) Bootstrapping() bool { return p.log.bootstrapping() }
 //
 // That concerns a process with a list, which owns keys at once. With gossip, a process syncs before it owns any.
 func (p *Protocol) InFirstSync() bool {
-	if !p.antiEntropy.hasSynced.Load() {
+	syncedAt := p.antiEntropy.firstSyncAt.Load()
+	if syncedAt == 0 {
 		return p.log.bootstrapping() || p.peers.View().NeedsPolling()
 	}
-	// The first peer to respond may be just as new. So the others get some time too, but a silent one must not keep Sets out.
-	return p.fence.IsUpSinceStart() && p.fence.movedWithin(FencePatience)
+	return p.fence.IsUpSinceStart() && clock.Now() < clock.After(syncedAt, firstSyncGrace)
 }
 
 // BootstrapAlone notes that this process is the first, and has no peer to learn from.
 func (p *Protocol) BootstrapAlone() {
 	p.log.bootstrapAlone()
-	p.antiEntropy.hasSynced.Store(true)
+	p.antiEntropy.noteFirstSync()
 }
 
 // Fence returns the fence of the process's memory.

@@ -59,6 +59,14 @@ func TestLongFirstSyncFailsNoSet(t *testing.T) {
 	}
 }
 
+// A new process must not wait for a silent peer for so long that Sets turn to the next owner, which may be that peer.
+func TestSilentPeerKeepsNoSetFromNewOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := scaleUp{added: 1, setter: oldProcess, delay: time.Millisecond / 2, pause: 800 * time.Millisecond}
+		s.run(t, func(ctx context.Context, c stringCache, key string) error { return c.Remove(ctx, key) })
+	})
+}
+
 type (
 	stringCache = *peercache.Cache[string]
 	keyWrite    func(ctx context.Context, c stringCache, key string) error
@@ -74,6 +82,7 @@ type scaleUp struct {
 	setter  int
 	delay   time.Duration // of the old processes
 	timeout time.Duration // of a Set; 0 means a minute
+	pause   time.Duration // of the first old process, from the start of the new ones
 
 	// getsAtOnce makes the setter also get each value right after its Set. That may miss if the first sync brings more keys than the
 	// tombstones hold: the new owner's horizon then names Sets that are still under way, and the previous owners refuse its Peek.
@@ -95,6 +104,10 @@ func (s scaleUp) run(t *testing.T, earlier keyWrite) {
 	}
 	c.Delay(0, s.delay)
 	c.Delay(oldProcess, s.delay)
+	if s.pause > 0 {
+		c.Pause(0)
+		time.AfterFunc(s.pause, func() { c.Resume(0) })
+	}
 	list := []peercache.Peer{c.Node(0).Self(), c.Node(oldProcess).Self()}
 	for range s.added {
 		list = append(list, c.Node(c.Add()).Self())
