@@ -168,7 +168,7 @@ fuzz: ## run each fuzz target that matches FUZZ 10,000 times, or for FUZZTIME
 	@grep -ro --include='*_test.go' '^func Fuzz[A-Za-z0-9_]*' . | sed 's|[^/]*:func | |' | grep -w -- '$(FUZZ)' | { n=0; while read -r dir name; do \
 		n=$$((n+1)); echo "$$dir $$name"; \
 		case $$name in FuzzTable) times=500x ;; *) times=10000x ;; esac; \
-		budget=$(if $(FUZZTIME),-fuzztime=$(FUZZTIME),"-fuzztime=$$times -fuzzminimizetime=10x"); \
+		budget="-fuzztime=$(or $(FUZZTIME),$$times) -fuzzminimizetime=10x"; \
 		(cd "$$dir" && go test -vet=off -run='^$$' -fuzz="^$$name\$$" $$budget .) || exit 1; \
 	done; test $$n -gt 0; }
 
