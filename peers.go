@@ -23,7 +23,7 @@ type Peer struct {
 //
 // If the node's own host name cannot be resolved yet, SetPeers waits for it as Join does. It does not wait for the
 // first sync with the peers, which takes some round trips. A [Cache.Set] of a key that this process owns waits for that
-// sync instead, usually for a second at most.
+// sync instead, usually for a second at most. So a Set, also of a peer, can miss a deadline of only a few round trips.
 //
 // Keep the list [up to date]: [a dead process on the list] makes Removes fail. Only one process at a time may use a
 // URL, so a restart in which the old process passes its listening socket to the new process needs Join.

@@ -34,8 +34,8 @@ const (
 	fewPeers       = 10
 	fenceResponses = 3
 
-	// firstSyncGrace is how long a new process waits for its other peers after its first sync with one of them, which may be just
-	// as new. It refuses Sets meanwhile, and their senders repeat them for only 100 ms (TestSilentPeerKeepsNoSetFromNewOwner).
+	// firstSyncGrace is how long a new process waits for its other peers after a sync with one that is still catching up
+	// itself. It refuses Sets meanwhile, and their senders repeat them for only 100 ms (TestSilentPeerKeepsNoSetFromNewOwner).
 	firstSyncGrace = 80 * time.Millisecond
 
 	// rejoinTime is how long a process goes on syncing after it has lowered its fence. Gossip may
@@ -59,8 +59,8 @@ const (
 // An antiEntropy syncs this process with others. It runs on one goroutine, and on a second one while
 // the fence is up; on none while there is nothing to do.
 type antiEntropy struct {
-	protocol    *Protocol
-	firstSyncAt atomic.Int64 // when a peer had first sent all that it can, or this process was alone; 0 until then
+	protocol     *Protocol
+	firstSyncEnd atomic.Int64 // when InFirstSync ends at the latest; 0 until a peer has sent all that it can, or this process is alone
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
@@ -366,7 +366,11 @@ func (a *antiEntropy) sync(peer string) (err error) {
 		if again {
 			continue
 		}
-		a.noteFirstSync()
+		if s.catchingUp {
+			a.endFirstSyncSoon()
+		} else {
+			a.firstSyncEnd.Store(clock.Now()) // the other peers have no more (TestNewOwnerWaitsForNoDistantPeer)
+		}
 		if s.unknown {
 			a.protocol.isolation.noteAnswer()
 			return errUnknown
@@ -379,8 +383,10 @@ func (a *antiEntropy) sync(peer string) (err error) {
 	}
 }
 
-// noteFirstSync sets firstSyncAt, unless it is set.
-func (a *antiEntropy) noteFirstSync() { a.firstSyncAt.CompareAndSwap(0, clock.Now()) }
+// endFirstSyncSoon lets the first sync end after firstSyncGrace, unless it has an end already.
+func (a *antiEntropy) endFirstSyncSoon() {
+	a.firstSyncEnd.CompareAndSwap(0, clock.After(clock.Now(), firstSyncGrace))
+}
 
 // request sends a peer one Sync and returns its response. theirs are the peer's watermarks, if they
 // are known. A process that has just started first learns where to begin.

@@ -419,7 +419,9 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		if !p.peers.Synced(peer) {
 			resp.Members = p.memberURLs(p.Recipients())
 		}
+		catchingUp := p.InFirstSync() || p.fence.IsUp() // before the log is read: the sync may end in between
 		resp.Sync = p.log.respond(theirs, beyond, op.Sync.GetBootstrap())
+		resp.Sync.CatchingUp = catchingUp
 		resp.Sync.MayBeSplit = p.peers.View().MayBeSplit()
 		p.unheard.noteHeard(resp.GetSync().GetDrawn())
 		p.outbox.retryNow(peer)
@@ -492,17 +494,17 @@ func (p *Protocol) Bootstrapping() bool { return p.log.bootstrapping() }
 //
 // That concerns a process with a list, which owns keys at once. With gossip, a process syncs before it owns any.
 func (p *Protocol) InFirstSync() bool {
-	syncedAt := p.antiEntropy.firstSyncAt.Load()
-	if syncedAt == 0 {
+	end := p.antiEntropy.firstSyncEnd.Load()
+	if end == 0 {
 		return p.log.bootstrapping() || p.peers.View().NeedsPolling()
 	}
-	return p.fence.IsUpSinceStart() && clock.Now() < clock.After(syncedAt, firstSyncGrace)
+	return p.fence.IsUpSinceStart() && clock.Now() < end
 }
 
 // BootstrapAlone notes that this process is the first, and has no peer to learn from.
 func (p *Protocol) BootstrapAlone() {
 	p.log.bootstrapAlone()
-	p.antiEntropy.noteFirstSync()
+	p.antiEntropy.endFirstSyncSoon()
 }
 
 // Fence returns the fence of the process's memory.

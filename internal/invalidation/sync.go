@@ -249,6 +249,7 @@ type syncResult struct {
 	start         Summary       // for a process that bootstraps
 	unknown       bool          // the peer does not know this process, and sends it no invalidations
 	incomplete    bool          // the peer has applied more beyond its watermarks
+	catchingUp    bool          // the peer has just started or resumed; releases up to v0.8.0 do not say so
 	own           ID            // the last that the peer has drawn
 	digestBefore  uint64        // of the log here, when the request was made
 }
@@ -299,6 +300,7 @@ func parseSyncResponse(w *wire.SyncResponse) (*syncResult, error) {
 		applied:       applied,
 		start:         start,
 		incomplete:    w.GetIncomplete(),
+		catchingUp:    w.GetCatchingUp(),
 		own:           ID{w.GetBoot(), w.GetDrawn()},
 	}
 	return s, nil

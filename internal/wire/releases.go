@@ -51,3 +51,6 @@ package wire
 //
 // v0.8.0 has added:
 //   - OptOut.
+//
+// This code has added:
+//   - SyncResponse.catching_up.

@@ -2289,6 +2289,7 @@ type SyncResponse struct {
 	MayBeSplit    bool                   `protobuf:"varint,9,opt,name=may_be_split,json=mayBeSplit,proto3" json:"may_be_split,omitempty"` // the sender has lost members, which may be alive and invalidate without it
 	Differs       bool                   `protobuf:"varint,10,opt,name=differs,proto3" json:"differs,omitempty"`                          // the request is abridged, and the sender computes another rest: this answer has nothing
 	Forgotten     uint64                 `protobuf:"fixed64,11,opt,name=forgotten,proto3" json:"forgotten,omitempty"`                     // with start: the share in Detail.rest of the boots that ended too long ago to be listed
+	CatchingUp    bool                   `protobuf:"varint,12,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`  // the sender has just started or resumed, and may lack recent invalidations itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2398,6 +2399,13 @@ func (x *SyncResponse) GetForgotten() uint64 {
 		return x.Forgotten
 	}
 	return 0
+}
+
+func (x *SyncResponse) GetCatchingUp() bool {
+	if x != nil {
+		return x.CatchingUp
+	}
+	return false
 }
 
 // A Range is a run of sequence numbers of one boot.
@@ -3168,7 +3176,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04Sync\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1c\n" +
 	"\tbootstrap\x18\x02 \x01(\bR\tbootstrap\x120\n" +
-	"\x06beyond\x18\x03 \x03(\v2\x18.peercache.wire.v1.RangeR\x06beyond\"\xdb\x03\n" +
+	"\x06beyond\x18\x03 \x03(\v2\x18.peercache.wire.v1.RangeR\x06beyond\"\xfc\x03\n" +
 	"\fSyncResponse\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12E\n" +
 	"\rinvalidations\x18\x02 \x03(\v2\x1f.peercache.wire.v1.InvalidationR\rinvalidations\x120\n" +
@@ -3184,7 +3192,9 @@ const file_wire_proto_rawDesc = "" +
 	"mayBeSplit\x12\x18\n" +
 	"\adiffers\x18\n" +
 	" \x01(\bR\adiffers\x12\x1c\n" +
-	"\tforgotten\x18\v \x01(\x06R\tforgotten\"]\n" +
+	"\tforgotten\x18\v \x01(\x06R\tforgotten\x12\x1f\n" +
+	"\vcatching_up\x18\f \x01(\bR\n" +
+	"catchingUp\"]\n" +
 	"\x05Range\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x14\n" +
 	"\x05first\x18\x02 \x01(\x06R\x05first\x12\x12\n" +

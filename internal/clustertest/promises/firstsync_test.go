@@ -20,7 +20,7 @@ func TestSetAtNewOwnerOutlivesEarlierWrites(t *testing.T) {
 	testtier.Slow(t)
 	earlierWrites := map[string]keyWrite{
 		"Set":            func(ctx context.Context, c stringCache, key string) error { return c.Set(ctx, key, "old", time.Hour) },
-		"Remove":         func(ctx context.Context, c stringCache, key string) error { return c.Remove(ctx, key) },
+		"Remove":         removeKey,
 		"Remove of many": func(ctx context.Context, c stringCache, key string) error { return c.Remove(ctx, key, "other") },
 		"RemovePrefix":   func(ctx context.Context, c stringCache, key string) error { return c.RemovePrefix(ctx, key) },
 	}
@@ -61,11 +61,27 @@ func TestLongFirstSyncFailsNoSet(t *testing.T) {
 
 // A new process must not wait for a silent peer for so long that Sets turn to the next owner, which may be that peer.
 func TestSilentPeerKeepsNoSetFromNewOwner(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := scaleUp{added: 1, setter: oldProcess, delay: time.Millisecond / 2, pause: 800 * time.Millisecond}
-		s.run(t, func(ctx context.Context, c stringCache, key string) error { return c.Remove(ctx, key) })
+	s := scaleUp{added: 1, setter: oldProcess, delay: time.Millisecond / 2, pause: 800 * time.Millisecond}
+	t.Run("an old peer responds", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { s.run(t, removeKey) })
+	})
+	t.Run("only a new peer responds", func(t *testing.T) {
+		s.secondIsNew = true
+		synctest.Test(t, func(t *testing.T) {
+			s.run(t, func(context.Context, stringCache, string) error { return nil }) // the silent peer would bring it too late
+		})
 	})
 }
+
+// The sync with a distant peer takes several round trips. A near peer that has run for a while has the same invalidations.
+func TestNewOwnerWaitsForNoDistantPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := scaleUp{added: 1, setter: oldProcess, delay: time.Millisecond / 2, distance: 10 * time.Millisecond, timeout: 80 * time.Millisecond}
+		s.run(t, removeKey)
+	})
+}
+
+func removeKey(ctx context.Context, c stringCache, key string) error { return c.Remove(ctx, key) }
 
 type (
 	stringCache = *peercache.Cache[string]
@@ -78,11 +94,14 @@ const oldProcess, newProcess = 1, 2
 // A scaleUp adds processes to a cluster with a registry. One key after the other is set meanwhile, so that some Sets meet each step
 // of the first sync.
 type scaleUp struct {
-	added   int
-	setter  int
-	delay   time.Duration // of the old processes
-	timeout time.Duration // of a Set; 0 means a minute
-	pause   time.Duration // of the first old process, from the start of the new ones
+	added    int
+	setter   int
+	delay    time.Duration // of the old processes
+	distance time.Duration // a further delay of the first old process
+	timeout  time.Duration // of a Set; 0 means a minute
+	pause    time.Duration // of the first old process, from the start of the new ones
+
+	secondIsNew bool // only the first old process is old: the second starts with the new ones
 
 	// getsAtOnce makes the setter also get each value right after its Set. That may miss if the first sync brings more keys than the
 	// tombstones hold: the new owner's horizon then names Sets that are still under way, and the previous owners refuse its Peek.
@@ -91,7 +110,11 @@ type scaleUp struct {
 
 // run makes an earlier write of each key, and then scales up. It fails the test unless each value that is set is found afterwards.
 func (s scaleUp) run(t *testing.T, earlier keyWrite) {
-	c := clustertest.Registry.NewCluster(t, 2)
+	old := 2
+	if s.secondIsNew {
+		old = 1
+	}
+	c := clustertest.Registry.NewCluster(t, old)
 	cache := cachetest.Each(c, func(node *peercache.Node) stringCache {
 		return peercache.New[string]("c", nil, &peercache.Options{Node: node})
 	})
@@ -102,12 +125,15 @@ func (s scaleUp) run(t *testing.T, earlier keyWrite) {
 			t.Fatal(err)
 		}
 	}
-	c.Delay(0, s.delay)
-	c.Delay(oldProcess, s.delay)
+	c.Delay(0, s.delay+s.distance)
 	if s.pause > 0 {
 		c.Pause(0)
 		time.AfterFunc(s.pause, func() { c.Resume(0) })
 	}
+	if s.secondIsNew {
+		c.Add()
+	}
+	c.Delay(oldProcess, s.delay)
 	list := []peercache.Peer{c.Node(0).Self(), c.Node(oldProcess).Self()}
 	for range s.added {
 		list = append(list, c.Node(c.Add()).Self())
