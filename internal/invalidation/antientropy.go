@@ -369,7 +369,7 @@ func (a *antiEntropy) sync(peer string) (err error) {
 		if s.catchingUp {
 			a.endFirstSyncSoon()
 		} else {
-			a.firstSyncEnd.Store(clock.Now()) // the other peers have no more (TestNewOwnerWaitsForNoDistantPeer)
+			a.firstSyncEnd.Store(clock.Now()) // the other peers should have no more (TestNewOwnerWaitsForNoDistantPeer)
 		}
 		if s.unknown {
 			a.protocol.isolation.noteAnswer()

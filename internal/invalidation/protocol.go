@@ -147,6 +147,10 @@ type Protocol struct {
 
 	splits atomic.Int64 // responses in which a peer has said that the cluster may be split
 
+	// aloneUntil is when a process that took itself for the first has had peers for long enough to have synced with one. It is
+	// clock.Never while the process has none. Its first list may have been incomplete, so it tells peers that it is catching up until then.
+	aloneUntil atomic.Int64
+
 	started       sync.Once
 	partialErrors atomic.Int64
 }
@@ -177,8 +181,11 @@ func NewStandalone() *Protocol {
 	return p
 }
 
-// Start starts to sync with peers and to watch for pauses. Call it when there are peers.
+// Start starts to sync with peers and to watch for pauses. Call it when there are peers, and with a list whenever that changes.
 func (p *Protocol) Start() {
+	if len(p.peers.View().Others()) > 0 {
+		p.aloneUntil.CompareAndSwap(clock.Never, clock.After(clock.Now(), SyncInterval))
+	}
 	p.started.Do(func() {
 		p.fence.start()
 		// A process with a list is a member at once, by its own word. Until its first sync no peer may know of it, so that
@@ -419,7 +426,8 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		if !p.peers.Synced(peer) {
 			resp.Members = p.memberURLs(p.Recipients())
 		}
-		catchingUp := p.InFirstSync() || p.fence.IsUp() // before the log is read: the sync may end in between
+		// Before the log is read, because this process may catch up in between.
+		catchingUp := p.InFirstSync() || p.fence.IsUp() || clock.Now() < p.aloneUntil.Load()
 		resp.Sync = p.log.respond(theirs, beyond, op.Sync.GetBootstrap())
 		resp.Sync.CatchingUp = catchingUp
 		resp.Sync.MayBeSplit = p.peers.View().MayBeSplit()
@@ -505,6 +513,7 @@ func (p *Protocol) InFirstSync() bool {
 func (p *Protocol) BootstrapAlone() {
 	p.log.bootstrapAlone()
 	p.antiEntropy.endFirstSyncSoon()
+	p.aloneUntil.Store(clock.Never)
 }
 
 // Fence returns the fence of the process's memory.

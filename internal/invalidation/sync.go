@@ -249,7 +249,7 @@ type syncResult struct {
 	start         Summary       // for a process that bootstraps
 	unknown       bool          // the peer does not know this process, and sends it no invalidations
 	incomplete    bool          // the peer has applied more beyond its watermarks
-	catchingUp    bool          // the peer has just started or resumed; releases up to v0.8.0 do not say so
+	catchingUp    bool          // the peer may lack recent invalidations itself; releases up to v0.8.0 do not say so
 	own           ID            // the last that the peer has drawn
 	digestBefore  uint64        // of the log here, when the request was made
 }

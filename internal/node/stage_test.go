@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/figures"
+	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/store"
@@ -179,6 +180,27 @@ func TestStateSaysThatNodeIsInFirstSyncUntilPeerAnswers(t *testing.T) {
 		if got, want := nodeWithPeers(t).states.state(), (lifecycle.State{}); got != want {
 			t.Errorf("without a peer, the state is %+v, want %+v", got, want)
 		}
+	})
+}
+
+// The first list may have been incomplete. A new peer that relied on this node alone would lose Sets to the older invalidations of others.
+func TestNodeThatWasAloneSaysThatItIsCatchingUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const peer = "http://127.0.0.1:8081"
+		n := nodeWithPeers(t)
+		want := func(when string, catchingUp bool) {
+			t.Helper()
+			resp := n.invalidations.Serve(&wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{}}}, peer)
+			if resp.GetSync() == nil || resp.GetSync().GetCatchingUp() != catchingUp {
+				t.Errorf("%s, the response is %v, want catching_up: %t", when, resp, catchingUp)
+			}
+		}
+		time.Sleep(5 * time.Second)
+		want("while it is alone", true)
+		setPeers(t, n, peer)
+		want("when it has just got a peer", true)
+		time.Sleep(invalidation.SyncInterval)
+		want("a second later", false)
 	})
 }
 

@@ -2289,7 +2289,7 @@ type SyncResponse struct {
 	MayBeSplit    bool                   `protobuf:"varint,9,opt,name=may_be_split,json=mayBeSplit,proto3" json:"may_be_split,omitempty"` // the sender has lost members, which may be alive and invalidate without it
 	Differs       bool                   `protobuf:"varint,10,opt,name=differs,proto3" json:"differs,omitempty"`                          // the request is abridged, and the sender computes another rest: this answer has nothing
 	Forgotten     uint64                 `protobuf:"fixed64,11,opt,name=forgotten,proto3" json:"forgotten,omitempty"`                     // with start: the share in Detail.rest of the boots that ended too long ago to be listed
-	CatchingUp    bool                   `protobuf:"varint,12,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`  // the sender has just started or resumed, and may lack recent invalidations itself
+	CatchingUp    bool                   `protobuf:"varint,12,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`  // the sender has just started, resumed or got peers, and may lack recent invalidations itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
