@@ -2,6 +2,7 @@ package cachetest_test
 
 import (
 	"context"
+	"database/sql"
 	"os"
 	"os/exec"
 	"strings"
@@ -9,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/testtier"
 )
@@ -17,13 +17,16 @@ import (
 // childVariable tells a child process of TestOnlyFailedTestShowsWarningsWithoutV how its test has to end.
 const childVariable = "CACHETEST_CHILD"
 
-// warn makes a node log a warning about LoadTimeout.
+// warn makes a node log a warning about a transaction. That one is logged before GetOrLoad returns. A warning from a goroutine
+// of the node could come after a benchmark has ended, and be dropped.
 func warn(tb testing.TB) {
 	tb.Helper()
-	users := cachetest.Caches[string](cachetest.NewCluster(tb, 2), "users", nil, &peercache.Options{LoadTimeout: time.Millisecond})[0]
-	_, _ = users.GetOrLoad(tb.Context(), "42", func(ctx context.Context) (string, time.Duration, error) {
-		<-ctx.Done()
-		return "", 0, ctx.Err()
+	users := cachetest.Caches[string](cachetest.NewCluster(tb, 2), "users", nil, nil)[0]
+	type txKey struct{}
+	ctx := context.WithValue(tb.Context(), txKey{}, new(sql.Tx))
+	_, _ = users.GetOrLoad(ctx, "42", func(ctx context.Context) (string, time.Duration, error) {
+		_ = ctx.Value(txKey{})
+		return "Ada", time.Minute, nil
 	})
 }
 
@@ -66,7 +69,7 @@ func TestOnlyFailedTestShowsWarningsWithoutV(t *testing.T) {
 			if (err != nil) != (tt.end == "fail") || !strings.Contains(out, tt.want) {
 				t.Fatalf("the child has ended with %v, want it to %s with %q:\n%s", err, tt.end, tt.want, out)
 			}
-			hasWarning, hasInfo := strings.Contains(out, "raise Options.LoadTimeout"), strings.Contains(out, "level=INFO")
+			hasWarning, hasInfo := strings.Contains(out, "has taken a transaction"), strings.Contains(out, "level=INFO")
 			if hasWarning != tt.hasWarning || hasInfo != tt.hasInfo {
 				t.Errorf("the output has the warning: %t, and lines of level Info: %t, want %t and %t:\n%s", hasWarning, hasInfo, tt.hasWarning, tt.hasInfo, out)
 			}
