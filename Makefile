@@ -161,15 +161,15 @@ bench-deploys: ## measure the cost of restarts, failures, joins and writes for a
 	cd bench && go run ./deploys $(if $(SVG),-svg $(abspath $(SVG)))
 
 # The default is a number of runs, because Go before 1.27 may fail a target when its time
-# is up (go.dev/issue/75804). FuzzTable has fewer: it checks every slot of three tables in
-# each run. New inputs are minimized for 10 runs only, as a full minimization takes up to a
-# minute for each.
+# is up (go.dev/issue/75804). For the same reason, FUZZTIME uses the newer Go. FuzzTable has
+# fewer runs: it checks every slot of three tables in each. New inputs are minimized for 10
+# runs only, as a full minimization takes up to a minute for each.
 fuzz: ## run each fuzz target that matches FUZZ 10,000 times, or for FUZZTIME
 	@grep -ro --include='*_test.go' '^func Fuzz[A-Za-z0-9_]*' . | sed 's|[^/]*:func | |' | grep -w -- '$(FUZZ)' | { n=0; while read -r dir name; do \
 		n=$$((n+1)); echo "$$dir $$name"; \
 		case $$name in FuzzTable) times=500x ;; *) times=10000x ;; esac; \
 		budget="-fuzztime=$(or $(FUZZTIME),$$times) -fuzzminimizetime=10x"; \
-		(cd "$$dir" && go test -vet=off -run='^$$' -fuzz="^$$name\$$" $$budget .) || exit 1; \
+		(cd "$$dir" && $(if $(FUZZTIME),GOTOOLCHAIN=$(GO_NEWER)) go test -vet=off -run='^$$' -fuzz="^$$name\$$" $$budget .) || exit 1; \
 	done; test $$n -gt 0; }
 
 mutate: ## list the conditions and calls in FILES that no test depends on; takes many hours, and resumes (FLAGS='-for 10m')
