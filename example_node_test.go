@@ -460,7 +460,7 @@ func freePort() string {
 	return port
 }
 
-// examplePair returns two nodes that know each other, and a function that stops them.
+// examplePair returns two nodes that know each other and have ended their first sync, and a function that stops them.
 func examplePair() (a, b *peercache.Node, stop func()) {
 	a, stopA := exampleNode()
 	b, stopB := exampleNode()
@@ -469,7 +469,22 @@ func examplePair() (a, b *peercache.Node, stop func()) {
 			panic(err)
 		}
 	}
+	awaitFirstSync(a, b)
 	return a, b, func() { stopA(); stopB() }
+}
+
+// awaitFirstSync returns when nodes that use SetPeers serve from memory. Before that, a node may load a key again that it holds.
+func awaitFirstSync(nodes ...*peercache.Node) {
+	var probes []*peercache.Cache[User]
+	for _, node := range nodes {
+		probes = append(probes, peercache.New("first-sync", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node}))
+	}
+	for _, probe := range probes {
+		await(func() bool {
+			_, _ = probe.Get(context.Background(), "gopher")
+			return probe.Stats().Hits > 0
+		})
+	}
 }
 
 // keyOwnedBy returns a key that the node at url owns.

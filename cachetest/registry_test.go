@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // The times that the documentation of NewRegistryCluster names.
@@ -28,8 +29,12 @@ func newListedUsers(t *testing.T, n int) (*cachetest.Cluster, []*peercache.Cache
 }
 
 func TestRegistryClusterSharesLoadsWithoutGossip(t *testing.T) {
-	test := func(t *testing.T) {
+	test := func(t *testing.T, inRealTime bool) {
+		t.Helper()
 		c, users, loads := newListedUsers(t, 3)
+		if inRealTime {
+			clustertest.AwaitFirstSync(t, c.Node(0), c.Node(1), c.Node(2))
+		}
 		for i, cache := range users {
 			wantPeers(t, c, i, 0, 1, 2)
 			wantGet(t, cache, "42", "user 42")
@@ -41,8 +46,8 @@ func TestRegistryClusterSharesLoadsWithoutGossip(t *testing.T) {
 			t.Errorf("%d loads, want 1", n)
 		}
 	}
-	t.Run("in a bubble", func(t *testing.T) { synctest.Test(t, test) })
-	t.Run("in real time", test)
+	t.Run("in a bubble", func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, false) }) })
+	t.Run("in real time", func(t *testing.T) { test(t, true) })
 }
 
 func TestRegistryListsAddedNodeAfterDelay(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // Tests of processes that share a group, over loopback.
@@ -93,6 +94,7 @@ func shareValues(t *testing.T) (counted bool) {
 			return dest.SetString(fmt.Sprint(key, " ", version.Load()))
 		}
 	}, withSecret)
+	clustertest.AwaitFirstSync(t, servers[0].pool.Node(), servers[1].pool.Node(), servers[2].pool.Node())
 	const keys = 20
 	check := func(want string) {
 		t.Helper()

@@ -276,6 +276,23 @@ func SetPeers(t *testing.T, nodes ...*RealNode) {
 	}
 }
 
+// AwaitFirstSync returns when nodes that use SetPeers have ended their first sync. Until then a node serves its own callers nothing
+// from memory. They wait for 200 ms at most, so on a busy machine the node loads keys again that it holds. Each node gets one more cache.
+func AwaitFirstSync(t *testing.T, nodes ...*peercache.Node) {
+	t.Helper()
+	var probes []*peercache.Cache[string]
+	for _, node := range nodes {
+		probes = append(probes, peercache.New("first-sync", ValueOf, &peercache.Options{Node: node}))
+	}
+	for i, probe := range probes {
+		key := KeyOwnedBy(t, probe, nodes[i].Self().URL)
+		Eventually(t, "a hit after the first sync", func() bool {
+			WantValue(t, probe, key)
+			return probe.Stats().Hits > 0
+		})
+	}
+}
+
 // KeysOf returns n keys with this prefix that the node owns.
 func KeysOf(node *RealNode, prefix string, n int) []string {
 	var keys []string

@@ -137,8 +137,32 @@ func startPair(t *testing.T, load peercache.Loader[string], opts *peercacheotel.
 			t.Fatal(err)
 		}
 	}
+	awaitFirstSync(t, nodes, recorder)
 	p.second, p.started = nodes[1].Self().URL, recorder.Started
 	return p, recorder.Ended
+}
+
+// awaitFirstSync returns when both nodes serve from memory, which they do not before their first sync. It leaves no spans.
+func awaitFirstSync(t *testing.T, nodes [2]*peercache.Node, recorder *tracetest.SpanRecorder) {
+	t.Helper()
+	var probes [2]*peercache.Cache[string]
+	for i, node := range nodes {
+		probes[i] = peercache.New("first-sync", peercache.TTL(time.Minute, loadUser), &peercache.Options{Node: node})
+	}
+	for end := time.Now().Add(time.Minute); ; <-time.After(time.Millisecond) {
+		for _, probe := range probes {
+			if _, err := probe.Get(t.Context(), "gopher"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if probes[0].Stats().Hits > 0 && probes[1].Stats().Hits > 0 && len(recorder.Ended()) == len(recorder.Started()) {
+			recorder.Reset()
+			return
+		}
+		if time.Now().After(end) {
+			t.Fatal("the first sync has not ended within a minute")
+		}
+	}
 }
 
 // remoteKey returns a key that the second node owns.

@@ -208,6 +208,7 @@ func benchmarkFetch(b *testing.B, cache *peercache.Cache[peercache.ByteView], ke
 // watch its context. The owner allocates the key.
 func TestFetchAllocatesLittle(t *testing.T) {
 	n, keys := fetchPair(t, 100)
+	clustertest.AwaitFirstSync(t, n.Node)
 	allocs := testing.AllocsPerRun(1000, func() {
 		if _, err := n.cache.Get(t.Context(), keys[0]); err != nil {
 			t.Fatal(err)

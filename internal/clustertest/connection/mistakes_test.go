@@ -202,6 +202,9 @@ func TestNodesShareOverTransportWithoutUpgrade(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+				if secret == "" {
+					clustertest.AwaitFirstSync(t, nodes...)
+				}
 				for i := range 50 {
 					clustertest.WantValue(t, caches[0], fmt.Sprint(i))
 					clustertest.WantValue(t, caches[1], fmt.Sprint(i))

@@ -183,6 +183,7 @@ func TestServingNodesShareWithTLS(t *testing.T) {
 		})
 	}
 	calls.Wait()
+	clustertest.AwaitFirstSync(t, a, b)
 	wantShared(t, a, b)
 }
 
