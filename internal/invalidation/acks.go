@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/peercache/peercache/internal/address"
 	"github.com/peercache/peercache/internal/clock"
@@ -33,6 +34,7 @@ type acks struct {
 	expected  int                  // acknowledgements of each peer: one for each invalidation
 	send      func(peers []string) // sends the invalidations; does not block
 	done      chan struct{}        // closed when all have acknowledged, or none can
+	ended     atomic.Bool          // set when done is closed
 
 	mu      sync.Mutex // guards the fields below
 	hash    uint64     // of the members that the caller knew; 0 once one of them is released
@@ -40,7 +42,6 @@ type acks struct {
 	known   []string            // peers that the caller knew
 	sentTo  map[string]struct{} // these and all that peers have named; nil before a peer named others
 	some    bool                // a process that is a member has acknowledged everything
-	ended   bool
 }
 
 // A pendingAck is the state of a peer that is waited for.
@@ -69,17 +70,18 @@ func newAcks(self string, nonMember bool, known Recipients, invalidations int) *
 
 // endLocked ends the wait if all members have acknowledged, or if no acknowledgement can come.
 func (a *acks) endLocked() {
-	if a.ended {
-		return
-	}
 	for _, pending := range a.waiting {
 		if !pending.gone && (pending.named || !a.some) {
 			return
 		}
 	}
-	a.ended = true
-	close(a.done)
+	if !a.ended.Swap(true) {
+		close(a.done)
+	}
 }
+
+// hasEnded reports whether the call needs no further acknowledgement. It may then return nil before the other peers have its invalidations.
+func (a *acks) hasEnded() bool { return a.ended.Load() }
 
 // acknowledge notes that a peer has applied one of the invalidations, and the members that it knows.
 func (a *acks) acknowledge(peer string, members Recipients) {
@@ -219,7 +221,7 @@ func (a *acks) hasReachedMember() bool {
 func (a *acks) result(silent error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.ended && (a.some || len(a.waiting) == 0) {
+	if a.hasEnded() && (a.some || len(a.waiting) == 0) {
 		return nil
 	}
 	errs := make(map[string]error, len(a.waiting))

@@ -47,6 +47,9 @@ type process struct {
 	ignored atomic.Int64 // requests that it has not answered for that reason
 	isOld   atomic.Bool  // like v0.3.0, it neither sends nor understands a Relay
 
+	optedOut atomic.Bool  // only the process itself knows of it
+	delay    atomic.Int64 // of each request to it, as a time.Duration
+
 	mu         sync.Mutex // guards the fields below
 	held       map[string]bool
 	drops      int
@@ -152,6 +155,7 @@ func (e environment) Notify(*Invalidation)            {}
 func (e environment) NotifyLater(*Invalidation)       {}
 func (e environment) ForgetFailures(string)           {}
 func (e environment) HasCallback(string) bool         { return false }
+func (e environment) HasOptedOut() bool               { return e.optedOut.Load() }
 func (e environment) IsActive() bool                  { return !e.isNonMember() }
 func (e environment) CutOff(int)                      {}
 func (e environment) Reconnected(time.Duration, bool) {}
@@ -199,6 +203,7 @@ func (e environment) Call(ctx context.Context, peer string, req *wire.Request) (
 			return nil, context.Cause(ctx)
 		}
 	}
+	time.Sleep(time.Duration(processes[i].delay.Load()))
 	resp := travel(c.t, processes[i].answer(ctx, travel(c.t, req, new(wire.Request)), e.url), new(wire.Response))
 	if c.slow.Load() {
 		time.Sleep(10 * time.Millisecond)

@@ -85,6 +85,9 @@ type Environment interface {
 	// IsActive reports whether this process is a member that has not begun to leave.
 	IsActive() bool
 
+	// HasOptedOut reports whether this process has told some member that invalidations need not wait for it.
+	HasOptedOut() bool
+
 	// DropAll drops everything in all caches, in-flight calls included.
 	DropAll()
 
@@ -313,10 +316,8 @@ func (p *Protocol) noteOutcome(list []*Invalidation, err error) {
 // await waits for the acknowledgements of a call. It returns the error to report for each peer that has
 // neither acknowledged nor failed: errNotYet, or the reason why the wait ended early.
 func (p *Protocol) await(ctx context.Context, carrier Carrier, acks *acks, deadline int64) (silent error) {
-	select {
-	case <-acks.done:
+	if acks.hasEnded() {
 		return errNotYet
-	default:
 	}
 	left := func() time.Duration { return max(time.Duration(deadline-clock.Now())-clock.ConfirmTime, 0) }
 	timer := time.NewTimer(min(left(), reviewInterval))
@@ -399,7 +400,11 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 			p.log.noteBoot(peer, list[0].Boot)
 			p.sharing.noteWrites(list, p.log.boot)
 		}
-		for _, i := range list {
+		for n, i := range list {
+			// The call may have returned already. It passes over a process that has opted out even while its request is on the way.
+			if w := op.Invalidate.GetInvalidations()[n]; w.GetMaxAgeMs() > 0 || p.env.HasOptedOut() {
+				i.setAge(w, i.at-int64(attemptTimeout))
+			}
 			p.log.apply(i)
 		}
 		for _, i := range list {

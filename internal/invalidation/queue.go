@@ -181,6 +181,9 @@ func (q *queue) attempt(carrier Carrier, batch []delivery, before int, mustSync 
 		messages := make([]*wire.Invalidation, len(batch))
 		for i, d := range batch {
 			messages[i] = d.message
+			if d.call.hasEnded() { // the call has passed this peer over, so OriginLag has begun without it
+				messages[i] = d.toAgedWire(clock.Now())
+			}
 		}
 		if members, err = p.invalidate(carrier, q.peer, messages); err != nil {
 			return members, err

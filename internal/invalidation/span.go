@@ -11,9 +11,9 @@ import (
 const longAgo = 10 * TombstoneTTL
 
 // A Span bounds the time of an invalidation, on this process's clock. OriginLag needs it. The invalidation's call had
-// not returned nil before Earliest, and had begun by Latest. If this process received the invalidation directly, both
-// are the time of its arrival. If it got the invalidation later by a sync, they are computed from the age that the peer
-// reports.
+// not returned nil before Earliest, and had begun by Latest. If the call has waited for this process, both
+// are the time of the invalidation's arrival. If this process got it later, by a sync or after the call had passed it
+// over, they are computed from the age that the peer reports.
 type Span struct{ Earliest, Latest int64 }
 
 // Now returns the span of an invalidation whose call is running.
@@ -33,7 +33,7 @@ func (s Span) Join(other *Span) *Span {
 // IsLate reports whether the call may have returned before this process learned of the invalidation.
 func (i *Invalidation) IsLate() bool { return i.When.Earliest < i.at }
 
-// toAgedWire is like toWire, and adds the invalidation's age at the time now, for a peer that gets it late by a sync.
+// toAgedWire is like toWire, and adds the invalidation's age at the time now, for a peer that gets it late.
 // So a new process knows when the OriginLag of each key ends. The age is never negative, although the invalidation may
 // have arrived after the caller read now.
 func (i *Invalidation) toAgedWire(now int64) *wire.Invalidation {
@@ -43,10 +43,8 @@ func (i *Invalidation) toAgedWire(now int64) *wire.Invalidation {
 	return w
 }
 
-// setAge is the inverse of toAgedWire, for a response to a request that was sent at a time.
+// setAge is the inverse of toAgedWire, for a message that was made at the time asked or later. A message without ages counts as new.
 func (i *Invalidation) setAge(w *wire.Invalidation, asked int64) {
-	if w.GetMaxAgeMs() > 0 {
-		i.When.Latest = i.at - int64(min(wire.Duration(w.GetMinAgeMs()), longAgo))
-		i.When.Earliest = min(asked-int64(min(wire.Duration(w.GetMaxAgeMs()), longAgo)), i.When.Latest)
-	}
+	i.When.Latest = i.at - int64(min(wire.Duration(w.GetMinAgeMs()), longAgo))
+	i.When.Earliest = min(asked-int64(min(wire.Duration(w.GetMaxAgeMs()), longAgo)), i.When.Latest)
 }

@@ -53,4 +53,5 @@ package wire
 //   - OptOut.
 //
 // This code has added:
-//   - SyncResponse.catching_up.
+//   - SyncResponse.catching_up;
+//   - the ages of an Invalidation in an Invalidate. Earlier releases read them only in a SyncResponse.
