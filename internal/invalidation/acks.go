@@ -34,7 +34,7 @@ type acks struct {
 	expected  int                  // acknowledgements of each peer: one for each invalidation
 	send      func(peers []string) // sends the invalidations; does not block
 	done      chan struct{}        // closed when all have acknowledged, or none can
-	ended     atomic.Bool          // set when done is closed
+	ended     atomic.Bool          // done is closed; the call may return nil before the peers that it has passed over acknowledge
 
 	mu      sync.Mutex // guards the fields below
 	hash    uint64     // of the members that the caller knew; 0 once one of them is released
@@ -79,9 +79,6 @@ func (a *acks) endLocked() {
 		close(a.done)
 	}
 }
-
-// hasEnded reports whether the call needs no further acknowledgement. It may then return nil before the other peers have its invalidations.
-func (a *acks) hasEnded() bool { return a.ended.Load() }
 
 // acknowledge notes that a peer has applied one of the invalidations, and the members that it knows.
 func (a *acks) acknowledge(peer string, members Recipients) {
@@ -221,7 +218,7 @@ func (a *acks) hasReachedMember() bool {
 func (a *acks) result(silent error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.hasEnded() && (a.some || len(a.waiting) == 0) {
+	if a.ended.Load() && (a.some || len(a.waiting) == 0) {
 		return nil
 	}
 	errs := make(map[string]error, len(a.waiting))

@@ -316,7 +316,7 @@ func (p *Protocol) noteOutcome(list []*Invalidation, err error) {
 // await waits for the acknowledgements of a call. It returns the error to report for each peer that has
 // neither acknowledged nor failed: errNotYet, or the reason why the wait ended early.
 func (p *Protocol) await(ctx context.Context, carrier Carrier, acks *acks, deadline int64) (silent error) {
-	if acks.hasEnded() {
+	if acks.ended.Load() {
 		return errNotYet
 	}
 	left := func() time.Duration { return max(time.Duration(deadline-clock.Now())-clock.ConfirmTime, 0) }
@@ -401,9 +401,11 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 			p.sharing.noteWrites(list, p.log.boot)
 		}
 		for n, i := range list {
-			// The call may have returned already. It passes over a process that has opted out even while its request is on the way.
-			if w := op.Invalidate.GetInvalidations()[n]; w.GetMaxAgeMs() > 0 || p.env.HasOptedOut() {
-				i.setAge(w, i.at-int64(attemptTimeout))
+			i.setAge(op.Invalidate.GetInvalidations()[n], i.at)
+			// The call may have returned while this request was on its way. A member that was dropped makes no such allowance:
+			// it would cache none of the keys for that long, just after an outage.
+			if p.env.HasOptedOut() {
+				i.When.Earliest -= int64(attemptTimeout)
 			}
 			p.log.apply(i)
 		}

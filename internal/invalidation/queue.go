@@ -181,7 +181,7 @@ func (q *queue) attempt(carrier Carrier, batch []delivery, before int, mustSync 
 		messages := make([]*wire.Invalidation, len(batch))
 		for i, d := range batch {
 			messages[i] = d.message
-			if d.call.hasEnded() { // the call has passed this peer over, so OriginLag has begun without it
+			if d.call.ended.Load() { // no call waits for this peer, so OriginLag may have begun without it
 				messages[i] = d.toAgedWire(clock.Now())
 			}
 		}

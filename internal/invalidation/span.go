@@ -11,9 +11,9 @@ import (
 const longAgo = 10 * TombstoneTTL
 
 // A Span bounds the time of an invalidation, on this process's clock. OriginLag needs it. The invalidation's call had
-// not returned nil before Earliest, and had begun by Latest. If the call has waited for this process, both
-// are the time of the invalidation's arrival. If this process got it later, by a sync or after the call had passed it
-// over, they are computed from the age that the peer reports.
+// not returned nil before Earliest, and had begun by Latest. Usually both are the time at which the invalidation has
+// arrived here. If it comes by a sync, or was sent after its call had ended, they are computed from the age that the peer
+// reports. Only a sync, and a process that has opted out, allow for the time that the message was on its way.
 type Span struct{ Earliest, Latest int64 }
 
 // Now returns the span of an invalidation whose call is running.
@@ -43,7 +43,8 @@ func (i *Invalidation) toAgedWire(now int64) *wire.Invalidation {
 	return w
 }
 
-// setAge is the inverse of toAgedWire, for a message that was made at the time asked or later. A message without ages counts as new.
+// setAge is the inverse of toAgedWire, for a message that was made at the time asked or later. Without ages, the
+// invalidation is as old as the message.
 func (i *Invalidation) setAge(w *wire.Invalidation, asked int64) {
 	i.When.Latest = i.at - int64(min(wire.Duration(w.GetMinAgeMs()), longAgo))
 	i.When.Earliest = min(asked-int64(min(wire.Duration(w.GetMaxAgeMs()), longAgo)), i.When.Latest)

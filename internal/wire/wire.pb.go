@@ -1662,7 +1662,7 @@ type Invalidation struct {
 	Keys   [][]byte               `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
 	Clear  bool                   `protobuf:"varint,5,opt,name=clear,proto3" json:"clear,omitempty"`  // every key of the cache
 	Prefix []byte                 `protobuf:"bytes,6,opt,name=prefix,proto3" json:"prefix,omitempty"` // every key that begins with it; one of keys, clear and prefix is set
-	// In a SyncResponse, and in an Invalidate whose call does not wait for the receiver: the call had begun min_age_ms ago,
+	// In a SyncResponse, and in an Invalidate that is sent after its call has ended: the call had begun min_age_ms ago,
 	// and had not returned more than max_age_ms ago. 0, 0: unknown.
 	MinAgeMs      uint64 `protobuf:"varint,7,opt,name=min_age_ms,json=minAgeMs,proto3" json:"min_age_ms,omitempty"`
 	MaxAgeMs      uint64 `protobuf:"varint,8,opt,name=max_age_ms,json=maxAgeMs,proto3" json:"max_age_ms,omitempty"`
