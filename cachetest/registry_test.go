@@ -12,7 +12,6 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
-	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // The times that the documentation of NewRegistryCluster names.
@@ -33,7 +32,7 @@ func TestRegistryClusterSharesLoadsWithoutGossip(t *testing.T) {
 		t.Helper()
 		c, users, loads := newListedUsers(t, 3)
 		if inRealTime {
-			clustertest.AwaitFirstSync(t, c.Node(0), c.Node(1), c.Node(2))
+			awaitFirstSync(t, c)
 		}
 		for i, cache := range users {
 			wantPeers(t, c, i, 0, 1, 2)
@@ -48,6 +47,19 @@ func TestRegistryClusterSharesLoadsWithoutGossip(t *testing.T) {
 	}
 	t.Run("in a bubble", func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, false) }) })
 	t.Run("in real time", func(t *testing.T) { test(t, true) })
+}
+
+// awaitFirstSync returns when all nodes serve from memory. On a busy machine that can take longer than a Get waits for it.
+func awaitFirstSync(t *testing.T, c *cachetest.Cluster) {
+	t.Helper()
+	for _, probe := range cachetest.Caches(c, "first-sync", countingLoader(new(atomic.Int32)), nil) {
+		for end := time.Now().Add(time.Minute); probe.Stats().Hits == 0; <-time.After(time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("the first sync has not ended within a minute")
+			}
+			wantGet(t, probe, "42", "user 42")
+		}
+	}
 }
 
 func TestRegistryListsAddedNodeAfterDelay(t *testing.T) {

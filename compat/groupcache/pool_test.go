@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // Tests of processes that share a group, over loopback.
@@ -64,6 +63,23 @@ func startServers(t *testing.T, n int, load func(server int) GetterFunc, change 
 	return servers
 }
 
+// awaitFirstSync returns when all processes serve from memory. Before that, an owner may load a key again that it holds.
+func awaitFirstSync(t *testing.T, servers []*server) {
+	t.Helper()
+	var probes []*Group
+	for _, s := range servers {
+		probes = append(probes, s.newGroup("first-sync", 1<<20, echo))
+	}
+	for _, probe := range probes {
+		for end := time.Now().Add(time.Minute); probe.Stats.CacheHits.Get() == 0; <-time.After(time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("the first sync has not ended within a minute")
+			}
+			get(t, probe, "k")
+		}
+	}
+}
+
 // stop ends a pool at once.
 func stop(p *HTTPPool) {
 	ended, cancel := context.WithCancel(context.Background())
@@ -94,7 +110,7 @@ func shareValues(t *testing.T) (counted bool) {
 			return dest.SetString(fmt.Sprint(key, " ", version.Load()))
 		}
 	}, withSecret)
-	clustertest.AwaitFirstSync(t, servers[0].pool.Node(), servers[1].pool.Node(), servers[2].pool.Node())
+	awaitFirstSync(t, servers)
 	const keys = 20
 	check := func(want string) {
 		t.Helper()

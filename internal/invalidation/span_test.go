@@ -42,7 +42,8 @@ func TestSpanCoversCallThatHasPassedPeerOver(t *testing.T) {
 					caller.BecomeNonMember(caller.env)
 					member.setMembers()
 				}
-				if late.optedOut.Store(tt.optedOut); tt.optedOut {
+				late.optedOut.Store(tt.optedOut)
+				if tt.optedOut {
 					late.delay.Store(int64(time.Second))
 				} else {
 					late.silent.Store(true)
