@@ -93,9 +93,10 @@ type invalidationHost struct {
 
 func (h *invalidationHost) ForgetTombstones(before int64) { h.Prune(before) }
 func (h *invalidationHost) IsActive() bool                { return h.current.stage() == lifecycle.Active }
-func (h *invalidationHost) HasOptedOut() bool             { return h.discovery.source().HasOptedOut() }
-func (h *invalidationHost) Context() context.Context      { return h.work.Context() }
-func (h *invalidationHost) Go(f func()) bool              { return h.work.Go(f) }
+
+func (h *invalidationHost) HasOptedOut() bool        { return h.discovery.source().HasOptedOut() }
+func (h *invalidationHost) Context() context.Context { return h.work.Context() }
+func (h *invalidationHost) Go(f func()) bool         { return h.work.Go(f) }
 
 func (h *invalidationHost) Call(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
 	return h.requests.Call(ctx, peer, req)
