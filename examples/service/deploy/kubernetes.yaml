@@ -63,7 +63,7 @@ spec:
         config.linkerd.io/skip-outbound-ports: "7946,7947"
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
-      terminationGracePeriodSeconds: 40 # preStop, 1 to 15 s for Run, then open requests
+      terminationGracePeriodSeconds: 50 # preStop, 1 to 15 s for Run, then open requests
       containers:
         - name: users
           image: example.com/users:1 # built from the Dockerfile beside this file
@@ -86,7 +86,7 @@ spec:
             - {name: gossip, containerPort: 7946} # UDP too; do not list it twice: kubectl apply merges by number
             - {name: peers, containerPort: 7947}
           readinessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 1} # not fit for a liveness or startup probe
-          lifecycle: {preStop: {sleep: {seconds: 5}}} # until no requests come: only then SIGTERM
+          lifecycle: {preStop: {sleep: {seconds: 15}}} # until no requests come: only then SIGTERM
           resources: {requests: {cpu: 200m, memory: 256Mi}, limits: {memory: 256Mi}}
           volumeMounts: [{name: data, mountPath: /data}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: users}}]

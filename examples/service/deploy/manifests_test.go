@@ -133,6 +133,16 @@ func TestManifestsLetPodsWaitForDNS(t *testing.T) {
 	}
 }
 
+func TestGracePeriodCoversPreStopAndShutdown(t *testing.T) {
+	const shutdown = 30 // seconds: see docs/operations.md
+	for set, documents := range manifests(t) {
+		pod := decode(t, documents)["Deployment/users"].(*appsv1.Deployment).Spec.Template.Spec
+		if left := *pod.TerminationGracePeriodSeconds - pod.Containers[0].Lifecycle.PreStop.Sleep.Seconds; left < shutdown {
+			t.Errorf("%s: %d s of the grace period are left after preStop, want at least %d", set, left, shutdown)
+		}
+	}
+}
+
 func TestEachNamespaceHasItsOwnCluster(t *testing.T) {
 	for set, documents := range manifests(t) {
 		env := decode(t, documents)["Deployment/users"].(*appsv1.Deployment).Spec.Template.Spec.Containers[0].Env
