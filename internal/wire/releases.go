@@ -52,6 +52,6 @@ package wire
 // v0.8.0 has added:
 //   - OptOut.
 //
-// This code has added:
+// v0.9.0 has added:
 //   - SyncResponse.catching_up;
 //   - the ages of an Invalidation in an Invalidate. Earlier releases read them only in a SyncResponse.
