@@ -24,10 +24,27 @@ func (Offline) RoundTrip(*http.Request) (*http.Response, error) {
 // URL returns a URL on loopback whose port is free.
 func URL() string { return fmt.Sprint("http://127.0.0.1:", Port()) }
 
+// The addresses of a node. With Follow, nothing listens at the gossip address.
+type addresses struct{ url, gossip string }
+
+func newAddresses() addresses { return addresses{url: URL(), gossip: fmt.Sprint("127.0.0.1:", Port())} }
+
 // Serving returns a node that serves its peers on loopback until the test ends.
 func Serving(t *testing.T) *peercache.Node {
 	t.Helper()
-	node, err := peercache.NewNode(URL(), &peercache.NodeOptions{Serve: true, Insecure: true, Logger: slog.New(slog.DiscardHandler)})
+	return serving(t, addresses{url: URL()})
+}
+
+// Gossiping is like [Serving], but the node also has a free gossip address, for Run.
+func Gossiping(t *testing.T) (node *peercache.Node, gossip string) {
+	t.Helper()
+	at := newAddresses()
+	return serving(t, at), at.gossip
+}
+
+func serving(t *testing.T, at addresses) *peercache.Node {
+	t.Helper()
+	node, err := peercache.NewNode(at.url, &peercache.NodeOptions{Serve: true, Insecure: true, Gossip: at.gossip, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,12 +2,13 @@ package registrytest
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
 
-// WantReadmeShowsExample fails the test unless README.md shows Go code, and all of that is in
-// example_test.go.
+// WantReadmeShowsExample fails the test unless README.md shows Go code, and each block of it is in
+// a file example*_test.go.
 func WantReadmeShowsExample(t *testing.T) {
 	t.Helper()
 	// Lines without their indentation: the page shows parts of functions.
@@ -22,15 +23,19 @@ func WantReadmeShowsExample(t *testing.T) {
 		}
 		return b.String()
 	}
-	source := flat("example_test.go")
+	examples, _ := filepath.Glob("example*_test.go") // fails only for a malformed pattern
+	var source strings.Builder
+	for _, name := range examples {
+		source.WriteString(flat(name))
+	}
 	blocks := strings.Split(flat("README.md"), "```go\n")[1:]
 	if len(blocks) == 0 {
 		t.Error("README.md shows no code")
 	}
 	for _, block := range blocks {
 		code, _, closed := strings.Cut(block, "```")
-		if !closed || !strings.Contains(source, code) {
-			t.Errorf("README.md shows code that is not in the example:\n%s", code)
+		if !closed || !strings.Contains(source.String(), code) {
+			t.Errorf("README.md shows code that is not in an example:\n%s", code)
 		}
 	}
 }

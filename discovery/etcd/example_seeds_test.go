@@ -1,0 +1,109 @@
+package etcd_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/peercache/peercache"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// Processes that can gossip need etcd only to find each other when they start. They use etcd's client directly, and
+// do not call Follow.
+func Example_seeds() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints:            []string{"http://etcd-0:2379", "http://etcd-1:2379", "http://etcd-2:2379"},
+		DialTimeout:          5 * time.Second,
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 2 * time.Second,
+	})
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer client.Close()
+	gossip := net.JoinHostPort(os.Getenv("POD_IP"), "7946") // an address that the other processes reach
+	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{
+		Serve:  true,
+		Secret: []byte(os.Getenv("PEERCACHE_SECRET")),
+		Gossip: gossip,
+	})
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	// Create the caches here, and serve requests once node.Ready() is closed.
+	if err := runWithSeeds(ctx, node, client, gossip); err != nil {
+		log.Print(err)
+	}
+}
+
+// runWithSeeds is node.Run with seeds from etcd. gossip is the node's gossip address, as host:port.
+// If etcd is down at the start, it returns an error: a process without seeds would stay alone.
+func runWithSeeds(ctx context.Context, node *peercache.Node, client *clientv3.Client, gossip string) error {
+	const prefix = "/shop/seeds/"
+	call := func(request func(context.Context) error) error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+		defer cancel()
+		return request(ctx)
+	}
+	var lease clientv3.LeaseID
+	register := func(ctx context.Context) error {
+		if _, err := client.KeepAliveOnce(ctx, lease); err == nil {
+			return nil // etcd still has the entry
+		}
+		granted, err := client.Grant(ctx, 60) // seconds after which the entry of a killed process expires
+		if err != nil {
+			return err
+		}
+		key := fmt.Sprint(prefix, granted.ID) // not the address, which a second process might have by mistake
+		if _, err := client.Put(ctx, key, gossip, clientv3.WithLease(granted.ID)); err != nil {
+			return err
+		}
+		lease = granted.ID
+		return nil
+	}
+	var seeds []string
+	list := func(ctx context.Context) error {
+		entries, err := client.Get(ctx, prefix, clientv3.WithPrefix())
+		if err != nil {
+			return err
+		}
+		for _, entry := range entries.Kvs {
+			seeds = append(seeds, string(entry.Value))
+		}
+		return nil
+	}
+
+	// Register first, and then list: of two processes that start together, at least one finds the other.
+	if err := call(register); err != nil {
+		return fmt.Errorf("register with etcd: %w", err)
+	}
+	defer func() { // if this fails, the entry expires
+		_ = call(func(ctx context.Context) error { _, err := client.Revoke(ctx, lease); return err })
+	}()
+	if err := call(list); err != nil {
+		return fmt.Errorf("list the seeds: %w", err)
+	}
+
+	left := make(chan error)
+	go func() { left <- node.Run(ctx, seeds...) }() // until ctx ends
+	for {
+		select {
+		case err := <-left:
+			return err
+		case <-time.After(3 * time.Second):
+			if err := call(register); err != nil {
+				log.Print("new processes may not find this one: ", err)
+			}
+		}
+	}
+}
