@@ -1,5 +1,6 @@
 // Package registrytest has what the tests of discovery/consul and discovery/etcd share: servers as
-// child processes on loopback, nodes, and a program that is built from an earlier release.
+// child processes on loopback, nodes, a program that is built from an earlier release, and a trial
+// of deploys and failures under load.
 package registrytest
 
 import (

@@ -1,0 +1,141 @@
+package registrytest
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/rpc"
+	"os"
+	"slices"
+	"testing"
+	"time"
+)
+
+// A fleet starts and stops the processes of a trial, as an orchestrator does. Only the test's goroutine uses it.
+type fleet struct {
+	t        *testing.T
+	form     form
+	registry string
+	load     *load
+	members  []*member // also those that have ended
+}
+
+// A member is a process of a fleet.
+type member struct {
+	addresses
+	process  *Process
+	ready    chan struct{} // closed when the process has connected
+	client   *rpc.Client   // set before ready is closed
+	drain    context.CancelFunc
+	drained  chan struct{} // closed when the process gets no more requests
+	hasEnded bool
+}
+
+// start starts a process. It gets requests from the moment at which it is ready.
+func (f *fleet) start(at addresses) *member {
+	listener, err := new(net.ListenConfig).Listen(f.t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	ctx, drain := context.WithCancel(f.t.Context())
+	context.AfterFunc(ctx, func() { listener.Close() })
+	m := &member{addresses: at, ready: make(chan struct{}), drain: drain, drained: make(chan struct{})}
+	m.process, err = Start(os.Args[0], childCommand, string(f.form), f.registry, string(f.load.origin), listener.Addr().String(), at.url, at.gossip)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	f.members = append(f.members, m)
+	go func() {
+		defer close(m.drained)
+		conn, err := listener.Accept()
+		if err != nil {
+			return // the process has never become ready, which awaitReady reports
+		}
+		m.client = rpc.NewClient(conn)
+		close(m.ready)
+		f.load.send(ctx, m.url, m.client)
+		_ = m.client.Close() // makes the process leave, if it is alive
+	}()
+	return m
+}
+
+func (f *fleet) awaitReady(members ...*member) {
+	for _, m := range members {
+		select {
+		case <-m.ready:
+		case <-m.process.ended:
+			f.t.Fatalf("%s has ended before it was ready", m.url)
+		case <-time.After(patience):
+			f.t.Fatalf("%s is not ready after %v", m.url, patience)
+		}
+	}
+}
+
+// serving returns the processes that have not ended, the oldest first.
+func (f *fleet) serving() []*member {
+	return slices.DeleteFunc(slices.Clone(f.members), func(m *member) bool { return m.hasEnded })
+}
+
+// awaitAgreement waits until the peers of each process are exactly the processes that serve. All must be ready.
+func (f *fleet) awaitAgreement() {
+	var want []string
+	for _, m := range f.serving() {
+		want = append(want, m.url)
+	}
+	slices.Sort(want)
+	for _, m := range f.serving() {
+		Eventually(f.t, fmt.Sprintf("the peers of %s are %v", m.url, want), func() bool {
+			var got []string
+			return m.client.Call("service.Peers", true, &got) == nil && slices.Equal(got, want)
+		})
+	}
+}
+
+// stop shuts processes down gracefully, all at once, and waits for their end.
+func (f *fleet) stop(members ...*member) {
+	for _, m := range members {
+		m.drain()
+	}
+	for _, m := range members {
+		select {
+		case <-m.process.ended:
+		case <-time.After(patience):
+			f.t.Fatalf("%s has not stopped after %v", m.url, patience)
+		}
+		m.hasEnded = true
+		if state := m.process.cmd.ProcessState; !state.Success() {
+			f.t.Errorf("%s has ended with %v, want success", m.url, state)
+		}
+	}
+}
+
+// kill ends a process in the middle of its requests.
+func (f *fleet) kill(m *member) {
+	m.process.Kill()
+	m.drain()
+	<-m.drained
+	m.hasEnded = true
+}
+
+// close ends the requests to all processes first, so that the end of one process fails no request to another.
+func (f *fleet) close() {
+	for _, m := range f.members {
+		m.drain()
+	}
+	for _, m := range f.members {
+		select {
+		case <-m.drained:
+		case <-time.After(patience):
+			f.t.Errorf("%s has not answered a request after %v", m.url, patience)
+		}
+	}
+	for _, m := range f.members {
+		f.kill(m)
+	}
+}
+
+func (f *fleet) logOutput() {
+	for _, m := range f.members {
+		f.t.Logf("output of %s:\n%s", m.url, &m.process.Output)
+	}
+}

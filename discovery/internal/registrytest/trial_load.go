@@ -1,0 +1,201 @@
+package registrytest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/rpc"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// Each process gets up to 25 writes and 200 Gets a second. So with four processes, a key is written every 2 seconds, and
+// is read about eight times in between.
+const (
+	keyCount      = 200
+	writeInterval = 40 * time.Millisecond
+	getInterval   = 5 * time.Millisecond
+)
+
+// A load sends requests to the processes of a trial, and judges their answers. The keys take turns to be written, and
+// no two writes of a key overlap. So the load knows which versions a Get may return.
+type load struct {
+	origin origin
+	keys   []*key
+	turns  chan *key // the keys that are not being written
+
+	mu     sync.Mutex // guards the fields below, those of the tallies, and the writes of the keys
+	steps  []*tally
+	latest *key // whose write has returned last
+	cursor int  // the key that was last read in turn
+}
+
+type key struct {
+	name      string
+	last      *write // the latest write that has begun
+	confirmed *write // the latest write that has returned nil, if any
+}
+
+// A write is a change at the origin, with its Set or Remove.
+type write struct {
+	url     string
+	began   time.Time
+	version int64 // set when the write has returned nil
+	isLost  bool
+}
+
+// A tally is the result of the requests that began during one step. It has a line of text for each fault.
+type tally struct {
+	gets, writes int
+	oldValues    []string // Gets that returned an older version than a write that had returned nil before they began
+	failedWrites []string
+	failedGets   []string
+	lostSets     []string // Sets that returned nil, and whose value a Get missed before the key's next write began
+}
+
+func newLoad(t *testing.T) *load {
+	l := &load{origin: origin(t.TempDir()), turns: make(chan *key, keyCount)}
+	for i := range keyCount {
+		k := &key{name: fmt.Sprint([]string{"row", "session"}[i%2], i)}
+		if err := l.origin.create(k.name); err != nil {
+			t.Fatal(err)
+		}
+		l.keys = append(l.keys, k)
+		l.turns <- k
+	}
+	l.latest = l.keys[0]
+	return l
+}
+
+func isSession(key string) bool { return strings.HasPrefix(key, "session") }
+
+// beginStep makes further requests count in a new tally.
+func (l *load) beginStep() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.steps = append(l.steps, new(tally))
+}
+
+// awaitRewrite waits until each key has been written once more, without an error.
+func (l *load) awaitRewrite(t *testing.T) {
+	now := time.Now()
+	Eventually(t, "all keys are written again", func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return !slices.ContainsFunc(l.keys, func(k *key) bool { return k.confirmed == nil || k.confirmed.began.Before(now) })
+	})
+}
+
+// tallies returns a tally for each step that has begun. Call it when no more requests are sent.
+func (l *load) tallies() []*tally {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.steps
+}
+
+// send sends requests to a process until ctx ends, and waits for their answers.
+func (l *load) send(ctx context.Context, url string, client *rpc.Client) {
+	var senders sync.WaitGroup
+	every := func(interval time.Duration, request func()) {
+		senders.Go(func() {
+			for tick := time.Tick(interval); ctx.Err() == nil; <-tick {
+				request()
+			}
+		})
+	}
+	every(writeInterval, func() { l.write(url, client) })
+	// Half of the Gets are for the latest write, because an old value may last for only a few milliseconds.
+	every(2*getInterval, func() { l.get(url, client, l.latestKey()) })
+	every(2*getInterval, func() { l.get(url, client, l.nextKey()) })
+	senders.Wait()
+}
+
+func (l *load) write(url string, client *rpc.Client) {
+	k := <-l.turns
+	defer func() { l.turns <- k }()
+	w := &write{url: url, began: time.Now()}
+	l.mu.Lock()
+	step := l.steps[len(l.steps)-1]
+	k.last = w
+	l.mu.Unlock()
+
+	var version int64
+	err := client.Call("service.Write", k.name, &version)
+	if isUnanswered(err) {
+		return
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	step.writes++
+	if err != nil {
+		step.failedWrites = append(step.failedWrites, describe(w.began, url, k, err))
+		return
+	}
+	w.version = version
+	k.confirmed = w
+	l.latest = k
+}
+
+func (l *load) get(url string, client *rpc.Client, k *key) {
+	l.mu.Lock()
+	step := l.steps[len(l.steps)-1]
+	w := k.confirmed
+	l.mu.Unlock()
+
+	began := time.Now()
+	var version int64
+	err := client.Call("service.Get", k.name, &version)
+	if isUnanswered(err) {
+		return
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	step.gets++
+	switch {
+	case err != nil:
+		step.failedGets = append(step.failedGets, describe(began, url, k, err))
+	case w == nil: // any version is right
+	case version == missing:
+		if k.last == w && !w.isLost {
+			w.isLost = true
+			step.lostSets = append(step.lostSets, describe(began, url, k, fmt.Sprint("a miss after ", w)))
+		}
+	case version < w.version:
+		step.oldValues = append(step.oldValues, describe(began, url, k, fmt.Sprint("version ", version, " after ", w)))
+	}
+}
+
+func (l *load) latestKey() *key {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.latest
+}
+
+func (l *load) nextKey() *key {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.cursor = (l.cursor + 1) % len(l.keys)
+	return l.keys[l.cursor]
+}
+
+// isUnanswered reports whether a request has failed because its process has ended. The fleet notices if a process
+// ends that it has not killed.
+func isUnanswered(err error) bool {
+	_, isAnswer := errors.AsType[rpc.ServerError](err)
+	return err != nil && !isAnswer
+}
+
+const timeOfDay = "15:04:05.000000" // as in the output of the processes
+
+func describe(began time.Time, url string, k *key, result any) string {
+	return fmt.Sprintf("%s %s at %s: %v", began.Format(timeOfDay), k.name, url, result)
+}
+
+func (w *write) String() string {
+	return fmt.Sprintf("the write of version %d, which began %s at %s", w.version, w.began.Format(timeOfDay), w.url)
+}

@@ -1,0 +1,123 @@
+package registrytest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"net/rpc"
+	"os"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// This file is the program that the processes of a trial run.
+
+// childCommand is the first argument of a process of the trial. Its form, the registry's address, the origin, the
+// test's address, its own URL and its gossip address follow.
+const childCommand = "serve-trial"
+
+// ServeIfChild runs the service and exits, if a trial has started this process. Otherwise it does nothing.
+func (tr Trial) ServeIfChild() {
+	if len(os.Args) != 8 || os.Args[1] != childCommand {
+		return
+	}
+	log.SetFlags(log.Ltime | log.Lmicroseconds) //nolint:forbidigo // the default logger, with the precision of the trial's faults
+	args := os.Args[2:]
+	if err := tr.serve(form(args[0]), args[1], origin(args[2]), args[3], addresses{url: args[4], gossip: args[5]}); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+// serve is wired as the READMEs say: it takes requests only once the node is ready, and the node leaves after the last request.
+func (tr Trial) serve(form form, registry string, origin origin, test string, self addresses) error {
+	node, err := peercache.NewNode(self.url, &peercache.NodeOptions{Serve: true, Secret: []byte("0123456789abcdef"), Gossip: self.gossip})
+	if err != nil {
+		return err
+	}
+	loadRow := func(_ context.Context, key string) (int64, error) { return origin.version(key) }
+	server := rpc.NewServer()
+	if err := server.RegisterName("service", &service{
+		node:     node,
+		origin:   origin,
+		rows:     peercache.New("rows", peercache.TTL(time.Hour, loadRow), &peercache.Options{Node: node}),
+		sessions: peercache.New[int64]("sessions", nil, &peercache.Options{Node: node}),
+	}); err != nil {
+		return err
+	}
+
+	ctx, leave := context.WithCancel(context.Background())
+	defer leave()
+	left := make(chan error, 1)
+	go func() {
+		if form == withSeeds {
+			left <- tr.Seeds(ctx, node, registry, self.gossip)
+			return
+		}
+		left <- tr.Follow(ctx, node, registry)
+	}()
+	select {
+	case <-node.Ready():
+	case err := <-left:
+		return err
+	}
+
+	// The process connects to the test, so that its first requests come at once. A readiness probe would hide a weak start.
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", test)
+	if err != nil {
+		return err
+	}
+	server.ServeConn(conn) // until the test hangs up
+	leave()
+	return <-left
+}
+
+// A service answers the test. Its methods have the form that net/rpc needs. A value is a version of its key.
+type service struct {
+	node     *peercache.Node
+	origin   origin
+	rows     *peercache.Cache[int64] // has a loader, and gets Removes
+	sessions *peercache.Cache[int64] // has no loader, and gets Sets, so that a lost Set shows as a miss
+}
+
+// missing is the version that Get returns after a miss.
+const missing = -1
+
+// Get reads a key.
+func (s *service) Get(key string, version *int64) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	cache := s.rows
+	if isSession(key) {
+		cache = s.sessions
+	}
+	*version, err = cache.Get(ctx, key)
+	if errors.Is(err, peercache.ErrNotFound) {
+		*version = missing
+		return nil
+	}
+	return err
+}
+
+// Write changes a key at the origin, and then tells the cache.
+func (s *service) Write(key string, version *int64) (err error) {
+	if *version, err = s.origin.change(key); err != nil {
+		return err
+	}
+	if isSession(key) {
+		return s.sessions.Set(context.Background(), key, *version, time.Hour)
+	}
+	return s.rows.Remove(context.Background(), key)
+}
+
+// Peers returns the URLs of the node's peers, sorted.
+func (s *service) Peers(_ bool, urls *[]string) error {
+	for _, peer := range s.node.Peers() {
+		*urls = append(*urls, peer.URL)
+	}
+	return nil
+}
