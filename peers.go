@@ -67,3 +67,21 @@ func (n *Node) SetPeers(peers ...Peer) error {
 	}
 	return n.core.SetPeers(members)
 }
+
+// HasJustLeft reports whether the peer at a URL has said goodbye within the last 10 seconds. A process that uses
+// [Node.SetPeers] does that in [Node.Leave], when it has handed off its entries and serves nothing from memory any more.
+//
+// It is for the adapter of a service registry that distrusts sudden changes. If many peers vanish from the registry at
+// once, such an adapter keeps them on its list for a while, because the registry may have lost its state. HasJustLeft tells
+// it which of them it can drop at once, so that a blue/green deploy fails no Removes.
+//
+// Drop a peer only if the registry lacks it too. A new process may already be serving at the same URL, and HasJustLeft
+// turns false only when that process connects to this one, or is listed anew. For the same reason, a goodbye changes nothing
+// else: the peer stays in [Node.Peers], and Removes wait for it, until SetPeers drops it.
+//
+// False does not mean that the peer is alive. A goodbye is sent once and can be lost, and a process that crashes or runs
+// v0.9.0 or earlier sends none. With gossip, and for an unknown or malformed URL, the result is always false.
+func (n *Node) HasJustLeft(url string) bool {
+	u, err := address.Normalize(url)
+	return err == nil && n.core.HasJustLeft(u.String())
+}

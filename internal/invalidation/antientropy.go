@@ -54,6 +54,10 @@ const (
 	// maxRetries is about how many members repeat their sync with one failing peer in a SyncInterval. Each may cost a TLS
 	// handshake, and a process with a fiftieth of a core needs about a second for that many.
 	maxRetries = 16
+
+	// widePeers is how many peers a new process with a list syncs with in each SyncInterval: see syncWidely. In a larger cluster,
+	// some of so many are old members, whose acknowledgements name the new process to all writers (arbitrary).
+	widePeers = 16
 )
 
 // An antiEntropy syncs this process with others. It runs on one goroutine, and on a second one while
@@ -61,6 +65,7 @@ const (
 type antiEntropy struct {
 	protocol     *Protocol
 	firstSyncEnd atomic.Int64 // when InFirstSync ends at the latest; 0 until a peer has sent all that it can, or this process is alone
+	wideUntil    atomic.Int64 // when syncWidely ends; 0 until a list has had peers
 
 	mu       sync.Mutex // guards the fields below
 	timer    *time.Timer
@@ -165,7 +170,9 @@ func (a *antiEntropy) run() {
 		if due {
 			switch {
 			case p.isolation.isSearching():
-				a.search()
+				a.syncStaggered(p.Recipients().Peers) // this process may be cut off
+			case clock.Now() < a.wideUntil.Load():
+				a.syncWidely()
 			case p.log.needsSync() || p.peers.View().NeedsPolling() || p.fence.movedWithin(rejoinTime) || p.calm.isReliedOn():
 				a.syncRandom()
 			}
@@ -227,11 +234,21 @@ func (a *antiEntropy) noteResult(peer string, hasFailed bool) {
 	}
 }
 
-// search syncs with all peers, because this process may be cut off. It may also just be short of CPU time, so the syncs are staggered.
-func (a *antiEntropy) search() {
+// syncWidely syncs with up to widePeers random peers. A new process with a list does that for peers.ListingTime, because the
+// lists of its peers may still lack it. Such a peer sends it invalidations only for peers.RecentTime after a sync. If it synced
+// with one random peer, that could be another new process three times in a row, and all old members would forget it
+// (TestUnlistedProcessGetsRemovesForTenSeconds).
+func (a *antiEntropy) syncWidely() {
+	peers := slices.Clone(a.protocol.Recipients().Peers)
+	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
+	a.syncStaggered(peers[:min(len(peers), widePeers)])
+}
+
+// syncStaggered syncs with peers and waits for that. The syncs are staggered, because this process may be short of CPU time.
+func (a *antiEntropy) syncStaggered(peers []string) {
 	var wg sync.WaitGroup
-	for peer := range clock.Staggered(a.protocol.env.Context(), a.protocol.Recipients().Peers) {
-		wg.Go(func() { _ = a.sync(peer) }) // the search is repeated until one succeeds
+	for peer := range clock.Staggered(a.protocol.env.Context(), peers) {
+		wg.Go(func() { _ = a.sync(peer) }) // the next SyncInterval repeats it, if it is still needed
 	}
 	wg.Wait()
 }

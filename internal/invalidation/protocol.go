@@ -186,8 +186,11 @@ func NewStandalone() *Protocol {
 
 // Start starts to sync with peers and to watch for pauses. Call it when there are peers, and with a list whenever that changes.
 func (p *Protocol) Start() {
-	if len(p.peers.View().Others()) > 0 {
+	if view := p.peers.View(); len(view.Others()) > 0 {
 		p.aloneUntil.CompareAndSwap(clock.Never, clock.After(clock.Now(), SyncInterval))
+		if view.NeedsPolling() {
+			p.antiEntropy.wideUntil.CompareAndSwap(0, clock.After(clock.Now(), peers.ListingTime))
+		}
 	}
 	p.started.Do(func() {
 		p.fence.start()

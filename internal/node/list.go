@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/wire"
 )
 
 // How a node gets its members from SetPeers, as from a service registry.
@@ -48,16 +50,19 @@ func (n *Node) installList(members []membership.Member) {
 	n.watch.Do(n.watchStatic)
 }
 
-// A listSource is the [source] of a node that uses SetPeers. It tells the other members nothing: they get their own lists.
+// A listSource is the [source] of a node that uses SetPeers. The other members get their own lists, so it tells them nothing
+// but a goodbye.
 type listSource struct {
 	noSource
-	peers    *peers.Table
-	failures *peerFailures
+	peers         *peers.Table
+	failures      *peerFailures
+	member        sender
+	invalidations *invalidation.Protocol
 }
 
 func (n *Node) startList(context.Context) (source, error) {
 	n.peers.SetSource(peers.List) // a Join may have failed
-	return listSource{peers: n.peers, failures: n.failures}, nil
+	return listSource{peers: n.peers, failures: n.failures, member: sender{n.requests, n.work}, invalidations: n.invalidations}, nil
 }
 
 // Refused rescues the entries of the peer. A list never has proof of an end, and a rescue needs none: if the peer is alive
@@ -69,6 +74,30 @@ func (s listSource) Refused(url string, again bool) {
 }
 
 func (s listSource) Alone() bool { return len(s.peers.View().Others()) == 0 }
+
+// Leave says goodbye after meanwhile, when this process serves nothing from memory any more. It waits for no answer, and is
+// never heeded: the peers go on sending requests until their lists drop this process. Releases up to v0.9.0 ignore the goodbye.
+func (s listSource) Leave(_ context.Context, meanwhile func()) (heeded bool, err error) {
+	meanwhile()
+	for _, url := range s.invalidations.Recipients().Peers {
+		s.member.work.Go(func() { // the group is stopped after drainTime
+			goodbye := &wire.Request{Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State_GONE}}}
+			_, _ = s.member.requests.Call(s.member.work.Context(), url, goodbye)
+		})
+	}
+	return false, nil
+}
+
+// Heed notes a goodbye for [Node.HasJustLeft]. The ring does not reflect it.
+func (s listSource) Heed(_ context.Context, peer *wire.Hello, state membership.State) bool {
+	if state == membership.Gone {
+		s.peers.NoteGoodbye(peer.GetUrl(), peer.GetBoot())
+	}
+	return false
+}
+
+// HasJustLeft reports whether the listed process at a normalized URL has just said goodbye.
+func (n *Node) HasJustLeft(url string) bool { return n.peers.HasJustLeft(url) }
 
 // staticPatience is how long after SetPeers each peer should have connected to this node. Each syncs with a
 // random one every second, so one process in 2,000 waits longer.

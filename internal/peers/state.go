@@ -34,7 +34,7 @@
 //	or is cut off     from Unlisted to Silent. Nothing is rescued, and its queue is dropped after 12 seconds.
 //	it leaves         It stays Active until it is taken off the list, and then it is Unlisted. While its handler
 //	                  is served, it answers each Remove, so that none fails. If it is still listed when its port
-//	                  closes, it looks as if it was killed.
+//	                  closes, it looks as if it was killed. Its goodbye changes no state: see goodbye.go.
 //	it restarts       The first hello of the new process has another boot ID, and gets a record of its own. The
 //	at its URL        old one becomes Replaced, unless it is Unlisted. The queue and the entries go to the new
 //	                  process, as with gossip.

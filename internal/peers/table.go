@@ -21,10 +21,10 @@ const (
 	// 200 ms later, and no Remove should return nil without a process that peercache.Node.Peers still lists.
 	ringTime = 250 * time.Millisecond
 
-	// listingTime is how long after its first hello a process that the list does not name yet is sent invalidations while it
+	// ListingTime is how long after its first hello a process that the list does not name yet is sent invalidations while it
 	// syncs. It takes itself for a member from its first SetPeers on, and registries need up to 2 seconds to tell the others.
 	// A process that is never listed must not make their Removes wait for good (arbitrary).
-	listingTime = 10 * time.Second
+	ListingTime = 10 * time.Second
 
 	// maxUnnamed is how many records the table keeps of processes that the source does not name. That is enough for two
 	// deploys of a cluster of the largest size that is designed for (arbitrary).
@@ -60,6 +60,7 @@ type Record struct {
 	optedInAt    int64 // when it last revoked that
 	awaitedUntil int64 // it may be serving until then, even if it is no member
 	inRingUntil  int64 // the ring in use may have it until then, although gossip has dropped it
+	goodbyeUntil int64 // see HasJustLeft
 }
 
 // IsMember reports whether the source names the process as a member, even if it is Dead.
@@ -169,6 +170,9 @@ func (t *Table) nameLocked(atOneURL ...Process) {
 		if p.Named == Candidate {
 			event = heardOf
 		}
+		if r.HasDeparted() {
+			r.goodbyeUntil = clock.Past // the list may mean a successor that has not said hello yet
+		}
 		p.Boot = cmp.Or(p.Boot, r.Boot)
 		if p != r.Process {
 			r.Process = p
@@ -202,6 +206,7 @@ func (t *Table) Greeted(url string, boot uint64) (restarted bool) {
 		return false
 	case last != nil && last.Boot == 0:
 		last.Boot = boot
+		last.goodbyeUntil = clock.Past // a process says no hello as a member after its goodbye, so this is a successor
 		t.changedLocked()
 		return false
 	}
@@ -282,7 +287,7 @@ func (t *Table) Synced(url string) (isAwaited bool) {
 	defer t.mu.Unlock()
 	r, now := currentOf(t.byURL[url]), clock.Now()
 	if r == nil && t.source == List {
-		if r = t.findLocked(url, 0); r != nil && clock.After(r.DroppedAt, listingTime) <= now {
+		if r = t.findLocked(url, 0); r != nil && clock.After(r.DroppedAt, ListingTime) <= now {
 			r = nil
 		}
 	}

@@ -55,3 +55,6 @@ package wire
 // v0.9.0 has added:
 //   - SyncResponse.catching_up;
 //   - the ages of an Invalidation in an Invalidate. Earlier releases read them only in a SyncResponse.
+//
+// This code has added:
+//   - an Announce with the state GONE between processes that use SetPeers. Earlier releases answer it, and note nothing.

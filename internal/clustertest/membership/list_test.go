@@ -1,0 +1,108 @@
+package membership_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
+)
+
+// Processes whose lists are late: the lists of the others lack a new process, or still have a process that has left.
+
+// versioned returns a loader whose value for every key is the current version.
+func versioned(version *atomic.Int64) peercache.Loader[string] {
+	return peercache.TTL(time.Hour, func(context.Context, string) (string, error) { return fmt.Sprint(version.Load()), nil })
+}
+
+func TestUnlistedProcessGetsRemovesForTenSeconds(t *testing.T) {
+	clustertest.InBubble(t, func(t *testing.T) {
+		var version atomic.Int64
+		start := func() *clustertest.RealNode {
+			return clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, versioned(&version))
+		}
+		old, fresh := start(), start()
+		clustertest.SetPeers(t, old)
+		list := []peercache.Peer{old.Self(), fresh.Self()}
+		for range 12 { // they would get most syncs with a random peer
+			other := start()
+			clustertest.SetPeers(t, other)
+			list = append(list, other.Self())
+		}
+		time.Sleep(5 * time.Second)
+		if err := fresh.SetPeers(list...); err != nil {
+			t.Fatal(err)
+		}
+
+		key := clustertest.KeyOwnedBy(t, fresh.Cache, fresh.Self().URL)
+		for began := time.Now(); time.Since(began) < 10*time.Second; time.Sleep(250 * time.Millisecond) {
+			_, _ = fresh.Cache.Get(t.Context(), key) // only to have it in memory
+			want := fmt.Sprint(version.Add(1))
+			if err := old.Cache.Remove(t.Context(), key); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := fresh.Cache.Get(t.Context(), key); got != want || err != nil {
+				t.Fatalf("%v after its start, Get in the new process = %q, %v; want %q", time.Since(began), got, err, want)
+			}
+		}
+	})
+}
+
+func TestGoodbyeChangesNothingButHasJustLeft(t *testing.T) {
+	clustertest.InBubble(t, func(t *testing.T) {
+		var origin clustertest.Origin
+		stays := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, origin.Load)
+		stops := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, origin.Load)
+		clustertest.SetPeers(t, stays, stops)
+		clustertest.Settle()
+		url, ring := stops.Self().URL, stays.Stats().RingVersion
+		if stays.HasJustLeft(url) {
+			t.Error("HasJustLeft of a running process = true")
+		}
+
+		if err := stops.Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		stops.Server.Close()
+		for spelling, want := range map[string]bool{url: true, strings.ToUpper(url) + "/": true, stays.Self().URL: false, "no URL": false} {
+			if got := stays.HasJustLeft(spelling); got != want {
+				t.Errorf("HasJustLeft(%q) = %t, want %t", spelling, got, want)
+			}
+		}
+		if got := stays.Peers(); len(got) != 2 || stays.Stats().RingVersion != ring {
+			t.Errorf("Peers = %v in ring %d, want both processes in ring %d", got, stays.Stats().RingVersion, ring)
+		}
+		// The refusal may come from a firewall in front of a successor.
+		if err := stays.Cache.Remove(t.Context(), "key"); !errors.Is(err, peercache.ErrPartial) {
+			t.Errorf("Remove while the process is listed = %v, want ErrPartial", err)
+		}
+
+		successor := clustertest.NewUnjoined(t, strings.TrimPrefix(url, "http://"), peercache.NodeOptions{}, origin.Load)
+		clustertest.SetPeers(t, stays, successor)
+		synctest.Wait()
+		if stays.HasJustLeft(url) {
+			t.Error("HasJustLeft after a successor has connected = true")
+		}
+	})
+}
+
+func TestOnlyGracefulLeaveWithListCountsForHasJustLeft(t *testing.T) {
+	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
+		c := d.NewCluster(t, 3)
+		_ = c.Node(1).Leave(ended(t)) // returns the error of the context
+		if err := c.Node(2).Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		for i, want := range map[int]bool{1: false, 2: d == clustertest.Registry} {
+			if got := c.Node(0).HasJustLeft(c.Node(i).Self().URL); got != want {
+				t.Errorf("HasJustLeft of node %d = %t, want %t", i, got, want)
+			}
+		}
+	})
+}
