@@ -14,9 +14,10 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// This file has the API. register.go registers the node, watch.go queries the
-// other instances, health.go, instances.go and view.go interpret the answers.
-// absence.go warns if they lack this node.
+// This file has the API. start.go gives the node its first list, register.go
+// registers it, and watch.go queries the other instances. health.go,
+// instances.go and view.go interpret the answers. absence.go warns if they lack
+// this node.
 
 const (
 	defaultService = "peercache"
@@ -61,7 +62,10 @@ type Options struct {
 //
 // Run only one Follow at a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].
 //
-// The node is always [peercache.Node.Ready] and on its own list. The README says what happens [while Consul is down].
+// Wait for [peercache.Node.Ready] before you use the caches: until then, a Remove reaches no other process. Follow first asks
+// Consul for the peers, so the node is ready after one request, or three if it is the first process. If Consul does not
+// answer, the node is ready alone after 3 seconds, or 6 at worst: the README says what happens [while Consul is down].
+// The node is always on its own list.
 //
 // The client determines the token, the namespace, the partition and TLS. The README has [the rules that the token
 // needs]. A query may take a minute, so the client's HTTP timeout should not be shorter.
@@ -69,8 +73,9 @@ type Options struct {
 // The client should talk to one agent. Behind a load balancer over several agents, a process that has stopped can stay
 // listed for some seconds, and Removes fail meanwhile.
 //
-// Follow returns an error at once if node or client is nil, an option is out of range, the node cannot listen at its
-// URL, or Join or Leave was called. It returns an error later if the node leaves before ctx ends.
+// Follow returns an error at once if node or client is nil, an option is out of range, or Join or Leave was called. It
+// returns an error after those first requests if the node cannot listen at its URL, and later if the node leaves before
+// ctx ends.
 //
 // [healthy instances]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#which-instances-are-peers
 // [the rules that the token needs]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#acls
@@ -103,25 +108,21 @@ func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts 
 	if len(peers) == 0 {
 		return errLeft
 	}
-	// Set the current list, and not only the node itself: a service may stop
-	// Follow and start it again. The call also detects a node that has joined
-	// by gossip.
-	if err := node.SetPeers(peers...); err != nil {
-		return fmt.Errorf("peercache: consul: %w", err)
-	}
 	a := &absence{logger: o.Logger, url: node.Self().URL, patience: max(o.TTL, minAbsence)}
 	w := newWatcher(node, client, o, a, peers)
 	r, err := newRegistration(node, client, o, a, w.resync)
 	if err != nil {
 		return err
 	}
+	defer r.deregister(context.WithoutCancel(ctx))
+	if err := start(ctx, node, w, r); err != nil {
+		return err
+	}
 
 	loops, running := errgroup.WithContext(ctx)
 	loops.Go(func() error { return r.run(running) })
 	loops.Go(func() error { return w.follow(running) })
-	err = loops.Wait()
-	r.deregister(context.WithoutCancel(ctx))
-	return err
+	return loops.Wait()
 }
 
 // sleep waits for d, or until ctx ends. It reports whether ctx is still active.

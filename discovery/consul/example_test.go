@@ -35,7 +35,13 @@ func run(ctx context.Context, url string, secret []byte, config *api.Config) err
 		return err
 	}
 	users := peercache.New("users", peercache.TTL(time.Minute, loadUser), &peercache.Options{Node: node})
-	go work(ctx, users)
+	go func() {
+		select {
+		case <-node.Ready(): // before that, a Remove reaches no other process
+			work(ctx, users)
+		case <-ctx.Done():
+		}
+	}()
 
 	err = consul.Follow(ctx, node, client, &consul.Options{Service: "shop-cache"}) // until ctx ends
 	return errors.Join(err, node.Leave(context.WithoutCancel(ctx)))

@@ -2,7 +2,6 @@ package consul_test
 
 import (
 	"log/slog"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -164,10 +163,6 @@ func TestFollowRejectsInvalidArguments(t *testing.T) {
 	must(t, left.Leave(t.Context()))
 	joined := offline(t, urlC, peercache.NodeOptions{Gossip: "127.0.0.1:0"})
 	must(t, joined.Join(t.Context()))
-	taken, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	must(t, err)
-	defer taken.Close()
-	busy := offline(t, "http://"+taken.Addr().String(), peercache.NodeOptions{Serve: true})
 	for name, c := range map[string]struct {
 		node   *peercache.Node
 		client *api.Client
@@ -182,7 +177,6 @@ func TestFollowRejectsInvalidArguments(t *testing.T) {
 		"negative TTL":     {node, client, consul.Options{TTL: -1}, "-1ns"},
 		"node that left":   {left, client, consul.Options{}, "has left"},
 		"node that joined": {joined, client, consul.Options{}, "joined"},
-		"busy port":        {busy, client, consul.Options{}, taken.Addr().String()},
 	} {
 		if err := consul.Follow(t.Context(), c.node, c.client, &c.opts); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: Follow() = %v, want an error with %q", name, err, c.want)

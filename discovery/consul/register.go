@@ -44,8 +44,9 @@ type registration struct {
 	outage      outage
 	absence     *absence
 
-	attempted  bool // the agent may know the instance
-	registered bool // the agent knew the instance at its last answer
+	attempted  bool      // the agent may know the instance
+	registered bool      // the agent knew the instance at its last answer
+	due        time.Time // of the next heartbeat
 }
 
 func newRegistration(node *peercache.Node, client *api.Client, o Options, a *absence, forgot func()) (*registration, error) {
@@ -100,24 +101,30 @@ func instanceID(service, rawURL string) string {
 
 // run registers the instance and renews it until ctx ends or the node leaves.
 func (r *registration) run(ctx context.Context) error {
-	for ctx.Err() == nil {
+	for sleep(ctx, time.Until(r.due)) {
 		if len(r.node.Peers()) == 0 { // otherwise peers would still send requests to it
 			return errLeft
 		}
-		wait := r.interval
-		// When ctx ends, run waits for a heartbeat that is in progress. If it
-		// were cancelled, it might reach the agent after the deregistration,
-		// and leave an instance without a process.
-		err := r.heartbeat(context.WithoutCancel(ctx))
-		r.absence.heartbeat(err == nil, time.Now())
-		if err != nil {
-			wait = r.outage.failed(err)
-		} else {
-			r.outage.succeeded()
-		}
-		sleep(ctx, wait)
+		r.renew(ctx)
 	}
 	return nil
+}
+
+// renew sends a heartbeat, and sets the time of the next one. It reports
+// whether the agent has accepted it.
+func (r *registration) renew(ctx context.Context) bool {
+	// A heartbeat does not end with ctx. If it were cancelled, it might reach
+	// the agent after the deregistration, and leave an instance without a
+	// process.
+	err := r.heartbeat(context.WithoutCancel(ctx))
+	r.absence.heartbeat(err == nil, time.Now())
+	if err != nil {
+		r.due = time.Now().Add(r.outage.failed(err))
+		return false
+	}
+	r.outage.succeeded()
+	r.due = time.Now().Add(r.interval)
+	return true
 }
 
 // heartbeat renews the instance's check, and registers the instance if the

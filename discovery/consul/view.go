@@ -10,9 +10,11 @@ import (
 )
 
 // keepMissing is how long peers stay that disappeared together. After a loss of
-// state, the processes register again within a third of their TTL. Agents
-// compare their state with the servers once a minute, and less often in data
-// centres of more than 128 machines.
+// state, the processes register again within a third of their TTL. If only the
+// servers have lost it, the agents restore it when they next compare their
+// state: every 60 to 120 seconds, and less often in data centres of more than
+// 128 machines. So a live peer may still be dropped for a while. A longer time
+// would fail Removes for that much longer after several processes have crashed.
 const keepMissing = 90 * time.Second
 
 // Without an answer for awayTime, Consul was down. A single query that fails
@@ -27,10 +29,13 @@ type view struct {
 	others  map[string]peercache.Peer // by URL
 	missing map[string]time.Time      // unlisted peers among others, and how long to keep them
 	updated time.Time                 // when Consul last answered
+	doubted time.Time                 // when an answer last showed that Consul may have lost instances
+
+	hasJustLeft func(url string) bool // see peercache.Node.HasJustLeft
 }
 
-func newView(self peercache.Peer, peers []peercache.Peer) *view {
-	v := &view{self: self, others: make(map[string]peercache.Peer)}
+func newView(self peercache.Peer, peers []peercache.Peer, hasJustLeft func(url string) bool) *view {
+	v := &view{self: self, others: make(map[string]peercache.Peer), hasJustLeft: hasJustLeft}
 	for _, p := range peers {
 		if p.URL != self.URL {
 			v.others[p.URL] = p
@@ -53,7 +58,7 @@ func (v *view) update(listed map[string]peercache.Peer, doubtful bool, now time.
 
 	var vanished []string
 	missing := make(map[string]time.Time)
-	for url, peer := range v.others {
+	for url := range v.others {
 		if _, ok := others[url]; ok {
 			continue
 		}
@@ -62,13 +67,27 @@ func (v *view) update(listed map[string]peercache.Peer, doubtful bool, now time.
 		case !known:
 			vanished = append(vanished, url)
 		case now.Before(until):
-			missing[url], others[url] = until, peer
+			missing[url] = until
 		}
 	}
 	if len(vanished) > 0 && (doubtful || !selfListed || v.tooMany(len(vanished))) {
-		kept = len(vanished)
 		for _, url := range vanished {
-			missing[url], others[url] = now.Add(keepMissing), v.others[url]
+			missing[url] = now.Add(keepMissing)
+		}
+	}
+	if doubtful || !selfListed && len(missing) > 0 {
+		v.doubted = now
+	}
+	// A goodbye overrules only tooMany: peers that leave together are then
+	// treated like those that leave one by one. After a fault of Consul, a
+	// successor may be serving at the URL, and have failed to register.
+	if now.Sub(v.doubted) > keepMissing {
+		maps.DeleteFunc(missing, func(url string, _ time.Time) bool { return v.hasJustLeft(url) })
+	}
+	for url := range missing {
+		others[url] = v.others[url]
+		if slices.Contains(vanished, url) {
+			kept++
 		}
 	}
 	changed = !maps.Equal(others, v.others)

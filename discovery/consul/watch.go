@@ -55,6 +55,11 @@ type watcher struct {
 	outage    outage
 	absence   *absence
 	stateLost chan struct{} // buffered; a token means that Consul may have lost its state
+
+	limiter  rateLimiter
+	index    uint64 // for the next query; 0 makes it return at once
+	doubtful bool   // Consul may have lost state since the last answer
+	changed  bool   // the view differs from the node's peers
 }
 
 func newWatcher(node *peercache.Node, client *api.Client, o Options, a *absence, peers []peercache.Peer) *watcher {
@@ -63,7 +68,7 @@ func newWatcher(node *peercache.Node, client *api.Client, o Options, a *absence,
 		health:    client.Health(),
 		service:   o.Service,
 		instances: instances{logger: o.Logger},
-		view:      newView(node.Self(), peers),
+		view:      newView(node.Self(), peers, node.HasJustLeft),
 		outage:    outage{logger: o.Logger, problem: "cannot look up the peers", maxWait: maxRetry},
 		absence:   a,
 		stateLost: make(chan struct{}, 1),
@@ -87,47 +92,68 @@ func (w *watcher) resync() {
 // follow updates the node's peers from Consul until ctx ends or the node
 // leaves.
 func (w *watcher) follow(ctx context.Context) error {
-	var index uint64
-	var limiter rateLimiter
-	doubtful := false // Consul may have lost state since the last answer
-	for sleep(ctx, limiter.next(time.Now())) {
-		entries, answered, err := w.query(ctx, index)
-		if errors.Is(err, errStateLost) {
-			index, doubtful = 0, true
-			continue
-		}
-		if err != nil {
-			// The index may have lost its meaning together with the server that
-			// sent it. Without an index, the first answer after an outage comes
-			// at once.
-			index, doubtful = 0, true
-			w.absence.unknown()
-			if ctx.Err() == nil {
-				sleep(ctx, w.outage.failed(err))
+	for sleep(ctx, w.limiter.next(time.Now())) {
+		_, err := w.lookUp(ctx, w.wait())
+		switch {
+		case ctx.Err() != nil, errors.Is(err, errStateLost):
+		case err != nil:
+			sleep(ctx, w.outage.failed(err))
+		case w.changed:
+			if err := w.publish(); err != nil && ctx.Err() == nil {
+				return err
 			}
-			continue
 		}
-		w.outage.succeeded()
-		if 0 < answered && answered < index {
-			doubtful = true
-		}
-		index = nextIndex(index, answered)
-		if err := w.publish(entries, doubtful); err != nil && ctx.Err() == nil {
-			return err
-		}
-		doubtful = false
 	}
 	return nil
 }
 
-// query returns all instances and the index of the answer. If index is
-// not 0, it waits for a later one, or until a peer of the view expires.
-func (w *watcher) query(ctx context.Context, index uint64) ([]*api.ServiceEntry, uint64, error) {
-	wait := queryTime
-	if at, ok := w.view.nextExpiry(); ok {
-		// Never 0, which means five minutes to Consul.
-		wait = max(min(wait, time.Until(at)), time.Second)
+// wait returns how long the next query may wait for a change in Consul. The
+// view changes without one if a peer that it keeps expires, or says goodbye.
+func (w *watcher) wait() time.Duration {
+	at, keepsPeers := w.view.nextExpiry()
+	if !keepsPeers {
+		return queryTime
 	}
+	// Never 0, which means five minutes to Consul.
+	return max(min(queryInterval, time.Until(at)), time.Second)
+}
+
+// lookUp queries Consul and updates the view. It returns the number of healthy
+// nodes in the answer.
+func (w *watcher) lookUp(ctx context.Context, wait time.Duration) (listed int, err error) {
+	entries, answered, err := w.query(ctx, w.index, wait)
+	if err != nil {
+		// The index may have lost its meaning together with the server that
+		// sent it. Without an index, the first answer after an outage comes
+		// at once.
+		w.index, w.doubtful = 0, true
+		if !errors.Is(err, errStateLost) {
+			w.absence.unknown()
+		}
+		return 0, err
+	}
+	w.outage.succeeded()
+	doubtful := w.doubtful || 0 < answered && answered < w.index
+	w.index, w.doubtful = nextIndex(w.index, answered), false
+
+	peers := w.instances.peers(entries)
+	if _, ok := peers[w.view.self.URL]; ok {
+		w.absence.listed()
+	} else {
+		w.absence.missing(entries, time.Now())
+	}
+	changed, kept := w.view.update(peers, doubtful, time.Now())
+	w.changed = w.changed || changed
+	if kept > 0 {
+		w.outage.logger.Warn("peercache: consul: peers vanished together; keeping those that say no goodbye, because Consul may have lost its state",
+			"n", kept, "for", keepMissing)
+	}
+	return len(peers), nil
+}
+
+// query returns all instances and the index of the answer. If index is not 0,
+// it waits for a later one, or until wait has passed.
+func (w *watcher) query(ctx context.Context, index uint64, wait time.Duration) ([]*api.ServiceEntry, uint64, error) {
 	within := answerTimeout
 	if index > 0 {
 		within += wait + wait/16 // Consul may add a sixteenth as jitter
@@ -172,22 +198,9 @@ func nextIndex(asked, answered uint64) uint64 {
 	return max(answered, 1)
 }
 
-// publish updates the view with the listed instances, and the node's peers with
-// the view.
-func (w *watcher) publish(entries []*api.ServiceEntry, doubtful bool) error {
-	listed := w.instances.peers(entries)
-	if _, ok := listed[w.view.self.URL]; ok {
-		w.absence.listed()
-	} else {
-		w.absence.missing(entries, time.Now())
-	}
-	changed, kept := w.view.update(listed, doubtful, time.Now())
-	if kept > 0 {
-		w.outage.logger.Warn("peercache: consul: peers vanished together; keeping them, because Consul may have lost its state", "n", kept, "for", keepMissing)
-	}
-	if !changed {
-		return nil
-	}
+// publish passes the view to the node.
+func (w *watcher) publish() error {
+	w.changed = false
 	peers := w.view.peers()
 	if err := w.node.SetPeers(peers...); err != nil {
 		return fmt.Errorf("peercache: consul: %w", err)

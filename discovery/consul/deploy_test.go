@@ -1,0 +1,280 @@
+package consul_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
+)
+
+// Tests of starts and stops with the simulated agent, and with nodes that reach each other.
+
+// A service starts processes on a network in memory.
+type service struct {
+	t       *testing.T
+	agent   *agent
+	network *peercache.Network
+	started int
+	version atomic.Int64 // the value of every key at the origin
+}
+
+// A member is a process of a service.
+type member struct {
+	*process
+	versions *peercache.Cache[int64]
+	run      func() // starts Follow
+}
+
+// inService is inBubble with an agent that takes 5 ms for each request.
+func inService(t *testing.T, f func(t *testing.T, s *service)) {
+	t.Helper()
+	inBubble(t, func(t *testing.T, a *agent) {
+		s := &service{t: t, agent: a}
+		c := cachetest.NewClusterWith(t, 1, func(_ int, opts *peercache.NodeOptions) { s.network = opts.Network })
+		must(t, c.Node(0).Leave(t.Context())) // only its network is used
+		s.beHealthy()
+		f(t, s)
+	})
+}
+
+func (s *service) beHealthy() {
+	s.agent.interceptAll(func(http.ResponseWriter, *http.Request) bool {
+		time.Sleep(5 * time.Millisecond)
+		return false
+	})
+}
+
+// create returns a process that does not run Follow yet.
+func (s *service) create() *member {
+	s.started++
+	url := fmt.Sprint("http://127.0.0.1:", 8080+s.started)
+	p, client := newProcess(s.t, s.agent, url)
+	node, err := peercache.NewNode(url, &peercache.NodeOptions{Serve: true, Insecure: true, Network: s.network, Logger: slog.New(slog.DiscardHandler)})
+	must(s.t, err)
+	s.t.Cleanup(func() { _ = node.Leave(ended()) }) // at once
+	p.node = node
+	load := peercache.TTL(time.Hour, func(context.Context, string) (int64, error) { return s.version.Load(), nil })
+	return &member{p, peercache.New("versions", load, &peercache.Options{Node: node}), func() { p.follow(s.t, client, nil) }}
+}
+
+// start starts n processes at the same time, and waits until they are ready.
+func (s *service) start(n int) (members []*member) {
+	for range n {
+		m := s.create()
+		m.run()
+		members = append(members, m)
+	}
+	for _, m := range members {
+		<-m.node.Ready()
+	}
+	return members
+}
+
+// stopTogether removes the instances of processes in one change of the catalog, and stops the processes gracefully.
+func (s *service) stopTogether(members []*member) {
+	var ids []string
+	for _, m := range members {
+		var port int
+		_, err := fmt.Sscanf(m.node.Self().URL, "http://127.0.0.1:%d", &port)
+		must(s.t, err)
+		ids = append(ids, instanceAt(s.t, s.agent, port))
+		m.line.cut.Store(true)
+	}
+	s.agent.remove(ids...)
+	var stops sync.WaitGroup
+	for _, m := range members {
+		stops.Go(func() {
+			if err := errors.Join(m.stop(), m.node.Leave(s.t.Context())); err != nil {
+				s.t.Error(err)
+			}
+		})
+	}
+	stops.Wait()
+}
+
+// wantRemoveReaches fails the test unless a Remove in one process reaches another at once.
+func (s *service) wantRemoveReaches(from, to *member) {
+	s.t.Helper()
+	_, err := to.versions.Get(s.t.Context(), "key")
+	must(s.t, err)
+	want := s.version.Add(1)
+	must(s.t, from.versions.Remove(s.t.Context(), "key"))
+	if got, err := to.versions.Get(s.t.Context(), "key"); got != want || err != nil {
+		s.t.Errorf("after a Remove in %s, Get in %s = %d, %v; want %d", from.node.Self().URL, to.node.Self().URL, got, err, want)
+	}
+}
+
+func TestProcessKnowsItsPeersWhenItIsReady(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		old := s.start(2)
+		time.Sleep(20 * time.Second)
+		began := time.Now()
+		fresh := s.start(1)[0]
+		if n := s.agent.count(patternRegister, began); n != 0 {
+			t.Errorf("the process has registered %d times before its port was open, want 0", n)
+		}
+		s.wantRemoveReaches(fresh, old[0])
+		s.wantRemoveReaches(old[1], fresh)
+	})
+}
+
+func TestProcessesThatStartTogetherKnowEachOther(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		all := s.start(3)
+		for _, m := range all {
+			if got := m.peers(); len(got) != 3 {
+				t.Errorf("Peers() of %s = %q when it is ready, want all three", m.node.Self().URL, got)
+			}
+		}
+	})
+}
+
+// An agent answers a registration before the servers have it.
+func TestFirstProcessWaitsUntilConsulListsAnInstance(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		s.agent.interceptAll(func(_ http.ResponseWriter, r *http.Request) bool { return r.Pattern == patternRegister })
+		time.AfterFunc(50*time.Millisecond, func() { s.agent.put(foreign(urlD, map[string]string{"url": urlD})) })
+		if got := s.start(1)[0].peers(); len(got) != 2 {
+			t.Errorf("Peers() = %q when the process is ready, want also the one that has registered meanwhile", got)
+		}
+	})
+}
+
+func TestProcessIsReadyInTimeIfConsulHangs(t *testing.T) {
+	for name, c := range map[string]struct {
+		delays map[string]time.Duration // by pattern
+		want   time.Duration
+	}{
+		"at the query":        {map[string]time.Duration{patternHealth: time.Hour}, 3 * time.Second},
+		"at the registration": {map[string]time.Duration{patternHealth: 2 * time.Second, patternRegister: time.Hour}, 5 * time.Second},
+		"at the second query": {map[string]time.Duration{patternHealth: 2 * time.Second}, 3 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inService(t, func(t *testing.T, s *service) {
+				s.agent.interceptAll(func(_ http.ResponseWriter, r *http.Request) bool {
+					select {
+					case <-time.After(c.delays[r.Pattern]):
+						return false
+					case <-r.Context().Done():
+						return true
+					}
+				})
+				began := time.Now()
+				m := s.start(1)[0]
+				if took := time.Since(began); took != c.want {
+					t.Errorf("ready after %v, want %v", took, c.want)
+				}
+				if m.logs.Count("level=WARN") == 0 {
+					t.Error("the process is ready alone without a warning")
+				}
+			})
+		})
+	}
+}
+
+func TestSetsBeforeReadyAreKept(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		old := s.start(1)[0]
+		peercache.New[int]("flags", nil, &peercache.Options{Node: old.node})
+		must(t, old.versions.Remove(t.Context(), "key"))
+		time.Sleep(12 * time.Minute) // no log has that Remove any more
+
+		fresh := s.create()
+		flags := peercache.New[int]("flags", nil, &peercache.Options{Node: fresh.node})
+		for i := range 20 {
+			must(t, flags.Set(t.Context(), fmt.Sprint(i), i, time.Hour))
+		}
+		fresh.run()
+		time.Sleep(15 * time.Second)
+		for i := range 20 {
+			if got, err := flags.Get(t.Context(), fmt.Sprint(i)); got != i || err != nil {
+				t.Errorf("Get(%d) = %d, %v", i, got, err)
+			}
+		}
+	})
+}
+
+func TestFirstProcessDeregistersIfItCannotListen(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		taken, err := s.network.Listen("tcp", "127.0.0.1:8081")
+		must(t, err)
+		defer taken.Close()
+		m := s.create()
+		m.run()
+		time.Sleep(time.Second)
+		if err := m.stop(); err == nil || !strings.Contains(err.Error(), "127.0.0.1:8081") {
+			t.Errorf("Follow() = %v, want an error that names the port", err)
+		}
+		if ids := s.agent.ids(); len(ids) != 0 {
+			t.Errorf("the catalog has %q, want nothing", ids)
+		}
+	})
+}
+
+func TestBlueGreenDeployFailsNoRemove(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		blue := s.start(4)
+		time.Sleep(20 * time.Second)
+		green := s.start(4)
+		time.Sleep(time.Second)
+		s.stopTogether(blue)
+		s.wantRemoveReaches(green[0], green[1])
+		time.Sleep(time.Second)
+		for _, m := range green {
+			if got := m.peers(); len(got) != len(green) {
+				t.Errorf("Peers() of %s = %q, want the new processes", m.node.Self().URL, got)
+			}
+		}
+	})
+}
+
+// A successor may run at the URL of a peer that has said goodbye, and have failed to register.
+func TestGoodbyeDropsNoPeerAfterFaultOfConsul(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault func(s *service)
+		want  int
+	}{
+		"no fault": {func(*service) {}, 1},
+		"a query has failed": {func(s *service) {
+			s.agent.interceptAll(func(w http.ResponseWriter, _ *http.Request) bool {
+				http.Error(w, "No cluster leader", http.StatusInternalServerError)
+				return true
+			})
+			time.Sleep(time.Second)
+			s.beHealthy()
+			time.Sleep(time.Minute)
+		}, 3},
+		"the index went backwards long ago": {func(s *service) {
+			s.agent.restore(2)
+			time.Sleep(2 * time.Minute)
+		}, 1},
+		"this process is missing too": {func(s *service) {
+			s.agent.interceptAll(func(_ http.ResponseWriter, r *http.Request) bool { return r.Pattern == patternRegister })
+			s.agent.remove(instanceAt(s.t, s.agent, 8081))
+		}, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inService(t, func(t *testing.T, s *service) {
+				all := s.start(3)
+				time.Sleep(20 * time.Second)
+				c.fault(s)
+				s.stopTogether(all[1:])
+				time.Sleep(5 * time.Second)
+				synctest.Wait()
+				if got := all[0].peers(); len(got) != c.want {
+					t.Errorf("Peers() = %q, want %d", got, c.want)
+				}
+			})
+		})
+	}
+}
