@@ -42,7 +42,13 @@ func run(ctx context.Context, url string, secret []byte, endpoints []string) err
 		return err
 	}
 	users := peercache.New("users", peercache.TTL(time.Minute, loadUser), &peercache.Options{Node: node})
-	go work(ctx, users)
+	go func() {
+		select {
+		case <-node.Ready(): // before that, a Remove reaches no other process
+			work(ctx, users)
+		case <-ctx.Done():
+		}
+	}()
 
 	err = etcd.Follow(ctx, node, client, &etcd.Options{Prefix: "/shop/peercache/"}) // until ctx ends
 	return errors.Join(err, node.Leave(context.WithoutCancel(ctx)))

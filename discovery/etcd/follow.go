@@ -7,7 +7,8 @@
 //	watch     from the revision after the list
 //
 // After any failure it starts again with the list. The order matters: a process knows its peers before they know it and
-// send requests.
+// send requests. Only a process that finds no entry at its start registers at once and lists again, because other processes
+// may be starting too.
 //
 // Only the membership comes from etcd, never a value. The cache itself detects which peers do not answer.
 package etcd
@@ -58,7 +59,9 @@ type Options struct {
 //
 // Run only one Follow at a time for each node. To stop, end ctx, wait for Follow, and then call [peercache.Node.Leave].
 //
-// The node is always on its own list. The README says what happens [while etcd is down].
+// Wait for [peercache.Node.Ready] before you use the caches: until then, a Remove reaches no other process. The node is ready
+// when etcd has listed the peers, or has failed to: the README says what happens [while etcd is down]. The node is always on
+// its own list.
 //
 // Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and DialKeepAliveTimeout. The client
 // drops a dead connection after their sum. Follow does not close the client.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -40,6 +41,35 @@ func TestClusterGrowsFromOneToThree(t *testing.T) {
 	default:
 		t.Error("the node is not ready although it has its peers")
 	}
+}
+
+// The second process registers after the first has found nobody, and before the first registers.
+func TestProcessesThatStartTogetherKnowEachOther(t *testing.T) {
+	client, opts := shared(t).client(t), options(t)
+	put(t, client, opts.Prefix+"another/cluster", "{}")
+	first, second := newNode(t, nil), newNode(t, nil)
+	slow := shared(t).client(t)
+	slow.KV = &afterFirstGet{KV: slow.KV, do: func() {
+		follow(t, second, client, opts)
+		<-second.Ready()
+	}}
+	follow(t, first, slow, opts)
+	<-first.Ready()
+	if !knows(first, second) {
+		t.Errorf("Peers() = %v when the node is ready, want both", first.Peers())
+	}
+}
+
+// afterFirstGet calls a function before it returns the result of the first Get.
+type afterFirstGet struct {
+	clientv3.KV
+	once sync.Once
+	do   func()
+}
+
+func (kv *afterFirstGet) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	defer kv.once.Do(kv.do)
+	return kv.KV.Get(ctx, key, opts...)
 }
 
 func TestServingNodesShareRemoves(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -76,6 +77,7 @@ type follower struct {
 	warnings      warnings         // since the failures began
 	failures      int              // consecutive sessions that ended early
 	conflictLease clientv3.LeaseID // of another process with this URL, for which a warning was logged
+	checkServer   sync.Once
 }
 
 // run follows etcd until ctx ends or a permanent error occurs.
@@ -143,6 +145,15 @@ func (f *follower) session(ctx context.Context) error {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	list, err := f.list(ctx)
+	if err == nil && f.isFirst(list.Kvs) {
+		// Processes that start together all find nobody, and their Removes would reach nobody. Of any two that register and
+		// then list, at least one sees the other. Other processes do not register first, because their port is not open yet,
+		// and because they would take the entry of a running process with the same URL.
+		if _, err := f.register(ctx, nil); err != nil {
+			return fmt.Errorf("register: %w", err)
+		}
+		list, err = f.list(ctx)
+	}
 	if err != nil {
 		return fmt.Errorf("list: %w", err)
 	}
@@ -162,15 +173,12 @@ func (f *follower) session(ctx context.Context) error {
 	if err := f.publish(); err != nil {
 		return err
 	}
-	first := !f.registered
 	written, err := f.register(ctx, own)
 	if err != nil {
 		return fmt.Errorf("register: %w", err)
 	}
 	f.listed = true
-	if first {
-		warnOfOldServer(ctx, f.client, f.logger)
-	}
+	f.checkServer.Do(func() { warnOfOldServer(ctx, f.client, f.logger) })
 	changes, err := f.watch(ctx, end, list.Header.Revision+1)
 	if err != nil {
 		return err
@@ -190,6 +198,15 @@ func (f *follower) list(ctx context.Context) (*clientv3.GetResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.callTimeout())
 	defer cancel()
 	return f.client.Get(ctx, f.prefix, clientv3.WithPrefix())
+}
+
+// isFirst reports whether the node has no list yet, and no process of its cluster is listed.
+func (f *follower) isFirst(list []*mvccpb.KeyValue) bool {
+	if len(f.peers.published) > 0 || f.own(list) != nil {
+		return false
+	}
+	f.peers.replace(list)
+	return !f.peers.hasOthers()
 }
 
 // own returns the node's own entry, or nil if it is not listed.

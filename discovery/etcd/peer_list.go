@@ -119,6 +119,16 @@ func (r *peerList) put(key string, value []byte) {
 
 func (r *peerList) remove(key string) { delete(r.known, key) }
 
+// hasOthers reports whether some entry describes a peer.
+func (r *peerList) hasOthers() bool {
+	for _, k := range r.known {
+		if k.peer.URL != "" {
+			return true
+		}
+	}
+	return false
+}
+
 // keepUntil keeps all peers until a time, even if their entries disappear.
 func (r *peerList) keepUntil(until time.Time) { r.keepEnd = until }
 
