@@ -139,7 +139,8 @@ type Host interface {
 	UnlessLeaving(f func()) bool
 
 	// Learn fetches from a peer the invalidations that this process has missed, before it
-	// becomes active. An empty peer means that no other process is active.
+	// becomes active. It also passes to [Gossip.Heed] the states of the joining processes that the peer
+	// knows to be active. An empty peer means that no other process is active.
 	Learn(peer string)
 
 	// SendMissing sends a peer the invalidations of this process that it lacks, and cannot fetch because it does not reach this

@@ -78,7 +78,7 @@ func (n *Node) startGossip(ctx context.Context) (*membership.Gossip, error) {
 		Peers:   n.peers,
 		IsInPod: os.Getenv("KUBERNETES_SERVICE_HOST") != "",
 		Host: &gossipHost{
-			stages: n.stages, rings: n.rings, peers: n.peers, failures: n.failures,
+			ctx: n.ctx, discovery: n.discovery, stages: n.stages, rings: n.rings, peers: n.peers, failures: n.failures,
 			handshake: n.handshake, requests: n.requests, invalidations: n.invalidations,
 		},
 
@@ -95,6 +95,8 @@ func (gossipSource) ProvesMembers() bool          { return true }
 
 // A gossipHost is a node as package membership sees it. It implements [membership.Host].
 type gossipHost struct {
+	ctx           context.Context // of the node
+	discovery     *discovery
 	stages        *stageOwner
 	rings         *ringBuilder
 	peers         *peers.Table
@@ -116,6 +118,7 @@ func (h *gossipHost) Learn(peer string) {
 		return
 	}
 	_ = h.invalidations.CatchUp(peer) // if it fails, the protocol repeats it in the background
+	h.learnOfJoiners(peer)
 }
 
 func (h *gossipHost) Probe(ctx context.Context, url string, as membership.State) (boot uint64, err error) {

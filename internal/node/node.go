@@ -4,6 +4,7 @@
 //	node.go          makes the parts, and gives each the others that it uses
 //	discovery.go     the choice between Join and SetPeers; serve.go has the node's own listener
 //	source.go        what a source of members is: gossip.go and list.go are the two
+//	joiners.go       how a process that joins by gossip learns who has become active just before it
 //	ring.go          builds a ring when the members change, and tells the other parts who came and went
 //	failures.go      acts on the end of a peer; memberlog.go logs the changes
 //	stage.go         the only code that changes the stage of the process

@@ -2636,7 +2636,8 @@ func (x *OptOut) GetRevoked() bool {
 }
 
 // A Members asks for the members of the cluster. A process sends it that has left, and so gets no
-// gossip. A client sends it too, and is answered with only some URLs, in Response.members.
+// gossip. So does a joining process, to learn which of the other joining processes are active by now.
+// A client sends it too, and is answered with only some URLs, in Response.members.
 type Members struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
