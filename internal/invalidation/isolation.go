@@ -150,15 +150,19 @@ func (p *Protocol) MayBeCutOff() bool {
 	return lost != nil || p.fence.HasDoubts()
 }
 
-// ReachedNobody returns the result of a call that no peer has acknowledged, and that waits for none. That is nil in a
+// ReachedNobody returns the result of a call that no member has acknowledged, and that waits for none. That is nil in a
 // process that is alone by rights. But one that has lost all its peers cannot say that no member serves the old value, and
 // returns an [*UnacknowledgedError]. The lost peers get the invalidation by the sync that follows when they are back. After
 // [peers.SplitTime] the process counts as the last survivor.
+//
+// Joining processes do not count as lost. They acknowledge, but not as members, so a call that has reached all of them still ends here
+// (TestLoneMemberDoesNotTakeJoinersForLostPeers).
 func (p *Protocol) ReachedNobody() error {
 	p.isolation.mu.Lock()
 	lost, contact := p.isolation.lostLocked(0)
 	p.isolation.mu.Unlock()
-	if lost == nil || clock.After(contact, peers.SplitTime) <= clock.Now() {
+	lost = slices.DeleteFunc(lost, func(r *peers.Record) bool { return r.State == peers.Joining })
+	if len(lost) < minLostPeers || clock.After(contact, peers.SplitTime) <= clock.Now() {
 		return nil
 	}
 	errs := make(map[string]error, len(lost))

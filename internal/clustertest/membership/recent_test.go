@@ -1,8 +1,10 @@
 package membership_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -82,6 +84,35 @@ func TestNewcomerGivesNoKeysToKeptOutProcess(t *testing.T) {
 		}
 		if hasInRing(c, newcomer, keptOut) {
 			t.Errorf("the newcomer's peers are %v, want them without node %d", c.Node(newcomer).Peers(), keptOut)
+		}
+	})
+}
+
+// Joining processes acknowledge a Remove, but not as members.
+func TestLoneMemberDoesNotTakeJoinersForLostPeers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var firewall clustertest.Firewall
+		c := cachetest.NewClusterWith(t, 1, firewall.Guard)
+		users := cachetest.Caches[string](c, "users", nil, nil)[0]
+
+		// Two processes go on joining for a second, because they cannot ask the member to admit them.
+		var joins sync.WaitGroup
+		defer joins.Wait()
+		for i := 1; i <= 2; i++ {
+			firewall.Set(i, 0, clustertest.Reject)
+			joins.Go(func() { c.Add() })
+			time.Sleep(100 * time.Millisecond)
+			if clustertest.BootAt(c.Node(0), c.Node(i).Self().URL) == 0 || hasInRing(c, 0, i) {
+				t.Fatalf("the member does not know node %d as joining, so the test shows nothing", i)
+			}
+		}
+		if err := users.Remove(t.Context(), "gopher"); err != nil {
+			t.Errorf("Remove = %v while both joiners answer, want nil", err)
+		}
+
+		c.Partition([]int{0})
+		if err := users.Remove(t.Context(), "gopher"); !errors.Is(err, peercache.ErrPartial) {
+			t.Errorf("Remove = %v while neither joiner answers, want ErrPartial", err)
 		}
 	})
 }
