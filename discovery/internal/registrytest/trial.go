@@ -51,7 +51,7 @@ const (
 	afterOutage = 7 * time.Second
 )
 
-// A step is one row of the table. No step may fail a Get. Lost Sets are only counted, because a cache may lose any entry.
+// A step is one row of the table. No step may fail a Get. Missed and lost Sets are only counted, because a cache may lose any entry.
 type step struct {
 	name           string
 	run            func(*fleet)
@@ -149,11 +149,12 @@ func killAndRestart(f *fleet) {
 // judge logs the table, and fails the test for each fault that its step does not allow.
 func judge(t *testing.T, steps []step, tallies []*tally) {
 	var table strings.Builder
-	table.WriteString("| step | Gets | writes | old values | failed writes | failed Gets | lost Sets |\n|---|--:|--:|--:|--:|--:|--:|\n")
+	table.WriteString("| step | Gets | writes | old values | failed writes | failed Gets | missed Sets | lost Sets |\n")
+	table.WriteString("|---|--:|--:|--:|--:|--:|--:|--:|\n")
 	for i, got := range tallies {
 		s := steps[i]
-		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %d |\n",
-			s.name, got.gets, got.writes, len(got.oldValues), len(got.failedWrites), len(got.failedGets), len(got.lostSets))
+		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %d | %d |\n",
+			s.name, got.gets, got.writes, len(got.oldValues), len(got.failedWrites), len(got.failedGets), len(got.missedSets), len(got.lostSets))
 		check := func(what string, faults []string, allowed bool) {
 			if len(faults) == 0 {
 				return
@@ -168,6 +169,7 @@ func judge(t *testing.T, steps []step, tallies []*tally) {
 		check("old values", got.oldValues, s.mayServeOld)
 		check("failed writes", got.failedWrites, s.mayFailToWrite)
 		check("failed Gets", got.failedGets, false)
+		check("missed Sets", got.missedSets, true)
 		check("lost Sets", got.lostSets, true)
 	}
 	t.Log("\n" + table.String())

@@ -44,7 +44,7 @@ type write struct {
 	url     string
 	began   time.Time
 	version int64 // set when the write has returned nil
-	isLost  bool
+	missed  bool  // a Get has missed the value of this Set
 }
 
 // A tally is the result of the requests that began during one step. It has a line of text for each fault.
@@ -53,7 +53,8 @@ type tally struct {
 	oldValues    []string // Gets that returned an older version than a write that had returned nil before they began
 	failedWrites []string
 	failedGets   []string
-	lostSets     []string // Sets that returned nil, and whose value a Get missed before the key's next write began
+	missedSets   []string // Sets that returned nil, and whose value a Get missed before the key's next write began
+	lostSets     []string // missed Sets whose value was still missing just before that write
 }
 
 func newLoad(t *testing.T) *load {
@@ -116,6 +117,7 @@ func (l *load) send(ctx context.Context, url string, client *rpc.Client) {
 func (l *load) write(url string, client *rpc.Client) {
 	k := <-l.turns
 	defer func() { l.turns <- k }()
+	l.recheck(url, client, k)
 	w := &write{url: url, began: time.Now()}
 	l.mu.Lock()
 	step := l.steps[len(l.steps)-1]
@@ -140,6 +142,25 @@ func (l *load) write(url string, client *rpc.Client) {
 	l.latest = k
 }
 
+// recheck tells a Set that is lost from one that a Get has missed only while its key was moving.
+func (l *load) recheck(url string, client *rpc.Client, k *key) {
+	l.mu.Lock()
+	w := k.last
+	wasMissed := w != nil && w.missed
+	l.mu.Unlock()
+
+	began := time.Now()
+	var version int64
+	if !wasMissed || client.Call("service.Get", k.name, &version) != nil || version != missing {
+		return
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	step := l.steps[len(l.steps)-1]
+	step.lostSets = append(step.lostSets, describe(began, url, k, fmt.Sprint("still a miss after ", w)))
+}
+
 func (l *load) get(url string, client *rpc.Client, k *key) {
 	l.mu.Lock()
 	step := l.steps[len(l.steps)-1]
@@ -161,9 +182,9 @@ func (l *load) get(url string, client *rpc.Client, k *key) {
 		step.failedGets = append(step.failedGets, describe(began, url, k, err))
 	case w == nil: // any version is right
 	case version == missing:
-		if k.last == w && !w.isLost {
-			w.isLost = true
-			step.lostSets = append(step.lostSets, describe(began, url, k, fmt.Sprint("a miss after ", w)))
+		if k.last == w && !w.missed {
+			w.missed = true
+			step.missedSets = append(step.missedSets, describe(began, url, k, fmt.Sprint("a miss after ", w)))
 		}
 	case version < w.version:
 		step.oldValues = append(step.oldValues, describe(began, url, k, fmt.Sprint("version ", version, " after ", w)))
