@@ -25,6 +25,7 @@ import (
 // This file starts real agents of Consul, and processes that use them.
 
 func TestMain(m *testing.M) {
+	trial.ServeIfChild()
 	registrytest.Overlap()
 	registrytest.CanStart("consul")
 	code := m.Run()

@@ -28,8 +28,9 @@ const (
 
 // TestMain runs the tests with a shared etcd, and then checks for remaining
 // goroutines. In a child process, it runs Follow for
-// TestKilledProcessIsRemovedAfterItsTTL.
+// TestKilledProcessIsRemovedAfterItsTTL, or the service of the trial.
 func TestMain(m *testing.M) {
+	trial.ServeIfChild()
 	if url := os.Getenv(childURL); url != "" {
 		fmt.Fprintln(os.Stderr, runChild(url))
 		os.Exit(1)
