@@ -137,7 +137,7 @@ func (s *trial) checkSessions() {
 			s.getSession(oneOf(s.rng, s.living()...), fmt.Sprint("session-", key))
 		}
 	}
-	firstFault, memberChanges := s.history.disturbances()
+	firstFault, memberChanges := s.disturbances()
 	for _, miss := range s.sessions.misses {
 		if miss.end.at >= firstFault || s.mayAwaitHandoff(miss) {
 			continue
@@ -159,7 +159,7 @@ func (s *trial) mayAwaitHandoff(miss sessionCall) bool {
 
 // lostSet returns a Set whose value, or that of a concurrent or later Set, a Get should have found. writes are those of its key that
 // began before the Get ended. A write that has returned an error may take effect for transit longer.
-func lostSet(writes []sessionCall, miss sessionCall, transit time.Duration, memberChanges []time.Duration) (_ sessionCall, ok bool) {
+func lostSet(writes []sessionCall, miss sessionCall, transit time.Duration, memberChanges []memberChange) (_ sessionCall, ok bool) {
 	if isNearAny(miss, memberChanges) {
 		return sessionCall{}, false
 	}
@@ -182,7 +182,7 @@ func lostSet(writes []sessionCall, miss sessionCall, transit time.Duration, memb
 
 // mayHaveTwoOwners reports whether two concurrent Sets may have reached different owners, and have removed each other's values.
 // They are a Set and those that did not end before it began.
-func mayHaveTwoOwners(set sessionCall, writes []sessionCall, memberChanges []time.Duration) bool {
+func mayHaveTwoOwners(set sessionCall, writes []sessionCall, memberChanges []memberChange) bool {
 	for _, a := range writes {
 		isConcurrent := func(b sessionCall) bool {
 			return a.start != b.start && a.start.order < b.end.order && b.start.order < a.end.order
@@ -194,25 +194,54 @@ func mayHaveTwoOwners(set sessionCall, writes []sessionCall, memberChanges []tim
 	return false
 }
 
-// isNearAny reports whether the processes may have known different members during a call. A join is recorded when it is over.
-func isNearAny(c sessionCall, memberChanges []time.Duration) bool {
-	before, after := 300*time.Millisecond, 600*time.Millisecond
-	if c.isGone {
-		after += 2 * time.Second // it asks for the members once a second
-	}
-	return slices.ContainsFunc(memberChanges, func(at time.Duration) bool { return at-before < c.end.at && c.start.at < at+after })
+// A memberChange is the end of a join, or the beginning of a leave.
+type memberChange struct {
+	at time.Duration
+
+	// isAgreed says that all members have the same ring from then on. With gossip, Join returns only when the members have the
+	// newcomer in their rings, and the newcomer has them in its own.
+	isAgreed bool
 }
 
-// disturbances returns when the first fault began, and when processes began to join or leave.
-func (h *history) disturbances() (firstFault time.Duration, memberChanges []time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (c memberChange) String() string { return c.at.String() }
+
+// How long around a memberChange the processes may know different members.
+const (
+	beforeChange = 300 * time.Millisecond
+	afterChange  = 600 * time.Millisecond
+	afterAgreed  = 100 * time.Millisecond // a Get may share a request that was sent earlier, and takes four hops
+)
+
+// isNearAny reports whether the processes may have known different members during a call.
+func isNearAny(c sessionCall, memberChanges []memberChange) bool {
+	return slices.ContainsFunc(memberChanges, func(change memberChange) bool {
+		after := afterChange
+		switch {
+		case c.isGone:
+			after += 2 * time.Second // it asks for the members once a second
+		case change.isAgreed:
+			after = afterAgreed
+		}
+		return change.at-beforeChange < c.end.at && c.start.at < change.at+after
+	})
+}
+
+// disturbances returns when the first fault began, and the joins and leaves.
+func (s *trial) disturbances() (firstFault time.Duration, memberChanges []memberChange) {
+	s.history.mu.Lock()
+	defer s.history.mu.Unlock()
 	firstFault = unbound
-	for _, e := range h.events {
+	for _, e := range s.history.events {
 		switch {
 		case strings.HasSuffix(e.text, "closes its cache"): // not that of the sessions
-		case strings.HasSuffix(e.text, "joins"), strings.HasSuffix(e.text, "leaves"):
-			memberChanges = append(memberChanges, e.at)
+		case strings.HasSuffix(e.text, "joins"):
+			// A newcomer has had no ring with a process that is leaving, so it does not ask that process for values.
+			meetsLeave := slices.ContainsFunc(s.sessions.leaves, func(leave sessionCall) bool {
+				return leave.start.at < e.at+afterChange && e.at-beforeChange < leave.end.at
+			})
+			memberChanges = append(memberChanges, memberChange{at: e.at, isAgreed: s.discovery == clustertest.Gossip && !meetsLeave})
+		case strings.HasSuffix(e.text, "leaves"):
+			memberChanges = append(memberChanges, memberChange{at: e.at})
 		default:
 			firstFault = min(firstFault, e.at)
 		}
@@ -252,6 +281,25 @@ func TestMissOfSessionNeedsExplanation(t *testing.T) {
 	} {
 		if _, isLost := lostSet(c.writes, miss, 0, nil); isLost != c.isLost {
 			t.Errorf("%s: a Set counts as lost: %t, want %t", name, isLost, c.isLost)
+		}
+	}
+}
+
+func TestJoinExplainsMissesOnlyUntilMembersAgree(t *testing.T) {
+	const joined, ms = 10 * time.Second, time.Millisecond
+	set := sessionCall{start: stamp{1, 0}, end: stamp{2, 0}, ttl: time.Hour}
+	for name, c := range map[string]struct {
+		after                    time.Duration
+		isAgreed, isGone, isLost bool
+	}{
+		"during the join":            {after: -10 * ms, isAgreed: true},
+		"after an agreed join":       {after: 200 * ms, isAgreed: true, isLost: true},
+		"in a process that has left": {after: 200 * ms, isAgreed: true, isGone: true},
+		"after another join":         {after: 200 * ms},
+	} {
+		miss := sessionCall{start: stamp{3, joined + c.after}, end: stamp{4, joined + c.after}, isGone: c.isGone}
+		if _, isLost := lostSet([]sessionCall{set}, miss, 0, []memberChange{{joined, c.isAgreed}}); isLost != c.isLost {
+			t.Errorf("a miss %s: the Set counts as lost: %t, want %t", name, isLost, c.isLost)
 		}
 	}
 }
