@@ -12,12 +12,13 @@ import (
 	"time"
 )
 
-// Each process gets up to 25 writes and 200 Gets a second. So with four processes, a key is written every 2 seconds, and
-// is read about eight times in between.
+// The cluster gets up to 50 writes and 400 Gets a second, however many processes it has. So a key is written every
+// 2 seconds, and is read about eight times in between. Higher rates starve the processes on a busy machine, and a write
+// fails if a peer takes 2 seconds.
 const (
-	keyCount      = 200
-	writeInterval = 40 * time.Millisecond
-	getInterval   = 5 * time.Millisecond
+	keyCount      = 100
+	writeInterval = 20 * time.Millisecond
+	getInterval   = 5 * time.Millisecond // for each of two kinds of Gets
 )
 
 // A load sends requests to the processes of a trial, and judges their answers. The keys take turns to be written, and
@@ -26,6 +27,8 @@ type load struct {
 	origin origin
 	keys   []*key
 	turns  chan *key // the keys that are not being written
+
+	writeTicks, latestTicks, nextTicks <-chan time.Time // for which the processes take turns
 
 	mu     sync.Mutex // guards the fields below, those of the tallies, and the writes of the keys
 	steps  []*tally
@@ -47,7 +50,7 @@ type write struct {
 	missed  bool  // a Get has missed the value of this Set
 }
 
-// A tally is the result of the requests that began during one step. It has a line of text for each fault.
+// A tally is the result of the requests that ended during one step. It has a line of text for each fault.
 type tally struct {
 	gets, writes int
 	oldValues    []string // Gets that returned an older version than a write that had returned nil before they began
@@ -58,7 +61,13 @@ type tally struct {
 }
 
 func newLoad(t *testing.T) *load {
-	l := &load{origin: origin(t.TempDir()), turns: make(chan *key, keyCount)}
+	l := &load{
+		origin:      origin(t.TempDir()),
+		turns:       make(chan *key, keyCount),
+		writeTicks:  time.Tick(writeInterval),
+		latestTicks: time.Tick(getInterval),
+		nextTicks:   time.Tick(getInterval),
+	}
 	for i := range keyCount {
 		k := &key{name: fmt.Sprint([]string{"row", "session"}[i%2], i)}
 		if err := l.origin.create(k.name); err != nil {
@@ -100,17 +109,17 @@ func (l *load) tallies() []*tally {
 // send sends requests to a process until ctx ends, and waits for their answers.
 func (l *load) send(ctx context.Context, url string, client *rpc.Client) {
 	var senders sync.WaitGroup
-	every := func(interval time.Duration, request func()) {
+	every := func(ticks <-chan time.Time, request func()) {
 		senders.Go(func() {
-			for tick := time.Tick(interval); ctx.Err() == nil; <-tick {
+			for ; ctx.Err() == nil; <-ticks {
 				request()
 			}
 		})
 	}
-	every(writeInterval, func() { l.write(url, client) })
+	every(l.writeTicks, func() { l.write(url, client) })
 	// Half of the Gets are for the latest write, because an old value may last for only a few milliseconds.
-	every(2*getInterval, func() { l.get(url, client, l.latestKey()) })
-	every(2*getInterval, func() { l.get(url, client, l.nextKey()) })
+	every(l.latestTicks, func() { l.get(url, client, l.latestKey()) })
+	every(l.nextTicks, func() { l.get(url, client, l.nextKey()) })
 	senders.Wait()
 }
 
@@ -120,7 +129,6 @@ func (l *load) write(url string, client *rpc.Client) {
 	l.recheck(url, client, k)
 	w := &write{url: url, began: time.Now()}
 	l.mu.Lock()
-	step := l.steps[len(l.steps)-1]
 	k.last = w
 	l.mu.Unlock()
 
@@ -132,6 +140,7 @@ func (l *load) write(url string, client *rpc.Client) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	step := l.steps[len(l.steps)-1]
 	step.writes++
 	if err != nil {
 		step.failedWrites = append(step.failedWrites, describe(w.began, url, k, err))
@@ -163,7 +172,6 @@ func (l *load) recheck(url string, client *rpc.Client, k *key) {
 
 func (l *load) get(url string, client *rpc.Client, k *key) {
 	l.mu.Lock()
-	step := l.steps[len(l.steps)-1]
 	w := k.confirmed
 	l.mu.Unlock()
 
@@ -176,6 +184,7 @@ func (l *load) get(url string, client *rpc.Client, k *key) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	step := l.steps[len(l.steps)-1]
 	step.gets++
 	switch {
 	case err != nil:
