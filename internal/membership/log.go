@@ -123,7 +123,7 @@ func parseLine(line string) (slog.Level, string) {
 	case "[INFO", "[DEBUG":
 		level, line = slog.LevelDebug, rest
 	}
-	if strings.Contains(line, "Failed fallback TCP ping") {
+	if strings.Contains(line, "Failed fallback TCP ping") || strings.Contains(line, "Got ping for unexpected node") {
 		level = slog.LevelDebug // a probe of a process that has died or restarted; the node logs that itself, with the peer
 	}
 	return level, strings.TrimPrefix(strings.TrimSpace(line), "memberlist: ")

@@ -23,6 +23,7 @@ func TestMemberlistLinesAreLowered(t *testing.T) {
 		{"[DEBUG] memberlist: Stream connection from=1\n", slog.LevelDebug, "Stream connection from=1"},
 		{"Err: Could not set the deadline: x\n", slog.LevelInfo, "Err: Could not set the deadline: x"},
 		{"[ERR] memberlist: Failed fallback TCP ping: EOF\n", slog.LevelDebug, "Failed fallback TCP ping: EOF"},
+		{"[WARN] memberlist: Got ping for unexpected node 'a'\n", slog.LevelDebug, "Got ping for unexpected node 'a'"},
 		{"[1 2] x\n", slog.LevelInfo, "[1 2] x"},
 		{"", slog.LevelInfo, ""},
 	} {

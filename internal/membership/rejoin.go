@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"net"
 	"time"
 )
@@ -11,9 +12,9 @@ import (
 // first segment is lost waits for a second. At most 16 run at once: each ends within twice streamTimeout.
 const rejoinPause = 250 * time.Millisecond
 
-// rejoinDelay is the time from a packet to the attempt. The packet may be the introduction of a new process at the failed member's
-// address, and memberlist needs a moment to read it. Otherwise half of all members would exchange lists with a process that
-// restarts (TestIntroductionAtAddressOfFailedMemberCausesNoExchanges).
+// rejoinDelay is the time from a packet to the attempt, unless the failed member answers a ping sooner. Without an answer, the packet
+// may be the introduction of a new process at the member's address, and memberlist needs a moment to read it. Otherwise half of all
+// members would exchange lists with a process that restarts (TestIntroductionAtAddressOfFailedMemberCausesNoExchanges).
 const rejoinDelay = 25 * time.Millisecond
 
 // notePacket is called for each packet. If the packet comes from the address of a failed member, rejoinRevived contacts
@@ -43,7 +44,8 @@ func (g *Gossip) rejoinRevived() {
 	for {
 		select {
 		case addr := <-g.revived:
-			if !g.pause(rejoinDelay) {
+			began := time.Now()
+			if !g.awaitFailedMember(addr) {
 				return
 			}
 			if before, ok := g.members.mayRejoin(addr); ok { // the last attempt may have brought it back
@@ -56,10 +58,26 @@ func (g *Gossip) rejoinRevived() {
 				if g.mustSaveWork() {
 					wait = starvedRejoinPause
 				}
-				g.pause(wait - rejoinDelay)
+				g.pause(wait - time.Since(began))
 			}
 		case <-g.ctx.Done():
 			return
 		}
 	}
+}
+
+// awaitFailedMember waits until the failed member at an address has answered a ping, for rejoinDelay at most
+// (TestFailedMemberThatAnswersPingIsBroughtBackAtOnce). It returns false if gossip stops.
+func (g *Gossip) awaitFailedMember(addr string) bool {
+	waiting, stop := context.WithCancel(g.ctx)
+	defer stop()
+	for _, p := range g.members.filter(func(p *record) bool { return p.standing.hasFailed() && p.addr == addr }) {
+		g.run(func() {
+			if g.ping(p) {
+				stop()
+			}
+		})
+	}
+	pause(waiting, rejoinDelay)
+	return g.ctx.Err() == nil
 }
