@@ -117,12 +117,28 @@ func newCredentials(cluster string, boot uint64, keys [][]byte) (*credentials, e
 	return c, nil
 }
 
-// open returns the part of a packet that is memberlist's. It returns false if the packet is not
-// from this cluster, or has messages that none of its processes sends. Not safe for concurrent use.
+// open returns the part of a packet that is memberlist's, with suspicions in place of deaths (see deaths.go). It returns false if the
+// packet is not from this cluster, or has messages that none of its processes sends. It may change packet, and is not safe for
+// concurrent use.
 func (c *credentials) open(packet []byte) (content []byte, ok bool) {
 	content, ok = bytes.CutPrefix(packet, c.label)
-	if !ok || len(c.ciphers) == 0 {
-		return content, ok && areExpected(content)
+	if !ok {
+		return nil, false
+	}
+	plain, ok := c.decrypt(content)
+	if !ok || !areExpected(plain) {
+		return nil, false
+	}
+	if doubtDeaths(plain) {
+		return c.seal(plain), true
+	}
+	return content, true
+}
+
+// decrypt undoes seal, with any of the keys. The result is valid until the next call.
+func (c *credentials) decrypt(content []byte) (plain []byte, ok bool) {
+	if len(c.ciphers) == 0 {
+		return content, true
 	}
 	if len(content) < 1+nonceSize || content[0] != encryptionVersion {
 		return nil, false
@@ -130,7 +146,7 @@ func (c *credentials) open(packet []byte) (content []byte, ok bool) {
 	nonce, sealed := content[1:1+nonceSize], content[1+nonceSize:]
 	for _, key := range c.ciphers {
 		if plain, err := key.Open(c.plain, nonce, sealed, nil); err == nil {
-			return content, areExpected(plain)
+			return plain, true
 		}
 	}
 	return nil, false

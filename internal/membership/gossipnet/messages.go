@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"iter"
 
 	"github.com/peercache/peercache/consistenthash"
 )
@@ -31,26 +32,49 @@ const (
 // areExpected reports whether a packet has only messages that processes of a cluster send. The
 // others are compressed ones, of which a few kB stand for 40 MB, and those of other applications.
 func areExpected(packet []byte) bool {
-	if len(packet) > 5 && packet[0] == checksumMessage {
-		packet = packet[5:]
-	}
-	if len(packet) < 2 || packet[0] != compoundMessage {
-		return isExpected(packet)
-	}
-	// The number of messages, the length of each in two bytes, and the messages.
-	n := int(packet[1])
-	if len(packet) < 2+2*n {
-		return false
-	}
-	lengths, rest := packet[2:2+2*n], packet[2+2*n:]
-	for ; len(lengths) > 0; lengths = lengths[2:] {
-		size := int(binary.BigEndian.Uint16(lengths))
-		if size > len(rest) || !isExpected(rest[:size]) {
+	_, body := cutChecksum(packet)
+	for message := range messagesIn(body) {
+		if !isExpected(message) {
 			return false
 		}
-		rest = rest[size:]
 	}
 	return true
+}
+
+// cutChecksum returns the checksum of a packet, which is nil if the packet has none, and the rest.
+func cutChecksum(packet []byte) (checksum, body []byte) {
+	if len(packet) > 5 && packet[0] == checksumMessage {
+		return packet[1:5], packet[5:]
+	}
+	return nil, packet
+}
+
+// messagesIn yields the messages in the body of a packet. If the body is cut short, the last message is empty.
+func messagesIn(body []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		if len(body) < 2 || body[0] != compoundMessage {
+			yield(body)
+			return
+		}
+		// The number of messages, the length of each in two bytes, and the messages.
+		n := int(body[1])
+		if len(body) < 2+2*n {
+			yield(nil)
+			return
+		}
+		lengths, rest := body[2:2+2*n], body[2+2*n:]
+		for ; len(lengths) > 0; lengths = lengths[2:] {
+			size := int(binary.BigEndian.Uint16(lengths))
+			if size > len(rest) {
+				yield(nil)
+				return
+			}
+			if !yield(rest[:size]) {
+				return
+			}
+			rest = rest[size:]
+		}
+	}
 }
 
 func isExpected(message []byte) bool {

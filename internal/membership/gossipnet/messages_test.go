@@ -74,7 +74,7 @@ func FuzzStrangers(f *testing.F) {
 	open, secret := mustCredentials(f, "test"), mustCredentials(f, "test", 1)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		packet := append(bytes.Clone(open.label), b...)
-		if content, ok := open.open(packet); ok && !bytes.Equal(content, b) {
+		if content, ok := open.open(packet); ok && !bytes.Equal(content, b) && !bytes.Contains(b, []byte{deadMessage}) {
 			t.Errorf("open(%q) = %q", packet, content)
 		}
 		if _, ok := secret.open(packet); ok {

@@ -5,6 +5,7 @@
 //	accept.go        accepts streams, and bounds how many strangers can hold open
 //	credentials.go   tells the processes of this cluster from strangers
 //	messages.go      refuses the messages of memberlist that no such process sends
+//	deaths.go        turns the deaths that other processes declare into suspicions
 //	introduction.go  makes the one packet that a process sends without memberlist
 //
 // It replaces memberlist's own NetTransport, which knows no other network than the operating system's, hands packets over an
