@@ -154,14 +154,19 @@ func (p *Protocol) MayBeCutOff() bool {
 // process that is alone by rights. But one that has lost all its peers cannot say that no member serves the old value, and
 // returns an [*UnacknowledgedError]. The lost peers get the invalidation by the sync that follows when they are back. After
 // [peers.SplitTime] the process counts as the last survivor.
-//
-// Joining processes do not count as lost. They acknowledge, but not as members, so a call that has reached all of them still ends here
-// (TestLoneMemberDoesNotTakeJoinersForLostPeers).
-func (p *Protocol) ReachedNobody() error {
+func (p *Protocol) ReachedNobody() error { return p.reachedNobodySince(p.peers.View()) }
+
+// reachedNobodySince is ReachedNobody for a call that began with a view of the peers. Members that had not finished joining by then
+// do not count as lost. They acknowledge, but not as members, so a call that has reached all of them still ends here
+// (TestLoneMemberDoesNotTakeJoinersForLostPeers, TestJoinersThatBecomeActiveDuringRemoveAreNotLost).
+func (p *Protocol) reachedNobodySince(began *peers.View) error {
 	p.isolation.mu.Lock()
 	lost, contact := p.isolation.lostLocked(0)
 	p.isolation.mu.Unlock()
-	lost = slices.DeleteFunc(lost, func(r *peers.Record) bool { return r.State == peers.Joining })
+	lost = slices.DeleteFunc(lost, func(r *peers.Record) bool {
+		was := began.Find(r)
+		return r.IsMember() && (was == nil || was.State == peers.Candidate || was.State == peers.Joining)
+	})
 	if len(lost) < minLostPeers || clock.After(contact, peers.SplitTime) <= clock.Now() {
 		return nil
 	}

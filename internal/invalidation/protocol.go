@@ -275,7 +275,8 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 	if now := p.Recipients(); now.hash != known.hash {
 		known = known.With(now.Peers)
 	}
-	acks := newAcks(p.selfIn(p.peers.View()), p.isNonMember(), known, len(list))
+	view := p.peers.View()
+	acks := newAcks(p.selfIn(view), p.isNonMember(), known, len(list))
 	carrier := p.carrier()
 	acks.send = func(to []string) { p.outbox.send(to, list, acks) }
 	if !p.share(known, list, acks) {
@@ -292,7 +293,7 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 	}
 	err := acks.result(p.await(ctx, carrier, acks, deadline))
 	if err == nil && !acks.hasReachedMember() {
-		err = p.ReachedNobody()
+		err = p.reachedNobodySince(view)
 		p.noteOutcome(list, err)
 		return err
 	}

@@ -88,24 +88,30 @@ func TestNewcomerGivesNoKeysToKeptOutProcess(t *testing.T) {
 	})
 }
 
+// newMemberWithJoiners returns a cluster of one member and n joining processes, and the member's cache. Each goes on joining for a
+// second, because it cannot ask the member to admit it.
+func newMemberWithJoiners(t *testing.T, n int) (*cachetest.Cluster, *peercache.Cache[string]) {
+	t.Helper()
+	var firewall clustertest.Firewall
+	c := cachetest.NewClusterWith(t, 1, firewall.Guard)
+	users := cachetest.Caches[string](c, "users", nil, nil)[0]
+	var joins sync.WaitGroup
+	t.Cleanup(joins.Wait)
+	for i := 1; i <= n; i++ {
+		firewall.Set(i, 0, clustertest.Reject)
+		joins.Go(func() { c.Add() })
+		time.Sleep(100 * time.Millisecond)
+		if clustertest.BootAt(c.Node(0), c.Node(i).Self().URL) == 0 || hasInRing(c, 0, i) {
+			t.Fatalf("the member does not know node %d as joining, so the test shows nothing", i)
+		}
+	}
+	return c, users
+}
+
 // Joining processes acknowledge a Remove, but not as members.
 func TestLoneMemberDoesNotTakeJoinersForLostPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var firewall clustertest.Firewall
-		c := cachetest.NewClusterWith(t, 1, firewall.Guard)
-		users := cachetest.Caches[string](c, "users", nil, nil)[0]
-
-		// Two processes go on joining for a second, because they cannot ask the member to admit them.
-		var joins sync.WaitGroup
-		defer joins.Wait()
-		for i := 1; i <= 2; i++ {
-			firewall.Set(i, 0, clustertest.Reject)
-			joins.Go(func() { c.Add() })
-			time.Sleep(100 * time.Millisecond)
-			if clustertest.BootAt(c.Node(0), c.Node(i).Self().URL) == 0 || hasInRing(c, 0, i) {
-				t.Fatalf("the member does not know node %d as joining, so the test shows nothing", i)
-			}
-		}
+		c, users := newMemberWithJoiners(t, 2)
 		if err := users.Remove(t.Context(), "gopher"); err != nil {
 			t.Errorf("Remove = %v while both joiners answer, want nil", err)
 		}
@@ -113,6 +119,26 @@ func TestLoneMemberDoesNotTakeJoinersForLostPeers(t *testing.T) {
 		c.Partition([]int{0})
 		if err := users.Remove(t.Context(), "gopher"); !errors.Is(err, peercache.ErrPartial) {
 			t.Errorf("Remove = %v while neither joiner answers, want ErrPartial", err)
+		}
+	})
+}
+
+// Two joiners acknowledge a Remove and become active, while it waits for a third joiner.
+func TestJoinersThatBecomeActiveDuringRemoveAreNotLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, users := newMemberWithJoiners(t, 3)
+		if err := users.Remove(t.Context(), "gopher"); err != nil { // which opens the connections
+			t.Fatal(err)
+		}
+
+		// The joiners become active after 700, 800 and 900 ms. The third gets the Remove after 750 ms, and its answer takes 100 more.
+		time.Sleep(650 * time.Millisecond)
+		c.Delay(3, 100*time.Millisecond)
+		if err := users.Remove(t.Context(), "gopher"); err != nil {
+			t.Errorf("Remove = %v, want nil", err)
+		}
+		if !hasInRing(c, 0, 1) || !hasInRing(c, 0, 2) {
+			t.Error("the two joiners have not become active during the Remove, so the test shows nothing")
 		}
 	})
 }
