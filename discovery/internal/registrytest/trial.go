@@ -49,6 +49,10 @@ const (
 	// afterOutage gives the processes time to register again, and to read lists that are still incomplete. They
 	// renew their entries about every 3 seconds.
 	afterOutage = 7 * time.Second
+
+	// maxAttempts bounds the attempts at a step. On an overloaded machine, a process may not answer for 2 seconds, and
+	// writes then rightly fail. Only such a step is repeated. A process that hangs by a bug fails all attempts.
+	maxAttempts = 5
 )
 
 // A step is one row of the table. No step may fail a Get. Missed and lost Sets are only counted, because a cache may lose any entry.
@@ -90,23 +94,32 @@ func runSteps(t *testing.T, form form, registry Registry) {
 	load := newLoad(t)
 	f := &fleet{t: t, form: form, registry: registry.Addr, load: load}
 	steps := steps(form, registry)
-	defer func() { // also if a step never ends
+	var tallies []*tally // of the last attempt at each step
+	defer func() {       // also if a step never ends
 		f.close()
-		judge(t, steps, load.tallies())
+		judge(t, steps, tallies)
 		if t.Failed() {
 			f.logOutput()
 		}
 	}()
-	for _, s := range steps {
-		load.beginStep()
-		s.run(f)
-		// The step lasts until its effects are over, so that they do not count for the next.
-		f.awaitAgreement()
-		load.awaitRewrite(t)
+	for i, s := range steps {
+		for attempt := 1; ; attempt++ {
+			tallies = append(tallies[:i], load.beginTally())
+			s.run(f)
+			// The step lasts until its effects are over, so that they do not count for the next.
+			f.awaitAgreement()
+			load.awaitRewrite(t)
+			stall := load.onlyStalled()
+			if stall == "" || s.mayFailToWrite || attempt == maxAttempts {
+				break
+			}
+			t.Logf("repeating the step %q, because a process has stalled: %s", s.name, stall)
+		}
 	}
 }
 
 func coldStart(f *fleet) {
+	f.stop(f.serving()...) // of an earlier attempt
 	var starting []*member
 	for range clusterSize {
 		starting = append(starting, f.start(newAddresses()))

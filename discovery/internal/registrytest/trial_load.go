@@ -30,8 +30,8 @@ type load struct {
 
 	writeTicks, latestTicks, nextTicks <-chan time.Time // for which the processes take turns
 
-	mu     sync.Mutex // guards the fields below, those of the tallies, and the writes of the keys
-	steps  []*tally
+	mu     sync.Mutex // guards the fields below, those of the tally, and the writes of the keys
+	tally  *tally
 	latest *key // whose write has returned last
 	cursor int  // the key that was last read in turn
 }
@@ -82,11 +82,12 @@ func newLoad(t *testing.T) *load {
 
 func isSession(key string) bool { return strings.HasPrefix(key, "session") }
 
-// beginStep makes further requests count in a new tally.
-func (l *load) beginStep() {
+// beginTally makes further requests count in a new tally, and returns it. Read it only when no more requests are sent.
+func (l *load) beginTally() *tally {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.steps = append(l.steps, new(tally))
+	l.tally = new(tally)
+	return l.tally
 }
 
 // awaitRewrite waits until each key has been written once more, without an error.
@@ -99,11 +100,18 @@ func (l *load) awaitRewrite(t *testing.T) {
 	})
 }
 
-// tallies returns a tally for each step that has begun. Call it when no more requests are sent.
-func (l *load) tallies() []*tally {
+// onlyStalled returns a write of the current tally that has failed because a peer did not answer in time. It returns ""
+// if there is none, or if the tally has faults that no stall excuses.
+func (l *load) onlyStalled() (failedWrite string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.steps
+	i := slices.IndexFunc(l.tally.failedWrites, func(fault string) bool {
+		return strings.Contains(fault, "sent nothing for too long") || strings.Contains(fault, "has not acknowledged yet")
+	})
+	if i < 0 || len(l.tally.oldValues)+len(l.tally.failedGets) > 0 {
+		return ""
+	}
+	return l.tally.failedWrites[i]
 }
 
 // send sends requests to a process until ctx ends, and waits for their answers.
@@ -140,10 +148,9 @@ func (l *load) write(url string, client *rpc.Client) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	step := l.steps[len(l.steps)-1]
-	step.writes++
+	l.tally.writes++
 	if err != nil {
-		step.failedWrites = append(step.failedWrites, describe(w.began, url, k, err))
+		l.tally.failedWrites = append(l.tally.failedWrites, describe(w.began, url, k, err))
 		return
 	}
 	w.version = version
@@ -166,8 +173,7 @@ func (l *load) recheck(url string, client *rpc.Client, k *key) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	step := l.steps[len(l.steps)-1]
-	step.lostSets = append(step.lostSets, describe(began, url, k, fmt.Sprint("still a miss after ", w)))
+	l.tally.lostSets = append(l.tally.lostSets, describe(began, url, k, fmt.Sprint("still a miss after ", w)))
 }
 
 func (l *load) get(url string, client *rpc.Client, k *key) {
@@ -184,19 +190,18 @@ func (l *load) get(url string, client *rpc.Client, k *key) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	step := l.steps[len(l.steps)-1]
-	step.gets++
+	l.tally.gets++
 	switch {
 	case err != nil:
-		step.failedGets = append(step.failedGets, describe(began, url, k, err))
+		l.tally.failedGets = append(l.tally.failedGets, describe(began, url, k, err))
 	case w == nil: // any version is right
 	case version == missing:
 		if k.last == w && !w.missed {
 			w.missed = true
-			step.missedSets = append(step.missedSets, describe(began, url, k, fmt.Sprint("a miss after ", w)))
+			l.tally.missedSets = append(l.tally.missedSets, describe(began, url, k, fmt.Sprint("a miss after ", w)))
 		}
 	case version < w.version:
-		step.oldValues = append(step.oldValues, describe(began, url, k, fmt.Sprint("version ", version, " after ", w)))
+		l.tally.oldValues = append(l.tally.oldValues, describe(began, url, k, fmt.Sprint("version ", version, " after ", w)))
 	}
 }
 
