@@ -1,10 +1,9 @@
 package gossipnet
 
 import (
+	"bytes"
 	"encoding/binary"
 	"hash/crc32"
-
-	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
 // memberlist drops a member at once if a packet says that the member is dead. But the sender may be the faulty process:
@@ -16,12 +15,6 @@ import (
 // So this file makes a suspicion of such a message, as memberlist itself does in an exchange of member lists. A process then drops a
 // member only after its own timer has given the member time to deny it (TestProcessThatWasCutOffCannotDropHealthyMember).
 // After a real death, all members have heard of the suspicion already, so the last of them drops the member only 0.1 to 0.2 s later.
-
-// accusation is memberlist's "suspect" and "dead" message, which differ only in their first byte.
-type accusation struct {
-	Incarnation uint32
-	Node, From  string
-}
 
 // doubtDeaths turns each message of a decrypted packet in which one process declares another dead into a suspicion. It changes the
 // packet in place, and reports whether it has done so.
@@ -44,11 +37,14 @@ func doubtDeaths(packet []byte) (changed bool) {
 }
 
 // isDeath reports whether a message says that a process other than its author is dead. A process that leaves says so of itself.
+// After their first byte, memberlist's "dead" and "suspect" messages are the same map in msgpack:
+//
+//	From: the author's name, Incarnation: int, Node: the name of the dead or suspected process
 func isDeath(message []byte) bool {
-	if len(message) == 0 || message[0] != deadMessage {
+	rest, ok := bytes.CutPrefix(message, []byte("\x05\x83\xa4From"))
+	if !ok {
 		return false
 	}
-	var a accusation
-	err := codec.NewDecoderBytes(message[1:], new(codec.MsgpackHandle)).Decode(&a)
-	return err == nil && a.Node != a.From
+	author, rest, ok := bytes.Cut(rest, []byte("\xabIncarnation"))
+	return ok && !bytes.HasSuffix(rest, append([]byte("\xa4Node"), author...))
 }
