@@ -25,7 +25,8 @@ type service struct {
 	agent   *agent
 	network *peercache.Network
 	started int
-	version atomic.Int64 // the value of every key at the origin
+	handoff time.Duration // how long it takes in stopTogether
+	version atomic.Int64  // the value of every key at the origin
 }
 
 // A member is a process of a service.
@@ -91,6 +92,7 @@ func (s *service) stopTogether(members []*member) {
 		m.line.cut.Store(true)
 	}
 	s.agent.remove(ids...)
+	time.Sleep(s.handoff)
 	var stops sync.WaitGroup
 	for _, m := range members {
 		stops.Go(func() {
@@ -275,6 +277,40 @@ func TestGoodbyeDropsNoPeerAfterFaultOfConsul(t *testing.T) {
 					t.Errorf("Peers() = %q, want %d", got, c.want)
 				}
 			})
+		})
+	}
+}
+
+func TestStopDuringStartOfAnotherProcessFailsNoRemove(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		old := s.start(3)
+		time.Sleep(20 * time.Second)
+		s.agent.interceptAll(func(_ http.ResponseWriter, r *http.Request) bool {
+			if r.Pattern == patternRegister {
+				time.Sleep(100 * time.Millisecond)
+			}
+			return false
+		})
+		fresh := s.start(1)[0]
+		s.stopTogether(old[:1])
+		s.wantRemoveReaches(fresh, old[1])
+	})
+}
+
+func TestLateGoodbyeIsNoticedBeforeThePortCloses(t *testing.T) {
+	for handoff := 100 * time.Millisecond; handoff < 5*time.Second; handoff += time.Second {
+		inService(t, func(t *testing.T, s *service) {
+			all := s.start(3)
+			time.Sleep(20 * time.Second)
+			for range 5 { // use up the rate limit
+				s.beHealthy()
+				time.Sleep(20 * time.Millisecond)
+			}
+			s.handoff = handoff
+			s.stopTogether(all[1:])
+			if got := all[0].peers(); len(got) != 1 {
+				t.Errorf("after a handoff of %v, Peers() = %q when the ports have closed, want the process alone", handoff, got)
+			}
 		})
 	}
 }

@@ -31,6 +31,10 @@ type view struct {
 	updated time.Time                 // when Consul last answered
 	doubted time.Time                 // when an answer last showed that Consul may have lost instances
 
+	// wasListed says that an answer has had this process. Before that, an answer without it shows no loss: its registration is
+	// still on the way (TestStopDuringStartOfAnotherProcessFailsNoRemove).
+	wasListed bool
+
 	hasJustLeft func(url string) bool // see peercache.Node.HasJustLeft
 }
 
@@ -51,6 +55,8 @@ func (v *view) update(listed map[string]peercache.Peer, doubtful bool, now time.
 	others := maps.Clone(listed)
 	_, selfListed := others[v.self.URL]
 	delete(others, v.self.URL)
+	selfLost := v.wasListed && !selfListed
+	v.wasListed = v.wasListed || selfListed
 	if doubtful && now.Sub(v.updated) > awayTime {
 		v.missing = nil // the processes could not register again while Consul was down
 	}
@@ -70,20 +76,15 @@ func (v *view) update(listed map[string]peercache.Peer, doubtful bool, now time.
 			missing[url] = until
 		}
 	}
-	if len(vanished) > 0 && (doubtful || !selfListed || v.tooMany(len(vanished))) {
+	if len(vanished) > 0 && (doubtful || selfLost || v.tooMany(len(vanished))) {
 		for _, url := range vanished {
 			missing[url] = now.Add(keepMissing)
 		}
 	}
-	if doubtful || !selfListed && len(missing) > 0 {
+	if doubtful || selfLost && len(missing) > 0 {
 		v.doubted = now
 	}
-	// A goodbye overrules only tooMany: peers that leave together are then
-	// treated like those that leave one by one. After a fault of Consul, a
-	// successor may be serving at the URL, and have failed to register.
-	if now.Sub(v.doubted) > keepMissing {
-		maps.DeleteFunc(missing, func(url string, _ time.Time) bool { return v.hasJustLeft(url) })
-	}
+	maps.DeleteFunc(missing, func(url string, _ time.Time) bool { return v.isDismissed(url, now) })
 	for url := range missing {
 		others[url] = v.others[url]
 		if slices.Contains(vanished, url) {
@@ -93,6 +94,27 @@ func (v *view) update(listed map[string]peercache.Peer, doubtful bool, now time.
 	changed = !maps.Equal(others, v.others)
 	v.others, v.missing = others, missing
 	return changed, kept
+}
+
+// dropLeavers drops the missing peers that have said goodbye since the last
+// update, and reports whether there were any.
+func (v *view) dropLeavers(now time.Time) (changed bool) {
+	for url := range v.missing {
+		if v.isDismissed(url, now) {
+			delete(v.missing, url)
+			delete(v.others, url)
+			changed = true
+		}
+	}
+	return changed
+}
+
+// isDismissed reports whether a missing peer need not be kept. A goodbye
+// overrules only tooMany: peers that leave together are then treated like those
+// that leave one by one. After a fault of Consul, a successor may be serving at
+// the URL, and have failed to register.
+func (v *view) isDismissed(url string, now time.Time) bool {
+	return now.Sub(v.doubted) > keepMissing && v.hasJustLeft(url)
 }
 
 // tooMany reports whether so many peers are unlikely to have left at the same
@@ -113,10 +135,5 @@ func (v *view) peers() []peercache.Peer {
 	return peers
 }
 
-// nextExpiry returns the time at which the first missing peer must be dropped.
-func (v *view) nextExpiry() (time.Time, bool) {
-	if len(v.missing) == 0 {
-		return time.Time{}, false
-	}
-	return slices.MinFunc(slices.Collect(maps.Values(v.missing)), time.Time.Compare), true
-}
+// keepsPeers reports whether the view has peers that Consul does not list.
+func (v *view) keepsPeers() bool { return len(v.missing) > 0 }

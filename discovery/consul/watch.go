@@ -35,6 +35,10 @@ const (
 	// With it, 200 processes send at most 100 queries a second.
 	queryBurst    = 4
 	queryInterval = 2 * time.Second
+
+	// goodbyeInterval is how often the watcher looks for the goodbyes of peers
+	// that it keeps. A peer closes its port 2 seconds after its goodbye.
+	goodbyeInterval = time.Second
 )
 
 // errFiltered means that an answer does not list the whole cluster. If this
@@ -92,13 +96,14 @@ func (w *watcher) resync() {
 // follow updates the node's peers from Consul until ctx ends or the node
 // leaves.
 func (w *watcher) follow(ctx context.Context) error {
-	for sleep(ctx, w.limiter.next(time.Now())) {
-		_, err := w.lookUp(ctx, w.wait())
-		switch {
-		case ctx.Err() != nil, errors.Is(err, errStateLost):
-		case err != nil:
-			sleep(ctx, w.outage.failed(err))
-		case w.changed:
+	for due := time.Now().Add(w.limiter.next(time.Now())); sleep(ctx, min(time.Until(due), goodbyeInterval)); {
+		if !time.Now().Before(due) {
+			if _, err := w.lookUp(ctx, w.wait()); err != nil && ctx.Err() == nil && !errors.Is(err, errStateLost) {
+				sleep(ctx, w.outage.failed(err))
+			}
+			due = time.Now().Add(w.limiter.next(time.Now()))
+		}
+		if hasDropped := w.view.dropLeavers(time.Now()); hasDropped || w.changed {
 			if err := w.publish(); err != nil && ctx.Err() == nil {
 				return err
 			}
@@ -110,12 +115,10 @@ func (w *watcher) follow(ctx context.Context) error {
 // wait returns how long the next query may wait for a change in Consul. The
 // view changes without one if a peer that it keeps expires, or says goodbye.
 func (w *watcher) wait() time.Duration {
-	at, keepsPeers := w.view.nextExpiry()
-	if !keepsPeers {
-		return queryTime
+	if w.view.keepsPeers() {
+		return goodbyeInterval
 	}
-	// Never 0, which means five minutes to Consul.
-	return max(min(queryInterval, time.Until(at)), time.Second)
+	return queryTime
 }
 
 // lookUp queries Consul and updates the view. It returns the number of healthy
