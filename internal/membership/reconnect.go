@@ -20,6 +20,11 @@ const (
 	reconnectAlone = time.Second
 	reconnectOften = 10 * time.Second
 
+	// reconnectFirst is the least wait of a process that has just started, and has a seed address that is no member yet. It then waits
+	// for as long as it has been running, so the waits double. That seed may have been about to open its port, and may have no seed
+	// itself, as if a registry has listed it first (TestSeedThatListensLateIsFoundSoon).
+	reconnectFirst = 100 * time.Millisecond
+
 	// reconnectAtOnce is how many addresses a round tries of each kind: failed members, seeds that
 	// are addresses, and addresses of names (arbitrary; enough to get past a dead one).
 	reconnectAtOnce = 2
@@ -37,6 +42,9 @@ func (g *Gossip) reconnect(seeds []Seed) {
 		wait := reconnectOften
 		if g.Alone() {
 			wait = reconnectAlone
+		}
+		if age := time.Since(began); age < wait && slices.ContainsFunc(seeds, g.isUnknownAddress) {
+			wait = max(age, reconnectFirst)
 		}
 		timer := time.NewTimer(wait/2 + rand.N(wait))
 		select {
@@ -58,6 +66,11 @@ func (g *Gossip) reconnect(seeds []Seed) {
 			g.warnOfSeeds(seeds, silent)
 		}
 	}
+}
+
+// isUnknownAddress reports whether a seed is an address, and not that of a member.
+func (g *Gossip) isUnknownAddress(s Seed) bool {
+	return !s.isName() && len(g.notKnown([]string{s.String()}, nil)) > 0
 }
 
 // reconnectOnce tries some failed members and seeds. Only the seeds that are names wait for the name server. The error says why a

@@ -45,8 +45,10 @@ func (n *Node) installList(members []membership.Member) {
 		processes[i] = m.Process()
 	}
 	n.peers.SetMembers(processes)
-	n.rings.install(n.peers.View())
+	// Start raises the fence. That comes before the ring, which makes the node ready
+	// (TestReadyProcessMissesNoRemoveWhileSetPeersIsRunning).
 	n.invalidations.Start()
+	n.rings.install(n.peers.View())
 	n.watch.Do(n.watchStatic)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -103,6 +104,63 @@ func TestOnlyGracefulLeaveWithListCountsForHasJustLeft(t *testing.T) {
 			if got := c.Node(0).HasJustLeft(c.Node(i).Self().URL); got != want {
 				t.Errorf("HasJustLeft of node %d = %t, want %t", i, got, want)
 			}
+		}
+	})
+}
+
+// A registry supplies the seeds. The first process has found only itself there, and the others try it before its port is open.
+func TestSeedThatListensLateIsFoundSoon(t *testing.T) {
+	clustertest.InBubble(t, func(t *testing.T) {
+		var origin clustertest.Origin
+		seeds := []string{"127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"}
+		var nodes []*clustertest.RealNode
+		for _, gossip := range seeds {
+			nodes = append(nodes, clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Gossip: gossip}, origin.Load))
+		}
+		err := errors.Join(nodes[1].Join(t.Context(), seeds...), nodes[2].Join(t.Context(), seeds...), nodes[0].Join(t.Context(), seeds[0]))
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		for i, n := range nodes {
+			if got := n.Peers(); len(got) != len(nodes) {
+				t.Errorf("a second after the start, Peers of process %d = %v, want all three", i, got)
+			}
+		}
+	})
+}
+
+// A slowHandler takes a second for each line of the log.
+type slowHandler struct{ slog.Handler }
+
+func (slowHandler) Handle(context.Context, slog.Record) error {
+	time.Sleep(time.Second)
+	return nil
+}
+
+// With Consul or etcd, SetPeers runs beside the goroutine that waits for Ready. It logs a line just after it has closed that channel.
+func TestReadyProcessMissesNoRemoveWhileSetPeersIsRunning(t *testing.T) {
+	clustertest.InBubble(t, func(t *testing.T) {
+		var version atomic.Int64
+		slow := slog.New(slowHandler{clustertest.DiscardLogger().Handler()})
+		old := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, versioned(&version))
+		fresh := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Logger: slow}, versioned(&version))
+		clustertest.SetPeers(t, old)
+		done := make(chan error, 1)
+		go func() { done <- fresh.SetPeers(old.Self(), fresh.Self()) }()
+		<-fresh.Ready()
+
+		key := clustertest.KeyOwnedBy(t, fresh.Cache, fresh.Self().URL)
+		_, _ = fresh.Cache.Get(t.Context(), key) // only to have it in memory
+		want := fmt.Sprint(version.Add(1))
+		if err := old.Cache.Remove(t.Context(), key); err != nil {
+			t.Error(err)
+		}
+		if got, err := fresh.Cache.Get(t.Context(), key); got != want || err != nil {
+			t.Errorf("Get in the new process = %q, %v; want %q", got, err, want)
+		}
+		if err := <-done; err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -15,6 +15,7 @@ import (
 // So this file makes a suspicion of such a message, as memberlist itself does in an exchange of member lists. A process then drops a
 // member only after its own timer has given the member time to deny it (TestProcessThatWasCutOffCannotDropHealthyMember).
 // After a real death, all members have heard of the suspicion already, so the last of them drops the member only 0.1 to 0.2 s later.
+// A process that has missed the suspicion, because it was paused, needs the whole time of a suspicion.
 
 // doubtDeaths turns each message of a decrypted packet in which one process declares another dead into a suspicion. It changes the
 // packet in place, and reports whether it has done so.
