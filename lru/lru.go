@@ -26,7 +26,7 @@ const minorShare = 8
 //
 //   - shardsPerProc is enough for each processor to find a shard that no other one uses.
 //   - maxShardBytes bounds the entries of a shard, because all calls to a shard wait while
-//     its index grows: a few hundred microseconds for this many bytes.
+//     it allocates a larger index or sketch.
 //   - minShardBytes wins over both. With few entries, a shard's eviction policy cannot tell
 //     which are useful: below a few hundred, that costs half a point of hit ratio.
 const (
@@ -69,6 +69,10 @@ type Options[V any] struct {
 	// With zero or less, the cache chooses the larger of 16 * GOMAXPROCS and one shard for
 	// each 4 MiB of MaxBytes, but at most 1,024 shards, and at most one for each MiB. In a
 	// Pool, that calculation uses at most an eighth of the pool's MaxBytes.
+	//
+	// Lower it if values have about 100 KiB or more, so that each shard has room for at least
+	// a few dozen. A shard evicts its own entries first, so popular values that share a small
+	// shard evict each other. With fewer shards, concurrent writes wait for each other more often.
 	Shards int
 
 	// OnDeparture, if it is not nil, is called once for each entry that has left the cache,
@@ -404,15 +408,18 @@ func (c *Cache[V]) remove(key string, cause Cause) bool {
 	return true
 }
 
-// Clear removes all entries. It takes constant time for each shard if there is no
-// OnDeparture. It is not atomic: an entry that is set at the same time may stay or be
-// removed.
+// Clear removes all entries. It locks each shard for a constant time, however many entries
+// that has. It is not atomic: an entry that is set at the same time may stay or be removed.
 func (c *Cache[V]) Clear() {
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
-		c.budget.release(s.clearLocked())
-		c.unlockAndNotify(s)
+		freed, cleared := s.clearLocked()
+		c.budget.release(freed)
+		s.mu.Unlock()
+		if c.onDeparture != nil {
+			cleared.each(0, len(cleared.pages), func(r ref, n *node[V]) { c.onDeparture(cleared.key(r), n.v, Cleared) })
+		}
 	}
 }
 

@@ -18,6 +18,8 @@ type shard[V any] struct {
 	index index
 	slab  slab[V]
 
+	nextIndex successor // while the index is being resized
+
 	queues [queues]queue
 	policy policy
 	member *member // of the cache in its Pool; nil without one
@@ -33,7 +35,7 @@ type shard[V any] struct {
 
 	// Pads the shard to nine lines. The next shard's mutex is then on another line, and the
 	// mutexes of many shards are not all in the same few sets of the processor's cache.
-	_ [56]byte
+	_ [24]byte
 }
 
 // A notification is a call of OnDeparture that is still to be made.
@@ -63,7 +65,7 @@ func (s *shard[V]) putLocked(r ref, hash uint32, key string, v V, bytes int64, t
 		n := s.slab.node(r)
 		n.bytes, n.hash = uint32(bytes), hash
 		s.storeLocked(n, v, t.Expires)
-		s.index.add(hash, r)
+		s.index.add(hash, r, &s.nextIndex)
 		s.pushLocked(firstQueue(t.Minor), r)
 	}
 	if t.Protected && !t.Minor {
@@ -112,7 +114,7 @@ func (s *shard[V]) removeLocked(r ref, cause Cause) space {
 	freed := s.chargedLocked(r)
 	s.unlinkLocked(r)
 	s.mu.change()
-	s.index.remove(n.hash, r)
+	s.index.remove(n.hash, r, &s.nextIndex)
 	s.slab.free(r)
 	return freed
 }
@@ -175,27 +177,24 @@ func (s *shard[V]) sweepLocked(now int64) space {
 }
 
 // clearLocked removes all entries and resets the policy. It returns the space that was
-// used.
-func (s *shard[V]) clearLocked() space {
-	var freed space
+// used, and the entries, which the caller may read without the mutex. It schedules no notifications.
+func (s *shard[V]) clearLocked() (freed space, cleared *slab[V]) {
 	n := 0
 	for id := range s.queues {
 		q := &s.queues[id]
 		freed = freed.plus(spaceFor(q.bytes, queueID(id) == minorQueue))
 		n += q.n
 	}
-	if s.hasCallback {
-		s.slab.each(0, len(s.slab.pages), func(r ref, _ *node[V]) { s.noteRemovalLocked(r, Cleared) })
-	} else {
-		s.removed[Cleared] += int64(n)
-	}
+	s.removed[Cleared] += int64(n)
 	s.mu.change()
 	s.index.clear()
+	s.nextIndex = successor{}
+	cleared = &slab[V]{pages: s.slab.pages, infos: s.slab.infos}
 	s.slab.clear()
 	s.queues = [queues]queue{}
 	s.policy = policy{}
 	s.sweepAt = 0
-	return freed
+	return freed, cleared
 }
 
 // takePendingLocked returns the pending notifications. The caller must send them after it
