@@ -28,9 +28,11 @@ type guest struct {
 	users map[uint64]bool // the boot IDs of the processes that have sent requests
 }
 
-// newGuest returns a guest that can store nothing until makeRoom is called.
-func newGuest(host *namedStore, fingerprint uint64, makeRoom func(g *guest, sizes ...int)) *guest {
+// newGuest returns a guest that can store nothing until makeRoom is called. share is about the most that makeRoom will give
+// it, which decides the number of its shards.
+func newGuest(host *namedStore, fingerprint uint64, share int64, makeRoom func(g *guest, sizes ...int)) *guest {
 	cfg := *host.cfg
+	cfg.MaxBytes = share
 	cfg.Fingerprint, cfg.Load, cfg.Decode, cfg.Tracer, cfg.TooLarge = fingerprint, nil, nil, nil, nil
 	g := &guest{namedStore: newNamedStore(&cfg, host.cluster, host.mover), users: make(map[uint64]bool)}
 	g.guest, g.makeRoom = g, func(sizes ...int) { makeRoom(g, sizes...) }

@@ -86,7 +86,7 @@ func (gs *guests) add(fingerprint uint64) (g *guest, isNew bool) {
 	if len(gs.all()) >= maxGuests {
 		return nil, false
 	}
-	g = newGuest(gs.host, fingerprint, gs.makeRoom)
+	g = newGuest(gs.host, fingerprint, gs.shareLocked(), gs.makeRoom)
 	list := append(slices.Clip(gs.all()), g)
 	gs.list.Store(&list) // first: later invalidations find the guest
 	g.applyRecent()      // it stores nothing meanwhile, because makeRoom needs the mutex

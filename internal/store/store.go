@@ -45,7 +45,7 @@ type Store struct {
 func New(cfg Config) *Store {
 	removals := new(removalAccount)
 	s := &Store{
-		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, MinorFillsRoom: true}), removals),
+		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Shards: lruShards(cfg.MaxBytes, cfg.Pool), MinorFillsRoom: true}), removals),
 		gets:         newGetCounters(),
 		staleFor:     int64(cfg.StaleFor),
 		isStandalone: cfg.Rings.Load().Stage == lifecycle.Standalone,
