@@ -120,6 +120,7 @@ func runSteps(t *testing.T, form form, registry Registry) {
 
 func coldStart(f *fleet) {
 	f.stop(f.serving()...) // of an earlier attempt
+	f.load.forgetWrites()
 	var starting []*member
 	for range clusterSize {
 		starting = append(starting, f.start(newAddresses()))

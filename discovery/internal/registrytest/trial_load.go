@@ -90,6 +90,15 @@ func (l *load) beginTally() *tally {
 	return l.tally
 }
 
+// forgetWrites is for when no process runs, so that the values of earlier Sets do not count as lost.
+func (l *load) forgetWrites() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, k := range l.keys {
+		k.last = nil
+	}
+}
+
 // awaitRewrite waits until each key has been written once more, without an error.
 func (l *load) awaitRewrite(t *testing.T) {
 	now := time.Now()
