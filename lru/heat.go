@@ -226,4 +226,9 @@ func (c *Cache[V]) Warm(key string, heat int) {
 		n.setUses(n.uses() + uses)
 		s.policy.sketch.add(hash, min(more-uses, maxCount))
 	}
+	// The entry is promoted at once. Moved entries flood the small queue, whose surplus goes to the main queue with one use at
+	// most. The hottest entries arrive first, so they would be evicted first (TestWarmedEntriesOutliveColderOnesThatCameLater).
+	if n.queue() == smallQueue && n.uses() >= promoteUses {
+		s.moveLocked(mainQueue, r)
+	}
 }

@@ -130,3 +130,32 @@ func TestMakeRoomThatFailsEvictsNothing(t *testing.T) {
 		}
 	}
 }
+
+// A leaving process sends its hottest entries first, so they are the oldest entries of the process that replaces it. They must
+// outlast the colder ones, also if they get no request before the cache is full.
+func TestWarmedEntriesOutliveColderOnesThatCameLater(t *testing.T) {
+	const entries, hot = 2000, 500
+	for _, coldHeat := range []int{0, 1} { // a full cache reports 1 for a key that was requested once
+		c := lru.New(lru.Options[int]{MaxBytes: 100 * entries, Shards: 1})
+		for i := range entries {
+			key, heat := evenKey("c", i), coldHeat
+			if i < hot {
+				key, heat = evenKey("h", i), 8
+			}
+			c.Set(key, 0, i, evenTerms)
+			c.Warm(key, heat)
+		}
+		for i := range entries / 4 {
+			c.Set(evenKey("n", i), 0, i, evenTerms)
+		}
+		lost := 0
+		for i := range hot {
+			if _, ok := c.Peek(evenKey("h", i), 0); !ok {
+				lost++
+			}
+		}
+		if lost > 0 {
+			t.Errorf("beside entries of heat %d, %d of %d hot entries were evicted, want none", coldHeat, lost, hot)
+		}
+	}
+}

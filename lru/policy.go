@@ -97,7 +97,7 @@ const (
 	minSpared  = 64
 
 	// maxMoves is how many entries of each queue one eviction may move. After that, it
-	// evicts the next one in any case.
+	// evicts the next one of either queue, even if that is in use.
 	maxMoves = 64
 )
 
@@ -229,7 +229,7 @@ func (s *shard[V]) evictMajorLocked(incoming int64, keep ref, now int64) space {
 		target := s.smallTargetLocked()
 		r := s.oldestLocked(smallQueue, keep)
 		if r == 0 || moves == maxMoves || small.bytes+incoming <= target && main.n > 0 {
-			if v := s.victimLocked(keep, now); v != 0 {
+			if v := s.victimLocked(keep, now); v != 0 && !s.hasMoreUsesLocked(v, r, now) {
 				return s.evictVictimLocked(v, now)
 			}
 			return s.evictLocked(cmp.Or(s.oldestLocked(smallQueue, keep), s.oldestLocked(protectedQueue, keep)), now)
@@ -294,6 +294,13 @@ func (s *shard[V]) majorLenLocked() int { return s.index.n - s.queues[minorQueue
 
 func (s *shard[V]) majorBytesLocked() int64 {
 	return s.queues[smallQueue].bytes + s.queues[mainQueue].bytes + s.queues[protectedQueue].bytes
+}
+
+// hasMoreUsesLocked reports whether a victim has not expired, and has more uses than the entry at r, which may be 0. A victim
+// has uses only after maxMoves entries in a row that had some, such as the hottest entries of another cache.
+func (s *shard[V]) hasMoreUsesLocked(victim, r ref, now int64) bool {
+	v := s.slab.node(victim)
+	return r != 0 && v.uses() > s.slab.node(r).uses() && !v.expired(now)
 }
 
 // isColderThanVictimLocked reports whether an entry was requested less often than the next one to evict from the main queue.
