@@ -133,6 +133,9 @@ type NodeOptions struct {
 	//
 	// The owner of a key and the processes that back it up are chosen from different zones where possible. Zones do not
 	// keep requests local: a Get asks the key's owner, wherever that is. A name has up to 64 bytes.
+	//
+	// Keep the zones equally large, because a small zone gets more than its share of the replicas. Of two zones, each
+	// holds every entry, so a process that is alone in its zone needs room for all of them.
 	Zone string
 
 	// Weight is this process's share of the keys relative to other processes. Raise it for a process that has more
