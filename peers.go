@@ -79,7 +79,7 @@ func (n *Node) SetPeers(peers ...Peer) error {
 // turns false only when that process connects to this one, or is listed anew. For the same reason, a goodbye changes nothing
 // else: the peer stays in [Node.Peers], and Removes wait for it, until SetPeers drops it.
 //
-// False does not mean that the peer is alive. A goodbye is sent once and can be lost, and a process that crashes or runs
+// False does not mean that the peer is alive. A goodbye can be lost, and a process that crashes or runs
 // v0.9.0 or earlier sends none. With gossip, and for an unknown or malformed URL, the result is always false.
 func (n *Node) HasJustLeft(url string) bool {
 	u, err := address.Normalize(url)

@@ -81,13 +81,27 @@ func (s listSource) Alone() bool { return len(s.peers.View().Others()) == 0 }
 // never heeded: the peers go on sending requests until their lists drop this process. Releases up to v0.9.0 ignore the goodbye.
 func (s listSource) Leave(_ context.Context, meanwhile func()) (heeded bool, err error) {
 	meanwhile()
-	for _, url := range s.invalidations.Recipients().Peers {
-		s.member.work.Go(func() { // the group is stopped after drainTime
-			goodbye := &wire.Request{Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State_GONE}}}
-			_, _ = s.member.requests.Call(s.member.work.Context(), url, goodbye)
-		})
-	}
+	s.member.work.Go(s.sayGoodbye)
 	return false, nil
+}
+
+// goodbyeInterval is how often the goodbye is repeated during drainTime. A busy peer may miss one, and a new peer may have listed this
+// process without having reached it yet (TestGoodbyeReachesProcessThatConnectsLate).
+const goodbyeInterval = 600 * time.Millisecond
+
+// sayGoodbye tells all recipients that this process is gone, until it stops answering.
+func (s listSource) sayGoodbye() {
+	ctx := s.member.work.Context()
+	for {
+		for _, url := range s.invalidations.Recipients().Peers {
+			s.member.work.Go(func() {
+				_, _ = s.member.requests.Call(ctx, url, &wire.Request{Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State_GONE}}})
+			})
+		}
+		if clock.Sleep(ctx, goodbyeInterval) != nil {
+			return
+		}
+	}
 }
 
 // Heed notes a goodbye for [Node.HasJustLeft]. The ring does not reflect it.

@@ -93,6 +93,25 @@ func TestGoodbyeChangesNothingButHasJustLeft(t *testing.T) {
 	})
 }
 
+func TestGoodbyeReachesProcessThatConnectsLate(t *testing.T) {
+	clustertest.InBubble(t, func(t *testing.T) {
+		var origin clustertest.Origin
+		start := func() *clustertest.RealNode {
+			return clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, origin.Load)
+		}
+		stays, stops, late := start(), start(), start()
+		clustertest.SetPeers(t, stays, stops)
+		listed := make(chan error, 1)
+		time.AfterFunc(time.Second, func() { listed <- late.SetPeers(stays.Self(), stops.Self(), late.Self()) })
+		if err := errors.Join(stops.Leave(t.Context()), <-listed); err != nil {
+			t.Fatal(err)
+		}
+		if !late.HasJustLeft(stops.Self().URL) {
+			t.Error("HasJustLeft = false in a process that has listed the peer during its Leave")
+		}
+	})
+}
+
 func TestOnlyGracefulLeaveWithListCountsForHasJustLeft(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c := d.NewCluster(t, 3)
