@@ -14,7 +14,7 @@ import "math/bits"
 
 const (
 	// lruShardBytes is the part of the limit that a shard gets. With 4 or 8 MiB, the chunks of a popular file still evict each
-	// other. More would lengthen the pause in which the index of a shard grows.
+	// other. With more, more writes would wait for the same mutex.
 	lruShardBytes = 32 << 20
 
 	// A small store still gets fewLRUShards, so that not all of its writes wait for one mutex (arbitrary). But each needs
