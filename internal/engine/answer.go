@@ -169,6 +169,7 @@ func (s *Session) Hits(cache string, fingerprint uint64, keys []string, answers 
 	var served int64
 	n.store.UseHits(keys, wire.LargeValue, maxHitBytes, func(i int, bytes string, ttl time.Duration) {
 		answers[i].Value, answers[i].TTL = bytes, ttl
+		n.keeper.note(keys[i])
 		served++
 	})
 	n.counters.mine().served.Add(served)
@@ -350,6 +351,7 @@ func (g getAnswerer) answerHits(keys [][]byte, r transport.Reply, answered *keyS
 		var served int64
 		g.store.UseHits(some, wire.LargeValue, maxHitBytes, func(i int, bytes string, ttl time.Duration) {
 			hits[i] = hit{bytes, ttl}
+			g.keeper.note(some[i])
 			served++
 		})
 		g.counters.mine().served.Add(served) // before the answers, after which the peer may read the statistics
@@ -442,7 +444,9 @@ func (g getAnswerer) useMemory(q *transport.Get, key string, at int64, dst *tran
 		return e, false, false, true
 	}
 	g.counters.mine().served.Add(1)
-	e, stale, ok = g.store.Use(key, at)
+	if e, stale, ok = g.store.Use(key, at); ok {
+		g.keeper.note(key)
+	}
 	switch {
 	case !q.CachedOnly: // which only v0.1.0 sets, where later releases send a Peek
 		return e, stale, ok, false

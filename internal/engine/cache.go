@@ -40,6 +40,9 @@ func New(cfg *Config) *Cache { return NewShared(cfg, NewCaches(newStandalone()))
 // NewShared returns a cache that is one of a node's caches, or nil if its name is taken there.
 func NewShared(cfg *Config, caches *Caches) *Cache {
 	own := newNamedStore(cfg, caches.cluster, caches.mover)
+	if cfg.Pool != nil {
+		own.keeper.room.pooled = caches.stores
+	}
 	c := &Cache{cfg: cfg, caches: caches, own: own, guests: newGuests(own, cfg.MaxBytes), loader: newLoader(own)}
 	c.notifier = &notifier{callback: cfg.OnInvalidate, start: func(f func()) {
 		if !caches.cluster.Go(f) { // the node has left

@@ -78,16 +78,14 @@ func (c *confirmer) askOwners() {
 // confirmAt asks an owner about copies, lets those last whose values it has, and drops the others.
 func (n *namedStore) confirmAt(owner string, copies []*store.Unconfirmed) {
 	for chunk := range wire.Chunks(copies, func(u *store.Unconfirmed) string { return u.Key }) {
-		peek := &wire.Peek{CopiedKeys: make([][]byte, len(chunk)), Digests: make([]uint64, len(chunk))}
-		for i, u := range chunk {
-			peek.CopiedKeys[i], peek.Digests[i] = wire.Bytes(u.Key), digestOf(u.Bytes, u.NotFound)
-		}
 		asked := clock.Now()
-		resp, err := n.request(n.cluster.Lifetime(), owner, &wire.Request{Op: &wire.Request_Peek{Peek: peek}}, confirmationTimeout)
+		confirmed, err := n.askForConfirmation(owner, len(chunk), func(i int) (string, uint64) {
+			return chunk[i].Key, digestOf(chunk[i].Bytes, chunk[i].NotFound)
+		})
 		if err != nil {
 			return // the copies end
 		}
-		for i, isSame := range resp.GetConfirmed()[:min(len(resp.GetConfirmed()), len(chunk))] {
+		for i, isSame := range confirmed {
 			if isSame {
 				n.store.Confirm(chunk[i], asked)
 			} else {
@@ -95,6 +93,17 @@ func (n *namedStore) confirmAt(owner string, copies []*store.Unconfirmed) {
 			}
 		}
 	}
+}
+
+// askForConfirmation asks a peer whether it holds some entries, each of which is a key and a digest. The result may be shorter.
+func (n *namedStore) askForConfirmation(peer string, count int, entry func(i int) (key string, digest uint64)) ([]bool, error) {
+	peek := &wire.Peek{CopiedKeys: make([][]byte, count), Digests: make([]uint64, count)}
+	for i := range count {
+		key, digest := entry(i)
+		peek.CopiedKeys[i], peek.Digests[i] = wire.Bytes(key), digest
+	}
+	resp, err := n.request(n.cluster.Lifetime(), peer, &wire.Request{Op: &wire.Request_Peek{Peek: peek}}, confirmationTimeout)
+	return resp.GetConfirmed()[:min(len(resp.GetConfirmed()), count)], err
 }
 
 // answerConfirmation tells a peer for each of its copies whether this process has the same value.
@@ -107,6 +116,9 @@ func (n *namedStore) answerConfirmation(peek *wire.Peek) *wire.Response {
 	for i, key := range keys {
 		e, stale, ok := n.store.Use(wire.String(key), at)
 		resp.Confirmed[i] = ok && !stale && e.IsHeld() && digestOf(e.Bytes(), e.IsNotFound()) == digests[i]
+		if ok {
+			n.keeper.note(wire.String(key))
+		}
 	}
 	return resp
 }

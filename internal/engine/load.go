@@ -43,7 +43,7 @@ func newLoader(n *namedStore) *loader {
 	l.leases = lease.NewTable(lease.Config{
 		Store: n.store, Admission: l.admission, Limit: n.cfg.loadsAtOnce(), Limiter: n.cfg.Limiter, LoadTimeout: n.cfg.LoadTimeout,
 		AskBack: n.askBack,
-		Stored:  func(load *store.Call) { n.replicate(load.Key(), load.ReplacesEntry()) },
+		Stored:  n.replicateLoaded,
 	})
 	return l
 }
@@ -253,7 +253,7 @@ func (l *loader) end(c *loaderCall, i int, r *store.Result) {
 	}
 	l.pace.noteEnd(load, l.cfg.StaleWait, hasFailed)                      // first: the callers may go on to their next keys at once
 	if load.End(r) && !hasFailed && !load.Verifies() && !load.IsProbe() { // neither leaves an entry, and the holders would drop theirs
-		l.replicate(load.Key(), load.ReplacesEntry())
+		l.replicateLoaded(load)
 	}
 }
 

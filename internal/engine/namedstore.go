@@ -33,18 +33,21 @@ type namedStore struct {
 
 	standsInUntil atomic.Int64
 	failures      failureStreak // of the loader; stays unused in a guest
+	keeper        replicaKeeper
 	counters      *counters
 	setQueues     [setQueues]setQueue
 }
 
 func newNamedStore(cfg *Config, cluster Cluster, mover *handoff.Mover) *namedStore {
-	return &namedStore{cfg: cfg, cluster: cluster, mover: mover, counters: new(counters), store: store.New(store.Config{
+	n := &namedStore{cfg: cfg, cluster: cluster, mover: mover, counters: new(counters), store: store.New(store.Config{
 		Name: cfg.Name, MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Replicas: cfg.Replicas,
 		CopyTTL: cfg.CopyTTL, CopiesLast: cfg.CopiesLast, StaleFor: cfg.StaleFor, StaleWait: cfg.StaleWait,
 		ErrorTTL: cfg.ErrorTTL, OriginLag: cfg.OriginLag,
 		Decode: cfg.Decode, Measure: cfg.Measure, PanicError: cfg.Errors.Panic, ReloadFailed: cfg.reloadFailed, TooLarge: cfg.TooLarge,
 		Rings: cluster.Rings(), Log: cluster.Protocol(),
 	})}
+	n.keeper.named = n
+	return n
 }
 
 // applyRecent applies the recent invalidations of the cache to a new store.
@@ -162,6 +165,13 @@ func (n *namedStore) standsIn() bool {
 	return until != clock.Past && until > clock.Now()
 }
 
+// replicateLoaded is replicate for the result of a load, unless its replicas can wait for the next request of the key.
+func (n *namedStore) replicateLoaded(load *store.Call) {
+	if !n.keeper.defers(load) {
+		n.replicate(load.Key(), load.ReplacesEntry())
+	}
+}
+
 // replicate sends an entry that was just loaded or set here to the other holders of its key. replaced says that it replaces an
 // older entry. A process that acts for the owner, such as a stand-in, may be no holder itself. It sends the entry to all
 // holders, and then keeps a copy.
@@ -196,6 +206,7 @@ func (n *namedStore) replicate(key string, replaced bool) {
 func (n *namedStore) Hash(key string) uint64 { return n.store.Hash(key) }
 func (n *namedStore) Replicas() int          { return n.cfg.Replicas }
 func (n *namedStore) Len() int               { return n.store.HeldLen() }
+func (n *namedStore) HasEvicted() bool       { return n.store.EvictedBytes() > 0 }
 func (n *namedStore) Adopt(key string)       { n.store.Adopt(key) }
 func (n *namedStore) Delivered(entries int)  { n.counters.mine().handedOff.Add(int64(entries)) }
 

@@ -94,6 +94,10 @@ type Cache interface {
 	// Len returns the number of entries, not counting copies.
 	Len() int
 
+	// HasEvicted reports whether a cache with replicas has ever been so full that it has evicted an entry. The other holders of
+	// its entries may then have evicted them too.
+	HasEvicted() bool
+
 	// Entries iterates over the keys and heats of the entries whose heat is at least minHeat. The heat of an entry
 	// counts its recent requests. Entries yields either the fresh entries or the stale ones. It skips copies, and
 	// entries that Retire was called for.
@@ -204,7 +208,8 @@ func (m *Mover) updateViewLocked() {
 		}
 	}
 	for _, replicas := range m.replicaCounts() {
-		lacking, givesUp := to.lacking(from, replicas)
+		hasEvicted := func(c Cache) bool { return c.Replicas() == replicas && c.HasEvicted() }
+		lacking, givesUp := to.lacking(from, replicas, to.leaving && slices.ContainsFunc(m.caches(), hasEvicted))
 		if givesUp {
 			m.noteFreeingLocked()
 		}

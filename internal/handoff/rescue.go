@@ -38,8 +38,8 @@ func (m *Mover) Rescue(dead string) {
 		return
 	}
 	for _, c := range m.caches() {
-		if c.Replicas() > 0 {
-			continue // the replicas have the dead peer's entries
+		if c.Replicas() > 0 && !c.HasEvicted() {
+			continue // the replicas have the dead peer's entries, unless a full cache has evicted them
 		}
 		for key := range c.Copies(func(slot int) bool { return from.Owner(slot) == owner }) {
 			next := slices.DeleteFunc(r.Owners(c.Hash(key), 2), func(url string) bool { return url == dead })

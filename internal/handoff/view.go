@@ -89,8 +89,11 @@ func (v *view) digestOfHolders(slot, replicas int) (digest uint64) {
 // their holders had no such cache, or ran v0.1.0 and gave no receipt. So all holders of such a slot count
 // as lacking it, and are offered the entries again.
 //
+// With mayBeEvicted, a new owner counts as lacking a slot even if it has been its replica. A full cache evicts replicas first
+// (TestLeaveOfFullCacheLosesNoMoreWithReplicas).
+//
 // givesUp reports whether this process has held a slot that it no longer holds.
-func (v *view) lacking(from *view, replicas int) (_ map[int]slotSet, givesUp bool) {
+func (v *view) lacking(from *view, replicas int, mayBeEvicted bool) (_ map[int]slotSet, givesUp bool) {
 	if v.table.Len() == 0 {
 		return nil, false
 	}
@@ -106,7 +109,8 @@ func (v *view) lacking(from *view, replicas int) (_ map[int]slotSet, givesUp boo
 		leftOver := from.self >= 0 && !held && !holds
 		givesUp = givesUp || held && !holds
 		for _, i := range has {
-			if i != v.self && (leftOver || !slices.Contains(had, former[i])) {
+			isNewOwner := i == has[0] && len(had) > 0 && had[0] != former[i]
+			if i != v.self && (leftOver || !slices.Contains(had, former[i]) || mayBeEvicted && isNewOwner) {
 				sets[i].add(slot)
 			}
 		}

@@ -25,7 +25,7 @@ func TestOnlyNewHoldersLackHeldEntries(t *testing.T) {
 	for _, letters := range []string{"abcdef", "abc", "bcd"} {
 		to := viewOf(letters)
 		for replicas := range 3 {
-			lacking, _ := to.lacking(from, replicas)
+			lacking, _ := to.lacking(from, replicas, false)
 			for slot := range 2000 {
 				had, has := holdersOf(from, slot, replicas), holdersOf(to, slot, replicas)
 				held := slices.Contains(had, "a") || slices.Contains(has, "a")

@@ -24,11 +24,13 @@ type callers struct {
 	outer         *Call         // see How.Outer
 	firstPatience time.Duration // of the first caller
 	isHidden      bool          // see Call.HidesCallers
+	isPeer        bool          // the first caller is a peer
 }
 
 // begin notes the first caller.
 func (c *callers) begin(how *How) {
 	c.outer, c.isHidden = how.Outer, how.ForPeer && how.Patience == 0
+	c.isPeer = how.ForPeer
 	if how.Patience > 0 {
 		c.firstPatience = how.Patience
 		c.patience.Store(int64(how.Patience))
@@ -95,6 +97,9 @@ func (c *Call) Hurry(patience time.Duration) {
 
 // HidesCallers reports whether the call was started for a peer that does not tell when its callers come and go: a release up to v0.4.0.
 func (c *Call) HidesCallers() bool { return c.callers.isHidden }
+
+// IsForPeer reports whether the request of a peer has started the call.
+func (c *Call) IsForPeer() bool { return c.callers.isPeer }
 
 // Leave notes that a caller has stopped waiting before the end of the call.
 func (c *Call) Leave() { c.callers.waiting.Add(-1) }

@@ -8,6 +8,7 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/invalidation"
+	"github.com/peercache/peercache/lru"
 )
 
 // This file has what entries need to follow the ring: they are exported to other processes, and change their roles.
@@ -72,6 +73,17 @@ func (s *Store) ToHandOff(inSlot func(slot int) bool, minHeat int, stale bool) i
 			}
 		}
 	}
+}
+
+// ColdBytes estimates the bytes of the copies, and of the entries that were not requested repeatedly of late. It takes time that grows
+// with the store.
+func (s *Store) ColdBytes() int64 {
+	const inUse, sampleSize = 3, 1024 // the heat of a single request is 1, or 2 if the sketch confuses its key with another
+	stride, cold := 1+s.Len()/sampleSize, s.Bytes()
+	for e := range s.memory.HotFunc(inUse, clock.Now(), s.bySlot(func(slot int) bool { return slot%stride == 0 })) {
+		cold -= int64(stride) * (lru.Overhead + int64(len(e.Key)) + e.Terms.Size)
+	}
+	return max(cold, 0)
 }
 
 // Copies iterates over the keys of the copies in the slots that inSlot selects. inSlot is as for ToHandOff.

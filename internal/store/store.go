@@ -24,14 +24,15 @@ type Store struct {
 	rings        *atomic.Pointer[ring.Ring]
 	fence        *invalidation.Fence
 
-	cfg        Config
-	maxBytes   atomic.Int64 // that of cfg, until Resize
-	calm       *invalidation.Calm
-	ringSeed   uint64 // of the hash that finds the owners of a key
-	changes    *changes
-	tombstones tombstones
-	removals   *removalAccount // of changes and tombstones
-	shards     shards
+	cfg          Config
+	maxBytes     atomic.Int64 // that of cfg, until Resize
+	evictedBytes atomic.Int64 // see EvictedBytes
+	calm         *invalidation.Calm
+	ringSeed     uint64 // of the hash that finds the owners of a key
+	changes      *changes
+	tombstones   tombstones
+	removals     *removalAccount // of changes and tombstones
+	shards       shards
 
 	// spareFetches are calls that can be used again. It is nil in a cache with replicas, where a hedged request may
 	// refer to a call after its end. Each store has its own pool, because a channel belongs to one bubble of synctest.
@@ -45,7 +46,6 @@ type Store struct {
 func New(cfg Config) *Store {
 	removals := new(removalAccount)
 	s := &Store{
-		memory:       newMemory(lru.New(lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Shards: lruShards(cfg.MaxBytes, cfg.Pool), MinorFillsRoom: true}), removals),
 		gets:         newGetCounters(),
 		staleFor:     int64(cfg.StaleFor),
 		isStandalone: cfg.Rings.Load().Stage == lifecycle.Standalone,
@@ -56,6 +56,15 @@ func New(cfg Config) *Store {
 		removals:     removals,
 		ringSeed:     consistenthash.Seed(cfg.Name),
 	}
+	opts := lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Shards: lruShards(cfg.MaxBytes, cfg.Pool), MinorFillsRoom: true}
+	if cfg.Replicas > 0 {
+		opts.OnDeparture = func(key string, rec record, cause lru.Cause) {
+			if cause == lru.Evicted && rec.role().may(beHeld) {
+				s.evictedBytes.Add(int64(EntryOverhead + len(key) + int(rec.size())))
+			}
+		}
+	}
+	s.memory = newMemory(lru.New(opts), removals)
 	s.maxBytes.Store(cfg.MaxBytes)
 	s.shards.seed = maphash.MakeSeed()
 	s.tombstones.shards, s.tombstones.log, s.tombstones.account = &s.shards, cfg.Log, s.removals
@@ -77,6 +86,18 @@ func (s *Store) Resize(maxBytes int64) {
 	s.maxBytes.Store(maxBytes)
 	s.memory.Resize(maxBytes, clock.Now())
 }
+
+// Limit returns how many bytes the entries may take if no other store of the pool needs any.
+func (s *Store) Limit() int64 {
+	if s.cfg.Pool != nil {
+		return min(s.maxBytes.Load(), s.cfg.Pool.MaxBytes())
+	}
+	return s.maxBytes.Load()
+}
+
+// EvictedBytes returns about how many bytes of entries the store has evicted since it was made, without copies. Only a store with
+// replicas counts them.
+func (s *Store) EvictedBytes() int64 { return s.evictedBytes.Load() }
 
 // RemoveExpired drops the entries that can no longer be served. It takes time that grows with the store.
 func (s *Store) RemoveExpired() { s.memory.RemoveExpired(clock.Now()) }
@@ -119,10 +140,7 @@ func (s *Store) setLocked(key string, e *Entry, at int64) bool {
 
 // reportIfTooLarge calls Config.TooLarge if an entry that was not stored is a value that could never fit.
 func (s *Store) reportIfTooLarge(key string, e *Entry) {
-	size, limit := int64(len(key))+lru.Overhead+e.charge(), s.maxBytes.Load()
-	if s.cfg.Pool != nil {
-		limit = min(limit, s.cfg.Pool.MaxBytes())
-	}
+	size, limit := int64(len(key))+lru.Overhead+e.charge(), s.Limit()
 	if s.cfg.TooLarge != nil && e.kind == HasValue && e.IsHeld() && limit > 0 && size > limit {
 		s.cfg.TooLarge(size, limit)
 	}
