@@ -2,7 +2,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: cause.proto
+// source: peercache/cause.proto
 
 package wire
 
@@ -40,7 +40,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_cause_proto_msgTypes[0]
+	mi := &file_peercache_cause_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -52,7 +52,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_cause_proto_msgTypes[0]
+	mi := &file_peercache_cause_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -65,7 +65,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_cause_proto_rawDescGZIP(), []int{0}
+	return file_peercache_cause_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Cause) GetText() []byte {
@@ -114,7 +114,7 @@ type TypedCause struct {
 
 func (x *TypedCause) Reset() {
 	*x = TypedCause{}
-	mi := &file_cause_proto_msgTypes[1]
+	mi := &file_peercache_cause_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -126,7 +126,7 @@ func (x *TypedCause) String() string {
 func (*TypedCause) ProtoMessage() {}
 
 func (x *TypedCause) ProtoReflect() protoreflect.Message {
-	mi := &file_cause_proto_msgTypes[1]
+	mi := &file_peercache_cause_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -139,7 +139,7 @@ func (x *TypedCause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypedCause.ProtoReflect.Descriptor instead.
 func (*TypedCause) Descriptor() ([]byte, []int) {
-	return file_cause_proto_rawDescGZIP(), []int{1}
+	return file_peercache_cause_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *TypedCause) GetName() string {
@@ -169,7 +169,7 @@ type CauseField struct {
 
 func (x *CauseField) Reset() {
 	*x = CauseField{}
-	mi := &file_cause_proto_msgTypes[2]
+	mi := &file_peercache_cause_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -181,7 +181,7 @@ func (x *CauseField) String() string {
 func (*CauseField) ProtoMessage() {}
 
 func (x *CauseField) ProtoReflect() protoreflect.Message {
-	mi := &file_cause_proto_msgTypes[2]
+	mi := &file_peercache_cause_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -194,7 +194,7 @@ func (x *CauseField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CauseField.ProtoReflect.Descriptor instead.
 func (*CauseField) Descriptor() ([]byte, []int) {
-	return file_cause_proto_rawDescGZIP(), []int{2}
+	return file_peercache_cause_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CauseField) GetName() string {
@@ -225,11 +225,11 @@ func (x *CauseField) GetMarks() []uint64 {
 	return nil
 }
 
-var File_cause_proto protoreflect.FileDescriptor
+var File_peercache_cause_proto protoreflect.FileDescriptor
 
-const file_cause_proto_rawDesc = "" +
+const file_peercache_cause_proto_rawDesc = "" +
 	"\n" +
-	"\vcause.proto\x12\x11peercache.wire.v1\"\xa0\x01\n" +
+	"\x15peercache/cause.proto\x12\x11peercache.wire.v1\"\xa0\x01\n" +
 	"\x05Cause\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\fR\x04text\x12\x1a\n" +
 	"\bstandard\x18\x02 \x03(\tR\bstandard\x12\x1c\n" +
@@ -248,24 +248,24 @@ const file_cause_proto_rawDesc = "" +
 	"\x05marks\x18\x04 \x03(\x06R\x05marksB.Z,github.com/peercache/peercache/internal/wireb\x06proto3"
 
 var (
-	file_cause_proto_rawDescOnce sync.Once
-	file_cause_proto_rawDescData []byte
+	file_peercache_cause_proto_rawDescOnce sync.Once
+	file_peercache_cause_proto_rawDescData []byte
 )
 
-func file_cause_proto_rawDescGZIP() []byte {
-	file_cause_proto_rawDescOnce.Do(func() {
-		file_cause_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_cause_proto_rawDesc), len(file_cause_proto_rawDesc)))
+func file_peercache_cause_proto_rawDescGZIP() []byte {
+	file_peercache_cause_proto_rawDescOnce.Do(func() {
+		file_peercache_cause_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_peercache_cause_proto_rawDesc), len(file_peercache_cause_proto_rawDesc)))
 	})
-	return file_cause_proto_rawDescData
+	return file_peercache_cause_proto_rawDescData
 }
 
-var file_cause_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
-var file_cause_proto_goTypes = []any{
+var file_peercache_cause_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_peercache_cause_proto_goTypes = []any{
 	(*Cause)(nil),      // 0: peercache.wire.v1.Cause
 	(*TypedCause)(nil), // 1: peercache.wire.v1.TypedCause
 	(*CauseField)(nil), // 2: peercache.wire.v1.CauseField
 }
-var file_cause_proto_depIdxs = []int32{
+var file_peercache_cause_proto_depIdxs = []int32{
 	1, // 0: peercache.wire.v1.Cause.types:type_name -> peercache.wire.v1.TypedCause
 	2, // 1: peercache.wire.v1.TypedCause.fields:type_name -> peercache.wire.v1.CauseField
 	2, // [2:2] is the sub-list for method output_type
@@ -275,26 +275,26 @@ var file_cause_proto_depIdxs = []int32{
 	0, // [0:2] is the sub-list for field type_name
 }
 
-func init() { file_cause_proto_init() }
-func file_cause_proto_init() {
-	if File_cause_proto != nil {
+func init() { file_peercache_cause_proto_init() }
+func file_peercache_cause_proto_init() {
+	if File_peercache_cause_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cause_proto_rawDesc), len(file_cause_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peercache_cause_proto_rawDesc), len(file_peercache_cause_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
-		GoTypes:           file_cause_proto_goTypes,
-		DependencyIndexes: file_cause_proto_depIdxs,
-		MessageInfos:      file_cause_proto_msgTypes,
+		GoTypes:           file_peercache_cause_proto_goTypes,
+		DependencyIndexes: file_peercache_cause_proto_depIdxs,
+		MessageInfos:      file_peercache_cause_proto_msgTypes,
 	}.Build()
-	File_cause_proto = out.File
-	file_cause_proto_goTypes = nil
-	file_cause_proto_depIdxs = nil
+	File_peercache_cause_proto = out.File
+	file_peercache_cause_proto_goTypes = nil
+	file_peercache_cause_proto_depIdxs = nil
 }

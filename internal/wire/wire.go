@@ -8,7 +8,9 @@ import (
 	"unsafe"
 )
 
-//go:generate protoc --go_out=. --go_opt=paths=source_relative wire.proto cause.proto
+// The paths of the two files begin with the library's name. All of a program shares one registry of such paths, and it panics if one
+// is taken (TestFilesAreRegisteredUnderNameOfLibrary).
+//go:generate protoc -Ipeercache=. --go_out=. --go_opt=module=github.com/peercache/peercache/internal/wire peercache/wire.proto peercache/cause.proto
 
 // Protocol is the version of everything in this package. Peers with another version are answered
 // [Status_WRONG_VERSION].

@@ -230,12 +230,21 @@ func TestUnknownFieldsAreSkipped(t *testing.T) {
 	}
 }
 
+// A program may have a wire.proto or a package "wire" of its own.
+func TestFilesAreRegisteredUnderNameOfLibrary(t *testing.T) {
+	for _, file := range []protoreflect.FileDescriptor{wire.File_peercache_wire_proto, wire.File_peercache_cause_proto} {
+		if !strings.HasPrefix(file.Path(), "peercache/") || !strings.HasPrefix(string(file.Package()), "peercache.") {
+			t.Errorf("the file %s has the package %s, want both to begin with peercache", file.Path(), file.Package())
+		}
+	}
+}
+
 // Clocks of two machines are never compared: times travel as durations.
 func TestNoFieldHoldsAPointInTime(t *testing.T) {
 	point := regexp.MustCompile(`(^|_)(time|date|clock|unix|epoch|stamp|timestamp|deadline|expires|expiry|expiration|until|since|at|now|when)($|_)`)
 	duration := regexp.MustCompile(`(^|_)(ttl|timeout|duration|life|age|wait)($|_)`)
 	fields := 0
-	messages := wire.File_wire_proto.Messages()
+	messages := wire.File_peercache_wire_proto.Messages()
 	for i := range messages.Len() {
 		m := messages.Get(i)
 		for j := range m.Fields().Len() {
@@ -248,7 +257,7 @@ func TestNoFieldHoldsAPointInTime(t *testing.T) {
 			if duration.MatchString(name) && (!strings.HasSuffix(name, "_ms") || f.Kind() != protoreflect.Uint64Kind) {
 				t.Errorf("%s is a duration and no uint64 that ends in _ms", f.FullName())
 			}
-			if f.Message() != nil && f.Message().ParentFile().Path() != "wire.proto" {
+			if f.Message() != nil && f.Message().ParentFile().Path() != "peercache/wire.proto" {
 				t.Errorf("%s is a %s of another file", f.FullName(), f.Message().FullName())
 			}
 		}
