@@ -95,6 +95,24 @@ func (s *httpSource) StatAndRead(ctx context.Context, name string, limit int64) 
 	if err != nil {
 		return Info{}, nil, err
 	}
+	info, content, err := s.describe(ctx, name, resp, limit)
+	if err != nil || resp.StatusCode != http.StatusOK || info.Size != limit {
+		return info, content, err
+	}
+	// Some proxies send a range with status 200, and nothing else tells it from a file of just that size.
+	if resp, err = s.getWhole(ctx, name); err != nil {
+		return Info{}, nil, err
+	}
+	defer resp.Body.Close()
+	whole, wholeContent, err := statWhole(resp, limit)
+	if err == nil && whole.Size == limit {
+		return info, content, nil
+	}
+	return whole, wholeContent, err
+}
+
+// describe returns the results of StatAndRead for the response to its request, and closes the body.
+func (s *httpSource) describe(ctx context.Context, name string, resp answer, limit int64) (_ Info, _ []byte, err error) {
 	first, size := int64(0), resp.ContentLength
 	switch resp.StatusCode {
 	case http.StatusOK:
@@ -152,8 +170,8 @@ func readWhole(resp *http.Response) ([]byte, error) {
 			return content, err
 		}
 	}
-	return nil, fmt.Errorf("blob: the server does not tell the size, or sends neither a strong ETag nor Last-Modified: "+
-		"turn these on for files over 16 MiB: %w", errors.ErrUnsupported)
+	return nil, fmt.Errorf("blob: the server does not tell the size, sends neither a strong ETag nor Last-Modified, "+
+		"or sends ranges without Content-Range: turn these on for files over 16 MiB: %w", errors.ErrUnsupported)
 }
 
 func (s *httpSource) ReadRange(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, error) {
@@ -208,6 +226,9 @@ func skipTo(resp *http.Response, version string, offset, length int64) error {
 	first, size := int64(0), resp.ContentLength
 	switch resp.StatusCode {
 	case http.StatusOK:
+		if size < 0 {
+			_, _, size = contentRange(resp.Header) // of a range that is the whole file, if the server has sent one
+		}
 	case http.StatusPartialContent:
 		if first, _, size = contentRange(resp.Header); first != offset || size < 0 {
 			return fmt.Errorf("blob: the server sent the range %q, want %d bytes at offset %d", resp.Header.Get("Content-Range"), length, offset)
@@ -278,8 +299,18 @@ func (s *httpSource) get(ctx context.Context, name string, header http.Header) (
 		drain(resp)
 		return answer{}, fs.ErrNotExist
 	}
+	if isPartDespiteStatusOK(resp) {
+		resp.StatusCode = http.StatusPartialContent
+	}
 	resp.Body = transportBody{resp.Body, u.Host}
 	return answer{resp, reached == atIndex}, nil
+}
+
+// isPartDespiteStatusOK reports whether a response has status 200, although its headers show that it has only a part of the file.
+func isPartDespiteStatusOK(resp *http.Response) bool {
+	first, last, size := contentRange(resp.Header)
+	length := last - first + 1
+	return resp.StatusCode == http.StatusOK && length < size && (resp.ContentLength < 0 || resp.ContentLength == length)
 }
 
 // transportError returns the error for a request or a body that has failed. It is a [net.Error], so that the call is

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -191,6 +192,36 @@ func TestFilesOfPlainServersAreRead(t *testing.T) {
 				version.Store(1)
 				if got, err := io.ReadAll(f); !errors.Is(err, blob.ErrChanged) && !bytes.Equal(got, content(0, size)) {
 					t.Errorf("after a change: read %d bytes, error %v; want the old file or ErrChanged", len(got), err)
+				}
+			})
+		}
+	}
+}
+
+// Some proxies obey Range, but answer with status 200.
+func TestRangeWithStatusOKCutsNoFile(t *testing.T) {
+	const firstRange, tooLarge = 64 << 10, 16<<20 + 1
+	for _, without := range []string{"", "Content-Length", "Content-Range", "Content-Range Content-Length", "Content-Range ETag Last-Modified"} {
+		for _, size := range []int{1, firstRange - 1, firstRange, firstRange + 1, 300_000, tooLarge} {
+			if size == tooLarge && testing.Short() {
+				continue
+			}
+			t.Run(fmt.Sprint("without ", without, "/", size), func(t *testing.T) {
+				data := bytes.Repeat([]byte("0123456"), size/7+1)[:size]
+				c := blob.New("files", sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+					origin := httptest.NewRecorder()
+					likeNginx(origin, r, lastYear, data)
+					for _, name := range strings.Fields(without) {
+						origin.Header().Del(name)
+					}
+					maps.Copy(w.Header(), origin.Header())
+					_, _ = w.Write(origin.Body.Bytes())
+				})), nil)
+				defer c.Close()
+				if size < tooLarge || !strings.Contains(without, "Content-Range") {
+					wantFile(t, c, "f", data)
+				} else if _, err := c.Open(t.Context(), "f"); err == nil || !strings.Contains(err.Error(), "Content-Range") {
+					t.Errorf("Open = %v, want an error that names Content-Range", err)
 				}
 			})
 		}
