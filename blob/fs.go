@@ -38,14 +38,18 @@ const (
 )
 
 // FS returns a source of the regular files of fsys. Names that [fs.ValidPath] rejects, or that have a backslash, do not
-// exist. For a directory, pass the FS of an [os.Root]: [os.DirFS] follows symbolic links that lead out of the
-// directory.
+// exist.
+//
+// For a directory whose files you trust, pass [os.DirFS]. It follows symbolic links that lead out of the directory, which the
+// FS of an [os.Root] refuses. But a Root stays with the directory that it has opened: after a deploy has switched a link such
+// as "current", or has renamed the directory, it serves the old files for ever. So open a Root for each call, as [the example] does.
 //
 // The source is local (see [Options].Local). Processes share the chunks of the versions that they have in common.
 //
 // Before you replace a file, read [when versions can be mixed]. If the version of a file is a hash, each process reads
 // the file once. It reads a file of up to 16 MiB again in each TTL if its time is a placeholder.
 //
+// [the example]: https://github.com/peercache/peercache/blob/main/examples/files/directory.go
 // [when versions can be mixed]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 func FS(fsys fs.FS) Source {
 	return &fsSource{fsys: fsys, hashes: lru.New(lru.Options[hashed]{MaxBytes: maxHashBytes})}

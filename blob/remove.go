@@ -17,6 +17,9 @@ const maxRemovals = 256
 // Remove drops the versions and the chunks of files, in all processes. It has the same rules and errors as
 // [peercache.Cache.Remove]. An invalid name removes nothing.
 //
+// Names match literally, as they are passed to Open: "img/a b.png". With a leading slash, with the escapes of a URL or with
+// a wildcard, Remove returns nil and the file stays.
+//
 // Each name costs as much as a call of [Cache.RemovePrefix], so prefer RemovePrefix for many files.
 func (c *Cache) Remove(ctx context.Context, names ...string) error {
 	for _, name := range names {

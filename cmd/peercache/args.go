@@ -16,6 +16,7 @@ const usage = `usage:
   peercache clear [-json] [-dial] URL CACHE
   peercache version [-json]
 
+KEY and PREFIX match literally: * is no wildcard.
 URL is the page of package status, such as ` + exampleURL + `
 With -dial, it is the URL of a member, or several with commas, such as http://10.0.0.5:7947,
 and the environment has the cluster's ` + envSecret + ` and ` + envCluster + ".\n"

@@ -70,6 +70,7 @@ func TestCommands(t *testing.T) {
 		{"verify MOVED users a1", exitFailed, "nothing was verified", "a1 a2 b"},
 		{"remove URL users a1 b", exitOK, "removed from all", "a2"},
 		{"remove -prefix URL users a", exitOK, "removed from all", "b"},
+		{"remove -prefix URL users a*", exitOK, "is no wildcard", "a1 a2 b"},
 		{"clear URL users", exitOK, "removed from all", ""},
 		{"key READONLY users a1", exitFailed, "ShowKeys", "a1 a2 b"},
 		{"clear READONLY users", exitFailed, "Actions", "a1 a2 b"},

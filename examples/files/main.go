@@ -49,7 +49,7 @@ func main() {
 		MaxBytes:    1 << 30,
 		NotFoundTTL: 5 * time.Second,  // requests for missing files do not all reach the origin
 		StaleFor:    10 * time.Minute, // cached files stay available while the origin is not
-		Replicas:    1,                // a crash of one process costs the origin nothing
+		Replicas:    1,                // the files in use survive a crash of one process
 	})
 
 	// The files may be anybody's, so browsers must not run their scripts. For pages that you wrote, use files.Handler().
@@ -72,9 +72,8 @@ func source(dir, url string) (blob.Source, error) {
 	if url != "" {
 		return blob.HTTP(url, nil)
 	}
-	root, err := os.OpenRoot(dir)
-	if err != nil {
+	if _, err := directory(dir).Stat("."); err != nil {
 		return nil, err
 	}
-	return blob.FS(root.FS()), nil
+	return blob.FS(directory(dir)), nil
 }
