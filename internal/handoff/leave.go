@@ -24,7 +24,8 @@ var (
 	errNoPeer       = errors.New("no other node stays")
 	errRefused      = errors.New("their next holders have no such cache")
 	errTakesNoStale = errors.New("they are stale, and their next holders run an earlier release, which takes only fresh entries") // up to v0.2.0
-	errPeerFull     = errors.New("their next holders are full of hotter entries: raise MaxBytes, or start new nodes before old ones stop")
+	errPeerFull     = errors.New("their next holders are full of hotter entries, or store nothing: " +
+		"that is normal if their caches are switched off; otherwise raise MaxBytes, or start new nodes before old ones stop")
 )
 
 // leaveHeatSteps makes a leaving process send its hottest entries first. The process walks its caches once for each

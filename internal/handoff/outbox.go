@@ -258,7 +258,7 @@ func (o *outbox) updateStats(c Cache, result pushResult) {
 	m.leftBehind.Add(int64(result.dropped))
 	if result.dropped > 0 && m.peerFullLog.Allow() {
 		m.cluster.Logger().Info("peercache: a peer has no room for the coldest entries of a handoff: they are loaded again when needed",
-			"peer", o.sender.peer, "fix", "raise MaxBytes, or start new nodes before old ones stop")
+			"peer", o.sender.peer, "fix", "none if its cache is switched off; otherwise raise MaxBytes, or start new nodes before old ones stop")
 	}
 }
 
