@@ -78,14 +78,35 @@ func Build(t *testing.T, release string, files fs.FS) string {
 	return program
 }
 
-// extract returns a temporary directory with the files of a release.
-func extract(t *testing.T, release string) string {
+// Grep returns the lines that contain a text, in the Go files of a release below some directories. It skips the test if the history
+// lacks that release.
+func Grep(t *testing.T, release, text string, dirs ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "git", "grep", "--no-color", "--no-line-number", "-hF", text, commitOf(t, release), "--")
+	for _, dir := range dirs {
+		cmd.Args = append(cmd.Args, dir+"/*.go")
+	}
+	cmd.Dir, cmd.Stderr = root(t), t.Output()
+	lines, err := cmd.Output()
+	must(t, err)
+	return string(lines)
+}
+
+// commitOf returns the commit of a release, or skips the test if the history lacks it.
+func commitOf(t *testing.T, release string) string {
 	t.Helper()
 	numbers, commits := readTable(t)
 	commit := commits[index(t, numbers, release)]
 	if err := git(t, "cat-file", "-e", commit+"^{commit}"); err != nil {
 		t.Skipf("!!! NOT TESTED: release %s, because git does not find its commit here (%v): run git fetch --unshallow", release, err)
 	}
+	return commit
+}
+
+// extract returns a temporary directory with the files of a release.
+func extract(t *testing.T, release string) string {
+	t.Helper()
+	commit := commitOf(t, release)
 	archive, sources := filepath.Join(t.TempDir(), "sources.zip"), t.TempDir()
 	must(t, git(t, "archive", "-0", "-o", archive, commit))
 	files, err := zip.OpenReader(archive)
