@@ -62,6 +62,9 @@ const maxForm = 1 << 20
 // If your login needs a password or a token in the address, as in ?token=T, the page's script keeps it in updates, links
 // and forms. The parameters cache, key and format belong to the page.
 //
+// A reverse proxy has to pass on the Host header. Otherwise, over plain HTTP, the page takes its own forms for
+// cross-origin requests, and answers them with status 403.
+//
 // If n is nil, as in local development, the page shows the open caches of this process that have no node, and all its
 // actions work. If several of those caches have the same name, the page shows and changes only the newest.
 func Handler(n *peercache.Node, opts *Options) http.Handler {

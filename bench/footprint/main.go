@@ -4,10 +4,10 @@
 //	go run ./footprint -settle 5m           # the memory after a node has dropped its old ring tables
 //	go run ./footprint -settle 2s -time 1s  # a smoke test
 //
-// It builds a minimal HTTP service three times: without peercache, with one cache, and with one cache on a node. The
+// It builds a minimal HTTP service without peercache, with one cache, with one cache on a node, and with the status page too. The
 // sources are in testdata, and the versions of the dependencies are those of the root module.
 //
-// Then it starts these programs on loopback, the last one as clusters with a secret. The processes rest for -settle,
+// Then it starts the first three on loopback, the third as clusters with a secret. The processes rest for -settle,
 // because a node does extra work for a minute after a join. Early in that time, each gets the same 1,000 keys, so that it
 // has entries, local copies and connections. CPU time, user and system, is counted for -time after the rest. Goroutines
 // and memory are those at the end. Private memory is the resident memory without mapped files, such as the program, which
@@ -24,13 +24,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 )
 
 // A setup is a row of the table of idle processes.
 type setup struct {
 	name      string
-	program   string // a file in testdata, without ".go"
+	program   string // its files in testdata beside service.go, without ".go"
 	processes int
 }
 
@@ -38,6 +39,7 @@ var programs = []setup{
 	{"without peercache", "plain", 1},
 	{"with a cache", "local", 1},
 	{"with a cache on a node", "node", 1},
+	{"with these and the status page", "node status", 1},
 }
 
 var setups = append(programs[:2:2],
@@ -108,8 +110,10 @@ func build(ctx context.Context, dir, program, ldflags string) (int64, error) {
 		return 0, err
 	}
 	binary := filepath.Join(dir, program)
-	cmd := exec.CommandContext(ctx, "go", "build", "-C", "..", "-ldflags", ldflags, "-o", binary,
-		filepath.Join(sources, "service.go"), filepath.Join(sources, program+".go"))
+	cmd := exec.CommandContext(ctx, "go", "build", "-C", "..", "-ldflags", ldflags, "-o", binary)
+	for _, file := range strings.Fields("service " + program) {
+		cmd.Args = append(cmd.Args, filepath.Join(sources, file+".go"))
+	}
 	cmd.Env = append(os.Environ(), "GOFLAGS=") // flags such as -trimpath or -gcflags change the size
 	if output, err := cmd.CombinedOutput(); err != nil {
 		return 0, fmt.Errorf("building %s, which works only in the directory bench: %w\n%s", program, err, output)

@@ -2,8 +2,11 @@ package engine
 
 import (
 	"maps"
+	"math/bits"
 	"sync"
+	"time"
 
+	"github.com/peercache/peercache/internal/clock"
 	"github.com/peercache/peercache/internal/store"
 )
 
@@ -13,13 +16,13 @@ import (
 //
 // Two signs show that the replicas do not fit:
 //
-//   - The different entries of one period would, with their replicas, take over 13/16 of the memory, of which copies take an eighth.
+//   - The entries that are requested repeatedly in one period would, with their replicas, take over 13/16 of the memory, of which copies take an eighth.
 //     This shows before any harm is done (TestReplicasGiveWayToEntriesInUse).
 //   - Holders evict replicas that they have confirmed several times. Then they also evict their own entries that are used as often. This sees
 //     what the first sign cannot: keys that only their owner reads, other caches of the node, and a holder with less room.
 
 const (
-	// sampleSize is about how many of the store's entries are in the sample. That estimates their bytes to within a few percent.
+	// sampleSize is how many of the store's entries are in the sample at most. That estimates their bytes to within a few percent.
 	sampleSize = 2048
 
 	// The holders are short of room if they lose more than one in lostPart of the replicas between two requests. Replicas then cost
@@ -31,8 +34,8 @@ const (
 	// the admission of the LRU look like a lack of room.
 	settledAfter = 4
 
-	// lossPause is for how many periods the replicas are left alone then. Each new attempt costs up to half a period of misses.
-	lossPause = 32
+	// lossPause is how long the replicas are left alone then. Each new attempt costs up to 5 points of hit ratio for two minutes.
+	lossPause = 30 * time.Minute
 )
 
 // A replicaRoom estimates whether replicas fit. The zero value says that they do.
@@ -41,8 +44,12 @@ type replicaRoom struct {
 
 	mu     sync.Mutex          // guards the fields below
 	sample map[uint64]sighting // by the hash of the key; those of this period and the last
+	stride int64               // one in so many keys is in the sample. It is a power of two, so that the sample mostly outlasts a change
 	period int
-	pause  int // the number of periods, from this one on, in which replicas do not fit
+
+	// Replicas do not fit in the periods before fitsFrom, by the first sign, and not before the time shortUntil, by the second.
+	fitsFrom   int
+	shortUntil int64
 
 	// Estimates for all keys, in this period.
 	requestedBytes, differentBytes int64
@@ -53,6 +60,7 @@ type replicaRoom struct {
 // A sighting is what is known of a key of the sample.
 type sighting struct {
 	period        int // of its last request
+	countedIn     int // the last period whose differentBytes have the key
 	placement     placement
 	confirmations int // in a row, of the first replica in that placement
 }
@@ -65,34 +73,43 @@ type placement struct {
 
 // noteRound notes the entries of a store that were requested in one round, and reports whether so many replicas of them fit.
 func (r *replicaRoom) noteRound(requested []replicaEntry, s *store.Store, replicas int) (fits bool) {
-	stride := int64(1 + s.HeldLen()/sampleSize)
+	entries := s.HeldLen()
 	isShort := r.takeLosses() && !r.poolHasColdMemory(s)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.sample == nil || r.requestedBytes >= s.Bytes() {
-		r.beginPeriodLocked()
-	}
-	for _, rep := range requested {
-		if rep.hash%uint64(stride) != 0 {
-			continue
-		}
-		seen, bytes := r.sample[rep.hash], stride*int64(store.EntryOverhead+len(rep.key)+len(rep.bytes))
-		r.requestedBytes += bytes
-		if seen.period != r.period {
-			r.differentBytes += bytes
-		}
-		if seen.placement != rep.placement || r.pause > 0 {
-			seen.confirmations = 0
-		}
-		r.sample[rep.hash] = sighting{r.period, rep.placement, seen.confirmations}
-	}
-	if r.differentBytes*int64(1+replicas) > s.Limit()/16*13 {
-		r.pause = max(r.pause, 2) // until a whole period stays below
+		r.beginPeriodLocked(entries)
 	}
 	if isShort {
-		r.pause = lossPause
+		r.shortUntil = clock.After(clock.Now(), lossPause)
 	}
-	return r.pause == 0
+	for _, rep := range requested {
+		if rep.hash%uint64(r.stride) == 0 {
+			r.noteRequestLocked(&rep)
+		}
+	}
+	if r.differentBytes*int64(1+replicas) > s.Limit()/16*13 {
+		r.fitsFrom = r.period + 2 // if the whole next period stays below
+	}
+	return r.fitsLocked()
+}
+
+func (r *replicaRoom) fitsLocked() bool { return r.period >= r.fitsFrom && clock.Now() >= r.shortUntil }
+
+// noteRequestLocked notes the request for a key of the sample. A key that is requested in one round only is not in use.
+func (r *replicaRoom) noteRequestLocked(rep *replicaEntry) {
+	bytes := r.stride * int64(store.EntryOverhead+len(rep.key)+len(rep.bytes))
+	r.requestedBytes += bytes
+	seen, isRepeated := r.sample[rep.hash]
+	if isRepeated && seen.countedIn != r.period {
+		r.differentBytes += bytes
+		seen.countedIn = r.period
+	}
+	if seen.placement != rep.placement || !r.fitsLocked() {
+		seen.confirmations = 0
+	}
+	seen.period, seen.placement = r.period, rep.placement
+	r.sample[rep.hash] = seen
 }
 
 // takeLosses reports whether the holders have lost too many replicas, and then begins a new count.
@@ -121,13 +138,13 @@ func (r *replicaRoom) poolHasColdMemory(own *store.Store) bool {
 	return cold > own.Limit()/4
 }
 
-func (r *replicaRoom) beginPeriodLocked() {
+func (r *replicaRoom) beginPeriodLocked(entries int) {
 	if r.sample == nil {
 		r.sample = make(map[uint64]sighting)
 	}
 	maps.DeleteFunc(r.sample, func(_ uint64, seen sighting) bool { return seen.period < r.period })
 	r.period++
-	r.pause = max(r.pause-1, 0)
+	r.stride = 1 << bits.Len(uint(entries/sampleSize))
 	r.requestedBytes, r.differentBytes = 0, 0
 }
 

@@ -48,7 +48,8 @@ type replicaKeeper struct {
 
 // defers reports whether the entry of a load gets its replicas only when a peer requests it again. That is so while the store evicts
 // quickly: most such keys are never requested again, and their replicas would only displace others. The next request for a key of
-// this process's own callers may not be noted, and a new entry must replace an old replica, so these are not deferred.
+// this process's own callers may not be noted, so it is not deferred. Neither is an entry that replaces another, which the holders probably
+// have too. If only a holder still has the old entry, it serves that until its TTL ends or the key is requested, as it would a copy.
 func (k *replicaKeeper) defers(load *store.Call) bool {
 	return load.IsForPeer() && !load.ReplacesEntry() && clock.Now() < k.defersUntil.Load() && k.named.owns(load.Key())
 }

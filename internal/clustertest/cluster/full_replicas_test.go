@@ -2,7 +2,6 @@ package cluster_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -37,6 +36,7 @@ type fullLoad struct {
 	single   bool // Gets, and no GetMany
 
 	popular   float64 // read at random processes
+	logins    int     // if it is not 0, the cache has no loader, and so many new sessions a second take the place of the oldest popular keys
 	turns     int     // if it is not 0, so many popular sets take turns of half a minute
 	ownerOnly float64 // read only at their owners
 	crawler   float64 // the share of the reads whose keys are never read again
@@ -91,6 +91,9 @@ func startFull(t *testing.T, load fullLoad, seed uint64) *fullRun {
 		r.loads.Add(1)
 		return value, nil
 	})
+	if r.logins > 0 {
+		loader = nil
+	}
 	r.caches = cachetest.Caches(r.cluster, "rows", loader, &peercache.Options{MaxBytes: maxBytes, Replicas: r.replicas})
 	r.crawled = r.caches
 	if r.isShared {
@@ -121,6 +124,9 @@ func (r *fullRun) run(seconds int) (misses float64) {
 	reads, loads := r.reads.Load(), r.loads.Load()
 	for range seconds {
 		r.seconds++
+		for i := range r.logins {
+			r.logIn(r.popularKey(i))
+		}
 		for range 2 {
 			r.readBatch()
 		}
@@ -153,6 +159,9 @@ func (r *fullRun) readBatch() {
 }
 
 func (r *fullRun) popularKey(i int) string {
+	if r.logins > 0 {
+		return fmt.Sprint("session", r.seconds*r.logins-i)
+	}
 	return fmt.Sprint("set", r.seconds/30%max(r.turns, 1), "-", i)
 }
 
@@ -168,16 +177,29 @@ func (r *fullRun) ownerOf(key string) int {
 }
 
 func (r *fullRun) read(cache *peercache.Cache[string], keys []string) {
-	var err error
 	if r.single {
 		for _, key := range keys {
-			_, failed := cache.Get(r.t.Context(), key)
-			err = errors.Join(err, failed)
+			if _, err := cache.Get(r.t.Context(), key); err != nil {
+				r.t.Fatal(err)
+			}
 		}
-	} else {
-		_, err = cache.GetMany(r.t.Context(), keys)
+		return
 	}
+	found, err := cache.GetMany(r.t.Context(), keys)
 	if err != nil {
+		r.t.Fatal(err)
+	}
+	for _, key := range keys {
+		if _, ok := found[key]; !ok { // a session is lost
+			found[key] = ""
+			r.loads.Add(1)
+			r.logIn(key)
+		}
+	}
+}
+
+func (r *fullRun) logIn(key string) {
+	if err := r.caches[r.rng.IntN(r.alive)].Set(r.t.Context(), key, strings.Repeat("x", r.value), r.ttl); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -213,8 +235,9 @@ var fullLoads = []struct {
 	{"limit of the node", true, fullLoad{replicas: 1, popular: 0.25, crawler: 0.2, isShared: true}},
 	{"small values", true, fullLoad{replicas: 1, popular: 0.25, crawler: 0.2, value: 30}},
 	{"keys that only their owner reads", true, fullLoad{replicas: 1, popular: 0.15, ownerOnly: 0.15, crawler: 0.2}},
+	{"sessions", true, fullLoad{replicas: 1, popular: 0.25, logins: 8}},
 	{"room", true, fullLoad{replicas: 1, popular: 0.25, crawler: 0.04, memory: 4}},
-	{"TTL of two minutes", false, fullLoad{replicas: 1, popular: 0.25, crawler: 0.2, ttl: 2 * time.Minute}},
+	{"TTL of two minutes", true, fullLoad{replicas: 1, popular: 0.25, crawler: 0.2, ttl: 2 * time.Minute}},
 	{"popular 25 % and Zipf", false, fullLoad{replicas: 1, popular: 0.25, zipf: 0.3}},
 	{"Zipf", false, fullLoad{replicas: 1, zipf: 1}},
 	{"popular 60 %", false, fullLoad{replicas: 1, popular: 0.6}},
@@ -224,7 +247,8 @@ var fullLoads = []struct {
 	{"half only at their owners", false, fullLoad{replicas: 1, popular: 0.3, ownerOnly: 0.45}},
 }
 
-// TestFullCachesWithReplicas prints a table with -v. It uses only the API, so it also runs in an earlier release.
+// TestFullCachesWithReplicas prints its figures with -v. It uses only the API, so it also runs in an earlier release. The caches are small, so
+// that the share of lost keys varies by several points.
 func TestFullCachesWithReplicas(t *testing.T) {
 	testtier.Soak(t)
 	for _, c := range fullLoads {
@@ -237,7 +261,11 @@ func TestFullCachesWithReplicas(t *testing.T) {
 				lost := r.kill()
 				r.run(30)
 				loads = r.loads.Load() - loads
-				t.Logf("%-34s steady misses %5.1f %%, %5.1f MB between processes; after a kill %5d loads, %3.0f %% of its popular keys", c.name, misses, float64(bytes)/1e6, loads, lost)
+				if c.fits && lost > 20 {
+					t.Errorf("the kill has lost %.0f %% of the process's popular keys", lost)
+				}
+				t.Logf("%-34s steady misses %5.1f %%, %5.1f MB between processes; after a kill %5d loads, %3.0f %% of its popular keys",
+					c.name, misses, float64(bytes)/1e6, loads, lost)
 			})
 		})
 	}
