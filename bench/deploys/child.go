@@ -34,6 +34,7 @@ type job struct {
 	Lag      time.Duration // of the load balancer
 
 	RemovesPerGet float64 // 0 for no Removes
+	Popular       int     // keys that the Gets choose beside a crawler; 0 for a Zipf distribution of Keys
 
 	Sizing *sizing `json:",omitempty"` // for the table of memory: MaxBytes limits the node, and the process has a GOMEMLIMIT
 }

@@ -8,6 +8,7 @@
 //	go run ./deploys -only kill,join -rate 4000
 //	go run ./deploys -only losses,leaves
 //	go run ./deploys -only writes,costs -runs 5
+//	go run ./deploys -only crawler
 //	go run ./deploys -only memory
 //
 // # What runs
@@ -68,6 +69,19 @@
 //
 // The table "leaves" has the time and memory of one handoff. Each row is two runs,
 // because measuring the heap takes time.
+//
+// # Full caches
+//
+// The table "crawler" is of peercache alone. Each cell is the median of -runs runs,
+// and each run has a new cluster. A process has room for 400 entries, and its cache
+// is full from the start. The processes make a twentieth of -rate Gets per second. Four
+// in five choose evenly among popular keys, which take a quarter of the memory. The
+// fifth is a crawler's, for a new key.
+//
+// After 10 seconds of warm-up, the table counts the loads of popular keys: for 5
+// seconds before the event, and from the event on until a quarter of -after has
+// followed its part. In the rolling deploy, each new process starts before an old one
+// leaves.
 //
 // # Writes
 //
@@ -141,6 +155,7 @@
 //
 //   - scenario.go, cluster.go: the events, and the processes they affect.
 //   - losses.go, leaves.go: the two tables of large deploys.
+//   - crawler.go: the table of full caches.
 //   - writes.go, costs.go: the two tables of writes.
 //   - sizes.go, joins.go: the two tables of cluster sizes.
 //   - memory.go: the table of memory.
@@ -176,15 +191,17 @@ type plan struct {
 	deploys   []deploy
 	leaves    []leave
 
+	crawls      []scenario
 	disruptions []scenario
 	costs       []cost
 	sizes       []size
 	joins       []size
 	strains     []strain
 	mostNodes   int     // limits the nodes of costs, sizes and joins
-	runs        int     // of each disruption, cost, size, join and strain
+	runs        int     // of each crawl, disruption, cost, size, join and strain
 	removes     float64 // per second, of all nodes together
 	writing     bool    // the processes make these Removes; only in disruptions
+	popular     int     // keys beside a crawler; only in crawls
 
 	shrink    int // divides the entries of deploys, leaves and joins, and the sizes of strains
 	libraries []library
@@ -238,7 +255,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 	flags.IntVar(&p.keys, "keys", p.keys, "number of `keys`")
 	flags.Float64Var(&p.rate, "rate", p.rate, "`Gets` per second, of all nodes together")
 	flags.Float64Var(&p.removes, "removes", p.removes, "`Removes` per second in the table writes, of all nodes together")
-	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables writes, costs, sizes, joins and memory")
+	flags.IntVar(&p.runs, "runs", p.runs, "number of `runs` for each row of the tables crawler, writes, costs, sizes, joins and memory")
 	flags.IntVar(&p.replicas, "replicas", 0, "Options.Replicas of peercache in all scenarios")
 	flags.DurationVar(&p.after, "after", p.after, "how long to measure after the event")
 	flags.DurationVar(&p.settle, "settle", p.settle, "how long a rolling restart waits after a node is ready")
@@ -279,7 +296,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 			return err
 		}
 	}
-	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.disruptWrites, p.timeWrites, p.measureSizes, p.measureJoins, p.measureMemory} {
+	for _, step := range []func(context.Context) error{p.measure, p.countLosses, p.timeLeaves, p.countReloads, p.disruptWrites, p.timeWrites, p.measureSizes, p.measureJoins, p.measureMemory} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -290,6 +307,7 @@ func run(ctx context.Context, args []string, out, warn io.Writer) error {
 // choices returns the names that -only accepts.
 func choices() []string {
 	return slices.Concat(names(scenarios), []string{"losses"}, names(deploys), []string{"leaves"}, names(leaves),
+		[]string{"crawler"}, names(crawls),
 		[]string{"writes"}, names(disruptions), []string{"costs"}, names(costs), []string{"sizes"}, names(sizes),
 		[]string{"joins"}, names(joins), []string{"memory"}, names(strains))
 }
@@ -308,6 +326,7 @@ func (p *plan) choose(list string) error {
 	p.scenarios = slices.DeleteFunc(slices.Clone(scenarios), func(s scenario) bool { return skips(s.name, s.name) })
 	p.deploys = slices.DeleteFunc(slices.Clone(deploys), func(d deploy) bool { return skips(d.name, "losses") })
 	p.leaves = slices.DeleteFunc(slices.Clone(leaves), func(l leave) bool { return skips(l.name, "leaves") })
+	p.crawls = slices.DeleteFunc(slices.Clone(crawls), func(s scenario) bool { return skips(s.name, "crawler") })
 	p.disruptions = slices.DeleteFunc(slices.Clone(disruptions), func(s scenario) bool { return skips(s.name, "writes") })
 	p.costs = slices.DeleteFunc(slices.Clone(costs), func(c cost) bool { return skips(c.name, "costs") })
 	p.sizes = slices.DeleteFunc(slices.Clone(sizes), func(s size) bool { return skips(s.name, "sizes") })

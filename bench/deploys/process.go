@@ -91,6 +91,9 @@ func (p *process) start(ctx context.Context) (*http.Server, error) {
 			p.sheet.got(rank, meant, p.job.get(ctx, p.member, rank))
 		},
 	}
+	if p.job.Popular > 0 {
+		p.gets.ranks = besideCrawler(rand.New(rand.NewPCG(p.job.Seed, 0)), uint32(p.job.Keys), uint32(p.job.Popular))
+	}
 	random := rand.New(rand.NewPCG(p.job.Seed, 1))
 	p.removes = &generator{
 		ranks: func() uint32 { return random.Uint32N(uint32(p.job.Keys)) },
