@@ -61,9 +61,9 @@ type Stats struct {
 	// LoadsFailingFor is how long the loader has kept failing in this process, or 0 if it works. The guarantees have
 	// [the rule for such a process]. The manual says [how to tell a broken process from an outage].
 	//
-	// The time starts when that rule begins to apply. If the loader has never succeeded in this process, and fails for
-	// few keys, it starts only once a peer has loaded one of them. The time is 0 again after a load has succeeded, or
-	// when no load has failed for a minute. It is always 0 in a cache without a loader.
+	// The time starts when that rule begins to apply. If fewer than five different keys have failed, it is reported only
+	// once a peer has loaded one of them. The time is 0 again after a load has succeeded, or when no load has failed for a
+	// minute. It is always 0 in a cache without a loader.
 	//
 	// [the rule for such a process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	// [how to tell a broken process from an outage]: https://github.com/peercache/peercache/blob/main/docs/operations.md#one-process-cannot-load

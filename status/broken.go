@@ -12,7 +12,7 @@ import (
 // This file tells a broken process from a fault of the origin. Stats.LoadsFailingFor alone cannot do that:
 //
 //	situation                  why the statistic misleads                        what clears the process
-//	an outage begins           one process is the first to fail five keys        the others have not succeeded since
+//	an outage begins           one process is the first to fail five loads       the others have not succeeded since
 //	an outage has ended        one process is the last to load again             it has not failed since the others succeed
 //	many keys fail everywhere  each process has five failures in a row at times  the others have failures too
 //	peers of v0.5.0 or before  they lack the statistic, so it is 0               the others have failures too

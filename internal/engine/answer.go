@@ -185,7 +185,7 @@ func (s *Session) Get(q *transport.Get, r transport.Reply) {
 	if s.behind { // once it is not, it stays so until the peer requires more
 		s.behind = !s.protocol.Covers(s.horizon)
 	}
-	to := getAnswerer{namedStore: n, cache: c, declinesLoads: c.loader.failures.isFailing() && !q.Insists}
+	to := getAnswerer{namedStore: n, cache: c, mayDecline: c.loader.failures.isFailing() && !q.Insists}
 	if q.CanLoad && (n.guest != nil || !n.cfg.HasLoader()) {
 		to.canLoadIn = s.peer.GetUrl()
 	}
@@ -280,7 +280,7 @@ type getAnswerer struct {
 	withoutTTL bool   // the peer may use the values, but must not store them
 	canLoadIn  string // the URL of the peer, if callers of GetOrLoad wait there for the keys; otherwise ""
 
-	declinesLoads bool // the loads of this process keep failing, and those of the peer do not
+	mayDecline bool // the loads of this process keep failing, and the peer does not insist
 }
 
 // answer answers the keys that are in memory at once, and the others when their loads end.
@@ -385,7 +385,7 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	ttl := e.TTLForPeer(at) // 0 for a stale value
 	switch {
 	case !e.WantsReload(at) || isBusy:
-	case stale && g.declinesLoads && fitsRefusal(&e):
+	case stale && g.declines(key) && fitsRefusal(&e):
 		// A value that does not fit is reloaded here. If the peer had to wait for a stand-in, an outage would fail its caller.
 		g.store.PostponeReload(key)
 		return g.decline(key, e.Bytes()), nil, nil
@@ -511,7 +511,7 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 	default:
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil, nil
 	}
-	if g.declinesLoads && !g.keepsBadKey(key) {
+	if g.declines(key) && !g.keepsBadKey(key) {
 		return g.decline(key, ""), nil, nil
 	}
 	if isBusy {

@@ -20,13 +20,14 @@ import (
 //
 // The rule is much like the outlier detection of a load balancer, but the process ejects itself, and only for loads:
 //
-//  1. A process is failing once its loads of failingKeys different keys have failed, and none has succeeded since. Until its loader has
-//     succeeded once, repeated failures of one key count too, because the process may own only one key of a small cache.
+//  1. A process is failing once failingKeys calls of its loader have failed, and none has succeeded since. Repeated failures of one
+//     key count, because the process may own only one key of a small cache.
 //  2. A failing process answers its peers from memory. It declines a key that needs a load, with the answer of a process that has
 //     another type of values (guests.go). The asker turns to a stand-in, which is the first process in the key's order of owners
 //     that does not decline. The stand-in loads the key, and gives the entry to the owner.
 //  3. An asker that is failing too insists, and the owner then loads the key. So if the origin is down for all, each key is still
-//     loaded by its owner alone. Without this, an outage costs two to four times the loads.
+//     loaded by its owner alone. Without this, an outage costs two to four times the loads. The asker stops insisting when a
+//     peer answers one of the failed keys with a fresh value: the outage is over, and the asker may have no load that shows it.
 //  4. Once in probeInterval, the process also loads a key that it declines, to learn whether its loader works again.
 //
 // So loads move, and no error is retried. The callers in the failing process still get its errors, but only for keys that no
@@ -34,16 +35,19 @@ import (
 //
 // Repeated failures may also come from one hot key that fails everywhere. Its owner and its stand-ins then become failing one after
 // the other, and their probes would multiply its loads by up to the number of processes. So a process is unsure until failingKeys
-// different keys have failed, or a peer has loaded one of the keys. Meanwhile it probes no key that has failed, and reports nothing
-// (TestOneHotBadKeyInNewProcessesRaisesNothingAndAtMostDoublesItsLoads).
+// different keys have failed, or a peer has loaded one of the keys. Meanwhile it probes nothing and reports nothing
+// (TestOneHotBadKeyInNewProcessesRaisesNothingAndAtMostDoublesItsLoads). It declines, and insists on, only the keys that have failed
+// (TestRetriesOfBadKeyMoveNoOtherLoad, TestRetriesOfBadKeyDoNotExposeProcessToBrokenOwner).
+//
+// The peer may have loaded the key only because the key works by now, as when its row has just been committed. So the peer's entry
+// starts a probe at once, whose success ends the streak (TestKeyThatBeginsToWorkAccusesNoProcess).
 //
 // The askers could instead count the errors of each owner, and pass over it. But an owner that hangs sends no error, and askers that
 // avoid the owner would miss its entries and its Sets.
 
 const (
-	// failingKeys is how many keys must fail. After a first success they must differ, because one hot key that fails everywhere would
-	// otherwise be loaded by several processes (TestBadKeysAddFewLoads). Each further key costs the peers a Get, and protects fewer
-	// small caches.
+	// failingKeys is how many calls must fail until a process is failing, and how many different keys until it is sure of that. Each
+	// further one costs the peers a Get. With fewer, bad keys would be loaded by several processes more often (TestBadKeysAddFewLoads).
 	failingKeys = 5
 
 	// probeInterval bounds the loads that a failing process makes for its peers, and the time until it notices a repair (arbitrary).
@@ -67,6 +71,11 @@ const (
 	maxKnownKeys = 64
 )
 
+// declines reports whether the load of a key is left to a stand-in.
+func (g getAnswerer) declines(key string) bool {
+	return g.mayDecline && g.failures.expectsFailure(g.Hash(key))
+}
+
 // keepsBadKey reports whether a key is probably bad, and so is better left to this process's ErrorTTL. Each stand-in would load it
 // anew, and would soon be failing too (TestHotBadKeysBesideFewGoodMissesAddFewLoads).
 func (g getAnswerer) keepsBadKey(key string) bool {
@@ -74,36 +83,43 @@ func (g getAnswerer) keepsBadKey(key string) bool {
 }
 
 // decline returns the answer that leaves the load of a key to a stand-in, with the key's stale value if it has one. Now and then it
-// starts a probe of the loader. The probe is private, so that no remembered error ends it and no caller gets its error.
+// starts a probe of the loader.
 func (g getAnswerer) decline(key, staleValue string) transport.Answer {
 	if wantsProbe := g.failures.noteDeclined(g.Hash(key)); wantsProbe {
-		// Own, because a load that ends with the probe would otherwise keep only a copy (TestGetBehindProbeKeepsItsTTL).
-		how := store.How{Source: store.Load, Private: true, IsProbe: true, Own: true, ForPeer: true}
-		if probe, isNew, _ := g.store.Join(key, how); isNew {
-			g.cache.loader.start(context.Background(), []*store.Call{probe})
-		}
+		g.cache.loader.probe(key)
 	}
 	return transport.Answer{Status: wire.Status_OTHER_TYPE, Text: "its loads keep failing", Value: staleValue}
 }
 
+// probe starts a load that only shows whether the loader works. It is private, so that no remembered error ends it and no caller gets
+// its error.
+func (l *loader) probe(key string) {
+	// Own, because a load that ends with the probe would otherwise keep only a copy (TestGetBehindProbeKeepsItsTTL).
+	how := store.How{Source: store.Load, Private: true, IsProbe: true, Own: true, ForPeer: true}
+	if probe, isNew, _ := l.store.Join(key, how); isNew {
+		l.start(context.Background(), []*store.Call{probe})
+	}
+}
+
 // A failureStreak has the loads of a cache that have failed since the last one that succeeded. The zero value is ready. It has
-// three states, and a success leads from each to the first:
+// four states, and a success leads from each to the first:
 //
-//	working  keys is empty
-//	suspect  keys is not empty, and counted has fewer than failingKeys
-//	failing  counted has failingKeys
+//	working             keys is empty
+//	suspect             keys is not empty, and failedCalls is below failingKeys
+//	failing and unsure  failedCalls is failingKeys, counted has fewer, and peerLoaded is not set
+//	failing and sure    failedCalls is failingKeys, and counted has as many or peerLoaded is set
 type failureStreak struct {
 	// These flags mirror the state, so that a healthy process needs no lock. They are written under mu.
 	hasKeys, hasEnough atomic.Bool
 
-	hasEverSucceeded atomic.Bool
-
 	mu          sync.Mutex       // guards the fields below
 	keys        []uint64         // the hashes of the different keys that have failed
-	counted     []uint64         // the first failingKeys of them that had no excuse; with repeats until hasEverSucceeded
+	counted     []uint64         // the first failingKeys of them that had no excuse
+	failedCalls int              // the calls that had a key without an excuse, up to failingKeys
 	excused     map[uint64]int64 // until when each key is excused, by its hash
 	hasHung     bool             // one of the loads has taken half of LoadTimeout or more
 	peerLoaded  bool             // a peer has given this process an entry for one of the keys
+	originWorks bool             // since the last failure, a peer has answered one of the keys with a fresh value
 	since       int64            // when the process became failing
 	lastFailure int64
 	nextProbe   int64
@@ -113,7 +129,6 @@ type failureStreak struct {
 
 // noteSuccess notes a call of the loader that has returned a value or "not found" for a key. errorTTL is that of the cache.
 func (s *failureStreak) noteSuccess(errorTTL time.Duration) {
-	s.hasEverSucceeded.Store(true)
 	if !s.hasKeys.Load() {
 		return
 	}
@@ -124,6 +139,7 @@ func (s *failureStreak) noteSuccess(errorTTL time.Duration) {
 	s.hasEnough.Store(false)
 	s.keys = s.keys[:0]
 	s.counted = s.counted[:0]
+	s.failedCalls = 0
 	s.hasHung = false
 	s.peerLoaded = false
 	s.owesWarning = false
@@ -171,14 +187,27 @@ func (s *failureStreak) noteRefusal(hashes iter.Seq[uint64]) {
 	}
 }
 
-// noteEntryOfPeer notes that a peer has pushed an entry, as a stand-in does after its load.
-func (s *failureStreak) noteEntryOfPeer(hash uint64) {
+// noteEntryOfPeer notes that a peer has pushed an entry, as a stand-in does after its load. It reports whether this process should
+// load the key too, as a probe.
+func (s *failureStreak) noteEntryOfPeer(hash uint64) (wantsProbe bool) {
 	if !s.isFailing() {
-		return
+		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.peerLoaded = s.peerLoaded || slices.Contains(s.keys, hash)
+	if !s.isFailing() || s.peerLoaded || !slices.Contains(s.keys, hash) {
+		return false
+	}
+	s.peerLoaded = true
+	s.nextProbe = clock.After(clock.Now(), probeInterval)
+	return true
+}
+
+// noteFreshAnswer notes that a peer has answered a fetch with a result that has not expired.
+func (s *failureStreak) noteFreshAnswer(hash uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.originWorks = s.originWorks || slices.Contains(s.keys, hash)
 }
 
 // addLocked adds the keys of one call, and counts one of them at most: the first that is new and has no excuse. It cannot take the
@@ -186,26 +215,34 @@ func (s *failureStreak) noteEntryOfPeer(hash uint64) {
 func (s *failureStreak) addLocked(hashes iter.Seq[uint64]) {
 	s.hasKeys.Store(true)
 	s.lastFailure = clock.Now()
+	s.originWorks = false
+	hasExcuse := true
 	for hash := range hashes {
 		if len(s.keys) < maxKnownKeys && !slices.Contains(s.keys, hash) {
 			s.keys = append(s.keys, hash)
 		}
-		if !s.isExcusedLocked(hash) && !slices.Contains(s.counted, hash) {
-			s.countLocked(hash)
-			return
+		if s.isExcusedLocked(hash) {
+			continue
+		}
+		hasExcuse = false
+		if !slices.Contains(s.counted, hash) {
+			if len(s.counted) < failingKeys {
+				s.counted = append(s.counted, hash)
+			}
+			break
 		}
 	}
-	if !s.hasEverSucceeded.Load() && len(s.keys) > 0 {
-		s.countLocked(s.keys[0]) // a repeat, so any key that is counted already will do
+	if !hasExcuse {
+		s.countCallLocked()
 	}
 }
 
-func (s *failureStreak) countLocked(hash uint64) {
+func (s *failureStreak) countCallLocked() {
 	if s.isFailing() {
 		return
 	}
-	s.counted = append(s.counted, hash)
-	if len(s.counted) == failingKeys {
+	s.failedCalls++
+	if s.failedCalls == failingKeys {
 		s.since = s.lastFailure
 		s.nextProbe = clock.After(s.since, probeInterval)
 		s.hasEnough.Store(true)
@@ -226,29 +263,50 @@ func (s *failureStreak) isExcusedLocked(hash uint64) bool {
 	return isKnown && clock.Now() < until
 }
 
-// isFailing reports whether the process declines the loads of its peers, and insists on its own.
+// isFailing reports whether the process is failing, sure or not.
 func (s *failureStreak) isFailing() bool { return s.hasEnough.Load() }
 
 // isUnsureLocked reports whether a few bad keys could explain why the process is failing.
-func (s *failureStreak) isUnsureLocked() bool { return len(s.keys) < failingKeys && !s.peerLoaded }
+func (s *failureStreak) isUnsureLocked() bool { return len(s.counted) < failingKeys && !s.peerLoaded }
+
+// expectsFailure reports whether a load of a key would probably fail in this process. The process then declines the key, and no caller
+// waits for the key's reload. An unsure process expects that only of the keys that have failed. Otherwise five retries of one bad key
+// would end StaleWait for all others (TestRetriesOfBadKeyLeaveStaleWaitToOtherKeys).
+func (s *failureStreak) expectsFailure(hash uint64) bool {
+	if !s.isFailing() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.expectsFailureLocked(hash)
+}
+
+// insists reports whether the process asks a peer to load a key even if the peer's loads fail too. If only a success of its own ended
+// that, a stand-in of a past outage would insist for ever, also on a broken owner (TestOutageInPastDoesNotExposeSmallCacheToBrokenOwner).
+// A timer would end it during an outage too, and so multiply the loads.
+func (s *failureStreak) insists(hash uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.expectsFailureLocked(hash) && !s.originWorks
+}
+
+func (s *failureStreak) expectsFailureLocked(hash uint64) bool {
+	return s.isFailing() && (!s.isUnsureLocked() || slices.Contains(s.keys, hash))
+}
 
 // noteDeclined notes that a peer has to load a key in place of this process. It reports whether this process should load the key too,
 // as a probe. A key that has failed before waits a little longer for that, or one hot bad key would get all probes.
 func (s *failureStreak) noteDeclined(hash uint64) (wantsProbe bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.isFailing() { // a load has succeeded just now
-		return false
-	}
-	hasFailed := slices.Contains(s.keys, hash)
-	if hasFailed && s.isUnsureLocked() {
+	if !s.isFailing() || s.isUnsureLocked() { // it is not failing if a load has succeeded just now
 		return false
 	}
 	now := clock.Now()
-	if now >= clock.After(s.since, warnAfter) && !s.isUnsureLocked() && !s.owesWarning {
+	if now >= clock.After(s.since, warnAfter) && !s.owesWarning {
 		s.owesWarning, s.declinedAt = true, now
 	}
-	if now < s.nextProbe || now < clock.After(s.nextProbe, probeInterval/2) && hasFailed {
+	if now < s.nextProbe || now < clock.After(s.nextProbe, probeInterval/2) && slices.Contains(s.keys, hash) {
 		return false
 	}
 	s.nextProbe = clock.After(now, probeInterval)

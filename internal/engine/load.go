@@ -31,6 +31,7 @@ type loader struct {
 
 func newLoader(n *namedStore) *loader {
 	l := &loader{namedStore: n, tracer: newTracer(n.cfg)}
+	n.startProbe = l.probe
 	run := l.run
 	if !n.cfg.HasLoader() {
 		run = func(b *admission.Batch) { l.leases.GiveTurn(b) }

@@ -32,7 +32,8 @@ type namedStore struct {
 	guest   *guest // nil in the cache's own store
 
 	standsInUntil atomic.Int64
-	failures      failureStreak // of the loader; stays unused in a guest
+	failures      failureStreak    // of the loader; stays unused in a guest
+	startProbe    func(key string) // [loader.probe]; nil in a guest
 	keeper        replicaKeeper
 	counters      *counters
 	setQueues     [setQueues]setQueue

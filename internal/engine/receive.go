@@ -96,7 +96,9 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 // receiveEntry stores a pushed entry whose TTL counts from readAt, unless it is outdated. It returns false if there is no room.
 func (n *namedStore) receiveEntry(entry *wire.Entry, proof store.Proof, readAt int64) bool {
 	key := entry.AnyKey()
-	n.failures.noteEntryOfPeer(n.Hash(key))
+	if wantsProbe := n.failures.noteEntryOfPeer(n.Hash(key)); wantsProbe {
+		n.startProbe(key)
+	}
 	r := store.Result{Entry: n.entryFromMemoryOfPeer(entry, entry.GetNotFound(), readAt)}
 	proof = proof.OfEntry(invalidation.ParseVersionVector(entry.GetVersion()), int(min(entry.GetHeat(), math.MaxInt16))-1)
 	if entry.GetSettled() {

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
@@ -71,7 +72,7 @@ func (q *request) Reset() { *q = request{} }
 // prepare fills in a request that has its routes, and room for their keys.
 func (q *request) prepare(ctx context.Context, m *missPath, to step) *request {
 	q.path, q.peer, q.StandIn, q.CanLoad = m, to.peer, to.asStandIn, to.canLoad
-	q.Insists = m.loader.failures.isFailing()
+	q.Insists = m.failures.isFailing() && slices.ContainsFunc(q.routes, func(r route) bool { return m.failures.insists(m.Hash(r.key())) })
 	q.Cache, q.Fingerprint, q.Context, q.Asker = m.cfg.Name, m.cfg.Fingerprint, ctx, q
 	q.Timeout, q.Patience = m.cfg.fetchTimeout(len(q.routes)), m.store.TimeLeft(patienceForPeer(q.routes[0].call), q.routes[0].call)
 	for i := range q.routes {
@@ -190,6 +191,8 @@ func (q *request) endFetch(i int, a *transport.Answer) bool {
 	r.Entry = m.entryOfPeer(a.Value, notFound, c.TTLCountsFrom(a.Came), a.TTL)
 	if a.TTL <= 0 {
 		r.Entry.MakeTransient()
+	} else if m.failures.isFailing() {
+		m.failures.noteFreshAnswer(m.Hash(key))
 	}
 	if a.KeepStale {
 		m.store.MakeStaleCopy(&r.Entry, c.TTLCountsFrom(a.Came))

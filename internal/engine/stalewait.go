@@ -19,13 +19,13 @@ import (
 //   - The callers of a miss, if their load has just got the stale entry from a previous owner of the key. They cannot stop waiting for
 //     that load one by one. So it ends with a hold, and a second load calls the loader.
 //
-// In an outage, waiting is in vain. So nobody waits while the loads of this process keep failing (failing.go), or while its reloads
+// In an outage, waiting is in vain. So nobody waits for a load that this process expects to fail (failing.go), or while its reloads
 // are slower than StaleWait (reloadPace). The reloads go on meanwhile, and callers wait again once one has succeeded within StaleWait.
 
 // holdFor returns the hold for which a caller with a stale entry has to wait, or nil if it takes that entry at once. how describes
 // the caller.
 func (m *missPath) holdFor(e *store.Entry, reload *store.Call, isNew bool, how *store.How) *store.Call {
-	isTroubled := m.failures.isFailing() || m.loader.pace.isSlow(m.cfg.StaleWait)
+	isTroubled := reload != nil && m.failures.expectsFailure(m.Hash(reload.Key())) || m.loader.pace.isSlow(m.cfg.StaleWait)
 	if reload == nil || isTroubled || m.checkNested(how.OuterLoads, reload.Key()) != nil { // a loader may read its own old value
 		return nil
 	}

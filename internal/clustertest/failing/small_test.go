@@ -1,16 +1,18 @@
 package failing_test
 
 import (
+	"context"
 	"fmt"
 	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// This file has caches in which a process owns fewer than five keys, and has never loaded any.
+// This file has caches in which a process owns fewer than five keys, or in which fewer than five keys fail.
 
 // fewKeysOf makes a service ask for only n of its keys, of which at least one belongs to an owner.
 func (s *service) fewKeysOf(owner, n int) {
@@ -80,16 +82,137 @@ func TestManyProcessesThatAreBrokenFromTheirStartFailFewGetsOfOneKey(t *testing.
 	})
 }
 
-func TestRepeatedFailuresOfOneKeyDoNotCountAfterFirstSuccess(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := design{processes: 2, keys: 100, ttl: time.Second, perSecond: 10}.start(t)
-		s.fewKeysOf(0, 1)
-		s.run(time.Second, s.processes[1:])
-		time.Sleep(time.Second)
-		breakLoaders(s.processes[:1], wrongPassword)
-		if got := s.run(3*time.Second, s.processes[1:]); got.failed != got.calls || got.loads > 0 {
-			t.Errorf("%d of %d Gets fail, and the peer loads %d keys, want all and none", got.failed, got.calls, got.loads)
+func TestRepeatedFailuresOfOneKeyCountAfterFirstSuccess(t *testing.T) {
+	for name, errorTTL := range map[string]time.Duration{"plain": 0, "ErrorTTL": time.Second} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := design{processes: 4, keys: 100, ttl: time.Second, perSecond: 10, options: peercache.Options{ErrorTTL: errorTTL}}.start(t)
+				s.fewKeysOf(0, 1)
+				s.run(time.Second, s.processes)
+				wantOwnerPassedOver(t, s)
+			})
+		})
+	}
+}
+
+// wantOwnerPassedOver breaks the first process, which owns the only key that is read.
+func wantOwnerPassedOver(t *testing.T, s *service) {
+	t.Helper()
+	time.Sleep(s.ttl)
+	breakLoaders(s.processes[:1], wrongPassword)
+	most := 5 * (1 + int(s.options.ErrorTTL.Seconds())*s.perSecond) // five loads, and the Gets that share their errors
+	if got := s.run(15*time.Second, s.processes[1:]); got.failed < 5 || got.failed > most {
+		t.Errorf("%d of %d Gets fail in the healthy processes, want 5 to %d", got.failed, got.calls, most)
+	}
+	for i, p := range s.processes {
+		if got := p.cache.Stats().LoadsFailingFor; (got > 0) != (i == 0) {
+			t.Errorf("process %d has LoadsFailingFor %v, want a time only in process 0", i, got)
 		}
+	}
+}
+
+// In the outage, each process fails the key as a stand-in. Only the owner loads afterwards, so no success ends the streaks of the others.
+func TestOutageInPastDoesNotExposeSmallCacheToBrokenOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := design{processes: 4, keys: 100, ttl: time.Second, perSecond: 10}.start(t)
+		s.fewKeysOf(0, 1)
+		breakLoaders(s.processes, wrongPassword)
+		s.run(5*time.Second, s.processes)
+		breakLoaders(s.processes, nil)
+		s.run(5*time.Second, s.processes)
+		time.Sleep(time.Minute) // until the key counts again
+		wantOwnerPassedOver(t, s)
+	})
+}
+
+// withRetriedKey returns a service whose first process has an expired value for ten keys, whose rows have changed. The second process
+// has just asked five times for a further key of the first, whose loads fail everywhere.
+func withRetriedKey(t *testing.T) (s *service, bad string, expired []string) {
+	t.Helper()
+	options := peercache.Options{StaleFor: time.Hour, StaleWait: time.Second}
+	s = design{processes: 3, keys: 100, ttl: time.Second, options: options}.start(t)
+	keys := s.keysOf(0)
+	bad, expired = keys[0], keys[1:11]
+	for _, key := range expired {
+		if err := s.processes[0].cache.Set(t.Context(), key, 0, s.ttl); err != nil {
+			t.Fatal(err)
+		}
+	}
+	time.Sleep(previousOwnersTime)
+	for i := range s.rows {
+		s.rows[i].Store(1)
+	}
+	breakLoaders(s.processes, func(_ context.Context, key int) error {
+		if strconv.Itoa(key) == bad {
+			return errPassword
+		}
+		return nil
+	})
+	for range 5 {
+		if _, err := s.processes[1].cache.Get(t.Context(), bad); err == nil {
+			t.Fatal("a Get of the bad key succeeds")
+		}
+	}
+	return s, bad, expired
+}
+
+func wantNewValues(t *testing.T, p *process, keys []string) {
+	t.Helper()
+	for _, key := range keys {
+		if got, err := p.cache.Get(t.Context(), key); got != 1 || err != nil {
+			t.Errorf("Get(%s) = %d, %v, want the new value 1", key, got, err)
+		}
+	}
+}
+
+func TestRetriesOfBadKeyLeaveStaleWaitToOtherKeys(t *testing.T) {
+	for caller, name := range []string{"in the owner", "in a peer"} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, _, expired := withRetriedKey(t)
+				wantNewValues(t, s.processes[caller], expired)
+			})
+		})
+	}
+}
+
+func TestRetriesOfBadKeyMoveNoOtherLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _, _ := withRetriedKey(t)
+		wantNewValues(t, s.processes[1], s.keysOf(0)[11:12])
+		if all, _ := s.loads(); all != 1 || s.processes[0].loads.Load() != 1 {
+			t.Errorf("the owner has made %d of %d loads, want the only one", s.processes[0].loads.Load(), all)
+		}
+	})
+}
+
+func TestRetriesOfBadKeyDoNotExposeProcessToBrokenOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, keys := withFailingProcess(t, design{processes: 3, keys: 100, ttl: time.Hour})
+		asker := s.processes[1]
+		breakLoaders(s.processes[1:], wrongPassword)
+		for range 5 {
+			_, _ = asker.cache.Get(t.Context(), s.keysOf(1)[0])
+		}
+		breakLoaders(s.processes[1:], nil)
+		if _, err := asker.cache.Get(t.Context(), keys[0]); err != nil {
+			t.Errorf("Get of a key of the broken process: %v, want the value of a stand-in", err)
+		}
+	})
+}
+
+// A client polls for a row that is not committed yet. A stand-in is the first to see it.
+func TestKeyThatBeginsToWorkAccusesNoProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, bad, expired := withRetriedKey(t)
+		breakLoaders(s.processes, nil)
+		wantNewValues(t, s.processes[1], []string{bad})
+		time.Sleep(100 * time.Millisecond)
+		if all, _ := s.loads(); all != 2 || s.processes[0].loads.Load() != 1 {
+			t.Errorf("the owner has made %d of %d loads, want one probe beside the stand-in's load", s.processes[0].loads.Load(), all)
+		}
+		wantNothingRaised(t, s)
+		wantNewValues(t, s.processes[1], expired)
 	})
 }
 

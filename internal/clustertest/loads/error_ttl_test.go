@@ -22,18 +22,22 @@ func TestErrorTTLProtectsOriginThatIsDown(t *testing.T) {
 				clustertest.WantValue(t, caches[0], "k")
 				o.Fail(clustertest.ErrDown)
 				time.Sleep(2 * time.Minute)
-				before := o.Total()
-				for range 100 { // for 10 s
-					for node, cache := range caches {
-						_, err := cache.Get(t.Context(), "k")
-						if failed := err != nil; failed != (staleFor == 0) {
-							t.Fatalf("node %d: Get: %v", node, err)
+				// The owner loads once a second. After five failures it declines the key, and its two peers stand in one after the other.
+				// Each adds one load a second, until it has failed five times too: from second 5 to 10, and from 10 to 15.
+				for period, want := range []struct{ least, most int }{{3, 11 + 5}, {1, 11 + 5}, {1, 11}} {
+					before := o.Total()
+					for range 100 { // for 10 s
+						for node, cache := range caches {
+							_, err := cache.Get(t.Context(), "k")
+							if failed := err != nil; failed != (staleFor == 0) {
+								t.Fatalf("node %d: Get: %v", node, err)
+							}
 						}
+						time.Sleep(100 * time.Millisecond)
 					}
-					time.Sleep(100 * time.Millisecond)
-				}
-				if n := o.Total() - before; n < 3 || n > 11 {
-					t.Errorf("%d loads in 10 s, want about one each second at most", n)
+					if n := o.Total() - before; n < want.least || n > want.most {
+						t.Errorf("%d loads in the 10 s from second %d, want %d to %d", n, 10*period, want.least, want.most)
+					}
 				}
 				o.Fail(nil)
 				if err := caches[1].Remove(t.Context(), "k"); err != nil {

@@ -125,14 +125,17 @@ func (o *outage) wantFetches(i int, least, most int64) {
 }
 
 func TestHotKeyIsFetchedOnceASecondInOutage(t *testing.T) {
+	// After five failures, the owner declines each reload that is due. The pauses are over 2.5 seconds by then, so that happens twice
+	// in 5 seconds at most. Each time, the asker sends a fetch to a stand-in, and its next Get finds no copy.
+	const declines = 2
 	for name, c := range map[string]struct {
 		opts        peercache.Options
 		least, most int64
 	}{
-		"by default":       {peercache.Options{}, 5, 6},
-		"long CopyTTL":     {peercache.Options{CopyTTL: time.Hour}, 5, 6},
-		"short CopyTTL":    {peercache.Options{CopyTTL: 500 * time.Millisecond}, 10, 13},
-		"negative CopyTTL": {peercache.Options{CopyTTL: -1}, 50, 50},
+		"by default":       {peercache.Options{}, 5, 6 + 2*declines},
+		"long CopyTTL":     {peercache.Options{CopyTTL: time.Hour}, 5, 6 + 2*declines},
+		"short CopyTTL":    {peercache.Options{CopyTTL: 500 * time.Millisecond}, 10, 13 + 2*declines},
+		"negative CopyTTL": {peercache.Options{CopyTTL: -1}, 50, 50 + declines},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -181,6 +184,9 @@ func TestStaleCopyIsKeptOfBatchLoaderAndOfGuest(t *testing.T) {
 			}
 			o.key = clustertest.OwnedBy(t, c, o.caches[0], "k", 0)
 			o.putInLine(c, 1) // the stand-in has a stale entry of its own
+			// After five failures, the third process stands in. Within a minute of a change of the ring, it would take the stale entry
+			// of a previous owner. Like a replica, it would then keep no copy, and each Get would start a fetch in the background.
+			time.Sleep(time.Minute)
 			o.begin()
 			for range 3 { // each asks for a reload
 				o.want(1, 1)
