@@ -166,6 +166,21 @@ var faultySituations = []situation{
 		verdict: thirdIsBroken, warns: []string{keepFailingHere}, alerts: []string{cannotLoad},
 	},
 	{name: "one hot key fails", fault: getBadKeys(1), verdict: "of the loads fail"},
+	{name: "two hot keys fail", fault: getBadKeys(2), verdict: "of the loads fail"},
+	{name: "three hot keys fail", fault: getBadKeys(3), verdict: "of the loads fail"},
+	{name: "eight hot keys fail", fault: getBadKeys(8), verdict: "of the loads fail", mayWarn: []string{keepFailingHere}},
+	{
+		name: "one hot key fails in a cache without other loads", service: withoutLoads, fault: getBadKeys(1),
+		verdict: "of the loads fail",
+	},
+	{
+		name: "three hot keys fail in a cache without other loads", service: withoutLoads, fault: getBadKeys(3),
+		verdict: "of the loads fail",
+	},
+	{
+		name: "eight hot keys fail in a cache without other loads", service: withoutLoads, fault: getBadKeys(8),
+		verdict: "of the loads fail", mayWarn: []string{keepFailingHere},
+	},
 	{name: "many keys fail", fault: getBadKeys(100), verdict: "of the loads fail", mayWarn: []string{keepFailingHere}},
 	{name: "the origin is down", fault: originFails, verdict: "Cache users: 100 % of the loads fail"},
 	{
@@ -449,5 +464,8 @@ func crawlWithGetOrLoad(s *scenario) (end func()) {
 		_, _ = s.caches(process).GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) { return origin.load(ctx, key) })
 	})
 }
+
+// withoutLoads is a service in which no success ends the failures of bad keys, or excuses them.
+var withoutLoads = service{pause: time.Hour, noWrites: true}
 
 var withStaleWait = peercache.Options{StaleFor: time.Hour, StaleWait: 200 * time.Millisecond}
