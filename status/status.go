@@ -7,10 +7,103 @@
 //
 // The page has no login, so protect it as you would net/http/pprof.
 //
-// The same address has [a JSON API].
+// # The verdict
+//
+// The page judges about the last 10 seconds. If a loader was called fewer than 20 times in that period, the page judges
+// its last 20 calls. It ignores calls that are older than both a minute and ErrorTTL. The thresholds are:
+//
+//   - Loads fail if over 5 % of them do. One or two failures count only if no load succeeds.
+//   - If loads keep failing in one process and succeed in the others, the page marks that process in the panel
+//     "Processes", and judges the origin by the healthy processes alone.
+//   - The origin is slow if the median of three loads or more is far longer than usual. The fewer the loads, the more
+//     of them must be that slow: all of 3, or 15 of 20.
+//   - Loads are far slower in a process if nearly all of its last 20 calls are far slower than in the other processes.
+//     Just after a slow origin has recovered, the page may name a process that has loaded little since.
+//   - A former member still serves if it was dropped over 3 seconds ago, and still reaches its peers.
+//   - A warning from the logs counts for 90 seconds. "Loads keep failing in this process" does not count.
+//
+// # JSON API
+//
+// The page answers in JSON if the request has "Accept: application/json", or format=json in its query. Durations are in
+// nanoseconds. Later versions may add fields, but will not rename or remove any.
+//
+//	GET                      returns the state of the cluster
+//	GET ?cache=C&key=K       looks up a key
+//	POST cache=C&key=K       removes keys; key may be repeated
+//	POST cache=C&prefix=P    removes the keys that begin with P
+//	POST cache=C&clear=all   removes all keys
+//	POST cache=C&verify=K    verifies a key
+//
+// A POST has its parameters in the body, as a form. Errors are plain text, with one of these statuses:
+//
+//   - 400: wrong parameters, or a removal that no typed key can match.
+//   - 403: a lookup without [Options].ShowKeys, or a POST without Options.Actions or from another site.
+//   - 404: the cache is unknown.
+//
+// # The cluster in JSON
+//
+//   - OK, Verdict: whether there are no problems, and the verdict as text.
+//   - Problems: all problems, the worst first.
+//   - Self: the URL of the process that answers.
+//   - Nodes: the processes, as described below.
+//   - Freshness: for each cache that VerifyEvery has checked, Cache, the sums of Verified, Mismatches and Unstable since
+//     the processes started, and Summary (a sentence). With ShowKeys, Keys has up to 20 of the latest mismatches.
+//   - HotKeys: with ShowKeys, up to ten keys for each cache, estimated from samples. Each has Cache, Key (with invalid
+//     UTF-8 replaced), PerSecond, and Share (of the requests that memory answers, 0 to 1).
+//
+// Each element of Nodes has:
+//
+//   - URL, Zone, Share: its identity, its zone, and its share of all keys, 0 to 1.
+//   - State: "joining", "active", "leaving" or "failed". The process that answers may also have "not joined", "left", or
+//     "no node" with the URL "this process".
+//   - FailedFor: the time since it was found dead.
+//   - Error: why it did not answer. The fields below are then empty.
+//   - Took: how long its answer took.
+//   - Boot, Age: a text that changes with each start, and the time since then.
+//   - NotAsked: the URLs of peers that it does not ask for keys now, because requests to them failed.
+//   - Unacknowledged: the invalidations that peers have not acknowledged, as Peer, the number of Invalidations, and For
+//     how long.
+//   - StillAwaited: the URLs of former members that still serve, so that its Removes wait for them.
+//   - Events: the last ten lines of its log at level Info and above, as Ago, Text and Warning.
+//   - Stats: the fields of [peercache.NodeStats].
+//   - Caches: for each cache its Name, as Stats the fields of [peercache.Stats], its Version if it has one, and NoLoader
+//     if it has no loader.
+//
+// # A key in JSON
+//
+// The answer has Cache, Key and Processes, the owner first. Each process has:
+//
+//   - URL, Role: its identity, and "owner", "replica" or an empty text.
+//   - Error: why it did not answer.
+//   - Found: whether it holds an entry.
+//   - Copy: whether that entry is a local copy of another process's entry.
+//   - NotFound: whether the entry says that the key has no value.
+//   - TTL: the time that remains; 0 or less if the value is stale.
+//   - Bytes: the size of the serialized value.
+//   - Differs: whether the value differs from the first value of the same type in the list.
+//
+// # A removal in JSON
+//
+// The answer has Cache and Done. If some processes have not acknowledged in time, the status is 202, Done is false, and
+// Unacknowledged has their errors by URL.
+//
+// # A verification in JSON
+//
+// Each process that holds the key, even as a local copy, loads it once more and compares the two values. That changes no
+// entry, and needs no VerifyEvery.
+//
+// The answer has Cache, Result, Summary (a sentence), Processes and, with ShowKeys, Key. Each process has its URL, Role
+// and Result. Processes that were found dead are left out. The overall Result is the first in this list that any process
+// has:
+//
+//   - "differs": the origin has a different value. That is normal while a writer is about to call Remove, and within
+//     OriginLag.
+//   - "error": the process's Error says why. It does not answer, its load fails or takes over 5 seconds, or its release
+//     cannot verify.
+//   - "equal": the origin has the same value.
+//   - "not cached": the process has no entry, or an expired one, and has loaded nothing.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/status.md
-// [a JSON API]: https://github.com/peercache/peercache/blob/main/docs/status.md#json-api
 package status
 
 import (
