@@ -46,8 +46,27 @@ const (
 //
 // The source is local (see [Options].Local). Processes share the chunks of the versions that they have in common.
 //
-// Before you replace a file, read [when versions can be mixed]. If the version of a file is a hash, each process reads
-// the file once. It reads a file of up to 16 MiB again in each TTL if its time is a placeholder.
+// # Versions
+//
+// Before you replace a file, read [when versions can be mixed]. The version of a file is its size and modification time.
+// But new content often has the same time if that time is recent (under two seconds ago), or is a placeholder that
+// reproducible builds give to all files (before 1986, or the first second of a year). So the version is a hash of the
+// content if the file:
+//
+//   - has a placeholder, or no time;
+//   - has up to 16 MiB, and a time that is recent or has whole seconds, as in any container image.
+//
+// Any other file with a recent time has a guessed version for two seconds: see [Info].Guessed.
+//
+// If the version of a file is a hash, each process reads the file once. It reads a file of up to 16 MiB again in each TTL
+// if its time is a placeholder.
+//
+// If a file is replaced by one with the same size and the same time, a reader may get old chunks, or a mix:
+//
+//   - with a guessed version, if it opens the file before the cache has asked for the version again;
+//   - with any other version that is not a hash, until you remove the file from the cache;
+//   - with a hash, only on systems other than Linux, and if the file is not replaced by renaming. That lasts for a TTL if
+//     the file has a placeholder and up to 16 MiB, and otherwise until you remove it.
 //
 // [the example]: https://github.com/peercache/peercache/blob/main/examples/files/directory.go
 // [when versions can be mixed]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed

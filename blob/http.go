@@ -53,6 +53,14 @@ const (
 // says [when that is not enough]. Mirrors behind one URL must give each file the same ETag and Last-Modified. If they do
 // not, reads fail with an error that names this cause.
 //
+// nginx and Apache make their ETags from a file's size and modification time. Such a version is guessed (see
+// [Info].Guessed) while the time is under two seconds old, and always if it is a placeholder, as described at [FS]. If a
+// file is replaced by one with the same size and the same time, a reader may get old chunks, or a mix:
+//
+//   - with a guessed version, if it opens the file before the cache has asked for the version again;
+//   - until you remove the file from the cache, if the time is older and not a placeholder, if the server sends no
+//     Last-Modified, or if its ETag hides that it is made of size and time.
+//
 // A file over 16 MiB is an error unless the server supports Range requests, and sends the size and one of these two
 // headers. Smaller files work with any server, but each chunk may then cost a download of the whole file.
 //

@@ -1,5 +1,10 @@
 package consul_test
 
+// The tests of this module start the consul in PATH, and skip without one. They pass with 1.7.3, which conda-forge has.
+//
+//	PEERCACHE_TEST=processes go test -race ./...
+//	PEERCACHE_TEST=full go test ./...   # also a failed agent, and a process of each release
+
 import (
 	"context"
 	"errors"

@@ -1,5 +1,10 @@
 package etcd_test
 
+// The tests of this module start the etcd in PATH, and skip without one. They pass with 3.4 and 3.7; Debian and conda-forge have it.
+//
+//	PEERCACHE_TEST=processes go test -race ./...
+//	PEERCACHE_TEST=full go test ./...   # also a frozen leader, and a process of each release
+
 import (
 	"context"
 	"fmt"

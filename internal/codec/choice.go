@@ -18,6 +18,11 @@ import (
 // Parts and binary methods make copies. That is wrong for an enum, whose numbers a deploy may change (enum.go), and for a type
 // whose unmarshaler looks up a variable or a constant (restore.go). These try 3 for every value.
 //
+// So 1 applies to a named number, string, slice, array or map, and to a struct that has only exported fields and no lock. It does not
+// apply if a field is tagged json:"-" and contains a pointer, map or interface, because that field would be dropped. The methods
+// come in this order: MarshalBinary or GobEncode, MarshalText, MarshalJSON, each with its counterpart. One of the two methods for
+// JSON may be replaced by the method for text.
+//
 // The rare cases are:
 //
 //   - 3 is also used for a value that the preferred encoding changes, if 3 does not change it.

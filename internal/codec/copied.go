@@ -29,6 +29,10 @@ import (
 //     and Unmarshal twice if the methods change the value.
 //
 // The types of settledPackages, such as those of pgtype, GORM, bson and Kubernetes, are not tried at all.
+//
+// With JSON methods, a trial takes many times as long as the encoding itself. If the methods do look something up in a struct, the
+// encoding also holds what Marshal has written, which counts against MaxBytes and the limit on a value's size. A hit calls no method,
+// unless the cache has CloneValues.
 
 // A pointerSet stands for all values of a pair that have the same pointers in the same places.
 type pointerSet struct {

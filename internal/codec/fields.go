@@ -74,7 +74,13 @@ func (p *planner) withFields(s *shape) {
 }
 
 // whyNotData returns why a copy of an unexported field might not work in another process, or "". The author of the
-// struct has not promised that it does. The type of the field is checked like that of any other field.
+// struct has not promised that it does. The type of the field is checked like that of any other field. The cases are:
+//
+//   - The field is in a struct that has a lock or an atomic, or it contains or points to a struct that has one. Another
+//     goroutine may be changing that data.
+//   - The field is a pointer whose identity may matter: it is the only field of its struct, as in unique.Handle, or it
+//     points to a struct with unexported fields and no Marshal methods.
+//   - The field is a uintptr.
 func (p *planner) whyNotData(in reflect.Type, f reflect.StructField) string {
 	switch t := f.Type; {
 	case hasLock(in) || in.PkgPath() == "sync/atomic":

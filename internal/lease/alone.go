@@ -18,6 +18,15 @@ import (
 // A value that must not be stored, such as a private page, shows that the origin works. While the last function of a key in this
 // process has returned one, the key gets places beyond maxPlaces, as long as all keys together leave a third of the limit on loads. The
 // owner's answer does not say why a lease has ended, so a process learns that only from its own functions.
+//
+// What callers notice:
+//
+//   - Refusals begin when more than five of the key's callers in one process would be at the origin at once. That is below maxPlaces,
+//     because a caller also waits for the lease. A limit on loads under 23 lowers the bound. A wait for permits, as behind a job with slow
+//     loads, counts as time at the origin.
+//   - After an outage, a few callers are still refused, until one function has loaded the key.
+//   - In a cluster, a key with unstored values has only maxPlaces until one of its functions has ended in this process. If they take
+//     longer than placeWait, or than half of a caller's remaining time, further callers are refused until then.
 
 const (
 	// maxPlaces is how many callers of one key may run their functions each for itself in a process. A lease lasts for three functions,
@@ -29,7 +38,8 @@ const (
 	// twice as much serves no more.
 	placeWait = time.Second
 
-	// maxRemembered bounds Table.unstored (arbitrary). With the longest keys, that is 4 MiB.
+	// maxRemembered bounds Table.unstored (arbitrary). With the longest keys, that is 4 MiB. A forgotten key has maxPlaces again, as it has
+	// after any other result, or when the context of a running function ends.
 	maxRemembered = 256
 )
 

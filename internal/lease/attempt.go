@@ -12,7 +12,7 @@ import (
 )
 
 // A function may go on after its caller has given up. abandonedShare is the part of the limit on loads that such functions of one key
-// may take (arbitrary).
+// may take (arbitrary), beside the two loads that any key may have. The key's further functions wait for them, and fail after LoadTimeout.
 const abandonedShare = 4 // a quarter
 
 // An Attempt is one run of the function of a caller in this process. It is a private load, so it waits for permits like any load.

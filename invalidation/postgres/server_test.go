@@ -2,6 +2,12 @@
 
 package postgres
 
+// The tests of this module start servers with the initdb in PATH, or Debian's, and build followers of earlier releases from
+// the git history. They skip without PostgreSQL, and some skip without PgBouncer. They pass with PostgreSQL 14, 15 and 18.
+//
+//	PEERCACHE_TEST=processes go test -race .
+//	PEERCACHE_TEST=full go test .   # also the longest tests
+
 import (
 	"context"
 	"flag"

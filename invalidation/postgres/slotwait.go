@@ -16,6 +16,8 @@ import (
 //
 // It does so only right after the server has answered a query and accepted a new connection. Otherwise the
 // caches may be all that the service has (TestNothingIsClearedWhileServerIsDown).
+//
+// Each new Follower begins its wait before the first Clear anew, so a quick rollout delays that Clear.
 
 // A slotWait is the state of a Follower that is connected, but has no stream yet. It outlasts a
 // connection, or a server that ends each attempt within quietFor would prevent every Clear. The zero
