@@ -61,6 +61,9 @@ func (l quietLoad) misses(t *testing.T, inPool bool) (misses int) {
 	return misses
 }
 
+// A cache that needs less than a hundredth of the shared limit keeps its entries, if it is read at least once a minute.
+// There are two exceptions: it has been much larger in the last ten minutes, or all these small caches together have
+// over half of the limit.
 func TestQuietCacheMissesLittleMoreThanInOneCache(t *testing.T) {
 	testtier.Slow(t)
 	const hundredth = poolBytes / 100 / quietCharge

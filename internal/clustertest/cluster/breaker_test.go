@@ -17,6 +17,9 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
+// After three requests in a row without an answer, a process stops asking that owner. It tries the owner again now and
+// then with a caller's Get, until the cluster drops the owner. All callers turn to the same process, which is next in
+// line for the key.
 func TestBreakerOpensAfterOneRefusalOrThreeTimeouts(t *testing.T) {
 	testtier.Slow(t)
 	for name, c := range map[string]struct {

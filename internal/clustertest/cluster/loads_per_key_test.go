@@ -35,6 +35,9 @@ type price struct{ least, most int }
 
 var free, once, twice = price{0, 0}, price{1, 1}, price{2, 2}
 
+// With SetPeers, a new process may cause further loads. It serves its own callers nothing from memory until it has
+// synced with its peers. For the first 0.2 seconds, Gets wait for that sync. If it takes longer, each further Get may
+// load its key again.
 func TestLoadsPerKeyAfterClusterChanges(t *testing.T) {
 	testtier.Slow(t)
 	all := []int{0, 1, 2, 3}

@@ -99,6 +99,10 @@ func besideSlowMember(t *testing.T, test func(t *testing.T, s *slowMember)) {
 }
 
 // The writes go on for longer than the transport remembers one slow answer.
+//
+// An invalidation takes up to twice the time of the slow member's answer if an earlier invalidation to that member is
+// still under way. An invalidation that has to connect anew may return a *PartialError. A process connects anew in the
+// first seconds of the slowness, and after a minute without an invalidation.
 func TestWritesSucceedBesideSlowMember(t *testing.T) {
 	besideSlowMember(t, func(t *testing.T, s *slowMember) {
 		c, ctx, client := s.caches[0], t.Context(), s.Dial(&peercache.NodeOptions{Secret: slowSecret})

@@ -10,6 +10,10 @@ import (
 )
 
 // A canary calls SetPeers and never gets healthy, so no list names it.
+//
+// The end of such a process can still fail some calls. A member to which it has never connected may get a *PartialError
+// for up to 3 seconds. And if a new process leaves before all lists have it, the invalidations of the next new process
+// may return a *PartialError during the 10 seconds in which an unlisted process gets invalidations.
 func TestEndOfProcessThatWasNeverListedLeavesNothingPending(t *testing.T) {
 	for name, tt := range map[string]struct {
 		end     func(*testing.T, *firewall, *clustertest.RealNode)

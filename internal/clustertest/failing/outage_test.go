@@ -84,6 +84,10 @@ func TestOutageOfOriginAddsFewLoads(t *testing.T) {
 	}
 }
 
+// Keys that fail in every process cost some loads. One popular key whose owner loads nothing else is loaded up to twice
+// as often for a while, because each other process first tries about five loads, as in an outage of a cache of few
+// keys. Other keys do not move then, and nothing warns. With five or more such keys, healthy processes may count as
+// failing. Keys, including good keys, are then loaded up to 1.6 times as often.
 func TestBadKeysAddFewLoads(t *testing.T) {
 	testtier.Slow(t)
 	for name, c := range map[string]struct {

@@ -125,6 +125,10 @@ func (s *lagSetup) want(key string, version int) {
 	wg.Wait()
 }
 
+// A change costs more loads than that in a process that cannot know what has changed. While a process catches up on
+// removals that it has missed, it caches no value for a changed key. And a new process that its peers could not reach
+// is unsure of the invalidations that arrive before it is ready: it caches none of their keys in the last 3 seconds of
+// their lag.
 func TestEachChangeCostsOneMoreLoad(t *testing.T) {
 	testtier.Slow(t)
 	withLag(t, true, func(s *lagSetup) {

@@ -125,6 +125,7 @@ func TestNodeWithoutMaxBytesReportsBytesOfItsCaches(t *testing.T) {
 	})
 }
 
+// The two minutes hold only if the busy cache loads enough values in that time to fill the memory.
 func TestBusyCacheHasMemoryOfIdleOneWithinTwoMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const keys = 1500

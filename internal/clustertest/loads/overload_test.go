@@ -111,6 +111,10 @@ func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
 	}
 }
 
+// An overloaded queue passes over its oldest loads, and tries the plain order again every few seconds.
+//
+// A refusal can come before LoadTimeout in one rare case. An owner learns of a caller in another process a little late,
+// usually by 10 ms at most. If it sheds the load just then, that caller gets ErrOverloaded at once.
 func TestLastingOverloadIsRefusedAfterLoadTimeoutAndKeepsOriginBusy(t *testing.T) {
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		const load, maxLoads, rounds, timeout = 50 * time.Millisecond, 4, 160, 2 * time.Second
@@ -185,6 +189,9 @@ func TestCallerThatJoinsRunningLoadIsNeverRefused(t *testing.T) {
 	})
 }
 
+// The loads of a long GetMany may wait longer than LoadTimeout to begin: ten times as long if it needs ten times
+// MaxLoads calls. If it has a deadline, as it does inside a loader, and there is no overload, it competes with other
+// callers as a pool with one worker for each permit would.
 func TestLoneGetManyIsNotRefusedHoweverLongItTakes(t *testing.T) {
 	for name, owner := range map[string]int{"in this process": 0, "at a peer": 1} {
 		t.Run(name, func(t *testing.T) {

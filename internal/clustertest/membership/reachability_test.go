@@ -16,6 +16,10 @@ import (
 )
 
 // A node enters the ring when an active member has reached it at its URL.
+//
+// If its port opens while a member hangs, or has just left or died, the node needs about 5 seconds more to become
+// ready, or longer if a member is slow. After the node's first second, invalidations no longer wait for it. If a member
+// joins while the node is kept out, invalidations are delayed, usually for under a second.
 func TestUnreachableNodeStaysOutOfRing(t *testing.T) {
 	for name, c := range map[string]struct {
 		before http.Handler // nil: nothing listens
