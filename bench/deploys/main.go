@@ -36,6 +36,12 @@
 // listens, and -notice after a kill. That is the time that gossip needs; an
 // orchestrator would need longer.
 //
+// Entries have 1 KiB, unless a table says otherwise. Each picture shows the run with the median p99.
+//
+// In the published runs all processes shared two cores, so a handoff delays calls more than on machines of their own.
+// The tables of reads and writes were measured on busy cores, at a raised priority (nice -15). The p99 before an event,
+// and the row without an event, show the noise in the times.
+//
 // # What is counted
 //
 // A run has three parts. The first is the 10 seconds before the event. The

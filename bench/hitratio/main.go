@@ -14,6 +14,14 @@
 // The last columns are the difference between peercache and that one, in
 // percentage points.
 //
+// Stores have one shard if they allow it, except peercache/lru, whose ratio therefore differs slightly between runs.
+// Capacities count entries or, with -bytes, the bytes of values, without a library's overhead. peercache/lru, freecache
+// and bigcache can only approximate that: see peerlru.go and arenas.go in package stores.
+//
+// The traces are not in this repository. sets.go lists the files and their papers; they come from the simulators of
+// otter and Caffeine. Missing ones are reported and skipped. Other traces may have the formats of
+// package trace.
+//
 // sets.go has the default traces, replay.go replays them, and report.go prints
 // the results.
 package main

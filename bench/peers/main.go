@@ -28,6 +28,19 @@
 // the program says so and leaves out the alternatives that need it. Both must
 // have been built with TLS, as Debian's are.
 //
+// The tables and pictures call the alternatives by these names:
+//
+//	peercache                   Cache[ByteView]; -tls has a Secret, and -http a proxy that refuses upgrades
+//	peercache-getorload         GetOrLoad, in caches without a loader
+//	...-struct, rueidis-json    a struct of package user, of which the caller reads a field; Redis holds its JSON
+//	rueidis, go-redis           Redis through these clients, without a client-side cache
+//	rueidis-csc                 rueidis with its client-side cache, through MGetCache
+//	rueidisaside                rueidis's package for cache-aside, with the default options
+//	memcached                   through bradfitz/gomemcache; like groupcache, with a connection for each caller
+//	rueidis-tls, memcached-tls  with their own TLS 1.3, and a certificate that the benchmark makes
+//	groupcache                  golang/groupcache without copies of hot keys
+//	net/http, tcp-echo          baselines: a GET for each value, and bare frames over one shared connection
+//
 // The files:
 //
 //   - alternatives.go: the alternatives, and the names of their files.

@@ -9,10 +9,95 @@
 //
 // A scene is a workload, a number of processes and a share of changes, and has a table for each rate. Each
 // store has processes of its own. The stores take turns: in each round, each answers the same
-// requests while the others wait. ../README.md describes the method and the columns.
+// requests while the others wait.
 //
 // The program starts redis-server from PATH. If that is missing, it says so and leaves out
-// the stores that need it. CPU time and memory are measured on Linux only.
+// the stores that need it. CPU time, memory and the counts of system calls are measured on Linux only.
+//
+// # What runs
+//
+// 4 and 16 real processes run on loopback (-processes). Together they get 4,000 requests a second (-rate) over TCP,
+// whether the earlier ones are answered or not. A request reads a struct of 256 to 1,792 bytes, or changes it and
+// removes its key. The origin reads a row when a load begins. Each process has a heap and garbage of its own, as a
+// service does, and a cache of 64 MiB (-mib). The numbers of rows grow and shrink with the cache.
+//
+//	workload  changes  rows
+//	fits      1 %      30,000 by Zipf(0.99), which fit into each process
+//	unread    1 %      the same, but 96 % of the changes go to further rows, which nobody reads
+//	cluster   2 %      200,000 by Zipf(0.99), which take about the memory of four processes
+//	oltp      2 %      the trace arc-oltp.gz of a database server, from the directory -traces
+//	removes   100 %    only changes, at 30, 125 and 500 a second (-removes): the duration and CPU time of a Remove
+//
+//	store       description
+//	peercache   the default options, unless -secret, -replicas or -memlimit change them. No other store uses TLS
+//	redis       plain Redis, with a DEL after a change. The server has the memory of all processes, and evicts by LFU
+//	redis-csc   Redis with client-side caching
+//	otter       a cache in each process, whose removals are published through Redis
+//	groupcache  with the version of the row in each key
+//
+// Redis and groupcache hold bytes, and get a codec for this struct (codec.go).
+//
+// The processes of all stores start together. They read each row of cluster once; fits and unread begin in their steady
+// state. Then they answer requests at full speed (-warm), before the stores take turns. The warm-up is the same for any
+// number of processes. So with 16, the local copies of cluster and oltp are still filling up, in all stores alike.
+// Raise -warm to measure a service that has run for longer.
+//
+// # Choosing the flags
+//
+// The rate matters. At a fixed rate, much of the CPU time goes into waking threads. When the cores are nearly
+// exhausted, requests queue up and share their wake-ups and messages, which flatters the store that needs the most.
+// Compare CPU times only while "busy cores" is well below the number of cores. On two cores, 16 processes with 10 %
+// changes need -rate 2000.
+//
+// With -together, no store's timers run outside its turn, so a short run is enough. But the sum of "busy cores" over
+// all rows, with the service without a cache, has to stay well below the number of cores. Where it cannot, take many
+// short turns: -rounds 14 -time 1s -lead 100ms.
+//
+// # The tables
+//
+// The tables have the medians of the runs (-starts). Below them are the ratios of peercache to each other row, with the
+// least and the most of the runs. Quote that range if its ends differ by more than 15 %. The workload removes also has
+// ratios across its rates, such as the CPU time of a Remove at 500 a second to that of another commit at 125. The
+// columns are:
+//
+//   - loads: calls of the origin, per 100 Gets.
+//   - local: Gets that the process answered from its own memory.
+//   - hot and remote: of the Gets of the 50 most requested rows, those that went to a peer or to Redis. Each change
+//     causes some: -writes 0 leaves those that eviction and expiry cause.
+//   - mean, p50, p99: the duration of a Get. p99 is the origin's time wherever over 1 % of the Gets wait for a load.
+//   - Remove p50, p99: the duration of a removal. Only peercache waits until the other processes have dropped the key.
+//   - busy cores: the CPU time of all processes and Redis, divided by the length of the turn. Nothing is subtracted.
+//   - CPU: for a request, of all processes and Redis. The time of processes that get the same requests and have no
+//     cache is subtracted. It includes work in the background, such as gossip, which matters at the low rates of
+//     removes.
+//   - CPU with the service: the same, with nothing subtracted. Its ratios vary less, because a subtraction magnifies
+//     the noise.
+//   - resident: memory of all processes and Redis at the end of a run, less that of the processes without a cache.
+//   - collections: garbage collections of all processes, in all runs.
+//   - old values: Gets, in all runs, that returned a value older than a change whose removal had returned before the
+//     Get began. The processes share the versions of the rows in memory, so this count is exact.
+//
+// A last table has counts for 1,000 requests, which depend less on the machine. They include Redis. The row harness is
+// the service without a cache.
+//
+//   - calls of read, calls of write: system calls of these kinds. Most writes are messages on a connection, 1,000 of
+//     them the replies; the Go runtime also writes to wake its poller. Packets of gossip are not counted.
+//   - sleeps: how often a thread has gone to sleep, and so had to be woken.
+//
+// # The published rows
+//
+// These commands, in the root of the repository, measure the rows of "CPU time compared with Redis" in
+// docs/benchmarks.md, in its order. The fourth has smaller caches, and a lower rate so that the two cores are not
+// exhausted.
+//
+//	runs='-secret -mib 16 -starts 3' stores='-stores peercache,redis,redis-csc,otter'
+//	make bench-service FLAGS="$runs -workloads fits -processes 4 -rate 1000 -together -warm 5000 -rounds 1 -lead 6s -time 24s"
+//	make bench-service FLAGS="$runs $stores -workloads fits -processes 16 -warm 5000 -rounds 14 -lead 100ms -time 1s"
+//	make bench-service FLAGS="$runs -stores peercache,redis-csc -workloads fits -processes 16 -rate 1000 -together -warm 5000 -settle 45s -rounds 1 -lead 6s -time 12s"
+//	make bench-service FLAGS="-secret -mib 4 -starts 3 -stores peercache,redis,redis-csc -workloads fits -processes 16 -writes 10 -rate 2000 -warm 2000 -settle 20s -rounds 4 -lead 300ms -time 1s"
+//	make bench-service FLAGS="$runs $stores -workloads cluster -processes 4 -rate 1000 -together -warm 40000 -settle 20s -rounds 1 -lead 2s -time 12s"
+//	make bench-service FLAGS="$runs -stores peercache,redis,redis-csc -workloads unread -processes 16 -warm 5000 -rounds 14 -lead 100ms -time 1s"
+//	make bench-service FLAGS="$runs -stores peercache,redis-csc -workloads unread -processes 16 -rate 1000 -together -warm 5000 -settle 45s -rounds 1 -lead 6s -time 12s"
 //
 // The files:
 //

@@ -10,7 +10,8 @@ import (
 // A rollout starts a new process, and stops an old one a moment later. If the caches are nearly full, the entries of the
 // old process fit only after the processes that stay have handed off theirs to the new one. So a full process that is
 // still freeing memory asks the sender of a push to wait, instead of dropping or evicting entries
-// (TestFullCachesSurviveRolloutWithSlowNewProcess).
+// (TestFullCachesSurviveRolloutWithSlowNewProcess). A leaving process waits for half of its time to leave at most. It stops
+// earlier for a peer that has handed off nothing for roomPatience.
 
 const (
 	// roomPatience is how long a process counts as freeing memory after it has last done so, and how long one batch waits

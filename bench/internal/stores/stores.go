@@ -6,6 +6,20 @@
 //
 // This file has the interface and the list of libraries. The other files use
 // the libraries.
+//
+// The tables and pictures call them by these names:
+//
+//	peercache            Cache[ByteView]; -string has strings, and -node is the only node of a cluster
+//	peercache/lru        only package lru, with its default number of shards; lru-1 has one
+//	otter, otter-ttl     maypok86/otter, without and with expiry; otter-loader also loads missing keys itself
+//	...-struct           holds a pointer to a struct of package user, of which the caller reads a field
+//	theine               Yiling-J/theine-go
+//	ristretto            dgraph-io/ristretto, with ten counters for each entry
+//	golang-lru, 2q, arc  the policies of hashicorp/golang-lru
+//	sturdyc              viccon/sturdyc, with 64 shards, evicting a tenth at a time
+//	bigcache, freecache  allegro/bigcache and coocood/freecache, which have limits in bytes only
+//	groupcache           golang/groupcache without copies of hot keys; -view and -bytes name the Sink, and /lru is its list
+//	map                  a plain map, as a baseline
 package stores
 
 import (

@@ -8,6 +8,11 @@
 //
 // Fake time stands still while a node computes. So the figures show what the protocols cost, but not a shortage of CPU time. A seed
 // fixes the load and the times of the events. Gossip and the network's delays differ in each run.
+//
+// The rollout has the defaults of Kubernetes: 25 % for both maxSurge and maxUnavailable. A process starts 2 to 5
+// seconds after its pod. After Leave, its address refuses connections for half a second, and is silent from then on.
+// Each event is counted until 2 seconds after all agree on the members. Extra loads are loads of a value that had been
+// loaded before. Requests are writes to a process's outgoing connections, including handshakes, but not gossip.
 package large_test
 
 import (

@@ -211,6 +211,10 @@ func bestDivision(mix []demand, trace []get) []int64 {
 
 // BenchmarkTenCaches reports the misses of ten caches in a pool, and with equal limits, relative to those with the best
 // fixed limits. It has a clock of its own, so the ratios do not depend on the machine.
+//
+// The caches share 1,500 Gets a second. The benchmark replays the requests on the eviction policy, and counts the loads
+// in the third and fourth minute. The published figures are means of ten runs, which differ by up to 0.06 because
+// hashes are random.
 func BenchmarkTenCaches(b *testing.B) {
 	for name, mix := range mixes {
 		b.Run(name, func(b *testing.B) {
