@@ -1,6 +1,19 @@
 // Package clustertest has the helpers that behaviour tests of whole clusters share. The
 // tests are in the packages below it: each uses the library through its public API, with
 // clusters in memory (package cachetest) or with real processes and sockets.
+//
+// Most of these packages have directed tests of one subject. These search or measure instead:
+//
+//	promises  seeded trials with all features at once, which check promises, limits and counters. The seeds take
+//	          turns, two with gossip and two with a registry. With -v, the trials print how often each state of a
+//	          key has met each event, and with -seeds 300 they fail if a pair never has
+//	mixes     seeded mixes of callers at the limit on loads, compared with a plain semaphore
+//	memory    the live heap, while ten times MaxBytes passes through a process
+//	large     in the full tier, 50 whole nodes under load, through pauses, a rollout and a lost machine
+//	process   real processes with kill -9 and SIGSTOP; a rolling deploy from each release to this code, and back
+//
+// internal/engine/schedule*_test.go run the real engine and protocol over a network that a random schedule drives, and
+// try all orders of few steps.
 package clustertest
 
 import (

@@ -8,6 +8,11 @@
 // Then it runs each test once to learn which mutants would make a difference in it, and tries a mutant only with those tests,
 // the quickest first. The package's own tests come first. Those of -then run only on the survivors.
 //
+// A survivor that can break a promise needs a test. Guards against races, bounds and optimizations stay. An empty THEN
+// leaves out the tests of clusters:
+//
+//	make mutate FILES=internal/peers/view.go THEN=
+//
 // Tests of clusters are slow. To try a few survivors on a few of them, choose both by regular expressions:
 //
 //	make mutate FILES=internal/store/read.go FLAGS="-only 'isInDoubt|read.go:97:' -run 'CutOff|Doubt' -timeout 2s"

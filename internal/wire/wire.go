@@ -1,6 +1,20 @@
 // Package wire has the messages between peers (wire.proto and the code generated from it), their
 // frames, their limits, and the errors that peers answer with. It opens no connection and knows
 // nothing of caches. releases.go lists the releases, and what each has added.
+//
+// # Changing the wire
+//
+//  1. Change wire.proto. New fields get new numbers. Never reuse a number, or change the type or meaning of a field.
+//     Nodes of the previous version skip unknown fields, and the change must be right if they do.
+//  2. Run "make gen". Commit the generated file with the schema.
+//  3. If nodes of the previous version would do wrong, raise [Protocol]. Nodes of different versions refuse each other.
+//     With gossip they form two clusters until the rollout ends, and a Remove reaches only its own.
+//  4. Say in releases.go what the release adds. Code that serves an earlier release names it by its number.
+//  5. Keep a test with bytes of the previous version, extend the corpus of the fuzz target, and say in
+//     docs/upgrading.md how to upgrade a running cluster.
+//
+// The hash, the number of slots and the order of owners belong to the wire, too. Golden values in package
+// consistenthash hold them, on 64 and on 32 bits.
 package wire
 
 import (

@@ -3,6 +3,13 @@ package deploy_test
 // The trials on a real Kubernetes. `.ci/run kubernetes` makes a cluster, and runs the tests whose names begin with TestPods.
 // Another cluster needs two nodes, the images of .ci/kubernetes/images, a volume for the example, and CoreDNS with a cache
 // of 30 s, as in .github/workflows/nightly.yml. The trials judge counts and no durations, because the machine may be busy.
+//
+// They count failed requests, old values and loads under a steady load. The stage needs a kernel that allows the
+// namespaces of .ci/kubernetes/cluster. Otherwise it says why, and is shown as skipped. These variables change a run:
+//
+//	PEERCACHE_TRIALS=FirstInstall  chooses trials by a part of their names
+//	PEERCACHE_LIBRARY=v0.6.0       runs them with an earlier release: see .ci/kubernetes/images
+//	PEERCACHE_KUBECONFIG=FILE      runs them on a cluster of your own: see harness_test.go
 
 import (
 	"crypto/rand"
