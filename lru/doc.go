@@ -37,6 +37,8 @@
 // (Megiddo and Modha, FAST 2003). A frequency sketch decides on admission to the main queue,
 // as in TinyLFU (Einziger, Friedman and Manes, ACM Transactions on Storage 13(4), 2017).
 //
+// Plain LRU order would let a scan empty the cache, and W-TinyLFU moves links at every hit.
+//
 // A new entry that is not requested soon is evicted early, which suits values that can be
 // loaded again. For values that are written now and read later, set [Terms].Protected.
 //

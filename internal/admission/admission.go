@@ -22,6 +22,15 @@
 //
 // This cannot deadlock. Only loaders that work hold permits. The deepest queued load waits for these, or for calls that are at least
 // as deep as itself. All that those calls wait for is deeper still, and so is running. Hence they end.
+//
+// # Rejected designs
+//
+//   - Refusing callers by a predicted wait. A short stall looks like the origin's lasting speed, so callers are refused
+//     needlessly. And in an overload, the queue still grows to a wait that outlasts most deadlines.
+//   - The newest load first in an overloaded queue. In random mixes of callers, fewer loads ended while their callers
+//     still waited than if the queue only skips the loads that are late.
+//   - A random priority for each request, which all owners follow. Overloaded owners would all drop the same GetManys,
+//     so more of the others would get all their keys. But it changes the protocol.
 package admission
 
 import (

@@ -23,6 +23,13 @@
 //	a choice        0 and the preferred encoding; or 1 and that of the marshalers (choice.go); or 2 and both (restore.go)
 //	enum            1 and its name; or 0 and its value (enum.go)
 //	message         n, and n bytes of protocol buffers (message.go)
+//
+// # Why no library
+//
+// No library returns values as they were. encoding/json, encoding/gob, fxamacker/cbor, vmihailenco/msgpack,
+// shamaton/msgpack and ugorji's binc all lose the zone of a time. Each also changes an integer in an any, or a pointer
+// to zero. And to detect a changed type, the fingerprint would have to know which fields the library serializes, and
+// those rules change between its versions.
 package codec
 
 import (

@@ -38,4 +38,7 @@
 //	closed.go       keeps the entries of a closed cache for a Leave that may follow
 //	expiry.go       drops the expired entries of caches that are not in use
 //	standalone.go   the cluster of a cache without a node
+//
+// A caller watches its context from the start of its wait. To begin only after some milliseconds is slightly faster,
+// but a canceled Get then returns late.
 package engine

@@ -12,4 +12,15 @@
 //	alone.go    the bound on the callers that run their functions each for itself
 //
 // The package sends no messages, and calls none of the user's code. Package engine does both: atcall.go there shows the whole exchange.
+//
+// An offer tells the owner that a process has callers that could make an attempt. A process that is asked for an
+// attempt never passes the key on, so two processes that take each other for the owner cannot wait for each other.
+//
+// # Rejected designs
+//
+//   - A caller runs its function first, and pushes the value to the owner. Each process would load the key once.
+//   - The lease of a failing key goes on until a function succeeds. A plain Get, and a caller in v0.5.0, would wait for
+//     LoadTimeout.
+//   - The functions that callers of a failing key run for themselves get the low priority of background loads. A user
+//     waits for each, and would time out beside a long GetMany.
 package lease

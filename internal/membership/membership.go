@@ -42,6 +42,25 @@
 //
 // Below these, profile.go has memberlist's configuration, log.go its log, and meta.go the encoding of a member. Package
 // gossipnet has its sockets, and refuses strangers. meet.go makes a member count only after it was at the other end of a stream.
+//
+// # Joining and leaving
+//
+// After an active member has connected to its URL, a new process syncs, asks that member which other joiners are active
+// by now, and becomes active. It tells each member so directly, without waiting for gossip. A leaving process says
+// goodbye to all that have met it, and each confirms that it no longer counts the process as a member. So a leave
+// normally waits for answers, and not for a fixed time.
+//
+// Two processes can have one URL if a restart hands over the listening socket: a connection may arrive at either. Each
+// is the namesake of the other, and only one of them is a member. The other refuses requests, so that the peer connects
+// again. A process that joins waits until its namesake has left, and then until each member has a ring with it: see
+// awaitRings.
+//
+// # Upgrading memberlist
+//
+// This package and gossipnet work around several faults of memberlist 0.7.0, each explained at its place. Before an
+// upgrade, read announce.go, leave.go, rejoin.go, failed.go, starved.go and profile.go here, and sockets.go,
+// messages.go, deaths.go and introduction.go in gossipnet. TestIntroductionIsFirstAliveMessageOfMemberlist must still
+// pass, because we encode and encrypt that message ourselves.
 package membership
 
 import (

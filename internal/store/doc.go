@@ -56,6 +56,8 @@
 //
 // A superseded call goes on. Its callers came before the invalidation, and so they may have the old value.
 //
+// A follower is a load that ends with the result of another load of its key.
+//
 // # Locks
 //
 // The keys are spread over 64 shards. The mutex of a shard guards the calls and tombstones of its keys, and is held

@@ -56,6 +56,8 @@ func New(cfg Config) *Store {
 		removals:     removals,
 		ringSeed:     consistenthash.Seed(cfg.Name),
 	}
+	// In a full cache, copies keep the default share of minor entries. A quarter raised the loads from 2.6 to 4.2 % of the
+	// Gets, on Zipf's distribution.
 	opts := lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Shards: lruShards(cfg.MaxBytes, cfg.Pool), MinorFillsRoom: true}
 	if cfg.Replicas > 0 {
 		opts.OnDeparture = func(key string, rec record, cause lru.Cause) {

@@ -8,7 +8,8 @@ import (
 )
 
 // This file accepts streams. Strangers may open any number of them, so it bounds how many are open:
-// otherwise no descriptors would remain for the service.
+// otherwise no descriptors would remain for the service. At the bound it closes only the streams that have sent nothing.
+// The others may be from hundreds of members that join at once.
 
 const (
 	// maxAccepted is half of the descriptors that some systems allow a process. Members need one for
