@@ -13,7 +13,7 @@ import (
 	"github.com/peercache/peercache"
 )
 
-// A remote is another cluster. Call dial on its own goroutine when the process starts.
+// A remote is another cluster. Call dial on its own goroutine when the process starts, with that cluster's name and secret.
 type remote struct {
 	url    string // of its load balancer
 	client atomic.Pointer[peercache.Client]

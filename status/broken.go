@@ -18,6 +18,14 @@ import (
 //	peers of v0.5.0 or before  they lack the statistic, so it is 0               the others have failures too
 //
 // So a process is broken only if the page has evidence that the loads of the others succeeded while its own failed.
+//
+// The four signs of a broken process all depend on the statistic, so one key that fails everywhere causes none. They differ in
+// whether they can name a healthy process:
+//
+//	the statistic  in an outage of the origin, for up to a minute after it, and if five or more keys fail in all processes
+//	the warning    the same, but in an outage only if the peers have few loads
+//	the verdict    rarely: within 5 seconds after an outage, if the process has not tried its loader again yet
+//	the alert      no
 
 // brokenAfter is how long the loads of a process must have been failing. A process whose peers load its keys tries its own loader
 // every 5 seconds, so after a short outage it has recovered by then.

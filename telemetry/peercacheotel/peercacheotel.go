@@ -31,6 +31,15 @@ const maxKeys = 10
 
 // NewTracer returns a tracer for [peercache.NodeOptions]. All processes of a cluster should have a tracer, or their
 // spans are missing from the trace. The decision not to sample a request reaches the loader too, in any process.
+//
+// A span that fails has the attribute error.type. Its value depends on what the error is or wraps:
+//
+//   - a panic of the loader: "*peercache.PanicError"
+//   - ErrOverloaded or ErrClosed: "peercache.ErrOverloaded" or "peercache.ErrClosed"
+//   - the end of a context, or LoadTimeout: "context.DeadlineExceeded" or "context.Canceled"
+//   - another error of a peer's loader: "*peercache.PeerError". The span of the load has the cause.
+//   - any other error: the result of its method ErrorType() string, or its type without the wrappers of [fmt.Errorf]
+//     and [errors.Join]
 func NewTracer(provider trace.TracerProvider, opts *Options) peercache.Tracer {
 	t := &tracer{tracer: provider.Tracer("github.com/peercache/peercache")}
 	if opts != nil {

@@ -1,7 +1,17 @@
 package cluster_test
 
-// These tests measure why the recipes of adoption_test.go leave the cache out of reads. With -v and PEERCACHE_TEST=full,
-// they print the figures of "Why off needs both parts" in docs/operations.md.
+// These tests measure why the recipes of adoption_test.go leave the cache out of reads. These are their medians of three
+// seeds in a simulated cluster:
+//
+//	                                                      no cache  off  Resize(-1) alone
+//	queries for 40 GetMany of 20 rows, with 4 processes   40        40   160
+//	the same with 8 processes                             40        40   294
+//	reads with a timeout of 1 s that fail in two healthy  0         0    35 %
+//	processes, while the queries of a third take 2 s
+//
+// This command prints them:
+//
+//	PEERCACHE_TEST=full go test -v -run TestOff ./internal/clustertest/cluster
 
 import (
 	"context"
