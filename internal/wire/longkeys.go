@@ -88,7 +88,7 @@ func Shorten(key string) string {
 }
 
 // ShortenIn returns a text in which a long key is shortened wherever the text quotes it, whole or cut off. It is for the errors of
-// loaders: that of an HTTP client, for example, has the URL.
+// loaders: that of an HTTP client, for example, has the URL. Logs, the status page and a PeerError have the shortened text.
 func ShortenIn(text, key string) string {
 	if len(key) <= MaxKey {
 		return text

@@ -7,6 +7,25 @@
 //
 // For deploys, see [Options].Group. The README says [what happens in failures].
 //
+// # When a handover fails
+//
+// In a deploy, a Follower hands over to the next one of its [Options].Group. The next Follower clears all caches if:
+//
+//   - the previous Follower has crashed, has lost its connection, or is paused;
+//   - a peer has not acknowledged a removal, and still does not when the handover repeats it;
+//   - the handover takes over four seconds, because replication lags or the new slot waits for a long transaction;
+//   - a peer is slow while many caches change at once, because the handover waits for their removals, one cache after
+//     the other;
+//   - with [Replication], the server has no second free slot and WAL sender for that moment, or is a standby.
+//
+// It clears one cache if:
+//
+//   - the cache depends on a table that the previous Follower did not follow for it;
+//   - the cache is a wrapper without the method Name (see [Cache]), or shares its name with another cache of the Follower;
+//   - the previous Follower's removals did not reach the cache: it has no node, has not joined yet, is in another
+//     cluster, or is beyond a network partition;
+//   - the cache is listed after one of those caches for the same table, and so may be made from it.
+//
 // [The README]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md
 // [what happens in failures]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#failures-and-monitoring
 package postgres
