@@ -70,3 +70,24 @@ func TestExcuseOfBadKeyOutlastsErrorTTL(t *testing.T) {
 		}
 	})
 }
+
+func TestFreshAnswerEndsInsistingUntilNextFailure(t *testing.T) {
+	const bad, other = 1, 2
+	var s failureStreak
+	fail := func() { s.noteFailure(slices.Values([]uint64{bad}), clock.Now(), false) }
+	for range failingKeys {
+		fail()
+	}
+	s.noteFreshAnswer(other)
+	if !s.insists(bad) {
+		t.Error("the process stops insisting after an answer for another key, which its owner may have loaded before the outage")
+	}
+	s.noteFreshAnswer(bad)
+	if s.insists(bad) {
+		t.Error("the process insists after a peer has answered the key that has failed")
+	}
+	fail()
+	if !s.insists(bad) {
+		t.Error("the process does not insist after a further failure")
+	}
+}
