@@ -56,6 +56,8 @@ func TestCallWaitsForAllMembersThatPeersKnow(t *testing.T) {
 		{"one that is not waited for", 1, []string{"b"}, []step{ack("d"), fail("d")}, nil, []string{"b"}},
 		{"other members", 1, []string{"b"}, []step{knows("b", "a", "b", "d")}, []string{"d"}, []string{"d"}},
 		{"which acknowledge", 1, []string{"b"}, []step{knows("b", "d"), ack("d")}, []string{"d"}, nil},
+		{"one of two invalidations, by another", 2, []string{"b"}, []step{knows("b", "d"), ack("b"), ack("d")}, []string{"d"}, []string{"d"}},
+		{"both invalidations, by another", 2, []string{"b"}, []step{knows("b", "d"), ack("b"), ack("d"), ack("d")}, []string{"d"}, nil},
 		{"of which some have acknowledged", 1, []string{"b", "c"}, []step{ack("c"), knows("b", "c", "d")}, []string{"d"}, []string{"d"}},
 		{"the same others, sent once", 1, []string{"b", "c"}, []step{knows("b", "d"), knows("c", "d")}, []string{"d"}, []string{"d"}},
 		{"which know more", 1, []string{"b"}, []step{knows("b", "d"), knows("d", "e", "b")}, []string{"d", "e"}, []string{"e"}},
