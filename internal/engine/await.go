@@ -16,7 +16,8 @@ import (
 //   - The caller is itself a loader, and the nesting depth of its load has grown, because a more deeply nested loader
 //     now waits for that load. The calls that the caller waits for need the greater depth too, or they might never get
 //     a permit of the concurrency limit. The waiter raises the depth of a load in this process directly. For a fetch it
-//     joins the key again, which tells the owner in a new request.
+//     joins the key again, which tells the owner in a new request. If it waits for a reload that may be waiting for it in
+//     turn, it takes the stale value. If that was removed, it joins the key as after a miss.
 //   - A fetch returns a value that was valid only until the end of an OriginLag, and the caller arrived after that end.
 //     The waiter joins the key again.
 type waiter struct {
@@ -80,6 +81,9 @@ func (w *waiter) awaitEach(ctx context.Context, calls []awaitedCall, done func(a
 	if w.loader != nil && len(calls) > 0 {
 		w.loader.beforeWait()
 		defer w.loader.afterWait(ctx)
+		if w.loader.loader == w.path.loader {
+			w.path.store.NoteReadsItself()
+		}
 	}
 	r := new(store.Result)
 	for len(calls) > 0 {
@@ -143,10 +147,14 @@ func (w *waiter) renew(ctx context.Context, calls []awaitedCall, done func(a awa
 		var owner string
 		var isNew bool
 		var err error
-		if !a.call.IsLoad() {
+		switch isInCycle := a.call.IsHoldInCycle(&w.how); {
+		case isInCycle && a.call.EndHold(): // awaitEach finds its result
+		case isInCycle, !a.call.IsLoad():
 			a.call, owner, isNew, err = m.join(ctx, a.key, w.how)
-		} else if err = m.checkNested(w.how.OuterLoads, a.key); err == nil {
-			a.call.NestIn(w.how.OuterLoads)
+		default:
+			if err = m.checkNested(w.how.OuterLoads, a.key); err == nil {
+				a.call.NestIn(w.how.OuterLoads)
+			}
 		}
 		if err != nil {
 			done(a, &store.Result{Err: err})

@@ -54,6 +54,7 @@ type Call struct {
 	outerLoads   atomic.Pointer[[]uint64]   // see nested.go; nil while no loader waits for the call
 	leader       atomic.Pointer[Call]       // the load that this one follows, the reload of a hold, or nil
 	inBackground atomic.Bool                // see IsInBackground
+	sharesReload bool                       // of a hold: its caller has not started the reload
 	began        int64                      // of a load, and with a StaleWait of a fetch: when it was asked for
 	heldBack     *Entry                     // of a hold: the stale entry that its caller has found; otherwise nil. See stalewait.go
 	callers      callers

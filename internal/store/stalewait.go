@@ -28,6 +28,10 @@ const (
 	// TroubleTime is how long a failed or slow reload keeps later callers from waiting. An outage renews it within LoadTimeout. A
 	// key that is read rarely must not get an old value because of an outage long ago (arbitrary).
 	TroubleTime = 30 * time.Second
+
+	// cycleDepth is the number of outer loads from which a caller is taken for a part of a cycle (arbitrary: few programs nest
+	// their caches so deeply).
+	cycleDepth = 5
 )
 
 // longestHold returns how long a value may be held back from a caller that has some time left, or has no deadline if that is 0. It
@@ -81,6 +85,7 @@ func (s *Store) Hold(e *Entry, reload *Call, isNew bool, how *How) *Call {
 	reload.isAwaited = reload.isAwaited || how.decodes() // the reload and not each hold: see TestCallersThatWaitShareOneDecoding
 	c := s.newCallLocked(reload.shard, Load.table(), reload.hash, reload.key)
 	c.isOwn, c.heldBack = true, new(*e)
+	c.sharesReload = !isNew
 	c.leader.Store(reload) // if the caller is a loader, NestIn passes its depth on to the reload
 	reload.shard.calls.addPrivate(c)
 	reload.shard.mu.Unlock()
@@ -98,13 +103,36 @@ func (s *Store) isWorthWaitingLocked(e *Entry, reload *Call, isNew bool, how *Ho
 	switch {
 	case e.failedReloads > 0 && clock.After(e.reloadAt, TroubleTime) > clock.Now():
 	case s.isInDoubt(e): // it is served only because its last reload has failed
-	case how.Caller != AnyCaller && !isNew && s.loadersNest.Load(): // the reload's batch may wait for this loader: see Caller
+	case !isNew && s.mayWaitForCaller(how):
 	case !reload.IsLoad() && reload.lag != nil: // see IsTooOldFor
 	default:
 		return true
 	}
 	return false
 }
+
+// mayWaitForCaller reports whether the batch of a reload that a caller has not started may be waiting for that caller: see [Caller].
+//
+// That takes a batch loader that reads its own cache. If it does so directly, NoteReadsItself tells. If it does so through other
+// caches, only the depth tells, because the loads of a cycle deepen each other without end. Any other loader should wait for the
+// reload, or its cache would keep what it makes of the stale value for a whole TTL. A reload of its own, as after a miss, would turn
+// one slow key into a stampede.
+func (s *Store) mayWaitForCaller(how *How) bool {
+	if how.Caller == AnyCaller {
+		return false
+	}
+	if len(how.OuterLoads) >= cycleDepth && s.loadersNest.Load() {
+		s.NoteReadsItself()
+	}
+	return s.readsItself.Load()
+}
+
+// NoteReadsItself notes that a loader of the cache waits for a key of the same cache.
+func (s *Store) NoteReadsItself() { s.readsItself.Store(true) }
+
+// IsHoldInCycle reports whether c is a hold whose reload may be waiting for the hold's caller. A cycle may show only after Hold has
+// returned, so a loader asks whenever its depth has grown (TestLoaderGetsOldValueOfKeyInItsOwnBatch).
+func (c *Call) IsHoldInCycle(how *How) bool { return c.sharesReload && c.store.mayWaitForCaller(how) }
 
 // EndHold ends a hold with the entry of its key unless that was removed, and reports whether the hold has a result. It returns false
 // for any other call.

@@ -40,6 +40,9 @@ type Store struct {
 
 	// loadersNest is set once a batch loader of the cache has waited for other keys: see [Caller].
 	loadersNest atomic.Bool
+
+	// readsItself is set once a loader of the cache has waited for this cache, perhaps through others: see mayWaitForCaller.
+	readsItself atomic.Bool
 }
 
 // New returns an empty store.

@@ -196,8 +196,6 @@ func (s *trial) explains(ctx context.Context, c *cache, key string, start stamp,
 		return s.overdue || s.realTime
 	case panicked, strings.Contains(err.Error(), clustertest.ErrDown.Error()):
 		return s.history.hasFailed(key, start.at-s.options.ErrorTTL-s.transit())
-	case strings.Contains(err.Error(), "loads wait for each other"): // see "Waiting for reloads" in docs/limits.md
-		return s.batch && s.options.StaleWait > 0
 	}
 	return false
 }
