@@ -189,11 +189,9 @@ func (s *trial) explains(ctx context.Context, c *cache, key string, start stamp,
 	case errors.Is(err, peercache.ErrClosed), s.atCall && errors.Is(err, context.Canceled): // the latter from its own function
 		return c.closing.Load() != nil
 	case errors.Is(err, peercache.ErrOverloaded):
-		return s.options.MaxLoads == fewLoads || s.sharesLimits
+		return s.hasScarcePermits()
 	case errors.Is(err, context.DeadlineExceeded):
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.overdue || s.realTime
+		return s.explainsTimeout(key, start, err)
 	case panicked, strings.Contains(err.Error(), clustertest.ErrDown.Error()):
 		return s.history.hasFailed(key, start.at-s.options.ErrorTTL-s.transit())
 	}

@@ -67,6 +67,7 @@ type load struct {
 func (s *trial) load(ctx context.Context, c *cache, keys []string) (values map[string]value, _ time.Duration, _ error) {
 	<-c.made
 	l := s.newLoad(ctx, c.process, keys)
+	defer s.logLoad(keys, l.deadline, l.before+l.after)()
 	s.enter(c, l)
 	defer s.leave(c, l)
 	if l.verifies {
@@ -134,7 +135,6 @@ func (s *trial) newLoad(ctx context.Context, p *process, keys []string) *load {
 		return l
 	}
 	if !s.isBroken(p) && s.aim.steer(l) {
-		s.overdue = s.overdue || slices.ContainsFunc(keys, isPage)
 		return l
 	}
 	if s.isBroken(p) || s.isOriginDown(l.began) {
@@ -162,7 +162,6 @@ func (s *trial) newLoad(ctx context.Context, p *process, keys []string) *load {
 	case n < 10:
 		l.fault = func() error { runtime.Goexit(); return nil }
 	}
-	s.overdue = s.overdue || l.before+l.after >= timeout || slices.ContainsFunc(keys, isPage)
 	return l
 }
 
@@ -183,7 +182,7 @@ func (l *load) sleep(ctx context.Context, d time.Duration) error {
 	case <-time.After(d):
 		return nil
 	case <-ctx.Done():
-		return ctx.Err()
+		return fmt.Errorf("LoadTimeout, Close or its caller has stopped the loader: %w", ctx.Err()) // explainsTimeout reads the text
 	}
 }
 

@@ -35,6 +35,7 @@ func (s *trial) openNeighbour(p *process) {
 	p.neighbour = peercache.New("neighbour", func(_ context.Context, key string) (string, time.Duration, error) {
 		s.countSharedLoader(p, 1)
 		defer s.countSharedLoader(p, -1)
+		defer s.logLoad(nil, time.Now().Add(s.options.LoadTimeout), s.work/2)()
 		time.Sleep(s.work / 2)
 		return neighbourValue(key), 4 * s.pace, nil
 	}, &peercache.Options{Node: p.node, Limiter: p.limiter, LoadTimeout: s.options.LoadTimeout})

@@ -228,6 +228,7 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 // a cache at once. Its parts check different promises:
 //
 //   - calls_test.go: each result of a call, and how long the call took,
+//   - timeouts_test.go: that no timeout hides a deadlock,
 //   - loader_test.go: the limits on loads, and the values of their contexts,
 //   - neighbour_test.go: the limits that the cache shares with another one,
 //   - verification_test.go: the loads of VerifyEvery,
@@ -250,6 +251,7 @@ type trial struct {
 	firewall   clustertest.Firewall
 	aim        aim
 	history    *history
+	loadLog    loadLog
 	sessions   sessionRecord
 	rows       []row          // that writers change
 	keys       []string       // that readers get
@@ -267,7 +269,6 @@ type trial struct {
 	setting   map[row]bool // rows with a running Set
 	stopped   bool         // readers and writers end
 	mood      mood
-	overdue   bool // a loader has run, or is running, until LoadTimeout
 }
 
 func newTrial(t *testing.T, seed uint64, p plan) *trial {
