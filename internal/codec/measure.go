@@ -6,6 +6,12 @@ import (
 	"unsafe"
 )
 
+// A measurement reads the unexported fields of a type that its own methods or TypeAs serialize. It does the same for all types if the
+// cache has a Codec other than peercache.JSON. But it leaves out:
+//
+//   - the unexported fields of a struct that has a mutex, because another goroutine may be changing them;
+//   - the fields that an UnmarshalJSON without a Marshal method has restored.
+
 // A Size is the result of a measurement, in bytes.
 type Size struct {
 	Heap    int64 // what the value keeps alive

@@ -21,6 +21,20 @@ import (
 //
 // In an outage, waiting is in vain. So nobody waits for a load that this process expects to fail (failing.go), or while its reloads
 // are slower than StaleWait (reloadPace). The reloads go on meanwhile, and callers wait again once one has succeeded within StaleWait.
+//
+// Compared with StaleFor alone, the option has these costs, beside the wait itself:
+//
+//   - In an outage, Gets still wait if their process has had no reload for 30 seconds. If only a part of the origin hangs, the first Get
+//     of each of its expired keys waits. So does a Get in a replica whose owner is slow, or has evicted the entry.
+//   - The alert PeercacheServesStale needs one old value that a process serves at once. If failing keys are read less than twice a
+//     minute, all their Gets may wait, and the alert stays silent.
+//   - Callers with different deadlines under twice StaleWait plus 50 ms share fewer fetches, also for plain misses. That causes no
+//     further load.
+//   - If loads fail, a Get that waits can fail too: when its key is removed meanwhile, or its owner dies without a replica. In the
+//     minute after a join, it can also time out if its entry is evicted.
+//   - If two caches with batch loaders and replicas read each other, their loaders can wait one StaleWait in vain.
+//   - A Get with a short deadline can time out if it shares a load whose loader waits for another key, or a fetch in a process without
+//     the option. A loader that has waited may also have to wait for its permit again.
 
 // holdFor returns the hold for which a caller with a stale entry has to wait, or nil if it takes that entry at once. how describes
 // the caller.

@@ -19,7 +19,10 @@ import (
 //  3. The asker remembers the key, and loads it at later misses without asking. Otherwise each Get would cost two loads.
 //
 // The asker forgets the key when its own load returns a smaller value, or when the key is invalidated. If the owner remembered the key
-// instead, it would not load it, and so would not notice that the value has shrunk.
+// instead, it would not load it, and so would not notice that the value has shrunk. So the owner loads the key once more when a
+// process first asks for it, and again after each invalidation. A key whose value has shrunk is cached again at its next load.
+//
+// A cache logs one warning when it first meets a value that is too large, unless its MaxBytes or the value's TTL is negative.
 
 // maxTooLargeBytes bounds the memory of the remembered keys of one cache (arbitrary). That is 10,000 short keys, whose values have
 // 160 GiB together. A key that is forgotten costs one more load.

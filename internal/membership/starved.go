@@ -17,6 +17,13 @@ import (
 // So a starved process does less. It gossips with fewer members in each round (this file), brings back dropped members one at a
 // time (rejoin.go), builds one ring for many joins (updater.go), and begins fewer handshakes ([clock.Staggered]). Probes and
 // suspicions keep their times.
+//
+// A user may notice this:
+//
+//   - New processes are taken in up to 5 seconds apart, and Node.Peers lacks them until then. Leaves, failures and restarts do not wait.
+//   - The process sends a third of the packets of gossip, for up to a minute after the shortage. If most processes do so, news takes
+//     about twice as long to reach all. A member that pauses is dropped sooner, because its answer spreads more slowly.
+//   - A process that was dropped by mistake is contacted once in 4 seconds, not four times a second, and may come back a few seconds later.
 
 const (
 	// fewMembers is the size up to which a cluster is small. Its members cause each other so little work that they need not save any.

@@ -21,6 +21,9 @@ import (
 //  2. AwaitConfirmation makes it an ordinary Copy that ends after ConfirmationTime.
 //  3. Confirm makes it last again. If the owner has another value or none, Refute drops the Copy. If the owner does not
 //     answer, the Copy ends, and stays in memory for a rescue.
+//
+// A key that is read all the time is confirmed about every 11 seconds. Peek starts no confirmation. The owner compares only the
+// length and the first 64 KiB of the serialized values.
 
 const (
 	// ConfirmationTime is how long a Copy is served while its owner is asked. Most of it is for collecting other keys.

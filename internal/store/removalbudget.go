@@ -11,6 +11,8 @@ import (
 //
 // Past the limit, the store that holds the most gives up its oldest records, as it does at its own limits: tombstones move into the
 // horizon, prefixes are swept, and changes count as changes of all keys. That breaks no promise, but may cost requests and loads.
+// While a process starts with SetPeers, a Get may then miss a value that was just set. If all other processes leave at that moment,
+// the values of recent Sets may be lost in the handoff.
 
 const (
 	// MaxRemovalBytes is the limit for a node. A single cache reaches it only with hundreds of very long prefixes. With the spare
