@@ -63,6 +63,10 @@ type Options struct {
 // when etcd has listed the peers, or has failed to: the README says what happens [while etcd is down]. The node is always on
 // its own list.
 //
+// Changes within about 0.2 seconds are applied together. If the process's entry is deleted or loses its lease, the process warns,
+// and registers again at once. A malformed entry is ignored, with one warning for each value. Of two processes with the same
+// URL, the later one is listed. The earlier process logs a warning, and is listed again when the later one leaves.
+//
 // Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and DialKeepAliveTimeout. The client
 // drops a dead connection after their sum. Follow does not close the client.
 //
