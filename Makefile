@@ -136,7 +136,7 @@ modules: $(workspace) ## test the modules beside the root, except bench, under t
 
 # This module is not in MODULES: it is never released, and its libraries take minutes to compile.
 realtypes: $(lint_dir)/golangci-lint ## lint and run the tests with the types of pgx, GORM, ent, Kubernetes and others
-	cd internal/realtypes && PEERCACHE_TEST=full go test -vet=off . && $< run -c $(CURDIR)/.golangci.yml .
+	cd internal/checks/realtypes && PEERCACHE_TEST=full go test -vet=off . && $< run -c $(CURDIR)/.golangci.yml .
 
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)
@@ -173,7 +173,7 @@ fuzz: ## run each fuzz target that matches FUZZ 10,000 times, or for FUZZTIME
 	done; test $$n -gt 0; }
 
 mutate: ## list the conditions and calls in FILES that no test depends on; takes many hours, and resumes (FLAGS='-for 10m')
-	go run ./internal/mutate -then '$(THEN)' $(FLAGS) $(FILES)
+	go run ./internal/checks/mutate -then '$(THEN)' $(FLAGS) $(FILES)
 
 cover: ## print the test coverage; then go tool cover -html=cover.out shows the rest
 	go test -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/loaders"
-	"github.com/peercache/peercache/internal/manyerrors"
+	"github.com/peercache/peercache/internal/typed/loaders"
+	"github.com/peercache/peercache/internal/typed/manyerrors"
 	"github.com/peercache/peercache/internal/wire"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/valuecodec"
+	"github.com/peercache/peercache/internal/typed/valuecodec"
 )
 
 // A ByteView is an immutable sequence of bytes. Use it instead of []byte as the value type of a cache to avoid a copy

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 	"github.com/peercache/peercache/internal/client"
-	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/transport"
+	"github.com/peercache/peercache/internal/typed/manyerrors"
 	"github.com/peercache/peercache/internal/wire"
 )
 

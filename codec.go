@@ -9,9 +9,9 @@ import (
 	"github.com/golang/protobuf/proto"
 	"google.golang.org/protobuf/protoadapt"
 
-	"github.com/peercache/peercache/internal/cachelog"
-	"github.com/peercache/peercache/internal/errorcodec"
-	"github.com/peercache/peercache/internal/valuecodec"
+	"github.com/peercache/peercache/internal/typed/cachelog"
+	"github.com/peercache/peercache/internal/typed/errorcodec"
+	"github.com/peercache/peercache/internal/typed/valuecodec"
 )
 
 // A Codec replaces the default serialization of values. Set [Options].Codec if you want a particular format. For a

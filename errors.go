@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/peercache/peercache/internal/causes"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/typed/causes"
 	"github.com/peercache/peercache/internal/wire"
 )
 

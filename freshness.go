@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/peercache/peercache/internal/engine"
-	"github.com/peercache/peercache/internal/manyerrors"
+	"github.com/peercache/peercache/internal/typed/manyerrors"
 )
 
 // Freshness up to the origin: for origins that lag, and for changes that lack their Remove. docs/freshness.md tells

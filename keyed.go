@@ -9,11 +9,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/errorcodec"
-	"github.com/peercache/peercache/internal/keytext"
-	"github.com/peercache/peercache/internal/loaders"
-	"github.com/peercache/peercache/internal/manyerrors"
 	"github.com/peercache/peercache/internal/store"
+	"github.com/peercache/peercache/internal/typed/errorcodec"
+	"github.com/peercache/peercache/internal/typed/keytext"
+	"github.com/peercache/peercache/internal/typed/loaders"
+	"github.com/peercache/peercache/internal/typed/manyerrors"
 	"github.com/peercache/peercache/internal/wire"
 )
 

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 	"github.com/peercache/peercache/internal/figures"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/node"

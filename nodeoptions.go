@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"

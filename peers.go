@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 	"github.com/peercache/peercache/internal/membership"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"reflect"
 
-	"github.com/peercache/peercache/internal/codec"
+	"github.com/peercache/peercache/internal/typed/codec"
 )
 
 // A Type is an element of [Options].Types. Create one with [TypeOf] or [TypeAs].

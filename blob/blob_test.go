@@ -21,7 +21,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/cachetest"
-	"github.com/peercache/peercache/internal/tables"
+	"github.com/peercache/peercache/internal/ring/tables"
 	"github.com/peercache/peercache/internal/testtier"
 )
 

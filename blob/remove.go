@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/cascade"
+	"github.com/peercache/peercache/internal/typed/cascade"
 )
 
 // maxRemovals bounds the goroutines of one Remove (arbitrary).

@@ -18,7 +18,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/peercache/peercache/internal/tables"
+	"github.com/peercache/peercache/internal/ring/tables"
 )
 
 func TestMain(m *testing.M) {

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/internal/tables"
+	"github.com/peercache/peercache/internal/ring/tables"
 )
 
 func TestMain(m *testing.M) {

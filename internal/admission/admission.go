@@ -37,7 +37,7 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // MaxDepth is the greatest depth of a load (arbitrary: deeper than folders are).

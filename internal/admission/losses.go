@@ -3,7 +3,7 @@ package admission
 import (
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // This file decides when a queue is overloaded. Only lost callers are a reason to leave the plain order. The length or growth

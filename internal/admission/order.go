@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // This file decides which batch of a cache gets a free permit. The rule is frozen: see CONTRIBUTING.md.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // A class says which batches of a cache share a queue: those that are so much alike that the oldest is the most urgent.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // This file refuses queued batches, and moves a batch to another queue if its callers have changed. A batch is refused for a wait that

@@ -14,11 +14,11 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // MaxBytes bounds the requests that a client has under way, by [wire.Remove.Cost]. Further calls wait. It is enough for 256

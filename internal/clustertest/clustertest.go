@@ -39,8 +39,8 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/ring/tables"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/tables"
 	"github.com/peercache/peercache/internal/testtier"
 )
 

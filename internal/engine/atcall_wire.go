@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/lease"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"

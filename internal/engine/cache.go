@@ -9,7 +9,7 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/peercache/peercache/internal/admission"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/store"

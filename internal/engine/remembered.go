@@ -3,7 +3,7 @@ package engine
 import (
 	"strings"
 
-	"github.com/peercache/peercache/internal/errorsize"
+	"github.com/peercache/peercache/internal/engine/errorsize"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/store"
 	"github.com/peercache/peercache/internal/transport"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 )

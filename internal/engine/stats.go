@@ -6,8 +6,8 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/peercache/peercache/internal/base/stripe"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/stripe"
 )
 
 // Stats are the statistics of a cache. peercache.Stats documents the fields.

@@ -11,7 +11,7 @@ import (
 	"time"
 	"weak"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/report"
 )
 

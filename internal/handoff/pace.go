@@ -3,7 +3,7 @@ package handoff
 import (
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // A handoff at full speed takes the processors of both sides, and Gets wait behind it. So the entries that a background

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // A rollout starts a new process, and stops an old one a moment later. If the caches are nearly full, the entries of the

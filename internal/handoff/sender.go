@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // maxReferred bounds the peers that this process does not know itself, and sends invalidations to only

@@ -3,7 +3,7 @@ package invalidation
 import (
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // A value is in doubt if a Remove may have missed it because the process was cut off (isolation.go). Such a value is loaded

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/peers"
 )
 

@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // This file decides how long the relay's rounds wait for further calls. The rule is frozen: see CONTRIBUTING.md.

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // Skipped invalidations. A process may end after it has drawn an ID, and before it has sent the invalidation to any

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // A response reads the clock, and may then wait for the log while an invalidation arrives.

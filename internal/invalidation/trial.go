@@ -3,7 +3,7 @@ package invalidation
 import (
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // How far the invalidations of one process are applied here. Their sequence numbers may

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // After a lease whose functions have returned nothing for them, the callers of a key run their own functions, as they would without a

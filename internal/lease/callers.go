@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/admission"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // keyCallers are the callers of GetOrLoad that wait for one key in this process.

@@ -69,7 +69,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/membership/gossipnet"
 	"github.com/peercache/peercache/internal/peers"
 )

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 )
 
 // DefaultPort is the port of gossip, unless another is chosen.

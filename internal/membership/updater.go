@@ -3,7 +3,7 @@ package membership
 import (
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/peers"
 )
 

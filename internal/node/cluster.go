@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
@@ -14,7 +15,6 @@ import (
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // What the caches and the invalidation protocol get from their node.

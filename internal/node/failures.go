@@ -4,15 +4,15 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // peerFailures acts on the end of a peer, and finds out what has become of a former member. Package peers says what follows

@@ -8,7 +8,7 @@ import (
 	"net"
 	"os"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/membership"

@@ -5,13 +5,13 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/handoff"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/wire"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/peers"

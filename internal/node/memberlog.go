@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/peers"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 const (

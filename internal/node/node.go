@@ -30,7 +30,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/figures"
 	"github.com/peercache/peercache/internal/invalidation"
@@ -38,7 +39,6 @@ import (
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/report"
 	"github.com/peercache/peercache/internal/transport"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // A Config has the options of a node, checked and with their defaults. peercache.NodeOptions documents most of them.

@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // How a process sends requests while it is no member: while it is joining, and from its Leave until it ends, because

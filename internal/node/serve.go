@@ -10,9 +10,9 @@ import (
 	"net/url"
 	"syscall"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/membership"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // NodeOptions.Serve: where a node listens for its peers. Package transport has the server.

@@ -1,13 +1,13 @@
 package node
 
 import (
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/base/workgroup"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring"
-	"github.com/peercache/peercache/internal/workgroup"
 )
 
 // The stage of a node says what the process may do now. Package lifecycle has the stages, and the events that lead from

@@ -3,7 +3,7 @@ package peers
 import (
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // With a List, a process that leaves says goodbye once it serves nothing from memory. The table only notes that, for the

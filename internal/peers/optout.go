@@ -3,7 +3,7 @@ package peers
 import (
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // The member's side of an opt-out, with which a joining process that its peers cannot reach asks them not to wait for it.

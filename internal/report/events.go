@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // maxEvents is how many events a node remembers (arbitrary: each of them travels in each report).

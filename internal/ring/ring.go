@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/lifecycle"
-	"github.com/peercache/peercache/internal/tables"
+	"github.com/peercache/peercache/internal/ring/tables"
 )
 
 const (

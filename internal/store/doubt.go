@@ -1,6 +1,6 @@
 package store
 
-import "github.com/peercache/peercache/internal/clock"
+import "github.com/peercache/peercache/internal/base/clock"
 
 // What a store does with entries that are in doubt because the process is or was cut off. Package invalidation says which
 // those are (doubt.go there).

@@ -4,7 +4,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/lru"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 func everySlot(int) bool { return true }

@@ -3,7 +3,7 @@ package store
 import (
 	"sync"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 )
 

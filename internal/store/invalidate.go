@@ -1,7 +1,7 @@
 package store
 
 import (
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/invalidation"
 )
 

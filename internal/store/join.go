@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // A Source says where a call gets its value.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 func TestShardsOfLRUFollowTheLimit(t *testing.T) {

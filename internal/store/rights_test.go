@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 func TestEveryRoleHasRights(t *testing.T) {

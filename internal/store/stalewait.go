@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // With a StaleWait, a Get that finds a stale value waits a little for the reload of its key. This file decides for how long, and has

@@ -6,8 +6,8 @@ import (
 	"runtime"
 	"sync/atomic"
 
-	"github.com/peercache/peercache/internal/clock"
-	"github.com/peercache/peercache/internal/stripe"
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/base/stripe"
 	"github.com/peercache/peercache/lru"
 )
 

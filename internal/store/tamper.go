@@ -1,6 +1,6 @@
 package store
 
-import "github.com/peercache/peercache/internal/clock"
+import "github.com/peercache/peercache/internal/base/clock"
 
 // A Tamperer breaks the rules of a store on purpose. Only tests use one: the schedules of package engine switch off one part
 // of the protocol after the other, to show that they would notice a fault in it.

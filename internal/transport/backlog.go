@@ -1,6 +1,6 @@
 package transport
 
-import "github.com/peercache/peercache/internal/clock"
+import "github.com/peercache/peercache/internal/base/clock"
 
 // A backlog holds the answers of loads that finished while the write queue of their connection was full. The answers
 // move to the queue one batch at a time. That way each write has its own deadline, a value is freed as soon as it is

@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // Circuit breakers (Nygard, Release It!, 2007). A peer that fails is not asked again for a

@@ -10,7 +10,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 	"github.com/peercache/peercache/internal/wire"
 )
 

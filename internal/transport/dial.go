@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
 

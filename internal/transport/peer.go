@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/wire"
 )
 

@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 const (

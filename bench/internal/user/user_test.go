@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/peercache/peercache/internal/codec"
+	"github.com/peercache/peercache/internal/typed/codec"
 
 	"github.com/peercache/peercache/bench/internal/user"
 )

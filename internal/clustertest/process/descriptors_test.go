@@ -22,7 +22,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/membership"
-	"github.com/peercache/peercache/internal/tables"
+	"github.com/peercache/peercache/internal/ring/tables"
 	"github.com/peercache/peercache/internal/testtier"
 )
 

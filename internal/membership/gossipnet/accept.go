@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // This file accepts streams. Strangers may open any number of them, so it bounds how many are open:

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 )
 
 // serveTest returns sockets that answer each member with one byte, and the number of strangers that they

@@ -17,7 +17,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/peercache/peercache/internal/address"
+	"github.com/peercache/peercache/internal/base/address"
 	"github.com/peercache/peercache/internal/wire"
 )
 

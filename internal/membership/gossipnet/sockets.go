@@ -29,8 +29,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/peercache/peercache/internal/address"
-	"github.com/peercache/peercache/internal/clock"
+	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // A Network is where connections come from. Its fields are those of the public
