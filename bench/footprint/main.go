@@ -111,7 +111,7 @@ func build(ctx context.Context, dir, program, ldflags string) (int64, error) {
 	}
 	binary := filepath.Join(dir, program)
 	cmd := exec.CommandContext(ctx, "go", "build", "-C", "..", "-ldflags", ldflags, "-o", binary)
-	for _, file := range strings.Fields("service " + program) {
+	for file := range strings.FieldsSeq("service " + program) {
 		cmd.Args = append(cmd.Args, filepath.Join(sources, file+".go"))
 	}
 	cmd.Env = append(os.Environ(), "GOFLAGS=") // flags such as -trimpath or -gcflags change the size

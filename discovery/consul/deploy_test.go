@@ -282,7 +282,7 @@ func TestGoodbyeDropsNoPeerAfterFaultOfConsul(t *testing.T) {
 }
 
 func TestStopDuringStartOfAnotherProcessFailsNoRemove(t *testing.T) {
-	inService(t, func(t *testing.T, s *service) {
+	inService(t, func(_ *testing.T, s *service) {
 		old := s.start(3)
 		time.Sleep(20 * time.Second)
 		s.agent.interceptAll(func(_ http.ResponseWriter, r *http.Request) bool {

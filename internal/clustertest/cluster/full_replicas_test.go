@@ -102,23 +102,6 @@ func startFull(t *testing.T, load fullLoad, seed uint64) *fullRun {
 	return r
 }
 
-// A meteredConn counts the bytes in both directions.
-type meteredConn struct {
-	net.Conn
-	bytes *atomic.Int64
-}
-
-func (c meteredConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	c.bytes.Add(int64(n))
-	return n, err
-}
-
-func (c meteredConn) Write(p []byte) (int, error) {
-	c.bytes.Add(int64(len(p)))
-	return c.Conn.Write(p)
-}
-
 // run reads 200 keys a second, and returns the loads in percent of the reads.
 func (r *fullRun) run(seconds int) (misses float64) {
 	reads, loads := r.reads.Load(), r.loads.Load()
@@ -247,8 +230,8 @@ var fullLoads = []struct {
 	{"half only at their owners", false, fullLoad{replicas: 1, popular: 0.3, ownerOnly: 0.45}},
 }
 
-// TestFullCachesWithReplicas prints its figures with -v. It uses only the API, so it also runs in an earlier release. The caches are small, so
-// that the share of lost keys varies by several points.
+// TestFullCachesWithReplicas prints its figures with -v. It uses only the API, so it also runs in an earlier release. The caches are small,
+// so the share of lost keys varies by several points.
 func TestFullCachesWithReplicas(t *testing.T) {
 	testtier.Soak(t)
 	for _, c := range fullLoads {
