@@ -9,8 +9,8 @@ replace (
 
 require (
 	github.com/jackc/pgx/v5 v5.12.0
-	github.com/peercache/peercache v0.0.0-20261229092358-dfb21c814ea9
-	github.com/peercache/peercache/invalidation/postgres v0.0.0-20261229092358-dfb21c814ea9
+	github.com/peercache/peercache v0.0.0-20261231200251-381f575ea70c
+	github.com/peercache/peercache/invalidation/postgres v0.0.0-20261231200251-381f575ea70c
 )
 
 require (
