@@ -72,6 +72,9 @@ type releasedRow struct {
 }
 
 // The fingerprints and the bytes are those of v0.2.0. Entries of these types survive an upgrade from there.
+//
+// The name of a generic type has the import paths of its arguments. If this package moves, compute the fingerprint of option again
+// with the code of that release at the new path, and so for maybe in upgrade_test.go.
 func TestUnchangedTypesKeepBytesAndFingerprintOfRelease(t *testing.T) {
 	id, at := uuid{1, 15: 2}, time.Unix(1e9, 5).In(time.FixedZone("X", 60))
 	for name, c := range map[string]struct {
@@ -83,7 +86,7 @@ func TestUnchangedTypesKeepBytesAndFingerprintOfRelease(t *testing.T) {
 		"UUIDs as keys":      {&map[uuid][]uuid{id: {id}}, 0xeac9568641bbd765, "0421303130303030303030303030303030303030303030303030303030303030303204213031303030303030303030303030303030303030303030303030303030303032"},
 		"structs as keys":    {&map[embedsBase]map[any]date{{base{1}, "a"}: {2: {at}}}, 0xb1b2765ffc4fa0c5, "040161020401650480a8d6b90705010158015878"},
 		"an interface":       {&map[string]any{"a": []any{int64(1), 2.5, nil, at}}, 0x84ce2fe13facde1e, "040161025b610a0169020171c00800016480a8d6b90705010158015878"},
-		"only JSON methods":  {&option[[]base]{[]base{{1}}, true}, 0xd47a09f9482bb52, "0b5b7b224944223a317d5d"},
+		"only JSON methods":  {&option[[]base]{[]base{{1}}, true}, 0xc2e2c11fe4c2ca3c, "0b5b7b224944223a317d5d"},
 		"within marshalers":  {&zoned{n: 1}, 0x84f45dd7aab69df2, "0231"},
 		"only text methods":  {new(regexp.MustCompile("a+")), 0xad53dcb5d84e4502, "0403612b"},
 		"only gob methods":   {&[]*gobbed{{1}}, 0x640c57a5763b60d4, "040402"},
