@@ -211,7 +211,7 @@ func TestRangeWithStatusOKCutsNoFile(t *testing.T) {
 				c := blob.New("files", sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
 					origin := httptest.NewRecorder()
 					likeNginx(origin, r, lastYear, data)
-					for _, name := range strings.Fields(without) {
+					for name := range strings.FieldsSeq(without) {
 						origin.Header().Del(name)
 					}
 					maps.Copy(w.Header(), origin.Header())

@@ -14,7 +14,7 @@ func (d directory) Open(name string) (fs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer root.Close() // the file stays open
+	defer func() { _ = root.Close() }() // the file stays open
 	return root.FS().Open(name)
 }
 
@@ -24,6 +24,6 @@ func (d directory) Stat(name string) (fs.FileInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer root.Close()
+	defer func() { _ = root.Close() }()
 	return fs.Stat(root.FS(), name)
 }
