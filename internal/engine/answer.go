@@ -385,7 +385,7 @@ func (g getAnswerer) answerKey(q *transport.Get, key string, isBusy bool) (a tra
 	ttl := e.TTLForPeer(at) // 0 for a stale value
 	switch {
 	case !e.WantsReload(at) || isBusy:
-	case stale && g.declines(key) && fitsRefusal(&e):
+	case stale && g.mayDecline && g.failures.expectsReloadToFail(g.Hash(key)) && fitsRefusal(&e):
 		// A value that does not fit is reloaded here. If the peer had to wait for a stand-in, an outage would fail its caller.
 		g.store.PostponeReload(key)
 		return g.decline(key, e.Bytes()), nil, nil

@@ -281,6 +281,17 @@ func (s *failureStreak) expectsFailure(hash uint64) bool {
 	return s.expectsFailureLocked(hash)
 }
 
+// expectsReloadToFail is expectsFailure for a key that has a stale value. An unsure process expects that only for store.TroubleTime after
+// its last failure, because a key that is read rarely may have failed in an outage long ago (TestOutageLongAgoLeavesStaleWaitToRareKey).
+func (s *failureStreak) expectsReloadToFail(hash uint64) bool {
+	if !s.isFailing() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.expectsFailureLocked(hash) && (!s.isUnsureLocked() || clock.Now() < clock.After(s.lastFailure, store.TroubleTime))
+}
+
 // insists reports whether the process asks a peer to load a key even if the peer's loads fail too. If only a success of its own ended
 // that, a stand-in of a past outage would insist for ever, also on a broken owner (TestOutageInPastDoesNotExposeSmallCacheToBrokenOwner).
 // A timer would end it during an outage too, and so multiply the loads.

@@ -2,13 +2,16 @@ package failing_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
@@ -172,6 +175,33 @@ func TestRetriesOfBadKeyLeaveStaleWaitToOtherKeys(t *testing.T) {
 				s, _, expired := withRetriedKey(t)
 				wantNewValues(t, s.processes[caller], expired)
 			})
+		})
+	}
+}
+
+func TestOutageLongAgoLeavesStaleWaitToRareKey(t *testing.T) {
+	for caller := range 3 {
+		synctest.Test(t, func(t *testing.T) {
+			var version atomic.Int64 // negative in the outage
+			load := peercache.TTL(time.Minute, func(context.Context, string) (int64, error) {
+				if v := version.Load(); v >= 0 {
+					return v, nil
+				}
+				return 0, errors.New("the origin is down")
+			})
+			caches := cachetest.Caches(cachetest.NewCluster(t, 3), "rare", load, &peercache.Options{StaleFor: 24 * time.Hour, StaleWait: time.Second})
+			for range 15 {
+				if _, err := caches[caller].Get(t.Context(), "key"); err != nil {
+					t.Fatal(err)
+				}
+				version.Store(-1)
+				time.Sleep(15 * time.Second)
+			}
+			version.Store(1)
+			time.Sleep(2 * time.Minute)
+			if got, err := caches[caller].Get(t.Context(), "key"); got != 1 || err != nil {
+				t.Errorf("after the outage, Get in process %d = version %d, %v; want 1", caller, got, err)
+			}
 		})
 	}
 }
