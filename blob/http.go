@@ -134,7 +134,7 @@ func (s *httpSource) describe(ctx context.Context, name string, resp answer, lim
 	}
 	info := infoOf(resp.Header, size)
 	if first != 0 || size < 0 || info.Version == "" || resp.isIndex {
-		if resp.StatusCode != http.StatusOK {
+		if resp.StatusCode != http.StatusOK || resp.Header.Get("Content-Range") != "" {
 			drain(resp.Response)
 			if resp, err = s.getWhole(ctx, name); err != nil {
 				return Info{}, nil, err
@@ -234,9 +234,6 @@ func skipTo(resp *http.Response, version string, offset, length int64) error {
 	first, size := int64(0), resp.ContentLength
 	switch resp.StatusCode {
 	case http.StatusOK:
-		if size < 0 {
-			_, _, size = contentRange(resp.Header) // of a range that is the whole file, if the server has sent one
-		}
 	case http.StatusPartialContent:
 		if first, _, size = contentRange(resp.Header); first != offset || size < 0 {
 			return fmt.Errorf("blob: the server sent the range %q, want %d bytes at offset %d", resp.Header.Get("Content-Range"), length, offset)
@@ -315,10 +312,10 @@ func (s *httpSource) get(ctx context.Context, name string, header http.Header) (
 }
 
 // isPartDespiteStatusOK reports whether a response has status 200, although its headers show that it has only a part of the file.
+// Content-Range alone does not show that: a server may repeat the request's range there, and send the whole file.
 func isPartDespiteStatusOK(resp *http.Response) bool {
 	first, last, size := contentRange(resp.Header)
-	length := last - first + 1
-	return resp.StatusCode == http.StatusOK && length < size && (resp.ContentLength < 0 || resp.ContentLength == length)
+	return resp.StatusCode == http.StatusOK && resp.ContentLength == last-first+1 && resp.ContentLength < size
 }
 
 // transportError returns the error for a request or a body that has failed. It is a [net.Error], so that the call is

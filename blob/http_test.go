@@ -218,7 +218,7 @@ func TestRangeWithStatusOKCutsNoFile(t *testing.T) {
 					_, _ = w.Write(origin.Body.Bytes())
 				})), nil)
 				defer c.Close()
-				if size < tooLarge || !strings.Contains(without, "Content-Range") {
+				if size < tooLarge || without == "" {
 					wantFile(t, c, "f", data)
 				} else if _, err := c.Open(t.Context(), "f"); err == nil || !strings.Contains(err.Error(), "Content-Range") {
 					t.Errorf("Open = %v, want an error that names Content-Range", err)
@@ -226,6 +226,19 @@ func TestRangeWithStatusOKCutsNoFile(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestContentRangeOfServerThatSendsWholeFileIsNotBelieved(t *testing.T) {
+	data := content(0, 201)
+	c := blob.New("files", sourceAt(t, web(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("ETag", `"v"`)
+		if asked, ok := strings.CutPrefix(r.Header.Get("Range"), "bytes="); ok {
+			w.Header().Set("Content-Range", fmt.Sprintf("bytes %s/%d", asked, len(data)))
+		}
+		_, _ = w.Write(data)
+	})), &blob.Options{ChunkSize: 100})
+	defer c.Close()
+	wantFile(t, c, "f", data)
 }
 
 func TestRedirectToURLSignedForGetIsFollowedWithoutTheQuery(t *testing.T) {
