@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 )
@@ -10,7 +11,7 @@ import (
 type directory string
 
 func (d directory) Open(name string) (fs.File, error) {
-	root, err := os.OpenRoot(string(d))
+	root, err := d.openRoot()
 	if err != nil {
 		return nil, err
 	}
@@ -20,10 +21,20 @@ func (d directory) Open(name string) (fs.File, error) {
 
 // Stat does not open the file, which would block if it is a named pipe.
 func (d directory) Stat(name string) (fs.FileInfo, error) {
-	root, err := os.OpenRoot(string(d))
+	root, err := d.openRoot()
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = root.Close() }()
 	return fs.Stat(root.FS(), name)
+}
+
+// openRoot does not wrap its error. The directory may be missing for a moment in a deploy, and a cache would take fs.ErrNotExist
+// for a missing file, and remember that.
+func (d directory) openRoot() (*os.Root, error) {
+	root, err := os.OpenRoot(string(d))
+	if err != nil {
+		return nil, errors.New(err.Error())
+	}
+	return root, nil
 }

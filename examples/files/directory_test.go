@@ -50,6 +50,12 @@ func TestNewFilesAreServedAfterDeploy(t *testing.T) {
 	}
 }
 
+func TestMissingDirectoryIsNoMissingFile(t *testing.T) {
+	if _, err := fs.Stat(directory(filepath.Join(t.TempDir(), "current")), "page"); err == nil || errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("Stat = %v, want an error other than ErrNotExist", err)
+	}
+}
+
 func wantPage(t *testing.T, files *blob.Cache, want string) {
 	t.Helper()
 	f, err := files.Open(t.Context(), "page")

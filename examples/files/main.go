@@ -15,6 +15,7 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"io/fs"
 	"log"
 	"net/http"
 	"os"
@@ -72,7 +73,7 @@ func source(dir, url string) (blob.Source, error) {
 	if url != "" {
 		return blob.HTTP(url, nil)
 	}
-	if _, err := directory(dir).Stat("."); err != nil {
+	if _, err := fs.Stat(directory(dir), "."); err != nil {
 		return nil, err
 	}
 	return blob.FS(directory(dir)), nil
