@@ -62,10 +62,10 @@ api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 all: lint test ## lint and test: the default
 
 # PEERCACHE_TEST in the environment adds tests to these targets: see internal/testtier.
-test: ## run the tests that need no real process or server
+test: ## run the plain tier: no real process or server, and sweeps in their small form
 	go test $(PKG)
 
-test-newer: ## run them with the newer supported Go, which go downloads
+test-newer: ## run it with the newer supported Go, which go downloads
 	GOTOOLCHAIN=$(GO_NEWER) go test $(PKG)
 
 race: ## run the quick tests in random order under the race detector; SHORT= adds the slow ones
@@ -173,10 +173,10 @@ fuzz: ## run each fuzz target that matches FUZZ 10,000 times, or for FUZZTIME
 	done; test $$n -gt 0; }
 
 mutate: ## list the conditions and calls in FILES that no test depends on; takes many hours, and resumes (FLAGS='-for 10m')
-	go run ./internal/checks/mutate -then '$(THEN)' $(FLAGS) $(FILES)
+	PEERCACHE_TEST=$${PEERCACHE_TEST:-processes} go run ./internal/checks/mutate -then '$(THEN)' $(FLAGS) $(FILES)
 
 cover: ## print the test coverage; then go tool cover -html=cover.out shows the rest
-	go test -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1
+	PEERCACHE_TEST=$${PEERCACHE_TEST:-processes} go test -coverpkg=./... -coverprofile=cover.out $(PKG) && go tool cover -func=cover.out | tail -n 1
 
 gen: protoc $(gen_dir)/protoc-gen-go ## generate internal/wire from wire.proto
 	PATH="$(gen_dir):$$PATH" go generate ./internal/wire

@@ -115,6 +115,9 @@ func TestDeployOfOtherRegionLeavesNoOldValue(t *testing.T) {
 	testtier.Slow(t)
 	for _, roundTrip := range []time.Duration{usualRoundTrip, longestRoundTrip} {
 		t.Run(roundTrip.String(), func(t *testing.T) {
+			if roundTrip == usualRoundTrip {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				db, eu, us, remotes := twoRegions(t, roundTrip)
 				var deployed atomic.Bool

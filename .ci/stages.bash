@@ -8,7 +8,7 @@ full_stages=(tools test generate race modules long_modules servers kubernetes ne
 full_analysis_stages=("${analysis_stages[@]}" platforms realtypes)
 
 # A run of single stages begins with the stage tools if one of them matches this.
-stages_with_tools='test|generate|processes|race|modules|servers|bench|examples'
+stages_with_tools='test|generate|processes|race|modules|servers|newer_go|bench|examples'
 
 stage_tools() { ## install missing programs and servers
 	debian_tools
@@ -35,13 +35,9 @@ stage_generate() { ## check that the generated code is current
 	run diff -ru "$tmp/wire" internal/wire
 }
 
-stage_processes() { ## the packages of the root module that start real processes and servers, beside the last release
-	local packages
-	mapfile -t packages < <(go list -f '{{.Dir}}' ./... | while read -r dir; do
-		if grep -qs 'testtier\.Processes(' "$dir"/*_test.go; then echo ".${dir#"$PWD"}"; fi
-	done)
-	((${#packages[@]} > 0))
-	run env PEERCACHE_TEST=processes go test -vet=off "${packages[@]}"
+stage_processes() { ## the root module with real processes and servers, beside the last release; the usual forms of sweeps and trials
+	# After the stage test, go has the results of the packages that do not ask for the tier, and does not run those again.
+	run env PEERCACHE_TEST=processes go test ./...
 }
 
 stage_race() { ## the quick tests of every package of the root module under the race detector; with -full, the slow ones too
@@ -209,14 +205,15 @@ stage_kubernetes() { ## only with -full: the manifests on a real Kubernetes, thr
 	run "$top/.ci/kubernetes/cluster" "$dir" "$dir/trials" -test.v -test.parallel 10 -test.timeout 30m -test.run "$trials"
 }
 
-stage_newer_go() { ## only with -full: go test ./... with the newer supported Go
+stage_newer_go() { ## only with -full: go test ./... and the stage processes with the newer supported Go
 	run make test-newer
+	run env PEERCACHE_TEST=processes make test-newer
 }
 
 stage_bits32() { ## only with -full: hashes, messages and the LRU on 32 bits
 	run env GOARCH=386 go test -vet=off -c -o "$tmp/lru386" ./lru
 	if "$tmp/lru386" -test.run='^$' >/dev/null; then
-		run env GOARCH=386 go test -vet=off ./consistenthash ./internal/wire ./lru
+		run env GOARCH=386 PEERCACHE_TEST=processes go test -vet=off ./consistenthash ./internal/wire ./lru
 	else
 		not_tested 'anything on 32 bits, because this machine runs no such programs'
 	fi

@@ -284,6 +284,7 @@ func TestOnlyUnreservedBytesOfNameAreNotEscaped(t *testing.T) {
 
 func TestErrorsHideTheQuery(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	c := serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	if _, err := c.Open(t.Context(), "f"); err == nil || strings.Contains(err.Error(), "hidden") {
 		t.Errorf("Open() = %v, want an error without the signature", err)

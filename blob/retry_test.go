@@ -324,6 +324,7 @@ func (h hasher) Write(p []byte) (int, error) { return h.hash.Write(p) }
 
 func TestColdDownloadsArriveWholeDuringRollingRestart(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const downloads = 100
 	chunkSize, chunks := testtier.FullOr(mib, 1<<10), testtier.FullOr(12, 10)
 	size := chunks*chunkSize - 1

@@ -45,6 +45,7 @@ func TestMatchingIsStable(t *testing.T) {
 
 func TestCapsHoldForExtremeWeights(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	many := testtier.FullOr(999, 199)
 	for _, test := range []struct {
 		name         string
@@ -64,6 +65,7 @@ func TestCapsHoldForExtremeWeights(t *testing.T) {
 
 func TestSlotsProposeInRankingOrder(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	nodes := weighted(members(60))
 	fresh := consistenthash.New(nodes[20:])
 	worn := consistenthash.New(nodes)

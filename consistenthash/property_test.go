@@ -152,6 +152,7 @@ func TestWithOfUnrelatedNodesEqualsNew(t *testing.T) {
 // leave removes some, and few of the new nodes are added.
 func TestWithEqualsNewAfterManySteps(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	n := 12
 	if testtier.IsFull() && !underRace {
 		n = 40

@@ -118,6 +118,9 @@ func TestStoredOwnersMatchTheFullRanking(t *testing.T) {
 		"1Zone": members(n), "3Zones": inZones(members(n), 3), "rareZones": rare,
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name == "rareZones" {
+				testtier.Extra(t)
+			}
 			table := consistenthash.New(nodes)
 			for slot := 0; slot < consistenthash.Slots; slot += step {
 				got, want := table.AppendOwners(nil, slot, 4), table.AppendOwners(nil, slot, 5)[:4]

@@ -66,6 +66,9 @@ func TestBoundsHoldUnderConcurrentCalls(t *testing.T) {
 	for _, shards := range []int{1, 16} {
 		for _, calls := range []string{"is nil", "counts", "calls"} {
 			t.Run(fmt.Sprintf("%d shards, OnDeparture %s", shards, calls), func(t *testing.T) {
+				if calls != "calls" {
+					testtier.Extra(t)
+				}
 				const maxBytes, minorBytes, goroutines, each = 1 << 16, 1 << 13, 8, 4000
 				seed := testtier.Seed()
 				t.Logf("seed %d", seed)

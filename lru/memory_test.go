@@ -91,6 +91,7 @@ func TestHeapMatchesCharges(t *testing.T) {
 // cover more than one growth. Keys and values have many lengths.
 func TestHeapMatchesChargesForAnyCount(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	counts := []int{50_000, 80_000}
 	if testtier.IsFull() {
 		counts = append(counts, 60_000, 70_000, 90_000)
@@ -112,6 +113,7 @@ func TestHeapMatchesChargesForAnyCount(t *testing.T) {
 // a full one. So the heap exceeds the charges then, but not without limit.
 func TestHeapMatchesChargesAfterSizesChange(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	bounds := []int64{13 << 20}
 	if testtier.IsFull() {
 		bounds = append(bounds, 16<<20, 19<<20)

@@ -98,6 +98,9 @@ func TestCacheMatchesMapWithManyEntries(t *testing.T) {
 	t.Parallel()
 	for _, shards := range []int{1, 4} {
 		t.Run(fmt.Sprintf("%d shards", shards), func(t *testing.T) {
+			if shards == 1 {
+				testtier.Extra(t)
+			}
 			seed := testtier.Seed()
 			t.Logf("seed %d", seed)
 			r := rand.New(rand.NewPCG(seed, 0))

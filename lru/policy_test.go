@@ -87,7 +87,7 @@ func TestScanDoesNotEvictHotEntries(t *testing.T) {
 func TestLoopLargerThanTheCacheHits(t *testing.T) {
 	testtier.Slow(t)
 	t.Parallel()
-	for _, times := range testtier.FullOr([]float64{1.05, 1.1, 1.2, 1.5, 2, 4}, []float64{1.05, 1.5, 4}) {
+	for _, times := range testtier.FullOr([]float64{1.05, 1.1, 1.2, 1.5, 2, 4}, testtier.PlainOr([]float64{1.5}, []float64{1.05, 1.5, 4})) {
 		c := newSmallCache()
 		length := int(times * capacity)
 		play(c, 30*length, loop(0, length))
@@ -153,6 +153,7 @@ func leastRecentlyUsed(n int, next func(i int) int) float64 {
 // use, and the main queue has keys that are no longer in the set.
 func TestMovingSetHitsLikeLRU(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	t.Parallel()
 	moving := func() func(i int) int {
 		r := rand.New(rand.NewPCG(5, 0))
@@ -167,6 +168,7 @@ func TestMovingSetHitsLikeLRU(t *testing.T) {
 
 func TestPolicyAdaptsToTheLoad(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	t.Parallel()
 	r := rand.New(rand.NewPCG(3, 0))
 	c := newSmallCache()
@@ -188,6 +190,7 @@ func TestPolicyAdaptsToTheLoad(t *testing.T) {
 
 func TestPolicyForgetsUnusedKeys(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	t.Parallel()
 	r := rand.New(rand.NewPCG(4, 0))
 	c := newSmallCache()

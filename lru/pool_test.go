@@ -76,6 +76,7 @@ func TestOwnBoundHoldsInPool(t *testing.T) {
 
 func TestBusyCacheGetsBytesOfIdleOne(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	random := testtier.Rand()
 	const keys = poolBytes / 10 * 9 / 256
 	loads := map[string]func(i int) int{

@@ -66,6 +66,7 @@ func (l quietLoad) misses(t *testing.T, inPool bool) (misses int) {
 // over half of the limit.
 func TestQuietCacheMissesLittleMoreThanInOneCache(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const hundredth = poolBytes / 100 / quietCharge
 	sizes, periods := []int{1, hundredth}, []time.Duration{5 * time.Second, time.Minute}
 	if testtier.IsFull() {
@@ -94,6 +95,7 @@ func TestQuietCacheMissesLittleMoreThanInOneCache(t *testing.T) {
 // There is no cliff behind the hundredth and the minute.
 func TestScanSparesLargerAndRarelyReadCaches(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for _, l := range []quietLoad{
 		{keys: poolBytes / 20 / quietCharge, period: time.Minute, caches: 10},
 		{keys: poolBytes / 20 / quietCharge, period: time.Minute, caches: 10, inBurst: true},
@@ -111,6 +113,7 @@ func TestScanSparesLargerAndRarelyReadCaches(t *testing.T) {
 
 func TestSmallCachesLeaveRoomForBusyOne(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	random := testtier.Rand()
 	const others, charge = 90, 1024
 	for name, tt := range map[string]struct {

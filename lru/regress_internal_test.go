@@ -62,6 +62,7 @@ func TestSketchSizeFollowsEntryCount(t *testing.T) {
 // of the key dominates.
 func TestChargesMatchHeapForAllKeyLengths(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	inUse := func() int64 {
 		runtime.GC()
 		runtime.GC() // the first may leave objects that were being swept

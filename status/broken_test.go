@@ -137,6 +137,9 @@ func TestBrokenProcessIsNamedInPlaceOfTheOrigin(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testtier.Slow(t)
+			if name != "with requests of its own" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				s := tt.start(t)
 				s.fault.Store(&tt.fault)
@@ -191,6 +194,9 @@ func TestFaultOfTheOriginNamesNoProcess(t *testing.T) {
 		} {
 			t.Run(fmt.Sprintf("%s for %v", name, tt.lasts), func(t *testing.T) {
 				testtier.Slow(t)
+				if tt.lasts > 3*time.Second || name != "it is down" && name != "half of the keys fail" {
+					testtier.Extra(t)
+				}
 				synctest.Test(t, func(t *testing.T) {
 					s := traffic{pause: tt.pause, callers: 3}.start(t)
 					time.Sleep(20 * tt.pause)

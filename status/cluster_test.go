@@ -21,7 +21,7 @@ import (
 
 // These tests read the page of a whole cluster, as HTML and as JSON. They run in bubbles, where waiting takes no time.
 
-func TestMain(m *testing.M) { clustertest.Main(m) }
+func TestMain(m *testing.M) { clustertest.MainWithChildren(m, nil) }
 
 // A figures has what the tests need of the answer to a program.
 type figures struct {

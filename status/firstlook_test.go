@@ -52,6 +52,9 @@ func TestLookJudgesThePresent(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if !strings.HasPrefix(name, "an outage") {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				c := clustertest.NewCluster(t, 2)
 				users := cachetest.Caches(c, "users", loadAsKeySays, nil)

@@ -105,6 +105,9 @@ func TestSlowProcessIsNamedButIsNoProblem(t *testing.T) {
 			if tt.processes > 4 {
 				testtier.Full(t)
 			}
+			if tt.processes > 2 {
+				testtier.Extra(t)
+			}
 			clustertest.EachLoading(t, func(t *testing.T, l clustertest.Loading) {
 				s := timedService{loading: l, processes: tt.processes, loadTime: slowIn(tt.slow, tt.usual)}
 				s.start(t)
@@ -149,6 +152,9 @@ func TestSlowOriginNamesNoProcess(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testtier.Slow(t)
+			if name != "for a while" {
+				testtier.Extra(t)
+			}
 			clustertest.EachLoading(t, func(t *testing.T, l clustertest.Loading) {
 				s := timedService{loading: l, processes: 4, loadTime: loadTime}
 				s.start(t)

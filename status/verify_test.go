@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/report"
@@ -61,27 +62,29 @@ func (r *talker) Report(ctx context.Context, url string, q report.Question) ([][
 }
 
 func TestKeysOfMismatchesNeedShowKeys(t *testing.T) {
-	cache, err := json.Marshal(cacheReport{
-		Name: "users", Stats: peercache.Stats{Hits: 1, Verified: 100, Mismatches: 2, Unstable: 1}, HotKeys: []report.HotKey{{Key: []byte("hot"), Share: 1}},
-		Mismatched: [][]byte{[]byte("a"), nil, make([]byte, maxKey+1), []byte("b")},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for showKeys, keys := range map[bool]string{false: "", true: "a b"} {
-		peer := &talker{reporter: reporter{[][]byte{[]byte(`{"Age":1000}`), cache, cache}}}
-		c, err := newObserver(peer, "", showKeys).observe(t.Context())
+	synctest.Test(t, func(t *testing.T) {
+		cache, err := json.Marshal(cacheReport{
+			Name: "users", Stats: peercache.Stats{Hits: 1, Verified: 100, Mismatches: 2, Unstable: 1}, HotKeys: []report.HotKey{{Key: []byte("hot"), Share: 1}},
+			Mismatched: [][]byte{[]byte("a"), nil, make([]byte, maxKey+1), []byte("b")},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		const want = "Cache users differed from the origin in 4 of 200 checks (2.0 %); in 2 more, two loads of the key differed from each other."
-		if got := c.Freshness[0]; got.Summary != want || strings.Join(got.Keys, " ") != keys {
-			t.Errorf("got %+v, want %q and the keys %q", got, want, keys)
+		for showKeys, keys := range map[bool]string{false: "", true: "a b"} {
+			peer := &talker{reporter: reporter{[][]byte{[]byte(`{"Age":1000}`), cache, cache}}}
+			c, err := newObserver(peer, "", showKeys).observe(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			const want = "Cache users differed from the origin in 4 of 200 checks (2.0 %); in 2 more, two loads of the key differed from each other."
+			if got := c.Freshness[0]; got.Summary != want || strings.Join(got.Keys, " ") != keys {
+				t.Errorf("got %+v, want %q and the keys %q", got, want, keys)
+			}
+			if peer.askedForKeys.Load() != showKeys || (c.HotKeys != nil) != showKeys || c.Nodes[0].Caches[0].Mismatched != nil {
+				t.Errorf("with ShowKeys %t: asked for keys %t, and got %+v", showKeys, peer.askedForKeys.Load(), c)
+			}
 		}
-		if peer.askedForKeys.Load() != showKeys || (c.HotKeys != nil) != showKeys || c.Nodes[0].Caches[0].Mismatched != nil {
-			t.Errorf("with ShowKeys %t: asked for keys %t, and got %+v", showKeys, peer.askedForKeys.Load(), c)
-		}
-	}
+	})
 }
 
 func TestCountsOfChecksDoNotOverflow(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
@@ -91,6 +92,7 @@ func TestPageWithoutNodeFindsVerifiesAndRemovesKeys(t *testing.T) {
 }
 
 func TestPageWithoutNodeKeepsNoCacheAlive(t *testing.T) {
+	testtier.Extra(t)
 	forgotten := weak.Make(peercache.New("forgotten", new(clustertest.Origin).Load, nil))
 	runtime.GC()
 	if _, isShown := loadsOfCaches(t)["forgotten"]; isShown || forgotten.Value() != nil {

@@ -59,6 +59,7 @@ jobs:
       - run: go test ./...
         env:
           PEERCACHE_TEST: processes
+          GOMAXPROCS: 3 # otherwise the tests of clusters use one processor, and see fewer interleavings
       - name: build the modules that users import
         shell: bash
         run: for dir in blob/s3/ discovery/*/ invalidation/*/ telemetry/*/; do go build -C "$dir" ./...; done

@@ -86,6 +86,7 @@ func TestDialRemovesWithoutPage(t *testing.T) {
 
 func TestDialNamesProcessesThatDoNotAcknowledge(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	silent := httptest.NewServer(http.NotFoundHandler())
 	defer silent.Close()
 	node, _ := startMember(t, peercache.NodeOptions{Insecure: true}, peercache.Peer{URL: silent.URL})

@@ -49,11 +49,15 @@ var Seeds = flag.Int("seeds", 0, "random schedules to run; 0 runs as many as eac
 
 // Main runs a package's tests, and then looks for goroutines that they left behind.
 func Main(m *testing.M) {
+	testtier.UseOneProcessor()
+	runTests(m)
+}
+
+func runTests(m *testing.M) {
 	flag.Parse()
 	_ = os.Unsetenv("KUBERNETES_SERVICE_HOST") // the tests may run in a pod, and their nodes must not take that for their own
 	tables.Share()
 	testtier.CollectLess()
-	testtier.UseOneProcessor()
 	chosen := false
 	flag.Visit(func(f *flag.Flag) { chosen = chosen || f.Name == "test.parallel" })
 	if !chosen { // tests that run in parallel mostly wait

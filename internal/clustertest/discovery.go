@@ -7,6 +7,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A Discovery is how the nodes of a test's cluster find their peers.
@@ -18,11 +19,14 @@ const (
 	Registry Discovery = "registry" // Node.SetPeers, see cachetest.NewRegistryCluster
 )
 
-// EachDiscovery runs a test once with each Discovery, as subtests in bubbles of their own.
+// EachDiscovery runs a test once with each Discovery, as subtests in bubbles of their own. The plain tier leaves out the registry.
 func EachDiscovery(t *testing.T, test func(t *testing.T, d Discovery)) {
 	t.Helper()
 	for _, d := range []Discovery{Gossip, Registry} {
 		t.Run(string(d), func(t *testing.T) {
+			if d == Registry {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) { test(t, d) })
 		})
 	}

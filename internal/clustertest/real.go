@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Tests of real processes and sockets use the nodes and helpers of this file.
@@ -37,8 +38,8 @@ func clusterOf(t testing.TB) string {
 	return fmt.Sprintf("%d-%.50s", os.Getpid(), test)
 }
 
-// MainWithChildren is Main for tests that start other processes. Such a process is the
-// same test binary: it runs one of these functions instead of the tests. See Command.
+// MainWithChildren is Main for tests that start other processes. If such a process is the
+// same test binary, it runs one of these functions instead of the tests. See Command.
 func MainWithChildren(m *testing.M, children map[string]func()) {
 	if run := children[os.Getenv(childKind)]; run != nil {
 		run()
@@ -47,7 +48,10 @@ func MainWithChildren(m *testing.M, children map[string]func()) {
 	if err := flag.Set("test.parallel", "16"); err != nil { // these tests wait even more
 		panic(err)
 	}
-	Main(m)
+	if !testtier.HasProcesses() { // tests of real processes need a processor in time
+		testtier.UseOneProcessor()
+	}
+	runTests(m)
 }
 
 // Command returns a command that runs this test binary as the named child, which is

@@ -395,14 +395,14 @@ func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
 	testtier.Slow(t)
 	families := smallFamilies(t)
 	if !testtier.IsSoak() || raceDetector() { // the race detector looks within steps, not at their order
-		const some = 3 // random ones of each family; an error names the scope
+		some := testtier.PlainOr(1, 3) // random ones of each family; an error names the scope
 		random := testtier.Rand()
 		for i, f := range families {
 			random.Shuffle(len(f.scopes), func(i, j int) { f.scopes[i], f.scopes[j] = f.scopes[j], f.scopes[i] })
 			families[i].scopes = f.scopes[:min(len(f.scopes), some)]
 		}
 		// The small ones to their end, and the beginning of the others.
-		tryAll(t, families, testtier.FullOr(2000, 700))
+		tryAll(t, families, testtier.FullOr(2000, testtier.PlainOr(200, 700)))
 		return
 	}
 	if !tryAll(t, families, noLimit) { // ten minutes of CPU time
@@ -431,6 +431,9 @@ func TestSearchNoticesSwitchedOffParts(t *testing.T) {
 		"the version of a pushed value is wrong": {fault: ignoresVersions, starts: []start{{"Push", 1}, {"Remove", 2}, {"Get", 0}}, before: only(1), warm: only(1)},
 	} {
 		t.Run(what, func(t *testing.T) {
+			if c.fault == ignoresVersions || c.fault == keepsAll {
+				testtier.Extra(t)
+			}
 			x := &search{scope: c}
 			wrong := x.all(t, noLimit)
 			if wrong == nil {

@@ -381,6 +381,9 @@ func TestMutationOfEachPartIsNoticed(t *testing.T) {
 			if slices.Contains(slow, broken) {
 				testtier.Full(t)
 			}
+			if broken != keepsCalls {
+				testtier.Extra(t)
+			}
 			ran, last, _ := runSchedules(t, 1, mutationSchedules, broken)
 			if len(last.problems) == 0 {
 				t.Fatalf("%d schedules have noticed nothing", ran)

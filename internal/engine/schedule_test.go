@@ -29,7 +29,7 @@ import (
 // origin's version of its keys, and starts. So a value shows when its load read the origin, and a
 // Set's value shows which Set it is from.
 
-var schedules = flag.Int("schedules", 0, "random schedules of messages to run; 0 runs 100, and 1,000 in the full tier")
+var schedules = flag.Int("schedules", 0, "random schedules of messages to run; 0 runs 100, but 20 in the plain tier and 1,000 in the full tier")
 
 const (
 	maxScheduleKeys = 3
@@ -451,7 +451,7 @@ func runSchedules(t *testing.T, from uint64, n int, broken fault) (ran int, last
 func TestSchedulesKeepThePromises(t *testing.T) {
 	testtier.Slow(t)
 	start := time.Now()
-	ran, last, seed := runSchedules(t, testtier.Seed(), cmp.Or(*schedules, testtier.FullOr(1000, 100)), sound)
+	ran, last, seed := runSchedules(t, testtier.Seed(), cmp.Or(*schedules, testtier.FullOr(1000, testtier.PlainOr(20, 100))), sound)
 	t.Logf("%d schedules in %v", ran, time.Since(start).Round(time.Millisecond))
 	for _, problem := range last.problems {
 		t.Errorf("schedule %d: %s", seed, problem)

@@ -58,7 +58,7 @@ func TestLieOfOnePeerIsForgotten(t *testing.T) {
 			for _, seq := range []uint64{1000, math.MaxUint64} {
 				t.Run(fmt.Sprintf("%s/%s/%d", what, whose, seq), func(t *testing.T) {
 					if whose != "member that is away" { // whose return corrects the most
-						testtier.Slow(t)
+						testtier.Extra(t)
 					}
 					synctest.Test(t, func(t *testing.T) {
 						c := &cluster{t: t}

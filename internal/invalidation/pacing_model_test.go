@@ -73,6 +73,7 @@ func (m *model) runUntil(tr traffic, length time.Duration, isDone func(sprint ti
 
 func TestRoundsWaitWithoutClosedLoops(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for _, tr := range []traffic{
 		{perSecond: 130},
 		{perSecond: 500},
@@ -105,6 +106,7 @@ func TestRoundsWaitWithoutClosedLoops(t *testing.T) {
 // The rate is measured once the relay has noticed the loops.
 func TestClosedLoopsKeepHalfOfTheirRateBesideOtherWrites(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const ms = time.Millisecond
 	for _, perSecond := range []float64{100, 500, 3000} {
 		for _, scripts := range []int{1, 4, 32} {

@@ -35,6 +35,7 @@ func (c *cluster) scripts(n int, work, length time.Duration) float64 {
 
 func TestScriptsBehindLoadBalancerKeepHalfOfTheirRate(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const ms = time.Millisecond
 	type mix struct {
 		processes, scripts int
@@ -136,6 +137,7 @@ func TestLoneCallAtRelayCostsNoMoreThanDirectly(t *testing.T) {
 // With a list, a killed relay stays a member for a while, and each process's pause grows meanwhile.
 func TestSharingResumesWhenMembersChange(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, all := newClusterOf(t, 9)
 		all[0].isOld.Store(true) // it fails as a relay, but fails no call
@@ -165,6 +167,7 @@ func TestSharingResumesWhenMembersChange(t *testing.T) {
 // A process that has shared calls for only a part of a second must not take its usual rate for a worker's gain.
 func TestWritesAreBatchedSoonAfterInterruption(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const perSecond = 800
 	for name, interrupt := range map[string]func(c *cluster, relay *process, writers []*process){
 		"the relay fails": func(c *cluster, relay *process, writers []*process) {

@@ -361,7 +361,7 @@ func TestGapOfDeadProcessStopsNoAnswers(t *testing.T) {
 		})
 	})
 	t.Run("there are too many gaps", func(t *testing.T) {
-		testtier.Slow(t)
+		testtier.Extra(t)
 		synctest.Test(t, func(t *testing.T) {
 			_, a, b := newCluster(t)
 			const n = maxOutOfOrder + 10

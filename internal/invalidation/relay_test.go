@@ -77,7 +77,7 @@ func TestBusyClusterSharesRequests(t *testing.T) {
 	for size, limit := range map[int]float64{16: 3, 200: 8} {
 		t.Run(fmt.Sprint(size, " processes"), func(t *testing.T) {
 			if size > 16 {
-				testtier.Slow(t)
+				testtier.Extra(t)
 			}
 			synctest.Test(t, func(t *testing.T) {
 				c, all := newClusterOf(t, size)
@@ -141,7 +141,8 @@ func TestClusterWithV030PaysNoMoreThanWithoutRelay(t *testing.T) {
 
 func TestWorkerKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 	testtier.Slow(t)
-	for _, work := range []time.Duration{0, 100 * time.Microsecond, time.Millisecond, 5 * time.Millisecond, 14 * time.Millisecond, 20 * time.Millisecond} {
+	works := []time.Duration{0, 100 * time.Microsecond, time.Millisecond, 5 * time.Millisecond, 14 * time.Millisecond, 20 * time.Millisecond}
+	for _, work := range testtier.PlainOr([]time.Duration{time.Millisecond}, works) {
 		synctest.Test(t, func(t *testing.T) {
 			c, all := newClusterOf(t, 6)
 			c.whileBusy(all[:5], func() {
@@ -300,6 +301,7 @@ func TestRoundPassesOnBoundedNames(t *testing.T) {
 // Their calls overlap, and none follows the return of another at once. So only a trial shows that the rounds hold them back.
 func TestPoolOfWorkersKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const workers, work, length = 4, 2 * time.Millisecond, 4 * time.Second
 	synctest.Test(t, func(t *testing.T) {
 		c, all := newClusterOf(t, 5)
@@ -328,6 +330,7 @@ func TestPoolOfWorkersKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 // The other calls of its process overlap with the worker's, and hide their sequence.
 func TestWorkerKeepsHalfOfItsRateAmongOtherWritesOfItsProcess(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const length = 10 * time.Second
 	for _, own := range testtier.FullOr([]int{10, 30, 75, 150}, []int{75}) {
 		for _, work := range testtier.FullOr([]time.Duration{1, 2, 5, 8, 12, 16}, []time.Duration{2, 8}) {

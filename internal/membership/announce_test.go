@@ -32,6 +32,7 @@ func TestLastOfManyStatesWins(t *testing.T) {
 // drops an update that comes at the same moment.
 func TestStateArrivesDespiteSuspicions(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	a, b := startTest(t, testConfig("a")), startTest(t, testConfig("b"))
 	mustJoin(t, b, a.Addr())
 	conn, err := SystemNetwork().Dial(t.Context(), "udp", a.Addr())

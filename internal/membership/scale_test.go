@@ -14,6 +14,7 @@ import (
 // there are as many as the library is designed for.
 func TestGossipOfManyProcesses(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	n, storm := runs(12, 30, 200), runs(3, 10, 50)
 	apart := time.Duration(runs(2, 5, 5)) * time.Minute
 	synctest.Test(t, func(t *testing.T) {

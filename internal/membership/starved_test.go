@@ -69,6 +69,9 @@ func TestStarvedProcessesGossipMoreSlowly(t *testing.T) {
 		"after the shortage": {members: fewMembers + 4, state: Active, recovers: true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if !tt.isSlower {
+				testtier.Extra(t)
+			}
 			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
 				all := startJoined(t, tt.members, start)
 				stop := starve(t, all...)
@@ -116,6 +119,7 @@ func TestOldFailuresMakeNoClusterLarge(t *testing.T) {
 
 func TestStarvedProcessesStillDropSilentMember(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
 		const n = fewMembers + 4
 		all := startJoined(t, n, start)

@@ -161,6 +161,9 @@ func TestManyDeathsCostFewExaminations(t *testing.T) {
 		"ten of a large cluster": {97, 10, rounds / 20, rounds / 5},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "one of a large cluster" {
+				testtier.Extra(t)
+			}
 			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
 				e := startExaminer(t, start, network)
 				for _, url := range e.addEnded(t, tt.members, tt.ended) {

@@ -23,11 +23,11 @@ import (
 //   - each key has the entry that the model has, until that expires;
 //   - each call is running, or has ended once.
 //
-// To repeat a failure, run its subtest: the seed is in the name.
+// To repeat a failure, run its subtest with PEERCACHE_TEST=processes: the seed is in the name.
 func TestStoreMatchesModel(t *testing.T) {
 	testtier.Slow(t)
-	const seeds, steps = 100, 400 // about a second
-	for seed := range uint64(seeds) {
+	const steps = 400
+	for seed := range testtier.PlainOr[uint64](20, 100) {
 		ok := t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := newModel(t, seed)

@@ -16,12 +16,12 @@ func CollectLess() {
 	}
 }
 
-// UseOneProcessor runs the tests of the first two tiers on one processor, unless GOMAXPROCS or -cpu is set or benchmarks
+// UseOneProcessor runs the tests below the full tier on one processor, unless GOMAXPROCS or -cpu is set or benchmarks
 // run. That saves a quarter of the CPU time of clusters in bubbles, whose goroutines mostly wake each other. The higher
 // tiers use all processors, and so see more interleavings. Call it in TestMain.
 func UseOneProcessor() {
 	flag.Parse()
-	if !HasProcesses() && os.Getenv("GOMAXPROCS") == "" && !runsBenchmarks() {
+	if !IsFull() && os.Getenv("GOMAXPROCS") == "" && !runsBenchmarks() {
 		runtime.GOMAXPROCS(1)
 	}
 }

@@ -3,12 +3,15 @@
 // The flag -short and the environment variable PEERCACHE_TEST choose the tier. Each tier includes those above it:
 //
 //	go test -short ./...                    the quick tests
-//	go test ./...                           also those that call [Slow]
-//	PEERCACHE_TEST=processes go test ./...  also those that call [Processes]
+//	go test ./...                           the plain tier: also those that call [Slow]
+//	PEERCACHE_TEST=processes go test ./...  also those that call [Processes] or [Extra], and the usual forms that [PlainOr] chooses
 //	PEERCACHE_TEST=full go test ./...       also those that call [Full], and the longer forms that [FullOr] chooses
 //	PEERCACHE_TEST=soak go test ./...       also those that call [Soak], and the longest forms
 //
 // Together with the variable, -short leaves out only the tests that call [Slow].
+//
+// The plain tier is the first thing that a user runs, so sweeps and random trials have a small form in it. .ci/run runs their
+// usual form, in the tier processes, for every change.
 package testtier
 
 import (
@@ -54,6 +57,15 @@ func Slow(t testing.TB) {
 	}
 }
 
+// Extra leaves a test, or a case of a sweep, out of the plain tier. It is for those that take more than about half a second.
+// Each promise keeps at least one test in the plain tier.
+func Extra(t testing.TB) {
+	t.Helper()
+	if chosen() == plain {
+		t.Skip("is left out of the plain tier: run it with " + variable + "=processes")
+	}
+}
+
 // Processes marks a test that starts real processes or servers.
 func Processes(t testing.TB) {
 	t.Helper()
@@ -86,6 +98,14 @@ func IsFull() bool { return chosen() >= full }
 
 // IsSoak reports whether faults last as long as the promises are stated for, and real durations are checked.
 func IsSoak() bool { return chosen() >= soak }
+
+// PlainOr returns small in the plain tier, and otherwise usual.
+func PlainOr[T any](small, usual T) T {
+	if chosen() == plain {
+		return small
+	}
+	return usual
+}
 
 // FullOr returns longer if [IsFull], and otherwise usual.
 func FullOr[T any](longer, usual T) T {

@@ -127,6 +127,9 @@ func TestAbandonedCallsEndWithTheirResponse(t *testing.T) {
 	testtier.Slow(t)
 	for name, n := range map[string]int{"some": 20, "more than a connection takes": 9000} {
 		t.Run(name, func(t *testing.T) {
+			if name != "some" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				cluster := newCluster(t)
 				a, b := cluster.start("10.0.0.1:80", nil, nil), cluster.start("10.0.0.2:80", nil, nil)

@@ -2,7 +2,7 @@
 // each call whose results are not used, one at a time. A mutant that no test fails with has "survived": either a test is missing, or
 // the code only saves work.
 //
-//	go run ./internal/checks/mutate [-for 10m] [-then 'package ...'] file.go ...
+//	PEERCACHE_TEST=processes go run ./internal/checks/mutate [-for 10m] [-then 'package ...'] file.go ...
 //
 // It compiles all mutants of a package into one test binary, by the flag -overlay of go test, so the sources stay as they are.
 // Then it runs each test once to learn which mutants would make a difference in it, and tries a mutant only with those tests,

@@ -2,6 +2,7 @@ package rules_test
 
 import (
 	"go/ast"
+	"go/types"
 	"regexp"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 )
 
 // internal/clustertest/README.md has one row for each promise of docs/guarantees.md, which names the promise's tests.
+// At least one of them runs in the plain tier.
 // A row repeats the number and the title, so that it cannot end up beside another promise when the numbers change.
 func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 	testtier.Slow(t)
@@ -34,9 +36,12 @@ func TestEachPromiseNamesTestsThatExist(t *testing.T) {
 			t.Errorf("%s names no test for %q, want at least one in backticks", table, title)
 		}
 		for _, name := range names {
-			if !tests[name[1]] {
+			if tests[name[1]] == nil {
 				t.Errorf("%s names %s for %q, but no test has exactly that name", table, name[1], title)
 			}
+		}
+		if !slices.ContainsFunc(names, func(name []string) bool { return tests[name[1]] != nil && !leavesPlainTier(tests[name[1]]) }) {
+			t.Errorf("no test that %s names for %q runs in a plain go test", table, title)
 		}
 	}
 	for _, title := range promises {
@@ -63,17 +68,26 @@ func promiseTitles(text string) []string {
 	return titles
 }
 
-// testFunctions returns the names of the top-level tests of all modules, whatever their build constraints.
-func testFunctions(t *testing.T) map[string]bool {
+// leavesPlainTier reports whether a statement of the test itself, and not of one of its cases, asks for a higher tier.
+func leavesPlainTier(test *ast.FuncDecl) bool {
+	marks := []string{"testtier.Extra(t)", "testtier.Processes(t)", "testtier.Full(t)", "testtier.Soak(t)"}
+	return slices.ContainsFunc(test.Body.List, func(statement ast.Stmt) bool {
+		expression, ok := statement.(*ast.ExprStmt)
+		return ok && slices.Contains(marks, types.ExprString(expression.X))
+	})
+}
+
+// testFunctions returns the top-level tests of all modules by name, whatever their build constraints.
+func testFunctions(t *testing.T) map[string]*ast.FuncDecl {
 	t.Helper()
-	names := make(map[string]bool)
+	names := make(map[string]*ast.FuncDecl)
 	eachFile(t, ".go", func(name, text string) {
 		if !strings.HasSuffix(name, "_test.go") {
 			return
 		}
 		for _, decl := range parse(t, name, text).file.Decls {
 			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv == nil && strings.HasPrefix(f.Name.Name, "Test") {
-				names[f.Name.Name] = true
+				names[f.Name.Name] = f
 			}
 		}
 	})

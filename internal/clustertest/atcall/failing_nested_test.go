@@ -52,6 +52,9 @@ func TestLoadsThatWaitForFailingKeyLeaveRoomInTheirCache(t *testing.T) {
 	} {
 		for _, hasLoader := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s, loader %t", name, hasLoader), func(t *testing.T) {
+				if name != "defaults" {
+					testtier.Extra(t)
+				}
 				synctest.Test(t, func(t *testing.T) {
 					getPage, good := pagesOfBadRow(t, hasLoader, options(), newRecorder()), newRecorder()
 					stream(120, lasting(10*time.Second), func(i int) {

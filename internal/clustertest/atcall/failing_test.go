@@ -133,6 +133,7 @@ func TestGetBesideFailingKeyMissesSoon(t *testing.T) {
 // The key may stay uncached, because only the functions of a lease store their values.
 func TestGoodCredentialsGetValueOfFailingKey(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const call = 100 * time.Millisecond
 	for _, processes := range []int{1, 4} {
 		for _, badTimeout := range []time.Duration{0, 500 * time.Millisecond, time.Second, 5 * time.Second} {

@@ -78,7 +78,7 @@ func (o outage) cost(t *testing.T, way string, processes, perSecond int, timeout
 	return cost
 }
 
-// With -v, the test prints a table.
+// With -v, the test prints a table, all of it in the full tier.
 func TestOutageCostsBoundedLoadsAndWithShareErrorsThoseOfLoader(t *testing.T) {
 	testtier.Slow(t)
 	perSecond := testtier.FullOr(1000, 200)
@@ -89,7 +89,7 @@ func TestOutageCostsBoundedLoadsAndWithShareErrorsThoseOfLoader(t *testing.T) {
 		{name: "hangs", takes: time.Hour},
 		{name: "rate limit", takes: healthyCall, rateLimit: 20},
 	} {
-		for _, processes := range []int{1, 8} {
+		for _, processes := range testtier.PlainOr([]int{1}, []int{1, 8}) {
 			for _, timeout := range []time.Duration{0, 2 * time.Second} {
 				if !testtier.IsFull() && (processes == 1) != (timeout == 0) {
 					continue

@@ -120,6 +120,9 @@ func TestCallersOfValueWithNegativeTTLAreServed(t *testing.T) {
 	} {
 		for _, processes := range testtier.FullOr([]int{1, 4, 16}, []int{1, 4}) {
 			t.Run(fmt.Sprintf("%v, %d processes", d, processes), func(t *testing.T) {
+				if processes > 1 && d.perSecond > 10 {
+					testtier.Extra(t)
+				}
 				for _, isCached := range testtier.FullOr([]bool{true, false}, []bool{true}) {
 					var failed []float64
 					var slowest []time.Duration
@@ -235,6 +238,7 @@ func TestCachesWithFallbackValuesShareTwoThirdsOfLimiter(t *testing.T) {
 // One caller in every so many has a bad token. Each request also reads another key.
 func TestKeyWithErrorsAndUnstoredValuesInTurnRefusesNobody(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for _, every := range []int{2, 10} {
 		t.Run(fmt.Sprint("one error in ", every), func(t *testing.T) {
 			everywhere(t, nil, func(t *testing.T, s setUp) {

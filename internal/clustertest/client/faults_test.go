@@ -37,6 +37,9 @@ func TestClientGoesOnWithAnotherMember(t *testing.T) {
 		moments := []time.Duration{2 * delay, -time.Second, delay / 2, 4 * delay, 11 * delay / 2}
 		for _, after := range moments[:testtier.FullOr(len(moments), 2)] {
 			t.Run(fmt.Sprint(name, " after ", after), func(t *testing.T) {
+				if name != "dies" {
+					testtier.Extra(t)
+				}
 				synctest.Test(t, func(t *testing.T) {
 					s := newService(t, 3, nil)
 					client := s.dial(s.urls[0])

@@ -88,6 +88,7 @@ func TestMemberRefusesOtherRequestsOfClients(t *testing.T) {
 
 func TestMemberBoundsWaitingRequestsOfClients(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newServiceWith(t, 2, nil, insecure)
 		s.Pause(1)

@@ -94,7 +94,7 @@ func TestCacheThatIsSwitchedInAnyOrderServesNoOldValue(t *testing.T) {
 		random := testtier.Rand()
 		s.extraQueryTime.Store(int64(150 * time.Millisecond))
 		stopReaders := s.startReaders()
-		for step := range testtier.FullOr(600, 90) {
+		for step := range testtier.FullOr(600, testtier.PlainOr(30, 90)) {
 			i := random.IntN(len(s.processes))
 			if step%30 == 15 {
 				s.replace(i, []build{switchedOff, caching}[random.IntN(2)])
@@ -249,6 +249,9 @@ func eachService(t *testing.T, first build, test func(*service)) {
 		"second cache": {hasNode: true, nodeMaxBytes: 1 << 20, opts: peercache.Options{Replicas: 1, StaleFor: time.Hour}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "first cache" {
+				testtier.Extra(t)
+			}
 			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, l clustertest.Loading, d clustertest.Discovery) {
 				test(newService(t, d, l, setup, first))
 			})

@@ -254,6 +254,9 @@ func TestNothingRemovedIsServedIfAllLeave(t *testing.T) {
 		"the last while messages take long": {57 * ms, []time.Duration{454 * ms, 87 * ms}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if at.delay == 0 && name != "together" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) { leaveAndRemove(t, at.delay, at.leaves) })
 		})
 	}
@@ -370,6 +373,7 @@ func TestRemoveWorksWhenPeerWithSecretHasLeft(t *testing.T) {
 
 func TestLeavingNodeServesNothingRemoved(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		var rows [40]atomic.Int64
 		load := func(_ context.Context, key string) (int64, time.Duration, error) {

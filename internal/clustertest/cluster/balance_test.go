@@ -55,6 +55,9 @@ func TestNoNodeServesMuchMoreThanItsShare(t *testing.T) {
 			continue // without a limit it only adds a row to the table
 		}
 		t.Run(c.name, func(t *testing.T) {
+			if c.name != "equal weights" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				o := &clustertest.Origin{}
 				caches := c.caches(t, c.weights, o.Load, &peercache.Options{CopyTTL: c.copyTTL})

@@ -179,6 +179,7 @@ func TestBreakerClosesWhenPeerReturns(t *testing.T) {
 // For 10 s a peer accepts requests and does not answer.
 func TestPausedPeerDelaysFewGets(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 5)
 		o := &clustertest.Origin{Delay: 5 * time.Millisecond}

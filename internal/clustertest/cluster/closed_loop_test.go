@@ -19,6 +19,7 @@ import (
 // A call with a deadline of less than a second goes directly, which gives the rate to compare with.
 func TestPoolOfSetsKeepsHalfOfItsRateInBusyCluster(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	type pool struct {
 		nodes, workers int
 		work           time.Duration

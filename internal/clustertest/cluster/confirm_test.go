@@ -100,6 +100,7 @@ func TestCopyThatIsReadAllTheTimeEndsWithinThirteenSeconds(t *testing.T) {
 // The keys are long, so that few of them are many bytes for the process to collect.
 func TestLargeSetOfHotCopiesIsNotFetchedAgain(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		const keys, seconds = 24_000, 4
 		cache := cachetest.Caches(clustertest.NewCluster(t, 2), "c", func(context.Context, string) (string, time.Duration, error) {
@@ -155,7 +156,7 @@ func TestCopyThatAwaitsItsCheckEndsWithinTenSecondsOfDisturbance(t *testing.T) {
 // The next owner has no entry yet. If it were asked, it would refute the copy that is about to restore that entry.
 func TestCopyThatAwaitsItsCheckIsRescued(t *testing.T) {
 	testtier.Slow(t)
-	for before := time.Duration(0); before < 5*time.Second; before += 900 * time.Millisecond {
+	for before := time.Duration(0); before < 5*time.Second; before += testtier.PlainOr(2700*time.Millisecond, 900*time.Millisecond) {
 		synctest.Test(t, func(t *testing.T) {
 			o := &versionedOrigin{ttl: time.Hour}
 			cluster, caches, key := withOldCopy(t, clustertest.ByLoader, 3, o, nil)

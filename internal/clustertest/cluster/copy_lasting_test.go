@@ -52,7 +52,7 @@ func withOldCopy(t *testing.T, loading clustertest.Loading, nodes int, o *versio
 
 func TestCopyLastsWhileAllIsWell(t *testing.T) {
 	testtier.Slow(t)
-	for _, every := range []time.Duration{100 * time.Millisecond, 15 * time.Second} {
+	for _, every := range testtier.PlainOr([]time.Duration{15 * time.Second}, []time.Duration{100 * time.Millisecond, 15 * time.Second}) {
 		synctest.Test(t, func(t *testing.T) {
 			o := &versionedOrigin{ttl: 5 * time.Minute}
 			_, caches, key := withOldCopy(t, clustertest.ByLoader, 3, o, nil)
@@ -108,6 +108,9 @@ func TestCopiesEndWithinTenSecondsOfDisturbance(t *testing.T) {
 		"its owner leaves in order": {3, leaveInBackground},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if tt.nodes > 3 {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				cluster, caches, key := withOldCopy(t, clustertest.ByLoader, tt.nodes, &versionedOrigin{ttl: time.Hour}, nil)
 				if _, ok := caches[0].Peek(key); !ok {
@@ -298,6 +301,7 @@ func TestCopiesUseFreeRoomOnly(t *testing.T) {
 
 func TestHottestCopiesStayInFullCacheWithReplicas(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &versionedOrigin{ttl: time.Hour}
 		caches := cachetest.Caches(clustertest.NewCluster(t, 3), "c", o.load, &peercache.Options{MaxBytes: 2 << 20, Replicas: 1})

@@ -75,6 +75,9 @@ func TestCutOffProcessServesNoRemovedValueFor15Seconds(t *testing.T) {
 		"replicas, stale ones": {4, peercache.Options{Replicas: 1, StaleFor: time.Hour}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "three nodes" {
+				testtier.Extra(t)
+			}
 			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 				if loading == clustertest.ByGetOrLoad && tt.nodes > 4 {
 					testtier.Full(t)
@@ -130,6 +133,9 @@ func TestSurvivorsThatAreNotCutOffKeepTheirEntries(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if tt.nodes > 3 {
+				testtier.Extra(t)
+			}
 			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 				if name == "its peers are killed" && discovery == clustertest.Registry {
 					t.Skip("no proof of an end without gossip: see TestProcessWithoutGossipNoticesThatItIsCutOff")
@@ -181,6 +187,9 @@ func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "the origin fails" {
+				testtier.Extra(t)
+			}
 			clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 				tt.opts.MaxTTL = 90 * time.Second
 				c, caches, origin, keys := cutOffCluster(t, clustertest.ByLoader, discovery, 3, tt.opts)

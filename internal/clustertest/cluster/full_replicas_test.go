@@ -267,6 +267,7 @@ func TestKillOfFullCacheLosesFewEntriesInUse(t *testing.T) {
 
 func TestReplicasGiveWayToEntriesInUse(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for name, c := range map[string]struct {
 		load    fullLoad
 		seconds int

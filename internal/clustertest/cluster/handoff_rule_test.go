@@ -46,6 +46,7 @@ func TestSilentMemberDelaysReadyBy2Seconds(t *testing.T) {
 // Each old node leaves as soon as its replacement is ready.
 func TestRolloutOfFullCachesLosesLittle(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		nodes, each := testtier.FullOr(5, 3), 1920 // 94 % of 2,040
 		c := discovery.NewCluster(t, nodes)

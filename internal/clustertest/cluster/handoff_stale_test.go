@@ -53,7 +53,7 @@ func wantServed(t *testing.T, cache *peercache.Cache[int32], keys []string, want
 
 func TestStaleValuesSurviveRolloutAndLiveNoLonger(t *testing.T) {
 	testtier.Slow(t)
-	for replicas := range 2 {
+	for replicas := range testtier.PlainOr(1, 2) {
 		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			const staleFor = 2 * time.Minute
 			c, o := discovery.NewCluster(t, 3), new(outage)

@@ -202,6 +202,7 @@ func TestLateNewsOfLeaveCauseNoLoads(t *testing.T) {
 // peers that have applied the Remove.
 func TestOldRemoveStopsNoHandoff(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 4)
 		o := &clustertest.Origin{}
@@ -317,6 +318,7 @@ func TestJoinCausesNoLoads(t *testing.T) {
 // a node remembers.
 func TestManyJoinsInARowCauseNoLoads(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		const before, after = 2, 13
 		b := clustertest.NewBareNodes(t, after)
@@ -541,6 +543,7 @@ func TestHandoffRestoresNoRemovedEntry(t *testing.T) {
 
 func TestCodecThatExitsGoroutineDelaysNoLeave(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 1)
 		load := func(context.Context, string) (int, time.Duration, error) { return 1, 0, nil }

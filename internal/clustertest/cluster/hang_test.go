@@ -18,6 +18,7 @@ import (
 // With -v, the test prints a table.
 func TestGetWaitsLongerForHangingOwnerOnlyAfterChangeOfRing(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	runs := testtier.FullOr(75, 3)
 	t.Log("| since the cluster formed | median wait | shortest | longest |")
 	for _, row := range []struct{ age, longest time.Duration }{

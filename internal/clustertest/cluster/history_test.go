@@ -124,6 +124,7 @@ func (c meteredConn) Write(b []byte) (int, error) {
 // restarts come within seconds.
 func TestCostsDoNotGrowWithRestarts(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for name, post := range map[string]bool{"connections": false, "POST": true} {
 		t.Run(name, func(t *testing.T) {
 			clustertest.InBubble(t, func(t *testing.T) {
@@ -161,6 +162,7 @@ func TestCostsDoNotGrowWithRestarts(t *testing.T) {
 // These writes push invalidations out of the tombstones early, and so raise the horizon.
 func TestBytesOfWritesDoNotGrowWithSquareOfCluster(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		const nodes = 20
 		c := newMeteredCluster(t, nodes, false, peercache.Options{})

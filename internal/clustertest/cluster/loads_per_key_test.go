@@ -16,7 +16,7 @@ import (
 )
 
 // This test prints a table: how many loads a key needs because of changes of the cluster,
-// while all nodes go on getting it. Run it with -v -run LoadsPerKey.
+// while all nodes go on getting it. Run it with PEERCACHE_TEST=processes and -v -run LoadsPerKey.
 
 const (
 	sceneNodes = 4
@@ -155,6 +155,9 @@ func TestLoadsPerKeyAfterClusterChanges(t *testing.T) {
 		}},
 	} {
 		t.Run(scenario.change, func(t *testing.T) {
+			if !slices.Contains([]string{"steady", "a node joins", "a node leaves", "a node crashes"}, scenario.change) {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				scenario.happens(&scene{t: t, cluster: clustertest.NewCluster(t, sceneNodes), table: &table})
 			})

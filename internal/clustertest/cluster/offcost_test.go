@@ -43,6 +43,7 @@ const (
 
 func TestOffCostsTheQueriesOfNoCache(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const pages, rows = 40, 20
 	for _, processes := range []int{4, 8} {
 		for _, r := range []reading{noCache, cacheIsOff, onlyResized, coldCache} {

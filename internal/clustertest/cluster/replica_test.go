@@ -18,6 +18,9 @@ func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
 	testtier.Slow(t)
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
+			if replicas > 1 {
+				testtier.Extra(t)
+			}
 			clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 				c := discovery.NewCluster(t, 5)
 				o := &clustertest.Origin{}
@@ -45,7 +48,10 @@ func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
 func TestDeathCausesNoLoadsOfCopiedKeys(t *testing.T) {
 	testtier.Slow(t)
 	t.Run("requests notice it", func(t *testing.T) { testDeathOfCopiedKeys(t, true) })
-	t.Run("gossip notices it", func(t *testing.T) { testDeathOfCopiedKeys(t, false) })
+	t.Run("gossip notices it", func(t *testing.T) {
+		testtier.Extra(t)
+		testDeathOfCopiedKeys(t, false)
+	})
 }
 
 func testDeathOfCopiedKeys(t *testing.T, asked bool) {

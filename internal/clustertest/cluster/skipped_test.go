@@ -31,6 +31,9 @@ func TestSkippedInvalidationIsAppliedAfterPartition(t *testing.T) {
 		"and no log has it": {4, 0, true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "alone" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				const writer, owner, replica = 0, 1, 2
 				var row atomic.Value

@@ -87,6 +87,9 @@ func besideSlowMember(t *testing.T, test func(t *testing.T, s *slowMember)) {
 		for _, answer := range []time.Duration{320 * time.Millisecond, 600 * time.Millisecond, time.Second} {
 			for _, isFar := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%d nodes, %v, far %t", n, answer, isFar), func(t *testing.T) {
+					if answer != 600*time.Millisecond || isFar {
+						testtier.Extra(t)
+					}
 					synctest.Test(t, func(t *testing.T) {
 						s := newSlowMember(t, n, answer, isFar)
 						defer s.wantNoDrop(t)()
@@ -137,6 +140,7 @@ func TestWritesSucceedBesideSlowMember(t *testing.T) {
 }
 
 func TestRareRemovesSucceedBesideSlowMember(t *testing.T) {
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSlowMember(t, 4, time.Second, false)
 		for range 3 {

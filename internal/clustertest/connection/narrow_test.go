@@ -17,6 +17,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // An uplink is the bandwidth that all requests of one process share.
@@ -87,6 +88,9 @@ func TestEntriesArriveOverNarrowLink(t *testing.T) {
 		"large replicas":        {nodes: 3, mbit: 20, entries: 4, bytes: 2 << 20, replicas: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if tt.nodes > 5 {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				c := newNarrowCluster(t, tt.nodes, tt.mbit)
 				var loads atomic.Int32

@@ -175,6 +175,9 @@ func TestNodesUpgradeOnceProxiesAllowIt(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "that strip the header" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				h := make(hosts)
 				var allowed atomic.Bool

@@ -145,6 +145,7 @@ func sometimesSlow(ctx context.Context, key string) (string, time.Duration, erro
 
 func TestLeaveAndShutdownLoseNoResponse(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, secure bool, secret []byte) {
 		var nodes []serverNode

@@ -147,6 +147,7 @@ func TestManyValuesLoadedAtOnceArrive(t *testing.T) {
 // owner would have to queue more than it may when the loads end.
 func TestLargeValuesLoadedAgainAtOnceArrive(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for size, n := range map[int]int{1 << 20: 60, wire.MaxValue: 4} {
 		synctest.Test(t, func(t *testing.T) {
 			c := clustertest.NewCluster(t, 2)
@@ -177,6 +178,7 @@ func TestLargeValuesLoadedAgainAtOnceArrive(t *testing.T) {
 
 func TestGetWaitsForLargeSets(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 2)
 		value, largest := strings.Repeat("v", wire.LargeValue+1), strings.Repeat("v", wire.MaxValue)

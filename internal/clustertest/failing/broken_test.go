@@ -47,6 +47,9 @@ func TestBrokenProcessFailsFewGetsOfItsPeers(t *testing.T) {
 		"Replicas": func(d *design) { d.options.Replicas = 1 },
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "plain" {
+				testtier.Extra(t)
+			}
 			eachSize(t, func(t *testing.T, processes int) {
 				d := usual(processes)
 				change(&d)
@@ -116,6 +119,9 @@ func TestProcessWhoseLoadsHangIsPassedOver(t *testing.T) {
 	testtier.Slow(t)
 	for _, patience := range []time.Duration{0, time.Second} {
 		t.Run(fmt.Sprint("deadline ", patience), func(t *testing.T) {
+			if patience > 0 {
+				testtier.Extra(t)
+			}
 			eachSize(t, func(t *testing.T, processes int) {
 				d := usual(processes)
 				d.patience = patience
@@ -129,6 +135,7 @@ func TestProcessWhoseLoadsHangIsPassedOver(t *testing.T) {
 // that it has queued by then may wait as long again for a permit, and then hang for a third time that long.
 func TestProcessWithFewPermitsThatHangIsPassedOver(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for _, heedsContext := range []bool{false, true} {
 		t.Run(fmt.Sprint("heeds its context ", heedsContext), func(t *testing.T) {
 			eachSize(t, func(t *testing.T, processes int) {
@@ -173,7 +180,7 @@ func withFailingProcess(t *testing.T, d design) (s *service, keys []string) {
 func TestMovedKeyIsLoadedOnceAndKeptForItsTTL(t *testing.T) {
 	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
-		for _, replicas := range []int{0, 1} {
+		for _, replicas := range testtier.PlainOr([]int{0}, []int{0, 1}) {
 			s, _ := withFailingProcess(t, design{
 				processes: 4, keys: 100, ttl: 10 * time.Minute, perSecond: 1000, discovery: discovery, options: peercache.Options{Replicas: replicas},
 			})

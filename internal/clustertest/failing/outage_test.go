@@ -67,6 +67,9 @@ func TestOutageOfOriginAddsFewLoads(t *testing.T) {
 			if name != "slow errors" && name != "StaleFor" {
 				testtier.Full(t)
 			}
+			if name != "slow errors" {
+				testtier.Extra(t)
+			}
 			eachSize(t, func(t *testing.T, processes int) {
 				d := usual(processes)
 				d.ttl = time.Second
@@ -104,6 +107,9 @@ func TestBadKeysAddFewLoads(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			if name != "one hot key" && name != "a shard" {
 				testtier.Full(t)
+			}
+			if name != "one hot key" {
+				testtier.Extra(t)
 			}
 			eachSize(t, func(t *testing.T, processes int) {
 				d := usual(processes)

@@ -42,6 +42,9 @@ func TestProcessThatIsBrokenFromItsStartFailsFewGetsOfSmallCache(t *testing.T) {
 					if processes == 12 && (name != "plain" || keys != 30) {
 						testtier.Full(t)
 					}
+					if processes == 12 || keys != 10 {
+						testtier.Extra(t)
+					}
 					synctest.Test(t, func(t *testing.T) {
 						d := design{processes: processes - 1, keys: 1000, ttl: 3 * time.Second, perSecond: max(2*keys, 10)}
 						c.change(&d)
@@ -180,6 +183,7 @@ func TestRetriesOfBadKeyLeaveStaleWaitToOtherKeys(t *testing.T) {
 }
 
 func TestOutageLongAgoLeavesStaleWaitToRareKey(t *testing.T) {
+	testtier.Extra(t)
 	for caller := range 3 {
 		synctest.Test(t, func(t *testing.T) {
 			var version atomic.Int64 // negative in the outage
@@ -265,6 +269,9 @@ func TestOneHotBadKeyInNewProcessesRaisesNothingAndAtMostDoublesItsLoads(t *test
 			t.Run(fmt.Sprintf("%s, %d processes", name, processes), func(t *testing.T) {
 				if processes == 12 && name != "long ErrorTTL" {
 					testtier.Full(t)
+				}
+				if processes == 12 || c.errorTTL > 0 {
+					testtier.Extra(t)
 				}
 				synctest.Test(t, func(t *testing.T) {
 					d := design{keys: 1000, ttl: time.Hour, perSecond: 10}

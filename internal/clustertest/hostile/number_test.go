@@ -168,6 +168,9 @@ func TestNumberThatDoesNotExistIsForgotten(t *testing.T) {
 	}
 	for name, numbers := range trials {
 		t.Run(name, func(t *testing.T) {
+			if name != "all" {
+				testtier.Extra(t)
+			}
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				n := newNumberTrial(t)

@@ -16,6 +16,7 @@ import (
 // replacement all nodes must fetch from each other, although their secrets differ.
 func TestSecretRotationFailsNoGet(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		type running struct {
 			*clustertest.RealNode

@@ -71,6 +71,9 @@ func TestBatchLoaderServesCallerThatJoinsHastyOne(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		for _, wantsAll := range []bool{true, false} {
 			t.Run(fmt.Sprintf("nodes=%d,wantsAll=%t", nodes, wantsAll), func(t *testing.T) {
+				if nodes > 1 && !wantsAll {
+					testtier.Extra(t)
+				}
 				synctest.Test(t, func(t *testing.T) { joinHastyCaller(t, nodes, wantsAll) })
 			})
 		}

@@ -74,6 +74,7 @@ func TestGetManyFromPeerAllocatesLittleMoreThanKeysAndValues(t *testing.T) {
 
 func TestEntryThatOnlyPeersReadIsHardlyMoreThanOneObject(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	type row struct{ Name string }
 	synctest.Test(t, func(t *testing.T) {
 		cluster := cachetest.NewCluster(t, 2)

@@ -80,6 +80,9 @@ func withLag(t *testing.T, alone bool, test func(s *lagSetup)) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
+			if replicas > 0 {
+				testtier.Extra(t)
+			}
 			clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 				s := &lagSetup{laggingDB: new(laggingDB), t: t, loading: loading, opts: peercache.Options{
 					OriginLag: originLag, NotFoundTTL: time.Hour, StaleFor: time.Hour, CopyTTL: time.Hour, Replicas: max(replicas, 0),

@@ -112,7 +112,7 @@ func TestMaxLoadsHoldsWhileGoroutineOfLoaderGetsKey(t *testing.T) {
 func TestNestedLoadsEndWithinSharedLimit(t *testing.T) {
 	testtier.Slow(t)
 	const levels, width, limit = 5, 6, 2
-	for seed := range uint64(testtier.FullOr(200, 20)) {
+	for seed := range uint64(testtier.FullOr(200, testtier.PlainOr(6, 20))) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 				nodes, isBatch := 1+int(seed%3), seed%4 == 0 && loading == clustertest.ByLoader

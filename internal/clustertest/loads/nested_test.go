@@ -141,6 +141,7 @@ func TestNestedLoadsDoNotExhaustMaxLoads(t *testing.T) {
 // key from there.
 func TestNestedRequestsAreLetIn(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		const requests = 1024
 		c := clustertest.NewCluster(t, 2)

@@ -38,6 +38,9 @@ func TestHotKeyIsReloadedWithoutWaits(t *testing.T) {
 			continue // it combines the two cases before it
 		}
 		t.Run(name, func(t *testing.T) {
+			if name != "at a peer" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				const ttl, expiries, took = 5 * time.Second, 100, 250 * time.Millisecond
 				var loads atomic.Int32

@@ -48,6 +48,9 @@ func TestRemovedKeysTakeBoundedMemoryAndGiveItBack(t *testing.T) {
 		"many caches": {500, 250, 8, time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "long keys" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				node := cachetest.NewCluster(t, 1).Node(0)
 				newCache := func(name string) *peercache.Cache[string] {

@@ -52,6 +52,9 @@ func TestSetThatHasReturnedUndoesNoLaterChange(t *testing.T) {
 	for name, change := range changes {
 		for fault, cutFor := range map[string]time.Duration{"abandoned": 0, "cut off": time.Second, "cut off until the tombstone is pruned": 70 * time.Second} {
 			t.Run(name+"/"+fault, func(t *testing.T) {
+				if name != "Remove" {
+					testtier.Extra(t)
+				}
 				synctest.Test(t, func(t *testing.T) {
 					var o table
 					c := clustertest.NewCluster(t, 3)

@@ -56,6 +56,7 @@ func TestOwnerServesStaleValuesToPeers(t *testing.T) {
 // The origin is down for 10 s and then slow for 10 s.
 func TestStaleValuesHideOriginOutage(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		const keys, maxLoads = 500, 8
 		c := clustertest.NewCluster(t, 3)

@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // An outage is a cluster whose first process owns a key. All processes have read version 1, which has expired 10 seconds ago.
@@ -138,6 +139,9 @@ func TestHotKeyIsFetchedOnceASecondInOutage(t *testing.T) {
 		"negative CopyTTL": {peercache.Options{CopyTTL: -1}, 50, 50 + declines},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "by default" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				c.opts.StaleFor = time.Hour
 				o := newOutage(t, 4, c.opts) // so one process is not in the key's preference list

@@ -14,6 +14,7 @@ import (
 // Near the capacity a backlog takes long to drain, so the order in which it is served decides who fails.
 func TestStallCostsLittleMoreThanWithSemaphore(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const ms = time.Millisecond
 	for _, m := range []mix{
 		{traffic: 0.8, stall: 1000 * ms},

@@ -29,6 +29,9 @@ func TestKeysOfGetManyStayInOneCall(t *testing.T) {
 		"with keys that are gone": {3, peercache.Options{NotFoundTTL: 20 * time.Second}, 4},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "in one process" && name != "in a cluster" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				var calls atomic.Int64
 				cache := cachetest.CachesBatch(clustertest.NewCluster(t, c.nodes), "c", func(_ context.Context, keys []string) (map[string]string, time.Duration, error) {

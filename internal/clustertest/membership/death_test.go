@@ -101,6 +101,9 @@ func TestMassFailureIsHalfOfThePeersWithinSeconds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testtier.Slow(t)
+			if tt.pause > 0 {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				c, log := watchAlarms(t, tt.processes)
 				for i := range tt.kills {

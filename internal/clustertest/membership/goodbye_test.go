@@ -28,11 +28,14 @@ type lateCluster struct {
 	version atomic.Int64 // of the origin's only row
 }
 
-// eachLateCluster runs a test in a cluster of five with a secret, and in one without.
+// eachLateCluster runs a test in a cluster of five with a secret, and in one without. The plain tier has only the second.
 func eachLateCluster(t *testing.T, test func(c *lateCluster)) {
 	t.Helper()
 	for name, secret := range map[string][]byte{"with a secret": []byte("sixteen bytes or more"), "without a secret": nil} {
 		t.Run(name, func(t *testing.T) {
+			if secret != nil {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				c := &lateCluster{t: t}
 				c.mute.Store(-1)
@@ -123,6 +126,9 @@ func TestRemovesDoNotWaitForProcessThatHasLeft(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name == "newcomers keep coming" {
+				testtier.Extra(t)
+			}
 			eachLateCluster(t, func(c *lateCluster) {
 				var steps sync.WaitGroup
 				defer steps.Wait()
@@ -137,7 +143,7 @@ func TestRemovesDoNotWaitForProcessThatHasLeft(t *testing.T) {
 // Each process reads the key, also while it joins and leaves, and after it has left.
 func TestNothingRemovedIsServedWhileLeavesAndJoinsOverlap(t *testing.T) {
 	testtier.Slow(t)
-	for run := range uint64(testtier.FullOr(20, 2)) {
+	for run := range uint64(testtier.FullOr(20, testtier.PlainOr(1, 2))) {
 		seed := testtier.Seed() + run
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			eachLateCluster(t, func(c *lateCluster) { c.overlap(rand.New(rand.NewPCG(seed, 0)), seed%2 == 0) })

@@ -34,6 +34,7 @@ func init() {
 }
 
 func TestSilentNameServerDelaysNoOtherSeed(t *testing.T) {
+	testtier.Extra(t)
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1", "localhost"} {
 		t.Run(host, func(t *testing.T) {
@@ -81,6 +82,7 @@ func TestLeaveEndsLookUpOfJoin(t *testing.T) {
 // Outside a pod, the wait for a silent name server has a limit of 10 seconds, and the log names another cause.
 func TestPodServesGetsAndStopsWhileItWaitsForNameServer(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const ip = "127.0.0.2" // a process on 127.0.0.1 does not wait
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", ip+":0")
 	if err != nil {

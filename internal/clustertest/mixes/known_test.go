@@ -49,6 +49,9 @@ func TestKnownMixes(t *testing.T) {
 		"a job makes no deadline overtake others":        {false, []group{gets(0.15, 2*time.Second, true), pool(36, 2*time.Second), {kind: job, shape: manyRows, size: 400}}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if c.isRemote {
+				testtier.Extra(t)
+			}
 			m := mix{nodes: 1, isRemote: c.isRemote, permits: 4, query: 100 * ms, groups: c.groups}
 			if m.isRemote {
 				m.nodes = 2
@@ -86,6 +89,7 @@ func TestOverloadOfLoadersWithSeveralGetsLeavesOriginUseful(t *testing.T) {
 // In each of these mixes a semaphore serves everybody, after a long wait. Few random mixes are like that.
 func TestDeadlinesOvertakeNobodyWhileTheOrderServesAll(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const patience = 2 * time.Second
 	for _, shape := range []shape{oneRow, rowAfterRow, page} {
 		for _, workersCancel := range []bool{false, true} {
@@ -146,6 +150,7 @@ func TestSlowPagesFailNoCallerOfAnotherCache(t *testing.T) {
 // The flood's queue tries the order now and then, until it loses callers again. Whether the Gets suffer with it depends on the timing.
 func TestFloodOfPagesThatTriesTheOrderFailsNoGets(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for query := 76 * time.Millisecond; query < 130*time.Millisecond; query += time.Duration(testtier.FullOr(1, 10)) * time.Millisecond {
 		m := mix{nodes: 1, permits: 8, isShared: true, query: query, groups: []group{
 			{kind: stream, shape: oneRow, traffic: 0.3, patience: time.Second}, {kind: stream, shape: page, traffic: 1.5, patience: time.Second},
@@ -193,6 +198,7 @@ func TestGetManyAndOtherCallersFailNeither(t *testing.T) {
 // Two calls are enough for the few Gets. With a quarter of them, the pages would have too few.
 func TestFewGetsLeaveLargeLimiterToPages(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const patience = 1500 * time.Millisecond
 	compare(t, mix{nodes: 1, permits: 32, isShared: true, isSerial: true, query: 200 * time.Millisecond, groups: []group{
 		{kind: stream, shape: page, traffic: 0.87, patience: patience}, {kind: stream, shape: oneRow, traffic: 0.05, patience: patience},

@@ -20,6 +20,9 @@ func TestPromisesHoldBesideBrokenProcess(t *testing.T) {
 		{name: "faults", events: []string{"blip", "delay", "stall", "kill"}, length: 6 * time.Second},
 	} {
 		t.Run(s.name, func(t *testing.T) {
+			if s.name != "faults" {
+				testtier.Extra(t)
+			}
 			t.Parallel()
 			seed := testtier.Seed()
 			synctest.Test(t, func(t *testing.T) {

@@ -16,9 +16,10 @@ import (
 // busyPace gives each process about 60 writes a second, so that three of them make the cluster busy.
 const busyPace = 48 * time.Millisecond
 
-// Each plain run has trials in which the relay delivers most invalidations, and fails to reach some members.
+// Each run of .ci/run has trials in which the relay delivers most invalidations, and fails to reach some members.
 func TestPromisesHoldInBusyCluster(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for _, s := range []scenario{
 		{name: "busy deploys", events: []string{"add", "add", "leave"}, length: 4 * time.Second},
 		{name: "busy with faults", events: []string{"blip", "blip", "stall", "slow", "kill"}, length: 6 * time.Second},

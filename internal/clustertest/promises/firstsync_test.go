@@ -33,6 +33,9 @@ func TestSetAtNewOwnerOutlivesEarlierWrites(t *testing.T) {
 		} {
 			s.getsAtOnce = true
 			t.Run(name+", then Set by "+by, func(t *testing.T) {
+				if name != "Remove" {
+					testtier.Extra(t)
+				}
 				synctest.Test(t, func(t *testing.T) { s.run(t, write) })
 			})
 		}
@@ -54,6 +57,9 @@ func TestLongFirstSyncFailsNoSet(t *testing.T) {
 		"the new process, with a deadline": {added: 1, setter: newProcess, delay: 8 * time.Millisecond, timeout: 200 * time.Millisecond},
 	} {
 		t.Run(by, func(t *testing.T) {
+			if by != "a member" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) { s.run(t, removeOthers) })
 		})
 	}

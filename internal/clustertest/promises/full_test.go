@@ -34,6 +34,9 @@ func TestFullCacheKeepsNewestSets(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
+			if test.name != "after a handoff" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				c := clustertest.NewCluster(t, nodes)
 				caches := cachetest.Caches[string](c, "codes", nil, &peercache.Options{MaxBytes: room * 400, Replicas: test.replicas})

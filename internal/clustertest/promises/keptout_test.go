@@ -38,13 +38,16 @@ type walledCluster struct {
 // walledKeys are few, so that the reads and the Removes of a key follow each other closely.
 var walledKeys = []string{"a", "b", "c", "d"}
 
-// eachWall runs a test with a firewall that drops and one that rejects, one of them with a secret.
+// eachWall runs a test with a firewall that drops and one that rejects, one of them with a secret. The plain tier has only the first.
 func eachWall(t *testing.T, members int, test func(c *walledCluster)) {
 	t.Helper()
 	for run := range uint64(testtier.FullOr(4, 2)) {
 		seed := testtier.Seed() + run
 		rule, hasSecret := []clustertest.Rule{clustertest.Drop, clustertest.Reject}[seed%2], seed/2%2 == 0
 		t.Run(fmt.Sprintf("%s,secret=%v,seed=%d", rule, hasSecret, seed), func(t *testing.T) {
+			if rule == clustertest.Reject {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) { runWalled(t, seed, members, rule, hasSecret, test) })
 		})
 	}
@@ -205,6 +208,10 @@ func TestKeptOutProcessFailsNoRemovesOfMembers(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "its port opens" {
+				testtier.Slow(t)
+				testtier.Extra(t)
+			}
 			eachWall(t, test.members, func(c *walledCluster) {
 				walled := c.addWalled()
 				time.Sleep(2 * time.Second)
@@ -325,6 +332,9 @@ func TestKeptOutProcessServesNothingRemoved(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if test.members > 2 {
+				testtier.Extra(t)
+			}
 			eachWall(t, test.members, func(c *walledCluster) {
 				walled := c.addWalled()
 				for i := range min(test.members, 2) {
@@ -339,6 +349,7 @@ func TestKeptOutProcessServesNothingRemoved(t *testing.T) {
 
 func TestKeptOutProcessMissesNoRemoveOfRelayOrClientWhenItsPortOpens(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		const members, client = 5, -1
 		runWalled(t, testtier.Seed(), members, clustertest.Drop, true, func(c *walledCluster) {
@@ -368,6 +379,7 @@ func TestKeptOutProcessMissesNoRemoveOfRelayOrClientWhenItsPortOpens(t *testing.
 // owner. Then the owner crashes, and the Remove returns nil. Only the owner's acknowledgement would have named the newcomer.
 func TestKeptOutProcessCatchesUpWithEachMember(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	const writer, owner = 0, 1
 	checked := 0
 	for run := range uint64(testtier.FullOr(40, 10)) { // the newcomer asks members at random

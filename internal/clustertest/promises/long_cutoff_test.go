@@ -23,7 +23,7 @@ import (
 func TestLongCutOffKeepsItsBoundInRandomSchedules(t *testing.T) {
 	testtier.Slow(t)
 	first := testtier.Seed()
-	for i := range uint64(cmp.Or(*clustertest.Seeds, testtier.FullOr(40, 4))) {
+	for i := range uint64(cmp.Or(*clustertest.Seeds, testtier.FullOr(40, testtier.PlainOr(1, 4)))) {
 		seed := first + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()

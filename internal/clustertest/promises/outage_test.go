@@ -24,6 +24,9 @@ func TestPromisesHoldInOutages(t *testing.T) {
 			seed := testtier.Seed() + n
 			staleWait := []time.Duration{0, 100 * time.Millisecond}[(seed+uint64(i))%2]
 			t.Run(fmt.Sprintf("%s,seed=%d,StaleWait=%v", s.name, seed, staleWait), func(t *testing.T) {
+				if *clustertest.Seeds == 0 && s.name != "faults" {
+					testtier.Extra(t)
+				}
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
 					newTrial(t, seed, plan{

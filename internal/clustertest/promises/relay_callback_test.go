@@ -20,6 +20,9 @@ func TestRelayedRemoveReachesOnlyProcessWithOnInvalidate(t *testing.T) {
 		"another member": func(c *busyCluster) int { return c.others[0] },
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "the relay" {
+				testtier.Extra(t)
+			}
 			clustertest.InBubble(t, func(t *testing.T) {
 				c := newBusyCluster(t)
 				var told sync.Map // has the keys for which OnInvalidate has returned

@@ -95,6 +95,9 @@ func TestFaultOfRelayCausesNoFurtherError(t *testing.T) {
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "killed" {
+				testtier.Extra(t)
+			}
 			t.Parallel()
 			clustertest.InBubble(t, func(t *testing.T) {
 				c := newBusyCluster(t)
@@ -137,6 +140,7 @@ func TestSlowOnInvalidateDelaysNoOtherCacheInBusyCluster(t *testing.T) {
 
 func TestWorkerBehindClientKeepsItsRateInBusyCluster(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	clustertest.InBubble(t, func(t *testing.T) {
 		c := newBusyCluster(t)
 		client := c.Dial(&peercache.NodeOptions{Secret: secret})

@@ -20,6 +20,7 @@ import (
 // because their replicas do not fit. Here a crawler evicts the replicas of a few rows, while writers remove these rows.
 func TestReplicasThatAreSentAgainBringNoRemovedValueBack(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		const nodes, rows, writers = 4, 40, 4
 		var versions, removed [rows]atomic.Int64 // at the origin; and the latest whose Remove has returned nil

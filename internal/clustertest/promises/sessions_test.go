@@ -21,7 +21,7 @@ import (
 // write, its TTL, a full cache or a fault explains why not. While the members change, a Get may miss, and concurrent Sets may
 // erase each other. A single Set must survive that too.
 
-// Each plain run has trials in which no fault can explain a miss.
+// Each run has a trial in which no fault can explain a miss.
 func TestSetValuesStayInHealthyCluster(t *testing.T) {
 	testtier.Slow(t)
 	for _, s := range []scenario{
@@ -29,6 +29,9 @@ func TestSetValuesStayInHealthyCluster(t *testing.T) {
 		{name: "deploys", events: []string{"add", "leave"}, length: 6 * time.Second},
 	} {
 		t.Run(s.name, func(t *testing.T) {
+			if s.name != "steady" {
+				testtier.Extra(t)
+			}
 			t.Parallel()
 			seed := testtier.Seed()
 			synctest.Test(t, func(t *testing.T) {

@@ -122,6 +122,7 @@ func TestWinnerOfConcurrentSetsOutlivesItsOwner(t *testing.T) {
 // A tombstone has room for the IDs of 16 processes.
 func TestOneOfConcurrentSetsOfManyProcessesWins(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		caches := cachetest.Caches[string](clustertest.NewCluster(t, 20), "c", nil, nil)
 		for round := range 3 {

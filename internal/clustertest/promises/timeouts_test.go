@@ -20,9 +20,9 @@ import (
 // So only calm trials with ample permits are likely to find a deadlock of pages. In the others, it can hide behind one of these waits.
 
 func TestNestedLoadsDoNotDeadlockInCalmTrials(t *testing.T) {
-	for _, batch := range []bool{false, true} {
-		runPlans(t, 1, func(p plan) bool { return p.batch == batch && !p.mayWaitForPeers() && !p.hasScarcePermits() && !p.busy })
-	}
+	isCalm := func(p plan) bool { return !p.mayWaitForPeers() && !p.hasScarcePermits() && !p.busy }
+	runPlans(t, 1, 1, func(p plan) bool { return isCalm(p) && !p.batch })
+	runPlans(t, 0, 1, func(p plan) bool { return isCalm(p) && p.batch })
 }
 
 // nestedRoundTrips is how many round trips a nested Get is granted, beside half of LoadTimeout for the library's own short waits. The

@@ -21,43 +21,48 @@ import (
 // their own, so a seed that has failed may need several runs to fail again.
 func TestPromisesHoldInRandomSchedules(t *testing.T) {
 	testtier.Slow(t)
-	plain := !testtier.IsFull() && *clustertest.Seeds == 0
+	skipsLong := !testtier.IsFull() && *clustertest.Seeds == 0
 	left := cmp.Or(*clustertest.Seeds, testtier.FullOr(100, 6))
 	met, trials := new(coverage), left
 	t.Cleanup(func() { met.report(t, trials) })
 	for seed := testtier.Seed(); left > 0; seed++ {
 		p := randomPlan(seed)
 		p.coverage = met
-		if plain && p.isLong() {
+		if skipsLong && p.isLong() {
 			continue
 		}
 		left--
+		isLast := left == 0
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			if *clustertest.Seeds == 0 && !isLast { // of the fixed seeds, the last is quick and has a registry; the trials below have gossip
+				testtier.Extra(t)
+			}
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) { newTrial(t, seed, p).run() })
 		})
 	}
 }
 
-// Each plain run has a trial in which peers cannot reach new processes and members.
+// Each run has a trial in which peers cannot reach new processes and members.
 func TestPromisesHoldBehindFirewalls(t *testing.T) {
-	runPlans(t, 1, func(p plan) bool { return p.name == firewalls && p.discovery == clustertest.Gossip })
+	runPlans(t, 1, 1, func(p plan) bool { return p.name == firewalls && p.discovery == clustertest.Gossip })
 }
 
-// Each plain run has trials in which keys in all states meet events of all kinds.
+// Each run of .ci/run has trials in which keys in all states meet events of all kinds.
 func TestPromisesHoldInCollisions(t *testing.T) {
-	for _, name := range []string{races, collisions} { // a busy trial costs as much as four others, and has a test of its own
-		runPlans(t, 3, func(p plan) bool { return p.name == name && !p.busy && !p.atCall })
-		runPlans(t, 1, func(p plan) bool { return p.name == name && !p.busy && p.atCall })
-	}
-	runPlans(t, 2, func(p plan) bool { return p.name == doubts && !p.busy })
+	// A busy trial costs as much as four others, and has a test of its own.
+	runPlans(t, 0, 3, func(p plan) bool { return p.name == races && !p.busy && !p.atCall })
+	runPlans(t, 0, 1, func(p plan) bool { return p.name == races && !p.busy && p.atCall })
+	runPlans(t, 1, 3, func(p plan) bool { return p.name == collisions && !p.busy && !p.atCall })
+	runPlans(t, 0, 1, func(p plan) bool { return p.name == collisions && !p.busy && p.atCall })
+	runPlans(t, 0, 2, func(p plan) bool { return p.name == doubts && !p.busy })
 }
 
-// runPlans runs the first n random plans of a kind, and more in the full tier.
-func runPlans(t *testing.T, n int, isOfKind func(plan) bool) {
+// runPlans runs the first random plans of a kind: a small number in the plain tier, and three times the usual number in the full tier.
+func runPlans(t *testing.T, small, usual int, isOfKind func(plan) bool) {
 	t.Helper()
 	testtier.Slow(t)
-	for seed, left := testtier.Seed(), cmp.Or(*clustertest.Seeds, testtier.FullOr(3*n, n)); left > 0; seed++ {
+	for seed, left := testtier.Seed(), cmp.Or(*clustertest.Seeds, testtier.FullOr(3*usual, testtier.PlainOr(small, usual))); left > 0; seed++ {
 		if p := randomPlan(seed); isOfKind(p) && !p.isLong() {
 			left--
 			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -72,6 +77,7 @@ func runPlans(t *testing.T, n int, isOfKind func(plan) bool) {
 // its entries expire all the time. It checks nothing that a busy machine could break.
 func TestPromisesHoldInRealTime(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	seed := testtier.Seed()
 	newTrial(t, seed, plan{
 		scenario:  scenario{name: "real time", events: []string{"close"}, length: testtier.FullOr(10*time.Second, time.Second)},
@@ -316,7 +322,7 @@ func (s *trial) run() {
 		time.Sleep(hangs * s.options.LoadTimeout) // until all loaders have returned
 		if s.t.Failed() {
 			s.t.Logf("batch loader: %v, at the call: %v, primary: %v, callbacks: %v, shared limits: %v, parallel: %v, busy: %v, broken loader: %v, outages: %v, %+v\n"+
-				"run it alone with -seeds 1 -seed %d -count 20",
+				"run it alone with PEERCACHE_TEST=processes and -seeds 1 -seed %d -count 20",
 				s.batch, s.atCall, s.primary, s.callbacks, s.sharesLimits, s.parallel, s.busy, s.hasBrokenLoader, s.hasOutages, s.options, s.seed)
 		}
 	}()

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // withExpired runs a test in a cluster of four with one replica, in which some keys have expired. All processes ask for them, so each
@@ -129,6 +130,9 @@ func TestValueIsServedUntilEndOfStaleFor(t *testing.T) {
 func TestGetsInARowGetOldValuesInTime(t *testing.T) {
 	for _, isInLoader := range []bool{false, true} {
 		t.Run(fmt.Sprint("in a loader: ", isInLoader), func(t *testing.T) {
+			if !isInLoader {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				db, keys, c := newDatabase(), keysUpTo(30), cachetest.NewCluster(t, 10)
 				c.Jitter(cachetest.All, 100*time.Microsecond)
@@ -296,6 +300,9 @@ func TestStaleEntryThatDeployHasMovedIsHeldBack(t *testing.T) {
 	}{"healthy": {isHealthy, current, usualLoad}, "fails": {fails, old, usualLoad}, "hangs": {hangs, old, staleWait}} {
 		for _, pause := range []time.Duration{0, 2 * time.Second} {
 			t.Run(fmt.Sprint(name, " after ", pause), func(t *testing.T) {
+				if pause > 0 {
+					testtier.Extra(t)
+				}
 				synctest.Test(t, func(t *testing.T) {
 					keys := keysUpTo(100)
 					withExpired(t, keys, test.origin, options(0), func(c *cachetest.Cluster, db *database, _ []*peercache.Cache[int64]) {

@@ -203,7 +203,7 @@ func count(is bool) int {
 	return 0
 }
 
-// With -v, this test prints the table of docs/benchmarks.md.
+// With -v in the full tier, this test prints the table of docs/benchmarks.md.
 func TestExpiredValuesAreServedOnlyIfOriginIsUnwell(t *testing.T) {
 	testtier.Slow(t)
 	for _, origin := range []struct {
@@ -215,6 +215,9 @@ func TestExpiredValuesAreServedOnlyIfOriginIsUnwell(t *testing.T) {
 	} {
 		for _, size := range []struct{ processes, replicas int }{{1, 0}, {5, 0}, {5, 1}} {
 			t.Run(fmt.Sprintf("%s/%+v", origin.name, size), func(t *testing.T) {
+				if size.processes > 1 && (origin.name != "slow" || size.replicas > 0) {
+					testtier.Extra(t)
+				}
 				alone := readExpired(t, size.processes, origin.mood, &peercache.Options{StaleFor: time.Hour, Replicas: size.replicas})
 				got := readExpired(t, size.processes, origin.mood, options(size.replicas))
 				if testtier.IsFull() {

@@ -15,7 +15,7 @@ import (
 // at the same time, again and again.
 func TestRandomDeploysLoadOnce(t *testing.T) {
 	testtier.Slow(t)
-	for seed := range testtier.FullOr(uint64(30), 2) {
+	for seed := range testtier.FullOr(30, testtier.PlainOr[uint64](1, 2)) {
 		clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			pick := func(ds ...time.Duration) time.Duration { return ds[rng.IntN(len(ds))] }

@@ -15,6 +15,7 @@ import (
 
 func TestFirstNewProcessAmongTenOld(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, discovery clustertest.Discovery) {
 		const nodes, n = 11, 330
 		c := discovery.NewCluster(t, nodes)

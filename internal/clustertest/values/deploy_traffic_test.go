@@ -156,6 +156,7 @@ func TestNothingIsStaleDuringDeploy(t *testing.T) {
 // Each process is replaced by one at the same URL, with real sockets.
 func TestDeployAtSameURLs(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	t.Parallel()
 	o := newOrigin(func() {})
 	tr := newTraffic(o)

@@ -93,7 +93,8 @@ func liveHeap() int64 {
 
 func TestHeapStaysNearMaxBytes(t *testing.T) {
 	testtier.Slow(t)
-	for _, node := range []*peercache.Node{nil, cachetest.NewCluster(t, 1).Node(0)} {
+	nodes := []*peercache.Node{nil, cachetest.NewCluster(t, 1).Node(0)}
+	for _, node := range testtier.PlainOr(nodes[:1], nodes) {
 		for _, row := range heapRows {
 			if ratio := row.ratio(t, node, testtier.FullOr[int64](16<<20, 2<<20)); ratio < 0.8 || ratio > 1.25 {
 				t.Errorf("%s, with a node: %t: the live heap is %.2f times MaxBytes, want 0.8 to 1.25", row.name, node != nil, ratio)

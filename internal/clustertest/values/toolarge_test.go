@@ -90,6 +90,7 @@ func TestTooLargeValueIsReturnedAndNotCached(t *testing.T) {
 
 func TestOwnerLoadsTooLargeValueOnceForEachAsker(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for _, maxBytes := range []int64{0, -1} {
 		synctest.Test(t, func(t *testing.T) {
 			var o growingOrigin
@@ -147,6 +148,9 @@ func TestValueThatHasShrunkIsCachedAgain(t *testing.T) {
 		"Set":          {func(ctx context.Context, c cache, key string) error { return c.Set(ctx, key, "small", time.Minute) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "unannounced" && name != "Remove" {
+				testtier.Extra(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				var o growingOrigin
 				c := clustertest.NewCluster(t, 3)

@@ -58,6 +58,7 @@ func mapOf[E any](n int, elem func(i int) E) func() map[int]E {
 
 func TestMeasureMatchesTheHeap(t *testing.T) {
 	testtier.Slow(t)
+	testtier.Extra(t)
 	for _, n := range []int{0, 1, 8, 9, 15, 100, 1000, 5000} {
 		matchesHeap(t, "map of "+strconv.Itoa(n), mapOf(n, func(int) string { return text(20) }))
 	}
