@@ -75,7 +75,7 @@ race: ## run the quick tests in random order under the race detector; SHORT= add
 sequential := ^Test(PolicyAdapts|PolicyForgets|HeapMatches|ChargesMatch|LoopLarger|LoopHits|CacheMatchesMap|RecencyGrows|MovingSet
 sequential := $(sequential)|BusyCacheGetsBytes|ScanTakesLittle|MinorEntries|RemovePrefixRemovesOnlyKeysThat|RemovedEntriesFree
 sequential := $(sequential)|HottestOfCopies|HottestUses|VictimIsNot|EvictionChecks|SlabMatchesMap|PermanentEntries
-sequential := $(sequential)|RoundsWaitWithoutClosedLoops|ClosedLoopsKeepHalfOfTheirRate|PacingFollowsScript|BurstsShareRounds)
+sequential := $(sequential)|RoundsWaitWithoutClosedLoops|ClosedLoopsKeepHalfOfTheirRate|PacingFollowsScript|BurstsShareRounds|FramesArriveHowever)
 
 # Tests of clusters build thousands of hash tables, which never change afterwards. Watching
 # that would double their time. The tests of consistenthash itself do watch it.

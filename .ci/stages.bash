@@ -2,9 +2,10 @@
 # what .ci/run -list prints. A stage fails at its first command that fails. $full says whether the
 # run has -full, and $tmp is its temporary directory.
 
-usual_stages=(tools test generate processes race modules api examples)
-analysis_stages=(format tidy vet lint vuln) # these only read the sources
-full_stages=(tools test generate race modules long_modules servers kubernetes newer_go bits32 bench api install examples)
+usual_stages=(tools test generate race processes examples)
+waiting_stages=(modules) # these mostly wait for servers, and usually end before the stage processes needs a processor in time
+analysis_stages=(format tidy vet lint api vuln) # these only read the sources
+full_stages=(tools test generate race modules long_modules servers kubernetes newer_go bits32 bench install examples)
 full_analysis_stages=("${analysis_stages[@]}" platforms realtypes)
 
 # A run of single stages begins with the stage tools if one of them matches this.
