@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
-	"runtime/debug"
-	"slices"
 	"strconv"
 	"testing"
 	"unsafe"
@@ -60,18 +58,12 @@ func set(c *lru.Cache[record], key string, bytes int) {
 	c.Set(key, 0, v, major(size, never))
 }
 
-// underRace reports whether this binary was built with the race detector.
-func underRace() bool {
-	info, ok := debug.ReadBuildInfo()
-	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
-}
-
 // Measures the heap at the first eviction, and again after twice as many entries as the
 // cache holds.
 func TestHeapMatchesCharges(t *testing.T) {
 	testtier.Slow(t)
 	n := 100_000
-	if testtier.IsFull() && !underRace() { // the race detector needs half a minute for two million entries
+	if testtier.IsFull() && !testtier.UnderRace() { // the race detector needs half a minute for two million entries
 		n = 1_000_000
 	}
 	base := liveHeap()

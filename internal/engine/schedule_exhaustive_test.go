@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"math"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -385,16 +384,10 @@ func tryAll(t *testing.T, families []family, limit int) (complete bool) {
 	return complete
 }
 
-// raceDetector reports whether the race detector is on, under which everything takes longer.
-func raceDetector() bool {
-	info, ok := debug.ReadBuildInfo()
-	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
-}
-
 func TestAllOrdersOfFewStepsKeepThePromises(t *testing.T) {
 	testtier.Slow(t)
 	families := smallFamilies(t)
-	if !testtier.IsSoak() || raceDetector() { // the race detector looks within steps, not at their order
+	if !testtier.IsSoak() || testtier.UnderRace() { // the race detector looks within steps, not at their order
 		some := testtier.PlainOr(1, 3) // random ones of each family; an error names the scope
 		random := testtier.Rand()
 		for i, f := range families {

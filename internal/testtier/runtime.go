@@ -5,6 +5,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"slices"
 )
 
 // CollectLess makes the garbage collector run less often, unless GOGC is set or benchmarks run. That saves a fifth
@@ -24,6 +25,13 @@ func UseOneProcessor() {
 	if !IsFull() && os.Getenv("GOMAXPROCS") == "" && !runsBenchmarks() {
 		runtime.GOMAXPROCS(1)
 	}
+}
+
+// UnderRace reports whether the race detector is on. Code then takes more time and memory, and allocates more often,
+// because a sync.Pool drops a part of its objects at random.
+func UnderRace() bool {
+	info, ok := debug.ReadBuildInfo()
+	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
 
 func runsBenchmarks() bool { return flag.Lookup("test.bench").Value.String() != "" }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // BenchmarkFetch gets values from a peer over loopback. No copies are kept, and both nodes
@@ -214,7 +215,7 @@ func TestFetchAllocatesLittle(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	if allocs > 5 {
+	if allocs > 5 && !testtier.UnderRace() { // with the race detector, a sync.Pool drops objects, which adds about one
 		t.Errorf("a fetch allocates %v times at both ends together, want 5", allocs)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -324,7 +323,7 @@ func TestAttackersLearnNothingAndCostLittle(t *testing.T) {
 			} else {
 				a.impersonate(t)
 			}
-			if grown := k.on(t, p, a, load); grown > allowed && !race() {
+			if grown := k.on(t, p, a, load); grown > allowed && !testtier.UnderRace() {
 				t.Errorf("the node grew by %d KiB, want at most %d, 16 MiB more than a server without a node", grown>>10, allowed>>10)
 			}
 			if n := a.leaked.Load(); n != 0 {
@@ -365,10 +364,4 @@ func hearAsPeer(t *testing.T, a *attacker) {
 	if a.leaked.Swap(0) != 1 {
 		t.Fatal("the response to a peer has no value: the test proves nothing")
 	}
-}
-
-// race reports whether the race detector is on, under which a process takes more memory.
-func race() bool {
-	info, _ := debug.ReadBuildInfo()
-	return slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
