@@ -211,7 +211,7 @@ func TestJoinsAndLeavesMoveFewExtraSlots(t *testing.T) {
 		nodes int
 		most  float64 // slots moved, relative to the minimum; mean of all changes
 	}{{5, 1.02}, {30, 1.02}, {100, 1.1}, {200, 1.2}, {850, 1.3}} {
-		if underRace && test.nodes > 5 || !testtier.IsFull() && test.nodes > 5 {
+		if testtier.UnderRace() && test.nodes > 5 || !testtier.IsFull() && test.nodes > 5 {
 			continue // large tables take long, and the race detector adds nothing here
 		}
 		all := members(test.nodes + changes)
@@ -260,7 +260,7 @@ func TestSecondOwnerTakesSlotsOfFailedNode(t *testing.T) {
 
 func TestKeysOfAnyFormSpreadEvenly(t *testing.T) {
 	keys := 20_000
-	if testtier.IsFull() && !underRace {
+	if testtier.IsFull() && !testtier.UnderRace() {
 		keys = 100_000
 	}
 	rnd := rand.New(rand.NewPCG(5, 6))
