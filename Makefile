@@ -47,7 +47,7 @@ SVG :=
 FILES = $(wildcard internal/invalidation/*.go internal/peers/*.go) \
 	$(addprefix internal/membership/,admission.go announce.go early.go failed.go leave.go meet.go members.go record.go report.go verdict.go) \
 	$(addprefix internal/store/,accept.go doubt.go invalidate.go lasting.go read.go) \
-	$(addprefix internal/engine/,answer.go confirm.go miss.go set.go setqueue.go write.go) $(filter-out %_test.go,$(wildcard internal/engine/atcall*.go internal/lease/*.go)) \
+	$(addprefix internal/engine/,answer.go confirm.go miss.go previous.go route.go set.go setqueue.go write.go) $(filter-out %_test.go,$(wildcard internal/engine/atcall*.go internal/lease/*.go)) \
 	$(addprefix internal/node/,failures.go leave.go nonmember.go)
 THEN := $(addprefix internal/clustertest/,atcall membership promises cluster loads)
 

@@ -535,7 +535,7 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 }
 
 // runLoads runs the new loads of a request, together with those of the other requests of its group. They go the way of every load:
-// see step 4 in miss.go.
+// see previous.go.
 func (g getAnswerer) runLoads(ctx context.Context, q *transport.Get, loads []*store.Call) {
 	if q.Group.Size > 1 {
 		g.cache.gatherer.gather(ctx, q.Group, loads, g.cache.misses.askPreviousOwners)

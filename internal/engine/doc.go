@@ -8,6 +8,8 @@
 //
 // Read these first. The other files serve them:
 //
+//	route.go        the way of a fetch along the owners of its key
+//	previous.go     lets a load ask the previous owners of its key first
 //	getmany.go      the same miss for many keys; together.go keeps them in one call of a batch loader
 //	await.go        a caller that may have to join its calls again: a loader, or one at the end of an OriginLag
 //	request.go      one request to an owner, and its answers; groups.go has those of a long GetMany, for both sides

@@ -21,7 +21,7 @@ import (
 //	               deepen                 the lease passes a greater depth on to its attempt
 //	               noteCall               the process never counts as failing
 //	miss.go        serveMemoryIfFailed    an entry that is in doubt is not served after a failed call
-//	               nextStep               a fetch passes over the owners that have ended, as a Set does
+//	route.go       nextStep               a fetch passes over the owners that have ended, as a Set does
 //	               ownerFailed            it also passes over the owners that have given up the key
 //	               joinLoadHere           a load counts as a fallback only if a caller of GetOrLoad waits for it
 //	request.go     fetchTimeout           a fetch may take one more LoadTimeout

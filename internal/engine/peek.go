@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 
@@ -22,9 +21,6 @@ const (
 	// millisecond, or are busy.
 	peekTimeout = 50 * time.Millisecond
 
-	// peekedOwners is how many previous owners are asked for a key, both at once.
-	peekedOwners = 2
-
 	// maxPeekBytes bounds the answer to a Peek. Entries beyond it are loaded.
 	maxPeekBytes = 8 << 20
 
@@ -33,56 +29,6 @@ const (
 	// (TestCallsWithManyLongKeysAreSplit in the full tier).
 	maxPeekedKeyBytes = 8 << 20
 )
-
-// peekOrLoad asks previous owners for the entries of loads, and then calls the loader for the keys that they did not have.
-func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.Call, loads []*store.Call) {
-	m.peekAll(byOwner)
-	// A previous owner may have answered too late, or have handed the entry off to this process meanwhile
-	// (TestEntryThatArrivesDuringPeekIsNotLoaded).
-	loads = slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
-	loads = m.peekAtUnableOwners(loads)
-	if m.cfg.StaleFor > 0 {
-		loads = m.serveStale(ctx, loads)
-	}
-	m.startLoads(ctx, loads)
-}
-
-// peekAtUnableOwners returns the loads that remain after a second look at the owners for which this process stands in. Such an owner
-// has said that it lacks the entry, but a previous owner may have handed it off since (TestRollingDeployLoadsOnceForEachVersion in the full tier).
-func (m *missPath) peekAtUnableOwners(loads []*store.Call) []*store.Call {
-	r, byOwner := m.store.Ring(), make(map[string][]*store.Call)
-	for _, load := range loads {
-		if owner := r.Owner(m.Hash(load.Key())); !r.IsSelf(owner) && m.unable.has(owner) && m.cluster.Healthy(owner) {
-			byOwner[owner] = append(byOwner[owner], load)
-		}
-	}
-	if len(byOwner) == 0 {
-		return loads
-	}
-	m.peekAll(byOwner)
-	return slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
-}
-
-// serveStale ends the loads whose keys have a stale value by now, and returns the other loads. The callers get that value as
-// they would have from its previous owner, and a new load replaces it in the background.
-func (m *missPath) serveStale(ctx context.Context, loads []*store.Call) []*store.Call {
-	var reloads []*store.Call
-	loads = slices.DeleteFunc(loads, func(load *store.Call) bool {
-		if m.holdForLoad(load, &reloads) {
-			return true
-		}
-		ended, wantsReload := load.EndWithStale()
-		if !wantsReload {
-			return ended
-		}
-		if reload, isNew := m.joinReload(load.Key()); isNew {
-			reloads = append(reloads, reload)
-		}
-		return true
-	})
-	m.loader.startWithoutValues(ctx, reloads)
-	return loads
-}
 
 // peekAll asks peers for the entries of calls, all at the same time, and ends the calls for which a peer has a fresh one.
 // For a load, it stores a stale one.

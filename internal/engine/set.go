@@ -208,7 +208,7 @@ func withPeerError(published error, peer string, err error) error {
 // errNoOwnerLeft is the result of a Set whose owners have all failed. Its caller does not get it: such a Set only removes the key.
 var errNoOwnerLeft = errors.New("peercache: no owner has accepted the value")
 
-// tryOwners gives the value to the process at which a Get would look for it: it takes the route of a fetch (step 3 in miss.go). It
+// tryOwners gives the value to the process at which a Get would look for it: it takes the route of a fetch (route.go). It
 // returns the last process that it has tried.
 //
 // It passes over a process that has ended, but not a process whose circuit breaker is open: the Gets of other

@@ -1,0 +1,112 @@
+package engine
+
+import (
+	"context"
+	"slices"
+
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/store"
+)
+
+// This file has step 4 of a miss (miss.go): after a change of the ring, a load looks for its entry in the memory of the key's
+// previous owners before it calls the loader.
+
+// peekedOwners is how many previous owners are asked for a key, both at once.
+const peekedOwners = 2
+
+// askPreviousOwners runs new loads, and does not wait for them. The load of a key that has had other owners within the last
+// minute calls the loader only if none of these has the entry.
+func (m *missPath) askPreviousOwners(ctx context.Context, loads []*store.Call) {
+	if len(loads) == 0 {
+		return
+	}
+	m.cluster.ExpectJoin()
+	r := m.store.Ring()
+	if len(r.Recent) == 0 || !r.Stage.ServesMemory() || m.cluster.Protocol().Bootstrapping() {
+		m.startLoads(ctx, loads)
+		return
+	}
+	at := clock.Now()
+	byOwner := make(map[string][]*store.Call)
+	var asked, rest []*store.Call
+	for _, load := range loads {
+		owners := m.previousOwners(r, load, at)
+		for _, peer := range owners {
+			byOwner[peer] = append(byOwner[peer], load)
+		}
+		if len(owners) > 0 {
+			asked = append(asked, load)
+		} else {
+			rest = append(rest, load)
+		}
+	}
+	if len(asked) > 0 {
+		go m.peekOrLoad(ctx, byOwner, asked) // which peekTimeout bounds
+	}
+	m.startLoads(ctx, rest)
+}
+
+// previousOwners returns the recent owners of a key that can be reached, the latest first.
+func (m *missPath) previousOwners(r *ring.Ring, load *store.Call, at int64) (owners []string) {
+	if load.RefreshesAhead() {
+		return nil // they have at best the value that this load is to replace
+	}
+	members := m.cluster.Peers().Others()
+	for _, url := range r.PreviousOwners(m.Hash(load.Key()), peekedOwners, at) {
+		if len(owners) < peekedOwners && !slices.Contains(owners, url) && slices.Contains(members, url) && m.cluster.Healthy(url) {
+			owners = append(owners, url)
+		}
+	}
+	return owners
+}
+
+// peekOrLoad asks previous owners for the entries of loads, and then calls the loader for the keys that they did not have.
+func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.Call, loads []*store.Call) {
+	m.peekAll(byOwner)
+	// A previous owner may have answered too late, or have handed the entry off to this process meanwhile
+	// (TestEntryThatArrivesDuringPeekIsNotLoaded).
+	loads = slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
+	loads = m.peekAtUnableOwners(loads)
+	if m.cfg.StaleFor > 0 {
+		loads = m.serveStale(ctx, loads)
+	}
+	m.startLoads(ctx, loads)
+}
+
+// peekAtUnableOwners returns the loads that remain after a second look at the owners for which this process stands in. Such an owner
+// has said that it lacks the entry, but a previous owner may have handed it off since (TestRollingDeployLoadsOnceForEachVersion in the full tier).
+func (m *missPath) peekAtUnableOwners(loads []*store.Call) []*store.Call {
+	r, byOwner := m.store.Ring(), make(map[string][]*store.Call)
+	for _, load := range loads {
+		if owner := r.Owner(m.Hash(load.Key())); !r.IsSelf(owner) && m.unable.has(owner) && m.cluster.Healthy(owner) {
+			byOwner[owner] = append(byOwner[owner], load)
+		}
+	}
+	if len(byOwner) == 0 {
+		return loads
+	}
+	m.peekAll(byOwner)
+	return slices.DeleteFunc(loads, func(load *store.Call) bool { return load.EndFromMemory(&m.counters.mine().handoffHits) })
+}
+
+// serveStale ends the loads whose keys have a stale value by now, and returns the other loads. The callers get that value as
+// they would have from its previous owner, and a new load replaces it in the background.
+func (m *missPath) serveStale(ctx context.Context, loads []*store.Call) []*store.Call {
+	var reloads []*store.Call
+	loads = slices.DeleteFunc(loads, func(load *store.Call) bool {
+		if m.holdForLoad(load, &reloads) {
+			return true
+		}
+		ended, wantsReload := load.EndWithStale()
+		if !wantsReload {
+			return ended
+		}
+		if reload, isNew := m.joinReload(load.Key()); isNew {
+			reloads = append(reloads, reload)
+		}
+		return true
+	})
+	m.loader.startWithoutValues(ctx, reloads)
+	return loads
+}
