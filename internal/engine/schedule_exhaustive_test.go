@@ -315,7 +315,8 @@ func smallFamilies(t *testing.T) []family {
 	}
 }
 
-// largerFamilies are searched for as long as -exhaust says.
+// largerFamilies are searched in the soak, for as many orders as -orders says. Before that, spoiled tries all orders of its scopes,
+// which takes about twenty minutes of CPU time.
 func largerFamilies(t *testing.T) []family {
 	t.Helper()
 	return []family{
