@@ -358,9 +358,12 @@ func tryAll(t *testing.T, families []family, limit int) (complete bool) {
 			searches[i] = append(searches[i], &search{scope: c})
 		}
 	}
+	// The limit may end within the first turn. In a fixed order, the last families would then never be searched.
+	all := slices.Concat(searches...)
+	testtier.Rand().Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for turn := 10; !complete && limit > 0; turn *= 2 {
 		complete = true
-		for _, x := range slices.Concat(searches...) {
+		for _, x := range all {
 			before := x.runs + x.cut
 			if wrong := x.all(t, min(turn, limit)); wrong != nil {
 				t.Fatalf("%v: %s\n%s", x.scope, wrong.problems[0], wrong.schedule)
