@@ -56,5 +56,5 @@ package wire
 //   - SyncResponse.catching_up;
 //   - the ages of an Invalidation in an Invalidate. Earlier releases read them only in a SyncResponse.
 //
-// This code has added:
+// v0.10.0 has added:
 //   - an Announce with the state GONE between processes that use SetPeers. Earlier releases answer it, and note nothing.
