@@ -2,18 +2,20 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // PostgreSQL reports no change of its catalog. Yet a migration can change rows, or end
 // their reports. So the Follower reads the catalog again and again. It clears the caches
 // of a table that differs, and refuses a set-up that would lose changes.
 //
-// A stream of replication also reconnects when a table's place in the publication changes, and with
+// A stream of replication also reconnects when an accepted table's place in the publication changes, and with
 // PostgreSQL 14 when the table's partitions change.
 //
 // Event triggers would tell at once, but only a superuser can create them.
@@ -22,14 +24,7 @@ import (
 // second are no burden.
 const checkEvery = time.Second
 
-// A setupError says why a set-up would lose changes, and how to correct it.
-type setupError struct{ text string }
-
-func (e *setupError) Error() string { return e.text }
-
-func refusef(format string, args ...any) error { return &setupError{fmt.Sprintf(format, args...)} }
-
-// A layout is the catalog's description of a table. It is zero if the table does not exist.
+// A layout is the catalog's description of a table.
 type layout struct {
 	storage   string   // changes with the table's identity, name, files, columns and partitions
 	generated []string // columns
@@ -38,11 +33,16 @@ type layout struct {
 	reporting string   // changes with the triggers' identity, or the table's place in the publication
 	switched  string   // for Notifications: changes when a trigger is switched off or on; "" after TriggerSQL
 	unsent    []string // for Replication: columns that old rows of some partition lack
+
+	refusal     string // why changes of the table would be lost, and how to correct that; "" if it is accepted
+	unpublished string // for Replication: the refusal that the latest checkPublication has found
 }
 
+func (l *layout) exists() bool { return l.storage != "" }
+
 // hides reports whether rows may have changed unreported since an earlier layout.
-func (l layout) hides(before layout) bool {
-	return l.storage != before.storage || l.reporting != before.reporting ||
+func (l *layout) hides(before layout) bool {
+	return l.storage != before.storage || l.reporting != before.reporting || l.refusal != before.refusal ||
 		l.switched != before.switched && l.switched != "" ||
 		slices.ContainsFunc(l.unsent, func(column string) bool { return !slices.Contains(before.unsent, column) })
 }
@@ -50,16 +50,48 @@ func (l layout) hides(before layout) bool {
 // layouts has a layout for each followed table, in the order of Follower.names.
 type layouts []layout
 
+// An inspector adds to now what one way of following needs to know. before is nil in a first check.
+type inspector func(ctx context.Context, c *catalog, now, before layouts) error
+
 // A catalog reads the layouts of the followed tables from a session. One goroutine uses it.
 type catalog struct {
 	follower *Follower
 	session  *session
-
-	// inspect adds what one way of following needs to know. before is nil at first.
-	inspect func(ctx context.Context, now, before layouts) error
+	inspect  inspector
 
 	layouts layouts
 	period  time.Duration // until the next check
+	freshAt time.Time     // when no cache was unfollowed, or their latest Clear was due
+}
+
+// await makes the first check of a turn. If a migration has locked a published table, it waits
+// for the migration's end, as the slot would have to.
+func (c *catalog) await(ctx context.Context) error {
+	cause := func(context.Context) (string, error) { return "a transaction that has locked a published table", nil }
+	for {
+		if err := c.checkAnew(ctx); !isLocked(err) {
+			c.logRefusals()
+			return err
+		}
+		if err := c.follower.keepWaiting(ctx, ctx, c.session, cause); err != nil {
+			return err
+		}
+	}
+}
+
+// isLocked reports whether a check has failed because a migration has locked a table.
+func isLocked(err error) bool {
+	const lockNotAvailable = "55P03"
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && e.Code == lockNotAvailable
+}
+
+// checkAnew forgets the earlier checks, and makes a first one.
+func (c *catalog) checkAnew(ctx context.Context) error {
+	c.layouts = nil
+	c.freshAt = time.Now()
+	_, err := c.check(ctx, connectTimeout)
+	return err
 }
 
 // check reads the catalog. It returns the tables whose rows may have changed unreported since
@@ -73,7 +105,7 @@ func (c *catalog) check(ctx context.Context, timeout time.Duration) (changed []t
 		if err := c.readTables(ctx, now); err != nil {
 			return err
 		}
-		return c.inspect(ctx, now, c.layouts)
+		return c.inspect(ctx, c, now, c.layouts)
 	}); err != nil {
 		return nil, err
 	}
@@ -86,15 +118,21 @@ func (c *catalog) check(ctx context.Context, timeout time.Duration) (changed []t
 	return changed, nil
 }
 
-// recheck is check for a running Follower: it queues a Clear of the caches of changed tables.
+// recheck is check for a running Follower: it queues a Clear of the caches of changed and of refused tables.
 func (c *catalog) recheck(ctx context.Context, q *queue) error {
 	f := c.follower
 	changed, err := c.check(ctx, f.quiet)
+	if err != nil {
+		return err
+	}
+	f.connected.Store(!c.refuses())
+	c.logRefusals()
 	for _, name := range changed {
 		f.log.Info("clearing the caches of a table, because it was altered", "table", name.String())
 		q.addClears(f.orders[name], 0)
 	}
-	return err
+	c.clearUnfollowed(q)
+	return nil
 }
 
 // layout returns the latest layout of a table.
@@ -124,14 +162,21 @@ const withTables = `WITH RECURSIVE followed AS (
 
 // eachTable runs a query that begins with withTables, scans each row into columns, and calls
 // row. The query's own parameters begin with $3.
-func (c *catalog) eachTable(ctx context.Context, sql string, args, columns []any, row func() error) error {
+func (c *catalog) eachTable(ctx context.Context, sql string, args, columns []any, row func()) error {
 	var schemas, names []string
 	for _, t := range c.follower.names {
 		schemas, names = append(schemas, t.schema), append(names, t.name)
 	}
-	rows, err := c.session.conn.Query(ctx, sql, append([]any{schemas, names}, args...)...)
+	args = append([]any{schemas, names}, args...)
+	if c.layouts == nil { // to prepare the query would add a round trip to a handover
+		args = append([]any{pgx.QueryExecModeExec}, args...)
+	}
+	rows, err := c.session.conn.Query(ctx, sql, args...)
 	if err == nil {
-		_, err = pgx.ForEachRow(rows, columns, row)
+		_, err = pgx.ForEachRow(rows, columns, func() error {
+			row()
+			return nil
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("checking the tables: %w", err)
@@ -166,24 +211,23 @@ func (c *catalog) readTables(ctx context.Context, now layouts) error {
 		l              layout
 		schemas, names []string
 	)
-	return c.eachTable(ctx, tablesSQL, nil, []any{&i, &kind, &l.storage, &l.generated, &l.virtual, &schemas, &names}, func() error {
+	return c.eachTable(ctx, tablesSQL, nil, []any{&i, &kind, &l.storage, &l.generated, &l.virtual, &schemas, &names}, func() {
+		now[i] = l
 		switch kind {
 		case "v":
-			return refusef("%s is a view, and PostgreSQL reports only the changes of tables: name the tables that the view reads instead, each in a Table", f.names[i].quoted())
+			now[i].refusef("%s is a view, and PostgreSQL reports only the changes of tables: name the tables that the view reads instead, each in a Table", f.names[i].quoted())
 		case "m":
-			return refusef("%s is a materialized view, and PostgreSQL does not report its changes: drop its Table, and call the cache's Clear after REFRESH MATERIALIZED VIEW",
+			now[i].refusef("%s is a materialized view, and PostgreSQL does not report its changes: drop its Table, and call the cache's Clear after REFRESH MATERIALIZED VIEW",
 				f.names[i].quoted())
 		}
-		now[i] = l
 		for j := range names {
 			// A query of the parent returns the child's rows, but their changes have the child's name.
 			child := tableName{schemas[j], names[j]}
 			for _, t := range f.tables[f.names[i]] {
 				if !slices.ContainsFunc(f.tables[child], func(other Table) bool { return other.Cache == t.Cache }) {
-					return refusef("the table %s inherits from %s, and its changes would be missed: add a Table for it with the same Cache", child.quoted(), t.name())
+					now[i].refusef("the table %s inherits from %s, and its changes would be missed: add a Table for it with the same Cache", child.quoted(), t.name())
 				}
 			}
 		}
-		return nil
 	})
 }

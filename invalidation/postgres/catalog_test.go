@@ -228,13 +228,17 @@ func TestLossySetUpIsRefusedWithCure(t *testing.T) {
 				late := w.new(db.config(), []Table{{Name: "users", Cache: new(fakeCache), Keys: byID}}, opts)
 				stop := start(t, late)
 				log.awaitWarning(t, c.want)
-				stop()
-				if old, late := s.follower.Stats(), late.Stats(); old.Connected || late != (Stats{}) {
+				if c.name != "no publication" { // which is no fault of one table
+					eventually(t, "the new Follower clears the cache", func() bool { return late.Stats().Clears > 0 })
+				}
+				if old, late := s.follower.Stats(), late.Stats(); old.Connected || late.Connected {
 					t.Errorf("%+v and %+v, want neither connected", old, late)
 				}
+				stop()
 
 				s.exec(c.cure)
 				s.await(everything)
+				eventually(t, "the Follower accepts the table", func() bool { return s.follower.Stats().Connected })
 				s.awaitFollowing()
 			})
 		}
@@ -282,13 +286,15 @@ func TestViewIsRefusedWithAdviceThatWorks(t *testing.T) {
 			"totals": "Clear after REFRESH MATERIALIZED VIEW",
 		} {
 			log, opts := newLogBook(t)
-			f := w.new(db.config(), []Table{{Name: "users", Cache: new(fakeCache), Keys: byID}, {Name: view, Cache: new(fakeCache), Keys: byID}}, opts)
+			s := &scene{database: db, cache: new(fakeCache)}
+			f := w.new(db.config(), []Table{{Name: "users", Cache: s.cache, Keys: byID}, {Name: view, Cache: new(fakeCache), Keys: byID}}, opts)
 			stop := start(t, f)
 			log.awaitWarning(t, want)
-			stop()
-			if f.Stats().Connections > 0 {
-				t.Errorf("the Follower follows the view %s", view)
+			s.awaitFollowing()
+			if f.Stats().Connected {
+				t.Errorf("the Follower claims to follow the view %s", view)
 			}
+			stop()
 		}
 	})
 }

@@ -3,6 +3,7 @@
 package postgres
 
 import (
+	"log/slog"
 	"os"
 	"strings"
 	"testing"
@@ -69,5 +70,34 @@ func rollFromAndTo(t *testing.T, w way, program string) {
 		if n := strings.Count(c.output(), "Clear\n"); n != 1 {
 			t.Errorf("an earlier Follower has made %d Clears, want only its first", n)
 		}
+	}
+}
+
+func TestFollowersOfEarlierReleasesHandOverWithoutClear(t *testing.T) {
+	t.Parallel()
+	releases := releasetest.From(t, "v0.10.0")
+	for _, release := range testtier.FullOr(releases, releases[len(releases)-1:]) {
+		t.Run(release, func(t *testing.T) {
+			needServer(t)
+			program := buildEarlier(t, release)
+			bothWays(t, func(t *testing.T, w way) {
+				db := openDatabase(t, ownServer(t).dsn("postgres")) // the transactions of other tests would delay a slot
+				db.createUsers()
+				g := newGroup(t, db)
+				first := g.newProcess(w).lead()
+				earlier := startProgram(t, nil, program, g.dsn, w.name, g.name)
+				eventually(t, "the earlier Follower waits", func() bool { return g.candidates() == 2 })
+				first.end()
+				g.exec("INSERT INTO users VALUES ('Zoe')")
+				eventually(t, "the earlier Follower removes a row", func() bool { return earlier.says("Zoe") })
+
+				second := g.newProcess(w).start()
+				earlier.stop()
+				eventually(t, "the new Follower keeps the cache", func() bool { return second.log.has(slog.LevelInfo, "kept=1") })
+				if earlier.says("Clear\n") {
+					t.Error("the earlier Follower has cleared its cache")
+				}
+			})
+		})
 	}
 }

@@ -311,18 +311,22 @@ func TestMistakesAreLoggedWithCure(t *testing.T) {
 		var log bytes.Buffer
 		tables, opts := []Table{{Name: c.table, Cache: new(fakeCache), Keys: byID}}, &Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}
 		config := db.config()
-		attempts := make(chan struct{})
+		var attempts atomic.Int64
 		config.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
-			attempts <- struct{}{}
+			attempts.Add(1)
 			return new(net.Dialer).DialContext(ctx, network, addr)
 		}
 		f := Notifications(config, tables, opts)
 		if c.publication != "" {
 			f = Replication(config, c.publication, tables, opts)
 		}
+		f.every = often
 		stop := start(t, f)
-		for range 3 { // the third attempt begins after the second has failed
-			<-attempts
+		if c.table == "teams" { // the fault of one table ends no connection
+			eventually(t, "the Follower begins to follow", func() bool { return f.Stats().Connections > 0 })
+			(&scene{database: db, cache: new(fakeCache)}).awaitChecks()
+		} else {
+			eventually(t, "the third attempt begins, so the second has failed", func() bool { return attempts.Load() >= 3 })
 		}
 		stop()
 		if strings.Count(log.String(), "level=WARN") != 1 || !strings.Contains(log.String(), c.want) {

@@ -20,7 +20,7 @@ import (
 // A Follower begins with a Clear, because it does not know what has changed before its start. In a
 // group it need not, if its predecessor proves that it has removed all that:
 //
-//	the predecessor, whose context has ended     the successor
+//	the predecessor, which stops or gives way    the successor
 //	1. gives up its turn, and goes on following
 //	                                             2. gets the turn, reads the catalog, and starts to follow
 //	                                             3. sends a request
@@ -97,22 +97,30 @@ func newHandover(f *Follower, s *session) *handover {
 	return h
 }
 
-// run takes over, removes the keys that src adds to q until stop ends, and hands over. It returns
-// earlier if something fails.
-func (h *handover) run(stop context.Context, src source, q *queue, visible func(context.Context, []uint32) error) error {
+// A work is what a session does during its turn.
+type work struct {
+	source  source
+	queue   *queue                                // source adds to it
+	visible func(context.Context, []uint32) error // waits until transactions are visible
+	review  func(context.Context) error           // see [turn.review]
+	proven  func() []Cache                        // see [turn.proven]
+}
+
+// run takes over, does w until stop ends, and hands over. It returns earlier if something fails.
+func (h *handover) run(stop context.Context, w work) error {
 	f := h.follower
 	ctx, cancel := outlast(stop, f.patience)
 	defer cancel()
 	var request string
 	loops, working := errgroup.WithContext(ctx)
-	loops.Go(func() error { return f.remove(working, q, visible) }) // also does step 5
+	loops.Go(func() error { return f.remove(working, w.queue, w.visible) }) // also does step 5
 	loops.Go(func() (err error) {
-		request, err = h.read(working, stop, src, q)
+		request, err = h.read(working, stop, w)
 		return err
 	})
 	err := loops.Wait()
 	if err == nil {
-		err = h.prove(ctx, request)
+		err = h.prove(ctx, request, w.proven())
 	}
 	switch {
 	case err == nil:
@@ -139,16 +147,17 @@ func outlast(stop context.Context, d time.Duration) (context.Context, context.Ca
 	}
 }
 
-// read reads src from the start of this Follower until step 4 is done, and then closes q. It
+// read reads the source from the start of this Follower until step 4 is done, and then closes the queue. It
 // returns the ID of the successor's request.
-func (h *handover) read(ctx, stop context.Context, src source, q *queue) (request string, err error) {
+func (h *handover) read(ctx, stop context.Context, w work) (request string, err error) {
+	src, q := w.source, w.queue
 	if err := h.takeOver(ctx, stop, src, q); err != nil {
 		return "", err
 	}
 	until, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(stop, cancel)()
-	if err := src.follow(ctx, until); err != nil {
+	if err := src.follow(ctx, until, w.review); err != nil {
 		return "", err
 	}
 	if request, err = h.offer(ctx, src); err != nil {
@@ -276,10 +285,10 @@ func (h *handover) checkCandidates(ctx context.Context) error {
 	return err
 }
 
-// prove does step 6.
-func (h *handover) prove(ctx context.Context, request string) error {
+// prove does step 6 for some caches.
+func (h *handover) prove(ctx context.Context, request string, caches []Cache) error {
 	var messages []message
-	for _, p := range h.follower.proofs() {
+	for _, p := range h.follower.proofs(caches) {
 		messages = append(messages, message{Kind: kindProof, Request: request, Proof: p})
 	}
 	return h.send(ctx, messages...)

@@ -212,7 +212,7 @@ func TestOnlyProofForOwnRequestCounts(t *testing.T) {
 	f := Notifications(mustParse(t), []Table{{Name: "users", Cache: &namedFake{name: "users"}, Keys: byID}}, &Options{Group: "shop"})
 	h := newHandover(f, &session{listeners: make(map[string]func(string))})
 	answer := func(request string) string {
-		payload, err := json.Marshal(message{Kind: kindProof, Request: request, Proof: f.proofs()[0]})
+		payload, err := json.Marshal(message{Kind: kindProof, Request: request, Proof: f.proofs(f.caches)[0]})
 		if err != nil {
 			t.Fatal(err)
 		}

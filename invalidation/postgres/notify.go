@@ -25,7 +25,9 @@ const channel = "peercache"
 // Notifications panics if config is nil, tables is empty, or a [Table] lacks a field or a method that it needs.
 func Notifications(config *pgx.ConnConfig, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
-	f.follow = f.listen
+	f.follow = func(ctx context.Context) error {
+		return f.withSession(ctx, func(s *session) error { return f.listen(ctx, s) })
+	}
 	return f
 }
 
@@ -37,24 +39,19 @@ type notification struct {
 
 // listen follows the notifications of one connection until it fails. It returns
 // the reason.
-func (f *Follower) listen(ctx context.Context) error {
-	s, err := f.connect(ctx)
+func (f *Follower) listen(ctx context.Context, s *session) error {
+	t, err := f.awaitTurn(ctx, s, inspectTriggers)
 	if err != nil {
 		return err
 	}
-	defer closeConn(ctx, s.conn)
 	if err := s.use(ctx, connectTimeout, func(ctx context.Context) error { return s.conn.PgConn().Exec(ctx, "LISTEN "+channel).Close() }); err != nil {
 		return fmt.Errorf("LISTEN: %w", err)
 	}
-	c := &catalog{follower: f, session: s}
-	c.inspect = func(ctx context.Context, now, _ layouts) error { return inspectTriggers(ctx, c, now) }
-	if _, err := c.check(ctx, connectTimeout); err != nil {
-		return err
-	}
+	c := t.catalog
 	q := newQueue()
 	// The first Clear, or the predecessor, covers the notifications that have arrived so far.
 	s.listeners[channel] = func(payload string) { f.notified(q, c, payload) }
-	return f.started(ctx, s, &listener{s.conn.PgConn(), c, q}, q, nil) // PostgreSQL notifies when the change is visible
+	return f.started(ctx, t, &listener{s.conn.PgConn(), c, q}, q, nil) // PostgreSQL notifies when the change is visible
 }
 
 // A listener is the [source] of Notifications. Every use of its connection receives them.
@@ -64,7 +61,7 @@ type listener struct {
 	queue   *queue
 }
 
-func (l *listener) follow(ctx, until context.Context) error {
+func (l *listener) follow(ctx, until context.Context, review func(context.Context) error) error {
 	for {
 		if err := l.readFor(until, l.catalog.period); err != nil {
 			return err
@@ -72,7 +69,7 @@ func (l *listener) follow(ctx, until context.Context) error {
 		if until.Err() != nil {
 			return ctx.Err()
 		}
-		if err := l.catalog.recheck(ctx, l.queue); err != nil { // also shows that the server still answers
+		if err := review(ctx); err != nil { // also shows that the server still answers
 			return err
 		}
 	}

@@ -13,14 +13,15 @@
 //
 //   - the previous Follower has crashed, has lost its connection, or is paused;
 //   - a peer has not acknowledged a removal, and still does not when the handover repeats it;
-//   - the handover takes over four seconds, because replication lags or the new slot waits for a long transaction;
+//   - the handover takes over four seconds, because replication lags, the new slot waits for a long transaction, or the
+//     server is far away;
 //   - a peer is slow while many caches change at once, because the handover waits for their removals, one cache after
 //     the other;
 //   - with [Replication], the server has no second free slot and WAL sender for that moment, or is a standby.
 //
 // It clears one cache if:
 //
-//   - the cache depends on a table that the previous Follower did not follow for it;
+//   - the cache depends on a table that the previous Follower did not follow for it, or refused;
 //   - the cache is a wrapper without the method Name (see [Cache]), or shares its name with another cache of the Follower;
 //   - the previous Follower's removals did not reach the cache: it has no node, has not joined yet, is in another
 //     cluster, or is beyond a network partition;
@@ -53,12 +54,13 @@ import (
 
 // This file has the API. notify.go and replicate.go read changes in the two ways,
 // queue.go collects their keys, and remove.go removes them, with order.go and repeat.go for caches
-// that are made of others. session.go connects, and slotwait.go clears while a slot is delayed.
-// catalog.go checks the set-up, with triggercheck.go or publication.go. handover.go passes
-// the work on within a group, and proof.go decides which caches need no Clear then.
+// that are made of others. connect.go and session.go connect, and slotwait.go clears while a slot is delayed.
+// catalog.go checks the set-up, with triggercheck.go or publication.go, and refusal.go acts on its faults.
+// turn.go decides who follows in a group, with reach.go. handover.go passes the work on, and proof.go decides
+// which caches need no Clear then.
 
 const (
-	// connectTimeout covers each step until a connection can report changes.
+	// connectTimeout covers the attempt to connect to one host, and each further step until a connection can report changes.
 	connectTimeout = 5 * time.Second
 
 	// quietFor is how long the server may take to answer, and how far replication may
@@ -83,8 +85,8 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 //
 // The Followers of an [Options].Group recognize a cache in [a handover] by its method Name() string, which
 // peercache.Cache has. By the method Owner, they notice that the removals of one Follower did not reach the cache of
-// the next. So a wrapper should pass on both methods. Two lone nodes that have the same URL cannot be told apart, so
-// give those processes no Group.
+// the next, and that a process has lost its peers. So a wrapper should pass on both methods. Two lone nodes that have
+// the same URL cannot be told apart, so give those processes no Group.
 //
 // The methods are called concurrently, and may be called several times for one change. To learn
 // whether a peer answers again, the Follower removes one key about once a second: a changed key, or
@@ -184,6 +186,9 @@ type Options struct {
 	// A waiting Follower also takes over about a second after the connection of the active one has ended, or within
 	// half a minute if the active one is paused or its machine has vanished. That counts as [a handover that fails].
 	//
+	// An active Follower whose process reaches no peers gives way to a waiting one whose process has other peers. One that
+	// refuses a table gives way to one that accepts all its tables. Both take 5 to 15 seconds.
+	//
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/operations.md#several-clusters
 	Group string
@@ -197,8 +202,8 @@ type Options struct {
 // Follower repeats some calls to keep the order of the Tables. Removes, RemovedKeys, RemovedPrefixes and Clears leave
 // out these repeated calls, and count a removal only after they have returned.
 type Stats struct {
-	Connected     bool  // this Follower is following changes now; false while it waits in a Group
-	Connections   int64 // times that it has begun to follow
+	Connected     bool  // this Follower follows all its tables now; false while it waits in a Group, or refuses a table
+	Connections   int64 // times that it has begun to follow, also if it refused some tables
 	Changes       int64 // changed rows and truncated tables; an update counts as two rows
 	Removes       int64 // calls of Remove
 	RemovedKeys   int64 // keys passed to Remove
@@ -239,8 +244,13 @@ type Follower struct {
 
 	tryConnect func(context.Context, *pgx.ConnConfig) error // replaced only in tests
 
-	logged   map[advice]bool // for the goroutine that reads
+	// The goroutine that reads uses these.
+	logged   map[advice]bool
+	refusals map[tableName]string // the latest in the log
 	slotWait slotWait
+
+	silence     atomic.Pointer[silence] // nil while peers acknowledge
+	skipsClears atomic.Bool             // the latest result of mayClear was false
 
 	warnedOfKeys sync.Map // has the Caches whose invalid keys are logged
 
@@ -290,11 +300,15 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 		abandon:  abandonAfter,
 		retain:   maxRetained,
 		logged:   make(map[advice]bool),
+		refusals: make(map[tableName]string),
 
 		tryConnect: tryConnect,
 	}
 	if opts != nil {
 		f.group, f.log = opts.Group, cmp.Or(opts.Logger, f.log)
+	}
+	if f.config.ConnectTimeout <= 0 || f.config.ConnectTimeout > connectTimeout {
+		f.config.ConnectTimeout = connectTimeout // pgx gives it to each host
 	}
 	// Each wait for changes ends by a deadline. Another handler might cancel the stream then.
 	f.config.BuildContextWatcherHandler = func(conn *pgconn.PgConn) ctxwatch.Handler {
@@ -320,7 +334,11 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 }
 
 // Run follows the changes until ctx ends, and then returns nil. It reconnects when the connection is lost, and logs
-// why. It also keeps trying after it has [refused a set-up]. It returns [peercache.ErrClosed] if a cache was closed.
+// why. If it has [refused a set-up], it follows the tables that it can, and keeps checking the others. It returns
+// [peercache.ErrClosed] if a cache was closed.
+//
+// Each host of the configuration gets its ConnectTimeout, but five seconds at most. If the server becomes read-only and
+// fails the configuration's ValidateConnect, Run moves as soon as a new connection passes it: see [failovers and moves].
 //
 // For a password that expires, see the example ExpiringPassword.
 //
@@ -331,6 +349,7 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // second, and at most five. Otherwise it returns at once.
 //
 // [refused a set-up]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#refused-set-ups
+// [failovers and moves]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#failovers-and-moves
 func (f *Follower) Run(ctx context.Context) error {
 	var logged string
 	followed := false // since the last refusal
@@ -339,6 +358,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		err := f.follow(ctx)
 		f.connected.Store(false)
 		f.lag.Store(0)
+		f.silence.Store(nil)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the connection failed because ctx has ended
 		}
@@ -348,7 +368,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		if f.connections.Load() > before {
 			retry, logged, followed = minRetry, "", true
 		}
-		if text := err.Error(); text != logged { // once for each outage
+		if text := err.Error(); text != logged && !errors.Is(err, errGaveWay) { // once for each outage
 			f.log.Warn("not following the database: its changes go unnoticed", "err", err)
 			logged = text
 		}
@@ -368,7 +388,7 @@ func (f *Follower) Run(ctx context.Context) error {
 
 // Stats returns the statistics. It is safe for concurrent use.
 func (f *Follower) Stats() Stats {
-	return Stats{
+	stats := Stats{
 		Connected:       f.connected.Load(),
 		Connections:     f.connections.Load(),
 		Changes:         f.changes.Load(),
@@ -377,15 +397,18 @@ func (f *Follower) Stats() Stats {
 		RemovedPrefixes: f.removedPrefixes.Load(),
 		Clears:          f.clears.Load(),
 		PartialErrors:   f.partialErrors.Load(),
-		Lag:             time.Duration(f.lag.Load()),
 	}
+	if stats.Connected {
+		stats.Lag = time.Duration(f.lag.Load())
+	}
+	return stats
 }
 
 // A source queues the changes that a connection reports. One goroutine uses it.
 type source interface {
-	// follow reads, and checks the catalog and the connection regularly. It returns nil when
+	// follow reads, and calls review and checks the connection regularly. It returns nil when
 	// until has ended, and the source can still be used then. until ends when ctx does, or earlier.
-	follow(ctx, until context.Context) error
+	follow(ctx, until context.Context, review func(context.Context) error) error
 
 	// readFor only reads, for a while or until ctx ends. Neither is an error.
 	readFor(ctx context.Context, d time.Duration) error
@@ -395,22 +418,35 @@ type source interface {
 	catchUp(ctx context.Context) error
 }
 
-// started removes the keys that src adds to q, until stop ends or something fails. The
+// started removes the keys that src adds to q, until ctx ends, the Follower gives way, or something fails. The
 // connection has begun to report changes, so that the caches can be cleared: a Clear before
 // that would miss the changes between the two.
-func (f *Follower) started(stop context.Context, s *session, src source, q *queue, visible func(context.Context, []uint32) error) error {
+func (f *Follower) started(ctx context.Context, t *turn, src source, q *queue, visible func(context.Context, []uint32) error) error {
 	f.slotWait = slotWait{}
+	f.skipsClears.Store(false)
 	f.connections.Add(1)
-	f.connected.Store(true)
+	f.connected.Store(!t.catalog.refuses())
 	f.log.Info("following the changes of the database", "tables", len(f.tables))
-	if s.candidate {
-		return newHandover(f, s).run(stop, src, q, visible)
+	stop, endTurn := context.WithCancelCause(ctx)
+	defer endTurn(nil)
+	review := func(ctx context.Context) error {
+		giveWay, err := t.review(ctx, q)
+		if giveWay {
+			endTurn(errGaveWay)
+		}
+		return err
 	}
-	f.allChanged(q)
-	loops, ctx := errgroup.WithContext(stop)
-	loops.Go(func() error { return src.follow(ctx, ctx) })
-	loops.Go(func() error { return f.remove(ctx, q, visible) })
-	return loops.Wait()
+	var err error
+	if t.session.candidate {
+		err = newHandover(f, t.session).run(stop, work{src, q, visible, review, t.proven})
+	} else {
+		f.allChanged(q)
+		loops, working := errgroup.WithContext(stop)
+		loops.Go(func() error { return src.follow(working, working, review) })
+		loops.Go(func() error { return f.remove(working, q, visible) })
+		err = loops.Wait()
+	}
+	return errors.Join(err, context.Cause(stop))
 }
 
 // allChanged queues a Clear of all caches.

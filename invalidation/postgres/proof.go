@@ -19,9 +19,9 @@ type proof struct {
 // A namedCache is a Cache that the Followers of different processes can recognize.
 type namedCache interface{ Name() string }
 
-// proofs returns a proof for each pair of a table and a cache that has a name.
-func (f *Follower) proofs() (proofs []proof) {
-	for _, c := range f.caches {
+// proofs returns a proof for each pair of a table and one of caches that has a name.
+func (f *Follower) proofs(caches []Cache) (proofs []proof) {
+	for _, c := range caches {
 		owners := ownersOf(c)
 		for _, pair := range f.pairsOf(c) {
 			proofs = append(proofs, proof{pair, owners})
@@ -65,23 +65,34 @@ var processSeed = maphash.MakeSeed()
 // Two caches of one name may not share their removals: they have no node, or are in different clusters,
 // or on two sides of a network split. A Remove in one then returns nil, and proves nothing about the
 // other. Such caches agree on the owner of no key (TestCachesThatShareNoRemovalsAreCleared).
-func ownersOf(c Cache) []uint64 {
+func ownersOf(c Cache) (owners []uint64) {
+	for _, url := range sampleOwners(c) {
+		if url == "" { // without a node, the cache agrees only with itself
+			owners = append(owners, maphash.Comparable(processSeed, c))
+		} else {
+			owners = append(owners, hashURL(url))
+		}
+	}
+	return owners
+}
+
+// sampleOwners returns the URLs of the owners of some fixed keys, or nil if the cache does not tell them.
+func sampleOwners(c Cache) []string {
 	shared, ok := c.(interface{ Owner(key string) string })
 	if !ok {
 		return nil
 	}
-	owners := make([]uint64, sampledKeys)
-	for i := range owners {
-		url := shared.Owner(strconv.Itoa(i))
-		if url == "" { // without a node, the cache agrees only with itself
-			owners[i] = maphash.Comparable(processSeed, c)
-			continue
-		}
-		hash := fnv.New64a()
-		_, _ = hash.Write([]byte(url)) // never fails
-		owners[i] = hash.Sum64()
+	urls := make([]string, sampledKeys)
+	for i := range urls {
+		urls[i] = shared.Owner(strconv.Itoa(i))
 	}
-	return owners
+	return urls
+}
+
+func hashURL(url string) uint64 {
+	hash := fnv.New64a()
+	_, _ = hash.Write([]byte(url)) // never fails
+	return hash.Sum64()
 }
 
 // sameCluster reports whether two results of ownersOf agree on a key, or one of them is not known.

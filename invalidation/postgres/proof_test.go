@@ -17,7 +17,8 @@ import (
 func spares(t *testing.T, predecessor, successor []Table) bool {
 	t.Helper()
 	u := Notifications(mustParse(t), successor, nil).unproven()
-	for _, p := range Notifications(mustParse(t), predecessor, nil).proofs() {
+	previous := Notifications(mustParse(t), predecessor, nil)
+	for _, p := range previous.proofs(previous.caches) {
 		u.accept(p)
 	}
 	return len(u) == 0

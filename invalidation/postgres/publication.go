@@ -1,12 +1,15 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // publishedSQL describes how the publication $3 has the tables. A table may be in it by itself, by
@@ -38,8 +41,8 @@ FROM followed f LEFT JOIN pg_publication pub ON pubname = $3::text::name ORDER B
 // noSchemas stands in for pg_publication_namespace, which came with PostgreSQL 15.
 const noSchemas = "(SELECT 0::oid AS oid, 0::oid AS pnpubid, 0::oid AS pnnspid)"
 
-// inspectPublication adds a publication to layouts. It returns a [*setupError] if the publication
-// leaves out changes.
+// inspectPublication adds a publication to layouts, and refuses the tables whose changes it leaves out. It returns
+// a [*setupError] if it leaves out changes of all tables, or if the stream needs a new slot.
 func inspectPublication(ctx context.Context, c *catalog, publication string, now, before layouts) error {
 	sql := publishedSQL
 	if c.session.version < 15 {
@@ -50,29 +53,36 @@ func inspectPublication(ctx context.Context, c *catalog, publication string, now
 		reporting, partitions, unlogged string
 		unsent                          []string
 	)
-	if err := c.eachTable(ctx, sql, []any{publication}, []any{&i, &reporting, &partitions, &unlogged, &unsent}, func() error {
+	if err := c.eachTable(ctx, sql, []any{publication}, []any{&i, &reporting, &partitions, &unlogged, &unsent}, func() {
 		if unlogged != "" {
-			return refusef("%s is unlogged or foreign, so replication has none of its changes: ALTER TABLE %[1]s SET LOGGED, or use Notifications", unlogged)
+			now[i].refusef("%s is unlogged or foreign, so replication has none of its changes: ALTER TABLE %[1]s SET LOGGED, or use Notifications", unlogged)
 		}
 		if c.session.version < 15 {
 			reporting += partitions // its sender leaves out a table that it has seen before ATTACH PARTITION
 		}
-		now[i].reporting, now[i].unsent = reporting, unsent
-		return nil
+		now[i].reporting = reporting + unlogged // FOR ALL TABLES includes a table once it is logged
+		now[i].unsent = unsent
 	}); err != nil {
 		return err
 	}
-	if before == nil {
-		return pgx.BeginFunc(ctx, c.session.conn, func(tx pgx.Tx) error {
-			// The server gives up before ctx does, so that the caller can tell a lock from a server that is down.
-			if _, err := tx.Exec(ctx, "SET LOCAL lock_timeout = '1s'"); err != nil {
-				return err
-			}
-			return checkPublication(ctx, tx, publication, c.follower.names)
-		})
+	if slices.EqualFunc(now, before, func(a, b layout) bool { return a.reporting == b.reporting }) {
+		for i := range now {
+			now[i].unpublished = before[i].unpublished
+		}
+	} else if err := checkPublication(ctx, c, publication, now); err != nil {
+		if before != nil && isLocked(err) {
+			return refusef("the publication or one of its tables was altered: reconnecting")
+		}
+		return err
 	}
 	for i, name := range c.follower.names {
-		if now[i].reporting != before[i].reporting {
+		l := &now[i]
+		if !l.exists() {
+			l.refusef("the table %s does not exist: drop its Table, or create it and ALTER PUBLICATION %s ADD TABLE %[1]s",
+				name.quoted(), pgx.Identifier{publication}.Sanitize())
+		}
+		l.refusal = cmp.Or(l.refusal, l.unpublished)
+		if before != nil && l.refusal == "" && (l.reporting != before[i].reporting || before[i].refusal != "") {
 			// A Clear is not enough: a transaction that wrote while the table was unpublished may commit
 			// after it. A new slot waits for that (TestWriteWhileUnpublishedIsNotMissed).
 			return refusef("the table %s or its publication was altered: reconnecting", name.quoted())
@@ -81,32 +91,51 @@ func inspectPublication(ctx context.Context, c *catalog, publication string, now
 	return nil
 }
 
-// checkPublication returns a [*setupError] if a publication leaves out changes of some tables.
-// It is not repeated, because pg_publication_tables may wait for the locks of all published tables.
-func checkPublication(ctx context.Context, tx pgx.Tx, publication string, tables []tableName) error {
+// filtersSQL has a row for each pair of schema and table in the JSON array $2. It says whether the publication $1 has a row filter
+// for the table, or is NULL if it lacks the table. It uses to_jsonb, because PostgreSQL 14 lacks the column.
+const filtersSQL = `WITH published AS MATERIALIZED (
+    SELECT schemaname, tablename, to_jsonb(p) ->> 'rowfilter' IS NOT NULL AS filtered FROM pg_publication_tables p
+    WHERE pubname = $1 AND tablename = ANY (ARRAY (SELECT (pair ->> 1)::name FROM json_array_elements($2::json) pair))
+)
+SELECT bool_or(filtered) FROM json_array_elements($2::json) WITH ORDINALITY t (pair, n)
+LEFT JOIN published ON schemaname = (pair ->> 0)::name AND tablename = (pair ->> 1)::name GROUP BY n ORDER BY n`
+
+// checkPublication notes in now the tables whose changes a publication leaves out, in one round trip. It is repeated only
+// after a change, because pg_publication_tables may wait for the locks of all published tables.
+func checkPublication(ctx context.Context, c *catalog, publication string, now layouts) error {
+	var pairs [][2]string
+	for _, t := range c.follower.names {
+		pairs = append(pairs, [2]string{t.schema, t.name})
+	}
+	tables, err := json.Marshal(pairs)
+	if err != nil {
+		return err
+	}
+	var batch pgconn.Batch // one transaction
+	add := func(sql string, args ...[]byte) { batch.ExecParams(sql, args, nil, nil, nil) }
+	// The server gives up before ctx does, so that the caller can tell a lock from a server that is down.
+	add("SELECT set_config('lock_timeout', '1s', true)")
+	add("SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM pg_publication WHERE pubname = $1", []byte(publication))
+	add(filtersSQL, []byte(publication), tables)
 	name := pgx.Identifier{publication}.Sanitize()
-	var complete bool
-	err := tx.QueryRow(ctx, "SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM pg_publication WHERE pubname = $1", publication).Scan(&complete)
-	switch {
-	case errors.Is(err, pgx.ErrNoRows):
+	results, err := c.session.conn.PgConn().ExecBatch(ctx, &batch).ReadAll()
+	if err != nil {
+		return fmt.Errorf("checking the publication %s: %w", name, err)
+	}
+	switch complete := results[1].Rows; {
+	case len(complete) == 0:
 		return refusef("the publication %s does not exist: create it for the tables of the cache", name)
-	case err != nil:
-		return fmt.Errorf("looking for the publication %s: %w", name, err)
-	case !complete:
+	case string(complete[0][0]) != "t":
 		return refusef("the publication does not publish all operations: ALTER PUBLICATION %s SET (publish = 'insert, update, delete, truncate')", name)
 	}
-	for _, table := range tables {
-		var filtered bool // to_jsonb, because PostgreSQL 14 lacks the column
-		err := tx.QueryRow(ctx, "SELECT to_jsonb(p) ->> 'rowfilter' IS NOT NULL FROM pg_publication_tables p WHERE pubname = $1 AND schemaname = $2 AND tablename = $3",
-			publication, table.schema, table.name).Scan(&filtered)
-		switch {
-		case errors.Is(err, pgx.ErrNoRows):
-			return refusef("the publication %s lacks a table: ALTER PUBLICATION %[1]s ADD TABLE %s; if the table has partitions, also SET (publish_via_partition_root)",
+	for i, table := range c.follower.names {
+		switch string(results[2].Rows[i][0]) {
+		case "":
+			now[i].unpublished = fmt.Sprintf("the publication %s lacks a table: ALTER PUBLICATION %[1]s ADD TABLE %s; "+
+				"if the table has partitions, also SET (publish_via_partition_root)", name, table.quoted())
+		case "t":
+			now[i].unpublished = fmt.Sprintf("the publication %s has a row filter for %s, and would leave out changes: publish the table without WHERE",
 				name, table.quoted())
-		case err != nil:
-			return fmt.Errorf("looking for the tables of the publication %s: %w", name, err)
-		case filtered:
-			return refusef("the publication %s has a row filter for %s, and would leave out changes: publish the table without WHERE", name, table.quoted())
 		}
 	}
 	return nil

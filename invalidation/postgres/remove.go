@@ -119,6 +119,7 @@ func (r *remover) drain(ctx context.Context, q *queue, visible func(context.Cont
 			removedOnce := make(chan struct{})
 			batches.Go(func() error {
 				err := r.removeInOrder(running, changed.caches, callTimeout, removedOnce)
+				r.follower.noteReach(err)
 				if isPartial(err) {
 					r.unordered.addBatch(r.follower.related(changed.caches))
 				}

@@ -40,25 +40,21 @@ import (
 // [long transactions]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#long-transactions
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
-	f.follow = func(ctx context.Context) error { return f.replicate(ctx, publication) }
+	f.follow = func(ctx context.Context) error {
+		return f.withSession(ctx, func(s *session) error { return f.replicate(ctx, s, publication) })
+	}
 	return f
 }
 
 // replicate follows a publication until a connection fails. It returns the reason.
-func (f *Follower) replicate(ctx context.Context, publication string) error {
-	s, err := f.connect(ctx)
+func (f *Follower) replicate(ctx context.Context, s *session, publication string) error {
+	t, err := f.awaitTurn(ctx, s, func(ctx context.Context, c *catalog, now, before layouts) error {
+		return inspectPublication(ctx, c, publication, now, before)
+	})
 	if err != nil {
 		return err
 	}
-	defer closeConn(ctx, s.conn)
-	c := &catalog{follower: f, session: s}
-	c.inspect = func(ctx context.Context, now, before layouts) error {
-		return inspectPublication(ctx, c, publication, now, before)
-	}
-	if err := f.awaitCatalog(ctx, c); err != nil {
-		return err
-	}
-	stream, err := f.connectStream(ctx)
+	stream, err := f.connectStream(ctx, s)
 	if err != nil {
 		return f.withSlotCure(ctx, s, err)
 	}
@@ -72,32 +68,17 @@ func (f *Follower) replicate(ctx context.Context, publication string) error {
 		return err
 	}
 	r := &replica{
-		follower: f, conn: stream, catalog: c, queue: newQueue(), relations: make(map[uint32]*relation),
+		follower: f, conn: stream, catalog: t.catalog, queue: newQueue(), relations: make(map[uint32]*relation),
 		progress: progress{follower: f, session: s, stream: stream, received: start, confirmed: start},
 	}
-	return f.started(ctx, s, r, r.queue, v.await)
+	return f.started(ctx, t, r, r.queue, v.await)
 }
 
-// awaitCatalog makes the first check of the catalog. If a migration has locked a published table, it waits
-// for the migration's end, as the slot would have to.
-func (f *Follower) awaitCatalog(ctx context.Context, c *catalog) error {
-	const lockNotAvailable = "55P03"
-	cause := func(context.Context) (string, error) { return "a transaction that has locked a published table", nil }
-	for {
-		_, err := c.check(ctx, connectTimeout)
-		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != lockNotAvailable {
-			return err
-		}
-		if err := f.keepWaiting(ctx, c.session, cause); err != nil {
-			return err
-		}
-	}
-}
-
-func (f *Follower) connectStream(ctx context.Context) (*pgconn.PgConn, error) {
+// connectStream opens a connection for replication to the server of a session.
+func (f *Follower) connectStream(ctx context.Context, s *session) (*pgconn.PgConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	config := f.config.Config.Copy()
+	config := s.server.Copy()
 	config.RuntimeParams["replication"] = "database"
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
@@ -119,17 +100,11 @@ func (f *Follower) startStream(ctx context.Context, conn *pgconn.PgConn, v visib
 	var start pglogrepl.LSN
 	// No timeout: the server waits for the end of all transactions that are writing
 	// now, and would wait for others after each new attempt.
-	create := func(ctx context.Context) error {
-		created, err := pglogrepl.CreateReplicationSlot(ctx, conn, slot, "pgoutput", pglogrepl.CreateReplicationSlotOptions{Temporary: true})
-		if err != nil {
-			return fmt.Errorf("creating a replication slot: %w", err)
-		}
-		if start, err = pglogrepl.ParseLSN(created.ConsistentPoint); err != nil {
-			return err
-		}
-		return v.awaitSnapshot(ctx, created.SnapshotName)
+	create := func(ctx context.Context) (err error) {
+		start, err = createSlot(ctx, conn, v, slot)
+		return err
 	}
-	meanwhile := func(ctx context.Context) error { return f.keepWaiting(ctx, v.session, cause) }
+	meanwhile := func(waiting context.Context) error { return f.keepWaiting(ctx, waiting, v.session, cause) }
 	if err := v.session.keepWhile(ctx, f.every, create, meanwhile); err != nil {
 		return 0, err
 	}
@@ -138,6 +113,30 @@ func (f *Follower) startStream(ctx context.Context, conn *pgconn.PgConn, v visib
 	return start, pglogrepl.StartReplication(ctx, conn, slot, 0, pglogrepl.StartReplicationOptions{
 		PluginArgs: []string{"proto_version '1'", "publication_names " + literal(pgx.Identifier{publication}.Sanitize())},
 	})
+}
+
+// createSlot creates a temporary slot, and returns its position once new queries see all changes before it.
+func createSlot(ctx context.Context, conn *pgconn.PgConn, v visibility, slot string) (pglogrepl.LSN, error) {
+	const snapshotTooLarge = "40001"
+	opts := pglogrepl.CreateReplicationSlotOptions{Temporary: true}
+	created, err := pglogrepl.CreateReplicationSlot(ctx, conn, slot, "pgoutput", opts)
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == snapshotTooLarge {
+		// An exported snapshot holds only about max_connections uncommitted transactions and savepoints
+		// (TestSlotIsCreatedBesideSavepoints).
+		opts.SnapshotAction = "NOEXPORT_SNAPSHOT"
+		created, err = pglogrepl.CreateReplicationSlot(ctx, conn, slot, "pgoutput", opts)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("creating a replication slot: %w", err)
+	}
+	start, err := pglogrepl.ParseLSN(created.ConsistentPoint)
+	if err != nil {
+		return 0, err
+	}
+	if created.SnapshotName == "" {
+		return start, v.awaitRunning(ctx)
+	}
+	return start, v.awaitSnapshot(ctx, created.SnapshotName)
 }
 
 const cureSlots = "set Options.Group, so that a cluster needs only one of each, or raise max_wal_senders and max_replication_slots"
@@ -172,7 +171,7 @@ func (f *Follower) checkReserve(ctx context.Context, s *session) error {
 	}
 	if err := s.use(ctx, connectTimeout, func(ctx context.Context) error {
 		return s.conn.QueryRow(ctx, `SELECT current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
-    current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)`).Scan(&senders, &slots)
+    current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)`, pgx.QueryExecModeExec).Scan(&senders, &slots)
 	}); err != nil {
 		return fmt.Errorf("counting the free replication slots: %w", err)
 	}
@@ -197,7 +196,7 @@ type replica struct {
 	xid       uint32               // the transaction whose changes are being read
 }
 
-func (r *replica) follow(ctx, until context.Context) error {
+func (r *replica) follow(ctx, until context.Context, review func(context.Context) error) error {
 	for silent := time.Duration(0); silent < r.follower.quiet; {
 		// The server answers the report, so that each period has a message.
 		if err := r.progress.report(ctx, r.queue); err != nil {
@@ -214,7 +213,7 @@ func (r *replica) follow(ctx, until context.Context) error {
 		default:
 			silent = 0
 		}
-		if err := r.catalog.recheck(ctx, r.queue); err != nil {
+		if err := review(ctx); err != nil {
 			return err
 		}
 	}

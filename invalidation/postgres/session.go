@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -22,10 +22,6 @@ const (
 	// has vanished. Only then is it the turn of the next one. A running Follower sends a query
 	// every quietFor at least.
 	abandonAfter = 25 * time.Second
-
-	// turnEvery is how often a waiting Follower of a group asks whether it is its
-	// turn. Arbitrary: a query a second is no burden.
-	turnEvery = time.Second
 
 	// probeTimeout is how long a test notification may take. Arbitrary: it needs milliseconds.
 	probeTimeout = 2 * time.Second
@@ -57,28 +53,42 @@ const (
 	turnLock        groupLock = 0 // exclusive: held by the Follower whose turn it is
 	candidateLock   groupLock = 1 // shared: by Followers that can take part in a handover, until they give up their turn
 	predecessorLock groupLock = 2 // shared: by Followers that have given up their turn, and still follow
+	askLock         groupLock = 3 // shared: by the Follower whose turn it is, while it asks for a better one
+	aloneLock       groupLock = 4 // shared: by that Follower, if it asks because it reaches no peers
+	answerLock      groupLock = 5 // shared: by waiting Followers that can do better
 )
+
+// processLock returns the shared lock by which the holder of aloneLock tells the URL of its process.
+func processLock(url string) groupLock { return groupLock(hashURL(url)) }
 
 // key returns the lock's key as an expression of SQL, in which $1 is the name of the group.
 func (l groupLock) key() string { return fmt.Sprintf("hashtextextended('peercache ' || $1, %d)", l) }
+
+// share and unshare return conditions that take and free a shared lock.
+func (l groupLock) share() string   { return "pg_advisory_lock_shared(" + l.key() + ") IS NOT NULL" }
+func (l groupLock) unshare() string { return "pg_advisory_unlock_shared(" + l.key() + ")" }
 
 // A session is a connection for queries. It holds the locks of the group. Goroutines
 // share it by use.
 type session struct {
 	conn      *pgx.Conn
-	version   int           // the server's, such as 14
-	standby   bool          // the server is one, so it has no notifications
-	candidate bool          // the session takes part in the handovers of a group
-	busy      chan struct{} // holds a token during use
+	server    *pgconn.Config // for further connections to the same server
+	version   int            // the server's, such as 14
+	standby   bool           // the server is one, so it has no notifications
+	candidate bool           // the session takes part in the handovers of a group
+	busy      chan struct{}  // holds a token during use
 
 	// listeners has a function for each channel, which the goroutine that reads from conn calls.
 	// They are added before several goroutines use the session.
 	listeners map[string]func(payload string)
+
+	// inBackground runs a function on a goroutine of its own, so that an attempt to connect does not hold up the reading of
+	// changes. The function's context ends with the session.
+	inBackground func(func(context.Context))
 }
 
-// connect opens a session. It returns when it is the turn of this Follower, until the
-// connection ends or the session gives up its turn.
-func (f *Follower) connect(ctx context.Context) (*session, error) {
+// withSession opens a session, calls follow, and closes the session.
+func (f *Follower) withSession(ctx context.Context, follow func(*session) error) error {
 	s := &session{busy: make(chan struct{}, 1), listeners: make(map[string]func(string))}
 	config := f.config.Copy()
 	config.OnNotification = func(_ *pgconn.PgConn, n *pgconn.Notification) {
@@ -86,37 +96,25 @@ func (f *Follower) connect(ctx context.Context) (*session, error) {
 			receive(n.Payload)
 		}
 	}
-	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
 	var err error
-	if s.conn, err = pgx.ConnectConfig(connecting, config); err != nil {
-		return nil, withPasswordCure(err)
-	}
-	err = s.prepare(ctx, f.config, f.settings())
-	if err == nil && f.group != "" {
-		err = s.awaitTurn(ctx, f.group, f.turns)
-	}
-	if err != nil {
-		closeConn(ctx, s.conn)
-		return nil, err
-	}
-	return s, nil
-}
-
-// withPasswordCure adds the cure to an error that says that the server has refused the password. PAM, by which
-// some clouds check their tokens, and PgBouncer use error codes that have other causes too.
-func withPasswordCure(err error) error {
-	const invalidPassword = "28P01"
-	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != invalidPassword && !strings.Contains(e.Message, "authentication failed") {
+	if s.conn, s.server, err = connectAny(ctx, config); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: if the password expires, as an IAM token does, set it for each connection in the config's AfterNetConnect: "+
-		"see the example ExpiringPassword of package postgres", err)
+	var background sync.WaitGroup
+	defer background.Wait()
+	defer closeConn(ctx, s.conn)
+	open, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s.inBackground = func(run func(context.Context)) { background.Go(func() { run(open) }) }
+	if err := s.prepare(ctx, f.settings()); err != nil {
+		return err
+	}
+	return follow(s)
 }
 
 // prepare checks the server and the way to it. The settings come last, because a pooler
 // might pass them on to other clients.
-func (s *session) prepare(ctx context.Context, config *pgx.ConnConfig, settings string) error {
+func (s *session) prepare(ctx context.Context, settings string) error {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	var pid uint32
@@ -128,7 +126,7 @@ func (s *session) prepare(ctx context.Context, config *pgx.ConnConfig, settings 
 		return refusef("the server is PostgreSQL %d: upgrade it to %d or later", s.version, oldestVersion)
 	}
 	if pid != s.conn.PgConn().PID() { // a pooler has made up the number
-		if err := s.probe(ctx, config); err != nil {
+		if err := s.probe(ctx); err != nil {
 			return err
 		}
 	}
@@ -137,8 +135,8 @@ func (s *session) prepare(ctx context.Context, config *pgx.ConnConfig, settings 
 
 // probe returns an error if the session does not keep its connection to the server between
 // transactions. It would lose notifications, and the lock of its group.
-func (s *session) probe(ctx context.Context, config *pgx.ConnConfig) error {
-	other, err := pgconn.ConnectConfig(ctx, &config.Config)
+func (s *session) probe(ctx context.Context) error {
+	other, err := pgconn.ConnectConfig(ctx, s.server.Copy())
 	if err != nil {
 		return fmt.Errorf("testing the pooler: %w", err)
 	}
@@ -156,32 +154,23 @@ func (s *session) probe(ctx context.Context, config *pgx.ConnConfig) error {
 	return errors.Join(err, conn.Exec(ctx, "UNLISTEN "+name).Close())
 }
 
-// awaitTurn waits until the session holds the turnLock of a group.
-func (s *session) awaitTurn(ctx context.Context, group string, every time.Duration) error {
-	if s.candidate = !s.standby; s.candidate {
-		if _, err := s.lock(ctx, group, "pg_advisory_lock_shared("+candidateLock.key()+") IS NOT NULL"); err != nil {
-			return err
-		}
+// becomeCandidate lets the session take part in the handovers of a group, unless its server is a standby.
+func (s *session) becomeCandidate(ctx context.Context, group string) error {
+	if s.standby {
+		return nil
 	}
-	for {
-		if free, err := s.lock(ctx, group, "pg_try_advisory_lock("+turnLock.key()+")"); free || err != nil {
-			return err
-		}
-		select {
-		case <-time.After(every):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
+	s.candidate = true
+	return s.lockAll(ctx, group, candidateLock.share())
 }
 
 // giveUpTurn makes the session a predecessor. The turn is freed last, so that a successor finds one.
 func (s *session) giveUpTurn(ctx context.Context, group string) error {
-	for _, call := range []string{
-		"pg_advisory_lock_shared(" + predecessorLock.key() + ") IS NOT NULL",
-		"pg_advisory_unlock_shared(" + candidateLock.key() + ")",
-		"pg_advisory_unlock(" + turnLock.key() + ")",
-	} {
+	return s.lockAll(ctx, group, predecessorLock.share(), candidateLock.unshare(), "pg_advisory_unlock("+turnLock.key()+")")
+}
+
+// lockAll takes or frees locks, one after the other.
+func (s *session) lockAll(ctx context.Context, group string, calls ...string) error {
+	for _, call := range calls {
 		if _, err := s.lock(ctx, group, call); err != nil {
 			return err
 		}
@@ -214,12 +203,15 @@ func (s *session) use(ctx context.Context, timeout time.Duration, queries func(c
 }
 
 // keepWhile calls wait, and pings the server meanwhile, so that it does not abandon the session.
-// After each answer it calls answered, whose error ends the wait.
+// After each answer it calls answered, whose error ends the wait. The context of answered ends with the wait.
 func (s *session) keepWhile(ctx context.Context, every time.Duration, wait, answered func(context.Context) error) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ended := make(chan error, 1)
-	go func() { ended <- wait(waiting) }()
+	go func() {
+		ended <- wait(waiting)
+		cancel()
+	}()
 	for {
 		select {
 		case err := <-ended:
@@ -228,7 +220,7 @@ func (s *session) keepWhile(ctx context.Context, every time.Duration, wait, answ
 		}
 		err := s.use(ctx, connectTimeout, s.conn.Ping)
 		if err == nil {
-			err = answered(ctx)
+			err = answered(waiting)
 		}
 		if err != nil {
 			cancel()

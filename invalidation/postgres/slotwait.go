@@ -23,14 +23,14 @@ import (
 // connection, or a server that ends each attempt within quietFor would prevent every Clear. The zero
 // value says that the Follower does not wait. The goroutine of Run uses it.
 type slotWait struct {
-	since   time.Time // the start of the wait, or when its latest Clear was due
-	logged  string    // the latest cause in the log
-	refused bool      // the latest Clear was skipped, because a new connection failed
+	since  time.Time // the start of the wait, or when its latest Clear was due
+	logged string    // the latest cause in the log
 }
 
 // keepWaiting is called regularly while the Follower waits for its slot, each time after s has answered
 // a query. It logs what the Follower waits for, which cause tells, and clears the caches when that is due.
-func (f *Follower) keepWaiting(ctx context.Context, s *session, cause func(context.Context) (string, error)) error {
+// waiting ends with the wait, so that no attempt to connect delays the stream.
+func (f *Follower) keepWaiting(ctx, waiting context.Context, s *session, cause func(context.Context) (string, error)) error {
 	w := &f.slotWait
 	if w.since.IsZero() {
 		w.since = time.Now()
@@ -57,28 +57,22 @@ func (f *Follower) keepWaiting(ctx context.Context, s *session, cause func(conte
 		}
 	}
 	w.since = time.Now()
-	err = f.tryConnect(ctx, f.config)
-	if err != nil && !w.refused && ctx.Err() == nil {
-		f.log.Warn("not clearing the caches while new connections to the database fail: its changes go unnoticed", "err", err)
-	}
-	w.refused = err != nil
-	if w.refused {
+	if !f.mayClear(waiting) {
 		return ctx.Err()
 	}
 	return f.clearAll(ctx)
 }
 
-// tryConnect returns an error unless the server accepts a new connection. A server that is shutting down
-// or has reached max_connections still answers on the old ones (TestNothingIsClearedWhileServerRefusesNewConnections).
-func tryConnect(ctx context.Context, config *pgx.ConnConfig) error {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	conn, err := pgconn.ConnectConfig(ctx, config.Config.Copy())
-	if err != nil {
-		return withPasswordCure(err)
+// mayClear reports whether the server accepts a new connection, as loaders may need one after a Clear.
+func (f *Follower) mayClear(ctx context.Context) bool {
+	err := f.tryConnect(ctx, f.config)
+	if ctx.Err() != nil {
+		return false
 	}
-	closeConn(ctx, conn)
-	return nil
+	if skipped := f.skipsClears.Swap(err != nil); err != nil && !skipped {
+		f.log.Warn("not clearing the caches while new connections to the database fail: its changes go unnoticed", "err", err)
+	}
+	return err == nil
 }
 
 // blockerSQL describes the transaction for which the server's process $1 waits. Every role may read these

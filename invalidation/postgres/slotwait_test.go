@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -186,7 +187,7 @@ func TestSlotWaitClearsEveryTenSeconds(t *testing.T) {
 		f.tryConnect = func(context.Context, *pgx.ConnConfig) error { return nil }
 		cause := func(context.Context) (string, error) { return "the job", nil }
 		for second := range 35 {
-			if err := f.keepWaiting(t.Context(), new(session), cause); err != nil {
+			if err := f.keepWaiting(t.Context(), t.Context(), new(session), cause); err != nil {
 				t.Fatal(err)
 			}
 			if got, want := f.Stats().Clears, int64(second/10); got != want {
@@ -201,9 +202,73 @@ func TestSlotWaitClearsEveryTenSeconds(t *testing.T) {
 		for answer, want := range map[error]error{errors.New("no member answers"): nil, peercache.ErrClosed: peercache.ErrClosed} {
 			time.Sleep(quietFor)
 			cache.answer = func(context.Context) error { return answer }
-			if err := f.keepWaiting(t.Context(), new(session), cause); !errors.Is(err, want) {
+			if err := f.keepWaiting(t.Context(), t.Context(), new(session), cause); !errors.Is(err, want) {
 				t.Errorf("a Clear that fails with %q ends the wait with %v, want %v", answer, err, want)
 			}
 		}
 	})
+}
+
+func TestAttemptToConnectDoesNotDelayStream(t *testing.T) {
+	t.Parallel()
+	server := ownServer(t)
+	s := ownScene(t, server)
+	s.follower.quiet = shortQuiet
+	var hangs atomic.Bool
+	s.follower.tryConnect = func(ctx context.Context, _ *pgx.ConnConfig) error {
+		hangs.Store(true)
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	job := beginJob(t, server)
+	start(t, s.follower)
+	eventually(t, "the Follower tries to connect", hangs.Load)
+	job.exec("ROLLBACK")
+	s.awaitFollowing()
+}
+
+// The batches of two workers overlap, so that one is always open. Each has more savepoints than a snapshot holds.
+func TestSlotIsCreatedBesideSavepoints(t *testing.T) {
+	t.Parallel()
+	s := ownScene(t, ownServer(t))
+	s.exec("CREATE TABLE imported (n int)")
+	batch := "BEGIN;" + strings.Repeat("SAVEPOINT one; INSERT INTO imported VALUES (1); RELEASE one;", 400)
+	older, newer := openDatabase(t, s.dsn), openDatabase(t, s.dsn)
+	older.exec(batch)
+	start(t, s.follower)
+	eventually(t, "the Follower follows", func() bool {
+		newer.exec(batch)
+		s.exec("INSERT INTO imported VALUES (2)")
+		older.exec("COMMIT")
+		older, newer = newer, older
+		<-time.After(100 * time.Millisecond)
+		return s.follower.Stats().Connected
+	})
+	s.awaitFollowing()
+	if s.log.has(slog.LevelWarn, "snapshot too large") {
+		t.Error("an attempt to connect has failed")
+	}
+}
+
+// The commit is the server's latest transaction, so a plain snapshot would not list it.
+func TestSlotWithoutSnapshotWaitsForInvisibleCommit(t *testing.T) {
+	t.Parallel()
+	s := ownScene(t, ownServer(t))
+	s.awaitStandby("none")
+	written := s.beginCommit("UPDATE users SET name = 'new'")
+	ended := make(chan error, 1)
+	go func() {
+		ended <- s.follower.withSession(t.Context(), func(s *session) error { return visibility{session: s}.awaitRunning(t.Context()) })
+	}()
+	eventually(t, "the Follower polls", func() bool {
+		return s.text("SELECT query FROM pg_stat_activity WHERE application_name = 'follower'") == "SELECT pg_current_snapshot()"
+	})
+	if len(ended) > 0 {
+		t.Error("the wait has ended before the commit is visible")
+	}
+	s.awaitStandby("")
+	<-written
+	if err := <-ended; err != nil {
+		t.Error(err)
+	}
 }

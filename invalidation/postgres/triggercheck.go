@@ -27,22 +27,22 @@ FROM parts p JOIN (VALUES ('peercache'), ('peercache_truncate')) wanted (name) O
 LEFT JOIN pg_trigger t ON tgrelid = p.oid AND tgname = name::name LEFT JOIN pg_proc f ON f.oid = tgfoid
 WHERE relpersistence <> 't' GROUP BY i ORDER BY i`
 
-// inspectTriggers adds the triggers to layouts. It returns a [*setupError] if they would not
+// inspectTriggers adds the triggers to layouts. It refuses the tables whose triggers would not
 // report every change.
-func inspectTriggers(ctx context.Context, c *catalog, now layouts) error {
+func inspectTriggers(ctx context.Context, c *catalog, now, _ layouts) error {
 	f := c.follower
 	var (
 		i                                    int
 		lacking, reporting, switched, source string
 		outdated, atRisk                     bool
 	)
-	if err := c.eachTable(ctx, triggersSQL, nil, []any{&i, &lacking, &reporting, &switched, &source, &outdated, &atRisk}, func() error {
+	if err := c.eachTable(ctx, triggersSQL, nil, []any{&i, &lacking, &reporting, &switched, &source, &outdated, &atRisk}, func() {
 		name := f.names[i]
 		switch {
 		case lacking != "":
-			return refusef("the triggers of %s are missing or disabled: execute the statements of Table.TriggerSQL for %s", lacking, name.quoted())
+			now[i].refusef("the triggers of %s are missing or disabled: execute the statements of Table.TriggerSQL for %s", lacking, name.quoted())
 		case strings.Contains(source, "'schema', '") && !strings.Contains(source, name.jsonPairs()):
-			return refusef("the triggers of %s report an earlier name of the table: execute the statements of Table.TriggerSQL", name.quoted())
+			now[i].refusef("the triggers of %s report an earlier name of the table: execute the statements of Table.TriggerSQL", name.quoted())
 		case atRisk:
 			f.logOnce(slog.LevelWarn, "the triggers miss changes that a subscription applies, or the settings of a writer can change their keys: "+
 				"execute the statements of Table.TriggerSQL again", name, "")
@@ -51,13 +51,12 @@ func inspectTriggers(ctx context.Context, c *catalog, now layouts) error {
 				"execute the statements of Table.TriggerSQL again", name, "")
 		}
 		now[i].reporting, now[i].switched = reporting, switched
-		return nil
 	}); err != nil {
 		return err
 	}
 	for i, l := range now {
 		if l.reporting == "" {
-			return refusef("the table %s does not exist: create it, and execute the statements of Table.TriggerSQL", f.names[i].quoted())
+			now[i].refusef("the table %s does not exist: drop its Table, or create it and execute the statements of Table.TriggerSQL", f.names[i].quoted())
 		}
 	}
 	return nil

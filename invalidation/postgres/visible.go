@@ -118,6 +118,20 @@ func (v visibility) awaitSnapshot(ctx context.Context, name string) error {
 	return v.await(ctx, now.missing(exported))
 }
 
+// awaitRunning waits for the end of all transactions that are writing now, or whose commits are not visible yet.
+func (v visibility) awaitRunning(ctx context.Context) error {
+	if v.session.standby { // it decodes only the commits that it has applied
+		return nil
+	}
+	// A snapshot lists only the transactions that are older than the latest one that has ended. So one ends here. It
+	// writes nothing, and so waits for no standby.
+	now, err := v.query(ctx, "BEGIN; SELECT WHERE pg_current_xact_id() IS NULL; COMMIT; SELECT pg_current_snapshot()")
+	if err != nil {
+		return fmt.Errorf("asking for the running transactions: %w", err)
+	}
+	return v.poll(ctx, now.running)
+}
+
 // await waits until new queries see the changes of some transactions, which have
 // committed.
 func (v visibility) await(ctx context.Context, xids []uint32) error {
@@ -125,6 +139,11 @@ func (v visibility) await(ctx context.Context, xids []uint32) error {
 		v.log.Warn("changed rows stay in the cache, because their commits are not visible yet: does a synchronous standby not answer?")
 	})
 	defer slow.Stop()
+	return v.poll(ctx, xids)
+}
+
+// poll waits until some transactions have ended for new queries.
+func (v visibility) poll(ctx context.Context, xids []uint32) error {
 	for delay := time.Millisecond; len(xids) > 0; delay = min(2*delay, maxPoll) {
 		s, err := v.now(ctx)
 		if err != nil {
@@ -134,10 +153,8 @@ func (v visibility) await(ctx context.Context, xids []uint32) error {
 		if len(xids) == 0 {
 			return nil
 		}
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := sleep(ctx, delay); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -1,0 +1,63 @@
+package postgres
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// A Follower is alone if its removals reach no other process. With gossip, its caches then know only one owner. With a
+// list of peers, a process that is cut off keeps its ring, and none of the other owners acknowledges.
+
+// A silence is a time in which no peer has acknowledged a removal.
+type silence struct {
+	since time.Time
+	self  string // the only owner that has not failed; "" if this process owns none of the sampled keys
+}
+
+// isAlone reports whether the Follower's removals reach only its own process, and returns that process's URL.
+func (f *Follower) isAlone() (self string, alone bool) {
+	if owners := f.owners(); len(owners) == 1 {
+		return owners[0], true
+	}
+	if s := f.silence.Load(); s != nil && time.Since(s.since) >= f.quiet/2 { // about as long as gossip takes to drop its peers
+		return s.self, true
+	}
+	return "", false
+}
+
+// owners returns the distinct owners of the sampled keys, in the cache that has the most. It returns none if no cache
+// tells its owners.
+func (f *Follower) owners() (most []string) {
+	for _, c := range f.caches {
+		urls := sampleOwners(c)
+		slices.Sort(urls)
+		urls = slices.Compact(urls)
+		if len(urls) > len(most) || len(urls) == 1 && slices.Equal(most, []string{""}) { // a cache without a node has no URL
+			most = urls
+		}
+	}
+	return most
+}
+
+// noteReach begins or ends a silence, by the result of a batch of removals.
+func (f *Follower) noteReach(err error) {
+	partial, ok := errors.AsType[*peercache.PartialError](err)
+	if !ok {
+		f.silence.Store(nil)
+		return
+	}
+	owners := f.owners()
+	reached := slices.DeleteFunc(slices.Clone(owners), func(url string) bool { return partial.Peers[url] != nil })
+	if len(reached) > 1 || len(reached) == len(owners) {
+		f.silence.Store(nil)
+		return
+	}
+	s := &silence{since: time.Now()}
+	if len(reached) == 1 {
+		s.self = reached[0]
+	}
+	f.silence.CompareAndSwap(nil, s)
+}

@@ -1,0 +1,213 @@
+//go:build unix
+
+package postgres
+
+import (
+	"context"
+	"log/slog"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache"
+)
+
+// A ringCache is the cache of a process that knows some owners.
+type ringCache struct {
+	fakeCache
+	owners atomic.Pointer[[]string]
+}
+
+// newRingCache returns a cache whose owners are the letters of a text. With "", it has no node.
+func newRingCache(owners string) *ringCache {
+	c := new(ringCache)
+	c.know(owners)
+	return c
+}
+
+func (c *ringCache) know(owners string) { c.owners.Store(new(strings.Split(owners, ""))) }
+
+func (c *ringCache) Name() string { return "users" }
+
+func (c *ringCache) Owner(key string) string {
+	owners := *c.owners.Load()
+	if len(owners) == 0 {
+		return ""
+	}
+	n, _ := strconv.Atoi(key)
+	return owners[n%len(owners)]
+}
+
+// quickProcess returns a process that follows tables for a cache, and reviews its turn often.
+func (g *group) quickProcess(w way, c Cache, names ...string) *process {
+	var tables []Table
+	for _, name := range names {
+		tables = append(tables, Table{Name: name, Cache: c, Keys: byID})
+	}
+	p := g.newProcess(w, tables...)
+	p.every = often
+	return p
+}
+
+// awaitQueries waits until the Follower has sent enough queries to give way, or to answer, several times over.
+func (p *process) awaitQueries() {
+	p.group.t.Helper()
+	var n atomic.Int64
+	p.writing.Store(new(func([]byte) { n.Add(1) }))
+	eventually(p.group.t, "the Follower sends queries", func() bool { return n.Load() > 80 })
+}
+
+func TestFollowerWithoutPeersGivesWay(t *testing.T) {
+	t.Parallel()
+	bothWays(t, func(t *testing.T, w way) {
+		db := newDatabase(t)
+		for _, c := range []struct{ name, owners, table string }{
+			{"peers have dropped it", "bc", "users"},
+			{"peers still list it", "abc", "users"}, // they would accept its proof
+			{"all refuse a table", "bc", "dropped"},
+		} {
+			t.Run(c.name, func(t *testing.T) {
+				g := newGroup(t, db)
+				cut, healthy := newRingCache("abc"), newRingCache(c.owners)
+				first := g.quickProcess(w, cut, "users", c.table).lead()
+				g.quickProcess(w, healthy, "users", c.table).start()
+				cut.know("a")
+				eventually(t, "a process with peers clears the cache", func() bool { return healthy.has(everything) })
+				first.log.awaitWarning(t, "reaches no peers")
+				eventually(t, "the first Follower waits again", func() bool { return g.candidates() == 2 && !first.Stats().Connected })
+			})
+		}
+	})
+}
+
+// With a list of peers, a process that is cut off keeps its ring.
+func TestFollowerGivesWayOnlyIfNoPeerAcknowledges(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, newDatabase(t))
+	var silent atomic.Pointer[map[string]error]
+	silent.Store(&map[string]error{"c": context.DeadlineExceeded})
+	cut, healthy := newRingCache("abc"), newRingCache("abc")
+	cut.answer = func(context.Context) error { return &peercache.PartialError{Peers: *silent.Load()} }
+	first := g.quickProcess(ways[0], cut, "users")
+	first.quiet = 4 * time.Second
+	first.lead()
+	second := g.quickProcess(ways[0], healthy, "users").start()
+	<-time.After(first.quiet / 2)
+	first.awaitQueries()
+	if second.Stats().Connections > 0 {
+		t.Fatal("the Follower has given way because of one peer")
+	}
+
+	silent.Store(&map[string]error{"b": context.DeadlineExceeded, "c": context.DeadlineExceeded})
+	g.change(1)
+	eventually(t, "a process with peers clears the cache", func() bool { return healthy.has(everything) })
+}
+
+func TestTurnStaysWithoutBetterFollower(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name            string
+		active, waiting Cache
+		tables          [2]string // of both
+	}{
+		{"job without a node", newRingCache("a"), newRingCache(""), [2]string{"users", "users"}},
+		{"cache without Owner", newRingCache("a"), new(fakeCache), [2]string{"users", "users"}},
+		{"split of two", newRingCache("a"), newRingCache("b"), [2]string{"users", "users"}},
+		{"split that one has not noticed", newRingCache("a"), newRingCache("ab"), [2]string{"users", "users"}},
+		{"both refuse", newRingCache("ab"), newRingCache("ab"), [2]string{"dropped", "dropped"}},
+		{"only a stray process accepts", newRingCache("ab"), newRingCache("c"), [2]string{"dropped", "users"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			g := newGroup(t, newDatabase(t))
+			first := g.quickProcess(ways[0], c.active, c.tables[0]).lead()
+			second := g.quickProcess(ways[0], c.waiting, c.tables[1]).start()
+			second.awaitQueries()
+			first.awaitQueries()
+			if a, b := first.Stats(), second.Stats(); a.Connections != 1 || a.Clears != 1 || b != (Stats{}) {
+				t.Errorf("%+v and %+v, want only the first connection and its Clear", a, b)
+			}
+		})
+	}
+}
+
+func TestFollowerThatAcceptsAllTablesGetsTurn(t *testing.T) {
+	t.Parallel()
+	bothWays(t, func(t *testing.T, w way) {
+		db := newDatabase(t)
+		db.exec("CREATE VIEW names AS SELECT * FROM users")
+		for name, cache := range map[string]Cache{"with peers": newRingCache("ab"), "outside the cluster": new(fakeCache)} {
+			t.Run(name, func(t *testing.T) {
+				g := newGroup(t, db)
+				g.quickProcess(w, newRingCache("ab"), "users", "names").lead()
+				correct := g.quickProcess(w, cache, "users").start()
+				eventually(t, "the correct Follower takes over, without a proof for the cache of the view", func() bool {
+					return correct.Stats().Connected && correct.Stats().Clears == 1
+				})
+			})
+		}
+	})
+}
+
+// The better Follower is held until the worse one has had the turn.
+func TestWorseFollowerStepsBackInHandover(t *testing.T) {
+	t.Parallel()
+	bothWays(t, func(t *testing.T, w way) {
+		db := newDatabase(t)
+		for _, c := range []struct{ name, owners, table string }{{"canary", "abc", "profiles"}, {"stray", "z", "users"}} {
+			t.Run(c.name, func(t *testing.T) {
+				g := newGroup(t, db)
+				first := g.quickProcess(w, newRingCache("abc"), "users").lead()
+				worse := g.quickProcess(w, newRingCache(c.owners), "users", c.table)
+				worse.turns = turnEvery
+				freed, free := context.WithCancel(t.Context())
+				defer free()
+				worse.writing.Store(new(func(data []byte) {
+					if strings.Contains(string(data), freesTurn) {
+						free()
+					}
+				}))
+				better := g.quickProcess(w, newRingCache("abc"), "users")
+				better.writing.Store(new(func(data []byte) {
+					if strings.Contains(string(data), "pg_try_advisory_lock(") {
+						<-freed.Done()
+					}
+				}))
+				worse.start()
+				better.start()
+				first.end()
+				eventually(t, "the better Follower takes over", func() bool { return better.log.has(slog.LevelInfo, "kept=1") })
+				worse.checkClears(0)
+			})
+		}
+	})
+}
+
+func TestTurnPassesOnThroughPooler(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, newDatabase(t))
+	g.dsn = pooler(t, g.database, "session")
+	g.quickProcess(ways[0], newRingCache("a"), "users").lead()
+	second := g.quickProcess(ways[0], newRingCache("bc"), "users").start()
+	eventually(t, "the Follower with peers takes over", func() bool { return second.Stats().Connected })
+}
+
+func TestTurnPassesOnAtStandby(t *testing.T) {
+	t.Parallel()
+	server := ownServer(t)
+	db := openDatabase(t, server.dsn("postgres"))
+	db.needs(16)
+	db.createUsers()
+	g := newGroup(t, db)
+	g.dsn = server.standby(t, "hot_standby_feedback=on").dsn("postgres")
+	for _, owners := range []string{"a", "bc"} {
+		cache := newRingCache(owners)
+		start(t, g.quickProcess(ways[1], cache, "users").Follower)
+		eventually(t, "the Follower that knows "+owners+" removes a row", func() bool {
+			db.exec("SELECT pg_log_standby_snapshot(); INSERT INTO users VALUES ('a'); DELETE FROM users") // a new slot waits for the snapshot
+			return cache.has("a")
+		})
+	}
+}
