@@ -7,7 +7,6 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -30,27 +29,23 @@ var (
 // to that server, which skips the hosts that have failed. Otherwise a host that has vanished would delay each handover
 // beyond handoverTimeout (TestSecondHostIsReached).
 func connectAny(ctx context.Context, config *pgx.ConnConfig) (*pgx.Conn, *pgconn.Config, error) {
-	var (
-		mu     sync.Mutex // guards dialed: pgx also dials in the background, to cancel a query
-		dialed []string   // each address once, in the order of the attempts
-	)
+	type attemptKey struct{} // pgx also dials in the background, to cancel a query, but with another context
+	var dialed []string      // each address once, in the order of the attempts
 	watched := config.Copy()
 	watched.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		mu.Lock()
-		dialed = append(slices.DeleteFunc(dialed, func(a string) bool { return a == address }), address)
-		mu.Unlock()
+		if ctx.Value(attemptKey{}) != nil {
+			dialed = append(slices.DeleteFunc(dialed, func(a string) bool { return a == address }), address)
+		}
 		return config.DialFunc(ctx, network, address)
 	}
-	ctx, cancel := context.WithTimeout(ctx, allHostsTimeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, attemptKey{}, true), allHostsTimeout)
 	defer cancel()
 	conn, err := pgx.ConnectConfig(ctx, watched)
 	if err != nil {
 		return nil, nil, withPasswordCure(err)
 	}
 
-	mu.Lock()
-	defer mu.Unlock()
-	failed := slices.Clone(dialed[:len(dialed)-1])
+	failed := dialed[:len(dialed)-1]
 	same := config.Config.Copy()
 	same.OnNotification = nil
 	same.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {

@@ -24,7 +24,8 @@ func TestSecondHostIsReached(t *testing.T) {
 		config.Host = "/vanished"
 		var waits atomic.Int64
 		config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-			if strings.HasPrefix(address, "/vanished") {
+			deadline, _ := ctx.Deadline() // it is later if pgx cancels a query in the background
+			if strings.HasPrefix(address, "/vanished") && time.Until(deadline) <= connectTimeout {
 				waits.Add(1)
 				<-ctx.Done()
 			}
@@ -36,6 +37,37 @@ func TestSecondHostIsReached(t *testing.T) {
 			t.Errorf("the Follower has waited %d times for the first host, want once", n)
 		}
 	})
+}
+
+// A proxy without a server closes each connection. pgx then dials it again in the background.
+func TestHostThatWorksIsNeverSkipped(t *testing.T) {
+	t.Parallel()
+	config := newDatabase(t).config()
+	config.Fallbacks = []*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port}}
+	config.Host = "/proxy"
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if strings.HasPrefix(address, shared.dir) {
+			return new(net.Dialer).DialContext(ctx, network, address)
+		}
+		client, proxy := net.Pipe()
+		go func() {
+			_, _ = proxy.Read(make([]byte, 1<<10))
+			proxy.Close()
+		}()
+		return client, nil
+	}
+	for range 10 {
+		first, same, err := connectAny(t.Context(), config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		closeConn(t.Context(), first)
+		second, err := pgconn.ConnectConfig(t.Context(), same)
+		if err != nil {
+			t.Fatal(err)
+		}
+		closeConn(t.Context(), second)
+	}
 }
 
 func TestRoundTripsDoNotGrowWithTables(t *testing.T) {

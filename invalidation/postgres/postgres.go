@@ -21,7 +21,7 @@
 //
 // It clears one cache if:
 //
-//   - the cache depends on a table that the previous Follower did not follow for it, or refused;
+//   - the cache depends on a table that the previous Follower did not follow for it, or refused although it exists;
 //   - the cache is a wrapper without the method Name (see [Cache]), or shares its name with another cache of the Follower;
 //   - the previous Follower's removals did not reach the cache: it has no node, has not joined yet, is in another
 //     cluster, or is beyond a network partition;
@@ -187,7 +187,8 @@ type Options struct {
 	// half a minute if the active one is paused or its machine has vanished. That counts as [a handover that fails].
 	//
 	// An active Follower whose process reaches no peers gives way to a waiting one whose process has other peers. One that
-	// refuses a table gives way to one that accepts all its tables. Both take 5 to 15 seconds.
+	// refuses a table gives way to one that accepts all its tables, unless that one lacks peers.
+	// Both take 5 to 15 seconds.
 	//
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/operations.md#several-clusters
@@ -245,9 +246,10 @@ type Follower struct {
 	tryConnect func(context.Context, *pgx.ConnConfig) error // replaced only in tests
 
 	// The goroutine that reads uses these.
-	logged   map[advice]bool
-	refusals map[tableName]string // the latest in the log
-	slotWait slotWait
+	logged     map[advice]bool
+	refusals   map[tableName]string // the latest in the log
+	slotWait   slotWait
+	startingAt time.Time // when the Follower has got a turn in which it has not begun to follow; otherwise zero
 
 	silence     atomic.Pointer[silence] // nil while peers acknowledge
 	skipsClears atomic.Bool             // the latest result of mayClear was false
@@ -423,6 +425,7 @@ type source interface {
 // that would miss the changes between the two.
 func (f *Follower) started(ctx context.Context, t *turn, src source, q *queue, visible func(context.Context, []uint32) error) error {
 	f.slotWait = slotWait{}
+	f.startingAt = time.Time{}
 	f.skipsClears.Store(false)
 	f.connections.Add(1)
 	f.connected.Store(!t.catalog.refuses())

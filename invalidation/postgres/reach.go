@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -19,7 +20,7 @@ type silence struct {
 
 // isAlone reports whether the Follower's removals reach only its own process, and returns that process's URL.
 func (f *Follower) isAlone() (self string, alone bool) {
-	if owners := f.owners(); len(owners) == 1 {
+	if owners, _ := f.owners(); len(owners) == 1 {
 		return owners[0], true
 	}
 	if s := f.silence.Load(); s != nil && time.Since(s.since) >= f.quiet/2 { // about as long as gossip takes to drop its peers
@@ -28,36 +29,52 @@ func (f *Follower) isAlone() (self string, alone bool) {
 	return "", false
 }
 
-// owners returns the distinct owners of the sampled keys, in the cache that has the most. It returns none if no cache
-// tells its owners.
-func (f *Follower) owners() (most []string) {
+// owners returns the distinct owners of the sampled keys, in the cache that has the most, and that cache. It returns none
+// if no cache tells its owners.
+func (f *Follower) owners() (most []string, in Cache) {
 	for _, c := range f.caches {
 		urls := sampleOwners(c)
 		slices.Sort(urls)
 		urls = slices.Compact(urls)
 		if len(urls) > len(most) || len(urls) == 1 && slices.Equal(most, []string{""}) { // a cache without a node has no URL
-			most = urls
+			most, in = urls, c
 		}
 	}
-	return most
+	return most, in
 }
 
-// noteReach begins or ends a silence, by the result of a batch of removals.
-func (f *Follower) noteReach(err error) {
+// probeOwners removes probeKey, to learn which owners acknowledge now.
+func (f *Follower) probeOwners(ctx context.Context) error {
+	_, c := f.owners()
+	if c == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return c.Remove(ctx, probeKey)
+}
+
+// reached returns the owners that the error of a removal does not name.
+func reached(owners []string, err error) []string {
 	partial, ok := errors.AsType[*peercache.PartialError](err)
-	if !ok {
+	return slices.DeleteFunc(slices.Clone(owners), func(url string) bool { return ok && partial.Peers[url] != nil })
+}
+
+// noteReach begins or ends a silence, by the result of a batch or a probe.
+func (f *Follower) noteReach(err error) {
+	if !isPartial(err) {
 		f.silence.Store(nil)
 		return
 	}
-	owners := f.owners()
-	reached := slices.DeleteFunc(slices.Clone(owners), func(url string) bool { return partial.Peers[url] != nil })
-	if len(reached) > 1 || len(reached) == len(owners) {
+	owners, _ := f.owners()
+	rest := reached(owners, err)
+	if len(rest) > 1 || len(rest) == len(owners) {
 		f.silence.Store(nil)
 		return
 	}
 	s := &silence{since: time.Now()}
-	if len(reached) == 1 {
-		s.self = reached[0]
+	if len(rest) == 1 {
+		s.self = rest[0]
 	}
 	f.silence.CompareAndSwap(nil, s)
 }

@@ -255,7 +255,7 @@ func TestSlotWithoutSnapshotWaitsForInvisibleCommit(t *testing.T) {
 	t.Parallel()
 	s := ownScene(t, ownServer(t))
 	s.awaitStandby("none")
-	written := s.beginCommit("UPDATE users SET name = 'new'")
+	written := s.beginCommit("DELETE FROM users")
 	ended := make(chan error, 1)
 	go func() {
 		ended <- s.follower.withSession(t.Context(), func(s *session) error { return visibility{session: s}.awaitRunning(t.Context()) })

@@ -28,9 +28,10 @@ import (
 // heard nothing for abandonAfter. A new session begins as waiting. On a standby there are no candidates or predecessors:
 // a Follower ends its session instead of handing over.
 //
-// (1) Better than a Follower that is alone: it knows two processes besides that Follower's. So the two halves of a
+// (1) Better than a Follower that is alone: its removals reach two processes besides that Follower's. So the two halves of a
 // service of two processes never swap the turn. Better than one that refuses a table: it accepts all its tables, and is not
-// alone. Followers of v0.10.0 and earlier neither ask nor answer.
+// alone. A Follower that has had the turn and could not start does not answer for unstartedFor. Followers of
+// v0.10.0 and earlier neither ask nor answer.
 //
 // (2) But not twice within quietFor, because the others may be no better.
 //
@@ -50,6 +51,10 @@ const (
 	// answerTurns is how long an answer must last, in units of turnEvery. Processes that join or lose each other
 	// notice that at different times.
 	answerTurns = 3
+
+	// unstartedFor keeps a Follower that lacks a privilege, for example, from ending the turn of another one again and again.
+	// Arbitrary: each attempt costs a Clear.
+	unstartedFor = 5 * time.Minute
 )
 
 // errGaveWay says that a Follower has ended its turn for the sake of one that can do better.
@@ -62,10 +67,11 @@ type turn struct {
 	session  *session
 	catalog  *catalog
 
-	move       moveCheck
-	held       []groupLock // the locks by which the session asks or answers
-	unableAt   time.Time   // waiting: when its tables last kept the Follower from answering
-	answeredAt time.Time   // asking: since when it has had an answer; zero without one
+	move           moveCheck
+	held           []groupLock // the locks by which the session asks or answers
+	unableAt       time.Time   // waiting: when its tables or a probe last kept the Follower from answering
+	unableForAlone bool        // waiting: the asker was alone then
+	answeredAt     time.Time   // asking: since when it has had an answer; zero without one
 }
 
 // awaitTurn returns when the Follower has the turn, and has made the first check of the catalog.
@@ -85,12 +91,18 @@ func (f *Follower) awaitTurn(ctx context.Context, s *session, inspect inspector)
 			return nil, err
 		}
 		if time.Since(steppedBack) < f.quiet || len(t.request()) == 0 {
-			return t, nil
+			break
 		}
-		if stepped, err := t.stepBack(ctx); !stepped || err != nil {
-			return t, err
+		stepped, err := t.stepBack(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if !stepped {
+			break
 		}
 	}
+	f.startingAt = time.Now()
+	return t, nil
 }
 
 // wait returns when the session holds the turnLock. Until then, it answers a Follower that asks.
@@ -128,8 +140,8 @@ func (t *turn) wait(ctx context.Context) error {
 // canDoBetter reports whether another Follower asks, and this one should get its turn.
 func (t *turn) canDoBetter(ctx context.Context) (bool, error) {
 	f, s := t.follower, t.session
-	owners := f.owners()
-	if len(owners) == 1 {
+	owners, _ := f.owners()
+	if len(owners) == 1 || time.Since(f.startingAt) < unstartedFor {
 		return false, nil
 	}
 	if asked, err := s.othersHold(ctx, f.group, askLock); !asked || err != nil {
@@ -139,23 +151,43 @@ func (t *turn) canDoBetter(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if alone {
-		if enough, err := t.hasTwoBesidesAsker(ctx, owners); !enough || err != nil {
-			return false, err
-		}
-	} else if time.Since(t.unableAt) < f.quiet { // all processes may refuse a dropped table for days
+	if alone == t.unableForAlone && time.Since(t.unableAt) < f.quiet { // all processes may refuse a dropped table for days
 		return false, nil
 	}
-	err = t.catalog.checkAnew(ctx)
-	if _, refused := errors.AsType[*setupError](err); refused || isLocked(err) || err == nil && !alone && t.catalog.refuses() {
-		t.unableAt = time.Now()
-		return false, nil
+	if enough, err := t.areEnough(ctx, owners, alone); !enough || err != nil {
+		return false, err
 	}
-	return err == nil, err
+	able, err := t.isAble(ctx, owners, alone)
+	if !able {
+		t.unableAt, t.unableForAlone = time.Now(), alone
+	}
+	return able, err
 }
 
-// hasTwoBesidesAsker reports whether two of some URLs belong to other processes than the one whose Follower asks.
-func (t *turn) hasTwoBesidesAsker(ctx context.Context, urls []string) (bool, error) {
+// isAble is the costly part of canDoBetter: it checks the catalog, and probes the owners.
+func (t *turn) isAble(ctx context.Context, owners []string, askerIsAlone bool) (bool, error) {
+	err := t.catalog.checkAnew(ctx)
+	if _, refused := errors.AsType[*setupError](err); refused || isLocked(err) {
+		return false, nil
+	}
+	if err != nil || !askerIsAlone && t.catalog.refuses() {
+		return false, err
+	}
+	if len(owners) == 0 { // the Follower is outside the cluster
+		return true, nil
+	}
+	owners = reached(owners, t.follower.probeOwners(ctx))
+	if len(owners) < 2 {
+		return false, nil
+	}
+	return t.areEnough(ctx, owners, askerIsAlone)
+}
+
+// areEnough reports whether the asker has peers, or two of some URLs belong to other processes than the asker's.
+func (t *turn) areEnough(ctx context.Context, urls []string, askerIsAlone bool) (bool, error) {
+	if !askerIsAlone {
+		return true, nil
+	}
 	if len(urls) != 2 {
 		return len(urls) > 2, nil
 	}
@@ -192,6 +224,9 @@ func (t *turn) review(ctx context.Context, q *queue) (giveWay bool, err error) {
 	}
 	if err := t.move.check(ctx, f, s); err != nil || f.group == "" {
 		return false, err
+	}
+	if f.silence.Load() != nil { // in a quiet database, no batch would end it
+		s.inBackground(func(ctx context.Context) { f.noteReach(f.probeOwners(ctx)) })
 	}
 	request := t.request()
 	if !slices.Equal(request, t.held) {
@@ -248,7 +283,7 @@ func (t *turn) hold(ctx context.Context, locks []groupLock) error {
 // proven returns the caches for which a predecessor may give proofs.
 func (t *turn) proven() []Cache {
 	f := t.follower
-	if !t.answeredAt.IsZero() && len(f.owners()) == 1 {
+	if owners, _ := f.owners(); len(owners) == 1 && !t.answeredAt.IsZero() {
 		// Its removals have reached nobody, but the successor may still have this process in its ring, and accept a proof.
 		return nil
 	}

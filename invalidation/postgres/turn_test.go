@@ -100,13 +100,25 @@ func TestFollowerGivesWayOnlyIfNoPeerAcknowledges(t *testing.T) {
 		t.Fatal("the Follower has given way because of one peer")
 	}
 
-	silent.Store(&map[string]error{"b": context.DeadlineExceeded, "c": context.DeadlineExceeded})
+	one, both := silent.Load(), &map[string]error{"b": context.DeadlineExceeded, "c": context.DeadlineExceeded}
+	silent.Store(both)
+	g.change(1)
+	eventually(t, "a silence begins", func() bool { return first.silence.Load() != nil })
+	silent.Store(one)
+	eventually(t, "the silence ends without a further change", func() bool { return first.silence.Load() == nil })
+	second.checkClears(0)
+
+	silent.Store(both)
 	g.change(1)
 	eventually(t, "a process with peers clears the cache", func() bool { return healthy.has(everything) })
 }
 
 func TestTurnStaysWithoutBetterFollower(t *testing.T) {
 	t.Parallel()
+	cutOff := newRingCache("abc")
+	cutOff.answer = func(context.Context) error {
+		return &peercache.PartialError{Peers: map[string]error{"a": context.DeadlineExceeded, "b": context.DeadlineExceeded}}
+	}
 	for _, c := range []struct {
 		name            string
 		active, waiting Cache
@@ -116,6 +128,8 @@ func TestTurnStaysWithoutBetterFollower(t *testing.T) {
 		{"cache without Owner", newRingCache("a"), new(fakeCache), [2]string{"users", "users"}},
 		{"split of two", newRingCache("a"), newRingCache("b"), [2]string{"users", "users"}},
 		{"split that one has not noticed", newRingCache("a"), newRingCache("ab"), [2]string{"users", "users"}},
+		{"nobody reaches anybody", newRingCache("a"), cutOff, [2]string{"users", "users"}},
+		{"only a listed process without peers accepts", newRingCache("abc"), cutOff, [2]string{"dropped", "users"}},
 		{"both refuse", newRingCache("ab"), newRingCache("ab"), [2]string{"dropped", "dropped"}},
 		{"only a stray process accepts", newRingCache("ab"), newRingCache("c"), [2]string{"dropped", "users"}},
 	} {
@@ -183,6 +197,26 @@ func TestWorseFollowerStepsBackInHandover(t *testing.T) {
 			})
 		}
 	})
+}
+
+func TestFollowerThatCannotStartEndsOnlyOneTurn(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, newDatabase(t))
+	role := g.text("current_database()")
+	g.exec("CREATE ROLE " + role + " LOGIN") // without REPLICATION
+	first := g.quickProcess(ways[1], newRingCache("ab"), "users", "dropped")
+	first.patience = time.Second
+	first.lead()
+	second := g.quickProcess(ways[1], newRingCache("ab"), "users")
+	second.config.User = role
+	second.start().log.awaitWarning(t, "not following")
+	eventually(t, "the first Follower has the turn again", func() bool { return first.Stats().Connections >= 2 && g.candidates() == 2 })
+	before := first.Stats().Connections
+	second.awaitQueries()
+	first.awaitQueries()
+	if n := first.Stats().Connections - before; n > 0 {
+		t.Errorf("the first Follower has lost its turn %d more times, want never", n)
+	}
 }
 
 func TestTurnPassesOnThroughPooler(t *testing.T) {
