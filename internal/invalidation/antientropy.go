@@ -409,8 +409,31 @@ func (a *antiEntropy) endFirstSyncSoon() {
 // are known. A process that has just started first learns where to begin.
 func (a *antiEntropy) request(peer string, theirs VersionVector) (*syncResult, error) {
 	p := a.protocol
+	drop := p.env.DropAllAtJoin
+	if !p.log.bootstrapping() {
+		s, err := a.ask(peer, theirs, false)
+		if err != nil || !p.log.lacksHistory(s.applied) {
+			return s, err
+		}
+		drop = func() {
+			p.env.DropAll()
+			p.log.flushes.Add(1)
+		}
+	}
+	s, err := a.ask(peer, theirs, true)
+	if err != nil {
+		return nil, err
+	}
+	p.log.bootstrap(s.start, drop)
+	return a.ask(peer, theirs, false)
+}
+
+// ask sends a Sync, and repeats it with the whole summary if the peer refuses an abridged one. With bootstrap, it asks for the
+// peer's history.
+func (a *antiEntropy) ask(peer string, theirs VersionVector, bootstrap bool) (*syncResult, error) {
+	p := a.protocol
 	for whole := false; ; {
-		bootstrap, asked, digest := p.log.bootstrapping(), clock.Now(), p.log.currentDigest()
+		isNew, asked, digest := p.log.bootstrapping(), clock.Now(), p.log.currentDigest()
 		var applied Summary
 		if whole || bootstrap {
 			applied = p.AppliedFor(theirs)
@@ -441,14 +464,14 @@ func (a *antiEntropy) request(peer string, theirs VersionVector) (*syncResult, e
 		}
 		a.hear(peer, s)
 		s.unknown, s.digestBefore = len(resp.GetMembers()) > 0, digest
-		if !bootstrap {
-			if ask := p.doubt(s.ids()); ask != "" {
-				a.syncNext(ask)
-				return nil, errDoubtful
-			}
+		if isNew { // it knows no numbers to compare with
 			return s, nil
 		}
-		p.log.bootstrap(s.start, resp.GetSync().GetForgotten(), p.env.DropAllAtJoin)
+		if ask := p.doubt(s.ids()); ask != "" {
+			a.syncNext(ask)
+			return nil, errDoubtful
+		}
+		return s, nil
 	}
 }
 

@@ -52,7 +52,7 @@ type log struct {
 	horizonVersion            atomic.Uint64 // changes whenever the horizon does
 	recovered, skips, flushes atomic.Int64  // see Stats
 
-	// merging lets one merge run at a time. A process that joins or resumes syncs with all peers at once, and would
+	// merging lets one merge or bootstrap run at a time. A process that joins or resumes syncs with all peers at once, and would
 	// otherwise apply each missed invalidation once for each of them. It is taken before the locks of the stores.
 	merging sync.Mutex
 
@@ -133,7 +133,7 @@ func (l *log) addLocked(i *Invalidation) {
 		l.start++
 		l.bytes -= old.size()
 		if p := l.boots[old.Boot]; p != nil && p.entries[old.Seq] == old {
-			delete(p.entries, old.Seq)
+			p.dropEntry(old.Seq)
 			l.loseLocked(p, old.Seq, old.Cache)
 		}
 	}

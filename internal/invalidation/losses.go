@@ -180,7 +180,9 @@ func (l *log) markFlushed(losses []loss) (wereSkipped bool) {
 	for _, r := range losses {
 		skipped := l.skipped[r.boot]
 		l.passLocked(r.seqRange, r.skipped)
-		l.loseLocked(l.progressLocked(r.boot), r.last, r.caches...)
+		p := l.progressLocked(r.boot)
+		p.heardAt = l.changedAt
+		l.loseLocked(p, r.last, r.caches...)
 		wereSkipped = wereSkipped || len(skipped.without(l.skipped[r.boot])) > 0
 	}
 	return wereSkipped

@@ -50,7 +50,7 @@ func TestFlushEmptiesCachesOfLostInvalidations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l, next, peer := newTestLog(), newTestLog(), newTestLog()
 			peer.maxEntries = 2
-			peer.bootstrap(SummaryOf(VersionVector{{other, c.start}}), 0, func() {})
+			peer.bootstrap(historyOf(VersionVector{{other, c.start}}), func() {})
 			applyTo(peer, caches, c.peer...)
 			applyTo(l, caches, c.own...)
 			applyTo(next, caches, c.own...)

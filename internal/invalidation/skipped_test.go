@@ -38,12 +38,12 @@ func TestSyncBringsSkippedInvalidation(t *testing.T) {
 		}, true, "c"},
 		"the peer has skipped it, and its log has lost the others": {func() *log {
 			l := newTestLog()
-			l.bootstrap(startOf(t, oldLog(withSkipped())), 0, func() {})
+			l.bootstrap(startOf(t, oldLog(withSkipped())), func() {})
 			return l
 		}, false, ""},
 		"the peer got it late, and its log has lost the others": {func() *log {
 			l := newTestLog()
-			l.bootstrap(startOf(t, oldLog(withSkipped())), 0, func() {})
+			l.bootstrap(startOf(t, oldLog(withSkipped())), func() {})
 			applyAll(l, other, 2)
 			return l
 		}, true, ""},

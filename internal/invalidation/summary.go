@@ -53,10 +53,15 @@ func (s Summary) IsAbridged() bool { return s.abridged }
 
 // of returns the highest number of a process, 0 if it is not listed.
 func (s Summary) of(boot uint64) uint64 {
-	if i, found := slices.BinarySearchFunc(s.listed, boot, func(id ID, boot uint64) int { return cmp.Compare(id.Boot, boot) }); found {
+	if i, found := s.find(boot); found {
 		return s.listed[i].Seq
 	}
 	return 0
+}
+
+// find returns the index of a process in the list.
+func (s Summary) find(boot uint64) (i int, found bool) {
+	return slices.BinarySearchFunc(s.listed, boot, func(id ID, boot uint64) int { return cmp.Compare(id.Boot, boot) })
 }
 
 // ToWire returns the summary as it is sent.
@@ -65,9 +70,16 @@ func (s Summary) ToWire() *wire.VersionVector {
 	if !s.exact {
 		return w
 	}
+	w = withSkippedRanges(w, s.skipped)
+	w.Detail.Abridged, w.Detail.Rest = s.abridged, s.rest
+	return w
+}
+
+// withSkippedRanges adds the skipped numbers of its processes to a list, which may be nil.
+func withSkippedRanges(w *wire.VersionVector, byBoot map[uint64]seqSet) *wire.VersionVector {
 	w = cmp.Or(w, new(wire.VersionVector))
-	w.Detail = &wire.Detail{Abridged: s.abridged, Rest: s.rest}
-	for _, skipped := range s.skipped {
+	w.Detail = new(wire.Detail)
+	for _, skipped := range byBoot {
 		for _, r := range skipped {
 			w.Detail.Skipped = append(w.Detail.Skipped, r.boot, r.first, r.last)
 		}
@@ -162,16 +174,21 @@ func (l *log) abridged(peer string, highest func(*progress) uint64) (_ Summary, 
 // summaryLocked returns the summary of the invalidations up to these, without those that were skipped here.
 func (l *log) summaryLocked(v VersionVector) Summary {
 	s := SummaryOf(v)
-	s.exact = true
+	s.exact, s.skipped = true, l.skippedUpToLocked(v)
+	return s
+}
+
+// skippedUpToLocked returns the numbers up to these IDs that were skipped here.
+func (l *log) skippedUpToLocked(v VersionVector) (byBoot map[uint64]seqSet) {
 	for _, id := range v {
 		if skipped := l.skipped[id.Boot].upTo(id.Seq); len(skipped) > 0 {
-			if s.skipped == nil {
-				s.skipped = make(map[uint64]seqSet)
+			if byBoot == nil {
+				byBoot = make(map[uint64]seqSet)
 			}
-			s.skipped[id.Boot] = skipped
+			byBoot[id.Boot] = skipped
 		}
 	}
-	return s
+	return byBoot
 }
 
 // restLocked returns the digest of all processes but the listed ones.

@@ -81,7 +81,7 @@ func TestLogsThatAgreeHaveTheSameDigest(t *testing.T) {
 		}
 	}
 	started := newTestLog()
-	started.bootstrap(startOf(t, oldLog(a)), 0, func() {})
+	started.bootstrap(startOf(t, oldLog(a)), func() {})
 	if a.digest != b.digest || a.digest != started.digest {
 		t.Errorf("the digests are %#x and %#x, and %#x in a new process, want the same", a.digest, b.digest, started.digest)
 	}
@@ -97,8 +97,8 @@ func TestNewProcessHasTheDigestOfProcessesThatAreForgotten(t *testing.T) {
 		history = append(history, ID{1000 + boot, 1})
 	}
 	old, started := newTestLog(), newTestLog()
-	old.bootstrap(SummaryOf(history), 0, func() {})
-	started.bootstrap(startOf(t, old), old.respond(Summary{}, nil, true).GetForgotten(), func() {})
+	old.bootstrap(historyOf(history), func() {})
+	started.bootstrap(startOf(t, old), func() {})
 	if old.forgottenDigest == 0 || started.digest != old.digest {
 		t.Errorf("the digest is %#x, want the %#x of the peer, of which %#x is forgotten", started.digest, old.digest, old.forgottenDigest)
 	}

@@ -39,7 +39,7 @@ func (l *log) respond(theirs Summary, beyond []seqRange, bootstrap bool) *wire.S
 	}
 	r.Applied = l.differingLocked(theirs).ToWire()
 	if bootstrap {
-		r.Start, r.Forgotten = l.summaryLocked(l.startLocked(r.now-int64(TombstoneTTL))).ToWire(), l.forgottenDigest
+		l.addHistoryLocked(r.SyncResponse, r.now-int64(TombstoneTTL))
 		return r.SyncResponse
 	}
 	var through VersionVector
@@ -173,80 +173,13 @@ func (p *progress) entriesAfter(from uint64) iter.Seq[uint64] {
 	}
 }
 
-// startLocked returns the watermarks with which a new process starts. For each process, that is the watermark
-// here, lowered to just before its first invalidation that arrived at the time at or later.
-func (l *log) startLocked(at int64) VersionVector {
-	start := l.watermarksLocked()
-	first := make(map[uint64]uint64)
-	for _, i := range l.entries[l.start:] {
-		if seq, known := first[i.Boot]; i.at >= at && (!known || i.Seq < seq) {
-			first[i.Boot] = i.Seq
-		}
-	}
-	for i := range start {
-		if seq, recent := first[start[i].Boot]; recent {
-			start[i].Seq = min(start[i].Seq, seq-1)
-		}
-	}
-	for boot, watermark := range l.retired {
-		start = append(start, ID{boot, watermark})
-	}
-	return slices.DeleteFunc(start, func(id ID) bool { return id.Seq == 0 })
-}
-
-// bootstrapping reports whether this process has just started, and has not learned yet where
-// to begin.
-func (l *log) bootstrapping() bool { return !l.bootstrapped.Load() }
-
-// bootstrapAlone notes that no peer can tell where to begin: this process is the first.
-func (l *log) bootstrapAlone() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.bootstrapped.Store(true)
-}
-
-// bootstrap begins at the starting point that a peer has sent. If there were invalidations
-// before it, drop is called and must drop everything: the caches may hold older values.
-func (l *log) bootstrap(start Summary, forgottenDigest uint64, drop func()) {
-	if !l.bootstrapping() {
-		return
-	}
-	start.listed = slices.DeleteFunc(start.listed, func(id ID) bool { return id.Boot == l.boot || id.Seq == 0 })
-	told := start.listed[:min(len(start.listed), MaxBoots/2)] // the rest is retired, which leaves room for new processes
-	l.raiseHorizon(told)
-	if !l.covers(start) {
-		drop() // loads in flight too: they may have begun before invalidations that are not sent any more
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.bootstrapped.Load() { // another sync may have bootstrapped meanwhile
-		l.digest, l.forgottenDigest = l.digest+forgottenDigest, l.forgottenDigest+forgottenDigest
-	}
-	skips := l.skips.Load()
-	for _, id := range start.listed { // last: a peer that asks this process must find everything dropped
-		if p := l.boots[id.Boot]; p != nil {
-			l.passLocked(seqRange{id.Boot, 1, id.Seq}, start.skipped[id.Boot])
-			l.loseLocked(p, id.Seq)
-		} else if id.Seq > l.watermarkLocked(id.Boot) {
-			l.digest -= l.digestOfLocked(id.Boot)
-			l.setSkippedLocked(id.Boot, start.skipped[id.Boot].upTo(id.Seq))
-			l.retireLocked(id.Boot, id.Seq)
-			l.digest += l.digestOfLocked(id.Boot)
-		}
-	}
-	l.skips.Store(skips) // this process has not missed those that it inherits
-
-	// Last, because a reader that does not take the lock relies on the watermarks once it sees this.
-	l.bootstrapped.Store(true)
-}
-
 // A syncResult is a peer's response to a Sync.
 type syncResult struct {
 	invalidations []*Invalidation
 	pruned        []loss        // applied there, and no longer in its log
 	through       VersionVector // how far the response goes
 	applied       Summary       // at the peer; for an abridged request, only what may differ
-	start         Summary       // for a process that bootstraps
+	start         history       // for a process that bootstraps
 	unknown       bool          // the peer does not know this process, and sends it no invalidations
 	incomplete    bool          // the peer has applied more beyond its watermarks
 	catchingUp    bool          // the peer may lack recent invalidations itself; releases up to v0.8.0 do not say so
@@ -261,7 +194,7 @@ func (s *syncResult) isCutShort() bool {
 
 // ids returns all IDs in the response.
 func (s *syncResult) ids() []ID {
-	ids := slices.Concat(s.through, s.applied.listed, s.start.listed)
+	ids := slices.Concat(s.through, s.applied.listed, s.start.applied.listed)
 	for _, i := range s.invalidations {
 		ids = append(ids, i.ID)
 	}
@@ -281,7 +214,7 @@ func parseSyncResponse(w *wire.SyncResponse) (*syncResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	start, err := parseSummary(w.GetStart(), MaxBoots+maxRetired)
+	start, err := parseHistory(w)
 	if err != nil {
 		return nil, err
 	}

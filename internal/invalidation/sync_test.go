@@ -142,7 +142,7 @@ func TestNewProcessBeginsWherePeerSays(t *testing.T) {
 		applyAll(old, other, 3)
 		l := newTestLog()
 		drops := 0
-		l.bootstrap(startOf(t, old), 0, func() { drops++ })
+		l.bootstrap(startOf(t, old), func() { drops++ })
 		if drops != 1 {
 			t.Errorf("the caches, which may hold older values, were dropped %d times, want once", drops)
 		}
@@ -155,7 +155,7 @@ func TestNewProcessBeginsWherePeerSays(t *testing.T) {
 		time.Sleep(time.Hour)
 		late := newTestLog()
 		time.Sleep(TombstoneTTL)
-		late.bootstrap(SummaryOf(VersionVector{{other, 3}}), 0, func() {
+		late.bootstrap(historyOf(VersionVector{{other, 3}}), func() {
 			drops++
 			if late.covers(SummaryOf(VersionVector{{other, 3}})) {
 				t.Error("it reports invalidations as applied before it has dropped everything")
@@ -168,7 +168,7 @@ func TestNewProcessBeginsWherePeerSays(t *testing.T) {
 			t.Errorf("dropped %d times, want once more, and then the invalidations count as applied", drops-1)
 		}
 		first := newTestLog()
-		first.bootstrap(Summary{}, 0, func() { drops++ })
+		first.bootstrap(history{}, func() { drops++ })
 		if drops != 2 || first.bootstrapping() {
 			t.Error("a process drops everything where there never was an invalidation")
 		}
@@ -189,7 +189,7 @@ func TestLogsAgreeOnMoreThanMaxBootsProcesses(t *testing.T) {
 		}
 		time.Sleep(2 * TombstoneTTL)
 		started := newTestLog()
-		started.bootstrap(startOf(t, a), 0, func() {})
+		started.bootstrap(startOf(t, a), func() {})
 		for _, l := range []*log{a, b} { // the entries are lost
 			l.mu.Lock()
 			for _, p := range l.boots {
@@ -271,7 +271,7 @@ func TestUnreachablePeerCostsNoRoundOfSyncs(t *testing.T) {
 }
 
 // startOf returns where a log tells a new process to begin.
-func startOf(t *testing.T, l *log) Summary {
+func startOf(t *testing.T, l *log) history {
 	t.Helper()
 	s, err := parseSyncResponse(l.respond(Summary{}, nil, true))
 	if err != nil {
@@ -346,7 +346,7 @@ func TestNewProcessBeginsBeforeRecentInvalidationsInAnyOrder(t *testing.T) {
 	peer := newTestLog()
 	applyAll(peer, other, 1)
 	applyAll(oldLog(peer), other, 3, 2, 4)
-	if got := startOf(t, peer).of(other); got != 1 {
+	if got := startOf(t, peer).applied.of(other); got != 1 {
 		t.Errorf("it begins after number %d, want 1", got)
 	}
 }

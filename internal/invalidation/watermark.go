@@ -1,6 +1,7 @@
 package invalidation
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -17,6 +18,7 @@ type progress struct {
 	outOfOrder     seqSet                   // applied, beyond one that is not
 	forgotten      uint64                   // the highest that was applied and had no room in outOfOrder
 	entries        map[uint64]*Invalidation // those in the log
+	peakEntries    int                      // the most that the map entries has held
 	logPruned      uint64                   // the highest that is no longer in the log
 	lost           map[string]uint64        // the same for each cache
 	lostOfAny      uint64                   // the same of those whose cache is not known
@@ -30,6 +32,17 @@ type progress struct {
 func newProgress() *progress {
 	now := clock.Now()
 	return &progress{entries: make(map[uint64]*Invalidation), heardAt: now, earlier: earlierWatermarks{lastAt: now}}
+}
+
+// dropEntry drops an invalidation that has left the log. A map never shrinks, so it is made anew when half of it is empty.
+func (p *progress) dropEntry(seq uint64) {
+	p.peakEntries = max(p.peakEntries, len(p.entries))
+	delete(p.entries, seq)
+	if 2*len(p.entries) < p.peakEntries {
+		smaller := make(map[uint64]*Invalidation, len(p.entries)) // maps.Clone would keep the capacity
+		maps.Copy(smaller, p.entries)
+		p.entries, p.peakEntries = smaller, len(smaller)
+	}
 }
 
 // hasGap reports whether an invalidation is known to be missing.

@@ -4,15 +4,75 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
+
+// When the network heals, the handoff to the new processes races with the sync of those that were cut off. The Remove has so
+// many keys that the sync takes several requests.
+func TestStartDuringPartitionOfOldClusterBringsNoValueBack(t *testing.T) {
+	testtier.Slow(t)
+	testtier.Extra(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.Registry.NewClusterWith(t, 4, nil)
+		clustertest.AddPastWriters(2100, c.Node(0), c.Node(1), c.Node(2), c.Node(3))
+		var isNew atomic.Bool
+		caches := cachetest.Caches(c, "rows", peercache.TTL(time.Hour, func(context.Context, string) (bool, error) { return isNew.Load(), nil }), nil)
+		var keys []string
+		for i := range 16_000 {
+			keys = append(keys, fmt.Sprint("row", i))
+		}
+		countOld := func() (old int) {
+			values, err := caches[0].GetMany(t.Context(), keys[15_500:])
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, isNew := range values {
+				if !isNew {
+					old++
+				}
+			}
+			return old
+		}
+		countOld()
+		c.Delay(cachetest.All, time.Millisecond)
+		c.Partition([]int{2, 3})
+		time.Sleep(30 * time.Second)
+		isNew.Store(true)
+		if err := caches[0].Remove(t.Context(), keys...); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(65 * time.Second) // until the tombstones are pruned
+		for range 3 {
+			c.Add()
+		}
+		time.Sleep(15 * time.Second)
+		c.Heal()
+		time.Sleep(30 * time.Second)
+		if old := countOld(); old > 0 {
+			t.Errorf("%d removed values are back, want none", old)
+		}
+	})
+}
 
 // age gives the cluster a past before the trial's readers, writers and faults begin. Each process that has ever
 // written leaves its boot ID in the logs and tombstones of its peers. The restarts take a few minutes, so that the peers
 // have pruned the oldest tombstones and still have the newest.
 func (s *trial) age() {
+	if s.pastWriters > 0 {
+		var nodes []*peercache.Node
+		for _, p := range s.all() {
+			nodes = append(nodes, p.node)
+		}
+		clustertest.AddPastWriters(s.pastWriters, nodes...)
+	}
 	if s.restarts == 0 {
 		return
 	}

@@ -121,6 +121,7 @@ type plan struct {
 	noClear     bool // no writer calls Clear, which would also drop the values whose invalidation a process has missed
 	callbacks   bool // the caches have an OnInvalidate that reads them
 	restarts    int  // of processes that have written, before the trial's readers and writers begin
+	pastWriters int  // processes that have written even earlier
 
 	sharesLimits bool // each process has a second cache, which shares limits with the first
 	parallel     bool // the loaders of pages get their parts on goroutines
@@ -188,6 +189,10 @@ func randomPlan(seed uint64) plan {
 	p.hasBrokenLoader = more.IntN(4) == 0 && !p.atCall
 	p.hasOutages = more.IntN(2) == 0 && p.options.StaleFor > time.Second
 	p.options.StaleWait = oneOf(more, 0, 10*ms, 200*ms)
+	if more.IntN(8) == 0 { // beyond the writers that a new process tracks, or beyond those that any process does
+		p.pastWriters = oneOf(more, 2100, 2100, 4200)
+		p.restarts = max(p.restarts, 3)
+	}
 	return p
 }
 
