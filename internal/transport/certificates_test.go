@@ -60,6 +60,13 @@ func TestOwnCertificatesLetOnlyTheirHoldersIn(t *testing.T) {
 			} else if !errors.Is(q.err, errOtherSecret) {
 				t.Errorf("the query ended with %v, want %v", q.err, errOtherSecret)
 			}
+			if name == "an expired certificate" {
+				for _, err := range []error{q.err, a.ask(b, time.Minute, "small").err} {
+					if got := cure(err); got != expiredCure {
+						t.Errorf("the fix for %q is %q, want %q", err, got, expiredCure)
+					}
+				}
+			}
 			for range 1000 { // the stranger knows first
 				if c.met || a.strangers.Load() > 0 {
 					break

@@ -3,6 +3,7 @@ package transport
 import (
 	"bytes"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,9 @@ var errNotSecured = errors.New("peercache: a node with a Secret or TLS needs upg
 // meshCure is for an empty 403 to an upgrade. That is Envoy's answer to an upgrade that it is not configured for.
 const meshCure = "the sidecar of a service mesh, such as Istio's Envoy, refuses upgrades like this: give peers a port of their own " +
 	"(NodeOptions.Serve), and declare it as plain TCP or exclude it from the mesh; if it is a login, exempt the path of Node.Handler from it"
+
+const expiredCure = "a certificate of NodeOptions.TLS has expired, or a clock is wrong: restart that process with a valid certificate, " +
+	"and set GetCertificate and GetClientCertificate, because a node reads Certificates only once"
 
 // An httpError is an answer that no handler of a peer gives, or with which it refuses a request.
 type httpError struct {
@@ -77,7 +81,7 @@ func cure(err error) string {
 		}
 		return answer.cure()
 	}
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok && !errors.Is(err, errOtherSecret) {
 		return "have NodeOptions.Transport trust the server's certificate, which must be valid for the URL's host"
 	}
 	if _, ok := errors.AsType[*net.DNSError](err); ok {
@@ -85,6 +89,8 @@ func cure(err error) string {
 	}
 	_, noTLS := errors.AsType[tls.RecordHeaderError](err)
 	switch {
+	case errors.Is(err, errOtherSecret) && hasExpired(err):
+		return expiredCure
 	case errors.Is(err, errTransport), errors.Is(err, errNotSecured), errors.Is(err, errOtherSecret):
 		return "" // it says so itself
 	case noTLS, strings.Contains(err.Error(), "HTTP response to HTTPS client"): // of http.Transport, which has no error value for it
@@ -95,6 +101,12 @@ func cure(err error) string {
 		return "check the URL's port, address translation, firewalls, and whether the server limits its connections: " +
 			"each peer keeps up to five open"
 	}
+}
+
+// hasExpired reports whether this process or the peer has refused a certificate because of its dates.
+func hasExpired(err error) bool {
+	invalid, ok := errors.AsType[x509.CertificateInvalidError](err)
+	return ok && invalid.Reason == x509.Expired || strings.Contains(err.Error(), "tls: expired certificate") // a peer's alert has no exported type
 }
 
 // WithCure adds to the error of a request what to do if it never reaches the peer.

@@ -161,8 +161,12 @@ func (c *clientConn) introduce(hello *wire.Hello) (*wire.Response, error) {
 func (t *Transport) explain(peer string, err error) error {
 	switch {
 	case errors.Is(err, errOtherSecret):
+		fix := "set the same NodeOptions.Secret everywhere, and NodeOptions.TLS on all nodes or none"
+		if hasExpired(err) {
+			fix = expiredCure
+		}
 		if t.secretLog.Allow() {
-			t.config.Logger.Warn("peercache: no connection to peer: set the same NodeOptions.Secret everywhere, and NodeOptions.TLS on all nodes or none", "peer", peer, "err", err)
+			t.config.Logger.Warn("peercache: no connection to peer: "+fix, "peer", peer, "err", err)
 		}
 	case t.config.Secrets == nil:
 		return err
