@@ -40,7 +40,8 @@ import (
 // (TestRetriesOfBadKeyMoveNoOtherLoad, TestRetriesOfBadKeyDoNotExposeProcessToBrokenOwner).
 //
 // The peer may have loaded the key only because the key works by now, as when its row has just been committed. So the peer's entry
-// starts a probe at once, whose success ends the streak (TestKeyThatBeginsToWorkAccusesNoProcess).
+// starts a probe at once, whose success ends the streak (TestKeyThatBeginsToWorkAccusesNoProcess). [failureStreak] has the
+// states and their exits.
 //
 // The askers could instead count the errors of each owner, and pass over it. But an owner that hangs sends no error, and askers that
 // avoid the owner would miss its entries and its Sets.
@@ -60,6 +61,10 @@ const (
 	// reportFor is how long after its last failure a process reports that it is failing. Without further loads, nobody knows
 	// whether it still is (arbitrary: long enough for a scrape of the metrics).
 	reportFor = time.Minute
+
+	// insistFor is how long after its last failure a process insists. In an outage, a process that owns no key in use then causes
+	// one more load, and perhaps a warning. So the time is long (arbitrary).
+	insistFor = 5 * time.Minute
 
 	// A key that has failed between two successes is probably a bad key, and says nothing about the loader. So for excuseTime it does
 	// not count among the failingKeys. Otherwise a few hot bad keys would make the process failing again and again, and be loaded by
@@ -101,13 +106,25 @@ func (l *loader) probe(key string) {
 	}
 }
 
-// A failureStreak has the loads of a cache that have failed since the last one that succeeded. The zero value is ready. It has
-// four states, and a success leads from each to the first:
+// A failureStreak has the loads of a cache that have failed since the last one that succeeded. The zero value is ready.
 //
-//	working             keys is empty
-//	suspect             keys is not empty, and failedCalls is below failingKeys
-//	failing and unsure  failedCalls is failingKeys, counted has fewer, and peerLoaded is not set
-//	failing and sure    failedCalls is failingKeys, and counted has as many or peerLoaded is set
+//	state    fields                              expects to fail  moves down when
+//	working  keys is empty                       no key           a call fails
+//	suspect  failedCalls is below failingKeys    no key           failingKeys calls have failed
+//	unsure   failedCalls is failingKeys          those in keys    counted is full, or a peer pushes a fresh entry for one of keys
+//	sure     also counted is full or peerLoaded  every key
+//
+// A success leads from each state to working. But a process that owns no key in use may never load again. So each effect on a
+// key that the process expects to fail has an exit that needs no success (TestEachStateStopsAffectingCallers):
+//
+//	effect                       a caller notices             ends, once the origin works
+//	declines a peer's miss       a further round trip         at the probe that the decline or the stand-in's entry starts,
+//	                                                          in 1.5 probeInterval
+//	declines a peer's reload,    an expired value, despite    at that probe or reload; or store.TroubleTime plus longestGap
+//	or does not wait for its own StaleWait                    after the last failure
+//	insists                      the errors of a broken owner at a peer's fresh answer for one of keys; or insistFor after the
+//	                                                          last failure
+//	reports, if it is sure       Stats.LoadsFailingFor        reportFor after the last failure
 type failureStreak struct {
 	// These flags mirror the state, so that a healthy process needs no lock. They are written under mu.
 	hasKeys, hasEnough atomic.Bool
@@ -122,6 +139,7 @@ type failureStreak struct {
 	originWorks bool             // since the last failure, a peer has answered one of the keys with a fresh value
 	since       int64            // when the process became failing
 	lastFailure int64
+	longestGap  time.Duration // between two failures in a row
 	nextProbe   int64
 	owesWarning bool  // the process has declined a key after warnAfter, and no load that began since has failed
 	declinedAt  int64 // when owesWarning was set
@@ -140,6 +158,7 @@ func (s *failureStreak) noteSuccess(errorTTL time.Duration) {
 	s.keys = s.keys[:0]
 	s.counted = s.counted[:0]
 	s.failedCalls = 0
+	s.longestGap = 0
 	s.hasHung = false
 	s.peerLoaded = false
 	s.owesWarning = false
@@ -187,7 +206,7 @@ func (s *failureStreak) noteRefusal(hashes iter.Seq[uint64]) {
 	}
 }
 
-// noteEntryOfPeer notes that a peer has pushed an entry, as a stand-in does after its load. It reports whether this process should
+// noteEntryOfPeer notes that a peer has pushed a fresh entry, as a stand-in does after its load. It reports whether this process should
 // load the key too, as a probe.
 func (s *failureStreak) noteEntryOfPeer(hash uint64) (wantsProbe bool) {
 	if !s.isFailing() {
@@ -195,7 +214,7 @@ func (s *failureStreak) noteEntryOfPeer(hash uint64) (wantsProbe bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.isFailing() || s.peerLoaded || !slices.Contains(s.keys, hash) {
+	if !s.isFailing() || s.peerLoaded && clock.Now() < s.nextProbe || !slices.Contains(s.keys, hash) {
 		return false
 	}
 	s.peerLoaded = true
@@ -213,8 +232,11 @@ func (s *failureStreak) noteFreshAnswer(hash uint64) {
 // addLocked adds the keys of one call, and counts one of them at most: the first that is new and has no excuse. It cannot take the
 // call's first key, because that is never cached, and so may begin every call (TestBatchesThatBeginAlikeCountAsDifferentKeys).
 func (s *failureStreak) addLocked(hashes iter.Seq[uint64]) {
-	s.hasKeys.Store(true)
-	s.lastFailure = clock.Now()
+	now := clock.Now()
+	if s.hasKeys.Swap(true) {
+		s.longestGap = max(s.longestGap, time.Duration(now-s.lastFailure))
+	}
+	s.lastFailure = now
 	s.originWorks = false
 	hasExcuse := true
 	for hash := range hashes {
@@ -281,24 +303,24 @@ func (s *failureStreak) expectsFailure(hash uint64) bool {
 	return s.expectsFailureLocked(hash)
 }
 
-// expectsReloadToFail is expectsFailure for a key that has a stale value. An unsure process expects that only for store.TroubleTime after
-// its last failure, because a key that is read rarely may have failed in an outage long ago (TestOutageLongAgoLeavesStaleWaitToRareKey).
+// expectsReloadToFail is expectsFailure for a key that has a stale value. The failures may be those of an outage long ago
+// (TestOutageLongAgoLeavesStaleWaitToRareKey). So they count only until the next one is overdue by store.TroubleTime, which depends
+// on how often the keys are read (TestPeersReloadRareKeysOfBrokenOwner).
 func (s *failureStreak) expectsReloadToFail(hash uint64) bool {
 	if !s.isFailing() {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.expectsFailureLocked(hash) && (!s.isUnsureLocked() || clock.Now() < clock.After(s.lastFailure, store.TroubleTime))
+	return s.expectsFailureLocked(hash) && clock.Now() < clock.After(s.lastFailure, s.longestGap+store.TroubleTime)
 }
 
 // insists reports whether the process asks a peer to load a key even if the peer's loads fail too. If only a success of its own ended
 // that, a stand-in of a past outage would insist for ever, also on a broken owner (TestOutageInPastDoesNotExposeSmallCacheToBrokenOwner).
-// A timer would end it during an outage too, and so multiply the loads.
 func (s *failureStreak) insists(hash uint64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.expectsFailureLocked(hash) && !s.originWorks
+	return s.expectsFailureLocked(hash) && !s.originWorks && clock.Now() < clock.After(s.lastFailure, insistFor)
 }
 
 func (s *failureStreak) expectsFailureLocked(hash uint64) bool {

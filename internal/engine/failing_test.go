@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/store"
 )
 
 func TestLoadThatHasHungSinceOutageCausesNoWarning(t *testing.T) {
@@ -89,5 +90,58 @@ func TestFreshAnswerEndsInsistingUntilNextFailure(t *testing.T) {
 	fail()
 	if !s.insists(bad) {
 		t.Error("the process does not insist after a further failure")
+	}
+}
+
+// The process never loads again, and hears nothing from its peers.
+func TestEachStateStopsAffectingCallers(t *testing.T) {
+	const key, gap = 1, 7 * time.Second
+	for _, c := range []struct {
+		state             string
+		failures          []uint64
+		isPushed          bool
+		isFailing, isSure bool
+	}{
+		{state: "suspect", failures: []uint64{1, 2}},
+		{state: "unsure", failures: []uint64{1, 1, 1, 1, 1}, isFailing: true},
+		{state: "sure by a peer", failures: []uint64{1, 1, 1, 1, 1}, isPushed: true, isFailing: true, isSure: true},
+		{state: "sure by its keys", failures: []uint64{1, 2, 3, 4, 5}, isFailing: true, isSure: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var s failureStreak
+			fail := func(gap time.Duration, hashes ...uint64) {
+				for _, hash := range hashes {
+					time.Sleep(gap)
+					s.noteFailure(slices.Values([]uint64{hash}), clock.Now(), false)
+				}
+			}
+			fail(time.Hour, 9, 9) // the gap of an earlier streak does not count
+			s.noteSuccess(0)
+			time.Sleep(time.Hour)
+			fail(gap, c.failures...)
+			if c.isPushed {
+				s.noteEntryOfPeer(key)
+			}
+			repaired := time.Now()
+			endsAfter := func(effect string, d time.Duration, applies bool, holds func() bool) {
+				time.Sleep(time.Until(repaired.Add(d - time.Second)))
+				if got := holds(); got != applies {
+					t.Errorf("%s: %s just before %v: %t, want %t", c.state, effect, d, got, applies)
+				}
+				time.Sleep(2 * time.Second)
+				if holds() {
+					t.Errorf("%s: still %s after %v", c.state, effect, d)
+				}
+			}
+			endsAfter("serves expired values", gap+store.TroubleTime, c.isFailing, func() bool { return s.expectsReloadToFail(key) })
+			endsAfter("reports", reportFor, c.isSure, func() bool { return s.failingFor() > 0 })
+			endsAfter("insists", insistFor, c.isFailing, func() bool { return s.insists(key) })
+			if got := s.noteEntryOfPeer(key); got != c.isFailing {
+				t.Errorf("%s: a stand-in's entry starts a probe: %t, want %t", c.state, got, c.isFailing)
+			}
+			if s.noteEntryOfPeer(key) {
+				t.Errorf("%s: a second entry starts another probe at once", c.state)
+			}
+		})
 	}
 }

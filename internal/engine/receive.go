@@ -96,7 +96,7 @@ func (n *namedStore) receivePush(push *wire.Push, refusal wire.Status) *wire.Res
 // receiveEntry stores a pushed entry whose TTL counts from readAt, unless it is outdated. It returns false if there is no room.
 func (n *namedStore) receiveEntry(entry *wire.Entry, proof store.Proof, readAt int64) bool {
 	key := entry.AnyKey()
-	if wantsProbe := n.failures.noteEntryOfPeer(n.Hash(key)); wantsProbe {
+	if entry.GetStaleMs() == 0 && n.failures.noteEntryOfPeer(n.Hash(key)) { // a stale entry shows no successful load
 		n.startProbe(key)
 	}
 	r := store.Result{Entry: n.entryFromMemoryOfPeer(entry, entry.GetNotFound(), readAt)}

@@ -39,7 +39,8 @@ import (
 // holdFor returns the hold for which a caller with a stale entry has to wait, or nil if it takes that entry at once. how describes
 // the caller.
 func (m *missPath) holdFor(e *store.Entry, reload *store.Call, isNew bool, how *store.How) *store.Call {
-	isTroubled := reload != nil && m.failures.expectsReloadToFail(m.Hash(reload.Key())) || m.loader.pace.isSlow(m.cfg.StaleWait)
+	// This process's failures say nothing about a fetch from the owner (TestReplicaWaitsAgainAfterOutage).
+	isTroubled := reload != nil && reload.IsLoad() && m.failures.expectsReloadToFail(m.Hash(reload.Key())) || m.loader.pace.isSlow(m.cfg.StaleWait)
 	if reload == nil || isTroubled || m.checkNested(how.OuterLoads, reload.Key()) != nil { // a loader may read its own old value
 		return nil
 	}
