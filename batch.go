@@ -15,14 +15,17 @@ import (
 //
 //	func loadUsers(ctx context.Context, ids []string) (map[string]User, time.Duration, error) {
 //		users, err := db.Users(ctx, ids) // SELECT … WHERE id = ANY($1)
-//		return users, time.Hour, err
+//		if err != nil {
+//			return nil, 0, err
+//		}
+//		return users, time.Hour, nil
 //	}
 //
 // For a [Cache.GetMany], each process calls its loader with the missing keys that it owns (see [Options].MaxBatch). For
 // a single Get, the loader gets one key. Only loads that are queued for Options.MaxLoads or a [Limiter] may be combined
 // into one call for several callers. A call counts as one load against these limits.
 //
-//   - A key in vs is cached for ttl, even if err is not nil.
+//   - A key in vs is cached for ttl. If err is not nil, its callers still get the value, but see "Failed queries".
 //   - If err is nil, a key that is missing from vs is "not found". That answer is cached for [Options].NotFoundTTL,
 //     whatever ttl is.
 //   - If err is not nil, every key that is missing from vs fails with err. An err that joins several errors means "not
@@ -38,6 +41,19 @@ import (
 // A batch loader that itself calls Get or GetMany, on any cache, can cause duplicate loads. Once it has had to wait in
 // a nested call, other loaders that need a key of its cache load that key again, and no longer share a running batch.
 // That batch might be waiting for them, which would be a deadlock.
+//
+// # Failed queries
+//
+// Return no values after a failed query. Code that ends with "return lists, rows.Err()" returns lists that are empty or
+// cut short. The callers of these keys get the incomplete values and no error, and [Stats].LoadErrors does not count them.
+//
+// To limit the harm, values beside an error are cached for five seconds at most, and the cache logs a warning, once a
+// minute at most. Neither happens if err means "not found", or if it is or wraps a [KeyErrors], even an empty one. So
+// return KeyErrors if the values are complete, as when one shard of several is down.
+//
+// An incomplete value can still last longer in two ways. [Options].StaleFor comes on top of the five seconds: the
+// value replaces the good stale value, and is itself served stale until a reload replaces it. And if another loader reads
+// the value, that loader's result is cached for its own TTL.
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
 // NewBatch is like [New], with a [BatchLoader]. It panics if load is nil.
@@ -55,6 +71,9 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 // A key in KeyErrors has failed, even if the loader also returned a value for it. A key that has neither an error nor a
 // value is "not found". The loader may return an empty KeyErrors, wrap it, or join it with other errors. If it is
 // joined with an error of another type, the keys that have neither fail with that other error.
+//
+// Values beside a KeyErrors are cached for their whole TTL, and values beside a plain error for five seconds at most. If
+// the values are complete and all other keys have failed with err, return errors.Join(KeyErrors[K]{}, err).
 //
 //nolint:errname // it holds many
 type KeyErrors[K comparable] map[K]error

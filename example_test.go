@@ -215,7 +215,8 @@ func ExampleNewBatch() {
 	// {the ada} <nil>
 }
 
-// A BatchLoader may return values and an error: only the other keys have failed.
+// A BatchLoader may return partial results on purpose: only the keys without a value fail. Beside a plain error, the values are
+// cached for five seconds at most, and the cache logs a warning. KeyErrors avoids both. After a failed query, return no values.
 func ExampleBatchLoader() {
 	var load peercache.BatchLoader[string] = func(context.Context, []string) (map[string]string, time.Duration, error) {
 		return map[string]string{"a": "1"}, time.Minute, errors.New("page 2 is missing")

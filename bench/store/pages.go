@@ -207,7 +207,10 @@ func newPageReader[K comparable](way string, entries int) pageReader[K] {
 	}
 	cache := newPageCache(func(ctx context.Context, keys []K) (map[K]string, time.Duration, error) {
 		values, err := load(ctx, keys)
-		return values, time.Hour, err
+		if err != nil {
+			return nil, 0, err
+		}
+		return values, time.Hour, nil
 	})
 	if way == byGetMany {
 		return func(keys []K) (map[K]string, error) { return cache.GetMany(ctx, keys) }

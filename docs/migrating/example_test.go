@@ -215,7 +215,10 @@ func Example_oneProcess() {
 	ctx := context.Background()
 	users := peercache.NewBatch("users", func(ctx context.Context, ids []string) (map[string]User, time.Duration, error) {
 		found, err := db.Users(ctx, ids)
-		return found, time.Minute, err
+		if err != nil {
+			return nil, 0, err
+		}
+		return found, time.Minute, nil
 	}, &peercache.Options{
 		MaxBytes:    256 << 20,
 		StaleFor:    time.Hour,   // after the minute, users get the old value while it is loaded again

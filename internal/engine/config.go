@@ -90,6 +90,10 @@ type Loaded struct {
 	Value store.Value
 	TTL   time.Duration
 	Err   error
+
+	// IsSuspect says that a batch loader has returned the value beside an error of its whole call. The value may be incomplete,
+	// and is kept for suspectTTL at most.
+	IsSuspect bool
 }
 
 // Errors makes the errors whose types are public, and converts errors for their way to a peer.

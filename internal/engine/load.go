@@ -18,6 +18,11 @@ import (
 // refreshShare is the last part of its TTL in which a hot entry is reloaded. The origin then gets at most a ninth more loads.
 const refreshShare = 10 // one tenth
 
+// suspectTTL limits the TTL of a value that may come from a failed query: see [Loaded]. Such a value is still stored, because some
+// loaders return the values of their healthy shards in that way. These shards would otherwise get every request, and lose their
+// stale values. The time is arbitrary.
+const suspectTTL = 5 * time.Second
+
 // A loader calls the user's function for loads, ends them with its results, and decides how long these are kept.
 type loader struct {
 	*namedStore
@@ -276,6 +281,9 @@ func (l *loader) makeResult(r *store.Result, loaded Loaded, start int64) {
 	at := clock.Now()
 	switch r.Err = loaded.Err; {
 	case loaded.Err == nil:
+		if loaded.IsSuspect && (loaded.TTL == 0 || loaded.TTL > suspectTTL) {
+			loaded.TTL = suspectTTL
+		}
 		ttl := l.cfg.jitteredTTL(loaded.TTL)
 		r.Entry = l.store.NewEntry(loaded.Value, clock.After(at, ttl))
 		if loaded.TTL < 0 {

@@ -96,20 +96,36 @@ func (e earlyReloads) start(key string, source store.Source) *store.Call {
 func (l *loader) noteTTL(results []Loaded) {
 	if i := slices.IndexFunc(results, func(r Loaded) bool { return r.Err == nil }); i >= 0 && results[i].TTL >= 0 {
 		l.shortTTL.note(l.cfg.cappedTTL(results[i].TTL))
+		if results[i].IsSuspect {
+			l.shortTTL.noteSuspect()
+		}
 	}
 }
 
 // A shortTTL follows the shortest TTL that a loader has returned lately. It stands in for the TTLs of entries, which only know when
 // they expire. Most loaders always return the same TTL. With several, the shortest makes sure that no entry is reloaded in the
 // middle of its life. The zero value knows of no TTL.
-type shortTTL struct{ nanoseconds atomic.Int64 }
+type shortTTL struct {
+	nanoseconds  atomic.Int64
+	suspectUntil atomic.Int64 // when the latest suspect value expires, or clock.Past
+}
 
 // note takes a shorter TTL at once, and moves toward a longer one by an eighth (arbitrary). Of concurrent calls, one may be lost.
 func (s *shortTTL) note(ttl time.Duration) {
-	if old := s.load(); old > 0 {
+	if old := time.Duration(s.nanoseconds.Load()); old > 0 {
 		ttl = min(ttl, old+old/8+time.Millisecond)
 	}
 	s.nanoseconds.Store(int64(ttl))
 }
 
-func (s *shortTTL) load() time.Duration { return time.Duration(s.nanoseconds.Load()) }
+// noteSuspect makes suspectTTL count for as long as a value with that TTL lives. With note, one failed query would be remembered for
+// dozens of calls, in which keys drift apart (TestKeysOfGetManyStayInOneCallAfterFailedQuery).
+func (s *shortTTL) noteSuspect() { s.suspectUntil.Store(clock.After(clock.Now(), suspectTTL)) }
+
+func (s *shortTTL) load() time.Duration {
+	ttl := time.Duration(s.nanoseconds.Load())
+	if until := s.suspectUntil.Load(); until != clock.Past && until > clock.Now() {
+		return min(ttl, suspectTTL)
+	}
+	return ttl
+}

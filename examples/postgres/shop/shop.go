@@ -116,7 +116,10 @@ func newShop(db Database, node *peercache.Node, client *peercache.Client, log *s
 	}
 	loadProducts := func(ctx context.Context, ids []int64) (map[int64]Product, time.Duration, error) {
 		products, err := db.Products(ctx, ids)
-		return products, ttl, err
+		if err != nil {
+			return nil, 0, err
+		}
+		return products, ttl, nil
 	}
 	return &Shop{
 		db:       db,

@@ -47,6 +47,7 @@ type Log struct {
 	failureLines clock.Limiter
 
 	failingLines clock.Limiter // about loads that keep failing
+	suspectLines clock.Limiter // about values beside an error
 }
 
 // New returns the log of a cache.

@@ -67,6 +67,16 @@ func (l *Log) GotOtherKeys(n int) {
 	}
 }
 
+// GotValuesBesideError logs that a batch loader has returned values beside an error of its whole call, once a minute at most. If
+// every key has a value, no caller gets that error. key is one of the keys with a value.
+func (l *Log) GotValuesBesideError(key string, err error) {
+	if l.suspectLines.Allow() {
+		l.cfg.Logger().Warn("peercache: a batch loader has returned values beside an error, so they may be incomplete, "+
+			"and expire within 5 seconds: return no values after a failed query, or return KeyErrors if the values are complete",
+			"cache", l.cfg.Cache, "err", textOf(err, key))
+	}
+}
+
 // FunctionTimedOut notes that a function of GetOrLoad has run for LoadTimeout. Its caller gets the function's own result, which does
 // not name that option.
 func (l *Log) FunctionTimedOut() {

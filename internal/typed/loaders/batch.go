@@ -45,11 +45,12 @@ func (b batch[E, K, V]) bind(results *resultMaker[V]) loadFunc {
 			return all
 		}
 		vs, ttl, err := b.load(ctx, distinct)
-		own, rest := splitErrors[E](err, results.errors)
+		own, hasKeyErrors, rest := splitErrors[E](err, results.errors)
 		if n := countOthers(vs, asked) + countOthers(map[K]error(own), asked); n > 0 {
 			results.log.GotOtherKeys(n)
 		}
 		withoutValue := results.ofError(0, rest)
+		hasFailed := !hasKeyErrors && !results.errors.MeansNotFound(rest)
 		for i, key := range keys {
 			switch v, ok := vs[key]; {
 			case all[i].Err != nil:
@@ -57,9 +58,13 @@ func (b batch[E, K, V]) bind(results *resultMaker[V]) loadFunc {
 				all[i] = results.ofError(0, own[key])
 			case ok:
 				all[i] = results.of(v, ttl, nil)
+				all[i].IsSuspect = hasFailed
 			default:
 				all[i] = withoutValue
 			}
+		}
+		if i := slices.IndexFunc(all, func(l engine.Loaded) bool { return l.IsSuspect }); i >= 0 {
+			results.log.GotValuesBesideError(texts[i], rest)
 		}
 		return all
 	}
@@ -81,11 +86,11 @@ func countOthers[K comparable, V any](returned map[K]V, asked map[K]bool) int {
 
 // splitErrors returns the errors that a batch loader has given single keys, and that of all others without a value.
 // The latter means "not found" only if all its leaves do: the loader may have joined the ErrNotFound of one key and
-// the timeout of another.
-func splitErrors[E ~map[K]error, K comparable](err error, f *errorcodec.Codec) (own E, rest error) {
+// the timeout of another. hasKeyErrors is also true for an empty KeyErrors.
+func splitErrors[E ~map[K]error, K comparable](err error, f *errorcodec.Codec) (own E, hasKeyErrors bool, rest error) {
 	own = make(E)
-	if _, rest = takeKeyErrors(own, err); rest == nil {
-		return own, store.ErrNotFound
+	if hasKeyErrors, rest = takeKeyErrors(own, err); rest == nil {
+		return own, hasKeyErrors, store.ErrNotFound
 	}
 	all := leaves(rest, f)
 	if f.MeansNotFound(rest) && slices.ContainsFunc(all, func(leaf error) bool { return !f.MeansNotFound(leaf) }) {
@@ -94,7 +99,7 @@ func splitErrors[E ~map[K]error, K comparable](err error, f *errorcodec.Codec) (
 	if len(all) > largeError {
 		rest = manyerrors.Share(rest)
 	}
-	return own, rest
+	return own, hasKeyErrors, rest
 }
 
 // takeKeyErrors adds all KeyErrors in the tree of err to dst, and reports whether there are any. It returns the rest.
