@@ -135,3 +135,24 @@ func TestSweepSkipsUnusedPages(t *testing.T) {
 		t.Errorf("%d entries found expired by %d Sets, want the one there is", st.Expirations, sets)
 	}
 }
+
+func TestClearAbandonsResizeOfIndex(t *testing.T) {
+	c := New(Options[int]{MaxBytes: 1 << 30, Shards: 1})
+	for i := 0; c.shards[0].nextIndex.copied == 0; i++ {
+		if i > 10*resizeStep {
+			t.Fatal("no resize has taken several steps, so the test shows nothing")
+		}
+		c.Set("old"+strconv.Itoa(i), 0, i, Terms{Expires: 1})
+	}
+	c.Clear()
+	for i := range 100 {
+		key := "new" + strconv.Itoa(i)
+		c.Set(key, 0, i, Terms{Expires: 1})
+		if got, ok := c.Get(key, 0); got != i || !ok {
+			t.Fatalf("Get(%q) after its Set = %d, %t; want %d, true", key, got, ok, i)
+		}
+	}
+	if err := c.shards[0].index.audit(); err != nil {
+		t.Error(err)
+	}
+}
