@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
@@ -89,6 +90,38 @@ func TestGoodbyeChangesNothingButHasJustLeft(t *testing.T) {
 		synctest.Wait()
 		if stays.HasJustLeft(url) {
 			t.Error("HasJustLeft after a successor has connected = true")
+		}
+	})
+}
+
+// A registry's adapter drops a process that has just left, which then gets no Removes.
+func TestHasJustLeftIsFalseDuringSlowHandoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.Registry.NewCluster(t, 3)
+		cache := cachetest.Caches(c, "c", clustertest.ValueOf, nil)[0]
+		for i := range 300 { // so many that both peers inherit some
+			clustertest.WantValue(t, cache, fmt.Sprint(i))
+		}
+		key, url := clustertest.OwnedBy(t, c, cache, "k", 0), c.Node(0).Self().URL
+		clustertest.WantValue(t, cache, key)
+
+		// The handoff waits for node 2, while node 1 would hear a goodbye at once.
+		c.Delay(2, 200*time.Millisecond)
+		left := make(chan error, 1)
+		go func() { left <- c.Node(0).Leave(t.Context()) }()
+		time.Sleep(100 * time.Millisecond)
+		if _, ok := cache.Peek(key); !ok {
+			t.Error("the process no longer serves from memory, so the test shows nothing")
+		}
+		if c.Node(1).HasJustLeft(url) {
+			t.Error("HasJustLeft during the handoff = true")
+		}
+
+		if err := <-left; err != nil {
+			t.Fatal(err)
+		}
+		if !c.Node(1).HasJustLeft(url) {
+			t.Error("HasJustLeft after Leave = false")
 		}
 	})
 }
