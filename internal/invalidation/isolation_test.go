@@ -180,3 +180,21 @@ func TestRemoveOfCutOffProcessFailsAtOnceUntilItCountsAsLastSurvivor(t *testing.
 		}
 	})
 }
+
+// Gossip brings the lost peers back just after a call has found no recipients. They are active, and may serve the old value.
+func TestCallWithoutRecipientsFailsIfLostPeersReturnMeanwhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, p, _, _ := cutOffProcess(t)
+		c.down.Store(true)
+		p.peers.SetMembers(nil)
+		time.Sleep(peers.RecentTime)
+		began := p.peers.View()
+		p.setMembers(c.processes[1:]...)
+		if err := p.reachedNobodySince(began); len(unacknowledgedIn(err)) != 2 {
+			t.Errorf("reachedNobodySince = %v, want both peers named", err)
+		}
+		if err := p.ReachedNobody(); len(unacknowledgedIn(err)) != 2 {
+			t.Errorf("ReachedNobody = %v, want both peers named", err)
+		}
+	})
+}
