@@ -83,7 +83,8 @@ func TestRoundTripsDoNotGrowWithTables(t *testing.T) {
 		var writes, before atomic.Int64
 		p := newGroup(t, db).quickProcess(ways[1], new(fakeCache), names...)
 		p.writing.Store(new(func(data []byte) {
-			if n := writes.Add(1); strings.Contains(string(data), "CREATE_REPLICATION_SLOT") {
+			n := writes.Add(1)
+			if strings.Contains(string(data), "CREATE_REPLICATION_SLOT") {
 				before.Store(n)
 			}
 		}))

@@ -189,7 +189,7 @@ func yearMove(s *yearService) {
 func yearRestart(s *yearService) {
 	s.withoutWrites(func() {
 		s.server.stop(syscall.SIGINT)
-		time.Sleep(2 * time.Second)
+		<-time.After(2 * time.Second)
 		if err := s.server.start(); err != nil {
 			s.t.Fatal(err)
 		}
