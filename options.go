@@ -239,8 +239,9 @@ type Options struct {
 	// serialized value, so only [Cache.Verify] notices that a caller has modified a value.
 	//
 	// A Remove may be stuck behind a network partition. So no mismatch is counted while a member does not respond, nor
-	// for ten minutes after a silent member was dropped. But with SetPeers, a process whose list has never had a peer
-	// cannot know of a partition, and counts the writes behind it as mismatches.
+	// for ten minutes after a member has crashed or was dropped, although equal values still count as Verified. But with
+	// SetPeers, a process whose list has never had a peer cannot know of a partition, and counts the writes behind it
+	// as mismatches.
 	//
 	// Without a node, see also [Cache.Close].
 	//
