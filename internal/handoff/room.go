@@ -12,10 +12,13 @@ import (
 // still freeing memory asks the sender of a push to wait, instead of dropping or evicting entries
 // (TestFullCachesSurviveRolloutWithSlowNewProcess). A leaving process waits for half of its time to leave at most. It stops
 // earlier for a peer that has handed off nothing for roomPatience.
+//
+// Only a leaving process waits. It accepts no entries, so no cycle can form. Processes that stay send each other new replicas,
+// and would each wait for the other (TestOnlyLeavingProcessWaitsForRoom).
 
 const (
 	// roomPatience is how long a process counts as freeing memory after it has last done so, and how long one batch waits
-	// for room at most. Two full processes may wait for each other so long. With 2 seconds, a rollout on a machine
+	// for room at most. With 2 seconds, a rollout on a machine
 	// that was short of processors lost up to 8 % of the entries.
 	roomPatience = 5 * time.Second
 
@@ -57,5 +60,5 @@ func (m *Mover) awaitRoomAtPeer(ctx context.Context) bool {
 // canWaitForRoomLocked reports whether a batch that was first sent at a time may wait for room at its peer.
 func (m *Mover) canWaitForRoomLocked(batch []*queuedEntry, firstSent int64) bool {
 	now := clock.Now()
-	return batch[0].foundBySweep() && now < clock.After(firstSent, roomPatience) && (m.leave == nil || now < m.leave.waitsUntil)
+	return batch[0].foundBySweep() && now < clock.After(firstSent, roomPatience) && m.leave != nil && now < m.leave.waitsUntil
 }

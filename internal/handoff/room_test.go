@@ -2,6 +2,7 @@ package handoff
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -39,6 +40,22 @@ func TestLeaveWaitsForRoomOnlyForAWhile(t *testing.T) {
 			p.wantLeftBehind(1, errPeerFull)
 		})
 	}
+}
+
+func TestOnlyLeavingProcessWaitsForRoom(t *testing.T) {
+	inBubble(t, "a", func(t *testing.T, p *process) {
+		var sent atomic.Int64
+		p.setPeers("b", func(ctx context.Context, push *wire.Push) (*wire.Response, error) {
+			sent.Add(int64(len(push.GetEntries())))
+			return hasNoRoomYet(ctx, push)
+		})
+		p.newCache(1).store(keysOwnedBy("b", "ab", 1))
+		p.setRing("ab")
+		elapse(2 * roomPatience)
+		if n := sent.Load(); n != 1 {
+			t.Errorf("the entry was sent %d times, want once", n)
+		}
+	})
 }
 
 func TestProcessExpectsRoomOnlyWhileItGivesUpEntries(t *testing.T) {
