@@ -43,38 +43,68 @@ func (f *peerFailures) rescue(url string) {
 
 // memberGone finds out in the background what has become of a process that is no member any more, unless it is known to have
 // left or ended.
-//
-// A process that was taken off the list is asked again for as long as it may be leaving. Otherwise this process would name it
-// in acknowledgements for seconds after its end, and a new process, which has never listed it, would wait for it in vain
-// (TestRemoveOfNewProcessDoesNotWaitForItsPredecessor).
 func (f *peerFailures) memberGone(member *peers.Record) {
 	f.work.Go(func() {
 		r := f.peers.View().Find(member)
 		if r == nil || r.State == peers.Left || r.State == peers.Ended {
 			return
 		}
-		end := clock.After(clock.Now(), wire.MaxLeaveTime)
-		for isFirst := true; f.askFormerMember(r, isFirst) && clock.Now() < end; isFirst = false {
-			if !f.isAwaitedOffList(r) || clock.Sleep(f.work.Context(), wire.MaxRedialPause) != nil {
-				return
+		switch f.askFormerMember(r) {
+		case stillServes:
+			f.watchUnlisted(r)
+		case isSilent:
+			if f.work.Context().Err() == nil {
+				f.peers.Report(r.URL, r.Boot, peers.Unanswered)
 			}
+		case hasStopped:
 		}
 	})
 }
 
-func (f *peerFailures) isAwaitedOffList(r *peers.Record) bool {
-	view := f.peers.View()
-	r = view.Find(r)
-	return r != nil && r.State == peers.Unlisted && slices.Contains(view.Returning(), r.URL)
+// watchUnlisted asks a process that was taken off the list again, for as long as it may be leaving. Otherwise this process would
+// name it in acknowledgements for seconds after its end, and a new process, which has never listed it, would wait for it in vain
+// (TestRemoveOfNewProcessDoesNotWaitForItsPredecessor).
+//
+// The process is awaited only for some seconds after each of its syncs. In between, it is asked seldom. Only the process knows its
+// time to leave, so each of its answers prolongs the watch (TestRemoveOfNewProcessDoesNotWaitForSlowLeaver). A request that fails
+// proves nothing: the connection has probably ended with the process, and the next attempt tells.
+func (f *peerFailures) watchUnlisted(r *peers.Record) {
+	asked := clock.Now()
+	end, latestEnd := clock.After(asked, wire.MaxLeaveTime), clock.After(asked, peers.SplitTime)
+	for clock.Now() < end && clock.Sleep(f.work.Context(), wire.MaxRedialPause) == nil {
+		view := f.peers.View()
+		if current := view.Find(r); current == nil || current.State != peers.Unlisted {
+			return
+		}
+		if !slices.Contains(view.Returning(), r.URL) && clock.Now() < clock.After(asked, wire.MaxLeaveTime/2) {
+			continue
+		}
+		asked = clock.Now()
+		switch answer := f.askFormerMember(r); {
+		case answer == hasStopped:
+			return
+		case answer == stillServes && !view.HasSuccessor(r.URL, r.Boot):
+			end = min(clock.After(asked, wire.MaxLeaveTime), latestEnd)
+		}
+	}
 }
 
-// askFormerMember sends a former member a request, and reports whether it may still serve. Otherwise there is something to learn:
+// A formerAnswer is what a request tells about a former member.
+type formerAnswer int
+
+const (
+	stillServes formerAnswer = iota
+	hasStopped
+	isSilent
+)
+
+// askFormerMember sends a former member a request. Unless it still serves, there is something to learn:
 //
 //   - It refuses the connection. This process may have sent it no request since its death, and only a refused connection
 //     makes gossip examine it.
 //   - It says that it is leaving or has left. This process has missed the announcement (TestNodeThatSaysItHasLeftIsNoFailure).
 //   - It is silent. Then a list may have dropped it because the network is cut, on its side or on this one.
-func (f *peerFailures) askFormerMember(r *peers.Record, isFirst bool) (serves bool) {
+func (f *peerFailures) askFormerMember(r *peers.Record) formerAnswer {
 	resp, err := f.requests.Call(f.work.Context(), r.URL, &wire.Request{Op: &wire.Request_Members{Members: &wire.Members{}}})
 	refused, isRefusal := errors.AsType[*wire.RefusedError](err)
 	hasLeft := isRefusal && refused.Status == wire.Status_DRAINING && (refused.Boot == r.Boot || refused.Boot == 0)
@@ -86,13 +116,11 @@ func (f *peerFailures) askFormerMember(r *peers.Record, isFirst bool) (serves bo
 	case address.Refused(err):
 		f.peers.StoppedServing(r.URL, r.Boot)
 	case err == nil || isRefusal:
-		return true
-	case !isFirst:
-		return true // it has answered before, so the connection has probably ended with it: the next attempt tells
-	case f.work.Context().Err() == nil:
-		f.peers.Report(r.URL, r.Boot, peers.Unanswered)
+		return stillServes
+	default:
+		return isSilent
 	}
-	return false
+	return hasStopped
 }
 
 // failedPeers returns the former members that have died or are cut off. A process that has given up its keys no longer
