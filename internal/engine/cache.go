@@ -41,7 +41,7 @@ func New(cfg *Config) *Cache { return NewShared(cfg, NewCaches(newStandalone()))
 func NewShared(cfg *Config, caches *Caches) *Cache {
 	own := newNamedStore(cfg, caches.cluster, caches.mover)
 	if cfg.Pool != nil {
-		own.keeper.room.pooled = caches.stores
+		own.keeper.pooled = caches.stores
 	}
 	c := &Cache{cfg: cfg, caches: caches, own: own, guests: newGuests(own, cfg.MaxBytes), loader: newLoader(own)}
 	c.notifier = &notifier{callback: cfg.OnInvalidate, start: func(f func()) {

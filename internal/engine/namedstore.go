@@ -35,6 +35,7 @@ type namedStore struct {
 	failures      failureStreak    // of the loader; stays unused in a guest
 	startProbe    func(key string) // [loader.probe]; nil in a guest
 	keeper        replicaKeeper
+	usage         usage
 	counters      *counters
 	setQueues     [setQueues]setQueue
 }

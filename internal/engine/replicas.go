@@ -18,7 +18,7 @@ import (
 // A hit of the owner's own callers is not noted, because it would get slower.
 //
 // Replicas that stay take memory. If they do not fit beside the entries in use, they would cost more loads every minute than they
-// save in a crash. replicaroom.go finds that out, and the owner then leaves the replicas alone.
+// save in a crash. inuse.go finds that out, and the owner then leaves the replicas alone.
 
 const (
 	// maxRequestedBytes bounds the memory of the noted keys, each with unconfirmedOverhead: about 50,000 keys. Those that find no
@@ -34,8 +34,8 @@ const (
 
 // A replicaKeeper passes the requests for the entries of one store on to their replicas.
 type replicaKeeper struct {
-	named *namedStore
-	room  replicaRoom
+	named  *namedStore
+	pooled func() []*namedStore // the stores that share a node's limit; nil without one
 
 	defersUntil atomic.Int64 // see defers
 
@@ -75,24 +75,19 @@ func (k *replicaKeeper) note(key string) {
 // runRound confirms the requested entries to their other holders, if that is due. A slow holder delays no other.
 func (k *replicaKeeper) runRound() {
 	n := k.named
-	r, byHolder := n.store.Ring(), make(map[string][]replicaEntry)
-	var firstReplicas []replicaEntry
 	requested, evictsQuickly := k.takeIfDue()
+	if len(requested) == 0 || !k.hasRoom() {
+		return
+	}
+	r, byHolder := n.store.Ring(), make(map[string][]replicaEntry)
 	for key := range requested {
 		e, isFresh := n.store.Peek(key)
 		if !isFresh || !e.IsHeld() {
 			continue
 		}
-		for i, holder := range n.otherHolders(r, key) {
-			rep := replicaEntry{key, e.Bytes(), e.IsNotFound(), i == 0, n.Hash(key), placement{e.ExpiresAt(), r.Version}}
-			byHolder[holder] = append(byHolder[holder], rep)
-			if rep.isFirst {
-				firstReplicas = append(firstReplicas, rep)
-			}
+		for _, holder := range n.otherHolders(r, key) {
+			byHolder[holder] = append(byHolder[holder], replicaEntry{key, e.Bytes(), e.IsNotFound()})
 		}
-	}
-	if fits := k.room.noteRound(firstReplicas, n.store, n.cfg.Replicas); !fits {
-		return
 	}
 	if evictsQuickly {
 		k.defersUntil.Store(clock.After(clock.Now(), 3*confirmationDelay))
@@ -122,9 +117,6 @@ func (k *replicaKeeper) takeIfDue() (requested map[string]struct{}, evictsQuickl
 type replicaEntry struct {
 	key, bytes string
 	notFound   bool
-	isFirst    bool   // the holder is the first after the owner
-	hash       uint64 // of the key
-	placement  placement
 }
 
 // confirmAt asks a holder about its replicas, and sends it those that it lacks.
@@ -138,9 +130,6 @@ func (k *replicaKeeper) confirmAt(holder string, replicas []replicaEntry) {
 			return
 		}
 		for i, isThere := range confirmed {
-			if chunk[i].isFirst {
-				k.room.noteAnswer(&chunk[i], isThere)
-			}
 			if !isThere {
 				n.mover.Send(holder, n, chunk[i].key, handoff.Held)
 			}

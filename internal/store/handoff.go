@@ -75,15 +75,16 @@ func (s *Store) ToHandOff(inSlot func(slot int) bool, minHeat int, stale bool) i
 	}
 }
 
-// ColdBytes estimates the bytes of the copies, and of the entries that were not requested repeatedly of late. It takes time that grows
-// with the store.
-func (s *Store) ColdBytes() int64 {
-	const inUse, sampleSize = 3, 1024 // the heat of a single request is 1, or 2 if the sketch confuses its key with another
-	stride, cold := 1+s.Len()/sampleSize, s.Bytes()
+// BytesInUse estimates the bytes of the entries that were requested repeatedly of late, without copies. It takes time that grows
+// with the store (BenchmarkBytesInUse).
+func (s *Store) BytesInUse() (bytes int64) {
+	const inUse = 4 // the heat. With 3, abandoned sessions would count, because a protected entry has 2 without any request
+	const sampleSize = 1024
+	stride := 1 + s.Len()/sampleSize
 	for e := range s.memory.HotFunc(inUse, clock.Now(), s.bySlot(func(slot int) bool { return slot%stride == 0 })) {
-		cold -= int64(stride) * (lru.Overhead + int64(len(e.Key)) + e.Terms.Size)
+		bytes += int64(stride) * (lru.Overhead + int64(len(e.Key)) + e.Terms.Size)
 	}
-	return max(cold, 0)
+	return min(bytes, s.Bytes())
 }
 
 // Copies iterates over the keys of the copies in the slots that inSlot selects. inSlot is as for ToHandOff.

@@ -42,6 +42,7 @@ type fullLoad struct {
 	crawler   float64 // the share of the reads whose keys are never read again
 	second    float64 // read at random processes like popular, from the second cache
 	zipf      float64 // the share of the reads from Zipf's distribution, over 25 times the memory
+	ranked    float64 // if it is not 0, the popular keys are read by Zipf's distribution, with this exponent
 }
 
 // A fullRun is a cluster under a fullLoad.
@@ -62,6 +63,9 @@ func startFull(t *testing.T, load fullLoad, seed uint64) *fullRun {
 	t.Helper()
 	r := &fullRun{fullLoad: load, t: t, rng: rand.New(rand.NewPCG(seed, 1)), alive: fullNodes}
 	r.ranks = rand.NewZipf(r.rng, 1.01, 10, 25*fullMemory)
+	if r.ranked > 0 {
+		r.ranks = rand.NewZipf(r.rng, r.ranked, 1, uint64(r.popular*fullMemory)-1)
+	}
 	if r.value == 0 {
 		r.value = 900
 	}
@@ -127,6 +131,8 @@ func (r *fullRun) readBatch() {
 			crawled = append(crawled, fmt.Sprint("once", n))
 		case p < r.crawler+r.zipf:
 			keys = append(keys, fmt.Sprint("rank", r.ranks.Uint64()))
+		case r.ranked > 0:
+			keys = append(keys, r.popularKey(int(r.ranks.Uint64())))
 		case r.rng.Float64()*(r.popular+r.second) < r.second:
 			crawled = append(crawled, fmt.Sprint("page", r.rng.IntN(int(r.second*fullMemory))))
 		case r.rng.Float64()*(r.popular+r.ownerOnly) < r.popular:
@@ -228,6 +234,10 @@ var fullLoads = []struct {
 	{"three sets take turns", false, fullLoad{replicas: 1, popular: 0.27, turns: 3}},
 	{"a second cache under the limit", false, fullLoad{replicas: 1, popular: 0.3, second: 0.45, isShared: true}},
 	{"half only at their owners", false, fullLoad{replicas: 1, popular: 0.3, ownerOnly: 0.45}},
+	{"ranked 30 %, crawler", false, fullLoad{replicas: 1, popular: 0.3, ranked: 1.01, crawler: 0.1}}, // its rare keys are not in use
+	{"ranked 70 %", false, fullLoad{replicas: 1, popular: 0.7, ranked: 1.01}},
+	{"two caches, 60 %", false, fullLoad{replicas: 1, popular: 0.3, second: 0.3, isShared: true}},
+	{"popular 60 %, crawler", false, fullLoad{replicas: 1, popular: 0.6, crawler: 0.1}},
 }
 
 // TestFullCachesWithReplicas prints its figures with -v. It uses only the API, so it also runs in an earlier release. The caches are small,
@@ -274,6 +284,7 @@ func TestReplicasGiveWayToEntriesInUse(t *testing.T) {
 	}{
 		"the requested entries are too many": {fullLoad{replicas: 1, popular: 0.6}, 90},
 		"holders lose replicas":              {fullLoad{replicas: 1, popular: 0.3, ownerOnly: 0.45}, 300},
+		"rare keys would be displaced":       {fullLoad{replicas: 1, popular: 0.7, ranked: 1.01}, 900},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
