@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/store"
@@ -18,10 +19,13 @@ import (
 // both sides.
 
 const (
-	// confirmationDelay is for how long keys are collected, and so the least time between two requests to an owner: 5.4 seconds. A key
+	// confirmationDelay is the time between two requests to an owner, and so for how long keys are collected at most: 5.4 seconds. A key
 	// that is read all the time is due just after the next request, and so is in every second one.
 	confirmationDelay   = store.ConfirmationTime - confirmationTimeout
 	confirmationTimeout = 2 * time.Second
+
+	// ownersAtOnce bounds the owners that a process asks at one moment, and so the CPU time that this takes in one piece.
+	ownersAtOnce = 16
 
 	// maxUnconfirmedBytes bounds the memory of the collected keys, each with unconfirmedOverhead: about 100,000 keys a second. A copy
 	// beyond that ends, and is fetched again.
@@ -33,8 +37,8 @@ const (
 type confirmer struct {
 	named *namedStore
 
-	mu      sync.Mutex // guards the fields below
-	waiting []store.Unconfirmed
+	mu      sync.Mutex                    // guards the fields below
+	waiting map[int64][]store.Unconfirmed // by the time at which their owners are asked; each time has a timer
 	bytes   int
 }
 
@@ -44,21 +48,42 @@ func (c *confirmer) add(key string) {
 	if !mustAsk {
 		return
 	}
+	now := clock.Now()
+	due := nextConfirmation(c.named.store.Ring(), c.named.Hash(key), now)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.bytes += len(key) + unconfirmedOverhead; c.bytes > maxUnconfirmedBytes {
+	if c.bytes >= maxUnconfirmedBytes {
 		return
 	}
-	if c.waiting = append(c.waiting, u); len(c.waiting) == 1 {
-		time.AfterFunc(confirmationDelay, c.askOwners)
+	c.bytes += len(key) + unconfirmedOverhead
+	if c.waiting == nil {
+		c.waiting = make(map[int64][]store.Unconfirmed)
+	}
+	if c.waiting[due] = append(c.waiting[due], u); len(c.waiting[due]) == 1 {
+		time.AfterFunc(time.Duration(due-now), func() { c.askOwners(due) })
 	}
 }
 
-// askOwners asks about all collected copies. A slow owner delays no other.
-func (c *confirmer) askOwners() {
+// nextConfirmation returns when the owner of a key is asked next. That is the same time in all caches of a process, so that their
+// requests share writes, and wake the owner once (TestCachesAskAnOwnerTogether). It differs between processes that start together, and
+// in a large cluster between groups of owners.
+func nextConfirmation(r *ring.Ring, hash uint64, now int64) int64 {
+	const period = int64(confirmationDelay)
+	phase := int64(xxh3.HashString(r.URL) % uint64(period))
+	if groups := (r.Table.Len() + ownersAtOnce - 1) / ownersAtOnce; groups > 1 {
+		phase += period / int64(groups) * int64(r.Table.Owner(consistenthash.Slot(hash))%groups)
+	}
+	return now + period - (now+phase)%period
+}
+
+// askOwners asks about the copies that were collected for a time. A slow owner delays no other.
+func (c *confirmer) askOwners(due int64) {
 	c.mu.Lock()
-	waiting := c.waiting
-	c.waiting, c.bytes = nil, 0
+	waiting := c.waiting[due]
+	delete(c.waiting, due)
+	for i := range waiting {
+		c.bytes -= len(waiting[i].Key) + unconfirmedOverhead
+	}
 	c.mu.Unlock()
 	n := c.named
 	r, byOwner := n.store.Ring(), make(map[string][]*store.Unconfirmed)
