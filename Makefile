@@ -35,9 +35,10 @@ commit = $(or $(shell awk '$$1 == "$(1)" {print $$2}' .ci/released),$(1))
 TRACES :=
 
 # A release or commit whose peercache bench-service, bench-store and bench-peers measure beside this one, in the same run.
+# For compare, the default is the last release.
 WITH :=
 
-# Further flags for these three, and for mutate: make bench-service FLAGS='-workloads fits -processes 4'.
+# Further flags for these three, and for compare and mutate: make bench-service FLAGS='-workloads fits -processes 4'.
 FLAGS :=
 
 # The directory for the diagrams and series of bench-deploys. Without it, only tables are printed.
@@ -57,7 +58,7 @@ gen_dir  := $(CURDIR)/.bin/protoc-gen-go-$(PROTOC_GEN_GO)
 vuln_dir := $(CURDIR)/.bin/govulncheck-$(GOVULNCHECK)
 api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
-.PHONY: all test test-newer race soak workspace lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz mutate cover gen protoc require release clean help
+.PHONY: all test test-newer race soak compare workspace lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz mutate cover gen protoc require release clean help
 
 all: lint test ## lint and test: the default
 
@@ -101,6 +102,16 @@ race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}
 
 soak: ## look for rare failures for MINUTES: fresh seeds, sweeps of tuning, fuzzing; ONLY=regexp chooses steps
 	@.ci/soak '$(MINUTES)' '$(ONLY)'
+
+# The other build has the library of the release, and the trial as it is now. A -seed in FLAGS overrides the fresh one.
+drawn := internal/clustertest/drawn
+
+compare: ## run 200 drawn services here and on the last release (or WITH=release), and print those that have got worse
+	other=$$(mktemp -d) && trap 'rm -rf "$$other"' EXIT && \
+	git archive -o "$$other/tar" '$(call commit,$(or $(WITH),$(lastword $(RELEASED))))' && \
+	tar -xf "$$other/tar" -C "$$other" --exclude=$(drawn) && cp -R $(drawn) "$$other/$(drawn)" && \
+	GOWORK=off go test -C "$$other" -c -trimpath -vet=off -o release.test ./$(drawn) && \
+	go test ./$(drawn) -v -timeout 0 -run WorseThanInRelease -release "$$other/release.test" -seed $$(date +%s) $(FLAGS)
 
 # Go compiles the library once as the main module, and once more as a dependency of the other modules. In a workspace
 # it is a main module for all, so they share one build. The workspace changes no version, because all modules require the

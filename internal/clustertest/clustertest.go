@@ -8,6 +8,8 @@
 //	          turns, two with gossip and two with a registry. With -v, the trials print how often each state of a
 //	          key has met each event, and with -seeds 300 they fail if a pair never has
 //	mixes     seeded mixes of callers at the limit on loads, compared with a plain semaphore
+//	drawn     in the full tier, seeded services, compared with an ideal cache, with themselves without a deploy or
+//	          fault, and by `make compare` with the last release
 //	memory    the live heap, while ten times MaxBytes passes through a process
 //	large     in the full tier, 50 whole nodes under load, through pauses, a rollout and a lost machine
 //	process   real processes with kill -9 and SIGSTOP; a rolling deploy from each release to this code, and back

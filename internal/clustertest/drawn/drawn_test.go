@@ -1,0 +1,198 @@
+// Package drawn checks that the cache is useful in set-ups that nobody has thought of. Package promises checks that it is correct.
+//
+// A seed draws a service: its processes, membership, kind of cache, options, keys, sizes, routing and writes, and perhaps an event.
+// The service runs on a cluster in simulated time, and is compared with three others that get the same calls:
+//
+//   - one ideal shared cache, for the loads before the event;
+//   - its twin, which has the final number of processes from the start and no event, for the recovery from the event;
+//   - the same service on an earlier release, by `make compare`.
+//
+// This prints the service of one seed, and its counts in each phase:
+//
+//	PEERCACHE_TEST=full go test ./internal/clustertest/drawn -v -seed 7 -seeds 1
+//
+// A seed fixes the service and its calls, but neither the order of goroutines nor the library's random choices.
+//
+// `make compare` copies this directory into the release. So these files use only the public API and cachetest, apart from the flags,
+// tiers and TestMain that all cluster tests share. They build with v0.9.0 and later.
+//
+// A process has one cache of at most 400 strings. The trial has no nested loads, no overload and no faults of the network.
+package drawn
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
+)
+
+const (
+	fullSeeds = 20
+	soakSeeds = 200
+
+	// These bound the distribution of loadRatio.
+	maxMedian = 1.06
+	max90th   = 1.5
+
+	// maxLeave bounds a graceful leave. With a registry, a process answers for 2 seconds after its handoff.
+	maxLeave = 4 * time.Second
+
+	// recoveryTime is how long after its end an event may still show in failed calls, expired answers and warnings. The longest
+	// aftermath that the manual states is the half minute of Options.StaleWait. The loads get one period more.
+	recoveryTime = 40 * time.Second
+
+	// recoveryRuns is in how many runs in a row a service must be behind its twin to fail, because both vary.
+	recoveryRuns = 3
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
+
+func TestDrawnServicesLoadLittleAndRecover(t *testing.T) {
+	testtier.Full(t)
+	n := fullSeeds
+	if testtier.IsSoak() {
+		n = soakSeeds
+	}
+	results := map[uint64]result{}
+	for _, seed := range seeds(n) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			s := draw(seed)
+			t.Log(s)
+			res := s.simulate(t)
+			results[seed] = res
+			t.Logf("loads / ideal: %.2f", loadRatio(s, &res))
+			checkRun(t, s, s.Event, &res)
+			if s.Event != noEvent {
+				checkRecovery(t, s, res)
+			}
+		})
+	}
+
+	ratios := logDistribution(t, results)
+	isFixed := len(ratios) == fullSeeds && testtier.Seed() == 1
+	if !isFixed && len(ratios) < soakSeeds {
+		return // the percentiles of a few fresh seeds vary too much
+	}
+	if got := percentile(ratios, 50); got > maxMedian {
+		t.Errorf("the median of loads / ideal is %.2f, want at most %v", got, maxMedian)
+	}
+	if got := percentile(ratios, 90); got > max90th {
+		t.Errorf("the 90th percentile of loads / ideal is %.2f, want at most %v", got, max90th)
+	}
+}
+
+// checkRun checks what must hold in every run: no call fails and no process warns, unless the event explains it.
+func checkRun(t *testing.T, s *service, e event, res *result) {
+	t.Helper()
+	for p := range phases {
+		c := &res.Phases[p]
+		if s.length(p) > 0 {
+			t.Logf("event %s, %s: %d reads, %d loads, %d expired answers, %d failed calls, %d warnings, %d bytes, waited %v",
+				e, p, c.Reads, c.Loads, c.Expired, c.failures(), c.Warnings.N, c.Bytes, c.Waited.Round(time.Millisecond))
+		}
+		check := func(what string, got incidents, eventExplains bool) {
+			if got.N > 0 && !(p == disturbed && eventExplains) {
+				t.Errorf("event %s, %s: got %d %s, want none. The first was %s", e, p, got.N, what, got.First)
+			}
+		}
+		check("errors of the origin", c.OriginErrors, e == outage || e == broken)
+		check("partial writes", c.PartialWrites, e == kill && s.Registry) // until the list drops the process
+		check("other errors", c.OtherErrors, false)
+		check("warnings", c.Warnings, e != noEvent)
+	}
+	if res.LongestLeave > maxLeave {
+		t.Errorf("a leave took %v, want at most %v", res.LongestLeave, maxLeave)
+	}
+}
+
+// checkRecovery checks that the event leaves no more expired answers and loads behind than the twin has.
+func checkRecovery(t *testing.T, s *service, res result) {
+	t.Helper()
+	if aftermathOf(&res, &result{}) == "" {
+		return // no twin could be better
+	}
+	for runs := 1; ; runs++ {
+		twin := s.simulateTwin(t)
+		checkRun(t, s, noEvent, &twin)
+		aftermath := aftermathOf(&res, &twin)
+		if aftermath == "" {
+			return
+		}
+		t.Logf("run %d: %s", runs, aftermath)
+		if runs == recoveryRuns {
+			t.Errorf("the cluster has not recovered in any of %d runs", runs)
+			return
+		}
+		res = s.simulate(t)
+		checkRun(t, s, s.Event, &res)
+	}
+}
+
+// aftermathOf says in what a run is behind its twin, or returns "".
+func aftermathOf(res, twin *result) string {
+	for _, p := range []phase{recovered, warmAgain} {
+		if got, want := res.Phases[p].Expired, twin.Phases[p].Expired; got > upperBound(want) {
+			return fmt.Sprintf("%s: got %d expired answers, and the twin %d", p, got, want)
+		}
+	}
+	// A key that the event has lost costs a load at its next read, however late that is. So only keys count that were read since.
+	got, want := &res.Phases[warmAgain], &twin.Phases[warmAgain]
+	if got.Reloads > upperBound(want.Reloads)+got.Reads/100 {
+		return fmt.Sprintf("%s: got %d loads of keys that were read since the event, and the twin %d", warmAgain, got.Reloads, want.Reloads)
+	}
+	return ""
+}
+
+// upperBound returns the largest count that is like n: a tenth more, plus three standard deviations of a Poisson count.
+func upperBound(n int) int { return n + n/10 + int(3*math.Sqrt(float64(n))) }
+
+// loadRatio returns the loads in the phase steady, divided by the ideal cache's. Both get 1 % of the reads added, and at least one
+// load. Otherwise a few loads would count as much beside an ideal cache that never misses.
+func loadRatio(s *service, res *result) float64 {
+	c := &res.Phases[steady]
+	damping := max(1, float64(c.Reads)/100)
+	return (float64(c.Loads) + damping) / (float64(idealLoads(s)) + damping)
+}
+
+// logDistribution logs the table of docs/benchmarks.md, and returns the loadRatio of each service.
+func logDistribution(t *testing.T, results map[uint64]result) []float64 {
+	t.Helper()
+	var with, without []float64
+	for seed, res := range results {
+		if s := draw(seed); s.Replicas > 0 {
+			with = append(with, loadRatio(s, &res))
+		} else {
+			without = append(without, loadRatio(s, &res))
+		}
+	}
+	row := func(name string, ratios []float64) {
+		if len(ratios) > 0 {
+			t.Logf("loads / ideal of %3d services %-17s median %.2f, 90th percentile %.2f, worst %.2f",
+				len(ratios), name+":", percentile(ratios, 50), percentile(ratios, 90), slices.Max(ratios))
+		}
+	}
+	all := slices.Concat(with, without)
+	row("in all", all)
+	row("without replicas", without)
+	row("with replicas", with)
+	return all
+}
+
+// percentile uses the nearest rank.
+func percentile(values []float64, percent int) float64 {
+	return slices.Sorted(slices.Values(values))[(len(values)*percent+99)/100-1]
+}
+
+// seeds returns the seeds that the flags -seed and -seeds choose, by default n of them.
+func seeds(n int) []uint64 {
+	all := make([]uint64, cmp.Or(*clustertest.Seeds, n))
+	for i := range all {
+		all[i] = testtier.Seed() + uint64(i)
+	}
+	return all
+}
