@@ -9,11 +9,12 @@ import (
 // This file decides whether the holders have room for the replicas of the entries in use: see replicas.go. It takes the holders to be
 // like this process. Confirmed replicas count as in use, so the rule limits itself, and needs no memory of earlier rounds.
 
-// hasRoom reports whether the entries in use take under three quarters of the store's limit, and of the node's. Copies and new
-// entries need the rest (TestReplicasGiveWayToEntriesInUse).
+// hasRoom reports whether the entries in use take under two thirds of the store's limit, and under three quarters of the node's.
+// Copies, new entries and rarely used ones need the rest (TestReplicasGiveWayToEntriesInUse). With three quarters of the store,
+// uniform keys beside a crawler missed up to 3 points more in TestFullCachesWithReplicas.
 func (k *replicaKeeper) hasRoom() bool {
 	n := k.named
-	if most := n.store.Limit() / 4 * 3; n.store.Bytes() >= most && n.bytesInUse() >= most {
+	if most := n.store.Limit() / 3 * 2; n.store.Bytes() >= most && n.bytesInUse() >= most {
 		return false
 	}
 	if k.pooled == nil {

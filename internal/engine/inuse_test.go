@@ -66,12 +66,12 @@ func TestReplicasHaveRoomUnlessEntriesInUseFillTheMemory(t *testing.T) {
 		otherReplicas    int
 		want             bool
 	}{
-		{"little is in use", 50, 50, 35, 35, 0, true},
-		{"the store is in use", 50, 50, 40, 0, 0, false},
+		{"little is in use", 50, 50, 30, 40, 0, true},
+		{"the store is in use", 50, 50, 35, 0, 0, false},
 		{"the node is in use", 50, 50, 30, 50, 0, false},
-		{"small cache", 30, 70, 20, 70, 0, true},
-		{"small cache beside other replicas", 30, 70, 20, 70, 1, false},
-		{"the node is not full", 30, 30, 20, 70, 1, true},
+		{"small cache", 30, 70, 15, 70, 0, true},
+		{"small cache beside other replicas", 30, 70, 15, 70, 1, false},
+		{"the node is not full", 30, 30, 15, 70, 1, true},
 	} {
 		pool := lru.NewPool(100 * entryBytes)
 		own, other := filledStore(c.own, 1, pool), filledStore(c.other, c.otherReplicas, pool)

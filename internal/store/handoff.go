@@ -80,9 +80,15 @@ func (s *Store) ToHandOff(inSlot func(slot int) bool, minHeat int, stale bool) i
 func (s *Store) BytesInUse() (bytes int64) {
 	const inUse = 4 // the heat. With 3, abandoned sessions would count, because a protected entry has 2 without any request
 	const sampleSize = 1024
-	stride := 1 + s.Len()/sampleSize
-	for e := range s.memory.HotFunc(inUse, clock.Now(), s.bySlot(func(slot int) bool { return slot%stride == 0 })) {
-		bytes += int64(stride) * (lru.Overhead + int64(len(e.Key)) + e.Terms.Size)
+	stride, seen := 1+s.Len()/sampleSize, 0
+	isSampled := func([]byte) bool {
+		seen++
+		return seen%stride == 0
+	}
+	for e, heat := range s.memory.HotFunc(0, clock.Now(), isSampled) { // with a minimum, it would look up the heat of every entry
+		if heat >= inUse {
+			bytes += int64(stride) * (lru.Overhead + int64(len(e.Key)) + e.Terms.Size)
+		}
 	}
 	return min(bytes, s.Bytes())
 }
