@@ -62,9 +62,9 @@ const (
 	// whether it still is (arbitrary: long enough for a scrape of the metrics).
 	reportFor = time.Minute
 
-	// insistFor is how long after its last failure a process insists. In an outage, a process that owns no key in use then causes
-	// one more load, and perhaps a warning. So the time is long (arbitrary).
-	insistFor = 5 * time.Minute
+	// insistFor is how long after its last failure a process insists. In an outage, a process that has not loaded for so long causes
+	// one more load, and perhaps a false warning. So the time is longer than the periods in which most services poll (arbitrary).
+	insistFor = 30 * time.Minute
 
 	// A key that has failed between two successes is probably a bad key, and says nothing about the loader. So for excuseTime it does
 	// not count among the failingKeys. Otherwise a few hot bad keys would make the process failing again and again, and be loaded by
