@@ -130,3 +130,26 @@ func TestLookUpFindsOtherValue(t *testing.T) {
 		}
 	})
 }
+
+func TestLookUpSaysThatCopiesMayLastLonger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 3)
+		load := func(context.Context, string) (string, time.Duration, error) { return "v", time.Hour, nil }
+		caches := cachetest.Caches(c, "users", load, nil)
+		time.Sleep(time.Minute) // copies do not last just after a join
+		for _, users := range caches {
+			if _, err := users.Get(t.Context(), "k"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		h := status.Handler(c.Node(0), &status.Options{ShowKeys: true})
+		for _, pause := range []time.Duration{0, 30 * time.Second} {
+			time.Sleep(pause)
+			_, table, _ := strings.Cut(get(t, h, "?cache=users&key=k").Body.String(), "<caption")
+			table, _, _ = strings.Cut(table, "</table>")
+			if got := strings.Count(table, "or later"); got != 2 {
+				t.Errorf("after %v, %d rows say \"or later\", want the 2 copies:\n%s", pause, got, table)
+			}
+		}
+	})
+}

@@ -52,7 +52,7 @@ func (h *handler) writePage(w http.ResponseWriter, status int, a answer) {
 	var b strings.Builder
 	if err := page.Execute(&b, view{
 		cluster: a.cluster, Options: h.opts, Script: template.JS(pageJS), Style: template.CSS(pageCSS),
-		Key: a.Key, Removal: a.Removal, Verification: a.Verification, Names: names,
+		Key: a.Key, Removal: a.Removal, Verification: a.Verification, Names: names, Unshared: unsharedCaches(names),
 	}); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
@@ -61,6 +61,22 @@ func (h *handler) writePage(w http.ResponseWriter, status int, a answer) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(status)
 	_, _ = w.Write([]byte(b.String())) // fails only if the client has disconnected
+}
+
+// unsharedCaches lists the caches of this process that have no node, or returns "". It skips the names that the page shows anyway:
+// all of them in a process without a node, and the local cache that package blob keeps under the name of its shared cache.
+func unsharedCaches(shown []string) string {
+	const most = 20 // arbitrary; a program may have a cache for each tenant
+	var names []string
+	for _, c := range report.WithoutNode.Caches() {
+		if !slices.Contains(shown, c.Name()) {
+			names = append(names, c.Name())
+		}
+	}
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
 }
 
 // A view has the data of the template.
@@ -73,6 +89,7 @@ type view struct {
 	Removal      *removal
 	Verification *verification
 	Names        []string // of the caches of this process
+	Unshared     string   // see unsharedCaches
 }
 
 // Others returns the problems that are not the verdict.

@@ -78,7 +78,8 @@
 //   - Found: whether it holds an entry.
 //   - Copy: whether that entry is a local copy of another process's entry.
 //   - NotFound: whether the entry says that the key has no value.
-//   - TTL: the time that remains; 0 or less if the value is stale.
+//   - TTL: the time that remains; 0 or less if the value is stale. For a local copy, it is the time until the copy ends
+//     or is next compared with the owner's entry, so the copy may be served for much longer.
 //   - Bytes: the size of the serialized value.
 //   - Differs: whether the value differs from the first value of the same type in the list.
 //
@@ -157,6 +158,9 @@ const maxForm = 1 << 20
 //
 // A reverse proxy has to pass on the Host header. Otherwise, over plain HTTP, the page takes its own forms for
 // cross-origin requests, and answers them with status 403.
+//
+// The panel "Removals" names the open caches of this process that have no node, unless n has a cache of the same name.
+// They do not count as a problem, because a cache may be local on purpose, and the JSON leaves them out.
 //
 // If n is nil, as in local development, the page shows the open caches of this process that have no node, and all its
 // actions work. If several of those caches have the same name, the page shows and changes only the newest.

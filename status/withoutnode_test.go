@@ -2,6 +2,8 @@ package status_test
 
 import (
 	"context"
+	"fmt"
+	"net/http"
 	"net/url"
 	"runtime"
 	"strings"
@@ -98,4 +100,41 @@ func TestPageWithoutNodeKeepsNoCacheAlive(t *testing.T) {
 	if _, isShown := loadsOfCaches(t)["forgotten"]; isShown || forgotten.Value() != nil {
 		t.Errorf("a cache that the program has dropped is alive, and shown: %v", isShown)
 	}
+}
+
+func TestPageOfNodeNamesCachesWithoutNodeAsNoProblem(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cachetest.Cluster, _ []*peercache.Cache[string]) {
+		h := status.Handler(c.Node(0), nil)
+		addLocal := func(name string) {
+			cache := peercache.New[string](name, nil, nil)
+			t.Cleanup(func() { cache.Close() })
+		}
+		named := func(h http.Handler) string {
+			_, names, _ := strings.Cut(get(t, h, "").Body.String(), "that have no node: <strong>")
+			names, _, _ = strings.Cut(names, "</strong>")
+			return names
+		}
+
+		addLocal("users") // as package blob does beside its shared cache
+		if got := named(h); got != "" {
+			t.Errorf("the page names %q, want no name that the node has too", got)
+		}
+		addLocal("teams")
+		addLocal("roles")
+		if got, want := named(h), "roles, teams"; got != want {
+			t.Errorf("the page names %q, want %q", got, want)
+		}
+		if got := decode[figures](t, get(t, h, "?format=json")); !got.OK {
+			t.Errorf("the page has the problems %q, want none", got.Problems)
+		}
+		if got := named(status.Handler(nil, nil)); got != "" {
+			t.Errorf("the page without a node names %q, want none: its verdict says so", got)
+		}
+		for i := range 30 {
+			addLocal(fmt.Sprint("tenant", i))
+		}
+		if got, want := named(h), " and 12 more"; !strings.HasSuffix(got, want) {
+			t.Errorf("the page names %q, want %q at the end", got, want)
+		}
+	})
 }
