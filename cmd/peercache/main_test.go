@@ -110,6 +110,9 @@ func TestAnswersOfClusterAreShown(t *testing.T) {
 		{"verify", `{"Result": "error", "Processes": [{"Result": "error", "Error": "down\u001b"}]}`, exitNotWell, `error: "down\x1b"`},
 		{"key", `{"message": "please log in"}`, exitFailed, "not the page"},
 		{"key", `{"Processes": [{"Found": true}, {"Found": true, "Copy": true, "Differs": true}]}`, exitOK, "a copy, with another value"},
+		{"key", `{"Processes": [{"Found": true, "Copy": true, "TTL": 7000000000}]}`, exitOK, " 7s or later\n"},
+		{"key", `{"Processes": [{"Found": true, "Copy": true, "TTL": -7000000000}]}`, exitOK, " -7s\n"},
+		{"key", `{"Processes": [{"Found": true, "TTL": 7000000000}]}`, exitOK, " 7s\n"},
 	} {
 		page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, test.answer) }))
 		var out bytes.Buffer
@@ -128,6 +131,17 @@ func TestStatusSaysHowOftenTheCacheDiffered(t *testing.T) {
 	const want = "Well.\nOnce.\n  latest keys: [\"a\\nb\"]\nNever.\n\n"
 	if code := run(t.Context(), []string{"status", page.URL}, &out, &out); code != exitOK || !strings.HasPrefix(out.String(), want) {
 		t.Errorf("exit status %d, want 0 and %q:\n%s", code, want, &out)
+	}
+}
+
+func TestStatusSaysWhyProcessDoesNotAnswer(t *testing.T) {
+	const answer = `{"Verdict": "Bad.", "Nodes": [{"URL": "http://a"}, {"URL": "http://b", "Error": "connection refused\u001b"}]}`
+	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, answer) }))
+	defer page.Close()
+	var out bytes.Buffer
+	const want = "Bad.\nNo answer from http://b: \"connection refused\\x1b\"\n\n"
+	if code := run(t.Context(), []string{"status", page.URL}, &out, &out); code != exitNotWell || !strings.HasPrefix(out.String(), want) {
+		t.Errorf("exit status %d, want %d and %q:\n%s", code, exitNotWell, want, &out)
 	}
 }
 

@@ -47,6 +47,11 @@ func showCluster(ctx context.Context, p *page, out io.Writer) (well bool, err er
 			fmt.Fprintln(out, problem)
 		}
 	}
+	for _, n := range cluster.Nodes {
+		if n.Error != "" {
+			fmt.Fprintf(out, "No answer from %s: %q\n", n.URL, n.Error) // the text may quote a stranger's answer
+		}
+	}
 	for _, f := range cluster.Freshness {
 		fmt.Fprintln(out, f.Summary)
 		if len(f.Keys) > 0 {
@@ -128,7 +133,11 @@ func showKey(ctx context.Context, p *page, params url.Values, out io.Writer) (he
 		fmt.Fprintf(table, "%s\t%s\t%s", p.URL, p.Role, holds)
 		if p.Found {
 			held = true
-			fmt.Fprintf(table, "\t%d\t%v\n", p.Bytes, p.TTL.Round(time.Millisecond))
+			expires := p.TTL.Round(time.Millisecond).String()
+			if p.Copy && p.TTL > 0 {
+				expires += " or later" // the owner may confirm the copy again and again
+			}
+			fmt.Fprintf(table, "\t%d\t%s\n", p.Bytes, expires)
 		} else {
 			fmt.Fprint(table, "\t\t\n")
 		}
