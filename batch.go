@@ -25,6 +25,9 @@ import (
 // a single Get, the loader gets one key. Only loads that are queued for Options.MaxLoads or a [Limiter] may be combined
 // into one call for several callers. A call counts as one load against these limits.
 //
+// So one GetMany can make a query in each process, where a service without the cache makes one in all. With a low hit
+// ratio, read such keys from the origin directly.
+//
 //   - A key in vs is cached for ttl. If err is not nil, its callers still get the value, but see "Failed queries".
 //   - If err is nil, a key that is missing from vs is "not found". That answer is cached for [Options].NotFoundTTL,
 //     whatever ttl is.
@@ -32,6 +35,12 @@ import (
 //     found" only if each of them does. See also [KeyErrors].
 //   - A key that was not asked for is ignored, and the cache logs one warning. So spell the keys of vs exactly as in
 //     keys: "ada" is not an answer for "Ada".
+//
+// Leave a missing row out of vs, and go on. If the loader stops there and returns ErrNotFound or an error of
+// Options.NotFound, all keys that it has not read yet count as "not found" too.
+//
+// If V is a pointer, return a pointer to a copy of each row. Without a node, one cached &rows[i] keeps all rows of its
+// query in memory, and Options.MaxBytes counts only one.
 //
 // Do not modify keys or vs after returning. The rules for ttl, ctx and panics are the same as for a Loader.
 //

@@ -337,6 +337,8 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // the other processes. So a request that is canceled just after its commit does not lose its Remove. To remove keys
 // without waiting, pass a canceled context.
 //
+// Hold no lock that [Options].OnInvalidate takes, or Remove hangs, even past the deadline of ctx.
+//
 // [Promise 7]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
 // [what they cost]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {

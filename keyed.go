@@ -22,7 +22,7 @@ import (
 //
 //	type pageKey struct{ Tenant, Path string }
 //
-//	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, renderPage), nil)
+//	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, renderPage), &peercache.Options{Node: node})
 //	page, err := pages.Get(ctx, pageKey{"acme", "docs/start"})
 //
 // A Keyed has all methods of a Cache, and they are safe for concurrent use.

@@ -7,8 +7,8 @@ import "github.com/peercache/peercache/internal/admission"
 //
 //	db.SetMaxOpenConns(20)
 //	limiter := peercache.NewLimiter(16)
-//	users := peercache.New("users", loadUser, &peercache.Options{Limiter: limiter})
-//	orders := peercache.New("orders", loadOrder, &peercache.Options{Limiter: limiter})
+//	users := peercache.New("users", loadUser, &peercache.Options{Node: node, Limiter: limiter})
+//	orders := peercache.New("orders", loadOrder, &peercache.Options{Node: node, Limiter: limiter})
 //
 // One cache may use the whole limit while the other caches have nothing to load. When loads have to wait, the cache
 // with the fewest working loaders goes next, so a cache that is flooded with misses does not starve the others. Waiting

@@ -18,6 +18,13 @@ import (
 // The cache calls it concurrently for different keys. In a cluster, it runs in the process that owns the key. So every
 // process needs the same loader, and everything that decides the value, such as a tenant, must be part of the key.
 //
+// Each call must read the origin anew. With a singleflight or a dataloader inside the loader, the load after a Remove
+// can get the result of a query from before the write, and cache it for the whole TTL. Delete the singleflight, because
+// the cache shares loads itself. Keep a dataloader in a caller's context away with [Options].HideContext.
+//
+// During a deploy, the key's owner may run the other release of your service. So deploy a loader before the code that
+// asks for its new keys, or change [Options].Version.
+//
 // # Results
 //
 // The waiting callers get the result, whether it is cached or not.
@@ -57,7 +64,7 @@ type Loader[V any] func(ctx context.Context, key string) (v V, ttl time.Duration
 
 // TTL returns a Loader that calls load, and caches every value for ttl:
 //
-//	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
+//	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
 //
 // [Options].MaxTTL shortens a longer ttl. For [ErrNotFound], Options.NotFoundTTL applies instead of ttl. TTL panics if
 // load is nil.

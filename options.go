@@ -32,7 +32,8 @@ type Options struct {
 	// process, and logs to slog.Default().
 	//
 	// A forgotten Node is easy to miss, because Remove still returns nil. So a node that has joined and has no cache
-	// logs one warning if its process has had caches without a node for 8 to 16 seconds.
+	// logs one warning if its process has had caches without a node for 8 to 16 seconds. Once the node has a cache,
+	// nothing warns, and only the status page names the others. So set Node in each cache that is not local on purpose.
 	Node *Node
 
 	// Client is for [a job] or command that shares its code with the service. Set it in place of Node, and the Remove,
@@ -210,6 +211,11 @@ type Options struct {
 	// version loads a key once. Do not rename the cache instead, because the Removes of the old processes would miss
 	// the new cache.
 	//
+	// With equal Versions, the loader of either release may answer any process during a deploy, and its values outlast
+	// the deploy. Even a canary without traffic loads its share of the keys for all. So change Version with a risky
+	// loader, or call Clear after its rollback. If a release asks for keys that the old loader does not know, deploy the
+	// new loader first, or change Version.
+	//
 	// Choose a text that was not in use before. The cluster keeps the values of a Version for a minute or two after its
 	// last process has gone, so a rollback can bring them back. Values that were removed meanwhile stay removed. The
 	// status page shows the Version of each process.
@@ -310,7 +316,10 @@ type Options struct {
 	// It is also called when the cache drops everything for safety, but not for an entry that expires or is evicted.
 	// Calls may overlap, come twice, or name keys that were never cached. The function should return within
 	// milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a [*PartialError] if it takes too
-	// long in any process. The writes of a cache with OnInvalidate are [never batched].
+	// long in any other process. The writes of a cache with OnInvalidate are [never batched].
+	//
+	// In the writer's own process, that wait has no limit, not even the deadline of its context. So while you call Set
+	// or any removal, hold no lock that the function takes, or the call hangs forever.
 	//
 	// The function may read from any cache, and gets the new values of its keys. To remove keys from another cache, it
 	// should pass a context that has ended, or two processes may wait for each other. It is simpler and cheaper if the
