@@ -11,13 +11,14 @@ import (
 )
 
 func ExampleChanged() {
+	var node *peercache.Node // in a cluster, the node of this process
 	primary, replica := map[string]string{"1": "Ada"}, map[string]string{"1": "Ada"}
 	users := peercache.New("users", peercache.TTL(time.Hour, func(ctx context.Context, id string) (string, error) {
 		if peercache.Changed(ctx) {
 			return primary[id], nil
 		}
 		return replica[id], nil
-	}), &peercache.Options{OriginLag: 5 * time.Second})
+	}), &peercache.Options{Node: node, OriginLag: 5 * time.Second})
 
 	ctx := context.Background()
 	primary["1"] = "Ada Lovelace" // the replica does not have it yet

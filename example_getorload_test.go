@@ -22,10 +22,11 @@ func (directory) User(_ context.Context, token, id string) (User, error) {
 
 // Each request brings its own token. An error stays with its request, and a value serves all.
 func ExampleCache_GetOrLoad() {
+	var node *peercache.Node // in a cluster, the node of this process
 	var api directory
 	ctx, id := context.Background(), "gopher"
 
-	users := peercache.New[User]("users", nil, nil)
+	users := peercache.New[User]("users", nil, &peercache.Options{Node: node})
 	for _, token := range []string{"an expired token", "the token of Ada", "the token of Bob"} {
 		u, err := users.GetOrLoad(ctx, id, func(ctx context.Context) (User, time.Duration, error) {
 			u, err := api.User(ctx, token, id)

@@ -12,13 +12,14 @@ import (
 
 // Only the key travels to the node that runs the loader. So it holds all parameters.
 func ExampleNewKeyed() {
+	var node *peercache.Node // in a cluster, the node of this process
 	type pageKey struct {
 		Tenant string
 		Path   string
 	}
 	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, func(_ context.Context, k pageKey) (string, error) {
 		return k.Path + " of " + k.Tenant, nil
-	}), nil)
+	}), &peercache.Options{Node: node})
 
 	ctx, key := context.Background(), pageKey{"acme", "docs/start"}
 	fmt.Println(pages.Get(ctx, key))

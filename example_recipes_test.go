@@ -40,10 +40,11 @@ func (t *accountTable) IDByEmail(_ context.Context, email string) (int64, error)
 // A row with two keys is cached once, under its ID. A second cache maps the other key to that ID. Do not store the row under
 // its second key by a Set inside a load: that can bring back a row that was removed meanwhile.
 func ExampleCache_Get_twoKeys() {
+	var node *peercache.Node // in a cluster, the node of this process
 	ctx := context.Background()
 	db := &accountTable{Account{ID: 7, Email: "ada@example.com", Plan: "free"}}
-	opts := &peercache.Options{NotFound: []error{errNoRow}, NotFoundTTL: time.Minute} // in a cluster, also Node
 
+	opts := &peercache.Options{Node: node, NotFound: []error{errNoRow}, NotFoundTTL: time.Minute}
 	accounts := peercache.NewKeyed("accounts", peercache.KeyedTTL(time.Hour, db.AccountByID), opts)
 	ids := peercache.New("account-ids", peercache.TTL(time.Hour, db.IDByEmail), opts)
 

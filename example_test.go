@@ -113,7 +113,9 @@ func ExampleLoader() {
 
 // A function of a repository is the loader as it is, with its own error for a missing row.
 func ExampleOptions_repository() {
+	var node *peercache.Node // in a cluster, the node of this process
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{
+		Node:        node,
 		NotFound:    []error{errNoRow}, // such as sql.ErrNoRows
 		NotFoundTTL: 10 * time.Second,
 		HideContext: true, // db.User never sees the transaction of a caller
@@ -126,9 +128,10 @@ func ExampleOptions_repository() {
 
 // Each caller may modify the value that it gets.
 func ExampleOptions_cloneValues() {
+	var node *peercache.Node // in a cluster, the node of this process
 	carts := peercache.New("carts", peercache.TTL(time.Minute, func(context.Context, string) (map[string]int, error) {
 		return map[string]int{"tea": 1}, nil
-	}), &peercache.Options{CloneValues: true})
+	}), &peercache.Options{Node: node, CloneValues: true})
 
 	for range 2 {
 		cart, err := carts.Get(context.Background(), "gopher")
@@ -196,6 +199,7 @@ func ExampleCache_GetMany() {
 
 // One query for all requested keys that this process owns.
 func ExampleNewBatch() {
+	var node *peercache.Node // in a cluster, the node of this process
 	load := func(_ context.Context, ids []string) (map[string]User, time.Duration, error) {
 		fmt.Printf("SELECT … WHERE id IN %q\n", ids)
 		users := make(map[string]User)
@@ -206,7 +210,7 @@ func ExampleNewBatch() {
 		}
 		return users, time.Minute, nil
 	}
-	users := peercache.NewBatch("users", load, &peercache.Options{NotFoundTTL: time.Minute})
+	users := peercache.NewBatch("users", load, &peercache.Options{Node: node, NotFoundTTL: time.Minute})
 	fmt.Println(users.GetMany(context.Background(), []string{"gopher", "nobody", "ada"}))
 	fmt.Println(users.Get(context.Background(), "ada"))
 	// Output:
@@ -298,8 +302,9 @@ func ExampleOptions_errorTTL() {
 // A Get of an expired user waits for the reload. If that fails or takes over 200 ms, the Get returns the old value,
 // for up to an hour. A Get with a short deadline stops waiting sooner.
 func ExampleOptions_staleWait() {
+	var node *peercache.Node // in a cluster, the node of this process
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{
-		StaleFor: time.Hour, StaleWait: 200 * time.Millisecond,
+		Node: node, StaleFor: time.Hour, StaleWait: 200 * time.Millisecond,
 	})
 	_, err := users.Get(context.Background(), "gopher")
 	fmt.Println(err)
@@ -309,7 +314,8 @@ func ExampleOptions_staleWait() {
 // Refresh-ahead: a user that is requested often is reloaded in the last 6 seconds of each minute, and no Get
 // waits for that. Nor does a Get of an expired user: it returns the old value, which may be an hour old.
 func ExampleOptions_refreshAhead() {
-	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{StaleFor: time.Hour})
+	var node *peercache.Node // in a cluster, the node of this process
+	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node, StaleFor: time.Hour})
 	_, err := users.Get(context.Background(), "gopher")
 	fmt.Println(err)
 	// Output: <nil>
@@ -317,8 +323,10 @@ func ExampleOptions_refreshAhead() {
 
 // A service that keeps a map of its own beside the cache.
 func ExampleOptions_onInvalidate() {
-	var rendered sync.Map // by user
+	var node *peercache.Node // in a cluster, the node of this process
+	var rendered sync.Map    // by user
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{
+		Node: node,
 		OnInvalidate: func(i peercache.Invalidation) {
 			for _, key := range i.Keys {
 				rendered.Delete(key)
