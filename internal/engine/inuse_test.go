@@ -12,7 +12,6 @@ import (
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/lru"
 )
 
 // entryBytes is what an entry of these tests counts.
@@ -73,7 +72,7 @@ func TestReplicasHaveRoomUnlessEntriesInUseFillTheMemory(t *testing.T) {
 		{"small cache beside other replicas", 30, 70, 15, 70, 1, false},
 		{"the node is not full", 30, 30, 15, 70, 1, true},
 	} {
-		pool := lru.NewPool(100 * entryBytes)
+		pool := store.NewPool(100 * entryBytes)
 		own, other := filledStore(c.own, 1, pool), filledStore(c.other, c.otherReplicas, pool)
 		own.usage = usage{bytes: c.ownUse * entryBytes, until: clock.Never}
 		other.usage = usage{bytes: c.otherUse * entryBytes, until: clock.Never}
