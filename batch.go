@@ -82,7 +82,8 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 // joined with an error of another type, the keys that have neither fail with that other error.
 //
 // Values beside a KeyErrors are cached for their whole TTL, and values beside a plain error for five seconds at most. If
-// the values are complete and all other keys have failed with err, return errors.Join(KeyErrors[K]{}, err).
+// the values are complete and all other keys have failed with err, return errors.Join(KeyErrors[K]{}, err). After a
+// query that has failed halfway, return no values, also if you return a KeyErrors.
 //
 //nolint:errname // it holds many
 type KeyErrors[K comparable] map[K]error
