@@ -209,6 +209,28 @@ func (r *fullRun) kill() (lost float64) {
 	return 100 * float64(r.loads.Load()-before) / float64(max(len(keys), 1))
 }
 
+// meanUnprotected runs for five minutes, and returns how many popular keys only one process holds on average, in percent. A kill loses
+// that share of a process's keys.
+func (r *fullRun) meanUnprotected() float64 {
+	var unprotected, all float64
+	for range 15 {
+		r.run(20)
+		for i := range int(r.popular * fullMemory) {
+			holders := 0
+			for _, cache := range r.caches {
+				if _, ok := cache.Peek(r.popularKey(i)); ok {
+					holders++
+				}
+			}
+			all++
+			if holders < 2 {
+				unprotected++
+			}
+		}
+	}
+	return 100 * unprotected / all
+}
+
 // fullLoads are those whose entries in use fit with their replicas into 70 % of the memory, and those whose entries do not.
 var fullLoads = []struct {
 	name string
@@ -250,11 +272,19 @@ func TestFullCachesWithReplicas(t *testing.T) {
 				r := startFull(t, c.load, testtier.Seed())
 				r.run(160)
 				misses := r.run(60)
-				bytes, loads := r.bytes.Load(), r.loads.Load()
+				bytes := r.bytes.Load()
+				if c.fits && r.isShared { // the caches' shares of the node's limit swing, so one kill says little
+					mean := r.meanUnprotected()
+					t.Logf("%.0f %% of the popular keys have no replica, on average", mean)
+					if mean > 20 {
+						t.Error("want 20 % at most")
+					}
+				}
+				loads := r.loads.Load()
 				lost := r.kill()
 				r.run(30)
 				loads = r.loads.Load() - loads
-				if c.fits && lost > 20 {
+				if c.fits && !r.isShared && lost > 20 {
 					t.Errorf("the kill has lost %.0f %% of the process's popular keys", lost)
 				}
 				t.Logf("%-34s steady misses %5.1f %%, %5.1f MB between processes; after a kill %5d loads, %3.0f %% of its popular keys",
