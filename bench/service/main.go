@@ -35,6 +35,9 @@
 //	otter       a cache in each process, whose removals are published through Redis
 //	groupcache  with the version of the row in each key
 //
+// With -caches 10, peercache has a further row, in which each process has ten caches on one node. Each cache has every
+// tenth row of the origin, and a tenth of the memory.
+//
 // Redis and groupcache hold bytes, and get a codec for this struct (codec.go).
 //
 // The processes of all stores start together. They read each row of cluster once; fits and unread begin in their steady
@@ -187,6 +190,7 @@ func (p *plan) parse(args []string) error {
 	p.rates, p.removes = []int{4000}, []int{30, 125, 500}
 	chosen := stores
 	var limits []float64
+	var caches []int
 	var builds []program.Build
 	listFlag(flags, &chosen, "stores", "`stores` to measure: "+names(stores)+"; default all", oneOf(stores))
 	listFlag(flags, &p.workloads, "workloads", "`workloads` to measure: "+names(workloads)+"; default all", oneOf(workloads))
@@ -195,6 +199,7 @@ func (p *plan) parse(args []string) error {
 	listFlag(flags, &p.rates, "rate", "`numbers` of requests per second, of all processes together; default 4000", strconv.Atoi)
 	listFlag(flags, &p.removes, "removes", "`numbers` of requests per second in the workload removes; default 30,125,500", strconv.Atoi)
 	listFlag(flags, &limits, "memlimit", "also measure peercache with a GOMEMLIMIT of these `multiples` of MaxBytes", between(1, 100))
+	listFlag(flags, &caches, "caches", "also measure peercache with its rows and MaxBytes divided among these `numbers` of caches", strconv.Atoi)
 	program.BuildsFlag(flags, &builds)
 	flags.StringVar(&p.traces, "traces", "", "`directory` that has "+oltpFile+", for the workload oltp")
 	flags.IntVar(&p.callers, "callers", 0, "make the same requests at full speed, by this `number` of callers in each process")
@@ -223,7 +228,7 @@ func (p *plan) parse(args []string) error {
 			return err
 		}
 	}
-	p.contenders = contenders(chosen, builds, limits)
+	p.contenders = contenders(chosen, builds, limits, caches)
 	switch {
 	case min(p.starts, p.rounds, p.mib, slices.Min(slices.Concat(p.rates, p.removes, p.processes))) < 1 || p.turn <= 0:
 		return errors.New("-rate, -removes, -starts, -rounds, -mib, -processes and -time must be positive")
@@ -231,6 +236,8 @@ func (p *plan) parse(args []string) error {
 		return errors.New("-callers, -warm, -garbage, -settle and -lead must not be negative")
 	case p.callers > 0 && p.together:
 		return errors.New("-callers measures one store at full speed: leave out -together")
+	case len(caches) > 0 && slices.Min(caches) < 1:
+		return errors.New("-caches must be positive")
 	case p.replicas < 0 || p.replicas > 2:
 		return errors.New("-replicas must be 0, 1 or 2")
 	}

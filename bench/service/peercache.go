@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/http"
+	"strconv"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -11,7 +13,7 @@ import (
 	"github.com/peercache/peercache/bench/internal/user"
 )
 
-// openPeercache opens a cache with the default options, on a node that joins by gossip. This file
+// openPeercache opens the caches with the default options, on a node that joins by gossip. This file
 // also has to compile with earlier commits of the library, for -with.
 func openPeercache(ctx context.Context, j job, db *origin) (*cache, error) {
 	l, err := listen(ctx)
@@ -30,13 +32,22 @@ func openPeercache(ctx context.Context, j job, db *origin) (*cache, error) {
 	mux.Handle(node.Handler())
 	serveHTTP(l, mux)
 	load := func(_ context.Context, key string) (*user.User, error) { return db.load(key) }
-	users := peercache.New("users", peercache.TTL(lifetime, load), &peercache.Options{Node: node, MaxBytes: j.MaxBytes, Replicas: j.Replicas})
+	caches := make([]*peercache.Cache[*user.User], cmp.Or(j.Caches, 1))
+	for i := range caches {
+		options := &peercache.Options{Node: node, MaxBytes: j.MaxBytes / int64(len(caches)), Replicas: j.Replicas}
+		caches[i] = peercache.New("users"+strconv.Itoa(i), peercache.TTL(lifetime, load), options)
+	}
+	cacheOf := func(key string) *peercache.Cache[*user.User] {
+		row, _ := rowOf(key) // the loader reports an invalid key
+		return caches[row%len(caches)]
+	}
 	if err := node.Join(ctx, j.Earlier...); err != nil {
 		return nil, err
 	}
 	self := node.Self().URL
 	return &cache{
 		get: func(ctx context.Context, key string) (*user.User, source, error) {
+			users := cacheOf(key)
 			// Get does not tell where a value came from. Peek is no use of the entry, and its time counts against peercache.
 			from := fromMemory
 			if _, held := users.Peek(key); !held {
@@ -48,7 +59,7 @@ func openPeercache(ctx context.Context, j job, db *origin) (*cache, error) {
 			u, err := users.Get(ctx, key)
 			return u, from, err
 		},
-		remove:  func(ctx context.Context, key string) error { return users.Remove(ctx, key) },
+		remove:  func(ctx context.Context, key string) error { return cacheOf(key).Remove(ctx, key) },
 		address: node.GossipAddr(),
 		meet: func(addresses []string) {
 			for len(node.Peers()) != len(addresses) { // the parent ends a process that takes too long
