@@ -13,8 +13,9 @@ import (
 // (TestFullCachesSurviveRolloutWithSlowNewProcess). A leaving process waits for half of its time to leave at most. It stops
 // earlier for a peer that has handed off nothing for roomPatience.
 //
-// Only a leaving process waits. It accepts no entries, so no cycle can form. Processes that stay send each other new replicas,
-// and would each wait for the other (TestOnlyLeavingProcessWaitsForRoom).
+// In a cache with replicas, only a leaving process waits. It accepts no entries, so no cycle can form. Processes that stay send each
+// other new replicas, and would each wait for the other. Without replicas they wait too, or a change of weights would lose
+// entries (TestProcessThatStaysWaitsForRoomOnlyWithoutReplicas).
 
 const (
 	// roomPatience is how long a process counts as freeing memory after it has last done so, and how long one batch waits
@@ -60,5 +61,11 @@ func (m *Mover) awaitRoomAtPeer(ctx context.Context) bool {
 // canWaitForRoomLocked reports whether a batch that was first sent at a time may wait for room at its peer.
 func (m *Mover) canWaitForRoomLocked(batch []*queuedEntry, firstSent int64) bool {
 	now := clock.Now()
-	return batch[0].foundBySweep() && now < clock.After(firstSent, roomPatience) && m.leave != nil && now < m.leave.waitsUntil
+	switch {
+	case !batch[0].foundBySweep() || now >= clock.After(firstSent, roomPatience):
+		return false
+	case m.leave != nil:
+		return now < m.leave.waitsUntil
+	}
+	return batch[0].cache.Replicas() == 0
 }

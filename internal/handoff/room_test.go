@@ -42,20 +42,22 @@ func TestLeaveWaitsForRoomOnlyForAWhile(t *testing.T) {
 	}
 }
 
-func TestOnlyLeavingProcessWaitsForRoom(t *testing.T) {
-	inBubble(t, "a", func(t *testing.T, p *process) {
-		var sent atomic.Int64
-		p.setPeers("b", func(ctx context.Context, push *wire.Push) (*wire.Response, error) {
-			sent.Add(int64(len(push.GetEntries())))
-			return hasNoRoomYet(ctx, push)
+func TestProcessThatStaysWaitsForRoomOnlyWithoutReplicas(t *testing.T) {
+	for replicas, wantsWait := range []bool{true, false} {
+		inBubble(t, "a", func(t *testing.T, p *process) {
+			var sent atomic.Int64
+			p.setPeers("b", func(ctx context.Context, push *wire.Push) (*wire.Response, error) {
+				sent.Add(int64(len(push.GetEntries())))
+				return hasNoRoomYet(ctx, push)
+			})
+			p.newCache(replicas).store(keysOwnedBy("b", "ab", 1))
+			p.setRing("ab")
+			elapse(2 * roomPatience)
+			if n := sent.Load(); n == 0 || n > 1 != wantsWait {
+				t.Errorf("with %d replicas, the entry was sent %d times; want repetitions: %t", replicas, n, wantsWait)
+			}
 		})
-		p.newCache(1).store(keysOwnedBy("b", "ab", 1))
-		p.setRing("ab")
-		elapse(2 * roomPatience)
-		if n := sent.Load(); n != 1 {
-			t.Errorf("the entry was sent %d times, want once", n)
-		}
-	})
+	}
 }
 
 func TestProcessExpectsRoomOnlyWhileItGivesUpEntries(t *testing.T) {
