@@ -24,8 +24,9 @@ const (
 	confirmationDelay   = store.ConfirmationTime - confirmationTimeout
 	confirmationTimeout = 2 * time.Second
 
-	// ownersAtOnce bounds the owners that a process asks at one moment, and so the CPU time that this takes in one piece.
-	ownersAtOnce = 16
+	// ownersAtOnce bounds the owners that a process asks at one moment, and so the CPU time that this takes in one piece. With 16,
+	// 30 busy caches took up to about 20 ms.
+	ownersAtOnce = 8
 
 	// maxUnconfirmedBytes bounds the memory of the collected keys, each with unconfirmedOverhead: about 100,000 keys a second. A copy
 	// beyond that ends, and is fetched again.
