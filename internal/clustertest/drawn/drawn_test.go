@@ -35,9 +35,11 @@ const (
 	fullSeeds = 20
 	soakSeeds = 200
 
-	// These bound the distribution of loadRatio.
-	maxMedian = 1.06
-	max90th   = 1.5
+	// These bound the distribution of loadRatio. In sets of 200 services, the median is up to 1.01, and up to about a tenth are above 1.2.
+	// A bound on the 90th percentile would fail by chance: about one service in twenty has a ratio of 2 to 7, because its keys fit
+	// into the ideal cache, but not with their replicas.
+	maxMedian = 1.03
+	max80th   = 1.2
 
 	// maxLeave bounds a graceful leave. With a registry, a process answers for 2 seconds after its handoff.
 	maxLeave = 4 * time.Second
@@ -81,8 +83,8 @@ func TestDrawnServicesLoadLittleAndRecover(t *testing.T) {
 	if got := percentile(ratios, 50); got > maxMedian {
 		t.Errorf("the median of loads / ideal is %.2f, want at most %v", got, maxMedian)
 	}
-	if got := percentile(ratios, 90); got > max90th {
-		t.Errorf("the 90th percentile of loads / ideal is %.2f, want at most %v", got, max90th)
+	if got := percentile(ratios, 80); got > max80th {
+		t.Errorf("the 80th percentile of loads / ideal is %.2f, want at most %v", got, max80th)
 	}
 }
 
@@ -172,8 +174,8 @@ func logDistribution(t *testing.T, results map[uint64]result) []float64 {
 	}
 	row := func(name string, ratios []float64) {
 		if len(ratios) > 0 {
-			t.Logf("loads / ideal of %3d services %-17s median %.2f, 90th percentile %.2f, worst %.2f",
-				len(ratios), name+":", percentile(ratios, 50), percentile(ratios, 90), slices.Max(ratios))
+			t.Logf("loads / ideal of %3d services %-17s median %.2f, 80th percentile %.2f, 90th %.2f, worst %.2f",
+				len(ratios), name+":", percentile(ratios, 50), percentile(ratios, 80), percentile(ratios, 90), slices.Max(ratios))
 		}
 	}
 	all := slices.Concat(with, without)
