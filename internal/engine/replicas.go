@@ -76,6 +76,9 @@ func (k *replicaKeeper) note(key string) {
 func (k *replicaKeeper) runRound() {
 	n := k.named
 	requested, evictsQuickly := k.takeIfDue()
+	if evictsQuickly { // also without room: the replica of each load would then displace an entry in use
+		k.defersUntil.Store(clock.After(clock.Now(), 3*confirmationDelay))
+	}
 	if len(requested) == 0 || !k.hasRoom() {
 		return
 	}
@@ -88,9 +91,6 @@ func (k *replicaKeeper) runRound() {
 		for _, holder := range n.otherHolders(r, key) {
 			byHolder[holder] = append(byHolder[holder], replicaEntry{key, e.Bytes(), e.IsNotFound()})
 		}
-	}
-	if evictsQuickly {
-		k.defersUntil.Store(clock.After(clock.Now(), 3*confirmationDelay))
 	}
 	for holder, replicas := range byHolder {
 		n.cluster.Go(func() { k.confirmAt(holder, replicas) })

@@ -270,8 +270,8 @@ func TestFullCachesWithReplicas(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := startFull(t, c.load, testtier.Seed())
-				r.run(160)
-				misses := r.run(60)
+				r.run(300)
+				misses := r.run(120)
 				bytes := r.bytes.Load()
 				if c.fits && r.isShared { // the caches' shares of the node's limit swing, so one kill says little
 					mean := r.meanUnprotected()
@@ -326,6 +326,18 @@ func TestReplicasGiveWayToEntriesInUse(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Without replicas, no read would miss. With a replica for each load, 9 % do.
+func TestLoadsOfCrowdedCacheGetNoReplicas(t *testing.T) {
+	testtier.Full(t)
+	synctest.Test(t, func(t *testing.T) {
+		r := startFull(t, fullLoad{replicas: 1, popular: 0.27, turns: 3}, testtier.Seed())
+		r.run(360)
+		if misses := r.run(180); misses > 6 {
+			t.Errorf("%.1f %% of the reads miss, want about 3", misses)
+		}
+	})
 }
 
 // Only its owner reads a session, so that its replica is evicted.
