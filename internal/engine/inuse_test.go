@@ -46,11 +46,11 @@ func TestStoreIsWalkedOncePerRound(t *testing.T) {
 		n := filledStore(1000, 1, nil)
 		before := n.bytesInUse()
 		useEntries(n, 100)
-		time.Sleep(confirmationDelay - 1)
+		time.Sleep(confirmationDelay - time.Nanosecond)
 		if got := n.bytesInUse(); got != before {
 			t.Errorf("%d bytes are in use within the round, want the %d of its walk", got, before)
 		}
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		if got := n.bytesInUse(); got <= before {
 			t.Errorf("%d bytes are in use in the next round, want over %d", got, before)
 		}

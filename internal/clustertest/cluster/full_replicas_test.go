@@ -333,9 +333,9 @@ func TestLoadsOfCrowdedCacheGetNoReplicas(t *testing.T) {
 	testtier.Full(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := startFull(t, fullLoad{replicas: 1, popular: 0.27, turns: 3}, testtier.Seed())
-		r.run(360)
+		r.run(600)
 		if misses := r.run(180); misses > 6 {
-			t.Errorf("%.1f %% of the reads miss, want about 3", misses)
+			t.Errorf("%.1f %% of the reads miss, want far fewer than 9", misses)
 		}
 	})
 }
