@@ -154,18 +154,18 @@ func (t *turn) canDoBetter(ctx context.Context) (bool, error) {
 	if alone == t.unableForAlone && time.Since(t.unableAt) < f.quiet { // all processes may refuse a dropped table for days
 		return false, nil
 	}
-	if enough, err := t.areEnough(ctx, owners, alone); !enough || err != nil {
+	if enough, err := t.outnumberAsker(ctx, owners, alone); !enough || err != nil {
 		return false, err
 	}
-	able, err := t.isAble(ctx, owners, alone)
+	able, err := t.passesChecks(ctx, owners, alone)
 	if !able {
 		t.unableAt, t.unableForAlone = time.Now(), alone
 	}
 	return able, err
 }
 
-// isAble is the costly part of canDoBetter: it checks the catalog, and probes the owners.
-func (t *turn) isAble(ctx context.Context, owners []string, askerIsAlone bool) (bool, error) {
+// passesChecks is the costly part of canDoBetter: it checks the catalog, and probes the owners.
+func (t *turn) passesChecks(ctx context.Context, owners []string, askerIsAlone bool) (bool, error) {
 	err := t.catalog.checkAnew(ctx)
 	if _, refused := errors.AsType[*setupError](err); refused || isLocked(err) {
 		return false, nil
@@ -180,11 +180,12 @@ func (t *turn) isAble(ctx context.Context, owners []string, askerIsAlone bool) (
 	if len(owners) < 2 {
 		return false, nil
 	}
-	return t.areEnough(ctx, owners, askerIsAlone)
+	return t.outnumberAsker(ctx, owners, askerIsAlone)
 }
 
-// areEnough reports whether the asker has peers, or two of some URLs belong to other processes than the asker's.
-func (t *turn) areEnough(ctx context.Context, urls []string, askerIsAlone bool) (bool, error) {
+// outnumberAsker reports whether two of some URLs belong to other processes than the asker's. That is only required if the
+// asker is alone: otherwise it returns true.
+func (t *turn) outnumberAsker(ctx context.Context, urls []string, askerIsAlone bool) (bool, error) {
 	if !askerIsAlone {
 		return true, nil
 	}
