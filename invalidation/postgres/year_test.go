@@ -31,25 +31,26 @@ func TestCachesStayFreshThroughDatabaseYear(t *testing.T) {
 	testtier.Full(t)
 	for _, event := range []struct {
 		name   string
-		tables int
+		setUp  yearSetUp
 		happen func(*yearService)
 	}{
-		{"cut off from peers", 2, yearCutOff},
-		{"no seeds", 2, yearNoSeeds},
-		{"table dropped", 2, yearDrop},
-		{"table swapped", 2, yearSwap},
-		{"table behind view", 2, yearView},
-		{"first host vanishes", 2, yearVanish},
-		{"80 ms away", 10, yearFar},
-		{"150 ms away", 30, yearVeryFar},
-		{"move", 2, yearMove},
-		{"restart", 2, yearRestart},
-		{"failover", 2, yearFailover},
+		{"cut off from peers", yearSetUp{tables: 2}, yearCutOff},
+		{"cut off from peers and registry", yearSetUp{tables: 2, registry: true}, yearCutOff},
+		{"no seeds", yearSetUp{tables: 2}, yearNoSeeds},
+		{"table dropped", yearSetUp{tables: 2}, yearDrop},
+		{"table swapped", yearSetUp{tables: 2}, yearSwap},
+		{"table behind view", yearSetUp{tables: 2}, yearView},
+		{"first host vanishes", yearSetUp{tables: 2}, yearVanish},
+		{"80 ms away", yearSetUp{tables: 10}, yearFar},
+		{"150 ms away", yearSetUp{tables: 30}, yearVeryFar},
+		{"move", yearSetUp{tables: 2}, yearMove},
+		{"restart", yearSetUp{tables: 2}, yearRestart},
+		{"failover", yearSetUp{tables: 2}, yearFailover},
 	} {
 		t.Run(event.name, func(t *testing.T) {
 			t.Parallel()
 			bothWays(t, func(t *testing.T, w way) {
-				s := newYearService(t, w, event.tables)
+				s := newYearService(t, w, event.setUp)
 				defer s.report()
 				event.happen(s)
 				s.awaitActive()

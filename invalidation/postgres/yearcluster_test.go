@@ -59,11 +59,17 @@ type yearProcess struct {
 	cutOff   atomic.Bool // removals cannot reach the process, so its old values do not count
 }
 
+// A yearSetUp has what differs between the services of the events.
+type yearSetUp struct {
+	tables   int  // that the Followers list
+	registry bool // the nodes get their peers from SetPeers, not from gossip
+}
+
 // newYearService returns a service with full caches, which reads and writes until the test ends.
-func newYearService(t *testing.T, w way, tables int) *yearService {
+func newYearService(t *testing.T, w way, setUp yearSetUp) *yearService {
 	t.Helper()
 	s := &yearService{t: t, way: w, listed: []string{"users", "orders"}, users: yearTable{name: "users"}, orders: yearTable{name: "orders"}}
-	for len(s.listed) < tables {
+	for len(s.listed) < setUp.tables {
 		s.listed = append(s.listed, fmt.Sprint("empty", len(s.listed)))
 	}
 	s.use(ownServer(t))
@@ -76,14 +82,18 @@ func newYearService(t *testing.T, w way, tables int) *yearService {
 		s.db.exec(fmt.Sprintf("INSERT INTO %s SELECT generate_series(0, %d), 0", table.name, yearRows-1))
 	}
 
-	s.cluster = cachetest.NewClusterWith(t, 3, func(_ int, o *peercache.NodeOptions) { o.Logger = slog.New(slog.DiscardHandler) })
+	newCluster := cachetest.NewClusterWith
+	if setUp.registry {
+		newCluster = cachetest.NewRegistryCluster
+	}
+	s.cluster = newCluster(t, 3, func(_ int, o *peercache.NodeOptions) { o.Logger = slog.New(slog.DiscardHandler) })
 	process := cachetest.Each(s.cluster, s.newProcess)
 	for i := range s.cluster.Len() {
 		await(t, "the node is ready", s.cluster.Node(i).Ready())
 		s.processes = append(s.processes, process(i))
 		s.follow(process(i))
 	}
-	eventually(t, "the first Follower clears the caches", func() bool { return s.clears() >= int64(tables) })
+	eventually(t, "the first Follower clears the caches", func() bool { return s.clears() >= int64(setUp.tables) })
 	s.compare("at the start", s.processes)
 
 	s.everyTick(s.write)
