@@ -36,23 +36,29 @@ func (c countingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
+// newCountingCluster counts the writes on the connections that node 0 opens.
+func newCountingCluster(t *testing.T, nodes int, writes *atomic.Int64) *cachetest.Cluster {
+	t.Helper()
+	return cachetest.NewClusterWith(t, nodes, func(i int, opts *peercache.NodeOptions) {
+		dial := opts.Network.Dial
+		if i == 0 {
+			opts.Transport = &http.Transport{DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := dial(ctx, network, addr)
+				if err != nil {
+					return nil, err
+				}
+				return countingConn{conn, writes}, nil
+			}}
+		}
+	})
+}
+
 func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
 	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const nodes, keys, seconds = 5, 500, 30
 		var requests atomic.Int64
-		cluster := cachetest.NewClusterWith(t, nodes, func(i int, opts *peercache.NodeOptions) {
-			dial := opts.Network.Dial
-			if i == 0 {
-				opts.Transport = &http.Transport{DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
-					conn, err := dial(ctx, network, addr)
-					if err != nil {
-						return nil, err
-					}
-					return countingConn{conn, &requests}, nil
-				}}
-			}
-		})
+		cluster := newCountingCluster(t, nodes, &requests)
 		cache := cachetest.Caches(cluster, "c", (&versionedOrigin{ttl: time.Hour}).load, nil)[0]
 		for i := range keys {
 			versionAt(t, cache, strconv.Itoa(i))
@@ -66,6 +72,39 @@ func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
 		const most = (nodes-1)*seconds/5 + seconds*3/2 // and the syncs
 		if n, fetched := requests.Load()-before, cache.Stats().PeerGets-fetches; n > most || fetched != 0 {
 			t.Errorf("%d requests and %d fetches in %d seconds, want %d at most and none", n, fetched, seconds, most)
+		}
+	})
+}
+
+// Writes at the same moment wake the owner only once.
+func TestAllCachesOfProcessAskOwnersAtOneMoment(t *testing.T) {
+	testtier.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		const keys, seconds, step = 500, 30, 20 * time.Millisecond
+		var writes atomic.Int64
+		cluster := newCountingCluster(t, 2, &writes)
+		caches := make([]*peercache.Cache[string], 30)
+		for i := range caches {
+			caches[i] = cachetest.Caches(cluster, fmt.Sprint("c", i), (&versionedOrigin{ttl: time.Hour}).load, nil)[0]
+		}
+		read := func(key int) { versionAt(t, caches[key%len(caches)], strconv.Itoa(key)) }
+		for key := range keys {
+			read(key)
+		}
+		time.Sleep(20 * time.Second) // until the requests of the start have ended
+		moments := 0
+		for range seconds * time.Second / step {
+			before := writes.Load()
+			read(rand.N(keys))
+			time.Sleep(step)
+			synctest.Wait()
+			if writes.Load() > before {
+				moments++
+			}
+		}
+		const most = seconds/5 + seconds*3/2 // and the syncs
+		if moments > most {
+			t.Errorf("the process wrote to its peer at %d moments in %d seconds, want %d at most", moments, seconds, most)
 		}
 	})
 }
