@@ -58,7 +58,8 @@ import (
 //
 // To limit the harm, values beside an error are cached for five seconds at most, and the cache logs a warning, once a
 // minute at most. Neither happens if err means "not found", or if it is or wraps a [KeyErrors], even an empty one. So
-// return KeyErrors if the values are complete, as when one shard of several is down.
+// if the values are complete, as when one shard of several is down, return errors.Join(KeyErrors[string]{}, err). The
+// keys without a value then fail with err. Beside an empty KeyErrors alone, they would count as "not found".
 //
 // An incomplete value can still last longer in two ways. [Options].StaleFor comes on top of the five seconds: the
 // value replaces the good stale value, and is itself served stale until a reload replaces it. And if another loader reads
