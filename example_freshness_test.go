@@ -31,10 +31,11 @@ func ExampleChanged() {
 
 // If no reader may see the old value, as after revoking a permission, repeat a Remove that some peers have not acknowledged.
 func ExampleCache_Remove_retry() {
+	var node *peercache.Node // in a cluster, the node of this process
 	role := "admin"
 	roles := peercache.New("roles", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
 		return role, nil
-	}), nil)
+	}), &peercache.Options{Node: node})
 
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
@@ -64,11 +65,12 @@ func removeUntilAcknowledged(ctx context.Context, cache *peercache.Cache[string]
 
 // A cache that is made of another one's values is removed after it.
 func ExampleCache_Remove_dependent() {
+	var node *peercache.Node // in a cluster, the node of this process
 	names := map[string]string{"1": "Ada"}
 	users := peercache.New("users", peercache.TTL(time.Hour, func(_ context.Context, id string) (string, error) {
 		return names[id], nil
-	}), nil)
-	pages := newPages(users, nil)
+	}), &peercache.Options{Node: node})
+	pages := newPages(users, &peercache.Options{Node: node})
 
 	ctx := context.Background()
 	fmt.Println(pages.Get(ctx, "1"))

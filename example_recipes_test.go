@@ -140,12 +140,13 @@ func ExampleCache_Remove_tags() {
 
 // After a 401, a token is removed only if it is still the one that was refused. So a late 401 does not drop its replacement.
 func ExampleCache_Remove_refusedToken() {
+	var node *peercache.Node // in a cluster, the node of this process
 	ctx := context.Background()
 	issued := 0
 	tokens := peercache.New("tokens", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
 		issued++
 		return fmt.Sprint("token ", issued), nil
-	}), nil)
+	}), &peercache.Options{Node: node})
 
 	refused, err := tokens.Get(ctx, "billing")
 	if err != nil {

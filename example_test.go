@@ -263,10 +263,11 @@ func ExampleCache_Lookup() {
 
 // Keys that change together begin alike.
 func ExampleCache_RemovePrefix() {
+	var node *peercache.Node // in a cluster, the node of this process
 	pages := peercache.New("pages", peercache.TTL(time.Hour, func(_ context.Context, key string) (string, error) {
 		fmt.Println("rendering", key)
 		return "<html>", nil
-	}), nil)
+	}), &peercache.Options{Node: node})
 	for _, key := range []string{"tenant/7/home", "tenant/8/home"} {
 		_, _ = pages.Get(context.Background(), key)
 	}
@@ -365,7 +366,8 @@ func ExampleCache_GetMany_warmStart() {
 }
 
 func ExampleCache_Set() {
-	users := peercache.New("users", peercache.TTL(time.Minute, db.User), nil)
+	var node *peercache.Node // in a cluster, the node of this process
+	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
 	if err := users.Set(context.Background(), "gopher", User{Name: "another gopher"}, time.Hour); err != nil {
 		fmt.Println(err) // a *PartialError names the peers that may serve the old value
 	}
@@ -376,10 +378,11 @@ func ExampleCache_Set() {
 // Update the database first, then the cache. Otherwise a Get in between could store the old value
 // again.
 func ExampleCache_Remove() {
+	var node *peercache.Node // in a cluster, the node of this process
 	ctx, name := context.Background(), "the gopher"
 	names := peercache.New("names", func(context.Context, string) (string, time.Duration, error) {
 		return name, time.Hour, nil
-	}, nil)
+	}, &peercache.Options{Node: node})
 	fmt.Println(names.Get(ctx, "gopher"))
 
 	name = "Gordon"
