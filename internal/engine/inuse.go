@@ -7,9 +7,10 @@ import (
 )
 
 // This file decides whether the holders have room for the replicas of the entries in use: see replicas.go. It takes the holders to be
-// like this process. Confirmed replicas count as in use, so the rule limits itself, and needs no memory of earlier rounds.
+// like this process. Confirmed replicas count as in use, so the rule limits itself.
 
 // hasRoom reports whether the entries in use take under two thirds of the store's limit, and under three quarters of the node's.
+// The node's limit does not count while those of its caches with replicas take under a quarter of it.
 // Copies, new entries and rarely used ones need the rest (TestReplicasGiveWayToEntriesInUse). With three quarters of the store,
 // uniform keys beside a crawler missed up to 3 points more in TestFullCachesWithReplicas.
 func (k *replicaKeeper) hasRoom() bool {

@@ -83,6 +83,27 @@ func TestReplicasHaveRoomUnlessEntriesInUseFillTheMemory(t *testing.T) {
 	}
 }
 
+// The store is large enough to be sampled, and each round has only a few of the keys in use.
+func TestDemandIsSmallOnlyIfKeysOfManyRoundsFit(t *testing.T) {
+	const entries, perRound = 4 * demandSample, 128
+	const rounds = demandSpan * entries / perRound
+	for _, c := range []struct {
+		percent, replicas int
+		want              bool
+	}{{25, 1, true}, {25, 3, false}, {45, 1, false}} {
+		n := filledStore(entries, c.replicas, nil)
+		for round := range 2 * rounds {
+			requested := make(map[string]struct{})
+			for i := range perRound {
+				requested[fmt.Sprintf("%07d", (round*perRound+i)%(entries*c.percent/100))] = struct{}{}
+			}
+			if got, want := n.keeper.demand.staysSmall(n, requested), c.want && round+1 >= rounds; got != want {
+				t.Fatalf("%d %% of the keys, %d replicas: staysSmall = %t in round %d, want %t", c.percent, c.replicas, got, round, want)
+			}
+		}
+	}
+}
+
 // A store of a million entries is walked once in confirmationDelay at most.
 func BenchmarkBytesInUse(b *testing.B) {
 	n := filledStore(1_000_000, 1, nil)

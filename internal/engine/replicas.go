@@ -18,7 +18,7 @@ import (
 // A hit of the owner's own callers is not noted, because it would get slower.
 //
 // Replicas that stay take memory. If they do not fit beside the entries in use, they would cost more loads every minute than they
-// save in a crash. inuse.go finds that out, and the owner then leaves the replicas alone.
+// save in a crash. inuse.go and demand.go find that out, and the owner then neither confirms replicas nor sends missing ones.
 
 const (
 	// maxRequestedBytes bounds the memory of the noted keys, each with unconfirmedOverhead: about 50,000 keys. Those that find no
@@ -36,6 +36,7 @@ const (
 type replicaKeeper struct {
 	named  *namedStore
 	pooled func() []*namedStore // the stores that share a node's limit; nil without one
+	demand demand
 
 	defersUntil atomic.Int64 // see defers
 
@@ -46,10 +47,10 @@ type replicaKeeper struct {
 	evicted   int64               // the store's EvictedBytes at the last round
 }
 
-// defers reports whether the entry of a load gets its replicas only when a peer requests it again. That is so while the store evicts
-// quickly: most such keys are never requested again, and their replicas would only displace others. The next request for a key of
+// defers reports whether the entry of a load gets its replicas only when a peer requests it again, and there is room. That is so while the store
+// evicts quickly: most such keys are never requested again, and their replicas would only displace others. The next request for a key of
 // this process's own callers may not be noted, so it is not deferred. Neither is an entry that replaces another, which the holders probably
-// have too. If only a holder still has the old entry, it serves that until its TTL ends or the key is requested, as it would a copy.
+// have too. If only a holder still has the old entry, it serves that until its TTL ends or a round replaces it, as it would a copy.
 func (k *replicaKeeper) defers(load *store.Call) bool {
 	return load.IsForPeer() && !load.ReplacesEntry() && clock.Now() < k.defersUntil.Load() && k.named.owns(load.Key())
 }
@@ -79,7 +80,7 @@ func (k *replicaKeeper) runRound() {
 	if evictsQuickly { // also without room: the replica of each load would then displace an entry in use
 		k.defersUntil.Store(clock.After(clock.Now(), 3*confirmationDelay))
 	}
-	if len(requested) == 0 || !k.hasRoom() {
+	if len(requested) == 0 || !k.hasRoom() && !k.demand.staysSmall(n, requested) {
 		return
 	}
 	r, byHolder := n.store.Ring(), make(map[string][]replicaEntry)

@@ -19,8 +19,8 @@ import (
 
 const (
 	// roomPatience is how long a process counts as freeing memory after it has last done so, and how long one batch waits
-	// for room at most. With 2 seconds, a rollout on a machine
-	// that was short of processors lost up to 8 % of the entries.
+	// for room at most. Without replicas, two full processes may wait for each other so long. With 2 seconds, a rollout
+	// on a machine that was short of processors lost up to 8 % of the entries.
 	roomPatience = 5 * time.Second
 
 	// roomRetryDelay is the pause before a batch that waits for room is sent again. In that time the peer hands off a

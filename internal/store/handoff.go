@@ -75,8 +75,8 @@ func (s *Store) ToHandOff(inSlot func(slot int) bool, minHeat int, stale bool) i
 	}
 }
 
-// BytesInUse estimates the bytes of the entries that were requested repeatedly of late, without copies. It takes time that grows
-// with the store (BenchmarkBytesInUse).
+// BytesInUse estimates the bytes of the entries that were requested repeatedly, without copies. Requests are forgotten only as
+// the store evicts. It takes time that grows with the store (BenchmarkBytesInUse).
 func (s *Store) BytesInUse() (bytes int64) {
 	const inUse = 4 // the heat. With 3, abandoned sessions would count, because a protected entry has 2 without any request
 	const sampleSize = 1024

@@ -260,6 +260,7 @@ var fullLoads = []struct {
 	{"ranked 70 %", false, fullLoad{replicas: 1, popular: 0.7, ranked: 1.01}},
 	{"two caches, 60 %", false, fullLoad{replicas: 1, popular: 0.3, second: 0.3, isShared: true}},
 	{"popular 60 %, crawler", false, fullLoad{replicas: 1, popular: 0.6, crawler: 0.1}},
+	{"sessions, 70 %", false, fullLoad{replicas: 1, popular: 0.7, logins: 4}},
 }
 
 // TestFullCachesWithReplicas prints its figures with -v. It uses only the API, so it also runs in an earlier release. The caches are small,
@@ -324,6 +325,22 @@ func TestReplicasGiveWayToEntriesInUse(t *testing.T) {
 					t.Errorf("%.1f %% of the reads miss, although the entries in use fit without their replicas", misses)
 				}
 			})
+		})
+	}
+}
+
+// After the peak, the caches evict little or nothing, so the abandoned entries keep their heat.
+func TestReplicasReturnAfterPeak(t *testing.T) {
+	testtier.Full(t)
+	for _, crawler := range []float64{0, 0.002} {
+		synctest.Test(t, func(t *testing.T) {
+			r := startFull(t, fullLoad{replicas: 1, popular: 0.8, crawler: crawler}, testtier.Seed())
+			r.run(400)
+			r.popular = 0.25
+			r.run(1500)
+			if mean := r.meanUnprotected(); mean > 20 { // about 55 while heat alone decides
+				t.Errorf("with %.1f %% new keys, %.0f %% of the popular keys have no replica, want hardly any", 100*crawler, mean)
+			}
 		})
 	}
 }

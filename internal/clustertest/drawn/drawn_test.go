@@ -36,7 +36,7 @@ const (
 	soakSeeds = 200
 
 	// These bound the distribution of loadRatio. In sets of 200 services, the median is up to 1.01, and up to about a tenth are above 1.2.
-	// A bound on the 90th percentile would fail by chance: about one service in twenty has a ratio of 2 to 7, because its keys fit
+	// A bound on the 90th percentile would fail by chance: a few services in a hundred have a ratio over 2, because their keys fit
 	// into the ideal cache, but not with their replicas.
 	maxMedian = 1.03
 	max80th   = 1.2
