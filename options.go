@@ -263,7 +263,7 @@ type Options struct {
 	// number decline the extra replicas. See also [NodeOptions].Zone, and [the loads after a crash].
 	//
 	// A full cache keeps only the replicas of entries that peers keep requesting from their owner, and only if they fit.
-	// So choose MaxBytes such that 1 + Replicas times the entries in use take at most 70 % of the cluster's memory.
+	// So choose MaxBytes such that 1 + Replicas times the entries in use take at most two thirds of the cluster's memory.
 	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
