@@ -1,14 +1,18 @@
 package engine
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/peercache/peercache/internal/store"
+)
 
 // Heat fades only while a store evicts. If the keys in use shrink to some that are cached already, as after a peak, the abandoned
 // entries count as in use until they expire, and inuse.go finds no room. This file lets the replicas return then
 // (TestReplicasReturnAfterPeak).
 
 const (
-	// demandSample is about how many of a store's keys are sampled at most. That estimates their number to within a few percent.
-	demandSample = 1024
+	// demandSample is about how many of a store's keys may be sampled. A third of them gives an estimate to within a few percent.
+	demandSample = 4096
 
 	// demandSpan is for how many requests the demand must stay small, in multiples of the store's entries. A key counts once in a round.
 	// A fixed time would not do, because a large cache may need hours to request each of its keys.
@@ -20,27 +24,34 @@ type demand struct {
 	mu       sync.Mutex          // guards the fields below, which describe the current observation
 	sample   map[uint64]struct{} // hashes of keys; nil if the next round begins an observation
 	stride   int                 // one in so many keys is sampled
+	bytes    int64               // of the sampled entries, without their decoded forms
 	requests int64
 	evicted  int64 // the store's EvictedBytes at the beginning
 }
 
 // staysSmall notes the keys of a round. It reports whether the keys of a whole demandSpan, with their replicas, make up at most two
-// thirds of the store's entries. The observation begins anew once they are more, or a quarter of the store has been evicted. The
-// latter limits the harm if the other entries are in use after all, by the owner's own callers.
+// thirds of the store's entries and bytes. The observation begins anew once they are more, or a quarter of the store has been evicted.
+// The latter limits the harm if the store's other entries are in use after all, by the owner's own callers.
 func (d *demand) staysSmall(n *namedStore, requested map[string]struct{}) bool {
 	s, entries := n.store, n.store.Len()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.sample == nil {
 		d.sample, d.stride = make(map[uint64]struct{}), 1+entries/demandSample
-		d.requests, d.evicted = 0, s.EvictedBytes()
+		d.bytes, d.requests, d.evicted = 0, 0, s.EvictedBytes()
 	}
 	for key := range requested {
-		if hash := n.Hash(key); hash%uint64(d.stride) == 0 {
+		hash := n.Hash(key)
+		if _, isCounted := d.sample[hash]; isCounted || hash%uint64(d.stride) != 0 {
+			continue
+		}
+		if e, ok := s.Peek(key); ok {
 			d.sample[hash] = struct{}{}
+			d.bytes += int64(store.EntryOverhead+len(key)) + e.Size()
 		}
 	}
-	if keys := len(d.sample) * d.stride; keys > entries/3*2/(1+n.cfg.Replicas) || s.EvictedBytes()-d.evicted > s.Bytes()/4 {
+	fits := func(sampled, all int64) bool { return sampled*int64(d.stride) <= all/3*2/int64(1+n.cfg.Replicas) }
+	if !fits(int64(len(d.sample)), int64(entries)) || !fits(d.bytes, s.Bytes()) || s.EvictedBytes()-d.evicted > s.Bytes()/4 {
 		d.sample = nil
 		return false
 	}
