@@ -75,11 +75,12 @@ func (m *missPath) peekOrLoad(ctx context.Context, byOwner map[string][]*store.C
 }
 
 // peekAtUnableOwners returns the loads that remain after a second look at the owners for which this process stands in. Such an owner
-// has said that it lacks the entry, but a previous owner may have handed it off since (TestRollingDeployLoadsOnceForEachVersion in the full tier).
+// has said that it lacks the entry, but a previous owner may have handed it off since. It may have said so only to the peer that has
+// asked this process to stand in (TestStandInFindsEntryThatReachesOwnerDuringPeek).
 func (m *missPath) peekAtUnableOwners(loads []*store.Call) []*store.Call {
 	r, byOwner := m.store.Ring(), make(map[string][]*store.Call)
 	for _, load := range loads {
-		if owner := r.Owner(m.Hash(load.Key())); !r.IsSelf(owner) && m.unable.has(owner) && m.cluster.Healthy(owner) {
+		if owner := r.Owner(m.Hash(load.Key())); !r.IsSelf(owner) && (m.unable.has(owner) || m.standsIn()) && m.cluster.Healthy(owner) {
 			byOwner[owner] = append(byOwner[owner], load)
 		}
 	}

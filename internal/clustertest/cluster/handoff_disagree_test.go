@@ -129,15 +129,7 @@ func TestDisputedEntriesComeToRest(t *testing.T) {
 func TestEntryThatArrivesDuringPeekIsNotLoaded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := clustertest.NewBareNodes(t, 2)
-		var slow atomic.Bool
-		host := strings.TrimPrefix(b.Nodes[0].Self().URL, "http://")
-		handler := b.Handlers[host]
-		b.Handlers[host] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if slow.Load() {
-				time.Sleep(100 * time.Millisecond)
-			}
-			handler.ServeHTTP(w, r)
-		})
+		slow := slowDown(b, 0)
 		d := &dispute{t: t, nodes: b.Nodes}
 		d.caches = clustertest.BareCaches(b, "c", d.origin.Load, &peercache.Options{})
 		keys := warm(t, d.caches[:1], &d.origin, 20)
@@ -157,4 +149,51 @@ func TestEntryThatArrivesDuringPeekIsNotLoaded(t *testing.T) {
 		}
 		time.Sleep(time.Second) // for the late answers
 	})
+}
+
+// The owner b has another Version, so d asks c to stand in. c has never asked b for a load. While it waits for a, the
+// previous owner, a hands the entry off to b.
+func TestStandInFindsEntryThatReachesOwnerDuringPeek(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := clustertest.NewBareNodes(t, 4)
+		slow := slowDown(b, 0)
+		d := &dispute{t: t, nodes: b.Nodes}
+		var peers []peercache.Peer
+		for i, version := range []string{"old", "new", "old", "old"} {
+			cache := peercache.New("c", d.origin.Load, &peercache.Options{Node: b.Nodes[i], Version: version})
+			t.Cleanup(cache.Close)
+			d.caches, peers = append(d.caches, cache), append(peers, b.Nodes[i].Self())
+		}
+		keys, owners := warm(t, d.caches[:1], &d.origin, 200), clustertest.Owners(peers, "c")
+		key := keys[slices.IndexFunc(keys, func(key string) bool {
+			return slices.Equal(owners(key, 3), []string{peers[1].URL, peers[2].URL, peers[0].URL})
+		})]
+		d.tell("bcd", "abcd")
+		time.Sleep(time.Second)
+
+		slow.Store(true)
+		var wg sync.WaitGroup
+		wg.Go(func() { clustertest.WantValue(t, d.caches[3], key) })
+		synctest.Wait()
+		d.tell("a", "abcd")
+		wg.Wait()
+		if loads, hits := d.origin.Total()-len(keys), d.caches[2].Stats().HandoffHits; loads != 0 || hits != 1 {
+			t.Errorf("the key was loaded again %d times, and the stand-in has avoided %d loads; want 0 and 1", loads, hits)
+		}
+		time.Sleep(time.Second) // for the late answer
+	})
+}
+
+// slowDown makes a node answer too late for a peek, while the result is set.
+func slowDown(b *clustertest.BareNodes, i int) *atomic.Bool {
+	var slow atomic.Bool
+	host := strings.TrimPrefix(b.Nodes[i].Self().URL, "http://")
+	handler := b.Handlers[host]
+	b.Handlers[host] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if slow.Load() {
+			time.Sleep(100 * time.Millisecond)
+		}
+		handler.ServeHTTP(w, r)
+	})
+	return &slow
 }
