@@ -56,7 +56,9 @@ func (p *process) awaitQueries() {
 	p.group.t.Helper()
 	var n atomic.Int64
 	p.writing.Store(new(func([]byte) { n.Add(1) }))
-	eventually(p.group.t, "the Follower sends queries", func() bool { return n.Load() > 80 })
+	for sent := range int64(81) { // each has its own timeout: a Follower checks a slow server less often
+		eventually(p.group.t, "the Follower sends a query", func() bool { return n.Load() > sent })
+	}
 }
 
 func TestFollowerWithoutPeersGivesWay(t *testing.T) {
