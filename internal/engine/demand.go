@@ -6,9 +6,9 @@ import (
 	"github.com/peercache/peercache/internal/store"
 )
 
-// Heat fades only while a store evicts. If the keys in use shrink to some that are cached already, as after a peak, the abandoned
-// entries count as in use until they expire, and inuse.go finds no room. This file lets the replicas return then
-// (TestReplicasReturnAfterPeak).
+// An entry's heat, the count of its recent requests, fades only while a store evicts. If the keys in use shrink to some that are
+// cached already, as after a peak, the abandoned entries count as in use until they expire, and inuse.go finds no room. This file
+// lets the replicas return then (TestReplicasReturnAfterPeak).
 
 const (
 	// demandSample is about how many of a store's keys may be sampled. A third of them gives an estimate to within a few percent.

@@ -10,9 +10,10 @@ import (
 // like this process. Confirmed replicas count as in use, so the rule limits itself.
 
 // hasRoom reports whether the entries in use take under two thirds of the store's limit, and under three quarters of the node's.
-// The node's limit does not count while those of its caches with replicas take under a quarter of it.
 // Copies, new entries and rarely used ones need the rest (TestReplicasGiveWayToEntriesInUse). With three quarters of the store,
 // uniform keys beside a crawler missed up to 3 points more in TestFullCachesWithReplicas.
+//
+// The node's limit does not count while the caches with replicas have under a quarter of it in use.
 func (k *replicaKeeper) hasRoom() bool {
 	n := k.named
 	if most := n.store.Limit() / 3 * 2; n.store.Bytes() >= most && n.bytesInUse() >= most {
