@@ -9,8 +9,8 @@ replace (
 
 require (
 	github.com/jackc/pgx/v5 v5.12.0
-	github.com/peercache/peercache v0.0.0-20261231200251-381f575ea70c
-	github.com/peercache/peercache/invalidation/postgres v0.0.0-20261231200251-381f575ea70c
+	github.com/peercache/peercache v0.0.0-20270101143139-a8048e23ff38
+	github.com/peercache/peercache/invalidation/postgres v0.0.0-20270101143139-a8048e23ff38
 )
 
 require (
