@@ -89,10 +89,9 @@ func TestNewcomerGivesNoKeysToKeptOutProcess(t *testing.T) {
 }
 
 // newMemberWithJoiners returns a cluster of one member and n joining processes, and the member's cache. Each goes on joining for a
-// second, because it cannot ask the member to admit it.
-func newMemberWithJoiners(t *testing.T, n int) (*cachetest.Cluster, *peercache.Cache[string]) {
+// second, because the firewall keeps it from asking the member to admit it.
+func newMemberWithJoiners(t *testing.T, firewall *clustertest.Firewall, n int) (*cachetest.Cluster, *peercache.Cache[string]) {
 	t.Helper()
-	var firewall clustertest.Firewall
 	c := cachetest.NewClusterWith(t, 1, firewall.Guard)
 	users := cachetest.Caches[string](c, "users", nil, nil)[0]
 	var joins sync.WaitGroup
@@ -111,7 +110,7 @@ func newMemberWithJoiners(t *testing.T, n int) (*cachetest.Cluster, *peercache.C
 // Joining processes acknowledge a Remove, but not as members.
 func TestLoneMemberDoesNotTakeJoinersForLostPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, users := newMemberWithJoiners(t, 2)
+		c, users := newMemberWithJoiners(t, new(clustertest.Firewall), 2)
 		if err := users.Remove(t.Context(), "gopher"); err != nil {
 			t.Errorf("Remove = %v while both joiners answer, want nil", err)
 		}
@@ -126,14 +125,19 @@ func TestLoneMemberDoesNotTakeJoinersForLostPeers(t *testing.T) {
 // Two joiners acknowledge a Remove and become active, while it waits for a third joiner.
 func TestJoinersThatBecomeActiveDuringRemoveAreNotLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, users := newMemberWithJoiners(t, 3)
+		firewall := new(clustertest.Firewall)
+		c, users := newMemberWithJoiners(t, firewall, 3)
 		if err := users.Remove(t.Context(), "gopher"); err != nil { // which opens the connections
 			t.Fatal(err)
 		}
 
-		// The joiners become active after 700, 800 and 900 ms. The third gets the Remove after 750 ms, and its answer takes 100 more.
+		// The two are active after 700 and 800 ms at the latest. The third gets the Remove after 750 ms, and its answer takes 100 more.
 		time.Sleep(650 * time.Millisecond)
 		c.Delay(3, 100*time.Millisecond)
+		time.AfterFunc(time.Millisecond, func() { // let the two tell the member directly: gossip may come a round too late
+			firewall.Set(1, 0, clustertest.Accept)
+			firewall.Set(2, 0, clustertest.Accept)
+		})
 		if err := users.Remove(t.Context(), "gopher"); err != nil {
 			t.Errorf("Remove = %v, want nil", err)
 		}
