@@ -59,5 +59,5 @@ package wire
 // v0.10.0 has added:
 //   - an Announce with the state GONE between processes that use SetPeers. Earlier releases answer it, and note nothing.
 //
-// This code has added:
+// v0.11.0 has added:
 //   - an order of SyncResponse.start, the latest writer first. Earlier releases sort it by boot ID, when they send it and when it arrives.
