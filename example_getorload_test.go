@@ -30,7 +30,10 @@ func ExampleCache_GetOrLoad() {
 	for _, token := range []string{"an expired token", "the token of Ada", "the token of Bob"} {
 		u, err := users.GetOrLoad(ctx, id, func(ctx context.Context) (User, time.Duration, error) {
 			u, err := api.User(ctx, token, id)
-			return u, time.Minute, err
+			if err != nil {
+				return User{}, 0, err
+			}
+			return u, time.Minute, nil
 		})
 		fmt.Printf("%q %v\n", u.Name, err)
 	}

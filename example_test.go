@@ -63,8 +63,10 @@ func TestUserIsLoadedOnce(t *testing.T) {
 func ExampleNew() {
 	squares := peercache.New("squares", func(_ context.Context, key string) (int, time.Duration, error) {
 		var n int
-		_, err := fmt.Sscan(key, &n)
-		return n * n, time.Hour, err
+		if _, err := fmt.Sscan(key, &n); err != nil {
+			return 0, 0, err
+		}
+		return n * n, time.Hour, nil
 	}, &peercache.Options{MaxBytes: 1 << 20})
 
 	fmt.Println(squares.Get(context.Background(), "12"))
@@ -93,10 +95,12 @@ func ExampleLoader() {
 		switch {
 		case errors.Is(err, errNoRow):
 			return User{}, 10 * time.Second, peercache.ErrNotFound
+		case err != nil:
+			return User{}, 0, err
 		case id == "root":
-			return u, -1, err // goes to the callers that wait, and is not stored
+			return u, -1, nil // goes to the callers that wait, and is not stored
 		}
-		return u, 5 * time.Minute, err
+		return u, 5 * time.Minute, nil
 	}
 	users := peercache.New("users", load, nil)
 	for _, id := range []string{"gopher", "nobody", "root"} {
@@ -151,7 +155,10 @@ func ExampleCache() {
 	users := peercache.New("users", func(ctx context.Context, id string) (User, time.Duration, error) {
 		<-release
 		u, err := db.User(ctx, id)
-		return u, time.Minute, err
+		if err != nil {
+			return User{}, 0, err
+		}
+		return u, time.Minute, nil
 	}, nil)
 
 	var wg sync.WaitGroup

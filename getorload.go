@@ -15,7 +15,10 @@ import (
 //	users := peercache.New[User]("users", nil, opts)
 //	u, err := users.GetOrLoad(ctx, id, func(ctx context.Context) (User, time.Duration, error) {
 //		u, err := api.User(ctx, token, id)
-//		return u, time.Minute, err
+//		if err != nil {
+//			return User{}, 0, err
+//		}
+//		return u, time.Minute, nil
 //	})
 //
 // Of all concurrent callers of a key in the cluster, one runs its function, and the others get that value. So load must

@@ -12,7 +12,10 @@ import (
 //		if errors.Is(err, sql.ErrNoRows) {
 //			return User{}, 10 * time.Second, peercache.ErrNotFound
 //		}
-//		return u, time.Hour, err
+//		if err != nil {
+//			return User{}, 0, err
+//		}
+//		return u, time.Hour, nil
 //	}
 //
 // The cache calls it concurrently for different keys. In a cluster, it runs in the process that owns the key. So every

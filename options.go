@@ -90,7 +90,8 @@ type Options struct {
 	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set it so that requests
 	// for missing keys do not all reach the origin. Default 0, also if negative: "not found" is not cached.
 	//
-	// A [Loader] can choose another time for each key.
+	// If a [Loader] or a function of [Cache.GetOrLoad] returns a TTL other than 0 beside "not found", that TTL overrides
+	// NotFoundTTL. So "return u, time.Hour, err" caches a missing row for an hour: return a TTL of 0 with the error.
 	NotFoundTTL time.Duration
 
 	// HideContext keeps the values of a caller's context away from the loader. Set it if your repository takes a

@@ -118,7 +118,10 @@ func Example_mailgun() {
 	ctx := context.Background()
 	users := peercache.New("users", func(ctx context.Context, id string) (User, time.Duration, error) {
 		user, err := db.User(ctx, id)
-		return user, 5 * time.Minute, err
+		if err != nil {
+			return User{}, 0, err
+		}
+		return user, 5 * time.Minute, nil
 	}, &peercache.Options{Node: node, MaxBytes: 64 << 20})
 
 	user, err := users.Get(ctx, "42")
@@ -162,7 +165,10 @@ func Example_galaxycache() {
 		if errors.Is(err, errNoRows) {
 			return user, time.Second, peercache.ErrNotFound // remembered for a second
 		}
-		return user, time.Hour, err
+		if err != nil {
+			return User{}, 0, err
+		}
+		return user, time.Hour, nil
 	}, &peercache.Options{Node: node})
 
 	_, err := users.Get(ctx, "44")
