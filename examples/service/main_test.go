@@ -21,8 +21,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/peercache/peercache/internal/testtier"
 )
 
 // asService is the environment variable that makes the test binary run the
@@ -48,7 +46,9 @@ type process struct {
 // start starts a service and waits until it serves requests.
 func start(t *testing.T, db, peers string, seeds ...string) *process {
 	t.Helper()
-	testtier.Processes(t)
+	if os.Getenv("PEERCACHE_TEST") == "" {
+		t.Skip("starts real processes: run it with PEERCACHE_TEST=processes")
+	}
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

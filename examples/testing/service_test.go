@@ -16,7 +16,6 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
-	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A countingStore is the example's slow store. It counts reads, and fails while
@@ -109,7 +108,6 @@ func (d *deployment) owner(t *testing.T) int {
 }
 
 func TestStoreIsReadOnceForAllProcesses(t *testing.T) {
-	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := deploy(t, 3)
 		var wg sync.WaitGroup
@@ -143,7 +141,6 @@ func TestProfileIsServedAfterItsOwnerFails(t *testing.T) {
 }
 
 func TestProfileIsReloadedAfterItsTTL(t *testing.T) {
-	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := deploy(t, 3)
 		d.wantProfile(t, 0, "Ada")
