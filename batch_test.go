@@ -16,6 +16,20 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
+// The manual advises against this form of loader, but released programs have it.
+func TestPlainErrorOfBatchFailsOnlyKeysWithoutValue(t *testing.T) {
+	load := func(context.Context, []string) (map[string]string, time.Duration, error) {
+		return map[string]string{"a": "1"}, time.Minute, errors.New("page 2 is missing")
+	}
+	values, err := peercache.NewBatch("pages", load, nil).GetMany(t.Context(), []string{"a", "b"})
+	if got, want := fmt.Sprint(values), "map[a:1]"; got != want {
+		t.Errorf("GetMany returned %s, want %s", got, want)
+	}
+	if got, want := fmt.Sprint(err), `peercache: key "b": page 2 is missing`; got != want {
+		t.Errorf("GetMany returned the error %q, want %q", got, want)
+	}
+}
+
 func TestKeyErrorsReachOnlyTheirKeys(t *testing.T) {
 	type keyErrors = peercache.KeyErrors[string]
 	suspended, down := errors.New("suspended"), errors.New("down")

@@ -77,8 +77,8 @@ func ExampleOptions_client() {
 		}
 		defer client.Close()
 		users := peercache.NewKeyed("users", loadUser, &peercache.Options{Client: client}) // the service sets Node
-		// Change the database, and commit. Then:
-		return users.Remove(ctx, 42, 43)
+		// Write and commit on context.WithoutCancel(ctx), with a timeout. Then, also after an error:
+		return users.Remove(context.WithoutCancel(ctx), 42, 43)
 	}
 	_ = job
 }
@@ -92,8 +92,8 @@ func ExampleClient_Remove() {
 			return err
 		}
 		defer client.Close()
-		// Change the database, and commit. Then:
-		return client.Remove(ctx, "users", "42", "43")
+		// Write and commit on context.WithoutCancel(ctx), with a timeout. Then, also after an error:
+		return client.Remove(context.WithoutCancel(ctx), "users", "42", "43")
 	}
 	_ = job
 }

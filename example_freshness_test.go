@@ -2,7 +2,6 @@ package peercache_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"time"
@@ -27,74 +26,6 @@ func ExampleChanged() {
 	}
 	fmt.Println(users.Get(ctx, "1"))
 	// Output: Ada Lovelace <nil>
-}
-
-// If no reader may see the old value, as after revoking a permission, repeat a Remove that some peers have not acknowledged.
-func ExampleCache_Remove_retry() {
-	var node *peercache.Node // in a cluster, the node of this process
-	role := "admin"
-	roles := peercache.New("roles", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
-		return role, nil
-	}), &peercache.Options{Node: node})
-
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	fmt.Println(roles.Get(ctx, "gopher"))
-	role = "guest"
-	fmt.Println(removeUntilAcknowledged(ctx, roles, "gopher"))
-	fmt.Println(roles.Get(ctx, "gopher"))
-	// Output:
-	// admin <nil>
-	// <nil>
-	// guest <nil>
-}
-
-func removeUntilAcknowledged(ctx context.Context, cache *peercache.Cache[string], key string) error {
-	for {
-		err := cache.Remove(ctx, key)
-		if !errors.Is(err, peercache.ErrPartial) {
-			return err
-		}
-		select {
-		case <-time.After(time.Second): // in a process that is cut off, Remove fails at once
-		case <-ctx.Done():
-			return err
-		}
-	}
-}
-
-// A cache that is made of another one's values is removed after it.
-func ExampleCache_Remove_dependent() {
-	var node *peercache.Node // in a cluster, the node of this process
-	names := map[string]string{"1": "Ada"}
-	users := peercache.New("users", peercache.TTL(time.Hour, func(_ context.Context, id string) (string, error) {
-		return names[id], nil
-	}), &peercache.Options{Node: node})
-	pages := newPages(users, &peercache.Options{Node: node})
-
-	ctx := context.Background()
-	fmt.Println(pages.Get(ctx, "1"))
-	names["1"] = "Grace"
-	if err := removeUser(ctx, users, pages, "1"); err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println(pages.Get(ctx, "1"))
-	// Output:
-	// <h1>Ada</h1> <nil>
-	// <h1>Grace</h1> <nil>
-}
-
-func newPages(users *peercache.Cache[string], opts *peercache.Options) *peercache.Cache[string] {
-	return peercache.New("pages", peercache.TTL(time.Hour, func(ctx context.Context, id string) (string, error) {
-		name, err := users.Get(ctx, id)
-		return "<h1>" + name + "</h1>", err
-	}), opts)
-}
-
-func removeUser(ctx context.Context, users, pages *peercache.Cache[string], id string) error {
-	source := users.Remove(ctx, id)  // first the source, and wait for it
-	derived := pages.Remove(ctx, id) // then what is made of it, also after an error
-	return errors.Join(source, derived)
 }
 
 func ExampleCache_Verify() {

@@ -26,16 +26,29 @@ import (
 
 // A value that one node has loaded is available on all.
 func ExampleNode() {
-	a, b, stop := examplePair()
-	defer stop()
-	load := peercache.TTL(time.Minute, db.User)
-	atA := peercache.New("users", load, &peercache.Options{Node: a})
-	atB := peercache.New("users", load, &peercache.Options{Node: b})
-
-	for _, users := range []*peercache.Cache[User]{atA, atB} {
-		fmt.Println(users.Get(context.Background(), "gopher"))
+	ctx := context.Background()
+	var caches []*peercache.Cache[User]
+	var seeds []string
+	for range 2 { // two nodes stand for two processes
+		node, err := peercache.NewNode("http://127.0.0.1:"+freePort(), &peercache.NodeOptions{Serve: true, Gossip: "127.0.0.1:0"})
+		if err != nil {
+			fmt.Println(err)
+			return
+		}
+		caches = append(caches, peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node}))
+		if err := node.Join(ctx, seeds...); err != nil {
+			fmt.Println(err)
+			return
+		}
+		defer func() { _ = node.Leave(ctx) }()
+		<-node.Ready()
+		seeds = append(seeds, node.GossipAddr())
 	}
-	fmt.Println(atA.Stats().Loads+atB.Stats().Loads, "load")
+
+	for _, users := range caches {
+		fmt.Println(users.Get(ctx, "gopher"))
+	}
+	fmt.Println(caches[0].Stats().Loads+caches[1].Stats().Loads, "load")
 	// Output:
 	// {the gopher} <nil>
 	// {the gopher} <nil>
@@ -155,10 +168,11 @@ func ExampleNode_Ready() {
 
 // If the platform knows the peers, call SetPeers instead of Join, and again with every change.
 func ExampleNode_SetPeers() {
-	node, _ := peercache.NewNode("http://localhost:8080", &peercache.NodeOptions{
-		Insecure: true, // on a laptop; a service sets Secret
-	})
-	err := node.SetPeers(node.Self(), peercache.Peer{URL: "http://localhost:8081"})
+	other, stopOther := exampleNode()
+	defer stopOther()
+	node, stop := exampleNode() // its options say Insecure; a service sets Secret
+	defer stop()
+	err := node.SetPeers(node.Self(), peercache.Peer{URL: other.Self().URL})
 	fmt.Println(len(node.Peers()), err)
 
 	err = node.SetPeers() // a failed look-up returns no peers
@@ -170,6 +184,29 @@ func ExampleNode_SetPeers() {
 
 // A platform with one TCP port for each process, and a name for the addresses of all.
 func ExampleNode_SetPeers_dns() {
+	// followDNS tells a node the addresses of a name as its peers, until ctx ends.
+	followDNS := func(ctx context.Context, node *peercache.Node, name, port string) {
+		ticker := time.NewTicker(5 * time.Second)
+		defer ticker.Stop()
+		for ctx.Err() == nil {
+			ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip4", name)
+			if err == nil {
+				var peers []peercache.Peer
+				for _, ip := range ips {
+					peers = append(peers, peercache.Peer{URL: "http://" + net.JoinHostPort(ip.Unmap().String(), port)})
+				}
+				err = node.SetPeers(peers...) // fails until the name has this process too
+			}
+			if err != nil && ctx.Err() == nil {
+				slog.Warn("the peers stay as they were", "err", err)
+			}
+			select {
+			case <-ticker.C:
+			case <-ctx.Done():
+			}
+		}
+	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	port := freePort()
 	node, _ := peercache.NewNode("http://127.0.0.1:"+port, &peercache.NodeOptions{
@@ -188,34 +225,18 @@ func ExampleNode_SetPeers_dns() {
 	// <nil>
 }
 
-// followDNS tells a node the addresses of a name as its peers, until ctx ends.
-func followDNS(ctx context.Context, node *peercache.Node, name, port string) {
-	ticker := time.NewTicker(5 * time.Second)
-	defer ticker.Stop()
-	for ctx.Err() == nil {
-		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip4", name)
-		if err == nil {
-			var peers []peercache.Peer
-			for _, ip := range ips {
-				peers = append(peers, peercache.Peer{URL: "http://" + net.JoinHostPort(ip.Unmap().String(), port)})
-			}
-			err = node.SetPeers(peers...) // fails until the name has this process too
-		}
-		if err != nil && ctx.Err() == nil {
-			slog.Warn("the peers stay as they were", "err", err)
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+func ExamplePeer() {
+	other, stopOther := exampleNode()
+	defer stopOther()
+	node, stop := exampleNode()
+	defer stop()
+	_ = node.SetPeers(node.Self(), peercache.Peer{URL: other.Self().URL, Zone: "eu-1b", Weight: 3})
+	for _, p := range node.Peers() {
+		if p.URL == other.Self().URL {
+			fmt.Println(p.Zone, p.Weight)
 		}
 	}
-}
-
-func ExamplePeer() {
-	node, _ := peercache.NewNode("http://localhost:8080", &peercache.NodeOptions{Insecure: true})
-	_ = node.SetPeers(node.Self(), peercache.Peer{URL: "http://localhost:8081", Zone: "eu-1b", Weight: 3})
-	fmt.Println(node.Peers()[1])
-	// Output: {http://localhost:8081 eu-1b 3}
+	// Output: eu-1b 3
 }
 
 // What an exporter of metrics does.
@@ -260,32 +281,6 @@ func ExampleNode_GossipAddr() {
 	// Output: 127.0.0.1 true
 }
 
-// A service with one port for users and peers, until its context ends.
-func serveUsers(ctx context.Context, listener net.Listener, url string, opts *peercache.NodeOptions, seeds ...string) error {
-	node, err := peercache.NewNode(url, opts)
-	if err != nil {
-		return err
-	}
-	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
-	mux := http.NewServeMux()
-	mux.Handle("GET /users/{id}", showUser(users))
-	mux.Handle(node.Handler())
-	server := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
-
-	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error {
-		if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			return err
-		}
-		return nil
-	})
-	group.Go(func() error {
-		err := node.Run(ctx, seeds...) // peers send requests until it returns
-		return errors.Join(err, server.Shutdown(context.WithoutCancel(ctx)))
-	})
-	return group.Wait()
-}
-
 // showUser returns the handler for users of the service.
 func showUser(users *peercache.Cache[User]) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -300,6 +295,32 @@ func showUser(users *peercache.Cache[User]) http.HandlerFunc {
 
 // Run ends with its context. In a main function, that is the one of signal.NotifyContext.
 func ExampleNode_Run() {
+	// A service with one port for users and peers, until its context ends.
+	serveUsers := func(ctx context.Context, listener net.Listener, url string, opts *peercache.NodeOptions, seeds ...string) error {
+		node, err := peercache.NewNode(url, opts)
+		if err != nil {
+			return err
+		}
+		users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
+		mux := http.NewServeMux()
+		mux.Handle("GET /users/{id}", showUser(users))
+		mux.Handle(node.Handler())
+		server := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
+
+		group, ctx := errgroup.WithContext(ctx)
+		group.Go(func() error {
+			if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+				return err
+			}
+			return nil
+		})
+		group.Go(func() error {
+			err := node.Run(ctx, seeds...) // peers send requests until it returns
+			return errors.Join(err, server.Shutdown(context.WithoutCancel(ctx)))
+		})
+		return group.Wait()
+	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
@@ -392,14 +413,16 @@ func ExampleNodeStats() {
 	// Output: 5 nodes; 12 times a key's owner did not answer and the next was asked
 }
 
-// A Network that prints where connections go.
+// A Network that sees where connections go.
 func ExampleNetwork() {
+	broken := httptest.NewServer(http.NotFoundHandler()) // a peer that does not serve its node's handler
+	defer broken.Close()
 	var dialer net.Dialer
 	var listen net.ListenConfig
 	var first sync.Once
 	network := &peercache.Network{
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			first.Do(func() { fmt.Println(network, addr) })
+			first.Do(func() { fmt.Println(network, addr == broken.Listener.Addr().String()) })
 			return dialer.DialContext(ctx, network, addr)
 		},
 		Listen: func(network, addr string) (net.Listener, error) {
@@ -410,15 +433,15 @@ func ExampleNetwork() {
 		},
 	}
 	node, _ := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Network: network, Insecure: true})
-	_ = node.SetPeers(node.Self(), peercache.Peer{URL: "http://127.0.0.1:9"}) // nothing listens there
+	_ = node.SetPeers(node.Self(), peercache.Peer{URL: broken.URL})
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
 	ctx, cancel := context.WithCancel(context.Background())
-	_, err := users.Get(ctx, keyOwnedBy(users, "http://127.0.0.1:9"))
+	_, err := users.Get(ctx, keyOwnedBy(users, broken.URL))
 	fmt.Println(err) // the value was loaded here
 	cancel()
 	_ = node.Leave(ctx) // at once
 	// Output:
-	// tcp 127.0.0.1:9
+	// tcp true
 	// <nil>
 }
 

@@ -140,6 +140,17 @@ func ExampleCache_Remove_tags() {
 
 // After a 401, a token is removed only if it is still the one that was refused. So a late 401 does not drop its replacement.
 func ExampleCache_Remove_refusedToken() {
+	removeRefusedToken := func(ctx context.Context, tokens *peercache.Cache[string], audience, refused string) error {
+		current, err := tokens.Get(ctx, audience)
+		if err != nil {
+			return err
+		}
+		if current != refused {
+			return nil // another request has replaced it already
+		}
+		return tokens.Remove(ctx, audience)
+	}
+
 	var node *peercache.Node // in a cluster, the node of this process
 	ctx := context.Background()
 	issued := 0
@@ -162,15 +173,4 @@ func ExampleCache_Remove_refusedToken() {
 	// token 2 <nil>
 	// token 2 <nil>
 	// token 2 <nil>
-}
-
-func removeRefusedToken(ctx context.Context, tokens *peercache.Cache[string], audience, refused string) error {
-	current, err := tokens.Get(ctx, audience)
-	if err != nil {
-		return err
-	}
-	if current != refused {
-		return nil // another request has replaced it already
-	}
-	return tokens.Remove(ctx, audience)
 }

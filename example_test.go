@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -161,9 +161,10 @@ func ExampleCache() {
 		return u, time.Minute, nil
 	}, nil)
 
+	request := func(users *peercache.Cache[User]) { _, _ = users.Get(context.Background(), "gopher") }
 	var wg sync.WaitGroup
 	for range 1000 {
-		wg.Go(func() { _, _ = users.Get(context.Background(), "gopher") })
+		wg.Go(func() { request(users) })
 	}
 	close(release)
 	wg.Wait()
@@ -226,14 +227,18 @@ func ExampleNewBatch() {
 	// {the ada} <nil>
 }
 
-// A BatchLoader may return partial results on purpose: only the keys without a value fail. Beside a plain error, the values are
-// cached for five seconds at most, and the cache logs a warning. KeyErrors avoids both. After a failed query, return no values.
+// A BatchLoader leaves missing rows out, and returns no values after a failed query. To fail only some keys, see KeyErrors.
 func ExampleBatchLoader() {
-	var load peercache.BatchLoader[string] = func(context.Context, []string) (map[string]string, time.Duration, error) {
-		return map[string]string{"a": "1"}, time.Minute, errors.New("page 2 is missing")
+	var load peercache.BatchLoader[User] = func(ctx context.Context, ids []string) (map[string]User, time.Duration, error) {
+		users, err := db.Users(ctx, ids) // SELECT … WHERE id = ANY($1)
+		if err != nil {
+			return nil, 0, err
+		}
+		return users, time.Minute, nil
 	}
-	fmt.Println(peercache.NewBatch("pages", load, nil).GetMany(context.Background(), []string{"a", "b"}))
-	// Output: map[a:1] peercache: key "b": page 2 is missing
+	users := peercache.NewBatch("users", load, nil)
+	fmt.Println(users.GetMany(context.Background(), []string{"gopher", "nobody"}))
+	// Output: map[gopher:{the gopher}] <nil>
 }
 
 func ExampleCache_Peek() {
@@ -382,23 +387,36 @@ func ExampleCache_Set() {
 	// Output: {another gopher} <nil>
 }
 
-// Update the database first, then the cache. Otherwise a Get in between could store the old value
-// again.
+// Update the database first, then the cache. Otherwise a Get in between could store the old value again. The caller must
+// not cancel the write, because a canceled write may return at once, and commit after the Remove.
 func ExampleCache_Remove() {
 	var node *peercache.Node // in a cluster, the node of this process
-	ctx, name := context.Background(), "the gopher"
-	names := peercache.New("names", func(context.Context, string) (string, time.Duration, error) {
-		return name, time.Hour, nil
-	}, &peercache.Options{Node: node})
-	fmt.Println(names.Get(ctx, "gopher"))
-
-	name = "Gordon"
-	if err := names.Remove(ctx, "gopher"); err != nil {
-		fmt.Println(err) // a *PartialError names the peers that may serve the old value
+	rows := map[string]string{"gopher": "the gopher"}
+	update := func(ctx context.Context, id, name string) error { // stands for an UPDATE and its commit
+		rows[id] = name
+		return ctx.Err()
 	}
+	names := peercache.New("names", func(_ context.Context, id string) (string, time.Duration, error) {
+		return rows[id], time.Hour, nil
+	}, &peercache.Options{Node: node})
+
+	rename := func(ctx context.Context, id, name string) error {
+		writeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		defer cancel()
+		writeErr := update(writeCtx, id, name)
+		if err := names.Remove(ctx, id); err != nil { // also after a failed write
+			log.Println(err) // a *PartialError names the peers that may serve the old value
+		}
+		return writeErr
+	}
+
+	ctx := context.Background()
+	fmt.Println(names.Get(ctx, "gopher"))
+	fmt.Println(rename(ctx, "gopher", "Gordon"))
 	fmt.Println(names.Get(ctx, "gopher"))
 	// Output:
 	// the gopher <nil>
+	// <nil>
 	// Gordon <nil>
 }
 
@@ -451,15 +469,15 @@ func ExampleStats() {
 }
 
 func ExampleHistogram() {
-	before, now := peercache.Stats{}, peercache.Stats{} // of Cache.Stats, a minute apart
-	now.LoadDurations.Counts = [17]int64{4: 90, 8: 10}
+	var before, now peercache.Histogram // Stats.LoadDurations, a minute apart
+	now.Counts = [17]int64{4: 90, 8: 10}
 	slow := int64(0)
-	for i, n := range now.LoadDurations.Counts {
+	for i, n := range now.Counts {
 		if i > 6 {
-			slow += n - before.LoadDurations.Counts[i]
+			slow += n - before.Counts[i]
 		}
 	}
-	fmt.Println(slow, "loads took more than", now.LoadDurations.Bounds()[6])
+	fmt.Println(slow, "loads took more than", now.Bounds()[6])
 	// Output: 10 loads took more than 10ms
 }
 
@@ -506,19 +524,20 @@ func ExamplePeerError() {
 
 // A Remove that not all peers have acknowledged.
 func ExamplePartialError() {
+	broken := httptest.NewServer(http.NotFoundHandler()) // a peer that does not serve its node's handler
+	defer broken.Close()
 	node, stop := exampleNode()
 	defer stop()
 	users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
-	dead := peercache.Peer{URL: "http://127.0.0.1:9"} // nothing listens there
-	_ = node.SetPeers(node.Self(), dead)
+	_ = node.SetPeers(node.Self(), peercache.Peer{URL: broken.URL})
 
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond) // otherwise Remove waits for 2 seconds
 	defer cancel()
 	err := users.Remove(ctx, "gopher")
 	if partial, ok := errors.AsType[*peercache.PartialError](err); ok {
-		fmt.Println(errors.Is(err, peercache.ErrPartial), slices.Collect(maps.Keys(partial.Peers)))
+		fmt.Println(errors.Is(err, peercache.ErrPartial), len(partial.Peers), partial.Peers[broken.URL] != nil)
 	}
-	// Output: true [http://127.0.0.1:9]
+	// Output: true 1 true
 }
 
 // If a loader panics, only the callers that wait for it get an error.
@@ -547,4 +566,14 @@ func (database) User(_ context.Context, id string) (User, error) {
 		return User{}, errNoRow
 	}
 	return User{Name: "the " + id}, nil
+}
+
+func (d database) Users(ctx context.Context, ids []string) (map[string]User, error) {
+	users := make(map[string]User)
+	for _, id := range ids {
+		if u, err := d.User(ctx, id); err == nil {
+			users[id] = u
+		}
+	}
+	return users, ctx.Err()
 }
