@@ -34,6 +34,11 @@ func (d database) User(_ context.Context, id string) (User, error) {
 
 func (d database) Update(id string, u User) { d[id] = u }
 
+func (d database) Save(ctx context.Context, id string, u User) error {
+	d.Update(id, u)
+	return ctx.Err()
+}
+
 func (d database) Users(_ context.Context, ids []string) (map[string]User, error) {
 	found := make(map[string]User)
 	for _, id := range ids {
@@ -81,8 +86,11 @@ func Example_threeDeploys() {
 		users.Resize(-1) // store nothing
 		read := old.User
 		write := func(ctx context.Context, id string, user User) error {
-			db.Update(id, user)
-			return errors.Join(old.Delete(ctx, id), users.Remove(ctx, id))
+			ctx = context.WithoutCancel(ctx) // a canceled write could commit after the removals
+			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
+			defer cancel()
+			err := db.Save(writeCtx, id, user) // remove also if this fails
+			return errors.Join(err, old.Delete(ctx, id), users.Remove(ctx, id))
 		}
 		return read, write
 	}
@@ -90,8 +98,11 @@ func Example_threeDeploys() {
 		users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
 		read := users.Get
 		write := func(ctx context.Context, id string, user User) error {
-			db.Update(id, user)
-			return errors.Join(old.Delete(ctx, id), users.Remove(ctx, id))
+			ctx = context.WithoutCancel(ctx) // a canceled write could commit after the removals
+			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
+			defer cancel()
+			err := db.Save(writeCtx, id, user) // remove also if this fails
+			return errors.Join(err, old.Delete(ctx, id), users.Remove(ctx, id))
 		}
 		return read, write
 	}
