@@ -16,9 +16,23 @@
 // with [NodeOptions].Serve, pass it as [Options].Node, and call [Node.Run]. Consistent hashing then makes one process
 // the owner of each key.
 //
+//	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{Secret: secret, Serve: true})
+//	if err != nil {
+//		return err
+//	}
+//	users := peercache.New("users", loadUser, &peercache.Options{Node: node})
+//	go serve(users)
+//	return node.Run(ctx, "users.internal:7946") // until ctx ends
+//
 // The [manual] defines the terms process, peer and member.
 //
 // See also [Dial] for jobs, and [NodeOptions].MaxBytes and [Limiter] for limits that several caches share.
+//
+// # Caveats
+//
+//   - Call [Cache.Remove] after each write, even a write that has returned an error.
+//   - Do not modify a cached value: all callers in a process share it.
+//   - The loader may run in another process, so put all that it needs into the key.
 //
 // # The path of a Get
 //
@@ -326,6 +340,9 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // Remove deletes keys from the cache in all processes of the cluster. Call it after you have committed the change to
 // the origin, or a Get in between could cache the old value again. A key that is not cached is not an error. An invalid
 // key is, but the other keys are still removed.
+//
+// Call Remove also after a write that has returned an error, because the origin may have committed it. Run the write on
+// [context.WithoutCancel] with a timeout of its own: a canceled write may return at once, and commit after the Remove.
 //
 // When Remove returns nil, no member of the cluster serves the old values. [Promise 7] has the exact rule, and its
 // limits. If some processes do not acknowledge in time, Remove returns a [*PartialError].
