@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"sync/atomic"
+	"time"
 
 	"github.com/peercache/peercache"
 )
@@ -23,6 +24,10 @@ type service struct {
 
 // usersMaxBytes is Options.MaxBytes of the cache. With 0, only the node's limit applies, which -cache-mib sets.
 const usersMaxBytes = 0
+
+// writeTimeout limits a change of a user. A write that times out can still commit after its Remove, so this is longer than
+// the 5 seconds for which SQLite waits for a lock. It is shorter than shutdownTimeout.
+const writeTimeout = 8 * time.Second
 
 // setCacheOff switches the cache off or on in this process. The example calls it once, before the node joins. You may also call
 // it whenever a feature flag changes. Processes may switch in any order, because put calls Remove in either case.
@@ -90,11 +95,16 @@ func (s *service) put(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, `the body has to be like {"name": "Ada"}`, http.StatusBadRequest)
 		return
 	}
-	if err := s.store.put(r.Context(), u); err != nil {
+	// A client that hangs up must not cancel the write, or the database could commit it after the Remove.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), writeTimeout)
+	defer cancel()
+	err := s.store.put(ctx, u)
+	removeErr := s.users.Remove(ctx, u.ID) // also after an error: perhaps only the database's answer was lost
+	if err != nil {
 		fail(w, err)
 		return
 	}
-	if err := s.users.Remove(r.Context(), u.ID); err != nil {
+	if removeErr != nil {
 		// The change is made. A process that hangs or is cut off may show the old name for some seconds more.
 		reply(w, http.StatusAccepted, u)
 		return

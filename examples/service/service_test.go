@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -35,6 +36,41 @@ func answer(t *testing.T, s *service, method, path, body string) string {
 	w := httptest.NewRecorder()
 	mux.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader(body)))
 	return http.StatusText(w.Code) + " " + strings.TrimSpace(w.Body.String())
+}
+
+func TestWriteThatFailsAfterItsCommitLeavesNoOldUser(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := newServices(t)
+		// With raise(fail), SQLite keeps the change and returns an error.
+		const trigger = "create trigger lose after update on users begin select raise(fail, 'answer lost'); end"
+		if _, err := a.store.db.ExecContext(t.Context(), trigger); err != nil {
+			t.Fatal(err)
+		}
+		answer(t, b, http.MethodGet, "/users/1", "")
+		const user = `{"id":"1","name":"new"}`
+		if got := answer(t, a, http.MethodPut, "/users/1", user); !strings.HasPrefix(got, "Bad Gateway") {
+			t.Errorf("PUT = %s, want Bad Gateway", got)
+		}
+		if got := answer(t, b, http.MethodGet, "/users/1", ""); got != "OK "+user {
+			t.Errorf("GET = %s, want %s", got, user)
+		}
+	})
+}
+
+func TestClientThatHangsUpDoesNotCancelItsWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := newServices(t)
+		answer(t, b, http.MethodGet, "/users/1", "")
+		ctx, hangUp := context.WithCancel(t.Context())
+		hangUp()
+		const user = `{"id":"1","name":"new"}`
+		r := httptest.NewRequestWithContext(ctx, http.MethodPut, "/users/1", strings.NewReader(user))
+		r.SetPathValue("id", "1")
+		a.put(httptest.NewRecorder(), r)
+		if got := answer(t, b, http.MethodGet, "/users/1", ""); got != "OK "+user {
+			t.Errorf("GET = %s, want %s", got, user)
+		}
+	})
 }
 
 func TestCacheThatIsOffGivesTheSameAnswersAndGetsNoReads(t *testing.T) {

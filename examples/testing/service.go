@@ -38,6 +38,10 @@ const (
 	// noUserTTL is how long an unknown id is remembered as unknown, so that
 	// repeated requests for it do not reach the store each time.
 	noUserTTL = 10 * time.Second
+
+	// writeTimeout limits a rename. It is far more than the store needs,
+	// because a write that times out can still commit after its Remove.
+	writeTimeout = 10 * time.Second
 )
 
 // userLoader returns the cache's loader, which reads users from store. It is a
@@ -50,7 +54,10 @@ func userLoader(store Store) peercache.Loader[User] {
 		if errors.Is(err, errNoUser) {
 			return User{}, noUserTTL, peercache.ErrNotFound
 		}
-		return u, userTTL, err
+		if err != nil {
+			return User{}, 0, err
+		}
+		return u, userTTL, nil
 	}
 }
 
@@ -98,7 +105,12 @@ func (s *service) rename(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "name is missing", http.StatusBadRequest)
 		return
 	}
-	err := s.store.Rename(r.Context(), id, name)
+
+	// A client that hangs up must not cancel the write, or the store could
+	// commit it after the Remove.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), writeTimeout)
+	defer cancel()
+	err := s.store.Rename(ctx, id, name)
 	if errors.Is(err, errNoUser) {
 		http.Error(w, "no such user", http.StatusNotFound)
 		return
@@ -107,7 +119,7 @@ func (s *service) rename(w http.ResponseWriter, r *http.Request) {
 	// Change the store first, then the cache: in the other order, a Get in
 	// between would load the old name again. Remove the user after an error
 	// too: the store may have changed the name, although its answer was lost.
-	removed := s.users.Remove(r.Context(), id)
+	removed := s.users.Remove(ctx, id)
 	switch {
 	case err != nil:
 		http.Error(w, "the user store is not available", http.StatusBadGateway)

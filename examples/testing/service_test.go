@@ -226,6 +226,42 @@ func TestRenameIsSeenThoughStoreAnswerIsLost(t *testing.T) {
 	})
 }
 
+// A remoteStore is like a database behind a network: a canceled Rename returns
+// at once, but the database still commits it.
+type remoteStore struct{ Store }
+
+func (s remoteStore) Rename(ctx context.Context, id, name string) error {
+	done := make(chan error, 1)
+	go func() { done <- s.Store.Rename(context.WithoutCancel(ctx), id, name) }()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func TestCommitPrecedesRemoveThoughClientHangsUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := newSlowStore(time.Second, User{"1", "Ada"})
+		users := peercache.New("users", userLoader(store), nil)
+		s := newService(users, remoteStore{store})
+
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // the store needs a second
+		defer cancel()
+		s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPut, "/users/1?name=Countess", nil))
+
+		// The handler has called Remove. If the commit came later, a Get could cache the old name again.
+		store.mu.Lock()
+		name := store.users["1"].Name
+		store.mu.Unlock()
+		if name != "Countess" {
+			t.Errorf("after the Remove, the store has the name %q, want Countess", name)
+		}
+		time.Sleep(time.Second) // lets a late commit end
+	})
+}
+
 func TestUnknownUserIsCached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := deploy(t, 3)

@@ -26,11 +26,19 @@ func RunSale(ctx context.Context, db Database, urls []string, opts *peercache.No
 // nothing, and send their removals to the cluster.
 func sale(ctx context.Context, db Database, cluster *peercache.Client, category string, cents int64) error {
 	s := newShop(db, nil, cluster, slog.Default())
-	ids, err := db.CapPrices(ctx, category, cents)
-	if err != nil {
+	// A job that is told to stop must not cancel the commit, or it could land after the removals.
+	writing, cancelWrite := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
+	defer cancelWrite()
+	var ids []int64 // a transaction gives them to the job even if the answer to the commit is lost
+	err := db.InTransaction(writing, func(ctx context.Context) (err error) {
+		ids, err = db.CapPrices(ctx, category, cents)
 		return err
-	}
+	})
+	// Remove also after an error, and with a new timeout: unlike a node, a client gives up when its context ends.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
+	defer cancel()
 	return errors.Join(
+		err,
 		s.products.Remove(ctx, ids...),
 		s.lists.RemovePrefix(ctx, s.lists.Prefix(ListKey{Category: category}, 1)),
 	)

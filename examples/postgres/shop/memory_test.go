@@ -14,6 +14,9 @@ import (
 // queryTime is how long each read of a memoryDatabase takes. In a synctest bubble, that is no real time.
 const queryTime = 10 * time.Millisecond
 
+// lateCommit is how long after its return a canceled transaction is committed.
+const lateCommit = time.Second
+
 // A memoryDatabase is a Database for tests. It runs one transaction at a time, on a copy of its tables.
 type memoryDatabase struct {
 	commitErr error // is returned by each transaction, after it was committed
@@ -110,6 +113,11 @@ func (db *memoryDatabase) CapPrices(ctx context.Context, category string, cents 
 			}
 		}
 	})
+	if ctx.Value(transactionKey{}) == nil { // the statement is its own transaction
+		if err := cmp.Or(ctx.Err(), db.commitErr); err != nil {
+			return nil, err
+		}
+	}
 	return ids, nil
 }
 
@@ -119,7 +127,12 @@ func (db *memoryDatabase) InTransaction(ctx context.Context, f func(context.Cont
 	if err := f(context.WithValue(ctx, transactionKey{}, &own)); err != nil {
 		return err
 	}
-	db.use(ctx, func(t *tables) { *t = own })
+	commit := func() { db.use(ctx, func(t *tables) { *t = own }) }
+	if ctx.Err() != nil { // as if it had ended during the COMMIT: the driver returns, and the server goes on
+		time.AfterFunc(lateCommit, commit)
+		return ctx.Err()
+	}
+	commit()
 	return db.commitErr
 }
 

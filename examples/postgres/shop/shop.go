@@ -73,6 +73,10 @@ const (
 	// if one is missed.
 	ttl = time.Hour
 
+	// writeTimeout is far more than a write needs, because a write that times out can still
+	// commit after its Remove.
+	writeTimeout = 30 * time.Second
+
 	// Connections is the size of the database's pool in each process. Loads may use maxLoads
 	// of them, so that a flood of misses leaves some for transactions.
 	Connections = 10
@@ -160,6 +164,9 @@ func (s *Shop) List(ctx context.Context, key ListKey) ([]Product, error) {
 
 // Buy orders a product. When it returns, all processes serve the order and the new stock.
 func (s *Shop) Buy(ctx context.Context, productID int64, quantity int) (Order, error) {
+	// A caller that gives up must not cancel the commit, or it could land after the removals.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
+	defer cancel()
 	var product Product
 	var order Order
 	err := s.db.InTransaction(ctx, func(ctx context.Context) (err error) {

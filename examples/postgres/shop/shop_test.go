@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/peercache/peercache"
@@ -141,6 +142,47 @@ func TestSaleLeavesNoOldValueInAnyProcess(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestSaleWhoseAnswerIsLostLeavesNoOldValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db, cluster, shop := deploy(t)
+		db.commitErr = errors.New("connection reset")
+		names(t, shop(0), "drinks")
+		if err := sale(t.Context(), db, cluster.Dial(NodeOptions(secret, nil)), "drinks", 250); !errors.Is(err, db.commitErr) {
+			t.Errorf("sale = %v, want %v", err, db.commitErr)
+		}
+		for i := range processes {
+			verify(t, shop(i).products)
+			verify(t, shop(i).lists)
+		}
+	})
+}
+
+func TestCanceledWriteLeavesNoOldValue(t *testing.T) {
+	for _, write := range []string{"Buy", "sale"} {
+		t.Run(write, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db, cluster, shop := deploy(t)
+				names(t, shop(0), "drinks")
+				ctx, cancel := context.WithCancel(t.Context())
+				cancel()
+				// Whatever the write returns, the caches must agree with the database.
+				if write == "Buy" {
+					_, _ = shop(0).Buy(ctx, tea.ID, tea.Stock)
+				} else {
+					_ = sale(ctx, db, cluster.Dial(NodeOptions(secret, nil)), "drinks", 250)
+				}
+				time.Sleep(lateCommit / 2)
+				names(t, shop(0), "drinks") // caches the old rows again, if the commit is still to come
+				time.Sleep(lateCommit)
+				for i := range processes {
+					verify(t, shop(i).products)
+					verify(t, shop(i).lists)
+				}
+			})
+		})
+	}
 }
 
 func TestRolledBackRowIsNotCached(t *testing.T) {
