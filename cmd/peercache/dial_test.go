@@ -57,6 +57,8 @@ func TestDialRemovesWithoutPage(t *testing.T) {
 	secret := rand.Text()
 	node, users := startMember(t, peercache.NodeOptions{Cluster: "shop", Secret: []byte(secret)})
 	t.Setenv(envCluster, "shop")
+	stranger := httptest.NewServer(http.NotFoundHandler())
+	defer stranger.Close()
 	for _, test := range []struct {
 		secret, args string
 		code         int
@@ -69,7 +71,7 @@ func TestDialRemovesWithoutPage(t *testing.T) {
 		{secret, "clear -dial URL others", exitFailed, "no member has a cache", "a1 a2 b"},
 		{secret, "remove URL users -dial b", exitUsage, "-dial must stand before the URL", "a1 a2 b"},
 		{secret, "status -dial URL", exitUsage, "a flag of remove and clear", "a1 a2 b"},
-		{secret, "clear -dial http://me:hidden@127.0.0.1:1 users", exitFailed, envSecret, "a1 a2 b"},
+		{secret, "clear -dial http://me:hidden@" + stranger.Listener.Addr().String() + " users", exitFailed, envSecret, "a1 a2 b"},
 		{"", "clear -dial URL users", exitFailed, envSecret, "a1 a2 b"},
 		{rand.Text(), "clear -dial URL users", exitFailed, envSecret, "a1 a2 b"},
 	} {

@@ -94,7 +94,9 @@ func TestPrometheusRaisesAlerts(t *testing.T) {
 	_ = stale.Set(ended, "k", "old", time.Millisecond)
 	p.provoke(t, "PeercacheServesStale", func() { _, _ = stale.Get(t.Context(), "k") })
 
-	setPeers(nodes[0], peers[0], peercache.Peer{URL: "http://127.0.0.1:1"}) // nothing listens there
+	hangsUp := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer hangsUp.Close()
+	setPeers(nodes[0], peers[0], peercache.Peer{URL: hangsUp.URL})
 	echo := peercache.New("echo", func(_ context.Context, key string) (string, time.Duration, error) { return key, -1, nil }, &peercache.Options{Node: nodes[0]})
 	p.provoke(t, "PeercachePeerNotAsked", func() { _, _ = echo.GetMany(t.Context(), keys) })
 	broken := peercache.New("echo", fail, &peercache.Options{Node: nodes[2]})
