@@ -17,7 +17,7 @@ import (
 
 // A process that uses the Consul agent of its machine, and serves its peers at
 // port 7947.
-func ExampleFollow() {
+func Example() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if err := run(ctx, "http://:7947", []byte(os.Getenv("PEERCACHE_SECRET")), api.DefaultConfig()); err != nil {

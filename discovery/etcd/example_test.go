@@ -17,7 +17,7 @@ import (
 
 // A process that uses an etcd of three members, and serves its peers at port
 // 7947.
-func ExampleFollow() {
+func Example() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	endpoints := []string{"http://etcd-0:2379", "http://etcd-1:2379", "http://etcd-2:2379"}

@@ -1,0 +1,29 @@
+package consul_test
+
+import (
+	"context"
+	"errors"
+	"log"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/peercache/peercache"
+
+	"github.com/peercache/peercache/discovery/consul"
+)
+
+// Call Follow in place of Node.Run, and Leave when it returns.
+func ExampleFollow() {
+	var ( // the example of the package creates both
+		node   *peercache.Node
+		client *api.Client
+	)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	err := consul.Follow(ctx, node, client, &consul.Options{Service: "shop-cache"}) // until ctx ends
+	if err := errors.Join(err, node.Leave(context.WithoutCancel(ctx))); err != nil {
+		log.Print(err)
+	}
+}

@@ -1,0 +1,29 @@
+package etcd_test
+
+import (
+	"context"
+	"errors"
+	"log"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/peercache/peercache"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/peercache/peercache/discovery/etcd"
+)
+
+// Call Follow in place of Node.Run, and Leave when it returns.
+func ExampleFollow() {
+	var ( // the example of the package creates both
+		node   *peercache.Node
+		client *clientv3.Client
+	)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	err := etcd.Follow(ctx, node, client, &etcd.Options{Prefix: "/shop/peercache/"}) // until ctx ends
+	if err := errors.Join(err, node.Leave(context.WithoutCancel(ctx))); err != nil {
+		log.Print(err)
+	}
+}
