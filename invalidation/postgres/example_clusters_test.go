@@ -42,7 +42,7 @@ func Example_severalClusters() {
 	users, follower := newUsers("eu", node, primary, load, 30*time.Second)
 
 	ctx, stop := context.WithCancel(context.Background()) // a service: signal.NotifyContext
-	fmt.Println(users.Remove(ctx, "42"))                  // after each commit, so that this cluster reads its own writes
+	fmt.Println(users.Remove(ctx, "42"))                  // after each write, so that this cluster reads its own writes
 	fmt.Println(users.Get(ctx, "42"))
 	stop()
 	fmt.Println(follower.Run(ctx)) // a service: on its own goroutine, once node.Ready() is closed
