@@ -3,10 +3,12 @@ package cluster_test
 import (
 	"context"
 	"log/slog"
+	"net/http"
 	"testing"
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/clustertest"
 )
 
 // A reactingLog is a slog.Handler that calls a function for each line.
@@ -23,7 +25,9 @@ func (l reactingLog) Handle(context.Context, slog.Record) error {
 }
 
 func TestLogHandlerMayCallItsNode(t *testing.T) {
-	peers := []peercache.Peer{{URL: "http://127.0.0.1:1"}, {URL: "http://127.0.0.1:2"}}
+	other := clustertest.Listen(t, clustertest.Anywhere)
+	clustertest.Serve(t, other, http.NotFoundHandler())
+	peers := []peercache.Peer{{URL: "http://127.0.0.1:1"}, {URL: "http://" + other.Addr().String()}}
 	var n *peercache.Node
 	lines := make(chan struct{}, 100)
 	log := slog.New(reactingLog{slog.DiscardHandler, func() {

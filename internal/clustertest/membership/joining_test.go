@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -121,9 +120,8 @@ func TestNothingRemovedIsServedAfterStartAtOnce(t *testing.T) {
 		var caches []*peercache.Cache[int64]
 		var seeds []string
 		for i := range 3 {
-			host := fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()%250, round, i+1) // so that nothing else has the port
-			seeds = append(seeds, host+":7946")
-			n := clustertest.NewUnjoined(t, host+":0", peercache.NodeOptions{Gossip: seeds[i]}, clustertest.ValueOf)
+			seeds = append(seeds, clustertest.Reusable(t))
+			n := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Gossip: seeds[i]}, clustertest.ValueOf)
 			nodes, caches = append(nodes, n), append(caches, newRows(n, &row))
 		}
 		var joins sync.WaitGroup

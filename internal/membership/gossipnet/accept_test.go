@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -49,6 +50,9 @@ func exchange(from, with *Sockets) error {
 
 // As many as a large cluster has may start at the same time, at one address.
 func TestManyMembersMayConnectAtOnce(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("overflows a short listen queue: Linux retries such connections, but other systems reset them")
+	}
 	s, refused := serveTest(t)
 	from := listenTest(t)
 	var members sync.WaitGroup
