@@ -143,8 +143,8 @@ func TestHeapMatchesChargesAfterSizesChange(t *testing.T) {
 // Removing entries one by one frees their values at once, and the tables shrink with them.
 func TestRemovedEntriesFreeTheirMemory(t *testing.T) {
 	const n = 50_000
-	base := liveHeap()
 	c := lru.New[record](lru.Options[record]{MaxBytes: 1 << 30, Shards: 1})
+	base := liveHeap() // with the cache's counters, which grow with the processors
 	for i := range n {
 		set(c, fmt.Sprintf("key:%016d", i), 100)
 	}

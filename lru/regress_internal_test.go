@@ -89,7 +89,7 @@ func TestChargesMatchHeapForAllKeyLengths(t *testing.T) {
 
 func TestDefaultShardsHaveAMiBEach(t *testing.T) {
 	for procs := range 9 {
-		defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(procs))
+		defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1 + procs))
 		for _, maxBytes := range []int64{-1, 0, 1, 3 << 20, 50 << 20, 100 << 20, 1 << 40, math.MaxInt64} {
 			got := int64(len(New(Options[int]{MaxBytes: maxBytes}).shards))
 			if got&(got-1) != 0 || got > max(maxBytes>>20, 1) || 2*got <= min(maxBytes>>20, 16*int64(runtime.GOMAXPROCS(0))) {

@@ -93,6 +93,7 @@ func liveHeap() int64 {
 
 func TestHeapStaysNearMaxBytes(t *testing.T) {
 	testtier.Slow(t)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // the counters of a cache grow with the processors, and are outside MaxBytes
 	nodes := []*peercache.Node{nil, cachetest.NewCluster(t, 1).Node(0)}
 	for _, node := range testtier.PlainOr(nodes[:1], nodes) {
 		for _, row := range heapRows {

@@ -39,6 +39,7 @@ func (l *looped) UnmarshalJSON(data []byte) error { return json.Unmarshal(data, 
 
 // bytesAllocatedBy returns how many bytes f allocates.
 func bytesAllocatedBy(f func()) float64 {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // a sync.Pool allocates for each processor
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	f()
