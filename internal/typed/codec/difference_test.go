@@ -57,7 +57,12 @@ func TestExactMarshalersRaiseNoAlarm(t *testing.T) {
 	loses(t, &uuid{1})
 	loses(t, setOf(1, 2, 3))
 	loses(t, &cached{"a", 7})
-	loses(t, &option[[]time.Time]{[]time.Time{time.Now(), time.Now().UTC(), time.Now().In(time.FixedZone("", 3600))}, true})
+	times := []time.Time{time.Now().UTC(), time.Now().In(time.FixedZone("", 3600))}
+	now := time.Now()
+	if zone, offset := now.Zone(); offset != 0 || zone == "UTC" { // JSON does lose a zone such as London's in winter
+		times = append(times, now)
+	}
+	loses(t, &option[[]time.Time]{times, true})
 	loses(t, &maybe[map[float64]float64]{map[float64]float64{math.NaN(): math.NaN()}})
 }
 
