@@ -36,11 +36,14 @@ func readSources(t *testing.T) (sources []source) {
 func eachFile(t *testing.T, extension string, f func(name, text string)) {
 	t.Helper()
 	const root = "../../.."
+	if nested, _ := filepath.Glob(root + "/*/*/go.mod"); len(nested) == 0 {
+		t.Skip("needs the whole repository: this tree lacks the nested modules, as in the module cache")
+	}
 	err := filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && name != root && (strings.ContainsAny(d.Name()[:1], "._") || d.Name() == "testdata"):
+		case d.IsDir() && name != root && (strings.ContainsAny(d.Name()[:1], "._") || d.Name() == "testdata" || d.Name() == "vendor"):
 			return fs.SkipDir
 		case filepath.Ext(name) != extension:
 			return nil

@@ -69,6 +69,9 @@ func linkedModules(t *testing.T, system string, packages ...string) map[string]s
 		if name == "" || licences[name] != "" {
 			continue
 		}
+		if dir == "" { // after go mod vendor
+			dir = filepath.Join(cmd.Dir, "vendor", name)
+		}
 		text, err := os.ReadFile(filepath.Join(dir, "LICENSE"))
 		if err != nil {
 			t.Fatalf("the licence of %s: %v", name, err)
