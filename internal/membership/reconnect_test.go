@@ -16,14 +16,15 @@ func TestFailedMemberIsTriedOnceAnInterval(t *testing.T) {
 		var f []*record
 		f = append(f, &record{addr: "10.0.0.1:7946"})
 		tries := func(from, to time.Duration) (count int) {
+			const clusters = 4
 			for at := from; at < to; at += reconnectOften {
-				for range n {
+				for range clusters * n {
 					count += len(due(f, int64(at), n, reconnectOften))
 				}
 			}
-			return count
+			return count / clusters
 		}
-		// Chance decides: twice as many or half are seven times its spread away.
+		// Chance decides: half as many are seven standard deviations below that mean.
 		if got := tries(0, retryFraction*minRetry); got < 30 || got > 120 {
 			t.Errorf("%d members try %d times in the first 5 minutes, want about 60", n, got)
 		}
@@ -54,13 +55,13 @@ func TestLoneMemberTriesLatestFailuresFirst(t *testing.T) {
 	now := 24 * time.Hour
 	f = append(f, &record{addr: "10.0.1.1:7946", failedAt: int64(now - time.Minute)})
 	tried := 0
-	for range 100 {
+	for range 1000 { // about 30 miss, with a standard deviation below 6
 		if slices.Contains(due(f, int64(now), 1, time.Second)[:reconnectAtOnce], "10.0.1.1:7946") {
 			tried++
 		}
 	}
-	if tried < 90 {
-		t.Errorf("the latest of 101 failed members is tried in %d of 100 rounds, want nearly all", tried)
+	if tried < 900 {
+		t.Errorf("the latest of 101 failed members is tried in %d of 1,000 rounds, want nearly all", tried)
 	}
 }
 

@@ -3,7 +3,6 @@ package cluster_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"strconv"
@@ -65,8 +64,9 @@ func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second) // until the requests of the start have ended
 		fetches, before := cache.Stats().PeerGets, requests.Load()
+		random := testtier.Rand()
 		for range seconds * 50 {
-			versionAt(t, cache, strconv.Itoa(rand.N(keys)))
+			versionAt(t, cache, strconv.Itoa(random.IntN(keys)))
 			time.Sleep(time.Second / 50)
 		}
 		const most = (nodes-1)*seconds/5 + seconds*3/2 // and the syncs
@@ -92,10 +92,11 @@ func TestAllCachesOfProcessAskOwnersAtOneMoment(t *testing.T) {
 			read(key)
 		}
 		time.Sleep(20 * time.Second) // until the requests of the start have ended
+		random := testtier.Rand()
 		moments := 0
 		for range seconds * time.Second / step {
 			before := writes.Load()
-			read(rand.N(keys))
+			read(random.IntN(keys))
 			time.Sleep(step)
 			synctest.Wait()
 			if writes.Load() > before {

@@ -68,8 +68,9 @@ func TestCachesStayWithinMaxBytesOfNode(t *testing.T) {
 			caches := cachetest.Caches(c, fmt.Sprint("cache", i), loaderOfSize(10<<(3*i), time.Hour), &peercache.Options{Replicas: i % 2})
 			for n, cache := range caches {
 				callers.Go(func() {
+					random := rand.New(rand.NewPCG(testtier.Seed(), uint64(i*len(caches)+n)))
 					for range 300 {
-						key := rand.IntN(2000 >> (2 * i))
+						key := random.IntN(2000 >> (2 * i))
 						getRange(t, cache, key, key+1)
 						if c.Node(n).Stats().Bytes > maxBytes {
 							t.Errorf("node %d holds over MaxBytes", n)

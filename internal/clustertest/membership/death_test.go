@@ -3,7 +3,6 @@ package membership_test
 import (
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -32,11 +31,12 @@ func TestDeathIsDetectedInThreeSeconds(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := clustertest.NewCluster(t, n)
 				var took []time.Duration
+				random := testtier.Rand()
 				for range kills {
 					// Wait until gossip has forgotten the previous death: memberlist would
 					// wait for the dead member to confirm a suspicion. The random part makes
 					// the death happen anywhere between two probes.
-					time.Sleep(70*time.Second + rand.N(time.Second))
+					time.Sleep(70*time.Second + time.Duration(random.Int64N(int64(time.Second))))
 					last := c.Len() - 1
 					c.Kill(last)
 					start := time.Now()
