@@ -5,7 +5,7 @@
 usual_stages=(tools test generate race processes examples)
 waiting_stages=(modules) # these mostly wait for servers, and usually end before the stage processes needs a processor in time
 analysis_stages=(format tidy vet lint api vuln) # these only read the sources
-full_stages=(tools test generate race modules long_modules servers kubernetes newer_go bits32 bench install examples)
+full_stages=(tools test generate race modules long_modules servers kubernetes newer_go other_machine bits32 bench install examples)
 full_analysis_stages=("${analysis_stages[@]}" platforms realtypes)
 
 # A run of single stages begins with the stage tools if one of them matches this.
@@ -211,6 +211,19 @@ stage_newer_go() { ## only with -full: go test ./... and the stage processes wit
 	run env PEERCACHE_TEST=processes make test-newer
 }
 
+stage_other_machine() { ## only with -full: go test ./... with only 127.0.0.1, as on a Mac, with 96 processors, and in a zone like London's in winter
+	local isolated=(unshare --net)
+	((EUID == 0)) || isolated+=(--map-root-user)
+	isolated+=(sh -ec 'PATH=$PATH:/usr/sbin; ip link set lo up; ip addr del 127.0.0.1/8 dev lo; ip addr add 127.0.0.1/32 dev lo; exec "$@"' sh)
+	if ! "${isolated[@]}" true; then
+		not_tested 'a loopback with only 127.0.0.1, because ip is missing or this user may not make a network namespace'
+		isolated=()
+	fi
+	run go mod download # there is no network in the namespace
+	# With -exec, only the tests get these variables. The go command would otherwise run 96 packages at once.
+	run "${isolated[@]}" go test -exec 'env GOMAXPROCS=96 TZ=Africa/Accra' ./...
+}
+
 stage_bits32() { ## only with -full: hashes, messages and the LRU on 32 bits
 	run env GOARCH=386 go test -vet=off -c -o "$tmp/lru386" ./lru
 	if "$tmp/lru386" -test.run='^$' >/dev/null; then
@@ -232,7 +245,7 @@ stage_bench() { ## only with -full: the switch from Redis; the tests of the benc
 	run in_workspace go run ./files -mib 32 -rounds 1 -turn 200ms
 }
 
-stage_install() { ## only with -full: install the modules at main and from a release, and run the README's program
+stage_install() { ## only with -full: install the modules at main and from a release, run the README's program, and test copies of the examples
 	run .ci/release-test | tee "$tmp/release"
 	grep '^!!! ' "$tmp/release" >>"$tmp/skipped" || true
 }
