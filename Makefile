@@ -34,11 +34,11 @@ commit = $(or $(shell awk '$$1 == "$(1)" {print $$2}' .ci/released),$(1))
 # The directory of the access traces for bench-store and bench-service. Without it, only artificial traces are replayed.
 TRACES :=
 
-# A release or commit whose peercache bench-service, bench-store and bench-peers measure beside this one, in the same run.
+# A release or commit whose peercache bench-service, bench-store, bench-peers and bench-growth measure beside this one, in the same run.
 # For compare, the default is the last release.
 WITH :=
 
-# Further flags for these three, and for compare and mutate: make bench-service FLAGS='-workloads fits -processes 4'.
+# Further flags for these four, and for compare and mutate: make bench-service FLAGS='-workloads fits -processes 4'.
 FLAGS :=
 
 # The directory for the diagrams and series of bench-deploys. Without it, only tables are printed.
@@ -58,7 +58,7 @@ gen_dir  := $(CURDIR)/.bin/protoc-gen-go-$(PROTOC_GEN_GO)
 vuln_dir := $(CURDIR)/.bin/govulncheck-$(GOVULNCHECK)
 api_dir  := $(CURDIR)/.bin/apidiff-$(APIDIFF)
 
-.PHONY: all test test-newer race soak compare workspace lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-deploys fuzz mutate cover gen protoc require release clean help
+.PHONY: all test test-newer race soak compare workspace lint fmt vuln api modules realtypes bench bench-service bench-store bench-peers bench-growth bench-deploys fuzz mutate cover gen protoc require release clean help
 
 all: lint test ## lint and test: the default
 
@@ -162,10 +162,13 @@ bench-store: ## compare the store with other libraries: hit ratios (TRACES=dir),
 bench-peers: ## compare a fetch from a peer with Redis, memcached and others; apt-get install redis-server memcached
 	$(call compare,peers)
 
+bench-growth: ## mark the calls whose cost jumps with more entries, larger values or more keys (WITH=release)
+	$(call compare,growth)
+
 # The other build has the library of WITH, and the benchmarks as they are now.
 compare = $(if $(WITH),other=$$(mktemp -d) && trap 'rm -rf "$$other"' EXIT && \
 	git archive -o "$$other/tar" '$(call commit,$(WITH))' && tar -xf "$$other/tar" -C "$$other" --exclude=bench && cp -R bench "$$other" && \
-	go build -C "$$other/bench" -mod=mod -o '../bin/$(WITH)' ./$(1) &&) \
+	GOWORK=off go build -C "$$other/bench" -mod=mod -o '../bin/$(WITH)' ./$(1) &&) \
 	cd bench && go run ./$(1) $(if $(WITH),-with "$$other"/'bin/$(WITH)') $(FLAGS)
 
 bench-deploys: ## measure the cost of restarts, failures, joins and writes for a shared cache (SVG=dir for diagrams)
