@@ -315,8 +315,8 @@ func TestChildWithoutAnswerIsKilled(t *testing.T) {
 }
 
 func TestFailedClientReturnsError(t *testing.T) {
-	// The server's address has no listener.
-	c, err := program.Start(t.Context(), job{Alternative: echo, Size: 100, Callers: 1, Keys: 1, Server: "127.0.0.1:1"})
+	// The server's address has no port.
+	c, err := program.Start(t.Context(), job{Alternative: echo, Size: 100, Callers: 1, Keys: 1, Server: "127.0.0.1"})
 	if err != nil {
 		t.Fatal(err)
 	}
