@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"math/rand/v2"
+	"net/http"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -105,6 +106,10 @@ func (l *loader) version(ctx context.Context, name string, smallFile int64) (ent
 			info, content, err = src.StatAndRead(ctx, name, smallFile)
 		} else {
 			info, err = l.src.Stat(ctx, name)
+		}
+		if statusOf(err) == http.StatusInternalServerError && isTooLong(name) {
+			// So http.FileServer refuses such a name. With retries, one visitor could hold all permits.
+			return finalError{err}
 		}
 		return err
 	})

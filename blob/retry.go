@@ -101,8 +101,14 @@ func isFinal(err error) bool {
 			return true
 		}
 	}
-	return statusOf(err) >= http.StatusMultipleChoices && !usuallyPasses(err)
+	_, isMarked := errors.AsType[finalError](err)
+	return isMarked || statusOf(err) >= http.StatusMultipleChoices && !usuallyPasses(err)
 }
+
+// A finalError is the error of an attempt that must not be repeated.
+type finalError struct{ error }
+
+func (e finalError) Unwrap() error { return e.error }
 
 // usuallyPasses reports whether an error is that of an overloaded server or a broken connection.
 func usuallyPasses(err error) bool {

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -372,4 +373,19 @@ func TestColdDownloadsArriveWholeDuringRollingRestart(t *testing.T) {
 			t.Errorf("the origin got %d requests, want %d and a few more", got, least)
 		}
 	})
+}
+
+func TestStatus500IsNotRetriedForNameThatIsTooLong(t *testing.T) {
+	for _, tt := range []struct {
+		length, code int
+		isRetried    bool
+	}{{255, 500, true}, {256, 500, false}, {256, 503, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			files := blob.New("files", sourceAt(t, failing(1, 2, status(tt.code))), nil)
+			defer files.Close()
+			if _, err := files.Open(t.Context(), "dir/"+strings.Repeat("n", tt.length)); (err == nil) != tt.isRetried {
+				t.Errorf("%+v: Open returns %v", tt, err)
+			}
+		})
+	}
 }

@@ -19,6 +19,7 @@ import (
 // After these statuses, and after a broken connection, the cache retries a chunk until Options.LoadTimeout. The waits grow
 // from 50 ms to 2 seconds, and a RetryAfter beyond LoadTimeout fails the read. Open makes seven attempts after the same
 // errors, with waits of about three seconds in all, or more if RetryAfter says so. Other errors get four attempts.
+// Open does not retry status 500 for a name with a segment of over 255 bytes, which most file systems refuse.
 type Source interface {
 	// Stat describes the current version of a file. The error wraps [fs.ErrNotExist] if there is none.
 	Stat(ctx context.Context, name string) (Info, error)
