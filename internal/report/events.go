@@ -28,10 +28,12 @@ type logged struct {
 }
 
 // add notes a line with the attributes that name a process or a cache, and the cure that an error names.
-// The rest may contain keys.
+// The rest may contain keys. So may all of an error about a cache, in which a key could pose as the cure.
 func (e *Events) add(r slog.Record) {
 	text, named, cure := strings.TrimPrefix(r.Message, "peercache: "), ": ", ""
+	isAboutCache := false
 	r.Attrs(func(a slog.Attr) bool {
+		isAboutCache = isAboutCache || a.Key == "cache"
 		if slices.Contains([]string{"cache", "peer", "url", "urls", "seeds"}, a.Key) {
 			text += named + strings.Trim(a.Value.String(), "[]")
 			named = ", "
@@ -43,7 +45,9 @@ func (e *Events) add(r slog.Record) {
 		}
 		return true
 	})
-	text += cure
+	if !isAboutCache {
+		text += cure
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.last = append(e.last[max(len(e.last)+1-maxEvents, 0):], logged{clock.Now(), text, r.Level >= slog.LevelWarn})
