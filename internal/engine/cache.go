@@ -176,9 +176,9 @@ func (c *Cache) Keys() iter.Seq[string] {
 	}
 }
 
-// HotKeys returns the keys that most of the recent requests were for. Long keys are shortened.
+// HotKeys returns the keys that most of the recent requests were for. Long keys are shortened. Call Stats first, which
+// drops the keys of removed prefixes.
 func (c *Cache) HotKeys() (all []report.HotKey) {
-	c.own.store.Sweep()
 	for _, hot := range c.own.store.HotKeys(report.MaxHotKeys) {
 		all = append(all, report.HotKey{Key: []byte(wire.Shorten(hot.Key)), Share: hot.Share})
 	}

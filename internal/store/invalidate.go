@@ -148,7 +148,7 @@ func (s *Store) supersedeLocked(key string, version invalidation.VersionVector, 
 func (s *Store) removePrefix(prefix string, id invalidation.ID) {
 	defer s.keepRemovalBudget()
 	if s.hidePrefix(prefix, id) {
-		s.memory.sweep()
+		s.memory.startSweep()
 	}
 }
 

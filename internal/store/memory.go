@@ -24,6 +24,10 @@ const (
 	// copies the pending prefixes, which takes 20 µs for so many.
 	maxPendingPrefixes = 1 << 10
 
+	// sweepWait is how long a RemovePrefix waits for the sweep that it starts. Until the sweep has freed the removed entries, a full
+	// cache evicts others in their place. A longer wait would use up the two seconds for acknowledgements.
+	sweepWait = 250 * time.Millisecond
+
 	// maxRewritten is how many keys of a shard may be stored under pending prefixes before the sweep begins early. It is
 	// as many as may have tombstones (arbitrary).
 	maxRewritten = maxTombstones
@@ -171,8 +175,8 @@ func (m *memory) drop(key string, isWrite bool) (full bool) {
 }
 
 // removePrefixLocked makes a prefix pending, so that no read finds its old records any more. The caller holds the
-// mutexes of all shards. If the result is true, the caller has to call sweep after it has released them. Otherwise a
-// timer starts the sweep.
+// mutexes of all shards. If the result is true, the caller has to call startSweep after it has released them. Otherwise a
+// timer starts the sweep. The result is false while a sweep runs, or each call would queue for a whole sweep of its own.
 func (m *memory) removePrefixLocked(prefix string) (sweeps bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -182,7 +186,7 @@ func (m *memory) removePrefixLocked(prefix string) (sweeps bool) {
 	m.removals++
 	pending := m.pending.Load().with(strings.Clone(prefix), m.removals)
 	m.setPendingLocked(pending)
-	if m.sweepAt <= clock.Now() || len(pending.all) >= maxPendingPrefixes {
+	if m.sweepAt <= clock.Now() || len(pending.all) >= maxPendingPrefixes && m.sweepAt != clock.Never {
 		m.sweepAt = clock.Never // the sweep sets it
 		return true
 	}
@@ -202,6 +206,19 @@ func (m *memory) pendingBytes() int64 { return int64(m.pending.Load().bytes()) }
 func (m *memory) setTimerLocked() {
 	if m.timer == nil && m.sweepAt != clock.Never && m.pending.Load() != nil {
 		m.timer = time.AfterFunc(time.Duration(m.sweepAt-clock.Now()), m.sweep)
+	}
+}
+
+// startSweep sweeps on a new goroutine, and waits for up to sweepWait. Close ends that sweep, because it leaves no keys.
+func (m *memory) startSweep() {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		m.sweep()
+	}()
+	select {
+	case <-done:
+	case <-time.After(sweepWait):
 	}
 }
 
