@@ -21,6 +21,10 @@ const (
 	// move bytes from the shards ahead of it to those behind it. That is unlikely to happen
 	// several times in a row.
 	maxEmptyRounds = 8
+
+	// shrinkStep is about how many entries Resize evicts before it lets other calls gather space, and sends its notifications. That
+	// takes about a millisecond.
+	shrinkStep = 2048
 )
 
 // maxCharge is the largest charge of one entry: a node stores it in 32 bits.
@@ -168,6 +172,14 @@ func (b *budgets) release(r space) {
 	}
 }
 
+// reserveForLocked is reserveLocked, but evicts nothing for an oversized entry.
+func (c *Cache[V]) reserveForLocked(s *shard[V], isOversized bool, need space, keep ref, now int64) bool {
+	if isOversized {
+		return c.budget.reserve(need.max(space{})) == space{}
+	}
+	return c.reserveLocked(s, need, keep, now)
+}
+
 // reserveLocked reserves need, or nothing, and reports whether it did. To make space it
 // evicts a few entries of s, but not keep.
 //
@@ -221,7 +233,7 @@ func (c *Cache[V]) reserveLocked(s *shard[V], need space, keep ref, now int64) b
 // need may be negative.
 func (c *Cache[V]) gatherLocked(need space, home int, keep ref, now int64) (ok bool, pending []notification[V]) {
 	if need.all > c.budget.all.max.Load() || need.minor > c.budget.minor.max.Load() {
-		return false, nil // Resize has lowered the bound since: evicting everything would not help
+		return false, nil // the entry is oversized, or Resize has lowered the bound: evicting everything would not help
 	}
 	var have space
 	if c.member != nil {
@@ -355,14 +367,22 @@ func (c *Cache[V]) evictForOther(minorOnly bool, now int64) (evicted bool, notif
 // shrinkLocked evicts entries from each shard in turn until the budgets are not exceeded, minor
 // entries first. It locks each shard at least once. A call that has read the old bound
 // makes its reservation before it unlocks its shard, so shrinkLocked sees it.
-func (c *Cache[V]) shrinkLocked(now int64) (pending []notification[V]) {
+//
+// After shrinkStep evictions it returns false, and has to be called again. It first finishes its round: the first shards would
+// otherwise lose more than the others, also entries in use.
+func (c *Cache[V]) shrinkLocked(now int64) (isDone bool, pending []notification[V]) {
 	all, minor := &c.budget.all, &c.budget.minor
 	over := func(b *budget) bool { return b.isExceededWith(0) && (b == all || !c.budget.minorFillsRoom) }
+	evicted := 0
 	for empty, next := 0, 0; empty < maxEmptyRounds*len(c.shards); next++ {
 		if next >= len(c.shards) && !over(all) && !over(minor) {
 			break
 		}
-		s := &c.shards[next&(len(c.shards)-1)]
+		at := next & (len(c.shards) - 1)
+		if at == 0 && evicted >= shrinkStep {
+			return false, pending
+		}
+		s := &c.shards[at]
 		var freed space
 		s.mu.Lock()
 		if over(all) || over(minor) {
@@ -377,7 +397,8 @@ func (c *Cache[V]) shrinkLocked(now int64) (pending []notification[V]) {
 		empty++
 		if freed != (space{}) {
 			empty = 0
+			evicted++
 		}
 	}
-	return pending
+	return true, pending
 }

@@ -164,6 +164,8 @@ type Cache[V any] struct {
 	minorBytes  int64   // as in Options
 	member      *member // of the Pool; nil without one
 
+	takesOversized bool // see isOversized
+
 	_ [64]byte // separates the fields that a hit reads from those that each insertion writes
 
 	budget      budgets
@@ -356,7 +358,7 @@ func (c *Cache[V]) Set(key string, now int64, v V, t Terms) bool {
 		s.policy.recordMiss(hash)
 	}
 	growth := spaceFor(bytes, t.Minor).minus(s.chargedLocked(r))
-	if c.reserveLocked(s, growth, r, now) {
+	if c.reserveForLocked(s, c.isOversized(bytes, t), growth, r, now) {
 		s.putLocked(r, hash, key, v, bytes, t)
 		c.budget.release(space{}.minus(growth))
 		c.unlockAndNotify(s)
@@ -429,9 +431,15 @@ func (c *Cache[V]) Clear() {
 func (c *Cache[V]) Resize(maxBytes, now int64) {
 	c.gatherMu.Lock()
 	c.setBounds(maxBytes)
-	pending := c.shrinkLocked(now)
-	c.gatherMu.Unlock()
-	c.notify(pending)
+	for {
+		isDone, pending := c.shrinkLocked(now)
+		c.gatherMu.Unlock()
+		c.notify(pending)
+		if isDone {
+			return
+		}
+		c.gatherMu.Lock()
+	}
 }
 
 // Retire tells the cache's [Pool] that the entries are no longer in use, so that other caches
@@ -529,7 +537,13 @@ func (c *Cache[V]) shardOf(key string) (s *shard[V], hash uint32) {
 
 // fits reports whether an entry is within the bounds by itself.
 func (c *Cache[V]) fits(bytes int64, t Terms) bool {
-	return bytes <= min(c.budget.all.max.Load(), maxCharge) && (!t.Minor || bytes <= c.budget.minor.max.Load())
+	return bytes <= min(c.budget.all.max.Load(), maxCharge) && (c.takesOversized || !c.isOversized(bytes, t))
+}
+
+// isOversized reports whether an entry is minor, and exceeds MinorBytes by itself. Only the cache of a store takes it, and only into
+// free space. It is a surplus, so minor entries are evicted first while it is there.
+func (c *Cache[V]) isOversized(bytes int64, t Terms) bool {
+	return t.Minor && bytes > c.budget.minor.max.Load()
 }
 
 // unlockAndNotify unlocks a shard and then calls OnDeparture for the entries that have left

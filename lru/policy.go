@@ -362,5 +362,8 @@ func (s *shard[V]) evictLocked(r ref, now int64) space {
 	if n := s.slab.node(r); s.member != nil && n.queue() != minorQueue {
 		s.member.noteEviction(n.hash, n.bytes, s.heatLocked(n) > 1, now)
 	}
+	if s.hooks != nil {
+		s.tellHooksLocked(r)
+	}
 	return s.removeLocked(r, Evicted)
 }

@@ -1,5 +1,7 @@
 package lru
 
+import "github.com/peercache/peercache/internal/base/lruhook"
+
 // This file is one shard: a slab that stores the nodes, an index that finds them, and
 // queues that order them. A shard counts its own bytes but does not know the budgets: a
 // method returns the space that it frees, and the caller releases it. The choice of the
@@ -33,9 +35,11 @@ type shard[V any] struct {
 	pending     []notification[V]
 	hasCallback bool
 
+	hooks *lruhook.Hooks // nil unless the cache belongs to a store
+
 	// Pads the shard to nine lines. The next shard's mutex is then on another line, and the
 	// mutexes of many shards are not all in the same few sets of the processor's cache.
-	_ [24]byte
+	_ [16]byte
 }
 
 // A notification is a call of OnDeparture that is still to be made.

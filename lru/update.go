@@ -69,7 +69,10 @@ func (c *Cache[V]) update(key string, now int64, have space, f func(V, Terms) (V
 		return 0, space{}, nil
 	}
 	growth := spaceFor(bytes, t.Minor).minus(s.chargedLocked(r))
-	if !c.reserveLocked(s, growth.minus(have), r, now) {
+	if isOversized := c.isOversized(bytes, t); !c.reserveForLocked(s, isOversized, growth.minus(have), r, now) {
+		if isOversized {
+			return 0, space{}, nil
+		}
 		return r, growth.max(space{}), nil
 	}
 	s.updateLocked(r, v, bytes, t)

@@ -50,6 +50,10 @@ type Config struct {
 	// must neither wait nor run the user's code.
 	TooLarge func(size, limit int64)
 
+	// NoRoom is like TooLarge for a large value that the next Get has to fetch or decode again: its copy was refused or evicted, or
+	// its Go value does not fit beside its bytes.
+	NoRoom func(keyHash uint64, size, limit int64)
+
 	// Rings holds the current ring, which has the stage of the process. For a store without peers, as in a test, use
 	// [ring.Standalone] or [ring.First], and [invalidation.NewStandalone] as the Log.
 	Rings *atomic.Pointer[ring.Ring]

@@ -37,27 +37,30 @@ func (s *Store) decodeShared(key string, e *Entry) (Value, error) {
 	case d.err != nil:
 		s.dropUndecodable(key, e.bytes)
 	case !e.transient:
-		s.keepDecoded(key, e.bytes, d)
+		s.keepDecoded(key, e, d)
 	}
 	return Value{Decoded: d.value}, d.err
 }
 
-// keepDecoded adds the result of a decoding to the entry that has these bytes, if there is room for it.
-func (s *Store) keepDecoded(key, bytes string, d *decoding) {
+// keepDecoded adds the result of a decoding to the stored form of an entry, if there is room for it.
+func (s *Store) keepDecoded(key string, e *Entry, d *decoding) {
 	at := clock.Now()
 	hasRoom := s.update(key, at, func(stored *Entry) {
-		if stored.awaitsDecodingOf(bytes) {
+		if stored.awaitsDecodingOf(e.bytes) {
 			stored.goValue, stored.goValueSize, stored.hasGoValue, stored.decoding = d.value, d.size, true, nil
 		}
 	})
 	if hasRoom {
 		return
 	}
-	s.update(key, at, func(stored *Entry) {
+	isStored := s.update(key, at, func(stored *Entry) {
 		if stored.decoding == d { // which would keep the Go value alive, free of charge
 			stored.decoding = undecoded
 		}
 	})
+	if isStored {
+		s.reportNoRoom(key, e.chargeWith(key)+int64(d.size))
+	}
 }
 
 // dropUndecodable drops the entry of a key if it has these bytes, and is no newer one.

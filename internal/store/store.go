@@ -7,6 +7,7 @@ import (
 
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/base/lruhook"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
@@ -62,14 +63,12 @@ func New(cfg Config) *Store {
 	// In a full cache, copies keep the default share of minor entries. A quarter raised the loads from 2.6 to 4.2 % of the
 	// Gets, on Zipf's distribution.
 	opts := lru.Options[record]{MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Shards: lruShards(cfg.MaxBytes, cfg.Pool), MinorFillsRoom: true}
+	hooks := &lruhook.Hooks{EvictedLargeMinor: s.reportNoRoom}
 	if cfg.Replicas > 0 {
-		opts.OnDeparture = func(key string, rec record, cause lru.Cause) {
-			if cause == lru.Evicted && rec.role().may(beHeld) {
-				s.evictedBytes.Add(int64(EntryOverhead + len(key) + int(rec.size())))
-			}
-		}
+		hooks.EvictedBytes = &s.evictedBytes
 	}
 	s.memory = newMemory(lru.New(opts), removals)
+	lruhook.Install(lruOf(&s.memory), hooks)
 	s.maxBytes.Store(cfg.MaxBytes)
 	s.shards.seed = maphash.MakeSeed()
 	s.tombstones.shards, s.tombstones.log, s.tombstones.account = &s.shards, cfg.Log, s.removals
@@ -100,7 +99,7 @@ func (s *Store) Limit() int64 {
 	return s.maxBytes.Load()
 }
 
-// EvictedBytes returns about how many bytes of entries the store has evicted since it was made, without copies. Only a store with
+// EvictedBytes returns how many bytes of entries the store has evicted since it was made, without copies. Only a store with
 // replicas counts them.
 func (s *Store) EvictedBytes() int64 { return s.evictedBytes.Load() }
 
@@ -139,16 +138,10 @@ func (s *Store) setLocked(key string, e *Entry, at int64) bool {
 	if s.memory.Set(key, at, rec, terms) {
 		return true
 	}
-	s.reportIfTooLarge(key, e)
-	return false
-}
-
-// reportIfTooLarge calls Config.TooLarge if an entry that was not stored is a value that could never fit.
-func (s *Store) reportIfTooLarge(key string, e *Entry) {
-	size, limit := int64(len(key))+lru.Overhead+e.charge(), s.Limit()
-	if s.cfg.TooLarge != nil && e.kind == HasValue && e.IsHeld() && limit > 0 && size > limit {
-		s.cfg.TooLarge(size, limit)
+	if terms.Expires > at {
+		s.reportNotStored(key, e)
 	}
+	return false
 }
 
 // update makes change alter the entry of a key in one step, and reports whether the key has an entry afterwards. change

@@ -26,7 +26,8 @@ const module = "github.com/peercache/peercache"
 //   - All others use the public API only: cachetest, compat, examples, and the modules beside this one.
 var mayImport = map[string]string{
 	"consistenthash":            "",
-	"lru":                       "",
+	"lru":                       "internal/base/lruhook",
+	"internal/base/lruhook":     "",
 	"internal/base/address":     "",
 	"internal/typed/cascade":    "",
 	"internal/base/clock":       "",
@@ -46,7 +47,7 @@ var mayImport = map[string]string{
 	"internal/base/stripe":      "",
 	"internal/admission":        "internal/base/clock",
 	"internal/engine/errorsize": "",
-	"internal/store":            "consistenthash lru internal/base/clock internal/invalidation internal/lifecycle internal/ring internal/base/stripe",
+	"internal/store":            "consistenthash lru internal/base/clock internal/base/lruhook internal/invalidation internal/lifecycle internal/ring internal/base/stripe",
 	"internal/lease":            "internal/admission internal/base/clock internal/store",
 	"internal/verify":           "internal/base/clock internal/report internal/store",
 	"internal/engine": "consistenthash internal/admission internal/base/clock internal/engine/errorsize internal/handoff internal/invalidation internal/lifecycle internal/report " +

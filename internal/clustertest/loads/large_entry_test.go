@@ -26,7 +26,11 @@ func TestValueWithoutRoomForItsDecodedFormStaysSerialized(t *testing.T) {
 	}{
 		"load":          {0, limit, 1, nil},
 		"limit of node": {limit, 0, 1, nil},
-		"copy":          {0, 8 * limit, 2, nil},
+		"copy": {8 * limit, 0, 2, func(t *testing.T, c *cachetest.Cluster, _ []*peercache.Cache[[]float64], _ string) error {
+			others := cachetest.Caches(c, "others", loaderOfSize(limit/16, time.Hour), nil)[0] // they fill the node
+			_, err := others.GetMany(t.Context(), keysOf(t, c, others, 0, 8*16))
+			return err
+		}},
 		"Set": {0, limit, 1, func(t *testing.T, _ *cachetest.Cluster, caches []*peercache.Cache[[]float64], key string) error {
 			return caches[0].Set(t.Context(), key, list, time.Hour)
 		}},
