@@ -142,7 +142,8 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 		panic(fmt.Sprintf("peercache: New(%q): %v", name, err))
 	}
 	cfg := o.config(name)
-	cfg.Errors, cfg.Log, cfg.TooLarge = c.errors, c.log, c.log.OverMaxBytes
+	cfg.Errors, cfg.Log = c.errors, c.log
+	cfg.TooLarge, cfg.NoRoom = c.log.OverMaxBytes, c.log.NoRoom
 	cfg.Cascade = cascade.Of[V]()
 	if o.Node != nil {
 		cfg.Pool, cfg.MaxBytes = o.Node.memory, cacheLimit(o.Node, opts.MaxBytes)
@@ -393,8 +394,9 @@ func (c *Cache[V]) Clear(ctx context.Context) error {
 // A prefix has the same limits as a key. The empty prefix is an error: use [Cache.Clear].
 //
 // RemovePrefix costs more than Remove, because each process scans all keys that it holds. A scan takes about 0.1 s for
-// a million keys, and the process keeps serving meanwhile. Calls in quick succession share one scan. Their keys are
-// gone at once, also from [Cache.Stats], but freeing the memory may then take 2 s for each million entries.
+// a million keys, and the process keeps serving meanwhile. The call waits for each process's scan for a quarter of a
+// second at most, and calls in quick succession share one scan. Their keys are gone at once, also from [Cache.Stats],
+// but freeing the memory may then take 2 s for each million entries. Until then, a full cache may evict other entries.
 func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)

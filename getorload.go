@@ -47,7 +47,8 @@ import (
 //   - If the function fails, panics, or returns a result that is not stored, another caller runs its function. See also
 //     Options.ShareErrors.
 //   - If the context of the function's caller ends, another caller runs its function at once. The same happens if that
-//     caller's process is killed or hangs.
+//     caller's process is killed or hangs. What the first function returns then is not stored, because it may be
+//     incomplete.
 //   - If the function still runs after LoadTimeout, the waiting callers get context.DeadlineExceeded.
 //   - If the cache is closed in the function's process, a caller in another process runs its function.
 //   - If the key is set or removed meanwhile, the function's value goes only to the callers that came before the

@@ -300,6 +300,10 @@ type Options struct {
 	// loader ignores its context. Such a loader keeps counting against MaxLoads and [the limit for its key] until it
 	// returns.
 	//
+	// A value or "not found" that the loader returns after that time is not cached, because it may be incomplete. So
+	// give a query a shorter timeout of its own if the loader is to return a fallback. Only a batch loader that reports
+	// a failed key may still deliver its other values at that moment.
+	//
 	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses
 	// then time out in all processes. With a LoadTimeout near your callers' deadline, those loads fail instead, so the
 	// rule for [a process whose loads fail] protects its peers. Choose that only if healthy loads are far quicker than

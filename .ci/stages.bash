@@ -239,7 +239,7 @@ stage_bench() { ## only with -full: the switch from Redis; the tests of the benc
 	run in_workspace env PEERCACHE_TEST=processes go test -vet=off -p 1 ./...
 	run in_workspace go run ./hitratio -synthetic -limit 20000
 	local benchmark
-	for benchmark in store peers service deploys; do
+	for benchmark in store peers service deploys growth; do
 		run in_workspace go run "./$benchmark" -short
 	done
 	run in_workspace go run ./files -mib 32 -rounds 1 -turn 200ms

@@ -461,18 +461,11 @@ func (g getAnswerer) useMemory(q *transport.Get, key string, at int64, dst *tran
 // answerOf returns the answer with an entry. It calls no code of the user's, because it may run on the goroutine that reads all
 // requests of a peer: "not found" is sent with the description that the entry has.
 func (g getAnswerer) answerOf(e *store.Entry, ttl time.Duration) transport.Answer {
-	a := transport.Answer{TTL: ttl}
+	var a transport.Answer
 	if e.IsNotFound() {
-		a = g.withError(a, store.ErrNotFound)
+		a = encodeError(store.ErrNotFound, g.cfg.Errors)
 	}
-	a.Value = e.Bytes()
-	return a
-}
-
-// withError is a function of its own so that an answer with a value stays on the stack.
-func (g getAnswerer) withError(a transport.Answer, err error) transport.Answer {
-	g.cfg.Errors.Encode(err, &a)
-	a.Text = wire.Clip(a.Text)
+	a.Value, a.TTL = e.Bytes(), ttl
 	return a
 }
 
@@ -522,7 +515,7 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 		load, isNew, err = g.store.Join(key, how)
 	}
 	if err != nil {
-		return g.withError(a, err), nil, nil
+		return encodeError(err, g.cfg.Errors), nil, nil
 	}
 	if g.canLoadIn != "" {
 		g.cache.loader.leases.Offer(load, g.canLoadIn)
@@ -591,11 +584,10 @@ func (p *pendingGet) sendError(load *store.Call, i int) {
 		p.send(i, a)
 	}()
 	r := load.Result()
-	var ttl time.Duration
+	a = encodeError(r.Err, p.cfg.Errors)
 	if r.Entry.IsNotFound() {
-		ttl = r.Entry.TTLForPeer(clock.Now())
+		a.TTL = r.Entry.TTLForPeer(clock.Now())
 	}
-	a = p.withError(transport.Answer{TTL: ttl}, r.Err)
 }
 
 func (p *pendingGet) send(i int, a transport.Answer) {

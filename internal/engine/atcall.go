@@ -233,6 +233,7 @@ func (m *missPath) takeTurn(ctx context.Context, me *lease.Caller, c *store.Call
 // whether the attempt has ended with the same result. A panic goes on to the caller.
 func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFunc) (own store.Result, isShared bool) {
 	defer l.admission.Done(b)
+	start := clock.Now()
 	c, cancel := l.newCallWithContext(ctx, b)
 	defer cancel()
 	keys, ok := l.begin(c, cancel)
@@ -241,8 +242,7 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 	}
 	overdue := c.startTimer((*loader).timeOutFunction)
 	stopWatching := context.AfterFunc(ctx, func() { l.giveUp(c) }) // the function may ignore its context
-	start := clock.Now()
-	own.Err = panickedError{} // stays only if the function panics
+	own.Err = panickedError{}                                      // stays only if the function panics
 	var forOthers *sharedError
 	defer func() {
 		stopWatching()
@@ -257,7 +257,8 @@ func (l *loader) runAtCall(ctx context.Context, b *admission.Batch, load LoadFun
 		defer func() { endSpan([]store.Result{own}) }()
 	}
 	var made store.Result
-	l.makeResult(&made, load(loadCtx), start)
+	loaded := load(loadCtx)
+	l.makeResult(&made, loaded, start, clock.Now())
 	c.inputs.Limit(callOf(b.Load(0)), &made)
 	forOthers = l.shareError(ctx, &made)
 	return made, false
@@ -270,13 +271,13 @@ func (l *loader) endAttempt(c *loaderCall, own *store.Result, forOthers *sharedE
 	hasFailed := own.Failure() != nil
 	l.leases.NoteEnd(at.Key(), !hasFailed && own.Entry.IsTransient() && !own.Entry.IsNotFound())
 	switch {
-	case hasFailed && c.Err() != nil:
+	case c.Err() != nil || !hasFailed && isAboutToEnd(c): // see late.go
 		if errors.Is(c.Err(), context.DeadlineExceeded) { // giveUp counts that as a failed load
 			l.latest.add(endedCall{start, end, 1, 1})
 		}
 		l.giveUp(c)
 		return false
-	case hasFailed && errors.Is(c.ctx.Err(), context.DeadlineExceeded):
+	case time.Duration(end-start) >= l.cfg.LoadTimeout:
 		l.timeOutFunction(c) // the function has returned just before the timer would have done that
 		return false
 	}

@@ -34,9 +34,9 @@ func (l *loader) shareError(ctx context.Context, r *store.Result) *sharedError {
 	}
 	var a transport.Answer
 	if l.store.Ring().Stage != lifecycle.Standalone {
-		l.cfg.Errors.Encode(r.Err, &a)
+		a = encodeError(r.Err, l.cfg.Errors)
 	}
-	return &sharedError{error: r.Err, status: a.Status, text: wire.Clip(a.Text), description: a.Value}
+	return &sharedError{error: r.Err, status: a.Status, text: a.Text, description: a.Value}
 }
 
 // hasEnded reports whether a context has ended, or is about to. A function may have copied the deadline to a socket, which can time

@@ -83,7 +83,7 @@ func (g getAnswerer) answerAttempt(q *transport.Get, r transport.Reply) {
 func (g getAnswerer) answerOfAttempt(r *lease.Reply, arrivedAt int64) (a transport.Answer) {
 	switch cause := r.Entry.MissCause(); {
 	case r.Err != nil:
-		if a = g.withError(a, r.Err); r.IsRefused && a.Status == wire.Status_TIMED_OUT {
+		if a = encodeError(r.Err, g.cfg.Errors); r.IsRefused && a.Status == wire.Status_TIMED_OUT {
 			a.Status = wire.Status_KEY_HANGS
 		}
 	case cause == store.SharedError:
@@ -152,7 +152,7 @@ func (q *askedBack) reply(err error) *lease.Reply {
 func (g getAnswerer) answerOfLease(e *store.Entry) transport.Answer {
 	switch cause := e.MissCause(); {
 	case cause == store.Interrupted:
-		return g.withError(transport.Answer{}, e.Reason()) // the reason is not an error of the user's
+		return encodeError(e.Reason(), g.cfg.Errors) // the reason is not an error of the user's
 	case cause == store.SharedError:
 		return sharedErrorOf(e).answer(wire.Status_NOT_LOADED)
 	case cause == store.NotLoaded && (!g.mayConnectTo(g.canLoadIn) || !g.cluster.Healthy(g.canLoadIn)):

@@ -52,6 +52,7 @@ type Config struct {
 	Decode   func(bytes string) (store.Ref, error)
 	Measure  func(decoded store.Ref, bytes string) uint32
 	TooLarge func(size, limit int64)
+	NoRoom   func(keyHash uint64, size, limit int64)
 
 	// As in peercache.Options, with the defaults filled in.
 	MaxBytes                                         int64
@@ -89,7 +90,7 @@ type LoaderLog interface {
 type Loaded struct {
 	Value store.Value
 	TTL   time.Duration
-	Err   error
+	Err   error // if several keys have the same error, a result of ErrorOfKeys
 
 	// IsSuspect says that a batch loader has returned the value beside an error of its whole call. The value may be incomplete,
 	// and is kept for suspectTTL at most.
@@ -106,9 +107,6 @@ type Errors interface {
 
 	// IsListed reports whether err wraps an error that the user has listed. It may call the user's code.
 	IsListed(err error) bool
-
-	// Describe returns the form in which an error is sent to peers, beside its status. It may call the user's code.
-	Describe(err error) string
 
 	// Encode sets the status and the text of an answer, and the error's description as its value. It may call the
 	// user's code, unless err is ErrNotFound itself.

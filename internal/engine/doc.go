@@ -18,14 +18,14 @@
 //	confirm.go      asks owners whether the local copies that are in use still have the right value
 //	replicas.go     keeps the replicas of entries in use from being evicted, if inuse.go or demand.go finds that they fit
 //	hedge.go        asks a replica if the owner is slow
-//	load.go         calls the user's loader, within the limits of package admission
+//	load.go         calls the user's loader, within the limits of package admission; late.go drops results that a timeout may have cut short
 //	stalewait.go    lets a Get with a stale entry wait for its reload
 //	failing.go      lets peers load the keys of a process whose loads keep failing
 //	crashes.go      logs a key whose owners have crashed one after the other
 //	latest.go       remembers how the last calls of the loader have ended, for the status page
 //	noloader.go     ends the misses of a cache that has no loader, and lists all that differs in such a cache
 //	atcall.go       GetOrLoad: the function of one caller loads the key for all. It lists the other files of that part
-//	remembered.go   the form in which the loader's errors are kept
+//	remembered.go   the form in which the loader's errors are kept; batcherror.go has those of many keys
 //	nested.go       loaders that get other keys
 //	undecodable.go  loads values again that this process cannot decode
 //	toolarge.go     loads values again that no message can carry

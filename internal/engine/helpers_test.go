@@ -38,7 +38,6 @@ func (plainErrors) Peer(url, key string, err error) error {
 }
 func (plainErrors) Panic(value any, _ []byte) error { return fmt.Errorf("panic: %v", value) }
 func (plainErrors) IsListed(error) bool             { return false }
-func (plainErrors) Describe(error) string           { return "" }
 
 func (plainErrors) Encode(err error, a *transport.Answer) {
 	a.Status, a.Text = wire.Status_LOAD_FAILED, err.Error()

@@ -147,6 +147,7 @@ func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
 // returned before the entries are stored, and results are passed by pointer.
 func (l *loader) run(b *admission.Batch) {
 	defer l.admission.Done(b)
+	start := clock.Now() // first: LoadTimeout must have passed since then when the context ends
 	c, cancel := l.newLoaderCall(b)
 	defer cancel()
 	keys, ok := l.begin(c, cancel)
@@ -154,7 +155,6 @@ func (l *loader) run(b *admission.Batch) {
 		return // the cache was closed while the loads were queued
 	}
 	overdue := c.startTimer((*loader).timeOut)
-	start := clock.Now()
 	var results []store.Result // nil until the function has returned
 	defer func() {             // also when it panics or ends the goroutine
 		end := clock.Now()
@@ -204,11 +204,15 @@ func (l *loader) call(c *loaderCall, keys []string, start int64) (results []stor
 		defer func() { endSpan(results) }()
 	}
 	made, all := make([]store.Result, len(keys)), l.cfg.Load(ctx, keys)
+	end := clock.Now()
+	if time.Duration(end-start) >= l.cfg.LoadTimeout {
+		l.discardLate(all)
+	}
 	if l.cfg.Batch {
 		l.noteTTL(all)
 	}
 	for i, loaded := range all {
-		l.makeResult(&made[i], loaded, start) // which calls methods of the user's errors, and may panic
+		l.makeResult(&made[i], loaded, start, end) // which calls methods of the user's errors, and may panic
 		c.inputs.Limit(callOf(c.batch.Load(i)), &made[i])
 	}
 	return made
@@ -218,7 +222,7 @@ func (l *loader) call(c *loaderCall, keys []string, start int64) (results []stor
 func (l *loader) timeOut(c *loaderCall) {
 	l.admission.Overdue(c.batch) // first: the callers may try again at once
 	now := clock.Now()
-	err := fmt.Errorf("peercache: the load took longer than LoadTimeout (%v): %w", l.cfg.LoadTimeout, context.DeadlineExceeded)
+	err := l.timeoutError()
 	l.noteCall(c, endedCall{now - int64(l.cfg.LoadTimeout), now, c.counted(), c.counted()}, err)
 	for i := range c.batch.Len() {
 		r := store.Result{Err: err}
@@ -273,12 +277,11 @@ func (l *loader) resultsOfPanic(v any, b *admission.Batch) []store.Result {
 	if !allLoads(b, func(load *store.Call) bool { return load.IsInBackground() || onlyVerifies(load) }) {
 		l.cluster.Logger().Error("peercache: loader panicked", "cache", l.cfg.Name, "panic", fmt.Sprint(v), "stack", string(stack))
 	}
-	return slices.Repeat([]store.Result{{Err: l.cfg.Errors.Panic(v, stack)}}, b.Len())
+	return slices.Repeat([]store.Result{{Err: ErrorOfKeys(l.cfg.Errors.Panic(v, stack), b.Len(), l.cfg.Errors)}}, b.Len())
 }
 
-// makeResult sets r to the result of a load that began at start, with how long it is kept.
-func (l *loader) makeResult(r *store.Result, loaded Loaded, start int64) {
-	at := clock.Now()
+// makeResult sets r to the result of a load that ran from start until at, with how long it is kept.
+func (l *loader) makeResult(r *store.Result, loaded Loaded, start, at int64) {
 	switch r.Err = loaded.Err; {
 	case loaded.Err == nil:
 		if loaded.IsSuspect && (loaded.TTL == 0 || loaded.TTL > suspectTTL) {

@@ -45,7 +45,8 @@ func newNamedStore(cfg *Config, cluster Cluster, mover *handoff.Mover) *namedSto
 		Name: cfg.Name, MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Replicas: cfg.Replicas,
 		CopyTTL: cfg.CopyTTL, CopiesLast: cfg.CopiesLast, StaleFor: cfg.StaleFor, StaleWait: cfg.StaleWait,
 		ErrorTTL: cfg.ErrorTTL, OriginLag: cfg.OriginLag,
-		Decode: cfg.Decode, Measure: cfg.Measure, PanicError: cfg.Errors.Panic, ReloadFailed: cfg.reloadFailed, TooLarge: cfg.TooLarge,
+		Decode: cfg.Decode, Measure: cfg.Measure, PanicError: cfg.Errors.Panic, ReloadFailed: cfg.reloadFailed,
+		TooLarge: cfg.TooLarge, NoRoom: cfg.NoRoom,
 		Rings: cluster.Rings(), Log: cluster.Protocol(),
 	})}
 	n.keeper.named = n

@@ -1,13 +1,9 @@
 package engine
 
 import (
-	"strings"
-
 	"github.com/peercache/peercache/internal/engine/errorsize"
 	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/store"
-	"github.com/peercache/peercache/internal/transport"
-	"github.com/peercache/peercache/internal/wire"
 )
 
 // This file decides in which form a loader's error is kept, for ErrorTTL or as "not found". What is kept counts against MaxBytes, so
@@ -21,7 +17,7 @@ const errorOverhead = 80
 // rememberFailure makes the store remember the error of a failed load, if the cache has an ErrorTTL. It may call the user's code.
 func (l *loader) rememberFailure(r *store.Result) {
 	if l.cfg.ErrorTTL > 0 {
-		r.RememberAs(l.errorToKeep(r.Err))
+		r.RememberAs(errorToKeep(r.Err, l.cfg.Errors))
 	}
 }
 
@@ -29,20 +25,21 @@ func (l *loader) rememberFailure(r *store.Result) {
 func (l *loader) rememberNotFound(err error, expiresAt int64) store.Entry {
 	var description string
 	if l.store.Ring().Stage != lifecycle.Standalone {
-		description = l.cfg.Errors.Describe(err)
+		description = encodeError(err, l.cfg.Errors).Value
 	}
-	kept, size := l.errorToKeep(err)
+	kept, size := errorToKeep(err, l.cfg.Errors)
 	return store.NewNotFoundWith(kept, size, description, expiresAt)
 }
 
 // errorToKeep returns the error that later callers get, and its size.
-func (l *loader) errorToKeep(err error) (kept error, size uint32) { //nolint:revive,staticcheck // kept is data, and no failure
+func errorToKeep(err error, codec Errors) (kept error, size uint32) { //nolint:revive,staticcheck // kept is data, and no failure
+	if shared, ok := err.(*batchError); ok { //nolint:errorlint // itself
+		return shared.kept()
+	}
 	if size, ok := errorsize.Of(err); ok {
 		return err, size
 	}
-	var a transport.Answer
-	l.cfg.Errors.Encode(err, &a)
-	a.Text = strings.Clone(wire.Clip(a.Text))
+	a := encodeError(err, codec)
 	// Twice, because the error decodes its description when it is first used.
-	return l.cfg.Errors.Decode(&a), uint32(2*len(a.Value)+len(a.Text)) + 2*errorOverhead
+	return codec.Decode(&a), uint32(2*len(a.Value)+len(a.Text)) + 2*errorOverhead
 }

@@ -36,15 +36,33 @@ func (r *Result) Failure() error {
 	if r.Entry.kind == NotFound {
 		return nil
 	}
-	return r.Err
+	return withoutEnvelope(r.Err)
 }
 
 // ErrForCaller returns the error that a Get returns: the failure of the call, or that the key has no value.
 func (r *Result) ErrForCaller() error {
 	if r.Err != nil {
-		return r.Err
+		return withoutEnvelope(r.Err)
 	}
 	return r.Entry.Err()
+}
+
+// An Envelope is embedded by an error that carries data of the engine along with a loader's error. Calls and entries keep it, and
+// [Result.Failure], [Result.ErrForCaller] and [Entry.Err] take it off.
+type Envelope struct{ err error } //nolint:errname // only a part of an error
+
+// Enclose returns the Envelope of an error.
+func Enclose(err error) Envelope { return Envelope{err} }
+
+func (e Envelope) Error() string  { return e.err.Error() }
+func (e Envelope) Unwrap() error  { return e.err }
+func (e Envelope) content() error { return e.err }
+
+func withoutEnvelope(err error) error {
+	if e, ok := err.(interface{ content() error }); ok {
+		return e.content()
+	}
+	return err
 }
 
 // End ends a load with the result of the loader, or any call with a failure. It returns false if the call had ended
@@ -138,7 +156,7 @@ type wakeUp struct {
 // wake wakes the callers of the call, and ends its followers with the same result.
 func (w wakeUp) wake(r *Result) {
 	if w.failsUnseen && w.call.store.cfg.ReloadFailed != nil && !w.call.store.IsClosed() {
-		w.call.store.cfg.ReloadFailed(w.call.key, r.Err)
+		w.call.store.cfg.ReloadFailed(w.call.key, r.Failure())
 	}
 	switch c := w.call; {
 	case c == nil:

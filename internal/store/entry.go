@@ -222,7 +222,7 @@ func (e *Entry) Err() error {
 	case e.remembered == nil || e.miss != NoMiss:
 		return ErrNotFound
 	}
-	return e.remembered.err
+	return withoutEnvelope(e.remembered.err)
 }
 
 // ExpiresAt returns when the TTL of the entry ends at its owner.

@@ -190,7 +190,7 @@ func (s *Store) rememberedFailure(key string) error {
 	at := clock.Now()
 	rec, dropAt, ok := s.memory.PeekTerms(key, at)
 	if e := rec.unpack(dropAt, &s.cfg); ok && e.kind == Failure && !s.isBehindFence(&e, at) && !s.isInDoubt(&e) {
-		return e.Err()
+		return e.remembered.err // in its Envelope, if it has one
 	}
 	return nil
 }

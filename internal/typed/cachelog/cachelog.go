@@ -3,7 +3,7 @@
 //
 //	loader.go    failed reloads, loads that keep failing, and mistakes of the loader or of a function of GetOrLoad
 //	losses.go    the parts of values and errors that do not reach other processes as they were
-//	toolarge.go  values that are too large to be cached
+//	toolarge.go  values that are too large to be cached, or to be kept in a full cache
 package cachelog
 
 import (
@@ -48,6 +48,9 @@ type Log struct {
 
 	failingLines clock.Limiter // about loads that keep failing
 	suspectLines clock.Limiter // about values beside an error
+
+	withoutRoom repeats
+	roomLines   clock.Limiter
 }
 
 // New returns the log of a cache.

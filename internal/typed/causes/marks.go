@@ -42,9 +42,16 @@ func marksExcept(err error, isHidden func(error) bool) (marks []uint64) {
 	var s search
 	s.visit(err, 0)
 	slices.SortStableFunc(s.found, func(a, b candidate) int { return cmp.Compare(a.rank, b.rank) })
+	isHashed := make(map[error]bool) // the error of a GetMany has one long error under each key
 	for _, c := range s.found {
 		if len(marks) == maxMarks || c.rank >= maxMarks { // the text of a tall tree may take long to build
 			break
+		}
+		if reflect.ValueOf(c.err).Kind() == reflect.Pointer {
+			if isHashed[c.err] {
+				continue
+			}
+			isHashed[c.err] = true
 		}
 		mark, ok := c.mark, true
 		if c.err != nil {

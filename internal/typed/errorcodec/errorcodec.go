@@ -103,15 +103,12 @@ func (c *Codec) Panic(value any, stack []byte) error { return c.public.Panic(val
 // IsListed implements [engine.Errors].
 func (c *Codec) IsListed(err error) bool { return c.list.Has(err) }
 
-// Describe implements [engine.Errors].
-func (c *Codec) Describe(err error) string { return c.list.Describe(err) }
-
 // Encode implements [engine.Errors].
 func (c *Codec) Encode(err error, a *transport.Answer) {
 	if value, panicked := c.public.FindPanic(err); panicked != nil {
 		a.Status, a.Text = wire.Status_PANICKED, fmt.Sprint(value) // any value may be passed to panic
 		if err != panicked {                                       //nolint:errorlint // the loader has wrapped that of another cache
-			a.Value = c.Describe(err)
+			a.Value = c.list.Describe(err)
 		}
 		return
 	}
@@ -130,7 +127,7 @@ func (c *Codec) Encode(err error, a *transport.Answer) {
 		a.Status = wire.Status_LOAD_FAILED
 	}
 	if err != store.ErrNotFound { //nolint:errorlint // itself: the status says all
-		a.Value = c.Describe(err)
+		a.Value = c.list.Describe(err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"time"
+	"unsafe"
 
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/store"
@@ -49,19 +50,28 @@ func (b batch[E, K, V]) bind(results *resultMaker[V]) loadFunc {
 		if n := countOthers(vs, asked) + countOthers(map[K]error(own), asked); n > 0 {
 			results.log.GotOtherKeys(n)
 		}
-		withoutValue := results.ofError(0, rest)
+		var withoutValue []int                  // indexes of keys
+		byError := make(map[errorAddress][]int) // the same for the keys in own
 		hasFailed := !hasKeyErrors && !results.errors.MeansNotFound(rest)
 		for i, key := range keys {
 			switch v, ok := vs[key]; {
 			case all[i].Err != nil:
 			case own[key] != nil:
-				all[i] = results.ofError(0, own[key])
+				byError[addressOf(own[key])] = append(byError[addressOf(own[key])], i)
 			case ok:
 				all[i] = results.of(v, ttl, nil)
 				all[i].IsSuspect = hasFailed
 			default:
-				all[i] = withoutValue
+				withoutValue = append(withoutValue, i)
 			}
+		}
+		results.fail(all, withoutValue, rest)
+		for _, indexes := range byError {
+			err := own[keys[indexes[0]]]
+			if len(indexes) > largeError && len(leaves(err, results.errors)) > largeError {
+				err = manyerrors.Share(err)
+			}
+			results.fail(all, indexes, err)
 		}
 		if i := slices.IndexFunc(all, func(l engine.Loaded) bool { return l.IsSuspect }); i >= 0 {
 			results.log.GotValuesBesideError(texts[i], rest)
@@ -69,6 +79,21 @@ func (b batch[E, K, V]) bind(results *resultMaker[V]) loadFunc {
 		return all
 	}
 }
+
+// fail gives one error to the results at some indexes.
+func (r *resultMaker[V]) fail(all []engine.Loaded, indexes []int, err error) {
+	failed := r.ofError(0, err)
+	failed.Err = engine.ErrorOfKeys(failed.Err, len(indexes), r.errors)
+	for _, i := range indexes {
+		all[i] = failed
+	}
+}
+
+// An errorAddress is equal for the copies of one error value. The error itself would not do as the key of a map: it may not be
+// comparable, or be a long text.
+type errorAddress [2]unsafe.Pointer
+
+func addressOf(err error) errorAddress { return *(*errorAddress)(unsafe.Pointer(&err)) }
 
 // countOthers returns how many keys of a map were not asked for.
 func countOthers[K comparable, V any](returned map[K]V, asked map[K]bool) int {
