@@ -7,7 +7,7 @@ require (
 	github.com/aws/smithy-go v1.31.2
 	github.com/google/go-cmp v0.7.0
 	github.com/google/uuid v1.6.0
-	github.com/jackc/pgx/v5 v5.12.0
+	github.com/jackc/pgx/v5 v5.14.1
 	github.com/peercache/peercache v0.0.0-20261228114857-6fc5870211cc
 	github.com/samber/mo v1.16.0
 	github.com/shopspring/decimal v1.6.0
