@@ -86,6 +86,9 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 // the values are complete and all other keys have failed with err, return errors.Join(KeyErrors[K]{}, err). After a
 // query that has failed halfway, return no values, also if you return a KeyErrors.
 //
+// If many keys have one long error, such as one that lists them, give them all the same error value. The cache then
+// serializes it once. An error that is wrapped for each key is serialized for each.
+//
 //nolint:errname // it holds many
 type KeyErrors[K comparable] map[K]error
 

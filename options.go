@@ -302,7 +302,8 @@ type Options struct {
 	//
 	// A value or "not found" that the loader returns after that time is not cached, because it may be incomplete. So
 	// give a query a shorter timeout of its own if the loader is to return a fallback. Only a batch loader that reports
-	// a failed key may still deliver its other values at that moment.
+	// a failed key may still deliver its other values at that moment. They last five seconds at most, unless that key's
+	// error is a timeout of the context or of a socket.
 	//
 	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses
 	// then time out in all processes. With a LoadTimeout near your callers' deadline, those loads fail instead, so the

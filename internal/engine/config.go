@@ -92,8 +92,8 @@ type Loaded struct {
 	TTL   time.Duration
 	Err   error // if several keys have the same error, a result of ErrorOfKeys
 
-	// IsSuspect says that a batch loader has returned the value beside an error of its whole call. The value may be incomplete,
-	// and is kept for suspectTTL at most.
+	// IsSuspect says that a batch loader has returned the value beside an error of its whole call, or too late. The value
+	// may be incomplete, and is kept for suspectTTL at most.
 	IsSuspect bool
 }
 

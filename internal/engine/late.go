@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -18,13 +19,20 @@ import (
 // short: it was detached from its request, or follows a mock clock.
 const deadlineLag = 100 * time.Millisecond
 
-// discardLate turns the results that a loader has returned at LoadTimeout or later into failures. If a key has failed, the loader
-// has noticed the timeout, as when one shard of several hangs. Its values are then taken for complete.
+// discardLate turns the results that a loader has returned at LoadTimeout or later into failures. The exception is a batch in which
+// a key has failed, as when one shard of several hangs. Its values are served. They count as complete only if that failure is a
+// timeout, because the loader may have refused a key without noticing that its query was cut short.
 func (l *loader) discardLate(all []Loaded) {
-	hasFailed := func(r Loaded) bool { return r.Err != nil && !errors.Is(r.Err, store.ErrNotFound) }
-	keepsValues, timedOut := slices.ContainsFunc(all, hasFailed), Loaded{Err: l.timeoutError()}
+	hasFailure := slices.ContainsFunc(all, func(r Loaded) bool { return r.Err != nil && !errors.Is(r.Err, store.ErrNotFound) })
+	hasTimeout := slices.ContainsFunc(all, func(r Loaded) bool {
+		return errors.Is(r.Err, context.DeadlineExceeded) || errors.Is(r.Err, os.ErrDeadlineExceeded)
+	})
+	timedOut := Loaded{Err: l.timeoutError()}
 	for i, r := range all {
-		if r.Err == nil && !keepsValues || errors.Is(r.Err, store.ErrNotFound) {
+		switch {
+		case r.Err == nil && hasFailure:
+			all[i].IsSuspect = r.IsSuspect || !hasTimeout
+		case r.Err == nil || errors.Is(r.Err, store.ErrNotFound):
 			all[i] = timedOut
 		}
 	}

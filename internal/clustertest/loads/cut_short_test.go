@@ -105,23 +105,28 @@ func TestDeadlineOfOpenContextCountsOnlyForAMoment(t *testing.T) {
 }
 
 func TestLateBatchWithFailedKeyKeepsOnlyItsValues(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cache := peercache.NewBatch("rows", func(ctx context.Context, _ []string) (map[string]string, time.Duration, error) {
-			<-ctx.Done()
-			return map[string]string{"healthy": "row"}, time.Hour, peercache.KeyErrors[string]{"hanging": ctx.Err()}
-		}, &peercache.Options{NotFoundTTL: time.Hour})
-		served := 0
-		for range 10 * racedKeys {
-			rows, _ := cache.GetMany(t.Context(), []string{"healthy", "hanging", "unread"})
-			served += len(rows)
-			synctest.Wait()
-			if err := cache.Remove(t.Context(), "healthy"); err != nil {
-				t.Fatal(err)
+	for failure, isComplete := range map[error]bool{context.DeadlineExceeded: true, errors.New("malformed key"): false} {
+		synctest.Test(t, func(t *testing.T) {
+			cache := peercache.NewBatch("rows", func(ctx context.Context, _ []string) (map[string]string, time.Duration, error) {
+				<-ctx.Done()
+				return map[string]string{"healthy": "row"}, time.Hour, peercache.KeyErrors[string]{"failing": failure}
+			}, &peercache.Options{NotFoundTTL: time.Hour})
+			served, kept := 0, 0
+			for range 10 * racedKeys {
+				rows, _ := cache.GetMany(t.Context(), []string{"healthy", "failing", "unread"})
+				served += len(rows)
+				time.Sleep(5 * time.Second)
+				if _, ok := cache.Peek("healthy"); ok {
+					kept++
+				}
+				if err := cache.Remove(t.Context(), "healthy"); err != nil {
+					t.Fatal(err)
+				}
+				wantNoEntries(t, cache)
 			}
-		}
-		if served == 0 {
-			t.Error("no read gets the healthy row")
-		}
-		wantNoEntries(t, cache)
-	})
+			if served == 0 || (kept > 0) != isComplete {
+				t.Errorf("beside %q, the healthy row is served %d times, and kept for over five seconds %d times", failure, served, kept)
+			}
+		})
+	}
 }

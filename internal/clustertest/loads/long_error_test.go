@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -62,7 +63,7 @@ func TestErrorOfBatchIsSerializedOnceForAllKeys(t *testing.T) {
 						return nil, 0, fail(listingError{keys, errQuery, &texts})
 					}, &peercache.Options{ErrorTTL: ttl, NotFoundTTL: ttl})
 					for _, cache := range caches {
-						if _, err := cache.GetMany(t.Context(), numbered("k", 600)); errors.Is(err, errQuery) == (name == "not found") {
+						if _, err := cache.GetMany(t.Context(), numbered("k", 700)); errors.Is(err, errQuery) == (name == "not found") {
 							t.Errorf("GetMany returns %.100v", err)
 						}
 					}
@@ -105,5 +106,18 @@ func TestLongErrorOfBatchReachesLocalCallersUnchanged(t *testing.T) {
 				t.Errorf("%d loads leave %d bytes, want one for each of %d keys, and 3 KiB at most", s.Loads, s.Bytes, len(keys))
 			}
 		})
+	}
+}
+
+func TestJoinedErrorThatKeyErrorsRepeatsStaysUnchanged(t *testing.T) {
+	want := errors.Join(slices.Repeat([]error{errQuery}, 100)...)
+	cache := peercache.NewBatch("c", func(_ context.Context, keys []string) (map[string]int, time.Duration, error) {
+		return nil, 0, forEachKey(keys, want)
+	}, &peercache.Options{ErrorTTL: time.Hour})
+	defer cache.Close()
+	keys := numbered("k", 100)
+	_, _ = cache.GetMany(t.Context(), keys)
+	if _, err := cache.Get(t.Context(), keys[0]); err != want { //nolint:errorlint // itself
+		t.Errorf("a later Get returns a %T, want the loader's error", err)
 	}
 }

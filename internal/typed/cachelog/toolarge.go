@@ -44,7 +44,8 @@ func (l *Log) NoRoom(keyHash uint64, size, limit int64) {
 	if l.withoutRoom.add(keyHash) >= oftenWithoutRoom && l.roomLines.Allow() {
 		go func() {
 			l.cfg.Logger().Warn("peercache: a large value finds no room, so Gets fetch or decode it again and again: "+
-				"raise MaxBytes to twenty times its size, or split the value", "cache", l.cfg.Cache, "size", size, "limit", limit)
+				"raise MaxBytes to twenty times its serialized and decoded size together, or split the value",
+				"cache", l.cfg.Cache, "size", size, "limit", limit)
 		}()
 	}
 }

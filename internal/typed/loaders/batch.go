@@ -17,6 +17,10 @@ import (
 // largeError is the number of leaves beyond which the keys of a batch get their error through [manyerrors.Share] (arbitrary).
 const largeError = 16
 
+// hugeError is the same for an error that a KeyErrors repeats. Up to about this size it may be plain data, which callers get unchanged
+// within ErrorTTL.
+const hugeError = 256
+
 // Batch returns the Loader for a function that reads many keys. parse returns the key that has a text. E is peercache.KeyErrors,
 // which this package cannot import.
 func Batch[E ~map[K]error, K comparable, V any](
@@ -68,7 +72,7 @@ func (b batch[E, K, V]) bind(results *resultMaker[V]) loadFunc {
 		results.fail(all, withoutValue, rest)
 		for _, indexes := range byError {
 			err := own[keys[indexes[0]]]
-			if len(indexes) > largeError && len(leaves(err, results.errors)) > largeError {
+			if len(indexes) > largeError && len(leaves(err, results.errors)) > hugeError {
 				err = manyerrors.Share(err)
 			}
 			results.fail(all, indexes, err)
