@@ -45,18 +45,20 @@ type confirmer struct {
 
 // add has the owner of a key asked soon, unless another caller has done so.
 func (c *confirmer) add(key string) {
-	u, mustAsk := c.named.store.AwaitConfirmation(strings.Clone(key))
-	if !mustAsk {
-		return
+	if u, mustAsk := c.named.store.AwaitConfirmation(strings.Clone(key)); mustAsk {
+		c.collect(u)
 	}
+}
+
+func (c *confirmer) collect(u store.Unconfirmed) {
 	now := clock.Now()
-	due := nextConfirmation(c.named.store.Ring(), c.named.Hash(key), now)
+	due := nextConfirmation(c.named.store.Ring(), c.named.Hash(u.Key), now)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.bytes >= maxUnconfirmedBytes {
 		return
 	}
-	c.bytes += len(key) + unconfirmedOverhead
+	c.bytes += len(u.Key) + unconfirmedOverhead
 	if c.waiting == nil {
 		c.waiting = make(map[int64][]store.Unconfirmed)
 	}

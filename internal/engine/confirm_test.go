@@ -51,3 +51,21 @@ func TestProcessDoesNotConfirmFromItsOwnCopy(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise no copy would be confirmed once the budget has been used, after hours or days.
+func TestConfirmerFreesItsBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &confirmer{named: newLoneProcess(t, func(*Config) {}).cache.own}
+		c.bytes = maxUnconfirmedBytes - 1
+		for round := range 3 {
+			c.collect(store.Unconfirmed{Key: "fits"})
+			c.collect(store.Unconfirmed{Key: "exceeds the budget"})
+			c.mu.Lock()
+			if got, want := c.bytes, maxUnconfirmedBytes-1+len("fits")+unconfirmedOverhead; got != want || len(c.waiting) != 1 {
+				t.Errorf("round %d: %d bytes wait for %d times, want %d for one", round, got, len(c.waiting), want)
+			}
+			c.mu.Unlock()
+			time.Sleep(confirmationDelay + time.Second)
+		}
+	})
+}
