@@ -91,6 +91,9 @@ type Cache interface {
 	// Replicas returns how many nodes besides the owner hold each entry.
 	Replicas() int
 
+	// CanReload reports whether a loader can replace an entry that is lost.
+	CanReload() bool
+
 	// Len returns the number of entries, not counting copies.
 	Len() int
 
@@ -147,9 +150,9 @@ type Mover struct {
 	view             atomic.Pointer[view] // replaced with mu held
 	largePushPermits chan struct{}        // a semaphore: see maxLargePushes
 
-	sent                        atomic.Int64  // entries that peers have accepted
-	leftBehind, peersLeftBehind atomic.Int64  // see Stats
-	peerFullLog, peerReportLog  clock.Limiter // limit the rate of two log messages
+	sent                                atomic.Int64  // entries that peers have accepted
+	leftBehind, peersLeftBehind         atomic.Int64  // see Stats
+	peerFullLog, lossLog, peerReportLog clock.Limiter // limit the rate of three log messages
 
 	mu          sync.Mutex               // guards the fields below, and those of the outboxes
 	changed     sync.Cond                // signals that a queue is shorter, a peer is up or down, or the view is new

@@ -212,7 +212,7 @@ func (o *outbox) finishBatch(batch []*queuedEntry, result pushResult, v *view) {
 			e.cache.Demote(entry, func() bool { return m.view.Load() == e.nonHolderView })
 		}
 	}
-	o.updateStats(batch[0].cache, result)
+	o.updateStats(batch[0], result)
 	o.dequeue(batch)
 	if result.accepted > 0 {
 		o.retryDelay = 0
@@ -250,13 +250,20 @@ func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) 
 	return givenUp
 }
 
-// updateStats counts the entries that the peer has stored or dropped, and logs if the peer is full.
-func (o *outbox) updateStats(c Cache, result pushResult) {
-	m := o.mover
+// updateStats counts the entries that the peer has stored or dropped, and logs if the peer is full. first is the first entry of their batch.
+func (o *outbox) updateStats(first *queuedEntry, result pushResult) {
+	m, c := o.mover, first.cache
 	c.Delivered(result.accepted - result.dropped)
 	m.sent.Add(int64(result.accepted - result.dropped))
 	m.leftBehind.Add(int64(result.dropped))
-	if result.dropped > 0 && m.peerFullLog.Allow() {
+	switch {
+	case result.dropped == 0:
+	case first.foundBySweep() && !c.CanReload() && !m.Leaving(): // a leave warns at its end
+		if m.lossLog.Allow() {
+			m.cluster.Logger().Warn("peercache: a peer has no room for a handoff, so a cache without a loader may lose values: "+
+				"raise MaxBytes, or wait a few seconds between the start of a new process and the stop of an old one", "peer", o.sender.peer)
+		}
+	case m.peerFullLog.Allow():
 		m.cluster.Logger().Info("peercache: a peer has no room for the coldest entries of a handoff: they are loaded again when needed",
 			"peer", o.sender.peer, "fix", "none if its cache is switched off; otherwise raise MaxBytes, or start new nodes before old ones stop")
 	}
