@@ -16,9 +16,10 @@ import (
 
 // This file finds the server among the hosts of a configuration, and notices when the database has moved to another server.
 
-// allHostsTimeout covers an attempt to connect, in which each host has connectTimeout. It is less than
-// abandonAfter, because a session may be idle during the attempt.
-const allHostsTimeout = 20 * time.Second
+// allHostsTimeout covers an attempt to connect, in which each address has connectTimeout. A host that has vanished
+// may cost that twice for each of its addresses, because sslmode=prefer tries them with and without TLS. So this is enough
+// to pass five hosts with two addresses each. It exceeds abandonAfter, so no session may be idle for a whole attempt.
+const allHostsTimeout = 2 * time.Minute
 
 var (
 	errMoved      = errors.New("the server has become read-only, and the address leads to another one now: reconnecting")
@@ -59,10 +60,10 @@ func connectAny(ctx context.Context, config *pgx.ConnConfig) (*pgx.Conn, *pgconn
 
 // tryConnect returns an error unless the server accepts a new connection. A server that is shutting down
 // or has reached max_connections still answers on the old ones (TestNothingIsClearedWhileServerRefusesNewConnections).
-func tryConnect(ctx context.Context, config *pgx.ConnConfig) error {
+func tryConnect(ctx context.Context, config *pgconn.Config) error {
 	ctx, cancel := context.WithTimeout(ctx, allHostsTimeout)
 	defer cancel()
-	conn, err := pgconn.ConnectConfig(ctx, config.Config.Copy())
+	conn, err := pgconn.ConnectConfig(ctx, config.Copy())
 	if err != nil {
 		return withPasswordCure(err)
 	}
@@ -109,7 +110,7 @@ func (m *moveCheck) check(ctx context.Context, f *Follower, s *session) error {
 		return errMoved
 	case time.Since(m.tried) >= f.quiet:
 		m.tried = time.Now()
-		s.inBackground(func(ctx context.Context) { m.connected.Store(f.tryConnect(ctx, f.config) == nil) })
+		s.inBackground(func(ctx context.Context) { m.connected.Store(f.tryConnect(ctx, &f.config.Config) == nil) })
 	}
 	return nil
 }

@@ -4,11 +4,13 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -35,6 +37,71 @@ func TestSecondHostIsReached(t *testing.T) {
 		s.awaitFollowing()
 		if n := waits.Load(); n != 1 {
 			t.Errorf("the Follower has waited %d times for the first host, want once", n)
+		}
+	})
+}
+
+func TestVanishedHostWithTwoAddressesDoesNotHideNextHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		config, err := pgx.ParseConfig("postgres://peercache@db1,db2/shop?sslmode=prefer")
+		if err != nil {
+			t.Fatal(err)
+		}
+		config.LookupFunc = func(_ context.Context, host string) ([]string, error) {
+			return map[string][]string{"db1": {"::1", "127.0.0.1"}, "db2": {"127.0.0.2"}}[host], nil
+		}
+		errReached := errors.New("db2 was dialed in time")
+		config.DialFunc = func(ctx context.Context, _, address string) (net.Conn, error) {
+			if strings.HasPrefix(address, "127.0.0.2:") && sleep(ctx, time.Second) == nil {
+				return nil, errReached
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		f := Notifications(config, []Table{{Name: "users", Cache: new(fakeCache), Keys: byID}}, nil)
+		if err := f.follow(t.Context()); !errors.Is(err, errReached) {
+			t.Errorf("connecting has ended with %v, want %v", err, errReached)
+		}
+	})
+}
+
+// The session is idle while the Follower tests whether the server accepts new connections.
+func TestSlotWaitSkipsHostThatHasFailed(t *testing.T) {
+	t.Parallel()
+	server := ownServer(t)
+	s := ownScene(t, server)
+	s.follower.quiet = shortQuiet
+	config := s.follower.config
+	config.Fallbacks = []*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port}}
+	config.Host = "/vanished"
+	var attempts atomic.Int64
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if strings.HasPrefix(address, "/vanished") {
+			attempts.Add(1)
+			return nil, context.DeadlineExceeded
+		}
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	beginJob(t, server)
+	start(t, s.follower)
+	awaitClears(t, s.follower, 1)
+	if n := attempts.Load(); n != 1 {
+		t.Errorf("the Follower has tried the first host %d times, want once", n)
+	}
+}
+
+func TestSlotWaitEndsAttemptToConnectBeforeSessionIsAbandoned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := replication(mustParse(t), []Table{{Name: "users", Cache: new(fakeCache), Keys: byID}}, testLog(t))
+		f.tryConnect = func(ctx context.Context, _ *pgconn.Config) error { return sleep(ctx, allHostsTimeout) }
+		began := time.Now()
+		f.slotWait.since = began.Add(-quietFor)
+		cause := func(context.Context) (string, error) { return "the job", nil }
+		if err := f.keepWaiting(t.Context(), t.Context(), new(session), cause); err != nil {
+			t.Fatal(err)
+		}
+		if idle, limit := time.Since(began), abandonAfter-quietFor; idle >= limit { // a Clear may take quietFor
+			t.Errorf("the attempt took %v, want less than %v", idle, limit)
 		}
 	})
 }

@@ -243,13 +243,13 @@ type Follower struct {
 	abandon  time.Duration // abandonAfter
 	retain   pglogrepl.LSN // maxRetained
 
-	tryConnect func(context.Context, *pgx.ConnConfig) error // replaced only in tests
+	tryConnect func(context.Context, *pgconn.Config) error // replaced only in tests
 
 	// The goroutine that reads uses these.
 	logged     map[advice]bool
 	refusals   map[tableName]string // the latest in the log
 	slotWait   slotWait
-	startingAt time.Time // when the Follower has got a turn in which it has not begun to follow; otherwise zero
+	startingAt time.Time // when the Follower has got a turn by answering; zero once it has begun to follow
 
 	silence     atomic.Pointer[silence] // nil while peers acknowledge
 	skipsClears atomic.Bool             // the latest result of mayClear was false
@@ -339,8 +339,9 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // why. If it has [refused a set-up], it follows the tables that it can, and keeps checking the others. It returns
 // [peercache.ErrClosed] if a cache was closed.
 //
-// Each host of the configuration gets its ConnectTimeout, but five seconds at most. If the server becomes read-only and
-// fails the configuration's ValidateConnect, Run moves as soon as a new connection passes it: see [failovers and moves].
+// Each address of a host gets the configuration's ConnectTimeout, but five seconds at most. If the server becomes
+// read-only and fails the configuration's ValidateConnect, Run moves as soon as a new connection passes it: see
+// [failovers and moves].
 //
 // For a password that expires, see the example ExpiringPassword.
 //

@@ -74,7 +74,7 @@ func (c *catalog) clearUnfollowed(q *queue) {
 	}
 	c.freshAt = time.Now()
 	c.session.inBackground(func(ctx context.Context) {
-		if f.mayClear(ctx) {
+		if f.mayClear(ctx, c.session) {
 			q.addClears(caches, 0)
 		}
 	})

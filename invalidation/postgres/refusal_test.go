@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // newTeamsScene returns a scene whose Follower also follows a table teams, and that table's cache.
@@ -71,7 +71,7 @@ func TestRefusedTableIsClearedOnlyAfterNewConnection(t *testing.T) {
 	s.exec(renameTeams)
 	var attempts atomic.Int64
 	results := make(chan error)
-	s.follower.tryConnect = func(ctx context.Context, _ *pgx.ConnConfig) error {
+	s.follower.tryConnect = func(ctx context.Context, _ *pgconn.Config) error {
 		attempts.Add(1)
 		select {
 		case err := <-results:

@@ -57,15 +57,17 @@ func (f *Follower) keepWaiting(ctx, waiting context.Context, s *session, cause f
 		}
 	}
 	w.since = time.Now()
-	if !f.mayClear(waiting) {
+	if !f.mayClear(waiting, s) {
 		return ctx.Err()
 	}
 	return f.clearAll(ctx)
 }
 
-// mayClear reports whether the server accepts a new connection, as loaders may need one after a Clear.
-func (f *Follower) mayClear(ctx context.Context) bool {
-	err := f.tryConnect(ctx, f.config)
+// mayClear reports whether the server of s accepts a new connection, as loaders may need one after a Clear.
+func (f *Follower) mayClear(ctx context.Context, s *session) bool {
+	attempt, cancel := context.WithTimeout(ctx, f.abandon/2) // s may be idle during the attempt, and then during the Clear
+	defer cancel()
+	err := f.tryConnect(attempt, s.server)
 	if ctx.Err() != nil {
 		return false
 	}

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/peercache/peercache"
 )
 
@@ -184,7 +184,7 @@ func TestSlotWaitClearsEveryTenSeconds(t *testing.T) {
 		log, opts := newLogBook(t)
 		cache := new(fakeCache)
 		f := replication(mustParse(t), []Table{{Name: "users", Cache: cache, Keys: byID}}, opts)
-		f.tryConnect = func(context.Context, *pgx.ConnConfig) error { return nil }
+		f.tryConnect = func(context.Context, *pgconn.Config) error { return nil }
 		cause := func(context.Context) (string, error) { return "the job", nil }
 		for second := range 35 {
 			if err := f.keepWaiting(t.Context(), t.Context(), new(session), cause); err != nil {
@@ -215,7 +215,7 @@ func TestAttemptToConnectDoesNotDelayStream(t *testing.T) {
 	s := ownScene(t, server)
 	s.follower.quiet = shortQuiet
 	var hangs atomic.Bool
-	s.follower.tryConnect = func(ctx context.Context, _ *pgx.ConnConfig) error {
+	s.follower.tryConnect = func(ctx context.Context, _ *pgconn.Config) error {
 		hangs.Store(true)
 		<-ctx.Done()
 		return ctx.Err()
