@@ -79,7 +79,7 @@ func (c *catalog) await(ctx context.Context) error {
 	}
 }
 
-// isLocked reports whether a check has failed because a migration has locked a table.
+// isLocked reports whether a query has run into its lock_timeout, as a check does if a migration has locked a table.
 func isLocked(err error) bool {
 	const lockNotAvailable = "55P03"
 	e, ok := errors.AsType[*pgconn.PgError](err)

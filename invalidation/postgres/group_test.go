@@ -76,11 +76,17 @@ func (g *group) awaitFresh() {
 }
 
 // candidates returns the number of sessions that hold the group's candidateLock.
-func (g *group) candidates() (n int) {
+func (g *group) candidates() int {
+	g.t.Helper()
+	return g.holders(candidateLock)
+}
+
+// holders returns the number of sessions that hold a shared lock of the group.
+func (g *group) holders(l groupLock) (n int) {
 	g.t.Helper()
 	sql := `SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database
 		WHERE datname = current_database() AND locktype = 'advisory' AND granted AND mode = 'ShareLock'
-		AND (classid::bigint << 32 | objid::bigint) = ` + candidateLock.key()
+		AND (classid::bigint << 32 | objid::bigint) = ` + l.key()
 	if err := g.conn.QueryRow(g.t.Context(), sql, g.name).Scan(&n); err != nil {
 		g.t.Fatal(err)
 	}

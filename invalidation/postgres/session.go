@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strconv"
 	"sync"
 	"time"
 
@@ -181,6 +182,28 @@ func (s *session) lockAll(ctx context.Context, group string, calls ...string) er
 // othersHold reports whether another session holds a shared lock of a group, or asks the same just now.
 func (s *session) othersHold(ctx context.Context, group string, l groupLock) (bool, error) {
 	return s.lock(ctx, group, "NOT pg_try_advisory_xact_lock("+l.key()+")")
+}
+
+// isAsked reports whether another session holds the askLock of a group. All waiting Followers poll that, so with othersHold
+// they would take each other for askers. Here a session that polls makes the second call fail, or is gone by the third.
+func (s *session) isAsked(ctx context.Context, group string) (bool, error) {
+	return s.lock(ctx, group, fmt.Sprintf(`CASE WHEN pg_try_advisory_xact_lock(%[1]s) THEN false
+    WHEN pg_try_advisory_xact_lock_shared(%[1]s) THEN NOT pg_try_advisory_xact_lock(%[1]s) ELSE false END`, askLock.key()))
+}
+
+// queueForTurn waits up to d in the server's queue for the turnLock, and reports whether the session has got it. The server
+// grants a freed lock to that queue, so Followers that poll cannot take it first, whatever their release.
+func (s *session) queueForTurn(ctx context.Context, group string, d time.Duration) (bool, error) {
+	var b pgx.Batch // one transaction
+	b.Queue("SELECT set_config('lock_timeout', $1, true)", strconv.FormatInt(d.Milliseconds(), 10))
+	// A wait may time out just as the lock is granted. A transaction's lock is freed then, but a session's lock would stay.
+	b.Queue("SELECT pg_advisory_xact_lock("+turnLock.key()+")", group)
+	b.Queue("SELECT pg_advisory_lock("+turnLock.key()+")", group)
+	err := s.use(ctx, d+connectTimeout, func(ctx context.Context) error { return s.conn.SendBatch(ctx, &b).Close() })
+	if err != nil && !isLocked(err) {
+		return false, fmt.Errorf("waiting for the turn of another follower of the group: %w", err)
+	}
+	return err == nil, nil
 }
 
 // lock evaluates a condition that uses the key of a [groupLock].

@@ -13,7 +13,7 @@ import (
 //	state        locks            leaves the state when                                   for
 //	waiting      candidate        it gets the turn                                        starting
 //	                              another Follower asks, and it can do better (1)         answering
-//	answering    candidate,       it gets the turn                                        starting
+//	answering    candidate,       it gets the turn, before those waiting                  starting
 //	             answer           nobody asks, or it can no longer do better              waiting
 //	starting     candidate, turn  it is alone or refuses a table, and others wait (2)     waiting, after a pause
 //	                              otherwise, once its connection reports changes          following
@@ -30,8 +30,8 @@ import (
 //
 // (1) Better than a Follower that is alone: its removals reach two processes besides that Follower's. So the two halves of a
 // service of two processes never swap the turn. Better than one that refuses a table: it accepts all its tables, and is not
-// alone. A Follower that has had the turn and could not start does not answer for unstartedFor. Followers of
-// v0.10.0 and earlier neither ask nor answer.
+// alone. A Follower that has got the turn by answering, and could not start, does not answer for unstartedFor.
+// Followers of v0.10.0 and earlier neither ask nor answer.
 //
 // (2) But not twice within quietFor, because the others may be no better.
 //
@@ -83,8 +83,13 @@ func (f *Follower) awaitTurn(ctx context.Context, s *session, inspect inspector)
 	if err := s.becomeCandidate(ctx, f.group); err != nil {
 		return nil, err
 	}
+	answered := false
 	for steppedBack := (time.Time{}); ; steppedBack = time.Now() {
 		if err := t.wait(ctx); err != nil {
+			return nil, err
+		}
+		answered = slices.Contains(t.held, answerLock)
+		if err := t.hold(ctx, nil); err != nil {
 			return nil, err
 		}
 		if err := t.catalog.await(ctx); err != nil {
@@ -101,7 +106,9 @@ func (f *Follower) awaitTurn(ctx context.Context, s *session, inspect inspector)
 			break
 		}
 	}
-	f.startingAt = time.Now()
+	if answered {
+		f.startingAt = time.Now()
+	}
 	return t, nil
 }
 
@@ -114,11 +121,8 @@ func (t *turn) wait(ctx context.Context) error {
 			return err
 		}
 		free, err := s.lock(ctx, f.group, "pg_try_advisory_lock("+turnLock.key()+")")
-		if err != nil {
+		if free || err != nil {
 			return err
-		}
-		if free {
-			return t.hold(ctx, nil)
 		}
 		better, err := t.canDoBetter(ctx)
 		if err != nil {
@@ -130,6 +134,11 @@ func (t *turn) wait(ctx context.Context) error {
 		}
 		if err := t.hold(ctx, answer); err != nil {
 			return err
+		}
+		if better { // TestFreedTurnGoesToFollowerThatAnswers
+			if got, err := s.queueForTurn(ctx, f.group, f.turns); got || err != nil {
+				return err
+			}
 		}
 		if err := sleep(ctx, time.Until(next)); err != nil {
 			return err
@@ -144,7 +153,7 @@ func (t *turn) canDoBetter(ctx context.Context) (bool, error) {
 	if len(owners) == 1 || time.Since(f.startingAt) < unstartedFor {
 		return false, nil
 	}
-	if asked, err := s.othersHold(ctx, f.group, askLock); !asked || err != nil {
+	if asked, err := s.isAsked(ctx, f.group); !asked || err != nil {
 		return false, err
 	}
 	alone, err := s.othersHold(ctx, f.group, aloneLock)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A ringCache is the cache of a process that knows some owners.
@@ -167,6 +168,62 @@ func TestFollowerThatAcceptsAllTablesGetsTurn(t *testing.T) {
 	})
 }
 
+// The Followers that refuse a table poll so often that they would always be first.
+func TestFreedTurnGoesToFollowerThatAnswers(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, newDatabase(t))
+	first := g.quickProcess(ways[0], newRingCache("abc"), "users", "dropped")
+	first.turns = turnEvery / 2
+	first.lead()
+	rival := g.quickProcess(ways[0], newRingCache("abc"), "users", "dropped").start()
+	eventually(t, "the first Follower asks", func() bool { return g.holders(askLock) == 1 })
+	correct := g.quickProcess(ways[0], newRingCache("abc"), "users")
+	correct.turns = 10 * time.Second
+	correct.start()
+	eventually(t, "the turn passes on", func() bool { return correct.Stats().Connected || rival.Stats().Connections > 0 })
+	if rival.Stats().Connections > 0 {
+		t.Error("a Follower that refuses a table has got the turn")
+	}
+}
+
+func TestCorrectedFollowerAmongFiftyGetsTurn(t *testing.T) {
+	testtier.Full(t)
+	t.Parallel()
+	bothWays(t, func(t *testing.T, w way) {
+		db := openDatabase(t, ownServer(t).dsn("postgres"))
+		db.createUsers()
+		g := newGroup(t, db)
+		asInProduction := func(names ...string) *process {
+			p := g.quickProcess(w, newRingCache("abc"), names...)
+			p.every, p.turns, p.patience = checkEvery, turnEvery, handoverTimeout
+			return p
+		}
+		asInProduction("users", "dropped").lead()
+		for range 48 {
+			asInProduction("users", "dropped").start()
+		}
+		began := time.Now()
+		correct := asInProduction("users").start()
+		within(t, 15*time.Second, "the corrected Follower has the turn", func() bool { return correct.Stats().Connected })
+		t.Log("the corrected Follower has the turn after", time.Since(began).Round(100*time.Millisecond))
+	})
+}
+
+// A waiting Follower holds askLock exclusively for a moment, to see whether somebody asks. Here that moment lasts.
+func TestWaitingFollowersDoNotTakeEachOtherForAskers(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, newDatabase(t))
+	g.quickProcess(ways[0], newRingCache("abc"), "users").lead()
+	if _, err := g.conn.Exec(t.Context(), "SELECT pg_advisory_lock("+askLock.key()+")", g.name); err != nil {
+		t.Fatal(err)
+	}
+	cache := newRingCache("abc")
+	g.quickProcess(ways[0], cache, "users").start().awaitQueries()
+	if calls := cache.take(); len(calls) > 0 {
+		t.Errorf("a waiting Follower has removed %q, want nothing", calls)
+	}
+}
+
 // The better Follower is held until the worse one has had the turn.
 func TestWorseFollowerStepsBackInHandover(t *testing.T) {
 	t.Parallel()
@@ -219,6 +276,24 @@ func TestFollowerThatCannotStartEndsOnlyOneTurn(t *testing.T) {
 	if n := first.Stats().Connections - before; n > 0 {
 		t.Errorf("the first Follower has lost its turn %d more times, want never", n)
 	}
+}
+
+func TestFailedStartDoesNotBarUnrelatedTakeover(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, newDatabase(t))
+	role := g.text("current_database()")
+	g.exec("CREATE ROLE " + role + " LOGIN") // without REPLICATION
+	healthy := g.quickProcess(ways[1], newRingCache("bc"), "users")
+	healthy.config.User = role
+	start(t, healthy.Follower)
+	healthy.log.awaitWarning(t, "not following")
+
+	cut := newRingCache("abc")
+	start(t, g.quickProcess(ways[0], cut, "users").Follower)
+	eventually(t, "another Follower has the turn", func() bool { return cut.has(everything) })
+	g.exec("ALTER ROLE " + role + " REPLICATION")
+	cut.know("a")
+	eventually(t, "the Follower with peers takes over", func() bool { return healthy.Stats().Connected })
 }
 
 func TestTurnPassesOnThroughPooler(t *testing.T) {
