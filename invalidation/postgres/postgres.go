@@ -86,7 +86,8 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 // The Followers of an [Options].Group recognize a cache in [a handover] by its method Name() string, which
 // peercache.Cache has. By the method Owner, they notice that the removals of one Follower did not reach the cache of
 // the next, and that a process has lost its peers. So a wrapper should pass on both methods. Two lone nodes that have
-// the same URL cannot be told apart, so give those processes no Group.
+// the same URL cannot be told apart, so give those processes no Group. A wrapper of a cache with
+// [peercache.Options].Client should leave out Owner, which knows nothing of the cluster.
 //
 // The methods are called concurrently, and may be called several times for one change. To learn
 // whether a peer answers again, the Follower removes one key about once a second: a changed key, or
@@ -182,6 +183,8 @@ type Options struct {
 	// When the active Follower is stopped, it hands over to a waiting one, and the caches keep their entries. So if a
 	// deploy changes what [Table].Keys or Prefixes return, or corrects the order of the Tables, it needs a new group
 	// name, whose first Follower clears the caches. Both groups then follow until the last old process has stopped.
+	// A deploy that adds a Table needs a new name too. Otherwise nobody follows that Table while an old process is the
+	// active one, although its [Stats].Connected is true.
 	//
 	// A waiting Follower also takes over about a second after the connection of the active one has ended, or within
 	// half a minute if the active one is paused or its machine has vanished. That counts as [a handover that fails].
