@@ -16,7 +16,7 @@
 //	callers.go      tells owners who waits for a fetch, which decides the order of their queued loads
 //	peek.go         asks peers for the entries in their memory, and answers such requests
 //	confirm.go      asks owners whether the local copies that are in use still have the right value
-//	replicas.go     keeps the replicas of entries in use from being evicted, if inuse.go or demand.go finds that they fit
+//	replicas.go     keeps the replicas of entries in use from being evicted, if inuse.go finds that they fit
 //	hedge.go        asks a replica if the owner is slow
 //	load.go         calls the user's loader, within the limits of package admission; late.go drops results that a timeout may have cut short
 //	stalewait.go    lets a Get with a stale entry wait for its reload

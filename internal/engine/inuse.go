@@ -9,14 +9,14 @@ import (
 // This file decides whether the holders have room for the replicas of the entries in use: see replicas.go. It takes the holders to be
 // like this process. Confirmed replicas count as in use, so the rule limits itself.
 
-// hasRoom reports whether the entries in use take under two thirds of the store's limit, and under three quarters of the node's.
-// Copies, new entries and rarely used ones need the rest (TestReplicasGiveWayToEntriesInUse). With three quarters of the store,
-// uniform keys beside a crawler missed up to 3 points more in TestFullCachesWithReplicas.
+// hasRoom reports whether the entries in use take under three quarters of the store's limit, and of the node's. Copies, new entries
+// and rarely used ones need the rest (TestReplicasGiveWayToEntriesInUse). The manual advises two thirds, and the margin is needed: the
+// fullest process stops first, which relieves only its peers (TestCacheOfAdvisedSizeSurvivesAnyKill).
 //
 // The node's limit does not count while the caches with replicas have under a quarter of it in use.
 func (k *replicaKeeper) hasRoom() bool {
 	n := k.named
-	if most := n.store.Limit() / 3 * 2; n.store.Bytes() >= most && n.bytesInUse() >= most {
+	if most := n.store.Limit() / 4 * 3; n.store.Bytes() >= most && n.bytesInUse() >= most {
 		return false
 	}
 	if k.pooled == nil {

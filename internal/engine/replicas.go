@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"maps"
+	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,7 +20,7 @@ import (
 // A hit of the owner's own callers is not noted, because it would get slower.
 //
 // Replicas that stay take memory. If they do not fit beside the entries in use, they would cost more loads every minute than they
-// save in a crash. inuse.go and demand.go find that out, and the owner then neither confirms replicas nor sends missing ones.
+// save in a crash. inuse.go finds that out, and the owner then does all this only for one key in crowdedPart.
 
 const (
 	// maxRequestedBytes bounds the memory of the noted keys, each with unconfirmedOverhead: about 50,000 keys. Those that find no
@@ -30,13 +32,16 @@ const (
 	// new replica the two uses that it needs before a third of the cache is replaced.
 	roundPart      = 16
 	maxRoundDelays = 6
+
+	// Without room, a round handles one random key in crowdedPart. An entry's heat fades only while its store evicts, so after a peak
+	// the abandoned entries would count as in use until they expire. These few replicas push them out (TestReplicasReturnAfterPeak).
+	crowdedPart = 32
 )
 
 // A replicaKeeper passes the requests for the entries of one store on to their replicas.
 type replicaKeeper struct {
 	named  *namedStore
 	pooled func() []*namedStore // the stores that share a node's limit; nil without one
-	demand demand
 
 	defersUntil atomic.Int64 // see defers
 
@@ -80,8 +85,11 @@ func (k *replicaKeeper) runRound() {
 	if evictsQuickly { // also without room: the replica of each load would then displace an entry in use
 		k.defersUntil.Store(clock.After(clock.Now(), 3*confirmationDelay))
 	}
-	if len(requested) == 0 || !k.hasRoom() && !k.demand.staysSmall(n, requested) {
+	if len(requested) == 0 {
 		return
+	}
+	if !k.hasRoom() {
+		maps.DeleteFunc(requested, func(string, struct{}) bool { return rand.N(crowdedPart) > 0 })
 	}
 	r, byHolder := n.store.Ring(), make(map[string][]replicaEntry)
 	for key := range requested {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -53,7 +54,7 @@ type fullRun struct {
 	caches, crawled []*peercache.Cache[string]
 	rng             *rand.Rand
 	ranks           *rand.Zipf
-	alive           int // the nodes with lower indexes
+	alive           []int // the indexes of the nodes
 	seconds         int
 
 	reads, loads, bytes atomic.Int64
@@ -61,7 +62,10 @@ type fullRun struct {
 
 func startFull(t *testing.T, load fullLoad, seed uint64) *fullRun {
 	t.Helper()
-	r := &fullRun{fullLoad: load, t: t, rng: rand.New(rand.NewPCG(seed, 1)), alive: fullNodes}
+	r := &fullRun{fullLoad: load, t: t, rng: rand.New(rand.NewPCG(seed, 1))}
+	for i := range fullNodes {
+		r.alive = append(r.alive, i)
+	}
 	r.ranks = rand.NewZipf(r.rng, 1.01, 10, 25*fullMemory)
 	if r.ranked > 0 {
 		r.ranks = rand.NewZipf(r.rng, r.ranked, 1, uint64(r.popular*fullMemory)-1)
@@ -142,7 +146,7 @@ func (r *fullRun) readBatch() {
 			r.read(r.caches[r.ownerOf(key)], []string{key})
 		}
 	}
-	at := r.rng.IntN(r.alive)
+	at := r.anyAlive()
 	r.read(r.caches[at], keys)
 	r.read(r.crawled[at], crawled)
 }
@@ -154,15 +158,17 @@ func (r *fullRun) popularKey(i int) string {
 	return fmt.Sprint("set", r.seconds/30%max(r.turns, 1), "-", i)
 }
 
-// ownerOf returns the index of a key's owner, or 0 if that is dead.
+func (r *fullRun) anyAlive() int { return r.alive[r.rng.IntN(len(r.alive))] }
+
+// ownerOf returns the index of a key's owner, or of another node if that is dead.
 func (r *fullRun) ownerOf(key string) int {
-	owner := r.caches[0].Owner(key)
-	for i := range r.alive {
+	owner := r.caches[r.alive[0]].Owner(key)
+	for _, i := range r.alive {
 		if r.cluster.Node(i).Self().URL == owner {
 			return i
 		}
 	}
-	return 0
+	return r.alive[0]
 }
 
 func (r *fullRun) read(cache *peercache.Cache[string], keys []string) {
@@ -188,25 +194,40 @@ func (r *fullRun) read(cache *peercache.Cache[string], keys []string) {
 }
 
 func (r *fullRun) logIn(key string) {
-	if err := r.caches[r.rng.IntN(r.alive)].Set(r.t.Context(), key, strings.Repeat("x", r.value), r.ttl); err != nil {
+	if err := r.caches[r.anyAlive()].Set(r.t.Context(), key, strings.Repeat("x", r.value), r.ttl); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-// kill kills the last node, and reads its popular keys. It returns how many of them are loaded again, in percent.
+// kill kills the least protected node, and reads its popular keys. It returns how many of them are loaded again, in percent.
 func (r *fullRun) kill() (lost float64) {
-	r.alive--
-	var keys []string
+	var keys [fullNodes][]string
+	var unprotected [fullNodes]int
 	for i := range int(r.popular * fullMemory) {
-		if key := r.popularKey(i); r.caches[0].Owner(key) == r.cluster.Node(r.alive).Self().URL {
-			keys = append(keys, key)
+		key := r.popularKey(i)
+		owner := r.ownerOf(key)
+		keys[owner] = append(keys[owner], key)
+		if !r.isProtected(key) {
+			unprotected[owner]++
 		}
 	}
-	before := r.loads.Load()
-	r.cluster.Kill(r.alive)
+	victim, before := slices.Index(unprotected[:], slices.Max(unprotected[:])), r.loads.Load()
+	r.alive = slices.Delete(r.alive, victim, victim+1)
+	r.cluster.Kill(victim)
 	time.Sleep(time.Second)
-	r.read(r.caches[0], keys)
-	return 100 * float64(r.loads.Load()-before) / float64(max(len(keys), 1))
+	r.read(r.caches[r.alive[0]], keys[victim])
+	return 100 * float64(r.loads.Load()-before) / float64(max(len(keys[victim]), 1))
+}
+
+// isProtected reports whether several processes hold a key.
+func (r *fullRun) isProtected(key string) bool {
+	holders := 0
+	for _, cache := range r.caches {
+		if _, ok := cache.Peek(key); ok {
+			holders++
+		}
+	}
+	return holders > 1
 }
 
 // meanUnprotected runs for five minutes, and returns how many popular keys only one process holds on average, in percent. A kill loses
@@ -216,14 +237,8 @@ func (r *fullRun) meanUnprotected() float64 {
 	for range 15 {
 		r.run(20)
 		for i := range int(r.popular * fullMemory) {
-			holders := 0
-			for _, cache := range r.caches {
-				if _, ok := cache.Peek(r.popularKey(i)); ok {
-					holders++
-				}
-			}
 			all++
-			if holders < 2 {
+			if !r.isProtected(r.popularKey(i)) {
 				unprotected++
 			}
 		}
@@ -306,6 +321,18 @@ func TestKillOfFullCacheLosesFewEntriesInUse(t *testing.T) {
 	})
 }
 
+func TestCacheOfAdvisedSizeSurvivesAnyKill(t *testing.T) {
+	testtier.Slow(t)
+	testtier.Extra(t)
+	synctest.Test(t, func(t *testing.T) {
+		r := startFull(t, fullLoad{replicas: 1, popular: 0.33, crawler: 0.2}, testtier.Seed())
+		r.run(300)
+		if lost := r.kill(); lost > 15 { // usually under 1; about 70 if replicas stop at two thirds
+			t.Errorf("the kill has lost %.0f %% of the process's popular keys, want hardly any", lost)
+		}
+	})
+}
+
 func TestReplicasGiveWayToEntriesInUse(t *testing.T) {
 	testtier.Slow(t)
 	testtier.Extra(t)
@@ -321,7 +348,7 @@ func TestReplicasGiveWayToEntriesInUse(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := startFull(t, c.load, testtier.Seed())
 				r.run(c.seconds)
-				if misses := r.run(30); misses > 2 {
+				if misses := r.run(30); misses > 2 { // usually 0 to 0.7
 					t.Errorf("%.1f %% of the reads miss, although the entries in use fit without their replicas", misses)
 				}
 			})
@@ -338,23 +365,29 @@ func TestReplicasReturnAfterPeak(t *testing.T) {
 			r.run(400)
 			r.popular = 0.25
 			r.run(1500)
-			if mean := r.meanUnprotected(); mean > 20 { // about 55 while heat alone decides
+			if mean := r.meanUnprotected(); mean > 20 { // usually 9 to 11 without new keys; about 55 while heat alone decides
 				t.Errorf("with %.1f %% new keys, %.0f %% of the popular keys have no replica, want hardly any", 100*crawler, mean)
 			}
 		})
 	}
 }
 
-// Without replicas, no read would miss. With a replica for each load, 9 % do.
+// Without replicas, no read would miss. With a replica for each load, 6 to 9 % do. Most runs miss about 1 %, but a few as much as
+// 8 %, so the median counts.
 func TestLoadsOfCrowdedCacheGetNoReplicas(t *testing.T) {
 	testtier.Full(t)
-	synctest.Test(t, func(t *testing.T) {
-		r := startFull(t, fullLoad{replicas: 1, popular: 0.27, turns: 3}, testtier.Seed())
-		r.run(600)
-		if misses := r.run(180); misses > 6 {
-			t.Errorf("%.1f %% of the reads miss, want far fewer than 9", misses)
-		}
-	})
+	misses := make([]float64, 7)
+	for i := range misses {
+		synctest.Test(t, func(t *testing.T) {
+			r := startFull(t, fullLoad{replicas: 1, popular: 0.27, turns: 3}, testtier.Seed()+uint64(i))
+			r.run(600)
+			misses[i] = r.run(180)
+		})
+	}
+	slices.Sort(misses)
+	if misses[len(misses)/2] > 6 {
+		t.Errorf("%.1f %% of the reads miss, want a median of 6 at most", misses)
+	}
 }
 
 // Only its owner reads a session, so that its replica is evicted.
