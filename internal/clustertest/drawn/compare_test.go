@@ -68,13 +68,18 @@ func TestNoServiceIsWorseThanInRelease(t *testing.T) {
 
 // costsOf returns the same costs in the same order for any result.
 func costsOf(res result) []cost {
-	costs := []cost{{"seconds of the longest leave", res.LongestLeave.Seconds(), 0.5}}
+	costs := []cost{
+		{"seconds of the longest leave", res.LongestLeave.Seconds(), 0.5},
+		{"keys in use that the worst kill would lose", float64(res.Exposure.Lost), 2 + float64(res.Exposure.Owned)/10},
+	}
 	for p := range phases {
 		c := &res.Phases[p]
 		fewReads := 2 + float64(c.Reads)/1000
 		in := p.String() + ": "
 		costs = append(costs,
 			cost{in + "loads", float64(c.Loads), fewReads},
+			cost{in + "calls of the loader", float64(c.Queries), 2 + float64(c.Calls)/100},
+			cost{in + "calls of the loader with the bad row", float64(c.BadQueries), 2 + float64(c.Calls)/100},
 			cost{in + "expired answers", float64(c.Expired), fewReads},
 			cost{in + "failed calls", float64(c.failures()), 0},
 			cost{in + "warnings", float64(c.Warnings.N), 0},

@@ -1,6 +1,6 @@
 // Package drawn checks that the cache is useful in set-ups that nobody has thought of. Package promises checks that it is correct.
 //
-// A seed draws a service: its processes, membership, kind of cache, options, keys, sizes, routing and writes, and perhaps an event.
+// A seed draws a service: its processes, zones, membership, kind of cache, options, keys, sizes, routing and writes, and perhaps an event.
 // The service runs on a cluster in simulated time, and is compared with three others that get the same calls:
 //
 //   - one ideal shared cache, for the loads before the event;
@@ -16,7 +16,7 @@
 // `make compare` copies this directory into the release. So these files use only the public API and cachetest, apart from the flags,
 // tiers and TestMain that all cluster tests share. They build with v0.9.0 and later.
 //
-// A process has one cache of at most 400 strings. The trial has no nested loads, no overload and no faults of the network.
+// A process has one or two caches, with at most 400 strings. The trial has no nested loads, no overload and no faults of the network.
 package drawn
 
 import (
@@ -67,17 +67,17 @@ func TestDrawnServicesLoadLittleAndRecover(t *testing.T) {
 			t.Log(s)
 			res := s.simulate(t)
 			results[seed] = res
-			t.Logf("loads / ideal: %.2f", loadRatio(s, &res))
+			t.Logf("loads / ideal: %.2f; the worst kill would lose %d of %d keys in use", loadRatio(s, &res), res.Exposure.Lost, res.Exposure.Owned)
 			checkRun(t, s, s.Event, &res)
-			if s.Event != noEvent {
-				checkRecovery(t, s, res)
+			if s.Event != noEvent && !recovers(t, s, res) {
+				t.Errorf("the cluster has not recovered in any of %d runs", recoveryRuns)
 			}
 		})
 	}
 
 	ratios := logDistribution(t, results)
-	isFixed := len(ratios) == fullSeeds && testtier.Seed() == 1
-	if !isFixed && len(ratios) < soakSeeds {
+	isFixed := len(results) == fullSeeds && testtier.Seed() == 1
+	if !isFixed && len(results) < soakSeeds {
 		return // the percentiles of a few fresh seeds vary too much
 	}
 	if got := percentile(ratios, 50); got > maxMedian {
@@ -88,14 +88,41 @@ func TestDrawnServicesLoadLittleAndRecover(t *testing.T) {
 	}
 }
 
+func TestCheckOfRecoveryFailsOnlyIfClusterStaysHarmed(t *testing.T) {
+	testtier.Full(t)
+	for e, want := range map[event]bool{outage: true, endlessOutage: false, lostMemory: false} {
+		s := &service{
+			Event: e, Processes: 2, FinalProcesses: 2, Zones: 1, Kind: loader, Entries: 100, TTL: 15 * time.Second, StaleFor: time.Hour,
+			Keys: 20, Popularity: uniform, ValueBytes: 50, Period: 30 * time.Second, Interval: 50 * time.Millisecond,
+		}
+		if got := recovers(t, s, s.simulate(t)); got != want {
+			t.Errorf("after the event %s, the cluster counts as recovered: %t, want %t", e, got, want)
+		}
+	}
+}
+
+// The abandoned entries of the second cache count as in use until something evicts them.
+func TestReplicasReturnAfterPeakUnderNodeLimit(t *testing.T) {
+	testtier.Full(t)
+	s := &service{
+		Event: noEvent, Processes: 3, Zones: 1, Kind: batchLoader, Entries: 400, NodeLimit: true, Replicas: 1, TTL: forever, ValueBytes: 200,
+		PeakKeys: 480, Keys: 300, SecondKeys: 60, Popularity: uniform, Period: 30 * time.Minute, Interval: time.Second, Page: 100,
+	}
+	e := s.simulate(t).Exposure
+	t.Logf("the worst kill would lose %d of %d keys in use", e.Lost, e.Owned)
+	if e.Lost >= e.Owned/3 {
+		t.Error("want under a third")
+	}
+}
+
 // checkRun checks what must hold in every run: no call fails and no process warns, unless the event explains it.
 func checkRun(t *testing.T, s *service, e event, res *result) {
 	t.Helper()
 	for p := range phases {
 		c := &res.Phases[p]
 		if s.length(p) > 0 {
-			t.Logf("event %s, %s: %d reads, %d loads, %d expired answers, %d failed calls, %d warnings, %d bytes, waited %v",
-				e, p, c.Reads, c.Loads, c.Expired, c.failures(), c.Warnings.N, c.Bytes, c.Waited.Round(time.Millisecond))
+			t.Logf("event %s, %s: %d reads, %d loads, %d queries, %d expired answers, %d failed calls, %d warnings, %d bytes, waited %v",
+				e, p, c.Reads, c.Loads, c.Queries+c.BadQueries, c.Expired, c.failures(), c.Warnings.N, c.Bytes, c.Waited.Round(time.Millisecond))
 		}
 		check := func(what string, got incidents, eventExplains bool) {
 			if got.N > 0 && !(p == disturbed && eventExplains) {
@@ -112,26 +139,27 @@ func checkRun(t *testing.T, s *service, e event, res *result) {
 	}
 }
 
-// checkRecovery checks that the event leaves no more expired answers and loads behind than the twin has.
-func checkRecovery(t *testing.T, s *service, res result) {
+// recovers reports whether the event leaves no more expired answers and loads behind than the twin has.
+func recovers(t *testing.T, s *service, res result) bool {
 	t.Helper()
 	if aftermathOf(&res, &result{}) == "" {
-		return // no twin could be better
+		return true // no twin could be better
 	}
 	for runs := 1; ; runs++ {
 		twin := s.simulateTwin(t)
 		checkRun(t, s, noEvent, &twin)
 		aftermath := aftermathOf(&res, &twin)
 		if aftermath == "" {
-			return
+			return true
 		}
 		t.Logf("run %d: %s", runs, aftermath)
 		if runs == recoveryRuns {
-			t.Errorf("the cluster has not recovered in any of %d runs", runs)
-			return
+			return false
 		}
 		res = s.simulate(t)
-		checkRun(t, s, s.Event, &res)
+		if s.Event != endlessOutage { // whose warnings never end
+			checkRun(t, s, s.Event, &res)
+		}
 	}
 }
 
@@ -166,9 +194,11 @@ func logDistribution(t *testing.T, results map[uint64]result) []float64 {
 	t.Helper()
 	var with, without []float64
 	for seed, res := range results {
-		if s := draw(seed); s.Replicas > 0 {
+		switch s := draw(seed); {
+		case s.BadRow != noBadRow: // which the ideal cache does not know
+		case s.Replicas > 0:
 			with = append(with, loadRatio(s, &res))
-		} else {
+		default:
 			without = append(without, loadRatio(s, &res))
 		}
 	}

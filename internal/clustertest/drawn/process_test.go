@@ -24,12 +24,17 @@ const (
 	expirySlack = 500 * time.Millisecond
 )
 
-var errOrigin = errors.New("the origin does not answer")
+var (
+	errOrigin = errors.New("the origin does not answer")
+	errBadRow = errors.New("the row cannot be decoded")
+)
 
 type process struct {
 	run      *run
+	url      string
 	cache    *peercache.Cache[string]
-	calls    sync.WaitGroup // in flight
+	second   *peercache.Cache[string] // nil without SecondKeys
+	calls    sync.WaitGroup           // in flight
 	isBroken atomic.Bool
 }
 
@@ -42,7 +47,7 @@ func (r *run) newProcess(node *peercache.Node) *process {
 		opts.MaxBytes = int64(r.maxBytes())
 	}
 	name := fmt.Sprint("rows", r.Seed) // the name decides which process owns which key
-	p := &process{run: r}
+	p := &process{run: r, url: node.Self().URL}
 	switch r.Kind {
 	case loader:
 		p.cache = peercache.New(name, p.load, opts)
@@ -54,7 +59,17 @@ func (r *run) newProcess(node *peercache.Node) *process {
 		opts.StaleFor = 0 // nothing would reload an expired value
 		p.cache = peercache.New[string](name, nil, opts)
 	}
+	if r.SecondKeys > 0 {
+		p.second = peercache.NewBatch("second-"+name, p.loadMany, opts)
+	}
 	return p
+}
+
+func (p *process) cacheOf(key int) *peercache.Cache[string] {
+	if key >= firstSecondKey && key < firstCrawledKey {
+		return p.second
+	}
+	return p.cache
 }
 
 func (p *process) serve(c call) {
@@ -69,13 +84,14 @@ func (p *process) serve(c call) {
 
 	var values map[string]string
 	var err error
+	cache := p.cacheOf(c.keys[0])
 	switch {
 	case c.isWrite && r.Sets:
-		err = p.cache.Set(ctx, keys[0], r.newValue(c.keys[0]), r.TTL)
+		err = cache.Set(ctx, keys[0], r.newValue(c.keys[0]), r.TTL)
 	case c.isWrite:
-		err = p.cache.Remove(ctx, keys[0])
+		err = cache.Remove(ctx, keys[0])
 	case len(keys) > 1:
-		values, err = p.cache.GetMany(ctx, keys)
+		values, err = cache.GetMany(ctx, keys)
 	default:
 		var value string
 		if value, err = p.get(ctx, keys[0]); err == nil {
@@ -132,6 +148,15 @@ func (p *process) loadMany(_ context.Context, keys []string) (map[string]string,
 			}
 		})
 	}
+	if _, ok := values["0"]; ok && r.BadRow != noBadRow {
+		r.count(func(c *counts) { c.BadQueries++ })
+		delete(values, "0")
+		if r.BadRow == inKeyErrors {
+			return values, r.TTL, peercache.KeyErrors[string]{"0": errBadRow}
+		}
+		return values, r.TTL, errBadRow
+	}
+	r.count(func(c *counts) { c.Queries++ })
 	if r.hasOutage.Load() || p.isBroken.Load() {
 		return nil, 0, errOrigin
 	}

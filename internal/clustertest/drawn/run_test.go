@@ -24,6 +24,7 @@ import (
 type result struct {
 	Phases       [phases]counts
 	LongestLeave time.Duration
+	Exposure     exposure // at the end of the run
 }
 
 // counts are the figures of one phase. A call counts in the phase in which it ends.
@@ -35,6 +36,9 @@ type counts struct {
 	Loads   int           // of keys, including failed loads
 	Reloads int           // the loads of keys that are read in the phase recovered
 	Bytes   int           // on the connections between processes
+
+	Queries    int // calls of the loader, without the BadQueries
+	BadQueries int // calls with the bad row. Each read of that row makes one, which would hide a rise of the others
 
 	OriginErrors  incidents // reads that have returned errOrigin
 	PartialWrites incidents
@@ -107,10 +111,12 @@ func (s *service) simulateWith(t *testing.T, processes int, e event) (res result
 			t.Logf("the event took %v, which shortens the time to recover", took)
 		}
 		running.Wait()
+		exposed := r.worstExposure(calls)
 
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		res = r.result
+		res.Exposure = exposed
 	})
 	return res
 }
@@ -135,6 +141,7 @@ func (r *run) setNodeOptions(i int, opts *peercache.NodeOptions) {
 	if r.NodeLimit {
 		opts.MaxBytes = int64(r.maxBytes())
 	}
+	opts.Zone = fmt.Sprint(i % r.Zones)
 	opts.Logger = slog.New(slog.NewTextHandler(warningLog{r, i}, &slog.HandlerOptions{Level: slog.LevelWarn}))
 
 	network := *opts.Network
@@ -191,6 +198,10 @@ func (r *run) disturb(e event) {
 		p.isBroken.Store(true)
 		time.Sleep(r.Period)
 		p.isBroken.Store(false)
+	case endlessOutage:
+		r.hasOutage.Store(true)
+	case lostMemory:
+		r.process(0).cache.Resize(-1)
 	}
 }
 
@@ -264,7 +275,7 @@ func (r *run) count(add func(*counts)) {
 }
 
 func (r *run) countError(err error) {
-	if err == nil {
+	if err == nil || errors.Is(err, errBadRow) {
 		return
 	}
 	_, isPartial := errors.AsType[*peercache.PartialError](err)
@@ -280,7 +291,7 @@ func (r *run) countError(err error) {
 	})
 }
 
-// A warningLog counts the lines that a process logs.
+// A warningLog counts the lines that a process logs, except for those about the bad row.
 type warningLog struct {
 	run     *run
 	process int
@@ -288,7 +299,9 @@ type warningLog struct {
 
 func (l warningLog) Write(line []byte) (int, error) {
 	text := fmt.Sprintf("process %d: %s", l.process, strings.TrimSpace(string(line)))
-	l.run.count(func(c *counts) { c.Warnings.add(l.run.now(), text) })
+	if !strings.Contains(text, errBadRow.Error()) {
+		l.run.count(func(c *counts) { c.Warnings.add(l.run.now(), text) })
+	}
 	return len(line), nil
 }
 

@@ -18,6 +18,7 @@ type service struct {
 	Processes      int
 	FinalProcesses int  // after the event
 	Registry       bool // or gossip
+	Zones          int
 
 	Kind      kind
 	Entries   int  // how many values of average size fit into one process
@@ -29,7 +30,10 @@ type service struct {
 	Keys       int
 	Popularity popularity
 	Crawled    float64 // the share of the reads whose key is never read again
-	ValueBytes int     // on average
+	PeakKeys   int     // if it is not 0, each cache has so many keys in use until peakTime
+	SecondKeys int     // if it is not 0, half of the calls go to a second cache with so many keys
+	BadRow     badRow
+	ValueBytes int // on average
 	LoadTime   time.Duration
 
 	Period   time.Duration // see [service.length]
@@ -43,10 +47,22 @@ type service struct {
 type traffic string
 
 const (
-	busy      traffic = "busy"
-	fewKeys   traffic = "few-keys"
-	rareReads traffic = "rare-reads"
-	longRun   traffic = "long-run" // all keys fit and none expires, so that even a slow loss of entries shows
+	busy       traffic = "busy"
+	fewKeys    traffic = "few-keys"
+	rareReads  traffic = "rare-reads"
+	longRun    traffic = "long-run"    // all keys fit and none expires, so that even a slow loss of entries shows
+	wellSized  traffic = "well-sized"  // a long run beside a crawler, in a cache of about the size that Options.Replicas advises
+	afterPeak  traffic = "after-peak"  // a long run whose keys fit with their replicas only after a peak
+	fixedPages traffic = "fixed-pages" // the same keys are always read together, and expire
+)
+
+// A badRow says how a batch loader reports that it cannot read the key 0.
+type badRow string
+
+const (
+	noBadRow     badRow = ""
+	inPlainError badRow = "plain-error"
+	inKeyErrors  badRow = "KeyErrors"
 )
 
 type event string
@@ -58,6 +74,10 @@ const (
 	kill    event = "kill"
 	outage  event = "outage" // all loads fail
 	broken  event = "broken" // the loads of one process fail
+
+	// No cluster recovers from these, and no seed draws them.
+	endlessOutage event = "endless-outage"
+	lostMemory    event = "lost-memory" // one process stores nothing any more
 )
 
 type kind string
@@ -88,16 +108,22 @@ const (
 const (
 	forever       = 24 * time.Hour // longer than any run
 	entryOverhead = 104 + 6        // the bookkeeping of docs/limits.md, and a key
+	peakTime      = 5 * time.Minute
+
+	// Each kind of keys has numbers of its own.
+	firstSecondKey  = 50_000
+	firstCrawledKey = 100_000
 )
 
 func draw(seed uint64) *service {
 	r := rand.New(rand.NewPCG(seed, 1))
 	s := &service{
 		Seed:       seed,
-		Traffic:    pick(r, busy, busy, busy, fewKeys, rareReads, longRun),
+		Traffic:    pick(r, busy, busy, busy, busy, busy, busy, fewKeys, fewKeys, rareReads, rareReads, longRun, wellSized, afterPeak, fixedPages, fixedPages),
 		Event:      pick(r, noEvent, noEvent, noEvent, deploy, scaling, kill, outage, broken),
 		Processes:  pick(r, 1, 2, 2, 3, 3, 3, 4, 4, 5, 6, 7+r.IntN(3), 10+r.IntN(3)),
 		Registry:   r.IntN(3) == 0,
+		Zones:      pick(r, 1, 1, 2, 3),
 		Kind:       pick(r, loader, loader, loader, batchLoader, getOrLoad, cacheAside),
 		NodeLimit:  r.IntN(4) == 0,
 		Replicas:   pick(r, 0, 0, 0, 0, 1, 1, 2),
@@ -151,23 +177,60 @@ func (s *service) drawTraffic(r *rand.Rand) {
 		s.Keys = pick(r, 1, 2, 5, 20)
 		s.Period = 3 * time.Minute
 		s.Interval = pick(r, 3*time.Second, 20*time.Second)
-	case longRun:
-		s.Processes = 3 + r.IntN(2)
+	case fixedPages:
+		s.Processes = min(s.Processes, 3)
 		s.Event = noEvent
-		s.Kind = pick(r, loader, batchLoader)
-		s.Replicas = pick(r, 0, 1, s.Replicas)
-		s.Entries = pick(r, 200, 400)
-		s.Keys = s.Processes * s.Entries * pick(r, 30, 50, 60, 70) / 100
-		s.Popularity = pick(r, uniform, zipf, zipf)
+		s.Kind = batchLoader
+		s.BadRow = pick(r, noBadRow, inPlainError, inKeyErrors)
+		s.Entries = 400
+		s.Page = pick(r, 20, 50)
+		s.Keys = s.Page * pick(r, 3, 5)
+		s.Popularity = uniform
 		s.ValueBytes = min(s.ValueBytes, 200)
-		s.Period = 6 * time.Minute
-		s.Interval = time.Second
-		s.Page = pick(r, 40, 100)
-		s.TTL = forever
+		s.Period = pick(r, 2*time.Minute, 5*time.Minute)
+		s.Interval = 500 * time.Millisecond
+		s.TTL = s.Period / pick[time.Duration](r, 1, 2)
+		return
+	case longRun, wellSized, afterPeak:
+		s.drawLongRun(r)
 		return
 	}
 	// A TTL divides the period. So a popular key expires equally often in a period, whenever it was first loaded.
 	s.TTL = pick(r, s.Period/3, s.Period/2, forever)
+}
+
+func (s *service) drawLongRun(r *rand.Rand) {
+	s.Processes = 3 + r.IntN(2)
+	s.Event = noEvent
+	s.Kind = pick(r, loader, batchLoader)
+	s.Entries = pick(r, 200, 400)
+	s.Popularity = uniform
+	s.ValueBytes = min(s.ValueBytes, 200)
+	s.Period = 6 * time.Minute
+	s.Interval = time.Second
+	s.Page = 100
+	s.TTL = forever
+	percent := s.Processes * s.Entries / 100 // of the cluster's memory
+	switch s.Traffic {
+	case wellSized:
+		s.Replicas = pick(r, 1, 1, 2)
+		s.Keys = percent * pick(r, 60, 66, 66, 70) / (1 + s.Replicas)
+		s.Crawled = 0.2
+		s.Period = 3 * time.Minute
+	case afterPeak:
+		s.Replicas = 1
+		s.Keys, s.PeakKeys = 25*percent, 80*percent
+		s.NodeLimit = r.IntN(3) > 0
+		if s.NodeLimit {
+			s.SecondKeys, s.PeakKeys = 5*percent, 40*percent
+		}
+		s.Period = 10 * time.Minute
+	default:
+		s.Replicas = pick(r, 0, 1, s.Replicas)
+		s.Keys = percent * pick(r, 30, 50, 60, 70)
+		s.Popularity = pick(r, uniform, zipf, zipf)
+		s.Page = pick(r, 40, 100)
+	}
 }
 
 func (s *service) String() string { return fmt.Sprintf("%+v", *s) }
@@ -247,12 +310,14 @@ type call struct {
 func (s *service) calls() []call {
 	r := rand.New(rand.NewPCG(s.Seed, 2))
 	ranks := rand.NewZipf(r, 1.01, 1, uint64(s.Keys-1))
-	crawled := 100_000 // above all other keys
+	crawled := firstCrawledKey
 	drawKey := func(at time.Duration) int {
 		switch {
 		case r.Float64() < s.Crawled:
 			crawled++
 			return crawled
+		case s.PeakKeys > 0 && at < peakTime:
+			return r.IntN(s.PeakKeys)
 		case s.Popularity == uniform:
 			return r.IntN(s.Keys)
 		case s.Popularity == shifting:
@@ -268,6 +333,12 @@ func (s *service) calls() []call {
 		for !c.isWrite && len(c.keys) < s.Page {
 			c.keys = append(c.keys, drawKey(at))
 		}
+		if s.Traffic == fixedPages && !c.isWrite {
+			s.alignToPage(c.keys)
+		}
+		if s.SecondKeys > 0 && r.IntN(2) == 0 {
+			s.moveToSecondCache(c.keys, at)
+		}
 		if s.Routing == sticky {
 			c.route = c.keys[0]
 		}
@@ -277,6 +348,23 @@ func (s *service) calls() []call {
 		calls = append(calls, c)
 	}
 	return calls
+}
+
+// alignToPage replaces keys by the page of the first one.
+func (s *service) alignToPage(keys []int) {
+	first := keys[0] / s.Page * s.Page
+	for i := range keys {
+		keys[i] = first + i
+	}
+}
+
+func (s *service) moveToSecondCache(keys []int, at time.Duration) {
+	for i, key := range keys {
+		if at >= peakTime {
+			key %= s.SecondKeys
+		}
+		keys[i] = firstSecondKey + key
+	}
 }
 
 func pick[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
