@@ -21,20 +21,18 @@ func (t *trial[V]) fill() error {
 	case withPeer:
 		return together(func(half int) error { return t.loadOwned(1, half*t.Size, (half+1)*t.Size) })
 	}
-	const chunk = 50_000 // so that the loads do not outrun the replicas (arbitrary)
-	return together(func(node int) error {
-		for from := 0; from < t.Size; from += chunk {
-			to := min(from+chunk, t.Size)
-			if err := t.loadOwned(node, from, to); err != nil {
-				return err
-			}
-			// Replicas are not guaranteed, so a hundredth of the entries may be missing.
-			if err := t.awaitEntries(node, int64(to-to/100)); err != nil {
-				return err
-			}
+	// The loads must not outrun the replicas. If a node's queue for its peer overflows, the node later walks over all its entries, which
+	// would count for the cells.
+	const chunk = 25_000
+	for from := 0; from < t.Size; from += chunk {
+		to := min(from+chunk, t.Size)
+		if err := together(func(node int) error {
+			return errors.Join(t.loadOwned(node, from, to), t.awaitEntries(node, int64(from)))
+		}); err != nil {
+			return err
 		}
-		return nil
-	})
+	}
+	return nil
 }
 
 // loadOwned loads the keys of a range that a node owns.

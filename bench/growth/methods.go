@@ -102,7 +102,9 @@ func (t *trial[V]) miss() error    { return errorOf(t.caches[0].Get(t.ctx, t.new
 func (t *trial[V]) verify() error  { return errorOf(t.caches[0].Verify(t.ctx, t.cached...)) }
 func (t *trial[V]) set() error     { return t.caches[0].Set(t.ctx, t.cached[0], t.value(), lifetime) }
 func (t *trial[V]) clear() error   { return t.caches[0].Clear(t.ctx) }
-func (t *trial[V]) leaveNoRoom()   { t.caches[0].Resize(t.caches[0].Stats().Bytes) }
+
+// leaveNoRoom evicts a few entries, because the first eviction allocates the tables of the policy.
+func (t *trial[V]) leaveNoRoom() { t.caches[0].Resize(t.caches[0].Stats().Bytes / 100 * 99) }
 
 // remove removes keys that are not cached, so that the cache keeps its size.
 func (t *trial[V]) remove() error { return t.caches[0].Remove(t.ctx, t.newKeys(good)...) }
