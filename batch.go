@@ -61,6 +61,9 @@ import (
 // if the values are complete, as when one shard of several is down, return errors.Join(KeyErrors[string]{}, err). The
 // keys without a value then fail with err. Beside an empty KeyErrors alone, they would count as "not found".
 //
+// While such a value is cached, the keys of other GetMany calls no longer stay in one query. So one bad row that is read
+// all the time can multiply the queries of the whole cache. Report that row in a KeyErrors.
+//
 // An incomplete value can still last longer in two ways. [Options].StaleFor comes on top of the five seconds: the
 // value replaces the good stale value, and is itself served stale until a reload replaces it. And if another loader reads
 // the value, that loader's result is cached for its own TTL.
