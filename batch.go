@@ -39,6 +39,9 @@ import (
 // Leave a missing row out of vs, and go on. If the loader stops there and returns ErrNotFound or an error of
 // Options.NotFound, all keys that it has not read yet count as "not found" too.
 //
+// Leave keys that the origin would refuse, such as a malformed UUID, out of the query. Otherwise one user's key fails
+// the keys of other users.
+//
 // If V is a pointer, return a pointer to a copy of each row. Without a node, one cached &rows[i] keeps all rows of its
 // query in memory, and Options.MaxBytes counts only one.
 //

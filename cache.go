@@ -455,5 +455,6 @@ func (c *Cache[V]) Name() string { return c.core.Name() }
 // Iterating does not count as a use of the entries, and the loop's body may call the cache.
 func (c *Cache[V]) Keys() iter.Seq[string] { return c.core.Keys() }
 
-// Stats returns the cache's statistics.
+// Stats returns the cache's statistics. Soon after a [Cache.RemovePrefix], it may first scan all keys, so that removed
+// entries do not count. So do not call it for each request.
 func (c *Cache[V]) Stats() Stats { return statsOf(c.core.Stats(), c.verifier.Stats()) }
