@@ -93,7 +93,7 @@ func ExampleClient_Remove() {
 		}
 		defer client.Close()
 		// Write and commit on context.WithoutCancel(ctx), with a timeout. Then, also after an error:
-		return client.Remove(context.WithoutCancel(ctx), "users", "42", "43")
+		return client.Remove(context.WithoutCancel(ctx), "users", peercache.KeyText(42), peercache.KeyText(43))
 	}
 	_ = job
 }
