@@ -33,19 +33,18 @@ const defaultCluster = "peercache"
 // [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options-of-a-node
 type NodeOptions struct {
 	// Cluster is the name of the cluster. Give each service its own name if services can reach each other. Do the same
-	// for staging and production. Default "peercache".
+	// for staging and production. Default "peercache". Two services with the same name and Secret merge their clusters
+	// and caches when one service gets an IP address that the other had before.
 	//
-	// Only processes with the same name talk to each other. Two services with the same name and Secret merge their
-	// clusters and caches when one service gets an IP address that the other had before. A name has 1 to 64 of the
-	// characters A-Z a-z 0-9 . _ and -.
+	// Only processes with the same name talk to each other. A name has 1 to 64 of the characters A-Z a-z 0-9 . _ and -.
 	Cluster string
 
-	// Secret encrypts and authenticates all traffic between processes, both gossip and requests. Only processes with
-	// the same secret can join. Default none: see the errors of [NewNode].
+	// Secret encrypts and authenticates all traffic between processes, both gossip and requests. Only processes with the
+	// same secret can join. Default none: see the errors of [NewNode]. The secret must be random, because anyone who
+	// records the traffic can try to guess it offline.
 	//
-	// Generate it with "openssl rand -hex 32", and pass the text as it is, without decoding it. It must be random,
-	// because anyone who records the traffic can try to guess it offline. NewNode rejects a secret that has fewer than
-	// 16 bytes, or that only repeats a few bytes.
+	// Generate it with "openssl rand -hex 32", and pass the text as it is, without decoding it. NewNode rejects a secret
+	// that has fewer than 16 bytes, or that only repeats a few bytes. Do not log a NodeOptions: that prints the secret.
 	Secret []byte
 
 	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret]. Default none.
@@ -54,14 +53,14 @@ type NodeOptions struct {
 	AlternateSecret []byte
 
 	// TLS protects the requests between processes by mutual TLS, instead of by the Secret. Set it if your organization
-	// issues its own certificates. Default none.
+	// issues its own certificates. Default none. A node accepts every valid certificate, including the certificates of
+	// other services from the same authority, so check names in VerifyConnection. ServerName does not check clients.
 	//
 	// TLS does not cover gossip, so Run and Join still need a Secret. SetPeers does not. TLS works on any port, with
 	// both http and https URLs.
 	//
-	// A node accepts every valid certificate, including the certificates of other services from the same authority, so
-	// check names in VerifyConnection. NewNode copies the configuration, and returns an error if it would accept a peer
-	// without verification. The node uses the fields as follows:
+	// NewNode copies the configuration, and returns an error if it would accept a peer without verification. The node
+	// uses the fields as follows:
 	//
 	//   - Each process is both a client and a server, so its certificate must allow both uses. Provide it in
 	//     Certificates, or through both GetCertificate and GetClientCertificate.
@@ -104,8 +103,7 @@ type NodeOptions struct {
 	// manual says [how much of a container's memory] to give it. Default 0: the node has no limit, and each cache has
 	// its own. NewNode rejects a negative number.
 	//
-	// Any cache may use the free memory. At the limit, memory moves to the cache in which it saves the most loads: a
-	// cache grows if its evicted entries are soon requested again, and shrinks if they are not.
+	// Any cache may use the free memory. At the limit, memory moves to the cache in which it saves the most loads.
 	//
 	// All loads count the same, however long they take. So leave Options.MaxBytes at 0, except to cap a cache whose
 	// loads are much cheaper than the loads of the other caches.
@@ -129,13 +127,13 @@ type NodeOptions struct {
 	AdvertiseGossip string
 
 	// Zone names the process's rack or availability zone. Set it together with [Options].Replicas, so that entries
-	// survive the loss of a zone. Default none.
+	// survive the loss of a zone. Default none. Keep the zones equally large, because a small zone gets more than its
+	// share of the replicas.
 	//
 	// The owner of a key and the processes that back it up are chosen from different zones where possible. Zones do not
 	// keep requests local: a Get asks the key's owner, wherever that is. A name has up to 64 bytes.
 	//
-	// Keep the zones equally large, because a small zone gets more than its share of the replicas. Of two zones, each
-	// holds every entry, so a process that is alone in its zone needs room for all of them.
+	// Of two zones, each holds every entry, so a process that is alone in its zone needs room for all of them.
 	Zone string
 
 	// Weight is this process's share of the keys relative to other processes. Raise it for a process that has more
@@ -144,8 +142,8 @@ type NodeOptions struct {
 	Weight int
 
 	// LeaveTimeout is how long [Node.Run] may take to leave, after its context has ended. Raise it for a large cache or
-	// a tight CPU limit: the benchmarks say [how long a leave takes]. Default 15 seconds. NewNode rejects a negative
-	// duration.
+	// a tight CPU limit: the benchmarks say [how long a leave takes]. Default 15 seconds. Entries that are not handed
+	// over by then are lost. NewNode rejects a negative duration.
 	//
 	// [how long a leave takes]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#how-long-a-leave-takes
 	LeaveTimeout time.Duration
@@ -175,7 +173,7 @@ type NodeOptions struct {
 	//
 	// The errors that Get returns are logged at level Debug at most, so log them yourself. The exceptions are panics in
 	// loaders, and faults that need a person, such as a peer with another secret or codec. Each kind of these faults is
-	// logged once a minute.
+	// logged once a minute, and each cache logs the stack of a panic once a minute at most.
 	Logger *slog.Logger
 }
 

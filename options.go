@@ -29,11 +29,10 @@ import (
 // [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options
 type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. Default nil: the cache serves only this
-	// process, and logs to slog.Default().
+	// process, and logs to slog.Default(). A forgotten Node is easy to miss, because Remove still returns nil.
 	//
-	// A forgotten Node is easy to miss, because Remove still returns nil. So a node that has joined and has no cache
-	// logs one warning if its process has had caches without a node for 8 to 16 seconds. Once the node has a cache,
-	// nothing warns, and only the status page names the others. So set Node in each cache that is not local on purpose.
+	// The status page names the caches without a node. The log warns of them only if a node has joined and has no cache
+	// at all.
 	Node *Node
 
 	// Client is for [a job] or command that shares its code with the service. Set it in place of Node, and the Remove,
@@ -52,13 +51,12 @@ type Options struct {
 	// [a job]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
 	Client *Client
 
-	// MaxBytes limits the memory of this cache in this process. See also [NodeOptions].MaxBytes. Default 64 MiB, or
-	// only the node's limit if the node has one. With a negative number, the cache stores nothing. Each read
-	// then still goes to the key's owner and shares its loads, so that alone does not [switch a cache off].
+	// MaxBytes limits the memory of this cache in this process. See also [NodeOptions].MaxBytes. Default 64 MiB, or only
+	// the node's limit if the node has one. The process needs more: the manual says [what an entry counts], and [how
+	// much memory the process needs].
 	//
-	// A full cache evicts the entries that are least likely to be requested again (S3-FIFO), so a scan of keys that are
-	// read once does not evict popular keys. The manual says [what an entry counts], and [how much memory the process
-	// needs].
+	// With a negative number, the cache stores nothing. Each read then still goes to the key's owner and shares its
+	// loads, so that alone does not [switch a cache off].
 	//
 	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/operations.md#switching-a-cache-off-and-on
 	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
@@ -83,6 +81,9 @@ type Options struct {
 	// ErrorType the loader's error of that type. So == works, and the error does not match ErrNotFound. Only if the
 	// loader's error also wraps an element of Errors do they return an error that wraps both.
 	//
+	// A joined error means "not found" if any of its parts does, except in a [BatchLoader]. So if one source is down and
+	// another lacks the row, return only the failure.
+	//
 	// During the deploy that adds an error to NotFound, the old processes still treat it as a failure. A new process
 	// recognizes it in their answers only if they have it in Errors, or if it needs no listing there.
 	NotFound []error
@@ -104,7 +105,8 @@ type Options struct {
 
 	// ErrorTTL is how long the cache remembers that a load has failed or has reached LoadTimeout. Set it to protect an
 	// origin that is down from a stream of retries: a second is enough. Default 0, also if negative: every Get after a
-	// failure calls the loader again.
+	// failure calls the loader again. The error of a failed batch is cached for all its keys, even if one malformed key
+	// has caused it.
 	//
 	// For that long, the key's owner returns the same error to the callers in all processes. Set and all removals drop
 	// a cached error. ErrOverloaded and panics are never cached. ErrorTTL does not apply to a key that has a stale
@@ -135,8 +137,8 @@ type Options struct {
 	Errors []error
 
 	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for it, in every process, as
-	// singleflight does. It does not suit all functions, so read [when to set it]. Default false: an error stays with
-	// its caller.
+	// singleflight does. Default false: an error stays with its caller. With the option, one user can get another user's
+	// error, such as an expired token, so read [when to set it].
 	//
 	// With ShareErrors, an outage of the origin costs one query at a time for each key, and callers fail as soon as
 	// that query does. From another process, the error arrives as a loader's error does: see Errors. Its [*PeerError]
@@ -163,7 +165,8 @@ type Options struct {
 	CopyTTL time.Duration
 
 	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. Default 0,
-	// also if negative: expired values are never served.
+	// also if negative: expired values are never served. An old value outlasts a revoked permission, because even a 403
+	// counts as a failed reload, unless that error is in NotFound.
 	//
 	// For this long after an entry has expired, Get returns the old value at once, and the key's owner reloads it in
 	// the background (stale-while-revalidate). So a key that is read less than once in its TTL always gets an old value,
@@ -171,31 +174,23 @@ type Options struct {
 	// caller gets that error, so the cache logs it, once a minute at most. Removed values and "not found" answers are
 	// never served stale.
 	//
-	// The stale entry stays in the owner, and in the two processes that are next in line for the key, or three with two
-	// Replicas. All other processes ask the owner at each Get. Once the reload has failed twice or has run for a
-	// second, they keep each answer for one second, so that a hot key does not flood the owner. A reload may then begin
-	// up to a second later, because only a request starts it. Its result, also "not found", may reach them a second
-	// late too. A shorter or negative CopyTTL applies to these copies, and none is made in the last two seconds of
-	// StaleFor.
-	//
-	// Every error counts as a failed reload, also a refusal such as a 403. So the old value outlasts a revoked
-	// permission, unless that error is in NotFound.
+	// Most processes ask the owner at each Get of an expired key. If reloads fail or are slow, a process may see the
+	// reloaded value or "not found" up to two seconds late.
 	//
 	// StaleFor also turns on refresh-ahead: if an entry is requested twice in the last tenth of its TTL, the owner
-	// reloads it once. Requests that a replica answers do not count. An entry gets no refresh-ahead if it came from a
-	// Set or from another process, if its last load took longer than that tenth, or if its TTL is 100 ms or less.
+	// reloads it once. [The limits on TTLs] have the exceptions.
+	//
+	// [The limits on TTLs]: https://github.com/peercache/peercache/blob/main/docs/limits.md#ttls
 	StaleFor time.Duration
 
 	// StaleWait makes a Get wait for the reload of an expired value, so that StaleFor serves the old value mainly when
 	// the origin fails or is slow (stale-if-error). Set it to a few times the usual time of a load. Default 0, also if
-	// negative: no Get waits. It has no effect without StaleFor.
+	// negative: no Get waits. It has no effect without StaleFor. A Get needs a deadline of over 50 ms plus twice the
+	// time of a load, or it gets the expired value from a healthy origin too.
 	//
 	// The Get returns the reload's value or "not found". It returns the expired value if the reload fails, or has not
 	// ended StaleWait after it began. If the key was removed meanwhile, the Get waits on, as after a miss. A GetMany
 	// waits once for all its keys, so StaleWait has to cover all their loads.
-	//
-	// A Get waits for less than half of the time until its deadline. So it needs a deadline of over 50 ms plus twice
-	// the time of a load, or it gets the expired value from a healthy origin too.
 	//
 	// After a failed or slow reload, Gets may return expired values at once for about half a minute. So in an outage, a
 	// busy service waits only in its first few Gets. [The limits] have the exact times, and rarer cases.
@@ -205,12 +200,12 @@ type Options struct {
 	// [The limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#waiting-for-reloads
 	StaleWait time.Duration
 
-	// Version drops the cached values in a deploy. Change it when you correct the loader or change what the values
-	// mean. Also change it for [a change of the type] that the cache cannot detect. Default "".
+	// Version drops the cached values in a deploy. Change it when you correct the loader or change what the values mean.
+	// Also change it for [a change of the type] that the cache cannot detect. Default "". Do not rename the cache
+	// instead, because the Removes of the old processes would miss the new cache.
 	//
 	// Processes with different Versions share their invalidations, but no value, "not found" answer or error. So each
-	// version loads a key once. Do not rename the cache instead, because the Removes of the old processes would miss
-	// the new cache.
+	// version loads a key once.
 	//
 	// With equal Versions, the loader of either release may answer any process during a deploy, and its values outlast
 	// the deploy. Even a canary without traffic loads its share of the keys for all. So change Version with a risky
@@ -235,11 +230,11 @@ type Options struct {
 	OriginLag time.Duration
 
 	// VerifyEvery finds, in production, writes that were not followed by a Remove. A second is a good interval. Default
-	// 0, also if negative: never.
+	// 0, also if negative: never. It does not correct the old values that it finds.
 	//
 	// At this interval, the process reloads one key that it owns, and compares the result with the cached value. It
-	// prefers keys that are in use, and pauses while loads are queued. It does not correct the entry, but [counts the
-	// result] in [Stats].Verified, Mismatches and Unstable. If the load fails, the log says "a reload has failed".
+	// prefers keys that are in use, and pauses while loads are queued. It [counts the result] in [Stats].Verified,
+	// Mismatches and Unstable. If the load fails, the log says "a reload has failed".
 	//
 	// A difference is a mismatch if it is still there after 5 seconds plus OriginLag, and the key was not set or
 	// removed meanwhile. A warning names the field, once a minute at most. With a node, VerifyEvery compares the
@@ -256,36 +251,33 @@ type Options struct {
 	VerifyEvery time.Duration
 
 	// Replicas is how many processes store each entry in addition to its owner. Set it to 1 if the origin cannot take
-	// the reloads after a crash, or if one slow process must not delay Gets of cached keys. Default 0. New panics
-	// unless it is 0, 1 or 2.
+	// the reloads after a crash, or if one slow process must not delay Gets of cached keys. Default 0. New panics unless
+	// it is 0, 1 or 2. Replicas that do not fit cost hits, so choose MaxBytes such that 1 + Replicas times the entries
+	// in use take at most two thirds of the cluster's memory.
 	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within its own MaxBytes. It
 	// answers if the owner has failed or [is slow]. While a deploy changes the number, the processes with the lower
 	// number decline the extra replicas. See also [NodeOptions].Zone, and [the loads after a crash].
 	//
-	// A full cache keeps only the replicas of entries that peers keep requesting from their owner, and only if they fit.
-	// So choose MaxBytes such that 1 + Replicas times the entries in use take at most two thirds of the cluster's memory.
+	// A full cache keeps only the replicas of entries that peers keep requesting, and only if they fit.
 	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
 	Replicas int
 
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process. Set it to what the origin
-	// can take from one process. Default 256. A negative number means no limit.
+	// can take from one process. Default 256. A negative number means no limit. The values of running loads do not count
+	// against MaxBytes, so choose a small limit for values of 100 KiB or more.
 	//
-	// Further loads wait in [a queue]. The values of running loads do not count against MaxBytes, so choose a small limit
-	// for values of 100 KiB or more.
-	//
-	// At each level of nested loads (see [Loader]), at most MaxLoads loaders are in progress, whether they work or
-	// wait. See also [Limiter].
+	// Further loads wait in [a queue]. At each level of nested loads (see [Loader]), at most MaxLoads loaders are in
+	// progress, whether they work or wait. See also [Limiter].
 	//
 	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	MaxLoads int
 
-	// Limiter is the [Limiter] that this cache shares with others. Default nil: only MaxLoads applies.
-	//
-	// A running load is never interrupted, so give a cache whose loads can be slow a MaxLoads below the Limiter's
-	// limit. Otherwise its loads can take the whole limit, and the other caches wait until a slow load ends.
+	// Limiter is the [Limiter] that this cache shares with others. Default nil: only MaxLoads applies. A running load is
+	// never interrupted, so give a cache whose loads can be slow a MaxLoads below the Limiter's limit. Otherwise its
+	// loads can take the whole limit, and the other caches wait until a slow load ends.
 	Limiter *Limiter
 
 	// MaxBatch limits the number of keys in one call of a batch loader. Set it if the origin limits the size of a
@@ -294,7 +286,8 @@ type Options struct {
 	MaxBatch int
 
 	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower it to give up sooner
-	// on an origin that hangs. Default 10 seconds, also if negative.
+	// on an origin that hangs. Default 10 seconds, also if negative. Keep it far above the time of a healthy load: if
+	// the whole origin gets slower than LoadTimeout, no load succeeds, and the cache never fills.
 	//
 	// After that time, the waiting callers get an error that matches context.DeadlineExceeded. That holds even if the
 	// loader ignores its context. Such a loader keeps counting against MaxLoads and [the limit for its key] until it
@@ -307,9 +300,7 @@ type Options struct {
 	//
 	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses
 	// then time out in all processes. With a LoadTimeout near your callers' deadline, those loads fail instead, so the
-	// rule for [a process whose loads fail] protects its peers. Choose that only if healthy loads are far quicker than
-	// the deadline, because it has a price: if the whole origin gets that slow, no load succeeds, and the cache never
-	// fills.
+	// rule for [a process whose loads fail] protects its peers.
 	//
 	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
 	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
@@ -317,15 +308,13 @@ type Options struct {
 
 	// OnInvalidate is called in every process with the keys that a Set, Remove, RemovePrefix or Clear has dropped,
 	// before that call returns nil. Set it if your service keeps its own maps beside the cache, such as rendered pages.
-	// Default none.
+	// Default none. While you call Set or any removal, hold no lock that the function takes: the call would hang
+	// forever, even past its deadline.
 	//
 	// It is also called when the cache drops everything for safety, but not for an entry that expires or is evicted.
 	// Calls may overlap, come twice, or name keys that were never cached. The function should return within
 	// milliseconds. Gets do not wait for it, but the Set or Remove does, and returns a [*PartialError] if it takes too
 	// long in any other process. The writes of a cache with OnInvalidate are [never batched].
-	//
-	// In the writer's own process, that wait has no limit, not even the deadline of its context. So while you call Set
-	// or any removal, hold no lock that the function takes, or the call hangs forever.
 	//
 	// The function may read from any cache, and gets the new values of its keys. To remove keys from another cache, it
 	// should pass a context that has ended, or two processes may wait for each other. It is simpler and cheaper if the
@@ -338,11 +327,11 @@ type Options struct {
 	OnInvalidate func(Invalidation)
 
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the values that they get, as
-	// callers of a Redis client may. Default false: see [Cache].
+	// callers of a Redis client may. Default false: see [Cache]. With the option, each Get, GetMany, Peek and Lookup
+	// deserializes the value, so a hit allocates, and takes longer for a larger value.
 	//
-	// The loader and the caller of Set may then go on modifying their values too. The cache deserializes the value for
-	// each Get, GetMany, Peek and Lookup. So a hit allocates, and takes longer for a larger value. [The rules of
-	// serialization] then apply even without a node.
+	// The loader and the caller of Set may then go on modifying their values too. [The rules of serialization] then
+	// apply even without a node.
 	//
 	// The option changes nothing for values of type string, []byte and [ByteView]. Processes with and without it can
 	// share a cache.
