@@ -37,6 +37,9 @@ func (s Seed) isName() bool {
 func ParseSeeds(seeds []string) ([]Seed, error) {
 	parsed := make([]Seed, 0, len(seeds))
 	for _, s := range seeds {
+		if at := strings.LastIndex(s, "@"); at >= 0 { // a password may stand before it
+			return nil, notAddress("…" + s[at:])
+		}
 		host, port, err := net.SplitHostPort(s)
 		if err != nil { // no port, perhaps
 			host, port = s, DefaultPort
@@ -47,7 +50,7 @@ func ParseSeeds(seeds []string) ([]Seed, error) {
 				return nil, notAddress(s)
 			}
 		}
-		if host == "" || strings.ContainsAny(host, "/ @") {
+		if host == "" || strings.ContainsAny(host, "/ ") {
 			return nil, notAddress(s)
 		}
 		if p, err := strconv.ParseUint(port, 10, 16); err != nil || p == 0 {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -160,5 +161,13 @@ func TestReconnectTriesAddressesBeforeNameServerAnswers(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestErrorAboutSeedOmitsPassword(t *testing.T) {
+	for _, seed := range []string{"http://me:hidden@host:7946", "me:hidden@host"} {
+		if _, err := ParseSeeds([]string{seed}); err == nil || strings.Contains(err.Error(), "hidden") {
+			t.Errorf("%s: the error is %v, want one without the password", seed, err)
+		}
 	}
 }

@@ -30,7 +30,7 @@ var plainHost = regexp.MustCompile(`^[A-Za-z0-9._:-]+$`)
 // the private address of this machine.
 func Own(raw string) (*url.URL, error) {
 	u, err := url.Parse(raw)
-	if err != nil || u.Host == "" || u.Hostname() != "" {
+	if err != nil || u.Host == "" || u.Hostname() != "" || strings.Contains(raw, "@") {
 		return Normalize(raw)
 	}
 	addr, err := privateAddr()
@@ -92,8 +92,12 @@ func IsNormal(raw string) bool {
 }
 
 // Normalize returns the one spelling of a node's URL, or an error that says why peers
-// could not use it.
+// could not use it. The error never repeats a password.
 func Normalize(raw string) (*url.URL, error) {
+	// URL.Redacted would not do: a password with a character such as / or % is taken for a port or a path, or fails to parse.
+	if at := strings.LastIndex(raw, "@"); at >= 0 {
+		return nil, fmt.Errorf("peercache: node URL %q has more than a host and a path: leave out the user and the password", "…"+raw[at:])
+	}
 	u, err := url.Parse(raw)
 	if err != nil {
 		return nil, fmt.Errorf("peercache: node URL: %w", err)
@@ -104,7 +108,7 @@ func Normalize(raw string) (*url.URL, error) {
 	switch {
 	case defaultPort == "":
 		return nil, fmt.Errorf("peercache: node URL %q is neither http nor https", raw)
-	case u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Opaque != "":
+	case u.RawQuery != "" || u.Fragment != "" || u.Opaque != "":
 		return nil, fmt.Errorf("peercache: node URL %q has more than a host and a path", raw)
 	case u.Hostname() == "":
 		return nil, fmt.Errorf("peercache: node URL %q has no host: peers need one to reach this process", raw)

@@ -52,3 +52,19 @@ func TestRefusedNeedsARefusalByEveryAddress(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorAboutURLOmitsPassword(t *testing.T) {
+	t.Setenv("POD_IP", "malformed") // so that Own finds no address
+	for _, raw := range []string{
+		"http://me:hidden@host:81", "ftp://me:hidden@host:81", "me:hidden@host:81", "http://me:hidden@:81", "http://me:hidden@[host:81",
+		"http://me:hidden%@host:81", "http://me:hidden/@host:81", "http://:1/hidden@host:81", "http://me:a@hidden#@host:81",
+	} {
+		_, ofPeer := Normalize(raw)
+		_, ofSelf := Own(raw)
+		for _, err := range []error{ofPeer, ofSelf} {
+			if text := fmt.Sprint(err); strings.Contains(text, "hidden") || !strings.Contains(text, ":81") {
+				t.Errorf("%s: the error is %v, want one with the port and without the password", raw, err)
+			}
+		}
+	}
+}
