@@ -2,6 +2,7 @@ package consul
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/url"
@@ -80,12 +81,11 @@ func (in *instances) peers(entries []*api.ServiceEntry) map[string]peercache.Pee
 // with the same code: it creates a node and drops it. That takes less than a
 // millisecond, once for each instance.
 func (c instanceMeta) peer() (peercache.Peer, error) {
+	// Without a host, NewNode would use the address of this machine. The error
+	// does not quote the URL, which may have a password.
 	u, err := url.Parse(c.url)
-	if err != nil {
-		return peercache.Peer{}, err
-	}
-	if u.Hostname() == "" { // NewNode would use the address of this machine
-		return peercache.Peer{}, fmt.Errorf("peercache: the metadata has no URL with a host: %q", c.url)
+	if err != nil || u.Hostname() == "" {
+		return peercache.Peer{}, errors.New("peercache: the metadata has no well-formed URL with a host")
 	}
 	weight := 1
 	if c.weight != "" {

@@ -43,7 +43,7 @@ func decode(prefix, key string, value []byte) (peercache.Peer, error) {
 		return peercache.Peer{}, err
 	}
 	if want := keyOf(prefix, e.URL); key != want {
-		return peercache.Peer{}, fmt.Errorf("its URL belongs to the key %s", want)
+		return peercache.Peer{}, fmt.Errorf("its URL belongs to the key %s", withoutPassword(prefix, want))
 	}
 	// A single invalid peer would make SetPeers reject the whole list. Creating
 	// a node applies exactly the same rules. It takes a millisecond, once for
@@ -57,6 +57,15 @@ func decode(prefix, key string, value []byte) (peercache.Peer, error) {
 		return peercache.Peer{}, errors.New("its URL is not in normal form")
 	}
 	return p, nil
+}
+
+// withoutPassword returns a key for the log, without the user and the password
+// that its URL may have.
+func withoutPassword(prefix, key string) string {
+	if at := strings.LastIndex(key, "@"); at >= len(prefix) {
+		return prefix + "…" + key[at:]
+	}
+	return key
 }
 
 // A peerList holds the known entries. It is not safe for concurrent use.
@@ -110,7 +119,7 @@ func (r *peerList) put(key string, value []byte) {
 	}
 	k.value = string(value)
 	if p, err := decode(r.prefix, key, value); err != nil {
-		r.logger.Warn("peercache: etcd: ignoring a malformed entry", "entry", key, "err", err)
+		r.logger.Warn("peercache: etcd: ignoring a malformed entry", "entry", withoutPassword(r.prefix, key), "err", err)
 	} else {
 		k.peer = p
 	}

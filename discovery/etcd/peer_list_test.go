@@ -187,3 +187,14 @@ func TestRetryDelayIsAtMostThirdOfTTL(t *testing.T) {
 		}
 	}
 }
+
+func TestWarningAboutEntryOmitsPassword(t *testing.T) {
+	entry := entryOf(t, peercache.Peer{URL: "http://me:hidden@host"})
+	for _, key := range []string{string(entry.Key), "/p/other"} {
+		var log strings.Builder
+		newPeerList("/p/", self, slog.New(slog.NewTextHandler(&log, nil))).put(key, entry.Value)
+		if got := log.String(); strings.Contains(got, "hidden") || !strings.Contains(got, "@host") {
+			t.Errorf("the log is %q, want the host and no password", got)
+		}
+	}
+}
