@@ -49,9 +49,13 @@ func (h *handler) writePage(w http.ResponseWriter, status int, a answer) {
 	for _, c := range h.caches() {
 		names = append(names, c.Name())
 	}
+	var clusterName string
+	if h.node != nil {
+		clusterName = h.node.Cluster()
+	}
 	var b strings.Builder
 	if err := page.Execute(&b, view{
-		cluster: a.cluster, Options: h.opts, Script: template.JS(pageJS), Style: template.CSS(pageCSS),
+		cluster: a.cluster, ClusterName: clusterName, Options: h.opts, Script: template.JS(pageJS), Style: template.CSS(pageCSS),
 		Key: a.Key, Removal: a.Removal, Verification: a.Verification, Names: names, Unshared: unsharedCaches(names),
 	}); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -83,6 +87,7 @@ func unsharedCaches(shown []string) string {
 type view struct {
 	*cluster
 	Options
+	ClusterName  string // "" without a node
 	Script       template.JS
 	Style        template.CSS
 	Key          *key

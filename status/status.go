@@ -20,6 +20,8 @@
 //   - Loads are far slower in a process if nearly all of its last 20 calls are far slower than in the other processes.
 //     Just after a slow origin has recovered, the page may name a process that has loaded little since.
 //   - A former member still serves if it was dropped over 3 seconds ago, and still reaches its peers.
+//   - Removes or Sets have just failed if the PartialErrors of a process have grown within the last 5 seconds. Processes
+//     that run v0.11.0 or earlier do not report that.
 //   - A warning from the logs counts for 90 seconds. "Loads keep failing in this process" does not count.
 //
 // # JSON API

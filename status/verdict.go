@@ -24,6 +24,9 @@ const (
 	// refusedFor is how long a load that was turned away counts. Under an overload, refusals come in bursts.
 	refusedFor = 30 * time.Second
 
+	// partialFor is how long a PartialError counts. It spans two updates of an open page, and is short because a crash causes some.
+	partialFor = 5 * time.Second
+
 	unacknowledgedFor = time.Second // most peers acknowledge in milliseconds
 	mostLag           = 5 * time.Second
 	mostErrors        = 0.05 // of all loads
@@ -70,6 +73,7 @@ func (c *cluster) judge() {
 	if len(c.Problems) == 0 { // otherwise the log often says the same
 		c.judgeWarnings()
 	}
+	c.judgeWrites() // last, because it names no cause, and must not hide a warning that does
 	c.OK = len(c.Problems) == 0
 	switch active := c.count(report.Active); {
 	case !c.OK:
@@ -313,6 +317,22 @@ func (n *node) lastWarning() report.Event {
 		}
 	}
 	return report.Event{}
+}
+
+// judgeWrites finds the processes with recent PartialErrors. It takes PartialAgo out of the reports, since the JSON API lacks it.
+func (c *cluster) judgeWrites() {
+	var failing []string
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		if n.PartialAgo > 0 && n.PartialAgo < partialFor {
+			failing = append(failing, n.URL)
+		}
+		n.PartialAgo = 0
+	}
+	if len(failing) > 0 {
+		c.problem("Removes or Sets have just failed in %s, because a peer did not acknowledge them. That is normal for seconds after a crash. "+
+			"If it lasts, look for a firewall or a changed address: the calls' errors name the peer.", list(failing))
+	}
 }
 
 // oldest returns the age of the oldest process.

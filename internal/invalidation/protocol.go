@@ -156,6 +156,7 @@ type Protocol struct {
 
 	started       sync.Once
 	partialErrors atomic.Int64
+	lastPartial   atomic.Int64 // when partialErrors last grew
 }
 
 // New returns the protocol of the process that has a table of peers. It does not use the environment before the first call
@@ -311,6 +312,7 @@ func (p *Protocol) Publish(ctx context.Context, known Recipients, list []*Invali
 func (p *Protocol) noteOutcome(list []*Invalidation, err error) {
 	if err != nil {
 		p.partialErrors.Add(1)
+		p.lastPartial.Store(clock.Now())
 	}
 	for _, i := range list {
 		p.unheard.noteReturned(i.Seq)
@@ -533,6 +535,7 @@ func (p *Protocol) Fence() *Fence { return p.fence }
 // Stats are the protocol's share of a node's statistics.
 type Stats struct {
 	PartialErrors int64         // calls of Publish that not all peers acknowledged in time
+	PartialAgo    time.Duration // since PartialErrors last grew; 0 if it never has
 	Pending       int64         // invalidations, times the peers that have not acknowledged them
 	Recovered     int64         // invalidations that were missed, and received from another peer later
 	Skipped       int64         // invalidations that were missed, and that no peer has
@@ -555,6 +558,9 @@ func (p *Protocol) Stats() Stats {
 		Pauses:        p.fence.count.Load(),
 		Lag:           p.log.lag(),
 		CutOff:        p.isolation.duration(),
+	}
+	if at := p.lastPartial.Load(); at != clock.Past {
+		s.PartialAgo = max(time.Duration(clock.Now()-at), 1)
 	}
 	s.LogEntries, s.LogBytes = p.log.size()
 	return s

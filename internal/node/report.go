@@ -94,6 +94,7 @@ func (n *Node) about() figures.Process {
 		about.Unacknowledged = append(about.Unacknowledged, report.Backlog(b))
 	}
 	about.StillAwaited = stillAwaited(n.peers.View(), about.Unacknowledged)
+	about.PartialAgo = n.invalidations.Stats().PartialAgo
 	return about
 }
 

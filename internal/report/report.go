@@ -89,6 +89,10 @@ type Node struct {
 	Unacknowledged []Backlog     // by peer
 	StillAwaited   []string      // former members that go on serving, so that its Removes wait for them; not reported up to v0.7.0
 	Events         []Event       // the last ones, the oldest first
+
+	// PartialAgo is the time since its count of PartialErrors last grew, 0 if that never happened. The count alone would show a
+	// first look at the page only the failures of one second. It is not reported up to v0.11.0.
+	PartialAgo time.Duration `json:",omitempty"`
 }
 
 // An Event is a line of a process's log.
