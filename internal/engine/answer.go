@@ -577,7 +577,7 @@ func (p *pendingGet) CallEnded(load *store.Call, i int) {
 func (p *pendingGet) sendError(load *store.Call, i int) {
 	a := transport.Answer{Status: wire.Status_LOAD_FAILED, Text: "the loader's error panicked when it was asked for its text"}
 	defer func() {
-		if v := recover(); v != nil {
+		if v := recover(); v != nil && p.cache.loader.errorPanicLines.Allow() {
 			p.cluster.Logger().Error("peercache: panic in a method of a loader's error",
 				"cache", p.cfg.Name, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 		}

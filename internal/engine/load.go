@@ -32,6 +32,9 @@ type loader struct {
 	latest    latestCalls
 	pace      reloadPace
 	leases    *lease.Table // stays unused in a cache with a loader
+
+	panicLines      clock.Limiter // about panics in the user's function
+	errorPanicLines clock.Limiter // about panics in the methods of its errors
 }
 
 func newLoader(n *namedStore) *loader {
@@ -268,13 +271,14 @@ func (l *loader) end(c *loaderCall, i int, r *store.Result) {
 }
 
 // resultsOfPanic returns the results for a batch whose function has panicked with v, or has ended its goroutine if v is nil. A
-// node also logs the stack, because that is not sent to the peers that asked. The LoaderLog has that of a reload, once a minute.
+// node also logs the stack, because that is not sent to the peers that asked. It does so once a minute at most, since one
+// GetMany may cause a panic for each key. The LoaderLog has the stack of a reload.
 func (l *loader) resultsOfPanic(v any, b *admission.Batch) []store.Result {
 	if v == nil {
 		v = store.ErrGoexit
 	}
 	stack := debug.Stack()
-	if !allLoads(b, func(load *store.Call) bool { return load.IsInBackground() || onlyVerifies(load) }) {
+	if !allLoads(b, func(load *store.Call) bool { return load.IsInBackground() || onlyVerifies(load) }) && l.panicLines.Allow() {
 		l.cluster.Logger().Error("peercache: loader panicked", "cache", l.cfg.Name, "panic", fmt.Sprint(v), "stack", string(stack))
 	}
 	return slices.Repeat([]store.Result{{Err: ErrorOfKeys(l.cfg.Errors.Panic(v, stack), b.Len(), l.cfg.Errors)}}, b.Len())

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"runtime"
 	"slices"
@@ -302,4 +303,58 @@ func TestErrorThatPanicsOnOwnerIsItsAnswer(t *testing.T) {
 			t.Errorf("%d loads, want 1: the owner has answered", n)
 		}
 	})
+}
+
+// A stackCounter is the output of a log. It counts the lines that have a stack.
+type stackCounter struct{ atomic.Int32 }
+
+func (c *stackCounter) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), " stack=") {
+		c.Add(1)
+	}
+	return len(line), nil
+}
+
+// An unsendableError panics when the owner chooses the status of its answer.
+type unsendableError struct{}
+
+func (unsendableError) Error() string { return "unsendable" }
+
+func (unsendableError) Is(target error) bool {
+	if target == context.DeadlineExceeded {
+		panic("a bug")
+	}
+	return false
+}
+
+func TestEachCacheLogsOnePanicAMinute(t *testing.T) {
+	for name, load := range map[string]func(context.Context, string) (string, time.Duration, error){
+		"loader": func(context.Context, string) (string, time.Duration, error) { panic("a bug") },
+		"error":  func(context.Context, string) (string, time.Duration, error) { return "", 0, unsendableError{} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var stacks stackCounter
+				c := cachetest.NewClusterWith(t, 2, func(i int, opts *peercache.NodeOptions) {
+					if i == 1 {
+						opts.Logger = slog.New(slog.NewTextHandler(&stacks, nil))
+					}
+				})
+				caches := []*peercache.Cache[string]{cachetest.Caches(c, "a", load, nil)[0], cachetest.Caches(c, "b", load, nil)[0]}
+				for minute := range 2 {
+					for _, cache := range caches {
+						// With more keys, the owner might count as failing, and decline the loads.
+						keys := []string{clustertest.OwnedBy(t, c, cache, "k", 1), clustertest.OwnedBy(t, c, cache, "l", 1)}
+						if _, err := cache.GetMany(t.Context(), keys); err == nil {
+							t.Fatal("GetMany succeeds, want an error")
+						}
+						if got := stacks.Swap(0); got != 1 {
+							t.Errorf("minute %d: cache %s has logged %d stacks, want 1", minute, cache.Name(), got)
+						}
+					}
+					time.Sleep(time.Minute)
+				}
+			})
+		})
+	}
 }
