@@ -450,6 +450,10 @@ func (c *Cache[V]) Close() {
 // Name returns the name given to New.
 func (c *Cache[V]) Name() string { return c.core.Name() }
 
+// HasClient reports whether the cache was made with [Options].Client. Its removals then reach a cluster, although it
+// has no node and [Cache.Owner] names no process.
+func (c *Cache[V]) HasClient() bool { return c.core.HasClient() }
+
 // Keys iterates over the keys whose values are in this process's memory, including local copies. The 10,000 most used
 // keys come first, roughly in order of use, with local copies last among them. The rest follow in no particular order.
 // Iterating does not count as a use of the entries, and the loop's body may call the cache.

@@ -227,6 +227,9 @@ func (c *Keyed[K, V]) Keys() iter.Seq[K] { return c.keysOf(c.cache.Keys()) }
 // Owner is like [Cache.Owner].
 func (c *Keyed[K, V]) Owner(key K) string { return c.cache.Owner(c.Key(key)) }
 
+// HasClient is like [Cache.HasClient].
+func (c *Keyed[K, V]) HasClient() bool { return c.cache.HasClient() }
+
 // Name returns the name given to NewKeyed.
 func (c *Keyed[K, V]) Name() string { return c.cache.Name() }
 

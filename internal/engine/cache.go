@@ -144,6 +144,9 @@ func (c *Cache) RemovePrefix(ctx context.Context, prefix string) error {
 	return c.writes.removePrefix(ctx, prefix)
 }
 
+// HasClient reports whether the cache forwards its removals to a cluster of which this process is no member.
+func (c *Cache) HasClient() bool { return c.cfg.hasClient() }
+
 // Owner returns the URL of the node that owns a key, "" in a cache without a node.
 func (c *Cache) Owner(key string) string { return c.own.store.Ring().Owner(c.own.Hash(key)) }
 

@@ -87,7 +87,7 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 // peercache.Cache has. By the method Owner, they notice that the removals of one Follower did not reach the cache of
 // the next, and that a process has lost its peers. So a wrapper should pass on both methods. Two lone nodes that have
 // the same URL cannot be told apart, so give those processes no Group. A wrapper of a cache with
-// [peercache.Options].Client should leave out Owner, which knows nothing of the cluster.
+// [peercache.Options].Client should pass on HasClient too.
 //
 // The methods are called concurrently, and may be called several times for one change. To learn
 // whether a peer answers again, the Follower removes one key about once a second: a changed key, or

@@ -33,24 +33,17 @@ func (f *Follower) isAlone() (self string, alone bool) {
 // if no cache tells its owners.
 func (f *Follower) owners() (most []string, in Cache) {
 	for _, c := range f.caches {
+		if remote, ok := c.(interface{ HasClient() bool }); ok && remote.HasClient() {
+			continue // it knows no owner, but its removals reach the cluster
+		}
 		urls := sampleOwners(c)
 		slices.Sort(urls)
 		urls = slices.Compact(urls)
-		if slices.Equal(urls, []string{""}) && storesNothing(c) {
-			continue
-		}
 		if len(urls) > len(most) || len(urls) == 1 && slices.Equal(most, []string{""}) { // a cache without a node has no URL
 			most, in = urls, c
 		}
 	}
 	return most, in
-}
-
-// storesNothing tells a cache with [peercache.Options].Client, whose removals reach the cluster, from a local cache.
-// Neither has a node. A local cache may store nothing too, but then it needs no Follower.
-func storesNothing(c Cache) bool {
-	s, ok := c.(interface{ Stats() peercache.Stats })
-	return ok && s.Stats().MaxBytes <= 0
 }
 
 // probeOwners removes probeKey, to learn which owners acknowledge now.

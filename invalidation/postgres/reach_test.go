@@ -15,7 +15,7 @@ func TestFollowerWithClientIsNotAlone(t *testing.T) {
 		secret := []byte("0123456789abcdef")
 		cluster := cachetest.NewClusterWith(t, 1, func(_ int, o *peercache.NodeOptions) { o.Secret = secret })
 		for _, client := range []*peercache.Client{nil, cluster.Dial(&peercache.NodeOptions{Secret: secret})} {
-			cache := peercache.New[string]("users", nil, &peercache.Options{Client: client})
+			cache := peercache.New[string]("users", nil, &peercache.Options{Client: client, MaxBytes: -1})
 			t.Cleanup(cache.Close)
 			f := Notifications(mustParse(t), []Table{{Name: "users", Cache: cache, Keys: byID}}, nil)
 			if _, alone := f.isAlone(); alone != (client == nil) {
