@@ -209,7 +209,7 @@ func (n *namedStore) replicate(key string, replaced bool) {
 func (n *namedStore) Hash(key string) uint64 { return n.store.Hash(key) }
 func (n *namedStore) Replicas() int          { return n.cfg.Replicas }
 func (n *namedStore) Len() int               { return n.store.HeldLen() }
-func (n *namedStore) CanReload() bool        { return n.cfg.HasLoader() || n.guest != nil }
+func (n *namedStore) Name() string           { return n.cfg.Name }
 func (n *namedStore) HasEvicted() bool       { return n.store.EvictedBytes() > 0 }
 func (n *namedStore) Adopt(key string)       { n.store.Adopt(key) }
 func (n *namedStore) Delivered(entries int)  { n.counters.mine().handedOff.Add(int64(entries)) }

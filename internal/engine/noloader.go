@@ -17,6 +17,7 @@ import (
 //
 //	noloader.go    startLoads             a load is a lease, or ends as "not found"
 //	               countClusterMiss       "not found" counts as a miss of the cluster
+//	               CanReload              a handoff warns of entries that find no room, unless GetOrLoad fills the cache
 //	load.go        newLoader              a free permit goes to a caller of GetOrLoad, and not to a new goroutine
 //	               deepen                 the lease passes a greater depth on to its attempt
 //	               noteCall               the process never counts as failing
@@ -57,4 +58,11 @@ func (m *missPath) countClusterMiss(r *store.Result) {
 	if r.Entry.IsNotFound() && !m.cfg.HasLoader() {
 		m.counters.mine().clusterMisses.Add(1)
 	}
+}
+
+// CanReload implements handoff.Cache. Of a guest it is not known.
+func (n *namedStore) CanReload() bool {
+	var s Stats
+	n.counters.addTo(&s)
+	return n.cfg.HasLoader() || s.Loads > 0 || n.guest != nil
 }

@@ -328,6 +328,7 @@ func (p *process) newCache(replicas int) *fakeCache {
 }
 
 func (c *fakeCache) Hash(key string) uint64 { return consistenthash.Hash(0, key) }
+func (c *fakeCache) Name() string           { return "fake" }
 func (c *fakeCache) CanReload() bool        { return true }
 func (c *fakeCache) HasEvicted() bool       { return false }
 func (c *fakeCache) Replicas() int          { return c.replicas }

@@ -91,7 +91,10 @@ type Cache interface {
 	// Replicas returns how many nodes besides the owner hold each entry.
 	Replicas() int
 
-	// CanReload reports whether a loader can replace an entry that is lost.
+	// Name returns the name of the cache, for the log.
+	Name() string
+
+	// CanReload reports whether a load can replace an entry that is lost.
 	CanReload() bool
 
 	// Len returns the number of entries, not counting copies.

@@ -261,7 +261,7 @@ func (o *outbox) updateStats(first *queuedEntry, result pushResult) {
 	case first.foundBySweep() && !c.CanReload() && !m.Leaving(): // a leave warns at its end
 		if m.lossLog.Allow() {
 			m.cluster.Logger().Warn("peercache: a peer has no room for a handoff, so a cache without a loader may lose values: "+
-				"raise MaxBytes, or wait a few seconds between the start of a new process and the stop of an old one", "peer", o.sender.peer)
+				"raise MaxBytes, or wait a few seconds between the start of a new process and the stop of an old one", "cache", c.Name(), "peer", o.sender.peer)
 		}
 	case m.peerFullLog.Allow():
 		m.cluster.Logger().Info("peercache: a peer has no room for the coldest entries of a handoff: they are loaded again when needed",

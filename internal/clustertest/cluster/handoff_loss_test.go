@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -21,6 +22,7 @@ func TestCacheWithoutLoaderWarnsIfHandoffFindsNoRoom(t *testing.T) {
 	}{
 		"no loader": {nil, 20 << 10, 1},
 		"loader":    {clustertest.ValueOf, 20 << 10, 0},
+		"GetOrLoad": {nil, 20 << 10, 0},
 		"room":      {nil, 1 << 20, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -33,6 +35,9 @@ func TestCacheWithoutLoaderWarnsIfHandoffFindsNoRoom(t *testing.T) {
 				if err := first.Set(t.Context(), fmt.Sprint(i), strings.Repeat("x", 1000), time.Hour); err != nil {
 					t.Fatal(err)
 				}
+			}
+			if name == "GetOrLoad" {
+				_, _ = first.GetOrLoad(t.Context(), "k", func(context.Context) (string, time.Duration, error) { return "v", 0, nil })
 			}
 			c.Add()
 			time.Sleep(30 * time.Second)
