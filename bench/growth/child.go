@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/peercache/peercache"
+
 	"github.com/peercache/peercache/bench/internal/program"
 	"github.com/peercache/peercache/bench/internal/user"
 )

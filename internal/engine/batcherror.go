@@ -26,7 +26,7 @@ func ErrorOfKeys(err error, keys int, codec Errors) error {
 	}
 	e := &batchError{Envelope: store.Enclose(err)}
 	e.encoded = sync.OnceValue(func() transport.Answer { return encodeError(err, codec) })
-	e.kept = sync.OnceValues(func() (error, uint32) { //nolint:revive // the error is data, and no failure
+	e.kept = sync.OnceValues(func() (error, uint32) { //nolint:staticcheck // the error is data, and no failure
 		kept, size := errorToKeep(err, codec)
 		// Each key is charged its share of a long error, because the entries of one call expire at about the same time.
 		return ErrorOfKeys(kept, keys, codec), max(size/uint32(keys), min(size, wire.MaxText))

@@ -76,7 +76,6 @@ func TestErrorOfBatchIsSerializedOnceForAllKeys(t *testing.T) {
 	}
 }
 
-//nolint:errorlint // the errors must be the loader's own
 func TestLongErrorOfBatchReachesLocalCallersUnchanged(t *testing.T) {
 	keys := numbered(strings.Repeat("k", 36), 500)
 	for _, cause := range []error{errQuery, peercache.ErrNotFound} {
@@ -117,7 +116,7 @@ func TestJoinedErrorThatKeyErrorsRepeatsStaysUnchanged(t *testing.T) {
 	defer cache.Close()
 	keys := numbered("k", 100)
 	_, _ = cache.GetMany(t.Context(), keys)
-	if _, err := cache.Get(t.Context(), keys[0]); err != want { //nolint:errorlint // itself
+	if _, err := cache.Get(t.Context(), keys[0]); err != want {
 		t.Errorf("a later Get returns a %T, want the loader's error", err)
 	}
 }
