@@ -216,7 +216,7 @@ func (s *service) drawLongRun(r *rand.Rand) {
 		s.Replicas = pick(r, 1, 1, 2)
 		s.Keys = percent * pick(r, 60, 66, 66, 70) / (1 + s.Replicas)
 		s.Crawled = 0.2
-		s.Period = 3 * time.Minute
+		s.Zones = 1 // a small zone needs more than the advised size
 	case afterPeak:
 		s.Replicas = 1
 		s.Keys, s.PeakKeys = 25*percent, 80*percent
