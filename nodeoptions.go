@@ -70,8 +70,8 @@ type NodeOptions struct {
 	//     to tls.RequireAnyClientCert.
 	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
 	//
-	// Certificates are checked only when a connection is opened. [The guide] says what follows for certificates that
-	// are renewed or have leaked, and how to add TLS to a running cluster.
+	// Certificates are checked only when a connection is opened. [The guide] covers renewals, leaks, and adding TLS to
+	// a running cluster.
 	//
 	// [The guide]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
 	TLS *tls.Config
@@ -132,8 +132,6 @@ type NodeOptions struct {
 	//
 	// The owner of a key and the processes that back it up are chosen from different zones where possible. Zones do not
 	// keep requests local: a Get asks the key's owner, wherever that is. A name has up to 64 bytes.
-	//
-	// Of two zones, each holds every entry, so a process that is alone in its zone needs room for all of them.
 	Zone string
 
 	// Weight is this process's share of the keys relative to other processes. Raise it for a process that has more
@@ -165,8 +163,7 @@ type NodeOptions struct {
 	// Tracer connects the node to your distributed traces: see [Tracer]. It costs cache hits nothing. Default none.
 	Tracer Tracer
 
-	// Logger receives the log of the node and its caches. Set it if your service has its own logger. Default
-	// slog.Default().
+	// Logger receives the log of the node and its caches. Default slog.Default().
 	//
 	// Level Info reports processes that join, leave, fail or come back. Warnings report mistakes in the setup, and say
 	// how to fix them. Most are repeated once a minute until they are fixed.

@@ -30,23 +30,20 @@ import (
 type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. Default nil: the cache serves only this
 	// process, and logs to slog.Default(). A forgotten Node is easy to miss, because Remove still returns nil.
-	//
-	// The status page names the caches without a node. The log warns of them only if a node has joined and has no cache
-	// at all.
 	Node *Node
 
 	// Client is for [a job] or command that shares its code with the service. Set it in place of Node, and the Remove,
 	// RemovePrefix and Clear of that code reach the service's cache of the same name. They return the errors of
-	// [Client.Remove]. Default nil. New panics if Node is set too.
+	// [Client.Remove]. Default nil. If its context ends midway, a removal fails, and may never be sent. New panics if
+	// Node is set too.
 	//
 	// No removal reaches this cache, so it stores nothing, whatever MaxBytes and Resize say. Each Get, GetMany and
 	// GetOrLoad makes a load of its own, within the limits on loads. Set only removes the key. In a cache without a
 	// loader, nothing could bring that value back, so Set then also returns an error. OnInvalidate is called only for
 	// this cache's own removals, and with OriginLag, [Changed] is always true.
 	//
-	// A context that ends during a removal makes it fail, and the removal may never be sent. If the context has ended
-	// before, the removal is still sent and awaited, because the job may exit next. That blocks for some seconds while
-	// the cluster is away. Closing the cache does not close the client.
+	// A removal whose context has already ended is still sent and awaited, for some seconds if the cluster is away.
+	// Closing the cache does not close the client.
 	//
 	// [a job]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#jobs
 	Client *Client
@@ -123,26 +120,22 @@ type Options struct {
 	//
 	// In an error from another process, errors.Is still finds an unlisted sentinel, by its type and text. So any error
 	// with that type and text matches too, even errors.New(err.Error()). List the sentinel to make its match exact.
-	// Peers get only hashes of the texts that an error wraps, but could test a guess of one.
 	//
-	// Processes identify a listed sentinel by its text, and New panics if two sentinels of Errors and NotFound have the
-	// same text.
+	// New panics if two sentinels of Errors and NotFound have the same text.
 	//
 	// These errors always count as listed: ErrNotFound, ErrOverloaded, ErrClosed, ErrInvalidKey, sql.ErrNoRows,
 	// fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and context.DeadlineExceeded.
 	//
-	// The list also matters without a node, for cached errors and "not found" answers. An error that refers to a map, a
-	// function or a lock, for example through an *http.Request, could keep any amount of memory alive. So the cache
-	// stores such an error in the form in which another process would get it.
+	// Even without a node, a cached error or "not found" that refers to a map, a function or a lock comes back as if
+	// from another process.
 	Errors []error
 
 	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for it, in every process, as
 	// singleflight does. Default false: an error stays with its caller. With the option, one user can get another user's
 	// error, such as an expired token, so read [when to set it].
 	//
-	// With ShareErrors, an outage of the origin costs one query at a time for each key, and callers fail as soon as
-	// that query does. From another process, the error arrives as a loader's error does: see Errors. Its [*PeerError]
-	// names the process of the function, or the key's owner.
+	// From another process, the error arrives as a loader's error does: see Errors. Its [*PeerError] names the process
+	// of the function, or the key's owner.
 	//
 	// "Not found" without a TTL is shared too. Neither it nor an error is cached, or given to a plain Get. A panic
 	// stays with its caller, and so does any error after that caller's context has ended.
@@ -154,14 +147,13 @@ type Options struct {
 	ShareErrors bool
 
 	// CopyTTL limits how long this process serves its [local copy] of a value. Set it only if you need a hard limit on
-	// that time: Set, Remove, RemovePrefix and Clear drop copies too. Default 0: a copy lives as long as the owner's
-	// entry, but ends within 10 seconds when a process joins, leaves or fails, or when this process fails to sync with
-	// a peer. A negative CopyTTL turns copies off.
+	// that time: Set, Remove, RemovePrefix and Clear drop copies too. Default 0: a copy normally lives as long as the
+	// owner's entry. A negative CopyTTL turns copies off.
 	//
 	// CopyTTL also limits how long a process keeps a value that it had to load itself because no owner responded. That
 	// is 10 seconds if CopyTTL is 0, and one second if it is negative. It does not apply to the entries of Replicas.
 	//
-	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/usage.md#local-copies
+	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/limits.md#local-copies
 	CopyTTL time.Duration
 
 	// StaleFor keeps callers from waiting for reloads, and keeps a service working while its origin is down. Default 0,
@@ -169,16 +161,14 @@ type Options struct {
 	// counts as a failed reload, unless that error is in NotFound.
 	//
 	// For this long after an entry has expired, Get returns the old value at once, and the key's owner reloads it in
-	// the background (stale-while-revalidate). So a key that is read less than once in its TTL always gets an old value,
-	// unless you set StaleWait too. If the reload fails or panics, the owner tries again after a pause that grows. No
-	// caller gets that error, so the cache logs it, once a minute at most. Removed values and "not found" answers are
-	// never served stale.
+	// the background (stale-while-revalidate). So a key that is read less than once in its TTL always gets an old
+	// value, unless you set StaleWait too. A reload that fails or panics is retried. No caller gets its error, which is
+	// logged once a minute at most. Removed values and "not found" answers are never served stale.
 	//
-	// Most processes ask the owner at each Get of an expired key. If reloads fail or are slow, a process may see the
-	// reloaded value or "not found" up to two seconds late.
+	// If reloads fail or are slow, a process may see the reloaded value or "not found" up to two seconds late.
 	//
-	// StaleFor also turns on refresh-ahead: if an entry is requested twice in the last tenth of its TTL, the owner
-	// reloads it once. [The limits on TTLs] have the exceptions.
+	// StaleFor also turns on refresh-ahead: an entry that is in use is reloaded shortly before it expires. [The limits
+	// on TTLs] have the exceptions.
 	//
 	// [The limits on TTLs]: https://github.com/peercache/peercache/blob/main/docs/limits.md#ttls
 	StaleFor time.Duration
@@ -192,8 +182,8 @@ type Options struct {
 	// ended StaleWait after it began. If the key was removed meanwhile, the Get waits on, as after a miss. A GetMany
 	// waits once for all its keys, so StaleWait has to cover all their loads.
 	//
-	// After a failed or slow reload, Gets may return expired values at once for about half a minute. So in an outage, a
-	// busy service waits only in its first few Gets. [The limits] have the exact times, and rarer cases.
+	// After a failed or slow reload, Gets may return expired values at once for about half a minute. [The limits] have
+	// the exact times, and rarer cases.
 	//
 	// A Get that waits counts as a miss, and not in [Stats].StaleHits, even if it returns the expired value.
 	//
@@ -207,21 +197,19 @@ type Options struct {
 	// Processes with different Versions share their invalidations, but no value, "not found" answer or error. So each
 	// version loads a key once.
 	//
-	// With equal Versions, the loader of either release may answer any process during a deploy, and its values outlast
-	// the deploy. Even a canary without traffic loads its share of the keys for all. So change Version with a risky
-	// loader, or call Clear after its rollback. If a release asks for keys that the old loader does not know, deploy the
-	// new loader first, or change Version.
+	// With equal Versions, [the loader of either release] may answer any process during a deploy, and its values
+	// outlast the deploy.
 	//
 	// Choose a text that was not in use before. The cluster keeps the values of a Version for a minute or two after its
-	// last process has gone, so a rollback can bring them back. Values that were removed meanwhile stay removed. The
-	// status page shows the Version of each process.
+	// last process has gone, so a rollback can bring them back. Values that were removed meanwhile stay removed.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
+	// [the loader of either release]: https://github.com/peercache/peercache/blob/main/docs/operations.md#two-releases-share-their-loaders
 	Version string
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
 	// Remove. Set it to the longest replication lag that you expect, in all processes. Default 0, also if negative: the
-	// origin does not lag. New panics if it is over a minute, because processes remember removals only for that long.
+	// origin does not lag. New panics if it is over a minute.
 	//
 	// A value that is loaded within OriginLag after a Set or Remove is cached only until that period is over, and is
 	// never served stale. So each change costs one extra load. See also [Changed], and [promise 11].
@@ -233,17 +221,13 @@ type Options struct {
 	// 0, also if negative: never. It does not correct the old values that it finds.
 	//
 	// At this interval, the process reloads one key that it owns, and compares the result with the cached value. It
-	// prefers keys that are in use, and pauses while loads are queued. It [counts the result] in [Stats].Verified,
-	// Mismatches and Unstable. If the load fails, the log says "a reload has failed".
+	// [counts the result] in [Stats].Verified, Mismatches and Unstable.
 	//
-	// A difference is a mismatch if it is still there after 5 seconds plus OriginLag, and the key was not set or
-	// removed meanwhile. A warning names the field, once a minute at most. With a node, VerifyEvery compares the
-	// serialized value, so only [Cache.Verify] notices that a caller has modified a value.
+	// A warning names the field that differs, once a minute at most. With a node, VerifyEvery compares the serialized
+	// value, so only [Cache.Verify] notices that a caller has modified a value.
 	//
-	// A Remove may be stuck behind a network partition. So no mismatch is counted while a member does not respond, nor
-	// for ten minutes after a member has crashed or was dropped, although equal values still count as Verified. But with
-	// SetPeers, a process whose list has never had a peer cannot know of a partition, and counts the writes behind it
-	// as mismatches.
+	// No mismatch is counted while a member does not respond, nor for ten minutes after a member has crashed or was
+	// dropped.
 	//
 	// Without a node, see also [Cache.Close].
 	//
@@ -256,10 +240,7 @@ type Options struct {
 	// in use take at most two thirds of the cluster's memory.
 	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within its own MaxBytes. It
-	// answers if the owner has failed or [is slow]. While a deploy changes the number, the processes with the lower
-	// number decline the extra replicas. See also [NodeOptions].Zone, and [the loads after a crash].
-	//
-	// A full cache keeps only the replicas of entries that peers keep requesting, and only if they fit.
+	// answers if the owner has failed or [is slow]. See also [NodeOptions].Zone, and [the loads after a crash].
 	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
@@ -294,14 +275,13 @@ type Options struct {
 	// returns.
 	//
 	// A value or "not found" that the loader returns after that time is not cached, because it may be incomplete. So
-	// give a query a shorter timeout of its own if the loader is to return a fallback. Only a batch loader that reports
-	// a failed key may still deliver its other values at that moment. They last five seconds at most, unless that key's
-	// error is a timeout of the context or of a socket.
+	// give a query a shorter timeout of its own if the loader is to return a fallback. A batch that reports a failed
+	// key is an exception: see [the limits on TTLs].
 	//
-	// A process whose loads are slow but succeed, as with an exhausted connection pool, keeps its keys. Their misses
-	// then time out in all processes. With a LoadTimeout near your callers' deadline, those loads fail instead, so the
-	// rule for [a process whose loads fail] protects its peers.
+	// One process with slow loads makes the misses of its keys time out everywhere. With a LoadTimeout near your
+	// callers' deadline, it counts as [a process whose loads fail] instead.
 	//
+	// [the limits on TTLs]: https://github.com/peercache/peercache/blob/main/docs/limits.md#ttls
 	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
 	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	LoadTimeout time.Duration
@@ -317,8 +297,7 @@ type Options struct {
 	// long in any other process. The writes of a cache with OnInvalidate are [never batched].
 	//
 	// The function may read from any cache, and gets the new values of its keys. To remove keys from another cache, it
-	// should pass a context that has ended, or two processes may wait for each other. It is simpler and cheaper if the
-	// writer removes from both caches.
+	// should pass a context that has ended, or two processes may wait for each other.
 	//
 	// Unlike the cache's own entries, your maps may be stale while the process is paused or cut off, for a second after
 	// that, and after Leave. They may also be stale at its start, until its peers have heard of it and can reach it.
