@@ -195,6 +195,9 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 	if o.Gossip == "" {
 		o.Gossip = net.JoinHostPort(u.Hostname(), membership.DefaultPort)
 	}
+	if err := cmp.Or(refusePassword("Gossip", o.Gossip), refusePassword("AdvertiseGossip", o.AdvertiseGossip)); err != nil {
+		return o, nil, err
+	}
 	_, gossipPort, err := net.SplitHostPort(o.Gossip)
 	if err == nil {
 		_, err = strconv.ParseUint(gossipPort, 10, 16)
@@ -228,6 +231,14 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 	return o, secrets, nil
 }
 
+// refusePassword returns an error if the address in an option has a user or a password, which other errors would quote.
+func refusePassword(option, addr string) error {
+	if at := strings.LastIndex(addr, "@"); at >= 0 {
+		return fmt.Errorf("peercache: NodeOptions.%s %q is not a host:port: leave out the scheme, the user and the password", option, "…"+addr[at:])
+	}
+	return nil
+}
+
 // clusterName returns Cluster or its default.
 func (opts *NodeOptions) clusterName() (string, error) {
 	name := cmp.Or(opts.Cluster, defaultCluster)
@@ -244,7 +255,7 @@ func (opts *NodeOptions) advertised() (host string, port uint16, err error) {
 	}
 	host, digits, _ := net.SplitHostPort(opts.AdvertiseGossip)
 	number, err := strconv.ParseUint(digits, 10, 16)
-	if err != nil || number == 0 || host != "" && address.IsWildcard(host) || strings.ContainsAny(host, "/ @") {
+	if err != nil || number == 0 || host != "" && address.IsWildcard(host) || strings.ContainsAny(host, "/ ") {
 		return "", 0, fmt.Errorf("peercache: NodeOptions.AdvertiseGossip %q is not a host:port that peers can connect to, "+
 			"such as 10.0.0.5:17946", opts.AdvertiseGossip)
 	}

@@ -114,6 +114,17 @@ func TestNodesShareThroughMappedGossipPorts(t *testing.T) {
 	wantShared(t, nodes[0], nodes[1])
 }
 
+func TestErrorAboutGossipAddressOmitsPassword(t *testing.T) {
+	for _, addr := range []string{"http://me:hidden@host:7946", "me:hidden@host", "hidden@host:7946"} {
+		for name, opts := range map[string]*peercache.NodeOptions{"Gossip": {Gossip: addr}, "AdvertiseGossip": {AdvertiseGossip: addr}} {
+			_, err := peercache.NewNode("http://127.0.0.1:7947", opts)
+			if err == nil || strings.Contains(err.Error(), "hidden") || !strings.Contains(err.Error(), "NodeOptions."+name) {
+				t.Errorf("%s %s: the error is %v, want one with the option and without the password", name, addr, err)
+			}
+		}
+	}
+}
+
 func TestBadAdvertiseGossipIsRefused(t *testing.T) {
 	for _, addr := range []string{"17946", "10.0.0.5", "10.0.0.5:0", "10.0.0.5:70000", "0.0.0.0:1", "[::]:1", "http://a:1", "a b:1"} {
 		_, err := peercache.NewNode("http://127.0.0.1:7947", &peercache.NodeOptions{AdvertiseGossip: addr, Insecure: true})
