@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/store"
@@ -416,7 +417,8 @@ func (o *Options) config(name string) *engine.Config {
 		cfg.Forward = o.Client.forwarder(name)
 	}
 	if o.OnInvalidate != nil {
-		cfg.OnInvalidate = func(keys []string, prefix string) { o.notify(name, keys, prefix) }
+		var panicLines clock.Limiter
+		cfg.OnInvalidate = func(keys []string, prefix string) { o.notify(name, keys, prefix, &panicLines) }
 	}
 	if n := o.Node; n != nil {
 		cfg.Identity = consistenthash.Seed(n.opts.Cluster + "/" + name)
@@ -438,14 +440,14 @@ func (o *Options) verifyConfig(cfg *engine.Config, compare func(a, b store.Ref) 
 
 // notify calls OnInvalidate, with copies of the keys: it may keep them. On a node, that may be on a goroutine of the
 // library, where a panic would end the process.
-func (o *Options) notify(cache string, keys []string, prefix string) {
+func (o *Options) notify(cache string, keys []string, prefix string, panicLines *clock.Limiter) {
 	i := Invalidation{slices.Clone(keys), strings.Clone(prefix)}
 	for n, key := range keys {
 		i.Keys[n] = strings.Clone(key)
 	}
 	if o.Node != nil {
 		defer func() {
-			if v := recover(); v != nil {
+			if v := recover(); v != nil && panicLines.Allow() {
 				o.Node.logger.Error("peercache: OnInvalidate panicked", "cache", cache, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 			}
 		}()

@@ -358,3 +358,24 @@ func TestEachCacheLogsOnePanicAMinute(t *testing.T) {
 		})
 	}
 }
+
+func TestPanicOfOnInvalidateIsLoggedOnceAMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var stacks stackCounter
+		c := cachetest.NewClusterWith(t, 2, func(_ int, opts *peercache.NodeOptions) {
+			opts.Logger = slog.New(slog.NewTextHandler(&stacks, nil))
+		})
+		caches := cachetest.Caches[string](c, "a", nil, &peercache.Options{OnInvalidate: func(peercache.Invalidation) { panic("a bug") }})
+		for minute := range 2 {
+			for range 10 {
+				if err := caches[0].Remove(t.Context(), "k"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(time.Minute)
+			if got := stacks.Swap(0); got != 2 {
+				t.Errorf("minute %d: two processes have logged %d stacks, want 2", minute, got)
+			}
+		}
+	})
+}
