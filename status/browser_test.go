@@ -424,6 +424,29 @@ func (b *browser) wantUpdate() {
 	}
 }
 
+// During a deploy or after a rollback, a process of v0.11.0 may answer at the same address. Its header is not a live part.
+func TestOpenPageTakesUpdatesFromOlderRelease(t *testing.T) {
+	testtier.Processes(t)
+	testtier.Slow(t)
+	b := openBrowser(t)
+	page := get(t, status.Handler(nil, nil), "").Body.String()
+	older := strings.Replace(page, `<h1 id="cluster" data-live>`, "<h1>", 1)
+	if older == page {
+		t.Fatal("the header has changed: the test proves nothing")
+	}
+	var isOpen atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if isOpen.Swap(true) {
+			fmt.Fprint(w, older)
+		} else {
+			fmt.Fprint(w, page)
+		}
+	}))
+	t.Cleanup(server.Close)
+	b.open(server.URL + "/")
+	b.wantUpdate()
+}
+
 func TestPageWithLongNamesWorksBehindLogin(t *testing.T) {
 	if *screenshots == "" {
 		testtier.Processes(t)

@@ -53,8 +53,8 @@
     }
     addQueryToLinks(page);
     for (const part of document.querySelectorAll("[data-live]")) {
-      const next = page.getElementById(part.id);
-      if (next.outerHTML !== part.outerHTML && (part === verdict || !hasSelectedText(part))) {
+      const next = page.getElementById(part.id); // missing if a process of another release has answered without this part
+      if (next && next.outerHTML !== part.outerHTML && (part === verdict || !hasSelectedText(part))) {
         part.className = next.className;
         part.replaceChildren(...next.childNodes);
       }
