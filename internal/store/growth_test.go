@@ -3,9 +3,12 @@ package store
 import (
 	"fmt"
 	"iter"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/peercache/peercache/internal/base/clock"
 )
 
 // slowScans is an LRU whose scans take as long as those of many millions of entries.
@@ -90,5 +93,25 @@ func TestOnlyStoreWithReplicasCountsEvictedBytes(t *testing.T) {
 		if got := s.EvictedBytes(); got != want {
 			t.Errorf("with %d replicas, EvictedBytes = %d, want %d", replicas, got, want)
 		}
+	}
+}
+
+func TestEvictionOfLargeCopyIsReported(t *testing.T) {
+	const limit = 1 << 20
+	var reported []uint64
+	s, _ := newMember(func(cfg *Config) {
+		cfg.NoRoom = func(keyHash uint64, _, _ int64) { reported = append(reported, keyHash) }
+	})
+	s.Resize(limit)
+	fetch := start(t, s, "large", How{Source: Fetch, Ring: s.Ring().Version})
+	accept(s, "large", resultOf(s, string(make([]byte, limit/4)), time.Hour), FetchProof(fetch))
+	if e, _, ok := s.Look("large", clock.Now()); !ok || !e.IsCopy() || len(reported) > 0 {
+		t.Fatalf("an empty store has no copy, or reports %v", reported)
+	}
+	for i := range 16 {
+		setBytes(s, fmt.Sprint(i), string(make([]byte, limit/16)))
+	}
+	if want := []uint64{s.Hash("large")}; !slices.Equal(reported, want) {
+		t.Errorf("the store reports the keys %v, want %v", reported, want)
 	}
 }
