@@ -12,7 +12,7 @@
 //
 //	view.go      finds the slots that have new holders in a new ring; marks.go records them
 //	sweep.go     walks the caches, and queues the keys of marked slots
-//	outbox.go    sends a peer's queue in batches; after failures it marks their slots again
+//	outbox.go    sends a peer's queue in batches; after a failure it marks their slots again
 //	sender.go    reads the entries of a batch from their cache, and makes the request
 //	declines.go  entries that a peer has declined wait until one of the two rings changes
 //	pace.go      a background sweep gives way to Gets

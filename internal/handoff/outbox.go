@@ -24,10 +24,6 @@ const (
 	minRetryDelay        = 25 * time.Millisecond
 	maxRetryDelay        = 2 * time.Second
 	maxRetryDelayLeaving = 250 * time.Millisecond
-
-	// A peer is down for long when the delay has grown to longDownDelay. That takes six failures in a row, or over two
-	// seconds of silence.
-	longDownDelay = maxRetryDelayLeaving
 )
 
 // A queuedEntry names a cache entry that waits to be sent. If the entry goes to several peers, their outboxes share one
@@ -86,7 +82,6 @@ type outbox struct {
 	deferred, deferredStale int64          // fresh and stale entries that were left to the next sweep
 	sending                 bool           // the sending goroutine is running
 	down                    bool           // the last request has failed
-	downForLong             bool           // see longDownDelay; valid while down
 }
 
 func newOutbox(m *Mover, peer string) *outbox {
@@ -108,11 +103,8 @@ func (o *outbox) awaitRoomLocked(ctx context.Context) {
 // enqueueLocked queues an entry, and starts the sending goroutine if it is not running. If the queue is full or the
 // peer is down, it leaves the entry to the next sweep instead. Entries with the reasons Replaced and Rescued are queued
 // even for a peer that is down, because a sweep finds neither missing entries nor copies.
-//
-// An entry that was just loaded also stays queued during a short failure. A sweep would send all entries of its slot
-// again, which are dozens in a cache of millions.
 func (o *outbox) enqueueLocked(e *queuedEntry) {
-	if o.down && e.why == Held && (o.downForLong || e.foundBySweep()) || o.queueWeight >= maxQueue {
+	if o.down && e.why == Held || o.queueWeight >= maxQueue {
 		o.deferToSweepLocked(e)
 		return
 	}
@@ -318,8 +310,8 @@ func (o *outbox) awaitRecovery(c Cache, err error) {
 	o.mover.wakeLocked()
 }
 
-// markDown notes that the peer is down, and leaves queued entries to the next sweep by the rules of enqueueLocked.
-// If this process is leaving and err shows that the peer is gone too, the peer is removed from the view. markDown
+// markDown notes that the peer is down, and leaves the queued entries to the next sweep, as far as a sweep would find
+// them. If this process is leaving and err shows that the peer is gone too, the peer is removed from the view. markDown
 // reports whether the outbox is still open.
 func (o *outbox) markDown(err error) bool {
 	m := o.mover
@@ -330,7 +322,6 @@ func (o *outbox) markDown(err error) bool {
 	}
 	queue := o.queue
 	o.down, o.queue, o.queueWeight, o.queuedBySweep = true, nil, 0, 0
-	o.downForLong = o.retryDelay >= longDownDelay
 	for _, e := range queue {
 		o.enqueueLocked(e)
 		m.releaseLocked(e)

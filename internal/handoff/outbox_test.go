@@ -182,43 +182,6 @@ func TestEntriesAreSentAgainAfterPassingFailure(t *testing.T) {
 	}
 }
 
-// A sweep would send all entries of the slots again: in a cache of millions, dozens for each entry that the peer lacks.
-func TestShortFailureOfPeerCostsNoSweep(t *testing.T) {
-	inBubble(t, "ab", func(t *testing.T, p *process) {
-		c, keys := p.newCache(1), keysOwnedBy("a", "ab", 2)
-		p.setPeers("b", func(ctx context.Context, _ *wire.Push) (*wire.Response, error) {
-			sleep(ctx, 300*time.Millisecond) // the transport's patience with a silent peer
-			return nil, errBroken
-		})
-		for i := range keys { // one before the failure, and one after it
-			c.load(keys[i : i+1])
-			elapse(time.Second)
-		}
-		p.setPeers("b", accepts)
-		elapse(time.Minute)
-		p.wantReceived("b", keys)
-		if walked, _ := c.counters(); walked != 0 {
-			t.Errorf("sweeps have visited %d entries, want none", walked)
-		}
-	})
-}
-
-func TestLongFailureOfPeerFreesQueueForEntriesThatNoSweepFinds(t *testing.T) {
-	inBubble(t, "ab", func(_ *testing.T, p *process) {
-		p.setPeers("b", fails(errBroken))
-		c, keys := p.newCache(1), keysOwnedBy("a", "ab", 3)
-		c.load(keys[:1])
-		for range maxQueue {
-			p.Place(c, keys[1], Held) // without an entry, which saves the requests
-		}
-		elapse(time.Second)
-		p.Place(c, keys[2], Replaced)
-		p.setPeers("b", accepts)
-		elapse(time.Minute)
-		p.wantReceived("b", keys[:1], keys[2:])
-	})
-}
-
 // pausesBetween returns the milliseconds between the requests.
 func pausesBetween(pushes []recordedPush) (ms []int64) {
 	for i := 1; i < len(pushes); i++ {
