@@ -76,7 +76,7 @@ type outbox struct {
 	slotsToSweep            marks          // the slots in which the peer may lack entries, for the next sweep
 	slotsInSweep            marks          // the slots that the current sweep has taken over from slotsToSweep
 	declines                declineState   // the slots in which the peer has declined entries
-	queue                   []*queuedEntry // begins with the batch that is being sent
+	queue                   []*queuedEntry // includes the batch that is being sent
 	queueWeight             int            // of the keys in the queue: see wire.Weight
 	queuedBySweep           int            // entries in the queue for which foundBySweep is true
 	deferred, deferredStale int64          // fresh and stale entries that were left to the next sweep
@@ -145,15 +145,16 @@ func (o *outbox) run() {
 	}
 }
 
-// nextBatch returns the entries at the head of the queue that can share a request: they belong to one cache, and either
-// all or none of them are Rescued. They stay in the queue. If the batch is empty, the sending goroutine must end.
+// nextBatch returns the oldest entry of the queue, and the next ones that can share its request: they belong to one cache,
+// and either all or none of them are Rescued. They stay in the queue. If the batch is empty, the sending goroutine must end.
+//
+// It passes over the entries of other caches. Otherwise caches that load in turns would send one entry for each round trip.
 func (o *outbox) nextBatch() []*queuedEntry {
 	o.mover.mu.Lock()
 	defer o.mover.mu.Unlock()
-	batch := o.queue[:min(len(o.queue), wire.MaxKeys)]
-	differs := func(e *queuedEntry) bool {
-		return e.cache != batch[0].cache || (e.why == Rescued) != (batch[0].why == Rescued)
-	}
+	batch := slices.Clone(o.queue[:min(len(o.queue), wire.MaxKeys)])
+	batch = slices.DeleteFunc(batch, func(e *queuedEntry) bool { return e.cache != o.queue[0].cache })
+	differs := func(e *queuedEntry) bool { return (e.why == Rescued) != (batch[0].why == Rescued) }
 	if n := slices.IndexFunc(batch, differs); n >= 0 {
 		batch = batch[:n]
 	}
@@ -269,7 +270,7 @@ func (o *outbox) updateStats(first *queuedEntry, result pushResult) {
 	}
 }
 
-// dequeue removes a batch from the head of the queue.
+// dequeue removes a batch from the queue. The entries that the batch has passed over keep their order.
 func (o *outbox) dequeue(batch []*queuedEntry) {
 	o.mover.mu.Lock()
 	defer o.mover.mu.Unlock()
@@ -283,7 +284,10 @@ func (o *outbox) dequeue(batch []*queuedEntry) {
 		o.queueWeight -= wire.Weight(e.key)
 		o.mover.releaseLocked(e)
 	}
-	clear(batch)
+	head := o.queue[:1+slices.Index(o.queue, batch[len(batch)-1])]
+	passedOver := slices.DeleteFunc(head, func(e *queuedEntry) bool { return e.cache == batch[0].cache })
+	copy(head[len(batch):], passedOver) // so the rest of a long queue need not move
+	clear(head[:len(batch)])
 	o.queue = o.queue[len(batch):]
 	o.mover.wakeLocked()
 }

@@ -369,6 +369,26 @@ func TestPushHasEntriesOfOneCacheAndOnlyRescueMustBeAccepted(t *testing.T) {
 	})
 }
 
+func TestReplicasKeepUpWithCachesThatLoadInTurns(t *testing.T) {
+	const roundTrip = time.Millisecond
+	for _, n := range []int{2, 10} {
+		inBubble(t, "ab", func(_ *testing.T, p *process) {
+			p.setPeers("b", after(roundTrip, accepts))
+			var caches []*fakeCache
+			for range n {
+				caches = append(caches, p.newCache(1))
+			}
+			keys := keysOwnedBy("a", "ab", 200)
+			for i := range keys {
+				caches[i%n].load(keys[i : i+1])
+				elapse(roundTrip / 4)
+			}
+			elapse(time.Duration(n+1) * roundTrip)
+			p.wantReceived("b", keys)
+		})
+	}
+}
+
 func TestPushIsFullAtOneMebibyte(t *testing.T) {
 	inBubble(t, "ab", func(t *testing.T, p *process) {
 		p.setPeers("b", after(time.Millisecond, accepts))
