@@ -63,6 +63,11 @@ func (e *queuedEntry) id() entryID { return entryID{e.cache, e.key} }
 // [Mover.Spread] forwards, a sweep of the peer that pushed it. Only sweeps give an entry a heat, which is at least 1.
 func (e *queuedEntry) foundBySweep() bool { return e.heat > 0 }
 
+// anyFoundBySweep reports whether a batch has entries of a sweep. It may begin with an entry that was just loaded.
+func anyFoundBySweep(batch []*queuedEntry) bool {
+	return slices.ContainsFunc(batch, (*queuedEntry).foundBySweep)
+}
+
 // An outbox sends entries to one peer, one request at a time. So Gets compete with at most one handoff request for the
 // network path to the peer.
 type outbox struct {
@@ -213,7 +218,7 @@ func (o *outbox) finishBatch(batch []*queuedEntry, result pushResult, v *view) {
 			e.cache.Demote(entry, func() bool { return m.view.Load() == e.nonHolderView })
 		}
 	}
-	o.updateStats(batch[0], result)
+	o.updateStats(batch, result)
 	o.dequeue(batch)
 	if result.accepted > 0 {
 		o.retryDelay = 0
@@ -245,21 +250,21 @@ func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) 
 			m.leave.recordAnswerLocked(e, result.refusal(i))
 		}
 	}
-	if len(givenUp) > 0 && batch[0].foundBySweep() {
+	if len(givenUp) > 0 && anyFoundBySweep(batch) {
 		m.noteFreeingLocked()
 	}
 	return givenUp
 }
 
-// updateStats counts the entries that the peer has stored or dropped, and logs if the peer is full. first is the first entry of their batch.
-func (o *outbox) updateStats(first *queuedEntry, result pushResult) {
-	m, c := o.mover, first.cache
+// updateStats counts the entries of a batch that the peer has stored or dropped, and logs if the peer is full.
+func (o *outbox) updateStats(batch []*queuedEntry, result pushResult) {
+	m, c := o.mover, batch[0].cache
 	c.Delivered(result.accepted - result.dropped)
 	m.sent.Add(int64(result.accepted - result.dropped))
 	m.leftBehind.Add(int64(result.dropped))
 	switch {
 	case result.dropped == 0:
-	case first.foundBySweep() && !c.CanReload() && !m.Leaving(): // a leave warns at its end
+	case anyFoundBySweep(batch) && !c.CanReload() && !m.Leaving(): // a leave warns at its end
 		if m.lossLog.Allow() {
 			m.cluster.Logger().Warn("peercache: a peer has no room for a handoff, so a cache without a loader may lose values: "+
 				"raise MaxBytes, or wait a few seconds between the start of a new process and the stop of an old one", "cache", c.Name(), "peer", o.sender.peer)

@@ -389,6 +389,25 @@ func TestReplicasKeepUpWithCachesThatLoadInTurns(t *testing.T) {
 	}
 }
 
+func TestCacheWithLargeValuesDoesNotStarveAnother(t *testing.T) {
+	const roundTrip = time.Millisecond
+	inBubble(t, "ab", func(_ *testing.T, p *process) {
+		p.setPeers("b", after(roundTrip, accepts))
+		large, small, keys := p.newCache(1), p.newCache(1), keysOwnedBy("a", "ab", 41)
+		large.value = make([]byte, fullPushBytes/2) // so a request has only two entries of a batch
+		first, largeKeys, smallKeys := large.load(keys[:1]), keys[1:21], keys[21:]
+		elapse(0) // the other keys wait for this request
+		for i := range largeKeys {
+			large.load(largeKeys[i : i+1])
+			small.load(smallKeys[i : i+1])
+		}
+		elapse(3 * roundTrip)
+		p.wantReceived("b", first, largeKeys[:2], smallKeys)
+		elapse(time.Minute)
+		p.wantReceived("b", keys)
+	})
+}
+
 func TestPushIsFullAtOneMebibyte(t *testing.T) {
 	inBubble(t, "ab", func(t *testing.T, p *process) {
 		p.setPeers("b", after(time.Millisecond, accepts))

@@ -62,7 +62,7 @@ func (m *Mover) awaitRoomAtPeer(ctx context.Context) bool {
 func (m *Mover) canWaitForRoomLocked(batch []*queuedEntry, firstSent int64) bool {
 	now := clock.Now()
 	switch {
-	case !batch[0].foundBySweep() || now >= clock.After(firstSent, roomPatience):
+	case !anyFoundBySweep(batch) || now >= clock.After(firstSent, roomPatience):
 		return false
 	case m.leave != nil:
 		return now < m.leave.waitsUntil

@@ -84,3 +84,20 @@ func TestProcessExpectsRoomOnlyWhileItGivesUpEntries(t *testing.T) {
 		})
 	}
 }
+
+func TestLeaveWaitsForRoomIfBatchBeginsWithLoadedEntry(t *testing.T) {
+	inBubble(t, "ab", func(t *testing.T, p *process) {
+		p.setPeers("b", after(time.Millisecond, hasNoRoomYet))
+		time.AfterFunc(time.Second, func() { p.setPeers("b", accepts) })
+		c, other, keys := p.newCache(0), p.newCache(0), keysOwnedBy("b", "ab", 3)
+		held := c.store(keysOwnedBy("a", "ab", 500))
+		other.load(keys[:1])
+		elapse(0) // the other keys wait for this request
+		c.load(keys[1:2])
+		other.load(keys[2:])
+		p.Leave(t.Context())
+		if _, delivered := c.counters(); delivered < len(held) {
+			t.Errorf("%d entries are delivered, want at least %d", delivered, len(held))
+		}
+	})
+}
