@@ -32,6 +32,10 @@ func (t *trial[V]) fill() error {
 			return err
 		}
 	}
+	// A node that has paused for 300 ms gets many entries again, in the background. That handoff rests between its requests.
+	if !becomesIdle(10*t.cellTime(), patience/2) {
+		return errors.New("the nodes keep working after the fill: use a quieter machine")
+	}
 	return nil
 }
 

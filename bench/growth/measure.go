@@ -134,16 +134,19 @@ func (j job) cellTime() time.Duration {
 	return 100 * time.Millisecond
 }
 
-// awaitIdle waits until the process uses less than a tenth of a core, but for two seconds at most.
-func (j job) awaitIdle() {
-	pause := j.cellTime() / 5
-	for range 100 {
+// awaitIdle waits until the process is idle, but for two seconds at most.
+func (j job) awaitIdle() { becomesIdle(j.cellTime()/5, 20*j.cellTime()) }
+
+// becomesIdle waits until the process uses less than a tenth of a core during a pause. It returns false after the timeout.
+func becomesIdle(pause, timeout time.Duration) bool {
+	for range timeout / pause {
 		before := cpuTime()
 		time.Sleep(pause)
 		if cpuTime()-before < pause/10 {
-			return
+			return true
 		}
 	}
+	return false
 }
 
 // A recorder counts calls.
