@@ -69,8 +69,8 @@ func comparePageWithLoop[K comparable](t *testing.T, node *peercache.Node, key f
 	for _, n := range []int{1, 100, 1100} {
 		keys := pageOf(n, key)
 		var ofPage, ofLoop map[K]string
-		page := testing.AllocsPerRun(5, func() { ofPage, _ = cache.GetMany(t.Context(), keys) })
-		loop := testing.AllocsPerRun(5, func() {
+		page := leastAllocs(func() { ofPage, _ = cache.GetMany(t.Context(), keys) })
+		loop := leastAllocs(func() {
 			ofLoop = make(map[K]string, len(keys))
 			for _, key := range keys {
 				ofLoop[key], _ = cache.Get(t.Context(), key)
@@ -83,6 +83,16 @@ func comparePageWithLoop[K comparable](t *testing.T, node *peercache.Node, key f
 			t.Errorf("%d keys like %v: GetMany allocates %.0f times and a loop of Gets %.0f times, want 12 more at most", n, keys[0], page, loop)
 		}
 	}
+}
+
+// leastAllocs returns the fewest allocations of several calls of f. An average would include those of other goroutines,
+// and those of a sync.Pool that the garbage collector has just emptied.
+func leastAllocs(f func()) float64 {
+	least := testing.AllocsPerRun(1, f)
+	for range 4 {
+		least = min(least, testing.AllocsPerRun(1, f))
+	}
+	return least
 }
 
 func TestHitsAddNoAllocationsToMissesOfTheirPage(t *testing.T) {
