@@ -24,6 +24,7 @@ import (
 	"github.com/peercache/peercache/blob/internal/servertest"
 
 	"github.com/peercache/peercache/blob/s3"
+	"github.com/peercache/peercache/internal/testport"
 )
 
 const (
@@ -79,7 +80,7 @@ type store struct {
 }
 
 func startMinIO(t *testing.T) store {
-	program, addr, dir := servertest.Find(t, "minio"), servertest.Addr(t), t.TempDir()
+	program, addr, dir := servertest.Find(t, "minio"), testport.Addr(t), t.TempDir()
 	servertest.Start(t, addr, []string{
 		"HOME=" + dir, "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + secret,
 		"MINIO_UPDATE=off", "MINIO_CALLHOME_ENABLE=off", "MINIO_BROWSER=off", // it calls no other host, and has no other port

@@ -28,17 +28,6 @@ func Find(t *testing.T, program string) string {
 	return ""
 }
 
-// Addr returns a free address on loopback.
-func Addr(t *testing.T) string {
-	t.Helper()
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
-
 // Start runs a server until the test ends, and returns when it accepts connections at addr. The server gets only the
 // variables of env, so that no setting of the user's leads it to another host.
 func Start(t *testing.T, addr string, env []string, program string, args ...string) {

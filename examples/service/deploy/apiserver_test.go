@@ -171,16 +171,17 @@ func (s *apiServer) kubectl(t *testing.T, input string, args ...string) (string,
 	return string(out), nil
 }
 
-// freeAddrs returns n different addresses on loopback at which no process listens.
+// freeAddrs returns n different addresses on loopback at which no process listens. Their ports are below those that
+// systems give out for port 0, so that no other test takes one meanwhile.
 func freeAddrs(t *testing.T, n int) (addrs []string) {
 	t.Helper()
-	for range n {
-		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
+	for port := 20_000 + os.Getpid()*n%10_000; port < 32_000 && len(addrs) < n; port++ {
+		if l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", fmt.Sprint("127.0.0.1:", port)); err == nil && l.Close() == nil {
+			addrs = append(addrs, l.Addr().String())
 		}
-		defer l.Close()
-		addrs = append(addrs, l.Addr().String())
+	}
+	if len(addrs) < n {
+		t.Fatal("found too few free ports")
 	}
 	return addrs
 }

@@ -102,7 +102,7 @@ func checkImports(sources []source) (findings []string) {
 			if hasRow {
 				allowed = slices.Contains(strings.Fields(row), imported) || s.isTest() && imported == dir
 			}
-			allowed = allowed || s.isTest() && slices.Contains(strings.Fields("internal/releasetest internal/testtier "+testsMayImport[dir]), imported)
+			allowed = allowed || s.isTest() && slices.Contains(strings.Fields("internal/releasetest internal/testport internal/testtier "+testsMayImport[dir]), imported)
 			if ours && !allowed {
 				findings = append(findings, s.at(spec)+dir+" must not import "+imported)
 			}

@@ -21,7 +21,7 @@ import (
 const module = "github.com/peercache/peercache"
 
 // mayImport lists, for a package, the packages of ours that it may import. Its tests may also
-// import the package itself. All tests may import internal/releasetest and internal/testtier. Packages without a row:
+// import the package itself. All tests may import internal/releasetest, internal/testport and internal/testtier. Packages without a row:
 //   - The root and the others below internal may import everything.
 //   - All others use the public API only: cachetest, compat, examples, and the modules beside this one.
 var mayImport = map[string]string{
