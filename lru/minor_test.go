@@ -102,22 +102,28 @@ func TestUpdateChangesPriority(t *testing.T) {
 				shards, c.MinorBytes(), c.Bytes(), 99*one, 999*one)
 		}
 
+		var grown string // any minor entry: the random hash decides which one the first Update has evicted
+		for key, v := range c.All(0) {
+			if v.Minor {
+				grown = key
+			}
+		}
 		// From minor to a large major entry: the other minor entries are evicted first,
 		// then major ones.
-		if !become(c, "m099", major(100+120*one, never)) {
+		if !become(c, grown, major(100+120*one, never)) {
 			t.Error("Update of a minor entry to a large major one = false, want true")
 		}
 		if majors, minors := count(c); majors != 880 || minors != 0 {
 			t.Errorf("%d shards, minor to large: %d major and %d minor entries, want 880 and 0", shards, majors, minors)
 		}
 
-		if become(c, "m099", minor(100+120*one, never)) {
+		if become(c, grown, minor(100+120*one, never)) {
 			t.Error("Update to a minor entry of more than MinorBytes = true, want false")
 		}
-		if v, ok := c.Peek("m099", 0); !ok || v.Minor || c.MinorBytes() != 0 || c.Bytes() != 1000*one {
+		if v, ok := c.Peek(grown, 0); !ok || v.Minor || c.MinorBytes() != 0 || c.Bytes() != 1000*one {
 			t.Errorf("%d shards, after a failed Update: %v, %t, want the old entry", shards, v, ok)
 		}
-		if !become(c, "m099", minor(100+99*one, never)) || c.MinorBytes() != 100*one || c.Bytes() != 979*one {
+		if !become(c, grown, minor(100+99*one, never)) || c.MinorBytes() != 100*one || c.Bytes() != 979*one {
 			t.Errorf("%d shards, to all of MinorBytes: MinorBytes(), Bytes() = %d, %d, want %d, %d",
 				shards, c.MinorBytes(), c.Bytes(), 100*one, 979*one)
 		}
