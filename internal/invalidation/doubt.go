@@ -17,8 +17,8 @@ import (
 //   - If it ends in another way, all values from before that end stay in doubt, until such a peer is found after all. A
 //     newcomer knows nothing of the missed Removes, and neither a Leave nor the proof of a death brings them.
 //
-// Epochs wrap around after 36 hours of a cut-off or of reprieves. A value that has been neither read nor expired for so long may
-// then look recent.
+// Epochs wrap around after 36 hours of a cut-off or of reprieves. A value that has been neither reloaded nor expired for so
+// long may then look recent. In a cache without a loader, a read reloads nothing.
 
 const (
 	// While the process is cut off, a new epoch begins after epochTime, and it trusts the values of the last

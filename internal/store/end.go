@@ -189,6 +189,7 @@ func (s *Store) settleLocked(c *Call, r *Result) {
 	case r.remembered != nil && !s.Has(c.key) && !s.keepsCopyForCutOff(c.key): // the reloads of these have pauses of their own
 		s.rememberFailureLocked(c, r)
 	case !keeps && s.staleFor == 0 && !s.fence.HasDoubts(): // there can be no stale or doubted entry
+	case r.Entry.miss == NotLoaded: // the origin has said nothing, so an entry in doubt may yet be current
 	case failed:
 		s.PostponeReload(c.key)
 	case !r.Entry.IsHeld() && s.hasBetterLocked(c, &r.Entry):
