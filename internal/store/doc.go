@@ -25,7 +25,8 @@
 //	role       it begins with                               it ends with
 //	Owned      a load, Set or push of a key of this         Entrust, MarkHandedOff, Demote, or a read under a ring
 //	           process, or Adopt after an owner's death     in which the key is another's: then it is a Copy
-//	Entrusted  Entrust: its holders do not have it yet      Demote, when they have it; MarkHandedOff
+//	Entrusted  Entrust: its holders do not have it yet;     Demote, when they have it; MarkHandedOff
+//	           that read, in a leave or if it is protected
 //	HandedOff  MarkHandedOff, while the process leaves      the end of the process; it is served, but not sent again
 //	Copy       a fetch, a load in place of an owner, or     Adopt
 //	           Demote

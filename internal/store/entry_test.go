@@ -33,6 +33,8 @@ func TestRoleOfEntryChangesAsDocumented(t *testing.T) {
 		"demote other value": func() { s.Demote(Sent{Key: "k", Bytes: "w"}, func() bool { return true }) },
 		"lose key":           func() { s.rings.Store(s.Ring().Next(self, []consistenthash.Node{{ID: "other"}}, clock.Now())) },
 		"end grace":          func() { time.Sleep(ring.Grace) },
+		"begin to leave":     func() { s.rings.Store(s.Ring().InStage(lifecycle.Leaving, clock.Now())) },
+		"protect":            func() { s.update("k", clock.Now(), (*Entry).Protect) },
 		"leave last":         func() { s.rings.Store(s.Ring().InStage(lifecycle.LeftLast, clock.Now())) },
 	}
 	for _, tt := range []struct {
@@ -55,6 +57,9 @@ func TestRoleOfEntryChangesAsDocumented(t *testing.T) {
 		{[]string{"load", "demote other value"}, Owned},
 		{[]string{"load", "lose key"}, Owned},
 		{[]string{"load", "lose key", "end grace"}, Copy},
+		{[]string{"load", "begin to leave", "lose key", "end grace"}, Entrusted},
+		{[]string{"load", "begin to leave", "lose key", "hand off", "end grace"}, Copy},
+		{[]string{"set", "protect", "lose key", "end grace"}, Entrusted},
 		{[]string{"load", "leave last"}, Copy},
 		{[]string{"load", "entrust", "lose key", "end grace"}, Entrusted},
 		{[]string{"load", "entrust", "adopt"}, Entrusted},

@@ -242,6 +242,9 @@ func (s *Store) isBehindFence(e *Entry, at int64) bool {
 // Usually an entry becomes a Copy when its new holders have it: see [Store.Demote]. But they may never answer. So it
 // also becomes a Copy when neither this ring nor a recent one has the process in the key's preference list, unless the
 // entry is Entrusted. Until that is decided, every read of the entry comes here.
+//
+// A Copy is not handed off, so a handoff that takes longer than ring.Grace would lose the entry. It becomes Entrusted
+// instead if the process is leaving, or if no load could replace it.
 func (s *Store) reconsiderRole(key string, e Entry, r *ring.Ring, at int64) (_ Entry, ok bool) {
 	if !r.Stage.ServesMemory() {
 		return e, true // for a peer, whose request says which invalidations must have been applied
@@ -259,6 +262,9 @@ func (s *Store) reconsiderRole(key string, e Entry, r *ring.Ring, at int64) (_ E
 			e.makeCopy(clock.After(r.LeftAt, s.cfg.copyTTL()))
 		case !e.role.may(becomeCopy) || preferredUntil == clock.Never:
 			e.ring, e.lasts = r.Version, false
+		case preferredUntil <= at && e.role == Owned && (r.Stage == lifecycle.Leaving || e.isProtected):
+			e.ring = r.Version
+			e.role = Entrusted
 		case preferredUntil <= at:
 			e.ring = r.Version
 			e.makeCopy(clock.After(at, s.cfg.copyTTL()))
