@@ -317,6 +317,7 @@ type fakeCache struct {
 	items     map[string]item
 	walked    int // keys that Entries and Copies have yielded
 	delivered int
+	walkTime  time.Duration // that each walk over the fresh entries takes before it finds any
 }
 
 func (p *process) newCache(replicas int) *fakeCache {
@@ -346,6 +347,7 @@ func (c *fakeCache) Entries(inSlot func(int) bool, minHeat int, stale bool) iter
 	if stale {
 		return c.walk(inSlot, isStale, minHeat)
 	}
+	time.Sleep(c.walkTime)
 	return c.walk(inSlot, isEntry, minHeat)
 }
 

@@ -14,6 +14,9 @@ import (
 // Patience is how long a leaving process goes on with its handoff while no peer answers for any entry.
 const Patience = 5 * time.Second
 
+// walkProbeInterval is the pause and the timeout of probeDuringWalks. Several peers can be tried within Patience.
+const walkProbeInterval = time.Second
+
 // reportTimeout is the timeout of reportLeftBehind. It is short, because the deadline of the leave may have passed.
 const reportTimeout = 50 * time.Millisecond
 
@@ -40,7 +43,7 @@ type leaveState struct {
 	answered int64    // entries for which all their peers have answered
 	refused  int64    // answered entries whose last answer was a permanent refusal
 	refusal  error    // the reason for the last of these refusals
-	progress int64    // answers, one for each entry and peer, and requests to wait: see watchProgress
+	progress int64    // answers, one for each entry and peer, requests to wait, and probes: see watchProgress
 
 	waitsUntil int64 // until then batches may wait for room at a peer, by package clock
 }
@@ -169,6 +172,8 @@ func (m *Mover) handOff(ctx context.Context, total int64) (left int64, cause err
 	// slotsInSweep is not empty if BeginLeave has cancelled a background sweep.
 	needsSweep := func(o *outbox) bool { return o.needsSweepLocked() || !o.slotsInSweep.isEmpty() }
 	waits := func(o *outbox) bool { return !o.slotsToSweep.isEmpty() || len(o.queue) > 0 }
+	firstSweep, endFirstSweep := context.WithCancel(ctx)
+	defer endFirstSweep()
 	for sweepFinished := true; ; {
 		m.awaitLocked(ctx, func() bool { return m.anyLocked(needsSweep) || !m.anyLocked(waits) })
 		unanswered := max(total-m.leave.answered, 0)
@@ -185,7 +190,9 @@ func (m *Mover) handOff(ctx context.Context, total int64) (left int64, cause err
 			return unanswered + m.leave.refused, errNoPeer
 		case m.anyLocked(needsSweep):
 			m.mu.Unlock()
+			m.cluster.Go(func() { m.probeDuringWalks(firstSweep) })
 			sweepFinished = m.sweep(ctx, leaveHeatSteps...)
+			endFirstSweep()
 			m.mu.Lock()
 		case m.leave.refused > 0:
 			return m.leave.refused, m.leave.refusal
@@ -214,5 +221,38 @@ func (m *Mover) watchProgress(ctx context.Context, giveUp context.CancelCauseFun
 		timer := time.AfterFunc(Patience, func() { giveUp(errNoProgress) })
 		m.awaitLocked(ctx, func() bool { return m.leave.progress != before })
 		timer.Stop()
+	}
+}
+
+// probeDuringWalks probes the peers in turn until ctx ends, while none of them has entries to answer for. Each answer
+// counts as progress: with little CPU time, the walks over a large cache may find no entry of their heat for longer than
+// Patience. The walks themselves must not count, because a process that is cut off has to end within wire.MaxLeaveTime.
+//
+// It is only for the first sweep. A peer that answers probes and fails all batches causes sweeps without end.
+func (m *Mover) probeDuringWalks(ctx context.Context) {
+	for turn := 0; sleep(ctx, walkProbeInterval); turn++ {
+		m.mu.Lock()
+		awaitsAnswer := m.anyLocked(func(o *outbox) bool { return o.queuedBySweep > 0 })
+		m.mu.Unlock()
+		nodes, caches := m.view.Load().table.Nodes(), m.caches()
+		if awaitsAnswer || len(nodes) == 0 || len(caches) == 0 {
+			continue
+		}
+		prober := sender{mover: m, peer: nodes[turn%len(nodes)].ID}
+		probeCtx, cancel := context.WithTimeout(ctx, walkProbeInterval)
+		if _, err := prober.probe(probeCtx, slices.MaxFunc(caches, bySize)); err == nil {
+			m.noteProgress()
+		}
+		cancel()
+	}
+}
+
+// noteProgress notes that a peer answers, so that a leave does not lose its Patience.
+func (m *Mover) noteProgress() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.leave != nil {
+		m.leave.progress++
+		m.changed.Broadcast()
 	}
 }

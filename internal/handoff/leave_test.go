@@ -109,6 +109,31 @@ func TestLeaveSendsHottestEntriesAndSmallCachesFirst(t *testing.T) {
 	})
 }
 
+// The entries are cold, so only the last of six walks finds them.
+func TestSlowWalksEndLeaveOnlyIfPeersFail(t *testing.T) {
+	const walkTime = 2 * time.Second
+	for name, tt := range map[string]struct {
+		b, c        behavior
+		walks, left int
+	}{
+		"healthy":   {accepts, accepts, 6, 0},
+		"one hangs": {hangs, accepts, 6, 0},
+		"cut off":   {fails(errBroken), fails(errBroken), 3, 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, "abc", func(_ *testing.T, p *process) {
+				p.setPeers("b", tt.b)
+				p.setPeers("c", tt.c)
+				c := p.newCache(0)
+				c.walkTime = walkTime
+				c.store(keysOwnedBy("ac", "abc", 10))
+				p.leaveWithin(time.Minute, time.Duration(tt.walks)*walkTime)
+				p.wantLeftBehind(tt.left, errNoProgress)
+			})
+		})
+	}
+}
+
 func TestBeginLeaveGivesUpAllKeysAndSendsNothingYet(t *testing.T) {
 	inBubble(t, "a", func(t *testing.T, p *process) {
 		c := p.newCache(0)

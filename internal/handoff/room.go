@@ -49,12 +49,7 @@ func (m *Mover) noteFreeingLocked() { m.freesUntil = clock.After(clock.Now(), ro
 
 // awaitRoomAtPeer pauses before a batch is sent again whose peer has no room yet. It returns false if ctx has ended.
 func (m *Mover) awaitRoomAtPeer(ctx context.Context) bool {
-	m.mu.Lock()
-	if m.leave != nil { // the peer answers, so the leave must not lose its Patience
-		m.leave.progress++
-		m.changed.Broadcast()
-	}
-	m.mu.Unlock()
+	m.noteProgress()
 	return sleep(ctx, roomRetryDelay)
 }
 
