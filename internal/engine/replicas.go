@@ -20,7 +20,8 @@ import (
 // A hit of the owner's own callers is not noted, because it would get slower.
 //
 // Replicas that stay take memory. If they do not fit beside the entries in use, they would cost more loads every minute than they
-// save in a crash. inuse.go finds that out, and the owner then does all this only for one key in crowdedPart.
+// save in a crash. inuse.go finds that out, and the owner then does all this only for one key in crowdedPart,
+// or for none if the cache cannot reload.
 
 const (
 	// maxRequestedBytes bounds the memory of the noted keys, each with unconfirmedOverhead: about 50,000 keys. Those that find no
@@ -89,6 +90,9 @@ func (k *replicaKeeper) runRound() {
 		return
 	}
 	if !k.hasRoom() {
+		if !n.CanReload() { // each replica would evict a value for good (TestReplicasThatDoNotFitStopEvictingSessions)
+			return
+		}
 		maps.DeleteFunc(requested, func(string, struct{}) bool { return rand.N(crowdedPart) > 0 })
 	}
 	r, byHolder := n.store.Ring(), make(map[string][]replicaEntry)
