@@ -17,7 +17,9 @@ import (
 //
 //	noloader.go    startLoads             a load is a lease, or ends as "not found"
 //	               countClusterMiss       "not found" counts as a miss of the cluster
-//	               CanReload              a handoff warns of entries that find no room, unless GetOrLoad fills the cache
+//	               CanReload              unless GetOrLoad fills the cache: a handoff warns of entries that find no room,
+//	                                      no replica is restored without room, and previous owners are asked for
+//	                                      longer, also if they are unlisted
 //	load.go        newLoader              a free permit goes to a caller of GetOrLoad, and not to a new goroutine
 //	               deepen                 the lease passes a greater depth on to its attempt
 //	               noteCall               the process never counts as failing
@@ -62,7 +64,5 @@ func (m *missPath) countClusterMiss(r *store.Result) {
 
 // CanReload implements handoff.Cache. Of a guest it is not known.
 func (n *namedStore) CanReload() bool {
-	var s Stats
-	n.counters.addTo(&s)
-	return n.cfg.HasLoader() || s.Loads > 0 || n.guest != nil
+	return n.cfg.HasLoader() || n.guest != nil || n.counters.hasLoads()
 }

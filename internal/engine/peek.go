@@ -21,6 +21,10 @@ const (
 	// millisecond, or are busy.
 	peekTimeout = 50 * time.Millisecond
 
+	// lastChancePeekTimeout takes its place in a cache that cannot reload, where the Get would miss. A previous owner is
+	// busy with its handoff, and a CPU limit stops it for up to 100 ms. A dial waits as long for a silent peer.
+	lastChancePeekTimeout = 250 * time.Millisecond
+
 	// maxPeekBytes bounds the answer to a Peek. Entries beyond it are loaded.
 	maxPeekBytes = 8 << 20
 
@@ -39,9 +43,13 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	}
 	results := make(chan found)
 	waiting := 0
+	timeout := peekTimeout
+	if !n.CanReload() {
+		timeout = lastChancePeekTimeout
+	}
 	now := clock.Now()
 	for peer, calls := range byPeer {
-		until, keyBytes := clock.After(now, peekTimeout+n.cluster.RoundTrip(peer)), 0
+		until, keyBytes := clock.After(now, timeout+n.cluster.RoundTrip(peer)), 0
 		for chunk := range wire.Chunks(calls, (*store.Call).Key) {
 			if keyBytes >= maxPeekedKeyBytes {
 				break

@@ -42,7 +42,7 @@ func (m *missPath) askPreviousOwners(ctx context.Context, loads []*store.Call) {
 		}
 	}
 	if len(asked) > 0 {
-		go m.peekOrLoad(ctx, byOwner, asked) // which peekTimeout bounds
+		go m.peekOrLoad(ctx, byOwner, asked) // which the timeout of peekAll bounds
 	}
 	m.startLoads(ctx, rest)
 }
@@ -52,13 +52,20 @@ func (m *missPath) previousOwners(r *ring.Ring, load *store.Call, at int64) (own
 	if load.RefreshesAhead() {
 		return nil // they have at best the value that this load is to replace
 	}
-	members := m.cluster.Peers().Others()
 	for _, url := range r.PreviousOwners(m.Hash(load.Key()), peekedOwners, at) {
-		if len(owners) < peekedOwners && !slices.Contains(owners, url) && slices.Contains(members, url) && m.cluster.Healthy(url) {
+		if len(owners) < peekedOwners && !slices.Contains(owners, url) && m.mayPeekAt(url) {
 			owners = append(owners, url)
 		}
 	}
 	return owners
+}
+
+// mayPeekAt reports whether a previous owner is asked for entries. With SetPeers, a process is taken off the list before
+// it hands off its entries. But the list may also have dropped it for being slow or cut off, so a cache that can reload
+// prefers a load.
+func (m *missPath) mayPeekAt(url string) bool {
+	view := m.cluster.Peers()
+	return (view.IsMember(url) || view.MayBeHandingOff(url) && !m.CanReload()) && m.cluster.Healthy(url)
 }
 
 // peekOrLoad asks previous owners for the entries of loads, and then calls the loader for the keys that they did not have.

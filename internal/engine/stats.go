@@ -48,6 +48,15 @@ type counts struct {
 // mine returns the stripe of the calling goroutine.
 func (c *counters) mine() *counterStripe { return &c.stripes[stripe.OfGoroutine(len(c.stripes))] }
 
+func (c *counters) hasLoads() bool {
+	for i := range c.stripes {
+		if c.stripes[i].loads.Load() > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 func (c *counters) addTo(s *Stats) {
 	for i := range c.stripes { // all parts before their wholes, so that a part is never the greater
 		part := &c.stripes[i]

@@ -68,6 +68,9 @@ func (f *peerFailures) memberGone(member *peers.Record) {
 // The process is awaited only for some seconds after each of its syncs. In between, it is asked seldom. Only the process knows its
 // time to leave, so each of its answers prolongs the watch (TestRemoveOfNewProcessDoesNotWaitForSlowLeaver). A request that fails
 // proves nothing: the connection has probably ended with the process, and the next attempt tells.
+//
+// Misses stop asking the process for its entries when one of them has got no answer. Only these requests then show that
+// it answers again, so they are frequent (TestUnlistedOwnerIsAskedOnlyWhileItAnswers).
 func (f *peerFailures) watchUnlisted(r *peers.Record) {
 	asked := clock.Now()
 	end, latestEnd := clock.After(asked, wire.MaxLeaveTime), clock.After(asked, peers.SplitTime)
@@ -76,7 +79,8 @@ func (f *peerFailures) watchUnlisted(r *peers.Record) {
 		if current := view.Find(r); current == nil || current.State != peers.Unlisted {
 			return
 		}
-		if !slices.Contains(view.Returning(), r.URL) && clock.Now() < clock.After(asked, wire.MaxLeaveTime/2) {
+		isUrgent := slices.Contains(view.Returning(), r.URL) || !f.requests.Healthy(r.URL)
+		if !isUrgent && clock.Now() < clock.After(asked, wire.MaxLeaveTime/2) {
 			continue
 		}
 		asked = clock.Now()

@@ -39,3 +39,18 @@ func TestGoodbyeIsNotedOnlyForLatestProcessAtURL(t *testing.T) {
 		})
 	}
 }
+
+func TestUnlistedProcessMayHandOffUntilItsGoodbye(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := withList()
+		list(table, "b")
+		if !table.View().MayBeHandingOff("a") {
+			t.Error("MayBeHandingOff = false before the goodbye")
+		}
+		table.NoteGoodbye("a", 1)
+		time.Sleep(2 * goodbyeTime)
+		if table.View().MayBeHandingOff("a") {
+			t.Error("MayBeHandingOff = true after the goodbye")
+		}
+	})
+}

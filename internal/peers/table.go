@@ -60,7 +60,7 @@ type Record struct {
 	optedInAt    int64 // when it last revoked that
 	awaitedUntil int64 // it may be serving until then, even if it is no member
 	inRingUntil  int64 // the ring in use may have it until then, although gossip has dropped it
-	goodbyeUntil int64 // see HasJustLeft
+	goodbyeUntil int64 // see HasJustLeft; clock.Past without a goodbye
 }
 
 // IsMember reports whether the source names the process as a member, even if it is Dead.

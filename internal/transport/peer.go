@@ -63,7 +63,7 @@ type peer struct {
 	queries    atomic.Int32 // under way: see countOf
 	askingBack atomic.Int32 // the same
 
-	failing      atomic.Bool                   // the circuit breaker knows of a failure
+	failing      atomic.Bool                   // the circuit breaker knows of a failure, or see Healthy
 	wasLarge     atomic.Bool                   // the last value on the connection for large ones was large
 	refusing     atomic.Bool                   // it has refused the last connection
 	horizon      atomic.Pointer[provenHorizon] // nil if none is proven

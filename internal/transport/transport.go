@@ -144,7 +144,11 @@ func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*
 			size = wire.MaxValue
 		}
 	}
-	return p.call(ctx, p.connector(size > wire.LargeValue), req)
+	resp, err := p.call(ctx, p.connector(size > wire.LargeValue), req)
+	if resp == nil && req.GetPeek() != nil && !t.config.Server.IsMember(peer) {
+		p.failing.Store(true) // no query goes to a former member, so each miss would wait for it again
+	}
+	return resp, err
 }
 
 // Probe asks which process answers at a URL, and whether it accepts this hello, within 5 seconds.
@@ -200,7 +204,8 @@ func (t *Transport) Failure() error {
 // follow: the query may be the only one that is let through.
 func (t *Transport) Admit(peer string) bool { return t.peer(peer).admit() }
 
-// Healthy reports whether no query to a peer has failed since it last answered.
+// Healthy reports whether no query to a peer has failed since it last answered. Of a process that is not a
+// member, a Peek counts too.
 func (t *Transport) Healthy(peer string) bool { return !t.peer(peer).failing.Load() }
 
 // Avoided returns the URLs of the peers whose circuit breaker is open.
