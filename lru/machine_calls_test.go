@@ -38,7 +38,7 @@ func (m *machine) update(key string, v value) {
 	others := m.others(key)
 	want := fresh && m.admits(key, v)
 	got := m.c.Update(key, m.now, func(had value, on lru.Terms) (value, lru.Terms) {
-		if had != old || on != old.terms() {
+		if had != old || !old.hasTerms(on) {
 			m.failf("Update(%q) passes %+v with %+v, want %+v", key, had, on, old)
 		}
 		return v, v.terms()
@@ -149,7 +149,7 @@ func (m *machine) hottest(n int) {
 	}
 	seen := map[string]bool{}
 	for i, e := range list {
-		if v, ok := m.fresh(e.Key); !ok || v != e.Value || e.Terms != v.terms() || seen[e.Key] {
+		if v, ok := m.fresh(e.Key); !ok || v != e.Value || !v.hasTerms(e.Terms) || seen[e.Key] {
 			m.failf("Hottest(%d) has %+v, want %+v, once", n, e, v)
 		}
 		if i > 0 && list[i-1].Terms.Minor && !e.Terms.Minor {
@@ -157,6 +157,13 @@ func (m *machine) hottest(n int) {
 		}
 		seen[e.Key] = true
 	}
+	m.applyNotifications(func(notification) bool { return false })
+}
+
+// warm makes a key more popular than the few hundred calls of a run could.
+func (m *machine) warm(key string, heat int) {
+	m.note("Warm", key, value{N: heat})
+	m.c.Warm(key, heat)
 	m.applyNotifications(func(notification) bool { return false })
 }
 

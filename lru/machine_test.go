@@ -24,10 +24,18 @@ type value struct {
 	Size    int64
 	Expires int64
 	Minor   bool
+
+	Protected bool
 }
 
 func (v value) terms() lru.Terms {
-	return lru.Terms{Size: v.Size, Expires: v.Expires, Minor: v.Minor}
+	return lru.Terms{Size: v.Size, Expires: v.Expires, Minor: v.Minor, Protected: v.Protected}
+}
+
+// hasTerms ignores Protected, because newer entries end the protection, and a replaced value passes it on.
+func (v value) hasTerms(t lru.Terms) bool {
+	t.Protected = v.Protected
+	return t == v.terms()
 }
 
 func charge(key string, size int64) int64 {
@@ -96,7 +104,7 @@ func (m *machine) failf(format string, args ...any) {
 // step makes one random call.
 func (m *machine) step() {
 	key := m.keys[m.pick(len(m.keys))]
-	switch op := m.pick(32); {
+	switch op := m.pick(34); {
 	case op < 12:
 		m.set(key, m.draw())
 	case op < 16:
@@ -116,6 +124,9 @@ func (m *machine) step() {
 		m.hottest(m.pick(len(m.entries) + 2))
 	case op < 31:
 		m.resize(m.first/4 + int64(m.pick(int(m.first))))
+	case op < 33:
+		m.warm(key, []int{math.MaxInt, 1, 10}[m.pick(3)])
+		m.hottest(len(m.entries))
 	default:
 		m.clear()
 	}
@@ -128,7 +139,7 @@ func (m *machine) note(name, key string, v value) {
 
 func (m *machine) draw() value {
 	m.n++
-	v := value{N: m.n, Minor: m.pick(3) == 0}
+	v := value{N: m.n, Minor: m.pick(3) == 0, Protected: m.pick(2) == 0}
 	if m.pick(8) == 0 {
 		v.Size = int64(m.pick(int(m.first + m.first/8)))
 	} else {

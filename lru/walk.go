@@ -163,7 +163,7 @@ func (c *Cache[V]) removeUnchanged(s *shard[V], e visited[V]) bool {
 }
 
 // ranks is the number of values that rankLocked can return.
-const ranks = (maxCount+maxUses+1)*(maxUses+1) + maxUses + 1
+const ranks = (maxCount+maxUses+protectedHeat+1)*(maxUses+1) + maxUses + 1
 
 // rankLocked orders entries by their recent use. Minor entries are below all major ones. Of
 // two entries with the same heat, the one with more uses in its own counter was used later,
