@@ -39,6 +39,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -93,6 +94,9 @@ const cureGenerated = "it is generated, so make the keys of the columns that it 
 // whether a peer answers again, the Follower removes one key about once a second: a changed key, or
 // else "peercache-probe".
 //
+// A panic in Remove, RemovePrefix or Clear counts as an error: the Follower connects again, and clears all its caches.
+// It logs the stack of the first panic. Name, Owner and HasClient must not panic.
+//
 // [a handover]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
@@ -143,6 +147,9 @@ type Table struct {
 	//
 	// If Keys asks for a column that the server has not sent, the whole cache is
 	// cleared, and the log says how to make the server send it.
+	//
+	// If Keys panics, for example because it cannot parse the "" of a NULL, the whole cache is cleared too. Only the
+	// first panic for each table is logged, with its stack. [Stats].Clears shows whether such rows are common.
 	//
 	// [spelling of a key]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#keys
 	Keys func(Row) []string
@@ -257,7 +264,8 @@ type Follower struct {
 	silence     atomic.Pointer[silence] // nil while peers acknowledge
 	skipsClears atomic.Bool             // the latest result of mayClear was false
 
-	warnedOfKeys sync.Map // has the Caches whose invalid keys are logged
+	warnedOfKeys sync.Map    // has the Caches whose invalid keys are logged
+	loggedPanic  atomic.Bool // the stack of a Cache's panic is logged
 
 	lag             atomic.Int64 // a time.Duration
 	connected       atomic.Bool
@@ -469,7 +477,6 @@ func (f *Follower) tableChanged(q *queue, xid uint32, table tableName) {
 // of a column. If the server has not sent it, cure says how to make it do so.
 func (f *Follower) rowChanged(q *queue, xid uint32, table tableName, find func(column string) (text, cure string)) {
 	f.changes.Add(1)
-	type dependents struct{ keys, prefixes []string }
 	tables := f.tables[table]
 	found := make([]dependents, len(tables))
 	for i, t := range tables {
@@ -482,15 +489,11 @@ func (f *Follower) rowChanged(q *queue, xid uint32, table tableName, find func(c
 			}
 			return text
 		}
-		if t.Keys != nil {
-			found[i].keys = slices.Clone(t.Keys(row)) // the next function may reuse the slice
+		d, ok := f.dependentsOf(t, row)
+		if !ok || !complete {
+			d = dependents{prefixes: []string{""}} // clears the cache
 		}
-		if t.Prefixes != nil {
-			found[i].prefixes = slices.Clone(t.Prefixes(row))
-		}
-		if !complete {
-			found[i] = dependents{prefixes: []string{""}} // clears the cache
-		}
+		found[i] = d
 	}
 	q.together(func() {
 		for i, t := range tables {
@@ -500,8 +503,29 @@ func (f *Follower) rowChanged(q *queue, xid uint32, table tableName, find func(c
 	})
 }
 
-// logOnce logs a line unless it has been logged before. table and column may be zero.
-func (f *Follower) logOnce(level slog.Level, text string, table tableName, column string) {
+// dependents are the keys and prefixes of one cache that depend on a row.
+type dependents struct{ keys, prefixes []string }
+
+// dependentsOf calls the functions of a Table. ok is false if one of them panics.
+func (f *Follower) dependentsOf(t Table, row Row) (d dependents, ok bool) {
+	defer func() {
+		if v := recover(); v != nil {
+			f.logOnce(slog.LevelError, "clearing the cache at each row for which Keys or Prefixes panics: "+
+				"let them accept the empty text of a NULL or a missing column", tableName{t.Schema, t.Name}, "",
+				slog.String("panic", fmt.Sprint(v)), slog.String("stack", string(debug.Stack())))
+		}
+	}()
+	if t.Keys != nil {
+		d.keys = slices.Clone(t.Keys(row)) // the next function may reuse the slice
+	}
+	if t.Prefixes != nil {
+		d.prefixes = slices.Clone(t.Prefixes(row))
+	}
+	return d, true
+}
+
+// logOnce logs a line unless it has been logged before, with any details. table and column may be zero.
+func (f *Follower) logOnce(level slog.Level, text string, table tableName, column string, details ...slog.Attr) {
 	a := advice{text, table, column}
 	if f.logged[a] {
 		return
@@ -514,5 +538,5 @@ func (f *Follower) logOnce(level slog.Level, text string, table tableName, colum
 	if column != "" {
 		attrs = append(attrs, slog.String("column", column))
 	}
-	f.log.LogAttrs(context.Background(), level, text, attrs...)
+	f.log.LogAttrs(context.Background(), level, text, append(attrs, details...)...)
 }

@@ -54,7 +54,7 @@ func (f *Follower) probeOwners(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return c.Remove(ctx, probeKey)
+	return f.callCache(ctx, func(ctx context.Context) error { return c.Remove(ctx, probeKey) })
 }
 
 // reached returns the owners that the error of a removal does not name.

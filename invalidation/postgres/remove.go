@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
+	"runtime/debug"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -192,7 +194,7 @@ func (r *remover) removeAtOnce(ctx context.Context, b batch, timeout time.Durati
 		}
 		for _, call := range callsFor(c, removal) {
 			calls = append(calls, func() error {
-				err := r.follower.withoutInvalidKey(c, callInTime(ctx, timeout, call))
+				err := r.follower.withoutInvalidKey(c, r.follower.callInTime(ctx, timeout, call))
 				if isPartial(err) {
 					r.unacknowledged.addBatch(batch{c: removal})
 				}
@@ -220,16 +222,32 @@ func (r *remover) removeAtOnce(ctx context.Context, b batch, timeout time.Durati
 
 // callInTime makes a call within timeout. If the cache will not finish it in the background, it
 // makes the call again within repeatTimeout (TestSlowClientEndsNoConnection).
-func callInTime(ctx context.Context, timeout time.Duration, call func(context.Context) error) error {
+func (f *Follower) callInTime(ctx context.Context, timeout time.Duration, call func(context.Context) error) error {
 	first, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := call(first)
+	err := f.callCache(first, call)
 	if err == nil || isPartial(err) || first.Err() == nil || ctx.Err() != nil {
 		return err
 	}
 	second, cancel := context.WithTimeout(ctx, repeatTimeout)
 	defer cancel()
-	return call(second)
+	return f.callCache(second, call)
+}
+
+// callCache makes a call of a Cache, and turns its panic into an error. The error lacks the stack, which differs each
+// time, so that Run logs a lasting fault only once.
+func (f *Follower) callCache(ctx context.Context, call func(context.Context) error) (err error) {
+	defer func() {
+		v := recover()
+		if v == nil {
+			return
+		}
+		err = fmt.Errorf("a method of a Cache panicked: %v", v)
+		if !f.loggedPanic.Swap(true) {
+			f.log.Error("a method of a Cache panicked", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+		}
+	}()
+	return call(ctx)
 }
 
 // withoutInvalidKey returns the error of a call without the part that says that no key of the

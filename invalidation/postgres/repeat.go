@@ -73,7 +73,7 @@ func (r *remover) repeatQueued(ctx context.Context) error {
 // that in time. Other errors are left for the repetition to find.
 func (r *remover) probe(ctx context.Context) bool {
 	for c, key := range r.unordered.sample(probeKey) {
-		err := callInTime(ctx, callTimeout, func(ctx context.Context) error { return c.Remove(ctx, key) })
+		err := r.follower.callInTime(ctx, callTimeout, func(ctx context.Context) error { return c.Remove(ctx, key) })
 		if isPartial(err) || ctx.Err() != nil {
 			return false
 		}
