@@ -423,7 +423,7 @@ func (o *Options) config(name string) *engine.Config {
 	if n := o.Node; n != nil {
 		cfg.Identity = consistenthash.Seed(n.opts.Cluster + "/" + name)
 		if n.opts.Tracer != nil {
-			cfg.Tracer = engineTracer{n.opts.Tracer}
+			cfg.Tracer = &engineTracer{tracer: n.opts.Tracer, cache: name, logger: n.logger}
 		}
 	}
 	return cfg

@@ -2,14 +2,19 @@ package peercache
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
 
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/engine"
 )
 
 // A Tracer connects a node to a distributed tracing system: see [NodeOptions].Tracer. It traces the Gets that miss this
 // process's memory, and follows them across processes. Module telemetry/peercacheotel has a Tracer for OpenTelemetry.
 //
-// The node calls the methods concurrently, from any goroutine. They must not call the cache.
+// The node calls the methods concurrently, from any goroutine. They must not call the cache. If a method or the
+// function that ends a span panics, the Get goes on, and each cache logs the stack once a minute at most.
 type Tracer interface {
 	// Start begins a span as a child of the span in ctx. It returns a context that contains the new span, and a
 	// function that ends the span. The cache passes that function the operation's error, or nil.
@@ -47,9 +52,40 @@ const (
 // MaxTrace is the size in bytes of the largest span that [Tracer].Inject may return.
 const MaxTrace = 256
 
-// An engineTracer is a Tracer as the engine calls it.
-type engineTracer struct{ Tracer }
+// An engineTracer is a Tracer as the engine of one cache calls it. That is often on a goroutine of the library, where a
+// panic would end the process. So a call that panics has the results of a Tracer that does nothing.
+type engineTracer struct {
+	tracer     Tracer
+	cache      string
+	logger     *slog.Logger
+	panicLines clock.Limiter
+}
 
-func (t engineTracer) Start(ctx context.Context, s engine.Span) (context.Context, func(error)) {
-	return t.Tracer.Start(ctx, Span(s))
+func (t *engineTracer) Start(ctx context.Context, s engine.Span) (traced context.Context, end func(error)) {
+	traced = ctx
+	end = func(error) {}
+	defer t.logPanic()
+	traced, endSpan := t.tracer.Start(ctx, Span(s))
+	return traced, func(err error) {
+		defer t.logPanic()
+		endSpan(err)
+	}
+}
+
+func (t *engineTracer) Inject(ctx context.Context) []byte {
+	defer t.logPanic()
+	return t.tracer.Inject(ctx)
+}
+
+func (t *engineTracer) Extract(ctx context.Context, span []byte) (traced context.Context) {
+	traced = ctx
+	defer t.logPanic()
+	return t.tracer.Extract(ctx, span)
+}
+
+// logPanic recovers from a panic, and logs it once a minute at most. It has to be deferred.
+func (t *engineTracer) logPanic() {
+	if v := recover(); v != nil && t.panicLines.Allow() {
+		t.logger.Error("peercache: Tracer panicked", "cache", t.cache, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+	}
 }
