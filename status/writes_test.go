@@ -38,6 +38,24 @@ func TestFailedRemoveIsAProblemForSeconds(t *testing.T) {
 	})
 }
 
+func TestLaterFailedRemoveIsAProblemAgain(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cachetest.Cluster, users []*peercache.Cache[string]) {
+		for _, peer := range []int{2, 1} {
+			time.Sleep(time.Minute) // the page forgets the earlier failure
+			c.Pause(peer)
+			if err := users[0].Remove(t.Context(), "k"); err == nil {
+				t.Fatal("a Remove succeeds: the test proves nothing")
+			}
+			c.Kill(peer)
+			time.Sleep(3 * time.Second)
+			got := decode[figures](t, get(t, status.Handler(c.Node(0), nil), "?format=json"))
+			if want := "Removes or Sets have just failed"; !strings.Contains(strings.Join(got.Problems, " "), want) {
+				t.Errorf("after node %d has failed, the problems are %q, want %q", peer, got.Problems, want)
+			}
+		}
+	})
+}
+
 func TestWritesThatDoNotWaitAreNoProblem(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *cachetest.Cluster, users []*peercache.Cache[string]) {
 		clustertest.Settle()

@@ -38,6 +38,23 @@ func TestCopiesOfDeadOwnerGoToNextOwners(t *testing.T) {
 	}
 }
 
+func TestRescuedCopyKeepsItsPlaceAmongEntriesOfItsCache(t *testing.T) {
+	inBubble(t, "ab", func(t *testing.T, p *process) {
+		p.setPeers("b", after(time.Millisecond, accepts))
+		c, keys := p.newCache(1), keysOwnedBy("a", "ab", 4)
+		c.load(keys[:1])
+		elapse(0) // the other keys wait for this request
+		c.load(keys[1:2])
+		c.storeCopies(keys[2:3])
+		p.Send("b", c, keys[2], Rescued)
+		c.load(keys[3:])
+		elapse(time.Minute)
+		if got := p.received("b"); !slices.Equal(got, keys) {
+			t.Errorf("the peer has received %q, want %q", got, keys)
+		}
+	})
+}
+
 func TestNothingIsRescuedIfCopiesMayBeOutdated(t *testing.T) {
 	for name, before := range map[string]func(*process){
 		"dropped long ago":       func(p *process) { p.setRing("ac"); elapse(rescueWindow) },

@@ -130,3 +130,26 @@ func TestLateBatchWithFailedKeyKeepsOnlyItsValues(t *testing.T) {
 		})
 	}
 }
+
+func TestLateValuesBesideErrorOfContextExpireSoon(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cache := peercache.NewBatch("rows", func(ctx context.Context, keys []string) (map[string]string, time.Duration, error) {
+			<-ctx.Done()
+			return map[string]string{keys[0]: "half"}, time.Hour, ctx.Err()
+		}, nil)
+		served := 0
+		for _, key := range numbered("k", 10*racedKeys) {
+			rows, _ := cache.GetMany(t.Context(), []string{key, key + "/other"})
+			served += len(rows)
+			time.Sleep(5 * time.Second)
+			for key := range rows {
+				if _, ok := cache.Peek(key); ok {
+					t.Fatalf("%s is kept for over five seconds, although its query was cut short", key)
+				}
+			}
+		}
+		if served == 0 {
+			t.Error("no late value is served: the test proves nothing")
+		}
+	})
+}
