@@ -10,6 +10,7 @@
 //	mixes     seeded mixes of callers at the limit on loads, compared with a plain semaphore
 //	drawn     in the full tier, seeded services, compared with an ideal cache, with themselves without a deploy or
 //	          fault, and by `make compare` with the last release
+//	aged      every method, on seeded caches that have long been full and busy
 //	memory    the live heap, while ten times MaxBytes passes through a process
 //	large     in the full tier, 50 whole nodes under load, through pauses, a rollout and a lost machine
 //	process   real processes with kill -9 and SIGSTOP; a rolling deploy from each release to this code, and back
