@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -98,7 +99,7 @@ func (p *peer) upgrade(ctx context.Context, steps *watchdog, large bool) (body i
 		r.Header.Set(laneHeader, laneLarge)
 	}
 	t.config.Secrets.offer(r.Header)
-	resp, err := t.config.RoundTripper.RoundTrip(r)
+	resp, err := t.sendHTTP(r)
 	if err != nil {
 		if strings.Contains(err.Error(), "invalid Upgrade request header") { // HTTP/2 has no error value for that
 			err = fmt.Errorf("%w: %w", errTransport, err)
@@ -133,6 +134,20 @@ func (p *peer) upgrade(ctx context.Context, steps *watchdog, large bool) (body i
 		return secured, nil, nil // its deadlines do nothing
 	}
 	return secured, secured, nil
+}
+
+// sendHTTP sends a request without an http.Client, and so without redirects and cookies. The RoundTripper may be the
+// user's, and no caller could recover from its panic.
+func (t *Transport) sendHTTP(r *http.Request) (_ *http.Response, err error) {
+	defer func() {
+		if v := recover(); v != nil {
+			err = fmt.Errorf("peercache: NodeOptions.Transport panicked: %v", v)
+			if t.panicLog.Allow() {
+				t.config.Logger.Error("peercache: NodeOptions.Transport panicked", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+			}
+		}
+	}()
+	return t.config.RoundTripper.RoundTrip(r)
 }
 
 // introduce says hello and waits for the answer. Nothing else has been sent yet.

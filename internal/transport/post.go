@@ -165,7 +165,7 @@ func (p *peer) send(ctx context.Context, frame []byte, steps *watchdog, each fun
 		r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(timedBody{bytes.NewReader(frame), steps}), nil }
 		r.Body, _ = r.GetBody()
 	}
-	resp, err := p.transport.config.RoundTripper.RoundTrip(r) // not a Client: no redirects, no cookies
+	resp, err := p.transport.sendHTTP(r)
 	if err != nil {
 		return err
 	}
