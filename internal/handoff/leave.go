@@ -182,6 +182,10 @@ func (m *Mover) handOff(ctx context.Context, total int64) (left int64, cause err
 			if sweepFinished && !m.anyLocked(needsSweep) {
 				unanswered = min(unanswered, m.countUnsentLocked())
 			}
+			// Entries that were sent twice, or stored during the leave, count as answered too, and can hide a loss.
+			for _, o := range m.outboxes {
+				unanswered = max(unanswered, min(total-m.leave.refused, o.countUnsentLocked()))
+			}
 			if errors.Is(context.Cause(ctx), errNoProgress) {
 				return unanswered + m.leave.refused, errNoProgress
 			}
@@ -206,10 +210,12 @@ func (m *Mover) handOff(ctx context.Context, total int64) (left int64, cause err
 // each peer that still needs it.
 func (m *Mover) countUnsentLocked() (n int64) {
 	for _, o := range m.outboxes {
-		n += o.deferred + o.deferredStale + int64(len(o.queue))
+		n += o.countUnsentLocked()
 	}
 	return n
 }
+
+func (o *outbox) countUnsentLocked() int64 { return o.deferred + o.deferredStale + int64(len(o.queue)) }
 
 // watchProgress calls giveUp when no peer has answered for any entry for the time of Patience. It returns when ctx
 // ends.

@@ -92,6 +92,19 @@ func TestLeaveCountsNoEntryThatHolderHasAsReplica(t *testing.T) {
 	})
 }
 
+func TestLeaveCountsLossAlthoughItHasSentEntriesThatCameLater(t *testing.T) {
+	inBubble(t, "abc", func(_ *testing.T, p *process) {
+		p.setPeers("b", fails(errBroken))
+		p.setPeers("c", after(time.Second, accepts))
+		c, toC := p.newCache(0), keysOwnedBy("ac", "abc", 6)
+		c.store(keysOwnedBy("ab", "abc", 3))
+		c.storeAs(item{isEntry, 9}, toC[:1])
+		time.AfterFunc(time.Millisecond, func() { c.store(toC[1:]) })
+		p.Leave(p.t.Context())
+		p.wantLeftBehind(3, errNoProgress)
+	})
+}
+
 func TestLeaveSendsHottestEntriesAndSmallCachesFirst(t *testing.T) {
 	inBubble(t, "ab", func(t *testing.T, p *process) {
 		large, small, keys := p.newCache(0), p.newCache(0), keysOwnedBy("a", "ab", 8)
