@@ -63,6 +63,11 @@ type pushResult struct {
 // push sends as many entries from the start of a batch as fit into a request. If the peer's clock is unknown, push
 // first asks for it with a probe.
 func (s *sender) push(ctx context.Context, batch []*queuedEntry, terms pushTerms) (result pushResult, err error) {
+	if anyFoundBySweep(batch) && !batch[0].cache.CanReload() {
+		// On a narrow link, a refused request and its repetition outlast Patience, and a leave would give up
+		// (TestLeaveOverNarrowLinkKeepsValuesBesideWrites).
+		return s.pushOnce(ctx, batch, terms, s.unabridged)
+	}
 	err = s.abridgedFirst(func(applied func() *wire.VersionVector) error {
 		result, err = s.pushOnce(ctx, batch, terms, applied)
 		return err
@@ -182,7 +187,12 @@ func (s *sender) abridgedFirst(send func(applied func() *wire.VersionVector) err
 	if refused, ok := errors.AsType[*wire.RefusedError](err); !ok || refused.Status != wire.Status_BEHIND || !abridged {
 		return err
 	}
-	return send(func() *wire.VersionVector { return protocol.AppliedFor(s.watermarks).ToWire() })
+	return send(s.unabridged)
+}
+
+// unabridged returns the whole list of the invalidations that this process has applied.
+func (s *sender) unabridged() *wire.VersionVector {
+	return s.mover.cluster.Protocol().AppliedFor(s.watermarks).ToWire()
 }
 
 // request sends a push with size bytes of keys and values, whose TTLs were read at the time at, or later.
