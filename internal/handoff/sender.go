@@ -27,7 +27,7 @@ const (
 	pushTimeout = 4 * time.Second
 )
 
-var errFenced = errors.New("peercache: this process was paused, and has not caught up yet")
+var errFenced = errors.New("peercache: this process was paused or cut off, and has not caught up yet")
 
 // A sender makes the Push requests to one peer. Only one goroutine at a time uses it.
 type sender struct {
@@ -87,6 +87,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 	push := &wire.Push{Applied: applied(), HoldersOnly: terms.holdersOnly, CanRepeat: terms.canWait}
 	start, size := clock.Now(), 0
 	sendsStale := s.takesStale
+	wasCutOff := protocol.Fence().IsCutOff() // TestHandoffGoesOnAfterItsSenderWasCutOff
 	var indexes []int // for each entry of the push, its index in the batch
 	for i := 0; i < len(batch) && size < terms.fullBytes; i++ {
 		entry := c.Export(batch[i].key, batch[i].why)
@@ -97,7 +98,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 			size += len(entry.AnyKey()) + len(entry.GetValue())
 		}
 	}
-	if len(indexes) < len(result.entries) && !protocol.Fence().Open(clock.Now()) {
+	if len(indexes) < len(result.entries) && (wasCutOff || !protocol.Fence().Open(clock.Now())) {
 		return result, errFenced // the missing entries may only be hidden by the fence, so they must be retried
 	}
 	var resp *wire.Response
