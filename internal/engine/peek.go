@@ -61,6 +61,9 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 			}
 			if n.cluster.Go(func() {
 				answers, _ := n.peek(n.cluster.Lifetime(), peer, peek, until) // after an error the keys are loaded or fetched
+				for i, a := range answers {
+					answers[i] = n.peekAgainIfUnproven(peer, chunk[a.GetIndex()], a, until)
+				}
 				results <- found{chunk, answers}
 			}) {
 				waiting++
@@ -73,6 +76,24 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 			n.endWithPeeked(r.calls[a.GetIndex()], a)
 		}
 	}
+}
+
+// peekAgainIfUnproven returns a peer's answer for a call, or a second answer that the store can accept.
+//
+// A new process learns of earlier Sets late, and so keeps their tombstones longer than the peer does. The peer's entry
+// then no longer names its own Set, and looks outdated. If no load can replace the entry, this process asks as a Lookup
+// does, and the peer confirms that it has applied the tombstone (TestNewOwnerFindsValuesThatWereSetBeforeItJoined).
+func (n *namedStore) peekAgainIfUnproven(peer string, c *store.Call, a *wire.Answer, until int64) *wire.Answer {
+	if !c.IsLoad() || invalidation.ParseVersionVector(a.GetVersion()).Covers(c.MinVersion()) || n.CanReload() {
+		return a
+	}
+	peek := &wire.Peek{Keys: [][]byte{wire.Bytes(c.Key())}, Applied: c.MinVersion().ToWire()}
+	answers, _ := n.peek(n.cluster.Lifetime(), peer, peek, until) // after an error the key misses
+	if len(answers) == 0 {
+		return a
+	}
+	answers[0].Index = a.GetIndex()
+	return answers[0]
 }
 
 // endWithPeeked ends a call with a peer's entry, unless that is outdated. It only stores a stale entry.
