@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/lifecycle"
 	"github.com/peercache/peercache/internal/ring"
 	"github.com/peercache/peercache/internal/store"
 )
@@ -15,6 +16,11 @@ import (
 // peekedOwners is how many previous owners are asked for a key, both at once.
 const peekedOwners = 2
 
+// peekedOwnersOfSets replaces peekedOwners in a cache that cannot reload. If several processes join at once, the latest
+// owners of a key may all be new, and lack its entry (TestValuesAreFoundWhileSeveralProcessesJoin). The number is
+// arbitrary, and bounds the requests of a miss.
+const peekedOwnersOfSets = 6
+
 // askPreviousOwners runs new loads, and does not wait for them. The load of a key that has had other owners within the last
 // minute calls the loader only if none of these has the entry.
 func (m *missPath) askPreviousOwners(ctx context.Context, loads []*store.Call) {
@@ -23,7 +29,7 @@ func (m *missPath) askPreviousOwners(ctx context.Context, loads []*store.Call) {
 	}
 	m.cluster.ExpectJoin()
 	r := m.store.Ring()
-	if len(r.Recent) == 0 || !r.Stage.ServesMemory() || m.cluster.Protocol().Bootstrapping() {
+	if len(r.Recent) == 0 && !m.asksNextOwners(r) || !r.Stage.ServesMemory() || m.cluster.Protocol().Bootstrapping() {
 		m.startLoads(ctx, loads)
 		return
 	}
@@ -52,12 +58,27 @@ func (m *missPath) previousOwners(r *ring.Ring, load *store.Call, at int64) (own
 	if load.RefreshesAhead() {
 		return nil // they have at best the value that this load is to replace
 	}
-	for _, url := range r.PreviousOwners(m.Hash(load.Key()), peekedOwners, at) {
-		if len(owners) < peekedOwners && !slices.Contains(owners, url) && m.mayPeekAt(url) {
+	perTable, most := peekedOwners, peekedOwners
+	if !m.CanReload() {
+		perTable, most = ring.MaxPreferred, peekedOwnersOfSets
+	}
+	hash := m.Hash(load.Key())
+	urls := r.PreviousOwners(hash, perTable, at)
+	if m.asksNextOwners(r) {
+		urls = append(urls, slices.DeleteFunc(r.Owners(hash, perTable), r.IsSelf)...)
+	}
+	for _, url := range urls {
+		if len(owners) < most && !slices.Contains(owners, url) && m.mayPeekAt(url) {
 			owners = append(owners, url)
 		}
 	}
 	return owners
+}
+
+// asksNextOwners reports whether a miss also looks at the processes that take over its key. With SetPeers, a leaving
+// process stays in its own ring, while its peers send their Sets to the next owners (TestLeaverFindsNewValuesOfItsKeys).
+func (m *missPath) asksNextOwners(r *ring.Ring) bool {
+	return r.Stage == lifecycle.Leaving && !m.CanReload()
 }
 
 // mayPeekAt reports whether a previous owner is asked for entries. With SetPeers, a process is taken off the list before
