@@ -7,6 +7,7 @@
 //	promises  seeded trials with all features at once, which check promises, limits and counters. The seeds take
 //	          turns, two with gossip and two with a registry. With -v, the trials print how often each state of a
 //	          key has met each event, and with -seeds 300 they fail if a pair never has
+//	stay      seeded joins, leaves and faults, in which a cache without a loader must keep its values
 //	mixes     seeded mixes of callers at the limit on loads, compared with a plain semaphore
 //	drawn     in the full tier, seeded services, compared with an ideal cache, with themselves without a deploy or
 //	          fault, and by `make compare` with the last release

@@ -1,0 +1,39 @@
+package stay
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// A limit is a sentence of the manual that excuses a miss or a loss. "Any entry may be lost" excuses nothing. A fault
+// that an ordinary service meets is mended, and gets no limit here.
+type limit struct{ page, quote string }
+
+var (
+	unlistedNewcomer = limit{"guarantees.md", "Until it is listed and has synced with its peers, it may load keys " +
+		"that they hold, or without a loader miss their values."}
+	lateInvalidation  = limit{"guarantees.md", "An earlier invalidation of the key arrives late, and removes it."}
+	afterFirstMinute  = limit{"limits.md", "After the first minute, entries that have not arrived miss"}
+	unacceptedSet     = limit{"guarantees.md", "Neither the owner nor the next process accepts it, as when both hang."}
+	silentReceiver    = limit{"limits.md", "A leave loses the entries whose next holder stays silent"}
+	leaverWithOldList = limit{"limits.md", "With `SetPeers`, a leaving process keeps its last list. If another " +
+		"process leaves at the same time, the first one's own Gets can miss values"}
+	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
+)
+
+func TestManualStatesEachLimit(t *testing.T) {
+	for _, l := range []limit{
+		unlistedNewcomer, lateInvalidation, afterFirstMinute, unacceptedSet, silentReceiver, leaverWithOldList,
+		disputedOwner,
+	} {
+		page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", l.page))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(strings.Join(strings.Fields(string(page)), " "), l.quote) {
+			t.Errorf("docs/%s does not say %q: quote its new words, or remove the exception", l.page, l.quote)
+		}
+	}
+}
