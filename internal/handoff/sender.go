@@ -87,7 +87,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 	push := &wire.Push{Applied: applied(), HoldersOnly: terms.holdersOnly, CanRepeat: terms.canWait}
 	start, size := clock.Now(), 0
 	sendsStale := s.takesStale
-	wasCutOff := protocol.Fence().IsCutOff() // TestHandoffGoesOnAfterItsSenderWasCutOff
+	wasBehind := s.awaitsCatchUp(c)
 	var indexes []int // for each entry of the push, its index in the batch
 	for i := 0; i < len(batch) && size < terms.fullBytes; i++ {
 		entry := c.Export(batch[i].key, batch[i].why)
@@ -98,7 +98,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 			size += len(entry.AnyKey()) + len(entry.GetValue())
 		}
 	}
-	if len(indexes) < len(result.entries) && (wasCutOff || !protocol.Fence().Open(clock.Now())) {
+	if len(indexes) < len(result.entries) && (wasBehind || !protocol.Fence().Open(clock.Now())) {
 		return result, errFenced // the missing entries may only be hidden by the fence, so they must be retried
 	}
 	var resp *wire.Response
@@ -120,6 +120,15 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 	result.mustWait = terms.canWait && resp.GetReceipt().GetNoRoomYet()
 	result.read(resp.GetReceipt(), indexes)
 	return result, err
+}
+
+// awaitsCatchUp reports whether entries that a cut-off hides now are worth another attempt
+// (TestHandoffGoesOnAfterItsSenderWasCutOff). A new process can end the cut-off a moment before a lost peer ends the
+// doubt (TestHandoffWaitsUntilItsSenderHasCaughtUp). But a doubt may also last, so it holds up a handoff only briefly.
+func (s *sender) awaitsCatchUp(c Cache) bool {
+	fence := s.mover.cluster.Protocol().Fence()
+	v := s.mover.view.Load()
+	return fence.IsCutOff() || fence.HasDoubts() && !v.leaving && v.age() < Patience && !c.CanReload()
 }
 
 // read fills in the result from the peer's receipt, which may be nil. indexes has the index in the batch of each entry

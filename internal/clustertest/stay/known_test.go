@@ -54,6 +54,24 @@ func TestHandoffGoesOnAfterItsSenderWasCutOff(t *testing.T) {
 	}
 }
 
+// The first sync after the cut is with the new process, which ends the cut-off but not the doubt.
+func TestHandoffWaitsUntilItsSenderHasCaughtUp(t *testing.T) {
+	testtier.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		tr := newTrial(t, schedule{discovery: clustertest.Registry, processes: 3})
+		defer tr.report()
+		s := step{joins: 1, handoff: time.Second}
+		tr.ballast = tr.addBallast(s)
+		tr.inject(fault{kind: cut, lasts: 8 * time.Second})
+		tr.cluster.Partition([]int{1, 2})
+		tr.cluster.Add()
+		time.Sleep(1500 * time.Millisecond)
+		tr.cluster.Heal()
+		time.Sleep(calmTime)
+		tr.audit()
+	})
+}
+
 // duringHandoff runs one step among three processes without traffic, when its ballast has an age. It calls f half a
 // second into the step, and audits the ballast at the end.
 func duringHandoff(t *testing.T, d clustertest.Discovery, s step, age time.Duration, f func(*trial)) {
