@@ -61,8 +61,8 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 			}
 			if n.cluster.Go(func() {
 				answers, _ := n.peek(n.cluster.Lifetime(), peer, peek, until) // after an error the keys are loaded or fetched
-				for i, a := range answers {
-					answers[i] = n.peekAgainIfUnproven(peer, chunk[a.GetIndex()], a, until)
+				if !n.CanReload() {
+					answers = append(answers, n.peekAgainAtUnproven(peer, chunk, answers, until)...)
 				}
 				results <- found{chunk, answers}
 			}) {
@@ -78,22 +78,37 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	}
 }
 
-// peekAgainIfUnproven returns a peer's answer for a call, or a second answer that the store can accept.
+// peekAgainAtUnproven returns second answers for the loads whose first answers the store will not accept.
 //
 // A new process learns of earlier Sets late, and so keeps their tombstones longer than the peer does. The peer's entry
 // then no longer names its own Set, and looks outdated. If no load can replace the entry, this process asks as a Lookup
 // does, and the peer confirms that it has applied the tombstone (TestNewOwnerFindsValuesThatWereSetBeforeItJoined).
-func (n *namedStore) peekAgainIfUnproven(peer string, c *store.Call, a *wire.Answer, until int64) *wire.Answer {
-	if !c.IsLoad() || invalidation.ParseVersionVector(a.GetVersion()).Covers(c.MinVersion()) || n.CanReload() {
-		return a
+func (n *namedStore) peekAgainAtUnproven(peer string, calls []*store.Call, first []*wire.Answer, until int64) []*wire.Answer {
+	isProven := func(a *wire.Answer) bool {
+		return invalidation.ParseVersionVector(a.GetVersion()).Covers(calls[a.GetIndex()].MinVersion())
 	}
-	peek := &wire.Peek{Keys: [][]byte{wire.Bytes(c.Key())}, Applied: c.MinVersion().ToWire()}
-	answers, _ := n.peek(n.cluster.Lifetime(), peer, peek, until) // after an error the key misses
-	if len(answers) == 0 {
-		return a
+	var keys [][]byte
+	var indexes []uint32 // of their calls
+	var required invalidation.VersionVector
+	for _, a := range first {
+		if c := calls[a.GetIndex()]; c.IsLoad() && !isProven(a) && len(keys) < len(calls) {
+			keys = append(keys, wire.Bytes(c.Key()))
+			indexes = append(indexes, a.GetIndex())
+			required = required.Merge(c.MinVersion())
+		}
 	}
-	answers[0].Index = a.GetIndex()
-	return answers[0]
+	if len(keys) == 0 {
+		return nil
+	}
+	required, _ = required.Truncate() // the other keys miss, as they do after an error
+	second, _ := n.peek(n.cluster.Lifetime(), peer, &wire.Peek{Keys: keys, Applied: required.ToWire()}, until)
+	for _, a := range second {
+		a.Index = indexes[a.GetIndex()]
+		if isProven(a) { // the invalidations of the other keys must not enter this key's tombstone
+			a.Version = calls[a.GetIndex()].MinVersion().ToWire()
+		}
+	}
+	return second
 }
 
 // endWithPeeked ends a call with a peer's entry, unless that is outdated. It only stores a stale entry.

@@ -14,7 +14,7 @@ type panickingTransport struct{ http.RoundTripper }
 
 func (t panickingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if t.RoundTripper == nil || r.Header.Get("Upgrade") == "" {
-		panic("no token")
+		panic("no token") //nolint:forbidigo // the subject of the test
 	}
 	return t.RoundTripper.RoundTrip(r)
 }

@@ -35,7 +35,7 @@ func newOrigin[K comparable](keyOf func(id int) K, ttl time.Duration) *origin[K]
 	return o
 }
 
-func (o *origin[K]) loadBatch(ctx context.Context, keys []K) (map[K]row, time.Duration, error) {
+func (o *origin[K]) loadBatch(ctx context.Context, keys []K) (map[K]row, time.Duration, error) { //nolint:unparam // a batch loader
 	found := make(map[K]row)
 	for _, key := range keys {
 		if v, _, err := o.load(ctx, key); err == nil {
