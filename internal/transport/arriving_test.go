@@ -126,8 +126,8 @@ func TestRequestThatStopsArrivingIsSilence(t *testing.T) {
 		const cut = 500 * time.Millisecond
 		time.AfterFunc(cut, func() { p.isCut.Store(true) })
 		latest := cut + silenceTimeout + TransferTime(1<<20) + sweepInterval
-		if took, err := p.set(t, 1<<20); !errors.Is(err, errSilent) || took > latest {
-			t.Errorf("the request ended after %v with %v, want %v within %v", took, err, errSilent, latest)
+		if took, err := p.set(t, 1<<20); !errors.Is(err, ErrSilent) || took > latest {
+			t.Errorf("the request ended after %v with %v, want %v within %v", took, err, ErrSilent, latest)
 		}
 	})
 }

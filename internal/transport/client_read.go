@@ -226,7 +226,7 @@ func (c *clientConn) endAll(err error) {
 	}
 	// If the peer has closed the connection while no goroutine read, it has not seen the requests. They are
 	// sent again: calls by peer.call, which does that after EOF.
-	unseen := c.in.reads.Load() == c.rested && !errors.Is(err, errSilent)
+	unseen := c.in.reads.Load() == c.rested && !errors.Is(err, ErrSilent)
 	if unseen {
 		err = io.EOF
 	}

@@ -89,7 +89,7 @@ func (l *largeQuery) Answer(_ int, a *Answer) { l.of.Asker.Answer(l.i, a) }
 // ticket once more on the connection for small values. A peer that is loading hundreds of large values may be too busy
 // to accept a new connection in time, and without the retry this process would load all those values again.
 func (l *largeQuery) End(err error) {
-	if l.large && l.hasTicket() && errors.Is(err, errSilent) {
+	if l.large && l.hasTicket() && errors.Is(err, ErrSilent) {
 		again := l.of.newLargeQuery(l.peer, l.i, l.Extras.ticket)
 		again.large = false
 		l.peer.ask(&again.Query)

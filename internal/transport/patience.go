@@ -38,7 +38,7 @@ func (p *peer) invalidate(ctx context.Context, req *wire.Request) (*wire.Respons
 		ctx, k = withGrace(ctx, grace), &p.connectors[patientConnector]
 	}
 	resp, err := p.call(ctx, k, req)
-	if now := clock.Now(); errors.Is(err, errSilent) || isPatient && time.Duration(now-began) >= slowAnswer {
+	if now := clock.Now(); errors.Is(err, ErrSilent) || isPatient && time.Duration(now-began) >= slowAnswer {
 		p.patientUntil.Store(clock.After(now, patienceTime))
 	}
 	return resp, err

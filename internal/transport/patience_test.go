@@ -22,7 +22,7 @@ func TestInvalidationWaitsLongerAfterSilenceUntilRenew(t *testing.T) {
 			req := &wire.Invalidate{Invalidations: make([]*wire.Invalidation, invalidations)}
 			began := time.Now()
 			_, err := a.Call(t.Context(), b.url, &wire.Request{Op: &wire.Request_Invalidate{Invalidate: req}})
-			if took := time.Since(began); !errors.Is(err, errSilent) || took != after {
+			if took := time.Since(began); !errors.Is(err, ErrSilent) || took != after {
 				t.Errorf("%s ends with %v after %v, want silence after %v", what, err, took, after)
 			}
 			time.Sleep(time.Second) // until the next dial may begin

@@ -227,7 +227,7 @@ func (p *peer) endUnreported(err error, queries []*Query) {
 	if len(queries) == 0 {
 		return
 	}
-	if errors.Is(err, errSilent) {
+	if errors.Is(err, ErrSilent) {
 		p.transport.timeouts.Add(int64(len(queries)))
 	}
 	p.abandoned()
@@ -300,7 +300,7 @@ func (p *peer) failed(err error, queries int) {
 	case p.transport.config.Context.Err() != nil:
 		p.abandoned()
 	default:
-		if errors.Is(err, errSilent) {
+		if errors.Is(err, ErrSilent) {
 			p.transport.timeouts.Add(int64(queries))
 		}
 		if p.transport.config.Server.IsMember(p.url) { // otherwise no query would close the breaker again
@@ -523,6 +523,6 @@ func (k *connector) renew() {
 	defer k.mu.Unlock()
 	k.err, k.pause = nil, 0
 	if k.grace > 0 && k.abort != nil {
-		k.abort(errSilent)
+		k.abort(ErrSilent)
 	}
 }

@@ -78,7 +78,8 @@ const (
 )
 
 var (
-	errSilent = errors.New("peercache: the peer sent nothing for too long")
+	// ErrSilent says that a peer has not answered in time. It may hang, be paused or slow, or be cut off.
+	ErrSilent = errors.New("peercache: the peer sent nothing for too long")
 
 	// errUnused closes a connection that is not used any more.
 	errUnused = errors.New("peercache: the connection was not used any more")
@@ -196,7 +197,7 @@ func (c *clientConn) doubtLocked() {
 	reads := c.reads // without deadlines, others have their turns first
 	go func() {
 		if clock.Confirm(func() bool { return c.in.reads.Load() != reads || c.isClosed() }) {
-			c.fail(errSilent)
+			c.fail(ErrSilent)
 		}
 	}()
 }
@@ -232,7 +233,7 @@ func (c *clientConn) readAgain(err error) error {
 		c.doubt = 0
 		_ = c.conn.SetReadDeadline(time.Time{})
 	case c.doubt > doubtReads && c.stoppedLocked(clock.Now()) == 0:
-		c.failLocked(errSilent)
+		c.failLocked(ErrSilent)
 		return err
 	default:
 		c.doubt++

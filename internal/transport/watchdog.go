@@ -18,7 +18,7 @@ type watchdog struct {
 	until atomic.Int64  // when the current step is overdue
 }
 
-// watch returns a context that ends with errSilent if the first step takes longer than limit.
+// watch returns a context that ends with ErrSilent if the first step takes longer than limit.
 func watch(parent context.Context, limit time.Duration) (context.Context, *watchdog) {
 	ctx, end := context.WithCancelCause(parent)
 	w := &watchdog{end: end, grace: graceOf(parent)}
@@ -61,7 +61,7 @@ func (w *watchdog) check() {
 		return // the next step began just before, and has set the timer again
 	}
 	if clock.Confirm(func() bool { return w.until.Load() != until }) {
-		w.end(errSilent)
+		w.end(ErrSilent)
 	}
 }
 
