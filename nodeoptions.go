@@ -153,6 +153,9 @@ type NodeOptions struct {
 	// HTTP/1.1 as http.Transport does, with a response body that is also an io.Writer. Other transports, and HTTP/2,
 	// have the same effect as [a proxy that refuses the upgrade].
 	//
+	// With a Secret or TLS, set DisableKeepAlives in an http.Transport. Otherwise it can keep a connection on which a
+	// restarting proxy answers by itself, and writes then fail for good. Upgraded connections stay open all the same.
+	//
 	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 	Transport http.RoundTripper
 

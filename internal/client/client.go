@@ -49,7 +49,9 @@ func New(
 		roundTripper = c.ownTransport
 	}
 	open := c.work.Context()
-	c.contacts = &contacts{given: urls, open: open, requests: transport.NewForClient(open, cluster, secrets, roundTripper, c.work.Go)}
+	c.contacts = &contacts{given: urls, open: open, requests: transport.NewForClient(cluster, transport.Config{
+		Secrets: secrets, RoundTripper: roundTripper, OwnsConnections: c.ownTransport != nil, Context: open, Go: c.work.Go,
+	})}
 	return c
 }
 

@@ -156,6 +156,8 @@ func (n *Node) connect() {
 		Go:           n.work.Go,
 		Refusing:     func(url string, again bool) { n.discovery.source().Refused(url, again) },
 		AcceptClient: clients.accept,
+
+		OwnsConnections: n.ownTransport != nil,
 	})
 	n.senders = &senders{current: n.current, member: sender{n.requests, n.work}, newNonMember: n.newNonMember}
 

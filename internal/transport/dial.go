@@ -108,6 +108,12 @@ func (p *peer) upgrade(ctx context.Context, steps *watchdog, large bool) (body i
 	}
 	steps.allow(dialTimeout)
 	if resp.StatusCode != http.StatusSwitchingProtocols {
+		// A TCP proxy that is starting may answer by itself, and goes on doing so on this connection. So the next dial
+		// must not find it in the pool (TestWritesRecoverAfterRestartOfProxy). But a pool of the user's may already
+		// have given the connection to one of the service's own requests.
+		if t.config.OwnsConnections && conn != nil {
+			defer conn.Close()
+		}
 		defer resp.Body.Close()
 		if resp.Header.Get(secretHeader) == secretAnother {
 			return nil, nil, fmt.Errorf("%w: it answers the upgrade with %s", errOtherSecret, resp.Status)

@@ -38,18 +38,13 @@ const (
 // ErrTooOld says that a member runs a release of peercache that does not support Dial.
 var ErrTooOld = errors.New("the member is too old for Dial: upgrade peercache in the service first")
 
-// NewForClient returns the transport of a client of a cluster. ctx and spawn are as Context and Go in a [Config]. It logs nothing,
-// because each failure reaches a caller.
-func NewForClient(ctx context.Context, cluster string, secrets *Secrets, roundTripper http.RoundTripper, spawn func(func()) bool) *Transport {
-	t := New(Config{
-		URL:          clientName,
-		Server:       clientIdentity{cluster},
-		Secrets:      secrets,
-		RoundTripper: roundTripper,
-		Logger:       slog.New(slog.DiscardHandler),
-		Context:      ctx,
-		Go:           spawn,
-	})
+// NewForClient returns the transport of a client of a cluster. It sets the URL, Server and Logger of c itself. It logs
+// nothing, because each failure reaches a caller.
+func NewForClient(cluster string, c Config) *Transport {
+	c.URL = clientName
+	c.Server = clientIdentity{cluster}
+	c.Logger = slog.New(slog.DiscardHandler)
+	t := New(c)
 	t.ofClient = true
 	return t
 }

@@ -71,6 +71,9 @@ type peer struct {
 	patientUntil atomic.Int64                  // until then invalidations go by the patient connection
 	refusal      atomic.Pointer[error]         // the error of the last upgrade that was refused
 
+	postRefused atomic.Bool  // something other than the peer has answered a POST: see shouldClose
+	nextClose   atomic.Int64 // until then no POST closes its connection
+
 	// largeKeys has the hashes of keys whose last value was large. One may replace another (the number
 	// is arbitrary: as many values of 256 KiB fill a cache of the default size).
 	largeKeys [256]atomic.Uint32

@@ -18,6 +18,10 @@ import (
 // Requests by plain HTTP, at the client end: one POST each, a frame in, frames out. They are
 // for peers whose connections cannot be upgraded.
 
+// closeInterval is the least time between two POSTs to a peer that close their connections. POSTs have no pause after a
+// failure, so a proxy that keeps refusing would otherwise get a new connection for each call (arbitrary).
+const closeInterval = wire.MaxRedialPause / 2
+
 // errNoAnswer says that a response ended without a message.
 var errNoAnswer = errors.New("peercache: the peer closed the response without an answer")
 
@@ -165,12 +169,14 @@ func (p *peer) send(ctx context.Context, frame []byte, steps *watchdog, each fun
 		r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(timedBody{bytes.NewReader(frame), steps}), nil }
 		r.Body, _ = r.GetBody()
 	}
+	r.Close = p.shouldClose()
 	resp, err := p.transport.sendHTTP(r)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
 	if kind := resp.Header.Get("Content-Type"); resp.StatusCode != http.StatusOK || kind != "" && kind != wire.ContentType {
+		p.postRefused.Store(resp.ProtoMajor == 1) // a connection of HTTP/2 carries other requests too
 		return newHTTPError(resp)
 	}
 	for frames := wire.NewReader(timedReader{resp.Body, steps}); ; {
@@ -185,6 +191,18 @@ func (p *peer) send(ctx context.Context, frame []byte, steps *watchdog, each fun
 			return err
 		}
 	}
+}
+
+// shouldClose reports whether a POST closes its connection after the response. A connection on which a proxy has
+// refused a POST may never lead to the peer: see upgrade. It is back in the pool by then, where the next POST finds it
+// first.
+func (p *peer) shouldClose() bool {
+	now := clock.Now()
+	if now < p.nextClose.Load() || !p.postRefused.CompareAndSwap(true, false) {
+		return false
+	}
+	p.nextClose.Store(clock.After(now, closeInterval))
+	return true
 }
 
 // post returns a POST to the peer's handler.

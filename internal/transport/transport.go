@@ -60,14 +60,17 @@ import (
 // Path is where the handler is mounted, below the path of the process's URL.
 const Path = "/_peercache/v1"
 
-// A Config has the parts that a [Transport] works with. Secrets, Brief, Refusing and AcceptClient
-// are optional.
+// A Config has the parts that a [Transport] works with. Secrets, OwnsConnections, Brief, Refusing and
+// AcceptClient are optional.
 type Config struct {
 	URL          string            // of this process, normalized
 	Server       Server            // the process itself
 	Secrets      *Secrets          // nil: there is neither a secret nor TLS
 	RoundTripper http.RoundTripper // connects to peers; see [NewRoundTripper]
 	Logger       *slog.Logger
+
+	// OwnsConnections says that only this transport uses the RoundTripper, and so may close connections in its pool.
+	OwnsConnections bool
 
 	// Brief closes each upgraded connection as soon as no request is pending on it.
 	Brief bool
