@@ -28,7 +28,7 @@ import (
 //  4. A Get first waits for invalidations of its keys that the peer has applied and this process has not.
 //  5. Each key of the Get is answered from memory if it is there.
 //  6. Otherwise the key is loaded, if this process is among its owners, and answered when the load ends. A process whose loads
-//     keep failing declines that (failing.go).
+//     keep failing declines that (failing.go), and so does a process that is leaving.
 //
 // No request leads to a fetch: a process answers from memory, loads, or replies that it does not own the key. So a request takes
 // one hop, however much the rings of the two processes differ.
@@ -503,6 +503,10 @@ func (g getAnswerer) answerMiss(q *transport.Get, key string, isBusy bool, at in
 		how.Ring = r.Version
 	default:
 		return transport.Answer{Status: wire.Status_NOT_OWNER}, nil, nil
+	}
+	if r.Stage.HasBegunToLeave() && g.cfg.HasLoader() && !g.store.IsLoading(key) {
+		// The program may have closed its database, and a failed load is not repeated. NOT_OWNER would count as an error.
+		return transport.Answer{Status: wire.Status_OTHER_TYPE, Text: "it is leaving"}, nil, nil
 	}
 	if g.declines(key) && !g.keepsBadKey(key) {
 		return g.decline(key, ""), nil, nil

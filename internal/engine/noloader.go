@@ -31,7 +31,8 @@ import (
 //	               endFetch               an answer without a TTL is a miss, and may say how a lease has ended
 //	answer.go      Session.Get            the peer's callers of GetOrLoad may be asked back
 //	               answer                 a request may ask back
-//	               answerMiss             a process that takes no Sets yet leaves a plain Get to the next owner
+//	               answerMiss             a process that takes no Sets yet leaves a plain Get to the next owner; a leaving
+//	                                      process declines nothing
 //	callers.go     watch                  the owner is told only of an earlier deadline
 //	namedstore.go  entryOfSet             the entry of a Set is protected in a full store
 //	               entryFromMemoryOfPeer  it stays protected when it moves to another process

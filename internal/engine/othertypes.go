@@ -24,7 +24,7 @@ const (
 )
 
 // unablePeers are the peers that cannot load the keys of a cache: they have another type of values in it, no such
-// cache, or a loader that keeps failing. The zero value is ready.
+// cache, or a loader that keeps failing, or they are leaving. The zero value is ready.
 type unablePeers struct {
 	mu    sync.Mutex       // guards until
 	until map[string]int64 // by URL

@@ -35,7 +35,7 @@ type request struct {
 	group   *requestGroup // nil unless the request is one of several for a long GetMany
 	endSpan func(error)   // nil if nothing is traced
 
-	isDeclined bool // the peer works, but has left keys to a stand-in because its loads keep failing
+	isDeclined bool // the peer works, but has left keys to a stand-in because its loads keep failing, or it is leaving
 
 	// Of a request for a single key, which so needs no other memory. The answer is kept until End: once the fetch has ended,
 	// its caller may recycle the request.

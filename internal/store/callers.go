@@ -112,6 +112,14 @@ func (c *Call) IsJoinable() bool {
 	return c.joinable
 }
 
+// IsLoading reports whether a key has a load that callers can join.
+func (s *Store) IsLoading(key string) bool {
+	sh, hash := s.shards.locate(key)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	return sh.calls.find(Load.table(), hash, key) != nil || sh.calls.find(Load.table().ofLoaders(), hash, key) != nil
+}
+
 // NotePeerCallers notes what a peer has told of the callers that wait there for the load of a key, if it has one: that some have
 // joined, and by how much the number of waiting peers has changed. It returns that load, or nil.
 func (s *Store) NotePeerCallers(key string, joined, waiting int, patience time.Duration) *Call {
