@@ -13,7 +13,7 @@ import (
 // and each attempt that is given up is more work for a peer that is short of CPU time. So once an invalidation has met silence, the
 // next ones go by a patient connection: each step of its dial, and each answer, may take longer by a grace time.
 //
-// That connection is a separate one, and its answers close no circuit breaker. Otherwise Gets would return to the slow peer, and
+// That connection is a separate one, and its slow answers close no circuit breaker. Otherwise Gets would return to the slow peer, and
 // would wait for it again (TestMissesDoNotWaitForSlowMember).
 
 const (
@@ -40,6 +40,28 @@ func (p *peer) invalidate(ctx context.Context, req *wire.Request) (*wire.Respons
 	resp, err := p.call(ctx, k, req)
 	if now := clock.Now(); errors.Is(err, ErrSilent) || isPatient && time.Duration(now-began) >= slowAnswer {
 		p.patientUntil.Store(clock.After(now, patienceTime))
+	}
+	return resp, err
+}
+
+// sync is call for a Sync. A process whose syncs all meet silence takes itself for cut off, so they need the patient
+// connection too. But they never wait for its dial, because a process syncs with many peers, of which some may be dead.
+func (p *peer) sync(ctx context.Context, req *wire.Request) (*wire.Response, error) {
+	patient := &p.connectors[patientConnector]
+	if !p.syncsSlowly.Load() || patient.live.Load() == nil {
+		resp, err := p.call(ctx, p.connector(false), req)
+		isSilent := errors.Is(err, ErrSilent)
+		p.syncsSlowly.Store(isSilent)
+		if isSilent {
+			patient.prepare()
+		}
+		return resp, err
+	}
+	began := clock.Now()
+	resp, err := p.call(withGrace(ctx, grace), patient, req)
+	if resp != nil && time.Duration(clock.Now()-began) < slowAnswer { // the peer has only paused
+		p.syncsSlowly.Store(false)
+		p.succeeded()
 	}
 	return resp, err
 }

@@ -31,7 +31,7 @@ const (
 	// v0.1.0 has to queue them, and refuses requests beyond maxQueued.
 	maxExpected = 4
 
-	// patientConnector is the index of the connector for invalidations to a slow peer: see patience.go.
+	// patientConnector is the index of the connector for invalidations and syncs to a slow peer: see patience.go.
 	patientConnector = 1 + maxExpected
 
 	// postTime is how long requests go by plain HTTP after a peer has refused the upgrade.
@@ -69,6 +69,7 @@ type peer struct {
 	horizon      atomic.Pointer[provenHorizon] // nil if none is proven
 	postUntil    atomic.Int64                  // until then requests go by plain HTTP
 	patientUntil atomic.Int64                  // until then invalidations go by the patient connection
+	syncsSlowly  atomic.Bool                   // the last sync has met silence, or was patient and slow
 	refusal      atomic.Pointer[error]         // the error of the last upgrade that was refused
 
 	postRefused atomic.Bool  // something other than the peer has answered a POST: see shouldClose

@@ -33,7 +33,7 @@
 // # Other files
 //
 //   - breaker.go has the circuit breakers, which keep queries away from failing peers.
-//   - patience.go gives the invalidations for a slow peer more time.
+//   - patience.go gives the invalidations and syncs for a slow peer more time.
 //   - horizon.go tells a peer which invalidations it must have applied before it may answer.
 //   - handler.go receives HTTP requests. post.go and post_server.go are the two ends of a plain
 //     POST.
@@ -136,6 +136,8 @@ func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*
 		if len(op.Invalidate.GetInvalidations()) > 0 { // a roll call has none, and must soon get past a peer that hangs
 			return p.invalidate(ctx, req)
 		}
+	case *wire.Request_Sync:
+		return p.sync(ctx, req)
 	case *wire.Request_Set:
 		size = len(op.Set.GetValue())
 	case *wire.Request_Push:

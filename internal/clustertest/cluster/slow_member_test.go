@@ -240,3 +240,29 @@ func TestConnectionForSlowMemberEndsAfterItHasRecovered(t *testing.T) {
 		}
 	})
 }
+
+func TestMemberOnSlowLinkIsCutOffOnlyByPartition(t *testing.T) {
+	for _, roundTrip := range []time.Duration{360 * time.Millisecond, 700 * time.Millisecond} {
+		clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
+			c := d.NewCluster(t, 4)
+			cache := cachetest.Caches[string](c, "sessions", nil, nil)[0]
+			key := setSessions(t, c, cache, 0, 1, 1)[0]
+			c.Delay(0, roundTrip/2)
+			time.Sleep(15 * time.Second)
+			for i := range 20 {
+				if err := cache.Remove(t.Context(), "other"); err != nil && i > 2 {
+					t.Fatalf("Remove with round trips of %v: %v", roundTrip, err)
+				}
+				if _, err := cache.Get(t.Context(), key); err != nil {
+					t.Fatalf("Get with round trips of %v: %v", roundTrip, err)
+				}
+				time.Sleep(time.Second)
+			}
+			c.Partition([]int{0})
+			time.Sleep(8 * time.Second)
+			if _, err := cache.Get(t.Context(), key); err == nil {
+				t.Error("the process serves its old value after 8 seconds of a partition")
+			}
+		})
+	}
+}
