@@ -2,10 +2,12 @@ package handoff
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -24,6 +26,9 @@ const (
 	minRetryDelay        = 25 * time.Millisecond
 	maxRetryDelay        = 2 * time.Second
 	maxRetryDelayLeaving = 250 * time.Millisecond
+
+	// maxSilence is for how long a sweep waits for a peer that has paused. Gossip soon drops a peer that pauses for longer.
+	maxSilence = 2 * time.Second
 )
 
 // A queuedEntry names a cache entry that waits to be sent. If the entry goes to several peers, their outboxes share one
@@ -183,6 +188,9 @@ func (o *outbox) sendBatch(batch []*queuedEntry) error {
 		}
 		began := time.Now()
 		result, err := o.sender.push(o.ctx, batch, terms)
+		if errors.Is(err, transport.ErrSilent) && o.waitsOutSilence(firstSent) && sleep(o.ctx, minRetryDelay) {
+			continue
+		}
 		if err != nil {
 			return err
 		}
@@ -197,6 +205,18 @@ func (o *outbox) sendBatch(batch []*queuedEntry) error {
 			return o.ctx.Err()
 		}
 	}
+}
+
+// waitsOutSilence reports whether a batch that was first sent at a time is repeated for a silent peer. If the peer
+// counted as down, the running sweep would mark the slot of each entry that it passes, and nearly all entries would be
+// sent again. But the sweep waits meanwhile, so no other peer may need it.
+func (o *outbox) waitsOutSilence(firstSent int64) bool {
+	o.mover.mu.Lock()
+	defer o.mover.mu.Unlock()
+	isWaiting := func(other *outbox) bool {
+		return other != o && (!other.slotsInSweep.isEmpty() || other.needsSweepLocked())
+	}
+	return clock.Now() < clock.After(firstSent, maxSilence) && !o.slotsInSweep.isEmpty() && !o.mover.anyLocked(isWaiting)
 }
 
 // finishBatch acts on the peer's answer to a request that was sent under the view v, and removes its entries from the

@@ -11,6 +11,7 @@ import (
 	"github.com/peercache/peercache/consistenthash"
 	"github.com/peercache/peercache/internal/invalidation"
 	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
 )
 
@@ -516,4 +517,30 @@ func TestPushNamesWatermarksThatPeerHasAskedFor(t *testing.T) {
 			t.Errorf("want the watermark of boot ID %d in the last of %d pushes, and not in the first", unlisted, len(pushes))
 		}
 	})
+}
+
+func TestSweepForOnePeerWaitsOutShortSilence(t *testing.T) {
+	for name, tt := range map[string]struct {
+		nodes   string
+		silence time.Duration
+		waits   bool
+	}{
+		"short":              {"ab", time.Second, true},
+		"long":               {"ab", 3 * time.Second, false},
+		"another peer waits": {"abc", time.Second, false},
+	} {
+		inBubble(t, "a", func(t *testing.T, p *process) {
+			c := p.newCache(2)
+			keys := c.store(keysOwnedBy("a", "a", 10))
+			p.setPeers("b", fails(transport.ErrSilent))
+			p.setRing(tt.nodes)
+			elapse(tt.silence)
+			p.setPeers("b", accepts)
+			elapse(time.Minute)
+			p.wantReceived("b", keys)
+			if walked, _ := c.counters(); (walked == len(keys)) != tt.waits {
+				t.Errorf("%s: sweeps have found %d of %d keys; want only one sweep: %t", name, walked, len(keys), tt.waits)
+			}
+		})
+	}
 }
