@@ -304,7 +304,7 @@ func (c *clientConn) call(ctx context.Context, req *wire.Request) (*wire.Respons
 	c.mu.Unlock()
 
 	req.Id = id
-	frame, err := wire.AppendFrame(nil, req)
+	frame, err := wire.AppendFrame(c.peer.transport.frames.get(valueBytes(req)), req)
 	c.mu.Lock()
 	r = c.findLocked(id)
 	if err != nil || r == nil { // nil: the connection was closed
@@ -327,6 +327,7 @@ func (c *clientConn) call(ctx context.Context, req *wire.Request) (*wire.Respons
 	c.sendLocked()
 	select {
 	case <-wait.done:
+		c.recycle(frame)
 		return wait.resp, wait.err
 	case <-ctx.Done():
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) && !clock.Confirm(wait.ended) {
@@ -337,6 +338,19 @@ func (c *clientConn) call(ctx context.Context, req *wire.Request) (*wire.Respons
 		}
 		// It stays pending: the request may still be on its way, and the response will come.
 		return nil, context.Cause(ctx)
+	}
+}
+
+// recycle lets later requests use the frame of a call that has ended, unless a write may still read it. The response can
+// come before Write has returned (TestFrameStaysUntilItsWriteHasReturned).
+func (c *clientConn) recycle(frame []byte) {
+	if !isPooled(cap(frame)) {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.writing && c.out.empty() {
+		c.peer.transport.frames.put(frame)
 	}
 }
 

@@ -54,8 +54,9 @@ type frameReader struct {
 	reads    atomic.Int64 // that returned bytes
 	received int          // bytes
 	inbox
-	large []byte // a frame with memory of its own, as far as it has arrived; otherwise nil
-	size  int    // of that frame
+	large []byte     // a frame with memory of its own, as far as it has arrived; otherwise nil
+	size  int        // of that frame
+	pool  *framePool // may have memory for that frame; nil if the reader's frames are never put back
 }
 
 // next returns the next frame. The frame is valid until the next call, unless it is owned:
@@ -147,6 +148,12 @@ func (f *frameReader) begin(size int) {
 	have := f.buf[f.from:f.to]
 	f.from, f.to = 0, 0
 	f.size = size
+	if f.pool != nil {
+		if buf := f.pool.get(size); buf != nil {
+			f.large = append(buf, have...)
+			return
+		}
+	}
 	f.large = f.grown(have)
 }
 
@@ -156,7 +163,7 @@ func (f *frameReader) finish() ([]byte, error) {
 		if len(f.large) == cap(f.large) {
 			f.large = f.grown(f.large)
 		}
-		n, err := f.read(f.large[len(f.large):cap(f.large)])
+		n, err := f.read(f.large[len(f.large):min(cap(f.large), f.size)])
 		f.large = f.large[:len(f.large)+n]
 		if n == 0 && err != nil {
 			if errors.Is(err, io.EOF) {

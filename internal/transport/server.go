@@ -122,6 +122,7 @@ func (s *serverConn) introduce() error {
 		return errRefused
 	}
 	s.session, s.boot = session, req.GetHello().GetBoot()
+	s.in.pool = &s.transport.frames
 	return nil
 }
 
@@ -165,7 +166,7 @@ func (s *serverConn) serveNext() error {
 		s.serveGroup() // the next read overwrites its keys
 		s.flush()
 	}
-	frame, _, err := s.in.next()
+	frame, owned, err := s.in.next()
 	if s.inFrame {
 		s.idleDeadline(clock.Now())
 	}
@@ -185,6 +186,9 @@ func (s *serverConn) serveNext() error {
 	var req wire.Request
 	if err := wire.Unmarshal(frame, &req); err != nil {
 		return malformed(err)
+	}
+	if owned { // Unmarshal has copied all that it needs
+		s.transport.frames.put(frame)
 	}
 	if req.GetHorizon() != nil {
 		if err := s.session.Require(req.GetHorizon()); err != nil {

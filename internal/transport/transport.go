@@ -100,6 +100,7 @@ type Transport struct {
 	breakers   breakers
 	handshakes handshakes
 	held       heldValues
+	frames     framePool
 	peers      atomic.Pointer[map[string]*peer] // by URL; the map never changes, it is replaced
 
 	timeouts, protocolErrors                     atomic.Int64
@@ -130,7 +131,7 @@ func (t *Transport) Ask(peer string, q *Query) { t.peer(peer).ask(q) }
 // learn only of its success.
 func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*wire.Response, error) {
 	p := t.peer(peer)
-	size := 0 // of values, in either direction
+	size := valueBytes(req) // or those of the response
 	switch op := req.GetOp().(type) {
 	case *wire.Request_Invalidate:
 		if len(op.Invalidate.GetInvalidations()) > 0 { // a roll call has none, and must soon get past a peer that hangs
@@ -138,12 +139,6 @@ func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*
 		}
 	case *wire.Request_Sync:
 		return p.sync(ctx, req)
-	case *wire.Request_Set:
-		size = len(op.Set.GetValue())
-	case *wire.Request_Push:
-		for _, entry := range op.Push.GetEntries() {
-			size += len(entry.GetValue())
-		}
 	case *wire.Request_Peek:
 		if op.Peek.GetLarge() {
 			size = wire.MaxValue
@@ -154,6 +149,15 @@ func (t *Transport) Call(ctx context.Context, peer string, req *wire.Request) (*
 		p.failing.Store(true) // no query goes to a former member, so each miss would wait for it again
 	}
 	return resp, err
+}
+
+// valueBytes returns the size of the values in a request.
+func valueBytes(req *wire.Request) int {
+	size := len(req.GetSet().GetValue())
+	for _, entry := range req.GetPush().GetEntries() {
+		size += len(entry.GetValue())
+	}
+	return size
 }
 
 // Probe asks which process answers at a URL, and whether it accepts this hello, within 5 seconds.
