@@ -61,8 +61,10 @@ import (
 //
 // To limit the harm, values beside an error are cached for five seconds at most, and the cache logs a warning, once a
 // minute at most. Neither happens if err means "not found", or if it is or wraps a [KeyErrors], even an empty one. So
-// if the values are complete, as when one shard of several is down, return errors.Join(KeyErrors[string]{}, err). The
-// keys without a value then fail with err. Beside an empty KeyErrors alone, they would count as "not found".
+// if the values are complete, as when one shard of several is down, return
+// errors.Join(KeyErrors[string]{}, err, ctx.Err()). The keys without a value then fail with that error. Beside an empty
+// KeyErrors alone, they would count as "not found". Without ctx.Err(), values that come only at LoadTimeout would last
+// five seconds all the same.
 //
 // While such a value is cached, the keys of other GetMany calls no longer stay in one query. So one bad row that is read
 // all the time can multiply the queries of the whole cache. Report that row in a KeyErrors.
@@ -89,8 +91,9 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 // joined with an error of another type, the keys that have neither fail with that other error.
 //
 // Values beside a KeyErrors are cached for their whole TTL, and values beside a plain error for five seconds at most. If
-// the values are complete and all other keys have failed with err, return errors.Join(KeyErrors[K]{}, err). After a
-// query that has failed halfway, return no values, also if you return a KeyErrors.
+// the values are complete and all other keys have failed with err, return errors.Join(KeyErrors[K]{}, err, ctx.Err()).
+// Values that come at LoadTimeout keep their TTL only beside the context's error. After a query that has failed halfway,
+// return no values, also if you return a KeyErrors.
 //
 // If many keys have one long error, such as one that lists them, give them all the same error value. The cache then
 // serializes it once. An error that is wrapped for each key is serialized for each.

@@ -419,6 +419,8 @@ func (c *Cache[V]) withUnmatchable(err error, texts []string, prefix string) err
 // Resize changes [Options].MaxBytes for this process while the cache is in use. It evicts entries if necessary, and
 // returns when the cache is within the new limit. Other processes keep their limits.
 //
+// With small values, a lower limit returns little memory to the system. Resize(-1) frees it all, and loses the entries.
+//
 // maxBytes has the same meaning as the option, also if it is 0 or negative. After Resize(-1), the cache stores nothing,
 // but each read still goes to the key's owner. To [switch a cache off], also let your reads call the origin directly,
 // and keep calling Remove.

@@ -62,7 +62,10 @@ const (
 //     Last-Modified, or if its ETag hides that it is made of size and time.
 //
 // A file over 16 MiB is an error unless the server supports Range requests, and sends the size and one of these two
-// headers. Smaller files work with any server, but each chunk may then cost a download of the whole file.
+// headers. Smaller files need none of that, but each chunk may then cost a download of the whole file.
+//
+// If a server sends the current time as Last-Modified, and no strong ETag, reads fail because the file seems to have
+// changed. Let the server send the real time or none, or delete that header in the Transport of client.
 //
 // # Missing files and directories
 //
