@@ -59,8 +59,11 @@ func (p *peer) sync(ctx context.Context, req *wire.Request) (*wire.Response, err
 	}
 	began := clock.Now()
 	resp, err := p.call(withGrace(ctx, grace), patient, req)
-	if resp != nil && time.Duration(clock.Now()-began) < slowAnswer { // the peer has only paused
+	took := time.Duration(clock.Now() - began)
+	if resp != nil && took < dialTimeout { // a distant peer is never quick, but the usual connection serves it
 		p.syncsSlowly.Store(false)
+	}
+	if resp != nil && took < slowAnswer { // the peer has only paused
 		p.succeeded()
 	}
 	return resp, err
