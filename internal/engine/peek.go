@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,7 +22,7 @@ const (
 	// millisecond, or are busy.
 	peekTimeout = 50 * time.Millisecond
 
-	// lastChancePeekTimeout takes its place in a cache that cannot reload, where the Get would miss. A previous owner is
+	// lastChancePeekTimeout takes its place where the Get would otherwise miss: see isLastChance. A previous owner is
 	// busy with its handoff, and a CPU limit stops it for up to 100 ms. A dial waits as long for a silent peer.
 	lastChancePeekTimeout = 250 * time.Millisecond
 
@@ -43,13 +44,9 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 	}
 	results := make(chan found)
 	waiting := 0
-	timeout := peekTimeout
-	if !n.CanReload() {
-		timeout = lastChancePeekTimeout
-	}
 	now := clock.Now()
 	for peer, calls := range byPeer {
-		until, keyBytes := clock.After(now, timeout+n.cluster.RoundTrip(peer)), 0
+		until, keyBytes := clock.After(now, n.peekTimeoutOf(calls)+n.cluster.RoundTrip(peer)), 0
 		for chunk := range wire.Chunks(calls, (*store.Call).Key) {
 			if keyBytes >= maxPeekedKeyBytes {
 				break
@@ -76,6 +73,16 @@ func (n *namedStore) peekAll(byPeer map[string][]*store.Call) {
 			n.endWithPeeked(r.calls[a.GetIndex()], a)
 		}
 	}
+}
+
+// peekTimeoutOf returns how long calls wait for one peer. A caller keeps half of its time, in which it may read the
+// origin after a miss (TestSlowMemberFailsNoMissOfOtherOwnersAfterJoin).
+func (n *namedStore) peekTimeoutOf(calls []*store.Call) time.Duration {
+	i := slices.IndexFunc(calls, n.isLastChance)
+	if i < 0 {
+		return peekTimeout
+	}
+	return min(max(patienceForPeer(calls[i])/2, peekTimeout), lastChancePeekTimeout)
 }
 
 // peekAgainAtUnproven returns second answers for the loads whose first answers the store will not accept.

@@ -16,7 +16,7 @@ import (
 // peekedOwners is how many previous owners are asked for a key, both at once.
 const peekedOwners = 2
 
-// peekedOwnersOfSets replaces peekedOwners in a cache that cannot reload. If several processes join at once, the latest
+// peekedOwnersOfSets replaces peekedOwners if isLastChance is true. If several processes join at once, the latest
 // owners of a key may all be new, and lack its entry (TestValuesAreFoundWhileSeveralProcessesJoin). The number is
 // arbitrary, and bounds the requests of a miss.
 const peekedOwnersOfSets = 6
@@ -59,7 +59,7 @@ func (m *missPath) previousOwners(r *ring.Ring, load *store.Call, at int64) (own
 		return nil // they have at best the value that this load is to replace
 	}
 	perTable, most := peekedOwners, peekedOwners
-	if !m.CanReload() {
+	if m.isLastChance(load) {
 		perTable, most = ring.MaxPreferred, peekedOwnersOfSets
 	}
 	hash := m.Hash(load.Key())
@@ -73,6 +73,15 @@ func (m *missPath) previousOwners(r *ring.Ring, load *store.Call, at int64) (own
 		}
 	}
 	return owners
+}
+
+// isLastChance reports whether the key of a call is moving between owners, and no load could replace its entry.
+func (n *namedStore) isLastChance(c *store.Call) bool {
+	if n.CanReload() {
+		return false
+	}
+	r := n.store.Ring()
+	return r.Stage == lifecycle.Leaving || len(r.PreviousOwners(n.Hash(c.Key()), 1, clock.Now())) > 0
 }
 
 // asksNextOwners reports whether a miss also looks at the processes that take over its key. With SetPeers, a leaving

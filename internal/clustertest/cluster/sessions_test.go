@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -133,6 +134,32 @@ func TestReplicasThatDoNotFitStopEvictingSessions(t *testing.T) {
 		}
 		if logins[2] > users/4 { // about 500 if a sample of the replicas is sent
 			t.Errorf("the logins in each quarter of an hour are %d, want them to cease", logins)
+		}
+	})
+}
+
+// A miss of cache-aside is normal, and must not turn into an error, or wait for a process that has never had its key.
+func TestSlowMemberFailsNoMissOfOtherOwnersAfterJoin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clustertest.NewCluster(t, 4)
+		cache := cachetest.Caches[string](c, "rows", nil, nil)[1]
+		time.Sleep(70 * time.Second)
+		newcomer := c.Add()
+		c.Converge()
+		for _, cache := range cachetest.Caches[string](c, "rows", nil, nil) {
+			_ = cache.Remove(t.Context(), "connects")
+		}
+		c.Delay(0, 80*time.Millisecond)
+		for owner, timeout := range map[int]time.Duration{2: time.Minute, newcomer: 120 * time.Millisecond} {
+			for i := range 20 {
+				began := time.Now()
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				_, err := cache.Get(ctx, clustertest.OwnedBy(t, c, cache, fmt.Sprint(i, "/"), owner))
+				cancel()
+				if took := time.Since(began); !errors.Is(err, peercache.ErrNotFound) || took > 100*time.Millisecond {
+					t.Fatalf("a Get at owner %d ends with %v after %v, want a miss within 100 ms", owner, err, took)
+				}
+			}
 		}
 	})
 }
