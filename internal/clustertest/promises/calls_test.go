@@ -222,7 +222,7 @@ func (s *trial) record(c *cache, key string, start stamp, v value, found, reload
 		s.errorf("node %d: Get(%s) returns a value of another type", p.index, key)
 	case start.at-s.transit() > from.until:
 		s.errorf("node %d: Get(%s) from %v returns a result that has expired at %v: %+v", p.index, key, start.at, from.until, from)
-	case p.gone.Load() && s.isFaulty():
+	case p.gone.Load() && s.isFaulty() && !p.wasAwaitedAt(start):
 		// A non-member hears of no invalidations. It is as current as the owner that it asks.
 	default:
 		s.history.read(p.index, start, from, start.at-s.transit() > from.made.at)

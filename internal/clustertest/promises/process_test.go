@@ -20,9 +20,11 @@ type process struct {
 	started time.Time
 	used    atomic.Bool // it has readers and writers
 	address int         // the index of the first process that has had its URL
-	gone    atomic.Bool // it was killed, or has begun to leave
+	gone    atomic.Bool // it was killed or unlisted, or has begun to leave
 	current atomic.Pointer[cache]
 	stats   peercache.NodeStats // the last ones that were checked
+
+	awaitedSince atomic.Pointer[stamp] // nil unless it is a straggler that invalidations must reach: see unlisted_test.go
 
 	sessions *peercache.Cache[string] // see sessions_test.go
 

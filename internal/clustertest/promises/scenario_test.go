@@ -68,9 +68,9 @@ func (s *trial) isFaulty() bool {
 }
 
 // bindsAll reports whether an invalidation that returns nil must have reached all processes. That also holds behind firewalls that
-// let gossip pass, because gossip drops no process then.
+// let gossip pass, because gossip drops no process then. The reads of a straggler count only while it must be reached.
 func (s *trial) bindsAll() bool {
-	return !s.isFaulty() || s.name == firewalls && s.discovery == clustertest.Gossip
+	return !s.isFaulty() || s.name == straggling || s.name == firewalls && s.discovery == clustertest.Gossip
 }
 
 // isHealthy reports whether none of the scenario's events is a fault.
@@ -94,6 +94,10 @@ type trouble struct {
 func (s *trial) disturb(end time.Time) {
 	if s.name == burstSplit {
 		s.splitDuringBurst()
+		return
+	}
+	if s.name == straggling {
+		s.outlastLeavers()
 		return
 	}
 	if s.name == doubts {

@@ -193,6 +193,9 @@ func randomPlan(seed uint64) plan {
 		p.pastWriters = oneOf(more, 2100, 2100, 4200)
 		p.restarts = max(p.restarts, 3)
 	}
+	if p.discovery == clustertest.Registry && seed%11 == 0 && !p.isLong() { // see addCostlyParts for the divisor
+		p.addStraggler(more)
+	}
 	return p
 }
 
@@ -250,8 +253,8 @@ func (p *plan) isLong() bool { return p.restarts > 0 || p.name == burstSplit }
 //   - probes_test.go: what holds when the faults of scenario_test.go are over.
 //
 // aim_test.go makes calls and events meet. Some trials also have bursts of writes (burst_test.go), a steady stream of them (busy_test.go),
-// a cluster with a past (restarts_test.go), a process whose loader is broken (broken_test.go), or outages of the origin
-// (outage_test.go).
+// a cluster with a past (restarts_test.go), a process whose loader is broken (broken_test.go), outages of the origin
+// (outage_test.go), or a process that serves although the lists have dropped it (unlisted_test.go).
 type trial struct {
 	plan
 
@@ -333,6 +336,9 @@ func (s *trial) run() {
 	}()
 	watcher.Go(func() { s.watch(over) })
 	s.age()
+	if s.name == straggling {
+		s.takeOverLists()
+	}
 	if s.hasBrokenLoader {
 		s.failFiveKeys()
 	}
@@ -342,7 +348,7 @@ func (s *trial) run() {
 	if s.busy {
 		s.awaitRelay()
 	}
-	if !s.realTime {
+	if !s.realTime && s.name != straggling { // that scenario has no events for rounds to meet
 		s.startRounds()
 	}
 	s.disturb(time.Now().Add(s.length))
