@@ -28,6 +28,9 @@ type Peer struct {
 // Keep the list [up to date]: [a dead process on the list] makes Removes fail. Only one process at a time may use a
 // URL, so a restart in which the old process passes its listening socket to the new process needs Join.
 //
+// Behind a proxy or a sidecar, even a graceful stop can make Removes fail, so use Join there, with seeds from your
+// registry. Stop a process's traffic before you take it off the list: [an unlisted process] may serve removed values.
+//
 // SetPeers returns an error in these cases, and the last valid list stays in use:
 //
 //   - The list is empty, as it may be after a failed lookup.
@@ -40,6 +43,7 @@ type Peer struct {
 //
 // [up to date]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
 // [a dead process on the list]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#failures
+// [an unlisted process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#with-setpeers
 func (n *Node) SetPeers(peers ...Peer) error {
 	members := make([]membership.Member, 0, len(peers))
 	seen := make(map[string]bool, len(peers))
