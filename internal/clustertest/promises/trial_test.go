@@ -58,6 +58,11 @@ func TestPromisesHoldInCollisions(t *testing.T) {
 	runPlans(t, 0, 2, func(p plan) bool { return p.name == doubts && !p.busy })
 }
 
+// Each run of .ci/run has several trials with a straggler, because chance decides with whom the straggler syncs.
+func TestPromisesHoldInUnlistedProcess(t *testing.T) {
+	runPlans(t, 1, 6, func(p plan) bool { return p.name == straggling })
+}
+
 // runPlans runs the first random plans of a kind: a small number in the plain tier, and three times the usual number in the full tier.
 func runPlans(t *testing.T, small, usual int, isOfKind func(plan) bool) {
 	t.Helper()

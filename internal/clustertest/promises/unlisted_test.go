@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -22,11 +21,6 @@ const straggling = "an unlisted process outlasts leavers"
 // searchTime is how long after the last leaver's exit a straggler may miss invalidations. After 2 seconds without
 // contact, its next round of syncs goes to all its peers. Those rounds are up to 1.25 seconds apart.
 const searchTime = 4 * time.Second
-
-// Each run of .ci/run has several trials with a straggler, because chance decides with whom the straggler syncs.
-func TestPromisesHoldInUnlistedProcess(t *testing.T) {
-	runPlans(t, 1, 6, func(p plan) bool { return p.name == straggling })
-}
 
 // addStraggler gives a plan with a registry the scenario straggling.
 func (p *plan) addStraggler(rng *rand.Rand) {
