@@ -11,7 +11,8 @@ import (
 // calls [Node.Leave].
 //
 // seeds are the gossip addresses of other processes, as host:port. The default port is 7946. A DNS name stands for all
-// its addresses, and is resolved again for as long as the node runs.
+// its addresses, and is resolved again for as long as the node runs. One string may list several seeds, separated
+// by commas or white space, as an environment variable does. An empty string is an error.
 //
 // Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16. It tries each seed
 // once, for 2 seconds in total or until ctx ends. Members that do not respond delay it by 2 seconds at most. If the

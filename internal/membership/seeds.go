@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,32 +34,57 @@ func (s Seed) isName() bool {
 	return err != nil
 }
 
-// ParseSeeds parses seeds of the form host:port, or host for the [DefaultPort].
-func ParseSeeds(seeds []string) ([]Seed, error) {
-	parsed := make([]Seed, 0, len(seeds))
-	for _, s := range seeds {
-		if at := strings.LastIndex(s, "@"); at >= 0 { // a password may stand before it
-			return nil, notAddress("…" + s[at:])
+// ParseSeeds parses seeds of the form host:port, or host for the [DefaultPort]. Each text may list several, separated by
+// commas or white space.
+func ParseSeeds(texts []string) ([]Seed, error) {
+	var parsed []Seed
+	for _, text := range texts {
+		if at := strings.LastIndex(text, "@"); at >= 0 { // a password may stand before it, and may have separators
+			return nil, notAddress("…" + text[at:])
 		}
-		host, port, err := net.SplitHostPort(s)
-		if err != nil { // no port, perhaps
-			host, port = s, DefaultPort
-			if strings.HasPrefix(s, "[") && strings.HasSuffix(s, "]") {
-				host = s[1 : len(s)-1]
+		seeds, err := parseList(text)
+		if len(seeds) == 0 {
+			// A text such as "," passes for one name, which never resolves. Programs that pass it must still start.
+			whole, wholeErr := parseSeed(text)
+			if wholeErr != nil {
+				return nil, cmp.Or(err, wholeErr)
 			}
-			if _, ipErr := netip.ParseAddr(host); ipErr != nil && (host != s || strings.ContainsAny(host, ":[]")) {
-				return nil, notAddress(s)
-			}
+			seeds = []Seed{whole}
 		}
-		if host == "" || strings.ContainsAny(host, "/ ") {
-			return nil, notAddress(s)
-		}
-		if p, err := strconv.ParseUint(port, 10, 16); err != nil || p == 0 {
-			return nil, fmt.Errorf("peercache: seed %q: its port is not 1 to 65535", s)
-		}
-		parsed = append(parsed, Seed{host, port})
+		parsed = append(parsed, seeds...)
 	}
 	return parsed, nil
+}
+
+func parseList(text string) (seeds []Seed, err error) {
+	for part := range strings.FieldsSeq(strings.ReplaceAll(text, ",", " ")) {
+		seed, err := parseSeed(part)
+		if err != nil {
+			return nil, err
+		}
+		seeds = append(seeds, seed)
+	}
+	return seeds, nil
+}
+
+func parseSeed(s string) (Seed, error) {
+	host, port, err := net.SplitHostPort(s)
+	if err != nil { // no port, perhaps
+		host, port = s, DefaultPort
+		if strings.HasPrefix(s, "[") && strings.HasSuffix(s, "]") {
+			host = s[1 : len(s)-1]
+		}
+		if _, ipErr := netip.ParseAddr(host); ipErr != nil && (host != s || strings.ContainsAny(host, ":[]")) {
+			return Seed{}, notAddress(s)
+		}
+	}
+	if host == "" || strings.ContainsAny(host, "/ ") {
+		return Seed{}, notAddress(s)
+	}
+	if p, err := strconv.ParseUint(port, 10, 16); err != nil || p == 0 {
+		return Seed{}, fmt.Errorf("peercache: seed %q: its port is not 1 to 65535", s)
+	}
+	return Seed{host, port}, nil
 }
 
 func notAddress(seed string) error {

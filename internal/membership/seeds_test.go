@@ -165,9 +165,27 @@ func TestReconnectTriesAddressesBeforeNameServerAnswers(t *testing.T) {
 }
 
 func TestErrorAboutSeedOmitsPassword(t *testing.T) {
-	for _, seed := range []string{"http://me:hidden@host:7946", "me:hidden@host"} {
+	for _, seed := range []string{"http://me:hidden@host:7946", "me:hidden@host", "web1,me:hidden, too@host"} {
 		if _, err := ParseSeeds([]string{seed}); err == nil || strings.Contains(err.Error(), "hidden") {
 			t.Errorf("%s: the error is %v, want one without the password", seed, err)
+		}
+	}
+}
+
+func TestSeedMayListSeveral(t *testing.T) {
+	for text, want := range map[string]string{
+		"web1,web2":              "[web1:7946 web2:7946]",
+		"a b:1":                  "[a:7946 b:1]",
+		" a:1, [::1]:2,,\t::2 ,": "[a:1 [::1]:2 [::2]:7946]",
+		"a:1\r\nb\n":             "[a:1 b:7946]",
+
+		// These never resolve, but do not keep a process from starting.
+		",":     "[,:7946]",
+		"\n":    "[\n:7946]",
+		"a\n:1": "[a\n:1]",
+	} {
+		if got, err := ParseSeeds([]string{text}); fmt.Sprint(got) != want {
+			t.Errorf("ParseSeeds(%q) = %q, %v, want %q", text, got, err, want)
 		}
 	}
 }
