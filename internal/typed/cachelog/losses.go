@@ -141,6 +141,8 @@ const (
 var lossMessages = map[codec.LossKind]string{
 	codec.TypeLost:  "peercache: a value in an interface loses its type: list the type with TypeOf in Options.Types",
 	codec.EntryLost: "peercache: a value loses the entries of a map whose keys have this type: list the type with TypeOf in Options.Types, or give the struct around the map functions with TypeAs",
+	codec.ZoneInKey: "peercache: look-ups in a value's map find nothing, because its keys have times with a zone, " +
+		"which == does not recognize after serialization: use t.UTC() or t.Unix() in the keys and in the look-ups",
 	codec.NotDerived: "peercache: a value's field arrives as zero or changed, because it is tagged `json:\"-\"` and UnmarshalJSON does not restore it: " +
 		"give the type functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
 	codec.Converted: "peercache: a value is changed by the functions that Options.Types has for its type",

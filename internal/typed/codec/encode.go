@@ -39,6 +39,7 @@ type encoder struct {
 	copied      copiedSets // the values that need no trial: see copied.go
 	hasRestored bool       // visits has a pointer that an unmarshaler restores, which need not be shareable
 
+	zonedTimes int  // counts the times so far for which keepsLocation is false
 	hasLostKey bool // the key that was encoded last will not be comparable
 	hasDerived bool // the value has a part whose shape derives
 }
@@ -217,6 +218,7 @@ func (e *encoder) entries(s *shape, v reflect.Value) (int, error) {
 	entries, keys, start := reflect.MakeSlice(s.entries, v.Len(), v.Len()), make([]key, 0, v.Len()), len(e.buf)
 	splits := e.splits
 	e.splits = false // the keys are sorted within buf
+	zonedTimes := e.zonedTimes
 	for i, iter := 0, v.MapRange(); iter.Next(); i++ {
 		entry, from := entries.Index(i), len(e.buf)
 		entry.Field(0).SetIterKey(iter)
@@ -228,6 +230,9 @@ func (e *encoder) entries(s *shape, v reflect.Value) (int, error) {
 		if !e.hasLostKey {
 			keys = append(keys, key{i, from - start, len(e.buf) - start})
 		}
+	}
+	if e.zonedTimes > zonedTimes {
+		e.note(ZoneInKey, s.key.t)
 	}
 	e.splits = splits
 	encoded := bytes.Clone(e.buf[start:])

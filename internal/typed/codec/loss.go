@@ -16,10 +16,11 @@ type Loss struct {
 // A LossKind says what happens to the part.
 type LossKind uint8
 
-// The kinds of losses. The first two are always found, and the others by a comparison.
+// The kinds of losses. The first three are always found, and the others by a comparison.
 const (
 	TypeLost   LossKind = iota // a value in an interface arrives with another type
 	EntryLost                  // an entry of a map is left out, because the type of its key is lost
+	ZoneInKey                  // the key of a map has a time whose zone arrives as another pointer, so that look-ups miss it
 	Changed                    // marshalers, or a codec of the user's, change it
 	Equivalent                 // the same, but the Equal or Cmp method of its type finds no difference
 	Converted                  // the functions of a Type change it, which their author may intend
@@ -44,12 +45,12 @@ type audit struct {
 	root    string // the name of the whole value
 	path    path   // to the current part
 	losses  []Loss // without repetitions
-	changes int    // counts the losses, apart from those that are Equivalent or Converted
+	changes int    // counts the losses, apart from those that are Equivalent, Converted or ZoneInKey
 }
 
 // note adds a loss of the current part.
 func (a *audit) note(kind LossKind, t reflect.Type) {
-	if kind != Equivalent && kind != Converted {
+	if kind != Equivalent && kind != Converted && kind != ZoneInKey { // changes decide on the encoding: see preferred
 		a.changes++
 	}
 	if len(a.losses) < maxLosses {

@@ -77,9 +77,18 @@ func (e *encoder) time(t time.Time) {
 	default:
 		e.uint(namedZone)
 	}
+	if !keepsLocation(location, offset) {
+		e.zonedTimes++
+	}
 	e.string(location.String())
 	e.string(abbreviation)
 	e.int(int64(offset))
+}
+
+// keepsLocation reports whether a location other than UTC is decoded as the same pointer, which is what == compares.
+// Package time has one shared location for each unnamed offset of whole hours.
+func keepsLocation(l *time.Location, offset int) bool {
+	return l == time.Local || l.String() == "" && offset%3600 == 0
 }
 
 func (d *decoder) time() time.Time {
