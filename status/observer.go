@@ -208,8 +208,15 @@ func (r *rates) add(other rates, factor float64) {
 	}
 }
 
+// hasNegative reports whether a difference of two observations has a counter that has fallen. Misses count as one.
+func (r *rates) hasNegative() bool {
+	return min(r.gets-r.hits, r.hits-r.copyHits, r.copyHits, r.staleHits, r.served, r.clusterMisses, r.loads,
+		r.loadErrors, r.overloads, r.loadSeconds, r.evictions, slices.Min(r.loadsWithin[:])) < 0
+}
+
 // ratesSince returns the rates of each cache since an earlier observation, or without one since the
-// processes started. The time is that of the reporting process. One that has restarted is left out once.
+// processes started. The time is that of the reporting process. One that has restarted is left out once,
+// and so is a cache whose counters have begun anew.
 // working leaves out the processes whose loads of the cache keep failing.
 func (c *cluster) ratesSince(earlier *cluster) (all, working map[string]rates) {
 	all, working = make(map[string]rates), make(map[string]rates)
@@ -236,6 +243,9 @@ func (c *cluster) ratesSince(earlier *cluster) (all, working map[string]rates) {
 				if i := slices.IndexFunc(old.Caches, func(c cacheReport) bool { return c.Name == cache.Name }); i >= 0 {
 					counts.add(ratesOf(old.Caches[i].Stats), -1) // before the division, so that no change is exactly 0
 				}
+			}
+			if counts.hasNegative() { // the cache was closed, and created again
+				continue
 			}
 			cache.answers = (counts.hits + counts.served) / seconds
 			addRates(all, cache.Name, counts, 1/seconds)

@@ -277,7 +277,8 @@ func (c *cluster) judgeCaches() {
 		now, atLeast := loads.typicalTime()
 		usual := c.recent.ever[s.name].usualLoadTime()
 		if loads.isFailing() { // first, because loads that reach LoadTimeout are also slow, and may cause an overload
-			c.problem("Cache %s: %s of the loads fail.", s.name, percent(loads.failedShare()))
+			c.problem("Cache %s: %s of the loads fail (%.0f of %.0f).", s.name, percent(loads.failedShare()),
+				loads.counts.loadErrors, max(loads.counts.loads, loads.counts.loadErrors))
 		}
 		switch {
 		case atLeast >= slowLoads && atLeast >= slower*usual:

@@ -76,7 +76,7 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 		"b warned 60 s ago: no seed answers.": func(c *cluster) {
 			c.Nodes[1].Events = []report.Event{{Ago: time.Minute, Text: "no seed answers", Warning: true}, {Text: "ready"}}
 		},
-		"Cache users: 10 % of the loads fail.": func(c *cluster) { c.Nodes[0].Caches[0].Stats.LoadErrors += 30 },
+		"Cache users: 10 % of the loads fail (30 of 300).": func(c *cluster) { c.Nodes[0].Caches[0].Stats.LoadErrors += 30 },
 		"All is well: 3 processes answer, and": func(c *cluster) { // expired answers, and a backlog for a process that is gone
 			c.Nodes[0].Caches[0].Stats.StaleHits += 1500
 			c.Nodes[0].Unacknowledged = []report.Backlog{{Peer: "http://gone", Invalidations: 1, For: time.Minute}}
@@ -248,6 +248,27 @@ func TestProcessIsSlowOnlyBesideQuickLoadsOfTheSameTime(t *testing.T) {
 		}
 		if got := c.findSlow(); got != want {
 			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestCacheThatWasCreatedAgainHasNoNegativeRates(t *testing.T) {
+	observe := func(age time.Duration, s peercache.Stats) *cluster {
+		var n node
+		n.Age = age
+		n.Caches = []cacheReport{{Name: "users", Stats: s}}
+		return &cluster{Nodes: []node{n}}
+	}
+	earlier := observe(time.Minute, peercache.Stats{Gets: 100, Hits: 90, Loads: 10, LoadErrors: 2})
+	for _, s := range []peercache.Stats{
+		{},
+		{Gets: 105, Hits: 10, Loads: 95, LoadErrors: 2},
+		{Gets: 900, Hits: 800, Loads: 100},
+		{Gets: 900, Hits: 899, Loads: 10, LoadErrors: 2},
+	} {
+		all, _ := observe(2*time.Minute, s).ratesSince(earlier)
+		if r := all["users"]; r.hits < 0 || r.hits > r.gets || r.loadErrors < 0 {
+			t.Errorf("%v of %v Gets a second hit, and %v loads fail", r.hits, r.gets, r.loadErrors)
 		}
 	}
 }

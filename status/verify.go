@@ -93,7 +93,8 @@ func (v *verification) conclude() {
 	case len(unknown) > 0:
 		v.Result, v.Summary = report.Unknown, fmt.Sprintf("The key could not be verified at %s.", list(unknown))
 	case len(equal) > 0:
-		v.Result, v.Summary = report.Equal, fmt.Sprintf("The value at %s is equal to the origin's.", list(equal))
+		v.Result, v.Summary = report.Equal, fmt.Sprintf("The value at %s is equal to the origin's. "+
+			"This check cannot see whether a caller has modified the value: Cache.Verify can.", list(equal))
 	default:
 		v.Result, v.Summary = report.NotCached, "The key is not cached: the next Get loads it."
 	}

@@ -35,6 +35,9 @@ func TestAnyAnswerToVerifyHasAResult(t *testing.T) {
 		if got := v.Processes[0]; v.Result != want.Result || got.Result != want.Result || got.Error != want.Error {
 			t.Errorf("%.40s: got %+v, want %+v", answer, v, want)
 		}
+		if v.Result == report.Equal && !strings.Contains(v.Summary, "modified") {
+			t.Errorf("%q does not say that a modified value passes", v.Summary)
+		}
 	}
 }
 

@@ -86,6 +86,11 @@ func TestPageWithoutNodeFindsVerifiesAndRemovesKeys(t *testing.T) {
 		if got := decode[struct{ Result string }](t, post(t, h, url.Values{"cache": {"prices"}, "verify": {"42"}})); got.Result != "differs" {
 			t.Errorf("the verification says %q, want differs", got.Result)
 		}
+		for text, want := range map[string]string{"43": "not cached", "id42": "invalid key"} {
+			if got := post(t, h, url.Values{"cache": {"prices"}, "verify": {text}}).Body.String(); !strings.Contains(got, want) {
+				t.Errorf("the verification of %s says %s, want %q", text, got, want)
+			}
+		}
 		removal := decode[struct{ Done bool }](t, post(t, h, url.Values{"cache": {"prices"}, "key": {"42"}}))
 		if _, isHeld := prices.Peek(42); isHeld || !removal.Done {
 			t.Errorf("after the removal: %+v, and the key is held: %v", removal, isHeld)

@@ -69,7 +69,7 @@ func Answer(req *wire.Request, caches []Cache, about func() Process) *wire.Respo
 	case i < 0:
 		return &wire.Response{Status: wire.Status_UNKNOWN_CACHE}
 	case q.GetVerify():
-		parts = append(parts, verifyKey(caches[i].Verifier, key))
+		parts = append(parts, caches[i].verifyKey(key))
 	default:
 		parts = append(parts, caches[i].Core.Describe(key))
 	}
@@ -105,10 +105,15 @@ func (c Cache) report(withKeys bool) cacheReport {
 }
 
 // verifyKey compares the entry of a key with the origin. It ends early if the cache is closed.
-func verifyKey(v *verify.Verifier, key string) report.Check {
+func (c Cache) verifyKey(key string) report.Check {
 	ctx, cancel := context.WithTimeout(context.Background(), report.VerifyTime)
 	defer cancel()
-	result, err := v.VerifyKey(ctx, key)
+	result, err := c.Verifier.VerifyKey(ctx, key)
+	if result == report.NotCached { // which would reassure an operator who has misspelt a typed key
+		if err = c.Core.CheckTexts([]string{key}, ""); err != nil {
+			result = report.Unknown
+		}
+	}
 	switch {
 	case err == nil:
 		return report.Check{Result: result}
