@@ -68,6 +68,29 @@ func TestRejectedCredentialsAreTheFaultOfTheService(t *testing.T) {
 	}
 }
 
+// The codes are from the documentation of Cloudflare R2. A gateway before a store may send no code.
+func TestRejectedTokenIs502AndInvalidNameIs404(t *testing.T) {
+	for _, tt := range []struct {
+		body         string
+		status, want int
+	}{
+		{"<Error><Code>Unauthorized</Code></Error>", http.StatusUnauthorized, http.StatusBadGateway},
+		{"", http.StatusUnauthorized, http.StatusBadGateway},
+		{"<Error><Code>InvalidObjectName</Code></Error>", http.StatusBadRequest, http.StatusNotFound},
+		{"<Error><Code>InvalidBucketName</Code></Error>", http.StatusBadRequest, http.StatusBadGateway},
+	} {
+		var requests atomic.Int64
+		got := get(t, fakeStore(t, func(w http.ResponseWriter, _ *http.Request) {
+			requests.Add(1)
+			w.WriteHeader(tt.status)
+			fmt.Fprint(w, tt.body)
+		})).Code
+		if n := requests.Load(); got != tt.want || n != 1 {
+			t.Errorf("the store answers %d %q: status %d after %d requests, want %d after 1", tt.status, tt.body, got, n, tt.want)
+		}
+	}
+}
+
 // The errors are built as the SDK's providers of credentials return them.
 func TestRefusedRequestForCredentialsIsTheFaultOfTheService(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(serveObject))

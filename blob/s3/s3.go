@@ -150,7 +150,7 @@ func meaningOf(err error) error {
 	}
 	if refused, ok := errors.AsType[smithy.APIError](err); ok {
 		switch refused.ErrorCode() {
-		case "NoSuchKey", "NotFound", "KeyTooLongError", "XMinioInvalidObjectName", "XMinioInvalidResourceName":
+		case "NoSuchKey", "NotFound", "KeyTooLongError", "InvalidObjectName", "XMinioInvalidObjectName", "XMinioInvalidResourceName":
 			return fs.ErrNotExist
 		case "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "InvalidTokenId", "RequestTimeTooSkewed":
 			return nil
@@ -161,7 +161,7 @@ func meaningOf(err error) error {
 		return nil
 	}
 	switch response.HTTPStatusCode() {
-	case http.StatusUnauthorized, http.StatusForbidden:
+	case http.StatusForbidden: // not 401, by which Cloudflare R2 rejects the credentials
 		return fs.ErrPermission
 	case http.StatusPreconditionFailed:
 		return blob.ErrChanged
