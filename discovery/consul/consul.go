@@ -68,7 +68,8 @@ type Options struct {
 // The node is always on its own list.
 //
 // The client determines the token, the namespace, the partition and TLS. The README has [the rules that the token
-// needs]. A query may take a minute, so the client's HTTP timeout should not be shorter.
+// needs]. The token must stay valid until Follow has returned. A query waits for up to 27 seconds, so the timeouts of
+// the client and of a proxy before Consul must be at least 30 seconds.
 //
 // The client should talk to one agent. Behind a load balancer over several agents, a process that has stopped can stay
 // listed for some seconds, and Removes fail meanwhile.

@@ -1,6 +1,7 @@
 package consul_test
 
 import (
+	"context"
 	"io"
 	"math"
 	"net/http"
@@ -220,8 +221,8 @@ func TestBlockingQueriesAreRare(t *testing.T) {
 		startThree(t, a)
 		began := time.Now()
 		time.Sleep(10 * time.Minute)
-		if n := a.count(patternHealth, began); n > 3*20 {
-			t.Errorf("%d queries of three processes in 10 quiet minutes, want at most %d", n, 3*20)
+		if n := a.count(patternHealth, began); n > 3*24 {
+			t.Errorf("%d queries of three processes in 10 quiet minutes, want at most %d", n, 3*24)
 		}
 	})
 }
@@ -515,4 +516,26 @@ func instanceAt(t *testing.T, a *agent, port int) string {
 		t.Fatalf("no instance at port %d", port)
 	}
 	return s.ID
+}
+
+func TestProxyWithTimeoutOf30SecondsCausesNoOutage(t *testing.T) {
+	inBubble(t, func(t *testing.T, a *agent) {
+		a.interceptAll(func(w http.ResponseWriter, r *http.Request) bool {
+			if r.Pattern != patternHealth {
+				return false
+			}
+			ctx, cancel := context.WithTimeout(r.Context(), 30*time.Second)
+			defer cancel()
+			a.health(w, r.WithContext(ctx))
+			if ctx.Err() != nil {
+				w.WriteHeader(http.StatusGatewayTimeout)
+			}
+			return true
+		})
+		p := start(t, a, urlA)
+		time.Sleep(2 * time.Minute)
+		if n := p.logs.Count("cannot look up the peers"); n > 0 {
+			t.Errorf("the process has logged %d outages, want none:\n%s", n, p.logs)
+		}
+	})
 }

@@ -19,7 +19,7 @@ const keepMissing = 90 * time.Second
 
 // Without an answer for awayTime, Consul was down. A single query that fails
 // takes less, for example if a proxy ends each one early.
-const awayTime = queryTime * 3 / 2
+const awayTime = queryTime + 2*answerTimeout
 
 // A view holds the peers of this node: the instances that Consul lists, and
 // those that it may only have lost. It does not access Consul or the node. It

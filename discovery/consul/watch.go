@@ -19,7 +19,10 @@ const (
 	// queryTime is how long a query waits for a change. If an agent disappears
 	// without closing its connection, that is noticed after queryTime, a
 	// sixteenth of it, and answerTimeout.
-	queryTime = 30 * time.Second
+	//
+	// With that sixteenth, a query ends within 30 seconds, which is a common timeout of proxies. Otherwise each quiet
+	// query would count as an outage (TestProxyWithTimeoutOf30SecondsCausesNoOutage).
+	queryTime = 25 * time.Second
 
 	// answerTimeout is the additional time for the answer itself: agents ask
 	// the servers, which may be electing a leader.
