@@ -3,6 +3,9 @@ package consul_test
 import (
 	"context"
 	"net/http"
+	"os"
+	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
@@ -23,4 +26,45 @@ func TestExampleRegistersAndDeregisters(t *testing.T) {
 	stop()
 	must(t, <-done)
 	registrytest.Eventually(t, "no instance remains", func() bool { return len(s.instances(t, "shop-cache")) == 0 })
+}
+
+func TestRulesOfReadmeAllowBothExamples(t *testing.T) {
+	t.Parallel()
+	s := newServer(t, "-dev", withACLs)
+	readme, err := os.ReadFile("README.md")
+	must(t, err)
+	rules := regexp.MustCompile(`(?m)^ {4}.* policy = .*$`).FindAllString(string(readme), -1)
+	acl := s.client(t).ACL()
+	_, _, err = acl.PolicyCreate(&api.ACLPolicy{Name: "readme", Rules: strings.Join(rules, "\n")}, nil)
+	must(t, err)
+	token, _, err := acl.TokenCreate(&api.ACLToken{Policies: []*api.ACLTokenPolicyLink{{Name: "readme"}}}, nil)
+	must(t, err)
+	config := &api.Config{Address: s.addr, Token: token.SecretID, Transport: &http.Transport{DisableKeepAlives: true}}
+	client, _ := s.connect(t, token.SecretID)
+	node, gossip := registrytest.Gossiping(t)
+
+	for service, example := range map[string]func(context.Context) error{
+		"shop-cache": func(ctx context.Context) error {
+			return run(ctx, registrytest.URL(), []byte("0123456789abcdef"), config)
+		},
+		"shop-cache-seeds": func(ctx context.Context) error { return runWithSeeds(ctx, node, client, gossip) },
+	} {
+		t.Run(service, func(t *testing.T) {
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			done := make(chan error, 1)
+			go func() { done <- example(ctx) }()
+			registrytest.Eventually(t, "the token sees a healthy instance", func() bool {
+				if len(done) > 0 {
+					t.Fatalf("the example has ended: %v", <-done)
+				}
+				healthy, _, err := client.Health().Service(service, "", true, nil)
+				must(t, err)
+				return len(healthy) == 1
+			})
+			stop()
+			must(t, <-done)
+			registrytest.Eventually(t, "no instance remains", func() bool { return len(s.instances(t, service)) == 0 })
+		})
+	}
 }
