@@ -5,7 +5,7 @@ WORKDIR /src
 COPY . .
 RUN cd examples/service && CGO_ENABLED=0 go build -o /service . && mkdir /data
 
-FROM gcr.io/distroless/static-debian12:nonroot
+FROM gcr.io/distroless/static-debian13:nonroot
 COPY --from=build /service /service
 # A new volume of Docker gets the owner of this directory.
 COPY --from=build --chown=65532:65532 /data /data

@@ -1,9 +1,12 @@
 # Three processes of the service on this machine:
 #
 #   export PEERCACHE_SECRET=$(openssl rand -hex 32)
-#   docker compose up --build
+#   docker compose up --build -d
 #
 # `docker compose ps` shows the ports of this machine that lead to each service (8080) and its status page (6060).
+# `docker compose down` stops them. Run these commands in the same shell, because each needs the secret.
+#
+# To deploy a change, `up` stops all containers before it starts the new ones, so the cache begins empty.
 name: users
 services:
   users:

@@ -31,7 +31,7 @@ metadata: {name: users}
 spec:
   podSelector: {matchLabels: {app: users}}
   policyTypes: [Ingress]
-  ingress:
+  ingress: # Istio's ambient mode needs more: see "Service meshes" in docs/kubernetes.md
     - from: [{podSelector: {matchLabels: {app: users}}}]
     - from: [{podSelector: {matchLabels: {users-client: "true"}}}] # jobs that call Dial; never give them the label app: users
       ports: [{port: peers}]
