@@ -50,6 +50,7 @@ func Example_seeds() {
 // If etcd is down at the start, it returns an error: a process without seeds would stay alone.
 func runWithSeeds(ctx context.Context, node *peercache.Node, client *clientv3.Client, gossip string) error {
 	const prefix = "/shop/seeds/"
+	const ttl = 60 // seconds after which the entry of a killed process expires
 	call := func(request func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
@@ -57,10 +58,17 @@ func runWithSeeds(ctx context.Context, node *peercache.Node, client *clientv3.Cl
 	}
 	var lease clientv3.LeaseID
 	register := func(ctx context.Context) error {
-		if _, err := client.KeepAliveOnce(ctx, lease); err == nil {
-			return nil // etcd still has the entry
+		// Renew only after half the TTL: with a user name, each KeepAliveOnce makes etcd hash the password.
+		switch remaining, err := client.TimeToLive(ctx, lease); {
+		case err != nil:
+			return err
+		case remaining.TTL > ttl/2:
+			return nil
+		case remaining.TTL > 0:
+			_, err := client.KeepAliveOnce(ctx, lease)
+			return err
 		}
-		granted, err := client.Grant(ctx, 60) // seconds after which the entry of a killed process expires
+		granted, err := client.Grant(ctx, ttl) // the process starts, or etcd has lost its entry
 		if err != nil {
 			return err
 		}

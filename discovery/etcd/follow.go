@@ -70,6 +70,9 @@ type Options struct {
 // Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and DialKeepAliveTimeout. The client
 // drops a dead connection after their sum. Follow does not close the client.
 //
+// Prefer a client certificate to a password. After a restart of etcd, the logins of all processes can overload it until
+// their leases expire.
+//
 // Follow returns an error only if a retry cannot help: node or client is nil, an option is out of range, the client was
 // closed, or the node has called Join, has left or cannot listen at its URL.
 //
