@@ -144,19 +144,25 @@ func (c *catalog) layout(name tableName) layout {
 }
 
 // withTables begins the queries of the catalog. followed has the tables that exist, and i is
-// their index in Follower.names. parts has them too, and all their partitions and children.
+// their index in Follower.names. parts has them too, and all their partitions and children. root is the followed table.
 //
 // These queries lock no table, so that no migration blocks them. pg_partition_tree would.
+//
+// A service may have thousands of tables, and the planner cannot estimate their number. So each query reads parts once,
+// and groups it. OFFSET 0 makes the server look up rows by an index, where a join might scan a catalog for each table
+// (TestCostOfCheckIsLinearInTables).
 const withTables = `WITH RECURSIVE followed AS (
-    SELECT n - 1 AS i, c.oid, relkind, reltype FROM unnest($1::text[], $2::text[]) WITH ORDINALITY t (schema, name, n)
-    JOIN pg_namespace s ON nspname = t.schema::name JOIN pg_class c ON relnamespace = s.oid AND relname = t.name::name
+    SELECT n - 1 AS i, c.oid FROM unnest($1::text[], $2::text[]) WITH ORDINALITY t (schema, name, n), LATERAL (
+        SELECT oid FROM pg_class
+        WHERE relname = t.name::name AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = t.schema::name) OFFSET 0
+    ) c
 ), tree AS (
-    SELECT i, oid, 0 AS depth, '' AS attached FROM followed
-    UNION ALL SELECT i, inhrelid, depth + 1, h.xmin::text FROM tree JOIN pg_inherits h ON inhparent = oid
+    SELECT i, oid AS root, oid, 0 AS depth, '' AS attached FROM followed
+    UNION ALL SELECT i, root, inhrelid, depth + 1, h.xmin::text FROM tree JOIN pg_inherits h ON inhparent = oid
 ), parts AS (
     SELECT tree.*, c.* FROM tree, LATERAL (
-        SELECT relname, relnamespace, relkind, relfilenode, relispartition, relpersistence, relreplident
-        FROM pg_class WHERE oid = tree.oid OFFSET 0 -- by the index, however many partitions the planner expects
+        SELECT relname, relnamespace, reltype, relkind, relfilenode, relispartition, relpersistence, relreplident
+        FROM pg_class WHERE oid = tree.oid OFFSET 0
     ) c
 )`
 
@@ -186,21 +192,21 @@ func (c *catalog) eachTable(ctx context.Context, sql string, args, columns []any
 
 // tablesSQL describes the tables. The row of a table's type changes when the table is renamed,
 // and its file when it is truncated or rewritten.
-const tablesSQL = withTables + `
-SELECT i, f.relkind::text,
-    concat_ws(' ', (SELECT xmin FROM pg_type WHERE oid = f.reltype), a.columns,
-        (SELECT sum(hashtextextended(concat_ws(' ', oid, relfilenode, attached), 0)) FROM parts WHERE i = f.i)),
-    a.generated, a.virtual, children.schemas, children.names
-FROM followed f, LATERAL (
+const tablesSQL = withTables + `, grouped AS (
+    SELECT i, root, min(relkind::text) FILTER (WHERE depth = 0) AS kind, min(reltype) FILTER (WHERE depth = 0) AS reltype,
+        sum(hashtextextended(concat_ws(' ', oid, relfilenode, attached), 0)) AS files,
+        array_agg((SELECT nspname::text FROM pg_namespace WHERE oid = relnamespace) ORDER BY oid) FILTER (WHERE child) AS schemas,
+        array_agg(relname::text ORDER BY oid) FILTER (WHERE child) AS names
+    FROM parts, LATERAL (SELECT depth = 1 AND NOT relispartition AND relpersistence <> 't' AS child) c GROUP BY i, root
+)
+SELECT i, kind, concat_ws(' ', (SELECT xmin FROM pg_type WHERE oid = reltype), a.columns, files),
+    a.generated, a.virtual, schemas, names
+FROM grouped, LATERAL (
     SELECT string_agg(concat_ws(' ', attname, atttypid, attgenerated), ',' ORDER BY attnum) AS columns,
         array_agg(attname::text) FILTER (WHERE attgenerated <> '') AS generated,
         array_agg(attname::text) FILTER (WHERE attgenerated = 'v') AS virtual
-    FROM pg_attribute WHERE attrelid = f.oid AND attnum > 0
-) a, LATERAL (
-    SELECT array_agg(nspname::text ORDER BY p.oid) AS schemas, array_agg(relname::text ORDER BY p.oid) AS names
-    FROM parts p JOIN pg_namespace s ON s.oid = relnamespace
-    WHERE i = f.i AND depth = 1 AND NOT relispartition AND relpersistence <> 't'
-) children ORDER BY i`
+    FROM pg_attribute WHERE attrelid = root AND attnum > 0
+) a ORDER BY i`
 
 // readTables fills in what both ways of following need to know.
 func (c *catalog) readTables(ctx context.Context, now layouts) error {

@@ -18,36 +18,44 @@ import (
 //
 // The stream describes the replica identity of a partitioned table, but has the old rows of the
 // partitions, by their own identities (TestPartitionsSendOldRowsByOwnIdentity).
-const publishedSQL = withTables + `, narrow AS (
-    SELECT i, oid, relreplident FROM parts WHERE depth > 0 AND relispartition AND relkind = 'r' AND relreplident <> 'f'
+// So narrow has the identities of the partitions that do not send whole rows, each as a JSON array of columns.
+const publishedSQL = withTables + `, grouped AS (
+    SELECT i, root, sum(hashtextextended(attached, 0))::text AS partitions,
+        coalesce(min(oid::regclass::text) FILTER (WHERE relkind <> 'p' AND (relkind = 'f' OR relpersistence = 'u')), '') AS unlogged,
+        array_agg(DISTINCT identity) FILTER (WHERE depth > 0 AND relispartition AND relkind = 'r' AND relreplident <> 'f') AS narrow
+    FROM parts p, LATERAL (
+        SELECT coalesce(jsonb_agg(attname), '[]') AS identity
+        FROM pg_index JOIN pg_attribute ON attrelid = p.oid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1])
+        WHERE indrelid = p.oid AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
+    ) k GROUP BY i, root
 )
 SELECT i,
-    (SELECT concat_ws(' ', pub.oid, pub.xmin, string_agg(concat_ws(':', c.oid, h.xmin, r.oid, r.xmin, s.oid), ' ' ORDER BY c.oid, inhseqno))
-        FROM (SELECT f.oid UNION SELECT relid::oid FROM pg_partition_ancestors(f.oid)) a JOIN pg_class c USING (oid)
-        LEFT JOIN pg_inherits h ON inhrelid = c.oid
-        LEFT JOIN pg_publication_rel r ON prpubid = pub.oid AND prrelid = c.oid
-        LEFT JOIN pg_publication_namespace s ON pnpubid = pub.oid AND pnnspid = relnamespace),
-    (SELECT sum(hashtextextended(attached, 0))::text FROM parts WHERE i = f.i),
-    (SELECT coalesce(min(oid::regclass::text), '') FROM parts
-        WHERE i = f.i AND relkind <> 'p' AND (relkind = 'f' OR relpersistence = 'u')),
-    ARRAY (
-        SELECT attname::text FROM pg_attribute WHERE attrelid = f.oid AND attnum > 0 AND EXISTS (SELECT FROM narrow WHERE i = f.i)
-        EXCEPT SELECT attname::text FROM narrow p
-        JOIN pg_index ON indrelid = p.oid AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
-        JOIN pg_attribute ON attrelid = p.oid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1])
-        WHERE i = f.i GROUP BY attname HAVING count(*) = (SELECT count(*) FROM narrow WHERE i = f.i))
-FROM followed f LEFT JOIN pg_publication pub ON pubname = $3::text::name ORDER BY i`
+    (SELECT concat_ws(' ', pub.oid, pub.xmin, string_agg(concat_ws(':', a.oid,
+            (SELECT string_agg(xmin::text, ':' ORDER BY inhseqno) FROM pg_inherits WHERE inhrelid = a.oid),
+            (SELECT min(concat_ws(':', oid, xmin)) FILTER (WHERE prpubid = pub.oid) FROM pg_publication_rel WHERE prrelid = a.oid),
+            (SELECT s.oid FROM pg_publication_namespace s
+                WHERE pnpubid = pub.oid AND pnnspid = (SELECT relnamespace FROM pg_class WHERE oid = a.oid))), ' ' ORDER BY a.oid))
+        FROM (SELECT root UNION SELECT relid::oid FROM pg_partition_ancestors(root)) a (oid)),
+    partitions, unlogged,
+    ARRAY (SELECT attname::text FROM pg_attribute
+        WHERE narrow IS NOT NULL AND attrelid = root AND attnum > 0 AND NOT to_jsonb(attname) <@ ALL (narrow))
+FROM grouped LEFT JOIN pg_publication pub ON pubname = $3::text::name ORDER BY i`
 
 // noSchemas stands in for pg_publication_namespace, which came with PostgreSQL 15.
 const noSchemas = "(SELECT 0::oid AS oid, 0::oid AS pnpubid, 0::oid AS pnnspid)"
 
+// publishedSQLFor returns publishedSQL for a server of some version.
+func publishedSQLFor(version int) string {
+	if version < 15 {
+		return strings.Replace(publishedSQL, "pg_publication_namespace", noSchemas, 1)
+	}
+	return publishedSQL
+}
+
 // inspectPublication adds a publication to layouts, and refuses the tables whose changes it leaves out. It returns
 // a [*setupError] if it leaves out changes of all tables, or if the stream needs a new slot.
 func inspectPublication(ctx context.Context, c *catalog, publication string, now, before layouts) error {
-	sql := publishedSQL
-	if c.session.version < 15 {
-		sql = strings.Replace(sql, "pg_publication_namespace", noSchemas, 1)
-	}
+	sql := publishedSQLFor(c.session.version)
 	var (
 		i                               int
 		reporting, partitions, unlogged string
@@ -93,12 +101,18 @@ func inspectPublication(ctx context.Context, c *catalog, publication string, now
 
 // filtersSQL has a row for each pair of schema and table in the JSON array $2. It says whether the publication $1 has a row filter
 // for the table, or is NULL if it lacks the table. It uses to_jsonb, because PostgreSQL 14 lacks the column.
-const filtersSQL = `WITH published AS MATERIALIZED (
-    SELECT schemaname, tablename, to_jsonb(p) ->> 'rowfilter' IS NOT NULL AS filtered FROM pg_publication_tables p
-    WHERE pubname = $1 AND tablename = ANY (ARRAY (SELECT (pair ->> 1)::name FROM json_array_elements($2::json) pair))
+//
+// A window matches the tables, and IS TRUE makes IN a look-up in a hash table. Joins could take quadratic time.
+const filtersSQL = `WITH wanted AS (
+    SELECT n, (pair ->> 0)::name AS schema, (pair ->> 1)::name AS name FROM json_array_elements($2::json) WITH ORDINALITY t (pair, n)
+), matched AS (
+    SELECT n, bool_or(filtered) OVER (PARTITION BY schema, name) AS filtered FROM (
+        SELECT *, NULL AS filtered FROM wanted
+        UNION ALL SELECT NULL, schemaname, tablename, to_jsonb(p) ->> 'rowfilter' IS NOT NULL FROM pg_publication_tables p
+        WHERE pubname = $1 AND (tablename IN (SELECT name FROM wanted)) IS TRUE
+    ) t
 )
-SELECT bool_or(filtered) FROM json_array_elements($2::json) WITH ORDINALITY t (pair, n)
-LEFT JOIN published ON schemaname = (pair ->> 0)::name AND tablename = (pair ->> 1)::name GROUP BY n ORDER BY n`
+SELECT filtered FROM matched WHERE n IS NOT NULL ORDER BY n`
 
 // checkPublication notes in now the tables whose changes a publication leaves out, in one round trip. It is repeated only
 // after a change, because pg_publication_tables may wait for the locks of all published tables.
