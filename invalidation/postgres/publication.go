@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -19,14 +20,29 @@ import (
 // The stream describes the replica identity of a partitioned table, but has the old rows of the
 // partitions, by their own identities (TestPartitionsSendOldRowsByOwnIdentity).
 // So narrow has the identities of the partitions that do not send whole rows, each as a JSON array of columns.
+//
+// keyless, listed and generated name the tables and partitions that refuse UPDATE and DELETE while they are published,
+// by their cause. to_jsonb reads the columns that older servers lack.
 const publishedSQL = withTables + `, grouped AS (
     SELECT i, root, sum(hashtextextended(attached, 0))::text AS partitions,
         coalesce(min(oid::regclass::text) FILTER (WHERE relkind <> 'p' AND (relkind = 'f' OR relpersistence = 'u')), '') AS unlogged,
-        array_agg(DISTINCT identity) FILTER (WHERE depth > 0 AND relispartition AND relkind = 'r' AND relreplident <> 'f') AS narrow
-    FROM parts p, LATERAL (
+        array_agg(DISTINCT identity) FILTER (WHERE depth > 0 AND relispartition AND relkind = 'r' AND relreplident <> 'f') AS narrow,
+        array_agg(oid::regclass::text) FILTER (WHERE leaf AND relreplident <> 'f' AND identity = '[]') AS keyless,
+        array_agg(oid::regclass::text) FILTER (WHERE leaf AND relreplident = 'f' AND EXISTS (
+            SELECT FROM pg_publication_rel r WHERE prrelid IN (p.oid, root) AND to_jsonb(r) ->> 'prattrs' IS NOT NULL
+                AND (SELECT pubupdate OR pubdelete FROM pg_publication WHERE oid = prpubid))) AS listed,
+        array_agg(oid::regclass::text) FILTER (WHERE leaf AND EXISTS (
+            SELECT FROM pg_attribute WHERE attrelid = p.oid AND attnum > 0 AND attgenerated <> ''
+                AND (relreplident = 'f' OR to_jsonb(attname) <@ identity)
+                AND attgenerated::text <> (SELECT to_jsonb(b) ->> 'pubgencols' FROM pg_publication b WHERE pubname = $3::text::name)
+                AND NOT EXISTS ( -- a column list overrides publish_generated_columns
+                    SELECT FROM pg_publication_rel r WHERE prrelid IN (p.oid, root) AND to_jsonb(r) ->> 'prattrs' IS NOT NULL
+                        AND attgenerated = 's' OFFSET 0))) AS generated
+    FROM parts p, LATERAL (SELECT relkind = 'r' AND (depth = 0 OR relispartition) AS leaf) l, LATERAL (
         SELECT coalesce(jsonb_agg(attname), '[]') AS identity
         FROM pg_index JOIN pg_attribute ON attrelid = p.oid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1])
-        WHERE indrelid = p.oid AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
+        WHERE indrelid = p.oid AND indisvalid AND indimmediate
+            AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
     ) k GROUP BY i, root
 )
 SELECT i,
@@ -38,7 +54,8 @@ SELECT i,
         FROM (SELECT root UNION SELECT relid::oid FROM pg_partition_ancestors(root)) a (oid)),
     partitions, unlogged,
     ARRAY (SELECT attname::text FROM pg_attribute
-        WHERE narrow IS NOT NULL AND attrelid = root AND attnum > 0 AND NOT to_jsonb(attname) <@ ALL (narrow))
+        WHERE narrow IS NOT NULL AND attrelid = root AND attnum > 0 AND NOT to_jsonb(attname) <@ ALL (narrow)),
+    keyless, listed, generated
 FROM grouped LEFT JOIN pg_publication pub ON pubname = $3::text::name ORDER BY i`
 
 // noSchemas stands in for pg_publication_namespace, which came with PostgreSQL 15.
@@ -52,6 +69,13 @@ func publishedSQLFor(version int) string {
 	return publishedSQL
 }
 
+// safeSteps leads to the steps that publish a table without failing its writes.
+const safeSteps = "https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#publish-the-tables"
+
+// identityFirst follows each advice that publishes the updates of more tables.
+const identityFirst = "; but first make sure that each table and partition that this publishes has a usable replica identity, " +
+	"or its updates and deletes will fail: see " + safeSteps
+
 // inspectPublication adds a publication to layouts, and refuses the tables whose changes it leaves out. It returns
 // a [*setupError] if it leaves out changes of all tables, or if the stream needs a new slot.
 func inspectPublication(ctx context.Context, c *catalog, publication string, now, before layouts) error {
@@ -60,10 +84,23 @@ func inspectPublication(ctx context.Context, c *catalog, publication string, now
 		i                               int
 		reporting, partitions, unlogged string
 		unsent                          []string
+		keyless, listed, generated      []string
 	)
-	if err := c.eachTable(ctx, sql, []any{publication}, []any{&i, &reporting, &partitions, &unlogged, &unsent}, func() {
+	warn := func(tables []string, cause string) {
+		for _, table := range tables {
+			text := table + " refuses UPDATE and DELETE while it is published, because " + cause + ": see " + safeSteps
+			c.follower.logOnce(slog.LevelWarn, text, c.follower.names[i], "")
+		}
+	}
+	columns := []any{&i, &reporting, &partitions, &unlogged, &unsent, &keyless, &listed, &generated}
+	if err := c.eachTable(ctx, sql, []any{publication}, columns, func() {
+		warn(keyless, "it has no replica identity: set REPLICA IDENTITY FULL, or DEFAULT with a primary key that is not DEFERRABLE")
+		warn(listed, "it has REPLICA IDENTITY FULL, and a column list in a publication: publish it without the list")
+		warn(generated, "its replica identity has an unpublished generated column: "+
+			"ALTER PUBLICATION ... SET (publish_generated_columns = stored), or use an identity without that column if it is virtual")
 		if unlogged != "" {
-			now[i].refusef("%s is unlogged or foreign, so replication has none of its changes: ALTER TABLE %[1]s SET LOGGED, or use Notifications", unlogged)
+			now[i].refusef("%s is unlogged or foreign, so replication has none of its changes: "+
+				"use Notifications, or ALTER TABLE %[1]s SET LOGGED"+identityFirst, unlogged)
 		}
 		if c.session.version < 15 {
 			reporting += partitions // its sender leaves out a table that it has seen before ATTACH PARTITION
@@ -86,7 +123,7 @@ func inspectPublication(ctx context.Context, c *catalog, publication string, now
 	for i, name := range c.follower.names {
 		l := &now[i]
 		if !l.exists() {
-			l.refusef("the table %s does not exist: drop its Table, or create it and ALTER PUBLICATION %s ADD TABLE %[1]s",
+			l.refusef("the table %s does not exist: drop its Table, or create it and ALTER PUBLICATION %s ADD TABLE %[1]s"+identityFirst,
 				name.quoted(), pgx.Identifier{publication}.Sanitize())
 		}
 		l.refusal = cmp.Or(l.refusal, l.unpublished)
@@ -138,15 +175,16 @@ func checkPublication(ctx context.Context, c *catalog, publication string, now l
 	}
 	switch complete := results[1].Rows; {
 	case len(complete) == 0:
-		return refusef("the publication %s does not exist: create it for the tables of the cache", name)
+		return refusef("the publication %s does not exist: create it for the tables of the cache"+identityFirst, name)
 	case string(complete[0][0]) != "t":
-		return refusef("the publication does not publish all operations: ALTER PUBLICATION %s SET (publish = 'insert, update, delete, truncate')", name)
+		return refusef("the publication does not publish all operations: remove any row filters and column lists from it, "+
+			"and then ALTER PUBLICATION %s SET (publish = 'insert, update, delete, truncate')"+identityFirst, name)
 	}
 	for i, table := range c.follower.names {
 		switch string(results[2].Rows[i][0]) {
 		case "":
 			now[i].unpublished = fmt.Sprintf("the publication %s lacks a table: ALTER PUBLICATION %[1]s ADD TABLE %s; "+
-				"if the table has partitions, also SET (publish_via_partition_root)", name, table.quoted())
+				"if the table has partitions, also SET (publish_via_partition_root)"+identityFirst, name, table.quoted())
 		case "t":
 			now[i].unpublished = fmt.Sprintf("the publication %s has a row filter for %s, and would leave out changes: publish the table without WHERE",
 				name, table.quoted())

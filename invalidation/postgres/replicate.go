@@ -15,9 +15,11 @@ import (
 )
 
 // Replication returns a Follower that reads the changes of a publication by logical replication. The publication must
-// include every table of tables, with all rows and all operations:
+// include every table of tables, with all rows and all operations.
 //
-//	CREATE PUBLICATION users_cache FOR TABLE users, teams;
+// Create it by [the README's steps], because a published table refuses UPDATE and DELETE unless it has a usable replica
+// identity, such as a primary key that is not DEFERRABLE. The Follower warns if one of its tables or their partitions
+// has none, and still follows that table.
 //
 // The server needs wal_level=logical. The user of config needs the attribute REPLICATION. Create config with
 // [pgx.ParseConfig]. It must lead to the primary server itself, not to a pooler.
@@ -37,6 +39,7 @@ import (
 //
 // Replication panics for the same invalid arguments as [Notifications].
 //
+// [the README's steps]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#publish-the-tables
 // [long transactions]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#long-transactions
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
@@ -363,16 +366,18 @@ func (r *replica) rowChanged(q *queue, id uint32, before, after *pglogrepl.Tuple
 
 // cureUnsent says how to make a server of some version send a column.
 func cureUnsent(l layout, column string, version int) string {
-	const full = "it must belong to the table, and old rows have it only after ALTER TABLE ... REPLICA IDENTITY FULL, for the table and each of its partitions"
+	const full = "it must belong to the table, and old rows have it only after ALTER TABLE ... REPLICA IDENTITY FULL, for the table and each of its partitions" +
+		"; first publish all columns, without a column list, in each publication of the table"
+	const otherwise = ", or the table refuses updates and deletes"
 	switch {
 	case slices.Contains(l.generated, column):
 		return cureGenerated
 	case len(l.virtual) > 0:
 		return "use Notifications, because a table with virtual columns refuses updates if it publishes whole old rows"
 	case len(l.generated) > 0 && version >= 18:
-		return full + "; first ALTER PUBLICATION ... SET (publish_generated_columns = stored), or the table refuses updates"
+		return full + ", with ALTER PUBLICATION ... SET (publish_generated_columns = stored)" + otherwise
 	}
-	return full
+	return full + otherwise
 }
 
 func (r *replica) relation(id uint32) (*relation, error) {
