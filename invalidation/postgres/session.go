@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -110,7 +112,24 @@ func (f *Follower) withSession(ctx context.Context, follow func(*session) error)
 	if err := s.prepare(ctx, f.settings()); err != nil {
 		return err
 	}
+	f.checkEncoding(s.conn.PgConn().ParameterStatus("client_encoding"))
 	return follow(s)
+}
+
+// checkEncoding warns if rows arrive in an encoding that is neither UTF-8 nor named in the configuration. The Follower
+// does not set UTF-8 itself, because a service that also uses the database's default has its keys in that encoding.
+func (f *Follower) checkEncoding(encoding string) {
+	if encoding == "UTF8" {
+		return
+	}
+	for name, value := range f.config.RuntimeParams {
+		if strings.EqualFold(name, "client_encoding") || name == "options" && strings.Contains(value, "client_encoding") {
+			return
+		}
+	}
+	f.logOnce(slog.LevelWarn, "changes of keys that are not ASCII may be missed, because the connection does not use UTF-8: "+
+		"give the follower's connection string the client_encoding of the service, such as client_encoding=UTF8",
+		tableName{}, "", slog.String("encoding", encoding))
 }
 
 // prepare checks the server and the way to it. The settings come last, because a pooler
