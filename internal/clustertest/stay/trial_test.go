@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/ring"
+	"github.com/peercache/peercache/internal/store"
 )
 
 const (
@@ -172,10 +173,17 @@ func (tr *trial) leave(p *process) {
 	tr.cluster.Kill(p.index)
 }
 
-// excuseLeftBehindLocked excuses the values that are missing when a leave reports a loss.
+// excuseLeftBehindLocked excuses the values that are missing when a leave reports a loss. If all holders of a key may
+// have left, a value that has reached only its next replica is missing too, because Gets ask the owner.
 func (tr *trial) excuseLeftBehindLocked() {
+	allHoldersLeave := tr.schedule.replicas > 0 && len(tr.schedule.steps[tr.step].leavers) > tr.schedule.replicas
 	for _, r := range slices.Concat(tr.sessions, tr.ballast) {
-		if r.want != "" && r.excuse == (limit{}) && !tr.isHeldLocked(r.key) {
+		ownsAndHolds := func(p *process) bool {
+			e, ok := clustertest.Inspect(p.cache, r.key)
+			return ok && e.Role != store.Copy && !p.isLeaving && p.cache.Owner(r.key) == urlOf(p.index)
+		}
+		isMissing := !tr.isHeldLocked(r.key) || allHoldersLeave && !slices.ContainsFunc(tr.processes, ownsAndHolds)
+		if r.want != "" && r.excuse == (limit{}) && isMissing {
 			r.excuse = silentReceiver
 		}
 	}
