@@ -131,7 +131,7 @@ func download(t *testing.T, server *httptest.Server, name string) ([]byte, error
 // startNginx serves a directory. source returns a source of a path in it.
 func startNginx(t *testing.T, directives string) (dir string, source func(path string) blob.Source) {
 	t.Helper()
-	program, addr, dir := servertest.Find(t, "nginx"), testport.Addr(t), t.TempDir()
+	program, addr, dir := servertest.Find(t, "nginx"), testport.Addr(), t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, "config"), fmt.Appendf(nil, `
 		daemon off; master_process off; pid pid; error_log stderr crit;
 		events {}
@@ -147,7 +147,7 @@ func startNginx(t *testing.T, directives string) (dir string, source func(path s
 // startApache is startNginx for Debian's Apache.
 func startApache(t *testing.T) (dir string, source func(path string) blob.Source) {
 	t.Helper()
-	program, addr := servertest.Find(t, "apache2"), testport.Addr(t)
+	program, addr := servertest.Find(t, "apache2"), testport.Addr()
 	dir, err := os.MkdirTemp("", "") //nolint:usetesting // started by root, Apache reads as another user
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })

@@ -20,6 +20,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
+
 	"github.com/peercache/peercache/blob"
 	"github.com/peercache/peercache/blob/internal/servertest"
 	"github.com/peercache/peercache/internal/testport"
@@ -80,7 +81,7 @@ type store struct {
 }
 
 func startMinIO(t *testing.T) store {
-	program, addr, dir := servertest.Find(t, "minio"), testport.Addr(t), t.TempDir()
+	program, addr, dir := servertest.Find(t, "minio"), testport.Addr(), t.TempDir()
 	servertest.Start(t, addr, []string{
 		"HOME=" + dir, "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + secret,
 		"MINIO_UPDATE=off", "MINIO_CALLHOME_ENABLE=off", "MINIO_BROWSER=off", // it calls no other host, and has no other port

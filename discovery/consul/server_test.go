@@ -20,9 +20,11 @@ import (
 	"testing"
 
 	"github.com/hashicorp/consul/api"
+	"go.uber.org/goleak"
+
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/discovery/internal/registrytest"
-	"go.uber.org/goleak"
+	"github.com/peercache/peercache/internal/testport"
 
 	"github.com/peercache/peercache/discovery/consul"
 )
@@ -95,7 +97,7 @@ var hasGRPCTLS = sync.OnceValue(func() bool {
 })
 
 func configure(args ...string) *server {
-	httpPort, gossipPort := registrytest.Port(), registrytest.Port()
+	httpPort, gossipPort := testport.Port(), testport.Port()
 	hcl := fmt.Sprintf(`
 		node_name = "machine-%[1]d"
 		bind_addr = "127.0.0.1"
@@ -104,7 +106,7 @@ func configure(args ...string) *server {
 		connect { enabled = false }
 		disable_update_check = true
 		disable_anonymous_signature = true
-		log_level = "warn"`, httpPort, gossipPort, registrytest.Port())
+		log_level = "warn"`, httpPort, gossipPort, testport.Port())
 	if hasGRPCTLS() {
 		args = append(args, "-grpc-tls-port=-1")
 	}

@@ -66,28 +66,6 @@ func Command(t testing.TB, child string, env ...string) *exec.Cmd {
 // Anywhere is any free port on loopback.
 const Anywhere = "127.0.0.1:0"
 
-// Reusable returns a free address on loopback, for a test that listens there later, or again. Systems pick
-// free ports above these, so that no other test gets this one meanwhile.
-func Reusable(t testing.TB) string {
-	t.Helper()
-	for range 100 {
-		addr := fmt.Sprint("127.0.0.1:", 10_000+(int64(os.Getpid())*100+reusables.Add(1))%20_000)
-		if l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", addr); err == nil {
-			l.Close()
-			// A child that another test has just forked keeps a copy of the listener until its exec.
-			conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
-			if err != nil {
-				return addr
-			}
-			conn.Close()
-		}
-	}
-	t.Fatal("none of 100 ports is free")
-	return ""
-}
-
-var reusables atomic.Int64 // how many ports Reusable has tried
-
 // A RealNode is a node with its HTTP server and two caches.
 type RealNode struct {
 	*peercache.Node

@@ -19,11 +19,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/testport"
 	"github.com/peercache/peercache/internal/testtier"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/peercache/peercache/telemetry/peercacheprom"
 )
@@ -162,7 +163,7 @@ func startPrometheus(t *testing.T, program string, clusters ...[]string) server 
 			t.Fatal(err)
 		}
 	}
-	addr := testport.Addr(t)
+	addr := testport.Addr()
 	var log bytes.Buffer
 	cmd := exec.CommandContext(t.Context(), program, "--config.file="+filepath.Join(dir, "prometheus.yml"),
 		"--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+addr)

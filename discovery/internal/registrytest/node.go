@@ -3,7 +3,6 @@ package registrytest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"sync/atomic"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/testport"
 )
 
 // Offline is a transport that connects nowhere. It is for nodes whose peers are only URLs in a list.
@@ -22,12 +22,12 @@ func (Offline) RoundTrip(*http.Request) (*http.Response, error) {
 }
 
 // URL returns a URL on loopback whose port is free.
-func URL() string { return fmt.Sprint("http://127.0.0.1:", Port()) }
+func URL() string { return "http://" + testport.Addr() }
 
 // The addresses of a node. With Follow, nothing listens at the gossip address.
 type addresses struct{ url, gossip string }
 
-func newAddresses() addresses { return addresses{url: URL(), gossip: fmt.Sprint("127.0.0.1:", Port())} }
+func newAddresses() addresses { return addresses{url: URL(), gossip: testport.Addr()} }
 
 // Serving returns a node that serves its peers on loopback until the test ends.
 func Serving(t *testing.T) *peercache.Node {

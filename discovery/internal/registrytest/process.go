@@ -4,11 +4,9 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -107,39 +105,4 @@ func (p *Process) Stop() {
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill() // fails if the process has ended
 	<-p.ended
-}
-
-var ports struct {
-	sync.Mutex // guards the field below
-	last       int
-}
-
-// Port returns a port on loopback that is free for TCP and UDP, and a different one each time.
-//
-// The ports are below those that systems give to outgoing connections and to listeners at port 0. So
-// a port stays free until its server has started, and while it restarts. The process ID keeps apart
-// tests that run at the same time.
-func Port() int {
-	const first, count = 20_000, 12_000
-	ports.Lock()
-	defer ports.Unlock()
-	for range count {
-		ports.last++
-		port := first + (os.Getpid()*151+ports.last)%count
-		if isFree(fmt.Sprint("127.0.0.1:", port)) {
-			return port
-		}
-	}
-	panic("no port is free")
-}
-
-func isFree(addr string) bool {
-	var lc net.ListenConfig
-	tcp, err := lc.Listen(context.Background(), "tcp", addr)
-	if err != nil {
-		return false
-	}
-	defer tcp.Close()
-	udp, err := lc.ListenPacket(context.Background(), "udp", addr)
-	return err == nil && udp.Close() == nil
 }

@@ -63,7 +63,7 @@ var mayImport = map[string]string{
 	"status":                    ". internal/report internal/wire",
 	"bench/internal/user":       "internal/typed/codec", // its test checks the size of an encoding, which the API does not tell
 
-	"discovery/internal/registrytest": ". internal/releasetest internal/testtier",
+	"discovery/internal/registrytest": ". internal/releasetest internal/testport internal/testtier",
 	"blob/internal/servertest":        "internal/testtier",
 }
 

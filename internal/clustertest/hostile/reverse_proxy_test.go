@@ -22,6 +22,7 @@ import (
 
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/testport"
 	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/internal/wire"
 )
@@ -227,7 +228,7 @@ func startProxy(t *testing.T, program string, args []string, config func(at stri
 	if err != nil {
 		t.Skip(program + " is not installed")
 	}
-	host = clustertest.Reusable(t)
+	host = testport.Addr()
 	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), path, args...)
 	cmd.Dir = t.TempDir()
 	if err := os.WriteFile(filepath.Join(cmd.Dir, "config"), []byte(config(host)), 0o600); err != nil {

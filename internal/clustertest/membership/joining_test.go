@@ -11,6 +11,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testport"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
@@ -120,7 +121,7 @@ func TestNothingRemovedIsServedAfterStartAtOnce(t *testing.T) {
 		var caches []*peercache.Cache[int64]
 		var seeds []string
 		for i := range 3 {
-			seeds = append(seeds, clustertest.Reusable(t))
+			seeds = append(seeds, testport.Addr())
 			n := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Gossip: seeds[i]}, clustertest.ValueOf)
 			nodes, caches = append(nodes, n), append(caches, newRows(n, &row))
 		}

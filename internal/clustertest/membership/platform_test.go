@@ -13,6 +13,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testport"
 )
 
 // The network of a new pod may let it through only after some seconds.
@@ -93,7 +94,7 @@ func TestNodesShareThroughMappedGossipPorts(t *testing.T) {
 	var nodes []*peercache.Node
 	var seeds []string
 	for _, host := range []string{"localhost", ""} {
-		outer := clustertest.Reusable(t)
+		outer := testport.Addr()
 		system, network := loopback(), loopback()
 		network.Listen = func(network, addr string) (net.Listener, error) {
 			if !strings.HasSuffix(addr, ":7946") {
@@ -103,7 +104,7 @@ func TestNodesShareThroughMappedGossipPorts(t *testing.T) {
 			return innerListener{l}, err
 		}
 		network.ListenPacket = func(network, _ string) (net.PacketConn, error) { return system.ListenPacket(network, outer) }
-		n := newServing(t, "http://"+clustertest.Reusable(t), peercache.NodeOptions{
+		n := newServing(t, "http://"+testport.Addr(), peercache.NodeOptions{
 			Gossip: "0.0.0.0:7946", AdvertiseGossip: strings.Replace(outer, "127.0.0.1", host, 1), Network: network,
 		})
 		if err := n.Join(t.Context(), seeds...); err != nil || n.GossipAddr() != outer {
@@ -135,6 +136,6 @@ func TestBadAdvertiseGossipIsRefused(t *testing.T) {
 
 	network := loopback()
 	network.Dial = noNetwork().Dial
-	n := newServing(t, "http://"+clustertest.Reusable(t), peercache.NodeOptions{AdvertiseGossip: "10.0.0.5:17946", Insecure: true, Network: network})
+	n := newServing(t, "http://"+testport.Addr(), peercache.NodeOptions{AdvertiseGossip: "10.0.0.5:17946", Insecure: true, Network: network})
 	wantError(t, n.Join(t.Context()), "give NodeOptions.AdvertiseGossip the URL's host")
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/membership"
+	"github.com/peercache/peercache/internal/testport"
 )
 
 const testSecret = "6f1c0e5b9d2a4f7788c3b1a0d4e5f607"
@@ -135,8 +136,8 @@ func TestServingNodesShareUntilRunEnds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			addr := clustertest.Reusable(t)
-			a := newServing(t, "http://"+strings.Replace(clustertest.Reusable(t), "127.0.0.1", "localhost", 1), opts)
+			addr := testport.Addr()
+			a := newServing(t, "http://"+strings.Replace(testport.Addr(), "127.0.0.1", "localhost", 1), opts)
 			b := newServing(t, "http://"+addr+"/a/path", opts)
 			occupy(t, addr).Close() // NewNode does not listen
 			if err := a.Join(t.Context()); err != nil {
@@ -173,7 +174,7 @@ func TestServingNodesShareUntilRunEnds(t *testing.T) {
 func TestServingNodesShareWithTLS(t *testing.T) {
 	t.Parallel()
 	opts := peercache.NodeOptions{TLS: selfSigned(t)}
-	a, b := newServing(t, "http://"+clustertest.Reusable(t), opts), newServing(t, "http://"+clustertest.Reusable(t), opts)
+	a, b := newServing(t, "http://"+testport.Addr(), opts), newServing(t, "http://"+testport.Addr(), opts)
 	var calls sync.WaitGroup
 	for _, n := range []*peercache.Node{a, a, a, b, b, b} { // only one call of each may bind the port
 		calls.Go(func() {
@@ -190,7 +191,7 @@ func TestServingNodesShareWithTLS(t *testing.T) {
 func TestBusyPortFailsUntilItIsFree(t *testing.T) {
 	for name, enter := range entrances {
 		t.Run(name, func(t *testing.T) {
-			addr := clustertest.Reusable(t)
+			addr := testport.Addr()
 			other := occupy(t, addr)
 			n := newServing(t, "http://"+addr, peercache.NodeOptions{})
 			wantError(t, enter(t.Context(), n), addr, "a port of its own")
@@ -215,7 +216,7 @@ func TestBusyPortFailsUntilItIsFree(t *testing.T) {
 }
 
 func TestFailedJoinFreesTheServedPort(t *testing.T) {
-	addr, gossip := clustertest.Reusable(t), clustertest.Reusable(t)
+	addr, gossip := testport.Addr(), testport.Addr()
 	other := occupy(t, gossip)
 	n := newServing(t, "http://"+addr, peercache.NodeOptions{Gossip: gossip})
 	wantError(t, n.Join(t.Context()), gossip)
@@ -226,7 +227,7 @@ func TestFailedJoinFreesTheServedPort(t *testing.T) {
 	}
 	wantListening(t, addr)
 
-	addr = clustertest.Reusable(t)
+	addr = testport.Addr()
 	stranger := newServing(t, "http://"+addr, peercache.NodeOptions{Insecure: true})
 	wantError(t, stranger.Join(t.Context(), gossip), "another secret")
 	occupy(t, addr)
@@ -235,7 +236,7 @@ func TestFailedJoinFreesTheServedPort(t *testing.T) {
 func TestLeaveDuringEntranceFreesTheServedPort(t *testing.T) {
 	for name, enter := range entrances {
 		t.Run(name, func(t *testing.T) {
-			addr := clustertest.Reusable(t)
+			addr := testport.Addr()
 			binding, left := make(chan struct{}), make(chan error, 1)
 			var n *peercache.Node
 			network := loopback()
@@ -260,7 +261,7 @@ func TestLeaveDuringEntranceFreesTheServedPort(t *testing.T) {
 func TestServeRefusesWithTheCure(t *testing.T) {
 	for _, enter := range entrances {
 		for _, opts := range []peercache.NodeOptions{{}, {TLS: selfSigned(t)}} {
-			wantError(t, enter(t.Context(), newServing(t, "https://"+clustertest.Reusable(t), opts)), "https", "an http URL")
+			wantError(t, enter(t.Context(), newServing(t, "https://"+testport.Addr(), opts)), "https", "an http URL")
 		}
 		for errno, cure := range map[syscall.Errno]string{syscall.EACCES: "above 1023", syscall.EADDRNOTAVAIL: "0.0.0.0"} {
 			network := noNetwork()
@@ -268,7 +269,7 @@ func TestServeRefusesWithTheCure(t *testing.T) {
 			wantError(t, enter(t.Context(), newServing(t, "http://127.0.0.1", peercache.NodeOptions{Network: network})), cure)
 		}
 	}
-	addr := clustertest.Reusable(t)
+	addr := testport.Addr()
 	wantError(t, newServing(t, "http://"+addr, peercache.NodeOptions{Gossip: addr}).Join(t.Context()), "the same port")
 	_, err := peercache.NewNode("http://127.0.0.1:0", &peercache.NodeOptions{Serve: true})
 	wantError(t, err, "name a port")

@@ -16,6 +16,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testport"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
@@ -262,7 +263,7 @@ func TestRestartedProcessAnswersWithinASecond(t *testing.T) {
 	}
 	a := clustertest.NewJoined(t, clustertest.ValueOf)
 	b := clustertest.NewJoined(t, clustertest.ValueOf, a.GossipAddr())
-	old := startChildAt(t, clustertest.Reusable(t), clustertest.Reusable(t), a.GossipAddr())
+	old := startChildAt(t, testport.Addr(), testport.Addr(), a.GossipAddr())
 	clustertest.Eventually(t, "three nodes", clustertest.HavePeers(3, a, b))
 	key := clustertest.KeyOwnedBy(t, a.PID, old.url)
 	answeredBy := func(pid int) func() bool {

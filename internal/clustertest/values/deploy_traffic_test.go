@@ -15,6 +15,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testport"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
@@ -178,7 +179,7 @@ func TestDeployAtSameURLs(t *testing.T) {
 		tr.start(i, p)
 	}
 	for i := range nodes {
-		serve(i, clustertest.Reusable(t))
+		serve(i, testport.Addr())
 		join(i, oldProgram(o.oldCache(nodes[i].Node, peercache.Options{})))
 	}
 	clustertest.Eventually(t, "three nodes", clustertest.HavePeers(3, nodes...))
