@@ -9,10 +9,9 @@ import (
 	"testing"
 
 	"github.com/hashicorp/consul/api"
+
 	"github.com/peercache/peercache/discovery/internal/registrytest"
 )
-
-func TestReadmeShowsCodeOfTheExample(t *testing.T) { registrytest.WantReadmeShowsExample(t) }
 
 func TestExampleRegistersAndDeregisters(t *testing.T) {
 	t.Parallel()

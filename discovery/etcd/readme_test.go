@@ -4,11 +4,10 @@ import (
 	"context"
 	"testing"
 
-	"github.com/peercache/peercache/discovery/internal/registrytest"
 	clientv3 "go.etcd.io/etcd/client/v3"
-)
 
-func TestReadmeShowsCodeOfTheExample(t *testing.T) { registrytest.WantReadmeShowsExample(t) }
+	"github.com/peercache/peercache/discovery/internal/registrytest"
+)
 
 func TestExampleRegistersAndDeregisters(t *testing.T) {
 	t.Parallel()

@@ -6,10 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
-	"strings"
-	"testing"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -249,39 +245,4 @@ func Example_oneProcess() {
 	// Output:
 	// {Ferris} <nil>
 	// map[43:{Ferris}] <nil>
-}
-
-func TestCodeOfPagesCompiles(t *testing.T) {
-	sources := flat(t, "example_test.go") + flat(t, "getset_example_test.go") + flat(t, "../../example_getorload_test.go") +
-		flat(t, "../../compat/groupcache/example_test.go") + flat(t, "../../compat/groupcache/groupcache.go")
-	pages, err := filepath.Glob("*.md")
-	if err != nil || len(pages) == 0 {
-		t.Fatalf("pages %q, error %v", pages, err)
-	}
-	for _, page := range pages {
-		blocks := strings.Split(flat(t, page), "```go\n")[1:]
-		if len(blocks) == 0 {
-			t.Errorf("%s has no code", page)
-		}
-		for _, block := range blocks {
-			code, _, _ := strings.Cut(block, "```")
-			if !strings.Contains(sources, code) {
-				t.Errorf("%s has code that no example has:\n%s", page, code)
-			}
-		}
-	}
-}
-
-// flat returns a file without the indentation of its lines: pages show parts of functions and comments.
-func flat(t *testing.T, name string) string {
-	t.Helper()
-	text, err := os.ReadFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	lines := strings.Split(string(text), "\n")
-	for i, line := range lines {
-		lines[i] = strings.TrimSpace(strings.TrimPrefix(line, "//"))
-	}
-	return strings.Join(lines, "\n")
 }

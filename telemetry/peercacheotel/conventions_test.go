@@ -6,15 +6,15 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
-	"github.com/peercache/peercache"
 	"go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
+
+	"github.com/peercache/peercache"
 
 	"github.com/peercache/peercache/telemetry/peercacheotel"
 )
@@ -81,18 +81,6 @@ func TestEachProcessIsAnInstanceOfItsOwn(t *testing.T) {
 	second, _ := collect(t).Resource.Set().Value(semconv.ServiceInstanceIDKey)
 	if first.AsString() == second.AsString() {
 		t.Errorf("both have the service.instance.id %q, want different ones", first.AsString())
-	}
-	readme, err := os.ReadFile("README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	example, err := os.ReadFile("peercacheotel_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, code, _ := strings.Cut(string(example), "func newMeterProvider")
-	if code, _, _ = strings.Cut(code, "\n}\n"); code == "" || !strings.Contains(string(readme), code) {
-		t.Error("README.md does not show newMeterProvider as it is tested")
 	}
 }
 

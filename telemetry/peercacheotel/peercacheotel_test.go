@@ -28,7 +28,8 @@ import (
 )
 
 func ExampleNewTracer() {
-	node, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{
+	const url = "http://127.0.0.1:8080"
+	node, err := peercache.NewNode(url, &peercache.NodeOptions{
 		Tracer: peercacheotel.NewTracer(otel.GetTracerProvider(), nil),
 	})
 	fmt.Println(node != nil, err)

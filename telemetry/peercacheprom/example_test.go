@@ -5,14 +5,13 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
-	"testing"
 	"time"
 
-	"github.com/peercache/peercache"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/peercache/peercache"
 
 	"github.com/peercache/peercache/telemetry/peercacheprom"
 )
@@ -46,23 +45,3 @@ func ExampleNew() {
 }
 
 func loadUser(_ context.Context, id string) (string, error) { return "the " + id, nil }
-
-func TestReadmeShowsCodeOfTheExample(t *testing.T) {
-	// Lines without their indentation: README.md shows a part of a function.
-	flat := func(text string) string {
-		var b strings.Builder
-		for line := range strings.Lines(text) {
-			b.WriteString(strings.TrimSpace(line) + "\n")
-		}
-		return b.String()
-	}
-	source, err := os.ReadFile("example_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, block, _ := strings.Cut(read(t, "README.md"), "```go\n")
-	code, _, closed := strings.Cut(block, "```")
-	if !closed || !strings.Contains(flat(string(source)), flat(code)) {
-		t.Errorf("README.md shows code that is not in the example:\n%s", code)
-	}
-}

@@ -15,11 +15,11 @@ import (
 
 // What pages show and name has to exist: code, files, headings and lines of the log.
 
-// Lines are compared without their indentation, because pages show parts of functions.
+// Lines are compared without their indentation, because pages show parts of functions and comments.
 func flat(text string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {
-		b.WriteString(strings.TrimSpace(line) + "\n")
+		b.WriteString(strings.TrimSpace(strings.TrimPrefix(line, "//\t")) + "\n")
 	}
 	return b.String()
 }
@@ -34,32 +34,40 @@ func readPage(t *testing.T, name string) string {
 	return string(text)
 }
 
-// docs/migrating and the modules beside this one check their own pages.
-func isPage(name string) bool {
-	return name == "README.md" || path.Dir(name) == "docs"
+// isExample reports whether pages may show the code of a file.
+func isExample(name string) bool {
+	return strings.Contains(name, "example") ||
+		name == "compat/groupcache/groupcache.go" || name == "telemetry/peercacheotel/peercacheotel_test.go"
 }
 
+// sketches has the beginnings of the blocks of code that no example has, because they need a server or a further module.
+var sketches = map[string][]string{
+	"invalidation/postgres/README.md":   {"config, err := pgx.ParseConfig(", "prometheus.MustRegister("},
+	"telemetry/peercacheotel/README.md": {"reader := metric.NewPeriodicReader("},
+}
+
+// This covers all pages, also the READMEs of the other modules.
 func TestPagesShowCodeOfTheExamples(t *testing.T) {
 	var examples strings.Builder
 	eachFile(t, ".go", func(name, text string) {
-		if base := path.Base(name); strings.HasPrefix(base, "example") || strings.HasPrefix(name, "examples/") {
+		if isExample(name) {
 			examples.WriteString(flat(text))
 		}
 	})
 	checked := 0
 	eachFile(t, ".md", func(name, text string) {
-		if !isPage(name) {
-			return
-		}
-		for _, block := range strings.Split(text, "```go\n")[1:] {
+		for _, block := range strings.Split(flat(text), "```go\n")[1:] {
 			code, _, closed := strings.Cut(block, "```")
+			if slices.ContainsFunc(sketches[name], func(start string) bool { return strings.HasPrefix(code, start) }) {
+				continue
+			}
 			checked++
-			if !closed || !strings.Contains(examples.String(), flat(code)) {
+			if !closed || !strings.Contains(examples.String(), code) {
 				t.Errorf("%s shows code that is not in the examples:\n%s", name, code)
 			}
 		}
 	})
-	if checked < 5 {
+	if checked < 50 {
 		t.Errorf("only %d blocks of code were compared: the test proves nothing", checked)
 	}
 }
