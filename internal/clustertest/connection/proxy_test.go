@@ -242,6 +242,12 @@ func TestNodesUpgradeOnceProxiesAllowIt(t *testing.T) {
 				}
 				toOpen := func(i int) int64 { return int64(2 - i%2) } // to the other nodes without a proxy
 				toAll := func(int) int64 { return 3 }
+				// A node's first sync may be refused its upgrade before SetPeers has welcomed that peer, which forgets the
+				// refusal. So the upgrades are counted in the second minute.
+				fetch("at the start", toOpen)
+				time.Sleep(30 * time.Second)
+				upgrades.Store(0)
+				time.Sleep(35 * time.Second)
 				fetch("before", toOpen)
 				allowed.Store(true)
 				fetch("within the minute", toOpen)
