@@ -181,7 +181,7 @@ func TestCutOffProcessServesItsValuesIfReloadFails(t *testing.T) {
 	}{
 		"the origin fails":      {peercache.Options{}, func(context.Context) error { return clustertest.ErrDown }},
 		"errors are remembered": {peercache.Options{ErrorTTL: time.Second}, func(context.Context) error { return clustertest.ErrDown }},
-		"the origin hangs, and loads are refused": {peercache.Options{MaxLoads: 2}, func(ctx context.Context) error {
+		"the origin hangs, and loads are refused": {peercache.Options{MaxLoads: 2, LoadTimeout: 10 * time.Second}, func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}},

@@ -1,6 +1,7 @@
 package failing_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -19,7 +20,7 @@ import (
 
 const (
 	queryTime   = 5 * time.Millisecond
-	loadTimeout = 10 * time.Second // the default
+	loadTimeout = 10 * time.Second
 
 	// previousOwnersTime is how long after a change of the members a load first asks the previous owners, which hides some faults.
 	previousOwnersTime = 65 * time.Second
@@ -108,6 +109,7 @@ func (s *service) add(f fault) *process {
 func (s *service) addCache(p *process, node int) {
 	options := s.options
 	options.Node = s.cluster.Node(node)
+	options.LoadTimeout = cmp.Or(options.LoadTimeout, loadTimeout)
 	if s.batch == 0 {
 		p.cache = peercache.New("rows", peercache.TTL(s.ttl, func(ctx context.Context, key string) (int64, error) {
 			values, err := s.query(ctx, p, []string{key})

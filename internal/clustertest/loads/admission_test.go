@@ -62,7 +62,7 @@ func TestOverloadedOwnerIsNotBypassed(t *testing.T) {
 			defer running.Add(-1)
 			time.Sleep(3 * time.Second)
 			return "v", time.Minute, nil
-		}, &peercache.Options{MaxLoads: 1})
+		}, &peercache.Options{MaxLoads: 1, LoadTimeout: 10 * time.Second})
 		var keys []string
 		for i := 0; len(keys) < 8; i++ {
 			if key := fmt.Sprint("key-", i); caches[0].Owner(key) == c.Node(1).Self().URL {

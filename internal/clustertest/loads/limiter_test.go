@@ -55,7 +55,7 @@ func TestFloodedCacheDoesNotStarveAnother(t *testing.T) {
 			if loading == clustertest.ByGetOrLoad && floodLoad > time.Second {
 				testtier.Full(t)
 			}
-			opts := &peercache.Options{Limiter: peercache.NewLimiter(4)}
+			opts := &peercache.Options{Limiter: peercache.NewLimiter(4), LoadTimeout: 10 * time.Second}
 			flooded, users := clustertest.New(loading, "flooded", slowly(floodLoad), opts), clustertest.New(loading, "users", slowly(2*time.Millisecond), opts)
 			var flood, quiet outcomes
 			for i := range 4000 {

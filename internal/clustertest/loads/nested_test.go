@@ -385,7 +385,7 @@ func TestLoaderWithAnotherContextTimesOut(t *testing.T) {
 			}
 			v, err := cache.Get(t.Context(), "inner") // and not with its own
 			return v, time.Minute, err
-		}, &peercache.Options{MaxLoads: 1})
+		}, &peercache.Options{MaxLoads: 1, LoadTimeout: 10 * time.Second})
 		start := time.Now()
 		if _, err := cache.Get(t.Context(), "outer"); err == nil || time.Since(start) != 10*time.Second {
 			t.Errorf("Get: %v after %v, want an error at LoadTimeout", err, time.Since(start))

@@ -225,7 +225,7 @@ func TestSlowOriginOfOneCacheFailsNoOtherCache(t *testing.T) {
 func TestReloadsOfStaleValuesLeaveRoomForMisses(t *testing.T) {
 	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
-		cache := peercache.New("c", slowly(20*time.Millisecond), &peercache.Options{MaxLoads: 4, StaleFor: time.Hour})
+		cache := peercache.New("c", slowly(20*time.Millisecond), &peercache.Options{MaxLoads: 4, LoadTimeout: 10 * time.Second, StaleFor: time.Hour})
 		old := numbered("old", 4000)
 		if _, err := cache.GetMany(t.Context(), old); err != nil {
 			t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 
 const (
 	ttl         = 4 * time.Second
-	loadTimeout = 10 * time.Second // the default
+	loadTimeout = 10 * time.Second
 )
 
 // A service is the nodes of a mix, with caches or with semaphores. Each value is the age of the service when the origin returned it.
@@ -103,10 +103,10 @@ func (m mix) withCaches(t *testing.T) *service {
 		if m.isShared {
 			limiter = peercache.NewLimiter(m.permits)
 		}
-		rows := peercache.New("rows", peercache.TTL(ttl, s.runQuery), &peercache.Options{Node: node, MaxLoads: m.permits, Limiter: limiter, StaleFor: m.staleFor})
+		rows := peercache.New("rows", peercache.TTL(ttl, s.runQuery), &peercache.Options{LoadTimeout: loadTimeout, Node: node, MaxLoads: m.permits, Limiter: limiter, StaleFor: m.staleFor})
 		pages := peercache.New("pages", peercache.TTL(ttl, func(ctx context.Context, key string) (time.Duration, error) {
 			return s.makePage(ctx, rows, key)
-		}), &peercache.Options{Node: node, Limiter: limiter})
+		}), &peercache.Options{LoadTimeout: loadTimeout, Node: node, Limiter: limiter})
 		s.servers = append(s.servers, server{pages, rows})
 		if m.isRemote && i == 1 {
 			url := node.Self().URL

@@ -103,7 +103,7 @@ func (db *database) change(then mood) {
 }
 
 func options(replicas int) *peercache.Options {
-	return &peercache.Options{StaleFor: time.Hour, StaleWait: staleWait, Replicas: replicas}
+	return &peercache.Options{StaleFor: time.Hour, StaleWait: staleWait, Replicas: replicas, LoadTimeout: loadTimeout}
 }
 
 // newCluster returns a cluster that has forgotten the rings of its start, so that no load asks previous owners.
@@ -218,10 +218,10 @@ func TestExpiredValuesAreServedOnlyIfOriginIsUnwell(t *testing.T) {
 				if size.processes > 1 && (origin.name != "slow" || size.replicas > 0) {
 					testtier.Extra(t)
 				}
-				alone := readExpired(t, size.processes, origin.mood, &peercache.Options{StaleFor: time.Hour, Replicas: size.replicas})
+				alone := readExpired(t, size.processes, origin.mood, &peercache.Options{StaleFor: time.Hour, Replicas: size.replicas, LoadTimeout: loadTimeout})
 				got := readExpired(t, size.processes, origin.mood, options(size.replicas))
 				if testtier.IsFull() {
-					t.Logf("no StaleFor: %v", readExpired(t, size.processes, origin.mood, &peercache.Options{Replicas: size.replicas}))
+					t.Logf("no StaleFor: %v", readExpired(t, size.processes, origin.mood, &peercache.Options{Replicas: size.replicas, LoadTimeout: loadTimeout}))
 				}
 				t.Logf("StaleFor:    %v", alone)
 				t.Logf("StaleWait:   %v", got)
