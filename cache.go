@@ -226,7 +226,7 @@ func cacheLimit(node *Node, maxBytes int64) int64 {
 // miss is not cached. If a function of [Cache.GetOrLoad] is running for the key, Get waits for it, and gets its value
 // or a miss.
 //
-// [The guide]: https://github.com/peercache/peercache/blob/main/docs/usage.md#errors
+// [The guide]: https://github.com/peercache/peercache/blob/main/docs/errors.md
 func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 	bytes, decoded, found := c.store.Find(key)
 	if found == store.Hit { // most Gets end here
@@ -358,7 +358,7 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // Hold no lock that [Options].OnInvalidate takes, or Remove hangs, even past the deadline of ctx.
 //
 // [Promise 7]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
-// [what they cost]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
+// [what they cost]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#write-rate
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	return c.withUnmatchable(c.remove(ctx, keys), keys, "")
 }
@@ -425,7 +425,7 @@ func (c *Cache[V]) withUnmatchable(err error, texts []string, prefix string) err
 // but each read still goes to the key's owner. To [switch a cache off], also let your reads call the origin directly,
 // and keep calling Remove.
 //
-// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/operations.md#switching-a-cache-off-and-on
+// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#switching-a-cache-off-and-on
 func (c *Cache[V]) Resize(maxBytes int64) {
 	if c.client != nil {
 		return

@@ -19,7 +19,7 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// These tests run the recipe of example_clusters_test.go, and check what docs/operations.md says of it.
+// These tests run the recipe of example_clusters_test.go, and check what docs/clusters.md says of it.
 
 const (
 	usualRoundTrip   = 70 * time.Millisecond

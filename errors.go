@@ -96,7 +96,7 @@ func ErrorType[E error]() error {
 // Its text contains the peer's URL and [a part of the key], so do not show it to the users of your service. The field
 // Key has the whole key.
 //
-// [a part of the key]: https://github.com/peercache/peercache/blob/main/docs/usage.md#long-keys-and-secret-keys
+// [a part of the key]: https://github.com/peercache/peercache/blob/main/docs/keys.md#long-keys-and-secret-keys
 type PeerError struct {
 	Peer string // URL of the process where the load failed; in GetMany it may be this process, or "" without a node
 	Key  string

@@ -30,7 +30,7 @@ const defaultCluster = "peercache"
 //
 // The manual [lists all options by need].
 //
-// [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options-of-a-node
+// [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/options.md#options-of-a-node
 type NodeOptions struct {
 	// Cluster is the name of the cluster. Give each service its own name if services can reach each other. Do the same
 	// for staging and production. Default "peercache". Two services with the same name and Secret merge their clusters
@@ -108,7 +108,7 @@ type NodeOptions struct {
 	// All loads count the same, however long they take. So leave Options.MaxBytes at 0, except to cap a cache whose
 	// loads are much cheaper than the loads of the other caches.
 	//
-	// [how much of a container's memory]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
+	// [how much of a container's memory]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#ttl-and-memory
 	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, by which processes find each other and detect

@@ -27,7 +27,7 @@ import (
 // All processes should give a cache the same options. Apart from the [Codec], the options may differ for a while, as
 // during a rolling deploy: each process applies its own limits to what it holds.
 //
-// [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/usage.md#options
+// [lists all options by need]: https://github.com/peercache/peercache/blob/main/docs/options.md
 type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. Default nil: the cache serves only this
 	// process, and logs to slog.Default(). A forgotten Node is easy to miss, because Remove still returns nil.
@@ -56,9 +56,9 @@ type Options struct {
 	// With a negative number, the cache stores nothing. Each read then still goes to the key's owner and shares its
 	// loads, so that alone does not [switch a cache off].
 	//
-	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/operations.md#switching-a-cache-off-and-on
+	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#switching-a-cache-off-and-on
 	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/limits.md#what-an-entry-counts
-	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/operations.md#ttl-and-memory
+	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#ttl-and-memory
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL of any entry. Raise it if values should live longer than an hour. Default 1 hour, also
@@ -208,7 +208,7 @@ type Options struct {
 	// last process has gone, so a rollback can bring them back. Values that were removed meanwhile stay removed.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
-	// [the loader of either release]: https://github.com/peercache/peercache/blob/main/docs/operations.md#two-releases-share-their-loaders
+	// [the loader of either release]: https://github.com/peercache/peercache/blob/main/docs/deploys.md#two-releases-share-their-loaders
 	Version string
 
 	// OriginLag is for loaders that read from a database's read replica, which may still return the old row after a
@@ -306,7 +306,7 @@ type Options struct {
 	// Unlike the cache's own entries, your maps may be stale while the process is paused or cut off, for a second after
 	// that, and after Leave. They may also be stale at its start, until its peers have heard of it and can reach it.
 	//
-	// [never batched]: https://github.com/peercache/peercache/blob/main/docs/operations.md#write-rate
+	// [never batched]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#write-rate
 	OnInvalidate func(Invalidation)
 
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the values that they get, as

@@ -66,7 +66,7 @@ type Stats struct {
 	// minute. It is always 0 in a cache without a loader.
 	//
 	// [the rule for such a process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
-	// [how to tell a broken process from an outage]: https://github.com/peercache/peercache/blob/main/docs/operations.md#one-process-cannot-load
+	// [how to tell a broken process from an outage]: https://github.com/peercache/peercache/blob/main/docs/monitoring.md#one-process-cannot-load
 	LoadsFailingFor time.Duration
 
 	LoadDurations  Histogram // durations of the LoadCalls

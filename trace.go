@@ -32,7 +32,7 @@ type Tracer interface {
 
 // A Span describes one step of a Get to a [Tracer]. The manual says how [long keys] appear in it.
 //
-// [long keys]: https://github.com/peercache/peercache/blob/main/docs/usage.md#long-keys-and-secret-keys
+// [long keys]: https://github.com/peercache/peercache/blob/main/docs/keys.md#long-keys-and-secret-keys
 type Span struct {
 	Operation string   // SpanGet, SpanFetch, SpanServe or SpanLoad
 	Cache     string   // the name of the cache

@@ -23,7 +23,7 @@
 // SIGTERM: it first hands its entries off to the others.
 //
 // With -cache-off, a process reads from the database, stores nothing, and still removes what it changes. Use that for the
-// first deploy of a service that had no cache, and before a rollback: docs/operations.md has the steps.
+// first deploy of a service that had no cache, and before a rollback: docs/adopting.md has the steps.
 //
 // Each flag can also be set by an environment variable: ADDR, PEERS, URL, GOSSIP, SEEDS, OPS, DB, CACHE_MIB, CACHE_OFF,
 // PEERCACHE_CLUSTER, SECRET_FILE and ALTERNATE_SECRET_FILE. The secret itself is only read from PEERCACHE_SECRET or a file,

@@ -201,7 +201,7 @@ type Options struct {
 	// Both take 5 to 15 seconds.
 	//
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
-	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/operations.md#several-clusters
+	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/clusters.md
 	Group string
 
 	// Logger receives lost connections, and problems with tables and peers.
