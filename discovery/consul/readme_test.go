@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/hashicorp/consul/api"
-
 	"github.com/peercache/peercache/discovery/internal/registrytest"
 )
 

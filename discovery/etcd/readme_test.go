@@ -4,9 +4,8 @@ import (
 	"context"
 	"testing"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/peercache/peercache/discovery/internal/registrytest"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 func TestExampleRegistersAndDeregisters(t *testing.T) {

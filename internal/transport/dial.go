@@ -112,7 +112,7 @@ func (p *peer) upgrade(ctx context.Context, steps *watchdog, large bool) (body i
 		// must not find it in the pool (TestWritesRecoverAfterRestartOfProxy). But a pool of the user's may already
 		// have given the connection to one of the service's own requests.
 		if t.config.OwnsConnections && conn != nil {
-			defer conn.Close()
+			defer conn.Close() //nolint:errcheck // nothing is left to write
 		}
 		defer resp.Body.Close()
 		if resp.Header.Get(secretHeader) == secretAnother {

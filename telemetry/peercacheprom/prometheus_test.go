@@ -19,12 +19,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/internal/testport"
 	"github.com/peercache/peercache/internal/testtier"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/peercache/peercache/telemetry/peercacheprom"
 )

@@ -19,11 +19,11 @@ import (
 
 // In a cache without a loader, a miss logs a user out.
 
-// setSessions stores n values of a size whose keys a node owns, and returns the keys.
-func setSessions(t *testing.T, c *cachetest.Cluster, cache *peercache.Cache[string], owner, n, size int) (keys []string) {
+// setSessions stores n values of a size whose keys node 0 owns, and returns the keys.
+func setSessions(t *testing.T, c *cachetest.Cluster, cache *peercache.Cache[string], n, size int) (keys []string) {
 	t.Helper()
 	for i := range n {
-		key := clustertest.OwnedBy(t, c, cache, fmt.Sprint(i, "/"), owner)
+		key := clustertest.OwnedBy(t, c, cache, fmt.Sprint(i, "/"), 0)
 		if err := cache.Set(t.Context(), key, strings.Repeat("x", size), time.Hour); err != nil {
 			t.Fatal(err)
 		}
@@ -36,7 +36,7 @@ func TestMissDuringCutOffKeepsValue(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c := d.NewCluster(t, 3)
 		caches := cachetest.Caches[string](c, "sessions", nil, nil)
-		keys := setSessions(t, c, caches[0], 0, 2, 1)
+		keys := setSessions(t, c, caches[0], 2, 1)
 		kept, removed := keys[0], keys[1]
 		c.Partition([]int{0})
 		_ = caches[1].Remove(t.Context(), removed) // which does not reach process 0
@@ -58,7 +58,7 @@ func TestValuesAreFoundWhileUnlistedOwnerHandsThemOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.Registry.NewCluster(t, 2)
 		caches := cachetest.Caches[string](c, "sessions", nil, nil)
-		keys := setSessions(t, c, caches[0], 0, 300, 50<<10)
+		keys := setSessions(t, c, caches[0], 300, 50<<10)
 		time.Sleep(70 * time.Second)
 		c.Delay(0, 25*time.Millisecond)
 		var calls sync.WaitGroup
@@ -79,7 +79,7 @@ func TestUnlistedOwnerIsAskedOnlyWhileItAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.Registry.NewCluster(t, 2)
 		caches := cachetest.Caches[string](c, "sessions", nil, nil)
-		keys := setSessions(t, c, caches[0], 0, 21, 1)
+		keys := setSessions(t, c, caches[0], 21, 1)
 		origin := new(clustertest.Origin)
 		rows := cachetest.Caches(c, "rows", origin.Load, nil)
 		row := clustertest.OwnedBy(t, c, rows[0], "", 0)

@@ -246,7 +246,7 @@ func TestMemberOnSlowLinkIsCutOffOnlyByPartition(t *testing.T) {
 		clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 			c := d.NewCluster(t, 4)
 			cache := cachetest.Caches[string](c, "sessions", nil, nil)[0]
-			key := setSessions(t, c, cache, 0, 1, 1)[0]
+			key := setSessions(t, c, cache, 1, 1)[0]
 			c.Delay(0, roundTrip/2)
 			time.Sleep(15 * time.Second)
 			for i := range 20 {

@@ -1,7 +1,6 @@
 package failing_test
 
 import (
-	"context"
 	"fmt"
 	"sync"
 	"testing"
@@ -31,7 +30,7 @@ func TestLeavingProcessStartsNoLoadForPeers(t *testing.T) {
 		calls.Go(func() { clustertest.WantValue(t, caches[1], running) })
 
 		closing.Fail(clustertest.ErrDown)
-		calls.Go(func() { _ = c.Node(2).Leave(context.Background()) })
+		calls.Go(func() { _ = c.Node(2).Leave(t.Context()) })
 		const keys = 100
 		for i := range keys {
 			calls.Go(func() { clustertest.WantValue(t, caches[i%2], fmt.Sprint(i)) })
