@@ -368,7 +368,7 @@ func (r *replica) rowChanged(q *queue, id uint32, before, after *pglogrepl.Tuple
 func cureUnsent(l layout, column string, version int) string {
 	const full = "it must belong to the table, and old rows have it only after ALTER TABLE ... REPLICA IDENTITY FULL, for the table and each of its partitions" +
 		"; first publish all columns, without a column list, in each publication of the table"
-	const otherwise = ", or the table refuses updates and deletes"
+	const otherwise = ", or the table refuses updates and deletes; if others subscribe to such a publication, use Notifications instead"
 	switch {
 	case slices.Contains(l.generated, column):
 		return cureGenerated
