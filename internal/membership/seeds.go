@@ -58,6 +58,9 @@ func ParseSeeds(texts []string) ([]Seed, error) {
 
 func parseList(text string) (seeds []Seed, err error) {
 	for part := range strings.FieldsSeq(strings.ReplaceAll(text, ",", " ")) {
+		if strings.Trim(part, "0123456789") == "" { // a port that has lost its colon
+			return nil, notAddress(text)
+		}
 		seed, err := parseSeed(part)
 		if err != nil {
 			return nil, err

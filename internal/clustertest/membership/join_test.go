@@ -129,7 +129,7 @@ func TestJoinFailsOnPermanentErrors(t *testing.T) {
 		}
 	})
 	for _, seed := range []string{
-		"", ":7946", " ", "a:1,b:0", "http://10.0.0.1:7946", "10.0.0.1:port", "10.0.0.1:99999", "fe80:::1",
+		"", ":7946", " ", "a:1,b:0", "a 7000", "http://10.0.0.1:7946", "10.0.0.1:port", "10.0.0.1:99999", "fe80:::1",
 		"127.0.0.1:https", "127.0.0.1:0", "127.0.0.1:",
 	} {
 		n, err := peercache.NewNode("http://127.0.0.1:8080", &peercache.NodeOptions{Network: noNetwork()})
