@@ -6,7 +6,7 @@ require (
 	github.com/aws/aws-sdk-go-v2 v1.51.1
 	github.com/aws/aws-sdk-go-v2/service/s3 v1.119.2
 	github.com/aws/smithy-go v1.31.2
-	github.com/peercache/peercache v0.0.0-20270102032253-ebde5d2601b6
+	github.com/peercache/peercache v0.0.0-20270102130105-aaf5d749f950
 )
 
 require (
