@@ -154,7 +154,7 @@ func (s *trial) ripen(rng *rand.Rand, t *target, state keyState, at time.Time) {
 		readAt(340*ms, reader)
 		readAt(180*ms, reader)
 		for _, p := range s.running() {
-			if rng.IntN(4) == 0 { // the others fetch theirs at the round
+			if rng.IntN(4) == 0 || p == reader { // the others fetch theirs at the round
 				readAt(60*ms, p)
 			}
 		}
