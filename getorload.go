@@ -64,7 +64,7 @@ import (
 //
 // A process limits how many of these functions run at once for a key, so that other keys can still be loaded. A caller
 // that cannot start within a second, or within half of its remaining time, gets ErrOverloaded. A call that is nested in
-// another load is exempt from that limit. The guide has [the prices] of this rule, and [the limits] have its numbers.
+// another load is exempt from that limit. The guide has [the drawbacks] of this rule, and [the limits] have its numbers.
 //
 // # A value with a negative TTL
 //
@@ -73,7 +73,7 @@ import (
 // more functions of its key run at once.
 //
 // [The guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#mistakes-to-avoid
-// [the prices]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing
+// [the drawbacks]: https://github.com/peercache/peercache/blob/main/docs/migrating/get-set.md#a-key-that-keeps-failing
 // [the limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#getorload
 func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, time.Duration, error)) (v V, _ error) {
 	if c.atCall == nil || load == nil {

@@ -122,8 +122,9 @@ type Options struct {
 	// In an error from another process, errors.Is still finds an unlisted sentinel, by its type and text. So any error
 	// with that type and text matches too, even errors.New(err.Error()). List the sentinel to make its match exact.
 	//
-	// A listed error still counts as a failed load, and reaches other processes inside a [*PeerError], whose text has
-	// the key and a peer's URL. List an error that is a valid answer, such as "invalid argument", in NotFound instead.
+	// Unless it means "not found", a listed error still counts as a failed load, and reaches other processes inside a
+	// [*PeerError], whose text has the key and a peer's URL. List an error that is a valid answer, such as "invalid
+	// argument", in NotFound instead. GetMany then leaves its key out, without an error.
 	//
 	// New panics if two sentinels of Errors and NotFound have the same text.
 	//

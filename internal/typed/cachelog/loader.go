@@ -72,7 +72,8 @@ func (l *Log) GotOtherKeys(n int) {
 func (l *Log) GotValuesBesideError(key string, err error) {
 	if l.suspectLines.Allow() {
 		l.cfg.Logger().Warn("peercache: a batch loader has returned values beside an error, so they may be incomplete, "+
-			"and expire within 5 seconds: return no values after a failed query, or join the error with a KeyErrors if the values are complete",
+			"and expire within 5 seconds: return no values after a failed query, "+
+			"or join the error with a KeyErrors and ctx.Err() if the values are complete",
 			"cache", l.cfg.Cache, "err", textOf(err, key))
 	}
 }
